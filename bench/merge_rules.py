@@ -1,11 +1,11 @@
 #!/usr/bin/env python3
-"""Which rule should merge the local steps of workers that split each batch?
+"""How much do workers learn if they merge their models with few bits?
 
 One process plays all workers, with real gradients in virtual time. Each worker makes every step on its
-part, with its own optimizer state. Every H steps it sends its change and goes on. Some steps later it
-replaces that change by the merged one. The table has speed-ups, as bench/speedup.py defines them.
+part, with its own optimizer state. It sends its compressed distance from the shared weights, and the
+compressed mean arrives one message later. The table has speed-ups, as bench/speedup.py defines them.
 
-    bench/merge_rules.py            about 15 minutes on one core; the losses are cached
+    bench/merge_rules.py            about 4 minutes on one core; the losses are cached
     bench/merge_rules.py --write    also puts the table into docs/explanation/local-steps.md
 """
 
@@ -15,57 +15,42 @@ import argparse
 import copy
 import dataclasses
 import hashlib
-import pathlib
+import inspect
+import statistics
 
 import live
+import numpy as np
 import tasks
 import torch
 from torch import Tensor
 
-
-@dataclasses.dataclass(frozen=True)
-class Rule:
-    """The defaults give the mean of the changes, weighted by samples."""
-
-    rate: float = 1  # Outer learning rate: the factor on the merged change.
-    momentum: float = 0  # Nesterov's outer momentum.
-    keeps_length: bool = False  # Each tensor's change gets the mean length of the workers' changes.
-    shares_moment: bool = False  # Adam's second moments are averaged at each merge.
-    power: float = 0  # Adam's learning rate is divided by the worker's share to this power.
+NAMES = ["lora_timid", "gpt", "cnn"]
+BLOCK = 4096
+MAX_LEVEL = 127
+LAST_BITS = 4
 
 
 @dataclasses.dataclass(frozen=True)
 class Setting:
-    speeds: tuple[int, ...]
-    local_steps: int = 8
-    delay: int = 1  # Steps until the merged change arrives.
+    speeds: tuple[int, ...] = (1, 1)
+    bits: float = 0.3  # For each parameter, message and direction.
+    interval: int = 1  # Steps between two messages.
+    power: float = 0.25  # Adam's learning rate is divided by the worker's share to this power.
+    offset: float = 0.3  # Added before rounding down. With 0.5, values go to the nearest level.
+    is_whole: bool = False  # Equal workers take whole batches in turn.
     steps: int = 300
-    seed: int = 1
 
 
-RULES = {
-    "weighted mean": Rule(),
-    "**rate / share^0.25**": Rule(power=0.25),
-    "rate / share^0.5": Rule(power=0.5),
-    "mean length": Rule(keeps_length=True),
-    "outer rate 1.3": Rule(rate=1.3),
-    "Nesterov 0.7, 0.5": Rule(rate=0.7, momentum=0.5),
-    "shared second moment": Rule(shares_moment=True),
-}
-FOUR = (3, 3, 3, 1)
-# Each setting with its name and the number of rules to try.
+# Each setting with its name and its number of seeds.
 SETTINGS = [
-    ("speeds 1, 1, 1, 1/3", Setting(FOUR), 7),
-    ("another seed", Setting(FOUR, seed=2), 2),
-    ("H = 32, 4 steps late", Setting(FOUR, local_steps=32, delay=4), 4),
-    ("1,500 steps", Setting(FOUR, steps=1500), 4),
-    ("speeds 1, 1/3", Setting((3, 1)), 4),
-    ("eight equal workers", Setting((1,) * 8), 4),
+    ("0.3 bits at every step", Setting(), 3),
+    ("Adam keeps its rate", Setting(power=0), 3),
+    ("2.4 bits every 8 steps", Setting(bits=2.4, interval=8), 3),
+    ("0.05 bits", Setting(bits=0.05), 1),
+    ("speeds 1, 1, 1, 1/3", Setting((3, 3, 3, 1)), 1),
+    ("whole batches", Setting(is_whole=True), 1),
+    ("whole batches, four workers", Setting((1,) * 4, is_whole=True), 1),
 ]
-
-
-def flat(tensors: list[Tensor]) -> Tensor:
-    return torch.cat([each.detach().reshape(-1) for each in tensors])
 
 
 def parts_of(batch: int, speeds: tuple[int, ...]) -> list[int]:
@@ -76,68 +61,73 @@ def parts_of(batch: int, speeds: tuple[int, ...]) -> list[int]:
     return parts
 
 
-def average(copies: list[Tensor], shares: Tensor) -> None:
-    mean = sum(each * share for each, share in zip(copies, shares))
-    for each in copies:
-        each.copy_(mean)
+def compress(values: Tensor, bits: float, offset: float) -> Tensor:
+    """Rounds to the finest grid that fits into `bits`. The size of a Rice code counts as the entropy of the levels plus 5 %."""
+    sample = np.abs(values.numpy()[:: len(values) // 8192 | 1])
+    coarse = 2 * float(sample.max()) + 1e-20
+    fine = coarse / 4096
+    for _ in range(11):
+        middle = (fine * coarse) ** 0.5
+        shares = np.bincount((sample / middle + offset).astype(int)) / len(sample)
+        entropy = 1 - shares[0] - shares @ np.log2(shares + 1e-30)  # Each level but zero has a sign.
+        fine, coarse = (middle, coarse) if 1.05 * entropy > bits else (fine, middle)
+    blocks = torch.nn.functional.pad(values, (0, -len(values) % BLOCK)).view(-1, BLOCK).abs_()
+    spacing = (blocks.amax(1, keepdim=True) / MAX_LEVEL).clamp(min=coarse)
+    return blocks.div_(spacing).add_(offset).floor_().mul_(spacing).view(-1)[: len(values)].copysign_(values)
 
 
-def train(task: tasks.Task, setting: Setting, rule: Rule) -> float:
-    """Returns the held-out loss of the merged model."""
-    first = task.model(setting.seed)
+def flatten(model: torch.nn.Module) -> Tensor:
+    """Returns a vector that shares its memory with the trained weights."""
+    trained = [each for each in model.parameters() if each.requires_grad]
+    vector = torch.nn.utils.parameters_to_vector(trained).detach()
+    torch.nn.utils.vector_to_parameters(vector, trained)
+    return vector
+
+
+def train(task: tasks.Task, setting: Setting, seed: int) -> float:
+    """Returns the held-out loss of the shared weights."""
+    first = task.model(seed)
     models = [first] + [copy.deepcopy(first) for _ in setting.speeds[1:]]
-    optimizers = [task.optimizer(each) for each in models]
-    weights = [each.param_groups[0]["params"] for each in optimizers]
-    sizes = [each.numel() for each in weights[0]]
-    parts = parts_of(task.batch, setting.speeds)
-    shares = torch.tensor(parts) / task.batch
-    base, velocity, corrections = flat(weights[0]), 0, {}
-
-    def correct(due: int) -> None:
-        for tensors, correction in zip(weights, corrections.pop(due, [])):
-            for tensor, piece in zip(tensors, correction.split(sizes)):
-                tensor.detach().add_(piece.view_as(tensor))
-
-    for step, (inputs, targets) in enumerate(task.batches(setting.seed, setting.steps)):
-        for model, optimizer, x, y in zip(models, optimizers, inputs.split(parts), targets.split(parts)):
-            optimizer.param_groups[0]["lr"] = task.rate * tasks.schedule(step, setting.steps) * (len(x) / task.batch) ** -rule.power
+    weights, optimizers = [flatten(each) for each in models], [task.optimizer(each) for each in models]
+    parts = [task.batch] * len(models) if setting.is_whole else parts_of(task.batch, setting.speeds)
+    shares = [each / sum(parts) for each in parts]
+    batches = torch.tensor(task.order(seed, setting.steps)).view(-1, sum(parts))
+    shared, error, mean, sent = weights[0].clone(), torch.zeros_like(weights[0]), 0, []
+    for step, batch in enumerate(batches):
+        for model, optimizer, part in zip(models, optimizers, batch.split(parts)):
+            factor = min(2, (len(part) / task.batch) ** -setting.power)
+            optimizer.param_groups[0]["lr"] = task.rate * tasks.schedule(step, len(batches)) * factor
             optimizer.zero_grad()
-            torch.nn.functional.cross_entropy(model(x), y).backward()
+            inputs, targets = task.train[part]
+            torch.nn.functional.cross_entropy(model(inputs), targets).backward()
             optimizer.step()
-        is_last = step + 1 == setting.steps
-        correct(min(corrections, default=step) if is_last else step)
-        if (step + 1) % setting.local_steps and not is_last:
+        is_last = step + 1 == len(batches)
+        if (step + 1) % setting.interval and not is_last:
             continue
-        changes = torch.stack([flat(each) - base for each in weights])
-        merged = shares @ changes
-        if rule.keeps_length:
-            pairs = zip(merged.split(sizes), changes.split(sizes, 1))
-            merged = torch.cat([mean * ((shares @ each.norm(dim=1)) / (mean.norm() + 1e-30)) for mean, each in pairs])
-        velocity = rule.momentum * velocity + merged
-        merged = rule.rate * (merged + rule.momentum * velocity)
-        base = base + merged
-        corrections[step + setting.delay] = merged - changes
-        if rule.shares_moment:
-            for copies in zip(*weights):
-                average([optimizer.state[each]["exp_avg_sq"] for optimizer, each in zip(optimizers, copies)], shares)
-    correct(min(corrections))
+        for own, message in zip(weights, sent):
+            own.add_(mean).sub_(message)
+        bits = max(setting.bits, min(LAST_BITS, setting.bits * (1 + 0.01 * step / setting.interval))) if is_last else setting.bits
+        sent = [compress(own - shared, bits, setting.offset) for own in weights]
+        for message, share in zip(sent, shares):
+            error.add_(message, alpha=share)
+        mean = compress(error, bits, setting.offset)
+        error -= mean
+        shared += mean
+    weights[0].copy_(shared)
+    # Training does not read the statistics of batch norm, so one mean at the end equals a mean in each message.
     for copies in zip(*(each.buffers() for each in models)):
         if copies[0].is_floating_point():
-            average(copies, shares)
+            copies[0].copy_(sum(each * share for each, share in zip(copies, shares)))
     return task.loss(first)
 
 
-def key_of(name: str, setting: Setting, rule: Rule) -> str:
-    return "merge-" + hashlib.sha256(f"{pathlib.Path(__file__).read_text()}{name}{setting}{rule}".encode()).hexdigest()[:16]
-
-
-def speedup(task: tasks.Task, setting: Setting, rule: Rule) -> float | str:
-    if task.name.startswith("lora") and setting.steps > 300:  # These tasks stand for short runs.
-        return ""
+def speedup(task: tasks.Task, setting: Setting, seed: int) -> float:
     if task.name == "cnn":  # It trains with SGD.
-        rule = dataclasses.replace(rule, power=0, shares_moment=False)
-    loss = tasks.cached(key_of(task.name, setting, rule), lambda: train(task, setting, rule))
-    steps = tasks.equivalent_steps(loss, setting.steps, lambda budget: task.loss_alone(setting.seed, budget))
+        setting = dataclasses.replace(setting, power=0)
+    code = [inspect.getsource(each) for each in (parts_of, compress, flatten, train)]
+    key = hashlib.sha256(repr((code, BLOCK, MAX_LEVEL, LAST_BITS, setting)).encode()).hexdigest()[:16]
+    loss = tasks.cached(f"{task.name}-merge-{key}-{seed}", lambda: train(task, setting, seed))
+    steps = tasks.equivalent_steps(loss, setting.steps, lambda budget: task.loss_alone(seed, budget))
     return steps / setting.steps * sum(setting.speeds) / max(setting.speeds)
 
 
@@ -146,13 +136,12 @@ def main() -> None:
     parser.add_argument("--write", action="store_true", help="put the table into docs/explanation/local-steps.md")
     args = parser.parse_args()
     torch.set_num_threads(1)
-    every = [tasks.Task(name) for name in tasks.NAMES]
+    every = [tasks.Task(name) for name in NAMES]
     rows = []
-    for title, setting, count in SETTINGS:
-        for number, (name, rule) in enumerate(list(RULES.items())[:count]):
-            head = ["", ""] if number else [title, sum(setting.speeds) / max(setting.speeds)]
-            rows.append([*head, name, *(speedup(task, setting, rule) for task in every)])
-    text = live.table(["setting", "possible", "rule", *(f"`{name}`" for name in tasks.NAMES)], rows)
+    for title, setting, seeds in SETTINGS:
+        means = [statistics.mean(speedup(task, setting, seed + 1) for seed in range(seeds)) for task in every]
+        rows.append([title, seeds, sum(setting.speeds) / max(setting.speeds), *means])
+    text = live.table(["setting", "seeds", "possible", *(f"`{name}`" for name in NAMES)], rows)
     print(text)
     if args.write:
         live.publish("docs/explanation/local-steps.md", "merge rules", text)
