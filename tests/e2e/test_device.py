@@ -179,7 +179,6 @@ args = transformers.TrainingArguments("out", gradient_accumulation_steps=2, lear
 trainer = transformers.Trainer(transformers.LlamaForCausalLM(config), args, train_dataset=rows)
 loss = trainer.train().training_loss
 assert trainer.model.device.type == "sim"
-print(sim_device.waits)
 torch.save([loss, [each.detach().cpu() for each in trainer.model.parameters()]], "result")
 """
 
@@ -187,8 +186,7 @@ torch.save([loss, [each.detach().cpu() for each in trainer.model.parameters()]],
 @pytest.mark.full
 def test_a_trainer_gives_the_weights_of_one_process(tmp_path, monkeypatch):
     monkeypatch.setenv("ACCELERATE_TORCH_DEVICE", "sim")
-    _, summary, _2 = run(tmp_path, TRAINER, "-n", 2, "--local-steps", 1, "--exact", "--step-floor-ms", "200,200", *NO_TAKEOVER)
-    print(*_)
+    _, summary, _ = run(tmp_path, TRAINER, "-n", 2, "--local-steps", 1, "--exact", "--step-floor-ms", "200,200", *NO_TAKEOVER)
     shared = torch.load(tmp_path / "result")
     subprocess.run([sys.executable, "train.py"], cwd=tmp_path, check=True)
     assert summary["exact"] and all(summary["steps"])
