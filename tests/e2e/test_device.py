@@ -7,7 +7,7 @@ import sys
 
 import pytest
 import torch
-from conftest import BUILD, NO_TAKEOVER
+from conftest import BUILD, NO_TAKEOVER, ROOT
 from test_split_batches import run
 
 pytestmark = pytest.mark.usefixtures("sim_device")
@@ -160,7 +160,7 @@ def test_only_large_changes_cross_and_doctor_finds_a_missing_wait(monkeypatch):
 
 @pytest.mark.full
 def test_doctor_reports_on_the_device(paceline, tmp_path, monkeypatch):
-    (tmp_path / "sitecustomize.py").write_text("import sim_device")
+    (tmp_path / "sitecustomize.py").write_text((ROOT / "tests/e2e/quick_start/sitecustomize.py").read_text() + "import sim_device")
     monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=":")
     done = paceline("doctor", env={"PACELINE_PYTHON": sys.executable})
     print(done.out)

@@ -81,12 +81,12 @@ def number(value: SupportsFloat) -> SupportsFloat:
     return Download(value) if isinstance(value, torch.Tensor) and not value.is_cpu else float(value)
 
 
-def gather(rows: Sequence[torch.Tensor]) -> Sequence[torch.Tensor]:
+def gather(rows: Sequence[torch.Tensor]) -> list[torch.Tensor]:
     """Returns short vectors as float32 on the host, after one wait."""
     if not rows:
         return []
     device = next((each.device for each in rows if not each.is_cpu), rows[0].device)
-    return torch.cat([each.to(device, torch.float32) for each in rows]).cpu().split([len(each) for each in rows])
+    return list(torch.cat([each.to(device, torch.float32) for each in rows]).cpu().split([len(each) for each in rows]))
 
 
 def download(tensors: Iterable[torch.Tensor]) -> Iterator[torch.Tensor]:

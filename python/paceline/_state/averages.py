@@ -85,7 +85,7 @@ class Averages:
             return
         self._searched_turns = self._turns
         self.note_weights()
-        history, self._history = torch.stack([*transfers.gather(self._history)]), []
+        history, self._history = torch.stack(transfers.gather(self._history)), []
         known, self._known = self._known | set(map(tuple, history.tolist())), {tuple(history[-1].tolist())}
         candidates = self._candidates()
         for tensor, values in zip(candidates, transfers.gather([_sample(each) for each in candidates])):

@@ -74,7 +74,7 @@ class Changes:
             each.start: transfers.upload(base[each.span] - self._rounding.get(each.start, 0), each.device) for each in trained
         }
         stride = model.size // _SAMPLED | 1
-        sample = torch.cat([*transfers.gather([each.pack()[::stride] - mirror[each.start][::stride] for each in trained])])
+        sample = torch.cat(transfers.gather([each.pack()[::stride] - mirror[each.start][::stride] for each in trained]))
         threshold = max(torch.finfo(torch.float32).tiny, float(sample.abs().quantile(1 - share, interpolation="lower")))
         flat.vector.copy_(base)
         for chunk in chunks:
