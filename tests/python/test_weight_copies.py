@@ -102,9 +102,11 @@ def test_only_weights_that_move_apart_from_the_model_forbid_merges(kind, may_mer
     torch.testing.assert_close(worker.train(7), alone.train(9) + 2)
 
 
-def test_the_beginning_of_a_snapshot_brings_the_rate_and_leaves_the_optimizer():
+def test_the_beginning_of_a_snapshot_brings_rate_and_averages_and_leaves_the_optimizer():
     worker, late = Script(torch.optim.Adam), Script(torch.optim.Adam, seed=1)
     late.train(2)
+    worker.replica.registered_averages.append([torch.ones(3)])
+    late.replica.registered_averages.append([average := torch.zeros(3)])
     worker.optimizer.param_groups[0]["lr"] = 0.5
     flat = worker.replica.model.view(worker.train(5))
     packed = worker.replica.snapshot(flat, 5)
@@ -112,3 +114,4 @@ def test_the_beginning_of_a_snapshot_brings_the_rate_and_leaves_the_optimizer():
     late.replica.restore(flat, packed)
     assert torch.equal(late.train(0), flat.vector) and late.optimizer.param_groups[0]["lr"] == 0.5
     assert [each["step"] for each in late.optimizer.state.values()] == [2] * 4
+    assert average.tolist() == [1] * 3

@@ -23,7 +23,7 @@ from paceline._state.tensors import FlatModel, FlatView
 from paceline._state.weight_copies import WeightCopies
 from paceline.errors import InvalidArgument
 
-_OWN_IN_MERGES = ("attributes", "optimizers", "averages")  # A worker that merges needs no copy of these parts of the state.
+_OWN_IN_MERGES = ("attributes", "optimizers")  # A worker that merges needs no copy of these parts of the state.
 
 
 def essential_bytes(packed: state.File) -> int:
@@ -155,9 +155,9 @@ class Replica:
                 "tensors": self.model.inexact_tensors(),
                 "copies": self._copies.state_dict(),
                 "gradients": [each.grad for each in self.model.parameters] if self.progress.open_steps else None,
+                "averages": self.averages.state_dict(),
                 "attributes": [state.own_attributes(each) for each in self.optimizers],
                 "optimizers": optimizers,
-                "averages": self.averages.state_dict(),
             },
             create,
         )
@@ -227,8 +227,7 @@ class Replica:
         for scaler, values in zip(self.scalers, received["scalers"]):  # A machine without a GPU may have none.
             scaler.load_state_dict(state.fill_in(values, scaler.state_dict(), "GradScaler"))
         vars(self.progress).update(vars(progress))
-        if "averages" in received:
-            self.averages.load_state_dict(received["averages"])
+        self.averages.load_state_dict(received["averages"])
         self._copies.load_state_dict(received["copies"])
         for name, tensor in self.model.inexact_tensors().items():
             tensor.copy_(received["tensors"].get(name, tensor))
