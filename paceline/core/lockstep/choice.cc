@@ -157,6 +157,7 @@ class Estimator {
                                                : 1;
       copies += worker.link.seconds(models * situation_.float32_bytes);
     }
+    copies += fetching(plan, copies > 0);
     const double left = alone_ * std::max(situation_.steps_left, 1.0);
     return left / (left / speedup + copies + resizing) * (is_lossy(plan) ? kInexact : 1);
   }
@@ -281,6 +282,22 @@ class Estimator {
   }
 
  private:
+  // Returns the seconds in which whole replicas come from other hosts. One may be needed now, and a
+  // main worker that sits out needs one after each epoch.
+  double fetching(const Plan& plan, bool needs_copy) const {
+    const auto from_nearest = [&](const auto& holds) {
+      const auto source = std::ranges::find_if(all_, holds);
+      if (source == all_.end() || !source->is_remote) return 0.0;
+      return source->link.seconds(kReplicaOverModel * situation_.float32_bytes);
+    };
+    const auto trains = [&](const Candidate& each) { return plan.shares.contains(each.id); };
+    const double now = needs_copy ? from_nearest(&Candidate::has_weights) : 0;
+    if (all_.front().is_remote) return now;
+    const double epochs =
+        situation_.epoch_steps > 0 ? situation_.steps_left / real(situation_.epoch_steps) : 1;
+    return now + std::ceil(epochs) * from_nearest(trains);
+  }
+
   std::uint64_t small_part() const {
     const std::uint64_t part = situation_.batch.small_part();
     const auto fits = [&](const Candidate& each) { return each.capacity >= part; };

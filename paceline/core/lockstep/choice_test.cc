@@ -91,6 +91,16 @@ TEST_F(Choice, AWorkerIsNotWorthACopyThatOutlastsItsGain) {
   EXPECT_EQ(chosen().mode, Mode::Local);
 }
 
+TEST_F(Choice, AFarWorkerTrainsAloneOnlyIfThatPaysForACopyAfterEachEpoch) {
+  add(1);
+  add(2, 0, 10);
+  situation.is_exact = true;
+  situation.epoch_steps = 1000;
+  EXPECT_THAT(chosen().shares, ElementsAre(Pair(WorkerId{1}, 16)));
+  situation.epoch_steps = 20;
+  EXPECT_THAT(chosen().shares, ElementsAre(Pair(WorkerId{0}, 16)));
+}
+
 TEST_F(Choice, WholeBatchesServeWhereASmallerBatchIsNoFaster) {
   for (int i = 0; i < 4; ++i) add(1, 0.98);
   EXPECT_EQ(chosen().mode, Mode::Whole);
