@@ -63,6 +63,8 @@ Training::Training(const Options& options, const protocol::Enroll& script,
   stats_.split->samples = is_uniform ? script.samples : 0;
   stats_.model.parameter_count = Layout(script.tensors).size() - Layout(script.tensors).header();
   stats_.samples.budget = script.last_step;
+  if (options.history.term == 0 && snapshots_.replica() && !snapshots_.replica()->position.is_exact)
+    findings_.add({"checkpoint", "the run has resumed from a checkpoint that was not exact"});
 }
 
 // ---- inputs ----
