@@ -29,6 +29,7 @@ ADAM = {"optimizer.name": "adamw", "optimizer.beta1": 0.5, "optimizer.beta2": 0.
 OTHERS = {"run.resume", "model.name", "model.program", "model.script", "cluster.workers", "train.epochs", "code.scheme"}
 OTHERS |= {"cluster.min_machines"}  # With more than one machine the run would wait.
 OTHERS |= {"train.batch_size"}  # A script allows only 1.
+OTHERS |= {"sync.exact"}  # It excludes local steps.
 SHELL = {"PACELINE_PYTHON": "/bin/sh"}
 
 
@@ -78,3 +79,10 @@ def test_a_worker_program_finds_the_run_and_its_data_from_any_folder(paceline, t
     )
     paceline("train", "run.toml")
     assert tomli.loads((tmp_path / "seen.toml").read_text())["data"]["path"] == str(tmp_path.resolve() / "data")
+
+
+@pytest.mark.parametrize("option", ["--local-steps=4", "--split-batches=off", "--set=sync.compression=int4"])
+def test_exact_refuses_a_way_that_changes_the_result(paceline, tmp_path, option):
+    (tmp_path / "train.sh").touch()
+    done = paceline("run", "--exact", option, "train.sh", env=SHELL)
+    assert done.code == 2 and "--exact allows no" in done.err

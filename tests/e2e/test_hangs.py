@@ -57,7 +57,7 @@ def test_a_hung_worker_is_named_and_restarted_and_each_sample_counts_once(tmp_pa
     summary = json.loads((run / "summary.json").read_text())
     assert [(each["rank"], each["cause"]) for each in summary["failures"]] == [(hung_rank, "hang")]
     assert summary["policy"] or summary["exact"]
-    assert options != ALONE or "gets the replica of step 6\n" in (run / "logs/coordinator-0.log").read_text()
+    assert options != ALONE or "gets the replica of step 6 in" in (run / "logs/coordinator-0.log").read_text()
     counts = safetensors.torch.load_file(run / "checkpoints/final.safetensors")["weight"]
     assert counts.flatten().tolist() == [3] * 80
     assert not processes_of(script)
