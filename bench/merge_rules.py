@@ -48,8 +48,9 @@ SETTINGS = [
     ("2.4 bits every 8 steps", Setting(bits=2.4, interval=8), 3),
     ("0.05 bits", Setting(bits=0.05), 1),
     ("speeds 1, 1, 1, 1/3", Setting((3, 3, 3, 1)), 1),
-    ("whole batches", Setting(is_whole=True), 1),
-    ("whole batches, four workers", Setting((1,) * 4, is_whole=True), 1),
+    ("whole batches", Setting(is_whole=True, power=0.5), 3),
+    ("whole batches, Adam keeps its rate", Setting(is_whole=True, power=0), 3),
+    ("whole batches, four workers", Setting((1,) * 4, is_whole=True, power=0.5), 1),
 ]
 
 
@@ -95,7 +96,7 @@ def train(task: tasks.Task, setting: Setting, seed: int) -> float:
     shared, error, mean, sent = weights[0].clone(), torch.zeros_like(weights[0]), 0, []
     for step, batch in enumerate(batches):
         for model, optimizer, part in zip(models, optimizers, batch.split(parts)):
-            factor = min(2, (len(part) / task.batch) ** -setting.power)
+            factor = min(2, (len(part) / len(batch)) ** -setting.power)
             optimizer.param_groups[0]["lr"] = task.rate * tasks.schedule(step, len(batches)) * factor
             optimizer.zero_grad()
             inputs, targets = task.train[part]

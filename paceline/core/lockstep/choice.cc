@@ -564,7 +564,7 @@ void Corrections::observe(const Situation& situation, std::span<const Candidate>
   double ratio = seconds / expected;
   if (merges(mode)) {
     if (is_remote)
-      merges_ = std::max(0.7, merges_ * (1 + 0.2 * std::clamp(ratio / merges_ - 1, -0.1, 0.5)));
+      merges_ = std::max(0.7, merges_ * (1 + 0.2 * std::clamp(ratio / merges_ - 1, -0.1, 3.0)));
     return;
   }
   if (ratio > 1)

@@ -211,6 +211,8 @@ Action Stepper::begin_step(std::uint64_t until) {
   turn_.is_screened = assign.limit.has_value();
   turn_.has_scaler = assign.overflow.has_scaler;
   turn_.rule = assign.rule;
+  if (assign.mode == protocol::Mode::Whole && !assign.is_extra)
+    turn_.share = static_cast<double>(assign.parts.size()) / static_cast<double>(assign.steps);
   turn_.compression = assign.encoding.compression;
   turn_.is_replay = assign.replays > 0;
   auto part = std::ranges::lower_bound(assign.parts, turn_.step, {}, &protocol::Part::step);

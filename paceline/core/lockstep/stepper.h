@@ -48,6 +48,7 @@ struct Turn {
   bool is_replay = false;    // Other workers have made the step. It has their means, and no parts.
   protocol::PartRule rule = {};
   Compression compression = Compression::Float32;
+  double share = 1;  // With whole batches, the worker's share of the round's steps.
 };
 
 // The outcome of an exchange of gradients.

@@ -318,6 +318,7 @@ std::string turn_json(const Worker& worker) {
               {"is_replay", turn.is_replay},
               {"rule", {turn.rule.least, turn.rule.multiple, static_cast<int>(turn.rule.verdict)}},
               {"compression", compression::to_string(turn.compression)},
+              {"share", turn.share},
               {"parts", std::move(parts)},
               {"next_step", worker.position().step},
               {"run_epoch", worker.run_epoch()},

@@ -38,10 +38,11 @@ void paceline_lockstep_done(const paceline::script::Parcel* state, std::uint64_t
 //
 //   {"step": 7, "mode": "exact", "is_extra": false, "is_screened": true, "parts": [[224, 10]],
 //    "is_replay": false, "rule": [1, 1, 0], "compression": "int8",
-//    "next_step": 7, "run_epoch": 0, "is_exact": true}
+//    "share": 1, "next_step": 7, "run_epoch": 0, "is_exact": true}
 //
-// The first eight describe the last turn, and `next_step` is the step of position(). The modes are
-// "alone", "exact", "coded", "local" and "whole". `run_epoch` is 2^63 when the training is over.
+// The keys up to `share` describe the last turn, and `next_step` is the step of position(). The
+// modes are "alone", "exact", "coded", "local" and "whole". `run_epoch` is 2^63 when the training
+// is over.
 const char* paceline_lockstep_turn();
 paceline::script::Parcel* paceline_lockstep_state();
 

@@ -111,6 +111,7 @@ class Assignment:
     screen: Callable[[float], object] | None = None  # Check of a gradient's norm. It says whether the script may apply the gradient.
     rule: PartRule = PartRule()
     has_scaler: bool = False  # Whether any worker of the step has a GradScaler.
+    share: float = 1.0  # With whole batches, this worker's share of the steps between two merges.
 
 
 class Reason(enum.Enum):

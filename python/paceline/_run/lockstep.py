@@ -109,7 +109,16 @@ class LockstepBackend:
         screen = self._library.paceline_lockstep_may_apply if turn["is_screened"] else None
         rule = PartRule(*turn["rule"])
         return Assignment(
-            turn["step"], turn["mode"], parts, turn["is_extra"], exchange, turn["is_replay"], screen, rule, turn["has_scaler"]
+            turn["step"],
+            turn["mode"],
+            parts,
+            turn["is_extra"],
+            exchange,
+            turn["is_replay"],
+            screen,
+            rule,
+            turn["has_scaler"],
+            share=turn["share"],
         )
 
     def upcoming(self, after: Assignment) -> Iterator[Assignment]:

@@ -212,6 +212,8 @@ class Step:
 
     def rate_factor(self, optimizer: Optimizer) -> float:
         assignment = self.turn.assignment
+        if assignment and assignment.mode == "whole":
+            return updates.whole_rate_factor(optimizer, assignment.share)
         if assignment is None or assignment.mode != "local":
             return 1.0
         positions = sum(each.end - each.begin for each in assignment.parts)
