@@ -83,7 +83,7 @@ class Gaps(tasks.Task):
     def __init__(self) -> None:
         from transformers import AutoTokenizer
 
-        self.name, self.rate, self.batch = "minilm", 5e-4, 96
+        self.name, self.rate, self.batch = "minilm", 5e-4, 192
         tokenizer = AutoTokenizer.from_pretrained(MINILM)
         tokens = torch.tensor(tokenizer(tasks.TEXT.decode(), verbose=False).input_ids)
         labels = tokens.bincount().argsort(descending=True, stable=True).argsort().clamp(max=WORDS - 1)[tokens].unfold(0, 16, 16)

@@ -228,7 +228,8 @@ class Estimator {
     });
   }
 
-  // A new worker may be very slow, so it begins with the least part.
+  // A new worker may be very slow, so it begins with the least part. Merges report two rounds late,
+  // and would need long to grow a part. So they skip that if they can.
   void make_trial(Plan& plan) const {
     plan.is_trial = true;
     const Candidates workers = members(plan);
@@ -237,8 +238,9 @@ class Estimator {
       return std::tuple(!each.time, !each.time && each.last_per_sample, each.id);
     });
     Candidates known = workers;
-    std::erase_if(known,
-                  [&](const Candidate& each) { return !each.time && each.id != anchor->id; });
+    std::erase_if(known, [&](const Candidate& each) {
+      return !each.time && each.id != anchor->id && !(each.keeps_pace && plan.mode == Mode::Local);
+    });
     if (plan.mode == Mode::Local) plan.steps = std::min(plan.steps, kTrialSteps);
     if (known.size() == workers.size()) return;
     if (plan.mode == Mode::Whole) {

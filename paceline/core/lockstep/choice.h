@@ -47,7 +47,8 @@ struct Candidate {
   bool is_trusted = true;    // Each plan needs one such worker, whose replica is the run's.
   bool has_weights = false;  // It has the run's weights, and needs no copy.
   bool has_optimizer = false;
-  bool has_base = false;                       // Merges can bring it the run's weights.
+  bool has_base = false;    // Merges can bring it the run's weights.
+  bool keeps_pace = false;  // It is not much slower than the others, though not measured yet.
   std::uint64_t largest_part = 0;              // Most positions on which it has made a few steps.
   std::optional<double> last_per_sample = {};  // seconds in its last step, with the fixed part
   double resize_seconds = 0;              // Extra time of its first step on a part of a new size.

@@ -117,6 +117,9 @@ TEST_F(Choice, ANewWorkerBeginsWithTheLeastPart) {
   EXPECT_THAT(shares_of(chosen()), ElementsAre(15, 1));
   situation.batch.prefers_pairs = true;
   EXPECT_THAT(shares_of(chosen()), ElementsAre(14, 2));
+  situation.local_steps = 2;
+  workers[1].keeps_pace = true;
+  EXPECT_THAT(shares_of(chosen()), ElementsAre(8, 8));
 }
 
 TEST_F(Choice, PartsAreEvenWhereThatCostsLittle) {

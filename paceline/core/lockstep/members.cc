@@ -378,6 +378,7 @@ std::optional<Candidate> Members::candidate(WorkerId worker, const sync::Batchin
                       .is_remote = is_remote(worker),
                       .largest_part = member.largest_part};
   candidate.is_trusted = is_trusted(worker);
+  candidate.keeps_pace = member.presence->keeps_pace && member.trials == 0;
   for (const auto& [way, seconds] : member.overheads) candidate.overheads[way] = seconds.value();
   candidate.resize_seconds = member.presence->resizes.seconds();
   candidate.sizes = member.presence->resizes.sizes();

@@ -54,6 +54,7 @@ struct Presence {
   std::uint64_t base = 0;  // Id of its base for merges, once it has all that was sent to it.
   bool is_leaving = false;
   bool is_checking = false;  // It owes the answer to a Check.
+  bool keeps_pace = false;  // It has checked whole batches sooner than the run has trained its own.
   Health health = Health::Sound;
   Standing standing = Standing::Current;
   bool is_benched = false;  // The run does not trust its gradients now.

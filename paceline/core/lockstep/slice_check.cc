@@ -37,6 +37,9 @@ void SliceCheck::take(WorkerId worker, const protocol::Finding& finding) {
   const bool was_asked = std::exchange(members_.find(worker)->is_checking, false);
   if (!was_asked && verdict == Undecided) can_repeat_ = false;
   if (was_asked && open_ && !open_->answered) open_->answered = out_.now() - began_;
+  if (was_asked)
+    members_.find(worker)->keeps_pace =
+        open_ && !open_->trained && script_.checked_batch == script_.units;
   judge(verdict, finding.text);
 }
 
