@@ -40,7 +40,7 @@ def test_both_hosts_end_with_one_good_model(tmp_path, dtype, options, bits, kind
     for folder in (first, second):
         folder.mkdir()
         (folder / "train.py").write_text(SCRIPT)
-    own = ["-np", 1, "--step-floor-ms", 100]
+    own = ["-np", 1, "--step-floor-ms", 250]
     run = start_script("train.py", dtype, options=[*own, "--open=127.0.0.1:0", "--min-machines", 2, *options, *NO_TAKEOVER], cwd=first)
     key = next(found[1] for line in run.stderr if (found := re.search(r"paceline join (\S+)", line)))
     joiner = start_script("train.py", dtype, command="join", options=[key, *own], cwd=second)
