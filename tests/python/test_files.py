@@ -24,11 +24,19 @@ def rotate(files, folder, text, temporary):
 
 
 @pytest.mark.parametrize("temporary", ["tmp", "tmp-{}"])
-def test_the_files_of_the_main_worker_stay_and_own_paths_are_written(tmp_path, temporary):
+@pytest.mark.parametrize("shares_slots", [False, True])
+def test_the_files_of_the_main_worker_stay_and_own_paths_are_written(tmp_path, monkeypatch, temporary, shares_slots):
+    def let_main_go_on(_):
+        """If two paths share a slot of the board, the other worker may wait until the main one begins its next epoch."""
+        if next(main, "done") == "done":
+            boards[0].show(Moment(epoch + 1, -1))
+
+    if shares_slots:
+        monkeypatch.setattr("paceline._run.saving._SLOTS", 1)
     for number, turns in enumerate(itertools.combinations(range(8), 4)):
         (folder := tmp_path / str(number)).mkdir()
         words = memoryview(bytearray(Board.BYTES)).cast("q")
-        boards = Board(words, True), Board(words, False, sleep=lambda _: next(main))
+        boards = Board(words, True), Board(words, False, sleep=let_main_go_on)
         workers = [SharedFiles(lambda: tmp_path, lambda each=each: each, lambda: (Moment(epoch, AFTER_LOOP), False)) for each in boards]
         for epoch in range(2):
             names = f"main{epoch}", f"other{epoch}"
