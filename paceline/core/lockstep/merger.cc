@@ -28,11 +28,19 @@ bool Merger::take(const protocol::Merged& merged, const Payload& mean) {
   return true;
 }
 
+// The script waits for this. So each block is read from memory once, and then from the cache.
 std::optional<double> Merger::to_change(std::span<float> vector, const Layout& layout) const {
-  compression::subtract(base_, vector);
-  if (!is_finite(vector)) return std::nullopt;
-  return std::sqrt(layout.squares(vector, 0, vector.size())) /
-         (1 + std::sqrt(layout.squares(base_, 0, base_.size())));
+  constexpr std::size_t kCachedFloats = 4096;
+  double change = 0;
+  double base = 0;
+  for (std::size_t at = 0; at < vector.size(); at += kCachedFloats) {
+    const std::span<float> block = vector.subspan(at, std::min(kCachedFloats, vector.size() - at));
+    compression::subtract(std::span(base_).subspan(at), block);
+    if (!is_finite(block)) return std::nullopt;
+    change += layout.squares(vector, at, at + block.size());
+    base += layout.squares(base_, at, at + block.size());
+  }
+  return std::sqrt(change) / (1 + std::sqrt(base));
 }
 
 void Merger::add_unsent(std::span<float> vector) {
