@@ -77,6 +77,7 @@ TEST(Lockstep, KeepsExactStepsAndTellsTheTruthWhenStepsAreNoisy) {
 
 TEST(Lockstep, LosesLittleToAMachineThatDoesNotHelp) {
   EXPECT_EQ(run_well(with_slowdowns({1, 50}), 0.95).stats.split->mode, Mode::Alone);
+  EXPECT_EQ(run(with_slowdowns({1, 120})).steps[1], 3U) << "three steps measure a worker";
   // Nothing is known before the first step, so that step is mostly the slow first worker's.
   EXPECT_LT(run(with_slowdowns({50, 1})).seconds, 1.25 * 300 * kBatch);
 
