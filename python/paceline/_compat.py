@@ -10,6 +10,7 @@ import copy
 import dataclasses
 import functools
 import gc
+import math
 import sys
 import traceback
 import types
@@ -86,6 +87,28 @@ def is_in_backward() -> bool:
 def gives_number(node: Any) -> bool:
     """Says whether the first result of this node of an autograd graph has no dimensions. PyTorch 2.4 does not tell."""
     return any(not each.is_nested_tensor and not each.shape for each in getattr(node, "_input_metadata", ())[:1])
+
+
+def size_of(node: Any, result: int) -> int:
+    """Returns the number of elements in a result of this node of an autograd graph, or 0 for a nested tensor."""
+    each = node._input_metadata[result]
+    return 0 if each.is_nested_tensor else math.prod(each.shape)
+
+
+def takes_mean(node: Any) -> bool:
+    """Says whether this node of an autograd graph is a mean, or a loss function that takes one."""
+    return node.name().startswith("Mean") or getattr(node, "_saved_reduction", None) == torch.nn._reduction.get_enum("mean")
+
+
+def constant_of(node: Any) -> Any:
+    """Returns the constant by which this node of an autograd graph multiplies or divides, or None. It recomputes no checkpoint."""
+    if not node.name().startswith(("MulBackward", "DivBackward")):
+        return None
+    first, second, *_ = (*(each for each, _ in node.next_functions), None)
+    name = "other" if second is None else "self" if first is None and node.name() == "MulBackward0" else None
+    is_packed = getattr(getattr(node, f"_raw_saved_{name}", None), "unpack_hook", None)
+    constant = None if is_packed else getattr(node, f"_saved_{name}", None)
+    return None if constant is None or torch.as_tensor(constant).is_complex() else constant
 
 
 def divides_by(node: Any, divisor: torch.Tensor) -> bool:

@@ -85,6 +85,13 @@ def test_a_loss_whose_parts_do_not_add_up_gets_whole_micro_batches(tmp_path):
     assert summary["exact"] and all(summary["steps"])
 
 
+def test_a_loss_that_changes_after_the_check_is_checked_again(tmp_path):
+    script = MASKED.replace("[x > 0.5]", "[(x > 0.5) | (paceline.steps() < 8)]")
+    options = "-n", 2, "--step-floor-ms", "40,60", "--set", "sync.take_over=false"
+    _, summary, _ = run(tmp_path, script, *options, engine=["--local-steps", 1])
+    assert [each["kind"] for each in summary["differences"]] == ["unchecked", "sliced_loss"]
+
+
 WHOLE = """
 import os, signal, torch, paceline
 

@@ -8,7 +8,7 @@ import threading
 
 import conftest
 import torch
-from paceline._base.backend import Assignment, Effect, Part, PartRule, Pause, Reason
+from paceline._base.backend import Assignment, Effect, Part, PartRule, Pause, Reason, Verdict
 from paceline._run.batching import Batching
 from paceline._base.environment import Settings
 from paceline._data.generators import Generators
@@ -148,9 +148,11 @@ class FakeBackend:
         pass
 
     def report(self, effect, kind, text, number=0):
-        if effect is Effect.CHECKED:
-            self.run.rule = self.run.rule._replace(verdict=number)
-        else:
+        if effect is Effect.CHECKED and number:
+            self.run.rule = self.run.rule._replace(verdict=max(number, self.run.rule.verdict))
+        if effect is Effect.CHECKED and text and number != Verdict.DIFFERS:
+            self.run.findings.setdefault((Effect.DIFFERENCE, "unchecked"), text)
+        elif effect is not Effect.CHECKED:
             self.run.findings.setdefault((effect, kind), text)
 
     def flush(self):

@@ -91,6 +91,15 @@ def test_nodes_that_give_a_number():
     assert _compat.gives_number(x.sum().grad_fn) and not _compat.gives_number(x.exp().grad_fn)
 
 
+def test_the_sizes_and_constants_of_a_graph():
+    x = torch.ones(2, 3, requires_grad=True).exp()
+    total = x.sum()
+    assert _compat.size_of(x.grad_fn, 0) == 6
+    assert [_compat.takes_mean(each.grad_fn) for each in (x.mean(), nn.MSELoss()(x, x), total)] == [True, True, False]
+    results = total * 2, torch.tensor(3.0) * total, total / 4, total * total, torch.tensor(5.0) / total
+    assert [_compat.constant_of(each.grad_fn) for each in results] == [2, 3, 4, None, None]
+
+
 def test_compiling_can_be_switched_off():
     compiled = torch.compile(lambda x: x + 1, backend=lambda *_: pytest.fail("it compiles"))
     with _compat.without_compiling():

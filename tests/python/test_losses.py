@@ -14,7 +14,7 @@ from paceline._adapters.windows import MicroBatchLoop
 from paceline._base.backend import Effect, Verdict
 from paceline._step import telemetry
 from torch import nn
-from torch.nn.functional import cross_entropy, nll_loss
+from torch.nn.functional import batch_norm, cross_entropy, nll_loss
 from torch.utils.data import DataLoader, TensorDataset, default_collate
 
 X = torch.randn(93, 4, generator=torch.Generator().manual_seed(0))
@@ -166,11 +166,34 @@ def test_a_run_admits_draws_between_epochs(draw):
 @pytest.mark.parametrize("add", [lambda term, is_on: term if is_on else 0, lambda term, is_on: is_on * term])
 def test_a_term_that_begins_after_the_check_is_unchecked(add):
     def loss(model, x, y):
-        return cross_entropy(out := model(x), y) + add(out.std(), model.session().progress.step > 6)
+        return cross_entropy(out := model(x), y) + add(out.std(), model.session().progress.step >= 3)
 
     run = FakeRun(lambda step: [8] if step < 3 else [5, 3], checks=True)
     run.train(lambda session: train(session, loss), 2)
     assert run.rule.verdict == Verdict.MEAN and differences(run) == {"unchecked"}
+
+
+def errors(model, x):
+    """Returns three errors for each sample, and a mask that the first batches lack."""
+    return (model(x) - 1).square(), (x[:, :3] > 0) | (model.session().progress.step < 5)
+
+
+@pytest.mark.parametrize(
+    ("loss", "kinds"),
+    [
+        (lambda each, mask: each[mask].mean(), {"unchecked"}),
+        (lambda each, mask: (each * mask).sum() / (mask.sum() + 1e-8), {"unchecked"}),
+        (lambda each, mask: (each * mask).mean() / mask.float().mean(), {"unchecked"}),
+        (lambda each, mask: (each.mean() - 0.1).abs(), {"unchecked"}),
+        (lambda each, mask: each[:, : 1 + mask.all()].mean() / (3 + mask.all()), set()),
+        (lambda each, mask: sum(row[: 1 + own.sum()].mean() for row, own in zip(each, mask)) / len(each), set()),
+        (lambda each, mask: batch_norm(each, None, None, training=True)[:, 0].relu().mean(), {"batch_norm"}),
+    ],
+)
+def test_a_loss_that_passes_the_check_by_chance_is_admitted(loss, kinds):
+    run = FakeRun(lambda step: [8] if step < 3 else [5, 3], checks=True)
+    run.train(lambda session: train(session, lambda model, x, _: loss(*errors(model, x)), drop_last=True), 2)
+    assert run.rule.verdict == Verdict.MEAN and differences(run) == kinds
 
 
 def test_logged_means_count_each_committed_sample_once():

@@ -33,6 +33,37 @@ class Scale(nn.Module):
         return x / self.scale if self.is_once else x
 
 
+class Centre(nn.Module):
+    """Subtracts a slow running mean, which is a frozen parameter."""
+
+    def __init__(self):
+        super().__init__()
+        self.centre = nn.Parameter(torch.zeros(16), requires_grad=False)
+
+    def forward(self, x):
+        return x - self.centre.lerp_(x.detach().mean(0), 1e-6)
+
+
+class Count(nn.Module):
+    def __init__(self):
+        super().__init__()
+        self.register_buffer("count", torch.tensor(0))
+
+    def forward(self, x):
+        self.count += len(x)
+        return x
+
+
+class Adapter(nn.Linear):
+    def __init__(self):
+        super().__init__(16, 16)
+        nn.init.zeros_(self.weight)
+
+    def forward(self, x):
+        self.change = super().forward(x)
+        return x + self.change
+
+
 def mean(model, x):
     return F.mse_loss(model(x), x)
 
@@ -43,6 +74,14 @@ def masked(model, x):
 
 def contrastive(model, x):
     return F.cross_entropy(model(x) @ model(x).T, torch.arange(len(x)))
+
+
+def total(model, x):
+    return mean(model, x) * len(x)
+
+
+def penalty(model):
+    return sum(each.square().sum() for each in model.parameters())
 
 
 def diffusion(model, x):
@@ -94,7 +133,12 @@ def attention():
         ({"loss": diffusion}, Verdict.MEAN),
         ({"loss": lambda model, x: torch.autocast("cpu")(mean)(model, x)}, Verdict.MEAN),
         ({"layer": lambda: nn.utils.parametrizations.spectral_norm(nn.Linear(16, 16))}, Verdict.MEAN),
+        ({"loss": lambda model, x: mean(model, x) + model(x).sum() * (1e-6 / len(x)) + 0 * model(x).sum()}, Verdict.MEAN),
         ({"loss": masked}, Verdict.DIFFERS),
+        ({"loss": lambda model, x: 1e-6 * model(x).std(0).sum() + mean(model, x)}, Verdict.DIFFERS),
+        ({"loss": lambda model, x: total(model, x) + 1e-6 * penalty(model)}, Verdict.DIFFERS),
+        ({"loss": lambda model, x: mean(model, x) + model[1].change.var(0).sum(), "layer": Adapter}, Verdict.DIFFERS),
+        ({"layer": Count}, Verdict.DIFFERS),
         ({"loss": contrastive, "layer": noisy}, Verdict.DIFFERS),
         ({"layer": lambda: Scale(is_once=False)}, Verdict.DIFFERS),
         ({"loss": lambda model, x: 0 * mean(model, x)}, Verdict.UNDECIDED),
@@ -113,10 +157,11 @@ def test_the_verdict(script, verdict):
 @pytest.mark.parametrize(
     "script",
     [
-        {"loss": lambda model, x: mean(model, x) * len(x)},
-        {"loss": lambda model, x: mean(model, x) * len(x) / 50, "accumulation": 2},
-        {"loss": lambda model, x: mean(model, x) * len(x), "loss_reduction": "sum"},
+        {"loss": total},
+        {"loss": lambda model, x: total(model, x) / 50, "accumulation": 2},
+        {"loss": total, "loss_reduction": "sum"},
         {"layer": lambda: Scale(is_once=True)},
+        {"layer": Adapter, "loss": lambda model, x: mean(model, x) + 0.1 * penalty(model).sqrt()},
         {"data": TensorDataset(X[:16])},
         {"data": TensorDataset(X[:32])},
         {"is_hidden": True},
@@ -128,6 +173,11 @@ def test_a_checked_run_trains_as_alone_and_shifts_no_counter(script):
     assert {effect for effect, kind in run.findings if kind != "own_output"} <= {Effect.WAITS}
     for each in results:
         torch.testing.assert_close(each, train(None, **script))
+
+
+def test_state_that_does_not_travel_is_unchecked():
+    run, _ = check(layer=Centre)
+    assert "Centre.centre" in run.findings[Effect.DIFFERENCE, "unchecked"]
 
 
 def test_the_user_may_slice_all_the_same():

@@ -10,6 +10,8 @@ namespace {
 constexpr Duration kWarmUp = std::chrono::seconds(1);  // Usual spread of the scripts' first steps.
 constexpr Duration kWaitIfForced = std::chrono::seconds(10);
 constexpr int kVerySlow = 3;
+constexpr std::uint64_t kPauseGrowth =
+    4;  // Factor between the steps of checks that workers ask for.
 // With these pauses, the steps and the copies of later checks take less than 1 % of the time.
 constexpr std::uint64_t kPauseStepsPerWorker = 1000;
 constexpr double kPauseOverCopies = 1000;
@@ -28,12 +30,17 @@ SliceCheck::SliceCheck(const protocol::Enroll& script, const Situation& situatio
       began_(out.now()),
       end_(stats.version) {}
 
-// A script that cannot be checked says so before anybody asks.
+// A script that cannot be checked says so before anybody asks. Without a verdict, a worker asks for
+// another check.
 void SliceCheck::take(WorkerId worker, const protocol::Finding& finding) {
   using enum protocol::Verdict;
   if (finding.effect != protocol::Finding::Effect::Checked) return;
-  const auto verdict = static_cast<protocol::Verdict>(
-      std::clamp<std::uint64_t>(finding.number, 1, static_cast<std::uint64_t>(Differs)));
+  const auto verdict =
+      static_cast<protocol::Verdict>(std::min(finding.number, static_cast<std::uint64_t>(Differs)));
+  if (verdict == None) {
+    is_wanted_ = true;
+    return findings_.take({protocol::Finding::Effect::Difference, "unchecked", finding.text});
+  }
   const bool was_asked = std::exchange(members_.find(worker)->is_checking, false);
   if (!was_asked && verdict == Undecided) can_repeat_ = false;
   if (was_asked && open_ && !open_->answered) open_->answered = out_.now() - began_;
@@ -72,6 +79,7 @@ bool SliceCheck::is_due(const Plan& plan, std::uint64_t step, std::uint64_t unti
   if (!slices(plan) || verdict == protocol::Verdict::Differs) return false;
   if (verdict == protocol::Verdict::None) return true;
   if (!can_repeat_ || findings_.must_wait() || step + kCheckSteps >= until) return false;
+  if (is_wanted_ && step >= kPauseGrowth * end_ && members_.behind().empty()) return true;
   if (step < end_ + std::max(end_, kPauseStepsPerWorker * plan.shares.size())) return false;
   double copies = 0;
   for (const auto& [worker, share] : plan.shares)
@@ -91,6 +99,7 @@ void SliceCheck::begin(const Plan& plan, std::span<const Candidate> candidates,
   began_ = out_.now();
   end_ = step + kCheckSteps;
   level_.clear();
+  is_wanted_ = false;
   if (trainer.capacity < script_.units) {
     return judge(protocol::Verdict::Undecided,
                  "the run has not checked that the parts of a batch add up to the whole, because a "

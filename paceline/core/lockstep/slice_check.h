@@ -59,6 +59,7 @@ class SliceCheck {
   std::uint64_t end_;         // First step after it.
   std::set<WorkerId> level_;  // Its workers, without those that had missed steps before.
   bool can_repeat_ = true;
+  bool is_wanted_ = false;  // A worker has seen a loss that the last check has not covered.
 };
 
 }  // namespace paceline::core::lockstep

@@ -38,7 +38,10 @@ def _middle(*args: Any, **kwargs: Any) -> int:
     return sum(bounds[-2:]) // 2
 
 
-def _batch_norm(usual: _Function, inputs: torch.Tensor, weight: Any, bias: Any, mean: Any, variance: Any, _: bool, *rest: Any) -> Any:
+def _batch_norm(notify: _Function, usual: _Function, inputs: torch.Tensor, weight: Any, bias: Any, *args: Any) -> Any:
+    mean, variance, is_training, *rest = args
+    if is_training and len(inputs) > 1:  # Weight standardisation has a batch of one.
+        notify()
     if mean is None:
         mean = (inputs if weight is None else weight).new_zeros(inputs.shape[1])
         variance = mean + 1
@@ -52,7 +55,6 @@ def _attention(usual: _Function, *args: Any, dropout_p: float = 0.0, **kwargs: A
 _REPLACEMENTS: list[tuple[object, tuple[str, ...], _Function]] = [
     (functional, _DROPOUTS, lambda usual, input, *_, **__: input.clone()),
     (functional, ("scaled_dot_product_attention",), _attention),
-    (torch, ("batch_norm",), _batch_norm),
     (torch, ("rand", "rand_like", "randn", "randn_like"), _draw(lambda *_, **__: _UNIFORM)),
     (torch, ("randint", "randint_like"), _draw(_middle)),
     (torch, ("randperm",), _draw(lambda n, **_: torch.arange(n))),
@@ -65,7 +67,7 @@ _REPLACEMENTS: list[tuple[object, tuple[str, ...], _Function]] = [
 
 
 @contextlib.contextmanager
-def fixed_draws() -> Iterator[None]:
+def fixed_draws(on_batch_norm: Callable[[], None] = lambda: None) -> Iterator[None]:
     """Replaces PyTorch's functions in the block. A `TorchFunctionMode` would miss what checkpointing repeats in the backward pass."""
     process, calls_left = os.getpid(), _MAX_CALLS
 
@@ -81,7 +83,7 @@ def fixed_draws() -> Iterator[None]:
     with contextlib.ExitStack() as undo:
         undo.callback(torch.set_rng_state, torch.get_rng_state())
         torch.default_generator.manual_seed(SEED)
-        for owner, names, replacement in _REPLACEMENTS:
+        for owner, names, replacement in (*_REPLACEMENTS, (torch, ("batch_norm",), functools.partial(_batch_norm, on_batch_norm))):
             for name in names:
                 usual = getattr(owner, name)
                 if name in vars(owner):

@@ -26,6 +26,12 @@ def has_values(tensor: torch.Tensor) -> bool:
     return not is_lazy(tensor) and not tensor.is_meta
 
 
+def sample_of(tensor: torch.Tensor) -> torch.Tensor:
+    """Returns a copy of a few fixed values, without waiting for their device."""
+    row = tensor.detach().view(-1) if tensor.is_contiguous() else tensor.detach()[(0,) * (tensor.ndim - 1)]
+    return row[:: max(1, len(row) // _SAMPLED_VALUES)][:_SAMPLED_VALUES].clone()
+
+
 class Chunk:
     """Tensors or slices that have one device and type, and follow each other in the vector. They cross in one transfer."""
 
@@ -265,9 +271,7 @@ class FlatModel:
     def sample(self, tensors: int = _SAMPLED_TENSORS) -> list[torch.Tensor]:
         """Returns copies of a few fixed weights, without waiting for their device."""
         stride = max(1, len(self.parameters) // tensors)
-        chosen = [each.detach() for each in self.parameters[::-stride][:tensors]]
-        rows = [each.view(-1) if each.is_contiguous() else each[(0,) * (each.ndim - 1)] for each in chosen]
-        return [each[:: max(1, len(each) // _SAMPLED_VALUES)][:_SAMPLED_VALUES].clone() for each in rows]
+        return [sample_of(each) for each in self.parameters[::-stride][:tensors]]
 
     def reset_broken_statistics(self) -> None:
         """A forward pass on a bad machine leaves NaN in the running statistics, and no later batch removes it."""

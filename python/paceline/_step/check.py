@@ -6,7 +6,7 @@ import contextlib
 import dataclasses
 import functools
 import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 import numpy
@@ -19,22 +19,36 @@ from paceline._data.draws import SEED, fixed_draws
 from paceline._data.generators import Generators
 from paceline._data.reader import Reader, repeatable
 from paceline._state.replica import Replica
+from paceline._state.tensors import sample_of
+from paceline._step.cursor import CHECK_TURNS
 from paceline._step.gradients import GradientAverager
+from paceline._step.graphs import Term, terms_of
 from paceline._step.setup import Setup
 
-TURNS = 3  # The whole batch and two parts. The run makes as many steps meanwhile (kCheckSteps).
 _COLUMNS = 61  # Numbers in the sketch of a tensor.
 _FLOAT32, _TF32, _HALF = 1e-3, 1e-2, 5e-2  # Relative errors that rounding explains.
 _BUFFERS = -1  # Key of the buffers, beside the numbers of the backward passes.
+_UNSHARED = -2  # Key of the changes that no exchange averages: those of integer buffers, and those after the last backward pass.
+_MOST_TERMS = 6  # Each one costs a backward pass.
+_NUDGE = 0.02  # Upper bound for the values that replace a parameter of zeros.
+
+_Key = int | tuple[int, ...]  # A term has a tuple.
 
 
 @dataclasses.dataclass
 class _Reading:
     """What one pass has shown."""
 
-    sketches: dict[int, torch.Tensor] = dataclasses.field(default_factory=dict)
-    weights: dict[int, float] = dataclasses.field(default_factory=dict)  # Weights that an exchange would give them.
+    sketches: dict[_Key, torch.Tensor] = dataclasses.field(default_factory=dict)
+    weights: dict[_Key, float] = dataclasses.field(default_factory=dict)  # Weights that an exchange would give them.
+    factors: dict[_Key, float] = dataclasses.field(default_factory=dict)  # Factors that the sketches of the terms lack.
     generators: str = ""  # States after the pass. They differ if the script draws for each sample.
+
+    def has_term(self, key: _Key) -> bool:
+        return key in self.factors and key in self.sketches and bool(self.sketches[key].isfinite().all())
+
+    def with_factors(self) -> _Reading:
+        return dataclasses.replace(self, sketches={key: each * self.factors.get(key, 1.0) for key, each in self.sketches.items()})
 
 
 class SliceCheck:
@@ -42,14 +56,22 @@ class SliceCheck:
 
     A script may initialise buffers from its first batch, so the later turns begin with the buffers that the first one has left.
     Only if the parts do not add up, or change buffers, does a fourth turn repeat the whole batch. That tells noise from a wrong loss.
+    Parameters of zeros hide what comes after them, so they get small values. Small terms of a loss get their own backward passes.
     """
 
-    def __init__(self, setup: Setup, backend: Backend, replica: Replica, gradients: GradientAverager) -> None:
+    def __init__(self, setup: Setup, backend: Backend, replica: Replica, gradients: GradientAverager, on_norm: Callable[[], None]) -> None:
         self._setup, self._backend, self._replica, self._gradients = setup, backend, replica, gradients
         self._passes: list[Pass] = []  # The measured pass of each turn. Empty unless a check is open.
         self._readings: list[_Reading] = []
         self._reading = _Reading()  # of the present turn
-        self._buffers: list[torch.Tensor] = []
+        self._term: _Key | None = None  # Key of the running backward pass, if it is that of a term.
+        self._on_norm = on_norm
+        self._buffers: list[torch.Tensor] = []  # Values after the first turn.
+        self._exchanged: list[torch.Tensor] = []  # Values at the last backward pass.
+        self._layers: set[torch.nn.Module] = set()  # Layers that the first turn has called, also outside the model.
+        self._state: dict[tuple[torch.nn.Module, str], torch.Tensor] = {}  # Samples of what a forward pass must not change.
+        self._zeros: list[torch.Tensor] = []
+        self._doubt = ""
         self._reader: Reader | None = None
         self._open: contextlib.ExitStack | None = None
         self._tolerance = _FLOAT32 if replica.model.parameters[0].is_cpu else _TF32
@@ -61,25 +83,25 @@ class SliceCheck:
         """The measured passes from the present turn on."""
         return self._passes[len(self._readings) :]
 
-    def begin(self, rule: PartRule) -> None:
+    def begin(self, rule: PartRule, batch: Any) -> None:
         """The sizes of the parts have no common divisor if possible. Otherwise their labels could be in proportion by chance."""
-        setup = self._setup
-        assert setup.order
         self.cancel()
-        batch = setup.order.any_batch(self._replica.progress.epoch)[: setup.cutter.limit or None]
+        batch = batch[: self._setup.cutter.limit or None]
         size = len(batch)
         cuts = [each for each in range(rule.least, size // 2 + 1) if each % rule.multiple == 0]
         if not cuts:
-            return self._give_up("the first batch is too small")
+            return self._give_up("the batch is too small")
         cut = min(cuts, key=lambda each: (each == 1, math.gcd(each, size), abs(3 * each - size)))
         parts = (Pass(each, len(each) / size, updates=False, whole=batch) for each in (batch[:cut], batch[cut:]))
         self._passes = [Pass(batch, 1.0, updates=False), *parts]
+        self._zeros = [each for each in self._replica.model.parameters if not each.any()]
 
     def cancel(self) -> None:
         self.end_pass()
         if self._reader:
             self._reader.end_epoch()
         self._passes, self._readings, self._buffers, self._reader = [], [], [], None
+        self._layers, self._doubt = set(), ""
 
     def read(self, one: Pass) -> Any:
         """Returns the same samples in each turn, whatever the augmentation draws."""
@@ -98,6 +120,17 @@ class SliceCheck:
             self._open.enter_context(self._without_noise())
             self._open.enter_context(self._measuring())
 
+    def before_backward(self, roots: Sequence[Any]) -> None:
+        if not self._open:
+            return
+        self._exchanged = [each.clone() for each in self._replica.model.buffers()]
+        before, self._state = self._state, {}
+        for (layer, name), new in self._read_state().items() if before else ():
+            if (old := before.get((layer, name), new)).shape == new.shape and not torch.allclose(old, new, 1e-5, 0, equal_nan=True):
+                what = f"the forward pass changes {type(layer).__name__}.{name}, and the workers do not average that change"
+                self._doubt = f"{what}. Make it a persistent buffer of a model that paceline.prepare() gets"
+        self._measure_terms(terms_of(roots))
+
     def end_pass(self) -> None:
         if self._open:
             self._open.close()
@@ -108,16 +141,17 @@ class SliceCheck:
         self._readings.append(self._reading)
         if self.passes:
             return
-        first, *parts = self._readings[:TURNS]
-        whole = self._readings[-1] if len(self._readings) > TURNS else first
-        if not any(each.nan_to_num(0, 0, 0).any() for key, each in whole.sketches.items() if key != _BUFFERS):
+        first, *parts = self._readings[:CHECK_TURNS]
+        whole = self._readings[-1] if len(self._readings) > CHECK_TURNS else first
+        if not any(each.nan_to_num(0, 0, 0).any() for key, each in whole.sketches.items() if key not in (_BUFFERS, _UNSHARED)):
             return self._give_up("the gradient of the first batch is zero or not finite")
         verdict = self._compare(whole, parts)
         changes_buffers = any(_BUFFERS in each.sketches for each in parts)
-        if whole is first and (verdict is Verdict.DIFFERS or changes_buffers):
+        are_buffers_alike = self._adds_up(parts[0], parts[1:], _UNSHARED)
+        if whole is first and (verdict is Verdict.DIFFERS or changes_buffers or not are_buffers_alike):
             self._passes.append(dataclasses.replace(self._passes[0]))
-        elif verdict is not Verdict.DIFFERS and self._adds_up(whole, parts, _BUFFERS):
-            self._report(verdict, "")
+        elif verdict is not Verdict.DIFFERS and are_buffers_alike and self._adds_up(whole, parts, _BUFFERS):
+            self._report(verdict, self._doubt)
         elif any(each.generators != whole.generators for each in parts) or not self._repeats(first, whole):
             self._give_up("the script computes something else each time that it gets the same samples")
         elif verdict is Verdict.DIFFERS:
@@ -129,12 +163,17 @@ class SliceCheck:
 
     @contextlib.contextmanager
     def _without_noise(self) -> Iterator[None]:
-        with Generators().preserved(), _compat.without_compiling(), fixed_draws(), contextlib.ExitStack() as undo:
+        with Generators().preserved(), _compat.without_compiling(), fixed_draws(self._on_norm), contextlib.ExitStack() as undo:
             Generators().seed(SEED)
             for layer in (each for module in self._replica.model.modules for each in module.modules()):
                 if isinstance(layer, torch.nn.RNNBase):
                     undo.callback(setattr, layer, "dropout", layer.dropout)
                     layer.dropout = 0.0
+            generator = torch.Generator().manual_seed(SEED)
+            for each in self._zeros:
+                nudge = (torch.rand(each.shape, generator=generator, device="cpu") * _NUDGE).to(each)
+                each.data.add_(nudge)
+                undo.callback(lambda each, nudge: each.data.sub_(nudge), each, nudge)
             yield
 
     @contextlib.contextmanager
@@ -143,27 +182,60 @@ class SliceCheck:
         self._reading = reading
         if self._readings:
             _compat.copy_all(list(model.all_buffers().values()), self._buffers)
-        before = [each.clone() for each in model.buffers()]
+        before = self._exchanged = [each.clone() for each in model.buffers()]
+        self._state = self._read_state() if self._readings else {}
         with torch.nn.modules.module.register_module_forward_pre_hook(self._on_forward), contextlib.ExitStack() as hooks:
             for number, each in enumerate(model.parameters):
                 if each.requires_grad:
                     hooks.enter_context(each.register_hook(functools.partial(self._on_gradient, number)))
             yield
-        if not all(map(torch.equal, before, model.buffers())):
-            changes = [_sketch(torch.where(new == old, 0, new - old)) for old, new in zip(before, model.buffers())]
-            reading.sketches[_BUFFERS], reading.weights[_BUFFERS] = torch.stack(changes), self._gradients.weight
-        if not self._readings:
+        self._note_changes(_BUFFERS, before, model.buffers())
+        if self._readings:
+            counts = [(old, new) for old, new in zip(self._buffers, model.all_buffers().values()) if not new.is_floating_point()]
+            self._note_changes(_UNSHARED, self._exchanged + [old for old, _ in counts], model.buffers() + [new for _, new in counts])
+        else:
             self._buffers = [each.clone() for each in model.all_buffers().values()]
         reading.generators = repr([each.tolist() if torch.is_tensor(each) else each for each in Generators().states()])
 
+    def _note_changes(self, key: int, before: list[torch.Tensor], after: list[torch.Tensor]) -> None:
+        if not all(map(torch.equal, before, after)):
+            changes = [_sketch(torch.where(new == old, 0, new.float() - old.float())) for old, new in zip(before, after)]
+            self._reading.sketches[key], self._reading.weights[key] = torch.stack(changes), self._gradients.weight
+
+    def _read_state(self) -> dict[tuple[torch.nn.Module, str], torch.Tensor]:
+        """Samples the parameters, and the buffers that do not travel."""
+        shared = {each.data_ptr() for each in self._replica.model.buffers()}
+        layers = {each for layer in self._layers for each in layer.modules()}
+        named = ((layer, *each) for layer in layers for each in (*layer.named_parameters("", False), *layer.named_buffers("", False)))
+        return {(layer, name): sample_of(each).float() for layer, name, each in named if _is_plain(each) and each.data_ptr() not in shared}
+
+    def _measure_terms(self, terms: list[Term]) -> None:
+        """The script's own backward pass shows the term with the largest factor. Many terms are grouped by their factors."""
+        groups: dict[float, list[Term]] = {}
+        for number, each in enumerate(terms):
+            groups.setdefault(number if len(terms) <= _MOST_TERMS else each.factor, []).append(each)
+        largest = max(groups.values(), key=lambda each: abs(each[0].factor), default=[])
+        parameters = [each for each in self._replica.model.parameters if each.requires_grad]
+        for number, group in enumerate(list(groups.values())[:_MOST_TERMS]):
+            if group is largest or not group[0].factor:
+                continue
+            key = self._term = self._gradients.backward_passes, len(terms), number
+            seeds = [self._gradients.loss_scale() / torch.tensor(math.prod(map(float, each.divisors), start=1.0)) for each in group]
+            with contextlib.suppress(RuntimeError):  # Reentrant checkpointing allows no such pass.
+                torch.autograd.grad([each.edge for each in group], parameters, seeds, retain_graph=True, allow_unused=True)
+                self._reading.factors[key] = group[0].factor
+            self._term = None
+
     def _on_forward(self, layer: torch.nn.Module, _: object) -> None:
+        if not self._readings:
+            self._layers.add(layer)
         for each in layer.parameters(recurse=False):
             self._replica.averages.note_use(each)
             if each.dtype.itemsize < 4 or (not each.is_meta and torch.is_autocast_enabled(each.device.type)):
                 self._tolerance = _HALF
 
     def _on_gradient(self, number: int, gradient: torch.Tensor | None) -> None:
-        reading, key = self._reading, self._gradients.backward_passes
+        reading, key = self._reading, self._term or self._gradients.backward_passes
         if key not in reading.sketches:
             reading.sketches[key] = torch.zeros(len(self._replica.model.parameters), _COLUMNS, dtype=torch.float64, device="cpu")
         if gradient is not None:
@@ -171,20 +243,25 @@ class SliceCheck:
         reading.weights[key] = self._gradients.weight
 
     def _compare(self, whole: _Reading, parts: Sequence[_Reading]) -> Verdict:
-        keys = {key for each in (whole, *parts) for key in each.sketches} - {_BUFFERS}
-        if all(self._adds_up(whole, parts, key) for key in keys):
-            return Verdict.MEAN
-        is_sum = self._setup.loss_reduction == "mean" and all(self._adds_up(whole, parts, key, is_sum=True) for key in keys)
-        return Verdict.SUM if is_sum else Verdict.DIFFERS
+        """A term's factor may follow the size of the batch, or a counter of the loop. So the term may add up with it or without it."""
+        readings = whole, *parts
+        passes = {key for each in readings for key in each.sketches if isinstance(key, int) and key >= 0}
+        terms = [key for key in whole.factors if all(each.has_term(key) for each in readings)]
+        scaled_whole, *scaled_parts = (each.with_factors() for each in readings)
+        for verdict in (Verdict.MEAN, Verdict.SUM) if self._setup.loss_reduction == "mean" else (Verdict.MEAN,):
+            adds_up = functools.partial(self._adds_up, is_sum=verdict is Verdict.SUM)
+            if all(adds_up(whole, parts, key) or adds_up(scaled_whole, scaled_parts, key) for key in (*passes, *terms)):
+                return verdict
+        return Verdict.DIFFERS
 
     def _repeats(self, first: _Reading, again: _Reading) -> bool:
         """A first pass that has changed buffers need not give the same gradient again."""
         return _BUFFERS in first.sketches or self._compare(first, [again]) is not Verdict.DIFFERS
 
-    def _adds_up(self, whole: _Reading, parts: Sequence[_Reading], key: int, is_sum: bool = False) -> bool:
+    def _adds_up(self, whole: _Reading, parts: Sequence[_Reading], key: _Key, is_sum: bool = False) -> bool:
         parts = [each for each in parts if each.weights.get(key)]
         if not parts or key not in whole.sketches:
-            return not parts and key == _BUFFERS
+            return not parts and (key == _BUFFERS or (key == _UNSHARED and key not in whole.sketches))
         total = sum(each.weights[key] for each in parts)
         terms = torch.stack([each.sketches[key] * (1 if is_sum else each.weights[key] / total) for each in parts])
         counts = whole.sketches[key].isfinite()
@@ -208,6 +285,11 @@ class SliceCheck:
     def _report(self, verdict: Verdict, text: str) -> None:
         self.cancel()
         self._backend.report(Effect.CHECKED, "slicing", text, verdict)
+
+
+def _is_plain(tensor: torch.Tensor) -> bool:
+    is_dense = type(tensor) in (torch.Tensor, torch.nn.Parameter) and tensor.layout == torch.strided and not tensor.is_meta
+    return is_dense and tensor.is_floating_point()
 
 
 def _sketch(tensor: torch.Tensor) -> torch.Tensor:

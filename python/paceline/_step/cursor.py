@@ -5,7 +5,7 @@ from __future__ import annotations
 import dataclasses
 import itertools
 from collections.abc import Iterator, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from paceline._base.backend import ENDLESS, TRAINING_OVER, Assignment, Backend, Effect, Part, PartRule, Pause, Reason
 from paceline._data.division import Pass
@@ -13,11 +13,14 @@ from paceline._data.generators import mix_seed, seed_apart
 from paceline._data.order import Order
 from paceline._data.stream import Stream
 from paceline._state.replica import Progress, Replica
-from paceline._step.check import TURNS, SliceCheck
 from paceline._step.setup import Setup
 from paceline._step.shuffle import SeedVote
 from paceline._step.skips import report_disagreement
 
+if TYPE_CHECKING:
+    from paceline._step.check import SliceCheck
+
+CHECK_TURNS = 3  # The whole batch and two parts. The run makes as many steps meanwhile (kCheckSteps).
 _CHECK = Assignment(0, "alone", [])  # Stands for the next turn of a check.
 
 
@@ -92,6 +95,7 @@ class Cursor:
         self.awaited: Assignment | None = None  # Result of `await_turn`, until its turn begins.
         self.rule = PartRule()
         self._check_turns = 0  # Turns that the open check has had in this epoch.
+        self._doubtful: Any = None  # Batch for the next check.
         self._is_attached = False
 
     def attach(self, setup: Setup, backend: Backend, replica: Replica, check: SliceCheck) -> None:
@@ -183,6 +187,12 @@ class Cursor:
         self.has_had_turn = True
         return Turn(self.progress.step, self.epoch, 0, [Pass(batch, 0.0, updates=False)] * passes, None)
 
+    def check_next(self, turn: Turn, one: Pass) -> None:
+        """The next check takes the batch that this pass was a part of."""
+        if self._setup.order and turn.counts and turn.assignment and (window := self._window(turn.assignment.step)):
+            number = next((number for number, each in enumerate(turn.passes) if each is one), 0)
+            self._doubtful = window[number * len(window) // len(turn.passes)] if one.whole is None else one.whole
+
     def passes_after(self, turn: Turn, one: Pass) -> Iterator[Pass]:
         own = itertools.islice(itertools.dropwhile(lambda each: each is not one, turn.passes), 1, None)
         if turn.is_check:
@@ -201,7 +211,7 @@ class Cursor:
             self.awaited = None
             return awaited
         # A script may count its iterations, so a check goes on in the next epoch if this one is short.
-        is_full = self._setup.has_own_loop and self._check_turns >= self._setup.epoch_steps and self._setup.epoch_steps < TURNS
+        is_full = self._setup.has_own_loop and self._check_turns >= self._setup.epoch_steps and self._setup.epoch_steps < CHECK_TURNS
         if self.is_in_epoch and self._check.passes and not is_full:
             return _CHECK
         while self.is_in_epoch and self.epoch >= max(self.progress.epoch, self.run_epoch):
@@ -214,7 +224,7 @@ class Cursor:
                 return answer
             if answer.reason is Reason.CHECK:
                 self._obey(answer.rule)
-                self._check.begin(answer.rule)
+                self._begin_check()
                 self._check_turns = 0
                 return self._ask(may_read)
             self._take(answer)
@@ -234,6 +244,15 @@ class Cursor:
             least = -(-max(division.least, rule.least) // rule.multiple) * rule.multiple
             division = dataclasses.replace(division, least=min(least, max(1, division.batch_size)))
             self._setup = dataclasses.replace(self._setup, division=division)
+
+    def _begin_check(self) -> None:
+        """A later check takes a recent batch, because a loader without a shuffle always begins with the same one."""
+        order, progress, batch = self._setup.order, self.progress, self._doubtful
+        assert order
+        if batch is None and isinstance(order, Order) and progress.step > progress.epoch_start:
+            batch = next(iter(self._window(progress.step - progress.run_start - 1)), None)
+        self._check.begin(self.rule, order.any_batch(progress.epoch) if batch is None else batch)
+        self._doubtful = None
 
     def _check_turn(self) -> Turn:
         """Small dummies fill the window of a script that counts its batches."""
@@ -268,7 +287,7 @@ class Cursor:
         elif pause.reason is Reason.RESTORED:
             self.restores += 1
             if self._check.passes:
-                self._check.begin(self.rule)
+                self._begin_check()
             self.run_epoch = self.progress.epoch
             if not self._setup.order and pause.step:  # A worker that starts again must not draw the same data again.
                 seed_apart(pause.step * 1009)

@@ -14,11 +14,11 @@ from paceline._base import transfers
 from paceline._base.backend import Backend, Effect
 from paceline._data.division import Pass
 from paceline._state.replica import Replica
-from paceline._step.graphs import GraphWatch, reached
+from paceline._step.check import SliceCheck
+from paceline._step.graphs import CROSS_ENTROPY, GraphWatch, reached
 from paceline._step.setup import Setup
 from paceline._step.step import Step
 
-_KEY = "paceline.term"  # in the metadata of an autograd node
 _NO_LABELS = 1e-9  # Weight of a part without labels. A total of 0 would clear the gradients of earlier batches.
 _FIRST_TURNS = 8  # Turns that may wait for the device, and read the whole graph.
 _FIX = "If the whole loss is a mean over n labels, call paceline.weight(n) before backward()"
@@ -26,7 +26,7 @@ _FIX = "If the whole loss is a mean over n labels, call paceline.weight(n) befor
 _thread = threading.local()  # Its `weigher` is set during a pass.
 
 
-class _Term(NamedTuple):
+class _Mean(NamedTuple):
     """One call of `cross_entropy` or `nll_loss` that takes a mean."""
 
     denominator: torch.Tensor
@@ -47,11 +47,11 @@ class LossWeigher:
     the weight is that of any other loss. Where no weight is right, the weigher asks the run to keep each batch whole.
     """
 
-    def __init__(self, setup: Setup, backend: Backend, replica: Replica) -> None:
-        self._setup, self._replica = setup, replica
+    def __init__(self, setup: Setup, backend: Backend, replica: Replica, check: SliceCheck) -> None:
+        self._setup, self._replica, self._check = setup, replica, check
         self._report = functools.cache(backend.report)
-        self._graphs = GraphWatch(replica.model, self._report)
-        self._seen: list[tuple[Pass, int, list[_Term], bool]] = []  # This turn's passes, their samples and terms, and `_is_weighed`.
+        self._graphs = GraphWatch(replica.model, backend)
+        self._seen: list[tuple[Pass, int, list[_Mean], bool]] = []  # This turn's passes, their samples and terms, and `_is_weighed`.
         self._weights: list[torch.Tensor] = []  # Weights of this turn's pieces.
         self._turns = 0
         self._is_mixed = False  # Whether the loss has other terms that depend on the samples.
@@ -73,7 +73,7 @@ class LossWeigher:
     def ignores(self, loss: torch.Tensor, count: torch.Tensor) -> bool:
         """Says whether the loss takes its own mean, and does not divide by a framework's count of labels."""
         nodes = _reached([loss.grad_fn] if self._has_terms else [])
-        return any(_KEY in each.metadata for each in nodes) and not any(_compat.divides_by(each, count) for each in nodes)
+        return any(CROSS_ENTROPY in each.metadata for each in nodes) and not any(_compat.divides_by(each, count) for each in nodes)
 
     def on_loss(self, loss: torch.Tensor, inputs: torch.Tensor, labels: torch.Tensor, weights: torch.Tensor | None, ignored: int) -> None:
         if labels.is_floating_point():  # With probabilities, PyTorch divides by the number of labels.
@@ -88,17 +88,32 @@ class LossWeigher:
         node: Any = loss.grad_fn
         if node:
             is_compiled = self._step.turn.is_check and _compat.is_in_compiled_function()
-            node.metadata[_KEY] = _Term(denominator, transfers.number(denominator), labels.numel(), weights is not None, is_compiled)
+            node.metadata[CROSS_ENTROPY] = _Mean(denominator, transfers.number(denominator), labels.numel(), weights is not None, is_compiled)
             self._has_terms = True
 
     def before_backward(self, losses: Iterable[object]) -> None:
         step, one, roots = self._step, self._pass, [getattr(each, "grad_fn", None) for each in losses]
+        if self._has_terms and not self._is_left_to_script and not step.is_sum:
+            self._weigh_backward(_reached(roots))
         if one.weight and self._setup.checked_batch:
-            self._graphs.before_backward(roots, step.turn, one)
-        if not self._has_terms or self._is_left_to_script or step.is_sum:
-            return
-        nodes = _reached(roots)
-        terms: list[_Term] = [each.metadata[_KEY] for each in nodes if _KEY in each.metadata]
+            self._graphs.before_backward(roots, step.turn, one, self._samples, not (self._is_left_to_script or self._are_labels_counted))
+            self._check.before_backward(roots)
+
+    def end_turn(self, step: Step) -> Pass | None:
+        """Judges the turn's weights, and returns a pass whose batch needs a check. An exchange has waited for the device already."""
+        seen, self._seen, self._weights, _thread.weigher = self._seen, [], [], None
+        self._turns += bool(seen)
+        assignment = step.turn.assignment
+        if self._setup.checked_batch and (self._turns <= _FIRST_TURNS or assignment is None or assignment.exchange):
+            for one, samples, terms, is_weighed in seen:
+                is_simple = not self._is_mixed and all(float(each.on_host) == float(terms[0].on_host) for each in terms[1:])
+                if not (is_weighed and is_simple) and not all(each.is_even(samples) for each in terms):
+                    self._handle_uneven(step, one)
+        return self._graphs.end_turn(step.turn)
+
+    def _weigh_backward(self, nodes: set[Any]) -> None:
+        step, one = self._step, self._pass
+        terms: list[_Mean] = [each.metadata[CROSS_ENTROPY] for each in nodes if CROSS_ENTROPY in each.metadata]
         if not terms and self._is_weighed:
             step.weigh(one.weight)
         if not terms or (self._are_labels_counted and not any(each.has_class_weights for each in terms)):
@@ -109,19 +124,7 @@ class LossWeigher:
         if one.weight:
             self._seen.append((one, self._samples, terms, self._is_weighed))
 
-    def end_turn(self, step: Step) -> None:
-        """Judges the turn's weights. An exchange has waited for the device already."""
-        seen, self._seen, self._weights, _thread.weigher = self._seen, [], [], None
-        self._turns += bool(seen)
-        self._graphs.end_turn(step.turn)
-        assignment = step.turn.assignment
-        if self._setup.checked_batch and (self._turns <= _FIRST_TURNS or assignment is None or assignment.exchange):
-            for one, samples, terms, is_weighed in seen:
-                is_simple = not self._is_mixed and all(float(each.on_host) == float(terms[0].on_host) for each in terms[1:])
-                if not (is_weighed and is_simple) and not all(each.is_even(samples) for each in terms):
-                    self._handle_uneven(step, one)
-
-    def _weigh(self, terms: list[_Term]) -> bool:
+    def _weigh(self, terms: list[_Mean]) -> bool:
         """Returns False if the pass still counts by its samples."""
         step, one, division = self._step, self._pass, self._setup.division
         if any(each.is_compiled for each in terms):
@@ -156,12 +159,12 @@ class LossWeigher:
 
 def _reached(roots: Iterable[Any]) -> set[Any]:
     """Returns the nodes of the graph from the roots down to the terms."""
-    return reached(roots, lambda node: _KEY not in node.metadata)
+    return reached(roots, lambda node: CROSS_ENTROPY not in node.metadata)
 
 
 def _has_other_terms(nodes: set[Any]) -> bool:
     """Another term shares activations with the cross entropy. A penalty on the weights shares only leaves, and suits any weight."""
-    below = _reached(each for node in nodes if _KEY in node.metadata for each, _ in node.next_functions)
+    below = _reached(each for node in nodes if CROSS_ENTROPY in node.metadata for each, _ in node.next_functions)
     return any(each.next_functions for each in nodes & below)
 
 

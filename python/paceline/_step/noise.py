@@ -25,6 +25,7 @@ class NoiseWatch:
         self._report = functools.cache(backend.report)
         self._device = replica.model.parameters[0].device
         self._norms = [each for model in replica.model.modules for each in model.modules() if isinstance(each, _compat.BatchNorm)]
+        self._has_own_norm = False  # Whether a check has seen batch statistics while none of these layers took any.
         self._states: list[object] = []  # Empty between two comparisons.
         self._watches_draws = backend.replicates
         self._is_lone = setup.settings.rank == 0  # Whether this worker has had exactly the passes of the script alone.
@@ -68,8 +69,14 @@ class NoiseWatch:
             )
             self._report(Effect.NOTE, "own_output", text)
 
+    def note_batch_norm(self) -> None:
+        self._has_own_norm = self._has_own_norm or not self._has_norm()
+
+    def _has_norm(self) -> bool:
+        return self._has_own_norm or any(each.training or not each.track_running_stats for each in self._norms)
+
     def _check_norms(self, turn: Turn) -> None:
-        if self._trains(turn) and not self._is_whole(turn) and any(each.training or not each.track_running_stats for each in self._norms):
+        if self._trains(turn) and not self._is_whole(turn) and self._has_norm():
             self._report(Effect.DIFFERENCE, "batch_norm", "batch norm has taken its statistics from each worker's share")
 
     def _trains(self, turn: Turn) -> bool:

@@ -328,7 +328,8 @@ class Session:
             self.step = None
             self._failures.end_turn(self.setup)
             self.counters.end_pass(step)
-            self.losses.end_turn(step)
+            if doubtful := self.losses.end_turn(step):
+                self.cursor.check_next(step.turn, doubtful)
             self._noise.end_turn(step.turn, self.recorder.has_logged)
             if step.turn.is_check:
                 self._check.end_turn()
@@ -526,9 +527,9 @@ class Session:
         scales = setup.loss_reduction == "sum" or (is_coded and setup.division.accumulation > 1)
         scales |= setup.has_own_loop and not setup.division.keeps_passes
         self._joined = backend, replica, GradientAverager(replica.model, components.scalers, scales, overlaps=not is_coded)
-        self.losses = LossWeigher(setup, backend, replica)
         self._noise = NoiseWatch(setup, backend, replica, any(each["name"].startswith(AUGMENTED) for each in self._profile["facts"]))
-        self._check = SliceCheck(setup, *self._joined)
+        self._check = SliceCheck(setup, *self._joined, self._noise.note_batch_norm)
+        self.losses = LossWeigher(setup, backend, replica, self._check)
         self.cursor.attach(setup, backend, replica, self._check)
         return self._joined
 

@@ -242,6 +242,10 @@ class Step:
                 gradients.weight = 1.0
         if gradients.is_pending:
             gradients.average()
+        has_skipped = self._vote.earlier if gradients.backward_passes else not self.has_stepped
+        if has_skipped and gradients.vote and self.is_in_part and turn.weight and not gradients.is_void:
+            text = "all workers have skipped their parts of a batch. If the script decides that by its samples, use --split-batches off"
+            self._backend.report(Effect.DIFFERENCE, "unchecked", text)
         is_void = gradients.is_void or (self._code is not None and not self._code.end_turn(self.has_updated))
         self._pass, self._was_void = None, None if turn.is_partial else is_void
         if not self.may_commit or not self._has_gradient:
