@@ -163,6 +163,16 @@ def test_a_run_admits_draws_between_epochs(draw):
     assert differences(run) == {"random_draws"}
 
 
+def test_all_workers_draw_the_settings_of_a_further_training_as_alone():
+    def script(session):
+        random.seed(1)
+        train(session, epochs=(0, 1), shuffle=True)
+        return random.random(), torch.rand(())
+
+    run = FakeRun(lambda _: [5, 3])
+    assert run.train(script, 2) == [script(None)] * 2 and not differences(run)
+
+
 @pytest.mark.parametrize("add", [lambda term, is_on: term if is_on else 0, lambda term, is_on: is_on * term])
 def test_a_term_that_begins_after_the_check_is_unchecked(add):
     def loss(model, x, y):

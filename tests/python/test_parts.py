@@ -48,6 +48,7 @@ def differences(run):
     [
         pytest.param(skipping(lambda rows: 16 in rows or 47 in rows), 2, id="bad samples"),
         pytest.param(skipping(lambda rows: rows[0] == 13), 1, id="the whole batch trains"),
+        pytest.param(skipping(lambda rows: rows[0] // 8 == 3), 0, id="all skip"),
         pytest.param(skipping(lambda rows: 23 in rows, accumulation=2), 4, id="first batch of a window"),
         pytest.param(skipping(lambda rows: 16 in rows or 31 in rows, accumulation=2), 4, id="other batches of one window"),
     ],
@@ -60,9 +61,9 @@ def test_the_whole_batch_decides_about_a_skip(script, extra_iterations):
     assert not differences(run)
 
 
-def test_a_batch_whose_parts_all_skip_is_unchecked():
-    script, run = skipping(lambda rows: rows[0] // 8 == 3), FakeRun(lambda step: [3, 2, 3])
-    torch.testing.assert_close(run.train(script, 3), [script(None)] * 3)
+def test_a_batch_that_all_skip_is_unchecked_if_the_script_needs_enough_samples():
+    run = FakeRun(lambda step: [5, 3])
+    run.train(skipping(lambda rows: (rows % 3 == 0).sum() < 2 + (24 in rows)), 2)
     assert differences(run) == ["unchecked"]
 
 

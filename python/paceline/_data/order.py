@@ -157,6 +157,8 @@ class Order(Seeds):
         self._attributes: dict[tuple[int, str], Any] = {}  # Sampler attributes before the current epoch.
         self._drawn: _Draw | None = None
         self._is_endless = is_endless
+        self._at_start: list[object] = []  # Digest of the global generators when the script's loop began. Empty between loops.
+        self._lent: dict[int, tuple[Any, Any]] = {}  # For a global generator: this worker's own state, and the script's.
         self.used_generators: set[int] = set()  # Places in `global_states` of the generators that the loader draws from.
         self._script_epochs: list[int] | None = None  # The script's last argument of `set_epoch`, after `watch_set_epoch`.
         if repeats_epochs and type(inner) is BatchSampler:  # Such a loader makes one iterator, so it draws one seed.
@@ -265,6 +267,29 @@ class Order(Seeds):
         are_level = [torch.equal(one, other) if torch.is_tensor(one) else one == other for one, other in pairs]
         self._generators.load([new if is_level else old for old, new, is_level in zip(own, self._drawn.states, are_level)])
         self._mark = self._generator.get_state()
+
+    def enter_loop(self) -> None:
+        """Brings back the states that `leave_loop` has replaced. A draw from Python or NumPy since then stays visible."""
+        if not self._at_start:
+            now = Generators().states()
+            self._replace({place: own for place, (own, lent) in self._lent.items() if place == 0 or now[place] == lent})
+            self._at_start, self._lent = Generators().digest(), {}
+
+    def leave_loop(self) -> None:
+        """A global generator that the loop has not used gets the state that it has in the script alone.
+
+        So all workers draw the same settings, data and frozen weights for a further training.
+        """
+        before, self._at_start = self._at_start, []
+        if before and self._drawn:
+            own, pairs = Generators().states(), enumerate(zip(before, Generators().digest()))
+            self._lent = {place: (own[place], self._drawn.states[place]) for place, (old, new) in pairs if old == new}
+            self._replace({place: lent for place, (_, lent) in self._lent.items()})
+
+    def _replace(self, states: dict[int, Any]) -> None:
+        Generators().load([states.get(place, each) for place, each in enumerate(Generators().states())])
+        if 0 in states and self._generator is torch.default_generator:
+            self._mark = self._generator.get_state()
 
     def any_batch(self, epoch: int) -> Any:
         """Returns a batch for a dummy step, without drawing an order if there is one."""

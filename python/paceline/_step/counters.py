@@ -87,6 +87,9 @@ class CounterWatch:
         self._kept_steps = -2  # Last result of `steps` that the script has kept or compared.
         self._has_left = False  # Whether the script has left a loop without the help of `steps`.
         self._has_trained_epoch = False
+        self._skipped_part = False  # Whether the script has skipped its part in the last turn.
+        self._skips_by_size = False  # Whether it has ever trained a whole batch whose part it had skipped.
+        self._has_lost_batch = False  # Whether all workers have skipped their parts of a batch, which the run does not repeat.
         self._has_asked = False  # Whether the script has called `should_step` in this pass.
         self.uses_should_step = False
         self._ends_by_steps = False  # Whether the loop's limit counts whole windows.
@@ -163,6 +166,7 @@ class CounterWatch:
         if turn.assignment:
             self._has_trained_epoch = True
             self._is_repeat = self._is_settled and (step.is_aborted or turn.is_partial)
+            self._note_skips(step)
             self._note_position(turn.step)
             self._next_step += turn.counts and not step.is_aborted
             self._report()
@@ -194,6 +198,15 @@ class CounterWatch:
         elif step != self._next_step + turns:
             self._shifts.add(Shift.SKIP if step > self._next_step else Shift.REPEAT)
         self._next_step = step
+
+    def _note_skips(self, step: Step) -> None:
+        """If all workers skip, a counter may be the cause, and a repeat would shift it."""
+        self._skips_by_size |= step.turn.is_whole_repeat and self._skipped_part and not step.has_skipped
+        self._skipped_part = step.has_skipped and not step.turn.is_whole_repeat and step.turn.weight > 0
+        self._has_lost_batch |= self._skipped_part and not step.is_aborted and step.turn.passes[0].weight < 1
+        if self._skips_by_size and self._has_lost_batch:
+            text = "all workers have skipped their parts of a batch that the script alone may have trained. Use --split-batches off"
+            self._say(Effect.DIFFERENCE, "unchecked", text)
 
     def _shift_of(self, step: Step) -> Shift | None:
         if step.is_aborted:

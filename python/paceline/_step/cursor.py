@@ -125,9 +125,18 @@ class Cursor:
     def leave_epoch(self) -> None:
         if self.is_in_epoch and self._is_attached:
             self.flush()
-            if self._setup.reader:
-                self._setup.reader.end_epoch()
+            self.end_loop()
         self.stop()
+
+    def enter_loop(self) -> None:
+        if self._setup.settings.rank and isinstance(self._setup.order, Order) and self._backend.replicates:
+            self._setup.order.enter_loop()
+
+    def end_loop(self) -> None:
+        if self._setup.reader:
+            self._setup.reader.end_epoch()
+        if isinstance(self._setup.order, Order):
+            self._setup.order.leave_loop()
 
     def flush(self) -> None:
         """Withdraws a step that has not begun, and merges the local steps."""

@@ -123,7 +123,9 @@ class GraphWatch:
         """Returns a pass whose batch needs a check. An exchange has waited for the device already."""
         if any(each.detach().norm() != before for each, before in self._strangers.items()):
             text = "the script trains parameters that the run does not know, so they learn only from one worker's share"
-            self._backend.report(Effect.DIFFERENCE, "unknown_parameters", f"{text}. Give each new model and optimizer to paceline.prepare()")
+            self._backend.report(
+                Effect.DIFFERENCE, "unknown_parameters", f"{text}. Give each new model and optimizer to paceline.prepare()"
+            )
         seen = [(one, [each for each in terms if each.term.factor]) for one, terms in self._seen]
         self._seen, self._strangers = [], {}
         if turn.assignment and turn.weight:
@@ -136,7 +138,9 @@ class GraphWatch:
             if one.weight < 1 and (doubt := self._doubt(terms)):
                 self._doubts += 1
                 if self._doubts.bit_count() == 1:
-                    self._backend.report(Effect.CHECKED, "slicing", f"{doubt}. With --split-batches off, each batch stays whole", Verdict.NONE)
+                    self._backend.report(
+                        Effect.CHECKED, "slicing", f"{doubt}. With --split-batches off, each batch stays whole", Verdict.NONE
+                    )
                 return one
         return None
 

@@ -88,7 +88,9 @@ class LossWeigher:
         node: Any = loss.grad_fn
         if node:
             is_compiled = self._step.turn.is_check and _compat.is_in_compiled_function()
-            node.metadata[CROSS_ENTROPY] = _Mean(denominator, transfers.number(denominator), labels.numel(), weights is not None, is_compiled)
+            node.metadata[CROSS_ENTROPY] = _Mean(
+                denominator, transfers.number(denominator), labels.numel(), weights is not None, is_compiled
+            )
             self._has_terms = True
 
     def before_backward(self, losses: Iterable[object]) -> None:

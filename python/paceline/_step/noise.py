@@ -31,7 +31,7 @@ class NoiseWatch:
         self._is_lone = setup.settings.rank == 0  # Whether this worker has had exactly the passes of the script alone.
         self._optimizers = len(replica.optimizers)
         self._turns = self._updates = 0  # `_updates` counts from the start of the pass.
-        self._first_states = global_states(self._device)
+        self._first_states: list[object] = []
 
     def begin_read(self, turn: Turn, one: Pass) -> None:
         self.compare()
@@ -89,6 +89,7 @@ class NoiseWatch:
         self._is_lone &= turn.assignment is not None and turn.assignment.step == self._turns and self._is_whole(turn) and one.seed is None
         if self._watches_draws and self._trains(turn):
             self._states = global_states(self._device)
+            self._first_states = self._first_states or self._states
             if self._has_drawn_between_passes():
                 self._report_draws()
             if self._is_augmented and (not self._is_lone or getattr(self._setup.loader, "num_workers", 0) > 0):

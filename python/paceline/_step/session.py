@@ -262,8 +262,7 @@ class Session:
             report_disagreement(self.backend, "only some workers have left their loop, and that has ended the epoch for all")
         if or_dummy and not self.cursor.has_had_turn:
             return self.dummy_turn()
-        if self.setup.reader:
-            self.setup.reader.end_epoch()
+        self.cursor.end_loop()
         self.counters.end_loop(is_early=False)
         self.recorder.flush()
         saving.show(*self.moment)
@@ -535,6 +534,7 @@ class Session:
 
     def _open(self, step: Step) -> Turn:
         self.step = step
+        self.cursor.enter_loop()
         step.begin_turn()
         self.counters.begin_turn(step)
         saving.show(*self.moment)

@@ -27,18 +27,21 @@ class SkipVote:
         self.is_outvoted = False  # Whether this worker has no weight, and has treated its last pass unlike the others.
         self._backend, self._lacks_update = backend, lacks_update
         self._before: int | None = None  # Backward passes before the present pass.
-        self.earlier = 0  # Hash of the earlier passes that were skipped.
+        self._earlier = 0  # Hash of the earlier passes that were skipped.
 
     def begin_pass(self, backward_passes: int) -> None:
-        self.earlier = (2 * self.earlier + self.skips(backward_passes)) % 61
+        self._earlier = (2 * self._earlier + self.skips(backward_passes)) % 61
         self._before = backward_passes
 
     def skips(self, backward_passes: int) -> bool:
         """Says whether the present pass has had no backward pass."""
         return self._before == backward_passes
 
+    def has_skipped(self, backward_passes: int) -> bool:
+        return self.skips(backward_passes) or self._earlier > 0
+
     def cast(self, backward_passes: int) -> float:
-        choice = self.skips(backward_passes) + 2 * self._lacks_update + 4 * self.earlier
+        choice = self.skips(backward_passes) + 2 * self._lacks_update + 4 * self._earlier
         return math.log1p(math.pi * choice) * (1 if self.can_repeat else _PINNED)
 
     def count(self, mean: float, backward_passes: int) -> None:

@@ -40,6 +40,7 @@ class Step:
         self.turn = turn
         self.has_updated = False  # Whether the script has called an optimizer in this turn.
         self.has_stepped = False  # Whether it has called an optimizer or a scaler in this pass, even in vain.
+        self.has_skipped = False  # Whether the script has left out a backward pass in the exact step that has ended.
         self.is_call_dropped = False  # Whether another worker's GradScaler has left out the present call of an optimizer.
         self._setup, self._backend, self._replica, self._gradients = setup, backend, replica, gradients
         self._pass: Pass | None = None
@@ -242,10 +243,7 @@ class Step:
                 gradients.weight = 1.0
         if gradients.is_pending:
             gradients.average()
-        has_skipped = self._vote.earlier if gradients.backward_passes else not self.has_stepped
-        if has_skipped and gradients.vote and self.is_in_part and turn.weight and not gradients.is_void:
-            text = "all workers have skipped their parts of a batch. If the script decides that by its samples, use --split-batches off"
-            self._backend.report(Effect.DIFFERENCE, "unchecked", text)
+        self.has_skipped = gradients.vote is not None and self._vote.has_skipped(gradients.backward_passes)
         is_void = gradients.is_void or (self._code is not None and not self._code.end_turn(self.has_updated))
         self._pass, self._was_void = None, None if turn.is_partial else is_void
         if not self.may_commit or not self._has_gradient:
