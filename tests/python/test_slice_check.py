@@ -134,6 +134,7 @@ def attention():
         ({"loss": lambda model, x: torch.autocast("cpu")(mean)(model, x)}, Verdict.MEAN),
         ({"layer": lambda: nn.utils.parametrizations.spectral_norm(nn.Linear(16, 16))}, Verdict.MEAN),
         ({"loss": lambda model, x: mean(model, x) + model(x).sum() * (1e-6 / len(x)) + 0 * model(x).sum()}, Verdict.MEAN),
+        ({"loss": lambda model, x: mean(model, x) + model(x).softmax(1).mean()}, Verdict.MEAN),
         ({"loss": masked}, Verdict.DIFFERS),
         ({"loss": lambda model, x: 1e-6 * model(x).std(0).sum() + mean(model, x)}, Verdict.DIFFERS),
         ({"loss": lambda model, x: total(model, x) + 1e-6 * penalty(model)}, Verdict.DIFFERS),

@@ -30,6 +30,7 @@ _FLOAT32, _TF32, _HALF = 1e-3, 1e-2, 5e-2  # Relative errors that rounding expla
 _BUFFERS = -1  # Key of the buffers, beside the numbers of the backward passes.
 _UNSHARED = -2  # Key of the changes that no exchange averages: those of integer buffers, and those after the last backward pass.
 _MOST_TERMS = 6  # Each one costs a backward pass.
+_TERM_FLOOR = 0.2  # Least size of a term without its factor, as a share of the loss's gradient.
 _NUDGE = 0.02  # Upper bound for the values that replace a parameter of zeros.
 
 _Key = int | tuple[int, ...]  # A term has a tuple.
@@ -47,8 +48,10 @@ class _Reading:
     def has_term(self, key: _Key) -> bool:
         return key in self.factors and key in self.sketches and bool(self.sketches[key].isfinite().all())
 
-    def with_factors(self) -> _Reading:
-        return dataclasses.replace(self, sketches={key: each * self.factors.get(key, 1.0) for key, each in self.sketches.items()})
+    def scaled(self, whole: _Reading) -> _Reading:
+        """Gives each term its factor, relative to that in the whole batch."""
+        terms = {key: self.sketches[key] * self.factors[key] / each for key, each in whole.factors.items() if self.has_term(key)}
+        return dataclasses.replace(self, sketches=self.sketches | terms)
 
 
 class SliceCheck:
@@ -247,10 +250,10 @@ class SliceCheck:
         readings = whole, *parts
         passes = {key for each in readings for key in each.sketches if isinstance(key, int) and key >= 0}
         terms = [key for key in whole.factors if all(each.has_term(key) for each in readings)]
-        scaled_whole, *scaled_parts = (each.with_factors() for each in readings)
+        scaled = [each.scaled(whole) for each in parts]
         for verdict in (Verdict.MEAN, Verdict.SUM) if self._setup.loss_reduction == "mean" else (Verdict.MEAN,):
             adds_up = functools.partial(self._adds_up, is_sum=verdict is Verdict.SUM)
-            if all(adds_up(whole, parts, key) or adds_up(scaled_whole, scaled_parts, key) for key in (*passes, *terms)):
+            if all(adds_up(whole, parts, key) or adds_up(whole, scaled, key) for key in (*passes, *terms)):
                 return verdict
         return Verdict.DIFFERS
 
@@ -268,7 +271,10 @@ class SliceCheck:
         if self._replica.scales_loss:  # Its first gradients overflow in places.
             counts &= terms.isfinite().all(0)
         error = (terms.sum(0) - whole.sketches[key])[counts].norm()
-        return bool(counts.any() and error.isfinite() and error <= self._tolerance * terms.abs().sum(0)[counts].norm())
+        size = terms.abs().sum(0)[counts].norm()
+        if isinstance(key, tuple) and key[0] in whole.sketches:  # The gradient of a term may be nothing but rounding errors.
+            size += _TERM_FLOOR * whole.sketches[key[0]].nan_to_num(0, 0, 0).norm()
+        return bool(counts.any() and error.isfinite() and error <= self._tolerance * size)
 
     def _give_up(self, why: str) -> None:
         text = f"the run has not checked that the parts of a batch add up to the whole, because {why}"
