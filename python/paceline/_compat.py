@@ -86,7 +86,8 @@ def is_in_backward() -> bool:
 
 def gives_number(node: Any) -> bool:
     """Says whether the first result of this node of an autograd graph has no dimensions. PyTorch 2.4 does not tell."""
-    return any(not each.is_nested_tensor and not each.shape for each in getattr(node, "_input_metadata", ())[:1])
+    results: Sequence[Any] = getattr(node, "_input_metadata", ())
+    return bool(results) and not results[0].is_nested_tensor and not results[0].shape
 
 
 def size_of(node: Any, result: int) -> int:
@@ -108,7 +109,7 @@ def constant_of(node: Any) -> Any:
     name = "other" if second is None else "self" if first is None and node.name() == "MulBackward0" else None
     is_packed = getattr(getattr(node, f"_raw_saved_{name}", None), "unpack_hook", None)
     constant = None if is_packed else getattr(node, f"_saved_{name}", None)
-    return None if constant is None or torch.as_tensor(constant).is_complex() else constant
+    return None if isinstance(constant, complex) or (torch.is_tensor(constant) and constant.is_complex()) else constant
 
 
 def divides_by(node: Any, divisor: torch.Tensor) -> bool:

@@ -176,7 +176,7 @@ def test_all_workers_draw_the_settings_of_a_further_training_as_alone():
 @pytest.mark.parametrize("add", [lambda term, is_on: term if is_on else 0, lambda term, is_on: is_on * term])
 def test_a_term_that_begins_after_the_check_is_unchecked(add):
     def loss(model, x, y):
-        return cross_entropy(out := model(x), y) + add(out.std(), model.session().progress.step >= 3)
+        return cross_entropy(out := model(x), y) + add(out.std(), model.session().progress.step > 0)
 
     run = FakeRun(lambda step: [8] if step < 3 else [5, 3], checks=True)
     run.train(lambda session: train(session, loss), 2)

@@ -10,8 +10,8 @@ namespace {
 constexpr Duration kWarmUp = std::chrono::seconds(1);  // Usual spread of the scripts' first steps.
 constexpr Duration kWaitIfForced = std::chrono::seconds(10);
 constexpr int kVerySlow = 3;
-constexpr std::uint64_t kPauseGrowth =
-    4;  // Factor between the steps of checks that workers ask for.
+// Factor between the steps of the checks that workers ask for.
+constexpr std::uint64_t kPauseGrowth = 4;
 // With these pauses, the steps and the copies of later checks take less than 1 % of the time.
 constexpr std::uint64_t kPauseStepsPerWorker = 1000;
 constexpr double kPauseOverCopies = 1000;

@@ -12,8 +12,9 @@ namespace paceline::core::lockstep {
 inline constexpr std::uint64_t kCheckSteps = 3;
 
 // Lets the workers test whether the parts of a batch add up to the whole, before the run first
-// slices a batch and rarely afterwards. A check runs a script's loop kCheckSteps times. Meanwhile
-// one worker makes as many steps alone, so the counters of all loops agree again afterwards.
+// slices a batch, when a worker asks for it, and rarely otherwise. A check runs a script's loop
+// kCheckSteps times. Meanwhile one worker makes as many steps alone, so the counters of all loops
+// agree again afterwards.
 class SliceCheck {
  public:
   SliceCheck(const protocol::Enroll& script, const Situation& situation, Members& members,

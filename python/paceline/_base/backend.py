@@ -138,7 +138,7 @@ class Effect(enum.IntEnum):
     DIFFERENCE = 2  # The result is not that of the script alone.
     LEAST = 3  # A part needs `number` positions or more. The run shows the text once.
     MULTIPLE = 4  # A part must be a multiple of `number` positions. The run shows the text once.
-    CHECKED = 5  # `number` is a `Verdict`. The text is the difference that slicing then makes.
+    CHECKED = 5  # `number` is a `Verdict`. The text is the difference that slicing then makes. NONE asks for a check.
     NO_MERGES = 6  # Merges would harm the script. The text is the difference that they make.
 
 

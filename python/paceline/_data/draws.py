@@ -70,6 +70,7 @@ _REPLACEMENTS: list[tuple[object, tuple[str, ...], _Function]] = [
 def fixed_draws(on_batch_norm: Callable[[], None] = lambda: None) -> Iterator[None]:
     """Replaces PyTorch's functions in the block. A `TorchFunctionMode` would miss what checkpointing repeats in the backward pass."""
     process, calls_left = os.getpid(), _MAX_CALLS
+    batch_norm: _Function = functools.partial(_batch_norm, on_batch_norm)
 
     def wrap(usual: _Function, replacement: _Function) -> _Function:
         @functools.wraps(usual)
@@ -83,7 +84,7 @@ def fixed_draws(on_batch_norm: Callable[[], None] = lambda: None) -> Iterator[No
     with contextlib.ExitStack() as undo:
         undo.callback(torch.set_rng_state, torch.get_rng_state())
         torch.default_generator.manual_seed(SEED)
-        for owner, names, replacement in (*_REPLACEMENTS, (torch, ("batch_norm",), functools.partial(_batch_norm, on_batch_norm))):
+        for owner, names, replacement in [*_REPLACEMENTS, (torch, ("batch_norm",), batch_norm)]:
             for name in names:
                 usual = getattr(owner, name)
                 if name in vars(owner):

@@ -31,7 +31,7 @@ _BUFFERS = -1  # Key of the buffers, beside the numbers of the backward passes.
 _UNSHARED = -2  # Key of the changes that no exchange averages: those of integer buffers, and those after the last backward pass.
 _MOST_TERMS = 6  # Each one costs a backward pass.
 _TERM_FLOOR = 0.2  # Least size of a term without its factor, as a share of the loss's gradient.
-_NUDGE = 0.02  # Upper bound for the values that replace a parameter of zeros.
+_NUDGE = 0.02  # Upper bound for the values that replace a matrix of zeros.
 
 _Key = int | tuple[int, ...]  # A term has a tuple.
 
@@ -59,7 +59,7 @@ class SliceCheck:
 
     A script may initialise buffers from its first batch, so the later turns begin with the buffers that the first one has left.
     Only if the parts do not add up, or change buffers, does a fourth turn repeat the whole batch. That tells noise from a wrong loss.
-    Parameters of zeros hide what comes after them, so they get small values. Small terms of a loss get their own backward passes.
+    Matrices of zeros hide what comes after them, so they get small values. Small terms of a loss get their own backward passes.
     """
 
     def __init__(self, setup: Setup, backend: Backend, replica: Replica, gradients: GradientAverager, on_norm: Callable[[], None]) -> None:
@@ -97,7 +97,7 @@ class SliceCheck:
         cut = min(cuts, key=lambda each: (each == 1, math.gcd(each, size), abs(3 * each - size)))
         parts = (Pass(each, len(each) / size, updates=False, whole=batch) for each in (batch[:cut], batch[cut:]))
         self._passes = [Pass(batch, 1.0, updates=False), *parts]
-        self._zeros = [each for each in self._replica.model.parameters if not each.any()]
+        self._zeros = [each for each in self._replica.model.parameters if each.ndim > 1 and not each.any()]
 
     def cancel(self) -> None:
         self.end_pass()
@@ -192,18 +192,18 @@ class SliceCheck:
                 if each.requires_grad:
                     hooks.enter_context(each.register_hook(functools.partial(self._on_gradient, number)))
             yield
-        self._note_changes(_BUFFERS, before, model.buffers())
+        self._note_changes(_BUFFERS, before, model.buffers(), self._gradients.weight)
         if self._readings:
             counts = [(old, new) for old, new in zip(self._buffers, model.all_buffers().values()) if not new.is_floating_point()]
-            self._note_changes(_UNSHARED, self._exchanged + [old for old, _ in counts], model.buffers() + [new for _, new in counts])
+            self._note_changes(_UNSHARED, self._exchanged + [old for old, _ in counts], model.buffers() + [new for _, new in counts], 1.0)
         else:
             self._buffers = [each.clone() for each in model.all_buffers().values()]
         reading.generators = repr([each.tolist() if torch.is_tensor(each) else each for each in Generators().states()])
 
-    def _note_changes(self, key: int, before: list[torch.Tensor], after: list[torch.Tensor]) -> None:
+    def _note_changes(self, key: int, before: list[torch.Tensor], after: list[torch.Tensor], weight: float) -> None:
         if not all(map(torch.equal, before, after)):
             changes = [_sketch(torch.where(new == old, 0, new.float() - old.float())) for old, new in zip(before, after)]
-            self._reading.sketches[key], self._reading.weights[key] = torch.stack(changes), self._gradients.weight
+            self._reading.sketches[key], self._reading.weights[key] = torch.stack(changes), weight
 
     def _read_state(self) -> dict[tuple[torch.nn.Module, str], torch.Tensor]:
         """Samples the parameters, and the buffers that do not travel."""

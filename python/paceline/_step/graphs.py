@@ -20,7 +20,7 @@ from paceline._step.cursor import Turn
 CROSS_ENTROPY = "paceline.cross_entropy"  # Key in the metadata of a node that `losses` weighs.
 _PAUSE_GROWTH = 1.25  # Reading a whole graph takes milliseconds, so it becomes rare.
 _LINEAR = ("AddBackward", "SubBackward", "RsubBackward", "NegBackward", "MeanBackward", "SumBackward", "ToCopy", "Clone", "View")
-_CURVED = ("Abs", "Clamp", "Relu", "Maximum", "Minimum", "Sqrt", "LogBackward", "ExpBackward", "Pow", "Reciprocal", "Div")
+_CURVED = ("Abs", "Clamp", "Relu", "Maximum", "Minimum", "Sqrt", "LogBackward", "ExpBackward", "Pow", "Reciprocal")
 
 
 def reached(roots: Iterable[Any], goes_on: Callable[[Any], bool]) -> set[Any]:
@@ -65,11 +65,19 @@ def terms_of(roots: Iterable[Any]) -> list[Term]:
     return found
 
 
-def _reductions(root: Any) -> list[tuple[str, int]]:
-    """Returns the nodes that reduce a tensor to a number, each with the size of that tensor."""
-    numbers = filter(_compat.gives_number, reached([root], _compat.gives_number))
-    inputs = ((node, *each) for node in numbers for each in node.next_functions if each[0] and not _compat.gives_number(each[0]))
-    return [(node.name(), _compat.size_of(below, number)) for node, below, number in inputs]
+def _reductions(root: Any) -> list[tuple[str, int, bool]]:
+    """Returns the nodes that reduce a tensor to a number: the name, the tensor's size, and whether a curved function takes the number."""
+    found, waiting, seen = [], [(root, False)], set()
+    while waiting:
+        node, is_curved = waiting.pop()
+        name = node.name()
+        for place, (below, result) in enumerate(node.next_functions):
+            if below is not None and not _compat.gives_number(below):
+                found.append((name, _compat.size_of(below, result), is_curved))
+            elif below is not None and below not in seen:
+                seen.add(below)
+                waiting.append((below, is_curved or (place == 1 if name.startswith("Div") else name.startswith(_CURVED))))
+    return found
 
 
 class _Outline:
@@ -77,12 +85,10 @@ class _Outline:
 
     def __init__(self, term: Term, samples: int, counts_samples: bool) -> None:
         node, reductions = term.edge.node, _reductions(term.edge.node)
-        self.term, self.samples, self.names = term._replace(edge=None), samples, sorted(name for name, _ in reductions)
+        self.term, self.samples, self.names = term._replace(edge=None), samples, sorted(name for name, *_ in reductions)
         self.count = reductions[0][1] if reductions and _compat.takes_mean(node) else None
         self.counts_samples = counts_samples and CROSS_ENTROPY not in node.metadata
-        curves = (each for each in reached([node], _compat.gives_number) if _compat.gives_number(each) and each.name().startswith(_CURVED))
-        arguments = (each for curve in curves for each in (dict(curve.next_functions[1:]) if curve.name().startswith("Div") else [curve]))
-        self.curved_size = sum(size for each in arguments for _, size in _reductions(each))  # It is constant for a penalty on weights.
+        self.curved_size = sum(size for _, size, is_curved in reductions if is_curved)  # It is constant for a penalty on weights.
 
     @property
     def denominator(self) -> float:
