@@ -156,6 +156,9 @@ void compute(const c10::OperatorHandle& op, torch::jit::Stack* stack) {
   at::native::cpu_fallback(op, stack);
 }
 
+// So `module.to()` keeps the parameters, and replaces only their data, as it does for a GPU.
+bool takes_data_of(const at::Tensor&, const at::Tensor&) { return true; }
+
 }  // namespace
 
 C10_REGISTER_GUARD_IMPL(PrivateUse1, Guard);
@@ -167,6 +170,7 @@ TORCH_LIBRARY_IMPL(_, PrivateUse1, library) {
 TORCH_LIBRARY_IMPL(aten, PrivateUse1, library) {
   library.impl("empty.memory_format", &empty);
   library.impl("empty_strided", &empty_strided);
+  library.impl("_has_compatible_shallow_copy_type", &takes_data_of);
   library.impl("_to_cpu", &lend);
   library.impl("_copy_from", &copy);
   library.impl("_copy_from_and_resize", &resize_and_copy);

@@ -50,6 +50,7 @@ for inputs, labels in loader:
         print(json.dumps(line), file=file)
     sim_device.waits.clear()
     sim_device.moved.clear()
+model.cpu()  # Lightning does so after each training.
 """
 
 
@@ -86,7 +87,7 @@ def assert_few_waits(steps):
 
 def test_a_plain_loop_gives_the_weights_of_one_process_with_three_waits_in_a_step(tmp_path):
     summary, weights, first, second = train(tmp_path, "--local-steps", 1, "--exact")
-    assert summary["exact"]
+    assert summary["exact"] and not summary["failures"]
     assert_trained_as_alone(weights)
     assert_few_waits(shared_steps(first, second))
 

@@ -288,5 +288,5 @@ class PolicyBackend:
         with self._memory.open(fills=False) as flat:
             self._replica.write_model(flat)
         if not self._has_position:  # A script without a loader has computed a gradient of its own weights by now.
-            self._is_restored |= not all(map(torch.equal, self._own_weights, self._replica.model.sample(2)))
+            self._is_restored |= not self._replica.model.still_has(self._own_weights)
         self._servers.note_buffers()

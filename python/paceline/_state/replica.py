@@ -190,7 +190,7 @@ class Replica:
         if self._fingerprint is None:
             return True
         writes, values = self._fingerprint
-        return writes == _compat.count_writes(self.model.parameters) and all(map(torch.equal, values, self.model.sample(2)))
+        return writes == _compat.count_writes(self.model.parameters) and self.model.still_has(values)
 
     def drift_sample(self, with_order: bool) -> list[float]:
         """Returns numbers that are the same on all workers while their replicas are. The run compares them by their norm."""

@@ -273,6 +273,10 @@ class FlatModel:
         stride = max(1, len(self.parameters) // tensors)
         return [sample_of(each) for each in self.parameters[::-stride][:tensors]]
 
+    def still_has(self, sample: Sequence[torch.Tensor]) -> bool:
+        """Compares with the result of `sample(2)`. The script may have moved its model since, as Lightning does after a training."""
+        return all(torch.equal(old.cpu(), new.cpu()) for old, new in zip(sample, self.sample(2)))
+
     def reset_broken_statistics(self) -> None:
         """A forward pass on a bad machine leaves NaN in the running statistics, and no later batch removes it."""
         for layer in (each for module in self.modules for each in module.modules()):

@@ -161,7 +161,7 @@ class CounterWatch:
             self._check_turns, self._has_checked = self._check_turns + 1, True
         elif shift := self._shift_of(step):
             self._shifts.add(shift)
-        if turn.assignment and not step.may_commit and not all(map(torch.equal, self._weights, self._replica.model.sample(2))):
+        if turn.assignment and not step.may_commit and not self._replica.model.still_has(self._weights):
             self._dependencies.add(_WEIGHTS)
         if turn.assignment:
             self._has_trained_epoch = True
