@@ -74,6 +74,7 @@ def current_stream(_device=None):
 
 @contextlib.contextmanager
 def stream(chosen):
+    assert hasattr(_thread, "has_device") or threading.current_thread() is threading.main_thread(), "a new thread would use GPU 0"
     before, _thread.stream = current_stream(), chosen
     try:
         yield
@@ -102,6 +103,7 @@ def _on_transfer(kind, size, blocks, copy):
 class device(torch.accelerator.device_index):
     def __init__(self, _device):
         super().__init__(0)
+        _thread.has_device = True
 
 
 # PyTorch asks a device's module these questions.

@@ -24,7 +24,7 @@ def _streams(device: torch.device) -> Any:
     if device.type == "cpu" or os.environ.get(BLOCKING, "") not in ("", "0"):
         return None
     module = getattr(torch, device.type, None)
-    return module if all(hasattr(module, name) for name in ("Stream", "stream", "current_stream")) else None
+    return module if all(hasattr(module, name) for name in ("Stream", "stream", "current_stream", "device")) else None
 
 
 @functools.cache
@@ -154,10 +154,11 @@ class Copier:
 def _run_job(job: Callable[[], object], devices: list[torch.device], marks: list[Mark], earlier: Future[None] | None) -> None:
     if earlier:
         earlier.result()  # No job runs after a failed one.
-    for mark in marks:
-        mark.wait()
     with torch.no_grad(), contextlib.ExitStack() as stack:
         for device in devices:
+            stack.enter_context(_streams(device).device(device))  # A new thread begins on GPU 0, and would take memory there.
             stack.enter_context(_streams(device).stream(_side_stream(device)))
             stack.callback(_side_stream(device).synchronize)
+        for mark in marks:
+            mark.wait()
         job()
