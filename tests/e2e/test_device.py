@@ -119,6 +119,29 @@ def test_a_device_merges_with_a_cpu(tmp_path):
     assert_few_waits(steps)
 
 
+# The first layer stays on the CPU, and the device draws as dropout would.
+TWO_DEVICES = """
+import sim_device, torch, paceline
+
+draws = torch.zeros(1, dtype=torch.uint8)
+sim_device.get_rng_state = lambda _device: draws
+model = torch.nn.Sequential(torch.nn.Linear(4, 4), torch.nn.Linear(4, 1).to("sim"))
+optimizer, loader = torch.optim.SGD(model.parameters(), 0.1), torch.utils.data.DataLoader(torch.randn(160, 4), 8)
+paceline.prepare(model, optimizer, loader)
+for batch in loader:
+    optimizer.zero_grad()
+    draws += 1
+    model[1](model[0](batch).to("sim")).square().mean().backward()
+    optimizer.step()
+"""
+
+
+@pytest.mark.full
+def test_the_run_admits_draws_on_the_second_device_of_a_model(tmp_path):
+    _, summary, _ = run(tmp_path, TWO_DEVICES, "-n", 2, "--local-steps", 1, *NO_TAKEOVER)
+    assert [each["kind"] for each in summary["differences"]] == ["random_draws"]
+
+
 COPIES = """
 import sim_device, torch
 from paceline import doctor

@@ -37,11 +37,10 @@ def seed_apart(offset: int) -> None:
     torch.manual_seed((torch.initial_seed() + offset * 1_000_003) % 2**63)
 
 
-def global_states(device: torch.device) -> list[object]:
-    """Returns values that change with each draw: for the global generators in the order of `Generators`, and for that of the device."""
-    states = Generators().digest()
-    read = getattr(getattr(torch, device.type, None), "get_rng_state", None)
-    return [*states, read(device).tolist()] if read else states
+def global_states(devices: Sequence[torch.device]) -> list[object]:
+    """Returns values that change with each draw: for the global generators in the order of `Generators`, and for those of the devices."""
+    readers = ((getattr(getattr(torch, each.type, None), "get_rng_state", None), each) for each in devices)
+    return [*Generators().digest(), *(read(each).numpy().tobytes() for read, each in readers if read)]
 
 
 class Generators:

@@ -196,7 +196,7 @@ class FlatModel:
                 self.buckets.append(range(begin, end))
                 begin = end
         self.copier = transfers.Copier()
-        self._step_end: transfers.Mark | None = None
+        self._step_end: list[transfers.Mark] = []
 
     def view(self, vector: torch.Tensor) -> FlatView:
         """Maps a float32 vector of `size` floats. Keep the result, because making it takes time."""
@@ -212,6 +212,10 @@ class FlatModel:
 
     def tensors(self) -> list[torch.Tensor]:
         return [*self.buffers(), *self.parameters]
+
+    def devices(self) -> list[torch.device]:
+        """Returns the devices of all parameters. A model may lie on several, and its first layer may stay on the CPU."""
+        return list(dict.fromkeys(each.device for each in self._aliases if not each.is_meta))
 
     def inexact_tensors(self) -> dict[str, torch.Tensor]:
         """Returns the tensors that float32 cannot hold: integer buffers, and everything in float64."""
@@ -253,9 +257,9 @@ class FlatModel:
     def keep_pace_with_device(self) -> None:
         """A script hands work to a GPU and goes on. So the time of a step is known only if it waits for the step before."""
         self.copier.wait()  # An exception may have ended a backward pass.
-        earlier, self._step_end = self._step_end, transfers.Mark(self.parameters[0].device)
-        if earlier:
-            earlier.wait()
+        earlier, self._step_end = self._step_end, [transfers.Mark(each) for each in self.devices()]
+        for mark in earlier:
+            mark.wait()
 
     def knows(self, parameter: torch.Tensor) -> bool:
         return parameter in self._aliases or (self.has_grown() and parameter in self.added)

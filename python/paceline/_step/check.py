@@ -77,7 +77,7 @@ class SliceCheck:
         self._doubt = ""
         self._reader: Reader | None = None
         self._open: contextlib.ExitStack | None = None
-        self._tolerance = _FLOAT32 if replica.model.parameters[0].is_cpu else _TF32
+        self._tolerance = _FLOAT32 if all(each.type == "cpu" for each in replica.model.devices()) else _TF32
         if setup.checked_batch and not (setup.order and replica.optimizers):
             self._give_up(f"paceline.prepare() got no {'optimizer' if setup.order else 'DataLoader'}")
 

@@ -23,7 +23,7 @@ class NoiseWatch:
     def __init__(self, setup: Setup, backend: Backend, replica: Replica, is_augmented: bool) -> None:
         self._setup, self._is_augmented = setup, is_augmented
         self._report = functools.cache(backend.report)
-        self._device = replica.model.parameters[0].device
+        self._devices = replica.model.devices()
         self._norms = [each for model in replica.model.modules for each in model.modules() if isinstance(each, _compat.BatchNorm)]
         self._has_own_norm = False  # Whether a check has seen batch statistics while none of these layers took any.
         self._states: list[object] = []  # Empty between two comparisons.
@@ -47,7 +47,7 @@ class NoiseWatch:
     def compare(self) -> None:
         """A lone worker draws what the script draws alone, unless the loader's order would have moved the same generator."""
         before, self._states, order = self._states, [], self._setup.order
-        if before and (moved := {number for number, each in enumerate(global_states(self._device)) if each != before[number]}):
+        if before and (moved := {number for number, each in enumerate(global_states(self._devices)) if each != before[number]}):
             if not self._is_lone or (moved & order.used_generators if isinstance(order, Order) else order):
                 self._report_draws()
 
@@ -88,7 +88,7 @@ class NoiseWatch:
     def _mark(self, turn: Turn, one: Pass) -> None:
         self._is_lone &= turn.assignment is not None and turn.assignment.step == self._turns and self._is_whole(turn) and one.seed is None
         if self._watches_draws and self._trains(turn):
-            self._states = global_states(self._device)
+            self._states = global_states(self._devices)
             self._first_states = self._first_states or self._states
             if self._has_drawn_between_passes():
                 self._report_draws()
