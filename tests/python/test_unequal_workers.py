@@ -8,6 +8,7 @@ from fake_run import FakeBackend, FakeRun
 from paceline._adapters.loops import LoaderLoop, OwnDataLoop
 from paceline._data.reader import Reader
 from paceline._state.tensors import FlatModel
+from paceline._step.gradients import GradientAverager
 from torch import nn
 from torch.utils.data import DataLoader
 
@@ -44,6 +45,14 @@ def test_all_workers_skip_the_optimizer_that_one_scaler_skips(run_with_scaler, f
     (plain, progress), (scaled, scaled_progress) = run_with_scaler.train(script, 2)
     torch.testing.assert_close([plain, scaled], [script(None)[0]] * 2)
     assert progress == scaled_progress
+
+
+@pytest.mark.parametrize("dtype", [torch.float32, torch.bfloat16])
+def test_a_huge_loss_scale_does_not_make_a_gradient_look_infinite(dtype):
+    model, scaler, norms = nn.Linear(3, 1, dtype=dtype), torch.amp.GradScaler("cpu", 2.0**80), []
+    GradientAverager(FlatModel([model]), [scaler], False).begin(None, screen=norms.append)
+    scaler.scale(model(torch.ones(3, dtype=dtype)).sum()).backward()
+    assert norms == [2]
 
 
 @pytest.mark.full

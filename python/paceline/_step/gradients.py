@@ -21,19 +21,23 @@ from paceline._step.memory import Accumulator
 from paceline._step.skips import SkipVote
 
 _REPEAT = -1e30  # Header value that asks all workers to exchange again.
+_HUGE_SCALE = 2.0**32  # Without float16 a GradScaler grows beyond this, until the squares of sound gradients overflow.
 
 
-def _norm(tensors: Sequence[torch.Tensor]) -> float:
-    """Returns the Euclidean norm of all numbers. It waits once for each device other than the CPU."""
+def _norm(tensors: Sequence[torch.Tensor], scale: SupportsFloat = 1.0) -> float:
+    """Returns the Euclidean norm of all numbers, divided by `scale`. It waits once for each device other than the CPU."""
     squares, elsewhere = 0.0, collections.defaultdict(list)
-    for each in tensors:
-        each = each.coalesce().values() if each.is_sparse else each
+    dense = [each.coalesce().values() if each.is_sparse else each for each in tensors]
+    for each in dense:
         if each.is_cpu and each.dtype == torch.float32 and each.is_contiguous():
             each = each.view(-1)
             squares += each.dot(each).item()  # This is several times as fast as `vector_norm`.
         else:
             elsewhere[each.device].append(each)
-    return math.sqrt(squares + sum(_compat.total_norm(each).item() ** 2 for each in elsewhere.values()))
+    squares += sum(_compat.total_norm(each).item() ** 2 for each in elsewhere.values())
+    if math.isinf(squares) and float(scale) > _HUGE_SCALE:
+        return _norm([_compat.total_norm([each / float(scale)]) for each in dense])
+    return math.sqrt(squares) / float(scale)
 
 
 class GradientAverager:
@@ -87,9 +91,7 @@ class GradientAverager:
         self._scales = False
         if scales:
             self.apply_factors()
-        self._was_kept: dict[
-            torch.Tensor, list[SupportsFloat]
-        ] = {}  # Norms of the gradients that backward passes since `begin` have found.
+        self._was_kept: dict[torch.Tensor, list[SupportsFloat]] = {}  # Norms of the gradients before each backward pass.
         for parameter in {*model.optimized[:1], *model.optimized[-1:]}:
             self._hook(parameter, parameter.register_hook, functools.partial(self._before_gradient, parameter))
 
@@ -146,7 +148,7 @@ class GradientAverager:
             return
         self._screened = writes
         scale = self._fetch_scale() if is_scaled else 1.0
-        if self._screen(_norm(gradients) / float(scale)):
+        if self._screen(_norm(gradients, scale)):
             return
         self.is_void = True
         for each in gradients:  # The script may accumulate on top of them, and the replica may go to other workers.
@@ -183,7 +185,7 @@ class GradientAverager:
         flags[0] = _REPEAT if self._must_repeat else flags[0]
         if self.vote:
             flags.append(self.vote.cast(self.backward_passes))
-        self._exchange.vector[: len(flags)] = torch.tensor(flags, device="cpu")
+        self._exchange.vector[: len(flags)] = self._exchange.vector.new_tensor(flags)
         self._exchange.ready(0, self.weight)
         return own_buffers
 
