@@ -43,9 +43,9 @@ class DualAveraging(torch.optim.Optimizer):
 class Script:
     """Its gradients do not depend on the weights, so a merge must only shift what follows."""
 
-    def __init__(self, kind, seed=0):
+    def __init__(self, kind, seed=0, dtype=torch.float32):
         torch.manual_seed(seed)
-        module = nn.Sequential(nn.Linear(4, 4), nn.Linear(4, 4))
+        module = nn.Sequential(nn.Linear(4, 4), nn.Linear(4, 4)).to(dtype)
         self.optimizer, components = kind(module.parameters()), Components()
         components.add(self.optimizer)
         self.replica = Replica(FlatModel([module]), components.optimizers, [], [], None, Progress())
@@ -77,6 +77,16 @@ def test_a_joiner_gets_the_weights_that_belong_to_an_old_copy():
     joiner.replica.restore(flat, worker.replica.snapshot(flat, 0))
     joiner.merge(worker.train(9))
     torch.testing.assert_close(joiner.train(2), worker.train(2))
+
+
+def test_a_joiner_gets_the_bits_of_the_base_that_bfloat16_cannot_hold():
+    worker, joiner = (Script(torch.optim.Adam, seed, torch.bfloat16) for seed in (0, 1))
+    worker.merge(base := torch.randn(40))
+    flat = worker.replica.model.view(torch.empty(40))
+    joiner.replica.restore(flat, worker.replica.snapshot(flat, 0))
+    assert torch.equal(joiner.train(0), base)
+    joiner.replica.end_merges()
+    assert torch.equal(joiner.train(0), base.bfloat16().float())
 
 
 @pytest.mark.parametrize("kind", [Lookahead, DualAveraging, torch.optim.Adagrad])

@@ -105,6 +105,8 @@ class LockstepBackend:
         parts = [part for first, count in turn["parts"] for part in self._by_step(first, first + count)]
         if turn["mode"] == "coded":  # Each part is a partition, even if it is empty.
             parts = [Part(first // self._units, first % self._units, first % self._units + count) for first, count in turn["parts"]]
+        if turn["mode"] not in ("local", "whole"):
+            self._replica.end_merges()
         exchange = self if turn["mode"] in ("exact", "coded") else None
         screen = self._library.paceline_lockstep_may_apply if turn["is_screened"] else None
         rule = PartRule(*turn["rule"])
@@ -132,7 +134,7 @@ class LockstepBackend:
     def end_step(self, sample: Sequence[float]) -> None:
         if self._may_merge and self._replica.has_own_weights:
             self._may_merge = False
-            text = "the optimizer keeps weights of its own, which no merge averages. Leave out --local-steps and --split-batches off"
+            text = "the optimizer keeps weights of its own, which no merge averages. With --local-steps 1 the run does not merge"
             self.report(Effect.NO_MERGES, "optimizer_weights", text)
         self._library.paceline_lockstep_end_step((c_float * len(sample))(*sample), len(sample))
 

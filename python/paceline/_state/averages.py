@@ -11,11 +11,10 @@ from typing import Any
 import torch
 from torch.optim import Optimizer
 
-from paceline._state.tensors import has_values
-
 from paceline import _compat
 from paceline._base import transfers
 from paceline._state import state
+from paceline._state.tensors import has_values
 from paceline._state.weight_copies import WeightCopies
 
 _COMPARED = 32  # Values of a tensor that stand for it.

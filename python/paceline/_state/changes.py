@@ -26,6 +26,10 @@ class Changes:
         self._rounding: dict[int, torch.Tensor] = {}  # Rounding errors, on the host. The key is the start of a chunk.
         self._mirror: dict[int, torch.Tensor] = {}  # Shared weights less the rounding errors, on the device.
 
+    def forget(self) -> None:
+        """The model is now just what its tensors hold."""
+        self._mirror, self._rounding = {}, {}
+
     def read(self, flat: FlatView) -> None:
         """Copies the exact weights to the vector."""
         self._mirror = {}
@@ -34,12 +38,13 @@ class Changes:
             flat.vector[start : start + len(lost)].add_(lost)
 
     def write(self, flat: FlatView) -> None:
-        self._mirror, self._rounding = {}, {}
+        """Afterwards `read` gives this vector, so all workers have the same base."""
+        self.forget()
         self._model.write(flat)
         for chunk in self._chunks():
-            if chunk.dtype.itemsize < 4:
-                values = flat.vector[chunk.span]
-                self._rounding[chunk.start] = (values - values.to(chunk.dtype)).nan_to_num_(0, 0, 0)
+            values = flat.vector[chunk.span]
+            if chunk.dtype.itemsize < 4 and (lost := (values - values.to(chunk.dtype)).nan_to_num_(0, 0, 0)).any():
+                self._rounding[chunk.start] = lost
 
     def read_largest(self, flat: FlatView, base: torch.Tensor, bits: float) -> None:
         """Fills the vector with `base`, and puts in at least those weights whose changes fit into `bits` for each weight."""
@@ -64,7 +69,8 @@ class Changes:
         chunks = chunks_of(model.buffers(), model.offsets) + chunks_of(model.parameters, model.offsets[model.buffer_count :])
         layout: list[object] = [(each.start, each.device, each.dtype) for each in chunks]
         if layout != self._layout:  # The script has moved or converted its model.
-            self._layout, self._mirror, self._rounding = layout, {}, {}
+            self._layout = layout
+            self.forget()
         return chunks
 
     def _select(self, flat: FlatView, base: torch.Tensor, share: float) -> None:

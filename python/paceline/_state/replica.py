@@ -128,6 +128,10 @@ class Replica:
         self._is_spoiled = False
         self._refreshed()
 
+    def end_merges(self) -> None:
+        """The next step is no local one. It must begin from the same weights on all workers, and may need the device's memory."""
+        self._changes.forget()
+
     def skip_to(self, step: int) -> None:
         """Other workers have made the steps before `step`."""
         progress = self.progress
@@ -143,7 +147,7 @@ class Replica:
     def snapshot(self, flat: FlatView, run_step: int, create: Callable[[int], state.File] = state.in_memory) -> state.File:
         """Copies the model out, and returns the rest of the state. The model has the run's steps before `run_step`."""
         self.skip_to(self.progress.run_start + run_step)
-        self.model.read(flat)
+        self._changes.read(flat)
         optimizers = [each.state_dict() for each in self.optimizers]
         return state.pack(
             {
@@ -218,8 +222,7 @@ class Replica:
         for schedule, values in zip(self.schedules, received["schedules"]):
             schedule.load_state_dict(values)
         with self._copies.following():  # This comes first, because it is for the copies that no state_dict() replaces.
-            self.model.write(flat)
-        self._changes = Changes(self.model)
+            self._changes.write(flat)
         for optimizer, values, attributes in zip(self.optimizers, received["optimizers"], received["attributes"], strict=True):
             state.load_optimizer(optimizer, state.load(values, optimizer.state_dict()))
             own = state.own_attributes(optimizer)
