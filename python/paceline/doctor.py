@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import json
 import os
 import pathlib
@@ -9,6 +10,7 @@ import platform
 import subprocess
 import sys
 import tempfile
+import timeit
 from unittest import mock
 
 import safetensors.torch
@@ -22,6 +24,7 @@ from paceline._state.tensors import FlatModel
 _STEPS, _BATCH = 20, 32
 _TOLERANCE = 1e-4  # Limit for the norm of the difference, over the norm of the weights.
 _SECONDS = 300
+_DELAY = 0.005  # Least seconds for which the device lags behind the host, so that a missing wait shows.
 
 
 def device() -> torch.device:
@@ -51,6 +54,16 @@ def train() -> dict[str, torch.Tensor]:
     return {name: each.cpu() for name, each in model.state_dict().items()}
 
 
+@functools.cache
+def _slow_matrix(place: torch.device) -> torch.Tensor:
+    """Returns a matrix that the device squares in `_DELAY` or more. It takes 256 MB at most."""
+    for power in range(6, 14):
+        matrix = torch.zeros(2**power, 2**power, device=place)
+        if place.type == "cpu" or min(timeit.repeat(lambda: (matrix @ matrix)[0, 0].item(), number=1, repeat=2)) > _DELAY:
+            break
+    return matrix
+
+
 @torch.no_grad()
 def _cross(place: torch.device, compression: str) -> torch.Tensor:
     """Copies tensors of mixed types as a run does, and returns all that has arrived. No device may round these numbers differently."""
@@ -59,11 +72,17 @@ def _cross(place: torch.device, compression: str) -> torch.Tensor:
     model = FlatModel([torch.nn.ParameterList(torch.zeros(1000, rows, dtype=dtype, device=place).t() for rows, dtype in kinds)])
     base, changes, tensors = torch.randint(-99, 99, [model.size]).float(), Changes(model), model.parameters
     flat, everything, arrived = model.view(base.clone()), range(len(tensors)), []
+    matrix = _slow_matrix(place)
+
+    def change_late() -> None:
+        """Another stream that does not wait for this one misses the change."""
+        one = (matrix @ matrix)[0, 0] + 1
+        for each in tensors:
+            each[:, ::100] += one
+
     changes.write(flat)
     for scale in (1.0, 4.0, 1.0):
-        delay = (tensors[0] @ tensors[0][:64].t()).sum() * 0  # A copy that does not wait for the device misses the next lines.
-        for each in tensors:
-            each[:, ::100] += delay + scale
+        change_late()
         if compression == "sparse":
             changes.read_largest(flat, base, 0.3)
             arrived.append(flat.vector.clone())
@@ -72,7 +91,8 @@ def _cross(place: torch.device, compression: str) -> torch.Tensor:
         else:
             model.copier.run(lambda: flat.load(everything, tensors, scale, compression), tensors)
             arrived.append(flat.vector.neg_().clone())
-            model.copier.run(lambda: flat.store(everything, tensors, scale, compression), tensors)
+            model.copier.start(lambda: flat.store(everything, tensors, scale, compression), tensors)
+            model.copier.run(change_late, tensors)
         arrived += [each.cpu().reshape(-1).to(torch.float32, copy=True) for each in tensors]
     return torch.cat(arrived)
 
@@ -93,7 +113,9 @@ def examine(program: str) -> dict[str, object]:
     if device().type == "cpu":
         return finding
     name = getattr(getattr(torch, device().type), "get_device_name", lambda: device().type)()
-    lines = [f"{finding['what']}", f"{name}, toolkit {torch.version.cuda or torch.version.hip or 'unknown'}, {platform.platform()}"]
+    version = subprocess.check_output([program, "--version"], text=True).partition("\n")[0]
+    toolkit = torch.version.cuda or torch.version.hip or "unknown"
+    lines = [f"{finding['what']}", f"{version}, device {name}, toolkit {toolkit}, {platform.platform()}"]
     for compression in ("float32", "bf16", "int8", "int4", "sparse"):
         usual, blocking = compare_copies(compression, False), compare_copies(compression, True)
         lines.append(f"{compression}, mixed dtypes: usual copies {usual}, blocking copies {blocking}")
@@ -117,9 +139,10 @@ def _compare_training(program: str) -> dict[str, object]:
                 errors = f"they take more than {_SECONDS} s"
             finally:
                 run.kill()
-        if run.returncode:
+        latest = pathlib.Path(folder, "runs/latest")
+        if run.returncode or json.loads((latest / "summary.json").read_text())["failures"]:  # One worker alone would pass.
             return {"good": False, "what": f"{what} fail: {errors.strip()[-600:]}", "fix": "report this, with your versions"}
-        shared = safetensors.torch.load_file(pathlib.Path(folder, "runs/latest/checkpoints/final.safetensors"))
+        shared = safetensors.torch.load_file(latest / "checkpoints/final.safetensors")
     difference = torch.cat([(shared[name] - each).flatten() for name, each in alone.items()])
     distance = float(torch.linalg.norm(difference) / torch.linalg.norm(torch.cat([each.flatten() for each in alone.values()])))
     is_good = distance <= _TOLERANCE
