@@ -15,7 +15,7 @@ from paceline._step.setup import Setup
 
 
 class NoiseWatch:
-    """Compares the global generators before and after each read, and each pass up to its update. That takes some microseconds.
+    """Compares the global generators before and after each read, and each pass up to its update. That takes up to 1 ms a step.
 
     `is_augmented` says whether a trial has shown random samples. It covers a loader's processes and a data set's own generators.
     """
@@ -87,7 +87,8 @@ class NoiseWatch:
 
     def _mark(self, turn: Turn, one: Pass) -> None:
         self._is_lone &= turn.assignment is not None and turn.assignment.step == self._turns and self._is_whole(turn) and one.seed is None
-        if self._watches_draws and self._trains(turn):
+        merges = turn.assignment is not None and turn.assignment.mode in ("local", "whole")  # The result differs anyway.
+        if self._watches_draws and self._trains(turn) and not merges:
             self._states = global_states(self._devices)
             self._first_states = self._first_states or self._states
             if self._has_drawn_between_passes():
