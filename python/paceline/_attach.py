@@ -20,7 +20,7 @@ from paceline.errors import InvalidArgument
 _STEPS_WITHOUT_LINE = 3
 
 
-def _around(owner: type, name: str) -> Callable[[Callable[..., Any]], None]:
+def _around(owner: object, name: str) -> Callable[[Callable[..., Any]], None]:
     """The decorated function replaces a method, and gets the usual method first."""
     usual = getattr(owner, name)
     return lambda new: setattr(owner, name, functools.wraps(usual)(lambda *args, **kwargs: new(usual, *args, **kwargs)))
@@ -56,6 +56,10 @@ def to_torch(_: ModuleType) -> None:
 
 
 def to_trainer(module: ModuleType) -> None:
+    from paceline._run import saving
+
+    module.TrainingArguments.main_process_first = lambda *_, **__: saving.preparing_data()
+
     @_around(module.Trainer, "__init__")
     def _(usual: Callable[..., None], trainer: Any, *args: Any, **kwargs: Any) -> None:
         usual(trainer, *args, **kwargs)
@@ -81,12 +85,16 @@ def to_accelerate(module: ModuleType) -> None:
     from paceline._adapters import accelerator
 
     accelerator.follow_main_worker(module.PartialState)
+    _around(module.Accelerator, "save_state")(accelerator.save_state)
+    for each in (module, module.accelerator, module.data_loader):
+        _around(each, "skip_first_batches")(accelerator.skip_first_batches)
 
     @_around(module.Accelerator, "prepare")
     def _(usual: Callable[..., Any], owner: Any, *args: Any, **kwargs: Any) -> Any:
         result = usual(owner, *args, **kwargs)
         if not hasattr(owner, "belongs_to_trainer") and not _is_explicit():
-            accelerator.await_first_batch(owner, result if isinstance(result, tuple) else (result,), prepare)
+            trainings = vars(owner).setdefault("paceline_trainings", accelerator.Trainings(owner, prepare))
+            trainings.add(result if isinstance(result, tuple) else (result,))
         return result
 
     def prepare(*objects: Any) -> None:

@@ -43,14 +43,56 @@ accelerator.wait_for_everyone()
 torch.save((steps, torch.load("model.pt")), f"loaded-{os.getpid()}.pt")
 """
 
+RESUMED = """
+import accelerate, torch
+from torch.utils.data import DataLoader
 
-def test_two_unequal_workers_end_with_the_weights_of_one_accelerator(tmp_path):
-    (script := tmp_path / "train.py").write_text(SCRIPT)
+class Stream(torch.utils.data.IterableDataset):
+    def __iter__(self):
+        return iter(data)
+
+torch.manual_seed(1)
+project = accelerate.utils.ProjectConfiguration("out", automatic_checkpoint_naming=True)
+accelerator = accelerate.Accelerator(cpu=True, gradient_accumulation_steps=2, project_config=project)
+model, data = torch.nn.Linear(4, 4), torch.randn(78, 4)
+optimizer = torch.optim.SGD(model.parameters(), 0.05, momentum=0.5)
+scheduler = torch.optim.lr_scheduler.ExponentialLR(optimizer, 0.97)
+model, optimizer, scheduler, loader = accelerator.prepare(model, optimizer, scheduler, DataLoader(data, 4, shuffle=True))
+stream, validation = accelerator.prepare(DataLoader(Stream(), 4), DataLoader(data, 4))
+for batches in accelerator.skip_first_batches(loader, 5), loader, validation, accelerate.skip_first_batches(stream, 4):
+    model.train(batches is not validation)
+    samples = 0
+    for batch in batches:
+        samples += len(batch)
+        if model.training:
+            with accelerator.accumulate(model):
+                accelerator.backward((model(batch) - batch).square().mean())
+                optimizer.step()
+                scheduler.step()
+                optimizer.zero_grad()
+    assert model.training or samples == 78
+    assert (accelerator.save_state() / "optimizer.bin").exists()
+torch.save(model.state_dict(), "model.pt")
+"""
+
+
+def train(tmp_path, text, steps):
+    """Returns the weights of the script alone."""
+    (script := tmp_path / "train.py").write_text(text)
     (alone := tmp_path / "alone").mkdir()
     subprocess.run([sys.executable, script], cwd=alone, check=True, timeout=300)
     done = run_script(script, options=["-np", 2, "--local-steps", 1, "--step-floor-ms", "100,150"], cwd=tmp_path)
     assert done.returncode == 0 and done.stderr.count("attached to Accelerate") == 1, done.stderr
     summary = json.loads((tmp_path / "runs/latest/summary.json").read_text())
-    assert summary["batches"] == 40 and all(summary["steps"]) and summary["exact"], done.stderr
-    loaded = [torch.load(each) for each in tmp_path.glob("loaded-*.pt")]
-    torch.testing.assert_close(loaded, [(40, torch.load(alone / "model.pt"))] * 2)
+    assert summary["batches"] == steps and all(summary["steps"]) and summary["exact"] and not summary["failures"], done.stderr
+    return torch.load(alone / "model.pt")
+
+
+def test_two_unequal_workers_end_with_the_weights_of_one_accelerator(tmp_path):
+    alone = train(tmp_path, SCRIPT, steps=40)
+    torch.testing.assert_close([torch.load(each) for each in tmp_path.glob("loaded-*.pt")], [(40, alone)] * 2)
+
+
+def test_a_loop_resumes_inside_an_epoch_changes_its_loader_and_saves_its_state(tmp_path):
+    alone = train(tmp_path, RESUMED, steps=8 + 10 + 8)
+    torch.testing.assert_close(torch.load(tmp_path / "model.pt"), alone)

@@ -4,62 +4,125 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import pathlib
 import sys
 import traceback
 from collections.abc import Callable, Iterator, Sequence
+from types import FrameType
 from typing import Any
 
 import torch
 from torch.utils.data import DataLoader, SequentialSampler
 
 from paceline import _compat
+from paceline._data.order import length_of
 from paceline._run import saving
 from paceline._step.session import current
+
+
+def _is_main(_: object = None) -> bool:
+    return current().settings.is_main_now and not current().cursor.is_behind
+
+
+def _await_main(purpose: str) -> None:
+    if board := saving.board():
+        board.meet(purpose, current().moment)
 
 
 def follow_main_worker(state: Any) -> None:
     """Changes Accelerate's `PartialState`, so that one worker writes files, and the others of its machine wait for them."""
 
-    def is_main(_: object = None) -> bool:
-        return current().settings.is_main_now and not current().cursor.is_behind
-
     def on_main(_: object, function: Callable[..., Any]) -> Callable[..., Any]:
-        return functools.wraps(function)(lambda *args, **kwargs: function(*args, **kwargs) if is_main() else None)
+        return functools.wraps(function)(lambda *args, **kwargs: function(*args, **kwargs) if _is_main() else None)
 
-    def wait(_: object) -> None:
-        if board := saving.board():
-            board.meet(current().moment)
-
-    state.is_main_process = state.is_local_main_process = property(is_main)
+    state.is_main_process = state.is_local_main_process = property(_is_main)
     state.on_main_process = state.on_local_main_process = on_main
-    state.wait_for_everyone = wait
+    state.wait_for_everyone = lambda _: _await_main("its files")
 
 
-def await_first_batch(accelerator: Any, prepared: Sequence[Any], prepare: Callable[..., None]) -> None:
-    """Calls `prepare` when the script begins a loop over its training data. Each call of `Accelerator.prepare` adds objects."""
-    waiting = vars(accelerator).setdefault("objects_for_paceline", [])
-    waiting += prepared
+def save_state(usual: Callable[..., Any], accelerator: Any, output_dir: Any = None, *args: Any, **kwargs: Any) -> Any:
+    """Only the main worker saves, and the others wait for it. Accelerate would refuse a folder that the main worker has made already."""
+    project = accelerator.project_configuration
+    if _is_main():
+        output_dir = usual(accelerator, output_dir, *args, **kwargs)
+    else:
+        if project.automatic_checkpoint_naming:
+            output_dir = pathlib.Path(project.project_dir, "checkpoints", f"checkpoint_{project.iteration}")
+            accelerator.wait_for_everyone()  # The main worker calls this too.
+        project.iteration += 1
+    _await_main("its state")
+    return output_dir
 
-    def start(usual: Callable[[Any], Iterator[Any]], loader: Any) -> Iterator[Any]:
+
+def skip_first_batches(usual: Callable[..., Any], dataloader: Any, *args: Any, **kwargs: Any) -> Any:
+    """A script that resumes trains the rest of an epoch from a new loader."""
+    rest = usual(dataloader, *args, **kwargs)
+    if hasattr(dataloader, "watch_for_paceline") and length_of(rest) != 0:
+        if rest.batch_sampler is not None and not hasattr(rest.batch_sampler, "batch_size"):
+            rest.batch_sampler.batch_size = getattr(dataloader.batch_sampler, "batch_size", None)
+        dataloader.watch_for_paceline(rest)
+    return rest
+
+
+class Trainings:
+    """Collects what an `Accelerator` prepares, and calls `prepare` when the script begins a loop over its training data.
+
+    New optimizers begin a new training. So does another loader in the same loop, as after a resumed epoch, or with new data in each epoch.
+    """
+
+    def __init__(self, accelerator: Any, prepare: Callable[..., None]) -> None:
+        self._accelerator, self._prepare = accelerator, prepare
+        self._waiting: list[Any] = []  # Objects that were prepared since the last training began.
+        self._objects: list[Any] = []  # Objects of that training, without its loader.
+        self._loader: Any = None
+        self._place: list[object] = []  # Code and line of each call that leads to the training loop.
+        self._last_start: object = None  # Place and moment of the last loop over any loader.
+
+    def add(self, prepared: Sequence[Any]) -> None:
+        self._waiting += prepared
+        for each in prepared:
+            if isinstance(each, DataLoader):
+                self._watch(each, each)
+
+    def _watch(self, loader: Any, whole: Any) -> None:
+        """`loader` has some or all batches of `whole`, which the `Accelerator` has prepared."""
+        usual = type(loader).__iter__
+        _compat.override(loader, "__iter__", lambda own: self._start(usual, own, whole))
+        _compat.override(loader, "watch_for_paceline", lambda _, rest: self._watch(rest, whole))
+
+    def _start(self, usual: Callable[[Any], Iterator[Any]], loader: Any, whole: Any) -> Iterator[Any]:
+        place: list[object] = [(frame.f_code, line) for frame, line in _script_frames()]
+        is_zipped = self._last_start == (place, current().moment)  # Only one of such loaders is shared, and that stays so.
+        if is_zipped and place == self._place:
+            self._place = []
+        is_next = loader is not self._loader and place == self._place and not self._is_validating()
+        if torch.is_grad_enabled() and (objects := self._new_objects(whole) or (is_next and self._objects)):
+            self._waiting, self._objects, self._loader, self._place = [], objects, loader, [] if is_zipped else place
+            loader.set_epoch(loader.iteration)
+            self._prepare(*objects, loader)
+            usual = type(loader).__iter__
+            self._watch(loader, whole)  # A sweep prepares another optimizer for the same loader.
+        self._last_start = None if self._is_validating() else (place, current().moment)
+        return usual(loader)
+
+    def _new_objects(self, loader: Any) -> list[Any]:
+        accelerator, waiting = self._accelerator, self._waiting
         optimizers = [each for each in waiting if isinstance(each, torch.optim.Optimizer)]
         loaders = [each for each in waiting if isinstance(each, DataLoader)] or _compat.loaders_of(accelerator) or [loader]
-        if not (torch.is_grad_enabled() and optimizers and loader is min(loaders, key=_is_in_order)):
-            return usual(loader)
+        if not optimizers or loader is not min(loaders, key=_is_in_order):
+            return []
         trained = {each for optimizer in optimizers for group in optimizer.param_groups for each in group["params"]}
         models = [each for each in _compat.models_of(accelerator) if trained.intersection(each.parameters())]
         schedulers = [each for each in waiting if hasattr(each, "scheduler") and not isinstance(each, torch.nn.Module)]
-        waiting.clear()
-        prepare(*models, *optimizers, *schedulers, *filter(None, [accelerator.scaler]), loader)
-        watch(loader)  # A sweep prepares another optimizer for the same loader.
-        return iter(loader)
+        return [*models, *optimizers, *schedulers, *filter(None, [accelerator.scaler])]
 
-    def watch(loader: Any) -> None:
-        usual = type(loader).__iter__
-        _compat.override(loader, "__iter__", lambda own: start(usual, own))
+    def _is_validating(self) -> bool:
+        """One loop may train and validate."""
+        return {each.training for each in self._objects if isinstance(each, torch.nn.Module)} == {False}
 
-    for each in prepared:
-        if isinstance(each, DataLoader):
-            watch(each)
+
+def _script_frames() -> Iterator[tuple[FrameType, int]]:
+    return (each for each in traceback.walk_stack(sys._getframe()) if not each[0].f_globals.get("__name__", "").startswith("paceline"))
 
 
 def _is_in_order(loader: Any) -> bool:
@@ -68,17 +131,16 @@ def _is_in_order(loader: Any) -> bool:
 
 
 def find_accelerator(loader: Any) -> Any:
-    """Returns the `Accelerator` that has prepared the loader, or None."""
+    """Returns the `Accelerator` that has prepared the loader or its data, or None."""
     if not hasattr(loader, "gradient_state"):
         return None
     found = _compat.find_instances(sys.modules["accelerate"].Accelerator)
-    return next((each for each in found if any(own is loader for own in _compat.loaders_of(each))), None)
+    return next((each for each in found if any(own.dataset is loader.dataset for own in _compat.loaders_of(each))), None)
 
 
 def calls_accumulate() -> bool:
     """Says whether the calling script leaves it to `Accelerator.accumulate` where a window ends."""
-    frames = (each for each, _ in traceback.walk_stack(None) if not each.f_globals.get("__name__", "").startswith("paceline"))
-    return any("accumulate" in each.f_code.co_names for each in frames)
+    return any("accumulate" in frame.f_code.co_names for frame, _ in _script_frames())
 
 
 def steer(accelerator: Any, has_micro_batches: bool) -> None:

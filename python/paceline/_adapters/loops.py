@@ -93,6 +93,10 @@ class LoaderLoop(EpochLoop):
         elif shared is not inner:
             session.configure(prefetcher=Prefetcher(inner))
         session.use_loader(shared, accumulation, keeps_passes)
+        if skipped := getattr(loader, "skip_batches", 0):  # Accelerate's loader resumes a stream.
+            if skipped % accumulation:
+                raise InvalidArgument(f"the loader skips {skipped} batches, which ends inside a step", f"skip a multiple of {accumulation}")
+            session.start_at(skipped // accumulation, epoch=0, index=skipped // accumulation)
         if inner is loader and isinstance(order := session.setup.order, Order):
             order.watch_set_epoch(session.cleanup)
         self._accumulation = accumulation

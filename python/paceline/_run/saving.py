@@ -7,13 +7,14 @@ from __future__ import annotations
 
 import contextlib
 import dataclasses
+import fcntl
 import functools
 import mmap
 import os
 import pathlib
 import time
 import zlib
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
 import torch
@@ -50,6 +51,27 @@ def write(obj: object, path: pathlib.Path, replaces: bool = True) -> None:
                 os.link(part, path)
     finally:
         part.unlink(missing_ok=True)
+
+
+@contextlib.contextmanager
+def locked(path: pathlib.Path, seconds: float) -> Iterator[None]:
+    """Waits at most `seconds` for a lock on a file in the run's folder. Without that folder there is no lock."""
+    with contextlib.ExitStack() as stack:
+        with contextlib.suppress(OSError):
+            path.parent.mkdir(exist_ok=True)
+            file = stack.enter_context(open(path, "ab"))
+            for _ in range(round(seconds / _POLL)):
+                with contextlib.suppress(BlockingIOError):
+                    fcntl.lockf(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                    break
+                time.sleep(_POLL)
+        yield
+
+
+def preparing_data() -> contextlib.AbstractContextManager[None]:
+    """The workers of a machine run the block one after another. The first one downloads or builds files, and the others find them."""
+    assert environment.settings
+    return locked(pathlib.Path(environment.settings.folder_now(), "data.lock"), _DEADLINE)
 
 
 @dataclasses.dataclass
@@ -112,13 +134,13 @@ class Board:
         if not is_behind and not path.exists() and path.parent.is_dir():
             write(obj, path, replaces=False)
 
-    def meet(self, moment: Moment) -> None:
+    def meet(self, purpose: str, moment: Moment) -> None:
         """The other workers of the main worker's machine wait until it has come here too, or has passed by."""
-        stamp = self.stamp("its files", moment)
+        stamp = self.stamp(purpose, moment)
         if self.is_main:
             self.show_save(stamp)
         elif self.words[0] or self.expects_main:
-            self.await_save("its files", moment, stamp)
+            self.await_save(purpose, moment, stamp)
 
     def stamp(self, name: str, moment: Moment) -> tuple[int, int]:
         """Counts a save. Returns its slot and its word, which are the same on all workers."""
