@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
 import inspect
 import sys
+import traceback
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, cast
 
@@ -14,9 +16,10 @@ from torch.utils.data import DataLoader
 from paceline import _compat
 from paceline._adapters.feeder import Feeder, Work, start_lazily
 from paceline._base import environment, versions
-from paceline._base.backend import ENDLESS
+from paceline._base.backend import ENDLESS, Effect
 from paceline._data.order import can_share
 from paceline._data.stream import is_stream
+from paceline._run import saving
 from paceline._step import telemetry
 from paceline._step.session import Session, current
 from paceline._step.step import Step
@@ -46,7 +49,8 @@ class Strategy(SingleDeviceStrategy):  # type: ignore[misc, unused-ignore]
     logs. With manual optimization, call `paceline.log` for your losses.
 
     All workers validate, so that early stopping and schedulers decide alike. The main worker logs and saves. The other workers wait at
-    the end of `fit()`. They go on only if the main script fits again.
+    the end of `fit()`. They go on only if the main script fits again. The workers of a machine call `prepare_data` one after another.
+    Before the first `fit()`, each worker runs the searches of a `Tuner` by itself.
 
     Parameters
     ----------
@@ -68,6 +72,7 @@ class Strategy(SingleDeviceStrategy):  # type: ignore[misc, unused-ignore]
         self._device = None if device is None else torch.device(device)
         self._fit: _Fit | None = None
         self._earlier: dict[str, Any] = {}  # Lightning's metrics before the validation.
+        self._data_lock = contextlib.ExitStack()
         if environment.settings:
             versions.require(Trainer.__module__.partition(".")[0])
             rank_zero_only.rank = self.global_rank = 0 if environment.settings.is_main_now else max(1, environment.settings.rank)
@@ -81,15 +86,24 @@ class Strategy(SingleDeviceStrategy):  # type: ignore[misc, unused-ignore]
 
     @property
     def is_global_zero(self) -> bool:
-        return self._fit.feeder.is_main if self._fit else self.global_rank == 0
+        return self._fit.feeder.is_main if self._fit else self.global_rank == 0 or _is_tuning()
+
+    def setup_environment(self) -> None:
+        """Lightning calls `prepare_data` between this method and its next barrier."""
+        super().setup_environment()
+        if environment.settings:
+            self._data_lock.enter_context(saving.preparing_data())
+
+    def barrier(self, *args: Any, **kwargs: Any) -> None:
+        self._data_lock.close()
 
     def process_dataloader(self, dataloader: object) -> object:
-        if environment.settings and isinstance(dataloader, DataLoader) and self.lightning_module and self.lightning_module.trainer.training:
+        if self._takes_part() and isinstance(dataloader, DataLoader) and self.lightning_module and self.lightning_module.trainer.training:
             start_lazily(dataloader, skips_first=is_stream(dataloader))
         return dataloader
 
     def on_train_start(self) -> None:
-        if environment.settings and self.lightning_module:
+        if self._takes_part() and self.lightning_module:
             self._fit = _Fit(self.lightning_module.trainer, current())
 
     def backward(self, closure_loss: torch.Tensor, optimizer: Optimizer | None, *args: Any, **kwargs: Any) -> torch.Tensor:
@@ -115,10 +129,20 @@ class Strategy(SingleDeviceStrategy):  # type: ignore[misc, unused-ignore]
 
     def on_train_end(self) -> None:
         if self._fit:
+            self._fit.report_decisions()
             self._fit.feeder.end_training()
         # This worker may have become the main one. It gets rank 0 only now, because loggers cannot begin in mid-training.
         if self._fit and self._fit.feeder.session.settings.is_main_now:
             rank_zero_only.rank = self.global_rank = 0
+
+    def _takes_part(self) -> bool:
+        """A search needs the loss of whole batches, and a checkpoint of its own. After a `fit()`, Lightning's own loop is gone."""
+        return environment.settings is not None and (self._fit is not None or not _is_tuning())
+
+
+def _is_tuning() -> bool:
+    tuner = Trainer.__module__.partition(".trainer")[0] + ".tuner."
+    return any(frame.f_globals.get("__name__", "").startswith(tuner) for frame, _ in traceback.walk_stack(None))
 
 
 class _Fit:
@@ -139,6 +163,7 @@ class _Fit:
         self._is_automatic = module.automatic_optimization
         self._loop = _compat.LightningLoop(trainer, self._begin_epoch, self._run_epoch)
         self._pass: tuple[Work, int, Step] | None = None
+        self._validated: set[str] = set()  # Names of the metrics that a validation has logged.
         self._seen = 0  # Batches of the script's epoch that the loop has passed.
         self._epoch_start = self._loop.batches[1]  # Batches before this epoch.
         limit = int(trainer.num_training_batches) if is_shared and trainer.num_training_batches < ENDLESS else None
@@ -187,7 +212,18 @@ class _Fit:
 
     def log_validation(self, metrics: dict[str, Any]) -> None:
         """The name "loss" belongs to the training."""
+        self._validated.update(metrics)
         self._session.recorder.log(telemetry.usable({"val_loss" if name == "loss" else name: value for name, value in metrics.items()}))
+
+    def report_decisions(self) -> None:
+        """A metric of the training covers only this worker's share, so it may lead to other decisions than alone."""
+        trainer = self._trainer
+        watchers = (*trainer.early_stopping_callbacks, *trainer.checkpoint_callbacks, *trainer.lr_scheduler_configs)
+        names = {getattr(each, "monitor", None) for each in watchers} & trainer.callback_metrics.keys() - self._validated
+        if self.feeder.is_main and (names or _is_tuning()):
+            text = f"{min(names) if names else 'the loss that the Tuner sees'} covers only a worker's share, and Lightning decides by it"
+            fix = "Monitor a metric of the validation" if names else "Tune before the first fit()"
+            self._session.backend.report(Effect.DIFFERENCE, "monitor", f"{text}. {fix}")
 
     def _begin_epoch(self) -> None:
         session, cursor, feeder = self._session, self._session.cursor, self.feeder

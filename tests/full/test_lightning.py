@@ -3,14 +3,18 @@
 import contextlib
 import json
 import pathlib
+import subprocess
+import sys
 import threading
 
 import paceline.lightning
+import paceline.script
 import pytest
 import torch
 from lightning.pytorch import LightningModule, Trainer
-from lightning.pytorch.callbacks import ModelCheckpoint, WeightAveraging
+from lightning.pytorch.callbacks import EarlyStopping, ModelCheckpoint, WeightAveraging
 from lightning.pytorch.loggers.logger import DummyLogger
+from lightning.pytorch.tuner import Tuner
 from paceline._base import environment
 from paceline.errors import InvalidArgument
 from torch.optim import lr_scheduler
@@ -83,12 +87,29 @@ class Stream(IterableDataset):
 ACCUMULATES = dict(accumulate_grad_batches=3, gradient_clip_val=0.5)
 
 
+class Tuned(Module):
+    """Searches for its learning rate."""
+
+    lr = 0.1
+
+    def prepare_data(self):
+        if paceline.script.in_run():  # Another process finds the lock taken.
+            lock = pathlib.Path(environment.settings.folder, "data.lock")
+            probe = "import fcntl, sys; fcntl.lockf(open(sys.argv[1], 'ab'), fcntl.LOCK_EX | fcntl.LOCK_NB)"
+            assert b"BlockingIOError" in subprocess.run([sys.executable, "-S", "-c", probe, lock], capture_output=True).stderr
+
+    def configure_optimizers(self):
+        return torch.optim.SGD(self.parameters(), lr=self.lr)
+
+
 def fit(module, loader=None, checkpoint=None, strategy=None, **options):
     usual = dict(max_epochs=3, accelerator="cpu", logger=False, enable_progress_bar=False, enable_model_summary=False)
     usual |= dict(enable_checkpointing="callbacks" in options, num_sanity_val_steps=0)
     trainer = Trainer(strategy=strategy or paceline.lightning.Strategy(), **usual | options)
     points = torch.randn(41, 3)
     loader = DataLoader(points, batch_size=4, shuffle=True) if loader is None else loader
+    if isinstance(module, Tuned):
+        Tuner(trainer).lr_find(module, loader, min_lr=1e-3, num_training=25)
     trainer.fit(module, loader, DataLoader(points[:1]), ckpt_path=checkpoint)
     return module
 
@@ -149,6 +170,22 @@ def test_a_run_notices_a_callback_that_averages_weights(fit_in):
         run = FakeRun(lambda _: [4], aborts={5: 0})
         run.train(lambda session: fit_in(session, Module(), max_epochs=1, callbacks=callbacks), 1)
         assert [effect.name for effect, _ in run.findings] == effects
+
+
+@pytest.mark.parametrize("monitor, effects", [("validated", []), ("trained", ["DIFFERENCE"])])
+def test_a_run_notices_a_decision_by_the_loss_of_a_part(fit_in, monitor, effects):
+    from fake_run import FakeRun
+
+    class Logging(Module):
+        def on_train_batch_start(self, *_):
+            self.log("trained", 1.0)
+
+        def validation_step(self, batch, number):
+            self.log("validated", 1.0)
+
+    run = FakeRun(lambda _: [3, 1])
+    run.train(lambda session: fit_in(session, Logging(), max_epochs=1, callbacks=[EarlyStopping(monitor)]), 2)
+    assert [effect.name for effect, _ in run.findings] == effects
 
 
 @pytest.mark.parametrize("accumulation", [1, 3])
@@ -296,17 +333,19 @@ def test_lightning_follows_the_steps_that_other_workers_make(fit_in):
         fit_in(sparse_session(steps=[]), Module(), reload_dataloaders_every_n_epochs=1)
 
 
-def test_two_unequal_workers_end_with_the_weights_of_one_lightning_trainer(tmp_path):
+def test_two_unequal_workers_end_with_the_weights_of_one_lightning_trainer(tmp_path, monkeypatch):
     from conftest import run_script
 
+    monkeypatch.chdir(tmp_path)
     done = run_script(pathlib.Path(__file__), options=["-np", 2, "--local-steps", 1, "--step-floor-ms", "60,120"], cwd=tmp_path)
     assert done.returncode == 0 and done.stdout.count("saved") == 1, done.stderr
-    assert all(json.loads((tmp_path / "runs/latest/summary.json").read_text())["steps"])
+    summary = json.loads((tmp_path / "runs/latest/summary.json").read_text())
+    assert summary["batches"] == 24 and all(summary["steps"]) and not summary["failures"]
     saved = torch.load(tmp_path / "last.ckpt")
     assert saved["global_step"] == 24
-    assert distance(saved["state_dict"], fit(Module(), max_epochs=6, **ACCUMULATES).state_dict()) < 1e-5
+    assert distance(saved["state_dict"], fit(Tuned(), max_epochs=6, **ACCUMULATES).state_dict()) < 1e-5
 
 
 if __name__ == "__main__":
-    fit(Module(), strategy="auto", max_epochs=6, **ACCUMULATES).trainer.save_checkpoint("last.ckpt")
+    fit(Tuned(), strategy="auto", max_epochs=6, **ACCUMULATES).trainer.save_checkpoint("last.ckpt")
     print("saved")
