@@ -5,6 +5,7 @@ import os
 import pathlib
 
 import pytest
+import torch
 from paceline._run.files import SharedFiles
 from paceline._run.saving import AFTER_LOOP, Board, Moment
 
@@ -46,3 +47,17 @@ def test_the_files_of_the_main_worker_stay_and_own_paths_are_written(tmp_path, m
             list(itertools.chain(main, other))
             assert [(folder / each).read_text() for each in ("last", "best", *names)] == [names[0], names[0], *names], turns
             assert len(list(folder.iterdir())) == 4 + 2 * epoch, turns
+
+
+def test_a_worker_that_opens_a_file_for_torch_leaves_that_of_the_main_worker_whole(tmp_path):
+    def save(is_main):
+        board = Board(words, is_main)
+        files = SharedFiles(lambda: tmp_path, lambda: board, lambda: (Moment(0, AFTER_LOOP), False))
+        with files._wrap(open, files.open)(path, "wb") as file:
+            assert is_main or torch.load(path) == "main"
+            torch.save("main" if is_main else "other", file)
+
+    words, path = memoryview(bytearray(Board.BYTES)).cast("q"), tmp_path / "model.pt"
+    save(is_main=True)
+    save(is_main=False)
+    assert torch.load(path) == "main" and not list(tmp_path.glob("*.part"))

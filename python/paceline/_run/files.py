@@ -1,4 +1,4 @@
-"""Lets all workers call `torch.save` with one path, and then rename, link, copy or remove that file.
+"""Lets all workers call `torch.save` with one path or open file, and then rename, link, copy or remove that file.
 
 The main worker claims each path that it writes, with a marker in the run's folder. Another worker leaves the main worker's file alone,
 and waits until the main worker has done the same thing. It writes all other paths as the script asks.
@@ -6,15 +6,16 @@ and waits until the main worker has done the same thing. It writes all other pat
 
 from __future__ import annotations
 
+import builtins
 import contextlib
-import fcntl
 import functools
 import hashlib
+import io
 import os
 import pathlib
 import secrets
 import shutil
-import time
+import sys
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -25,7 +26,22 @@ from paceline._run import saving
 _Function = Callable[..., Any]
 _replace, _unlink = os.replace, os.unlink  # The functions before `install`.
 _CLAIMS = "main-worker.files"
-_LOCK_TRIES, _LOCK_POLL = 1000, 0.005  # A stopped worker holds up the others for 5 s at most.
+_LOCK_SECONDS = 5.0  # A stopped worker holds up the others no longer.
+
+
+class _OpenPart(io.BufferedWriter):
+    """A file that goes to its place when the script closes it."""
+
+    def __init__(self, part: str, publish: Callable[[], None]) -> None:
+        super().__init__(io.FileIO(part, "w"))
+        self._part, self._publish = part, publish
+
+    def close(self) -> None:
+        if not self.closed:
+            super().close()
+            self._publish()
+            with contextlib.suppress(OSError):
+                _unlink(self._part)
 
 
 class SharedFiles:
@@ -41,6 +57,7 @@ class SharedFiles:
     def install(self) -> None:
         wrappers: list[tuple[Any, tuple[str, ...], _Function]] = [
             (torch, ("save",), self.save),
+            (builtins, ("open",), self.open),
             (os, ("rename", "replace"), self.move),
             (os, ("link",), self.copy),
             (shutil, ("copyfile",), self.copy),
@@ -57,6 +74,13 @@ class SharedFiles:
             self._write(name, name, lambda part: usual(obj, part, *args, **kwargs))
         else:
             usual(obj, f, *args, **kwargs)
+
+    def open(self, usual: _Function, file: Any, mode: str = "r", *args: Any, **kwargs: Any) -> Any:
+        """Opening would empty the main worker's file. Only a function that calls `torch.save` gets another file."""
+        if mode != "wb" or args or kwargs or not {"torch", "save"} <= set(sys._getframe(2).f_code.co_names) or not _name_of(file):
+            return usual(file, mode, *args, **kwargs)
+        own = _part_beside(name := os.path.realpath(_name_of(file)))
+        return _OpenPart(own, lambda: self._write(name, name, lambda part: _replace(own, part)))
 
     def copy(self, usual: _Function, src: Any, dst: Any, **kwargs: Any) -> Any:
         if not self._known or (source := _name_of(src)) not in self._known or not (name := _name_of(dst)):
@@ -95,7 +119,7 @@ class SharedFiles:
         return call
 
     def _write(self, name: str, source: str, write: Callable[[str], object]) -> None:
-        part = os.path.join(os.path.dirname(name), f".paceline-{secrets.token_hex(8)}.part")
+        part = _part_beside(name)
         with self._in_turn(name, source):
             if self._is_kept(name):
                 return
@@ -143,19 +167,9 @@ class SharedFiles:
     def _marker(self, name: str) -> pathlib.Path:
         return pathlib.Path(self._folder(), _CLAIMS, hashlib.sha256(os.fsencode(name)).hexdigest())
 
-    @contextlib.contextmanager
-    def _locked(self) -> Iterator[None]:
-        """No claim comes between a worker's look at a marker and its change. Without the run's folder there is no lock."""
-        with contextlib.ExitStack() as stack:
-            with contextlib.suppress(OSError):
-                (folder := pathlib.Path(self._folder(), _CLAIMS)).mkdir(exist_ok=True)
-                file = stack.enter_context(open(folder / "lock", "ab"))
-                for _ in range(_LOCK_TRIES):
-                    with contextlib.suppress(BlockingIOError):
-                        fcntl.lockf(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                        break
-                    time.sleep(_LOCK_POLL)
-            yield
+    def _locked(self) -> contextlib.AbstractContextManager[None]:
+        """No claim comes between a worker's look at a marker and its change."""
+        return saving.locked(pathlib.Path(self._folder(), _CLAIMS, "lock"), _LOCK_SECONDS)
 
 
 def _name_of(path: object) -> str:
@@ -164,6 +178,10 @@ def _name_of(path: object) -> str:
         return ""
     folder, name = os.path.split(os.fsdecode(path))
     return os.path.join(os.path.realpath(folder), name) if os.access(folder or ".", os.W_OK) else ""
+
+
+def _part_beside(name: str) -> str:
+    return os.path.join(os.path.dirname(name), f".paceline-{secrets.token_hex(8)}.part")
 
 
 def _identity(name: str) -> object:
