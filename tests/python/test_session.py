@@ -294,6 +294,26 @@ def test_a_script_with_its_own_data_keeps_its_schedule_and_scale(splits):
         assert scale == 8
 
 
+def test_a_script_may_draw_its_tokens_one_step_ahead():
+    """So does nanoGPT. When the shares change, the batch has another size than the part."""
+
+    def script(session):
+        model = nn.Embedding(5, 5)
+        optimizer = torch.optim.SGD(model.parameters(), 0.1)
+        session.add(model, optimizer)
+        loop = OwnDataLoop(session, 2)
+        tokens = torch.randint(5, [loop.batch_size(8) * 4])
+        while session.progress.updates < 5:
+            for _ in range(2):
+                loss = nn.functional.cross_entropy(model(tokens), tokens)
+                tokens = torch.randint(5, [loop.batch_size(8) * 4])
+                loss.backward()
+            optimizer.step()
+
+    (run := FakeRun(lambda step: [4, 4] if step < 2 else [5, 3])).train(script, 2)
+    assert "sliced_loss" not in [kind for _, kind in run.findings]
+
+
 def test_a_look_at_the_loader_and_an_evaluation_train_nothing():
     def script(session):
         model, loader = nn.Linear(1, 1), DataLoader(torch.arange(16.0)[:, None], 8)

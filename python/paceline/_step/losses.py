@@ -36,7 +36,7 @@ class _Mean(NamedTuple):
     is_compiled: bool  # Only a check runs compiled code as plain Python, so real steps do not show this term.
 
     def is_even(self, samples: int) -> bool:
-        """Says whether all samples seem to weigh the same. It waits for the device."""
+        """Says whether all samples seem to weigh the same. It waits for the device. A script's own batch has an unknown size, so give 1."""
         return not self.has_class_weights and self.size % samples == 0 and float(self.on_host) == self.size
 
 
@@ -109,7 +109,7 @@ class LossWeigher:
         if self._setup.checked_batch and (self._turns <= _FIRST_TURNS or assignment is None or assignment.exchange):
             for one, samples, terms, is_weighed in seen:
                 is_simple = not self._is_mixed and all(float(each.on_host) == float(terms[0].on_host) for each in terms[1:])
-                if not (is_weighed and is_simple) and not all(each.is_even(samples) for each in terms):
+                if not (is_weighed and is_simple) and not all(each.is_even(samples if self._setup.order else 1) for each in terms):
                     self._handle_uneven(step, one)
         return self._graphs.end_turn(step.turn)
 
