@@ -1,5 +1,6 @@
 """A loop gets other iterations in a run than alone. It must reach the same result, or the run must say why not."""
 
+import contextlib
 import copy
 import dataclasses
 import threading
@@ -9,6 +10,8 @@ import torch
 from fake_run import FakeRun, Partitions
 from paceline import _compat
 from paceline import script as api
+from paceline._adapters import accelerator
+from paceline._adapters.windows import MicroBatchLoop
 from paceline._base import bytecode
 from paceline._base.backend import Effect
 from torch import nn
@@ -187,6 +190,41 @@ def test_a_run_waits_for_what_a_shift_would_change_and_admits_a_shift(habits, ki
         assert kinds(run, Effect.NOTE) - {"own_output"} == (set() if event == "nothing" else {"counters"})
         if event not in harmful:
             assert_as_alone(results, Script(habits))
+
+
+@pytest.mark.parametrize("is_steered, counts, expected", [(True, [6, 6], set()), (False, [6, 8], {"left_loop"})])
+def test_a_check_that_outlasts_the_first_steps_does_not_end_the_loop_unseen(monkeypatch, is_steered, counts, expected):
+    """The second worker has three turns of a check while a slow first worker makes one step."""
+
+    class Accelerator:
+        _optimizers, sync_gradients = (), True
+
+        def accumulate(self):
+            return contextlib.nullcontext()
+
+    def script(session):
+        api._script.session, api._script.heap, owner, steps = session, list, Accelerator(), 0
+        model, loader = nn.Linear(1, 1), DataLoader(torch.arange(48.0)[:, None], 4)
+        session.add(model, optimizer := torch.optim.SGD(model.parameters(), 0.001))
+        MicroBatchLoop(session, loader, 2)
+        accelerator.steer(owner, has_micro_batches=True)
+        for batch in loader:
+            with owner.accumulate() if is_steered else contextlib.nullcontext():
+                model(batch).mean().backward()
+                if not is_steered:
+                    owner.sync_gradients = session.should_step()
+                if owner.sync_gradients:
+                    optimizer.step()
+                    optimizer.zero_grad()
+            if owner.sync_gradients:
+                steps += 1
+            if steps >= counts[1]:
+                break
+        return steps
+
+    monkeypatch.setattr(accelerator, "current", lambda: api._script.session)
+    run = FakeRun(lambda step: [4, 4] if step else [8], checks=True)
+    assert run.train(script, 2) == counts and kinds(run, Effect.DIFFERENCE) == expected
 
 
 @pytest.mark.parametrize(("habit", "kind"), [("ends_by_count", "left_loop"), ("logs_first", "own_schedule"), ("decays", "own_update")])

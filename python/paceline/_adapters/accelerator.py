@@ -154,7 +154,7 @@ def steer(accelerator: Any, has_micro_batches: bool) -> None:
                 accelerator.sync_gradients = step.ends_window
             yield
         if step and not step.turn.is_check:  # The turns of a check stand for the steps that this worker misses meanwhile.
-            accelerator.sync_gradients &= current().should_step()
+            accelerator.sync_gradients &= current().should_step() and not current().counters.takes_back_surplus()
 
     accelerator.accumulate = accumulate
     _compat.refresh_scaled_steps(accelerator)

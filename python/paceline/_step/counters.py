@@ -52,7 +52,7 @@ _GRADIENTS = Dependency(
     frozenset({Shift.REPEAT, Shift.SKIP}),
 )
 _LENGTH = Dependency("left_loop", "the script seems to end its loop by its own counter", "End it when `paceline.steps() >= limit`")
-_STEP_LIMIT = _LENGTH._replace(shifts=frozenset(Shift) - {Shift.MICRO_BATCHES})
+_STEP_LIMIT = _LENGTH._replace(shifts=frozenset({Shift.REPEAT, Shift.SKIP}))
 _LIMIT = _LENGTH._replace(shifts=frozenset({Shift.MICRO_BATCHES}))
 _AVERAGE_OF_PASSES = Dependency(
     "averaged_weights",
@@ -78,6 +78,7 @@ class CounterWatch:
         self._step: Step | None = None
         self._next_step = replica.progress.step
         self._check_turns = 0  # Turns of a check since the last step. They stand for the steps that the run has made meanwhile.
+        self._surplus = 0  # Turns of checks beyond those steps, as far as the script still counts them.
         self._has_checked = False
         self._is_settled = False  # Whether the script has changed its settings, or has called its optimizer, in this turn.
         self._is_repeat = False  # Whether it has done so in an earlier attempt at the open step.
@@ -105,6 +106,13 @@ class CounterWatch:
     def on_should_step(self) -> None:
         self._check_settings()
         self._has_asked = self.uses_should_step = True
+
+    def takes_back_surplus(self) -> bool:
+        """Says whether the script shall not count this step. That is safe only after the calls of its optimizer and its schedulers."""
+        is_done = self._step is not None and self._step.has_stepped and all(each.is_level for each in self._replica.schedules)
+        if takes := self._surplus > 0 and is_done:
+            self._surplus -= 1
+        return takes
 
     def on_loop(self, limits: Container[str | None]) -> None:
         """A worker that counts only its own micro-batches may never reach the limit, so no early end would show it."""
@@ -171,11 +179,13 @@ class CounterWatch:
             self._next_step += turn.counts and not step.is_aborted
             self._report()
 
-    def end_loop(self, is_early: bool) -> None:
-        """An exception also ends a loop early. So that counts only if the script goes on, or ends well."""
+    def end_loop(self, is_early: bool, has_updated: bool = False) -> None:
+        """An exception also ends a loop early. So that counts only after an update, or if the script goes on or ends well."""
         progress, is_main = self._replica.progress, self._setup.settings.is_main_now
         if is_early and self._setup.has_own_loop and self._has_trained_epoch and self._kept_steps < progress.updates - 1:
             self._has_left |= is_main or Shift.SKIP not in self._shifts
+            if has_updated:  # The run may end before this script does.
+                self._report()
         self._step, self._has_trained_epoch = None, False
         if not self._check_turns:
             self._note_position(progress.step)
@@ -187,6 +197,7 @@ class CounterWatch:
         self.end_loop(is_early)
         if self._setup.settings.is_main_now and self._shifts:
             self._replica.averages.search()
+        if self._shifts:
             self._report()
 
     # ---- private ----
@@ -195,6 +206,7 @@ class CounterWatch:
         turns, self._check_turns = self._check_turns, 0
         if turns and step < self._next_step + turns:
             self._shifts.add(Shift.EXTRA)
+            self._surplus += self._next_step + turns - step
         elif step != self._next_step + turns:
             self._shifts.add(Shift.SKIP if step > self._next_step else Shift.REPEAT)
         self._next_step = step
@@ -239,7 +251,7 @@ class CounterWatch:
             self._shifts.add(Shift.SKIP)  # The average lacks the weights of those steps.
         is_unwatched = averages.has_unregistered or (bool(averages.registered) and not setup.order)
         implied = {
-            _STEP_LIMIT if self._ends_by_steps else _LENGTH: self._has_left,
+            _STEP_LIMIT if self._ends_by_steps and not self._surplus else _LENGTH: self._has_left,
             _UNREGISTERED_AVERAGE: averages.has_unregistered,
             _AVERAGE_OF_UPDATES: is_unwatched and not self.uses_should_step,
             _STALE_AVERAGE: averages.is_stale and Shift.SKIP in self._shifts,

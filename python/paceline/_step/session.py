@@ -360,7 +360,7 @@ class Session:
                 "the script has left its loop in a step that the run had to repeat. End the loop by paceline.steps(), not by its own count",
             )
         if step and self.cursor.is_in_epoch:
-            self.counters.end_loop(is_early=True)
+            self.counters.end_loop(is_early=True, has_updated=step.has_updated and step.turn.counts)
         self.cursor.leave_epoch()
 
     def finish(self, has_failed: bool = False) -> None:
