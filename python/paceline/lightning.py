@@ -14,7 +14,7 @@ from torch.optim import Optimizer
 from torch.utils.data import DataLoader
 
 from paceline import _compat
-from paceline._adapters.feeder import Feeder, Work, start_lazily
+from paceline._adapters.feeder import LATE_VALIDATION, Feeder, Work, start_lazily
 from paceline._base import environment, versions
 from paceline._base.backend import ENDLESS, Effect
 from paceline._data.order import can_share
@@ -164,6 +164,7 @@ class _Fit:
         self._loop = _compat.LightningLoop(trainer, self._begin_epoch, self._run_epoch)
         self._pass: tuple[Work, int, Step] | None = None
         self._validated: set[str] = set()  # Names of the metrics that a validation has logged.
+        self._has_validated_late = False
         self._seen = 0  # Batches of the script's epoch that the loop has passed.
         self._epoch_start = self._loop.batches[1]  # Batches before this epoch.
         limit = int(trainer.num_training_batches) if is_shared and trainer.num_training_batches < ENDLESS else None
@@ -216,10 +217,13 @@ class _Fit:
         self._session.recorder.log(telemetry.usable({"val_loss" if name == "loss" else name: value for name, value in metrics.items()}))
 
     def report_decisions(self) -> None:
-        """A metric of the training covers only this worker's share, so it may lead to other decisions than alone."""
+        """Lightning may decide otherwise than alone if a metric covers only this worker's share, or comes from another step."""
         trainer = self._trainer
         watchers = (*trainer.early_stopping_callbacks, *trainer.checkpoint_callbacks, *trainer.lr_scheduler_configs)
-        names = {getattr(each, "monitor", None) for each in watchers} & trainer.callback_metrics.keys() - self._validated
+        monitored = {getattr(each, "monitor", None) for each in watchers} & trainer.callback_metrics.keys()
+        names = monitored - self._validated
+        if self.feeder.is_main and monitored and self._has_validated_late:
+            self._session.backend.report(Effect.DIFFERENCE, "late_validation", LATE_VALIDATION)
         if self.feeder.is_main and (names or _is_tuning()):
             text = f"{min(names) if names else 'the loss that the Tuner sees'} covers only a worker's share, and Lightning decides by it"
             fix = "Monitor a metric of the validation" if names else "Tune before the first fit()"
@@ -291,6 +295,7 @@ class _Fit:
         for count in range(min(self._seen + 1, end), end + 1):
             self._loop.set_batches(count, self._epoch_start + count, is_last and count == end)
             is_due = is_due or self._loop.is_validation_due()
+            self._has_validated_late |= is_due and count < end
         self._seen = end
         self._set_steps(loggers_shift=-1)
         self._loop.end_step(is_due)

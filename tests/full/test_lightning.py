@@ -172,8 +172,8 @@ def test_a_run_notices_a_callback_that_averages_weights(fit_in):
         assert [effect.name for effect, _ in run.findings] == effects
 
 
-@pytest.mark.parametrize("monitor, effects", [("validated", []), ("trained", ["DIFFERENCE"])])
-def test_a_run_notices_a_decision_by_the_loss_of_a_part(fit_in, monitor, effects):
+@pytest.mark.parametrize("name, every, kinds", [("validated", 6, []), ("trained", 6, ["monitor"]), ("validated", 5, ["late_validation"])])
+def test_a_run_notices_a_decision_by_another_metric_than_alone(fit_in, name, every, kinds):
     from fake_run import FakeRun
 
     class Logging(Module):
@@ -183,9 +183,9 @@ def test_a_run_notices_a_decision_by_the_loss_of_a_part(fit_in, monitor, effects
         def validation_step(self, batch, number):
             self.log("validated", 1.0)
 
-    run = FakeRun(lambda _: [3, 1])
-    run.train(lambda session: fit_in(session, Logging(), max_epochs=1, callbacks=[EarlyStopping(monitor)]), 2)
-    assert [effect.name for effect, _ in run.findings] == effects
+    run, options = FakeRun(lambda _: [7, 5]), ACCUMULATES | dict(max_epochs=1, val_check_interval=every)
+    run.train(lambda session: fit_in(session, Logging(), callbacks=[EarlyStopping(name)], **options), 2)
+    assert [kind for _, kind in run.findings] == kinds
 
 
 @pytest.mark.parametrize("accumulation", [1, 3])

@@ -241,10 +241,13 @@ def test_a_trainer_shares_a_stream_and_resumes_in_it(tmp_path):
 
 
 @pytest.mark.parametrize("data", [None, Stream])
-def test_a_trainer_that_skips_steps_evaluates_and_saves_at_the_steps_of_the_run(tmp_path, data):
-    from fake_run import sparse_session
+def test_a_trainer_that_skips_steps_evaluates_and_saves_at_the_steps_of_the_run(tmp_path, monkeypatch, data):
+    from fake_run import SparseBackend, sparse_session
 
-    trainer = train(make_trainer(tmp_path, data=data, max_steps=12), sparse_session(steps=[1, 2, 6, 8], extra_before=8))
+    findings, session = set(), sparse_session(steps=[1, 2, 6, 8], extra_before=8)
+    monkeypatch.setattr(SparseBackend, "report", lambda _, effect, kind, *rest: findings.add((effect.name, kind)))
+    trainer = train(make_trainer(tmp_path, data=data, max_steps=12, metric_for_best_model="loss"), session)
+    assert ("DIFFERENCE", "late_validation") in findings
     assert trainer.state.global_step == trainer.lr_scheduler.last_epoch == 12
     assert [each["step"] for each in trainer.state.log_history if "eval_loss" in each] == [7, 12]
     assert {each.name for each in tmp_path.iterdir()} == {"checkpoint-7", "checkpoint-12"}

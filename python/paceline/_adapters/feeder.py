@@ -20,6 +20,8 @@ from paceline._data.generators import seed_apart
 from paceline._step.cursor import Turn
 from paceline._step.session import Session
 
+LATE_VALIDATION = "the main worker has validated or saved at other steps than alone. Start the run on your fastest machine"
+
 
 @dataclasses.dataclass
 class Work:

@@ -16,7 +16,7 @@ from transformers import Trainer, TrainerControl, TrainerState, TrainingArgument
 from transformers.trainer_utils import TrainOutput
 
 from paceline import _compat
-from paceline._adapters.feeder import Feeder, Work, start_lazily
+from paceline._adapters.feeder import LATE_VALIDATION, Feeder, Work, start_lazily
 from paceline._base import environment, versions
 from paceline._base.backend import Effect
 from paceline._base.environment import Settings
@@ -347,8 +347,13 @@ class _Training:
     def _show_step(self, control: TrainerControl) -> TrainerControl:
         """Puts the run's step into the state, and tells the callbacks if the step is new. What was due in skipped steps is due now."""
         args, state, progress, feeder = self._trainer.args, self._trainer.state, self._session.progress, self._feeder
+        missed = TrainerControl()
         for state.global_step in range(self._shown + 1, progress.step) if feeder.is_main else ():  # noqa: B020
-            transformers.DefaultFlowCallback().on_step_end(args, state, control)
+            transformers.DefaultFlowCallback().on_step_end(args, state, missed)
+        _add_requests(control, missed)
+        if missed.should_evaluate or missed.should_save:
+            decides = missed.should_evaluate and args.metric_for_best_model  # Early stopping and the best model need that metric.
+            self._session.backend.report(Effect.DIFFERENCE if decides else Effect.NOTE, "late_validation", LATE_VALIDATION)
         state.global_step, state.epoch = progress.step, progress.step / self._steps_in_epoch
         if feeder.is_shared:
             length = self._steps_in_epoch * feeder.accumulation if self._session.setup.stream else feeder.length
