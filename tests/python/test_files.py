@@ -54,7 +54,7 @@ def test_a_worker_that_opens_a_file_for_torch_leaves_that_of_the_main_worker_who
         board = Board(words, is_main)
         files = SharedFiles(lambda: tmp_path, lambda: board, lambda: (Moment(0, AFTER_LOOP), False))
         with files._wrap(open, files.open)(path, "wb") as file:
-            assert is_main or torch.load(path) == "main"
+            assert file.name == str(path) and (is_main or torch.load(path) == "main")
             torch.save("main" if is_main else "other", file)
 
     words, path = memoryview(bytearray(Board.BYTES)).cast("q"), tmp_path / "model.pt"

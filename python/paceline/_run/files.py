@@ -32,8 +32,9 @@ _LOCK_SECONDS = 5.0  # A stopped worker holds up the others no longer.
 class _OpenPart(io.BufferedWriter):
     """A file that goes to its place when the script closes it."""
 
-    def __init__(self, part: str, publish: Callable[[], None]) -> None:
-        super().__init__(io.FileIO(part, "w"))
+    def __init__(self, name: str, part: str, publish: Callable[[], None]) -> None:
+        (raw := io.FileIO(part, "w")).name = name
+        super().__init__(raw)
         self._part, self._publish = part, publish
 
     def close(self) -> None:
@@ -80,7 +81,7 @@ class SharedFiles:
         if mode != "wb" or args or kwargs or not {"torch", "save"} <= set(sys._getframe(2).f_code.co_names) or not _name_of(file):
             return usual(file, mode, *args, **kwargs)
         own = _part_beside(name := os.path.realpath(_name_of(file)))
-        return _OpenPart(own, lambda: self._write(name, name, lambda part: _replace(own, part)))
+        return _OpenPart(os.fspath(file), own, lambda: self._write(name, name, lambda part: _replace(own, part)))
 
     def copy(self, usual: _Function, src: Any, dst: Any, **kwargs: Any) -> Any:
         if not self._known or (source := _name_of(src)) not in self._known or not (name := _name_of(dst)):
