@@ -29,7 +29,8 @@ constexpr double kLinkShare = 0.8;   // Share of a round for which its merge sho
 constexpr double kRoundBytes = 400;  // The other messages of a round, with their packets' headers.
 // Seconds of copying and encoding for each float, by Way, until a worker has measured them.
 constexpr double kFirstOverhead[] = {0, 0, 3e-9, 6e-9};
-constexpr double kSecondsPerBit = 3e-9;  // Entropy coding, on a worker.
+// Seconds of a worker's entropy coding for each float at one bit. It grows with the bits' square.
+constexpr double kCodingSeconds = 6e-9;
 // Loss of learning for each step of a round, and further loss with messages of one bit.
 constexpr double kLossOfMerging = 0.15;
 constexpr double kLossOfOneBit = 0.04;
@@ -271,10 +272,10 @@ class Estimator {
     const double seconds = kLinkShare * compute(plan, Way::Merges) * real(plan.steps);
     const double latency = exchange(plan, {wanted, 0});
     // Further bits would cost more time for coding than they gain in learning.
-    const double coding = kSecondsPerBit * situation_.float32_bytes / sizeof(float);
+    const double coding = kCodingSeconds * situation_.float32_bytes / sizeof(float);
     const double useful =
-        std::clamp(std::sqrt(0.5 * kLossOfOneBit * real(plan.steps) * seconds / coding), kLeastBits,
-                   kMostBits);
+        std::clamp(std::cbrt(0.25 * kLossOfOneBit * real(plan.steps) * seconds / coding),
+                   kLeastBits, kMostBits);
     double bits = 1;
     for (int i = 0; i < 2; ++i) {  // The time is nearly linear in the bits.
       const double transfer = std::max(exchange(plan, {wanted, bits}) - latency, 1e-12);

@@ -47,9 +47,9 @@ TEST_F(Choice, SlowerLinksGiveFewerBitsThenRarerMessagesAndThenOneWorker) {
   add(1);
   add(1, 0, 150);
   EXPECT_THAT(reason(), HasSubstr("at every step"));
-  EXPECT_NEAR(chosen().encoding.bits, 0.7, 0.1) << "the link would carry 8, but coding takes time";
+  EXPECT_NEAR(chosen().encoding.bits, 0.5, 0.03) << "the link would carry 8, but coding takes time";
   workers[1].link.seconds_per_byte *= 20;
-  EXPECT_NEAR(chosen().encoding.bits, 0.4, 0.1);
+  EXPECT_NEAR(chosen().encoding.bits, 0.4, 0.07);
   EXPECT_EQ(chosen().steps, 1U);
   workers[1].link.round_trip = 0.1;
   const Plan plan = chosen();
