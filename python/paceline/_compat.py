@@ -10,6 +10,7 @@ import copy
 import dataclasses
 import functools
 import gc
+import itertools
 import math
 import sys
 import traceback
@@ -254,8 +255,8 @@ def find_instances(*kinds: type) -> list[Any]:
 
 def find_tensors(shape: torch.Size) -> list[torch.Tensor]:
     """Returns the dense tensors of this shape that have data of their own, and are no result of a forward pass."""
-    kinds = {torch.Tensor, torch.nn.Parameter}
-    found = (each for each in gc.get_objects() if type(each) in kinds)
+    kinds, objects = {torch.Tensor, torch.nn.Parameter}, gc.get_objects()
+    found = itertools.compress(objects, map(kinds.__contains__, map(type, objects)))  # A loop in Python would take longer.
     dense = (each for each in found if each.layout == torch.strided and not (each.is_nested or each.is_meta))
     return [each for each in dense if each.shape == shape and torch._C._has_storage(each) and each._base is None and each.grad_fn is None]
 
