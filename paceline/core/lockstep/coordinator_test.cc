@@ -206,7 +206,8 @@ TEST(Members, ProbeOneLinkAtATimeButLetNoWorkerWaitForLong) {
 }
 
 TEST(Members, MeasureASlowLinkSoonDespiteItsBurstAndKeepItsQueueShort) {
-  for (const double rate : {9e3, 125e3, 12e6}) {  // bytes a second
+  // The bytes a second, and the seconds for which the worker stalls in its probe of 32 KiB.
+  for (const auto& [rate, stall] : {std::pair(9e3, 0.0), {125e3, 0}, {12e6, 0}, {1.3e6, 0.35}}) {
     const Timeouts timeouts;
     Outputs outputs;
     Outbox out;
@@ -221,7 +222,8 @@ TEST(Members, MeasureASlowLinkSoonDespiteItsBurstAndKeepItsQueueShort) {
     while (!members.has_link({1})) {
       const Send probe = all_of<Send>(outputs).back();
       const double limited = std::max(0.0, static_cast<double>(size_of(probe.payload)) - 4096);
-      out.begin(out.now() + from_seconds(0.04 + 2 * limited / rate), outputs);
+      const double delay = 0.04 + (size_of(probe.payload) == 32768 ? stall : 0);
+      out.begin(out.now() + from_seconds(delay + 2 * limited / rate), outputs);
       members.take({1}, std::get<protocol::Probe>(probe.message), 0);
     }
     EXPECT_LT(out.now(), seconds(4));

@@ -17,6 +17,7 @@ constexpr std::size_t kLeastProbe = 512U << 10U;  // A link may let a short burs
 constexpr std::size_t kLargestProbe = 8U << 20U;
 constexpr double kLongProbe = 0.2;  // seconds
 constexpr double kVeryLongProbe = 3;
+constexpr double kSuddenSlowdown = 3;  // Time for each byte, over that of the probe before.
 constexpr double kQueuedSeconds = 0.25;
 constexpr Duration kLongestWaitForProbe = std::chrono::seconds(5);
 constexpr std::uint64_t kStepsOnTrial = 10;
@@ -306,6 +307,7 @@ void Members::repeat_probes() {
 }
 
 // The probes grow until one takes long enough to show the bandwidth. Each goes down and then up.
+// A sudden slowdown needs another probe, because the worker may only have been busy.
 void Members::take(WorkerId worker, const protocol::Probe& answer, std::size_t model_bytes) {
   Member& member = members_[worker.value];
   if (!member.probing || member.probing->number != answer.number) return;
@@ -314,8 +316,13 @@ void Members::take(WorkerId worker, const protocol::Probe& answer, std::size_t m
   if (last.bytes == 0) return probe(worker, {kFirstProbe, seconds, 0, seconds});
   const double round_trip = std::min(last.round_trip, seconds);
   const double transfer = seconds - round_trip;
-  if (transfer < (last.bytes == kFirstProbe ? kVeryLongProbe : kLongProbe) &&
-      last.bytes < std::clamp(model_bytes, kLeastProbe, kLargestProbe)) {
+  const bool is_short = transfer < (last.bytes == kFirstProbe ? kVeryLongProbe : kLongProbe);
+  const bool is_sudden =
+      last.previous_bytes > 0 &&
+      transfer * static_cast<double>(last.previous_bytes) >
+          kSuddenSlowdown * (last.previous_seconds - round_trip) * static_cast<double>(last.bytes);
+  if (is_short ? last.bytes < std::clamp(model_bytes, kLeastProbe, kLargestProbe)
+               : is_sudden && last.bytes < kLargestProbe) {
     const std::size_t next = std::min((transfer < kLongProbe ? 4 : 2) * last.bytes, kLargestProbe);
     return probe(worker, {next, round_trip, last.bytes, seconds});
   }
