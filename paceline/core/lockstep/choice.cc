@@ -29,7 +29,7 @@ constexpr double kLinkShare = 0.8;   // Share of a round for which its merge sho
 constexpr double kRoundBytes = 400;  // The other messages of a round, with their packets' headers.
 // Seconds of copying and encoding for each float, by Way, until a worker has measured them.
 constexpr double kFirstOverhead[] = {0, 0, 3e-9, 6e-9};
-// Seconds of a worker's entropy coding for each float at one bit. It grows with the bits' square.
+// Seconds of entropy coding for each float at one bit. Twice the bits take four times as long.
 constexpr double kCodingSeconds = 6e-9;
 // Loss of learning for each step of a round, and further loss with messages of one bit.
 constexpr double kLossOfMerging = 0.15;

@@ -201,8 +201,8 @@ void Training::continue_rounds() {
     if (check_.needs_barrier(step) || check_.is_due(plan_, step, until_)) return;
     if (plan_.is_trial || out_.now() - chosen_at_ >= kChooseEvery) {
       const std::vector<Candidate> all = candidates(nullptr);
-      // A new worker's first step may show that the next one needs quite other shares. A very slow
-      // worker's next step may be the last that it needs to be measured.
+      // A new worker's first step may show that the next one needs quite other shares. The run also
+      // awaits each report of a very slow worker, because a needless step of that worker is costly.
       const auto is_unseen = [&](const Candidate& each) {
         const bool is_slow = !each.time && each.last_per_sample > plan_.step_seconds;
         return each.has_weights && (!each.last_per_sample || is_slow);

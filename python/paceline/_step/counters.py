@@ -78,7 +78,7 @@ class CounterWatch:
         self._step: Step | None = None
         self._next_step = replica.progress.step
         self._check_turns = 0  # Turns of a check since the last step. They stand for the steps that the run has made meanwhile.
-        self._surplus = 0  # Turns of checks beyond those steps, as far as the script still counts them.
+        self._surplus = 0  # Number of check turns that the script has counted as steps, but the run has not made.
         self._has_checked = False
         self._is_settled = False  # Whether the script has changed its settings, or has called its optimizer, in this turn.
         self._is_repeat = False  # Whether it has done so in an earlier attempt at the open step.
@@ -212,7 +212,7 @@ class CounterWatch:
         self._next_step = step
 
     def _note_skips(self, step: Step) -> None:
-        """If all workers skip, a counter may be the cause, and a repeat would shift it."""
+        """The run repeats no step that all workers skip. They may skip by a counter, and a repeat would shift that counter."""
         self._skips_by_size |= step.turn.is_whole_repeat and self._skipped_part and not step.has_skipped
         self._skipped_part = step.has_skipped and not step.turn.is_whole_repeat and step.turn.weight > 0
         self._has_lost_batch |= self._skipped_part and not step.is_aborted and step.turn.passes[0].weight < 1

@@ -35,7 +35,7 @@ def reached(roots: Iterable[Any], goes_on: Callable[[Any], bool]) -> set[Any]:
 
 
 class Term(NamedTuple):
-    """A summand of the loss, with the constants that scale it. The last ones are the nearest."""
+    """A summand of the loss, with the constants that scale it. The innermost constant comes last."""
 
     edge: Any  # The node, and the number of its result.
     factors: tuple[SupportsFloat, ...] = ()
@@ -81,7 +81,7 @@ def _reductions(root: Any) -> list[tuple[str, int, bool]]:
 
 
 class _Outline:
-    """What a term shows of its samples. It holds no graph."""
+    """A summary of how a term reduces its samples. It holds no graph."""
 
     def __init__(self, term: Term, samples: int, counts_samples: bool) -> None:
         node, reductions = term.edge.node, _reductions(term.edge.node)
