@@ -66,8 +66,7 @@ void ErrorFeedback::begin(std::uint64_t id, std::uint64_t committed) {
 Payload ErrorFeedback::pack(const PieceFormat& format, std::span<float> values, double weight,
                             BufferPool& pool, std::size_t bytes) {
   const std::span<float> lossy = values.subspan(format.lossless);
-  const std::pair key(format.begin, lossy.size());
-  if (const auto last = last_.extract(key)) {
+  if (const auto last = last_.extract(format)) {
     compression::add_decompressed(Compression::BFloat16, last.mapped().bytes,
                                   static_cast<float>(last.mapped().weight / weight), lossy);
   }
@@ -84,7 +83,7 @@ Payload ErrorFeedback::pack(const PieceFormat& format, std::span<float> values, 
   compression::round_to_bfloat16(lossy);
   if (is_finite(lossy) && (floats_ += lossy.size()) <= kMaxErrorFloats &&
       next_.size() < kMaxErrors) {
-    Error& error = next_[key] = {{}, weight};
+    Error& error = next_[format] = {{}, weight};
     compression::compress(Compression::BFloat16, 0, lossy, error.bytes);
   }
   return payload;

@@ -25,10 +25,11 @@ void add_unpacked(const PieceFormat& format, const Payload& payload, float facto
                   std::span<float> sums);
 
 // Keeps what a lossy compression has dropped from each piece, for the next exchange (Seide et al.
-// 2014). It takes 2 bytes for each float. Other pieces than last time begin without an error.
+// 2014). It takes 2 bytes for each float.
 //
 // Invariants: (1) the errors are finite; (2) only the error of a committed attempt is fed back, so
-// garbage that the guard has refused does not return.
+// garbage that the guard has refused does not return; (3) an error returns only to a piece of the
+// same format. Only merges use Compression::Sparse, so gradients and weights never share an error.
 class ErrorFeedback {
  public:
   static std::uint64_t id_of(const protocol::ExchangeId& exchange, std::uint32_t attempt);
@@ -45,7 +46,7 @@ class ErrorFeedback {
     std::vector<std::byte> bytes;
     double weight = 0;
   };
-  using Errors = std::map<std::pair<std::uint64_t, std::size_t>, Error>;  // by offset and size
+  using Errors = std::map<PieceFormat, Error>;
 
   std::uint64_t id_ = 0;
   Errors last_;

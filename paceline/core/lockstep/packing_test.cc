@@ -37,4 +37,13 @@ TEST_F(Feedback, NeitherAnOverflowNorRefusedGarbageComesBack) {
   EXPECT_EQ(send(1), 0);
 }
 
+TEST_F(Feedback, TheErrorOfAGradientNeverEntersAMerge) {
+  send(1000);
+  std::vector<float> change{0, 1e-3F, 1e-3F};
+  const PieceFormat format{0, 3, 1, Compression::Sparse};
+  feedback.begin(++attempt, committed);
+  unpack(format, feedback.pack(format, change, 1, pool, 100), change);
+  EXPECT_NEAR(change[2], 1e-3, 1e-3);
+}
+
 }  // namespace paceline::core::lockstep::packing_test
