@@ -819,6 +819,7 @@ struct Finding {
     Multiple,    // A part must be a multiple of `number` positions. The run shows the text once.
     Checked,     // `number` is a Verdict. The text is the difference that slicing then makes.
     NoMerges,    // Merges would harm the script. The text is the difference that they make.
+    Unchecked,   // The result may differ from that of the script alone, and no check can tell.
   };
   Effect effect = Effect::Note;
   std::string kind;  // A word for programs, such as "loop_counter".

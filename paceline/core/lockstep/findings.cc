@@ -34,6 +34,7 @@ void Findings::take(const protocol::Finding& finding) {
   if (finding.effect == Checked || finding.effect == NoMerges) return;
   if (seen_.size() >= kMaxFindings || !seen_.emplace(finding.effect, finding.kind).second) return;
   if (finding.effect == Difference) add({finding.kind, finding.text});
+  if (finding.effect == Unchecked) add({"unchecked", finding.text});
   if (finding.effect == Waits) {
     waits_ = finding.text;
   } else if (!finding.text.empty() && !is_statistical({finding.kind, finding.text})) {

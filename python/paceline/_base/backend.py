@@ -140,6 +140,7 @@ class Effect(enum.IntEnum):
     MULTIPLE = 4  # A part must be a multiple of `number` positions. The run shows the text once.
     CHECKED = 5  # `number` is a `Verdict`. The text is the difference that slicing then makes. NONE asks for a check.
     NO_MERGES = 6  # Merges would harm the script. The text is the difference that they make.
+    UNCHECKED = 7  # The result may differ from that of the script alone, and no check can tell.
 
 
 class Backend(Protocol):
