@@ -34,6 +34,11 @@ found["paceline"] = paceline.__file__
 print(json.dumps(found))
 )";
 
+constexpr const char* kListPatches = R"(
+import json, paceline._patches
+print(json.dumps({"patches": paceline._patches.describe()}))
+)";
+
 struct Finding {
   bool is_good = true;
   std::string what;
@@ -77,6 +82,22 @@ Finding look_at_training() {
   return {found->value("good", false), found->value("what", ""), found->value("fix", "")};
 }
 
+// Returns the registry of python/paceline/_patches.py. It is empty if Python fails.
+Json list_patches() {
+  const auto found = ask_python(cat("-c ", quoted(kListPatches)));
+  return found ? found->value("patches", Json::array()) : Json::array();
+}
+
+void print_patches(const Json& patches) {
+  if (!patches.empty()) print("In a worker, Paceline replaces these functions:\n\n");
+  for (const Json& patch : patches) {
+    print(cat(patch.value("target", ""), ": ", patch.value("names", ""), "\n       ",
+              patch.value("reason", ""), " Tested with ", patch.value("package", ""), " ",
+              patch.value("tested", ""), ".\n"));
+  }
+  if (!patches.empty()) print("\n");
+}
+
 std::vector<Finding> look_at_run(const net::JoinToken& run) {
   const auto status = runtime::ask_for_status(run);
   if (!status) return {{false, status.error().what, status.error().fix}};
@@ -115,8 +136,9 @@ int cmd_doctor(const DoctorArgs& args) {
       list.push_back(
           {{"good", each.is_good}, {"what", each.what}, {"fix", report::or_null(each.fix)}});
     }
-    print_json({{"good", is_good}, {"findings", list}});
+    print_json({{"good", is_good}, {"findings", list}, {"patches", list_patches()}});
   } else {
+    if (!has_run) print_patches(list_patches());
     for (const Finding& each : findings) {
       print(cat(each.is_good ? "good   " : "wrong  ", each.what,
                 each.fix.empty() ? "" : cat("\n       ", each.fix), "\n"));

@@ -1,4 +1,4 @@
-"""Every use of a private name of PyTorch or a framework, every swap of a class and every search of the heap.
+"""Every use of a private name of PyTorch or a framework, and every search of the heap.
 
 tests/python/test_compat.py has a test for each function, so a new version of PyTorch fails there first.
 """
@@ -21,9 +21,12 @@ from typing import Any, TypeVar
 import torch
 from torch.utils.data import DataLoader
 
+from paceline import _patches
+
 T = TypeVar("T")
 
 BatchNorm = torch.nn.modules.batchnorm._BatchNorm
+override = _patches.LOADER.override
 
 
 def _by_type(*lists: Sequence[torch.Tensor]) -> list[list[list[torch.Tensor]]]:
@@ -142,7 +145,7 @@ def watch_cross_entropy(callback: Callable[..., None]) -> None:
         return call
 
     for name in ("cross_entropy_loss", "nll_loss_nd"):
-        setattr(torch._C._nn, name, wrapper := wrap(getattr(torch._C._nn, name)))
+        _patches.LOSSES.replace(torch._C._nn, name, wrapper := wrap(getattr(torch._C._nn, name)))
         torch.jit._builtins._register_builtin(wrapper, f"aten::{name}")
 
 
@@ -179,34 +182,19 @@ def wrap_step(optimizer: torch.optim.Optimizer, wrapper: Callable[..., Any]) -> 
         return wrapper(inner, *args, **kwargs)
 
     optimizer._opt_called = True  # type: ignore[attr-defined] # Otherwise a scheduler warns if other workers have made the first steps.
-    optimizer.step = types.MethodType(step, optimizer)  # type: ignore[method-assign]
-
-
-def override(obj: object, name: str, method: Callable[..., Any]) -> Callable[[], None]:
-    """Gives one object another method, through a subclass. Its copies and pickles have the original class.
-
-    An attribute would not do: Python looks for `__iter__` in the class, and a scheduler saves its attributes as its state.
-    Returns a function that undoes this.
-    """
-    kind = type(obj)
-
-    def reduce(self: object, protocol: int) -> tuple[Any, ...]:
-        return (object.__new__, (kind,), *kind.__reduce_ex__(self, max(protocol, 2))[2:])  # type: ignore[call-arg, arg-type, unused-ignore]
-
-    subclass = type(kind.__name__, (kind,), {name: method, "__reduce_ex__": reduce, "__module__": kind.__module__})
-    object.__dict__["__class__"].__set__(obj, subclass)  # Some wrappers have a property of that name.
-    return functools.partial(object.__dict__["__class__"].__set__, obj, kind)
+    _patches.OPTIMIZER.replace(optimizer, "step", types.MethodType(step, optimizer))
 
 
 def hide_length_from_trainer(loader: DataLoader[Any]) -> None:
     """The loader seems endless to the loop of Transformers before 5.3. Callbacks and all other callers get the true length."""
-    length = type(loader).__len__
-    override(loader, "__len__", lambda own: sys.maxsize if sys._getframe(1).f_code.co_name == "_inner_training_loop" else length(own))
+    length, loop = type(loader).__len__, "_inner_training_loop"
+    _patches.LOADER.override(loader, "__len__", lambda own: sys.maxsize if sys._getframe(1).f_code.co_name == loop else length(own))
 
 
 def set_sampler(loader: DataLoader[Any], sampler: Iterable[Any]) -> None:
     """Replaces what gives the indices of a loader's batches. DataLoader refuses that once it is made."""
-    vars(loader).update({"sampler" if loader.batch_sampler is None else "batch_sampler": sampler, "_iterator": None})
+    _patches.LOADER.replace(vars(loader), "sampler" if loader.batch_sampler is None else "batch_sampler", sampler)
+    vars(loader)["_iterator"] = None
 
 
 def with_sampler(loader: DataLoader[T], sampler: Iterable[Any], **options: object) -> DataLoader[T]:
@@ -226,7 +214,7 @@ def draw_seeds_on_cpu(loader: DataLoader[Any]) -> None:
             with torch.device("cpu"):
                 return usual(own)
 
-        override(loader, "_get_iterator", get_iterator)
+        _patches.LOADER.override(loader, "_get_iterator", get_iterator)
 
 
 def without_compiling() -> contextlib.AbstractContextManager[object]:

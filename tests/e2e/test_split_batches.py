@@ -155,6 +155,7 @@ def test_doctor_trains_with_and_without_paceline(paceline):
     done = paceline("doctor", "--json", env={"PACELINE_PYTHON": sys.executable})
     assert done.code == 0, done
     assert "give the weights of one process" in done.json["findings"][1]["what"]
+    assert any(patch["names"] == "save" and patch["reason"] and patch["tested"] for patch in done.json["patches"])
 
 
 def with_check(line):

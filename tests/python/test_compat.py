@@ -6,7 +6,7 @@ import pickle
 import conftest  # noqa: F401, it finds the package
 import pytest
 import torch
-from paceline import _compat
+from paceline import _compat, _patches
 from torch import nn
 from torch.optim import lr_scheduler
 from torch.utils.checkpoint import checkpoint
@@ -64,7 +64,7 @@ def test_schedulers_accept_a_wrapped_step_and_keep_their_state():
     _compat.wrap_step(optimizer, lambda step: calls.append("optimizer"))
     chained = lr_scheduler.ChainedScheduler([before, lr_scheduler.StepLR(optimizer, 5)])
     keys = chained.state_dict().keys()
-    _compat.override(chained, "step", lambda self: calls.append("scheduler"))
+    _patches.OPTIMIZER.override(chained, "step", lambda self: calls.append("scheduler"))
     optimizer.step()
     before.step()
     chained.step()

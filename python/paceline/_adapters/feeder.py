@@ -10,7 +10,7 @@ from typing import Any
 import torch
 from torch.utils.data import DataLoader
 
-from paceline import _compat
+from paceline import _patches
 from paceline._adapters import hub
 from paceline._base import watchdog
 from paceline._base.backend import TRAINING_OVER
@@ -152,4 +152,4 @@ def start_lazily(loader: DataLoader[Any], skips_first: bool = False) -> None:
     def batches(self: DataLoader[Any]) -> Iterator[Any]:
         yield from start(self)
 
-    _compat.override(loader, "__iter__", lambda self: batches(self) if next(loops) else iter(()))
+    _patches.LOADER.override(loader, "__iter__", lambda self: batches(self) if next(loops) else iter(()))

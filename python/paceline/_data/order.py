@@ -13,7 +13,7 @@ import numpy
 import torch
 from torch.utils.data import BatchSampler, DataLoader, DistributedSampler, IterableDataset
 
-from paceline import _compat
+from paceline import _compat, _patches
 from paceline._data.generators import Generators
 from paceline.errors import InvalidArgument
 
@@ -168,7 +168,7 @@ class Order(Seeds):
         """The script calls `set_epoch` of a DistributedSampler by itself. If it does not, all epochs have the same order."""
         for sampler in (each for each in self._samplers if type(each).__module__ == DistributedSampler.__module__ and each.shuffle):
             self._script_epochs = []
-            cleanup.callback(_compat.override(sampler, "set_epoch", lambda own, epoch: self._on_set_epoch(own, epoch)))
+            cleanup.callback(_patches.LOADER.override(sampler, "set_epoch", lambda own, epoch: self._on_set_epoch(own, epoch)))
 
     def _on_set_epoch(self, sampler: DistributedSampler[Any], epoch: int) -> None:
         sampler.epoch, self._script_epochs = epoch, [epoch]

@@ -13,7 +13,7 @@ from typing import Any
 import torch
 from torch.utils.data import DataLoader
 
-from paceline import _compat
+from paceline import _compat, _patches
 from paceline._base.backend import ENDLESS
 from paceline._data.division import SeededBatch
 from paceline._data.draws import fixed_draws
@@ -148,7 +148,7 @@ class Reader:
             self._loader = _compat.with_sampler(self._original, self, **options)
             _compat.draw_seeds_on_cpu(self._loader)
             if self._is_endless:  # The plan ends the loop. The loader's own `__len__` may need the sampler that it has lost.
-                _compat.override(self._loader, "__len__", lambda _: ENDLESS)
+                _patches.LOADER.override(self._loader, "__len__", lambda _: ENDLESS)
         self._requested.clear()
         for name in _compat.kept_iterators(self._loader) if self._is_endless else ():
             setattr(self._loader, name, DataLoader.__iter__(self._loader))

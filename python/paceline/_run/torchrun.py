@@ -15,7 +15,7 @@ from typing import Any
 from torch import distributed
 from torch.nn.parallel import DistributedDataParallel
 
-from paceline import _compat
+from paceline import _compat, _patches
 from paceline._base.backend import Backend, Effect
 from paceline.errors import InvalidArgument
 
@@ -47,7 +47,7 @@ def _offer_variables() -> None:
         is_required = name in _VARIABLES and sys._getframe(1).f_globals is not Mapping.get.__globals__
         return _VARIABLES[name] if is_required and name not in environ else usual(environ, name)
 
-    _compat.override(os.environ, "__getitem__", read)
+    _patches.TORCHRUN.override(os.environ, "__getitem__", read)
 
 
 def _rendezvous(usual: Callable[..., Iterator[Any]], url: str, **options: Any) -> Iterator[Any]:

@@ -9,7 +9,7 @@ from typing import Any, Protocol
 
 from torch.optim.lr_scheduler import ReduceLROnPlateau
 
-from paceline import _compat
+from paceline import _compat, _patches
 from paceline._state.state import fill_in
 
 
@@ -44,7 +44,7 @@ class Schedule:
         self._in_step = 0  # Calls that the open step has made or used up.
         self._ahead = 0  # Calls of a step that has aborted after them. They stand in for the first calls of its repeat.
         self._is_repeatable = not isinstance(scheduler, ReduceLROnPlateau)  # Whether its step takes no arguments.
-        self.release = _compat.override(scheduler, "step", lambda _, *args, **kwargs: self._on_step(*args, **kwargs))
+        self.release = _patches.OPTIMIZER.override(scheduler, "step", lambda _, *args, **kwargs: self._on_step(*args, **kwargs))
 
     @property
     def is_level(self) -> bool:

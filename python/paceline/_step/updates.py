@@ -11,7 +11,7 @@ from typing import Any, Protocol
 import torch
 from torch.optim import Optimizer
 
-from paceline import _compat
+from paceline import _compat, _patches
 from paceline._base.process import logger
 
 
@@ -80,7 +80,7 @@ def guard_scaler(scaler: torch.amp.GradScaler, may_update: Callable[[], bool]) -
         if before:
             own.load_state_dict(before)
 
-    _compat.override(scaler, "update", update)
+    _patches.OPTIMIZER.override(scaler, "update", update)
 
 
 def guard(optimizer: Optimizer, listener: UpdateListener) -> None:

@@ -1,0 +1,116 @@
+"""The registry of all functions and methods that Paceline replaces in a worker. `paceline doctor` prints it.
+
+Prefer a public hook. If there is none, add an entry here, and apply the patch through that entry.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import functools
+from collections.abc import Callable
+from typing import Any
+
+Undo = Callable[[], None]
+
+TESTED = {"python": "3.10, 3.11", "torch": "2.4, 2.13", "transformers": "4.57, 5.27", "accelerate": "1.16", "lightning": "2.6"}
+
+
+@dataclasses.dataclass(frozen=True)
+class Patch:
+    """Replacements that have one reason. Each method returns a function that undoes its change."""
+
+    package: str  # Key of `TESTED`.
+    target: str
+    names: str  # Attributes that the patch may replace, separated by spaces.
+    reason: str
+
+    def replace(self, owner: Any, name: str, value: object) -> Undo:
+        """Sets an attribute of a module, a class or an object, or an item of a dictionary."""
+        self._check(name)
+        values, assign = (owner, dict.__setitem__) if type(owner) is dict else (vars(owner), setattr)
+        undo = functools.partial(assign, owner, name, values[name]) if name in values else functools.partial(delattr, owner, name)
+        assign(owner, name, value)
+        return undo
+
+    def wrap(self, owner: Any, name: str, wrapper: Callable[..., Any]) -> Undo:
+        """Replaces a function or a method. `wrapper` gets the usual one, and then the caller's arguments."""
+        usual = getattr(owner, name)
+        return self.replace(owner, name, functools.wraps(usual)(lambda *args, **kwargs: wrapper(usual, *args, **kwargs)))
+
+    def override(self, obj: object, name: str, method: Callable[..., Any]) -> Undo:
+        """Gives one object another method, through a subclass. Its copies and pickles have the original class.
+
+        An attribute would not do: Python looks for `__iter__` in the class, and a scheduler saves its attributes as its state.
+        """
+        self._check(name)
+        kind: Any = type(obj)
+
+        def reduce(own: object, protocol: int) -> tuple[Any, ...]:
+            return (object.__new__, (kind,), *kind.__reduce_ex__(own, max(protocol, 2))[2:])
+
+        set_class = functools.partial(object.__dict__["__class__"].__set__, obj)  # Some wrappers have a property of that name.
+        set_class(type(kind.__name__, (kind,), {name: method, "__reduce_ex__": reduce, "__module__": kind.__module__}))
+        return functools.partial(set_class, kind)
+
+    def _check(self, name: str) -> None:
+        assert name in self.names.split(), f"the patch of {self.target} does not list {name}"
+
+
+def describe() -> list[dict[str, str]]:
+    """Returns the registry as `paceline doctor --json` prints it."""
+    return [dataclasses.asdict(patch) | {"tested": TESTED[patch.package]} for patch in globals().values() if isinstance(patch, Patch)]
+
+
+# ---- for the whole process ----
+
+SAVE = Patch("torch", "torch", "save", "The workers of a machine may save to one path, and a resumed script may replace a better file.")
+FILES = Patch("python", "os", "rename replace link remove unlink", "Another worker may have moved a file that torch.save has written.")
+TORCHRUN = Patch("python", "os.environ", "__getitem__", "Scripts for torchrun need RANK, but frameworks must not see it.")
+RENDEZVOUS = Patch("torch", "the rendezvous handlers", "env tcp file", "The workers would compete for the script's port or file.")
+DDP = Patch("torch", "DistributedDataParallel", "forward", "Its reducer would overwrite the run's mean gradient.")
+LOSSES = Patch("torch", "torch._C._nn", "cross_entropy_loss nll_loss_nd", "A part of a batch weighs as much as its labels.")
+BACKWARD = Patch("torch", "torch.autograd", "backward", "No hook shows the loss before its backward pass.")
+HUB = Patch("transformers", "Hugging Face's base classes", "save_pretrained push_to_hub", "Only the main worker writes and publishes.")
+
+# ---- during the check of slicing ----
+
+DRAWS = Patch(
+    "torch",
+    "torch, Tensor and torch.nn.functional",
+    "dropout dropout1d dropout2d dropout3d alpha_dropout feature_alpha_dropout scaled_dot_product_attention batch_norm "
+    "rand rand_like randn randn_like randint randint_like randperm bernoulli normal normal_ uniform_ bernoulli_",
+    "During the check of slicing, a sample must give the same gradient in any batch.",
+)
+
+# ---- on the objects that train ----
+
+OPTIMIZER = Patch("torch", "the optimizer, scheduler and scaler", "step update", "A hook cannot leave out a step that must not count.")
+LOADER = Patch(
+    "torch",
+    "the training loader and its sampler",
+    "__iter__ __len__ _get_iterator set_epoch sampler batch_sampler watch_for_paceline",
+    "The loader yields this worker's part of each batch.",
+)
+
+# ---- frameworks ----
+
+TRAINER = Patch(
+    "transformers",
+    "Trainer and its parts",
+    "__init__ main_process_first distributed_state train set_initial_training_values create_optimizer get_batch_samples training_step "
+    "log on_train_begin on_step_end on_epoch_end backward",
+    "A callback can neither choose the batches nor weight the loss.",
+)
+ACCELERATE = Patch(
+    "accelerate",
+    "Accelerator and PartialState",
+    "prepare accumulate save_state skip_first_batches is_main_process is_local_main_process on_main_process on_local_main_process "
+    "wait_for_everyone",
+    "The run needs the prepared objects, and only the main worker writes files.",
+)
+LIGHTNING = Patch(
+    "lightning",
+    "Lightning's Trainer and its loops",
+    "__init__ rank run on_advance_start _should_accumulate _num_ready_batches_reached _should_check_val_fx _make_zero_grad_fn",
+    "A strategy cannot choose the batches, or say when a step ends.",
+)
