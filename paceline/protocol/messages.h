@@ -660,6 +660,7 @@ enum class Verdict : std::uint8_t {
   None,
   Undecided,
   Mean,     // The gradient of a batch is the weighted mean of those of its parts.
+  Close,    // It is that mean with a small error.
   Sum,      // It is their sum.
   Differs,  // It is neither.
 };

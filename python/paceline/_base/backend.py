@@ -62,8 +62,9 @@ class Verdict(enum.IntEnum):
     NONE = 0
     UNDECIDED = 1
     MEAN = 2
-    SUM = 3
-    DIFFERS = 4
+    CLOSE = 3
+    SUM = 4
+    DIFFERS = 5
 
 
 class PartRule(NamedTuple):
