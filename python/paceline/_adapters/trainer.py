@@ -159,7 +159,8 @@ class _Loss:
         if not work.turn.counts or (self._shared is None and not any(work.shares)):
             return
         recorder = self._session.recorder
-        recorder.log(telemetry.usable({"loss": self._sum, "learning_rate": self._rate}), sum(map(recorder.samples_of, work.passes)))
+        samples = sum(map(self._session.setup.division.samples_of, work.passes))
+        recorder.log(telemetry.usable({"loss": self._sum, "learning_rate": self._rate}), samples)
         if self._session.gradients.is_void:
             return
         if abs(self._sum) < float("inf") or not self._trainer.args.logging_nan_inf_filter:

@@ -90,6 +90,10 @@ class Division:
         """Positions in a window."""
         return max(1, self.batch_size * (1 if self.keeps_passes else self.accumulation))
 
+    def samples_of(self, one: Pass) -> float:
+        """A batch of unknown size counts as one sample."""
+        return len(one.indices) if one.weight and self.batch_size and one.indices is not None else one.weight * max(1, self.batch_size)
+
     def boundary(self, position: int, samples: int) -> int:
         """Maps a position to a sample's number, if the window has `samples` instead of `units`."""
         if samples == self.units:

@@ -24,6 +24,8 @@ from paceline._step.cursor import CHECK_TURNS
 from paceline._step.gradients import GradientAverager
 from paceline._step.graphs import Term, terms_of
 from paceline._step.setup import Setup
+from paceline._step.step import Step
+from paceline._step.watcher import Watcher
 
 _COLUMNS = 61  # Numbers in the sketch of a tensor.
 _FLOAT32, _TF32, _HALF = 1e-3, 1e-2, 5e-2  # Relative errors that rounding explains.
@@ -54,7 +56,7 @@ class _Reading:
         return dataclasses.replace(self, sketches=self.sketches | terms)
 
 
-class SliceCheck:
+class SliceCheck(Watcher):
     """Runs the loop's body on one batch and on two parts of it, in turns that change nothing, and reports a `Verdict`.
 
     A script may initialise buffers from its first batch, so the later turns begin with the buffers that the first one has left.
@@ -116,8 +118,7 @@ class SliceCheck:
         with torch.random.fork_rng([]):
             return self._reader.read(one.indices, iter(()))
 
-    def begin_pass(self, one: Pass) -> None:
-        self.end_pass()
+    def begin_pass(self, step: Step, one: Pass) -> None:
         if self.passes and one is self.passes[0]:
             self._open = contextlib.ExitStack()
             self._open.enter_context(self._without_noise())
@@ -134,13 +135,14 @@ class SliceCheck:
                 self._doubt = f"{what}. Make it a persistent buffer of a model that paceline.prepare() gets"
         self._measure_terms(terms_of(roots))
 
-    def end_pass(self) -> None:
+    def end_pass(self, step: Step | None = None) -> None:
         if self._open:
             self._open.close()
             self._open = None
 
-    def end_turn(self) -> None:
-        self.end_pass()
+    def end_turn(self, step: Step) -> None:
+        if not step.turn.is_check:
+            return
         self._readings.append(self._reading)
         if self.passes:
             return

@@ -13,6 +13,7 @@ from paceline._base.backend import Backend, Effect
 from paceline._state.replica import Replica
 from paceline._step.setup import Setup
 from paceline._step.step import Step
+from paceline._step.watcher import Watcher
 
 
 class Shift(enum.Enum):
@@ -64,7 +65,7 @@ _UNREGISTERED_AVERAGE = _AVERAGE_OF_PASSES._replace(shifts=frozenset({Shift.SKIP
 _STALE_AVERAGE = _UNREGISTERED_AVERAGE._replace(fix="Register and update the average on all workers")
 
 
-class CounterWatch:
+class CounterWatch(Watcher):
     """Reports findings. A dependency makes the run wait for late workers. Together with a shift, in any order, it ends exactness.
 
     It pins no step, because the workers may notice a dependency at different times.
@@ -120,11 +121,11 @@ class CounterWatch:
         if "iterations" in limits:
             self._dependencies.add(_LIMIT)
 
-    def before_update(self) -> None:
+    def before_update(self, step: Step) -> None:
         self._is_settled = True
         self._check_settings()
 
-    def after_update(self) -> None:
+    def after_update(self, step: Step) -> None:
         """Some optimizers keep their state among their settings."""
         self._settings, self._knows_steps = self._read_settings(), False
 
@@ -160,7 +161,7 @@ class CounterWatch:
             self._dependencies.add(_GRADIENTS)
         self._has_asked = False
 
-    def end_turn(self, step: Step) -> None:
+    def after_turn(self, step: Step) -> None:
         turn = step.turn
         self._check_settings()
         self._step = None

@@ -5,7 +5,7 @@ from __future__ import annotations
 import dataclasses
 import itertools
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 from paceline._base.backend import ENDLESS, TRAINING_OVER, Assignment, Backend, Effect, Part, PartRule, Pause, Reason
 from paceline._data.division import Pass
@@ -16,9 +16,6 @@ from paceline._state.replica import Progress, Replica
 from paceline._step.setup import Setup
 from paceline._step.shuffle import SeedVote
 from paceline._step.skips import report_disagreement
-
-if TYPE_CHECKING:
-    from paceline._step.check import SliceCheck
 
 CHECK_TURNS = 3  # The whole batch and two parts. The run makes as many steps meanwhile (kCheckSteps).
 _CHECK = Assignment(0, "alone", [])  # Stands for the next turn of a check.
@@ -78,6 +75,17 @@ class Turn:
         return one.weight / self.weight if self.weight else 1.0
 
 
+class Check(Protocol):
+    """The source of the turns that the run asks for before it slices. `SliceCheck` implements it."""
+
+    @property
+    def passes(self) -> list[Pass]: ...
+
+    def begin(self, rule: PartRule, batch: Any) -> None: ...
+
+    def cancel(self) -> None: ...
+
+
 class Cursor:
     """Moves through the epochs and their data, and makes a `Turn` of each assignment. It needs `attach` before the first turn."""
 
@@ -98,7 +106,7 @@ class Cursor:
         self._doubtful: Any = None  # Batch for the next check.
         self._is_attached = False
 
-    def attach(self, setup: Setup, backend: Backend, replica: Replica, check: SliceCheck) -> None:
+    def attach(self, setup: Setup, backend: Backend, replica: Replica, check: Check) -> None:
         if not self._is_attached:
             self._vote = SeedVote(backend)
         self._setup, self._backend, self._replica, self._is_attached = setup, backend, replica, True

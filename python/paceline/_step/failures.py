@@ -11,30 +11,35 @@ from paceline._base.backend import Backend, Effect, PartRule
 from paceline._data.division import Pass
 from paceline._step.setup import Setup
 from paceline._step.step import Step
+from paceline._step.watcher import Watcher
 from paceline.errors import Error
 
 # PyTorch raises a RuntimeError with these words if a device or a loader's process breaks.
 _MACHINE_SIGNS = ("CUDA error", "HIP error", "cuDNN error", "DataLoader worker (pid")
 
 
-class FailureWatch:
+class FailureWatch(Watcher):
     """Knows the pass in which an exception was raised, and asks the run for even parts, and then for whole batches.
 
     Each request tightens the run's rule. So an error that has another cause ends the run after two restarts at most.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, setup: Setup) -> None:
+        self._setup = setup
         self._open: tuple[Step, Pass] | None = None
         self._is_reading = False
         self._good_sizes: set[int] = set()  # Sizes of the passes in the turns that the script has completed.
         self._exit: dict[CodeType, int] | None = None  # Instruction of each frame when the script left its loop.
 
-    def enter(self, step: Step, one: Pass, is_reading: bool) -> None:
-        self._open, self._is_reading, self._exit = (step, one), is_reading, None
+    def begin_read(self, step: Step, one: Pass) -> None:
+        self._open, self._is_reading, self._exit = (step, one), True, None
 
-    def end_turn(self, setup: Setup) -> None:
+    def begin_pass(self, step: Step, one: Pass) -> None:
+        self._open, self._is_reading, self._exit = (step, one), False, None
+
+    def end_turn(self, step: Step) -> None:
         if self._open and self._exit is None:
-            self._good_sizes.update(_size(each, setup) for each in self._open[0].turn.passes)
+            self._good_sizes.update(_size(one, self._setup) for one in self._open[0].turn.passes)
             self._open = None
 
     def leave_loop(self) -> None:

@@ -15,9 +15,11 @@ from paceline._base.backend import Backend, Effect
 from paceline._data.division import Pass
 from paceline._state.replica import Replica
 from paceline._step.check import SliceCheck
+from paceline._step.cursor import Cursor
 from paceline._step.graphs import CROSS_ENTROPY, GraphWatch, reached
 from paceline._step.setup import Setup
 from paceline._step.step import Step
+from paceline._step.watcher import Watcher
 
 _NO_LABELS = 1e-9  # Weight of a part without labels. A total of 0 would clear the gradients of earlier batches.
 _FIRST_TURNS = 8  # Turns that may wait for the device, and read the whole graph.
@@ -40,15 +42,15 @@ class _Mean(NamedTuple):
         return not self.has_class_weights and self.size % samples == 0 and float(self.on_host) == self.size
 
 
-class LossWeigher:
+class LossWeigher(Watcher):
     """Marks each cross entropy in the autograd graph, and gives a backward pass the weight of those that it reaches.
 
     All workers must weigh and exchange alike, so no such decision depends on the labels of a part. With one label for each sample,
     the weight is that of any other loss. Where no weight is right, the weigher asks the run to keep each batch whole.
     """
 
-    def __init__(self, setup: Setup, backend: Backend, replica: Replica, check: SliceCheck) -> None:
-        self._setup, self._replica, self._check = setup, replica, check
+    def __init__(self, setup: Setup, backend: Backend, replica: Replica, check: SliceCheck, cursor: Cursor) -> None:
+        self._setup, self._replica, self._check, self._cursor = setup, replica, check, cursor
         self._report = functools.cache(backend.report)
         self._graphs = GraphWatch(replica.model, backend)
         self._seen: list[tuple[Pass, int, list[_Mean], bool]] = []  # This turn's passes, their samples and terms, and `_is_weighed`.
@@ -57,8 +59,8 @@ class LossWeigher:
         self._is_mixed = False  # Whether the loss has other terms that depend on the samples.
         _install()
 
-    def begin_pass(self, step: Step, one: Pass, samples: float) -> None:
-        self._step, self._pass, self._samples = step, one, max(1, round(samples))
+    def begin_pass(self, step: Step, one: Pass) -> None:
+        self._step, self._pass, self._samples = step, one, max(1, round(self._setup.division.samples_of(one)))
         self._has_terms = self._is_weighed = self._is_left_to_script = self._are_labels_counted = False
         _thread.weigher = self if self._setup.division.batch_size else None
 
@@ -101,7 +103,14 @@ class LossWeigher:
             self._graphs.before_backward(roots, step.turn, one, self._samples, not (self._is_left_to_script or self._are_labels_counted))
             self._check.before_backward(roots)
 
-    def end_turn(self, step: Step) -> Pass | None:
+    def pause_turn(self, step: Step) -> None:
+        self._judge(step)
+
+    def end_turn(self, step: Step) -> None:
+        if doubtful := self._judge(step):
+            self._cursor.check_next(step.turn, doubtful)
+
+    def _judge(self, step: Step) -> Pass | None:
         """Judges the turn's weights, and returns a pass whose batch needs a check. An exchange has waited for the device already."""
         seen, self._seen, self._weights, _thread.weigher = self._seen, [], [], None
         self._turns += bool(seen)

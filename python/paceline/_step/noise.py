@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+from collections.abc import Callable
 
 from paceline import _compat
 from paceline._base.backend import Backend, Effect
@@ -12,16 +13,18 @@ from paceline._data.order import Order
 from paceline._state.replica import Replica
 from paceline._step.cursor import Turn
 from paceline._step.setup import Setup
+from paceline._step.step import Step
+from paceline._step.watcher import Watcher
 
 
-class NoiseWatch:
+class NoiseWatch(Watcher):
     """Compares the global generators before and after each read, and each pass up to its update. That takes up to 1 ms a step.
 
     `is_augmented` says whether a trial has shown random samples. It covers a loader's processes and a data set's own generators.
     """
 
-    def __init__(self, setup: Setup, backend: Backend, replica: Replica, is_augmented: bool) -> None:
-        self._setup, self._is_augmented = setup, is_augmented
+    def __init__(self, setup: Setup, backend: Backend, replica: Replica, is_augmented: bool, uses_log: Callable[[], bool]) -> None:
+        self._setup, self._is_augmented, self._uses_log = setup, is_augmented, uses_log
         self._report = functools.cache(backend.report)
         self._devices = replica.model.devices()
         self._norms = [each for model in replica.model.modules for each in model.modules() if isinstance(each, _compat.BatchNorm)]
@@ -33,37 +36,36 @@ class NoiseWatch:
         self._turns = self._updates = 0  # `_updates` counts from the start of the pass.
         self._first_states: list[object] = []
 
-    def begin_read(self, turn: Turn, one: Pass) -> None:
-        self.compare()
+    def begin_read(self, step: Step, one: Pass) -> None:
+        self.end_pass(step)
         if isinstance(one.indices, SeededBatch):  # The reader does the same, and that is no draw.
             Generators().seed(one.indices.seed)
-        self._mark(turn, one)
+        self._mark(step.turn, one)
 
-    def begin_pass(self, turn: Turn, one: Pass) -> None:
+    def begin_pass(self, step: Step, one: Pass) -> None:
         self._updates = 0
-        if one.seed is None or turn.is_partial:  # The exchange of a code's last partition restores the generators.
-            self._mark(turn, one)
+        if one.seed is None or step.turn.is_partial:  # The exchange of a code's last partition restores the generators.
+            self._mark(step.turn, one)
 
-    def compare(self) -> None:
+    def end_pass(self, step: Step) -> None:
         """A lone worker draws what the script draws alone, unless the loader's order would have moved the same generator."""
         before, self._states, order = self._states, [], self._setup.order
         if before and (moved := {number for number, each in enumerate(global_states(self._devices)) if each != before[number]}):
             if not self._is_lone or (moved & order.used_generators if isinstance(order, Order) else order):
                 self._report_draws()
 
-    def on_update(self, turn: Turn) -> None:
+    def after_update(self, step: Step) -> None:
         """The script may switch its model to evaluation after this, and its validation draws a seed."""
         self._updates += 1
         if self._updates >= self._optimizers:
-            self.compare()
-        self._check_norms(turn)
+            self.end_pass(step)
+        self._check_norms(step.turn)
 
-    def end_turn(self, turn: Turn, uses_log: bool) -> None:
-        self.compare()
-        self._check_norms(turn)
+    def end_turn(self, step: Step) -> None:
+        self._check_norms(step.turn)
         self._turns += 1
-        is_shared = self._trains(turn) and self._setup.settings.rank > 0
-        if is_shared and self._setup.has_own_loop and not uses_log:
+        is_shared = self._trains(step.turn) and self._setup.settings.rank > 0
+        if is_shared and self._setup.has_own_loop and not self._uses_log():
             text = (
                 "a loss or accuracy that a worker's training loop adds up covers only its share. paceline.log() averages over all samples"
             )

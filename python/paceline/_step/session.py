@@ -56,6 +56,7 @@ from paceline._step.noise import NoiseWatch
 from paceline._step.setup import Setup
 from paceline._step.skips import report_disagreement
 from paceline._step.step import Step
+from paceline._step.watcher import Watcher
 from paceline.errors import InvalidArgument
 
 
@@ -82,7 +83,7 @@ class Session:
     counters: CounterWatch  # It exists once the session has joined.
     losses: LossWeigher
     _check: SliceCheck
-    _noise: NoiseWatch
+    _failures: FailureWatch
 
     def __init__(self, settings: Settings, connect: Callable[[Setup, Enrollment, Replica], Backend] = connect) -> None:
         self.settings = settings
@@ -99,7 +100,7 @@ class Session:
         self.cursor = Cursor(Progress())
         self.step: Step | None = None
         self.components = Components()
-        self._failures = FailureWatch()
+        self._watchers: list[Watcher] = []
         self._joined: tuple[Backend, Replica, GradientAverager] | None = None
         self._on_update: Callable[[Optimizer, bool], bool] | None = None
         self._paused: Step | None = None  # Step that is between two turns, or has given way to a dummy.
@@ -283,12 +284,11 @@ class Session:
         """Returns the batch of a pass of the open turn, as the loader collates it. Read the passes in their order."""
         assert self.setup.reader
         if self.step:
-            self._failures.enter(self.step, one, is_reading=True)
+            for watcher in self._watchers:
+                watcher.begin_read(self.step, one)
         with watchdog.loading():
             if self.turn and self.turn.is_check:
                 return self._check.read(one)
-            if self.turn:
-                self._noise.begin_read(self.turn, one)
             return self.setup.reader.read(one.indices, (each.indices for each in self.passes_after(one)))
 
     def passes_after(self, one: Pass) -> Iterator[Pass]:
@@ -300,14 +300,12 @@ class Session:
     def begin_pass(self, one: Pass) -> Step:
         """The script runs its loop's body on this pass of the open turn now. The pass ends with the next one, or with the turn."""
         assert self.step
-        self.counters.end_pass(self.step)
-        self._noise.compare()
-        self._failures.enter(self.step, one, is_reading=False)
-        self.recorder.begin_pass(one)
-        self._check.begin_pass(one)
+        for watcher in self._watchers:
+            watcher.end_pass(self.step)
+        self.recorder.begin_pass(self.step, one)
         self.step.begin_pass(one)
-        self.losses.begin_pass(self.step, one, self.recorder.samples_of(one))
-        self._noise.begin_pass(self.step.turn, one)
+        for watcher in self._watchers:
+            watcher.begin_pass(self.step, one)
         return self.step
 
     def weigh(self, weight: float) -> None:
@@ -325,15 +323,12 @@ class Session:
         """The script has completed the open turn, if there is one. `next_turn` calls this too."""
         if step := self.step:
             self.step = None
-            self._failures.end_turn(self.setup)
-            self.counters.end_pass(step)
-            if doubtful := self.losses.end_turn(step):
-                self.cursor.check_next(step.turn, doubtful)
-            self._noise.end_turn(step.turn, self.recorder.has_logged)
-            if step.turn.is_check:
-                self._check.end_turn()
-            step.end_turn(self.recorder)
-            self.counters.end_turn(step)
+            for watcher in self._watchers:
+                watcher.end_pass(step)
+                watcher.end_turn(step)
+            step.end_turn(self.recorder.end_turn)
+            for watcher in self._watchers:
+                watcher.after_turn(step)
             self._has_committed = step.may_commit
             if step.turn.is_partial:
                 self._pause(step, self.cursor.partition(step.turn, step.turn.partition + 1))
@@ -342,7 +337,8 @@ class Session:
 
     def leave_epoch(self) -> None:
         """The script has left its loop before the end of the epoch. Afterwards the model has the steps of all workers."""
-        self._failures.leave_loop()
+        for watcher in self._watchers:
+            watcher.leave_loop()
         if self._paused:
             self.next_turn()
         step = self.step
@@ -402,12 +398,14 @@ class Session:
         if self._on_update and not self._on_update(optimizer, False):
             return False
         if self.step:
-            self.counters.before_update()
+            for watcher in self._watchers:
+                watcher.before_update(self.step)
         return self.step is None or self.step.allows_update
 
     def may_update(self, optimizer: Optimizer) -> bool:
         if self.step:  # A closure may have changed the settings.
-            self.counters.before_update()
+            for watcher in self._watchers:
+                watcher.before_update(self.step)
         return self.step is None or self.step.may_update(optimizer)
 
     def rate_factor(self, optimizer: Optimizer) -> float:
@@ -423,8 +421,8 @@ class Session:
             return self.step.count_scaler_update()
         if self.step:
             self.step.count_update(was_allowed)
-            self.counters.after_update()
-            self._noise.on_update(self.step.turn)
+            for watcher in self._watchers:
+                watcher.after_update(self.step)
         elif progress.open_steps:  # After its loop, the script applies the gradients of the last batches. All workers have the same.
             if optimizer is self.components.optimizers[-1]:
                 progress.updates, progress.open_steps = progress.updates + 1, 0
@@ -485,6 +483,7 @@ class Session:
         for scaler in components.scalers:
             updates.guard_scaler(scaler, self._may_update_scale)
         self.counters = CounterWatch(setup, backend, replica)
+        self._failures = FailureWatch(setup)
         return self._begin_phase(backend, replica)
 
     def _schedule(self, scheduler: Scheduler) -> Schedule:
@@ -526,9 +525,11 @@ class Session:
         scales = setup.loss_reduction == "sum" or (is_coded and setup.division.accumulation > 1)
         scales |= setup.has_own_loop and not setup.division.keeps_passes
         self._joined = backend, replica, GradientAverager(replica.model, components.scalers, scales, overlaps=not is_coded)
-        self._noise = NoiseWatch(setup, backend, replica, any(each["name"].startswith(AUGMENTED) for each in self._profile["facts"]))
-        self._check = SliceCheck(setup, *self._joined, self._noise.note_batch_norm)
-        self.losses = LossWeigher(setup, backend, replica, self._check)
+        is_augmented = any(fact["name"].startswith(AUGMENTED) for fact in self._profile["facts"])
+        noise = NoiseWatch(setup, backend, replica, is_augmented, lambda: self.recorder.has_logged)
+        self._check = SliceCheck(setup, *self._joined, noise.note_batch_norm)
+        self.losses = LossWeigher(setup, backend, replica, self._check, self.cursor)
+        self._watchers = [self._failures, self.counters, self.losses, noise, self._check]  # A check's verdict follows all findings.
         self.cursor.attach(setup, backend, replica, self._check)
         return self._joined
 
@@ -536,14 +537,15 @@ class Session:
         self.step = step
         self.cursor.enter_loop()
         step.begin_turn()
-        self.counters.begin_turn(step)
+        for watcher in self._watchers:
+            watcher.begin_turn(step)
         saving.show(*self.moment)
         return step.turn
 
     def _pause(self, step: Step, following: Turn) -> None:
-        self._check.end_pass()
-        self.losses.end_turn(step)
-        self._noise.compare()
+        for watcher in self._watchers:
+            watcher.end_pass(step)
+            watcher.pause_turn(step)
         step.pause(following)
         self._paused, self.step = step, None
 

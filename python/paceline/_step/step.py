@@ -15,7 +15,7 @@ from paceline._data.division import Pass
 from paceline._data.generators import seed_all
 from paceline._state.replica import Replica
 from paceline._state.savepoint import Savepoint
-from paceline._step import telemetry, updates
+from paceline._step import updates
 from paceline._step.coded import CodedExchange
 from paceline._step.cursor import Turn
 from paceline._step.gradients import GradientAverager
@@ -234,8 +234,8 @@ class Step:
     def count_scaler_update(self) -> None:
         self.has_stepped, self.is_call_dropped = True, False  # After an overflow the scaler does not call the optimizer.
 
-    def end_turn(self, recorder: telemetry.Recorder) -> None:
-        """Completes the turn's exchange. After the last turn the step commits or aborts."""
+    def end_turn(self, record: Callable[[Step, bool], None]) -> None:
+        """Completes the turn's exchange. After the last turn the step commits or aborts. `record` learns whether it is void."""
         turn, gradients = self.turn, self._gradients
         if self._vote.can_repeat and self.ends_window and self._vote.skips(gradients.backward_passes):
             gradients.is_pending = True  # The other workers must learn of the skip, also if it concerns only a dummy.
@@ -250,7 +250,7 @@ class Step:
             self._roll_back()
         if self.counts:
             self._move_position(is_void)
-        recorder.end_turn(self, is_void)
+        record(self, is_void)
         if turn.assignment and not turn.is_partial:
             self._tell_run()
         gradients.begin(None)

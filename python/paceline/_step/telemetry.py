@@ -14,19 +14,20 @@ import os
 import time
 from collections.abc import Mapping
 from ctypes import c_char_p, c_double, c_uint64
-from typing import TYPE_CHECKING, Any, SupportsFloat
+from typing import Any, Protocol, SupportsFloat
 
 import torch
 
 from paceline._base import transfers
 from paceline._base.backend import ENDLESS
 from paceline._base.environment import Signatures, declare
+from paceline._data.division import Pass
+from paceline._state.components import Components
+from paceline._state.replica import Progress
+from paceline._step.cursor import Cursor
+from paceline._step.setup import Setup
+from paceline._step.step import Step
 from paceline.errors import InvalidArgument
-
-if TYPE_CHECKING:
-    from paceline._data.division import Pass
-    from paceline._step.session import Session
-    from paceline._step.step import Step
 
 _SIGNATURES: Signatures = {
     "add": (None, [c_char_p, c_uint64, c_double, c_double]),
@@ -98,6 +99,18 @@ class _Weight:
     samples: float = 0.0
 
 
+class SessionState(Protocol):
+    """The fields of a `Session` that the recorder reads."""
+
+    setup: Setup
+    cursor: Cursor
+    components: Components
+    step: Step | None
+
+    @property
+    def progress(self) -> Progress: ...
+
+
 class Recorder:
     """Keeps a session's values until their step is made, and then hands them to the sender.
 
@@ -105,7 +118,7 @@ class Recorder:
     outside belongs to the last step, and weighs the samples that this worker has trained since it last logged that name there.
     """
 
-    def __init__(self, session: Session) -> None:
+    def __init__(self, session: SessionState) -> None:
         self._last_epoch = 0  # First epoch after the script's loop, or 0 if the script does not say.
         self._follows_step = self.has_logged = False
         self._session = session
@@ -147,24 +160,19 @@ class Recorder:
     def log(self, values: Values, samples: float | None = None) -> None:
         """Records the values. Inside a turn, `samples` replaces the weight of the pass."""
         session, self.has_logged = self._session, True
-        if session.turn is None:
+        if (step := session.step) is None:
             if not session.cursor.is_behind:
                 self._log_outside(values)
-        elif self._follows_step and not session.has_trained:
+        elif self._follows_step and not step.has_trained:
             if self._before:
                 self._hold(values, *self._before)
                 self._send(waits=False)
-        elif session.turn.assignment and (not session.turn.assignment.is_replay or session.settings.is_main_now):  # It may validate.
+        elif step.turn.assignment and (not step.turn.assignment.is_replay or session.setup.settings.is_main_now):  # It may validate.
             self._hold(values, self._weight if samples is None else _Weight(samples), None)
 
-    def samples_of(self, one: Pass) -> float:
-        """A batch of unknown size counts as one sample."""
-        size = self._session.setup.division.batch_size
-        return len(one.indices) if one.weight and size and one.indices is not None else one.weight * max(1, size)
-
-    def begin_pass(self, one: Pass) -> None:
-        self._weight = _Weight(self.samples_of(one))
-        if self._session.turn and self._session.turn.assignment:
+    def begin_pass(self, step: Step, one: Pass) -> None:
+        self._weight = _Weight(self._session.setup.division.samples_of(one))
+        if step.turn.assignment:
             self._samples += self._weight.samples
 
     def weigh(self, tokens: float) -> None:

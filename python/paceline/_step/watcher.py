@@ -1,0 +1,40 @@
+"""The interface of all parts that observe a script's loop."""
+
+from __future__ import annotations
+
+from paceline._data.division import Pass
+from paceline._step.step import Step
+
+
+class Watcher:
+    """Gets the events of a `Session`, in the order of these methods. A subclass overrides those that it needs."""
+
+    def begin_turn(self, step: Step) -> None:
+        """A turn begins, or goes on after a pause."""
+
+    def begin_read(self, step: Step, one: Pass) -> None:
+        """The session reads the batch of a pass. The pass before may still be open."""
+
+    def begin_pass(self, step: Step, one: Pass) -> None:
+        """The script runs its loop's body now."""
+
+    def before_update(self, step: Step) -> None:
+        """The script has called an optimizer. The event comes again after the optimizer's closure."""
+
+    def after_update(self, step: Step) -> None:
+        """The optimizer's call has ended, with or without an update."""
+
+    def end_pass(self, step: Step) -> None:
+        """The open pass is over, if there is one."""
+
+    def pause_turn(self, step: Step) -> None:
+        """The step gives way to a dummy, to its next partition or to the end of the loop."""
+
+    def end_turn(self, step: Step) -> None:
+        """The script has completed the turn. The step has not committed or aborted yet."""
+
+    def after_turn(self, step: Step) -> None:
+        """The turn's outcome is known."""
+
+    def leave_loop(self) -> None:
+        """The script leaves its loop, or begins another one. A turn may still be open."""
