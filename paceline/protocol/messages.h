@@ -19,7 +19,7 @@
 namespace paceline::protocol {
 
 // Raise this number when a message changes. The handshake refuses a peer with another version.
-inline constexpr std::uint32_t kProtocolVersion = 24;
+inline constexpr std::uint32_t kProtocolVersion = 25;
 
 // ---- joining a run ----
 
@@ -890,6 +890,12 @@ struct Spare {
   bool operator==(const Spare&) const = default;
 };
 
+// The payload has what the main script's framework has decided, such as its best model. The
+// coordinator passes it on to all workers, which keep it in their replicas. Only scripts read it.
+struct Decisions {
+  bool operator==(const Decisions&) const = default;
+};
+
 // ---- large payloads (core/transfer.h) ----
 
 // The payload has the bytes of a transfer from `offset` on.
@@ -906,13 +912,15 @@ struct ChunksTaken {
 };
 
 // A message's position in this list, from 1, is its type number on the wire.
-using MessageVariant = std::variant<
-    Register, Join, Welcome, Expelled, Configure, Initialise, Initialised, Ready, Lease, Parameters,
-    Pull, Push, PushAck, PushQuery, PushMissing, PushRefused, Dropped, Held, Decide, Decided,
-    Progress, Ask, Evaluate, Evaluated, Ping, Pong, Failed, Goodbye, Finish, Extend, Extension,
-    Copy, CommitMarker, Enroll, Probe, Assign, Piece, Mean, Commit, Abandon, Report, EpochOver,
-    FetchReplica, ReplicaOffer, Notice, Interrupt, Telemetry, Offer, Gathered, Unreachable, Reroute,
-    Lead, Spare, Chunk, ChunksTaken, ShardState, Flush, RollCall, Finding, Check, Merged>;
+using MessageVariant =
+    std::variant<Register, Join, Welcome, Expelled, Configure, Initialise, Initialised, Ready,
+                 Lease, Parameters, Pull, Push, PushAck, PushQuery, PushMissing, PushRefused,
+                 Dropped, Held, Decide, Decided, Progress, Ask, Evaluate, Evaluated, Ping, Pong,
+                 Failed, Goodbye, Finish, Extend, Extension, Copy, CommitMarker, Enroll, Probe,
+                 Assign, Piece, Mean, Commit, Abandon, Report, EpochOver, FetchReplica,
+                 ReplicaOffer, Notice, Interrupt, Telemetry, Offer, Gathered, Unreachable, Reroute,
+                 Lead, Spare, Chunk, ChunksTaken, ShardState, Flush, RollCall, Finding, Check,
+                 Merged, Decisions>;
 
 // Returns the position of T in a variant, or the variant's size if T is not in it.
 template <typename T, typename... Types>

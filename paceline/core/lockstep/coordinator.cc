@@ -119,6 +119,8 @@ void Coordinator::on(const Received& received) {
   // Its host is lost, or the news of it has not come yet. The worker enrolls on each new link.
   if (!members_.machines().is_present(worker)) return out_.emit(Disconnect{from});
   members_.heard(worker);
+  if (std::holds_alternative<protocol::Decisions>(received.message))
+    return relay_decisions(worker, received.payload);
   const auto* script = std::get_if<protocol::Enroll>(&received.message);
   if (script != nullptr && !phase_of(*script).is_first()) out_.send(from, protocol::Ready{});
   if (Presence* const outsider = phases_.find(worker); outsider != nullptr && script == nullptr)
@@ -152,6 +154,15 @@ bool Coordinator::from_member(WorkerId worker, const protocol::Message& message,
         return true;
       },
       message);
+}
+
+// A new coordinator takes the decisions from any trusted worker, because the main one may be lost.
+void Coordinator::relay_decisions(WorkerId from, const Payload& decisions) {
+  if (!decisions || !members_.is_trusted(from) || (decisions_ && from != members_.main())) return;
+  decisions_ = decisions;
+  for (const WorkerId worker : members_.present()) {
+    if (worker != from) out_.send(worker_node(worker), protocol::Decisions{}, decisions_);
+  }
 }
 
 // A worker that hangs loses its rounds at once. It stays until the run has its replica.
@@ -232,6 +243,7 @@ void Coordinator::enroll(WorkerId worker, const protocol::Enroll& script) {
   }
   note_profile(stats_, out_, worker, script.profile, script_->profile);
   members_.enroll(worker, script);
+  if (decisions_) out_.send(node, protocol::Decisions{}, decisions_);
 }
 
 Status Coordinator::admit(const protocol::Enroll& script) {

@@ -44,6 +44,7 @@ class Coordinator {
 
   // False: the message does not fit.
   bool from_member(WorkerId worker, const protocol::Message& message, const Payload& payload);
+  void relay_decisions(WorkerId from, const Payload& decisions);
   void watch(WorkerId worker, const protocol::Activity& activity);
   bool is_early(WorkerId worker) const;
   void admit_early();
@@ -78,6 +79,7 @@ class Coordinator {
   std::optional<protocol::Enroll> script_;  // As described by the first worker of this host.
   std::optional<Training> training_;        // Null until `script_` is known. One for each phase.
   std::map<WorkerId, Presence> early_;      // Workers that enrolled before `script_` was known.
+  Payload decisions_;                       // Payload of the last protocol::Decisions.
   Time began_{};
   bool has_started_ = false;  // The first workers are there.
   Reminder reminder_;

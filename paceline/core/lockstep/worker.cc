@@ -84,6 +84,7 @@ void Worker::enroll() {
   if (!phase_of(options_.script).is_first()) ++unanswered_;
   out_.send(kCoordinator, options_.script);
   for (const protocol::Finding& finding : findings_) out_.send(kCoordinator, finding);
+  if (decisions_) out_.send(kCoordinator, protocol::Decisions{}, decisions_);
   courier_.link_up();
   if (leaving_) out_.send(kCoordinator, protocol::Goodbye{});
 }
@@ -168,6 +169,10 @@ void Worker::take(const protocol::ReplicaOffer& offer, const Payload&) {
 
 void Worker::take(const protocol::Chunk& chunk, const Payload& payload) {
   if (!courier_.take(chunk, payload)) stop(ExitCode::Bug, "a chunk does not fit its replica");
+}
+
+void Worker::take(const protocol::Decisions&, const Payload& payload) {
+  decisions_ = new_decisions_ = payload;
 }
 
 void Worker::take(const protocol::Probe& probe, const Payload& payload) {
@@ -363,6 +368,12 @@ void Worker::abort_step(Time now) {
   out_.begin(now, outputs_);
   stepper_.abort_step();
   report();
+}
+
+void Worker::share_decisions(Time now, Payload decisions) {
+  out_.begin(now, outputs_);
+  decisions_ = std::move(decisions);
+  if (is_linked_) out_.send(kCoordinator, protocol::Decisions{}, decisions_);
 }
 
 void Worker::add_finding(Time now, protocol::Finding finding) {

@@ -5,6 +5,7 @@
 #include <optional>
 #include <span>
 #include <string>
+#include <utility>
 #include <vector>
 
 #include "paceline/core/lockstep/courier.h"
@@ -85,6 +86,9 @@ class Worker {
   // The script has undone the step, after Void or a refusal. The run assigns the step again.
   void abort_step(Time now);
   void add_finding(Time now, protocol::Finding finding);  // at any time
+  void share_decisions(Time now, Payload decisions);      // at any time
+  // Returns the last payload of protocol::Decisions, or null if the script has it already.
+  Payload take_decisions() { return std::exchange(new_decisions_, nullptr); }
 
   std::span<float> gradient() { return stepper_.gradient(); }  // The header comes first (Layout).
   std::span<float> model() { return stepper_.model(); }
@@ -138,6 +142,7 @@ class Worker {
   void take(const protocol::Chunk& chunk, const Payload& payload);
   void take(const protocol::ChunksTaken& taken, const Payload&) { courier_.take(taken); }
   void take(const protocol::Spare& spare, const Payload&) { courier_.take(spare); }
+  void take(const protocol::Decisions&, const Payload& payload);
   void take(const protocol::Probe& probe, const Payload& payload);
   void take(const protocol::Interrupt& interrupt, const Payload&);
   void take(const protocol::Expelled& expelled, const Payload&);
@@ -180,6 +185,8 @@ class Worker {
   bool is_woken_ = false;
   bool saves_ = false;
   Payload restoring_;
+  Payload decisions_;  // The last ones that it has sent or received, for a new coordinator.
+  Payload new_decisions_;
   std::optional<Leaving> leaving_;
   std::optional<Stop> ending_;
 };

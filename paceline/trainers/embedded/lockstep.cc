@@ -410,6 +410,17 @@ paceline::script::Parcel* paceline_lockstep_state() {
   return paceline::script::parcel_of(state);
 }
 
+void paceline_lockstep_share_decisions(const paceline::script::Parcel* decisions) {
+  shared->use(
+      [&](Worker& worker, Time now) { worker.share_decisions(now, payload_in(decisions)); });
+}
+
+paceline::script::Parcel* paceline_lockstep_take_decisions() {
+  paceline::Payload decisions;
+  shared->use([&](Worker& worker, Time) { decisions = worker.take_decisions(); });
+  return paceline::script::parcel_of(decisions);
+}
+
 void paceline_lockstep_ready(std::size_t offset, double weight) {
   const Watchdog::Scope waiting(Watchdog::Kind::Waiting);
   shared->ready(offset, weight);

@@ -45,6 +45,8 @@ void paceline_lockstep_done(const paceline::script::Parcel* state, std::uint64_t
 // is over.
 const char* paceline_lockstep_turn();
 paceline::script::Parcel* paceline_lockstep_state();
+void paceline_lockstep_share_decisions(const paceline::script::Parcel* decisions);
+paceline::script::Parcel* paceline_lockstep_take_decisions();
 
 // These two sleep for the step floor, as Worker::floor() says.
 void paceline_lockstep_ready(std::size_t offset, double weight);
