@@ -86,6 +86,7 @@ def to_accelerate(module: ModuleType) -> None:
 
     accelerator.follow_main_worker(module.PartialState)
     _around(module.Accelerator, "save_state")(accelerator.save_state)
+    _around(module.Accelerator, "load_state")(accelerator.load_state)
     for each in (module, module.accelerator, module.data_loader):
         _around(each, "skip_first_batches")(accelerator.skip_first_batches)
 

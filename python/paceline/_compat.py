@@ -360,6 +360,25 @@ class _OneBatch:
         return self.batch, 0, 0
 
 
+def allow_missing_checkpoint(trainer: Any, is_allowed: Callable[[], bool]) -> None:
+    """If Lightning does not find the next `ckpt_path`, it asks whether it may go on without one."""
+
+    def resume_start(usual: Callable[..., None], *args: Any, **kwargs: Any) -> None:
+        undo()
+        try:
+            usual(*args, **kwargs)
+        except FileNotFoundError:
+            if not is_allowed():
+                raise
+            usual(None)
+
+    undo = _patches.LIGHTNING.wrap(trainer._checkpoint_connector, "resume_start", resume_start)
+
+
+def has_custom_objects(accelerator: Any) -> bool:
+    return bool(accelerator._custom_objects)
+
+
 def models_of(accelerator: Any) -> list[torch.nn.Module]:
     return list(accelerator._models)
 

@@ -105,12 +105,13 @@ ACCELERATE = Patch(
     "accelerate",
     "Accelerator and PartialState",
     "prepare accumulate save_state skip_first_batches is_main_process is_local_main_process on_main_process on_local_main_process "
-    "wait_for_everyone",
+    "load_state wait_for_everyone",
     "The run needs the prepared objects, and only the main worker writes files.",
 )
 LIGHTNING = Patch(
     "lightning",
     "Lightning's Trainer and its loops",
-    "__init__ rank run on_advance_start _should_accumulate _num_ready_batches_reached _should_check_val_fx _make_zero_grad_fn",
+    "__init__ rank run on_advance_start _should_accumulate _num_ready_batches_reached _should_check_val_fx _make_zero_grad_fn "
+    "resume_start",
     "A strategy cannot choose the batches, or say when a step ends.",
 )

@@ -93,6 +93,8 @@ class Strategy(SingleDeviceStrategy):  # type: ignore[misc, unused-ignore]
         super().setup_environment()
         if environment.settings:
             self._data_lock.enter_context(saving.preparing_data())
+        if self._takes_part() and self.lightning_module and self.lightning_module.trainer.state.fn == "fit":
+            _compat.allow_missing_checkpoint(self.lightning_module.trainer, current().skips_checkpoint)
 
     def barrier(self, *args: Any, **kwargs: Any) -> None:
         self._data_lock.close()

@@ -305,15 +305,18 @@ def test_lightning_saves_and_logs_each_step_once_although_steps_abort(fit_in, tm
     assert logged["worker0"] == logged["alone"] == list(range(12))
 
 
-def test_lightning_resumes_in_the_middle_of_an_epoch(fit_in, tmp_path):
+def test_lightning_resumes_in_the_middle_of_an_epoch_from_the_first_machines_file(fit_in, tmp_path):
     from fake_run import FakeRun
 
-    def run(**options):
-        return FakeRun(lambda _: [5, 7]).train(lambda session: fit_in(session, Module(), loader, **ACCUMULATES, **options), 2)[0]
+    def run(checkpoints=(None, None), **options):
+        def script(session):
+            return fit_in(session, Module(), loader, checkpoints[session.settings.rank], **ACCUMULATES, **options)
+
+        return FakeRun(lambda _: [5, 7]).train(script, 2)[1]
 
     loader = DataLoader(torch.randn(41, 3), batch_size=4)
     whole = run(callbacks=[ModelCheckpoint(tmp_path, "{step}", every_n_train_steps=5, save_top_k=-1)])
-    resumed = run(checkpoint=tmp_path / "step=5.ckpt")
+    resumed = run([tmp_path / "step=5.ckpt", tmp_path / "missing.ckpt"])
     assert sorted(resumed.steps) == sorted(whole.steps)[5:] and distance(resumed.state_dict(), whole.state_dict()) < 1e-5
 
 

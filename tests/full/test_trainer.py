@@ -121,9 +121,14 @@ def test_a_trainer_gives_the_weights_and_the_log_of_one_machine(tmp_path, takes_
         assert column(coded.state.log_history, name) == pytest.approx(column(alone.state.log_history, name), rel=1e-4), name
 
     if order == "random":
-        checkpoint = str(tmp_path / "worker0/checkpoint-5")
-        resumed, _ = fake_run(lambda _: [5, 7]).train(lambda session: train(make("resumed"), session, resume_from_checkpoint=checkpoint), 2)
-        assert distance(resumed.model.state_dict(), alone.model.state_dict()) < 1e-5
+        checkpoints = [str(tmp_path / "worker0/checkpoint-5"), str(tmp_path / "missing"), True]  # Only the first machine has one.
+
+        def resume(session):
+            rank = session.settings.rank
+            return train(make(f"resumed{rank}"), session, resume_from_checkpoint=checkpoints[rank])
+
+        for resumed in fake_run(lambda _: [5, 4, 3]).train(resume, 3):
+            assert distance(resumed.model.state_dict(), alone.model.state_dict()) < 1e-5
 
 
 @pytest.mark.parametrize("takes_count", [False, True])

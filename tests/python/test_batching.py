@@ -1,6 +1,7 @@
 """A worker with another batch size, or with little memory, must train the steps of the run's first worker."""
 
 import argparse
+import contextlib
 import dataclasses
 import functools
 import json
@@ -10,7 +11,8 @@ import torch
 from fake_run import FakeRun
 from paceline._run import rates
 from paceline.errors import InvalidArgument
-from paceline._adapters.loops import HiddenLoop
+from paceline._adapters.loops import HiddenLoop, LoaderLoop
+from paceline._base.backend import Effect
 from paceline._step.memory import is_out_of_memory
 from test_session import Experts, Script
 from torch.optim import lr_scheduler
@@ -49,6 +51,31 @@ def test_workers_train_what_the_first_script_trains_alone(monkeypatch, name):
 def test_a_script_that_cannot_make_several_passes_hears_why(monkeypatch, first):
     with pytest.raises(InvalidArgument, match="several passes"):
         train(monkeypatch, first, batch_size=2)
+
+
+@pytest.mark.parametrize("loaded, counts_epochs, outcome", [("all", True, "refused"), ("weights", True, "unchecked"), ("all", False, "")])
+def test_a_loop_that_lacks_the_first_scripts_checkpoint_needs_the_runs_epochs(monkeypatch, loaded, counts_epochs, outcome):
+    def script(session):
+        model, loader, first = torch.nn.Linear(1, 1), torch.utils.data.DataLoader(torch.ones(8, 1), 8), 0
+        optimizer = torch.optim.SGD(model.parameters(), 0.1)
+        scheduler = lr_scheduler.ExponentialLR(optimizer, 0.5)
+        if session.settings.rank == 0:
+            first = 3
+            model.load_state_dict(model.state_dict())
+            scheduler.load_state_dict({"last_epoch": first} if loaded == "all" else {})
+        session.add(model, optimizer, scheduler)
+        loop = LoaderLoop(session, loader, 1)
+        epoch = first if counts_epochs else loop.enter(first)
+        for batch in loader:
+            model(batch).mean().backward()
+            optimizer.step()
+        return epoch
+
+    run = FakeRun(lambda step: [3, 5])
+    run.publish_batching(monkeypatch)
+    with pytest.raises(InvalidArgument, match="paceline.epochs") if outcome == "refused" else contextlib.nullcontext():
+        assert run.train(script, 2) == [3, 0 if counts_epochs else 3]
+    assert ((Effect.UNCHECKED, "own_checkpoint") in run.findings) == (outcome == "unchecked")
 
 
 def decay(step, *, last):

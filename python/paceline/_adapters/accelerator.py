@@ -54,6 +54,14 @@ def save_state(usual: Callable[..., Any], accelerator: Any, output_dir: Any = No
     return output_dir
 
 
+def load_state(usual: Callable[..., Any], accelerator: Any, input_dir: Any = None, *args: Any, **kwargs: Any) -> Any:
+    """Only the first machine needs the folder, unless it has objects of `register_for_checkpointing`, which no replica has."""
+    folder = pathlib.Path(input_dir or pathlib.Path(accelerator.project_dir or "", "checkpoints")).expanduser()
+    if folder.exists() or _compat.has_custom_objects(accelerator) or not current().skips_checkpoint():
+        return usual(accelerator, input_dir, *args, **kwargs)
+    return None
+
+
 def skip_first_batches(usual: Callable[..., Any], dataloader: Any, *args: Any, **kwargs: Any) -> Any:
     """A script that resumes trains the rest of an epoch from a new loader."""
     rest = usual(dataloader, *args, **kwargs)

@@ -46,6 +46,8 @@ class EpochLoop:
     def enter(self, epoch: int) -> int:
         """Returns the first epoch from `epoch` on that the run has not left. The next loop trains it."""
         session = self._session
+        if not session.has_joined:
+            session.configure(run_origin=None)
         if not session.has_joined and not session.setup.stream:  # Joining reads from a stream, which the script may have to set up first.
             self._begin(epoch)
         while session.cursor.is_behind and not session.cursor.is_done:

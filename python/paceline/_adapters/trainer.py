@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import functools
+import os
 import sys
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any
@@ -13,7 +14,7 @@ import transformers
 from torch.optim import Optimizer
 from torch.utils.data import DataLoader
 from transformers import Trainer, TrainerControl, TrainerState, TrainingArguments
-from transformers.trainer_utils import TrainOutput
+from transformers.trainer_utils import TrainOutput, get_last_checkpoint
 
 from paceline import _compat
 from paceline._adapters.feeder import LATE_VALIDATION, Feeder, Work, start_lazily
@@ -39,8 +40,8 @@ class TrainerCallback(transformers.TrainerCallback):  # type: ignore[misc, unuse
 
     The run's page gets `loss`, which is the mean over all workers, and `learning_rate` in each step, and the metrics of each evaluation.
 
-    Trainers that generate their own samples, such as TRL's `GRPOTrainer`, train whole steps. With `resume_from_checkpoint`, every
-    machine needs the checkpoint.
+    Trainers that generate their own samples, such as TRL's `GRPOTrainer`, train whole steps. With `resume_from_checkpoint`, only the
+    first machine needs the checkpoint.
 
     The main worker logs, evaluates and saves. The other workers wait at the end of `train()`. They go on only if the main
     script trains again, and then their `save_pretrained()` and `push_to_hub()` do nothing.
@@ -216,6 +217,9 @@ class _Training:
         self._session.begin_training()
         self._session.configure(**self.options)
         self._loss.reset()
+        checkpoint = args[0] if args else kwargs.get("resume_from_checkpoint")
+        if _is_missing(checkpoint, self._trainer.args.output_dir) and self._session.skips_checkpoint():
+            args, kwargs = ((None, *args[1:]), kwargs) if args else (args, kwargs | {"resume_from_checkpoint": None})
         output = usual(*args, **kwargs)
         self._feeder.end_training()
         return TrainOutput(output.global_step, output.metrics["train_loss"], output.metrics)
@@ -372,6 +376,12 @@ class _Training:
         """The scheduler steps after each evaluation. Then all workers must evaluate, to keep the same learning rate."""
         kinds = (torch.optim.lr_scheduler.ReduceLROnPlateau, getattr(transformers.optimization, "GreedyLR", ()))
         return isinstance(self._trainer.lr_scheduler, kinds)
+
+
+def _is_missing(checkpoint: object, folder: Any) -> bool:
+    if checkpoint is True:
+        return not os.path.isdir(folder) or get_last_checkpoint(folder) is None
+    return isinstance(checkpoint, (str, os.PathLike)) and not os.path.exists(checkpoint)
 
 
 def _count_tokens(model: Any, batch: Mapping[str, Any]) -> int | None:

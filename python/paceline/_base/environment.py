@@ -52,6 +52,11 @@ class Settings:
             return answer == 1
         return self.rank == 0 if self.is_main is None else self.is_main
 
+    @property
+    def is_remote(self) -> bool:
+        """Whether this worker is on another machine than the run's first worker."""
+        return self.rank != self.local
+
     def folder_now(self) -> str:
         """Returns the place of the run's folder, which somebody may have moved."""
         return os.path.realpath(self.link) if os.path.isdir(self.link) else self.folder

@@ -35,6 +35,8 @@ class Batching:
         The first step after the training, or 0 if the script does not say.
     schedule
         What `rates.describe` has returned. It is None if that was too long to travel.
+    origin
+        What `origin.describe` has returned.
     """
 
     batch_size: int = 0
@@ -42,6 +44,7 @@ class Batching:
     length: int = 0
     last_step: int = 0
     schedule: Any = None
+    origin: Any = None
 
     @property
     def samples(self) -> int:
@@ -67,7 +70,7 @@ class Batching:
         """Returns None unless the values are those of `to_json`."""
         names = ("batch_size", "accumulation", "length", "last_step")
         if isinstance(values, dict) and all(isinstance(values.get(name), int) and 0 <= values[name] < 2**62 for name in names):
-            return cls(*(values[name] for name in names), values.get("schedule")) if values["accumulation"] else None  # type: ignore[call-arg]
+            return cls(*(values[name] for name in names), values.get("schedule"), values.get("origin")) if values["accumulation"] else None  # type: ignore[call-arg]
         return None
 
 
@@ -78,16 +81,15 @@ def ask_run(settings: Settings, training: int = 0) -> tuple[Batching | None, int
     does not wait, because it may be the first worker itself.
     """
     answered = time.monotonic()
-    is_remote = settings.rank != settings.local
     while settings.folder:
         try:
             status = environment.ask_for_status(settings)
         except Unavailable:
-            if not is_remote or time.monotonic() > answered + _PATIENCE:
+            if not settings.is_remote or time.monotonic() > answered + _PATIENCE:
                 break
         else:
             answered, batching = time.monotonic(), Batching.from_json(status.get("batching"))
-            if batching or not is_remote or status.get("phase") != "starting":
+            if batching or not settings.is_remote or status.get("phase") != "starting":
                 limits = (each.get("limit") for each in status.get("workers", []) if each.get("rank") == settings.rank)
                 if batching and status["batching"].get("phase", {}).get("training", 0) != training:
                     batching = None

@@ -16,6 +16,7 @@ from paceline._state.replica import Progress, Replica
 from paceline._step.setup import Setup
 from paceline._step.shuffle import SeedVote
 from paceline._step.skips import report_disagreement
+from paceline.errors import NotFound
 
 CHECK_TURNS = 3  # The whole batch and two parts. The run makes as many steps meanwhile (kCheckSteps).
 _CHECK = Assignment(0, "alone", [])  # Stands for the next turn of a check.
@@ -335,6 +336,8 @@ class Cursor:
     def _turn(self, assignment: Assignment) -> Turn | None:
         """Returns None if the step aborts before the script has seen it."""
         progress, order = self.progress, self._setup.order
+        if progress.lacks_checkpoint:
+            raise NotFound("no worker of the run has loaded the script's checkpoint", "start the run on the machine that has it")
         step = progress.run_start + assignment.step
         self._replica.skip_to(step)
         # A script with its own data cannot draw them again, and one without an optimizer changes its weights out of sight.

@@ -38,7 +38,7 @@ from paceline._base.environment import Settings
 from paceline._base.process import logger
 from paceline._data.division import Pass
 from paceline._data.generators import seed_apart
-from paceline._run import facts, files, rates, saving, torchrun
+from paceline._run import facts, files, origin, rates, saving, torchrun
 from paceline._run.samples import AUGMENTED
 from paceline._state.components import Components
 from paceline._state.replica import Progress, Replica
@@ -183,6 +183,12 @@ class Session:
         index = rest if index is None else min(index, step)
         self.cursor = Cursor(Progress(step, epochs if epoch is None else epoch, step - index, run_start=step, updates=step, calls=calls))
         self.recorder.start_at(step)
+
+    def skips_checkpoint(self) -> bool:
+        """A framework cannot find the script's own checkpoint. Returns True if the first machine's replica will replace it."""
+        if skips := self.settings.is_remote and not self.settings.policy and not self.has_joined:
+            self.configure(lacks_checkpoint=True)
+        return skips
 
     # ---- where the run is ----
 
@@ -452,6 +458,9 @@ class Session:
             return self._joined
         components = self.components
         components.complete()
+        self.configure(origin=origin.describe(components))
+        doubt = origin.compare(self.setup.origin, self.setup.run_origin, bool(self.setup.order) and not self.setup.lacks_checkpoint)
+        self.progress.lacks_checkpoint = self.setup.lacks_checkpoint
         self.progress.run_start -= self.setup.phase.first_step
         profile = self._profile = self.setup.profile(components, self.progress.epoch)
         self._guard_optimizers()
@@ -475,6 +484,8 @@ class Session:
                 seed_apart(setup.seed_offset)
             setup.order.count_foreign_seeds()  # What was drawn so far does not count.
         backend = self._enroll(replica)
+        if doubt:
+            backend.report(Effect.UNCHECKED, "own_checkpoint", doubt)
         torchrun.report_batch(backend, setup.division.batch_size * setup.division.accumulation)
         if run := setup.run_batching:
             rates.follow(run.schedule, components.optimizers, components.schedulers)

@@ -47,6 +47,9 @@ class Setup:
     reader: Reader | Stream | None = None
     own_batching: Batching = Batching()
     run_batching: Batching | None = None  # The run's batches, if the script trains them instead of its own.
+    origin: Any = None  # Result of `origin.describe` before the first step.
+    run_origin: Any = None  # That of the run's first script. It is None if the run tells the loop its epochs.
+    lacks_checkpoint: bool = False  # Whether the script has gone on without a checkpoint that only the first machine has.
     division: Division = Division()  # Division of the run's batches.
     cutter: Cutter = Cutter()
     can_cut: bool = False  # Whether the script can compute a part in pieces.
@@ -174,6 +177,7 @@ class Setup:
     def _meet_run(self, own: Batching, window: int, can_follow: bool = True) -> Setup:
         """Learns the run's batches, and how many samples this worker takes at once. `Cutter` explains `window`."""
         run, limit = ask_run(self.settings, self.phase.training)
+        run_origin = run.origin if run and self.has_own_loop and not (self.phase.training or self.settings.policy) else None
         if run and can_follow and run.can_replace(own):
             limit = min(limit or own.batch_size, own.batch_size)
             logger.warning(
@@ -183,12 +187,12 @@ class Setup:
             )
         elif not (run and self._has_own_data and not self.stream and run.differs_only_in_length(own)):
             run = None
-        return dataclasses.replace(self, own_batching=own, run_batching=run, cutter=Cutter(limit, window))
+        return dataclasses.replace(self, own_batching=own, run_batching=run, run_origin=run_origin, cutter=Cutter(limit, window))
 
     def _batching(self, components: Components) -> Batching:
         division = self.division
         schedule = rates.describe(components.optimizers, components.schedulers) if division.batch_size else None
-        return Batching(division.batch_size, division.accumulation, self.own_batching.length, self.last_step, schedule)
+        return Batching(division.batch_size, division.accumulation, self.own_batching.length, self.last_step, schedule, self.origin)
 
     def _capacity(self) -> int:
         """Returns how many positions of a step the script computes without further runs of its loop."""
