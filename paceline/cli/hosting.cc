@@ -192,7 +192,8 @@ Status write_results(const Hosting& hosting, const HostResult& result,
   return ok;
 }
 
-std::string where_the_model_is(const HostResult& result) {
+// `prefix` stands before the path of a model that is saved.
+std::string where_the_model_is(const HostResult& result, std::string_view prefix) {
   const store::SavedFiles& saved = result.saved;
   const store::RunFolder folder = folder_of_the_model(result);
   std::error_code error;
@@ -202,7 +203,7 @@ std::string where_the_model_is(const HostResult& result) {
       cat("; --resume ", is_latest ? "latest" : cli::quoted(folder.path.string()),
           " goes on from there");
   if (!saved.model.empty()) {
-    return cat("the model is in ", (folder.checkpoints() / saved.model).string(),
+    return cat(prefix, (folder.checkpoints() / saved.model).string(),
                saved.is_complete ? "" : resume);
   }
   const std::string problem = cat("Paceline did not save the last model: ", saved.problem);
@@ -213,16 +214,15 @@ std::string where_the_model_is(const HostResult& result) {
 
 // Standard output belongs to the script.
 void say_result_of_script(const store::RunSpec& config, const HostResult& result) {
-  if (result.error) notify(to_string(*result.error));
   if (result.setup_seconds) {
-    const report::Json training = report::training_json(config, result.stats);
-    for (const std::string& remark : report::remark_lines(training)) notify(remark);
-    notify(cat(report::outcome_text(config, result.stats), "; ", where_the_model_is(result)));
+    const std::string model = where_the_model_is(result, "");
+    for (const std::string& line : report::outcome_lines(config, result.stats, model)) notify(line);
   } else if (!result.error && result.exit_code == ExitCode::Ok) {
     notify(
         "the script did not train through Paceline: does it call paceline.prepare(model, "
         "optimizer, loader), and use the loader?");
   }
+  if (result.error) notify(to_string(*result.error));
 }
 
 void say_result_of_model(const HostResult& result, const report::Json& summary, bool json,
@@ -241,7 +241,7 @@ void say_result_of_model(const HostResult& result, const report::Json& summary, 
   }
   std::fflush(stdout);
   // An error before training began says itself why there is no model.
-  if (!result.error || result.setup_seconds) notify(where_the_model_is(result));
+  if (!result.error || result.setup_seconds) notify(where_the_model_is(result, "the model is in "));
 }
 
 void finish(const Hosting& hosting, const HostResult& result, monitor::Monitor& monitor) {

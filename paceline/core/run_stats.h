@@ -192,16 +192,16 @@ struct SplitStats {
   std::string reason = {};  // One sentence on what the run has chosen, and why.
   std::string code = {};    // The gradient code in use.
   // Speed-up since the first step over the fastest worker alone. It is an upper bound for the
-  // speed-up of learning unless `is_exact`.
+  // speed-up of learning if there are `differences`.
   std::optional<double> speedup = {};
-  bool is_exact = true;              // The run has made the steps that the script makes alone.
   std::uint64_t units = 0;           // Positions in a batch.
   std::uint64_t samples = 0;         // Samples in a batch, or 0 if the script does not say.
   std::uint64_t owed = 0;            // Positions of earlier steps that are not trained yet.
   std::uint64_t repeated_steps = 0;  // Steps that the coordinator has aborted.
   std::vector<Stall> stalls = {};    // The newest 64. WorkerStats::late counts all.
-  std::vector<Difference> differences = {};  // Empty if `is_exact`.
-  std::string advice = {};                   // A gradient code that would suit the stalls so far.
+  std::vector<Difference> differences = {};
+  std::vector<Difference> unchecked = {};  // Possible differences that no check has decided.
+  std::string advice = {};                 // A gradient code that would suit the stalls so far.
   double seconds_alone = 0;         // Time that the fastest worker would need for `timed_batches`.
   std::uint64_t timed_batches = 0;  // Without those of a resumed checkpoint.
   protocol::PartRule rule = {};

@@ -821,6 +821,7 @@ struct Finding {
     Checked,     // `number` is a Verdict. The text is the difference that slicing then makes.
     NoMerges,    // Merges would harm the script. The text is the difference that they make.
     Unchecked,   // The result may differ from that of the script alone, and no check can tell.
+    Sliced,      // The worker has trained less than one of the script's batches at once.
   };
   Effect effect = Effect::Note;
   std::string kind;  // A word for programs, such as "loop_counter".

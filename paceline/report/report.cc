@@ -131,7 +131,7 @@ constexpr Row kRows[] = {
     {"speed-up", [](const Json& s) { return number(s, "workers") == 1 ? "" : speedup_text(s); }},
     {"steps as on one machine",
      [](const Json& s) -> std::string {
-       if (field(s, "mode").is_null()) return "";
+       if (field(s, "mode").is_null() || field(s, "verdict").is_null()) return "";
        if (text(s, "verdict") == "similar")
          return "yes, except for random draws, batch norm or rounding";
        if (text(s, "verdict") == "unchecked") return "unchecked";

@@ -8,8 +8,7 @@
 #include "paceline/base/json.h"
 #include "paceline/base/printable.h"
 #include "paceline/base/text.h"
-#include "paceline/core/alerts.h"
-#include "paceline/core/lockstep/findings.h"
+#include "paceline/core/lockstep/verdict.h"
 #include "paceline/report/json_field.h"
 #include "paceline/report/stalls.h"
 
@@ -132,52 +131,46 @@ Json alerts_json(const core::RunStats& stats) {
   });
 }
 
-// The list is empty if and only if the run is exact.
-std::vector<core::Difference> differences_of(const core::RunStats& stats) {
-  if (!stats.split) return {{"policy", "the workers train whole batches under a policy"}};
-  std::vector<core::Difference> all = stats.split->differences;
-  const auto add = [&](std::string kind, std::string text) {
-    if (std::ranges::count(all, kind, &core::Difference::kind) > 0) return;
-    all.push_back({std::move(kind), std::move(text)});
-  };
-  if (stats.samples.skipped > 0) add("skipped", "the run has skipped batches");
-  // The roles compare positions in the data. They do not see a machine that has trained with other
-  // data or code, or with weights that had drifted.
-  for (const core::Alert& alert : stats.alerts) {
-    const std::uint32_t rank = alert.worker.value;
-    if (rank >= stats.workers.size() || stats.workers[rank].applied.samples == 0) continue;
-    const std::string name = core::name_of(stats, alert.worker);
-    if (alert.kind == core::AlertKind::Difference) {
-      add("machine", cat(name, " has trained with other data, code or versions"));
-    } else if (alert.kind == core::AlertKind::Drift) {
-      add("drift", cat(name, " has trained with weights that had drifted"));
-    }
-  }
-  if (all.empty() && !stats.split->is_exact) {
-    add("steps", "some steps differed from those of the script alone");
-  }
-  return all;
-}
+using core::lockstep::Assessment;
 
-std::string_view verdict_of(std::vector<core::Difference> differences) {
-  if (differences.empty()) return "same";
-  std::erase_if(differences, core::lockstep::is_statistical);
-  if (differences.empty()) return "similar";
-  return differences.size() == 1 && differences[0].kind == "unchecked" ? "unchecked" : "different";
-}
-
-std::string verdict_text(const std::vector<core::Difference>& differences) {
-  const std::string_view verdict = verdict_of(differences);
-  if (verdict == "same") return "exactly as one machine would";
-  if (verdict == "unchecked") return "perhaps not as one machine would";
-  if (verdict == "different") return "not exactly as one machine would";
+std::string verdict_text(const Assessment& found) {
+  using enum Assessment::Verdict;
+  if (found.verdict == Same) return "same result as on one machine";
+  if (found.verdict == Unchecked) return "unchecked, so perhaps not the result of one machine";
+  if (found.verdict == Different) return "different from the result of one machine";
   std::vector<std::string> causes;
-  for (std::string kind : {"random_draws", "batch_norm", "rounding"}) {
-    if (std::ranges::count(differences, kind, &core::Difference::kind) == 0) continue;
-    std::ranges::replace(kind, '_', ' ');
-    causes.push_back(std::move(kind));
+  for (const core::Difference& difference : found.differences) {
+    std::ranges::replace(causes.emplace_back(difference.kind), '_', ' ');
   }
-  return cat("as one machine would, except for ", join(causes, " and "));
+  return cat("similar to the result of one machine, except for ", join(causes, " and "));
+}
+
+// Returns a line such as "2 workers trained 1200 batches in 45.2 s (shares: 60 %, 40 %)".
+std::string work_text(const core::RunStats& stats) {
+  constexpr std::size_t kMostShares = 8;
+  const std::size_t workers = stats.workers.size();
+  double all = 0;
+  std::size_t active = 0;
+  for (const core::WorkerStats& worker : stats.workers) {
+    all += static_cast<double>(worker.applied.samples);
+    if (worker.steps > 0) ++active;
+  }
+  const core::SampleCounts& counts = stats.samples;
+  // A worker's steps count when its round ends, so a short run may know none.
+  std::string line = cat(active > 0 && active < workers ? cat(active, " of ") : "", workers,
+                         workers == 1 ? " worker" : " workers", " trained ",
+                         counts.applied - std::min(counts.before, counts.applied), " batches in ",
+                         fixed(seconds_of(stats).value_or(0), 1), " s");
+  if (active > 1 && workers <= kMostShares && all > 0) {
+    std::vector<std::string> shares;
+    for (const core::WorkerStats& worker : stats.workers)
+      shares.push_back(
+          cat(fixed(100 * static_cast<double>(worker.applied.samples) / all, 0), " %"));
+    line += cat(" (shares: ", join(shares), ")");
+  }
+  if (counts.again.all() > 0) line += cat(", and ", counts.again.all(), " again");
+  if (counts.skipped > 0) line += cat(", and skipped ", counts.skipped);
+  return line;
 }
 
 Json difference_json(const core::Difference& difference) {
@@ -200,9 +193,11 @@ Json training_json(const store::RunSpec& config, const core::RunStats& stats,
   const std::optional<core::SplitStats>& split = stats.split;
   Json out;
   out["speedup"] = or_null(speedup_of(config, stats));
-  out["exact"] = differences_of(stats).empty();
-  out["verdict"] = verdict_of(differences_of(stats));
-  out["differences"] = list_of(differences_of(stats), difference_json);
+  const Assessment found = core::lockstep::assess(stats);
+  out["exact"] = found.verdict ? Json(found.verdict == Assessment::Verdict::Same) : Json();
+  out["verdict"] = found.verdict ? Json(to_string(*found.verdict)) : Json();
+  out["differences"] = list_of(found.differences, difference_json);
+  out["unchecked"] = list_of(found.unchecked, difference_json);
   out["mode"] = split ? Json(to_string(split->mode)) : Json();
   out["reason"] = split ? or_null(std::string_view(split->reason)) : Json();
   out["code"] = split && !split->code.empty() ? split->code : config.code.scheme;
@@ -234,11 +229,12 @@ std::vector<std::string> remark_lines(const Json& training) {
   if (field(training, "mode").is_null()) return {};
   std::vector<std::string> lines{stalls_text(training), printable(text(training, "code_advice"))};
   for (const Json& difference : list(training, "differences")) {
-    const core::Difference each{text(difference, "kind"), text(difference, "text")};
-    if (core::lockstep::is_statistical(each)) continue;
-    lines.push_back(
-        cat(each.kind == "unchecked" ? "unchecked: " : "not exact: ", printable(each.text)));
+    const core::Difference reason{text(difference, "kind"), text(difference, "text")};
+    if (!core::lockstep::is_statistical(reason))
+      lines.push_back(cat("not exact: ", printable(reason.text)));
   }
+  for (const Json& reason : list(training, "unchecked"))
+    lines.push_back(cat("unchecked: ", printable(text(reason, "text"))));
   std::erase(lines, "");
   return lines;
 }
@@ -260,27 +256,32 @@ double training_seconds(const core::RunStats& stats) {
   return is_under_way ? to_seconds(stats.now - stats.started) : seconds_of(stats).value_or(0);
 }
 
-std::string outcome_text(const store::RunSpec& config, const core::RunStats& stats) {
-  std::vector<std::string> steps;
-  for (const core::WorkerStats& worker : stats.workers) steps.push_back(cat(worker.steps));
-  const auto idle = static_cast<std::size_t>(std::ranges::count(steps, "0"));
-  // A worker's steps count when its round ends, so a short run may know none.
-  const bool is_divided = steps.size() > 1 && idle < steps.size();
-  const std::uint64_t batches =
-      stats.samples.applied - std::min(stats.samples.before, stats.samples.applied);
-  std::string line = steps.size() > 1 ? speedup_text(training_json(config, stats)) : "";
-  line +=
-      cat(line.empty() ? "" : "; ", idle > 0 && is_divided ? cat(steps.size() - idle, " of ") : "",
-          steps.size(), steps.size() == 1 ? " worker" : " workers", " trained ", batches,
-          " batches in ", fixed(seconds_of(stats).value_or(0), 1), " s",
-          is_divided ? cat(" (", join(steps), ")") : "");
-  if (stats.samples.again.all() > 0) line += cat(", and ", stats.samples.again.all(), " again");
-  if (stats.samples.skipped > 0) line += cat(", and skipped ", stats.samples.skipped);
-  if (stats.split) line += cat(", ", verdict_text(differences_of(stats)));
-  if (const std::size_t alerts = stats.alerts.size(); alerts > 0) {
-    line += cat("; `paceline status` lists ", alerts, alerts == 1 ? " alert" : " alerts");
+std::vector<std::string> outcome_lines(const store::RunSpec& config, const core::RunStats& stats,
+                                       const std::string& model) {
+  constexpr std::size_t kLabelWidth = 10;
+  std::vector<std::string> lines;
+  const auto add = [&](std::string label, const std::string& words) {
+    label.resize(kLabelWidth, ' ');
+    if (!words.empty()) lines.push_back(label + words);
+  };
+  const Json training = training_json(config, stats);
+  const Assessment found = core::lockstep::assess(stats);
+  add("training:", found.verdict ? work_text(stats) : "the run has completed no step");
+  if (found.verdict && stats.workers.size() > 1) add("speed-up:", speedup_text(training));
+  add("stalls:", stalls_text(training));
+  add("advice:", printable(text(training, "code_advice")));
+  if (!stats.alerts.empty()) add("alerts:", cat("`paceline status` lists ", stats.alerts.size()));
+  if (found.verdict && stats.split) {
+    add("verdict:", verdict_text(found));
+    // Advice follows the first sentence, and the run has shown it in a warning.
+    for (const core::Difference& reason : found.differences) {
+      if (!core::lockstep::is_statistical(reason))
+        add("reason:", printable(reason.text.substr(0, reason.text.find(". "))));
+    }
+    for (const core::Difference& reason : found.unchecked) add("doubt:", printable(reason.text));
   }
-  return line;
+  add("model:", model);
+  return lines;
 }
 
 Json summary_json(const store::RunSpec& config, const core::RunStats& stats,

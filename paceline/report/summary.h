@@ -49,8 +49,9 @@ std::vector<std::string> alert_lines(const Json& training);
 
 // Returns the time from the first release until now, or until the last update if training is over.
 double training_seconds(const core::RunStats& stats);
-// Returns a line such as "3 workers trained 1200 batches in 45.2 s (500, 500, 200), and 8 again".
-std::string outcome_text(const store::RunSpec& config, const core::RunStats& stats);
+// Returns the labelled lines with which a script's run ends. `model` says where the model is.
+std::vector<std::string> outcome_lines(const store::RunSpec& config, const core::RunStats& stats,
+                                       const std::string& model);
 
 // Returns the content of summary.json, which `train --json` prints too. A field that does not apply
 // is null.

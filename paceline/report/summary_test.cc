@@ -224,10 +224,11 @@ TEST(SummaryTest, ListsAlertsAndThenNoLongerCallsTheRunExact) {
   stats.workers = {{.steps = 9, .applied = {.samples = 9}, .machine = "box"},
                    {.machine = "laptop"}};
   stats.alerts = {{core::AlertKind::Difference, {1}, "other data", 2s}};
-  EXPECT_THAT(outcome_text(script, stats),
-              testing::StartsWith("1 of 2 workers trained 640 batches in 10.0 s (9, 0), exactly"));
+  EXPECT_THAT(outcome_lines(script, stats, "m"),
+              testing::ElementsAre("training: 1 of 2 workers trained 640 batches in 10.0 s",
+                                   "alerts:   `paceline status` lists 1",
+                                   "verdict:  same result as on one machine", "model:    m"));
   stats.workers[1].applied.samples = 1;
-  EXPECT_THAT(outcome_text(script, stats), testing::HasSubstr("not exactly"));
 
   const Json summary = summary_json(script, stats, {.saved = {.model = "m"}});
   EXPECT_EQ(summary["alerts"], Json::parse(R"([{"kind": "difference", "rank": 1,
@@ -252,30 +253,31 @@ TEST(SummaryTest, SaysWhoWasLateAndWhyARunIsNotExact) {
   EXPECT_THAT(remark_lines(training()),
               testing::ElementsAre("workers 1 and 2 were late 3 times, for 6.0 s in all; worker 0 "
                                    "took over, which held up the run for 1.3 s"));
-  stats.split->is_exact = false;
-  EXPECT_EQ(training()["differences"].size(), 1U) << "there is always a reason";
-  stats.split = {.differences = {{"loop_counter", "it\ncounts"}}};
-  EXPECT_EQ(training()["exact"], false);
-  EXPECT_EQ(remark_lines(training()).back(), "not exact: it counts");
+  stats.split = {.differences = {{"loop_counter", "it\ncounts"}}, .unchecked = {{"loop", "why"}}};
+  EXPECT_THAT(remark_lines(training()),
+              testing::ElementsAre("not exact: it counts", "unchecked: why"));
 }
 
-TEST(SummaryTest, TheGravestDifferenceDecidesTheVerdict) {
+TEST(SummaryTest, EndsWithLabelledLinesAndRepeatsNoAdvice) {
   core::RunStats stats;
-  stats.split.emplace();
-  EXPECT_EQ(training_json(demo(), stats)["verdict"], "same");
-  const auto add = [&](const char* kind, const char* verdict, const char* ending) {
-    stats.split->differences.push_back({kind, "why"});
-    EXPECT_EQ(training_json(demo(), stats)["verdict"], verdict);
-    EXPECT_EQ(training_json(demo(), stats)["exact"], false);
-    EXPECT_THAT(outcome_text(demo(), stats), testing::EndsWith(ending));
-  };
-  add("batch_norm", "similar", ", as one machine would, except for batch norm");
-  add("random_draws", "similar", "except for random draws and batch norm");
-  add("rounding", "similar", "batch norm and rounding");
-  add("unchecked", "unchecked", ", perhaps not as one machine would");
-  add("drift", "different", ", not exactly as one machine would");
-  EXPECT_THAT(remark_lines(training_json(demo(), stats)),
-              testing::ElementsAre("unchecked: why", "not exact: why"));
+  stats.split = {.speedup = 1.5,
+                 .differences = {{"batch_norm", "usual"}, {"loss", "it differs. Do this"}},
+                 .unchecked = {{"loop", "it may count. Do that"}, {"slicing", "why"}}};
+  stats.workers = {{.steps = 8, .applied = {.samples = 3}},
+                   {.steps = 5, .applied = {.samples = 1}}};
+  EXPECT_TRUE(training_json(demo(), stats)["verdict"].is_null());
+  EXPECT_TRUE(training_json(demo(), stats)["exact"].is_null());
+  EXPECT_THAT(outcome_lines(demo(), stats, "m"),
+              testing::ElementsAre("training: the run has completed no step", "model:    m"));
+  stats.samples.applied = 8;
+  EXPECT_EQ(training_json(demo(), stats)["exact"], false);
+  EXPECT_EQ(training_json(demo(), stats)["unchecked"][1]["kind"], "slicing");
+  EXPECT_THAT(outcome_lines(demo(), stats, "m"),
+              testing::ElementsAre(
+                  "training: 2 workers trained 8 batches in 0.0 s (shares: 75 %, 25 %)",
+                  "speed-up: at most 1.50 times as fast as the fastest machine alone",
+                  "verdict:  different from the result of one machine", "reason:   it differs",
+                  "doubt:    it may count. Do that", "doubt:    why", "model:    m"));
 }
 
 TEST(SummaryTest, IsReadOrItsLackIsExplained) {

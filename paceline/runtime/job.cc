@@ -100,8 +100,8 @@ NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(CheckpointStats, written, problem)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(ModelStats, parameter_count, saved, sha256)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Stall, worker, at, step, substitutes, cost, away)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Difference, kind, text)
-NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(SplitStats, mode, reason, code, speedup, is_exact, units,
-                                   samples, owed, repeated_steps, stalls, differences, advice,
+NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(SplitStats, mode, reason, code, speedup, units, samples, owed,
+                                   repeated_steps, stalls, differences, unchecked, advice,
                                    seconds_alone, timed_batches, rule, doubt, has_sliced)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(RunStats, local_steps, start, phase, failure, training, started,
                                    last_applied, supplied_until, now, version, samples, split,

@@ -109,7 +109,7 @@ def test_the_scripts_go_on_when_the_first_host_is_switched_off(hosts, tmp_path, 
     (result,) = tmp_path.glob("result-*")
     final = safetensors.torch.load_file(run.run_folder(leader) / "checkpoints/final.safetensors")
     assert min(right(torch.load(result)), right(final)) > 0.85  # One hard batch at the end can cost a few points.
-    assert "the model is in" in run.errors(leader)
+    assert "final.safetensors" in run.errors(leader)
 
 
 @pytest.mark.full

@@ -282,7 +282,7 @@ def test_a_script_that_fails_ends_the_run(tmp_path):
     script = SCRIPT.replace("        model.eval()", "        assert not paceline.is_main(), 'a bug'")
     done, _ = run(tmp_path, workers=2, script=script, exit_code=4, options=["--local-steps", 1])
     assert "AssertionError: a bug" in done.stderr
-    assert "the model is in" in done.stderr, "what was trained is kept"
+    assert ".safetensors" in done.stderr, "what was trained is kept"
 
 
 AT_EXIT = '''
@@ -334,7 +334,7 @@ def test_ctrl_c_reaches_the_first_script(tmp_path):
     done.send_signal(signal.SIGINT)
     output, errors = done.communicate(timeout=300)
     assert (done.returncode, output) == (130, "saves\n"), errors
-    assert "the model is in" in errors and "Traceback" not in errors
+    assert ".safetensors" in errors and "Traceback" not in errors
 
 
 OWN_DATA = '''

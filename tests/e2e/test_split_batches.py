@@ -89,7 +89,7 @@ def test_a_loss_that_changes_after_the_check_is_checked_again(tmp_path):
     script = MASKED.replace("[x > 0.5]", "[(x > 0.5) | (paceline.steps() < 8)]")
     options = "-n", 2, "--step-floor-ms", "40,60", "--set", "sync.take_over=false"
     _, summary, _ = run(tmp_path, script, *options, engine=["--local-steps", 1])
-    assert [each["kind"] for each in summary["differences"]] == ["unchecked", "sliced_loss"]
+    assert {"loss_changed", "sliced_loss"} <= {reason["kind"] for reason in summary["unchecked"] + summary["differences"]}
 
 
 WHOLE = """

@@ -152,7 +152,7 @@ class FakeBackend:
             self.run.rule = self.run.rule._replace(verdict=max(number, self.run.rule.verdict))
         if effect is Effect.CHECKED and text and number != Verdict.DIFFERS:
             self.run.findings.setdefault((Effect.DIFFERENCE, "unchecked"), text)
-        elif effect is not Effect.CHECKED:
+        elif effect not in (Effect.CHECKED, Effect.SLICED):
             self.run.findings.setdefault((effect, kind), text)
 
     def flush(self):
@@ -284,7 +284,8 @@ class Partitions:
         return Pause(Reason.COMPLETE, self.step)
 
     def report(self, effect, kind, text, number=0):
-        self.findings.setdefault((effect, kind), text)
+        if effect is not Effect.SLICED:
+            self.findings.setdefault((effect, kind), text)
 
 
 class Heard:

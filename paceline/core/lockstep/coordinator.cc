@@ -30,7 +30,10 @@ RunStats first_stats(const RunHistory& history) {
   stats.phase = Phase::Starting;
   stats.training = false;
   stats.model.saved.reset();
-  if (!stats.split) stats.split.emplace();
+  if (!stats.split) {
+    stats.split.emplace();
+    if (history.resume) inherit_reasons(*history.resume, *stats.split);
+  }
   if (history.term == 0 && history.resume) {
     stats.start = history.resume->start;
     stats.samples.before = stats.samples.applied = history.resume->samples;
@@ -211,6 +214,7 @@ void Coordinator::follow_phases() {
     guard_.abandon_doubt();
     std::map<WorkerId, Presence> arrived = phases_.follow(*pioneer);
     stats_.version = phases_.current().step;
+    stats_.split->unchecked = assess(stats_).unchecked;  // The next check covers only its phase.
     // A script that fails on a part must start again, so the run keeps its limits for parts.
     if (arrived.at(*pioneer).script.units != stats_.split->units) stats_.split->rule = {};
     stats_.split->rule.verdict = protocol::Verdict::None;

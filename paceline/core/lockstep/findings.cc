@@ -12,16 +12,7 @@ constexpr const char* kRounded = "compression";
 constexpr const char* kLostChange = "lost_change";
 constexpr const char* kIncomplete = "incomplete_step";
 
-bool can_explain_position(const Difference& difference) {
-  return !is_statistical(difference) && difference.kind != "unchecked";
-}
-
 }  // namespace
-
-bool is_statistical(const Difference& difference) {
-  return difference.kind == "random_draws" || difference.kind == "batch_norm" ||
-         difference.kind == "rounding";
-}
 
 void Findings::take(const protocol::Finding& finding) {
   using enum protocol::Finding::Effect;
@@ -32,9 +23,11 @@ void Findings::take(const protocol::Finding& finding) {
     rule.multiple = std::min(std::lcm(rule.multiple, number), stats_.units);
   if (finding.effect == NoMerges) harm_of_merges_ = finding;
   if (finding.effect == Checked || finding.effect == NoMerges) return;
-  if (seen_.size() >= kMaxFindings || !seen_.emplace(finding.effect, finding.kind).second) return;
+  // The summary shows these reasons. They are too common for a warning.
+  if (finding.effect == Unchecked)
+    return add_reason(stats_.unchecked, {finding.kind, finding.text});
   if (finding.effect == Difference) add({finding.kind, finding.text});
-  if (finding.effect == Unchecked) add({"unchecked", finding.text});
+  if (seen_.size() >= kMaxFindings || !seen_.emplace(finding.effect, finding.kind).second) return;
   if (finding.effect == Waits) {
     waits_ = finding.text;
   } else if (!finding.text.empty() && !is_statistical({finding.kind, finding.text})) {
@@ -53,11 +46,7 @@ bool Findings::allow_taking_over() {
   return !waits_;
 }
 
-void Findings::add(Difference difference) {
-  stats_.is_exact = false;
-  if (std::ranges::count(stats_.differences, difference.kind, &Difference::kind) > 0) return;
-  stats_.differences.push_back(std::move(difference));
-}
+void Findings::add(Difference difference) { add_reason(stats_.differences, std::move(difference)); }
 
 void Findings::note(Way way) {
   has_merged_ |= way == Way::Merges;
@@ -81,10 +70,9 @@ void Findings::judge(const protocol::Position& position) {
     if (has_merged_)
       add({kMerged, "the workers have made steps of their own, and merged their models"});
     if (has_rounded_) add({kRounded, "gradients have travelled in 8 or 4 bits"});
-    if (std::ranges::none_of(stats_.differences, can_explain_position))
+    if (std::ranges::all_of(stats_.differences, is_statistical))
       add({kIncomplete, "a step lacked the part of a worker, and could not be repeated"});
   }
-  stats_.is_exact = stats_.differences.empty();
 }
 
 }  // namespace paceline::core::lockstep

@@ -7,18 +7,15 @@
 #include <vector>
 
 #include "paceline/core/lockstep/choice.h"
+#include "paceline/core/lockstep/verdict.h"
 #include "paceline/core/outbox.h"
 #include "paceline/core/run_stats.h"
 
 namespace paceline::core::lockstep {
 
-// Returns true for random draws, batch norm and rounding, which differ in all data-parallel
-// training.
-bool is_statistical(const Difference& difference);
-
 inline constexpr std::size_t kMaxFindings = 64;
 
-// Keeps what the workers have found out about their script, and says whether the run is exact.
+// Keeps what the workers have found out about their script, and records the facts for the verdict.
 class Findings {
  public:
   using Seen = std::set<std::pair<protocol::Finding::Effect, std::string>>;

@@ -34,12 +34,13 @@ SliceCheck::SliceCheck(const protocol::Enroll& script, const Situation& situatio
 // another check.
 void SliceCheck::take(WorkerId worker, const protocol::Finding& finding) {
   using enum protocol::Verdict;
+  if (finding.effect == protocol::Finding::Effect::Sliced) note_slicing();
   if (finding.effect != protocol::Finding::Effect::Checked) return;
   const auto verdict =
       static_cast<protocol::Verdict>(std::min(finding.number, static_cast<std::uint64_t>(Differs)));
   if (verdict == None) {
     is_wanted_ = true;
-    return findings_.take({protocol::Finding::Effect::Difference, "unchecked", finding.text});
+    return findings_.take({protocol::Finding::Effect::Unchecked, "loss_changed", finding.text});
   }
   const bool was_asked = std::exchange(members_.find(worker)->is_checking, false);
   if (!was_asked && verdict == Undecided) can_repeat_ = false;
@@ -59,14 +60,19 @@ void SliceCheck::judge(protocol::Verdict verdict, const std::string& doubt) {
 }
 
 void SliceCheck::note(const Plan& plan) {
-  if (slices(plan) && !std::exchange(stats_.split->has_sliced, true)) report_doubt();
+  if (slices(plan)) note_slicing();
+}
+
+void SliceCheck::note_slicing() {
+  if (!std::exchange(stats_.split->has_sliced, true)) report_doubt();
 }
 
 void SliceCheck::report_doubt() {
   const SplitStats& split = *stats_.split;
   if (!split.has_sliced || split.doubt.empty()) return;
   const bool differs = split.rule.verdict == protocol::Verdict::Differs;
-  findings_.add({differs ? "sliced_loss" : "unchecked", split.doubt});
+  if (differs) return findings_.add({"sliced_loss", split.doubt});
+  findings_.take({protocol::Finding::Effect::Unchecked, "slicing", split.doubt});
 }
 
 bool SliceCheck::slices(const Plan& plan) const {

@@ -47,6 +47,7 @@ class SliceCheck {
 
   bool slices(const Plan& plan) const;
   void judge(protocol::Verdict verdict, const std::string& doubt);
+  void note_slicing();
   void report_doubt();
 
   const protocol::Enroll& script_;

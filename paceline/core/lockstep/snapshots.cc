@@ -5,6 +5,7 @@
 
 #include "paceline/base/hash.h"
 #include "paceline/base/text.h"
+#include "paceline/core/lockstep/verdict.h"
 
 namespace paceline::core::lockstep {
 namespace {
@@ -112,7 +113,9 @@ void Snapshots::write(Save::When when) {
     stats_.model.sha256 = hash.hex();
     stats_.model.saved = written_step_;
   }
-  out_.emit(Save{when, to_checkpoint(*replica_, script_, seed_)});
+  Checkpoint checkpoint = to_checkpoint(*replica_, script_, seed_);
+  record_reasons(stats_, checkpoint);
+  out_.emit(Save{when, std::move(checkpoint)});
 }
 
 void Snapshots::written(const Saved& saved) {

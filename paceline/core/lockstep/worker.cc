@@ -45,7 +45,8 @@ void Worker::begin_phase(std::unique_ptr<Worker>& worker, Time now, protocol::En
     next->is_behind_ = old.is_behind_;
     next->findings_ = old.findings_;
     std::erase_if(next->findings_, [](const protocol::Finding& each) {
-      return each.effect == protocol::Finding::Effect::Checked;
+      using enum protocol::Finding::Effect;
+      return each.effect == Checked || each.effect == Sliced;
     });
   } else {
     position = {.step = position.step, .is_exact = position.is_exact};

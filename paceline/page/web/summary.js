@@ -70,7 +70,7 @@ function runSummary(run, page) {
     .filter((name) => name && name !== "none").map((name) => el("span.chip", String(name)));
   const steps = isNumber(step) && `step ${countText(step)}${isNumber(total) ? ` of ${countText(total)}` : ""}`;
   const waiting = run.timeShares()?.[WAITING];
-  const verdict = run.field("mode") && step > 0 && VERDICTS.get(run.field("verdict"));
+  const verdict = run.field("mode") && VERDICTS.get(run.field("verdict"));
   const learnsAsAlone = run.field("exact") !== false || run.field("verdict") === "similar";
   const isCalm = tone === "good.live" && !listOf(run.status.alerts).some((alert) => alert.active !== false);
   return el("div.card.hero",
@@ -88,7 +88,7 @@ function runSummary(run, page) {
     isNumber(progress) && el("div.progress", { role: "progressbar", "aria-label": "Progress", "aria-valuenow": Math.floor(100 * progress) }, meter(progress)),
     reason && el("p.choice", chips, el("span", sentence(reason))),
     Boolean(verdict) && el("p.choice", el(learnsAsAlone ? "span.chip" : "span.chip.warn", verdict),
-      listOf(run.field("differences")).map(({ text }) => [sentence(text), " "])));
+      ["differences", "unchecked"].flatMap((name) => listOf(run.field(name))).map(({ text }) => [sentence(text), " "])));
 }
 
 // Returns the best measure that the runs have in common.

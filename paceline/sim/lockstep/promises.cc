@@ -80,7 +80,8 @@ std::string Promises::check_end(const Outcome& outcome) const {
                         (alert.kind == core::AlertKind::Drift && !program.skips_alone);
     if (blames && !is_guilty) return cat("promise 7: a false alarm: ", alert.text);
   }
-  if (outcome.saved && must_be_exact() && !program.garbage && !outcome.stats.split->is_exact)
+  if (outcome.saved && must_be_exact() && !program.garbage &&
+      !outcome.stats.split->differences.empty())
     return "promise 10: the run does not call itself exact";
   const bool only_stalls =
       !has_faults() && !may_drop_pushes() && !program.fails && !program.skips_alone;

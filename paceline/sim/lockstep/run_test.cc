@@ -165,7 +165,7 @@ TEST(Lockstep, ALossSpikeOnOneWorkerBlamesNobody) {
     const Outcome outcome = run(setup);
     EXPECT_EQ(outcome.failure, "");
     EXPECT_TRUE(outcome.stats.alerts.empty());
-    EXPECT_TRUE(outcome.stats.split->is_exact);
+    EXPECT_TRUE(outcome.stats.split->differences.empty());
   }
 }
 

@@ -37,7 +37,7 @@ lockstep::Setup on_hosts(std::uint32_t workers, std::uint64_t bytes_per_second) 
 Outcome run_exactly(const lockstep::Setup& setup) {
   Outcome outcome = run(setup);
   EXPECT_EQ(outcome.failure, "");
-  EXPECT_TRUE(outcome.stats.split->is_exact);
+  EXPECT_TRUE(outcome.stats.split->differences.empty());
   EXPECT_TRUE(outcome.stats.alerts.empty());
   EXPECT_TRUE(outcome.stats.failures.empty());
   return outcome;

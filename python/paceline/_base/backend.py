@@ -142,6 +142,7 @@ class Effect(enum.IntEnum):
     CHECKED = 5  # `number` is a `Verdict`. The text is the difference that slicing then makes. NONE asks for a check.
     NO_MERGES = 6  # Merges would harm the script. The text is the difference that they make.
     UNCHECKED = 7  # The result may differ from that of the script alone, and no check can tell.
+    SLICED = 8  # The worker has trained less than one of the script's batches at once.
 
 
 class Backend(Protocol):

@@ -155,6 +155,8 @@ class Step:
             self._begin_piece(one)
         gradients.deferred = 0 if one.exchanges or not self._replica.progress.is_aligned else sys.maxsize
         gradients.factor = one.factor
+        if 0 < one.weight < 1 and not self.turn.is_check:
+            self._backend.report(Effect.SLICED, "slicing", "")
         if self._verdict == Verdict.DIFFERS and one.whole is not None and self._setup.cutter.limit:
             text = "a batch does not fit into memory, and its pieces give another result than the whole batch"
             self._backend.report(Effect.DIFFERENCE, "sliced_loss", text)
