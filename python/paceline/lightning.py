@@ -19,7 +19,7 @@ from paceline._base import environment, versions
 from paceline._base.backend import ENDLESS, Effect
 from paceline._data.order import can_share
 from paceline._data.stream import is_stream
-from paceline._run import saving
+from paceline._run import rates, saving
 from paceline._step import telemetry
 from paceline._step.session import Session, current
 from paceline._step.step import Step
@@ -176,6 +176,8 @@ class _Fit:
             trainer.fit_loop.max_batches = self.feeder.length
             if trainer.val_check_batch is not None and trainer.val_check_batch < float("inf"):
                 trainer.val_check_batch = max(1, int(trainer.val_check_batch) * self.feeder.length // session.setup.own_batching.length)
+            if not trainer.global_step and rates.functions_of([config.scheduler for config in trainer.lr_scheduler_configs]):
+                trainer.strategy.setup_optimizers(trainer)  # `estimated_stepping_batches` now counts the run's steps.
 
         scaler = getattr(trainer.precision_plugin, "scaler", None)
         session.add(module, *trainer.optimizers, *(each.scheduler for each in trainer.lr_scheduler_configs), *([scaler] if scaler else []))

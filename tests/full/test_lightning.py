@@ -45,6 +45,12 @@ class Module(LightningModule):
         return [optimizer], [by_step, lr_scheduler.ExponentialLR(optimizer, 0.5)]
 
 
+class Decaying(Module):
+    def configure_optimizers(self):
+        optimizer, steps = torch.optim.SGD(self.parameters(), lr=0.1), self.trainer.estimated_stepping_batches
+        return [optimizer], [{"scheduler": lr_scheduler.LambdaLR(optimizer, lambda step: 1 - step / steps), "interval": "step"}]
+
+
 class Skipping(Module):
     def training_step(self, batch, number):
         loss = super().training_step(batch, number)
@@ -188,12 +194,12 @@ def test_a_run_notices_a_decision_by_another_metric_than_alone(fit_in, name, eve
     assert [kind for _, kind in run.findings] == kinds
 
 
-@pytest.mark.parametrize("accumulation", [1, 3])
-def test_lightning_with_a_smaller_batch_makes_the_steps_of_the_first(fit_in, monkeypatch, accumulation):
+@pytest.mark.parametrize("kind, accumulation", [(Module, 1), (Decaying, 3)])
+def test_lightning_with_a_smaller_batch_makes_the_steps_of_the_first(fit_in, monkeypatch, kind, accumulation):
     from fake_run import FakeRun
 
     def arguments(rank):
-        return Module(), DataLoader(torch.randn(41, 3), batch_size=1 if rank else 4, shuffle=True)
+        return kind(), DataLoader(torch.randn(41, 3), batch_size=1 if rank else 4, shuffle=True)
 
     alone = fit(*arguments(0), accumulate_grad_batches=accumulation)
     run = FakeRun(lambda _: [accumulation, 3 * accumulation])

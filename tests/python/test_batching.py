@@ -85,7 +85,7 @@ def decay(step, *, last):
 SCHEDULES = {
     "one cycle": lambda optimizer, args: lr_scheduler.OneCycleLR(optimizer, 1 / args.steps, total_steps=args.steps),
     "milestones": lambda optimizer, args: lr_scheduler.MultiStepLR(optimizer, [args.steps // 2]),
-    "closure": lambda optimizer, args: lr_scheduler.LambdaLR(optimizer, lambda step: (step + 1) / args.steps),
+    "closure": lambda optimizer, args: lr_scheduler.LambdaLR(optimizer, lambda step: 0.9**step),
     "partial": lambda optimizer, args: lr_scheduler.LambdaLR(optimizer, functools.partial(decay, last=args.steps)),
     "warm-up": lambda optimizer, args: lr_scheduler.SequentialLR(
         optimizer,
@@ -112,11 +112,12 @@ def test_the_schedule_follows_that_of_the_first_worker(name):
     assert args.steps == 80
 
 
-def test_a_schedule_that_cannot_follow_is_refused():
-    def table(optimizer, args):
-        return lr_scheduler.LambdaLR(optimizer, torch.linspace(1, 0, args.steps).__getitem__)
+@pytest.mark.parametrize("factor", [lambda step, last: torch.linspace(1, 0, last)[step], lambda step, last: 1.0 if step < last else 0.1])
+def test_a_schedule_that_cannot_follow_is_refused(factor):
+    def closure(optimizer, args):
+        return lr_scheduler.LambdaLR(optimizer, lambda step: factor(step, args.steps))
 
-    (first, first_scheduler, _), (own, own_scheduler, _) = scheduled(table, 20), scheduled(table, 80)
+    (first, first_scheduler, _), (own, own_scheduler, _) = scheduled(closure, 400), scheduled(closure, 420)
     with pytest.raises(InvalidArgument, match="cannot follow the run's schedule"):
         rates.follow(rates.describe([first], [first_scheduler]), [own], [own_scheduler])
 
