@@ -269,6 +269,7 @@ int run_planned(Hosting hosting, const Session& session) {
   set_environment_of_children(hosting.config);
   const HostResult result = run_agent(hosting, *folder, session);
   finish(hosting, result, session.monitor);
+  for (const std::string& refusal : result.refusals) notify(refusal);
   return to_int(result.exit_code);
 }
 

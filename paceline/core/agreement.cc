@@ -55,6 +55,7 @@ bool agree(const Fact& own, const Fact& first, double ratio) {
 struct Differences {
   std::string text;    // Empty if the machines agree.
   std::string option;  // The option that accepts all differences.
+  bool is_only_data = false;
 };
 
 Differences compare(const Profile& own, const Profile& first, bool are_decisive) {
@@ -91,7 +92,8 @@ Differences compare(const Profile& own, const Profile& first, bool are_decisive)
     all += count;
   }
   if (all > sentences.size()) sentences.push_back(cat(all - sentences.size(), " more differ"));
-  return {join(sentences, "; "), cat("--accept-difference ", join(names, ","))};
+  return {join(sentences, "; "), cat("--accept-difference ", join(names, ",")),
+          counts.size() == 1 && counts.contains("data")};
 }
 
 tl::unexpected<Error> differs(std::string what, std::string_view fix = kSameScript) {
@@ -116,6 +118,12 @@ Status check(const Request& own, const Request& first) {
   }
   const Differences found = compare(own.profile, first.profile, true);
   if (found.text.empty()) return {};
+  if (found.is_only_data && own.profile.machine == first.profile.machine) {
+    return differs("two workers on one machine have different training data",
+                   "the script probably splits or shuffles its data without a seed. Set one, as in "
+                   "train_test_split(0.2, seed=0). "
+                   "If each worker should have its own data, add --accept-difference data");
+  }
   return differs(found.text, cat(kSameScript, ". If you want the difference, add ", found.option));
 }
 

@@ -48,6 +48,14 @@ TEST(Agreement, ARefusalNamesBothValuesAndTheOptionThatAcceptsThem) {
   EXPECT_EQ(why(first, own), "") << "either machine may accept it";
 }
 
+TEST(Agreement, DifferentDataOnOneMachineSuggestsASeed) {
+  const auto with_data = [](std::string name, std::string value) {
+    return protocol::Profile{std::move(name), {{.topic = "data", .value = std::move(value)}}};
+  };
+  EXPECT_THAT(why(with_data("desk", "1"), with_data("desk", "2")), HasSubstr("without a seed"));
+  EXPECT_THAT(why(with_data("laptop", "1"), with_data("desk", "2")), HasSubstr("1 on laptop"));
+}
+
 TEST(Agreement, RoundingAndFactsOfOneMachineAloneAreNoDifference) {
   EXPECT_EQ(why(machine("laptop", 0.05F), machine("desk", 0.05)), "");
   EXPECT_EQ(why({"laptop"}, machine("desk", 0.05)), "");

@@ -33,19 +33,24 @@ class Outbox {
   Outputs* outputs_ = nullptr;
 };
 
-// Limits a log line about a long wait to one in ten seconds.
+// Time that a script may take for its imports, its model and its data without a remark.
+inline constexpr Duration kUsualStart = std::chrono::seconds(90);
+
+// Limits a log line about a long wait to one in each period.
 class Reminder {
  public:
-  explicit Reminder(Time now = {}) : last_(now) {}
+  explicit Reminder(Time now = {}, Duration period = std::chrono::seconds(10))
+      : last_(now), period_(period) {}
 
   bool is_due(Time now) {
-    if (now - last_ < std::chrono::seconds(10)) return false;
+    if (now - last_ < period_) return false;
     last_ = now;
     return true;
   }
 
  private:
   Time last_;
+  Duration period_;
 };
 
 }  // namespace paceline::core

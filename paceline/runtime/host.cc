@@ -18,6 +18,7 @@
 #include "paceline/runtime/frame_outbox.h"
 #include "paceline/runtime/host_files.h"
 #include "paceline/runtime/membership.h"
+#include "paceline/runtime/refusals.h"
 #include "paceline/runtime/request_handler.h"
 #include "paceline/runtime/run_process.h"
 #include "paceline/store/checkpoint.h"
@@ -106,7 +107,9 @@ class Host {
   void carry_out(const agent::Spawn& spawn);
   void carry_out(const agent::Kill& kill) { children_.kill(kill.child); }
   void carry_out(const agent::Tell& tell);
-  void carry_out(const agent::Notify& notify) { notice(notify.text); }
+  void carry_out(const agent::Notify& notify) {
+    if (!refusals_.are_quoted_in(notify.text)) notice(notify.text);
+  }
   void carry_out(const agent::Reply& reply);
   void carry_out(const agent::Exit& exit) { exit_ = exit; }
 
@@ -122,6 +125,7 @@ class Host {
   agent::Agent agent_;
   View view_;  // With the committed map.
   Progress progress_;
+  Refusals refusals_;
   std::map<std::uint64_t, RequestHandler::OnReply> asked_;
   std::uint64_t requests_ = 0;
   std::string listed_;                 // Content of processes.json.
@@ -245,6 +249,9 @@ void Host::take(Children::News news) {
   } else if (const auto* told = std::get_if<Notice>(&event)) {
     // Workers repeat the coordinator's warnings, which its own host has shown already.
     if (news.node == kCoordinator || !is_current) notice(told->text);
+  } else if (const auto* refusal = std::get_if<Refusal>(&event)) {
+    refusals_.add(now(), news.node, news.node == worker_node({view_.map->main_worker}),
+                  refusal->why);
   } else if (const auto* saved = std::get_if<store::SavedFiles>(&event)) {
     const bool is_new = !files_.has_model() && !saved->model.empty();
     files_.note(*saved);
@@ -356,6 +363,10 @@ void Host::keep_house() {
     if (coordinator && trains && store::newest_checkpoint(files_.folder().checkpoints()).empty()) {
       children_.tell(*coordinator, core::SaveNow{});
     }
+  }
+  if (!view_.map->stopping && !exit_) {
+    const bool is_training = progress_.stats && progress_.stats->training;
+    for (const std::string& line : refusals_.take_due(now(), is_training)) notice(line);
   }
   const std::vector<Children::Listed> children = children_.list();
   // Whoever waits for the file expects the workers in it, and they start after the coordinator.
@@ -483,11 +494,14 @@ HostResult Host::result() {
                                    : 0,
                     .status = progress_.frame.status,
                     .has_led = has_led};
-  if (result.error && result.error->fix.empty()) {
+  if (const auto why = result.error ? refusals_.take_reason_of_main() : std::nullopt) {
+    result.error = {result.error->code, *why};
+  } else if (result.error && result.error->fix.empty()) {
     result.error->fix = exit_->culprit
                             ? cat("its log is ", children_.log_of(*exit_->culprit).string())
                             : cat("the logs are in ", (folder.path / "logs").string());
   }
+  result.refusals = refusals_.take_all();
   if (found.is_result_deleted && !result.error) {
     result.error = {Code::Refused, "the saved model was deleted"};
     result.exit_code = ExitCode::Refused;

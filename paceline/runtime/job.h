@@ -66,7 +66,12 @@ struct NewFrame {
 struct Notice {
   std::string text;  // For the user.
 };
-using Event = std::variant<core::agent::Event, ScriptProcess, NewFrame, Notice, store::SavedFiles>;
+// Paceline refuses this worker. Its host tells the user.
+struct Refusal {
+  std::string why;
+};
+using Event =
+    std::variant<core::agent::Event, ScriptProcess, NewFrame, Notice, store::SavedFiles, Refusal>;
 
 // These lines have no newline.
 std::string to_line(const Job& job);

@@ -223,6 +223,10 @@ void RunProcess::tell_agent(const core::Input& input) {
     send(Notice{notice->text});
   }
   const auto* expelled = std::get_if<protocol::Expelled>(&received->message);
+  if (expelled != nullptr && expelled->incarnation == 0) {
+    log(core::Level::Error, expelled->why);
+    send(Refusal{expelled->why});
+  }
   if (expelled != nullptr && (expelled->incarnation == 0 || config().is_lockstep()))
     send(core::agent::WorkerRefused{expelled->why, expelled->incarnation == 0});
 }

@@ -65,10 +65,7 @@ void Workers::listen(Slot& slot, const Child& child) {
     heard_end_ = {*child.stop->run_exit_code, child.stop->why};
   }
   if (must_start_anew(child)) return;
-  // The first host's screen has the coordinator's warning already.
-  if (child.refusal && !std::exchange(slot.is_refused, true) && coordinator == nullptr) {
-    parts_.turn.notify(cat("the run refuses ", to_string(node), ": ", child.refusal->why));
-  }
+  slot.is_refused |= child.refusal.has_value();
   if (!is_main_script(child) || !child.script_end || child.out_of_memory || child.refusal) return;
   const bool is_ok = child.script_end == ExitCode::Ok;
   script_end_ = {node,

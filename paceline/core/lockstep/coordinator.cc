@@ -108,7 +108,7 @@ Outputs Coordinator::step(Time now, const Input& input) {
 
 void Coordinator::on(const Started&) {
   began_ = recorded_ = out_.now();
-  reminder_ = Reminder(began_);
+  reminder_ = Reminder(began_, kUsualStart);
   out_.emit(SetTimer{TimerId::Tick, began_ + kTick});
 }
 
@@ -242,7 +242,9 @@ void Coordinator::enroll(WorkerId worker, const protocol::Enroll& script) {
   if (phases_.keeps_out(worker, script, weights)) return;
   if (const Status admitted = admit(script); !admitted) {
     const std::string why = to_string(admitted.error());
-    out_.log(Level::Warning, cat("refused ", to_string(node), ": ", why));
+    // The worker's own host shows the reason too.
+    out_.log(members_.is_remote(worker) ? Level::Warning : Level::Info,
+             cat("refused ", to_string(node), ": ", why));
     return out_.send(node, protocol::Expelled{0, why});
   }
   note_profile(stats_, out_, worker, script.profile, script_->profile);

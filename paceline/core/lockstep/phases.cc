@@ -189,7 +189,8 @@ void Phases::dismiss(WorkerId worker) {
                    "finished phases");
     return;
   }
-  out_.log(Level::Warning, cat("worker ", worker, " stays out. It ", why));
+  out_.log(members_.is_remote(worker) ? Level::Warning : Level::Info,
+           cat("worker ", worker, " stays out. It ", why));
   out_.send(worker_node(worker), protocol::Expelled{0, cat("it ", why)});
 }
 

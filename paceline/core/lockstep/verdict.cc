@@ -36,7 +36,7 @@ std::vector<Difference> differences_of(const RunStats& stats) {
 std::vector<Difference> unchecked_of(const SplitStats& split) {
   using enum protocol::Verdict;
   std::vector<Difference> all = split.unchecked;
-  const bool has_passed = split.rule.verdict == Mean || split.rule.verdict == Sum;
+  const bool has_passed = split.rule.verdict > Undecided && split.rule.verdict < Differs;
   const bool has_failed =
       std::ranges::count(split.differences, "sliced_loss", &Difference::kind) > 0;
   if (split.has_sliced && !has_passed && !has_failed)

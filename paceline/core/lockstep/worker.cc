@@ -187,7 +187,7 @@ void Worker::take(const protocol::Interrupt& interrupt, const Payload&) {
 }
 
 void Worker::take(const protocol::Expelled& expelled, const Payload&) {
-  stop(ExitCode::Failed, expelled.why);
+  stop(ExitCode::Failed, expelled.incarnation == 0 ? "the run has refused it" : expelled.why);
 }
 
 void Worker::leave(const std::string& why) {

@@ -196,6 +196,12 @@ void paceline_start_again(int to_agent) {
   os::write_line(to_agent, runtime::to_line(runtime::Event(request)), kTimeoutMs);
 }
 
+// Gives the agent an error of the package that has ended the script.
+void paceline_refuse(int to_agent, const char* why) {
+  constexpr int kTimeoutMs = 5000;
+  os::write_line(to_agent, runtime::to_line(runtime::Event(runtime::Refusal{why})), kTimeoutMs);
+}
+
 // Returns 1 if this script is the main one now, and 0 if not. It returns -1 until the script has
 // joined the run.
 int paceline_is_main() {

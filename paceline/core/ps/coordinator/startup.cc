@@ -31,7 +31,7 @@ Startup::Startup(Parts parts)
 
 void Startup::start() {
   waits_since_ = out_.now();
-  reminder_ = Reminder(out_.now());
+  reminder_ = Reminder(out_.now(), kUsualStart);
   if (options_.history.term == 0 || !options_.history.before) metrics_.stats().started = out_.now();
 }
 

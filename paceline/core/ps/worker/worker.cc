@@ -166,7 +166,7 @@ void Worker::say_ready_if_prepared() {
 }
 
 void Worker::from_coordinator(const protocol::Expelled& expelled) {
-  if (expelled.incarnation == 0) return fail(ExitCode::Failed, expelled.why);
+  if (expelled.incarnation == 0) return fail(ExitCode::Failed, "the run has refused it");
   if (!is_current(expelled.incarnation)) return;
   // The push may have been a loss spike. If it was not, the coordinator raises an alert.
   out_.log(expelled.is_quarantined ? Level::Info : Level::Warning,

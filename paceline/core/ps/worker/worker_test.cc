@@ -132,7 +132,7 @@ TEST_F(WorkerTest, EndsWithTheRightCodeAndOnlyWhenTheCoordinatorSaysSo) {
   EXPECT_THAT(step(from(server_node(0), protocol::Finish{})), IsEmpty());
   const auto refused = stop_of(step(from(kCoordinator, protocol::Expelled{0, "another model"})));
   EXPECT_EQ(refused->exit_code, ExitCode::Failed);
-  EXPECT_THAT(refused->why, HasSubstr("another model"));
+  EXPECT_THAT(refused->why, HasSubstr("refused"));
   make(options());
   EXPECT_EQ(stop_of(step(from(kCoordinator, protocol::Finish{.why = "done"})))->exit_code,
             ExitCode::Ok);
