@@ -13,7 +13,9 @@
 #define PACELINE_SANITIZED
 #endif
 
-#if defined(__x86_64__) && defined(__gnu_linux__) && !defined(PACELINE_SANITIZED)
+// Without optimisation, Clang 15 does not emit the inline functions that a clone calls.
+#if defined(__x86_64__) && defined(__gnu_linux__) && !defined(PACELINE_SANITIZED) && \
+    defined(__OPTIMIZE__)
 #define PACELINE_VECTOR_CLONES __attribute__((target_clones("avx512f", "avx2", "default")))
 #else
 #define PACELINE_VECTOR_CLONES
