@@ -852,7 +852,8 @@ struct Report {
   std::uint64_t side_nanoseconds = 0;
   // Time in which the script has copied and encoded for the round. It is no part of a step.
   std::uint64_t overhead_nanoseconds = 0;
-  std::uint64_t base = 0;  // Id of the worker's base for merges, or 0.
+  std::uint64_t base = 0;       // Id of the worker's base for merges, or 0.
+  std::uint64_t sync_step = 0;  // Next step before which the script validates or saves, or 0.
   bool operator==(const Report&) const = default;
 };
 

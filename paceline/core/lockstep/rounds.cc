@@ -74,8 +74,11 @@ void Rounds::assign(const Plan& plan, const std::optional<Spread>& spread, std::
                          .epoch = epoch_,
                          .rule = stats_.split->rule},
               .witness = witness};
-  if (!is_extra && step_ + steps == until)
-    round.assign.encoding = closing(plan, until - std::min(until, epoch_start_));
+  if (!is_extra && step_ + steps == until) {
+    const std::uint64_t since = std::max(epoch_start_, closed_ < until ? closed_ : 0);
+    round.assign.encoding = closing(plan, until - std::min(until, since));
+    closed_ = until;
+  }
   // With a limit of 0 the workers only measure their gradients. A lone worker measures nothing.
   if (members_.present().size() > 1) round.assign.limit = guard_.limit();
   round.assign.overflow.is_allowed = !guard_.suspect() && guard_.has_seen_overflow();

@@ -173,6 +173,7 @@ class Rounds {
   std::uint64_t aborted_ = 0;  // The newest round that was aborted.
   std::uint64_t epoch_ = 0;
   std::uint64_t epoch_start_ = 0;  // First step that was assigned in the epoch.
+  std::uint64_t closed_ = 0;       // Step of the last sync point.
   std::uint64_t step_ = 0;         // First step that no round has yet.
   Ranges owed_;                    // Positions of earlier steps that no round has.
   std::deque<Round> open_;

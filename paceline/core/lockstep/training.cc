@@ -57,7 +57,8 @@ Training::Training(const Options& options, const protocol::Enroll& script,
       guard_(guard),
       rounds_(script, situation_, members, journal_, merge_log_, guard_, out, stats, pool),
       snapshots_(script_, options.seed, options.checkpoints, std::move(first), members, out, stats,
-                 pool) {
+                 pool),
+      sync_points_(options.timeouts.start, members, findings_, out, stats) {
   stats_.split->units = script.units;
   const bool is_uniform = phase_of(script).training == 0 || stats_.split->samples == script.samples;
   stats_.split->samples = is_uniform ? script.samples : 0;
@@ -107,8 +108,10 @@ void Training::take(WorkerId worker, const protocol::Report& report) {
   if (is_trusted && report.has_ended && !ended_after_) ended_after_ = 0;
   if (is_trusted && report.has_ended && report.is_sound) {
     ended_after_ = std::max(*ended_after_, count_of(report.position.trained));
-    if (worker == members_.main()) note_early_end(presence);
-    if (worker == members_.main() && exchanges_gradients(plan_.mode)) rounds_.cancel();
+  }
+  if (worker == members_.main()) {
+    sync_points_.take(report);
+    if (has_main_ended() && exchanges_gradients(plan_.mode)) rounds_.cancel();
   }
   rounds_.take(worker, report);
   if (report.has_ended) rounds_.drop(worker);
@@ -185,10 +188,11 @@ void Training::advance_once() {
   checkpoint_if_due();
 }
 
-// The run ends with the main script, so the others must not make a step without it.
+// The run ends with the main script, so the others must not make a step without it. A script
+// that has loaded its best weights is not sound. One that starts again is leaving.
 bool Training::has_main_ended() {
   const Presence* const main = members_.find(members_.main());
-  return main != nullptr && main->report && main->report->has_ended && main->report->is_sound;
+  return main != nullptr && main->has_ended() && (main->report->is_sound || !main->is_leaving);
 }
 
 // ---- round after round ----
@@ -196,7 +200,8 @@ bool Training::has_main_ended() {
 void Training::continue_rounds() {
   tell_those_behind();
   wants_barrier_ = wants_barrier_ || is_anybody_due();
-  while (!wants_barrier_ && rounds_.has_room() && rounds_.next_step() < until_) {
+  while (!wants_barrier_ && rounds_.has_room() &&
+         rounds_.next_step() < sync_points_.limit(until_)) {
     const std::uint64_t step = rounds_.next_step();
     if (check_.needs_barrier(step) || check_.is_due(plan_, step, until_)) return;
     if (plan_.is_trial || out_.now() - chosen_at_ >= kChooseEvery) {
@@ -257,7 +262,7 @@ void Training::assign() {
   }
   if (merges(plan_.mode) && !(slices && members_.is_remote(copies_.nearest(plan_))))
     witness = copies_.nearest(plan_);
-  rounds_.assign(plan_, slices, until_, witness);
+  rounds_.assign(plan_, slices, sync_points_.limit(until_), witness);
 }
 
 // Without a lead, rounds are open. Then just the workers of the plan have the run's replica.
@@ -536,8 +541,10 @@ void Training::hold_barrier() {
   std::tie(epoch_, until_) = loop.value_or(std::pair(lead->position.epoch, 0));
   until_ = std::min(until_, protocol::kMaxSteps);
   const bool is_over = lead->position.step >= until_ && stats_.split->owed == 0;
-  if (awaits_main(*lead, !loop || is_over || is_complete_)) return;
+  const bool is_at_limit = lead->position.step >= sync_points_.limit(until_);
+  if (awaits_main(*lead, !loop || is_at_limit || is_complete_)) return;
   if (!loop) return revive(*lead);
+  if (serves_main(*lead, is_over || is_complete_)) return;
   is_over || is_complete_ ? end_epoch(*lead) : begin_rounds(*lead);
 }
 
@@ -632,16 +639,21 @@ void Training::revive(const Lead& lead) {
   recall_all();
 }
 
-// The main script validates and saves after each epoch, so it gets the replica even if it sits out.
+// True: the barrier waits for the main script.
+bool Training::serves_main(const Lead& lead, bool is_epoch_over) {
+  using Kind = SyncPoints::Need::Kind;
+  const WorkerId id = members_.main();
+  const Presence* const main = members_.find(id);
+  const bool has_replica = main != nullptr && holds(id, lead.position, false);
+  const auto [kind, run_epoch] =
+      sync_points_.need({lead.position.step, epoch_, until_, is_epoch_over, has_replica});
+  if (kind == Kind::Replica && has_copy_of(lead)) copies_.restore(id);
+  if (kind == Kind::EpochOver) tell(id, {main->report->epoch, main->report->until, run_epoch});
+  return kind != Kind::Nothing;
+}
+
 void Training::end_epoch(const Lead& lead) {
   const std::uint64_t run_epoch = lead.position.step >= until_ ? epoch_ : kAfterTraining;
-  const Presence* const main = members_.find(members_.main());
-  if (main != nullptr && main->is_willing() && main->is_idle() && main->report->epoch == epoch_ &&
-      !holds(members_.main(), lead.position, false)) {
-    if (!has_copy_of(lead)) return;
-    copies_.restore(members_.main());
-    tell(members_.main(), {epoch_, until_, run_epoch});
-  }
   for (const WorkerId worker : members_.present()) {
     const Presence& presence = *members_.find(worker);
     if (!presence.is_willing() || !holds(worker, lead.position, false)) continue;
@@ -678,6 +690,12 @@ void Training::begin_rounds(const Lead& lead) {
     likely = choose(together, all, {});
   }
   if (likely && check_.is_due(*likely, step, until_)) {
+    // The main script must not run the turns of a check with old weights.
+    const WorkerId main = members_.main();
+    if (stats_.training && likely->shares.contains(main) && !holds(main, lead.position, false)) {
+      if (are_in_epoch(*likely, lead) && has_copy_of(lead)) copies_.restore(main);
+      return;
+    }
     check_.begin(*likely, all, step);
     plan = next_plan(all);
   }
@@ -704,6 +722,7 @@ void Training::begin_rounds(const Lead& lead) {
     out_.log(Level::Info, cat("training begins at step ", lead.position.step));
   }
   wants_barrier_ = false;
+  sync_points_.resume(epoch_, lead.position.step, plan_, script_.units);
   rounds_.begin_at(lead.position, epoch_);
   assign();
 }
@@ -762,6 +781,7 @@ bool Training::secure() {
     return false;
   }
   if (snapshots_.replica()) note_progress(snapshots_.replica()->position);
+  if (has_main_ended()) note_early_end();
   return is_settled() || has_main_ended();
 }
 

@@ -11,6 +11,7 @@
 #include "paceline/core/lockstep/rounds.h"
 #include "paceline/core/lockstep/slice_check.h"
 #include "paceline/core/lockstep/speedometer.h"
+#include "paceline/core/lockstep/sync_points.h"
 
 namespace paceline::core::lockstep {
 
@@ -113,6 +114,7 @@ class Training {
   bool keeps_the_result(WorkerId worker, const Lead& lead);
   bool release_departing(const Lead& lead, bool has_holders);
   void revive(const Lead& lead);
+  bool serves_main(const Lead& lead, bool is_epoch_over);
   void end_epoch(const Lead& lead);
   void begin_rounds(const Lead& lead);
   std::optional<Plan> next_plan(std::span<const Candidate> candidates);
@@ -139,7 +141,7 @@ class Training {
   bool awaits_main(const Lead& lead, bool is_over);
   bool awaits_followers(const Lead& lead);
   bool sends_to_follow(const Plan& plan, const Lead& lead);
-  void note_early_end(const Presence& main);
+  void note_early_end();
   void feed_merges(WorkerId worker);
   bool publishes_change(const Plan& plan, const Lead& lead, std::span<const Candidate> all);
   bool is_anybody_due();
@@ -164,6 +166,7 @@ class Training {
   ElasticBarrier barrier_{situation_, plan_, catch_up_, members_, out_, stats_};
   Speedometer speedometer_{stats_};
   Fallback fallback_;
+  SyncPoints sync_points_;
 
   Plan explained_;                   // The plan that the user was told of.
   std::size_t explained_among_ = 0;  // Most workers among which a plan was explained.

@@ -70,13 +70,18 @@ bool Training::awaits_main(const Lead& lead, bool is_over) {
   return true;
 }
 
-void Training::note_early_end(const Presence& main) {
+// Under a code, or while the main worker catches up, the others are a few steps ahead of it.
+void Training::note_early_end() {
+  const Presence& main = *members_.find(members_.main());
   const std::uint64_t step = main.report->position.step;
-  if (main.standing != Standing::Follows || step >= stats_.version) return;
+  if (step >= stats_.version || merges(plan_.mode)) return;
+  const bool was_passing = main.told && main.told->run_epoch > main.told->epoch;
   findings_.take({protocol::Finding::Effect::Difference, "early_end",
-                  cat("the main script has ended at step ", step,
-                      " while it was catching up. Its own files have the weights of that step, and "
-                      "the run's checkpoint has later ones")});
+                  cat("the main script has ended with the weights of step ", step,
+                      ", and the run's checkpoint has those of step ", stats_.version,
+                      was_passing ? ". Loop over paceline.epochs(n), so that the script skips the "
+                                    "epochs that are trained"
+                                  : "")});
 }
 
 bool Training::awaits_followers(const Lead& lead) {
@@ -133,6 +138,7 @@ bool Training::publishes_change(const Plan& plan, const Lead& lead,
          .step_seconds = plan.step_seconds},
         all);
   wants_barrier_ = true;
+  sync_points_.resume(epoch_, lead.position.step, plan_, script_.units);
   rounds_.begin_at(lead.position, epoch_);
   assign();
   return true;

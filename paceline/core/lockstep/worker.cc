@@ -202,11 +202,12 @@ void Worker::report() {
   protocol::Report report = stepper_.report();
   report.epoch = loop_->epoch;
   report.until = loop_->until;
+  report.sync_step = loop_->sync_step;
   report.side_nanoseconds = static_cast<std::uint64_t>(stopwatch_.side_work().count());
   report.has_ended = loop_->has_ended && !stepper_.has_rounds();
   report.is_sound = loop_->is_sound;
   const auto news = [](const protocol::Report& r) {
-    return std::tie(r.finished, r.released, r.epoch, r.until, r.has_ended);
+    return std::tie(r.finished, r.released, r.epoch, r.until, r.sync_step, r.has_ended);
   };
   if (reported_ && news(*reported_) == news(report)) return;
   if (report.refused_norm) stepper_.forget_refusal();
@@ -261,10 +262,10 @@ Action Worker::answer(Action action) {
   return action;
 }
 
-Action Worker::next(Time now, std::uint64_t epoch, std::uint64_t until) {
+Action Worker::next(Time now, std::uint64_t epoch, std::uint64_t until, std::uint64_t sync_step) {
   out_.begin(now, outputs_);
   stopwatch_.end_lap(now);
-  loop_ = {epoch, until};
+  loop_ = {.epoch = epoch, .until = until, .sync_step = sync_step};
   if (!is_behind_) stepper_.set_epoch(epoch);
   const bool is_over = over_ && over_->epoch == epoch && over_->until == until;
   if (!is_over && !courier_.has_delivery()) stepper_.release(roll_call_);
@@ -276,6 +277,8 @@ Action Worker::next(Time now, std::uint64_t epoch, std::uint64_t until) {
     return answer(over_->run_epoch > epoch ? Action::Behind : Action::Return);
   }
   if (is_behind_) stepper_.abandon(0);  // A round may have crossed the report that says so.
+  if (sync_step > 0 && position().step >= sync_step && !stepper_.has_rounds())
+    return answer(Action::Return);
   return answer(stepper_.begin_step(until));
 }
 
@@ -301,7 +304,7 @@ Action Worker::finish(Time now, bool is_sound) {
     if (!is_sound) stepper_.abandon(0);
   }
   const Loop last = loop_.value_or(Loop{position().epoch});
-  loop_ = {last.epoch, last.until, true, is_sound};
+  loop_ = {last.epoch, last.until, true, is_sound, last.sync_step};
   stepper_.withdraw_step();
   return answer(wind_down().value_or(Action::Wait));
 }

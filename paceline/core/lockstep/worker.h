@@ -47,8 +47,9 @@ class Worker {
 
   // ---- between two steps. The script repeats each call until Train, Return, Behind or Over.
 
-  // The script's loop is in that epoch, and ends before the step `until`.
-  Action next(Time now, std::uint64_t epoch, std::uint64_t until);
+  // The script's loop is in that epoch, and ends before the step `until`. Return may also mean that
+  // the replica has reached `sync_step` (protocol::Report).
+  Action next(Time now, std::uint64_t epoch, std::uint64_t until, std::uint64_t sync_step = 0);
   // The script has left its loop early. This merges its local steps.
   Action flush(Time now);
   // The script has ended. Its replica stays available until Over.
@@ -108,6 +109,7 @@ class Worker {
     std::uint64_t until = 0;
     bool has_ended = false;
     bool is_sound = true;
+    std::uint64_t sync_step = 0;
   };
   struct Leaving {
     StopRequested request;

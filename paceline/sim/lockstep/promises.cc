@@ -110,7 +110,7 @@ std::string Promises::check_end(const Outcome& outcome) const {
   }
   // Such a script may have counted steps that are lost, or that belong to other workers.
   if (ends_early && outcome.saved && (has_whole_batches_ || !loses_nothing)) return {};
-  std::uint64_t steps = program.steps;
+  std::uint64_t steps = program.main_stops_at > 0 ? program.main_stops_at : program.steps;
   if (program.breaks_after > 0) {
     steps = (program.steps - 1) / program.epoch_steps * program.breaks_after + 1;
   }

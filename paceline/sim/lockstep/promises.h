@@ -32,9 +32,9 @@ class Promises {
   std::uint64_t most_trained() const { return most_trained_; }
   void see_exception() { has_failed_ = true; }
   std::string check_end(const Outcome& outcome) const;
+  bool has_faults() const;
 
  private:
-  bool has_faults() const;
   bool may_drop_pushes() const { return setup_.program.garbage || setup_.program.spike > 100; }
   bool must_be_exact() const;
   bool loses_nobody() const;

@@ -356,6 +356,11 @@ class Run final : Driver, Script::Listener {
     if (promises_) fail(promises_->see_epoch(epoch, model));
   }
 
+  void missed(const std::string& what) override {
+    if (promises_ && !promises_->has_faults() && !setup_.program.fails)
+      fail(cat("promise 12: the main script cannot validate ", what));
+  }
+
   void ended(bool has_failed) override {
     log(running_, has_failed ? "the script has failed" : "the script has ended");
     if (promises_ && has_failed) promises_->see_exception();

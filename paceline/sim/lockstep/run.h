@@ -60,7 +60,9 @@ struct Program {
   std::uint64_t padding = 0;  // Further floats in the model.
   // The script can be checked, and finds that parts must be multiples of this. 0: no check.
   std::uint64_t multiple = 0;
-  bool sets_seed = false;  // All workers begin with the same weights.
+  bool sets_seed = false;             // All workers begin with the same weights.
+  std::uint64_t validates_every = 0;  // Steps between two validations inside an epoch. 0: none.
+  std::uint64_t main_stops_at = 0;    // The main script ends after its validation at this step.
 
   bool skips(std::uint64_t step, std::uint32_t worker, std::uint32_t workers) const;
 };
@@ -110,7 +112,8 @@ std::string describe(const Setup& setup);
 //   (8) the run restarts a script that hangs, and suspects no other one;
 //   (9) no exact step is lost while a healthy, trusted script has it;
 //  (10) only a merge, a lossy compression or a step that cannot be repeated, makes a replica
-//  inexact; (11) a worker that only stalls causes no failure and no alert.
+//  inexact; (11) a worker that only stalls causes no failure and no alert;
+//  (12) without a fault, the main script validates the run's replica at each sync point.
 // The HostChecker adds the promises about leaders.
 Outcome run(const Setup& setup, const SimOptions& options = {});
 

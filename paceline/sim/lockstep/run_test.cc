@@ -49,6 +49,25 @@ TEST(Lockstep, KeepsEveryPromiseUnderFaults) {
   EXPECT_GT(complete, 160U);
 }
 
+TEST(Lockstep, EndsAtTheStepAtWhichTheMainScriptStops) {
+  for (const auto& [slowdown, local_steps] : {std::pair(1.0, 1U), {1.0, 4U}, {60.0, 0U}}) {
+    for (const std::uint64_t stop : {150U, 200U}) {
+      lockstep::Setup setup = with_slowdowns({slowdown, 1});
+      setup.run.local_steps = local_steps;
+      setup.program.validation = seconds(20);
+      setup.program.validates_every = 30;
+      setup.program.main_stops_at = stop;
+      const Outcome outcome = run(setup, {.keep_log = true});
+      ASSERT_EQ(outcome.failure, "");
+      EXPECT_EQ(outcome.saved->step, stop) << slowdown << " " << local_steps;
+      const bool advises = std::ranges::any_of(outcome.log, [](const std::string& line) {
+        return line.find("worker 1 the first one") != std::string::npos;
+      });
+      EXPECT_EQ(advises, slowdown > 1);
+    }
+  }
+}
+
 TEST(Lockstep, KeepsAllWorkersAndItsStatisticsInASecondPhase) {
   for (const bool is_new_training : {false, true}) {
     lockstep::Setup setup = with_slowdowns({1, 2});

@@ -105,17 +105,42 @@ bool Script::ask() {
   std::uint64_t until =
       program_.epoch_steps > 0 ? loop_.first + program_.epoch_steps : protocol::kMaxSteps;
   if (program_.names_last_step) until = std::min(until, program_.steps);
-  const Action action = worker_->next(now_, loop_.epoch, until);
+  const std::uint64_t sync = sync_step();
+  const auto is_due = [&] { return sync > 0 && worker_->position().step >= sync; };
+  if (is_due()) return go(&Script::validate);
+  const Action action = worker_->next(now_, loop_.epoch, until, sync);
+  if (action == Action::Return && is_due()) return go(&Script::validate);
   if (action == Action::Train) return begin_step();
   if (action == Action::Check) return go(&Script::end_check, 2 * clock_.next(now_, 1));
   if (action != Action::Return && action != Action::Behind) return serve(action);
   listener_.note(cat(action == Action::Return ? "ends" : "passes", " epoch ", loop_.epoch));
   if (action == Action::Return) {
     listener_.returned(loop_.epoch, model_);
-    return go(&Script::end_epoch, id_.value == 0 ? program_.validation : Duration{});
+    return after_validation(&Script::end_epoch);
   }
   const bool is_over = worker_->run_epoch() == core::lockstep::kAfterTraining;
+  if (id_.value == 0 && !is_over) listener_.missed(cat("the end of epoch ", loop_.epoch));
   return go(is_over ? &Script::finish : &Script::end_epoch, program_.copy);
+}
+
+std::uint64_t Script::sync_step() const {
+  const std::uint64_t period = program_.validates_every;
+  return period == 0 ? 0 : (std::max(validated_, loop_.first) / period + 1) * period;
+}
+
+bool Script::validate() {
+  const Action action = worker_->flush(now_);
+  if (action != Action::Return) return serve(action);
+  if (id_.value == 0 && worker_->position().step != sync_step())
+    listener_.missed(cat("step ", sync_step()));
+  return after_validation(&Script::ask);
+}
+
+bool Script::after_validation(State next) {
+  validated_ = worker_->position().step;
+  if (id_.value != 0) return go(next);
+  const bool stops = program_.main_stops_at > 0 && validated_ >= program_.main_stops_at;
+  return go(stops ? &Script::finish : next, program_.validation);
 }
 
 // The model stays the same, so that the Judge can follow it through both phases.
@@ -147,7 +172,7 @@ bool Script::flush() {
   const Action action = worker_->flush(now_);
   if (action != Action::Return) return serve(action);
   listener_.note(cat("leaves epoch ", loop_.epoch, " at step ", worker_->position().step));
-  return go(&Script::end_epoch, id_.value == 0 ? program_.validation : Duration{});
+  return after_validation(&Script::end_epoch);
 }
 
 bool Script::end_epoch() {

@@ -24,6 +24,7 @@ class Script {
                          bool has_trained) = 0;  // A step is void if its exchange has failed.
     virtual void restored(const protocol::Position& before, const protocol::Position& now) = 0;
     virtual void returned(std::uint64_t epoch, const Model& model) = 0;
+    virtual void missed(const std::string& what) = 0;  // The first worker skips a validation.
     virtual void ended(bool has_failed) = 0;
     virtual bool may_hang() = 0;  // True once.
   };
@@ -52,6 +53,7 @@ class Script {
   };
 
   bool ask();
+  bool validate();
   bool flush();
   bool finish();
   bool end_epoch();
@@ -70,6 +72,8 @@ class Script {
   bool go(State state, Duration after = {});
   bool serve(core::lockstep::Action action);
   void begin_phase();
+  std::uint64_t sync_step() const;
+  bool after_validation(State next);
   bool begin_step();
   bool is_shared() const { return core::lockstep::exchanges_gradients(worker_->turn().mode); }
   bool is_past_break(std::uint64_t step) const;
@@ -102,6 +106,7 @@ class Script {
   Time began_{};     // Start of the step.
   Duration half_{};  // Duration of half the pass.
   std::uint64_t steps_ = 0;
+  std::uint64_t validated_ = 0;  // Step of the last validation.
   std::uint32_t exchanges_ = 0;
   std::size_t passes_ = 0;  // Under a code an exchange has several.
   std::set<std::uint64_t> sizes_;

@@ -371,10 +371,11 @@ void paceline_lockstep_count_overhead(double seconds) {
       [&](Worker& worker, Time) { worker.count_overhead(paceline::from_seconds(seconds)); });
 }
 
-int paceline_lockstep_next(std::uint64_t epoch, std::uint64_t until) {
+int paceline_lockstep_next(std::uint64_t epoch, std::uint64_t until, std::uint64_t sync_step) {
   const Watchdog::Scope waiting(Watchdog::Kind::Waiting);
-  return static_cast<int>(shared->await(
-      Action::Over, [&](Worker& worker, Time now) { return worker.next(now, epoch, until); }));
+  return static_cast<int>(shared->await(Action::Over, [&](Worker& worker, Time now) {
+    return worker.next(now, epoch, until, sync_step);
+  }));
 }
 
 int paceline_lockstep_flush() {

@@ -27,7 +27,7 @@ float* paceline_lockstep_vector();
 const float* paceline_lockstep_base();
 double paceline_lockstep_change_bits();
 
-int paceline_lockstep_next(std::uint64_t epoch, std::uint64_t until);
+int paceline_lockstep_next(std::uint64_t epoch, std::uint64_t until, std::uint64_t sync_step);
 int paceline_lockstep_flush();
 int paceline_lockstep_linger(int is_sound);
 // `has_failed` says that the script has raised an exception. The first call tells the agent.
