@@ -291,6 +291,11 @@ class LightningLoop:
         return int(self._loop.batch_progress.current.ready) if is_open else 0
 
     @property
+    def saving_periods(self) -> list[int]:
+        """Steps between two files of each `ModelCheckpoint` that counts steps."""
+        return [steps for callback in self._fit.trainer.checkpoint_callbacks if (steps := getattr(callback, "_every_n_train_steps", 0))]
+
+    @property
     def wants_to_stop(self) -> bool:
         """Whether Lightning has reached `max_steps`, or follows `should_stop`."""
         return bool(self._loop.done)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import inspect
+import math
 import sys
 import traceback
 from collections.abc import Iterator
@@ -14,7 +15,7 @@ from torch.optim import Optimizer
 from torch.utils.data import DataLoader
 
 from paceline import _compat
-from paceline._adapters.feeder import LATE_VALIDATION, Feeder, Work, start_lazily
+from paceline._adapters.feeder import LATE_VALIDATION, Feeder, Work, next_multiple, start_lazily
 from paceline._base import environment, versions
 from paceline._base.backend import ENDLESS, Effect
 from paceline._data.order import can_share
@@ -191,6 +192,8 @@ class _Fit:
         limits = [0 if setup.stream else (trainer.max_epochs or 0) * setup.epoch_steps, trainer.max_steps if self._is_automatic else 0]
         last_step = min((each for each in limits if each > 0), default=0)
         session.configure(last_step=last_step, optimizer_settings={"gradient_clip_val": trainer.gradient_clip_val})
+        if is_shared:
+            self.feeder.sync_at(self._sync_steps)
         for each in trainer.lr_scheduler_configs if self._is_automatic else ():
             self.feeder.expect(each.scheduler, each.interval if each.frequency == 1 else "other")
 
@@ -233,12 +236,25 @@ class _Fit:
             fix = "Monitor a metric of the validation" if names else "Tune before the first fit()"
             self._session.backend.report(Effect.DIFFERENCE, "monitor", f"{text}. {fix}")
 
+    def _sync_steps(self, after: int) -> Iterator[int]:
+        trainer, first, accumulation = self._trainer, self._session.progress.epoch_start, self.feeder.accumulation
+        if self._is_automatic:
+            yield from (next_multiple(after, period) for period in self._loop.saving_periods)
+        if trainer.enable_validation and (period := trainer.val_check_batch) and period not in (float("inf"), self.feeder.length):
+            earlier = self._batches_before(self._session.progress.epoch) if trainer.check_val_every_n_epoch is None else 0
+            batches = next_multiple(earlier + (after - first) * accumulation, int(period)) - earlier
+            yield first + math.ceil(batches / accumulation)
+
+    def _batches_before(self, epoch: int) -> int:
+        session, feeder = self._session, self.feeder
+        return session.progress.epoch_start * feeder.accumulation if session.setup.stream else epoch * feeder.length
+
     def _begin_epoch(self) -> None:
-        session, cursor, feeder = self._session, self._session.cursor, self.feeder
+        cursor, feeder = self._session.cursor, self.feeder
         feeder.begin_epoch()
         if feeder.is_shared:
             self._loop.set_epoch(cursor.epoch)
-            self._epoch_start = cursor.progress.epoch_start * feeder.accumulation if session.setup.stream else cursor.epoch * feeder.length
+            self._epoch_start = self._batches_before(cursor.epoch)
             self._seen = self._trained_batches()
         else:
             self._epoch_start, self._seen = self._loop.batches[1], 0
@@ -251,11 +267,7 @@ class _Fit:
             first = min(work.turn.index, session.setup.epoch_steps - 1) * feeder.accumulation if feeder.is_shared else end
             end = min(first + work.window, feeder.length or sys.maxsize)
             is_cut = not self._train(work, first, end)
-            if not is_cut:
-                session.end_turn()
-            # The last step ends after this loop, when the model has the steps of all workers.
-            is_made = work.turn.counts and session.progress.step > work.turn.step
-            if is_made and not is_cut and not feeder.is_last(work.turn) and end < trainer.num_training_batches:
+            if not is_cut and feeder.end_work(work.turn) and end < trainer.num_training_batches:
                 if not loop.wants_to_stop:
                     self._end_step(end, is_last=False)
                 is_cut = loop.wants_to_stop

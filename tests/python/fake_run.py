@@ -91,7 +91,7 @@ class FakeBackend:
         self.step = next(step for step in itertools.count() if self.rank < len(run.shares(step)))
         self.is_in, self.exchanges, self.tries, self.is_pinned, self.is_void = self.rank == 0, 0, 0, False, False
 
-    def next(self, epoch, until):
+    def next(self, epoch, until, sync_step):
         run = self.run
         if run.checks and self.rank and not self.has_checked:
             self.has_checked = True
@@ -190,7 +190,7 @@ class SparseBackend:
     def __init__(self, steps, extra_before, units):
         self.steps, self.extra_before, self.units, self.step = list(steps), extra_before, units, 0
 
-    def next(self, epoch, until):
+    def next(self, epoch, until, sync_step):
         if self.steps and self.steps[0] < until:
             self.step, self.is_extra = self.steps[0], False
             return Assignment(self.step, "whole", [Part(self.step, 0, self.units)])
@@ -237,7 +237,7 @@ class Partitions:
         self.vector = torch.zeros(len(replica.model.names) + 1 + replica.model.size)
         return self
 
-    def next(self, epoch, until):
+    def next(self, epoch, until, sync_step):
         return self.assignment(self.step) if self.step < until else self.flush()
 
     def assignment(self, step):

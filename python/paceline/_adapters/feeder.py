@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import itertools
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 import torch
@@ -20,7 +20,7 @@ from paceline._data.generators import seed_apart
 from paceline._step.cursor import Turn
 from paceline._step.session import Session
 
-LATE_VALIDATION = "the main worker has validated or saved at other steps than alone. Start the run on your fastest machine"
+LATE_VALIDATION = "the main worker has validated or saved at other steps than alone"
 
 
 @dataclasses.dataclass
@@ -62,6 +62,7 @@ class Feeder:
         self._seed = torch.initial_seed()  # before `seed_apart`
         self.accumulation = accumulation
         self.is_shared = loader is not None
+        self._shown = 0  # The run's step at the end of the last work.
         session.configure(phase=session.setup.phase._replace(lingers=True))
         if loader is not None:
             session.use_loader(loader, accumulation, keeps_passes=is_manual, limit=limit)
@@ -84,10 +85,28 @@ class Feeder:
         """Whether this worker logs and saves now."""
         return self.session.settings.is_main_now and not self.session.cursor.is_behind
 
-    def is_last(self, turn: Turn) -> bool:
-        """Says whether this is the last step of an epoch or of the training, or comes after it."""
-        session = self.session
-        return _is_added(turn) or turn.index + 1 == session.setup.epoch_steps or turn.step + 1 == session.setup.last_step
+    def sync_at(self, steps_after: Callable[[int], Iterable[int]]) -> None:
+        """The run waits for the main worker wherever the framework validates or saves. `steps_after` gives the next such steps."""
+
+        def sync_step() -> int | None:
+            progress = self.session.progress
+            return min(steps_after(max(self._shown, progress.step - 1, progress.epoch_start)), default=None)
+
+        self._shown = self.session.progress.step
+        self.session.configure(sync_step=sync_step)
+
+    def end_work(self, turn: Turn) -> bool:
+        """Ends the turn, and says whether the framework may validate and save now.
+
+        After the last step of an epoch or of the training it must wait for the epoch's end, when the model has the steps of all workers.
+        """
+        session, progress = self.session, self.session.progress
+        session.end_turn()
+        if is_due := session.cursor.is_at_sync_step:
+            session.cursor.flush()
+        self._shown = max(self._shown, progress.step)
+        is_last = progress.step - progress.epoch_start == session.setup.epoch_steps or progress.step == session.setup.last_step
+        return not is_last and (is_due or (turn.counts and progress.step > turn.step))
 
     def expect(self, scheduler: object, interval: str) -> None:
         """The framework steps this scheduler after each "step" or "epoch". This joins the run."""
@@ -136,9 +155,8 @@ class Feeder:
         return Work(turn, passes, batches, len(batches), [1.0] * len(batches))
 
 
-def _is_added(turn: Turn) -> bool:
-    """Says whether this is a dummy or an extra turn, which has no window of its own."""
-    return turn.assignment is None or turn.assignment.is_extra
+def next_multiple(count: int, period: int) -> int:
+    return (count // period + 1) * period
 
 
 def start_lazily(loader: DataLoader[Any], skips_first: bool = False) -> None:

@@ -52,7 +52,7 @@ class EpochLoop:
             self._begin(epoch)
         while session.cursor.is_behind and not session.cursor.is_done:
             self._look_at(session.cursor.run_epoch)
-        self._next_epoch = max(epoch, session.progress.epoch)
+        self._next_epoch = max(epoch, session.progress.epoch if session.cursor.is_behind else session.cursor.epoch)
         self._skipped += self._next_epoch - epoch
         return self._next_epoch
 

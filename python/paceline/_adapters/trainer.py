@@ -17,7 +17,7 @@ from transformers import Trainer, TrainerControl, TrainerState, TrainingArgument
 from transformers.trainer_utils import TrainOutput, get_last_checkpoint
 
 from paceline import _compat
-from paceline._adapters.feeder import LATE_VALIDATION, Feeder, Work, start_lazily
+from paceline._adapters.feeder import LATE_VALIDATION, Feeder, Work, next_multiple, start_lazily
 from paceline._base import environment, versions
 from paceline._base.backend import Effect
 from paceline._base.environment import Settings
@@ -196,7 +196,7 @@ class _Training:
         self._is_in_epoch = False
         self._steps_in_epoch = 1
         self._shown = 0  # Last step that the callbacks have seen.
-        self._deferred = TrainerControl()  # Requests of the callbacks that wait for the end of the epoch.
+        self._deferred = TrainerControl()  # Requests of the callbacks that wait for a step, or for the end of the epoch.
         overrides: list[tuple[object, Callable[..., Any]]] = [
             *((trainer, each) for each in (self.train, self.set_initial_training_values, self.create_optimizer)),
             *((trainer, each) for each in (self.get_batch_samples, self.training_step, self._loss.log)),
@@ -299,15 +299,20 @@ class _Training:
         session.add(trainer.model, trainer.optimizer, trainer.lr_scheduler, *filter(None, [trainer.accelerator.scaler]))
         session.start_at(state.global_step)
         self._shown = state.global_step
+        intervals = ((args.eval_strategy, state.eval_steps), (args.save_strategy, state.save_steps))
+        periods = [int(steps) for strategy, steps in intervals if strategy == "steps" and steps > 0]
+        self._feeder.sync_at(lambda step: (next_multiple(step, period) for period in periods))
         return usual(args, state, control)
 
     def on_step_end(self, _: _Event, args: TrainingArguments, state: TrainerState, control: TrainerControl) -> TrainerControl:
         assert self._work
         work = self._work
         self._loss.end_step(work)
-        self._session.end_turn()
+        may_evaluate = self._feeder.end_work(work.turn)
         control = self._show_step(control)
-        if self._feeder.is_last(work.turn):  # The model gets the steps of all workers before the Trainer evaluates and saves it.
+        _add_requests(control, self._deferred)
+        self._deferred = TrainerControl()
+        if not may_evaluate:
             _add_requests(self._deferred, control)
             control.should_log = control.should_evaluate = control.should_save = control.should_training_stop = False
         return self._hold_back(control)

@@ -155,8 +155,11 @@ class Backend(Protocol):
     def replicates(self) -> bool:
         """True: a worker gets another one's whole state before it trains. False: the order of the data follows from the run's seed."""
 
-    def next(self, epoch: int, until: int) -> Assignment | Pause:
-        """Waits for the next step of the script's epoch, which ends before the step `until`."""
+    def next(self, epoch: int, until: int, sync_step: int) -> Assignment | Pause:
+        """Waits for the next step of the script's epoch, which ends before the step `until`.
+
+        The script validates or saves before `sync_step`, unless that is 0. A replica that has reached it gets COMPLETE.
+        """
 
     def upcoming(self, after: Assignment) -> Iterator[Assignment]:
         """Yields the likely steps that follow, for a loader that reads ahead. It does not wait. A wrong guess only costs time."""

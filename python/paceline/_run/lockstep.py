@@ -26,7 +26,7 @@ from paceline.errors import InvalidArgument
 _SIGNATURES: Signatures = {
     "join": (c_int, [c_char_p, c_char_p, c_size_t]),
     "vector": (c_void_p, []),
-    "next": (c_int, [c_uint64, c_uint64]),
+    "next": (c_int, [c_uint64, c_uint64, c_uint64]),
     "flush": (c_int, []),
     "linger": (c_int, [c_int]),
     "finish": (c_int, [c_int, c_int]),
@@ -95,8 +95,8 @@ class LockstepBackend:
         self.vector = _floats_at(self._library.paceline_lockstep_vector(), header + model.size)
         self._flat = model.view(self.vector[header:])
 
-    def next(self, epoch: int, until: int) -> Assignment | Pause:
-        action = self._ask(lambda: self._library.paceline_lockstep_next(epoch, until))
+    def next(self, epoch: int, until: int, sync_step: int) -> Assignment | Pause:
+        action = self._ask(lambda: self._library.paceline_lockstep_next(epoch, until, sync_step))
         if action != _Action.TRAIN:
             return self._pause(action)
         turn = json.loads(self._library.paceline_lockstep_turn())

@@ -123,7 +123,7 @@ class PolicyBackend:
         self._last_step = progress.run_start + enrollment.last_step if enrollment.last_step else 0
         self._join(settings)
 
-    def next(self, epoch: int, until: int) -> Assignment | Pause:
+    def next(self, epoch: int, until: int, sync_step: int) -> Assignment | Pause:
         answer = self._await_position(until)
         progress, position = self._replica.progress, self._position.value
         if not self._has_position:

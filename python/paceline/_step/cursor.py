@@ -20,6 +20,7 @@ from paceline.errors import NotFound
 
 CHECK_TURNS = 3  # The whole batch and two parts. The run makes as many steps meanwhile (kCheckSteps).
 _CHECK = Assignment(0, "alone", [])  # Stands for the next turn of a check.
+_SYNC = Assignment(0, "alone", [])  # Stands for a dummy turn in place of the last step, after which the framework validates or saves.
 
 
 @dataclasses.dataclass(frozen=True)
@@ -123,6 +124,11 @@ class Cursor:
         """Whether the run makes no more steps."""
         return self.run_epoch == TRAINING_OVER or (self._is_attached and 0 < self._setup.last_step <= self.progress.step)
 
+    @property
+    def is_at_sync_step(self) -> bool:
+        """Whether the framework has yet to validate or save the present replica."""
+        return self._backend.replicates and self._setup.sync_step() == self.progress.step
+
     def begin_epoch(self, epoch: int) -> None:
         if not self._is_attached:
             self.progress.epoch = epoch
@@ -168,6 +174,8 @@ class Cursor:
         while assignment := self._ask(may_read=True):
             if assignment is _CHECK:
                 return self._check_turn()
+            if assignment is _SYNC:
+                return dataclasses.replace(self.dummy_turn(0), index=self.progress.step - self.progress.epoch_start - 1)
             if not self._is_past_stream(assignment) and (turn := self._turn(assignment)):
                 return turn
         return None
@@ -235,7 +243,10 @@ class Cursor:
         while self.is_in_epoch and self.epoch >= max(self.progress.epoch, self.run_epoch):
             if may_read:
                 self._catch_up()
-            answer = self._backend.next(self.progress.epoch, self._until())
+            if self.is_at_sync_step:
+                return _SYNC
+            sync_step = self._setup.sync_step()
+            answer = self._backend.next(self.progress.epoch, self._until(), sync_step - self.progress.run_start if sync_step else 0)
             if isinstance(answer, Assignment):
                 self._check.cancel()
                 self._obey(answer.rule)
@@ -246,6 +257,8 @@ class Cursor:
                 self._check_turns = 0
                 return self._ask(may_read)
             self._take(answer)
+            if answer.reason is Reason.COMPLETE and sync_step and sync_step <= self.progress.step and self._backend.replicates:
+                continue
             if answer.reason is not Reason.RESTORED and self.progress.epoch < self.epoch:
                 self._advance_epoch(self.progress.epoch + 1, skipped=1)  # The run has gone back to an older replica.
             elif answer.reason is not Reason.RESTORED:
@@ -306,7 +319,9 @@ class Cursor:
             self.restores += 1
             if self._check.passes:
                 self._begin_check()
-            self.run_epoch = self.progress.epoch
+            # A replica from the start of the next epoch has the weights with which this epoch has ended.
+            ends_epoch = (self.progress.epoch, self.progress.step) == (self.epoch + 1, self.progress.epoch_start)
+            self.run_epoch = self.progress.epoch - ends_epoch
             if not self._setup.order and pause.step:  # A worker that starts again must not draw the same data again.
                 seed_apart(pause.step * 1009)
 

@@ -38,6 +38,7 @@ class Setup:
     loss_reduction: Literal["mean", "sum"] = "mean"
     after_refresh: Callable[[], object] | None = None
     last_step: int = 0  # First step after the script's training, or 0 if the script does not say.
+    sync_step: Callable[[], int | None] = lambda: None  # Next step before which a framework validates or saves.
     optimizer_settings: Mapping[str, object] = dataclasses.field(default_factory=dict)  # A framework's clipping must agree too.
     has_own_loop: bool = False  # False under a framework, whose counters its adapter keeps true.
     keeps_batches_whole: bool = False  # Whether a part consists of whole micro-batches.
