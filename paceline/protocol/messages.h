@@ -729,6 +729,7 @@ struct Piece {
   bool is_pinned = false;       // The worker cannot abort its step.
   std::uint64_t base = 0;       // In a merge, the id of the weights from which the change counts.
   std::uint64_t committed = 0;  // Id of the worker's last committed attempt, for error feedback.
+  float largest_change = 0;     // In a merge, the largest magnitude among the trained weights.
   bool operator==(const Piece&) const = default;
 };
 
@@ -749,6 +750,7 @@ struct Offer {
   double norm = 0;
   bool is_pinned = false;
   std::uint64_t base = 0;
+  float largest_change = 0;
   bool operator==(const Offer&) const = default;
 };
 
@@ -756,6 +758,7 @@ struct Offer {
 struct Gathered {
   ExchangeId exchange;
   std::uint32_t attempt = 0;
+  float largest_mean = 0;  // In a merge, the largest magnitude among the trained weights.
   bool operator==(const Gathered&) const = default;
 };
 
@@ -822,6 +825,7 @@ struct Finding {
     NoMerges,    // Merges would harm the script. The text is the difference that they make.
     Unchecked,   // The result may differ from that of the script alone, and no check can tell.
     Sliced,      // The worker has trained less than one of the script's batches at once.
+    FailedPart,  // The script has failed on a part in step `number`, and starts again (retries.h).
   };
   Effect effect = Effect::Note;
   std::string kind;  // A word for programs, such as "loop_counter".

@@ -57,7 +57,7 @@ inline std::string_view validate(Activity::Kind kind) {
   return require(kind <= Activity::Kind::Computing, "an unknown activity");
 }
 inline std::string_view validate(Finding::Effect effect) {
-  return require(effect <= Finding::Effect::Sliced, "an unknown effect");
+  return require(effect <= Finding::Effect::FailedPart, "an unknown effect");
 }
 inline std::string_view validate(Verdict verdict) {
   return require(verdict <= Verdict::Differs, "an unknown verdict");

@@ -43,6 +43,7 @@ class HostFiles {
   };
   // Call it after all children have ended.
   Found look_for_the_model(const std::string& why_none);
+  void revoke_final();  // Renames the checkpoint `final` to `last`.
 
  private:
   store::FolderKeeper keeper_;

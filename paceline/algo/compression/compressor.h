@@ -38,6 +38,7 @@ std::span<const std::byte> add_decompressed(Compression compression,
 
 // Subtracts `base` from the values. A mask may be infinite, so equal numbers always give 0.
 void subtract(std::span<const float> base, std::span<float> values);
+float max_norm(std::span<const float> values);  // A NaN counts as infinite.
 bool is_bfloat16(std::span<const float> values);
 void round_to_bfloat16(std::span<float> values);
 

@@ -165,6 +165,7 @@ struct Exit {
   std::string why_no_model = {};       // The driver's message if it finds no model on the disk.
   bool has_led = false;                // This host led at the end, so it writes the summary.
   Duration grace{};
+  bool revokes_final = false;  // The main script has failed after the run took it for complete.
 };
 
 using Output = std::variant<SendTo, Route, Spawn, Kill, Tell, Notify, Reply, Exit>;
