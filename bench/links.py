@@ -182,7 +182,7 @@ def work(run: str, steps: int, host: int) -> None:
 
     model, *others = set_up(task, task.model(SEED), steps)
     live.wait_for_all()
-    seconds = train(*paceline.prepare(model, *others), sample_seconds)
+    seconds = train(*paceline.prepare(model, *others, keeps_count=False), sample_seconds)
     if paceline.is_main():
         live.report(seconds=sum(seconds), loss=task.loss(model))
 

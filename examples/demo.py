@@ -37,7 +37,7 @@ probe = copy.deepcopy(model)
 optimizer = torch.optim.SGD(model.parameters(), lr=0.3)
 scheduler = torch.optim.lr_scheduler.CosineAnnealingLR(optimizer, args.epochs * len(loader))
 
-model, optimizer, loader, scheduler = paceline.prepare(model, optimizer, loader, scheduler)
+model, optimizer, loader, scheduler = paceline.prepare(model, optimizer, loader, scheduler, keeps_count=False)
 
 
 def imitate_faults(seconds):

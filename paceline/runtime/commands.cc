@@ -20,6 +20,7 @@ std::string settings_of(const core::agent::Spawn& spawn, const store::RunSpec& s
                                  {"split_batches", to_string(spec.sync.split_batches)},
                                  {"code", spec.code.scheme == "none" ? "" : spec.code.scheme},
                                  {"accept_difference", spec.cluster.accept_difference},
+                                 {"exact", spec.sync.exact},
                                  {"run_id", spec.run.id},
                                  {"folder", store::absolute_path(folder.path)},
                                  {"link", folder.link.string()},

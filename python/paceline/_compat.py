@@ -420,7 +420,8 @@ def avoid_data_parallel(trainer: Any) -> None:
         trainer._train_batch_size = trainer.args.train_batch_size
 
 
-def refresh_scaled_steps(accelerator: Any) -> None:
+def refresh_scaled_steps(wrappers: Iterable[Any]) -> None:
     """With float16, Accelerate calls the `step` that an optimizer had when it was prepared. Loading its state makes it look again."""
-    for each in accelerator._optimizers:
-        each.__setstate__({})
+    for wrapper in wrappers:
+        if hasattr(wrapper, "accelerator_state"):
+            wrapper.__setstate__({})

@@ -43,7 +43,7 @@ def train() -> dict[str, torch.Tensor]:
     model = torch.nn.Sequential(*layers).to(device())
     optimizer = torch.optim.SGD(model.parameters(), lr=0.05, momentum=0.9)
     scheduler = torch.optim.lr_scheduler.CosineAnnealingLR(optimizer, _STEPS)
-    paceline.prepare(model, optimizer, loader, scheduler, local_steps=1, split_batches=True)
+    paceline.prepare(model, optimizer, loader, scheduler, local_steps=1, split_batches=True, keeps_count=False)
     for _ in range(2):
         for batch, labels in loader:
             optimizer.zero_grad()

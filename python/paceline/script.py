@@ -33,7 +33,7 @@ from torch.utils.data import DataLoader, Dataset
 from paceline._adapters import accelerator, trackers
 from paceline._adapters.loops import EpochLoop, HiddenLoop, LoaderLoop, OwnDataLoop
 from paceline._adapters.windows import BackwardWindow, BatchWindow, MicroBatchLoop
-from paceline._base import bytecode, environment
+from paceline._base import environment
 from paceline._data.generators import seed_apart
 from paceline._data.order import can_share
 from paceline._data.prefetcher import is_prefetcher, loader_inside
@@ -64,6 +64,8 @@ __all__ = [
     "steps",
     "weight",
 ]
+
+_LEAST_SLICED_BATCH = 4  # The slices of a smaller batch cannot follow the workers' speeds.
 
 AnyOptimizer = TypeVar("AnyOptimizer", bound=torch.optim.Optimizer)
 
@@ -121,8 +123,7 @@ def steps() -> int:
     if not in_run():
         return _script.steps_alone
     if (session := current()).has_joined:
-        caller = sys._getframe(1)
-        session.counters.on_steps(bytecode.keeps_or_compares(caller.f_code, caller.f_lasti))
+        session.counters.on_steps()
     return session.progress.updates
 
 
@@ -132,7 +133,8 @@ def should_step() -> bool:
     Without a run it is true after every `gradient_accumulation_steps` batches, and after the last batch of an epoch.
     In a run it is false in iterations that do not count, so it also suits other work that you do once for each step.
 
-    If `prepare` finds this call in your script, each worker's loop gets only its own micro-batches. Divide your loss as you do alone.
+    With `keeps_count=False`, each worker's loop gets only its own micro-batches from the first call on. Divide your loss as you do alone.
+    Batches of fewer than 4 samples need that argument only under `--exact`.
 
     Examples
     --------
@@ -291,7 +293,7 @@ def weight(count: float | torch.Tensor) -> None:
         current().recorder.weigh(count)
         current().losses.leave_to_script()
         if isinstance(_script.loop, MicroBatchLoop):
-            _script.loop.check_weight()
+            _script.loop.weigh(step, count)
         else:
             step.weigh(count)
             step.defer_exchange(0)
@@ -321,6 +323,7 @@ def prepare(
     split_batches: bool | None = None,
     gradient_accumulation_steps: int | None = None,
     loss_reduction: Literal["mean", "sum"] = "mean",
+    keeps_count: bool = True,
     after_refresh: Callable[[], object] | None = None,
 ) -> Any:
     """Makes this script a worker of the run. Call it before the training loop, and again for each fold or other training.
@@ -345,6 +348,10 @@ def prepare(
         See also `should_step`.
     loss_reduction
         Whether your loss is the `"mean"` or the `"sum"` over the samples of a batch. For a mean over tokens, see `weight`.
+    keeps_count
+        False declares that your training depends on no count of iterations, such as `step += 1` or the index of `enumerate`. A count
+        for printing does no harm. A worker may repeat or skip iterations. Without the declaration the verdict is then at best
+        `unchecked`, and a run with `--exact` waits for late workers.
     after_refresh
         Paceline calls it under `torch.no_grad()` each time the run has written weights into your model, for example to clip them.
 
@@ -389,7 +396,7 @@ def prepare(
         session.begin_training()
         if session.components.models:
             raise InvalidArgument("paceline.prepare() was called before", "call it once before each training, with everything")
-        session.configure(loss_reduction=loss_reduction, **options)
+        session.configure(loss_reduction=loss_reduction, keeps_count=keeps_count, **options)
         _prepare_loop(objects, accumulation)
     else:
         _script.steps_alone = 0
@@ -413,22 +420,19 @@ def _count_micro_batches(objects: tuple[Any, ...], accumulation: int) -> BatchWi
 
 
 def _share_loader(loader: Any, accumulation: int) -> LoaderLoop:
-    """The run must know how to divide a step before the loop begins. Slices of each batch are right for every loop."""
-    session, frame = current(), sys._getframe()
-    if (owner := accelerator.find_accelerator(loader)) and accelerator.calls_accumulate():
-        accumulation = owner.gradient_accumulation_steps
-        deals = accumulation > 1 and not (session.settings.policy or session.setup.is_indivisible)
-        accelerator.steer(owner, has_micro_batches=deals)
-        if deals:
-            return MicroBatchLoop(session, loader, accumulation, bytecode.mentions(frame, "weight"))
-    elif owner:
-        accumulation = max(accumulation, owner.gradient_accumulation_steps)
-        accelerator.steer(owner, has_micro_batches=False)
-    if accumulation > 1 and not (session.settings.policy or session.setup.is_indivisible) and bytecode.mentions(frame, "should_step"):
-        weighs_tokens = bytecode.mentions(frame, "weight")  # Such a loop gets slices or whole micro-batches, whichever is finer.
-        if not weighs_tokens or session.settings.code or accumulation >= (getattr(loader, "batch_size", None) or 1):
-            return MicroBatchLoop(session, loader, accumulation, weighs_tokens)
-    return LoaderLoop(session, loader, accumulation)
+    """The run must know how to divide a step before the loop begins. Slices of each batch keep the loop's iterations."""
+    session, setup = current(), current().setup
+    is_accelerated = hasattr(loader, "gradient_state")
+    if leaves_windows_to_accelerate := is_accelerated and loader.gradient_state.num_steps > 1:
+        accumulation = loader.gradient_state.num_steps
+    deals = accumulation > 1 and not (setup.settings.policy or setup.is_indivisible)
+    if deals and setup.keeps_count:
+        inner = loader if isinstance(loader, DataLoader) else loader_inside(loader)
+        own = getattr(getattr(inner, "batch_sampler", None), "batch_size", None) or 0
+        deals = not setup.settings.exact and (leaves_windows_to_accelerate or 0 < setup.batch_size_of_run(own) < _LEAST_SLICED_BATCH)
+    if is_accelerated:
+        accelerator.steer(sys.modules["accelerate"].Accelerator, has_micro_batches=deals and leaves_windows_to_accelerate)
+    return (MicroBatchLoop if deals else LoaderLoop)(session, loader, accumulation)
 
 
 def _prepare_loop(objects: tuple[Any, ...], accumulation: int) -> None:

@@ -19,7 +19,7 @@ loader = torch.utils.data.DataLoader(data, batch_size=12, shuffle=True)
 model = torch.nn.Sequential(torch.nn.Linear(96, 128), torch.nn.Tanh(), torch.nn.Linear(128, 4))
 optimizer = torch.optim.NAdam(model.parameters(), eps=1e-6)
 scheduler = torch.optim.lr_scheduler.OneCycleLR(optimizer, 0.01, total_steps=56)
-paceline.prepare(model, optimizer, loader, scheduler)
+paceline.prepare(model, optimizer, loader, scheduler, keeps_count=False)
 killed = pathlib.Path("killed")
 for epoch in range(2):
     for inputs, labels in loader:
@@ -62,7 +62,7 @@ loader = torch.utils.data.DataLoader(x, batch_size=11)  # An epoch's last supers
 model = torch.nn.Sequential(torch.nn.Linear(96, 128), torch.nn.BatchNorm1d(128), torch.nn.Tanh(), torch.nn.Linear(128, 4))
 optimizer = torch.optim.SGD(model.parameters(), lr=0.1, momentum=0.9)
 scheduler = torch.optim.lr_scheduler.ExponentialLR(optimizer, 0.97)
-paceline.prepare(model, optimizer, loader, scheduler)
+paceline.prepare(model, optimizer, loader, scheduler, keeps_count=False)
 for epoch in range(2):
     for inputs in loader:
         optimizer.zero_grad()

@@ -76,15 +76,16 @@ torch.save(model.state_dict(), "model.pt")
 """
 
 
-def train(tmp_path, text, steps):
+def train(tmp_path, text, steps, *options):
     """Returns the weights of the script alone."""
     (script := tmp_path / "train.py").write_text(text)
     (alone := tmp_path / "alone").mkdir()
     subprocess.run([sys.executable, script], cwd=alone, check=True, timeout=300)
-    done = run_script(script, options=["-np", 2, "--local-steps", 1, "--step-floor-ms", "100,150"], cwd=tmp_path)
+    done = run_script(script, options=["-np", 2, "--local-steps", 1, "--step-floor-ms", "100,150", *options], cwd=tmp_path)
     assert done.returncode == 0 and done.stderr.count("attached to Accelerate") == 1, done.stderr
     summary = json.loads((tmp_path / "runs/latest/summary.json").read_text())
-    assert summary["batches"] == steps and all(summary["steps"]) and summary["exact"] and not summary["failures"], done.stderr
+    assert summary["batches"] == steps and all(summary["steps"]) and not summary["failures"], done.stderr
+    assert summary["verdict"] == ("same" if options else "unchecked"), "a worker that runs only its own micro-batches counts fewer"
     return torch.load(alone / "model.pt")
 
 
@@ -94,5 +95,5 @@ def test_two_unequal_workers_end_with_the_weights_of_one_accelerator(tmp_path):
 
 
 def test_a_loop_resumes_inside_an_epoch_changes_its_loader_and_saves_its_state(tmp_path):
-    alone = train(tmp_path, RESUMED, steps=8 + 10 + 8)
+    alone = train(tmp_path, RESUMED, 8 + 10 + 8, "--exact")
     torch.testing.assert_close(torch.load(tmp_path / "model.pt"), alone)

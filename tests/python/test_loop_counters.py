@@ -12,13 +12,15 @@ from paceline import _compat
 from paceline import script as api
 from paceline._adapters import accelerator
 from paceline._adapters.windows import MicroBatchLoop
-from paceline._base import bytecode
 from paceline._base.backend import Effect
 from torch import nn
 from torch.optim import lr_scheduler, swa_utils
 from torch.utils.data import DataLoader, IterableDataset
 
 import paceline
+
+OWN_COUNT = Effect.UNCHECKED, "own_count"
+WHOLE = Effect.MULTIPLE, "sliced_loss"
 
 
 class Process(threading.local, api._Script):
@@ -61,12 +63,16 @@ class Script:
         optimizer = torch.optim.SGD(model.parameters(), 0.05, momentum=0.5)
         scheduler, group = lr_scheduler.ExponentialLR(optimizer, 0.9), optimizer.param_groups[0]
         reduction = "sum" if has("sum") else "mean"
-        paceline.prepare(model, optimizer, loader, scheduler, gradient_accumulation_steps=self.window, loss_reduction=reduction)
+        if session and has("exact"):
+            session.configure(settings=dataclasses.replace(session.settings, exact=True))
+        options = {"gradient_accumulation_steps": self.window, "loss_reduction": reduction, "keeps_count": not has("declares")}
+        paceline.prepare(model, optimizer, loader, scheduler, **options)
         average, shadow, count = swa_utils.AveragedModel(model), copy.deepcopy(model.state_dict()), 0
         api._script.heap = lambda: [*model.parameters(), *average.parameters(), *shadow.values()]
         if has("registered"):
             paceline.register_average(average)
             paceline.register_average(shadow)
+        length = -(-len(rows) // self.batch_size)
         for epoch in range(2):
             for index, batch in enumerate(loader):
                 count += 1
@@ -82,7 +88,10 @@ class Script:
                     errors = errors.repeat_interleave(1 + (batch[:, 0] > 0))
                     paceline.weight(len(errors))
                 (getattr(errors, reduction)() / self.window).backward()
-                if (index + 1) % self.window == 0 or index + 1 == len(loader) if has("counts") else paceline.should_step():
+                ends = count % self.window == 0 if has("across_epochs") else (index + 1) % self.window == 0 or index + 1 == length
+                if has("ignores_answer"):
+                    paceline.should_step()
+                if ends if has("counts") else paceline.should_step():
                     if has("sets_late"):
                         group["weight_decay"] = 0.01 * paceline.steps()
                     optimizer.step()
@@ -95,8 +104,7 @@ class Script:
                 if has("decays"):
                     model[2].bias.data *= 0.9
                 str(paceline.steps())  # Logging must not hide a counter.
-                is_over = (has("ends_by_count") and count >= 12) or (has("ends_by_steps") and paceline.steps() >= 12)
-                if is_over:
+                if has("ends_by_count") and count >= 12:
                     break
         if session and not session.settings.code:
             session.finish()
@@ -111,25 +119,20 @@ def assert_as_alone(results, script):
     torch.testing.assert_close(results, [script(None)] * len(results), rtol=1e-4, atol=1e-6)
 
 
-def mention(monkeypatch, *names):
-    monkeypatch.setattr(bytecode, "mentions", lambda _, name: name in names)
-
-
 @pytest.mark.parametrize("habits", ["sets_late", "sum", "tokens", "stream", "registered average by_steps"])
-def test_workers_share_the_micro_batches_of_a_loop_that_asks(monkeypatch, habits):
-    if habits != "tokens":
-        mention(monkeypatch, "should_step")
+def test_workers_share_the_micro_batches_of_a_loop_that_asks(habits):
     script = Script(habits, batch_size=2, window=4)
     parts = [2, 4, 2] if habits == "tokens" else [1, 4, 3]
     run = FakeRun(lambda step: [6, 2] if step < 9 else parts, aborts={2: 0, 6: 0}, replays={4: 1})
+    run.rule = run.rule._replace(multiple=2 if habits == "tokens" else 1)
     assert_as_alone(run.train(script, 3), script)
-    assert run.repeated == {2, 6} and set(run.findings) == {(Effect.NOTE, "counters"), (Effect.NOTE, "own_output")}
+    assert run.repeated == {2, 6} and set(run.findings) - {WHOLE} == {OWN_COUNT, (Effect.NOTE, "own_output")}
+    assert (WHOLE in run.findings) == (habits == "tokens")
 
 
-@pytest.mark.parametrize("names", [["should_step"], []])
-def test_a_loop_that_asks_trains_under_a_code_and_with_little_memory(monkeypatch, names):
-    mention(monkeypatch, *names)
-    script, units = Script("registered average", batch_size=4, window=3), 12 if names else 4
+@pytest.mark.parametrize("habit", ["declares", ""])
+def test_a_loop_that_asks_trains_under_a_code_and_with_little_memory(monkeypatch, habit):
+    script, units = Script(f"registered average {habit}", batch_size=4, window=3), 12 if habit else 4
     code = Partitions([(0, 3), (3, units)])
     run = FakeRun(lambda step: [1, units - 1], aborts={2: 0, 4: 0})
     run.publish_batching(monkeypatch, limit=2)
@@ -138,22 +141,23 @@ def test_a_loop_that_asks_trains_under_a_code_and_with_little_memory(monkeypatch
     assert not kinds(run, Effect.DIFFERENCE) | kinds(code, Effect.DIFFERENCE)
 
 
-@pytest.mark.parametrize("habits", ["counts", "clears"])
+@pytest.mark.parametrize("habits", ["counts ignores_answer", "clears"])
 def test_a_loop_that_only_seems_to_ask_is_refused(habits):
-    with pytest.raises(paceline.InvalidArgument, match="contains paceline.should_step"):
+    with pytest.raises(paceline.InvalidArgument, match="only some micro-batches"):
         FakeRun(lambda step: [2, 2]).train(Script(habits, batch_size=1, window=4), 2)
 
 
-def test_a_loop_that_counts_single_samples_hears_of_should_step(monkeypatch):
-    mention(monkeypatch)
-    run = FakeRun(lambda step: [1])
-    run.train(Script("counts", batch_size=1, window=4), 1)
-    assert list(run.findings) == [(Effect.NOTE, "should_step")]
+@pytest.mark.parametrize("habits, aborts", [("counts", {}), ("counts", {2: 0, 6: 0}), ("counts across_epochs", {})])
+def test_a_loop_that_never_asks_keeps_its_windows_and_hears_of_should_step(habits, aborts):
+    script, run = Script(habits, batch_size=2, window=4), FakeRun(lambda step: [3, 2, 3], aborts)
+    assert_as_alone(run.train(script, 3), script)
+    assert (Effect.NOTE, "should_step") in run.findings and (OWN_COUNT in run.findings) == bool(aborts)
 
 
-def test_a_variable_is_no_call_of_paceline():
-    for text, expected in {"should_step = other.should_step": False, "def train(): pl.should_step()": True}.items():
-        assert bytecode._mentions(compile(text, "", "exec"), {"pl": paceline}, "should_step") == expected
+def test_under_exact_only_a_declared_loop_gets_other_iterations():
+    script, run = Script("exact by_count", batch_size=2, window=4), FakeRun(lambda step: [1, 1])
+    assert_as_alone(run.train(script, 2), script)
+    assert "--exact" in run.findings[Effect.WAITS, "own_count"] and OWN_COUNT not in run.findings
 
 
 def test_a_loop_without_a_loader_steps_after_its_backward_passes():
@@ -168,13 +172,28 @@ EVENTS = {
 }
 
 
+@pytest.mark.parametrize("habits", ["", "declares exact"])
+def test_a_worker_that_contributes_after_other_iterations_leaves_the_result_unchecked(habits):
+    runs = {event: make_run() for event, make_run in EVENTS.items()}
+    runs["check"] = FakeRun(lambda step: [8] if step < 3 else [5, 3], checks=True)
+    runs["idle"] = FakeRun(lambda step: [8] if step < 3 else [8, 0])
+    for event, run in runs.items():
+        run.train(Script(habits), 2)
+        assert (OWN_COUNT in run.findings) == (event in ("repeat", "join") and not habits) and not kinds(run, Effect.WAITS), event
+
+
+@pytest.mark.parametrize("habit", ["by_count", "ends_by_count"])
+def test_a_run_waits_if_a_count_shows(habit):
+    (run := EVENTS["nothing"]()).train(Script(habit), 2)
+    assert kinds(run, Effect.WAITS) == {"own_count"}
+
+
 @pytest.mark.parametrize(
     ("habits", "kind", "harmful"),
     [
         ("counts by_epoch best", None, ""),
-        ("counts by_steps ends_by_steps", None, ""),
+        ("counts by_steps", None, ""),
         ("registered average shadow", None, ""),
-        ("counts by_count", "own_schedule", "repeat join"),
         ("counts average", "averaged_weights", "repeat join"),
         ("counts shadow", "averaged_weights", "repeat join"),
         ("counts registered average", "averaged_weights", "repeat"),
@@ -187,27 +206,26 @@ def test_a_run_waits_for_what_a_shift_would_change_and_admits_a_shift(habits, ki
         results = run.train(Script(habits), 2)
         assert kinds(run, Effect.WAITS) == {kind} - {None}, event
         assert kinds(run, Effect.DIFFERENCE) == ({kind} if event in harmful else set()), event
-        assert kinds(run, Effect.NOTE) - {"own_output"} == (set() if event == "nothing" else {"counters"})
         if event not in harmful:
             assert_as_alone(results, Script(habits))
 
 
-@pytest.mark.parametrize("is_steered, counts, expected", [(True, [6, 6], set()), (False, [6, 8], {"left_loop"})])
-def test_a_check_that_outlasts_the_first_steps_does_not_end_the_loop_unseen(monkeypatch, is_steered, counts, expected):
+@pytest.mark.parametrize("is_steered, counts", [(True, [6, 6]), (False, [6, 8])])
+def test_a_check_that_outlasts_the_first_steps_does_not_end_the_loop_unseen(monkeypatch, is_steered, counts):
     """The second worker has three turns of a check while a slow first worker makes one step."""
 
     class Accelerator:
-        _optimizers, sync_gradients = (), True
+        gradient_accumulation_steps, sync_gradients = 2, True
 
         def accumulate(self):
             return contextlib.nullcontext()
 
     def script(session):
-        api._script.session, api._script.heap, owner, steps = session, list, Accelerator(), 0
+        api._script.session, api._script.heap, owner, steps = session, list, type("Own", (Accelerator,), {})(), 0
         model, loader = nn.Linear(1, 1), DataLoader(torch.arange(48.0)[:, None], 4)
         session.add(model, optimizer := torch.optim.SGD(model.parameters(), 0.001))
         MicroBatchLoop(session, loader, 2)
-        accelerator.steer(owner, has_micro_batches=True)
+        accelerator.steer(type(owner), has_micro_batches=True)
         for batch in loader:
             with owner.accumulate() if is_steered else contextlib.nullcontext():
                 model(batch).mean().backward()
@@ -224,12 +242,12 @@ def test_a_check_that_outlasts_the_first_steps_does_not_end_the_loop_unseen(monk
 
     monkeypatch.setattr(accelerator, "current", lambda: api._script.session)
     run = FakeRun(lambda step: [4, 4] if step else [8], checks=True)
-    assert run.train(script, 2) == counts and kinds(run, Effect.DIFFERENCE) == expected
+    assert run.train(script, 2) == counts and OWN_COUNT in run.findings
 
 
-@pytest.mark.parametrize(("habit", "kind"), [("ends_by_count", "left_loop"), ("logs_first", "own_schedule"), ("decays", "own_update")])
+@pytest.mark.parametrize(("habit", "kind"), [("logs_first", "own_schedule"), ("decays", "own_update")])
 def test_a_run_admits_what_shows_only_after_a_repeat(habit, kind):
     for event, expected in ("nothing", set()), ("repeat", {kind}):
         run = EVENTS[event]()
-        run.train(Script(f"counts {habit}"), 2)
+        run.train(Script(f"counts declares {habit}"), 2)
         assert kinds(run, Effect.DIFFERENCE) == expected

@@ -234,4 +234,5 @@ def test_a_limit_that_no_worker_reaches_is_admitted_and_a_twin_is_no_average():
 
     run = FakeRun(lambda _: [8, 8])
     run.train(script, 2)
-    assert differences(run) == {"left_loop", "unknown_parameters"} and (Effect.WAITS, "averaged_weights") not in run.findings
+    assert (Effect.UNCHECKED, "own_count") in run.findings
+    assert differences(run) == {"unknown_parameters"} and (Effect.WAITS, "averaged_weights") not in run.findings

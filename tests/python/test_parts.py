@@ -64,7 +64,7 @@ def test_the_whole_batch_decides_about_a_skip(script, extra_iterations):
 def test_a_batch_that_all_skip_is_unchecked_if_the_script_needs_enough_samples():
     run = FakeRun(lambda step: [5, 3])
     run.train(skipping(lambda rows: (rows % 3 == 0).sum() < 2 + (24 in rows)), 2)
-    assert differences(run) == ["unchecked"]
+    assert (Effect.UNCHECKED, "skipped_batch") in run.findings
 
 
 def test_an_update_that_only_one_worker_leaves_out_is_a_difference():

@@ -14,7 +14,7 @@ from typing import Any
 import torch
 from torch.utils.data import DataLoader, SequentialSampler
 
-from paceline import _compat
+from paceline import _compat, _patches
 from paceline._data.order import length_of
 from paceline._run import saving
 from paceline._step.session import current
@@ -138,31 +138,19 @@ def _is_in_order(loader: Any) -> bool:
     return isinstance(getattr(loader.batch_sampler, "sampler", None), SequentialSampler)
 
 
-def find_accelerator(loader: Any) -> Any:
-    """Returns the `Accelerator` that has prepared the loader or its data, or None."""
-    if not hasattr(loader, "gradient_state"):
-        return None
-    found = _compat.find_instances(sys.modules["accelerate"].Accelerator)
-    return next((each for each in found if any(own.dataset is loader.dataset for own in _compat.loaders_of(each))), None)
-
-
-def calls_accumulate() -> bool:
-    """Says whether the calling script leaves it to `Accelerator.accumulate` where a window ends."""
-    return any("accumulate" in frame.f_code.co_names for frame, _ in _script_frames())
-
-
-def steer(accelerator: Any, has_micro_batches: bool) -> None:
-    """After `accumulate`, `sync_gradients` says whether the step counts. Scripts count their steps and average weights by it."""
+def steer(kind: type, has_micro_batches: bool) -> None:
+    """After `Accelerator.accumulate`, `sync_gradients` says whether the step counts. Scripts count steps and average weights by it."""
 
     @contextlib.contextmanager
-    def accumulate(*models: Any) -> Iterator[None]:
+    def accumulate(usual: Callable[..., Any], accelerator: Any, *models: Any) -> Iterator[None]:
         step = current().step
-        with type(accelerator).accumulate(accelerator, *models):
+        with usual(accelerator, *models):
             if step and has_micro_batches:
+                current().follow_windows()
                 accelerator.sync_gradients = step.ends_window
             yield
         if step and not step.turn.is_check:  # The turns of a check stand for the steps that this worker misses meanwhile.
             accelerator.sync_gradients &= current().should_step() and not current().counters.takes_back_surplus()
 
-    accelerator.accumulate = accumulate
-    _compat.refresh_scaled_steps(accelerator)
+    current().cleanup.callback(_patches.ACCELERATE.wrap(kind, "accumulate", accumulate))
+    _compat.refresh_scaled_steps(current().components.wrappers.values())

@@ -103,6 +103,8 @@ class LoaderLoop(EpochLoop):
             order.watch_set_epoch(session.cleanup)
         self._accumulation = accumulation
         self._count = BatchCount(accumulation)
+        self._has_one_backward = True  # Whether each pass of the last turn has had one backward pass.
+        self._is_advised = False
         self._stream_length = operator.length_hint(loader) if session.setup.stream else 0
         if (
             run := session.setup.run_batching
@@ -118,7 +120,7 @@ class LoaderLoop(EpochLoop):
         """Does what Accelerate's loader does: it moves batches to the device, and ends the accumulation with the epoch."""
         from accelerate.utils import send_to_device
 
-        session, last, passes_left = self._session, None, 0
+        session = self._session
         device = loader.device if hasattr(loader, "device") else loader.state.device  # The loader of a stream has none.
         loader.begin()
         if session.setup.stream:
@@ -127,13 +129,10 @@ class LoaderLoop(EpochLoop):
         try:
             with contextlib.closing(self._batches()) as batches:
                 for batch in batches:
-                    turn = session.turn
-                    assert turn
-                    if turn is not last:
-                        last, passes_left = turn, len(turn.passes)
-                    passes_left -= 1
+                    assert session.step
+                    turn = session.step.turn
                     ends_early = turn.index + 1 >= session.setup.epoch_steps or len(turn.passes) != self._accumulation
-                    loader.end_of_dataloader = ends_early and passes_left == 0
+                    loader.end_of_dataloader = ends_early and session.step.ends_window
                     yield batch if device is None else send_to_device(batch, device)
             loader.iteration += session.setup.stream is not None
         finally:
@@ -168,23 +167,43 @@ class LoaderLoop(EpochLoop):
         self._count.add(step.has_stepped)
 
     def _turns(self) -> Iterator[Turn]:
-        session, turn, has_one_backward = self._session, self._begin(), True
+        session, turn = self._session, self._begin()
         self._count.begin_epoch()
         if session.setup.prefetcher:  # timm's loop divides by zero after two repeated steps.
             text = "the run waits for late workers, so that the prefetcher gives no more than len(loader) batches"
             session.backend.report(Effect.WAITS, "prefetcher", text)
         while turn:
-            if dummies := self._count.dummies_before(turn, session.progress, self._stream_length or session.setup.epoch_batches):
-                turn = session.dummy_turn(min(dummies, self._accumulation))
-            elif session.step and self._count.steps_too_often(turn):
-                if session.setup.can_cut and has_one_backward and self._accumulation > 1:
-                    turn = session.step.hold_until_last_pass()
-                else:
-                    text = "after a repeated step, the loop's own count has made it step too often. Use paceline.should_step()"
-                    session.backend.report(Effect.DIFFERENCE, "batch_count", text)
+            if not session.cursor.follows_windows:
+                turn = self._align(turn)
             yield turn
-            has_one_backward = session.gradients.backward_passes == len(turn.passes)
+            self._has_one_backward = session.gradients.backward_passes == len(turn.passes)
+            if turn.counts and not self._is_advised and session.progress.period:
+                self._advise()
             turn = session.next_turn()
+
+    def _align(self, turn: Turn) -> Turn:
+        """Returns the turn, or dummies that bring the script's own count of its batches to the start of that turn."""
+        session = self._session
+        if dummies := self._count.dummies_before(turn, session.progress, self._stream_length or session.setup.epoch_batches):
+            return session.dummy_turn(min(dummies, self._accumulation))
+        if session.step and self._count.steps_too_often(turn):
+            if session.setup.can_cut and session.setup.division.keeps_passes and self._has_one_backward and self._accumulation > 1:
+                return session.step.hold_until_last_pass()
+            text = "after a repeated step, the loop's own count has made it step too often. Use paceline.should_step()"
+            session.backend.report(Effect.DIFFERENCE, "batch_count", text)
+        return turn
+
+    def _advise(self) -> None:
+        session, setup, division = self._session, self._session.setup, self._session.setup.division
+        window = division.accumulation * session.progress.period
+        least = max(division.least, session.cursor.rule.multiple)
+        is_too_small = 0 < division.batch_size < max(2, setup.settings.size) * least
+        is_slow = session.cursor.pads_windows or (division.keeps_passes and is_too_small)
+        if window > 1 and is_slow and not (setup.is_indivisible or setup.settings.policy):
+            self._is_advised = True
+            text = f"the workers would be faster if they shared the {window} batches of a step. That needs `if paceline.should_step():`"
+            text += f", and paceline.prepare(..., gradient_accumulation_steps={window}, keeps_count=False)"
+            session.backend.report(Effect.NOTE, "should_step", text)
 
 
 class HiddenLoop(EpochLoop):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import itertools
 import operator
 import sys
@@ -13,7 +14,7 @@ from torch.optim import Optimizer
 
 from paceline import _compat
 from paceline._adapters.loops import LoaderLoop
-from paceline._base import bytecode
+from paceline._base.backend import Effect
 from paceline._data.division import Pass
 from paceline._data.stream import is_stream
 from paceline._step.cursor import Turn
@@ -23,39 +24,47 @@ from paceline.errors import InvalidArgument
 
 
 class MicroBatchLoop(LoaderLoop):
-    """Gives a worker only its own micro-batches of each window. It refuses a loop that does not follow `should_step` after all."""
+    """Gives a worker only its own micro-batches of each window.
 
-    def __init__(self, session: Session, loader: Any, accumulation: int, weighs_tokens: bool = False) -> None:
+    Dummies fill the rest of a window until the script first asks where it ends. From then on the loop must follow the answer.
+    """
+
+    def __init__(self, session: Session, loader: Any, accumulation: int) -> None:
         super().__init__(session, loader, accumulation, keeps_passes=False)
         self._witness: tuple[torch.Tensor, torch.Tensor] | None = None  # A parameter, and its gradient from an earlier pass of the turn.
-        session.configure(keeps_batches_whole=weighs_tokens)
+        self._report = functools.cache(lambda *finding: session.backend.report(*finding))
         session.watch_updates(self._on_update)
 
-    def check_weight(self) -> None:
-        """The tokens of a whole micro-batch do not matter, because all micro-batches weigh the same alone."""
-        if (step := self._session.step) and step.is_in_part and step.turn.weight:
-            raise InvalidArgument(
-                "paceline.weight() with paceline.should_step() needs whole micro-batches, and this worker has a part of one",
-                "call paceline.weight() in the file that calls paceline.prepare(), and use the same batch size on all machines",
-            )
+    def weigh(self, step: Step, tokens: float) -> None:
+        """Keeps the micro-batches whole. Their tokens do not matter then, because all micro-batches weigh the same alone."""
+        self._report(Effect.MULTIPLE, "sliced_loss", "", self._session.setup.division.batch_size)
+        if step.turn.is_check:
+            step.weigh(tokens)
+        elif step.turn.assignment and any(0 < one.weight < 1 for one in step.turn.passes):
+            text = "a worker has had a part of a micro-batch, and paceline.weight() needs whole ones. Call it from the first step on"
+            self._report(Effect.DIFFERENCE, "sliced_loss", f"{text}, and use the same batch size on all machines")
 
-    def _turns(self) -> Iterator[Turn]:
-        turn = self._begin()
-        self._session.counters.on_loop(bytecode.loop_limits(sys._getframe()))
-        while turn:
-            yield turn
-            turn = self._session.next_turn()
+    def _must_follow(self, step: Step) -> bool:
+        """Says whether the script's own count cannot tell where this window ends."""
+        setup = self._session.setup
+        is_cut = len(step.turn.passes) > step.turn.window(setup) or setup.division.accumulation != self._accumulation
+        return self._session.cursor.follows_windows or is_cut
 
     def _begin_pass(self, one: Pass) -> Step:
         step = self._session.begin_pass(one)
         step.accumulate(self._factor(step.turn, one))
-        if one is step.turn.passes[0]:  # The script may clear its gradients by its own count.
-            self._witness = None
-            for each in self._session.replica.model.parameters:
-                each.grad = None
+        if self._must_follow(step):  # The workers have different numbers of passes.
+            step.defer_exchange(0 if step.ends_window else sys.maxsize)
+            if one is step.turn.passes[0]:  # The script may clear its gradients by its own count.
+                self._witness = None
+                for parameter in self._session.replica.model.parameters:
+                    parameter.grad = None
         return step
 
     def _end_pass(self, step: Step) -> None:
+        super()._end_pass(step)
+        if not self._must_follow(step):
+            return
         gradients = ((each, each.grad) for each in self._session.replica.model.parameters if each.grad is not None)
         if not step.ends_window:
             self._check_gradients_are_kept()
@@ -71,7 +80,7 @@ class MicroBatchLoop(LoaderLoop):
         return turn.window(setup) * ratio * turn.scale(one)
 
     def _on_update(self, optimizer: Optimizer, is_after: bool) -> bool:
-        if (step := self._session.step) and not step.has_updated:
+        if (step := self._session.step) and not step.has_updated and self._must_follow(step):
             if not step.ends_window:
                 raise _misuse("calls optimizer.step() inside a window")
             self._check_gradients_are_kept()
@@ -84,8 +93,8 @@ class MicroBatchLoop(LoaderLoop):
 
 def _misuse(what: str) -> InvalidArgument:
     return InvalidArgument(
-        f"the script contains paceline.should_step(), so each worker gets only some micro-batches. But its loop {what}",
-        "call optimizer.step() and zero_grad() under `if paceline.should_step():`, or remove that call from the script",
+        f"each worker gets only some micro-batches of a step, but the script's loop {what}",
+        "call optimizer.step() and zero_grad() under `if paceline.should_step():`",
     )
 
 

@@ -36,6 +36,7 @@ class Settings:
     local: int = 0  # The worker's number on its machine.
     local_steps: int = 0  # With 0 the run chooses.
     split_batches: str = "auto"
+    exact: bool = False
     policy: str = ""  # Policy of the parameter server. Empty in lockstep.
     code: str = ""
     accept_difference: str = ""  # Topics, separated by commas.

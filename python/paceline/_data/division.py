@@ -78,12 +78,15 @@ class Division:
         True: the script counts its batches, so every worker gets a slice of each. False: workers get whole batches where possible.
     least
         Minimum number of samples in a part that is not empty.
+    pads_window
+        Whether dummies stand in for the other workers' batches, without `keeps_passes`. The script may then count its batches too.
     """
 
     batch_size: int = 0
     accumulation: int = 1
     keeps_passes: bool = True
     least: int = 1
+    pads_window: bool = False
 
     @property
     def units(self) -> int:
@@ -133,9 +136,19 @@ class Division:
         if self.keeps_passes and self.batch_size:
             return self._slices(assignment, window, dummy)
         pieces = [piece for part in assignment.parts for piece in self._pieces(part, window(part.step))]
+        if self.pads_window:
+            pieces = self._padded(pieces, assignment, window, dummy)
         if not pieces:
             pieces = [Pass(dummy, 0.0)] * (self.accumulation if self.keeps_passes else 1)
         return [dataclasses.replace(each, exchanges=number == len(pieces)) for number, each in enumerate(pieces, 1)]
+
+    def _padded(self, pieces: list[Pass], assignment: Assignment, window: Callable[[int], Sequence[Any]], dummy: Any) -> list[Pass]:
+        """Each piece keeps the place of its batch in the window."""
+        batches = [] if assignment.is_extra else window(assignment.step)
+        missing = (len(batches) or self.accumulation) - len(pieces)
+        end = assignment.parts[-1].end if assignment.parts else 0
+        before = min(missing, max(0, len(self._pieces(Part(assignment.step, 0, end), batches)) - len(pieces)))
+        return [Pass(dummy, 0.0)] * before + pieces + [Pass(dummy, 0.0)] * (missing - before)
 
     def _slices(self, assignment: Assignment, window: Callable[[int], Sequence[Any]], dummy: Any) -> list[Pass]:
         own = [] if assignment.is_extra else window(assignment.step)

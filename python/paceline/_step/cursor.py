@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any, Protocol
 
 from paceline._base.backend import ENDLESS, TRAINING_OVER, Assignment, Backend, Effect, Part, PartRule, Pause, Reason
-from paceline._data.division import Pass
+from paceline._data.division import Division, Pass
 from paceline._data.generators import mix_seed, seed_apart
 from paceline._data.order import Order
 from paceline._data.stream import Stream
@@ -104,6 +104,7 @@ class Cursor:
         self.has_had_turn = False  # in this epoch
         self.awaited: Assignment | None = None  # Result of `await_turn`, until its turn begins.
         self.rule = PartRule()
+        self.follows_windows = False  # Whether the script asks where its windows end, and does not count their batches.
         self._check_turns = 0  # Turns that the open check has had in this epoch.
         self._doubtful: Any = None  # Batch for the next check.
         self._is_attached = False
@@ -128,6 +129,11 @@ class Cursor:
     def is_at_sync_step(self) -> bool:
         """Whether the framework has yet to validate or save the present replica."""
         return self._backend.replicates and self._setup.sync_step() == self.progress.step
+
+    @property
+    def pads_windows(self) -> bool:
+        """Whether dummies stand in for the other workers' micro-batches."""
+        return self._setup.has_own_loop and not (self._setup.division.keeps_passes or self.follows_windows)
 
     def begin_epoch(self, epoch: int) -> None:
         if not self._is_attached:
@@ -209,9 +215,9 @@ class Cursor:
             batch = division.shrink(batch)
         if batch is not None and cutter.limit and division.batch_size:
             batch = batch[: cutter.limit]
-        passes = passes or ((cutter.window or division.accumulation) if division.keeps_passes else 1)
+        passes = passes or ((cutter.window or division.accumulation) if division.keeps_passes or self.pads_windows else 1)
         self.has_had_turn = True
-        return Turn(self.progress.step, self.epoch, 0, [Pass(batch, 0.0, updates=False)] * passes, None)
+        return Turn(self.progress.step, self.epoch, 0, [Pass(batch, 0.0, updates=False) for _ in range(passes)], None)
 
     def check_next(self, turn: Turn, one: Pass) -> None:
         """The next check takes the batch that this pass was a part of."""
@@ -383,16 +389,19 @@ class Cursor:
         order.foreign_seeds = count or 0
         return count is not None
 
+    def _division(self) -> Division:
+        return dataclasses.replace(self._setup.division, pads_window=True) if self.pads_windows else self._setup.division
+
     def _partition_passes(self, part: Part) -> list[Pass]:
         setup, seed = self._setup, mix_seed(self._setup.settings.seed, *part)
         if setup.order:
-            return setup.division.partition(part, seed, self._window, setup.order.any_batch(self.progress.epoch))
+            return self._division().partition(part, seed, self._window, setup.order.any_batch(self.progress.epoch))
         return [Pass(None, (part.end - part.begin) / setup.division.units, seed=seed)]
 
     def _passes(self, assignment: Assignment) -> list[Pass]:
         if self._setup.settings.code and not self._backend.replicates:  # On the parameter server, a whole window is one partition.
             return self._partition_passes(assignment.parts[0])
-        division, cutter = self._setup.division, self._setup.cutter
+        division, cutter = self._division(), self._setup.cutter
         if self._setup.order:
             passes = division.passes(assignment, self._window, self._setup.order.any_batch(self.progress.epoch))
             return cutter.cut(passes, division.accumulation, division.least) if cutter.limit and self._setup.can_cut else passes

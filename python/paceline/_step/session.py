@@ -46,7 +46,7 @@ from paceline._state.schedules import Schedule, Scheduler
 from paceline._state.tensors import FlatModel
 from paceline._step import telemetry, updates
 from paceline._step.check import SliceCheck
-from paceline._step.counters import CounterWatch
+from paceline._step.counters import CounterWatch, SkipWatch
 from paceline._step.cursor import Cursor, Turn
 from paceline._step.failures import FailureWatch
 from paceline._step.gradients import GradientAverager
@@ -119,7 +119,7 @@ class Session:
         if not self.has_joined:
             return
         self.leave_epoch()
-        self.counters.finish(is_early=False)
+        self.counters.finish()
         self._end_phase()
         for each in self.replica.schedules:
             each.release()
@@ -270,7 +270,7 @@ class Session:
         if or_dummy and not self.cursor.has_had_turn:
             return self.dummy_turn()
         self.cursor.end_loop()
-        self.counters.end_loop(is_early=False)
+        self.counters.end_loop()
         self.recorder.flush()
         saving.show(*self.moment)
         return None
@@ -319,9 +319,17 @@ class Session:
         if self.step:
             self.step.weigh(weight)
 
+    def follow_windows(self) -> None:
+        """The script asks whether its window ends. A loop that asks only in the last pass knows the answer from its own count."""
+        if self.step and not self.step.ends_window:
+            if self.cursor.pads_windows:
+                self.step.drop_padding()
+            self.cursor.follows_windows = True
+
     def should_step(self) -> bool:
         """Says whether this pass ends a window, and its update counts. After a turn it answers for that turn."""
         if self.has_joined:
+            self.follow_windows()
             self.counters.on_should_step()
         return self.step.should_step() if self.step and (self.setup.order or self.has_trained) else self._has_committed
 
@@ -362,7 +370,7 @@ class Session:
                 "the script has left its loop in a step that the run had to repeat. End the loop by paceline.steps(), not by its own count",
             )
         if step and self.cursor.is_in_epoch:
-            self.counters.end_loop(is_early=True, has_updated=step.has_updated and step.turn.counts)
+            self.counters.end_loop(left=step)
         self.cursor.leave_epoch()
 
     def finish(self, has_failed: bool = False) -> None:
@@ -375,7 +383,7 @@ class Session:
         saving.show(saving.AFTER_LOOP, saving.AFTER_LOOP)
         self._check.cancel()
         self.recorder.finish()
-        is_early = self.step is not None and self.cursor.is_in_epoch
+        left = self.step if self.cursor.is_in_epoch else None
         self.cursor.stop()
         step, error = self.step or self._untrained, getattr(sys, "last_value", None)
         if has_failed and error and is_out_of_memory(error):
@@ -395,7 +403,7 @@ class Session:
             self.end_turn()
         self.step = None
         if not has_failed:
-            self.counters.finish(is_early)
+            self.counters.finish(left)
         backend.finish(not has_failed and replica.is_as_trained(), has_failed)
 
     # ---- the optimizers call these (updates.UpdateListener) ----
@@ -493,7 +501,7 @@ class Session:
             setup.order.run_seed = self.settings.seed
         for scaler in components.scalers:
             updates.guard_scaler(scaler, self._may_update_scale)
-        self.counters = CounterWatch(setup, backend, replica)
+        self.counters = CounterWatch(setup, backend, replica, earlier=self.counters if setup.phase.training else None)
         self._failures = FailureWatch(setup)
         return self._begin_phase(backend, replica)
 
@@ -540,7 +548,8 @@ class Session:
         noise = NoiseWatch(setup, backend, replica, is_augmented, lambda: self.recorder.has_logged)
         self._check = SliceCheck(setup, *self._joined, noise.note_batch_norm)
         self.losses = LossWeigher(setup, backend, replica, self._check, self.cursor)
-        self._watchers = [self._failures, self.counters, self.losses, noise, self._check]  # A check's verdict follows all findings.
+        # The check comes last, so that its verdict follows all other findings.
+        self._watchers = [self._failures, self.counters, SkipWatch(backend), self.losses, noise, self._check]
         self.cursor.attach(setup, backend, replica, self._check)
         return self._joined
 

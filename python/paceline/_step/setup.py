@@ -41,7 +41,7 @@ class Setup:
     sync_step: Callable[[], int | None] = lambda: None  # Next step before which a framework validates or saves.
     optimizer_settings: Mapping[str, object] = dataclasses.field(default_factory=dict)  # A framework's clipping must agree too.
     has_own_loop: bool = False  # False under a framework, whose counters its adapter keeps true.
-    keeps_batches_whole: bool = False  # Whether a part consists of whole micro-batches.
+    keeps_count: bool = True  # Whether the script's own loop may count its iterations.
     loader: DataLoader[Any] | None = None
     prefetcher: Prefetcher | None = None
     order: Order | Stream | None = None
@@ -100,6 +100,10 @@ class Setup:
     def epoch_steps(self) -> int:
         return -(-self.epoch_batches // self.division.accumulation)
 
+    def batch_size_of_run(self, own: int) -> int:
+        run, _ = ask_run(self.settings, self.phase.training)
+        return run.batch_size if run else own
+
     def with_loader(self, loader: DataLoader[Any], accumulation: int, keeps_passes: bool, is_hidden: bool, limit: int | None) -> Setup:
         window = accumulation if keeps_passes else 0
         if is_stream(loader):
@@ -135,8 +139,7 @@ class Setup:
     def with_model(self, model: FlatModel, optimizers: Sequence[Optimizer]) -> Setup:
         """Returns the final setup. It never cuts the partitions of a code, because all workers must compute them alike."""
         whole = max(1, self.division.batch_size)
-        is_whole = self.is_indivisible or self.keeps_batches_whole
-        division = dataclasses.replace(self.division, least=whole if is_whole else min(model.least_part(), whole))
+        division = dataclasses.replace(self.division, least=whole if self.is_indivisible else min(model.least_part(), whole))
         is_simple = len(optimizers) == 1 and not updates.needs_closure(optimizers[0])
         can_cut = is_simple and self.order is not None and division.batch_size > 0 and not self.settings.code and not self.is_indivisible
         last_step = self.run_batching.last_step if self.run_batching and self.last_step else self.last_step

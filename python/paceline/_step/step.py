@@ -171,10 +171,15 @@ class Step:
             self._gradients.weight = weight if self._pass.weight else 0.0
 
     def accumulate(self, factor: float) -> None:
-        """Multiplies the gradient of this pass. Workers have different numbers of passes, so they exchange only after the last one."""
+        """Multiplies the gradient of this pass. Each exchange of the turn has the weight of all its passes."""
         self._gradients.factor *= factor
         self._gradients.weight = self.turn.weight
-        self.defer_exchange(0 if self.ends_window else sys.maxsize)
+
+    def drop_padding(self) -> None:
+        """Leaves out the dummies between the present pass and the turn's last one."""
+        passes = self.turn.passes
+        first = next(number for number, one in enumerate(passes, 1) if one is self._pass)
+        passes[first:-1] = [one for one in passes[first:-1] if one.weight]
 
     def should_step(self) -> bool:
         """Says whether an update would count now. A script that leaves out a held update has done as well as one that calls it."""
