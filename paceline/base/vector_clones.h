@@ -13,9 +13,9 @@
 #define PACELINE_SANITIZED
 #endif
 
-// Without optimisation, Clang 15 does not emit the inline functions that a clone calls.
+// Clang 15 does not emit all inline functions that a clone calls.
 #if defined(__x86_64__) && defined(__gnu_linux__) && !defined(PACELINE_SANITIZED) && \
-    defined(__OPTIMIZE__)
+    (!defined(__clang__) || __clang_major__ > 15)
 #define PACELINE_VECTOR_CLONES __attribute__((target_clones("avx512f", "avx2", "default")))
 #else
 #define PACELINE_VECTOR_CLONES
