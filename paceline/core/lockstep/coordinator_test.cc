@@ -179,6 +179,15 @@ TEST(DriftCheck, UntrustedWorkersCannotOutvoteATrustedOne) {
   EXPECT_EQ(verdict.drift.size(), 2U);
 }
 
+TEST(DriftCheck, FindsScriptsThatScaleTheMeanDifferently) {
+  DriftCheck check;
+  const auto differs = [&](double norm) {
+    return check.compare({{{0}, {.norm = 1}}, {{1}, {.norm = norm}}}).has_own_gradients;
+  };
+  for (const double norm : {1.5, 0.9, 1.01, 0.0, 1e4}) EXPECT_FALSE(differs(norm)) << norm;
+  EXPECT_TRUE(differs(1.1));
+}
+
 TEST(Members, ProbeOneLinkAtATimeButLetNoWorkerWaitForLong) {
   std::vector<Machine> machines;
   for (std::uint32_t i = 0; i < 4; ++i) {

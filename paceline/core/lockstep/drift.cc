@@ -11,6 +11,8 @@ constexpr double kFarMore = 10;
 constexpr double kFarMove = 0.1;  // relative to the weights
 constexpr double kBfloat16Rounding = 1.0 / 256;
 constexpr double kIntervalOverRepair = 50;  // Repairs take 2 % of the time.
+constexpr double kUnequalNorms = 1.02;      // Clipping in bfloat16 explains less.
+constexpr std::uint64_t kUnequalSteps = 3;  // One such step may be the fault of a machine.
 
 // Both 16-bit types leave the last 13 bits of a float empty.
 bool differ_in_16_bits(const std::vector<float>& sample, const std::vector<float>& reference) {
@@ -52,6 +54,17 @@ std::optional<WorkerId> far_above(const std::map<WorkerId, double>& values, doub
   return std::nullopt;
 }
 
+bool have_unequal_norms(const std::map<WorkerId, DriftCheck::Evidence>& workers) {
+  double least = HUGE_VAL;
+  double most = 0;
+  for (const auto& [worker, evidence] : workers) {
+    if (!evidence.is_trusted || !std::isnormal(evidence.norm)) continue;
+    least = std::min(least, evidence.norm);
+    most = std::max(most, evidence.norm);
+  }
+  return most > kUnequalNorms * least;
+}
+
 }  // namespace
 
 // A drift of the size of one rounding would be back after a few steps.
@@ -70,6 +83,8 @@ DriftCheck::Verdict DriftCheck::compare(const std::map<WorkerId, Evidence>& work
   Verdict verdict{.spoiled = far_above(norms, 0, workers)};
   if (!verdict.spoiled) verdict.spoiled = far_above(moves, kFarMove, workers);
   if (verdict.spoiled) moves.erase(*verdict.spoiled);
+  if (!verdict.spoiled && have_unequal_norms(workers))
+    verdict.has_own_gradients = ++unequal_steps_ >= kUnequalSteps;
 
   // The reference is the sample that most others are close to. In a tie the lowest rank wins.
   const std::vector<float>* reference = nullptr;

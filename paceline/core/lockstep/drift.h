@@ -1,5 +1,6 @@
 #pragma once
 
+#include <cstdint>
 #include <map>
 #include <optional>
 #include <vector>
@@ -33,12 +34,15 @@ class DriftCheck {
     // The worker whose weights are garbage. Of two workers, it is the one that has moved far more.
     std::optional<WorkerId> spoiled = {};
     std::map<WorkerId, Drift> drift = {};  // Only notable drift.
+    // In several steps the scripts have turned the same mean into different gradients.
+    bool has_own_gradients = false;
   };
 
   Verdict compare(const std::map<WorkerId, Evidence>& workers);
 
  private:
   std::vector<float> agreed_;  // The majority's last sample.
+  std::uint64_t unequal_steps_ = 0;
 };
 
 }  // namespace paceline::core::lockstep

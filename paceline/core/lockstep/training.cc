@@ -383,6 +383,23 @@ void Training::discard_replica(WorkerId worker, const Error& why) {
   wind_down(StopMode::Cancel);
 }
 
+// Whole micro-batches would not help a script that divides by its own count of tokens.
+void Training::keep_steps_whole() {
+  using enum protocol::Finding::Effect;
+  findings_.take({Difference, "own_gradients",
+                  "the script changes its gradients after backward(), and the workers' optimizers "
+                  "have got different ones. Scale the loss instead"});
+  if (situation_.must_split || plan_.shares.empty()) return;
+  const WorkerId first = plan_.shares.begin()->first;
+  take(first, {Multiple, "own_gradients", "each step stays whole from now on", script_.units});
+  for (const auto& [worker, share] : plan_.shares) {
+    Presence* const presence = members_.find(worker);
+    if (worker == first || presence == nullptr) continue;
+    presence->worsen(Health::Drifted);
+    copies_.distrust(worker);
+  }
+}
+
 // The barrier copies a good replica to each worker that is marked here.
 void Training::repair(const DriftCheck::Verdict& verdict) {
   if (verdict.spoiled) {
@@ -394,6 +411,7 @@ void Training::repair(const DriftCheck::Verdict& verdict) {
       presence->worsen(Health::Spoiled);
     rounds_.drop(*verdict.spoiled);
   }
+  if (verdict.has_own_gradients) keep_steps_whole();
   double price = 0;  // The slow link may be that of the source.
   for (const auto& [worker, share] : plan_.shares)
     price =

@@ -127,6 +127,7 @@ class Training {
   void adopt(Plan plan, std::span<const Candidate> candidates);
   void learn(const Rounds::Closed& closed);
   void measure_speedup();
+  void keep_steps_whole();
   void repair(const DriftCheck::Verdict& verdict);
   void discard_replica(WorkerId worker, const Error& why);
   void obey_guard();
