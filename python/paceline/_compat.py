@@ -19,6 +19,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, TypeVar
 
 import torch
+from torch.utils._python_dispatch import TorchDispatchMode
 from torch.utils.data import DataLoader
 
 from paceline import _patches
@@ -84,6 +85,54 @@ def after_backward(callback: Callable[[], None]) -> None:
     torch.autograd.Variable._execution_engine.queue_callback(at_end)
 
 
+@contextlib.contextmanager
+def before_accumulation(parameter: torch.Tensor, hook: Callable[[torch.Tensor], torch.Tensor]) -> Iterator[None]:
+    """Passes each gradient through `hook` on its way into `.grad`. A tensor's own hook would also change the results of `autograd.grad`."""
+    hooked: Any = None
+
+    def hook_node(_: object) -> None:
+        nonlocal hooked
+        if (node := torch._C._current_autograd_node()) is not hooked:  # A parameter gets another node when it moves to a device.
+            last.close()
+            hooked = node
+            last.enter_context(hooked.register_prehook(lambda gradients: None if gradients[0] is None else (hook(gradients[0]),)))
+
+    with contextlib.ExitStack() as last, parameter.register_hook(hook_node):
+        yield
+
+
+class OperatorMode(TorchDispatchMode):
+    """A dispatch mode that gets the arguments of each operator by name. Operators such as `flex_attention` pass through."""
+
+    supports_higher_order_operators = True
+
+    def __init__(self) -> None:
+        super().__init__()  # type: ignore[no-untyped-call, unused-ignore]
+        for operator in torch._ops._higher_order_ops.values():  # Older versions do not know the flag above.
+            with contextlib.suppress(RuntimeError, AssertionError):  # The operator knows this class already.
+                operator.py_impl(type(self))(lambda _, *args, usual=operator, **kwargs: usual(*args, **kwargs))
+
+    @classmethod
+    def is_infra_mode(cls) -> bool:
+        """Otherwise torch.compile would never compile a function that it has met under this mode."""
+        return True
+
+    def call(self, name: str, arguments: dict[str, Any], run: Callable[..., Any]) -> Any:
+        """Returns the operator's result. `run` computes it, and takes new values for those arguments that the caller has given."""
+        raise NotImplementedError
+
+    def __torch_dispatch__(self, operator: Any, _: Any, args: Any = (), kwargs: Any = None) -> Any:
+        kwargs = kwargs or {}
+        if not isinstance(operator, torch._ops.OpOverload):
+            return operator(*args, **kwargs)
+        defaults = {argument.name: argument.default_value for argument in operator._schema.arguments}
+
+        def run(**new: Any) -> Any:
+            return operator(*map(new.get, defaults, args), **{name: new.get(name, value) for name, value in kwargs.items()})
+
+        return self.call(operator._schema.name.removeprefix("aten::"), defaults | dict(zip(defaults, args)) | kwargs, run)
+
+
 def is_in_backward() -> bool:
     return bool(torch._C._current_graph_task_id() != -1)
 
@@ -113,6 +162,9 @@ def constant_of(node: Any) -> Any:
     name = "other" if second is None else "self" if first is None and node.name() == "MulBackward0" else None
     is_packed = getattr(getattr(node, f"_raw_saved_{name}", None), "unpack_hook", None)
     constant = None if is_packed else getattr(node, f"_saved_{name}", None)
+    if torch.is_tensor(constant) and constant.is_cpu:
+        with torch._C._DisableTorchDispatch():  # A dispatch mode cannot pass on a tensor that wraps a Python number.
+            constant = constant.item() if constant.numel() == 1 else None
     return None if isinstance(constant, complex) or (torch.is_tensor(constant) and constant.is_complex()) else constant
 
 

@@ -68,19 +68,15 @@ FILES = Patch("python", "os", "rename replace link remove unlink", "Another work
 TORCHRUN = Patch("python", "os.environ", "__getitem__", "Scripts for torchrun need RANK, but frameworks must not see it.")
 RENDEZVOUS = Patch("torch", "the rendezvous handlers", "env tcp file", "The workers would compete for the script's port or file.")
 DDP = Patch("torch", "DistributedDataParallel", "forward", "Its reducer would overwrite the run's mean gradient.")
-LOSSES = Patch("torch", "torch._C._nn", "cross_entropy_loss nll_loss_nd", "A part of a batch weighs as much as its labels.")
+LOSSES = Patch(
+    "torch", "torch._C._nn", "cross_entropy_loss nll_loss_nd", "A part weighs as much as its labels. A mode would slow each operator."
+)
 BACKWARD = Patch("torch", "torch.autograd", "backward", "No hook shows the loss before its backward pass.")
 HUB = Patch("transformers", "Hugging Face's base classes", "save_pretrained push_to_hub", "Only the main worker writes and publishes.")
 
 # ---- during the check of slicing ----
 
-DRAWS = Patch(
-    "torch",
-    "torch, Tensor and torch.nn.functional",
-    "dropout dropout1d dropout2d dropout3d alpha_dropout feature_alpha_dropout scaled_dot_product_attention batch_norm "
-    "rand rand_like randn randn_like randint randint_like randperm bernoulli normal normal_ uniform_ bernoulli_",
-    "During the check of slicing, a sample must give the same gradient in any batch.",
-)
+BATCH_NORM = Patch("torch", "torch", "batch_norm", "The check needs fixed statistics, and a dispatch mode cannot change the derivative.")
 
 # ---- on the objects that train ----
 

@@ -92,6 +92,37 @@ def test_a_loss_that_changes_after_the_check_is_checked_again(tmp_path):
     assert {"loss_changed", "sliced_loss"} <= {reason["kind"] for reason in summary["unchecked"] + summary["differences"]}
 
 
+TOKENS = """
+import torch, paceline
+
+torch.manual_seed(0)
+loader = torch.utils.data.DataLoader(torch.randn(640, 4), batch_size=8)
+model, tokens = torch.nn.Linear(4, 4), 0
+optimizer = torch.optim.SGD(model.parameters(), lr=0.01)
+paceline.prepare(model, optimizer, loader, gradient_accumulation_steps=2, keeps_count=False)
+for x in loader:
+    (model(x) - x.square())[x > 0].square().sum().backward()
+    tokens += (x > 0).sum()
+    if paceline.should_step():
+        for parameter in model.parameters():
+            parameter.grad /= tokens if paceline.steps() >= FIRST else 32
+        optimizer.step()
+        optimizer.zero_grad()
+        tokens = 0
+"""
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("first", [0, 8])
+def test_steps_stay_whole_if_the_script_divides_by_its_own_tokens(tmp_path, first):
+    script = TOKENS.replace("FIRST", str(first))
+    _, summary, weights = run(tmp_path, script, "-n", 2, "--step-floor-ms", "40,60", engine=["--local-steps", 1])
+    if first:  # The check has passed, so only the norms show it.
+        assert "own_gradients" in [difference["kind"] for difference in summary["differences"]] and sum(summary["steps"]) < 60
+    else:
+        torch.testing.assert_close(weights, dict(runpy.run_path(str(tmp_path / "train.py"))["model"].state_dict()))
+
+
 WHOLE = """
 import os, signal, torch, paceline
 

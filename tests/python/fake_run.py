@@ -23,7 +23,8 @@ class FakeRun:
     With `checks`, the other workers check the slicing before they join.
     """
 
-    def __init__(self, shares, aborts=(), replays=(), checks=False):
+    def __init__(self, shares, aborts=(), replays=(), checks=False, exact=False):
+        self.exact = exact
         self.checks, self.rule = checks, PartRule()
         self.shares, self.aborts, self.replays, self.repeated = shares, dict(aborts), dict(replays), set()
         self.findings = {}
@@ -37,7 +38,7 @@ class FakeRun:
         def work(rank):
             with self.baton:
                 try:
-                    results[rank] = script(Session(Settings(rank=rank), lambda *arguments: FakeBackend(self, *arguments)))
+                    results[rank] = script(Session(Settings(rank=rank, exact=self.exact), lambda *arguments: FakeBackend(self, *arguments)))
                 except BaseException as error:
                     self.errors.append(error)
                 self.baton.notify_all()

@@ -102,7 +102,7 @@ def test_shared_micro_batches_stay_whole(shares):
 def test_terms_with_other_denominators_show_without_a_check(other):
     run = FakeRun(lambda _: [5, 3])
     run.train(lambda session: train(session, lambda model, x, y: cross_entropy(out := model(x), y, W + 1) + other(out, y)), 2)
-    assert "paceline.weight" in run.findings[WHOLE] and differences(run) == {"sliced_loss"}
+    assert {WHOLE, (Effect.NOTE, "weight")} <= run.findings.keys() and differences(run) == {"sliced_loss"}
 
 
 def test_the_scripts_own_weight_wins(monkeypatch):
@@ -113,6 +113,14 @@ def test_the_scripts_own_weight_wins(monkeypatch):
         return weighted(model, x, y) * (W + 1)[y].mean()
 
     assert run_of(loss=loss)[1]
+    run, _ = run_of(loss=lambda model, x, y: loss(model, x, y).square())
+    assert WHOLE in run.findings and not any("paceline.weight" in text for text in run.findings.values())
+
+
+@pytest.mark.parametrize(("factor", "verdict"), [(1e-3, Verdict.CLOSE), (1, Verdict.DIFFERS)])
+def test_a_small_term_beside_ignored_labels_is_sliced(factor, verdict):
+    run, _ = run_of(loss=lambda model, x, y: cross_entropy(out := model(x), y, ignore_index=0) + factor * out.mean(0).square().sum())
+    assert run.rule.verdict == verdict and (WHOLE in run.findings) == (verdict is Verdict.DIFFERS)
 
 
 @pytest.mark.full

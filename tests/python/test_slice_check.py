@@ -64,6 +64,14 @@ class Adapter(nn.Linear):
         return x + self.change
 
 
+class Recurrent(nn.LSTM):
+    def __init__(self):
+        super().__init__(16, 16, 2, dropout=0.5)
+
+    def forward(self, x):
+        return super().forward(x[None])[0][0]
+
+
 def mean(model, x):
     return F.mse_loss(model(x), x)
 
@@ -89,7 +97,25 @@ def diffusion(model, x):
     return F.mse_loss(model(x + noise * time + x[torch.randperm(len(x))]), noise)
 
 
-def train(session, loss=mean, layer=nn.Tanh, data=None, accumulation=1, is_hidden=False, processes=0, **options):
+def plain(loss, model):
+    loss.backward()
+
+
+def by_hand(loss, model):
+    for parameter, gradient in zip(model.parameters(), torch.autograd.grad(loss / 100, model.parameters())):
+        parameter.grad = gradient
+
+
+def inner_gradient(model, x):
+    (inner,) = torch.autograd.grad(penalty(model), model[2].bias, create_graph=True)
+    return total(model, x + inner)
+
+
+def balanced(model, x):
+    return 1e-4 * model(x).std(0).sum() + mean(model, x)
+
+
+def train(session, loss=mean, layer=nn.Tanh, data=None, accumulation=1, is_hidden=False, processes=0, backward=None, **options):
     torch.manual_seed(1)
     model = nn.Sequential(nn.Linear(8, 16), layer(), nn.Linear(16, 8))
     optimizer = torch.optim.SGD(model.parameters(), 0.01, momentum=0.9)
@@ -103,7 +129,7 @@ def train(session, loss=mean, layer=nn.Tanh, data=None, accumulation=1, is_hidde
         for (x,) in loader:
             count += 1
             optimizer.param_groups[0]["lr"] = 0.01 / count
-            loss(model, x).backward()
+            (backward or plain)(loss(model, x), model)
             if count % accumulation == 0:
                 nn.utils.clip_grad_norm_(model.parameters(), 5)
                 optimizer.step()
@@ -111,8 +137,8 @@ def train(session, loss=mean, layer=nn.Tanh, data=None, accumulation=1, is_hidde
     return nn.utils.parameters_to_vector(model.parameters())
 
 
-def check(**script):
-    run = FakeRun(lambda step: [16] if step < 3 else [10, 6], checks=True)
+def check(exact=False, **script):
+    run = FakeRun(lambda step: [16] if step < 3 else [10, 6], checks=True, exact=exact)
     return run, run.train(lambda session: train(session, **script), 2)
 
 
@@ -130,13 +156,16 @@ def attention():
         ({"layer": noisy, "data": Augmented(X)}, Verdict.MEAN),
         ({"data": Augmented(X), "processes": 1}, Verdict.MEAN),
         ({"layer": attention, "loss": lambda model, x: checkpoint(mean, model, x, use_reentrant=False)}, Verdict.MEAN),
+        ({"layer": Recurrent}, Verdict.MEAN),
         ({"loss": diffusion}, Verdict.MEAN),
         ({"loss": lambda model, x: torch.autocast("cpu")(mean)(model, x)}, Verdict.MEAN),
         ({"layer": lambda: nn.utils.parametrizations.spectral_norm(nn.Linear(16, 16))}, Verdict.MEAN),
         ({"loss": lambda model, x: mean(model, x) + model(x).sum() * (1e-6 / len(x)) + 0 * model(x).sum()}, Verdict.MEAN),
         ({"loss": lambda model, x: mean(model, x) + model(x).softmax(1).mean()}, Verdict.MEAN),
         ({"loss": masked}, Verdict.DIFFERS),
-        ({"loss": lambda model, x: 1e-6 * model(x).std(0).sum() + mean(model, x)}, Verdict.DIFFERS),
+        ({"loss": balanced}, Verdict.CLOSE),
+        ({"loss": balanced, "exact": True}, Verdict.DIFFERS),
+        ({"loss": lambda model, x: 1e6 * mean(model, x), "backward": by_hand}, Verdict.DIFFERS),  # Each worker would clip its own.
         ({"loss": lambda model, x: total(model, x) + 1e-6 * penalty(model)}, Verdict.DIFFERS),
         ({"loss": lambda model, x: mean(model, x) + model[1].change.var(0).sum(), "layer": Adapter}, Verdict.DIFFERS),
         ({"layer": Count}, Verdict.DIFFERS),
@@ -148,17 +177,19 @@ def attention():
     ],
 )
 def test_the_verdict(script, verdict):
-    usual = torch.randn
+    usual = torch.batch_norm
     run, _ = check(**script)
     assert run.rule.verdict == verdict
     assert ((Effect.MULTIPLE, "sliced_loss") in run.findings) == (verdict is Verdict.DIFFERS)
-    assert torch.randn is usual
+    assert torch.batch_norm is usual
 
 
 @pytest.mark.parametrize(
     "script",
     [
         {"loss": total},
+        {"loss": total, "backward": by_hand},
+        {"loss": inner_gradient},
         {"loss": lambda model, x: total(model, x) / 50, "accumulation": 2},
         {"loss": total, "loss_reduction": "sum"},
         {"layer": lambda: Scale(is_once=True)},
@@ -178,7 +209,48 @@ def test_a_checked_run_trains_as_alone_and_shifts_no_counter(script):
 
 def test_state_that_does_not_travel_is_unchecked():
     run, _ = check(layer=Centre)
-    assert "Centre.centre" in run.findings[Effect.DIFFERENCE, "unchecked"]
+    assert "Centre.centre" in run.findings[Effect.UNCHECKED, "slicing"]
+
+
+@pytest.mark.parametrize("accumulation", [1, 2])
+@pytest.mark.parametrize("divides", [False, True])
+def test_a_division_after_backward_shows_despite_clipping_and_a_scaler(accumulation, divides):
+    def script(session):
+        model, loader, scaler, tokens = nn.Linear(8, 8), DataLoader(X[:64].repeat(2, 1), 16), torch.amp.GradScaler("cpu"), 0
+        session.add(model, optimizer := torch.optim.SGD(model.parameters(), 0.01), scaler)
+        LoaderLoop(session, loader, accumulation)
+        for count, x in enumerate(loader, 1):
+            tokens += len(x)
+            scaler.scale(total(model, x)).backward()
+            if count % accumulation == 0:
+                scaler.unscale_(optimizer)
+                for parameter in model.parameters():
+                    parameter.grad /= tokens if divides else 16
+                nn.utils.clip_grad_norm_(model.parameters(), 0.01)
+                scaler.step(optimizer)
+                scaler.update()
+                optimizer.zero_grad()
+                tokens = 0
+
+    run = FakeRun(lambda step: [16] if step < 3 else [10, 6], checks=True)
+    run.train(script, 2)
+    assert run.rule.verdict == (Verdict.DIFFERS if divides else Verdict.SUM)
+    assert ("after backward()" in run.findings.get((Effect.MULTIPLE, "sliced_loss"), "")) == divides
+
+
+def test_clipping_inside_a_window_is_unchecked():
+    run, _ = check(accumulation=2, backward=lambda loss, model: (loss.backward(), nn.utils.clip_grad_norm_(model.parameters(), 0.1)))
+    assert (Effect.UNCHECKED, "early_clipping") in run.findings
+
+
+@pytest.mark.parametrize("keeps", [False, True])
+def test_a_draw_that_the_script_keeps_is_unchecked(keeps):
+    def loss(model, x):
+        if not (keeps and hasattr(model, "projection")):
+            model.projection = torch.randn(8, 8) / 3
+        return mean(model, torch.stack([row + torch.rand(8) for row in x]) @ model.projection)
+
+    assert ((Effect.UNCHECKED, "kept_draws") in check(loss=loss)[0].findings) == keeps
 
 
 def test_the_user_may_slice_all_the_same():

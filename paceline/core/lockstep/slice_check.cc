@@ -48,6 +48,7 @@ void SliceCheck::take(WorkerId worker, const protocol::Finding& finding) {
   if (was_asked)
     members_.find(worker)->keeps_pace =
         open_ && !open_->trained && script_.checked_batch == script_.units;
+  if (verdict == Close) is_wanted_ = true;  // The error may grow, as under a warm-up.
   judge(verdict, finding.text);
 }
 
@@ -70,6 +71,8 @@ void SliceCheck::note_slicing() {
 void SliceCheck::report_doubt() {
   const SplitStats& split = *stats_.split;
   if (!split.has_sliced || split.doubt.empty()) return;
+  if (split.rule.verdict == protocol::Verdict::Close)
+    return findings_.add({"small_error", split.doubt});
   const bool differs = split.rule.verdict == protocol::Verdict::Differs;
   if (differs) return findings_.add({"sliced_loss", split.doubt});
   findings_.take({protocol::Finding::Effect::Unchecked, "slicing", split.doubt});

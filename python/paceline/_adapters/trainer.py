@@ -7,7 +7,7 @@ import functools
 import os
 import sys
 from collections.abc import Callable, Iterator, Mapping
-from typing import Any
+from typing import Any, SupportsFloat
 
 import torch
 import transformers
@@ -18,7 +18,7 @@ from transformers.trainer_utils import TrainOutput, get_last_checkpoint
 
 from paceline import _compat
 from paceline._adapters.feeder import LATE_VALIDATION, Feeder, Work, next_multiple, start_lazily
-from paceline._base import environment, versions
+from paceline._base import environment, transfers, versions
 from paceline._base.backend import Effect
 from paceline._base.environment import Settings
 from paceline._data.order import can_share, length_of
@@ -115,9 +115,10 @@ class _Loss:
     def reset(self) -> None:
         self._means = {"loss": _Mean(), "train_loss": _Mean()}
         self._factor = 1.0
-        self._sum = 0.0  # Loss of the open step, as far as it is known.
+        self._own: float | torch.Tensor = 0.0  # This worker's loss in the open step, on the device.
+        self._sum: SupportsFloat = 0.0  # The same on its way to the host, and then the mean of all workers.
         self._rate: object = None  # Learning rate of the open step.
-        self._shared: torch.Tensor | None = None  # Slot for the loss, which travels with the gradient.
+        self._is_shared = False  # Whether the loss travels with the gradient of the open pass.
         self._count: torch.Tensor | None = None  # Count of tokens that the open pass's loss has got.
         self._shares = 0.0
 
@@ -128,15 +129,13 @@ class _Loss:
         whether the loss divides by that count, by the accumulation steps or by nothing.
         """
         trainer, session, assignment = self._trainer, self._session, work.turn.assignment
-        self._factor, self._shared = work.factor(number), None
-        self._sum = self._sum if number else 0.0
+        self._factor, self._own = work.factor(number), self._own if number else 0.0
+        self._is_shared = work.passes[number].exchanges and bool(assignment and assignment.exchange)
         self._rate = session.components.optimizers[0].param_groups[0].get("lr")
         session.begin_pass(work.passes[number])
         if work.passes[number].exchanges:
             is_token_mean = items is not None and getattr(trainer, "loss_is_scaled_for_ga", None) is not False
-            session.weigh(float(items.sum()) if is_token_mean and items is not None else sum(work.shares))
-            if assignment and assignment.exchange:
-                self._shared = session.gradients.spare_number()
+            session.weigh(items.sum() if is_token_mean and items is not None else sum(work.shares))
         trainer.current_gradient_accumulation_steps = work.window
         self._count, self._shares = None if items is None else items.clamp(min=1) * (self._factor or 1.0), sum(work.shares)
         has_usual_loss = type(trainer).compute_loss is Trainer.compute_loss and torch.is_tensor(work.batches[number].get("labels"))
@@ -148,25 +147,26 @@ class _Loss:
             self._session.losses.count_labels(by_adapter=False)
             self._session.weigh(self._shares)
         if self._factor:
-            self._sum += loss.item() * self._factor
-        if self._shared is not None:
-            self._shared.fill_(self._sum)
+            self._own = self._own + loss.detach().float() * self._factor
+        gradients, self._sum = self._session.gradients, transfers.number(self._own)
+        if self._is_shared:
+            gradients.vote, gradients.spare_number = None, self._sum
         usual(loss * self._factor, **options)
-        if self._shared is not None and not self._session.gradients.is_void:
-            self._sum = self._shared.item()
+        if self._is_shared:
+            self._sum = gradients.spare_number
 
     def end_step(self, work: Work) -> None:
         """Records the loss of a step, unless this worker has had only a dummy. Under a code the last partition brings it."""
-        if not work.turn.counts or (self._shared is None and not any(work.shares)):
+        if not work.turn.counts or not (self._is_shared or any(work.shares)):
             return
-        recorder = self._session.recorder
+        recorder, loss = self._session.recorder, float(self._sum)
         samples = sum(map(self._session.setup.division.samples_of, work.passes))
-        recorder.log(telemetry.usable({"loss": self._sum, "learning_rate": self._rate}), samples)
+        recorder.log(telemetry.usable({"loss": loss, "learning_rate": self._rate}), samples)
         if self._session.gradients.is_void:
             return
-        if abs(self._sum) < float("inf") or not self._trainer.args.logging_nan_inf_filter:
+        if abs(loss) < float("inf") or not self._trainer.args.logging_nan_inf_filter:
             for mean in self._means.values():
-                mean.total += self._sum
+                mean.total += loss
                 mean.count += 1
 
     def log(self, usual: Callable[..., None], logs: dict[str, float], *args: Any, **kwargs: Any) -> None:

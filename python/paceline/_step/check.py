@@ -12,7 +12,7 @@ from typing import Any
 import numpy
 import torch
 
-from paceline import _compat
+from paceline import _compat, _patches
 from paceline._base.backend import Backend, Effect, PartRule, Verdict
 from paceline._data.division import Pass
 from paceline._data.draws import SEED, fixed_draws
@@ -23,17 +23,20 @@ from paceline._state.tensors import sample_of
 from paceline._step.cursor import CHECK_TURNS
 from paceline._step.gradients import GradientAverager
 from paceline._step.graphs import Term, terms_of
+from paceline._step.probe import GradientProbe
 from paceline._step.setup import Setup
 from paceline._step.step import Step
 from paceline._step.watcher import Watcher
 
 _COLUMNS = 61  # Numbers in the sketch of a tensor.
 _FLOAT32, _TF32, _HALF = 1e-3, 1e-2, 5e-2  # Relative errors that rounding explains.
+_SMALL_ERROR = 1e-2  # Largest relative error of the gradient with which the run still slices.
 _BUFFERS = -1  # Key of the buffers, beside the numbers of the backward passes.
 _UNSHARED = -2  # Key of the changes that no exchange averages: those of integer buffers, and those after the last backward pass.
 _MOST_TERMS = 6  # Each one costs a backward pass.
 _TERM_FLOOR = 0.2  # Least size of a term without its factor, as a share of the loss's gradient.
 _NUDGE = 0.02  # Upper bound for the values that replace a matrix of zeros.
+UNEVEN = "the run cannot combine the parts of a batch for this loss, which has class weights or ignored labels"
 
 _Key = int | tuple[int, ...]  # A term has a tuple.
 
@@ -42,10 +45,12 @@ _Key = int | tuple[int, ...]  # A term has a tuple.
 class _Reading:
     """What one pass has shown."""
 
+    probe: GradientProbe
     sketches: dict[_Key, torch.Tensor] = dataclasses.field(default_factory=dict)
     weights: dict[_Key, float] = dataclasses.field(default_factory=dict)  # Weights that an exchange would give them.
     factors: dict[_Key, float] = dataclasses.field(default_factory=dict)  # Factors that the sketches of the terms lack.
     generators: str = ""  # States after the pass. They differ if the script draws for each sample.
+    draws: int = 0  # Draws that have got fixed values.
 
     def has_term(self, key: _Key) -> bool:
         return key in self.factors and key in self.sketches and bool(self.sketches[key].isfinite().all())
@@ -60,7 +65,7 @@ class SliceCheck(Watcher):
     """Runs the loop's body on one batch and on two parts of it, in turns that change nothing, and reports a `Verdict`.
 
     A script may initialise buffers from its first batch, so the later turns begin with the buffers that the first one has left.
-    Only if the parts do not add up, or change buffers, does a fourth turn repeat the whole batch. That tells noise from a wrong loss.
+    Only if the parts differ from the whole, or change buffers, does a fourth turn repeat the whole batch. That tells noise from a fault.
     Matrices of zeros hide what comes after them, so they get small values. Small terms of a loss get their own backward passes.
     """
 
@@ -68,8 +73,7 @@ class SliceCheck(Watcher):
         self._setup, self._backend, self._replica, self._gradients = setup, backend, replica, gradients
         self._passes: list[Pass] = []  # The measured pass of each turn. Empty unless a check is open.
         self._readings: list[_Reading] = []
-        self._reading = _Reading()  # of the present turn
-        self._term: _Key | None = None  # Key of the running backward pass, if it is that of a term.
+        self._probing = contextlib.ExitStack()  # It lasts for a turn, because the optimizer may step in a later pass.
         self._on_norm = on_norm
         self._buffers: list[torch.Tensor] = []  # Values after the first turn.
         self._exchanged: list[torch.Tensor] = []  # Values at the last backward pass.
@@ -77,6 +81,8 @@ class SliceCheck(Watcher):
         self._state: dict[tuple[torch.nn.Module, str], torch.Tensor] = {}  # Samples of what a forward pass must not change.
         self._zeros: list[torch.Tensor] = []
         self._doubt = ""
+        self.is_inexact = False  # Whether the weigher knows that the parts cannot add up, whatever this batch shows.
+        self.advise: Callable[[], None] = lambda: None  # Tells the user how the parts may add up.
         self._reader: Reader | None = None
         self._open: contextlib.ExitStack | None = None
         self._tolerance = _FLOAT32 if all(each.type == "cpu" for each in replica.model.devices()) else _TF32
@@ -87,6 +93,12 @@ class SliceCheck(Watcher):
     def passes(self) -> list[Pass]:
         """The measured passes from the present turn on."""
         return self._passes[len(self._readings) :]
+
+    @property
+    def accepts_small_error(self) -> bool:
+        """Whether the run prefers a small error to whole batches. If each worker can get a micro-batch, whole ones leave nobody idle."""
+        settings, division = self._setup.settings, self._setup.division
+        return not settings.exact and (division.keeps_passes or division.accumulation < max(2, settings.size))
 
     def begin(self, rule: PartRule, batch: Any) -> None:
         """The sizes of the parts have no common divisor if possible. Otherwise their labels could be in proportion by chance."""
@@ -103,6 +115,7 @@ class SliceCheck(Watcher):
 
     def cancel(self) -> None:
         self.end_pass()
+        self._probing.close()
         if self._reader:
             self._reader.end_epoch()
         self._passes, self._readings, self._buffers, self._reader = [], [], [], None
@@ -120,6 +133,9 @@ class SliceCheck(Watcher):
 
     def begin_pass(self, step: Step, one: Pass) -> None:
         if self.passes and one is self.passes[0]:
+            self._probing.close()
+            self._reading = _Reading(GradientProbe(self._replica.model.parameters, self._gradients.loss_scale))
+            self._reading.probe.attach(self._probing)
             self._open = contextlib.ExitStack()
             self._open.enter_context(self._without_noise())
             self._open.enter_context(self._measuring())
@@ -135,6 +151,13 @@ class SliceCheck(Watcher):
                 self._doubt = f"{what}. Make it a persistent buffer of a model that paceline.prepare() gets"
         self._measure_terms(terms_of(roots))
 
+    def after_update(self, step: Step) -> None:
+        if step.turn.is_check and self._gradients.backward_passes:
+            self._reading.probe.note_update()
+        elif self._open:  # The script sets its gradients by hand, and a real step would exchange them now.
+            for number, parameter in enumerate(self._replica.model.parameters):
+                self._note_gradient(0, number, parameter.grad, self._gradients.factor)
+
     def end_pass(self, step: Step | None = None) -> None:
         if self._open:
             self._open.close()
@@ -143,48 +166,75 @@ class SliceCheck(Watcher):
     def end_turn(self, step: Step) -> None:
         if not step.turn.is_check:
             return
+        self._probing.close()
         self._readings.append(self._reading)
-        if self.passes:
-            return
+        if not self.passes:
+            self._judge()
+
+    def keep_whole(self, found: str, positions: int, fix: str = "") -> None:
+        """Asks for parts that are multiples of `positions`, unless the user insists on slicing."""
+        if not (self._setup.split_batches or self._setup.settings.split_batches == "on"):
+            fix = fix or "Use gradient accumulation, or slice all the same with --split-batches on"
+            self._backend.report(Effect.MULTIPLE, "sliced_loss", f"{found}, so each batch stays whole. {fix}", positions)
+
+    def _judge(self) -> None:
         first, *parts = self._readings[:CHECK_TURNS]
         whole = self._readings[-1] if len(self._readings) > CHECK_TURNS else first
-        if not any(each.nan_to_num(0, 0, 0).any() for key, each in whole.sketches.items() if key not in (_BUFFERS, _UNSHARED)):
-            return self._give_up("the gradient of the first batch is zero or not finite")
-        verdict = self._compare(whole, parts)
-        changes_buffers = any(_BUFFERS in each.sketches for each in parts)
-        are_buffers_alike = self._adds_up(parts[0], parts[1:], _UNSHARED)
-        if whole is first and (verdict is Verdict.DIFFERS or changes_buffers or not are_buffers_alike):
-            self._passes.append(dataclasses.replace(self._passes[0]))
-        elif verdict is not Verdict.DIFFERS and are_buffers_alike and self._adds_up(whole, parts, _BUFFERS):
-            self._report(verdict, self._doubt)
-        elif any(each.generators != whole.generators for each in parts) or not self._repeats(first, whole):
+        if self.is_inexact and self._compare(whole, parts) is not Verdict.CLOSE:
+            self.keep_whole(UNEVEN, self._setup.division.batch_size)
+        if not any(sketch.nan_to_num(0, 0, 0).any() for key, sketch in whole.sketches.items() if key not in (_BUFFERS, _UNSHARED)):
+            return self._give_up("the gradient of the first batch is missing, zero or not finite")
+        verdict, division = self._compare(whole, parts), self._setup.division
+        is_scaled_alike = all(part.probe.agrees_with(whole.probe) for part in parts)
+        adds_up = verdict is not Verdict.DIFFERS and is_scaled_alike and not self._error(parts[0], parts[1:], _UNSHARED)
+        if whole is first and (not adds_up or any(_BUFFERS in part.sketches for part in parts) or self._has_extra_draws()):
+            return self._passes.append(dataclasses.replace(self._passes[0]))
+        if first.draws > whole.draws:
+            text = "the script may keep random numbers from its first batch, and the check of slicing has made them constant on a worker"
+            self._backend.report(Effect.UNCHECKED, "kept_draws", f"{text}. Draw them before the training loop")
+        if not is_scaled_alike and first.probe.agrees_with(whole.probe):  # Whole micro-batches would not help.
+            self._refuse("the script changes its gradients after backward() by what it has seen", division.units, "Scale the loss instead")
+        elif adds_up and not self._error(whole, parts, _BUFFERS):
+            self._accept(verdict, self._gradient_error(whole, parts))
+        elif not is_scaled_alike or any(part.generators != whole.generators for part in parts) or not self._repeats(first, whole):
             self._give_up("the script computes something else each time that it gets the same samples")
         elif verdict is Verdict.DIFFERS:
-            self._refuse(
-                "another gradient", "If the loss is a mean over n labels, call paceline.weight(n) before backward(). Otherwise use"
-            )
+            self._refuse("the parts of a batch give another gradient than the whole batch", division.batch_size)
+            self.advise()
         else:
-            self._refuse("other buffers", "Use")
+            self._refuse("the parts of a batch give other buffers than the whole batch", division.batch_size)
+
+    def _has_extra_draws(self) -> bool:
+        """Says whether the first turn has drawn more often than the parts explain. A script may draw once for each sample."""
+        whole, small, large = (reading.draws for reading in self._readings)
+        _, small_size, large_size = (len(one.indices) for one in self._passes)
+        return whole > large + (large - small) * small_size / max(1, large_size - small_size)
 
     @contextlib.contextmanager
     def _without_noise(self) -> Iterator[None]:
-        with Generators().preserved(), _compat.without_compiling(), fixed_draws(self._on_norm), contextlib.ExitStack() as undo:
+        with Generators().preserved(), _compat.without_compiling(), fixed_draws() as draws, contextlib.ExitStack() as undo:
             Generators().seed(SEED)
-            for layer in (each for module in self._replica.model.modules for each in module.modules()):
-                if isinstance(layer, torch.nn.RNNBase):
-                    undo.callback(setattr, layer, "dropout", layer.dropout)
-                    layer.dropout = 0.0
+            undo.callback(_patches.BATCH_NORM.wrap(torch, "batch_norm", self._batch_norm))
             generator = torch.Generator().manual_seed(SEED)
             for each in self._zeros:
                 nudge = (torch.rand(each.shape, generator=generator, device="cpu") * _NUDGE).to(each)
                 each.data.add_(nudge)
                 undo.callback(lambda each, nudge: each.data.sub_(nudge), each, nudge)
             yield
+        self._reading.draws = draws.count
+
+    def _batch_norm(self, usual: Callable[..., Any], inputs: torch.Tensor, weight: Any, bias: Any, *args: Any) -> Any:
+        mean, variance, is_training, *rest = args
+        if is_training and len(inputs) > 1:  # Weight standardisation has a batch of one.
+            self._on_norm()
+        if mean is None:
+            mean = (inputs if weight is None else weight).new_zeros(inputs.shape[1])
+            variance = mean + 1
+        return usual(inputs, weight, bias, mean, variance, False, *rest)
 
     @contextlib.contextmanager
     def _measuring(self) -> Iterator[None]:
-        model, reading = self._replica.model, _Reading()
-        self._reading = reading
+        model, reading = self._replica.model, self._reading
         if self._readings:
             _compat.copy_all(list(model.all_buffers().values()), self._buffers)
         before = self._exchanged = [each.clone() for each in model.buffers()]
@@ -192,7 +242,7 @@ class SliceCheck(Watcher):
         with torch.nn.modules.module.register_module_forward_pre_hook(self._on_forward), contextlib.ExitStack() as hooks:
             for number, each in enumerate(model.parameters):
                 if each.requires_grad:
-                    hooks.enter_context(each.register_hook(functools.partial(self._on_gradient, number)))
+                    hooks.enter_context(_compat.before_accumulation(each, functools.partial(self._on_gradient, number)))
             yield
         self._note_changes(_BUFFERS, before, model.buffers(), self._gradients.weight)
         if self._readings:
@@ -220,16 +270,18 @@ class SliceCheck(Watcher):
         for number, each in enumerate(terms):
             groups.setdefault(number if len(terms) <= _MOST_TERMS else each.factor, []).append(each)
         largest = max(groups.values(), key=lambda each: abs(each[0].factor), default=[])
-        parameters = [each for each in self._replica.model.parameters if each.requires_grad]
+        trained = {index: parameter for index, parameter in enumerate(self._replica.model.parameters) if parameter.requires_grad}
         for number, group in enumerate(list(groups.values())[:_MOST_TERMS]):
             if group is largest or not group[0].factor:
                 continue
-            key = self._term = self._gradients.backward_passes, len(terms), number
+            key = self._gradients.backward_passes, len(terms), number
             seeds = [self._gradients.loss_scale() / torch.tensor(math.prod(map(float, each.divisors), start=1.0)) for each in group]
             with contextlib.suppress(RuntimeError):  # Reentrant checkpointing allows no such pass.
-                torch.autograd.grad([each.edge for each in group], parameters, seeds, retain_graph=True, allow_unused=True)
-                self._reading.factors[key] = group[0].factor
-            self._term = None
+                found = torch.autograd.grad([term.edge for term in group], [*trained.values()], seeds, retain_graph=True, allow_unused=True)
+                for index, gradient in zip(trained, found):
+                    self._note_gradient(key, index, gradient, self._gradients.factor)
+                self._reading.factors[key] = group[0].factor / self._gradients.loss_scale()
+                del found  # The next term needs the memory.
 
     def _on_forward(self, layer: torch.nn.Module, _: object) -> None:
         if not self._readings:
@@ -239,34 +291,42 @@ class SliceCheck(Watcher):
             if each.dtype.itemsize < 4 or (not each.is_meta and torch.is_autocast_enabled(each.device.type)):
                 self._tolerance = _HALF
 
-    def _on_gradient(self, number: int, gradient: torch.Tensor | None) -> None:
-        reading, key = self._reading, self._term or self._gradients.backward_passes
+    def _on_gradient(self, number: int, gradient: torch.Tensor) -> torch.Tensor:
+        self._note_gradient(self._gradients.backward_passes, number, gradient)
+        return gradient
+
+    def _note_gradient(self, key: _Key, number: int, gradient: torch.Tensor | None, factor: float = 1.0) -> None:
+        reading = self._reading
         if key not in reading.sketches:
             reading.sketches[key] = torch.zeros(len(self._replica.model.parameters), _COLUMNS, dtype=torch.float64, device="cpu")
         if gradient is not None:
-            reading.sketches[key][number] += _sketch(gradient) / self._gradients.loss_scale()
+            reading.sketches[key][number] += _sketch(gradient) * factor / self._gradients.loss_scale()
         reading.weights[key] = self._gradients.weight
 
     def _compare(self, whole: _Reading, parts: Sequence[_Reading]) -> Verdict:
+        if not (error := self._gradient_error(whole, parts)):
+            return Verdict.DIFFERS if self.is_inexact else Verdict.MEAN
+        if self._setup.loss_reduction == "mean" and not self._gradient_error(whole, parts, is_sum=True):
+            return Verdict.SUM
+        return Verdict.CLOSE if error <= _SMALL_ERROR and self.accepts_small_error else Verdict.DIFFERS
+
+    def _gradient_error(self, whole: _Reading, parts: Sequence[_Reading], is_sum: bool = False) -> float:
         """A term's factor may follow the size of the batch, or a counter of the loop. So the term may add up with it or without it."""
         readings = whole, *parts
         passes = {key for each in readings for key in each.sketches if isinstance(key, int) and key >= 0}
         terms = [key for key in whole.factors if all(each.has_term(key) for each in readings)]
         scaled = [each.scaled(whole) for each in parts]
-        for verdict in (Verdict.MEAN, Verdict.SUM) if self._setup.loss_reduction == "mean" else (Verdict.MEAN,):
-            adds_up = functools.partial(self._adds_up, is_sum=verdict is Verdict.SUM)
-            if all(adds_up(whole, parts, key) or adds_up(whole, scaled, key) for key in (*passes, *terms)):
-                return verdict
-        return Verdict.DIFFERS
+        return max(self._error(whole, parts, key, is_sum) and self._error(whole, scaled, key, is_sum) for key in (0, *passes, *terms))
 
     def _repeats(self, first: _Reading, again: _Reading) -> bool:
         """A first pass that has changed buffers need not give the same gradient again."""
-        return _BUFFERS in first.sketches or self._compare(first, [again]) is not Verdict.DIFFERS
+        return _BUFFERS in first.sketches or not self._gradient_error(first, [again])
 
-    def _adds_up(self, whole: _Reading, parts: Sequence[_Reading], key: _Key, is_sum: bool = False) -> bool:
+    def _error(self, whole: _Reading, parts: Sequence[_Reading], key: _Key, is_sum: bool = False) -> float:
+        """Returns the relative error of the parts, or 0 if rounding explains it. That of a term is relative to the whole gradient."""
         parts = [each for each in parts if each.weights.get(key)]
         if not parts or key not in whole.sketches:
-            return not parts and (key == _BUFFERS or (key == _UNSHARED and key not in whole.sketches))
+            return 0.0 if not parts and (key == _BUFFERS or key not in whole.sketches) else math.inf
         total = sum(each.weights[key] for each in parts)
         terms = torch.stack([each.sketches[key] * (1 if is_sum else each.weights[key] / total) for each in parts])
         counts = whole.sketches[key].isfinite()
@@ -274,21 +334,26 @@ class SliceCheck(Watcher):
             counts &= terms.isfinite().all(0)
         error = (terms.sum(0) - whole.sketches[key])[counts].norm()
         size = terms.abs().sum(0)[counts].norm()
-        if isinstance(key, tuple) and key[0] in whole.sketches:  # The gradient of a term may be nothing but rounding errors.
-            size += _TERM_FLOOR * whole.sketches[key[0]].nan_to_num(0, 0, 0).norm()
-        return bool(counts.any() and error.isfinite() and error <= self._tolerance * size)
+        norm = whole.sketches.get(key[0] if isinstance(key, tuple) else key, whole.sketches[key]).nan_to_num(0, 0, 0).norm()
+        if isinstance(key, tuple):  # The gradient of a term may be nothing but rounding errors.
+            size += _TERM_FLOOR * norm
+        if not (counts.any() and error.isfinite()):
+            return math.inf
+        return 0.0 if error <= self._tolerance * size else float(error / norm) * abs(whole.factors.get(key, 1.0))
+
+    def _accept(self, verdict: Verdict, error: float) -> None:
+        if self._doubt:
+            self._backend.report(Effect.UNCHECKED, "slicing", self._doubt)
+        text = f"slicing has changed the gradient of a checked batch by {100 * error:.2g} %. With --exact, such batches stay whole"
+        self._report(verdict, text if verdict is Verdict.CLOSE else "")
 
     def _give_up(self, why: str) -> None:
         text = f"the run has not checked that the parts of a batch add up to the whole, because {why}"
         self._report(Verdict.UNDECIDED, f"{text}. With --split-batches off, each batch stays whole")
 
-    def _refuse(self, what: str, fix: str) -> None:
-        setup = self._setup
-        found = f"the parts of a batch give {what} than the whole batch"
-        if not (setup.split_batches or setup.settings.split_batches == "on"):
-            text = f"{found}, so each batch stays whole. {fix} gradient accumulation, or slice all the same with --split-batches on"
-            self._backend.report(Effect.MULTIPLE, "sliced_loss", text, setup.division.batch_size)
-        self._report(Verdict.DIFFERS, f"the run has sliced batches, but {found}. {fix} --split-batches off")
+    def _refuse(self, found: str, positions: int, fix: str = "") -> None:
+        self.keep_whole(found, positions, fix)
+        self._report(Verdict.DIFFERS, f"the run has sliced batches, but {found}. Use --split-batches off")
 
     def _report(self, verdict: Verdict, text: str) -> None:
         self.cancel()

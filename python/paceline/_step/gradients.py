@@ -8,10 +8,9 @@ import functools
 import math
 import threading
 from collections.abc import Callable, Sequence
-from typing import SupportsFloat
+from typing import Any, SupportsFloat
 
 import torch
-from torch.utils.hooks import RemovableHandle
 
 from paceline import _compat
 from paceline._base import transfers
@@ -56,6 +55,8 @@ class GradientAverager:
         Sum of the pieces, while the script computes its part in pieces.
     vote
         Source and reader of the header's last number.
+    spare_number
+        Number that the exchanges average instead of a vote. The step must then skip no pass.
     backward_passes
         Number of backward passes since `begin`.
     is_pending
@@ -83,8 +84,10 @@ class GradientAverager:
         self._scale: SupportsFloat = 1.0  # Loss scale of the open exchange.
         self.factor = self._pending_weight = 1.0
         self.vote: SkipVote | None = None
+        self.spare_number: SupportsFloat = 0.0
         self.deferred = self.backward_passes = 0
-        self.is_pending = self.is_void = False
+        self.is_pending = self.is_void = self._has_had_backward = False
+        self._pending_writes = math.inf  # Writes to the gradients at the end of a backward pass without an exchange.
         self.hooks = contextlib.ExitStack()
         for index, parameter in enumerate(model.parameters, model.buffer_count):
             self._hook(parameter, parameter.register_post_accumulate_grad_hook, functools.partial(self._on_gradient, index))
@@ -110,10 +113,25 @@ class GradientAverager:
         """Whether the script has kept a gradient from before `begin`. Only the first and the last parameter are watched."""
         return self.backward_passes > 0 and any(all(float(norm) > 0 for norm in each) for each in self._was_kept.values())
 
+    @property
+    def has_changed_pending(self) -> bool:
+        """Whether the script has changed gradients in place before their exchange."""
+        return self.is_pending and not self.accumulator and _compat.count_writes(self._gradients()) > self._pending_writes
+
+    @torch.no_grad()
+    def scale_own(self, is_possible: bool) -> bool:
+        """Applies `factor` to gradients that the script has set by hand. Returns False if they need it, but cannot get it."""
+        gradients = [] if self.backward_passes or self.factor == 1 else self._gradients()
+        if self._has_had_backward or not is_possible:  # They may be older gradients.
+            return not _norm(gradients)
+        for parameter in self._model.parameters if gradients else ():
+            parameter.grad = None if parameter.grad is None else parameter.grad * self.factor
+        return True
+
     def apply_factors(self) -> None:
-        """Multiplies new gradients by `factor` from now on."""
+        """From now on, multiplies what a backward pass adds to `.grad` by `factor`."""
         for parameter in () if self._scales else self._model.parameters:
-            self._hook(parameter, parameter.register_hook, lambda gradient: gradient * self.factor)
+            self._hook(parameter, functools.partial(_compat.before_accumulation, parameter), self._times_factor)
         self._scales = True
 
     def begin(self, exchange: Exchange | None, is_void: bool = False, screen: Callable[[float], object] | None = None) -> None:
@@ -123,9 +141,9 @@ class GradientAverager:
         self._complete.clear()  # An exception may have ended the last backward pass.
         self._was_kept.clear()
         self._unsent = len(self._model.buckets)
-        self.factor, self.accumulator, self.vote = 1.0, None, None
+        self.factor, self.accumulator, self.vote, self.spare_number = 1.0, None, None, 0.0
         self.deferred = self.backward_passes = 0
-        self.is_pending, self.is_void = False, is_void
+        self.is_pending, self.is_void, self._pending_writes = False, is_void, math.inf
         if exchange and self._flat is None:
             self._flat = self._model.view(exchange.vector[-self._model.size :])
 
@@ -142,7 +160,7 @@ class GradientAverager:
         """Shows the norm of the gradients to the run, which makes the step void if they look like garbage."""
         if self._screen is None or self.is_void:
             return
-        gradients = [each.grad for each in self._model.parameters if each.grad is not None]
+        gradients = self._gradients()
         writes = _compat.count_writes(gradients) + sum(map(id, gradients))
         if not gradients or (writes == self._screened and not is_scaled):
             return
@@ -154,12 +172,6 @@ class GradientAverager:
         for each in gradients:  # The script may accumulate on top of them, and the replica may go to other workers.
             each.zero_()
         self._model.reset_broken_statistics()
-
-    def spare_number(self) -> torch.Tensor:
-        """Returns the header's last number, which this step's exchanges average. The step then has no vote, so it must skip no pass."""
-        assert self._exchange
-        self.vote = None
-        return self._exchange.vector[len(self._model.names)]
 
     def mean_of(self, value: float) -> float:
         """Returns the weighted mean of one number, at the cost of a whole exchange."""
@@ -183,8 +195,7 @@ class GradientAverager:
         own_buffers = self._flat.span(range(model.buffer_count)).clone()
         flags = [1.0] * model.buffer_count + [float(each.grad is not None) for each in model.parameters]
         flags[0] = _REPEAT if self._must_repeat else flags[0]
-        if self.vote:
-            flags.append(self.vote.cast(self.backward_passes))
+        flags.append(self.vote.cast(self.backward_passes) if self.vote else float(self.spare_number))
         self._exchange.vector[: len(flags)] = self._exchange.vector.new_tensor(flags)
         self._exchange.ready(0, self.weight)
         return own_buffers
@@ -209,8 +220,9 @@ class GradientAverager:
             self._overlaps = False
             self.average()
             return
+        self.spare_number = float(self._exchange.vector[len(flags)])
         if self.vote:
-            self.vote.count(float(self._exchange.vector[len(flags)]), self.backward_passes)
+            self.vote.count(self.spare_number, self.backward_passes)
             self.is_void = self.vote.must_repeat
         trained = range(model.buffer_count, len(model.names))
         targets = [self._target(index, flags[index] > 0) for index in trained]
@@ -219,7 +231,15 @@ class GradientAverager:
         store = functools.partial(flat.store, trained, targets, float(self._scale), self._exchange.compression)
         self._exchange.count_overhead(model.copier.run(store, targets))
 
-    def _hook(self, parameter: torch.Tensor, register: Callable[..., RemovableHandle], hook: Callable[..., object]) -> None:
+    def _times_factor(self, gradient: torch.Tensor) -> torch.Tensor:
+        if self.factor == 0:  # A dummy may give NaN.
+            return torch.zeros_like(gradient)
+        return gradient if self.factor == 1 else gradient * self.factor
+
+    def _gradients(self) -> list[torch.Tensor]:
+        return [parameter.grad for parameter in self._model.parameters if parameter.grad is not None]
+
+    def _hook(self, parameter: torch.Tensor, register: Callable[..., Any], hook: Callable[..., object]) -> None:
         is_trained = parameter.requires_grad  # A GAN may have frozen one of its networks just now.
         parameter.requires_grad_()
         self.hooks.enter_context(register(hook))
@@ -249,6 +269,7 @@ class GradientAverager:
     def _on_backward_end(self) -> None:
         self._complete.clear()
         self.backward_passes += 1
+        self._has_had_backward = True
         if self.accumulator is None:
             self._end_batch()
         elif (weight := self.accumulator.add(self.weight)) is not None:
@@ -259,7 +280,7 @@ class GradientAverager:
     def _end_batch(self) -> None:
         if self.deferred:
             self.deferred -= 1
-            self.is_pending = self._exchange is not None
+            self.is_pending, self._pending_writes = self._exchange is not None, _compat.count_writes(self._gradients())
         else:
             self.average()
             if not self._exchange:  # Clipping would hide how large the gradient was.

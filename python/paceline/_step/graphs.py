@@ -109,8 +109,8 @@ class GraphWatch:
     A term counts once its factor is not 0, as after a warm-up. The watch also finds parameters that the run does not know.
     """
 
-    def __init__(self, model: FlatModel, backend: Backend) -> None:
-        self._model, self._backend = model, backend
+    def __init__(self, model: FlatModel, backend: Backend, advise: Callable[[], None]) -> None:
+        self._model, self._backend, self._advise = model, backend, advise
         self._checked: list[list[_Outline]] | None = None  # The terms of each backward pass. Only a whole first batch sets them.
         self._seen: list[tuple[Pass, list[_Outline]]] = []  # The same for this turn.
         self._strangers: dict[torch.Tensor, torch.Tensor] = {}  # Unknown parameters of this turn, each with its norm.
@@ -159,7 +159,8 @@ class GraphWatch:
         if alike and all(any(each.curved_size != old.curved_size for each, old in zip(terms, known)) for known in alike):
             return "the loss is no linear function of its means and sums, so the parts of a batch may not add up to the whole"
         if alike and not any(all(map(_Outline.is_even, terms, known)) for known in alike):
-            return "the loss seems to be a mean over n labels, and n differs between samples. Call paceline.weight(n) before backward()"
+            self._advise()
+            return "the loss seems to be a mean over n labels, and n differs between samples"
         return ""
 
 

@@ -11,10 +11,10 @@ import torch
 
 from paceline import _compat
 from paceline._base import transfers
-from paceline._base.backend import Backend, Effect
+from paceline._base.backend import Backend, Effect, Verdict
 from paceline._data.division import Pass
 from paceline._state.replica import Replica
-from paceline._step.check import SliceCheck
+from paceline._step.check import UNEVEN, SliceCheck
 from paceline._step.cursor import Cursor
 from paceline._step.graphs import CROSS_ENTROPY, GraphWatch, reached
 from paceline._step.setup import Setup
@@ -23,7 +23,6 @@ from paceline._step.watcher import Watcher
 
 _NO_LABELS = 1e-9  # Weight of a part without labels. A total of 0 would clear the gradients of earlier batches.
 _FIRST_TURNS = 8  # Turns that may wait for the device, and read the whole graph.
-_FIX = "If the whole loss is a mean over n labels, call paceline.weight(n) before backward()"
 
 _thread = threading.local()  # Its `weigher` is set during a pass.
 
@@ -52,7 +51,9 @@ class LossWeigher(Watcher):
     def __init__(self, setup: Setup, backend: Backend, replica: Replica, check: SliceCheck, cursor: Cursor) -> None:
         self._setup, self._replica, self._check, self._cursor = setup, replica, check, cursor
         self._report = functools.cache(backend.report)
-        self._graphs = GraphWatch(replica.model, backend)
+        self._graphs = GraphWatch(replica.model, backend, self._advise)
+        self._can_advise = setup.has_own_loop or setup.division.accumulation == 1  # Whether a call of `paceline.weight` could help.
+        check.advise = self._advise
         self._seen: list[tuple[Pass, int, list[_Mean], bool]] = []  # This turn's passes, their samples and terms, and `_is_weighed`.
         self._weights: list[torch.Tensor] = []  # Weights of this turn's pieces.
         self._turns = 0
@@ -66,11 +67,11 @@ class LossWeigher(Watcher):
 
     def leave_to_script(self) -> None:
         """The script has given this pass its weight."""
-        self._is_left_to_script = True
+        self._is_left_to_script, self._can_advise = True, False
 
     def count_labels(self, by_adapter: bool) -> None:
         """If an adapter weighs this pass by its labels, only class weights are left to the weigher."""
-        self._are_labels_counted = by_adapter
+        self._are_labels_counted, self._can_advise = by_adapter, False
 
     def ignores(self, loss: torch.Tensor, count: torch.Tensor) -> bool:
         """Says whether the loss takes its own mean, and does not divide by a framework's count of labels."""
@@ -119,7 +120,7 @@ class LossWeigher(Watcher):
             for one, samples, terms, is_weighed in seen:
                 is_simple = not self._is_mixed and all(float(each.on_host) == float(terms[0].on_host) for each in terms[1:])
                 if not (is_weighed and is_simple) and not all(each.is_even(samples if self._setup.order else 1) for each in terms):
-                    self._handle_uneven(step, one)
+                    self._handle_uneven(step, one, is_weighed)
         return self._graphs.end_turn(step.turn)
 
     def _weigh_backward(self, nodes: set[Any]) -> None:
@@ -154,18 +155,27 @@ class LossWeigher(Watcher):
         step.weigh(weight)
         return True
 
-    def _handle_uneven(self, step: Step, one: Pass) -> None:
+    def _handle_uneven(self, step: Step, one: Pass, is_weighed: bool) -> None:
         """The samples of this pass weigh differently, and its weight has not made up for that."""
         setup, assignment = self._setup, step.turn.assignment
-        found = "the run cannot combine the parts of a batch for this loss, which has class weights or ignored labels"
         if assignment and assignment.mode == "alone":  # The other workers get this replica before they train again.
             self._replica.progress.ignores_labels = True
+        is_sliced = assignment is not None and one.weight < 1
+        if is_weighed and self._check.accepts_small_error and setup.order:  # The check measures the error.
+            self._check.is_inexact = True
+            if not assignment or assignment.rule.verdict == Verdict.CLOSE or not (is_sliced or assignment.rule.verdict):
+                return
         if not setup.division.keeps_passes:  # The workers still share the micro-batches.
             self._report(Effect.MULTIPLE, "sliced_loss", "", setup.division.batch_size)
-        elif one.weight < 1 and not (setup.split_batches or setup.settings.split_batches == "on"):
-            self._report(Effect.MULTIPLE, "sliced_loss", f"{found}, so each batch stays whole. {_FIX}", setup.division.batch_size)
-        if assignment and one.weight < 1 and not step.is_aborted:
-            self._report(Effect.DIFFERENCE, "sliced_loss", f"{found}, but it has sliced some batches. {_FIX}")
+        elif one.weight < 1:
+            self._check.keep_whole(UNEVEN, setup.division.batch_size)
+            self._advise()
+        if is_sliced and not step.is_aborted:
+            self._report(Effect.DIFFERENCE, "sliced_loss", f"{UNEVEN}, but it has sliced some batches")
+
+    def _advise(self) -> None:
+        if self._can_advise:
+            self._report(Effect.NOTE, "weight", "if the whole loss is a mean over n labels, call paceline.weight(n) before backward()")
 
 
 def _reached(roots: Iterable[Any]) -> set[Any]:

@@ -314,7 +314,7 @@ class Session:
             watcher.begin_pass(self.step, one)
         return self.step
 
-    def weigh(self, weight: float) -> None:
+    def weigh(self, weight: float | torch.Tensor) -> None:
         """The accumulated gradient is a mean over `weight` tokens. Call it between `begin_pass` and the backward pass."""
         if self.step:
             self.step.weigh(weight)

@@ -148,6 +148,9 @@ class Step:
             self._vote.begin_pass(self._gradients.backward_passes)
         self._pass, gradients = one, self._gradients
         self.has_stepped = False
+        if gradients.has_changed_pending:
+            text = "the script changes its gradients between two batches of a step, where a worker has only its own"
+            self._backend.report(Effect.UNCHECKED, "early_clipping", f"{text}. Clip them just before optimizer.step()")
         for schedule in self._replica.schedules if self._setup.order else ():
             schedule.begin_pass()
         gradients.weight = one.weight + (gradients.weight if gradients.is_pending and one.ends_batch is None else 0)
@@ -200,6 +203,10 @@ class Step:
         if self.turn.assignment is None:
             return False
         gradients = self._gradients
+        has_one_factor = len({one.weight for one in self.turn.passes}) == 1 and not (self.has_updated or self._replica.progress.open_steps)
+        if not gradients.scale_own(has_one_factor):
+            text = "the run cannot weight the gradients that the script sets by hand. Use torch.autograd.backward(parameters, gradients)"
+            self._backend.report(Effect.DIFFERENCE, "manual_gradients", text)
         if gradients.is_pending or not gradients.backward_passes:  # A script may set its gradients by hand.
             gradients.average()
         if not self.may_commit:
