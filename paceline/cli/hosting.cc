@@ -212,9 +212,18 @@ std::string where_the_model_is(const HostResult& result, std::string_view prefix
              resume);
 }
 
+// Only the end of a run shows that its script never logs. Trainer and Lightning always do.
+bool lacks_shared_metrics(const HostResult& result) {
+  const auto has_trained = [](const core::WorkerStats& worker) { return worker.steps > 0; };
+  return !result.error && report::field(result.status, "metrics").empty() &&
+         std::ranges::count_if(result.stats.workers, has_trained) > 1;
+}
+
 // Standard output belongs to the script.
 void say_result_of_script(const store::RunSpec& config, const HostResult& result) {
   if (result.setup_seconds) {
+    if (lacks_shared_metrics(result))
+      notify("a training loss that the script prints covers one worker. paceline.log() covers all");
     const std::string model = where_the_model_is(result, "");
     for (const std::string& line : report::outcome_lines(config, result.stats, model)) notify(line);
   } else if (!result.error && result.exit_code == ExitCode::Ok) {

@@ -269,7 +269,6 @@ std::vector<std::string> outcome_lines(const store::RunSpec& config, const core:
   add("training:", found.verdict ? work_text(stats) : "the run has completed no step");
   if (found.verdict && stats.workers.size() > 1) add("speed-up:", speedup_text(training));
   add("stalls:", stalls_text(training));
-  add("advice:", printable(text(training, "code_advice")));
   if (!stats.alerts.empty()) add("alerts:", cat("`paceline status` lists ", stats.alerts.size()));
   if (found.verdict && stats.split) {
     add("verdict:", verdict_text(found));

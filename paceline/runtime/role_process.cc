@@ -83,8 +83,10 @@ Result<std::shared_ptr<const core::Checkpoint>> find_checkpoint(RunProcess& proc
 // The agent decides on these facts, for example whether it replaces a process that has died.
 auto milestones(const core::RunStats& stats) {
   const auto has_trained = [](const core::WorkerStats& worker) { return worker.steps > 0; };
+  const std::size_t reasons =
+      stats.split ? stats.split->differences.size() + stats.split->unchecked.size() : 0;
   return std::tuple(stats.phase, stats.training, stats.model.saved, stats.checkpoints.written,
-                    stats.workers.size(), stats.alerts.size(), stats.failures.size(),
+                    stats.workers.size(), stats.alerts.size(), stats.failures.size(), reasons,
                     std::ranges::count_if(stats.workers, has_trained));
 }
 

@@ -90,6 +90,7 @@ __all__ = [
 ]
 
 if environment.settings:
+    importlib.import_module("paceline._base.refusals").install(environment.settings)
     versions.require("torch")
     importlib.import_module("paceline._data.generators").seed_alike(environment.settings.seed)
     importlib.import_module("paceline._adapters.trackers").share_one_run(environment.settings)

@@ -73,6 +73,7 @@ LOSSES = Patch(
 )
 BACKWARD = Patch("torch", "torch.autograd", "backward", "No hook shows the loss before its backward pass.")
 HUB = Patch("transformers", "Hugging Face's base classes", "save_pretrained push_to_hub", "Only the main worker writes and publishes.")
+EXCEPTHOOK = Patch("python", "sys", "excepthook", "The host shows Paceline's own errors once, and without a traceback.")
 
 # ---- during the check of slicing ----
 

@@ -170,9 +170,11 @@ def _work(folder: pathlib.Path) -> None:
         with (folder / "call").open("rb") as file:
             function, args, cells = cloudpickle.load(file)
         linecache.cache.update(cells)
-        sys.excepthook = traceback.print_exception  # Python's own hook does not read `linecache`.
         result = function(*args)
+    except paceline.Error:  # The host shows it.
+        raise
     except Exception:
+        sys.excepthook = traceback.print_exception  # Python's own hook does not read `linecache`.
         if paceline.rank() == 0:
             with contextlib.suppress(OSError):
                 (folder / "error").write_text(traceback.format_exc())

@@ -126,7 +126,7 @@ def test_workers_share_the_micro_batches_of_a_loop_that_asks(habits):
     run = FakeRun(lambda step: [6, 2] if step < 9 else parts, aborts={2: 0, 6: 0}, replays={4: 1})
     run.rule = run.rule._replace(multiple=2 if habits == "tokens" else 1)
     assert_as_alone(run.train(script, 3), script)
-    assert run.repeated == {2, 6} and set(run.findings) - {WHOLE} == {OWN_COUNT, (Effect.NOTE, "own_output")}
+    assert run.repeated == {2, 6} and set(run.findings) - {WHOLE} == {OWN_COUNT}
     assert (WHOLE in run.findings) == (habits == "tokens")
 
 

@@ -77,7 +77,7 @@ LOSSES = {
 @pytest.mark.parametrize("name", LOSSES)
 def test_parts_give_the_cross_entropy_of_the_batch(name, window):
     run, is_same = run_of(loss=LOSSES[name], window=window)
-    assert is_same and run.rule.verdict == Verdict.MEAN and list(run.findings) == [(Effect.NOTE, "own_output")]
+    assert is_same and run.rule.verdict == Verdict.MEAN and not run.findings
 
 
 def test_a_plain_cross_entropy_has_one_exchange_for_a_window():
@@ -223,7 +223,6 @@ def test_logged_means_count_each_committed_sample_once():
     run.train(script, 2)
     values, weights = torch.tensor(list(itertools.chain(*heard.values["x"].values()))).T
     assert weights.sum() == len(X) and torch.isclose(values @ weights, X.mean(1).sum())
-    assert (Effect.NOTE, "own_output") not in run.findings
 
 
 def test_a_limit_that_no_worker_reaches_is_admitted_and_a_twin_is_no_average():

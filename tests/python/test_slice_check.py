@@ -202,7 +202,7 @@ def test_the_verdict(script, verdict):
 def test_a_checked_run_trains_as_alone_and_shifts_no_counter(script):
     run, results = check(**script)
     assert run.rule.verdict in (Verdict.MEAN, Verdict.SUM)
-    assert {effect for effect, kind in run.findings if kind != "own_output"} <= {Effect.WAITS}
+    assert {effect for effect, _ in run.findings} <= {Effect.WAITS}
     for each in results:
         torch.testing.assert_close(each, train(None, **script))
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable
 
 from paceline import _compat
 from paceline._base.backend import Backend, Effect
@@ -23,8 +22,8 @@ class NoiseWatch(Watcher):
     `is_augmented` says whether a trial has shown random samples. It covers a loader's processes and a data set's own generators.
     """
 
-    def __init__(self, setup: Setup, backend: Backend, replica: Replica, is_augmented: bool, uses_log: Callable[[], bool]) -> None:
-        self._setup, self._is_augmented, self._uses_log = setup, is_augmented, uses_log
+    def __init__(self, setup: Setup, backend: Backend, replica: Replica, is_augmented: bool) -> None:
+        self._setup, self._is_augmented = setup, is_augmented
         self._report = functools.cache(backend.report)
         self._devices = replica.model.devices()
         self._norms = [each for model in replica.model.modules for each in model.modules() if isinstance(each, _compat.BatchNorm)]
@@ -64,12 +63,6 @@ class NoiseWatch(Watcher):
     def end_turn(self, step: Step) -> None:
         self._check_norms(step.turn)
         self._turns += 1
-        is_shared = self._trains(step.turn) and self._setup.settings.rank > 0
-        if is_shared and self._setup.has_own_loop and not self._uses_log():
-            text = (
-                "a loss or accuracy that a worker's training loop adds up covers only its share. paceline.log() averages over all samples"
-            )
-            self._report(Effect.NOTE, "own_output", text)
 
     def note_batch_norm(self) -> None:
         self._has_own_norm = self._has_own_norm or not self._has_norm()

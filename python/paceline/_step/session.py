@@ -545,7 +545,7 @@ class Session:
         scales |= setup.has_own_loop and not setup.division.keeps_passes
         self._joined = backend, replica, GradientAverager(replica.model, components.scalers, scales, overlaps=not is_coded)
         is_augmented = any(fact["name"].startswith(AUGMENTED) for fact in self._profile["facts"])
-        noise = NoiseWatch(setup, backend, replica, is_augmented, lambda: self.recorder.has_logged)
+        noise = NoiseWatch(setup, backend, replica, is_augmented)
         self._check = SliceCheck(setup, *self._joined, noise.note_batch_norm)
         self.losses = LossWeigher(setup, backend, replica, self._check, self.cursor)
         # The check comes last, so that its verdict follows all other findings.

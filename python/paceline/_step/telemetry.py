@@ -120,7 +120,7 @@ class Recorder:
 
     def __init__(self, session: SessionState) -> None:
         self._last_epoch = 0  # First epoch after the script's loop, or 0 if the script does not say.
-        self._follows_step = self.has_logged = False
+        self._follows_step = False
         self._session = session
         self._sender: Sender | None = None
         self._process = os.getpid()  # A loader's forked processes must not send.
@@ -159,7 +159,7 @@ class Recorder:
 
     def log(self, values: Values, samples: float | None = None) -> None:
         """Records the values. Inside a turn, `samples` replaces the weight of the pass."""
-        session, self.has_logged = self._session, True
+        session = self._session
         if (step := session.step) is None:
             if not session.cursor.is_behind:
                 self._log_outside(values)
