@@ -92,7 +92,8 @@ __all__ = [
 if environment.settings:
     importlib.import_module("paceline._base.refusals").install(environment.settings)
     versions.require("torch")
-    importlib.import_module("paceline._data.generators").seed_alike(environment.settings.seed)
+    if not environment.settings.is_child:  # The children of one script must not all draw the same numbers.
+        importlib.import_module("paceline._data.generators").seed_alike(environment.settings.seed)
     importlib.import_module("paceline._adapters.trackers").share_one_run(environment.settings)
     importlib.import_module("paceline._run.torchrun").install()
     importlib.import_module("paceline._step.session").share_files(environment.settings)
@@ -103,6 +104,7 @@ def __getattr__(name: str) -> Any:
     if name in ("codes", "lightning", "ray", "sim", "sync"):
         return importlib.import_module(f"paceline.{name}")
     if name in __all__:
+        environment.claim_worker()
         module = {"Session": "_step.session", "TrainerCallback": "_adapters.trainer", "notebook_launcher": "notebook"}.get(name, "script")
         return globals().setdefault(name, getattr(importlib.import_module(f"paceline.{module}"), name))
     raise AttributeError(f"module 'paceline' has no attribute {name!r}")

@@ -1,4 +1,4 @@
-"""Attaches a worker to the frameworks that its script imports. A script that calls `paceline.prepare` is left alone.
+"""Attaches a worker to the frameworks that its script imports. The script's own call of `paceline.prepare` takes over.
 
 `_startup/sitecustomize.py` calls these functions, perhaps in the middle of this package's import. So they import its modules late.
 """
@@ -6,28 +6,17 @@
 from __future__ import annotations
 
 import functools
-import itertools
+import re
 import sys
+import weakref
 from collections.abc import Callable
 from types import ModuleType
 from typing import Any
 
 import paceline
-from paceline._base import bytecode
+from paceline import _patches
+from paceline._base import environment
 from paceline._base.process import logger
-from paceline.errors import InvalidArgument
-
-_STEPS_WITHOUT_LINE = 3
-
-
-def _around(owner: object, name: str) -> Callable[[Callable[..., Any]], None]:
-    """The decorated function replaces a method, and gets the usual method first."""
-    usual = getattr(owner, name)
-    return lambda new: setattr(owner, name, functools.wraps(usual)(lambda *args, **kwargs: new(usual, *args, **kwargs)))
-
-
-def _is_explicit() -> bool:
-    return any(bytecode.mentions(sys._getframe(), each) for each in ("prepare", "Optimizer", "Session"))
 
 
 @functools.cache
@@ -37,67 +26,114 @@ def _announce(framework: str) -> None:
 
 
 def to_torch(_: ModuleType) -> None:
-    """Stops a plain loop that lacks its line. Otherwise each worker would train to the end by itself."""
-    from torch.optim.optimizer import register_optimizer_step_post_hook
+    from paceline._adapters.unattached import UnattachedWatch
 
-    steps = itertools.count(1)
+    def is_attached() -> bool:
+        from paceline._step.session import current
 
-    def count(*_: object) -> None:
-        if next(steps) != _STEPS_WITHOUT_LINE:
-            return
-        session = paceline.Session.current()
-        if session and not session.components.models and not _announce.cache_info().currsize and not _is_explicit():
-            raise InvalidArgument(
-                "the script trains without Paceline, so the workers share nothing",
-                "add `import paceline`, and before the loop: model, optimizer, loader = paceline.prepare(model, optimizer, loader)",
-            )
+        return bool(current().components.models) or ("paceline.lightning" in sys.modules and paceline.lightning.is_tuning())
 
-    register_optimizer_step_post_hook(count)
+    assert environment.settings
+    UnattachedWatch(environment.settings, is_attached).install()
 
 
 def to_trainer(module: ModuleType) -> None:
     from paceline._run import saving
 
-    module.TrainingArguments.main_process_first = lambda *_, **__: saving.preparing_data()
-
-    @_around(module.Trainer, "__init__")
-    def _(usual: Callable[..., None], trainer: Any, *args: Any, **kwargs: Any) -> None:
+    def init(usual: Callable[..., None], trainer: Any, *args: Any, **kwargs: Any) -> None:
         usual(trainer, *args, **kwargs)
         trainer.accelerator.belongs_to_trainer = True
-        if not _is_explicit():
-            paceline.prepare(trainer)
-            _announce(type(trainer).__name__)
+        paceline.prepare(trainer)
+        _announce(type(trainer).__name__)
+
+    _patches.TRAINER.replace(module.TrainingArguments, "main_process_first", lambda *_, **__: saving.preparing_data())
+    _patches.TRAINER.wrap(module.Trainer, "__init__", init)
 
 
 def to_lightning(module: ModuleType) -> None:
-    @_around(module.Trainer, "__init__")
-    def _(usual: Callable[..., None], trainer: Any, *args: Any, **kwargs: Any) -> None:
-        strategy = kwargs.get("strategy", "auto")
-        name = strategy if isinstance(strategy, str) else type(strategy).__name__.lower()
-        if name.startswith(("auto", "ddp", "single")) and not _is_explicit():  # Each worker has one device.
-            kwargs |= {"strategy": paceline.lightning.Strategy(), "devices": 1, "num_nodes": 1}
+    def init(usual: Callable[..., None], trainer: Any, *args: Any, **options: Any) -> None:
+        if _can_replace_strategy(options):
+            options["strategy"] = strategy = paceline.lightning.Strategy()
+            strategy.difference = _use_one_device(options)
             _announce("Lightning")
-        usual(trainer, *args, **kwargs)
+        usual(trainer, *args, **options)
+
+    _patches.LIGHTNING.wrap(module.Trainer, "__init__", init)
+
+
+def to_fabric(module: ModuleType) -> None:
+    from paceline._adapters import accelerator
+    from paceline._adapters.trainings import Trainings
+    from paceline._base.backend import Effect
+    from paceline._step.session import current
+
+    def init(usual: Callable[..., None], fabric: Any, **options: Any) -> None:
+        def prepare(*objects: Any) -> None:
+            paceline.prepare(*objects)
+            _announce("Fabric")
+            if difference:
+                current().backend.report(Effect.DIFFERENCE, "devices", difference)
+
+        def collect(_: object, set_up: Callable[[Any], Any], obj: Any) -> Any:
+            result = set_up(obj)
+            known[id(result)] = result
+            trainings.add([result])
+            return result
+
+        if not _can_replace_strategy(options):
+            return usual(fabric, **options)
+        difference = _use_one_device(options)
+        usual(fabric, **options | {"strategy": "auto"})
+        known: weakref.WeakValueDictionary[int, Any] = weakref.WeakValueDictionary()
+        trainings = Trainings(known.values, prepare)
+        for name in ("setup_module", "setup_optimizer", "process_dataloader"):
+            _patches.FABRIC.override(fabric.strategy, name, functools.partialmethod(collect, getattr(fabric.strategy, name)))
+        accelerator.follow_main_worker_in_fabric(fabric)
+        _patches.FABRIC.replace(module.utilities.rank_zero_only, "rank", int(not paceline.is_main()))  # The loggers ask this.
+
+    _patches.FABRIC.wrap(module.Fabric, "__init__", init)
 
 
 def to_accelerate(module: ModuleType) -> None:
-    """An `Accelerator` may get its objects in several calls, so the run takes them at the first batch."""
+    from paceline import _compat
     from paceline._adapters import accelerator
+    from paceline._adapters.trainings import Trainings
 
-    accelerator.follow_main_worker(module.PartialState)
-    _around(module.Accelerator, "save_state")(accelerator.save_state)
-    _around(module.Accelerator, "load_state")(accelerator.load_state)
-    for each in (module, module.accelerator, module.data_loader):
-        _around(each, "skip_first_batches")(accelerator.skip_first_batches)
+    def prepare(loader: Any, *objects: Any) -> None:
+        loader.set_epoch(loader.iteration)
+        paceline.prepare(*objects, loader)
+        _announce("Accelerate")
 
-    @_around(module.Accelerator, "prepare")
-    def _(usual: Callable[..., Any], owner: Any, *args: Any, **kwargs: Any) -> Any:
+    def collect(usual: Callable[..., Any], owner: Any, *args: Any, **kwargs: Any) -> Any:
         result = usual(owner, *args, **kwargs)
-        if not hasattr(owner, "belongs_to_trainer") and not _is_explicit():
-            trainings = vars(owner).setdefault("paceline_trainings", accelerator.Trainings(owner, prepare))
-            trainings.add(result if isinstance(result, tuple) else (result,))
+        if not hasattr(owner, "belongs_to_trainer"):
+            trainings = Trainings(lambda: [*_compat.models_of(owner), *_compat.loaders_of(owner), owner.scaler], prepare)
+            vars(owner).setdefault("paceline_trainings", trainings).add(result if isinstance(result, tuple) else (result,))
         return result
 
-    def prepare(*objects: Any) -> None:
-        paceline.prepare(*objects)
-        _announce("Accelerate")
+    accelerator.follow_main_worker(module.PartialState)
+    _patches.ACCELERATE.wrap(module.Accelerator, "prepare", collect)
+    _patches.ACCELERATE.wrap(module.Accelerator, "save_state", accelerator.save_state)
+    _patches.ACCELERATE.wrap(module.Accelerator, "load_state", accelerator.load_state)
+    for owner in (module, module.accelerator, module.data_loader):
+        _patches.ACCELERATE.wrap(owner, "skip_first_batches", accelerator.skip_first_batches)
+
+
+def _can_replace_strategy(options: dict[str, Any]) -> bool:
+    strategy = options.get("strategy", "auto")
+    name = strategy if isinstance(strategy, str) else type(strategy).__name__.lower()
+    return name.startswith(("auto", "ddp", "single"))
+
+
+def _use_one_device(options: dict[str, Any]) -> str:
+    """Changes the options of Lightning's `Trainer` or `Fabric`. Returns the difference that this makes to the training, if any."""
+    devices, nodes = options.get("devices", "auto"), options.get("num_nodes", 1)
+    options.update(devices=1, num_nodes=1)
+    numbers = re.findall(r"-?\d+", str(devices))  # Lightning takes a count as 2 or "2", and a choice as [2] or "2,".
+    is_choice = not isinstance(devices, (int, str)) or "," in str(devices)
+    if is_choice and numbers != ["0"] and paceline.is_main():
+        text = "paceline: the run ignores devices=%s, and gives each worker a GPU. To choose GPUs, start it with CUDA_VISIBLE_DEVICES=%s"
+        logger.warning(text, devices, ",".join(numbers))
+    count = nodes * (len(numbers) if is_choice else max([1, *map(int, numbers)]))
+    text = f"the script asks for {count} devices, but the workers share the batch of one. Ask for one, with {count} times the batch size"
+    return text if count > 1 else ""

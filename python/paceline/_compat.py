@@ -18,6 +18,7 @@ import types
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, TypeVar
 
+import numpy
 import torch
 from torch.utils._python_dispatch import TorchDispatchMode
 from torch.utils.data import DataLoader
@@ -284,6 +285,11 @@ def kept_iterators(loader: DataLoader[Any]) -> list[str]:
 def rendezvous_handlers() -> dict[str, Any]:
     """Returns the functions with which `init_process_group` finds the other processes, by the scheme of its URL."""
     return sys.modules["torch.distributed.rendezvous"]._rendezvous_handlers  # type: ignore[no-any-return]
+
+
+def is_numpy_seeded() -> bool:
+    """`numpy.random.seed` drops the entropy that the global generator began with."""
+    return numpy.random.mtrand._rand._bit_generator._seed_seq is None  # type: ignore[attr-defined]
 
 
 def find_instances(*kinds: type) -> list[Any]:

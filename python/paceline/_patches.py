@@ -37,19 +37,21 @@ class Patch:
         usual = getattr(owner, name)
         return self.replace(owner, name, functools.wraps(usual)(lambda *args, **kwargs: wrapper(usual, *args, **kwargs)))
 
-    def override(self, obj: object, name: str, method: Callable[..., Any]) -> Undo:
+    def override(self, obj: object, name: str, method: object) -> Undo:
         """Gives one object another method, through a subclass. Its copies and pickles have the original class.
 
         An attribute would not do: Python looks for `__iter__` in the class, and a scheduler saves its attributes as its state.
         """
         self._check(name)
         kind: Any = type(obj)
+        original = vars(kind).get("_original_class", kind)
 
         def reduce(own: object, protocol: int) -> tuple[Any, ...]:
-            return (object.__new__, (kind,), *kind.__reduce_ex__(own, max(protocol, 2))[2:])
+            return (object.__new__, (original,), *original.__reduce_ex__(own, max(protocol, 2))[2:])
 
         set_class = functools.partial(object.__dict__["__class__"].__set__, obj)  # Some wrappers have a property of that name.
-        set_class(type(kind.__name__, (kind,), {name: method, "__reduce_ex__": reduce, "__module__": kind.__module__}))
+        members = {name: method, "__reduce_ex__": reduce, "__module__": kind.__module__, "_original_class": original}
+        set_class(type(kind.__name__, (kind,), members))
         return functools.partial(set_class, kind)
 
     def _check(self, name: str) -> None:
@@ -63,6 +65,7 @@ def describe() -> list[dict[str, str]]:
 
 # ---- for the whole process ----
 
+IMPORTS = Patch("python", "the import of PyTorch and the frameworks", "exec_module", "The run attaches without a line in the script.")
 SAVE = Patch("torch", "torch", "save", "The workers of a machine may save to one path, and a resumed script may replace a better file.")
 FILES = Patch("python", "os", "rename replace link remove unlink", "Another worker may have moved a file that torch.save has written.")
 TORCHRUN = Patch("python", "os.environ", "__getitem__", "Scripts for torchrun need RANK, but frameworks must not see it.")
@@ -71,7 +74,7 @@ DDP = Patch("torch", "DistributedDataParallel", "forward", "Its reducer would ov
 LOSSES = Patch(
     "torch", "torch._C._nn", "cross_entropy_loss nll_loss_nd", "A part weighs as much as its labels. A mode would slow each operator."
 )
-BACKWARD = Patch("torch", "torch.autograd", "backward", "No hook shows the loss before its backward pass.")
+BACKWARD = Patch("torch", "torch.autograd", "backward", "No hook shows the loss before its backward pass, or that a script trains at all.")
 HUB = Patch("transformers", "Hugging Face's base classes", "save_pretrained push_to_hub", "Only the main worker writes and publishes.")
 EXCEPTHOOK = Patch("python", "sys", "excepthook", "The host shows Paceline's own errors once, and without a traceback.")
 
@@ -104,6 +107,12 @@ ACCELERATE = Patch(
     "prepare accumulate save_state skip_first_batches is_main_process is_local_main_process on_main_process on_local_main_process "
     "load_state wait_for_everyone",
     "The run needs the prepared objects, and only the main worker writes files.",
+)
+FABRIC = Patch(
+    "lightning",
+    "Fabric and its strategy",
+    "__init__ setup_module setup_optimizer process_dataloader is_global_zero barrier rank_zero_first print rank",
+    "The run needs the objects that the script sets up, and only the main worker writes files.",
 )
 LIGHTNING = Patch(
     "lightning",

@@ -71,6 +71,7 @@ class Strategy(SingleDeviceStrategy):  # type: ignore[misc, unused-ignore]
     def __init__(self, device: torch.device | str | None = None, **options: Any) -> None:
         super().__init__(device or "cpu", **options)
         self._device = None if device is None else torch.device(device)
+        self.difference = ""  # How the training differs from that on the devices which the script has asked for.
         self._fit: _Fit | None = None
         self._earlier: dict[str, Any] = {}  # Lightning's metrics before the validation.
         self._data_lock = contextlib.ExitStack()
@@ -87,7 +88,7 @@ class Strategy(SingleDeviceStrategy):  # type: ignore[misc, unused-ignore]
 
     @property
     def is_global_zero(self) -> bool:
-        return self._fit.feeder.is_main if self._fit else self.global_rank == 0 or _is_tuning()
+        return self._fit.feeder.is_main if self._fit else self.global_rank == 0 or is_tuning()
 
     def setup_environment(self) -> None:
         """Lightning calls `prepare_data` between this method and its next barrier."""
@@ -108,6 +109,8 @@ class Strategy(SingleDeviceStrategy):  # type: ignore[misc, unused-ignore]
     def on_train_start(self) -> None:
         if self._takes_part() and self.lightning_module:
             self._fit = _Fit(self.lightning_module.trainer, current())
+            if self.difference:
+                current().backend.report(Effect.DIFFERENCE, "devices", self.difference)
 
     def backward(self, closure_loss: torch.Tensor, optimizer: Optimizer | None, *args: Any, **kwargs: Any) -> torch.Tensor:
         if self._fit and optimizer:
@@ -140,10 +143,10 @@ class Strategy(SingleDeviceStrategy):  # type: ignore[misc, unused-ignore]
 
     def _takes_part(self) -> bool:
         """A search needs the loss of whole batches, and a checkpoint of its own. After a `fit()`, Lightning's own loop is gone."""
-        return environment.settings is not None and (self._fit is not None or not _is_tuning())
+        return environment.settings is not None and (self._fit is not None or not is_tuning())
 
 
-def _is_tuning() -> bool:
+def is_tuning() -> bool:
     tuner = Trainer.__module__.partition(".trainer")[0] + ".tuner."
     return any(frame.f_globals.get("__name__", "").startswith(tuner) for frame, _ in traceback.walk_stack(None))
 
@@ -231,7 +234,7 @@ class _Fit:
         names = monitored - self._validated
         if self.feeder.is_main and monitored and self._has_validated_late:
             self._session.backend.report(Effect.DIFFERENCE, "late_validation", LATE_VALIDATION)
-        if self.feeder.is_main and (names or _is_tuning()):
+        if self.feeder.is_main and (names or is_tuning()):
             text = f"{min(names) if names else 'the loss that the Tuner sees'} covers only a worker's share, and Lightning decides by it"
             fix = "Monitor a metric of the validation" if names else "Tune before the first fit()"
             self._session.backend.report(Effect.DIFFERENCE, "monitor", f"{text}. {fix}")

@@ -6,7 +6,7 @@ were not there.
 
 The script keeps its loop and its objects. In a run, Paceline changes these things:
 
-- Importing the package seeds the global generators of Python, NumPy and PyTorch, unless PyTorch is seeded already.
+- Importing PyTorch seeds the global generators of Python, NumPy and PyTorch, each unless the script has seeded it.
 - The loader yields this worker's part of each batch. Under `torch.no_grad()` it yields whole batches.
 - `backward()` ends with the mean gradient of all workers, if the run makes exact steps.
 - `optimizer.step()` and `scheduler.step()` do nothing on batches that must not count.

@@ -19,6 +19,7 @@ from paceline._data.division import Pass
 from paceline._data.generators import seed_apart
 from paceline._step.cursor import Turn
 from paceline._step.session import Session
+from paceline.errors import InvalidArgument
 
 LATE_VALIDATION = "the main worker has validated or saved at other steps than alone"
 
@@ -58,6 +59,8 @@ class Feeder:
     def __init__(
         self, session: Session, loader: DataLoader[Any] | None, accumulation: int, limit: int | None = None, is_manual: bool = False
     ) -> None:
+        if session.setup.has_own_loop:
+            raise InvalidArgument("paceline.prepare() has got the objects of a Trainer", "leave that call out, or add --no-attach")
         self.session = session
         self._seed = torch.initial_seed()  # before `seed_apart`
         self.accumulation = accumulation

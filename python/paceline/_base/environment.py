@@ -40,6 +40,9 @@ class Settings:
     policy: str = ""  # Policy of the parameter server. Empty in lockstep.
     code: str = ""
     accept_difference: str = ""  # Topics, separated by commas.
+    unattached_timeout: float = 0.0
+    is_resumed: bool = False
+    is_child: bool = False  # Whether a process that has imported PyTorch has passed these settings on.
     run_id: str = ""  # Identifier that outlasts a resume and a change of leader.
     folder: str = ""
     link: str = ""  # Path that leads to the folder even after a move.
@@ -97,10 +100,15 @@ settings: Settings | None = Settings.parse(_text) if _text else None
 _ask_is_main: Callable[[], int] | None = None
 
 
+def claim_worker() -> None:
+    """This process is the worker, and none of its children. The start-up hook may have put the variable back."""
+    os.environ.pop("PACELINE_WORKER", None)
+
+
 def follow_main_worker() -> None:
     """The worker has joined its run, so the library knows from now on whether it is the main one."""
     global _ask_is_main
-    os.environ.pop("PACELINE_WORKER", None)  # The start-up hook may have put it back.
+    claim_worker()
     _ask_is_main = library().paceline_is_main
 
 

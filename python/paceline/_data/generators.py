@@ -11,6 +11,8 @@ from typing import Any
 import numpy
 import torch
 
+from paceline import _compat
+
 
 def mix_seed(*numbers: int) -> int:
     """Returns a seed that depends on all numbers, and is the same on every machine."""
@@ -25,9 +27,11 @@ def seed_all(seed: int) -> None:
 
 
 def seed_alike(seed: int) -> None:
-    """Seeds the global generators, unless the script has seeded PyTorch. Then a random split of the data is the same on all workers."""
+    """Seeds PyTorch and NumPy, each unless the script has done so. Then a random split of the data is the same on all workers."""
     if torch.initial_seed() >= 2**32:  # PyTorch's own first seed has 64 random bits.
-        seed_all(seed)
+        torch.manual_seed(seed)
+    if not _compat.is_numpy_seeded():
+        numpy.random.seed(seed % 2**32)
 
 
 def seed_apart(offset: int) -> None:

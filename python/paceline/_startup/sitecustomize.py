@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import contextlib
 import importlib
+import json
 import os
+import random
 import sys
-import traceback
 from collections.abc import Sequence
 from importlib.machinery import ModuleSpec
 from types import ModuleType
@@ -17,10 +18,16 @@ _HOOKS = {
     "accelerate": "to_accelerate",
     "lightning.pytorch": "to_lightning",
     "pytorch_lightning": "to_lightning",
+    "lightning.fabric": "to_fabric",
+    "lightning_fabric": "to_fabric",
 }
 
 
 class _Finder:
+    def __init__(self) -> None:
+        random.random()  # The first draw changes the whole state.
+        self._first_state = _random_state()
+
     def find_spec(self, name: str, path: Sequence[str] | None = None, target: ModuleType | None = None) -> ModuleSpec | None:
         others = (each for each in sys.meta_path if name in _HOOKS and each is not self and hasattr(each, "find_spec"))
         spec = next(filter(None, (each.find_spec(name, path, target) for each in others)), None)
@@ -30,19 +37,28 @@ class _Finder:
             def load_and_attach(module: ModuleType) -> None:
                 load(module)
                 if module.__name__ == name:
-                    _attach(module)
+                    _attach(module, self._first_state)
 
+            # This is the entry IMPORTS of `_patches`, which cannot be imported yet.
             spec.loader.exec_module = load_and_attach  # type: ignore[method-assign]
         return spec
 
 
-def _attach(module: ModuleType) -> None:
-    """A launcher such as `trl` trains in a child process. So the variable stays until a script that knows nothing of it joins."""
-    settings = os.environ.get("PACELINE_WORKER")
+def _attach(module: ModuleType, first_state: object) -> None:
+    """A launcher such as `trl` trains in a child process. So the variable stays until this process uses the package."""
+    text = os.environ.get("PACELINE_WORKER")
     hooks = importlib.import_module("paceline._attach")
-    if settings and not any("paceline" in frame.f_code.co_names for frame, _ in traceback.walk_stack(sys._getframe())):
-        os.environ["PACELINE_WORKER"] = settings
-    getattr(hooks, _HOOKS[module.__name__])(module)
+    if text:
+        os.environ["PACELINE_WORKER"] = json.dumps(json.loads(text) | {"is_child": True})
+    if settings := hooks.environment.settings:
+        if not settings.is_child and _random_state() == first_state:  # `seed_alike` cannot tell whether the script has seeded it.
+            random.seed(settings.seed)
+        getattr(hooks, _HOOKS[module.__name__])(module)
+
+
+def _random_state() -> object:
+    """Returns the state of Python's generator without its position. A seed changes it, but a few further draws do not."""
+    return random.getstate()[1][:-1]
 
 
 def _run_hidden_file() -> None:

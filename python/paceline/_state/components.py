@@ -73,7 +73,8 @@ class Components:
         optimizers = [each for each in found if isinstance(each, Optimizer) and not self.optimizers and first_parameter(each) >= 0]
         schedulers = [each for each in found if isinstance(each, _SCHEDULERS) and not self.schedulers]
         inner = [each for outer in schedulers for each in _compat.inner_schedulers(outer)]
-        schedulers = [each for each in schedulers if each not in inner and each.optimizer in (*self.optimizers, *optimizers)]
+        groups = {id(optimizer.param_groups[0]) for optimizer in (*self.optimizers, *optimizers)}  # Fabric's wrapper has the same groups.
+        schedulers = [each for each in schedulers if each not in inner and id(each.optimizer.param_groups[0]) in groups]
         return [
             *sorted(optimizers, key=first_parameter),
             *sorted(schedulers, key=lambda each: (first_parameter(each.optimizer), type(each).__name__)),

@@ -1,0 +1,98 @@
+"""Calls `prepare` for a script that has its own loop, and gives its objects to Accelerate or to Lightning Fabric."""
+
+from __future__ import annotations
+
+import sys
+import traceback
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Any, ClassVar
+
+import torch
+from torch.utils.data import DataLoader, SequentialSampler
+
+from paceline import _patches
+from paceline._step.session import current
+
+
+class Trainings:
+    """Collects what a framework prepares, and calls `prepare` when the script begins a loop over its training data.
+
+    New optimizers begin a new training. So does another loader in the same loop, as after a resumed epoch, or with new data in each epoch.
+    `known` returns all models, loaders and scalers that the framework has.
+    """
+
+    _attached: ClassVar[object] = None  # The session's components in the last training that this class has begun.
+
+    def __init__(self, known: Callable[[], Iterable[Any]], prepare: Callable[..., None]) -> None:
+        self._known, self._prepare = known, prepare
+        self._waiting: list[Any] = []  # Objects that were prepared since the last training began.
+        self._objects: list[Any] = []  # Objects of that training, without its loader.
+        self._loader: Any = None
+        self._place: list[object] = []  # Code and line of each call that leads to the training loop.
+        self._last_start: object = None  # Place and moment of the last loop over any loader.
+
+    def add(self, prepared: Sequence[Any]) -> None:
+        self._waiting += prepared
+        for each in prepared:
+            if isinstance(each, DataLoader):
+                self._watch(each, each)
+
+    def _watch(self, loader: Any, whole: Any) -> None:
+        """`loader` has some or all batches of `whole`, which the framework has prepared."""
+        usual = type(loader).__iter__
+        _patches.LOADER.override(loader, "__iter__", lambda own: self._start(usual, own, whole))
+        _patches.LOADER.override(loader, "watch_for_paceline", lambda _, rest: self._watch(rest, whole))
+
+    def _start(self, usual: Callable[[Any], Iterator[Any]], loader: Any, whole: Any) -> Iterator[Any]:
+        if self._has_script_prepared():
+            self._waiting, self._objects = [], []
+        place = _place_in_script()
+        is_zipped = self._last_start == (place, current().moment)  # Only one of such loaders is shared, and that stays so.
+        if is_zipped and place == self._place:
+            self._place = []
+        is_next = loader is not self._loader and place == self._place and not self._is_validating()
+        if torch.is_grad_enabled() and (objects := self._new_objects(whole) or (is_next and self._objects)):
+            self._waiting, self._objects, self._loader, self._place = [], objects, loader, [] if is_zipped else place
+            self._prepare(loader, *objects)
+            Trainings._attached = current().components
+            usual = type(loader).__iter__
+            self._watch(loader, whole)  # A sweep prepares another optimizer for the same loader.
+        self._last_start = None if self._is_validating() else (place, current().moment)
+        return usual(loader)
+
+    def _has_script_prepared(self) -> bool:
+        """The script's own call of `prepare` takes over."""
+        session = current()
+        if session.components is Trainings._attached or not session.components.models:
+            return False
+        optimizers = (getattr(obj, "optimizer", obj) for obj in self._waiting or self._objects)
+        return not session.has_joined or any(optimizer in session.components.optimizers for optimizer in optimizers)
+
+    def _new_objects(self, loader: Any) -> list[Any]:
+        known, waiting = list(self._known()), self._waiting
+        optimizers = _of_kind(torch.optim.Optimizer, waiting)
+        loaders = _of_kind(DataLoader, waiting) or _of_kind(DataLoader, known) or [loader]
+        if not optimizers or loader is not min(loaders, key=_is_in_order):
+            return []
+        trained = {each for optimizer in optimizers for group in optimizer.param_groups for each in group["params"]}
+        models = [model for model in _of_kind(torch.nn.Module, known) if trained.intersection(model.parameters())]
+        schedulers = [each for each in waiting if hasattr(each, "scheduler") and not isinstance(each, torch.nn.Module)]
+        return [*models, *optimizers, *schedulers, *_of_kind(torch.amp.GradScaler, known)]
+
+    def _is_validating(self) -> bool:
+        """One loop may train and validate."""
+        return {each.training for each in self._objects if isinstance(each, torch.nn.Module)} == {False}
+
+
+def _of_kind(kind: type, objects: Iterable[Any]) -> list[Any]:
+    return [obj for obj in objects if isinstance(obj, kind)]
+
+
+def _place_in_script() -> list[object]:
+    frames = traceback.walk_stack(sys._getframe())
+    return [(frame.f_code, line) for frame, line in frames if not frame.f_globals.get("__name__", "").startswith("paceline")]
+
+
+def _is_in_order(loader: Any) -> bool:
+    """The training data is that of the first loader that shuffles, or else of the first one."""
+    return isinstance(getattr(loader.batch_sampler, "sampler", None), SequentialSampler)
