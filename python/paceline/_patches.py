@@ -68,8 +68,9 @@ def describe() -> list[dict[str, str]]:
 IMPORTS = Patch("python", "the import of PyTorch and the frameworks", "exec_module", "The run attaches without a line in the script.")
 SAVE = Patch("torch", "torch", "save", "The workers of a machine may save to one path, and a resumed script may replace a better file.")
 FILES = Patch("python", "os", "rename replace link remove unlink", "Another worker may have moved a file that torch.save has written.")
+COPY = Patch("python", "shutil", "copyfile", "A late worker would copy a newer checkpoint over the main worker's best one.")
 TORCHRUN = Patch("python", "os.environ", "__getitem__", "Scripts for torchrun need RANK, but frameworks must not see it.")
-RENDEZVOUS = Patch("torch", "the rendezvous handlers", "env tcp file", "The workers would compete for the script's port or file.")
+RENDEZVOUS = Patch("torch", "the rendezvous handlers", "env tcp file", "The workers would compete for a port. No hook replaces a scheme.")
 DDP = Patch("torch", "DistributedDataParallel", "forward", "Its reducer would overwrite the run's mean gradient.")
 LOSSES = Patch(
     "torch", "torch._C._nn", "cross_entropy_loss nll_loss_nd", "A part weighs as much as its labels. A mode would slow each operator."

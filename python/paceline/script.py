@@ -38,7 +38,7 @@ from paceline._data.generators import seed_apart
 from paceline._data.order import can_share
 from paceline._data.prefetcher import is_prefetcher, loader_inside
 from paceline._data.stream import is_reading, is_stream
-from paceline._run import saving
+from paceline._run import old_files, saving
 from paceline._step import telemetry
 from paceline._step.session import current
 from paceline.errors import InvalidArgument, Unavailable
@@ -314,6 +314,8 @@ def save(obj: object, path: str | os.PathLike[str]) -> None:
     if not in_run():
         saving.write(obj, pathlib.Path(path))
     elif board := saving.board():
+        if is_main():
+            old_files.of_worker(current().settings).keep(os.path.realpath(path))
         board.save(obj, pathlib.Path(path), current().moment, current().cursor.is_behind)
 
 

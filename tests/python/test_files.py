@@ -6,12 +6,27 @@ import pathlib
 
 import pytest
 import torch
+from paceline._base.environment import Settings
+from paceline._run import old_files, saving
 from paceline._run.files import SharedFiles
 from paceline._run.saving import AFTER_LOOP, Board, Moment
 
 
 def write(text, path):
     pathlib.Path(path).write_text(text)
+
+
+def worker(folder, board, epoch=lambda: 0, **options):
+    rank = int(not board.is_main)
+    settings = Settings(**{"folder": str(folder), "rank": rank, "local": rank} | options)
+    return SharedFiles(settings, lambda: board, lambda: (Moment(epoch(), AFTER_LOOP), False))
+
+
+def start(folder, **options):
+    """Returns new processes of the main worker and of another one."""
+    old_files.of_worker.cache_clear()
+    words = memoryview(bytearray(Board.BYTES)).cast("q")
+    return [worker(folder, Board(words, is_main), **options) for is_main in (True, False)]
 
 
 def rotate(files, folder, text, temporary):
@@ -38,7 +53,7 @@ def test_the_files_of_the_main_worker_stay_and_own_paths_are_written(tmp_path, m
         (folder := tmp_path / str(number)).mkdir()
         words = memoryview(bytearray(Board.BYTES)).cast("q")
         boards = Board(words, True), Board(words, False, sleep=let_main_go_on)
-        workers = [SharedFiles(lambda: tmp_path, lambda each=each: each, lambda: (Moment(epoch, AFTER_LOOP), False)) for each in boards]
+        workers = [worker(tmp_path, board, lambda: epoch) for board in boards]
         for epoch in range(2):
             names = f"main{epoch}", f"other{epoch}"
             main, other = (rotate(each, folder, name, temporary.format(name)) for each, name in zip(workers, names))
@@ -49,15 +64,32 @@ def test_the_files_of_the_main_worker_stay_and_own_paths_are_written(tmp_path, m
             assert len(list(folder.iterdir())) == 4 + 2 * epoch, turns
 
 
-def test_a_worker_that_opens_a_file_for_torch_leaves_that_of_the_main_worker_whole(tmp_path):
-    def save(is_main):
-        board = Board(words, is_main)
-        files = SharedFiles(lambda: tmp_path, lambda: board, lambda: (Moment(0, AFTER_LOOP), False))
-        with files._wrap(open, files.open)(path, "wb") as file:
-            assert file.name == str(path) and (is_main or torch.load(path) == "main")
-            torch.save("main" if is_main else "other", file)
+def test_workers_that_open_one_file_leave_it_whole_and_warn(tmp_path, caplog):
+    (main, other), path = start(tmp_path), tmp_path / "tmp"
+    with open(path, "wb") as first, open(path, "wb") as second:
+        main.save(torch.save, "long" * 999, first)
+        main.move(os.replace, path, tmp_path / "model")
+        assert not caplog.text
+        other.save(torch.save, "short", second)
+        other.move(os.replace, path, tmp_path / "model")
+    assert torch.load(tmp_path / "model") == "short" and "Give torch.save the path" in caplog.text
 
-    words, path = memoryview(bytearray(Board.BYTES)).cast("q"), tmp_path / "model.pt"
-    save(is_main=True)
-    save(is_main=False)
-    assert torch.load(path) == "main" and not list(tmp_path.glob("*.part"))
+
+@pytest.mark.parametrize("options", [{}, {"is_resumed": True}, {"rank": 2, "local": 2, "is_main": True}, {"rank": 2}])
+def test_a_script_that_has_lost_its_variables_keeps_the_file_that_it_replaces(tmp_path, caplog, options):
+    write("best", path := tmp_path / "model")
+    main, other = start(tmp_path, **options)
+    for files in other, main, main:
+        files.save(write, "worse", path)
+    assert [kept.read_text() for kept in tmp_path.glob("model.*")] == ["best"] * bool(options)
+    assert path.read_text() == "worse" and caplog.text.count("is now model.old1") == bool(options)
+
+
+def test_restarts_keep_a_bounded_number_of_renamed_files(tmp_path, monkeypatch):
+    monkeypatch.setattr(saving, "is_alive", lambda _: False)
+    for number in range(8):
+        main, _ = start(tmp_path)
+        for text in "early", str(number):
+            main.save(write, text, tmp_path / "tmp")
+            main.move(os.replace, tmp_path / "tmp", tmp_path / "model")
+    assert [kept.read_text() for kept in sorted(tmp_path.glob("model*"))] == list("701236")

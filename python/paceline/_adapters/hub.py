@@ -2,30 +2,34 @@
 
 from __future__ import annotations
 
-import functools
 import inspect
+import sys
 from collections.abc import Callable
 from typing import Any
 
+from paceline import _patches
 from paceline._base.environment import Settings
+
+_BASES = [
+    ("transformers.utils.hub", "PushToHubMixin"),  # Models, PEFT's adapters, configurations, tokenizers and processors.
+    ("diffusers.utils.hub_utils", "PushToHubMixin"),
+    ("huggingface_hub.hub_mixin", "ModelHubMixin"),
+    *(("sentence_transformers", name) for name in ("SentenceTransformer", "CrossEncoder", "SparseEncoder")),
+]
+_restricted: set[type] = set()
 
 
 def restrict_to_main(settings: Settings) -> None:
-    """Makes `save_pretrained` and `push_to_hub` of all classes do nothing on other workers. These classes have no common base."""
-    kinds: list[type] = [object]
-    while kinds:
-        kind = kinds.pop()
-        children: list[type] = type.__subclasses__(kind)
-        kinds += [each for each in children if each.__base__ is kind]
+    """Makes `save_pretrained` and `push_to_hub` do nothing on other workers, in the imported `_BASES` and their subclasses."""
+
+    def on_main(usual: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
+        return usual(*args, **kwargs) if settings.is_main_now else None
+
+    kinds = [base for module, name in _BASES if (base := getattr(sys.modules.get(module), name, None))]
+    for kind in kinds:
+        kinds += kind.__subclasses__()
+    for owner in {parent for kind in kinds for parent in kind.__mro__} - _restricted:  # A method may come from a mixin.
+        _restricted.add(owner)
         for name in ("save_pretrained", "push_to_hub"):
-            if inspect.isfunction(method := vars(kind).get(name)) and not hasattr(method, "is_for_main"):
-                setattr(kind, name, _on_main(method, settings))
-
-
-def _on_main(method: Callable[..., Any], settings: Settings) -> Callable[..., Any]:
-    @functools.wraps(method)
-    def call(*args: Any, **kwargs: Any) -> Any:
-        return method(*args, **kwargs) if settings.is_main_now else None
-
-    vars(call)["is_for_main"] = True
-    return call
+            if inspect.isfunction(vars(owner).get(name)):
+                _patches.HUB.wrap(owner, name, on_main)

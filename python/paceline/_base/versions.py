@@ -8,7 +8,7 @@ import re
 from paceline.errors import InvalidArgument
 
 # The oldest version that fits, and the first that does not. An adapter depends on the inside of its framework's loop.
-SUPPORTED = {"torch": ("2.4", None), "transformers": ("4.57", "6"), "lightning": ("2.6", "3"), "pytorch_lightning": ("2.6", "3")}
+SUPPORTED = {"torch": ("2.4", None), "transformers": ("4.57", "6"), "lightning": ("2.6", "2.7"), "pytorch_lightning": ("2.6", "2.7")}
 
 
 def requirement(package: str) -> str:

@@ -1,4 +1,4 @@
-"""Lets all workers call `torch.save` with one path or open file, and then rename, link, copy or remove that file.
+"""Lets all workers call `torch.save` with one path, and then rename, link, copy or remove that file.
 
 The main worker claims each path that it writes, with a marker in the run's folder. Another worker leaves the main worker's file alone,
 and waits until the main worker has done the same thing. It writes all other paths as the script asks.
@@ -6,82 +6,69 @@ and waits until the main worker has done the same thing. It writes all other pat
 
 from __future__ import annotations
 
-import builtins
 import contextlib
 import functools
-import hashlib
 import io
 import os
 import pathlib
 import secrets
 import shutil
-import sys
 from collections.abc import Callable, Iterator
 from typing import Any
 
 import torch
 
-from paceline._run import saving
+from paceline import _patches
+from paceline._base.environment import Settings
+from paceline._base.process import logger
+from paceline._run import old_files, saving
 
 _Function = Callable[..., Any]
-_replace, _unlink = os.replace, os.unlink  # The functions before `install`.
-_CLAIMS = "main-worker.files"
 _LOCK_SECONDS = 5.0  # A stopped worker holds up the others no longer.
+_WRITE_SECONDS = 600.0
 
 
-class _OpenPart(io.BufferedWriter):
-    """A file that goes to its place when the script closes it."""
+class _Wrapped:
+    """Stands in for a built-in function. A Python function would become a method if a class had it as an attribute."""
 
-    def __init__(self, name: str, part: str, publish: Callable[[], None]) -> None:
-        (raw := io.FileIO(part, "w")).name = name
-        super().__init__(raw)
-        self._part, self._publish = part, publish
+    def __init__(self, usual: _Function, wrapper: _Function, module: str) -> None:
+        functools.update_wrapper(self, usual)
+        self._usual, self._wrapper, self._process, self.__module__ = usual, wrapper, os.getpid(), module
 
-    def close(self) -> None:
-        if not self.closed:
-            super().close()
-            self._publish()
-            with contextlib.suppress(OSError):
-                _unlink(self._part)
+    def __call__(self, *args: Any, **kwargs: Any) -> Any:
+        is_other = os.getpid() != self._process or any(name.endswith("dir_fd") for name in kwargs)
+        return self._usual(*args, **kwargs) if is_other else self._wrapper(self._usual, *args, **kwargs)
+
+    def __reduce__(self) -> str:
+        return self._usual.__name__
 
 
 class SharedFiles:
     """Wraps a worker's file operations. `position` returns the script's moment, and whether it is behind the run."""
 
     def __init__(
-        self, folder: Callable[[], str], board: Callable[[], saving.Board | None], position: Callable[[], tuple[saving.Moment, bool]]
+        self, settings: Settings, board: Callable[[], saving.Board | None], position: Callable[[], tuple[saving.Moment, bool]]
     ) -> None:
-        self._folder, self._board, self._position = folder, board, position
-        self._process = os.getpid()
+        self._folder, self._board, self._position = settings.folder_now, board, position
+        self._old = old_files.of_worker(settings)
+        self._has_warned = False
         self._known: dict[str, object] = {}  # Paths that the script has saved to, each with the identity of this worker's last file there.
 
     def install(self) -> None:
-        wrappers: list[tuple[Any, tuple[str, ...], _Function]] = [
-            (torch, ("save",), self.save),
-            (builtins, ("open",), self.open),
-            (os, ("rename", "replace"), self.move),
-            (os, ("link",), self.copy),
-            (shutil, ("copyfile",), self.copy),
-            (os, ("remove", "unlink"), self.remove),
-        ]
-        for owner, names, wrapper in wrappers:
-            for name in names:
-                setattr(owner, name, self._wrap(getattr(owner, name), wrapper))
-                getattr(owner, name).__module__ = owner.__name__  # Pickle finds a function by its name.
+        wrappers: dict[str, _Function] = {"save": self.save, "link": self.copy, "copyfile": self.copy}
+        wrappers |= {"rename": self.move, "replace": self.move, "remove": self.remove, "unlink": self.remove}
+        for patch, module in ((_patches.SAVE, torch), (_patches.FILES, os), (_patches.COPY, shutil)):
+            for name in patch.names.split():
+                patch.replace(module, name, _Wrapped(getattr(module, name), wrappers[name], module.__name__))
 
     def save(self, usual: _Function, obj: object, f: Any, *args: Any, **kwargs: Any) -> None:
         if name := _name_of(f):
             name = os.path.realpath(name)
             self._write(name, name, lambda part: usual(obj, part, *args, **kwargs))
+        elif isinstance(f, io.BufferedWriter) and f.mode == "wb" and (name := _name_of(f.name)):
+            self._write_open(name, f, lambda: usual(obj, f, *args, **kwargs))
         else:
             usual(obj, f, *args, **kwargs)
-
-    def open(self, usual: _Function, file: Any, mode: str = "r", *args: Any, **kwargs: Any) -> Any:
-        """Opening would empty the main worker's file. Only a function that calls `torch.save` gets another file."""
-        if mode != "wb" or args or kwargs or not {"torch", "save"} <= set(sys._getframe(2).f_code.co_names) or not _name_of(file):
-            return usual(file, mode, *args, **kwargs)
-        own = _part_beside(name := os.path.realpath(_name_of(file)))
-        return _OpenPart(os.fspath(file), own, lambda: self._write(name, name, lambda part: _replace(own, part)))
 
     def copy(self, usual: _Function, src: Any, dst: Any, **kwargs: Any) -> Any:
         if not self._known or (source := _name_of(src)) not in self._known or not (name := _name_of(dst)):
@@ -97,10 +84,9 @@ class SharedFiles:
             if self._is_foreign(source) or (not os.path.exists(source) and os.path.exists(name)):  # Another worker has moved it.
                 return
             if self._is_kept(name):
-                _unlink(source)
+                saving.unlink(source)
             else:
-                usual(src, dst, **kwargs)
-                self._known[name] = _identity(name)
+                self._publish(source, name)
 
     def remove(self, usual: _Function, path: Any, **kwargs: Any) -> None:
         """Another worker may have removed a shared file already."""
@@ -111,16 +97,20 @@ class SharedFiles:
         else:
             usual(path, **kwargs)
 
-    def _wrap(self, usual: _Function, wrapper: _Function) -> _Function:
-        @functools.wraps(usual)
-        def call(*args: Any, **kwargs: Any) -> Any:
-            is_other = os.getpid() != self._process or any(name.endswith("dir_fd") for name in kwargs)
-            return usual(*args, **kwargs) if is_other else wrapper(usual, *args, **kwargs)
-
-        return call
+    def _write_open(self, name: str, file: io.BufferedWriter, write: Callable[[], object]) -> None:
+        """Each worker has emptied the file by opening it. They write one after another, so the last one leaves a whole file."""
+        self._old.warn_of_loss(name)
+        with self._in_turn(name, name), saving.locked(self._marker("lock of open files"), _WRITE_SECONDS):
+            write()
+            file.truncate()
+            self._known[name] = saving.identity(file.fileno())
+        if not self._leads() and self._marker(name).exists() and not self._has_warned:
+            self._has_warned = True
+            text = "paceline: several workers open %s for torch.save, so it may not be the main worker's file. Give torch.save the path"
+            logger.warning(text, name)
 
     def _write(self, name: str, source: str, write: Callable[[str], object]) -> None:
-        part = _part_beside(name)
+        part = os.path.join(os.path.dirname(name), f".paceline-{secrets.token_hex(8)}.part")
         with self._in_turn(name, source):
             if self._is_kept(name):
                 return
@@ -130,11 +120,16 @@ class SharedFiles:
                     shutil.copymode(name, part)
                 with self._locked():
                     if not self._is_kept(name):
-                        self._known[name] = _identity(part)
-                        _replace(part, name)
+                        self._publish(part, name)
             finally:
                 with contextlib.suppress(OSError):
-                    _unlink(part)
+                    saving.unlink(part)
+
+    def _publish(self, source: str, name: str) -> None:
+        self._old.keep(name)
+        saving.replace(source, name)
+        self._known[name] = saving.identity(name)
+        self._old.note_written(name)
 
     @contextlib.contextmanager
     def _in_turn(self, name: str, source: str) -> Iterator[None]:
@@ -159,18 +154,18 @@ class SharedFiles:
 
     def _is_foreign(self, name: str) -> bool:
         """Says whether the path is the main worker's, and has no file of this worker."""
-        is_own = (identity := _identity(name)) is not None and identity == self._known.get(name)
+        is_own = (identity := saving.identity(name)) is not None and identity == self._known.get(name)
         return not is_own and not self._leads() and self._marker(name).exists()
 
     def _is_kept(self, name: str) -> bool:
         return self._is_foreign(name) and os.path.exists(name)
 
     def _marker(self, name: str) -> pathlib.Path:
-        return pathlib.Path(self._folder(), _CLAIMS, hashlib.sha256(os.fsencode(name)).hexdigest())
+        return saving.marker(self._folder(), name)
 
     def _locked(self) -> contextlib.AbstractContextManager[None]:
         """No claim comes between a worker's look at a marker and its change."""
-        return saving.locked(pathlib.Path(self._folder(), _CLAIMS, "lock"), _LOCK_SECONDS)
+        return saving.locked(self._marker("lock"), _LOCK_SECONDS)
 
 
 def _name_of(path: object) -> str:
@@ -179,14 +174,3 @@ def _name_of(path: object) -> str:
         return ""
     folder, name = os.path.split(os.fsdecode(path))
     return os.path.join(os.path.realpath(folder), name) if os.access(folder or ".", os.W_OK) else ""
-
-
-def _part_beside(name: str) -> str:
-    return os.path.join(os.path.dirname(name), f".paceline-{secrets.token_hex(8)}.part")
-
-
-def _identity(name: str) -> object:
-    with contextlib.suppress(OSError):
-        found = os.stat(name)
-        return found.st_ino, found.st_mtime_ns
-    return None

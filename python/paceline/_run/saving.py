@@ -9,6 +9,7 @@ import contextlib
 import dataclasses
 import fcntl
 import functools
+import hashlib
 import mmap
 import os
 import pathlib
@@ -30,6 +31,8 @@ _POLL = 0.005  # in seconds
 _PATIENCE_IN_LOOP, _PATIENCE_AFTER_LOOP = 1.0, 10.0
 _ELSEWHERE = -1
 _SLOTS = 509  # Paths that share a slot cost only a longer wait.
+
+link, replace, unlink = os.link, os.replace, os.unlink  # `files` wraps those in `os`.
 
 
 class Moment(NamedTuple):
@@ -53,12 +56,27 @@ def write(obj: object, path: pathlib.Path, replaces: bool = True) -> None:
         part.unlink(missing_ok=True)
 
 
+def marker(folder: str, name: str) -> pathlib.Path:
+    """Returns a path in the run's folder, at which the workers of a machine note a fact about this name."""
+    path = pathlib.Path(folder, "main-worker.files", hashlib.sha256(os.fsencode(name)).hexdigest())
+    with contextlib.suppress(OSError):
+        path.parent.mkdir(exist_ok=True)
+    return path
+
+
+def identity(file: str | int) -> tuple[int, int] | None:
+    """Returns the inode, and the time of the last write in nanoseconds."""
+    with contextlib.suppress(OSError):
+        found = os.stat(file)
+        return found.st_ino, found.st_mtime_ns
+    return None
+
+
 @contextlib.contextmanager
 def locked(path: pathlib.Path, seconds: float) -> Iterator[None]:
     """Waits at most `seconds` for a lock on a file in the run's folder. Without that folder there is no lock."""
     with contextlib.ExitStack() as stack:
         with contextlib.suppress(OSError):
-            path.parent.mkdir(exist_ok=True)
             file = stack.enter_context(open(path, "ab"))
             for _ in range(round(seconds / _POLL)):
                 with contextlib.suppress(BlockingIOError):
@@ -164,9 +182,9 @@ class Board:
         patience = _PATIENCE_AFTER_LOOP if moment.step == AFTER_LOOP else _PATIENCE_IN_LOOP
         seen, waits, since = None, words[3], None
         while not is_saved():
-            main, is_alive = Moment(words[1], words[2]), _is_alive(words[0])
+            main, lives = Moment(words[1], words[2]), is_alive(words[0])
             # Before the training, a main worker that has not shown itself is still to come. Later it is dead.
-            if (is_alive and main > moment) or (not is_alive and (moment.epoch >= 0 or words[0] == _ELSEWHERE)):
+            if (lives and main > moment) or (not lives and (moment.epoch >= 0 or words[0] == _ELSEWHERE)):
                 return True
             if main != seen:
                 seen, since = main, None
@@ -181,7 +199,7 @@ class Board:
         return True
 
 
-def _is_alive(process: int) -> bool:
+def is_alive(process: int) -> bool:
     try:
         return process > 0 and pathlib.Path(f"/proc/{process}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
     except OSError:

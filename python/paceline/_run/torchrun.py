@@ -28,8 +28,9 @@ def install() -> None:
     if distributed.is_available():
         _offer_variables()
         handlers = _compat.rendezvous_handlers()
-        handlers.update({scheme: functools.partial(_rendezvous, usual) for scheme, usual in handlers.items()})
-        DistributedDataParallel.forward = _forward  # type: ignore[method-assign]
+        for scheme in _patches.RENDEZVOUS.names.split():
+            _patches.RENDEZVOUS.replace(handlers, scheme, functools.partial(_rendezvous, handlers[scheme]))
+        _patches.DDP.replace(DistributedDataParallel, "forward", _forward)
 
 
 def report_batch(backend: Backend, samples: int) -> None:

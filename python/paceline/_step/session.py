@@ -605,4 +605,4 @@ def current() -> Session:
 
 def share_files(settings: Settings) -> None:
     """Lets all workers call `torch.save` with one path."""
-    files.SharedFiles(settings.folder_now, saving.board, lambda: (current().moment, current().cursor.is_behind)).install()
+    files.SharedFiles(settings, saving.board, lambda: (current().moment, current().cursor.is_behind)).install()
