@@ -128,7 +128,6 @@ struct RunSpec {
     double start_timeout = 600;
     double lost_after = 15;
     double hang_after = 30;
-    double unattached_timeout = 120;
     double give_up_after = 60;
     double server_timeout = 300;
     double election_timeout = 3;
