@@ -396,6 +396,19 @@ class LightningLoop:
         self._validates = validates
         self._loop.on_advance_end(None)
 
+    def decide_again(self, ends_epoch: bool) -> None:
+        """Validates after the batch of `set_batches`, and calls the callbacks that stop and save. No scheduler steps."""
+        trainer = self._fit.trainer
+        for callback in trainer.checkpoint_callbacks:
+            callback._last_global_step_saved = 0  # This worker was not the main one then, and has written nothing.
+        if self.is_validation_due():
+            trainer.validating = True
+            self._loop.val_loop.run()
+            trainer.training = True
+        for callback in (*trainer.early_stopping_callbacks, *trainer.checkpoint_callbacks) if ends_epoch else ():
+            if getattr(callback, "monitor", None) in (None, *trainer.callback_metrics):
+                callback.on_train_epoch_end(trainer, trainer.lightning_module)
+
     def complete_epoch(self) -> None:
         """Steps the schedulers that follow epochs."""
         self._is_complete = True
@@ -469,6 +482,14 @@ def offloaded_weight(model: torch.nn.Module, name: str) -> torch.Tensor | None:
             return hook.weights_map[name]  # type: ignore[no-any-return]
     child, _, rest = name.partition(".")
     return offloaded_weight(model.get_submodule(child), rest) if rest else None
+
+
+def evaluate_and_save(trainer: Any) -> None:
+    """Does what a `Trainer`'s control asks for. A scheduler that follows the metric has had it already, and does not step."""
+    scheduler, trainer.lr_scheduler = trainer.lr_scheduler, types.SimpleNamespace(state_dict=trainer.lr_scheduler.state_dict)
+    trainer.control.should_log = False
+    trainer._maybe_log_save_evaluate(None, None, trainer.model, trainer._trial, trainer.state.epoch, None, None)
+    trainer.lr_scheduler = scheduler
 
 
 def avoid_data_parallel(trainer: Any) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import inspect
 import math
+import pathlib
 import sys
 import traceback
 from collections.abc import Iterator
@@ -15,6 +16,7 @@ from torch.optim import Optimizer
 from torch.utils.data import DataLoader
 
 from paceline import _compat
+from paceline._adapters.decisions import Decider
 from paceline._adapters.feeder import LATE_VALIDATION, Feeder, Work, next_multiple, start_lazily
 from paceline._base import environment, versions
 from paceline._base.backend import ENDLESS, Effect
@@ -30,10 +32,12 @@ from paceline.errors import InvalidArgument
 if TYPE_CHECKING or "lightning.pytorch" in sys.modules or "pytorch_lightning" not in sys.modules:
     from lightning.fabric.utilities.rank_zero import rank_zero_only
     from lightning.pytorch import Trainer
+    from lightning.pytorch.callbacks import Callback, ModelCheckpoint, Timer
     from lightning.pytorch.strategies import SingleDeviceStrategy
 else:
     from lightning_fabric.utilities.rank_zero import rank_zero_only
     from pytorch_lightning import Trainer
+    from pytorch_lightning.callbacks import Callback, ModelCheckpoint, Timer
     from pytorch_lightning.strategies import SingleDeviceStrategy
 
 __all__ = ["Strategy"]
@@ -124,8 +128,14 @@ class Strategy(SingleDeviceStrategy):  # type: ignore[misc, unused-ignore]
             self._fit.after_optimizer_step()
         return result
 
+    def save_checkpoint(self, *args: Any, **kwargs: Any) -> None:
+        if self._fit:
+            self._fit.feeder.decisions.note_change()
+        super().save_checkpoint(*args, **kwargs)
+
     def on_validation_start(self) -> None:
         if self._fit and self.lightning_module:
+            self._fit.feeder.decisions.note_change()
             self._earlier = dict(self.lightning_module.trainer.callback_metrics)
 
     def on_validation_end(self) -> None:
@@ -149,6 +159,39 @@ class Strategy(SingleDeviceStrategy):  # type: ignore[misc, unused-ignore]
 def is_tuning() -> bool:
     tuner = Trainer.__module__.partition(".trainer")[0] + ".tuner."
     return any(frame.f_globals.get("__name__", "").startswith(tuner) for frame, _ in traceback.walk_stack(None))
+
+
+class _Callback(Decider):
+    def __init__(self, callback: Callback, trainer: Trainer) -> None:
+        self._callback: Any = callback
+        owners = (callback, trainer.checkpoint_callback)
+        self.folder = str(next(filter(None, (getattr(owner, "dirpath", None) for owner in owners)), "checkpoints"))
+        # By default each process saves in NAME/VERSION/checkpoints, with a new version of its logger.
+        path = pathlib.PurePath(self.folder)
+        if path.name == "checkpoints" and trainer.logger and path.parent.name.removeprefix("version_") == str(trainer.logger.version):
+            self.folder = self.folder.rsplit("/", 2)[0]
+
+    def state_dict(self) -> dict[str, Any]:
+        return dict(self._callback.state_dict())
+
+    def load_state_dict(self, values: dict[str, Any]) -> None:
+        self._callback.load_state_dict(values)
+
+
+class _Checkpoints(_Callback):
+    """A `ModelCheckpoint` would ignore a state with another `dirpath`."""
+
+    path_keys = ("best_model_path", "kth_best_model_path", "last_model_path", "best_k_models")
+
+    def state_dict(self) -> dict[str, Any]:
+        return super().state_dict() | {"dirpath": None}
+
+    def load_state_dict(self, values: dict[str, Any]) -> None:
+        super().load_state_dict(values | {"dirpath": self._callback.dirpath})
+
+    def best(self) -> tuple[float | None, str | None]:
+        score = self._callback.best_model_score
+        return (None, None) if score is None else (float(score), self._callback.best_model_path)
 
 
 class _Fit:
@@ -195,6 +238,11 @@ class _Fit:
         limits = [0 if setup.stream else (trainer.max_epochs or 0) * setup.epoch_steps, trainer.max_steps if self._is_automatic else 0]
         last_step = min((each for each in limits if each > 0), default=0)
         session.configure(last_step=last_step, optimizer_settings={"gradient_clip_val": trainer.gradient_clip_val})
+        for callback in trainer.callbacks:  # type: ignore[attr-defined, unused-ignore]
+            # A Timer would add the time of the record to that of its own process.
+            if type(callback).state_dict is not Callback.state_dict and not isinstance(callback, Timer):
+                kind = _Checkpoints if isinstance(callback, ModelCheckpoint) else _Callback
+                self.feeder.decisions.add(type(callback).__name__, kind(callback, trainer))
         if is_shared:
             self.feeder.sync_at(self._sync_steps)
         for each in trainer.lr_scheduler_configs if self._is_automatic else ():
@@ -266,7 +314,7 @@ class _Fit:
     def _run_epoch(self, own_data: Iterator[Any]) -> None:
         session, feeder, loop, trainer = self._session, self.feeder, self._loop, self._trainer
         end, is_cut = self._seen, False
-        while not is_cut and (work := feeder.next_work(own_data)):
+        while not is_cut and (work := feeder.next_work(own_data, self._make_up)):
             first = min(work.turn.index, session.setup.epoch_steps - 1) * feeder.accumulation if feeder.is_shared else end
             end = min(first + work.window, feeder.length or sys.maxsize)
             is_cut = not self._train(work, first, end)
@@ -318,6 +366,15 @@ class _Fit:
         self._seen = end
         self._set_steps(loggers_shift=-1)
         self._loop.end_step(is_due)
+
+    def _make_up(self, ends_epoch: bool) -> bool:
+        loop, epoch, batches = self._loop, self._session.cursor.epoch, self._trained_batches()
+        loop.set_epoch(epoch - ends_epoch)
+        loop.set_batches(self.feeder.length if ends_epoch else batches, self._epoch_start + batches, ends_epoch)
+        self._set_steps(loggers_shift=-1)
+        loop.decide_again(ends_epoch)
+        loop.set_epoch(epoch)
+        return not loop.wants_to_stop
 
     def _trained_batches(self) -> int:
         """Returns how many batches of this epoch the run has trained."""

@@ -148,6 +148,9 @@ class FakeBackend:
     def finish(self, is_sound, has_failed):
         pass
 
+    def share_decisions(self):
+        pass
+
     def report(self, effect, kind, text, number=0):
         if effect is Effect.CHECKED and number:
             self.run.rule = self.run.rule._replace(verdict=max(number, self.run.rule.verdict))
@@ -212,6 +215,9 @@ class SparseBackend:
 
     def flush(self):
         return Pause(Reason.COMPLETE, self.step)
+
+    def share_decisions(self):
+        pass
 
     def report(self, effect, kind, text, number=0):
         pass
@@ -283,6 +289,9 @@ class Partitions:
 
     def flush(self):
         return Pause(Reason.COMPLETE, self.step)
+
+    def share_decisions(self):
+        pass
 
     def report(self, effect, kind, text, number=0):
         if effect is not Effect.SLICED:

@@ -12,8 +12,9 @@ from torch.utils.data import DataLoader
 
 from paceline import _patches
 from paceline._adapters import hub
+from paceline._adapters.decisions import Decisions
 from paceline._base import watchdog
-from paceline._base.backend import TRAINING_OVER
+from paceline._base.backend import ENDLESS, TRAINING_OVER, Effect
 from paceline._base.process import logger
 from paceline._data.division import Pass
 from paceline._data.generators import seed_apart
@@ -66,6 +67,9 @@ class Feeder:
         self.accumulation = accumulation
         self.is_shared = loader is not None
         self._shown = 0  # The run's step at the end of the last work.
+        self.decisions = Decisions(session)
+        self._steps_after: Callable[[int], Iterable[int]] = lambda _: ()
+        self._start: tuple[int, int] | None = None  # Step and epoch with which this script has begun.
         session.configure(phase=session.setup.phase._replace(lingers=True))
         if loader is not None:
             session.use_loader(loader, accumulation, keeps_passes=is_manual, limit=limit)
@@ -86,7 +90,7 @@ class Feeder:
     @property
     def is_main(self) -> bool:
         """Whether this worker logs and saves now."""
-        return self.session.settings.is_main_now and not self.session.cursor.is_behind
+        return self.session.settings.is_main_now and self.decisions.leads and not self.session.cursor.is_behind
 
     def sync_at(self, steps_after: Callable[[int], Iterable[int]]) -> None:
         """The run waits for the main worker wherever the framework validates or saves. `steps_after` gives the next such steps."""
@@ -95,7 +99,7 @@ class Feeder:
             progress = self.session.progress
             return min(steps_after(max(self._shown, progress.step - 1, progress.epoch_start)), default=None)
 
-        self._shown = self.session.progress.step
+        self._shown, self._steps_after = self.session.progress.step, steps_after
         self.session.configure(sync_step=sync_step)
 
     def end_work(self, turn: Turn) -> bool:
@@ -107,9 +111,9 @@ class Feeder:
         session.end_turn()
         if is_due := session.cursor.is_at_sync_step:
             session.cursor.flush()
+            self.decisions.note_change()
         self._shown = max(self._shown, progress.step)
-        is_last = progress.step - progress.epoch_start == session.setup.epoch_steps or progress.step == session.setup.last_step
-        return not is_last and (is_due or (turn.counts and progress.step > turn.step))
+        return not self._is_after_last_step() and (is_due or (turn.counts and progress.step > turn.step))
 
     def expect(self, scheduler: object, interval: str) -> None:
         """The framework steps this scheduler after each "step" or "epoch". This joins the run."""
@@ -120,6 +124,9 @@ class Feeder:
     def begin_epoch(self) -> None:
         """Waits for the first turn of the next epoch. Afterwards `session.cursor.epoch` is the true one."""
         session = self.session
+        if self._start and self.is_main:
+            self.decisions.publish(session.progress.step, session.cursor.epoch + self.is_shared)
+        self._start = self._start or (session.progress.step, session.progress.epoch)
         if not self.is_shared:
             if session.cursor.epoch < 0:
                 session.begin_epoch()
@@ -129,6 +136,7 @@ class Feeder:
             session.begin_epoch(max(session.cursor.epoch + 1, session.progress.epoch, run_epoch))
             if session.await_turn() or not session.cursor.is_behind:
                 break
+        self.decisions.follow()
 
     def end_training(self) -> None:
         """Other workers go on only if the main script trains again. Then its files are written. Otherwise this raises SystemExit."""
@@ -139,23 +147,51 @@ class Feeder:
             session.backend.linger()
             torch.manual_seed(self._seed)  # The next training's sampler may take its order from this seed.
             hub.restrict_to_main(session.settings)
+        if session.settings.is_main_now and session.has_joined:
+            self.decisions.finish()
 
-    def next_work(self, own_data: Iterator[Any]) -> Work | None:
+    def next_work(self, own_data: Iterator[Any], make_up: Callable[[bool], bool]) -> Work | None:
         """Ends the open turn, and waits for the next one. Returns None at the end of the epoch.
 
-        It reads `own_data` only if no loader is shared.
+        It reads `own_data` only if no loader is shared. `make_up` validates and saves for a main worker that was lost while it did so.
+        It learns whether the last step has ended an epoch, and returns False if the training stops.
         """
-        session = self.session
+        session, decisions = self.session, self.decisions
+        if decisions.has_changed and self.is_main and not self._is_after_last_step():
+            decisions.publish(session.progress.step, session.cursor.epoch)
+        batches = [] if self.is_shared else list(itertools.islice(watchdog.watched(own_data), self.accumulation))
+        turn = session.next_turn(or_dummy=True) if self.is_shared or batches else None
+        decisions.follow()
+        if decisions.is_inherited and self.is_main and not (turn and turn.is_check) and not self._take_over(make_up):
+            return None
+        if turn is None:
+            return None
         if self.is_shared:
-            if (turn := session.next_turn(or_dummy=True)) is None:
-                return None
             window = turn.window(session.setup)
             return Work(turn, turn.passes, [session.read(each) for each in turn.passes], window, [each.weight for each in turn.passes])
-        batches = list(itertools.islice(watchdog.watched(own_data), self.accumulation))
-        if not batches or not (turn := session.next_turn(or_dummy=True)):
-            return None
         passes = [Pass(None, turn.weight, number == len(batches), turn.passes[-1].updates) for number in range(1, len(batches) + 1)]
         return Work(turn, passes, batches, len(batches), [1.0] * len(batches))
+
+    def _is_after_last_step(self) -> bool:
+        progress, setup = self.session.progress, self.session.setup
+        return progress.step - progress.epoch_start == setup.epoch_steps or progress.step == setup.last_step
+
+    def _take_over(self, make_up: Callable[[bool], bool]) -> bool:
+        """Looks for a validation that no main worker has completed. Returns False if the training stops."""
+        cursor, progress, decisions = self.session.cursor, self.session.progress, self.decisions
+        assert self._start
+        record = decisions.record or decisions.publish(*self._start)
+        due = min(self._steps_after(max(record.step, progress.epoch_start)), default=ENDLESS)
+        if open_epochs := max(0, cursor.epoch - record.epochs):
+            due = progress.epoch_start
+        if decisions.deciders and (due < progress.step or open_epochs > 1):
+            text = f"no main worker has validated at step {due}, so the best model or an early stop may be another one than alone"
+            self.session.backend.report(Effect.UNCHECKED, "decisions", text)
+        if due == progress.step and not cursor.is_at_sync_step and not self._is_after_last_step():
+            if not make_up(open_epochs > 0):
+                return False
+            decisions.publish(progress.step, cursor.epoch)
+        return True
 
 
 def next_multiple(count: int, period: int) -> int:

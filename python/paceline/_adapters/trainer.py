@@ -14,9 +14,11 @@ import transformers
 from torch.optim import Optimizer
 from torch.utils.data import DataLoader
 from transformers import Trainer, TrainerControl, TrainerState, TrainingArguments
+from transformers.trainer_callback import ExportableState
 from transformers.trainer_utils import TrainOutput, get_last_checkpoint
 
 from paceline import _compat
+from paceline._adapters.decisions import Decider, inside
 from paceline._adapters.feeder import LATE_VALIDATION, Feeder, Work, next_multiple, start_lazily
 from paceline._base import environment, transfers, versions
 from paceline._base.backend import Effect
@@ -181,6 +183,46 @@ class _Loss:
         usual(logs, *args, **kwargs)
 
 
+class _BestModel(Decider):
+    """The fields of the `TrainerState` that choose the best checkpoint, and protect it from `save_total_limit`."""
+
+    path_keys = ("best_model_checkpoint",)
+
+    def __init__(self, state: TrainerState, folder: str) -> None:
+        self._state, self.folder = state, folder
+        self._hidden: dict[str, Any] = {}  # A later main worker may have that checkpoint.
+
+    def state_dict(self) -> dict[str, Any]:
+        if self._hidden and self._hidden["best_metric"] == self._state.best_metric:
+            return self._hidden
+        return {name: getattr(self._state, name) for name in ("best_metric", "best_global_step", *self.path_keys)}
+
+    def load_state_dict(self, values: dict[str, Any]) -> None:
+        state, metric, step, path = self._state, values["best_metric"], values["best_global_step"], values["best_model_checkpoint"]
+        inside(self.folder, f"checkpoint-{step}")  # The Trainer makes this path.
+        state.best_metric, state.best_global_step = metric and float(metric), step and int(step)
+        state.best_model_checkpoint, self._hidden = path and os.fspath(path), {}
+
+    def best(self) -> tuple[float | None, str | None]:
+        return self._state.best_metric, self._state.best_model_checkpoint
+
+    def hide_best(self) -> None:
+        self._hidden = self.state_dict()
+        self._state.best_global_step = self._state.best_model_checkpoint = None
+
+
+class _Callback(Decider):
+    def __init__(self, callback: ExportableState, folder: str) -> None:
+        self._callback, self.folder = callback, folder
+
+    def state_dict(self) -> dict[str, Any]:
+        return dict(self._callback.state().get("attributes", {}))
+
+    def load_state_dict(self, values: dict[str, Any]) -> None:
+        for name in self.state_dict():
+            setattr(self._callback, name, values[name])
+
+
 class _Training:
     """Steers each `Trainer.train()` through the methods that a subclass would override. Each gets the usual method first."""
 
@@ -261,7 +303,7 @@ class _Training:
         trainer, feeder = self._trainer, self._feeder
         if not self._is_in_epoch:
             self._begin_epoch()
-        self._work = work = feeder.next_work(own_data)
+        self._work = work = feeder.next_work(own_data, self._make_up)
         self._calls = 0
         if work is None:
             trainer.control.should_epoch_stop = True
@@ -302,6 +344,12 @@ class _Training:
         intervals = ((args.eval_strategy, state.eval_steps), (args.save_strategy, state.save_steps))
         periods = [int(steps) for strategy, steps in intervals if strategy == "steps" and steps > 0]
         self._feeder.sync_at(lambda step: (next_multiple(step, period) for period in periods))
+        decisions, folder = self._feeder.decisions, str(args.output_dir)
+        if args.metric_for_best_model:
+            decisions.add("TrainerState", _BestModel(state, folder))
+        for callback in trainer.callback_handler.callbacks:
+            if isinstance(callback, ExportableState):
+                decisions.add(type(callback).__name__, _Callback(callback, folder))
         return usual(args, state, control)
 
     def on_step_end(self, _: _Event, args: TrainingArguments, state: TrainerState, control: TrainerControl) -> TrainerControl:
@@ -342,6 +390,15 @@ class _Training:
         if set_epoch:
             set_epoch(session.cursor.epoch)
 
+    def _make_up(self, ends_epoch: bool) -> bool:
+        trainer, flow = self._trainer, transformers.DefaultFlowCallback()
+        self._show_step(trainer.control)
+        flow.on_step_end(trainer.args, trainer.state, trainer.control)
+        if ends_epoch:
+            flow.on_epoch_end(trainer.args, trainer.state, trainer.control)
+        _compat.evaluate_and_save(trainer)
+        return not trainer.control.should_training_stop
+
     def _share_by_tokens(self, work: Work) -> None:
         """The model takes the mean over the tokens of each micro-batch. So a part of a micro-batch counts by its share of these tokens."""
         model = self._trainer.model
@@ -358,7 +415,8 @@ class _Training:
         """Puts the run's step into the state, and tells the callbacks if the step is new. What was due in skipped steps is due now."""
         args, state, progress, feeder = self._trainer.args, self._trainer.state, self._session.progress, self._feeder
         missed = TrainerControl()
-        for state.global_step in range(self._shown + 1, progress.step) if feeder.is_main else ():  # noqa: B020
+        decided = feeder.decisions.record.step if feeder.decisions.record else 0
+        for state.global_step in range(max(self._shown, decided) + 1, progress.step) if feeder.is_main else ():  # noqa: B020
             transformers.DefaultFlowCallback().on_step_end(args, state, missed)
         _add_requests(control, missed)
         if missed.should_evaluate or missed.should_save:
@@ -375,6 +433,8 @@ class _Training:
         if not self._feeder.is_main:
             control.should_log = control.should_save = False
             control.should_evaluate &= self._follows_metric()
+        elif control.should_evaluate or control.should_save:
+            self._feeder.decisions.note_change()
         return control
 
     def _follows_metric(self) -> bool:

@@ -179,6 +179,9 @@ class Backend(Protocol):
     def report(self, effect: Effect, kind: str, text: str, number: int = 0) -> None:
         """Tells the run a finding about the script. The run keeps the first text of each effect and kind."""
 
+    def share_decisions(self) -> None:
+        """Sends `Replica.decisions` to the replicas of all other workers."""
+
     def flush(self) -> Pause:
         """The script has left its loop early. This merges its local steps."""
 

@@ -36,6 +36,8 @@ _SIGNATURES: Signatures = {
     "count_overhead": (None, [c_double]),
     "turn": (c_char_p, []),
     "state": (c_void_p, []),
+    "share_decisions": (None, [c_void_p]),
+    "take_decisions": (c_void_p, []),
     "ready": (None, [c_size_t, c_double]),
     "end_step": (None, [POINTER(c_float), c_size_t]),
     "abort_step": (None, []),
@@ -147,6 +149,9 @@ class LockstepBackend:
     def report(self, effect: Effect, kind: str, text: str, number: int = 0) -> None:
         self._library.paceline_lockstep_finding(int(effect), kind.encode(), text.encode(), number)
 
+    def share_decisions(self) -> None:
+        self._library.paceline_lockstep_share_decisions(state.pack(vars(self._replica.decisions), self._create_parcel))
+
     def flush(self) -> Pause:
         return self._pause(self._ask(self._library.paceline_lockstep_flush))
 
@@ -196,6 +201,8 @@ class LockstepBackend:
         self._replica.model.copier.wait()  # After a failed backward pass, a job may still write to the vector.
         while True:
             action, packed = question(), None
+            if handle := self._library.paceline_lockstep_take_decisions():
+                self._replica.take_decisions(Parcel(handle))
             if action == _Action.WAIT:
                 saving.show_wait()
                 continue

@@ -183,6 +183,9 @@ class PolicyBackend:
     def report(self, effect: Effect, kind: str, text: str, number: int = 0) -> None:
         """A run with a policy repeats no step, and does not claim to be exact."""
 
+    def share_decisions(self) -> None:
+        """A run with a policy has no replicas."""
+
     def flush(self) -> Pause:
         """The script's next loop goes on where the stream is."""
         return Pause(Reason.COMPLETE, self._replica.progress.step - self._replica.progress.run_start)

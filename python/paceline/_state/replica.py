@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import io
 import math
@@ -63,6 +64,20 @@ class Progress:
         self.is_aligned &= not self.open_steps
 
 
+@dataclasses.dataclass(frozen=True)
+class Record:
+    """What the main worker's framework has decided after a number of steps and of complete epochs."""
+
+    training: int
+    step: int
+    epochs: int
+    entries: dict[str, Any]
+
+    @property
+    def position(self) -> tuple[int, int, int]:
+        return self.training, self.step, self.epochs
+
+
 @dataclasses.dataclass
 class Replica:
     """A back end reads and writes the script's state only through this class."""
@@ -75,6 +90,7 @@ class Replica:
     progress: Progress
     after_refresh: Callable[[], object] | None = None
     registered_averages: list[Any] = dataclasses.field(default_factory=list)
+    decisions: Record | None = None
     _is_spoiled: bool = False  # Whether garbage has gone through the optimizers. They begin afresh with the next merged model.
     _fingerprint: tuple[int, list[torch.Tensor]] | None = None
 
@@ -161,6 +177,7 @@ class Replica:
                 "copies": self._copies.state_dict(),
                 "gradients": [each.grad for each in self.model.parameters] if self.progress.open_steps else None,
                 "averages": self.averages.state_dict(),
+                "decisions": self.decisions and vars(self.decisions),
                 "attributes": [state.own_attributes(each) for each in self.optimizers],
                 "optimizers": optimizers,
             },
@@ -184,6 +201,11 @@ class Replica:
                 "start the same script with the same arguments on all machines",
             ) from problem
         self._refreshed()
+
+    def take_decisions(self, packed: state.File) -> None:
+        """Keeps the main worker's `Record`, unless it is old or damaged."""
+        with contextlib.suppress(Exception):  # Foreign bytes can make the parsers raise anything.
+            self._keep_newer(state.load(state.unpack(packed)))
 
     def mark_trained(self) -> None:
         """A step or the run has made the parameters what they are now."""
@@ -233,10 +255,17 @@ class Replica:
         vars(self.progress).update(vars(progress))
         self.averages.load_state_dict(received["averages"])
         self._copies.load_state_dict(received["copies"])
+        if received["decisions"]:
+            self._keep_newer(received["decisions"])
         for name, tensor in self.model.inexact_tensors().items():
             tensor.copy_(received["tensors"].get(name, tensor))
         for parameter, gradient in zip(self.model.parameters, received["gradients"] or [None] * len(self.model.parameters)):
             parameter.grad = None if gradient is None else state.laid_out_as(parameter, state.load(gradient).to(parameter))
+
+    def _keep_newer(self, values: dict[str, Any]) -> None:
+        record = Record(int(values["training"]), int(values["step"]), int(values["epochs"]), dict(values["entries"]))
+        if self.decisions is None or record.position > self.decisions.position:
+            self.decisions = record
 
     def _refreshed(self) -> None:
         if self.after_refresh:

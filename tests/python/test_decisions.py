@@ -1,0 +1,78 @@
+"""A new main worker takes a framework's decisions from a record. It must not trust the paths in it."""
+
+import io
+
+import pytest
+import torch
+from fake_run import Partitions
+from paceline._adapters.decisions import Decider, Decisions
+from paceline._base.backend import Effect
+from paceline._state import state
+
+
+class Worker(Decider):
+    path_keys = ("path", "scores")
+
+    def __init__(self, folder, **values):
+        self.folder, self.values, self.run = str(folder), values, Partitions([])
+        self.session = self.run.session()
+        self.session.add(torch.nn.Linear(1, 1))
+        self.session.start_at(10)
+        self.session.begin_epoch()
+        self.decisions = Decisions(self.session)
+        self.decisions.add("callback", self)
+
+    def state_dict(self):
+        return self.values
+
+    def load_state_dict(self, values):
+        self.values = values
+
+    def best(self):
+        return self.values.get("metric"), self.values.get("path")
+
+    def succeed(self, other, step=10):
+        self.session.replica.take_decisions(state.pack(vars(other.decisions.publish(step, 0))))
+        self.decisions.follow()
+        return self
+
+
+def test_no_path_from_a_peer_leaves_the_output_folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "out").mkdir()
+    (tmp_path / "secret").touch()
+    (tmp_path / "out/up").symlink_to(tmp_path)
+    (tmp_path / "out/link").symlink_to(tmp_path / "secret")
+    (tmp_path / "back").symlink_to(tmp_path / "out/a")
+    paths = ["/peer/../secret", "/peer//etc/passwd", "/peer/up/secret", "/peer/link", "/peer/up/back", "/peer/", "/peer/\0"]
+    paths += ["/etc/passwd", "../other", "~/secret", "file:secret", "secret"]
+    states = [values for path in paths for values in ({"scores": {path: 1.0}}, {"unknown": [path]})]
+    for values in (*states, {"path": "later"}, {"function": print}, {"large": torch.zeros(1 << 20)}):
+        worker = Worker("out").succeed(Worker("/peer", **values))
+        assert not worker.values and list(worker.run.findings) == [(Effect.UNCHECKED, "decisions")], values
+    worker = Worker("out").succeed(Worker("/peer", scores={"/peer/a/b": 1.0}, monitor="val/loss"))
+    assert worker.values == {"scores": {"out/a/b": 1.0}, "monitor": "val/loss"} and not worker.run.findings
+
+
+def test_a_record_applies_after_its_step_and_outlasts_an_older_replica():
+    worker, other = Worker("out", patience=0), Worker("out", patience=2)
+    assert not worker.succeed(other, step=12).decisions.leads and worker.values == {"patience": 0}
+    other.values, replica = {"patience": 1}, other.session.replica
+    other.decisions.publish(10, 0)
+    flat = replica.model.view(torch.zeros(replica.model.size))
+    worker.session.replica.restore(flat, replica.snapshot(flat, 2))
+    worker.session.replica.take_decisions(io.BytesIO(b"damaged"))
+    worker.decisions.follow()
+    assert worker.decisions.leads and worker.values == {"patience": 2}
+
+
+@pytest.mark.parametrize("own_file, metric, is_named", [("best", 1, False), ("of an earlier run", 1, True), ("better", 0, False)])
+def test_the_last_main_worker_names_a_best_model_that_it_lacks(tmp_path, own_file, metric, is_named):
+    for folder, text in ("first", "best"), ("third", own_file):
+        (tmp_path / folder).mkdir()
+        (tmp_path / folder / "model").write_text(text)
+    first = Worker(tmp_path / "first", metric=1, path=str(tmp_path / "first/model"))
+    third = Worker(tmp_path / "third").succeed(Worker(tmp_path / "second").succeed(first))
+    third.values["metric"] = metric
+    third.decisions.finish()
+    assert [first.values["path"] in text for text in third.run.findings.values()] == [True] * is_named
