@@ -50,7 +50,7 @@ class _Reading:
     weights: dict[_Key, float] = dataclasses.field(default_factory=dict)  # Weights that an exchange would give them.
     factors: dict[_Key, float] = dataclasses.field(default_factory=dict)  # Factors that the sketches of the terms lack.
     generators: str = ""  # States after the pass. They differ if the script draws for each sample.
-    draws: int = 0  # Draws that have got fixed values.
+    draws: int = 0  # Draws that have got fixed values, up to the last gradient.
 
     def has_term(self, key: _Key) -> bool:
         return key in self.factors and key in self.sketches and bool(self.sketches[key].isfinite().all())
@@ -192,11 +192,12 @@ class SliceCheck(Watcher):
         if first.draws > whole.draws:
             text = "the script may keep random numbers from its first batch, and the check of slicing has made them constant on a worker"
             self._backend.report(Effect.UNCHECKED, "kept_draws", f"{text}. Draw them before the training loop")
-        if not is_scaled_alike and first.probe.agrees_with(whole.probe):  # Whole micro-batches would not help.
-            self._refuse("the script changes its gradients after backward() by what it has seen", division.units, "Scale the loss instead")
+        if not is_scaled_alike:  # Whole micro-batches would not help.
+            found = "after backward() the script changes the gradient of each part differently"
+            self._refuse(found, division.units, "Scale the loss instead")
         elif adds_up and not self._error(whole, parts, _BUFFERS):
             self._accept(verdict, self._gradient_error(whole, parts))
-        elif not is_scaled_alike or any(part.generators != whole.generators for part in parts) or not self._repeats(first, whole):
+        elif any(part.generators != whole.generators for part in parts) or not self._repeats(first, whole):
             self._give_up("the script computes something else each time that it gets the same samples")
         elif verdict is Verdict.DIFFERS:
             self._refuse("the parts of a batch give another gradient than the whole batch", division.batch_size)
@@ -212,7 +213,7 @@ class SliceCheck(Watcher):
 
     @contextlib.contextmanager
     def _without_noise(self) -> Iterator[None]:
-        with Generators().preserved(), _compat.without_compiling(), fixed_draws() as draws, contextlib.ExitStack() as undo:
+        with Generators().preserved(), _compat.without_compiling(), fixed_draws() as self._draws, contextlib.ExitStack() as undo:
             Generators().seed(SEED)
             undo.callback(_patches.BATCH_NORM.wrap(torch, "batch_norm", self._batch_norm))
             generator = torch.Generator().manual_seed(SEED)
@@ -221,7 +222,6 @@ class SliceCheck(Watcher):
                 each.data.add_(nudge)
                 undo.callback(lambda each, nudge: each.data.sub_(nudge), each, nudge)
             yield
-        self._reading.draws = draws.count
 
     def _batch_norm(self, usual: Callable[..., Any], inputs: torch.Tensor, weight: Any, bias: Any, *args: Any) -> Any:
         mean, variance, is_training, *rest = args
@@ -301,7 +301,7 @@ class SliceCheck(Watcher):
             reading.sketches[key] = torch.zeros(len(self._replica.model.parameters), _COLUMNS, dtype=torch.float64, device="cpu")
         if gradient is not None:
             reading.sketches[key][number] += _sketch(gradient) * factor / self._gradients.loss_scale()
-        reading.weights[key] = self._gradients.weight
+        reading.weights[key], reading.draws = self._gradients.weight, self._draws.count
 
     def _compare(self, whole: _Reading, parts: Sequence[_Reading]) -> Verdict:
         if not (error := self._gradient_error(whole, parts)):
