@@ -11,7 +11,7 @@ import pytest
 import torch
 from fake_run import FakeRun, sparse_session
 from paceline._state import tensors
-from paceline._base.backend import Assignment, Part
+from paceline._base.backend import Assignment, Effect, Part
 from paceline._data.division import Division
 from paceline.errors import InvalidArgument
 from paceline._adapters.loops import HiddenLoop, LoaderLoop, OwnDataLoop
@@ -329,6 +329,24 @@ def test_a_look_at_the_loader_and_an_evaluation_train_nothing():
         return session.cursor.epoch, session.progress.updates, type(copy.deepcopy(loader))
 
     assert FakeRun(shares).train(script, 2) == [(0, 2, DataLoader)] * 2
+
+
+def test_a_loop_that_reads_its_share_without_training_hears_of_no_grad():
+    def script(session, epochs=0, loop=lambda *arguments: LoaderLoop(*arguments, 1)):
+        model, loader = nn.Linear(1, 1), DataLoader(torch.ones(16, 1), 8)
+        session.add(model, optimizer := torch.optim.SGD(model.parameters(), 0.001))
+        loop(session, loader)
+        for batch in itertools.chain(*[loader] * epochs):
+            model(batch).mean().backward()
+            optimizer.step()
+        return sum(map(len, loader))
+
+    assert FakeRun(lambda _: [8]).train(script, 1) == [16]
+    for counts_first in script, lambda session: script(session, loop=HiddenLoop):
+        with pytest.raises(InvalidArgument, match="without training"):
+            FakeRun(shares).train(counts_first, 2)
+    (run := FakeRun(shares)).train(lambda session: script(session, epochs=1), 2)
+    assert "torch.no_grad()" in run.findings[Effect.DIFFERENCE, "untrained_loop"]
 
 
 def test_a_sampler_that_draws_from_elsewhere_is_refused():

@@ -29,6 +29,10 @@ from paceline._step.session import Session
 from paceline._step.step import Step
 from paceline.errors import InvalidArgument
 
+_UNTRAINED = "the script has read its training loader without training, and a worker gets only its share there"
+_NO_GRAD = "To evaluate or count on that loader, put `with torch.no_grad():` around the whole loop"
+_MOST_AHEAD = 1024  # Batches that a loader reads beyond the end of an epoch.
+
 
 class EpochLoop:
     """What the loops over a shared loader have in common."""
@@ -81,6 +85,30 @@ class EpochLoop:
     def _is_looking(self) -> bool:
         """The script has an epoch's first turn and has not trained on it, as after `next(iter(loader))`."""
         return self._first_turn is not None and self._first_turn is self._session.turn and not self._session.has_trained
+
+
+class _Reading:
+    """Notices a loop that never trains. Nothing tells it from a training loop before its first batch, so the script must say it."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+        self._has_trained = False
+        self._batches = self._whole_batches = 0
+
+    def add(self, step: Step, one: Pass) -> None:
+        self._has_trained |= step.has_trained
+        self._batches += 1
+        self._whole_batches += step.turn.counts and one.weight == 1
+
+    def end(self, is_early: bool) -> None:
+        """Refuses the script if that loses no training. A look at a few batches only gets a finding."""
+        session = self._session
+        has_seen_all = self._whole_batches == self._batches and (is_early or self._batches == session.setup.epoch_batches)
+        if self._has_trained or session.has_trained or has_seen_all or session.cursor.is_behind or not session.components.optimizers:
+            return
+        if not is_early and not session.progress.updates and not session.setup.phase.training:
+            raise InvalidArgument(_UNTRAINED, f"{_NO_GRAD}. If the loop skips short batches, use drop_last=True instead")
+        session.backend.report(Effect.DIFFERENCE, "untrained_loop", f"{_UNTRAINED}. {_NO_GRAD}")
 
 
 class LoaderLoop(EpochLoop):
@@ -141,6 +169,7 @@ class LoaderLoop(EpochLoop):
     def _batches(self) -> Generator[Any, None, None]:
         session = self._session
         loop = self._loop = object()
+        reading = _Reading(session)
         try:
             for turn in self._turns():
                 for each in turn.passes:
@@ -149,12 +178,15 @@ class LoaderLoop(EpochLoop):
                     yield batch
                     if self._loop is not loop:
                         return
+                    reading.add(step, each)
                     self._end_pass(step)
+            reading.end(is_early=False)
         except GeneratorExit:
             # An exception in the loop's body comes here too. So a turn that is half trained stays open.
             is_whole = session.step is not None and (session.step.has_updated or not session.has_trained)
             if self._loop is loop and is_whole and not self._is_looking():
                 try:
+                    reading.end(is_early=True)
                     session.leave_epoch()
                 except BaseException as error:  # Python would ignore it here.
                     self._error = error
@@ -248,6 +280,8 @@ class HiddenLoop(EpochLoop):
         for wanted in self._passes():
             before = session.gradients.backward_passes
             while not given or not (session.step is None or session.step.has_updated or session.gradients.backward_passes > before):
+                if len(given) > len(self) + _MOST_AHEAD:
+                    raise InvalidArgument(_UNTRAINED, _NO_GRAD)
                 if any(are_equal(each, wanted.indices) for each in given):
                     given.append(next(guesses, wanted).indices)
                 else:
