@@ -442,7 +442,7 @@ def test_adam_makes_larger_local_steps_on_a_part_and_keeps_its_rate(kind, change
     session.add(model, optimizer)
     session.use_loader(DataLoader(torch.zeros(8, 2), 8))
     session.begin_epoch()
-    session.backend.next = lambda epoch, until: assignment
+    session.backend.next = lambda *_: assignment
     session.begin_pass(session.next_turn().passes[0])
     before = model.bias.item()
     model.bias.sum().backward()
