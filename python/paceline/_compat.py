@@ -28,7 +28,6 @@ from paceline import _patches
 T = TypeVar("T")
 
 BatchNorm = torch.nn.modules.batchnorm._BatchNorm
-override = _patches.LOADER.override
 
 
 def _by_type(*lists: Sequence[torch.Tensor]) -> list[list[list[torch.Tensor]]]:
@@ -331,11 +330,15 @@ class LightningLoop:
         def batches(fetcher: Any) -> Iterator[Any]:
             yield from (batch for batch, _, _ in fetcher)
 
-        fit.on_advance_start, loop.run = start, lambda fetcher: run_epoch(batches(fetcher))
-        loop._should_accumulate = lambda: self._accumulates
-        loop._num_ready_batches_reached = lambda: self._is_complete
-        loop._should_check_val_fx = lambda _: self._validates
-        loop.automatic_optimization._make_zero_grad_fn = lambda _, optimizer: make_zero_grad(0, optimizer) if self._zeroes else None
+        def zero_grad(_: int, optimizer: object) -> object:
+            return make_zero_grad(0, optimizer) if self._zeroes else None
+
+        _patches.LIGHTNING.replace(fit, "on_advance_start", start)
+        _patches.LIGHTNING.replace(loop, "run", lambda fetcher: run_epoch(batches(fetcher)))
+        _patches.LIGHTNING.replace(loop, "_should_accumulate", lambda: self._accumulates)
+        _patches.LIGHTNING.replace(loop, "_num_ready_batches_reached", lambda: self._is_complete)
+        _patches.LIGHTNING.replace(loop, "_should_check_val_fx", lambda _: self._validates)
+        _patches.LIGHTNING.replace(loop.automatic_optimization, "_make_zero_grad_fn", zero_grad)
 
     @property
     def batches(self) -> tuple[int, int]:
@@ -471,7 +474,7 @@ def skips_overflow_itself(optimizer: object) -> bool:
 def mark_skipped(wrapper: object, is_skipped: bool) -> None:
     """Accelerate and the `Trainer` hold their scheduler if the optimizer's wrapper has seen an overflow."""
     if hasattr(wrapper, "_is_overflow"):
-        wrapper._is_overflow = is_skipped
+        _patches.ACCELERATE.replace(wrapper, "_is_overflow", is_skipped)
 
 
 def offloaded_weight(model: torch.nn.Module, name: str) -> torch.Tensor | None:
@@ -495,8 +498,8 @@ def evaluate_and_save(trainer: Any) -> None:
 def avoid_data_parallel(trainer: Any) -> None:
     """A `Trainer` that sees several GPUs would multiply its batch by their number, which may differ between workers."""
     if trainer.args.n_gpu > 1:
-        trainer.args._n_gpu = 1
-        trainer._train_batch_size = trainer.args.train_batch_size
+        _patches.TRAINER.replace(trainer.args, "_n_gpu", 1)
+        _patches.TRAINER.replace(trainer, "_train_batch_size", trainer.args.train_batch_size)
 
 
 def refresh_scaled_steps(wrappers: Iterable[Any]) -> None:

@@ -86,6 +86,7 @@ BATCH_NORM = Patch("torch", "torch", "batch_norm", "The check needs fixed statis
 # ---- on the objects that train ----
 
 OPTIMIZER = Patch("torch", "the optimizer, scheduler and scaler", "step update", "A hook cannot leave out a step that must not count.")
+RATES = Patch("torch", "a LambdaLR", "lr_lambdas", "A machine with another batch size must follow the run's schedule.")
 LOADER = Patch(
     "torch",
     "the training loader and its sampler",
@@ -99,14 +100,14 @@ TRAINER = Patch(
     "transformers",
     "Trainer and its parts",
     "__init__ main_process_first distributed_state train set_initial_training_values create_optimizer get_batch_samples training_step "
-    "log on_train_begin on_step_end on_epoch_end backward",
+    "log on_train_begin on_step_end on_epoch_end backward _n_gpu _train_batch_size",
     "A callback can neither choose the batches nor weight the loss.",
 )
 ACCELERATE = Patch(
     "accelerate",
     "Accelerator and PartialState",
     "prepare accumulate save_state skip_first_batches is_main_process is_local_main_process on_main_process on_local_main_process "
-    "load_state wait_for_everyone",
+    "load_state wait_for_everyone _is_overflow",
     "The run needs the prepared objects, and only the main worker writes files.",
 )
 FABRIC = Patch(

@@ -15,7 +15,7 @@ import torch
 from torch.optim import Optimizer
 from torch.utils.data import DataLoader
 
-from paceline import _compat
+from paceline import _compat, _patches
 from paceline._adapters.decisions import Decider
 from paceline._adapters.feeder import LATE_VALIDATION, Feeder, Work, next_multiple, start_lazily
 from paceline._base import environment, versions
@@ -81,7 +81,8 @@ class Strategy(SingleDeviceStrategy):  # type: ignore[misc, unused-ignore]
         self._data_lock = contextlib.ExitStack()
         if environment.settings:
             versions.require(Trainer.__module__.partition(".")[0])
-            rank_zero_only.rank = self.global_rank = 0 if environment.settings.is_main_now else max(1, environment.settings.rank)
+            self.global_rank = 0 if environment.settings.is_main_now else max(1, environment.settings.rank)
+            _patches.LIGHTNING.replace(rank_zero_only, "rank", self.global_rank)
 
     @property
     def root_device(self) -> torch.device:
@@ -149,7 +150,8 @@ class Strategy(SingleDeviceStrategy):  # type: ignore[misc, unused-ignore]
             self._fit.feeder.end_training()
         # This worker may have become the main one. It gets rank 0 only now, because loggers cannot begin in mid-training.
         if self._fit and self._fit.feeder.session.settings.is_main_now:
-            rank_zero_only.rank = self.global_rank = 0
+            self.global_rank = 0
+            _patches.LIGHTNING.replace(rank_zero_only, "rank", self.global_rank)
 
     def _takes_part(self) -> bool:
         """A search needs the loss of whole batches, and a checkpoint of its own. After a `fit()`, Lightning's own loop is gone."""

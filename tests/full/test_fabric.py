@@ -52,12 +52,12 @@ def is_ours(value):
     module = value.__globals__.get("__name__") if type(value) is type(is_ours) else type(value).__module__
     return str(module).startswith("paceline.")
 
-modules = [module for name, module in list(sys.modules.items()) if not name.startswith("paceline") and hasattr(module, "__dict__")]
+modules = [module for name, module in list(sys.modules.items()) if module and not name.startswith(("paceline", "__"))]
 classes = {id(kind): kind for module in modules for kind in vars(module).values() if issubclass(type(kind), type)}
 found = {id(value): name for owner in [*modules, *classes.values()] for name, value in vars(owner).items() if is_ours(value)}
 assert "backward" in found.values()
 unregistered = {name for key, name in found.items() if key not in map(id, registered)}
-assert unregistered <= {"excepthook"}, unregistered  # That is a public hook.
+assert not unregistered, unregistered
 """
 
 # A worker imports the package with PyTorch, so the registry must be there before.

@@ -13,7 +13,7 @@ import torch
 from torch.optim import Optimizer
 from torch.utils.data import DataLoader
 
-from paceline import _compat
+from paceline import _compat, _patches
 from paceline._adapters.batch_count import BatchCount
 from paceline._base import watchdog
 from paceline._base.backend import Effect
@@ -138,11 +138,12 @@ class LoaderLoop(EpochLoop):
             run := session.setup.run_batching
         ) and not session.setup.stream:  # Scripts compute schedules and the end of an epoch from the length.
             own, length = len(loader), run.length if run.accumulation == accumulation else session.setup.epoch_steps * accumulation
-            session.cleanup.callback(_compat.override(loader, "__len__", lambda _: length if torch.is_grad_enabled() else own))
+            session.cleanup.callback(_patches.LOADER.override(loader, "__len__", lambda _: length if torch.is_grad_enabled() else own))
         whole = type(loader).__iter__
         parts: Callable[[], Iterator[Any]] = self._batches if inner is loader else lambda: self._accelerated_batches(loader)
         # Without gradients the script evaluates on its training data, and needs all of it.
-        session.cleanup.callback(_compat.override(loader, "__iter__", lambda _: parts() if torch.is_grad_enabled() else whole(loader)))
+        undo = _patches.LOADER.override(loader, "__iter__", lambda _: parts() if torch.is_grad_enabled() else whole(loader))
+        session.cleanup.callback(undo)
 
     def _accelerated_batches(self, loader: Any) -> Iterator[Any]:
         """Does what Accelerate's loader does: it moves batches to the device, and ends the accumulation with the epoch."""
@@ -256,9 +257,11 @@ class HiddenLoop(EpochLoop):
         _compat.set_sampler(loader, self)
         session.cleanup.callback(_compat.set_sampler, loader, self._whole)
         start = type(loader).__iter__
-        session.cleanup.callback(
-            _compat.override(loader, "__iter__", lambda own: watchdog.watched(start(own)) if torch.is_grad_enabled() else start(own))
-        )
+
+        def batches(own: DataLoader[Any]) -> Iterator[Any]:
+            return watchdog.watched(start(own)) if torch.is_grad_enabled() else start(own)
+
+        session.cleanup.callback(_patches.LOADER.override(loader, "__iter__", batches))
 
     def __len__(self) -> int:
         return len(self._whole)

@@ -17,7 +17,7 @@ from transformers import Trainer, TrainerControl, TrainerState, TrainingArgument
 from transformers.trainer_callback import ExportableState
 from transformers.trainer_utils import TrainOutput, get_last_checkpoint
 
-from paceline import _compat
+from paceline import _compat, _patches
 from paceline._adapters.decisions import Decider, inside
 from paceline._adapters.feeder import LATE_VALIDATION, Feeder, Work, next_multiple, start_lazily
 from paceline._base import environment, transfers, versions
@@ -246,11 +246,11 @@ class _Training:
             (trainer.accelerator, self._loss.backward),
         ]
         for owner, method in overrides:
-            setattr(owner, method.__name__, functools.partial(method, getattr(owner, method.__name__)))
+            _patches.TRAINER.replace(owner, method.__name__, functools.partial(method, getattr(owner, method.__name__)))
         _compat.avoid_data_parallel(trainer)
         trainer.args.ignore_data_skip = True  # The session finds its place in a resumed epoch.
         if not session.settings.is_main_now:
-            trainer.args.distributed_state = _OtherProcess(trainer.args.distributed_state, session.settings)
+            _patches.TRAINER.replace(trainer.args, "distributed_state", _OtherProcess(trainer.args.distributed_state, session.settings))
             trainer.state.is_world_process_zero = trainer.state.is_local_process_zero = False
 
     # ---- methods of the Trainer ----

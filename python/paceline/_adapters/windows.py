@@ -12,7 +12,7 @@ from typing import Any
 import torch
 from torch.optim import Optimizer
 
-from paceline import _compat
+from paceline import _compat, _patches
 from paceline._adapters.loops import LoaderLoop
 from paceline._base.backend import Effect
 from paceline._data.division import Pass
@@ -107,7 +107,7 @@ class BatchWindow:
         self._rest: Iterator[Any] = iter(())
         self._ahead: list[Any] = []
         start = type(loader).__iter__
-        _compat.override(loader, "__iter__", lambda own: self._follow(own, start(own)) if torch.is_grad_enabled() else start(own))
+        _patches.LOADER.override(loader, "__iter__", lambda own: self._follow(own, start(own)) if torch.is_grad_enabled() else start(own))
 
     def is_complete(self) -> bool:
         if self._count % self._size == 0:

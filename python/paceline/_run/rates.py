@@ -15,7 +15,7 @@ from typing import Any
 
 from torch.optim import Optimizer
 
-from paceline import _compat
+from paceline import _compat, _patches
 from paceline._run import facts
 from paceline.errors import InvalidArgument
 
@@ -42,7 +42,7 @@ def follow(first: Any, optimizers: Sequence[Optimizer], schedulers: Sequence[Any
         for scheduler, values in zip(_all(schedulers), first["schedulers"], strict=True):
             vars(scheduler).update(_taken(vars(scheduler), values))
             if hasattr(scheduler, "lr_lambdas"):
-                scheduler.lr_lambdas = [functions[id(own)] for own in scheduler.lr_lambdas]
+                _patches.RATES.replace(scheduler, "lr_lambdas", [functions[id(own)] for own in scheduler.lr_lambdas])
     except (ValueError, TypeError, KeyError) as problem:
         raise InvalidArgument(
             f"this machine has another batch size than the run, and cannot follow the run's schedule ({problem})",

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple, SupportsFloat
 
 import torch
 
-from paceline import _compat
+from paceline import _compat, _patches
 from paceline._base import transfers
 from paceline._base.backend import Backend, Effect, Verdict
 from paceline._data.division import Pass
@@ -195,13 +195,10 @@ def _install() -> None:
         if weigher := getattr(_thread, "weigher", None):
             weigher.on_loss(*arguments)
 
-    usual: Callable[..., None] = torch.autograd.backward
-
-    @functools.wraps(usual)
-    def backward(tensors: Any, *args: Any, **kwargs: Any) -> None:
+    def backward(usual: Callable[..., None], tensors: Any, *args: Any, **kwargs: Any) -> None:
         if not torch.compiler.is_compiling() and (weigher := getattr(_thread, "weigher", None)) and not _compat.is_in_backward():
             weigher.before_backward(tensors if isinstance(tensors, (list, tuple)) else [tensors])
         usual(tensors, *args, **kwargs)
 
     _compat.watch_cross_entropy(on_loss)
-    torch.autograd.backward = backward
+    _patches.BACKWARD.wrap(torch.autograd, "backward", backward)
