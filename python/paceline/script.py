@@ -32,6 +32,7 @@ from torch.utils.data import DataLoader, Dataset
 
 from paceline._adapters import accelerator, trackers
 from paceline._adapters.loops import EpochLoop, HiddenLoop, LoaderLoop, OwnDataLoop
+from paceline._adapters.trainings import Trainings
 from paceline._adapters.windows import BackwardWindow, BatchWindow, MicroBatchLoop
 from paceline._base import environment
 from paceline._data.generators import seed_apart
@@ -395,6 +396,7 @@ def prepare(
 
             attach(objects[0], session, **options)
             return objects[0]
+        Trainings.refuse_late_prepare(session, objects)
         session.begin_training()
         if session.components.models:
             raise InvalidArgument("paceline.prepare() was called before", "call it once before each training, with everything")

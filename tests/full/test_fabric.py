@@ -8,7 +8,7 @@ from conftest import run_script
 pytestmark = pytest.mark.full
 
 SCRIPT = """
-import copy, sys, lightning, torch
+import copy, sys, unittest, lightning, torch
 from torch.utils.data import DataLoader
 
 data, first = torch.randn(150, 4), torch.nn.Linear(4, 4)
@@ -23,7 +23,6 @@ def train(fabric=None, prepare=None):
         validation, loader = fabric.setup_dataloaders(validation, loader)
     scheduler, sizes = torch.optim.lr_scheduler.ExponentialLR(optimizer, 0.97), []
     if prepare:
-        next(iter(loader))
         prepare(model, optimizer, loader)
     for epoch in range(2):
         assert sum(map(len, validation)) == 150
@@ -35,6 +34,8 @@ def train(fabric=None, prepare=None):
             sizes.append(len(batch))
     if fabric:
         assert sum(sizes) < 300 and sys.modules["paceline"].Session.current().components.schedulers == [scheduler]
+    if fabric and not prepare:
+        unittest.TestCase().assertRaisesRegex(ValueError, "attached by itself", sys.modules["paceline"].prepare, model, optimizer, loader)
     return model.state_dict()
 
 alone = train()

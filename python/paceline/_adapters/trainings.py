@@ -11,7 +11,8 @@ import torch
 from torch.utils.data import DataLoader, SequentialSampler
 
 from paceline import _patches
-from paceline._step.session import current
+from paceline._step.session import Session, current
+from paceline.errors import InvalidArgument
 
 
 class Trainings:
@@ -30,6 +31,15 @@ class Trainings:
         self._loader: Any = None
         self._place: list[object] = []  # Code and line of each call that leads to the training loop.
         self._last_start: object = None  # Place and moment of the last loop over any loader.
+
+    @classmethod
+    def refuse_late_prepare(cls, session: Session, objects: Sequence[Any]) -> None:
+        """A look at one batch has begun a training already. A second one would shut out each worker that misses the first."""
+        if session.components is cls._attached and _has_optimizer_of(session, objects):
+            raise InvalidArgument(
+                "paceline.prepare() comes after a loop over the framework's loader, so the run has attached by itself",
+                "call it before the script takes the first batch, or add --no-attach",
+            )
 
     def add(self, prepared: Sequence[Any]) -> None:
         self._waiting += prepared
@@ -53,6 +63,7 @@ class Trainings:
         is_next = loader is not self._loader and place == self._place and not self._is_validating()
         if torch.is_grad_enabled() and (objects := self._new_objects(whole) or (is_next and self._objects)):
             self._waiting, self._objects, self._loader, self._place = [], objects, loader, [] if is_zipped else place
+            Trainings._attached = None
             self._prepare(loader, *objects)
             Trainings._attached = current().components
             usual = type(loader).__iter__
@@ -65,8 +76,7 @@ class Trainings:
         session = current()
         if session.components is Trainings._attached or not session.components.models:
             return False
-        optimizers = (getattr(obj, "optimizer", obj) for obj in self._waiting or self._objects)
-        return not session.has_joined or any(optimizer in session.components.optimizers for optimizer in optimizers)
+        return not session.has_joined or _has_optimizer_of(session, self._waiting or self._objects)
 
     def _new_objects(self, loader: Any) -> list[Any]:
         known, waiting = list(self._known()), self._waiting
@@ -82,6 +92,10 @@ class Trainings:
     def _is_validating(self) -> bool:
         """One loop may train and validate."""
         return {each.training for each in self._objects if isinstance(each, torch.nn.Module)} == {False}
+
+
+def _has_optimizer_of(session: Session, objects: Iterable[Any]) -> bool:
+    return any(getattr(obj, "optimizer", obj) in session.components.optimizers for obj in objects)
 
 
 def _of_kind(kind: type, objects: Iterable[Any]) -> list[Any]:
