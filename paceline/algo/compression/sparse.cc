@@ -199,7 +199,15 @@ double estimated_bits(std::span<const float> magnitudes, float step) {
          all;
 }
 
+PACELINE_VECTOR_CLONES
+float largest_of(std::span<const float> values) { return largest_magnitude(values); }
+
 }  // namespace
+
+float max_norm(std::span<const float> values) {
+  const float largest = largest_of(values);
+  return std::isnan(largest) ? HUGE_VALF : largest;
+}
 
 // A constant stride could hit one column of a matrix. Multiples of the golden ratio cannot.
 float step_for(std::span<const float> values, double bits) {

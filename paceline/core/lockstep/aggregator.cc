@@ -36,7 +36,8 @@ Averager::Taken Averager::take(WorkerId worker, const protocol::Piece& piece,
 
   const Key key{attempt, piece.index, piece.workers, piece.format};
   Terms& terms = open_[key];
-  if (!terms.try_emplace(worker, Term{piece.weight, payload}).second) return Taken::Broken;
+  if (!terms.try_emplace(worker, Term{piece.weight, payload, piece.largest_change}).second)
+    return Taken::Broken;
   ++sender.kept;
   if (terms.size() < piece.workers) return Taken::Kept;
   feedback_.begin(ErrorFeedback::id_of(piece.exchange, piece.attempt), piece.committed);
@@ -61,10 +62,12 @@ Payload Averager::average(const Terms& terms, const PieceFormat& format) {
   std::vector<Term> sent;
   double total = 0;
   std::size_t bytes = 0;
+  float largest_change = 0;
   for (const auto& [worker, term] : terms) {
     if (term.weight > 0) sent.push_back(term);
     total += term.weight;
     bytes += size_of(term.values);
+    largest_change = std::max(largest_change, term.largest_change);
   }
   const bool is_lossy = compression::is_lossy(format.compression);
   if (is_lossy && sent.size() == 1) return sent.front().values;
@@ -75,7 +78,8 @@ Payload Averager::average(const Terms& terms, const PieceFormat& format) {
   if (is_lossy) {
     for (const Term& term : sent)
       add_unpacked(format, term.values, static_cast<float>(term.weight / total), mean);
-    return feedback_.pack(format, mean, 1, pool_, bytes / sent.size());
+    // The limit of the step bounds the error, on which the MergeGuard relies.
+    return feedback_.pack(format, mean, 1, pool_, bytes / sent.size(), 2 * largest_change);
   }
   std::vector<optim::Weighted> weighted;
   for (Term& term : sent) {

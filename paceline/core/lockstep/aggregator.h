@@ -37,6 +37,7 @@ class Averager {
   struct Term {
     double weight = 0;
     Payload values;
+    float largest_change = 0;
   };
   using Terms = std::map<WorkerId, Term>;
   struct Sender {

@@ -140,8 +140,8 @@ void PlainEncoder::ready(std::span<const float> vector, std::size_t offset, doub
     }
   }
   if (packed_ == 0 && is_spread(route_)) {
-    out.send(kCoordinator,
-             protocol::Offer{head_.exchange, weight, head_.steps, norm, is_pinned, head_.base});
+    out.send(kCoordinator, protocol::Offer{head_.exchange, weight, head_.steps, norm, is_pinned,
+                                           head_.base, head_.largest_change});
   }
   send(out);
 }
@@ -163,6 +163,7 @@ void PlainEncoder::reroute(const protocol::Route& route, Outbox& out) {
   route_ = route;
   sent_ = gathered_ = layout_.pieces();
   has_mean_.assign(layout_.pieces(), false);
+  largest_mean_ = 0;
   send(out);
 }
 
@@ -171,11 +172,18 @@ bool PlainEncoder::awaits(const protocol::Mean& mean) const {
          mean.index < gathered_ && !has_mean_[mean.index];
 }
 
+// The coordinator measures its own means.
+void PlainEncoder::measure(const protocol::Mean& mean, const Payload& payload) {
+  if (owner_of(route_, mean.index) == kCoordinator) return;
+  const PieceFormat format = layout_.format(mean.index, encoding_.compression);
+  largest_mean_ = std::max(largest_mean_, largest_in(format, payload));
+}
+
 void PlainEncoder::note(const protocol::Mean& mean, Outbox& out) {
   has_mean_[mean.index] = true;
   while (gathered_ > 0 && has_mean_[gathered_ - 1]) --gathered_;
   if (gathered_ == 0 && is_spread(route_)) {
-    out.send(kCoordinator, protocol::Gathered{head_.exchange, route_.attempt});
+    out.send(kCoordinator, protocol::Gathered{head_.exchange, route_.attempt, largest_mean_});
   }
   send(out);
 }

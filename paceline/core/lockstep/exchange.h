@@ -105,7 +105,8 @@ class PlainEncoder final : public Encoder {
   void send(Outbox& out);  // Call it when a link has come up.
   void reroute(const protocol::Route& route, Outbox& out);
   bool awaits(const protocol::Mean& mean) const;
-  void note(const protocol::Mean& mean, Outbox& out);  // It must await this mean.
+  void measure(const protocol::Mean& mean, const Payload& payload);  // for Gathered::largest_mean
+  void note(const protocol::Mean& mean, Outbox& out);                // It must await this mean.
 
   const protocol::ExchangeId& exchange() const { return head_.exchange; }
   const Payload& piece(std::uint32_t index) const { return pieces_[index]; }
@@ -121,6 +122,7 @@ class PlainEncoder final : public Encoder {
   BufferPool& pool_;
   std::vector<Payload> pieces_;
   std::vector<bool> has_mean_;
+  float largest_mean_ = 0;
   // Lowest indices of the pieces that are packed, that are sent, and that have their means.
   std::uint32_t packed_;
   std::uint32_t sent_;

@@ -29,18 +29,22 @@ bool Merger::take(const protocol::Merged& merged, const Payload& mean) {
 }
 
 // The script waits for this. So each block is read from memory once, and then from the cache.
-std::optional<double> Merger::to_change(std::span<float> vector, const Layout& layout) const {
+std::optional<Merger::Change> Merger::to_change(std::span<float> vector,
+                                                const Layout& layout) const {
   constexpr std::size_t kCachedFloats = 4096;
   double change = 0;
   double base = 0;
+  float largest = 0;
   for (std::size_t at = 0; at < vector.size(); at += kCachedFloats) {
     const std::span<float> block = vector.subspan(at, std::min(kCachedFloats, vector.size() - at));
     compression::subtract(std::span(base_).subspan(at), block);
     if (!is_finite(block)) return std::nullopt;
     change += layout.squares(vector, at, at + block.size());
     base += layout.squares(base_, at, at + block.size());
+    const std::size_t buffers = std::clamp(layout.lossless(), at, at + block.size()) - at;
+    largest = std::max(largest, compression::max_norm(block.subspan(buffers)));
   }
-  return std::sqrt(change) / (1 + std::sqrt(base));
+  return Change{std::sqrt(change) / (1 + std::sqrt(base)), largest};
 }
 
 void Merger::add_unsent(std::span<float> vector) {

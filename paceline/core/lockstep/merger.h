@@ -31,8 +31,12 @@ class Merger {
   // Adds one piece of a mean to the base, if it has the id `from`. False: the piece does not fit.
   bool take(const protocol::Merged& merged, const Payload& mean);
 
-  // Turns x into x - z, and returns its norm relative to z. Returns null if it is not finite.
-  std::optional<double> to_change(std::span<float> vector, const Layout& layout) const;
+  struct Change {
+    double norm = 0;    // relative to z
+    float largest = 0;  // magnitude
+  };
+  // Turns x into x - z, and measures its trained weights. Returns null if it is not finite.
+  std::optional<Change> to_change(std::span<float> vector, const Layout& layout) const;
   void add_unsent(std::span<float> vector);  // The script has it from now on.
   void to_base(std::span<float> vector);     // Turns x into z, and keeps x - z as unsent.
 

@@ -52,6 +52,14 @@ void add_unpacked(const PieceFormat& format, const Payload& payload, float facto
   compression::add_decompressed(format.compression, rest, factor, sums.subspan(lossless));
 }
 
+float largest_in(const PieceFormat& format, const Payload& payload) {
+  if (format.compression == Compression::Float32)
+    return compression::max_norm(floats(payload).subspan(format.lossless));
+  std::vector<float> values(format.floats);
+  add_unpacked(format, payload, 1, values);
+  return compression::max_norm(std::span(values).subspan(format.lossless));
+}
+
 std::uint64_t ErrorFeedback::id_of(const protocol::ExchangeId& exchange, std::uint32_t attempt) {
   return (exchange.round << 16U) + (exchange.index << 8U) + attempt;
 }
@@ -64,7 +72,7 @@ void ErrorFeedback::begin(std::uint64_t id, std::uint64_t committed) {
 }
 
 Payload ErrorFeedback::pack(const PieceFormat& format, std::span<float> values, double weight,
-                            BufferPool& pool, std::size_t bytes) {
+                            BufferPool& pool, std::size_t bytes, float max_step) {
   const std::span<float> lossy = values.subspan(format.lossless);
   if (const auto last = last_.extract(format)) {
     compression::add_decompressed(Compression::BFloat16, last.mapped().bytes,
@@ -78,7 +86,7 @@ Payload ErrorFeedback::pack(const PieceFormat& format, std::span<float> values, 
     step = compression::step_for(lossy,
                                  8 * static_cast<double>(room) / static_cast<double>(lossy.size()));
   }
-  Payload payload = lockstep::pack(format, values, pool, step);
+  Payload payload = lockstep::pack(format, values, pool, std::min(step, max_step));
   add_unpacked(format, payload, -1, values);
   compression::round_to_bfloat16(lossy);
   if (is_finite(lossy) && (floats_ += lossy.size()) <= kMaxErrorFloats &&

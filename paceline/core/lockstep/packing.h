@@ -1,5 +1,6 @@
 #pragma once
 
+#include <cmath>
 #include <cstdint>
 #include <map>
 #include <span>
@@ -23,6 +24,8 @@ bool fits(const PieceFormat& format, const Payload& payload);
 void unpack(const PieceFormat& format, const Payload& payload, std::span<float> values);
 void add_unpacked(const PieceFormat& format, const Payload& payload, float factor,
                   std::span<float> sums);
+// Returns the largest magnitude in the piece, without the header and the buffers.
+float largest_in(const PieceFormat& format, const Payload& payload);
 
 // Keeps what a lossy compression has dropped from each piece, for the next exchange (Seide et al.
 // 2014). It takes 2 bytes for each float.
@@ -37,9 +40,10 @@ class ErrorFeedback {
   // Begins the attempt `id`, unless it has begun. `committed` is the id of the last commit.
   void begin(std::uint64_t id, std::uint64_t committed);
   // Adds the last error to the values, packs them, and keeps the new error. This overwrites the
-  // values. They count `weight` times, which is not 0. Sparse takes about `bytes` bytes.
+  // values. They count `weight` times, which is not 0. Sparse takes about `bytes` bytes, or more
+  // if its step would exceed `max_step`.
   Payload pack(const PieceFormat& format, std::span<float> values, double weight, BufferPool& pool,
-               std::size_t bytes = 0);
+               std::size_t bytes = 0, float max_step = HUGE_VALF);
 
  private:
   struct Error {

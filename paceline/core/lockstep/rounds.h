@@ -14,6 +14,7 @@
 #include "paceline/core/lockstep/elastic_barrier.h"
 #include "paceline/core/lockstep/exchange.h"
 #include "paceline/core/lockstep/members.h"
+#include "paceline/core/lockstep/merge_guard.h"
 #include "paceline/core/lockstep/merge_log.h"
 #include "paceline/core/lockstep/replica.h"
 #include "paceline/core/lockstep/spread.h"
@@ -26,7 +27,7 @@ namespace paceline::core::lockstep {
 //   (1) between two barriers, each position is in one round at most;
 //   (2) a Commit lists each position of its round that the mean lacks;
 //   (3) a worker that misses a mean loses all later rounds, because its replica differs;
-//   (4) no committed mean has a vector that the guard has not seen;
+//   (4) no committed mean has a vector that the guard has not seen, or fails the MergeGuard;
 //   (5) a Commit is for the last attempt, and each worker that gets it has all means by then;
 //   (6) an exact step that loses a worker is aborted, unless its workers have pinned it.
 class Rounds {
@@ -85,6 +86,8 @@ class Rounds {
   std::vector<Closed> advance();
   // Returns the workers that have fallen out of step since the last call.
   std::vector<WorkerId> take_dropouts() { return std::exchange(dropouts_, {}); }
+  // Why the run cannot go on, after a merge that stays too large.
+  const std::optional<std::string>& failure() const { return merge_guard_.failure(); }
 
  private:
   static constexpr std::size_t kMaxOpenRounds = 4;
@@ -113,6 +116,7 @@ class Rounds {
     std::uint32_t averaged = 0;             // Means that the coordinator has sent in this attempt.
     std::optional<Time> offered = {};       // Time at which the attempt had all vectors.
     std::map<std::uint32_t, Payload> means = {};  // Kept only with a witness.
+    float largest_mean = 0;                       // of a merge, in this attempt
   };
   struct Round {
     protocol::Assign assign;  // Without parts.
@@ -141,6 +145,7 @@ class Rounds {
   void doubt(WorkerId worker, const Round& round);
   void decode(Round& round);
   void settle(Round& round);
+  bool admits_merge(Round& round);
   bool lacks_a_worker(Round& round);
   bool can_abort(const Round& round) const;
   void abort(Round& first);
@@ -181,6 +186,7 @@ class Rounds {
   Aggregators aggregators_{out_};
   std::vector<WorkerId> dropouts_;
   DriftCheck drift_;
+  MergeGuard merge_guard_{out_};
   std::uint64_t doubted_ = 0;  // End of the positions that the guard doubts.
 };
 

@@ -44,7 +44,7 @@ bool Rounds::take(WorkerId worker, const protocol::Piece& piece, const Payload& 
   const bool is_offer =
       piece.index == 0 && !is_spread(assign.route) && !round->exchange.vectors.contains(worker);
   if (is_offer && !take(worker, {piece.exchange, piece.weight, piece.steps, piece.norm,
-                                 piece.is_pinned, piece.base}))
+                                 piece.is_pinned, piece.base, piece.largest_change}))
     return false;
   if (piece.attempt != assign.route.attempt) return true;
   if (piece.workers != assign.route.workers ||
@@ -54,6 +54,10 @@ bool Rounds::take(WorkerId worker, const protocol::Piece& piece, const Payload& 
   Payload mean;
   const Averager::Taken taken = averager_.take(worker, piece, payload, &mean);
   if (mean && round->witness) round->exchange.means[piece.index] = mean;
+  if (mean && merges(assign.mode)) {
+    float& largest = round->exchange.largest_mean;
+    largest = std::max(largest, largest_in(piece.format, mean));
+  }
   if (taken == Averager::Taken::Averaged) ++round->exchange.averaged;
   return taken != Averager::Taken::Broken;
 }
@@ -115,6 +119,7 @@ void Rounds::take(WorkerId worker, const protocol::Gathered& gathered) {
   if (round == nullptr || gathered.attempt != round->assign.route.attempt) return;
   const auto vector = round->exchange.vectors.find(worker);
   if (vector != round->exchange.vectors.end()) vector->second.has_gathered = true;
+  round->exchange.largest_mean = std::max(round->exchange.largest_mean, gathered.largest_mean);
 }
 
 // ---- lost aggregators ----
@@ -163,6 +168,7 @@ void Rounds::reroute(Round& round) {
   ++round.assign.route.attempt;
   round.assign.route.workers = working(round);
   round.exchange.averaged = 0;
+  round.exchange.largest_mean = 0;
   round.exchange.means.clear();
   round.exchange.offered.reset();
   for (auto& [worker, vector] : round.exchange.vectors) vector.has_gathered = false;
@@ -231,6 +237,22 @@ bool Rounds::lacks_a_worker(Round& round) {
   return lacks;
 }
 
+// No base moves before the Commit. A new attempt has no aggregator and no fed back error.
+bool Rounds::admits_merge(Round& round) {
+  float largest_change = 0;
+  for (const auto& [worker, vector] : round.exchange.vectors)
+    largest_change = std::max(largest_change, vector.offer.largest_change);
+  const MergeGuard::Decision decision =
+      merge_guard_.judge(round.assign, largest_change, round.exchange.largest_mean);
+  if (decision != MergeGuard::Decision::Repeat) return decision == MergeGuard::Decision::Commit;
+  for (NodeId& owner : round.assign.route.owners) {
+    if (owner != kCoordinator) aggregators_.pause(owner, "a merge was too large");
+    owner = kCoordinator;
+  }
+  reroute(round);
+  return false;
+}
+
 // A round only loses workers, so their number tells whether the attempt has the right ones.
 void Rounds::settle(Round& round) {
   Exchange& exchange = round.exchange;
@@ -250,6 +272,7 @@ void Rounds::settle(Round& round) {
   if (is_spread(route) && !exchange.offered) exchange.offered = out_.now();
   // The coordinator's own means go before the Commit, on the same links.
   if (is_spread(route) ? !have_gathered : exchange.averaged < round.layout.pieces()) return;
+  if (merges(round.assign.mode) && !admits_merge(round)) return;
   // Only the means show the true size of a sparse message.
   std::uint64_t bytes = 0;
   for (const auto& [index, mean] : exchange.means) bytes += route.workers * size_of(mean);

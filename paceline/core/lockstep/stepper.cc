@@ -69,6 +69,7 @@ bool Stepper::take(const protocol::Assign& assign) {
   std::optional<Layout> layout = layout_.sliced(assign.slicing);
   if (!layout) return false;
   assigned_ = assign.round;
+  if (assign.mode == protocol::Mode::Alone) forget_rounding_errors();
   rounds_.push_back({assign, std::move(*layout), out_.now(), assign.route.workers == 1});
   links_.keep(owners());
   return true;
@@ -141,6 +142,7 @@ bool Stepper::take(NodeId owner, const protocol::Mean& mean, const Payload& payl
   }
   inbound_[mean.exchange].means[mean.index] = payload;
   if (assign.forwards_means && owner != kCoordinator) out_.send(kCoordinator, mean, payload);
+  if (is_awaited && merges(assign.mode)) round->encoder->measure(mean, payload);
   if (is_awaited) round->encoder->note(mean, out_);
   return true;
 }
@@ -294,16 +296,17 @@ bool Stepper::done() {
 }
 
 bool Stepper::push(Round& round) {
-  const std::optional<double> norm = merger_.to_change(vector_, layout_);
-  if (!norm) return false;
+  const std::optional<Merger::Change> change = merger_.to_change(vector_, layout_);
+  if (!change) return false;
   const protocol::Piece head{.exchange = {round.assign.round},
                              .steps = round.passed,
                              .base = merger_.id(),
-                             .committed = committed_};
+                             .committed = committed_,
+                             .largest_change = change->largest};
   feedback_ = {};
   round.encoder =
       std::make_shared<PlainEncoder>(round.assign, round.layout, head, nullptr, links_, pool_);
-  round.encoder->norm = *norm;
+  round.encoder->norm = change->norm;
   round.encoder->ready(vector_, 0, static_cast<double>(round.computed), out_);
   round.pushed = out_.now();
   pushed_id_ = position_.weights;
@@ -405,6 +408,7 @@ bool Stepper::has_unmerged_steps() const {
 void Stepper::restore(const protocol::Position& position, std::uint64_t number) {
   position_ = position;
   merger_.drop_unsent();
+  forget_rounding_errors();
   release(number);
 }
 

@@ -103,6 +103,8 @@ class Stepper {
     return merger_.take(merged, mean);
   }
   void abandon(std::uint64_t from_round);
+  // The next exchange does not follow the last one, so nobody may feed that one's errors back.
+  void forget_rounding_errors() { committed_ = 0; }
 
   // ---- from the owners of pieces
   bool take(NodeId owner, const protocol::Mean& mean, const Payload& payload);

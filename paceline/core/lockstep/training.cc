@@ -50,6 +50,7 @@ Training::Training(const Options& options, const protocol::Enroll& script,
                    RunStats& stats, BufferPool& pool)
     : script_(script),
       takes_over_(options.takes_over),
+      choose_(options.choose),
       members_(members),
       out_(out),
       stats_(stats),
@@ -171,6 +172,11 @@ void Training::advance() {
 
 void Training::advance_once() {
   for (const Rounds::Closed& closed : rounds_.advance()) learn(closed);
+  if (rounds_.failure() && !divergence_) {
+    divergence_ = rounds_.failure();
+    findings_.note_lost_change();
+    wind_down(StopMode::Cancel);
+  }
   obey_guard();
   for (const WorkerId worker : rounds_.take_dropouts()) {
     wants_barrier_ = plan_.shares.erase(worker) > 0 || wants_barrier_;
@@ -239,7 +245,7 @@ std::optional<Plan> Training::next_plan(std::span<const Candidate> candidates) {
     if (current.mode == protocol::Mode::Alone) current.mode = protocol::Mode::Exact;
   }
   std::optional<Plan> plan = check_.plan();
-  if (!plan) plan = choose(situation_, candidates, current);
+  if (!plan) plan = choose_(situation_, candidates, current);
   if (plan && plan->mode == protocol::Mode::Alone && catch_up_.needs_means()) {
     plan->mode = protocol::Mode::Exact;
     plan->steps = 1;

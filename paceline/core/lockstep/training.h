@@ -15,6 +15,8 @@
 
 namespace paceline::core::lockstep {
 
+using Chooser = std::function<decltype(choose)>;
+
 struct Options {
   std::uint32_t workers = 1;           // Workers on this host, if `machines` is empty.
   std::vector<Machine> machines = {};  // The run's hosts when the coordinator starts.
@@ -32,6 +34,7 @@ struct Options {
   RecordingOptions recording = {};
   // `resume` is the newest checkpoint, also after the death of a coordinator.
   RunHistory history = {};
+  Chooser choose = lockstep::choose;  // The simulator forces changes of plan with another one.
 };
 
 // Leads the training of a script (ADR 15). While nothing changes, it assigns round after round.
@@ -83,7 +86,7 @@ class Training {
   // The coordinator lacks steps of a script that has ended, or has fewer than `batches` batches.
   bool has_lost_the_result(std::uint64_t batches) const;
   bool has_seen_an_end() const { return ended_after_.has_value(); }  // of any script
-  // Why the run must end, once no worker that trains has finite weights, or any of this phase.
+  // Why the run must end, if it has no finite weights, none of this phase, or no sound merge.
   const std::optional<std::string>& divergence() const { return divergence_; }
   std::uint64_t epoch() const { return epoch_; }
   double step_seconds() const { return plan_.step_seconds; }
@@ -149,6 +152,7 @@ class Training {
 
   const protocol::Enroll script_;
   const bool takes_over_;
+  const Chooser choose_;
   Members& members_;
   Outbox& out_;
   RunStats& stats_;

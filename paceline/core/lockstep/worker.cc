@@ -96,6 +96,7 @@ void Worker::on(const PeerDown& down) {
   std::erase_if(outputs_, [](const Output& each) { return std::holds_alternative<Send>(each); });
   if (std::exchange(is_linked_, false)) waits_until_ = out_.now() + kTakeover;
   stepper_.abandon(0);
+  stepper_.forget_rounding_errors();
   must_check_ = false;
   reported_.reset();
   courier_.link_down();

@@ -282,9 +282,13 @@ class Run final : Driver, Script::Listener {
     if (auto* send = std::get_if<core::Send>(&output)) on_send(pid, *send);
     if (const auto* save = std::get_if<core::Save>(&output)) write(pid, *save);
     if (const auto* stop = std::get_if<core::Stop>(&output)) carry_out(pid, *stop);
+    const auto* line = std::get_if<core::Log>(&output);
+    if (promises_ && line && line->text.starts_with(core::lockstep::MergeGuard::kRefusal))
+      fail(cat("promise 13: ", line->text));
   }
 
   void on_send(Pid pid, core::Send& send) {
+    if (setup_.corrupt) setup_.corrupt(node_of(pid), send);
     auto* const ping = std::get_if<protocol::Ping>(&send.message);
     if (ping != nullptr && processes_[pid].script)
       ping->activity = processes_[pid].script->activity(world_.now());

@@ -1,6 +1,7 @@
 #pragma once
 
 #include <cstdint>
+#include <functional>
 #include <optional>
 #include <string>
 #include <utility>
@@ -82,6 +83,7 @@ struct Setup {
   Program program;
   std::vector<std::uint64_t> capacities;  // Without them, each worker can compute a whole batch.
   std::optional<SecondPhase> second_phase = {};
+  std::function<void(NodeId from, core::Send&)> corrupt = {};  // May change each message.
 };
 
 struct Outcome : SimResult {
@@ -113,7 +115,8 @@ std::string describe(const Setup& setup);
 //   (9) no exact step is lost while a healthy, trusted script has it;
 //  (10) only a merge, a lossy compression or a step that cannot be repeated, makes a replica
 //  inexact; (11) a worker that only stalls causes no failure and no alert;
-//  (12) without a fault, the main script validates the run's replica at each sync point.
+//  (12) without a fault, the main script validates the run's replica at each sync point;
+//  (13) no sound merge is refused.
 // The HostChecker adds the promises about leaders.
 Outcome run(const Setup& setup, const SimOptions& options = {});
 

@@ -1,0 +1,180 @@
+#include <algorithm>
+#include <cmath>
+
+#include <gmock/gmock.h>
+
+#include "paceline/base/text.h"
+#include "paceline/sim/lockstep/model.h"
+
+namespace paceline::sim::lockstep::ways_test {
+
+using core::lockstep::Situation;
+using protocol::Mode;
+using std::chrono::milliseconds;
+using ::testing::ElementsAre;
+using ::testing::HasSubstr;
+
+constexpr std::uint64_t kUnits = 12;
+constexpr std::uint64_t kStepsOfAWay = 12;
+constexpr std::uint64_t kSteps = 3 * kStepsOfAWay;
+constexpr std::uint64_t kFloats = 1000;
+
+// As under Adam, a step moves each weight by 1 at most, however large the gradient is. Gradients
+// are at least 1000 times as large, and each one is half as large as the one before. So a rounding
+// error shows if it reaches the weights, or a much later gradient.
+class SteepLearner final : public Learner {
+ public:
+  SteepLearner() { stir(direction_, 1, 0.5F); }
+
+  std::vector<Tensor> tensors() const override { return {{.name = "weights", .shape = {kFloats}}}; }
+  Model first_model(std::uint64_t) override { return {std::vector<float>(kFloats)}; }
+  void gradient(const Model&, const core::lockstep::Ranges& parts, bool, bool,
+                std::span<float> gradient) override {
+    if (parts.empty()) return;
+    std::ranges::copy(direction_, gradient.begin());
+    stir(gradient, parts[0].begin, 0.02F);
+    const float scale = scale_at(parts[0].begin / kUnits);
+    for (float& value : gradient) value *= scale;
+  }
+  void update(Model& model, std::span<const float> gradient, double, std::uint64_t step) override {
+    const float scale = scale_at(step);
+    for (std::size_t i = 0; i < kFloats; ++i) model.values[i] += gradient[i] / scale;
+  }
+  std::string check(std::span<const float> model, const protocol::Position& position) override {
+    for (std::size_t i = 0; i < kFloats; ++i) {
+      const float alone = static_cast<float>(position.step) * direction_[i];
+      distance = std::max(distance, std::isnan(model[i]) ? HUGE_VALF : std::abs(model[i] - alone));
+    }
+    return {};
+  }
+
+  float distance = 0;  // Largest distance of any replica's weight from that of the script alone.
+
+ private:
+  static float scale_at(std::uint64_t step) {
+    return std::ldexp(1000.0F, static_cast<int>(kSteps - step));
+  }
+
+  std::vector<float> direction_ = std::vector<float>(kFloats);
+};
+
+using Way = std::pair<Mode, Compression>;
+constexpr Way kSparse{Mode::Local, Compression::Sparse};
+constexpr Way kWays[] = {{Mode::Alone, Compression::Float32}, {Mode::Exact, Compression::Float32},
+                         {Mode::Exact, Compression::Int8},    {Mode::Exact, Compression::Int4},
+                         {Mode::Coded, Compression::Float32}, {Mode::Local, Compression::Float32},
+                         {Mode::Whole, Compression::Sparse},  kSparse};
+
+Situation forcing(Way way, Situation situation) {
+  const auto [mode, compression] = way;
+  situation.compression = compression;
+  situation.local_steps = core::lockstep::merges(mode) ? 2 : mode == Mode::Exact ? 1 : 0;
+  if (mode == Mode::Alone) situation.failed_speedup = 1;
+  if (mode == Mode::Coded) situation.code = "frc:s=1";
+  if (mode == Mode::Whole) situation.batch.least = kUnits;
+  return situation;
+}
+
+// With two hosts the coordinator averages, and with three the aggregators do.
+struct Ways : ::testing::TestWithParam<std::uint32_t> {
+  Ways() {
+    setup.cluster.speeds.assign(GetParam(), {.step = milliseconds(1000) * GetParam()});
+    setup.cluster.hosts.assign(GetParam(), {.link = LinkOptions{milliseconds(1), 10'000}});
+    setup.run.quorum.machines = GetParam();
+  }
+
+  // Trains in the first way, in the second one, and in the first one again.
+  Outcome train(Way first, Way second) {
+    learner = {};
+    ways.clear();
+    std::uint64_t step = 0;
+    setup.run.choose = [&](const Situation& situation, auto workers, const auto&) {
+      const Way way = step / kStepsOfAWay == 1 ? second : first;
+      auto plan = core::lockstep::choose(forcing(way, situation), workers, {});
+      if (plan) plan->is_trial = true;  // The run leaves a trial without delay.
+      if (plan && way.second == Compression::Sparse) plan->encoding.bits = bits;
+      return plan;
+    };
+    const auto watch = [&](Time, const core::Input&, const core::Outputs& outputs,
+                           const core::RunStats&) {
+      for (const core::Output& output : outputs) {
+        if (const auto* log = std::get_if<core::Log>(&output))
+          refusals += log->text.starts_with(core::lockstep::MergeGuard::kRefusal);
+        const auto* send = std::get_if<core::Send>(&output);
+        const auto* round = send ? std::get_if<protocol::Assign>(&send->message) : nullptr;
+        if (round == nullptr || round->replays > 0) continue;
+        step = round->step + round->steps;
+        // One worker bridges the time in which the others get its weights.
+        if (round->route.workers == 1 && round->mode != Mode::Alone) continue;
+        const Way way{round->mode, round->encoding.compression};
+        if (ways.empty() || ways.back() != way) ways.push_back(way);
+        has_spread_merges |= way == kSparse && core::lockstep::is_spread(round->route);
+      }
+    };
+    return run(setup, learner, {.tap = watch});
+  }
+
+  // One weight in each of worker 1's pieces is huge, in the first attempts of the fifth round.
+  void corrupt_attempts(std::uint32_t attempts) {
+    setup.corrupt = [this, attempts](NodeId from, core::Send& send) {
+      const auto* piece = std::get_if<protocol::Piece>(&send.message);
+      if (piece == nullptr || from != worker_node({1})) return;
+      if (piece->exchange.round != 5 || piece->attempt >= attempts) return;
+      std::vector<float> values(piece->format.floats);
+      core::lockstep::unpack(piece->format, send.payload, values);
+      values.back() = 1000;
+      send.payload = core::lockstep::pack(piece->format, values, pool);
+    };
+  }
+
+  HeapPool pool;
+  lockstep::Setup setup{.program = {.units = kUnits, .steps = kSteps, .epoch_steps = kSteps}};
+  SteepLearner learner;
+  double bits = 6;
+  std::vector<Way> ways;  // The ways of the last run, in their order.
+  unsigned refusals = 0;
+  bool has_spread_merges = false;
+};
+
+TEST_P(Ways, NoChangeOfPlanLeadsAwayFromTheWeightsAlone) {
+  for (const Way& first : kWays) {
+    for (const Way& second : kWays) {
+      const bool has_code = first.first == Mode::Coded || second.first == Mode::Coded;
+      if (first == second || (has_code && GetParam() > 2)) continue;  // A code has no aggregators.
+      SCOPED_TRACE(cat("ways ", &first - kWays, " and ", &second - kWays));
+      EXPECT_EQ(train(first, second).exit_code, 0);
+      EXPECT_THAT(ways, ElementsAre(first, second, first));
+      // The mean of whole batches moves the model only as far as one worker's steps.
+      const bool lags = first.first == Mode::Whole || second.first == Mode::Whole;
+      EXPECT_LT(learner.distance, lags ? 2 * kStepsOfAWay : 2);
+    }
+  }
+  EXPECT_EQ(refusals, 0U);
+  EXPECT_EQ(has_spread_merges, GetParam() > 2);
+}
+
+TEST_P(Ways, HeavyCompressionCausesNoRefusal) {
+  bits = 0.05;
+  EXPECT_EQ(train(kSparse, {Mode::Whole, Compression::Sparse}).exit_code, 0);
+  EXPECT_EQ(refusals, 0U);
+}
+
+TEST_P(Ways, AHugeMergeIsRepeatedAndReachesNoReplica) {
+  corrupt_attempts(1);
+  EXPECT_EQ(train(kSparse, kSparse).exit_code, 0);
+  EXPECT_GT(refusals, 0U);
+  EXPECT_LT(learner.distance, 2);
+}
+
+TEST_P(Ways, AMergeThatStaysHugeStopsTheRunWithAGoodModel) {
+  corrupt_attempts(2);
+  const Outcome outcome = train(kSparse, kSparse);
+  EXPECT_EQ(outcome.exit_code, to_int(ExitCode::Failed));
+  EXPECT_THAT(outcome.why, HasSubstr("refuses a merge"));
+  EXPECT_GT(outcome.stats.model.saved, 0U);
+  EXPECT_LT(learner.distance, 2);
+}
+
+INSTANTIATE_TEST_SUITE_P(Hosts, Ways, ::testing::Values(2U, 3U));
+
+}  // namespace paceline::sim::lockstep::ways_test
