@@ -42,8 +42,9 @@ void Fetcher::see(const View& view, const report::Frame& known) {
   const core::agent::Host* const self = view.map->find(view.self);
   Source source;
   if (leader != nullptr && self != nullptr && leader != self) {
+    // Each host that may lead needs the statistics. Of two hosts, that includes one behind NAT.
     source = {view.address_of(leader->id), leader->offer.key,
-              self->is_trusted && !self->offer.address.empty(),
+              self->is_trusted && (self->votes || !self->offer.address.empty()),
               speed_between(self->offer, leader->offer)};
     followers_ = static_cast<double>(view.map->hosts.size() - 1);
   }
@@ -135,9 +136,11 @@ Duration Fetcher::fetch(const Source& source, FrameReader& reader, Duration time
 core::RunStats in_own_time(core::RunStats stats, Time now) {
   constexpr Time kFar = Time::max() / 4;  // Bound for times that another host has sent.
   const Duration shift = now - std::clamp(stats.now, -kFar, kFar);
+  const bool has_begun = stats.training || stats.started != Time{};
   for (Time* time : {&stats.started, &stats.last_applied, &stats.supplied_until, &stats.now}) {
     *time = std::clamp(*time, -kFar, kFar) + shift;
   }
+  if (!has_begun) stats.started = stats.last_applied = stats.supplied_until = {};
   return stats;
 }
 

@@ -14,6 +14,27 @@ constexpr int kLossesInARow = 6;
 
 }  // namespace
 
+Speedometer::Speedometer(RunStats& stats, const RunHistory& history) : stats_(stats) {
+  if (history.before) inherited_at_ = history.before->now;
+}
+
+// Inherited statistics are some seconds old, and may be older than the first step. No batch counts
+// without its time.
+void Speedometer::begin(Time now) {
+  SplitStats& split = *stats_.split;
+  SampleCounts& counts = stats_.samples;
+  const std::uint64_t batches = counts.applied - std::min(counts.applied, counts.before);
+  if (stats_.started == Time{}) {
+    stats_.started = batches > 0 ? inherited_at_.value_or(now) : now;
+    stats_.last_applied = now;
+    if (!inherited_at_) counts.before += batches;
+  } else if (split.timed_batches > 0 && batches > split.timed_batches) {
+    // The fastest worker of those batches may be lost now.
+    split.seconds_alone *= static_cast<double>(batches) / static_cast<double>(split.timed_batches);
+    split.timed_batches = batches;
+  }
+}
+
 void Speedometer::take(WorkerId worker, const protocol::Report& before,
                        const protocol::Report& report) {
   new_side_[worker] +=

@@ -6,6 +6,7 @@
 #include <span>
 
 #include "paceline/core/lockstep/choice.h"
+#include "paceline/core/options.h"
 #include "paceline/core/run_stats.h"
 
 namespace paceline::core::lockstep {
@@ -15,8 +16,9 @@ namespace paceline::core::lockstep {
 // statistics, so a new coordinator goes on from them.
 class Speedometer {
  public:
-  explicit Speedometer(RunStats& stats) : stats_(stats) {}
+  Speedometer(RunStats& stats, const RunHistory& history);
 
+  void begin(Time now);  // This coordinator assigns its first round.
   void take(WorkerId worker, const protocol::Report& before, const protocol::Report& report);
   // `workers` include those that are late or sit out. A trial's times count only until it ends.
   void update(const Situation& situation, std::span<const Candidate> workers, WorkerId main,
@@ -24,6 +26,8 @@ class Speedometer {
 
  private:
   RunStats& stats_;
+  std::optional<Time>
+      inherited_at_;  // Time of the statistics that an earlier coordinator has left.
   std::map<WorkerId, double> new_side_;  // Seconds of side work that are not counted yet.
   double main_side_ = 0;                 // The main worker's side work, at the fastest one's speed.
   double fastest_side_ = 0;

@@ -59,6 +59,7 @@ Training::Training(const Options& options, const protocol::Enroll& script,
       rounds_(script, situation_, members, journal_, merge_log_, guard_, out, stats, pool),
       snapshots_(script_, options.seed, options.checkpoints, std::move(first), members, out, stats,
                  pool),
+      speedometer_(stats, options.history),
       sync_points_(options.timeouts.start, members, findings_, out, stats) {
   stats_.split->units = script.units;
   const bool is_uniform = phase_of(script).training == 0 || stats_.split->samples == script.samples;
@@ -742,7 +743,7 @@ void Training::begin_rounds(const Lead& lead) {
   for (const Candidate& each : all) members_.find(each.id)->standing = Standing::Current;
   if (!std::exchange(stats_.training, true)) {
     stats_.phase = Phase::Training;
-    if (stats_.started == Time{}) stats_.started = stats_.last_applied = out_.now();
+    speedometer_.begin(out_.now());
     out_.log(Level::Info, cat("training begins at step ", lead.position.step));
   }
   wants_barrier_ = false;

@@ -169,7 +169,7 @@ class Training {
   CatchUp catch_up_{situation_, plan_, journal_, snapshots_, copies_, members_, out_, stats_};
   CodeAdvisor advisor_{situation_, members_, out_, stats_};
   ElasticBarrier barrier_{situation_, plan_, catch_up_, members_, out_, stats_};
-  Speedometer speedometer_{stats_};
+  Speedometer speedometer_;
   Fallback fallback_;
   SyncPoints sync_points_;
 
