@@ -481,6 +481,7 @@ HostResult Host::result() {
   }
   files_.flush();
   files_.remove_access();
+  if (exit_->revokes_final) files_.revoke_final();
   HostFiles::Found found = files_.look_for_the_model(exit_->why_no_model);
   const agent::ClusterMap& map = *view_.map;
   HostResult result{.stats = progress_.stats ? *progress_.stats : core::RunStats{},

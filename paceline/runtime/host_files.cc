@@ -82,6 +82,18 @@ void HostFiles::note(store::SavedFiles saved) {
 }
 
 // The disk decides what is saved, because a coordinator may end between writing and saying so.
+void HostFiles::revoke_final() {
+  const std::filesystem::path place =
+      saved_.elsewhere.empty() ? folder().checkpoints() : std::filesystem::path(saved_.elsewhere);
+  for (const char* part : store::kCheckpointParts) {
+    std::error_code error;
+    std::filesystem::rename(place / cat("final", part), place / cat("last", part), error);
+    if (error) return;
+    saved_.model = "last.safetensors";
+    saved_.is_complete = false;
+  }
+}
+
 HostFiles::Found HostFiles::look_for_the_model(const std::string& why_none) {
   Found found{saved_};
   store::SavedFiles& saved = found.saved;

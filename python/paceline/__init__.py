@@ -94,6 +94,7 @@ if environment.settings:
     versions.require("torch")
     if not environment.settings.is_child:  # The children of one script must not all draw the same numbers.
         importlib.import_module("paceline._data.generators").seed_alike(environment.settings.seed)
+    importlib.import_module("paceline._base.process").watch_exit_code()
     importlib.import_module("paceline._adapters.trackers").share_one_run(environment.settings)
     importlib.import_module("paceline._run.torchrun").install()
     importlib.import_module("paceline._step.session").share_files(environment.settings)

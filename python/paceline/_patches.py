@@ -69,6 +69,7 @@ IMPORTS = Patch("python", "the import of PyTorch and the frameworks", "exec_modu
 SAVE = Patch("torch", "torch", "save", "The workers of a machine may save to one path, and a resumed script may replace a better file.")
 FILES = Patch("python", "os", "rename replace link remove unlink", "Another worker may have moved a file that torch.save has written.")
 COPY = Patch("python", "shutil", "copyfile", "A late worker would copy a newer checkpoint over the main worker's best one.")
+EXIT = Patch("python", "sys", "exit", "Python tells no exit handler whether the script has failed.")
 TORCHRUN = Patch("python", "os.environ", "__getitem__", "Scripts for torchrun need RANK, but frameworks must not see it.")
 RENDEZVOUS = Patch("torch", "the rendezvous handlers", "env tcp file", "The workers would compete for a port. No hook replaces a scheme.")
 DDP = Patch("torch", "DistributedDataParallel", "forward", "Its reducer would overwrite the run's mean gradient.")

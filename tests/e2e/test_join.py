@@ -113,6 +113,20 @@ def test_the_scripts_go_on_when_the_first_host_is_switched_off(hosts, tmp_path, 
 
 
 @pytest.mark.full
+def test_a_leader_that_nobody_can_reach_sums_up_the_whole_run(hosts, tmp_path):
+    run = OpenRun(hosts, tmp_path, *SPLIT, script=SCRIPT)
+    wait_for_batches(run, [0])
+    run.admit(1, "--no-listen")
+    wait_for_batches(run, [0, 1])
+    hosts.power_off(0)
+    wait_for_batches(run, [1])
+    (tmp_path / "enough").touch()
+    assert run.exit_codes(1) == [0]
+    summary = json.loads((run.run_folder(1) / "summary.json").read_text())
+    assert summary["steps"][0] > 0 and summary["ledger"]["before"] == 0
+
+
+@pytest.mark.full
 def test_a_host_far_away_hardly_waits_for_the_network(hosts, tmp_path):
     hosts.slow(1, tmp_path, milliseconds=50, megabits=10)
     run = OpenRun(hosts, tmp_path, "--split-batches", "off", script=SCRIPT, floor=20)

@@ -300,7 +300,7 @@ model, optimizer, loader = paceline.prepare(model, optimizer, torch.utils.data.D
 for batch in loader:
     model(batch).sum().backward()
     optimizer.step()
-sys.exit(3)
+raise SystemExit(3)
 '''
 
 
@@ -308,7 +308,7 @@ sys.exit(3)
 def test_a_script_has_its_time_after_the_training(tmp_path):
     done, _ = run(tmp_path, workers=2, script=AT_EXIT, exit_code=4, options=[])
     assert done.stdout == "uploaded\n"
-    assert next(tmp_path.glob("runs/2*/checkpoints/final.safetensors"))
+    assert next(tmp_path.glob("runs/2*/checkpoints/last.safetensors")) and not list(tmp_path.glob("runs/2*/checkpoints/final.*"))
     assert "failed with exit code 3" in done.stderr
 
 

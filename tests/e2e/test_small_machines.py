@@ -24,7 +24,10 @@ paceline.prepare(model, optimizer, scheduler, loader)
 for epoch in paceline.epochs(3):
     for samples in loader:
         if len(samples) > fits and paceline.steps() >= 5:
-            torch.empty(2**60, dtype=torch.uint8)
+            try:
+                torch.empty(2**60, dtype=torch.uint8)
+            except RuntimeError:  # as under Hydra
+                sys.exit(1)
         assert len(samples) <= batch_size
         optimizer.zero_grad()
         (-model(samples).mean()).backward()

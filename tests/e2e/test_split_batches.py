@@ -212,3 +212,13 @@ def test_an_error_that_a_whole_batch_has_too_ends_the_run(tmp_path):
     (tmp_path / "train.py").write_text(with_check("assert paceline.steps() < 20, 'a real bug'"))
     done = run_script("train.py", options=["-n", 2, "--split-batches", "on", "--step-floor-ms", 20], cwd=tmp_path)
     assert done.returncode == 4 and "AssertionError: a real bug" in done.stderr
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(("condition", "exit_code"), [("len(inputs) < 32", 0), ("True", 4)])
+def test_slicing_gets_the_blame_only_if_the_same_worker_trains_the_whole_batch(tmp_path, condition, exit_code):
+    fault = f"assert not (paceline.is_main() and paceline.steps() == 60 and {condition})"
+    (tmp_path / "train.py").write_text(SCRIPT.replace("optimizer.zero_grad()", f"{fault}; optimizer.zero_grad()"))
+    done = run_script("train.py", options=["-n", 2, "--local-steps", 1, "--set", "sync.take_over=false"], cwd=tmp_path)
+    assert done.returncode == exit_code, done.stderr
+    assert ("a multiple of" in done.stderr) == (tmp_path / "runs/latest/checkpoints/final.safetensors").exists() == (exit_code == 0)

@@ -114,7 +114,7 @@ def test_only_an_error_that_a_part_may_cause_changes_the_parts(size, multiple, p
     def script(session):
         with pytest.raises(error) as raised:
             train(session)
-        return session._failures.fall_back(raised.value, session.setup, session.cursor.rule, session.backend)
+        return session._failures.fall_back(raised.value, session.cursor.rule, session.backend, 0)
 
     run = FakeRun(lambda step: [size if step else 8])
     run.rule = PartRule(multiple=multiple)

@@ -234,6 +234,7 @@ void Ending::exit() {
   if (exit.exit_code == ExitCode::Ok && workers_.late_failure()) {
     exit.exit_code = ExitCode::Failed;
     exit.error = {Code::Unavailable, *workers_.late_failure()};
+    exit.revokes_final = true;
   }
   has_exited_ = true;
   parts_.turn.emit(std::move(exit));

@@ -56,6 +56,7 @@ Training::Training(const Options& options, const protocol::Enroll& script,
       stats_(stats),
       situation_(situation_of(options, script, stats.split->rule)),
       guard_(guard),
+      retries_(options.timeouts, members, findings_, out, stats),
       rounds_(script, situation_, members, journal_, merge_log_, guard_, out, stats, pool),
       snapshots_(script_, options.seed, options.checkpoints, std::move(first), members, out, stats,
                  pool),
@@ -136,9 +137,13 @@ void Training::take(WorkerId worker, const protocol::Goodbye&) {
 
 void Training::take(WorkerId worker, const protocol::Finding& finding) {
   const protocol::PartRule before = stats_.split->rule;
+  retries_.take(worker, finding);
   findings_.take(finding);
   check_.take(worker, finding);
-  if (stats_.split->rule == before) return;
+  if (stats_.split->rule != before) follow_rule();
+}
+
+void Training::follow_rule() {
   situation_.batch = batching_of(script_, stats_.split->rule);
   plan_.code.offered = 0;  // The code may have too many partitions now.
   wants_barrier_ = true;
@@ -173,9 +178,10 @@ void Training::advance() {
 
 void Training::advance_once() {
   for (const Rounds::Closed& closed : rounds_.advance()) learn(closed);
-  if (rounds_.failure() && !divergence_) {
-    divergence_ = rounds_.failure();
-    findings_.note_lost_change();
+  if (retries_.advance()) follow_rule();
+  if (!divergence_ && (rounds_.failure() || retries_.failure())) {
+    divergence_ = rounds_.failure() ? rounds_.failure() : retries_.failure();
+    if (merges(plan_.mode)) findings_.note_lost_change();
     wind_down(StopMode::Cancel);
   }
   obey_guard();
@@ -246,6 +252,7 @@ std::optional<Plan> Training::next_plan(std::span<const Candidate> candidates) {
     if (current.mode == protocol::Mode::Alone) current.mode = protocol::Mode::Exact;
   }
   std::optional<Plan> plan = check_.plan();
+  if (!plan) plan = retries_.plan(candidates);
   if (!plan) plan = choose_(situation_, candidates, current);
   if (plan && plan->mode == protocol::Mode::Alone && catch_up_.needs_means()) {
     plan->mode = protocol::Mode::Exact;
@@ -258,6 +265,7 @@ std::optional<Plan> Training::next_plan(std::span<const Candidate> candidates) {
 // Each round may have other aggregators. A remote witness would send the means over its link again.
 void Training::assign() {
   check_.note(plan_);
+  retries_.note(plan_, rounds_.next_step());
   findings_.note(way_of(plan_.mode, plan_.encoding));
   std::optional<WorkerId> witness;
   if (exchanges_gradients(plan_.mode) && catch_up_.needs_means()) witness = copies_.nearest(plan_);
@@ -560,7 +568,7 @@ void Training::hold_barrier() {
     loop = is_same_stream ? std::min(*loop, own) : std::max(loop.value_or(own), own);
   }
   const std::uint64_t trained = count_of(lead->position.trained);
-  is_complete_ = is_complete_ || (!loop && trained > 0 && ended_after_ >= trained);
+  if (!is_complete_ && !loop && trained > 0 && ended_after_ >= trained) complete(*lead);
   if (!release_departing(*lead, loop.has_value())) return;
   if (lead->worker && members_.find(*lead->worker) == nullptr) return hold_barrier();
   std::tie(epoch_, until_) = loop.value_or(std::pair(lead->position.epoch, 0));
@@ -571,6 +579,18 @@ void Training::hold_barrier() {
   if (!loop) return revive(*lead);
   if (serves_main(*lead, is_over || is_complete_)) return;
   is_over || is_complete_ ? end_epoch(*lead) : begin_rounds(*lead);
+}
+
+// The scripts that trained have ended. Their processes stay until the model is saved, so the run
+// does not know their exit codes.
+void Training::complete(const Lead& lead) {
+  is_complete_ = true;
+  const Presence* const main = members_.find(members_.main());
+  if (main == nullptr || !main->is_willing() || main->standing != Standing::Current) return;
+  if (lead.position.step >= sync_points_.limit(until_)) return;
+  findings_.take({protocol::Finding::Effect::Unchecked, "ended_without_main",
+                  cat("another worker's script has ended the training at step ", lead.position.step,
+                      ", while the main worker sat out. If that is too early, see its log")});
 }
 
 // No replica is left, and these scripts cannot go back to their first epoch.
@@ -706,6 +726,7 @@ void Training::begin_rounds(const Lead& lead) {
   const std::vector<Candidate> all = candidates(&lead);
   const std::uint64_t step = lead.position.step;
   if (check_.holds_barrier(all, step, epoch_, !takes_over_ || findings_.must_wait())) return;
+  if (!check_.plan() && retries_.holds_barrier(all)) return;
   std::optional<Plan> plan = next_plan(all);
   // Only measured steps can justify merges. The check's steps may as well be those.
   std::optional<Plan> likely = plan;

@@ -8,6 +8,7 @@
 #include "paceline/core/lockstep/code_advisor.h"
 #include "paceline/core/lockstep/copies.h"
 #include "paceline/core/lockstep/findings.h"
+#include "paceline/core/lockstep/retries.h"
 #include "paceline/core/lockstep/rounds.h"
 #include "paceline/core/lockstep/slice_check.h"
 #include "paceline/core/lockstep/speedometer.h"
@@ -86,7 +87,7 @@ class Training {
   // The coordinator lacks steps of a script that has ended, or has fewer than `batches` batches.
   bool has_lost_the_result(std::uint64_t batches) const;
   bool has_seen_an_end() const { return ended_after_.has_value(); }  // of any script
-  // Why the run must end, if it has no finite weights, none of this phase, or no sound merge.
+  // Why the run must end, such as weights that are not finite, or a merge that stays too large.
   const std::optional<std::string>& divergence() const { return divergence_; }
   std::uint64_t epoch() const { return epoch_; }
   double step_seconds() const { return plan_.step_seconds; }
@@ -110,8 +111,10 @@ class Training {
   }
   bool has_main_ended();
   void advance_once();
+  void follow_rule();
   bool is_settled();
   void hold_barrier();
+  void complete(const Lead& lead);
   void restart_those_without_replica();
   void expel(WorkerId worker, FailureCause cause, const std::string& why);
   bool keeps_the_result(WorkerId worker, const Lead& lead);
@@ -161,6 +164,7 @@ class Training {
   Guard& guard_;
   Findings findings_{out_, *stats_.split};
   SliceCheck check_{script_, situation_, members_, findings_, out_, stats_};
+  Retries retries_;
   Journal journal_{situation_.float32_bytes};
   MergeLog merge_log_{situation_.float32_bytes};
   Rounds rounds_;

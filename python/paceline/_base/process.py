@@ -13,6 +13,9 @@ import sys
 import threading
 from collections.abc import Callable
 from types import FrameType
+from typing import Any
+
+from paceline import _patches
 
 logger = logging.getLogger("paceline")
 
@@ -51,6 +54,28 @@ class Preempted(SystemExit):
     """The run has ended, and the script's own handler for SIGTERM has returned. It may have set a flag for the script's loop."""
 
 
+class _FailingExit(SystemExit):
+    """An exit with a code other than 0. It counts only once the interpreter itself reads the code, because the script may catch it."""
+
+    cause: BaseException | None = None  # Exception that the script was handling at such an exit, or the exit itself.
+
+    def __getattribute__(self, name: str) -> Any:
+        if name == "code" and sys._getframe().f_back is None:
+            _FailingExit.cause = self.__context__ or self
+        return super().__getattribute__(name)
+
+
+def watch_exit_code() -> None:
+    """Lets `watch` see a failure that ends in `sys.exit`. Only the agent sees other exits, once the process has ended."""
+
+    def exit_with(usual: Callable[[object], None], code: object = None) -> None:
+        if code not in (None, 0) and threading.current_thread() is threading.main_thread():
+            raise _FailingExit(code)
+        usual(code)
+
+    _patches.EXIT.wrap(sys, "exit", exit_with)
+
+
 def ending(is_main: bool, ask: Callable[..., int]) -> BaseException:
     """Logs why the run has ended for this worker, and returns the exception that ends the script. `ask` is the library's `ending`."""
     why, run_code = ctypes.create_string_buffer(1000), ctypes.c_int()
@@ -62,8 +87,8 @@ def ending(is_main: bool, ask: Callable[..., int]) -> BaseException:
     return _Interrupted(_INTERRUPTED) if run_code.value == _INTERRUPTED and is_main else SystemExit(code)
 
 
-def watch(drain: Callable[[], None], finish: Callable[[bool], None]) -> None:
-    """Calls `finish(has_failed)` at exit, and `drain` on SIGTERM and SIGUSR1 unless the script handles them."""
+def watch(drain: Callable[[], None], finish: Callable[[BaseException | None], None]) -> None:
+    """Calls `finish` at exit with the script's error, if any, and `drain` on SIGTERM and SIGUSR1 unless the script handles them."""
     global _signals
     process = os.getpid()  # A loader's forked processes inherit the handlers.
 
@@ -77,7 +102,7 @@ def watch(drain: Callable[[], None], finish: Callable[[bool], None]) -> None:
     def on_exit() -> None:
         if os.getpid() == process:
             try:
-                finish(hasattr(sys, "last_value"))  # Python sets it when it prints a traceback.
+                finish(_FailingExit.cause or getattr(sys, "last_value", None))  # Python sets it when it prints a traceback.
             except (SystemExit, KeyboardInterrupt):
                 pass
 

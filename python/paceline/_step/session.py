@@ -22,7 +22,6 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import functools
-import sys
 import weakref
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -373,8 +372,9 @@ class Session:
             self.counters.end_loop(left=step)
         self.cursor.leave_epoch()
 
-    def finish(self, has_failed: bool = False) -> None:
-        """Leaves the run. The process calls this at exit."""
+    def finish(self, error: BaseException | None = None) -> None:
+        """Leaves the run. The process calls this at exit, with the exception of a script that has failed."""
+        has_failed = error is not None
         if self._joined is None:
             if self._enrolled:
                 self._enrolled[0].finish(not has_failed and self._enrolled[1].is_as_trained(), has_failed)
@@ -385,14 +385,14 @@ class Session:
         self.recorder.finish()
         left = self.step if self.cursor.is_in_epoch else None
         self.cursor.stop()
-        step, error = self.step or self._untrained, getattr(sys, "last_value", None)
-        if has_failed and error and is_out_of_memory(error):
+        step = self.step or self._untrained
+        if error and is_out_of_memory(error):
             if step and (samples := step.samples_at_once()) > self.setup.division.least:
                 report_out_of_memory(self.settings, error, samples)
                 self.step = None
                 return backend.abandon()
             logger.warning("paceline: a smaller part of the batch would not help. Start fewer workers on this machine, or free some memory")
-        elif has_failed and error and self._failures.fall_back(error, self.setup, self.cursor.rule, backend):
+        elif error and self._failures.fall_back(error, self.cursor.rule, backend, self.progress.run_start):
             environment.library().paceline_start_again(self.settings.to_agent)
             self.step = None
             return backend.abandon()
