@@ -17,6 +17,7 @@ import paceline
 from paceline import _patches
 from paceline._base import environment
 from paceline._base.process import logger
+from paceline._base.refusals import refuse_sharding
 
 
 @functools.cache
@@ -35,6 +36,25 @@ def to_torch(_: ModuleType) -> None:
 
     assert environment.settings
     UnattachedWatch(environment.settings, is_attached).install()
+
+
+def to_fsdp(module: ModuleType) -> None:
+    _forbid("FSDP", module.FullyShardedDataParallel, "__init__")
+    _forbid("FSDP", module, "fully_shard")
+
+
+def to_deepspeed(module: ModuleType) -> None:
+    _forbid("DeepSpeed", module, "initialize")
+    _forbid("DeepSpeed", module, "init_distributed")
+
+
+def to_training_arguments(module: ModuleType) -> None:
+    def check(usual: Callable[..., None], args: Any) -> None:
+        if args.deepspeed or args.fsdp:
+            refuse_sharding("DeepSpeed" if args.deepspeed else "FSDP", "leave that option out of the TrainingArguments")
+        usual(args)
+
+    _patches.SHARDING.wrap(module.TrainingArguments, "__post_init__", check)
 
 
 def to_trainer(module: ModuleType) -> None:
@@ -111,6 +131,8 @@ def to_accelerate(module: ModuleType) -> None:
             vars(owner).setdefault("paceline_trainings", trainings).add(result if isinstance(result, tuple) else (result,))
         return result
 
+    _forbid("FSDP", module.FullyShardedDataParallelPlugin, "__post_init__")
+    _forbid("DeepSpeed", module.DeepSpeedPlugin, "__post_init__")
     accelerator.follow_main_worker(module.PartialState)
     _patches.ACCELERATE.wrap(module.Accelerator, "prepare", collect)
     _patches.ACCELERATE.wrap(module.Accelerator, "save_state", accelerator.save_state)
@@ -119,9 +141,16 @@ def to_accelerate(module: ModuleType) -> None:
         _patches.ACCELERATE.wrap(owner, "skip_first_batches", accelerator.skip_first_batches)
 
 
+def _forbid(library: str, owner: object, name: str) -> None:
+    if hasattr(owner, name):
+        _patches.SHARDING.wrap(owner, name, lambda *_, **__: refuse_sharding(library))
+
+
 def _can_replace_strategy(options: dict[str, Any]) -> bool:
     strategy = options.get("strategy", "auto")
     name = strategy if isinstance(strategy, str) else type(strategy).__name__.lower()
+    if re.search("deepspeed|fsdp|modelparallel", name):
+        refuse_sharding("DeepSpeed" if "deepspeed" in name else "FSDP", "leave the strategy out")
     return name.startswith(("auto", "ddp", "single"))
 
 

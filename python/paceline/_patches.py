@@ -97,6 +97,12 @@ LOADER = Patch(
 
 # ---- frameworks ----
 
+SHARDING = Patch(
+    "torch",
+    "FSDP, DeepSpeed and their options in frameworks",
+    "__init__ __post_init__ fully_shard initialize init_distributed",
+    "The run refuses them before they fail with an obscure error.",
+)
 TRAINER = Patch(
     "transformers",
     "Trainer and its parts",

@@ -20,7 +20,7 @@ from transformers.trainer_utils import TrainOutput, get_last_checkpoint
 from paceline import _compat, _patches
 from paceline._adapters.decisions import Decider, inside
 from paceline._adapters.feeder import LATE_VALIDATION, Feeder, Work, next_multiple, start_lazily
-from paceline._base import environment, transfers, versions
+from paceline._base import environment, refusals, transfers, versions
 from paceline._base.backend import Effect
 from paceline._base.environment import Settings
 from paceline._data.order import can_share, length_of
@@ -74,7 +74,7 @@ def attach(trainer: Trainer, session: Session, **options: Any) -> None:
     if args.auto_find_batch_size:
         raise InvalidArgument("auto_find_batch_size could give each worker another batch size", "set per_device_train_batch_size instead")
     if trainer.is_deepspeed_enabled or trainer.is_fsdp_enabled:
-        raise InvalidArgument("each worker needs the whole model", "leave the options deepspeed and fsdp out")
+        refusals.refuse_sharding("FSDP or DeepSpeed")
     if not isinstance(training := getattr(getattr(trainer.train, "func", None), "__self__", None), _Training):
         training = _Training(trainer, session)
     training.options |= options

@@ -28,7 +28,7 @@ def install(settings: environment.Settings) -> None:
     _patches.EXCEPTHOOK.wrap(sys, "excepthook", show)
 
 
-def refuse_sharding(name: str, fix: str) -> NoReturn:
+def refuse_sharding(name: str, fix: str = "train the plain model without it") -> NoReturn:
     raise InvalidArgument(f"Paceline does not work with {name}, because each worker needs the whole model and its optimizer", fix)
 
 

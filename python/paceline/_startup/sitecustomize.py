@@ -14,6 +14,9 @@ from types import ModuleType
 
 _HOOKS = {
     "torch": "to_torch",
+    "torch.distributed.fsdp": "to_fsdp",
+    "deepspeed": "to_deepspeed",
+    "transformers.training_args": "to_training_arguments",
     "transformers.trainer": "to_trainer",
     "accelerate": "to_accelerate",
     "lightning.pytorch": "to_lightning",

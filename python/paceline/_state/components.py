@@ -11,10 +11,12 @@ from torch.optim import Optimizer
 from torch.optim.lr_scheduler import LRScheduler, ReduceLROnPlateau
 
 from paceline import _compat
+from paceline._base.refusals import refuse_sharding
 from paceline._state.schedules import Scheduler
 from paceline.errors import InvalidArgument
 
 _SCHEDULERS = (LRScheduler, ReduceLROnPlateau)
+_SHARDED = ("torch.distributed.fsdp", "torch.distributed._composable.fsdp", "deepspeed.runtime")
 
 
 @dataclasses.dataclass
@@ -32,6 +34,8 @@ class Components:
         """Adds one object, without the wrappers of other packages. Raises InvalidArgument if it is of no known kind."""
         group: list[Any]
         if isinstance(obj, torch.nn.Module):
+            if any(type(layer).__module__.startswith(_SHARDED) for layer in obj.modules()):
+                refuse_sharding("FSDP or DeepSpeed")
             group = self.models
         elif isinstance(obj, Optimizer) or (hasattr(obj, "zero_grad") and isinstance(getattr(obj, "optimizer", None), Optimizer)):
             if hasattr(obj, "optimizer"):
