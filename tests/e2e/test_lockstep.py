@@ -50,7 +50,7 @@ def test_each_sample_counts_once_after_a_lost_coordinator_a_stop_and_a_resume(tm
     resumed = run_script("train.py", epochs, options=["--resume", "latest", "-np", 1], cwd=tmp_path)
     assert resumed.returncode == 0, resumed.stderr
     second = json.loads((run / "summary.json").read_text())
-    assert second["ledger"]["before"] == first["batches"] >= 30
+    assert second["ledger"]["before"] == first["batches"] >= 30 and second["exact"], resumed.stderr
     assert (second["batches"], second["samples"], second["samples_owed"]) == (10 * epochs, 80 * epochs, 0)
     counts = safetensors.torch.load_file(run / "checkpoints/final.safetensors")["weight"]
     assert counts.flatten().tolist() == [epochs] * 80
