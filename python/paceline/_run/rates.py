@@ -38,7 +38,7 @@ def follow(first: Any, optimizers: Sequence[Optimizer], schedulers: Sequence[Any
     try:
         for group, rates in zip(_groups(optimizers), first["groups"], strict=True):
             group.update({name: rates[name] for name in _RATES if name in rates})
-        functions = {id(own): _adapted(own, *described) for own, described in zip(functions_of(schedulers), first["functions"], strict=True)}
+        functions = {id(own): _adapted(own, *wanted) for own, wanted in zip(functions_of(schedulers), first["functions"], strict=True)}
         for scheduler, values in zip(_all(schedulers), first["schedulers"], strict=True):
             vars(scheduler).update(_taken(vars(scheduler), values))
             if hasattr(scheduler, "lr_lambdas"):
