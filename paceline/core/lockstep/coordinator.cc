@@ -454,7 +454,7 @@ void Coordinator::advance() {
   if (stats_.training && options_.budget > 0 && stats_.samples.applied >= options_.budget) {
     end({ExitCode::Ok, "the budget is trained"});
   }
-  if (has_started_ && training_->divergence()) end({ExitCode::Failed, *training_->divergence()});
+  if (has_started_ && training_->failure()) end({ExitCode::Failed, *training_->failure()});
   if (needs_a_worker() && members_.await_lost_machine()) {
     if (ending_) ending_->since = out_.now();  // The deadlines of the ending begin after this wait.
     return;
@@ -527,8 +527,8 @@ void Coordinator::advance_ending() {
     const bool is_secure = training_->secure();
     if (!is_secure && waited <= limit) return;
     Stop& reason = ending_->reason;
-    if (training_->divergence()) {
-      reason = {ExitCode::Failed, *training_->divergence()};
+    if (training_->failure()) {
+      reason = {ExitCode::Failed, *training_->failure()};
     } else if (!is_secure || lacks_the_result()) {
       const std::string problem =
           is_secure ? kResultLost : cat("no worker gave its model within ", seconds_text(waited));

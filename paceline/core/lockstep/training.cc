@@ -179,8 +179,8 @@ void Training::advance() {
 void Training::advance_once() {
   for (const Rounds::Closed& closed : rounds_.advance()) learn(closed);
   if (retries_.advance()) follow_rule();
-  if (!divergence_ && (rounds_.failure() || retries_.failure())) {
-    divergence_ = rounds_.failure() ? rounds_.failure() : retries_.failure();
+  if (!failure_ && (rounds_.failure() || retries_.failure())) {
+    failure_ = rounds_.failure() ? rounds_.failure() : retries_.failure();
     if (merges(plan_.mode)) findings_.note_lost_change();
     wind_down(StopMode::Cancel);
   }
@@ -387,12 +387,12 @@ void Training::discard_replica(WorkerId worker, const Error& why) {
     if (plan_.shares.contains(other)) return presence.health != Health::Diverged;
     return presence.has_replica() && presence.report->position.step >= stats_.version;
   });
-  if (is_another_left || divergence_) return;
-  divergence_ = cat(to_string(why),
-                    ". If the script also diverges alone, start a new run with a lower learning "
-                    "rate: --resume keeps the old rate");
+  if (is_another_left || failure_) return;
+  failure_ = cat(to_string(why),
+                 ". If the script also diverges alone, start a new run with a lower learning "
+                 "rate: --resume keeps the old rate");
   if (members_.size() > 1 && script_.least < script_.units) {
-    *divergence_ += ". If its loss is undefined on a part of a batch, add --split-batches off";
+    *failure_ += ". If its loss is undefined on a part of a batch, add --split-batches off";
   }
   findings_.add({"divergence", "the weights are not finite"});
   wind_down(StopMode::Cancel);
@@ -476,7 +476,7 @@ void Training::note_progress(const protocol::Position& position) {
   const std::uint64_t batches = trained / script_.units;
   SampleCounts& counts = stats_.samples;
   if (batches > counts.applied) stats_.last_applied = stats_.supplied_until = out_.now();
-  if (stats_.training && !divergence_)
+  if (stats_.training && !failure_)
     counts.again.worker += counts.applied - std::min(counts.applied, batches);
   counts.applied = batches;
   stats_.version = position.step;
@@ -600,7 +600,7 @@ void Training::restart_those_without_replica() {
     return;
   if (present.empty() || members_.await_lost_machine()) return;
   if (!phase_of(script_).is_first()) {
-    divergence_ =
+    failure_ =
         "all workers that trained were lost before the first checkpoint of the script's current "
         "phase. Go on with --resume";
     return;

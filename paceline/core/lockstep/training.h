@@ -88,7 +88,7 @@ class Training {
   bool has_lost_the_result(std::uint64_t batches) const;
   bool has_seen_an_end() const { return ended_after_.has_value(); }  // of any script
   // Why the run must end, such as weights that are not finite, or a merge that stays too large.
-  const std::optional<std::string>& divergence() const { return divergence_; }
+  const std::optional<std::string>& failure() const { return failure_; }
   std::uint64_t epoch() const { return epoch_; }
   double step_seconds() const { return plan_.step_seconds; }
   Findings& findings() { return findings_; }
@@ -187,7 +187,7 @@ class Training {
   bool wants_barrier_ = false;
   std::optional<StopMode> stop_mode_;  // Set when the run winds down.
   bool is_complete_ = false;
-  std::optional<std::string> divergence_;
+  std::optional<std::string> failure_;
   // Null until a script ends. Only scripts that end in order raise it, to their positions.
   std::optional<std::uint64_t> ended_after_;
 };

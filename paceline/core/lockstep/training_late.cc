@@ -74,14 +74,16 @@ bool Training::awaits_main(const Lead& lead, bool is_over) {
 void Training::note_early_end() {
   const Presence& main = *members_.find(members_.main());
   const std::uint64_t step = main.report->position.step;
-  if (step >= stats_.version || merges(plan_.mode)) return;
-  const bool was_passing = main.told && main.told->run_epoch > main.told->epoch;
+  if (step >= stats_.version) return;
+  if (main.has_left_loop() && main.told->run_epoch > main.told->epoch && !is_complete_) {
+    failure_ =
+        "the main script has ended while it passed through epochs that were trained already, in "
+        "which it sees old weights. Loop over paceline.epochs(n), and go on with --resume";
+  }
+  if (merges(plan_.mode)) return;
   findings_.take({protocol::Finding::Effect::Difference, "early_end",
                   cat("the main script has ended with the weights of step ", step,
-                      ", and the run's checkpoint has those of step ", stats_.version,
-                      was_passing ? ". Loop over paceline.epochs(n), so that the script skips the "
-                                    "epochs that are trained"
-                                  : "")});
+                      ", and the run's checkpoint has those of step ", stats_.version)});
 }
 
 bool Training::awaits_followers(const Lead& lead) {
