@@ -251,3 +251,23 @@ def test_a_run_admits_what_shows_only_after_a_repeat(habit, kind):
         run = EVENTS[event]()
         run.train(Script(f"counts declares {habit}"), 2)
         assert kinds(run, Effect.DIFFERENCE) == expected
+
+
+def test_a_worker_that_leaves_its_loop_in_a_check_makes_the_run_skip_no_epoch():
+    def script(session):
+        api._script.session, api._script.heap, epochs = session, list, []
+        model, loader = nn.Linear(1, 1), DataLoader(torch.arange(48.0)[:, None], 8)
+        optimizer = torch.optim.SGD(model.parameters(), 0.001)
+        paceline.prepare(model, optimizer, loader, keeps_count=False)
+        while paceline.steps() < 8:
+            for batch in loader:
+                optimizer.zero_grad()
+                model(batch).mean().backward()
+                optimizer.step()
+                if paceline.steps() % 4 == 0:
+                    break
+            epochs.append(session.progress.epoch)
+        return epochs[-2:]
+
+    run = FakeRun(lambda step: [4, 4] if step >= 3 else [8], checks=True)
+    assert run.train(script, 2) == [[0, 1]] * 2 and kinds(run, Effect.UNCHECKED) == {"other_epoch"}

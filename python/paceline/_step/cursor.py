@@ -138,6 +138,8 @@ class Cursor:
     def begin_epoch(self, epoch: int) -> None:
         if not self._is_attached:
             self.progress.epoch = epoch
+        elif epoch > self.epoch > self.progress.epoch and self._backend.replicates and not self._setup.settings.is_main_now:
+            self._advance_epoch(self.progress.epoch + 1, skipped=0)  # A script that is ahead must not make the run skip epochs.
         elif epoch > self.progress.epoch:
             self._advance_epoch(epoch, skipped=epoch - 1 - max(self.epoch, self.progress.epoch - 1))
         self.epoch, self.is_in_epoch, self.has_had_turn = epoch, True, False
@@ -361,6 +363,9 @@ class Cursor:
             raise NotFound("no worker of the run has loaded the script's checkpoint", "start the run on the machine that has it")
         step = progress.run_start + assignment.step
         self._replica.skip_to(step)
+        if self.epoch > progress.epoch and self._setup.has_own_loop and self._backend.replicates:
+            text = "a worker's loop was in a later epoch than the steps that it trained, which matters if the script uses the epoch"
+            self._backend.report(Effect.UNCHECKED, "other_epoch", text)
         # A script with its own data cannot draw them again, and one without an optimizer changes its weights out of sight.
         is_repeatable = bool(assignment.exchange and order and self._replica.optimizers) and not progress.carries_gradients
         if assignment.exchange and not is_repeatable:
