@@ -352,9 +352,9 @@ def prepare(
     loss_reduction
         Whether your loss is the `"mean"` or the `"sum"` over the samples of a batch. For a mean over tokens, see `weight`.
     keeps_count
-        False declares that your training depends on no count of iterations, such as `step += 1` or the index of `enumerate`. A count
-        for printing does no harm. A worker may repeat or skip iterations. Without the declaration the verdict is then at best
-        `unchecked`, and a run with `--exact` waits for late workers.
+        False declares that your training depends on no count of iterations, such as `step += 1`, the index of `enumerate` or the
+        patience of an early stop. A count for printing does no harm. A worker may repeat or skip iterations. Without the declaration
+        the verdict is then at best `unchecked`, and a run with `--exact` waits for late workers.
     after_refresh
         Paceline calls it under `torch.no_grad()` each time the run has written weights into your model, for example to clip them.
 

@@ -10,13 +10,14 @@ from typing import NamedTuple
 
 import torch
 
-from paceline._base.backend import Backend, Effect
+from paceline._base.backend import Backend, Effect, Mode
 from paceline._state.replica import Replica
 from paceline._step.setup import Setup
 from paceline._step.step import Step
 from paceline._step.watcher import Watcher
 
 _DECLARE = "Use paceline.steps() for limits and schedules, and give paceline.prepare() keeps_count=False"
+_MAIN_SITS_OUT = "the main worker sits out steps, so the script cannot validate or save there. It still does so after each epoch"
 
 
 class Shift(enum.Enum):
@@ -64,6 +65,7 @@ class CounterWatch(Watcher):
         self._dependencies: set[Dependency] = set()
         self._step: Step | None = None
         self._next_step = replica.progress.step
+        self._last_mode: Mode | None = None
         self._check_turns = 0  # Turns of a check since the last step. They stand for the steps that the run has made meanwhile.
         self._surplus = 0  # Number of check turns that the script has counted as steps, but the run has not made.
         self._has_checked = False
@@ -145,6 +147,7 @@ class CounterWatch(Watcher):
             return
         if turn.assignment:
             self._note_position(turn.step)
+            self._last_mode = turn.assignment.mode
         if not turn.counts:
             self._shift(Shift.EXTRA)
         elif self._setup.order and len(turn.passes) != turn.window(self._setup):
@@ -199,12 +202,16 @@ class CounterWatch(Watcher):
 
     def _note_position(self, step: int) -> None:
         turns, self._check_turns = self._check_turns, 0
+        sits_out = step > self._next_step + turns and self._last_mode not in (None, "whole")
         if turns and step < self._next_step + turns:
             self._shift(Shift.EXTRA)
             self._surplus += self._next_step + turns - step
         elif step != self._next_step + turns:
             self._shift(Shift.SKIP if step > self._next_step else Shift.REPEAT)
         self._next_step = step
+        if sits_out and self._setup.has_own_loop and self._setup.settings.is_main_now:
+            self._say(Effect.NOTE, "main_sits_out", _MAIN_SITS_OUT)
+            self._contribute()  # Its count decides what the script saves, and when it stops.
 
     def _read_settings(self) -> list[object]:
         groups = (group for optimizer in self._replica.optimizers for group in optimizer.param_groups)
