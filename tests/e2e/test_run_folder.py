@@ -4,6 +4,7 @@ import contextlib
 import json
 import os
 import pathlib
+import re
 import shutil
 import signal
 
@@ -35,7 +36,7 @@ for step, batch in enumerate(loader):
 
 
 def named_model(errors):
-    return pathlib.Path(errors.splitlines()[-1].split("the model is in ")[1].split(";")[0])
+    return pathlib.Path(re.findall(r"paceline: (?:the model is in|model:) +([^;\n]+)", errors)[-1])
 
 
 @pytest.mark.parametrize("options, then, place", [

@@ -148,7 +148,7 @@ def test_the_block_shows_a_training_until_ctrl_c(tmp_path):
         shell.wait_for("the whole block", lambda lines: block.search("\n".join(lines)))
         shell.type("\x03")
         lines = shell.wait_for_prompt("exit 130")
-        assert not any("of samples" in line for line in lines) and "the model is in" in "".join(lines)
+        assert not any("of samples" in line for line in lines) and "paceline: model:" in "".join(lines)
         assert shell.bytes.isascii() and not re.search(rb"\x1b\[[1-9]\d*m", shell.bytes)
 
 
