@@ -21,7 +21,7 @@ std::string settings_of(const core::agent::Spawn& spawn, const store::RunSpec& s
                                  {"code", spec.code.scheme == "none" ? "" : spec.code.scheme},
                                  {"accept_difference", spec.cluster.accept_difference},
                                  {"exact", spec.sync.exact},
-                                 {"hang_after", spec.cluster.hang_after},
+                                 {"attach_timeout", spec.cluster.attach_timeout},
                                  {"is_resumed", !spec.run.resume.empty()},
                                  {"run_id", spec.run.id},
                                  {"folder", store::absolute_path(folder.path)},

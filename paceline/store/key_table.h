@@ -165,6 +165,10 @@ void each_key(C& config, const Visit& visit) {
             "get more time, and other code gets 20 times as much. 0: never.",
             {0, 1e6}},
         cluster.hang_after);
+  visit(Key{"cluster.attach_timeout",
+            "Seconds that a script may train without Paceline until the run stops. 0: no limit.",
+            {0, 1e6}},
+        cluster.attach_timeout);
   visit(Key{"cluster.give_up_after",
             "Seconds that the run keeps a lost worker's slot, or waits without any worker.",
             kSeconds},

@@ -128,6 +128,7 @@ struct RunSpec {
     double start_timeout = 600;
     double lost_after = 15;
     double hang_after = 30;
+    double attach_timeout = 120;
     double give_up_after = 60;
     double server_timeout = 300;
     double election_timeout = 3;

@@ -14,7 +14,7 @@ print("trained to the end")
 @pytest.mark.parametrize("attaches", [True, False])
 def test_a_loop_without_its_line_stops_and_shows_it(tmp_path, attaches):
     (tmp_path / "train.py").write_text(SCRIPT)
-    options = ["-n", 1, "--set", "cluster.hang_after=0.000001"] + ([] if attaches else ["--no-attach"])
+    options = ["-n", 1, "--set", "cluster.attach_timeout=0.000001"] + ([] if attaches else ["--no-attach"])
     done = run_script(tmp_path / "train.py", options=options, cwd=tmp_path)
     assert ("trained to the end" in done.stdout) != attaches, done.stderr
     if attaches:

@@ -61,11 +61,11 @@ def test_early_seeds_stay_children_get_none_and_files_work_as_usual(tmp_path, se
 
 def test_a_few_steps_without_paceline_only_warn(caplog):
     times = iter([*range(10), *range(9000, 9999)])
-    watch = UnattachedWatch(Settings(hang_after=30), lambda: False, lambda: next(times))
+    watch = UnattachedWatch(Settings(attach_timeout=120), lambda: False, lambda: next(times))
     for _ in range(97):
         watch.on_call()
     assert caplog.text.count("lasts 120 s") == 1
-    with pytest.raises(InvalidArgument, match="cluster.hang_after"):
+    with pytest.raises(InvalidArgument, match="cluster.attach_timeout"):
         watch.on_call()
 
 

@@ -16,10 +16,9 @@ from paceline.errors import InvalidArgument
 
 _CALLS = 6  # Backward passes and optimizer steps until the warning.
 _LONGEST_STEP = 30.0  # Seconds. The rest of a longer pause is no training.
-_HANG_FACTOR = 4  # The run makes no progress meanwhile, so the limit is a multiple of `cluster.hang_after`.
 _WHAT = "the script trains without Paceline, so the workers share nothing"
 _FIX = "add `import paceline`, and before the loop: model, optimizer, loader = paceline.prepare(model, optimizer, loader)"
-_ALLOW = "If the shared training comes later, allow an hour with --set cluster.hang_after=900"
+_ALLOW = "If the shared training comes later, add --set cluster.attach_timeout=0"
 
 
 class UnattachedWatch:
@@ -44,7 +43,7 @@ class UnattachedWatch:
     def on_call(self, *_: object) -> None:
         if torch.compiler.is_compiling() or self._is_attached():
             return
-        now, limit = self._clock(), _HANG_FACTOR * self._settings.hang_after
+        now, limit = self._clock(), self._settings.attach_timeout
         self._calls += 1
         if self._calls > _CALLS:
             self._seconds += min(now - self._last_time, _LONGEST_STEP)

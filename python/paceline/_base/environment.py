@@ -40,7 +40,7 @@ class Settings:
     policy: str = ""  # Policy of the parameter server. Empty in lockstep.
     code: str = ""
     accept_difference: str = ""  # Topics, separated by commas.
-    hang_after: float = 0.0  # in seconds
+    attach_timeout: float = 0.0  # in seconds
     is_resumed: bool = False
     is_child: bool = False  # Whether a process that has imported PyTorch has passed these settings on.
     run_id: str = ""  # Identifier that outlasts a resume and a change of leader.
