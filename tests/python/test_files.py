@@ -93,3 +93,12 @@ def test_restarts_keep_a_bounded_number_of_renamed_files(tmp_path, monkeypatch):
             main.save(write, text, tmp_path / "tmp")
             main.move(os.replace, tmp_path / "tmp", tmp_path / "model")
     assert [kept.read_text() for kept in sorted(tmp_path.glob("model*"))] == list("701236")
+
+
+def test_a_resumed_script_keeps_the_best_file_that_it_removes_first(tmp_path):
+    write("best", best := tmp_path / "best.pt")
+    main, _ = start(tmp_path, is_resumed=True)
+    main.save(write, "worse", tmp_path / "last.pt")
+    main.remove(os.unlink, best)
+    main.copy(os.link, tmp_path / "last.pt", best)
+    assert [path.read_text() for path in sorted(tmp_path.glob("best*"))] == ["worse", "best"]

@@ -89,10 +89,11 @@ class SharedFiles:
                 self._publish(source, name)
 
     def remove(self, usual: _Function, path: Any, **kwargs: Any) -> None:
-        """Another worker may have removed a shared file already."""
-        if self._known and (name := _name_of(path)) and (name in self._known or self._is_foreign(name)):
+        """Another worker may have removed a shared file already. A script may remove its best model before it links a new one there."""
+        if self._known and (name := _name_of(path)) and (name in self._known or self._is_foreign(name) or self._is_like_known(name)):
             with self._locked(), contextlib.suppress(FileNotFoundError):
                 if not self._is_foreign(name):
+                    self._old.keep(name)
                     usual(path, **kwargs)
         else:
             usual(path, **kwargs)
@@ -156,6 +157,11 @@ class SharedFiles:
         """Says whether the path is the main worker's, and has no file of this worker."""
         is_own = (identity := saving.identity(name)) is not None and identity == self._known.get(name)
         return not is_own and not self._leads() and self._marker(name).exists()
+
+    def _is_like_known(self, name: str) -> bool:
+        """Says whether the file has the folder and the suffix of the newest path that the script has saved to."""
+        path, known = pathlib.Path(name), pathlib.Path(next(reversed(self._known)))
+        return path.exists() and (path.parent, path.suffix) == (known.parent, known.suffix)
 
     def _is_kept(self, name: str) -> bool:
         return self._is_foreign(name) and os.path.exists(name)
