@@ -300,6 +300,14 @@ bool Script::send_half() {
     worker_->ready(now_, worker_->gradient().size() / 2, weight);
   const auto& fails = program_.fails;
   has_failed_ = fails && fails->first == id_.value && turn.step >= fails->second;
+  const bool is_part = count_of(turn.parts) < program_.units;
+  has_failed_ &= is_part || program_.error != Program::Error::OnParts;
+  if (has_failed_ && is_part && program_.error != Program::Error::OfMachine) {
+    using enum protocol::Finding::Effect;
+    worker_->add_finding(now_, {FailedPart, "known_size", "", turn.step});
+    worker_->add_finding(now_, {Multiple, "failed_part", "", program_.units});
+    listener_.starts_again();
+  }
   return go(has_failed_ ? &Script::finish : &Script::end_pass, half_);
 }
 
