@@ -48,6 +48,15 @@ def cause_fault(fault, moment):
         os.sched_yield()
 
 
+def validates_by_steps():
+    """While the main worker sits out, a framework gets epochs of twice the length, and validates in their middle too."""
+    return "sits out" in sys.argv[2]
+
+
+def data():
+    return TRAINING.repeat(1 + validates_by_steps()), VALIDATION
+
+
 def plain():
     model = Line()
     optimizer, loader = torch.optim.SGD(model.parameters(), RATE), torch.utils.data.DataLoader(TRAINING, BATCH)
@@ -71,8 +80,10 @@ def trainer():
 
     options = dict(num_train_epochs=20, per_device_train_batch_size=BATCH, optim="sgd", learning_rate=RATE, max_grad_norm=0)
     options |= dict(eval_strategy="epoch", save_strategy="epoch", save_total_limit=2, load_best_model_at_end=True)
+    if validates_by_steps():
+        options |= dict(eval_strategy="steps", save_strategy="steps", eval_steps=EPOCH_STEPS, save_steps=EPOCH_STEPS)
     args = transformers.TrainingArguments("out", lr_scheduler_type="constant", use_cpu=True, disable_tqdm=True, **options)
-    training, validation = ([{"labels": label} for label in labels] for labels in (TRAINING, VALIDATION))
+    training, validation = ([{"labels": label} for label in labels] for labels in data())
     model, stop = Line(), transformers.EarlyStoppingCallback(PATIENCE)
     paceline.prepare(transformers.Trainer(model, args, None, training, validation, callbacks=[stop])).train()
     return model.slope.item()
@@ -93,7 +104,8 @@ def lightning():
 
     saves, stop = callbacks.ModelCheckpoint(monitor="loss"), callbacks.EarlyStopping("loss", patience=PATIENCE)
     options = dict(max_epochs=20, accelerator="cpu", logger=loggers.CSVLogger("."), enable_progress_bar=False, enable_model_summary=False)
-    loaders = (torch.utils.data.DataLoader(labels, BATCH) for labels in (TRAINING, VALIDATION))
+    options["val_check_interval"] = EPOCH_STEPS if validates_by_steps() else 1.0
+    loaders = (torch.utils.data.DataLoader(labels, BATCH) for labels in data())
     Trainer(strategy=paceline.lightning.Strategy(), callbacks=[saves, stop], **options).fit(Module(), *loaders)
     return os.path.exists(saves.best_model_path) and torch.load(saves.best_model_path)["state_dict"]["slope"]
 
