@@ -103,6 +103,7 @@ class Seeds:
         self.run_seed: int | None = None  # Seed that alone decides each epoch's order, if it is set.
         self._generator: torch.Generator = loader.generator or torch.default_generator
         self._mark = self._generator.get_state()
+        self.shuffles = True  # Whether the order may depend on this generator. A draw of the order settles that.
         self.has_other_draws = False  # Whether the last count has found draws that are no seeds.
 
     def count_foreign_seeds(self) -> int:
@@ -146,7 +147,6 @@ class Order(Seeds):
         self._most = self.length if is_endless or limit else None  # Batches after which the loop ends, whatever the sampler has left.
         self._limit = self.length if is_endless or self.length < len(loader) else self.length + 1  # One more runs a sampler to its end.
         self._is_estimate = False
-        self._shuffles = False  # Whether the sampler draws from the generator of the seeds.
         # Each epoch starts the sampler anew. That is right for a kept iterator only if the sampler repeats whole epochs.
         if is_endless and _compat.kept_iterators(loader) and (is_hidden or not repeats_epochs):
             raise InvalidArgument("the loader keeps one iterator for all epochs, and the workers cannot share it", "use a plain DataLoader")
@@ -175,7 +175,7 @@ class Order(Seeds):
 
     def differences(self, epoch: int, accumulation: int) -> Iterator[tuple[str, str]]:
         """Yields the kind and the text of each way in which this epoch may differ from that of the script alone."""
-        is_disturbed = self.has_other_draws and self._shuffles
+        is_disturbed = self.has_other_draws and self.shuffles
         if self._is_endless or is_disturbed or self._script_epochs not in (None, [], [epoch + self._epoch_shift]):
             yield "random_draws", "the loader may shuffle in another order than alone"
         if self.length != self._own_length and self._is_estimate and (self.length % accumulation or self._own_length % accumulation):
@@ -223,7 +223,7 @@ class Order(Seeds):
                     _draw_seed(self._generator)
                     _draw_seed(unshuffled)
                 batches, states = self._read(iterator), self._generators.states()
-                self._shuffles = not torch.equal(unshuffled.get_state(), self._generator.get_state())
+                self.shuffles = not torch.equal(unshuffled.get_state(), self._generator.get_state())
                 self.used_generators |= {number for number, each in enumerate(Generators().digest()) if each != unused[number]}
             changed = {name: each for name, each in own.read().items() if None not in (each, before.get(name)) and each != before[name]}
             # With `run_seed` every epoch begins with these attributes, so a counter of epochs must go on by itself.

@@ -390,7 +390,7 @@ class Cursor:
         """Returns False if the step is void."""
         if assignment.step == 0 or assignment.is_extra or order.run_seed is not None:
             return True
-        count = self._vote.agree(assignment, self.progress.foreign_seeds)
+        count = self._vote.agree(assignment, self.progress.foreign_seeds, order.shuffles)
         order.foreign_seeds = count or 0
         return count is not None
 

@@ -25,14 +25,14 @@ class SeedVote:
         self._known = count if is_main and self._was_main else None
         self._earlier_count, self._count, self._was_main = self._count, count, is_main
 
-    def agree(self, assignment: Assignment, last: int) -> int | None:
+    def agree(self, assignment: Assignment, last: int, shuffles: bool) -> int | None:
         """Returns the number for this epoch, or None if the exchange is void. `last` is that of the epoch before."""
         if self._known is None:  # A worker that has counted too few before does not validate.
             count, weight = self._count, float(self._earlier_count == last or self._count >= last)
         else:
             count, weight = self._known, _SURE
         if (exchange := assignment.exchange) is None:
-            return 0 if assignment.mode != "alone" else count if weight else self._guess(last)
+            return 0 if assignment.mode != "alone" else count if weight else self._guess(last, shuffles)
         if assignment.is_replay or count == last == 0:
             weight = 0.0  # No vector travels then, so a script without other loaders pays nothing.
         vector = exchange.vector
@@ -42,13 +42,13 @@ class SeedVote:
         exchange.ready(len(vector) if assignment.mode == "coded" else 0, weight)
         if (total := exchange.await_mean()) is None:
             return None
-        count = round(float(vector[0])) * _BASE + round(float(vector[1])) if total else self._guess(last)
+        count = round(float(vector[0])) * _BASE + round(float(vector[1])) if total else self._guess(last, shuffles)
         if total >= _SURE:
             self._known = count
         return count
 
-    def _guess(self, last: int) -> int:
-        if last:
+    def _guess(self, last: int, shuffles: bool) -> int:
+        if last and shuffles:
             text = "an epoch began without the worker that validates, so its shuffle may be another than alone"
             self._backend.report(Effect.DIFFERENCE, "guessed_order", f"{text}. Give the training loader its own torch.Generator")
         return last
