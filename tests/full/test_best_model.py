@@ -85,7 +85,7 @@ def trainer():
     args = transformers.TrainingArguments("out", lr_scheduler_type="constant", use_cpu=True, disable_tqdm=True, **options)
     training, validation = ([{"labels": label} for label in labels] for labels in data())
     model, stop = Line(), transformers.EarlyStoppingCallback(PATIENCE)
-    paceline.prepare(transformers.Trainer(model, args, None, training, validation, callbacks=[stop])).train()
+    transformers.Trainer(model, args, None, training, validation, callbacks=[stop]).train()
     return model.slope.item()
 
 
@@ -106,15 +106,16 @@ def lightning():
     options = dict(max_epochs=20, accelerator="cpu", logger=loggers.CSVLogger("."), enable_progress_bar=False, enable_model_summary=False)
     options["val_check_interval"] = EPOCH_STEPS if validates_by_steps() else 1.0
     loaders = (torch.utils.data.DataLoader(labels, BATCH) for labels in data())
-    Trainer(strategy=paceline.lightning.Strategy(), callbacks=[saves, stop], **options).fit(Module(), *loaders)
+    Trainer(callbacks=[saves, stop], **options).fit(Module(), *loaders)
     return os.path.exists(saves.best_model_path) and torch.load(saves.best_model_path)["state_dict"]["slope"]
 
 
 def start(folder, loop, fault, *options, command="run"):
-    from conftest import start_script
+    from conftest import ROOT, start_script
 
     folder.mkdir(exist_ok=True)
-    process = start_script(__file__, loop, fault, options=options, cwd=folder, command=command)
+    variables = {"PYTHONPATH": str(ROOT / "tests/e2e/quick_start")} if loop == "plain" else {}
+    process = start_script(__file__, loop, fault, options=options, cwd=folder, command=command, **variables)
     (folder / "pid").write_text(str(process.pid))
     return process
 
@@ -129,7 +130,7 @@ def finish(process, folder, code=0):
 FAULTS = {
     "resume after a step": ["-np", 1],
     "kill in a validation": ["-np", 2, "--split-batches", "on"],
-    "main worker sits out": ["-np", 2, "--step-floor-ms", "2000,10"],
+    "main worker sits out": ["-np", 2, "--step-floor-ms", "1000,10"],
 }
 
 
@@ -142,6 +143,7 @@ def test_the_best_model_is_kept_and_the_verdict_is_true(tmp_path, loop, fault):
         options += ["--resume", "latest"]
     summary, errors = finish(start(tmp_path, loop, fault, *options), tmp_path)
     assert summary["steps"][0] < LAST_STEP / 2 if "sits out" in fault else (tmp_path / "fault").exists()
+    assert ("attached to" in errors) == (loop != "plain")
 
     if loop == "plain" and "sits out" not in fault:  # The loop has lost its variables, and replaces its file.
         (kept,) = (path for path in tmp_path.glob("best*") if torch.load(path).item() == pytest.approx(BEST_SLOPE))
@@ -157,8 +159,8 @@ def test_another_machine_stops_at_the_right_step_and_names_the_lost_model(tmp_pa
     first = start(tmp_path / "first", loop, fault, "--open=127.0.0.1:0", "-np", 1, *options)
     key = next(found[1] for line in first.stderr if (found := re.search(r"paceline join (\S+)", line)))
     summary, _ = finish(start(tmp_path / "second", loop, fault, key, "-np", 1, command="join"), tmp_path / "second")
-    (best,) = (tmp_path / "first").rglob(f"*{name}")
-    assert summary["batches"] == LAST_STEP and any(str(best) in difference["text"] for difference in summary["differences"])
+    (best,), (difference,) = (tmp_path / "first").rglob(f"*{name}"), summary["differences"]
+    assert summary["batches"] == LAST_STEP and str(best) in difference["text"] and not summary["unchecked"]
 
 
 if __name__ == "__main__":

@@ -232,12 +232,20 @@ def test_lightning_gives_the_weights_and_the_counters_of_one_machine(fit_in, kin
     assert [epoch for epoch, _ in main.validations] == [epoch for epoch, _ in alone.validations]
 
 
-def test_the_script_after_fit_has_rank_zero_once_its_worker_has_become_the_main_one(fit_in, monkeypatch):
-    from fake_run import sparse_session
+@pytest.mark.parametrize("decided, promoted_at, saved", [(3, 6, [6, 9]), (6, 6, [9]), (6, 1, [9])])
+def test_a_new_main_worker_counts_each_validation_once_and_gets_rank_zero(fit_in, tmp_path, monkeypatch, decided, promoted_at, saved):
+    from fake_run import successor_session
+    from paceline._state.replica import Record
 
-    session = sparse_session(steps=range(11))
-    monkeypatch.setattr(environment.Settings, "is_main_now", property(lambda _: session.progress.step > 7))
-    trainer = fit_in(session, Module(), max_epochs=1).trainer
+    class Logging(Module):
+        def validation_step(self, batch, number):
+            self.log("loss", 1.0)
+
+    stop, saves = EarlyStopping("loss", patience=9), ModelCheckpoint(tmp_path, "{step}", save_top_k=-1)
+    entry = {"state": stop.state_dict() | {"best_score": torch.tensor(0.0), "wait_count": decided // 3}, "folder": "out", "best": None}
+    session = successor_session(monkeypatch, 11, Record(0, decided, 0, {"EarlyStopping": entry}), promoted_at)
+    trainer = fit_in(session, Logging(), max_epochs=1, val_check_interval=3, callbacks=[stop, saves]).trainer
+    assert stop.wait_count == 3 and {path.stem for path in tmp_path.glob("*.ckpt")} == {f"step={step}" for step in saved}
     assert (trainer.global_rank, paceline.lightning.rank_zero_only(lambda: "saved")()) == (0, "saved")
 
 

@@ -1,4 +1,4 @@
-"""Hugging Face's Trainer trains in a run what it trains alone. The live test runs this file as its script."""
+"""Hugging Face's Trainer trains in a run what it trains alone."""
 
 import contextlib
 import itertools
@@ -209,6 +209,20 @@ def test_accelerate_shares_a_stream_and_sets_its_epoch():
     assert seen == [([0, 1], False), ([4], True), ([12, 13], False)]
 
 
+@pytest.mark.parametrize("rank, problem", [(0, "folder does not exist"), (1, "no worker of the run has loaded")])
+def test_nobody_trains_from_the_start_in_place_of_a_missing_checkpoint(tmp_path, monkeypatch, rank, problem):
+    from fake_run import Partitions
+    from paceline._adapters import accelerator
+
+    session = Partitions([(0, 1)]).session(rank)
+    session.add(torch.nn.Linear(1, 1))
+    monkeypatch.setattr(accelerator, "current", lambda: session)
+    with pytest.raises(Exception, match=problem):
+        accelerator.load_state(accelerate.Accelerator.load_state, accelerate.Accelerator(cpu=True), tmp_path / "missing")
+        session.begin_epoch()
+        session.next_turn()
+
+
 @pytest.mark.parametrize("data, accumulation", [(None, 1), (Stream, 6)])
 def test_a_trainer_with_a_smaller_batch_makes_the_steps_of_the_first(tmp_path, monkeypatch, data, accumulation):
     def make(rank):
@@ -259,38 +273,22 @@ def test_a_trainer_that_skips_steps_evaluates_and_saves_at_the_steps_of_the_run(
     assert all(each > 2 for each in column(trainer.state.log_history, "loss")), "the skipped steps do not count as a loss of 0"
 
 
-def test_a_trainer_saves_once_its_worker_has_become_the_main_one(tmp_path, monkeypatch):
-    from fake_run import sparse_session
-    from paceline._base.environment import Settings
+@pytest.mark.parametrize("decided, promoted_at, evaluated", [(8, 10, [10, 12]), (10, 10, [12]), (10, 3, [12])])
+def test_a_new_main_worker_evaluates_and_saves_what_the_last_one_has_left(tmp_path, monkeypatch, decided, promoted_at, evaluated):
+    from fake_run import successor_session
+    from paceline._state.replica import Record
 
-    session = sparse_session(steps=range(12), extra_before=None)
-    monkeypatch.setattr(Settings, "is_main_now", property(lambda _: session.progress.step > 7))
+    session = successor_session(monkeypatch, 12, Record(0, decided, 2, {}), promoted_at)
     trainer = train(make_trainer(tmp_path, max_steps=12, disable_tqdm=False), session)
     trainer.save_model(tmp_path / "result")
-    assert {each.parent.name for each in tmp_path.glob("*/*.safetensors")} == {"checkpoint-10", "checkpoint-12", "result"}
+    assert [line["step"] for line in trainer.state.log_history if "eval_loss" in line] == evaluated
+    assert {path.parent.name for path in tmp_path.glob("*/*.safetensors")} == {"result", *(f"checkpoint-{step}" for step in evaluated)}
 
 
-# The shares of a live run depend on timing, and so does its rounding. At this rate rounding moves the weights by 1e-7, and one lost
+# The shares of a live run depend on timing, and so does its rounding. At a rate of 2e-3 rounding moves the weights by 1e-7, and one lost
 # sample moves them by 1e-5 to 1e-3. At a rate of 1e-2 the training amplifies rounding to 1e-4.
-LIVE = dict(samples=598, learning_rate=2e-3, logging_steps=50, save_steps=100, eval_steps=100)
-
-
-def test_three_unequal_workers_end_with_the_weights_of_one_trainer(tmp_path):
-    from conftest import run_script
-
-    done = run_script(pathlib.Path(__file__), options=["-np", 3, "--local-steps", 1, "--step-floor-ms", "60,90,150"], cwd=tmp_path)
-    assert done.returncode == 0, done.stderr
-    assert done.stdout.count("saved after 150 steps") == 1 and done.stderr.count("attached to Trainer") == 1
-    summary = json.loads((tmp_path / "runs/latest/summary.json").read_text())
-    assert summary["batches"] == 150 and all(summary["steps"])
-    alone = make_trainer(tmp_path / "alone", **LIVE)
-    alone.train()
-    assert distance(safetensors.torch.load_file(tmp_path / "adapter_model.safetensors"), alone.model.state_dict()) < 3e-6
-    history = json.loads((tmp_path / "out/checkpoint-150/trainer_state.json").read_text())["log_history"]
-    assert column(history, "loss") == pytest.approx(column(alone.state.log_history, "loss"), rel=1e-4)
-
-
-ENDLESS = LIVE | dict(learning_rate=5e-4, lr_scheduler_type="constant", max_steps=10**6)
+ENDLESS = dict(samples=598, logging_steps=50, save_steps=100, eval_steps=100)
+ENDLESS |= dict(learning_rate=5e-4, lr_scheduler_type="constant", max_steps=10**6)
 UNTIL_ENOUGH = f"""
 import os, sys, paceline, transformers
 sys.path.append({str(pathlib.Path(__file__).parent)!r})
@@ -338,10 +336,3 @@ def test_a_frozen_host_a_killed_host_and_a_lost_leader_leave_the_weights_of_one_
     alone = make_trainer(tmp_path / "alone", **ENDLESS | dict(max_steps=json.loads((tmp_path / "state.json").read_text())["global_step"]))
     alone.train()
     assert distance(safetensors.torch.load_file(tmp_path / "adapter_model.safetensors"), alone.model.state_dict()) < 1e-5
-
-
-if __name__ == "__main__":
-    worker = make_trainer("out", **LIVE)
-    steps = worker.train().global_step
-    worker.model.save_pretrained(".")
-    print(f"saved after {steps} steps")

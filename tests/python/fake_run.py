@@ -227,6 +227,18 @@ def sparse_session(steps, extra_before=None):
     return Session(Settings(), lambda setup, enrollment, replica: SparseBackend(steps, extra_before, enrollment.units))
 
 
+def successor_session(monkeypatch, steps, record, promoted_at):
+    """The worker makes all steps. It has this record of decisions, and becomes the main one while it waits for a step."""
+
+    def connect(setup, enrollment, replica):
+        replica.decisions = record
+        return SparseBackend(range(steps), None, enrollment.units)
+
+    session = Session(Settings(), connect)
+    monkeypatch.setattr(Settings, "is_main_now", property(lambda _: session.has_joined and session.backend.step >= promoted_at))
+    return session
+
+
 class Partitions:
     """Gives one worker these partitions of every step, and averages what it sends. The others are first in the `overtaken` steps."""
 

@@ -65,6 +65,20 @@ TEST_F(TakeoverTest, WaitsForNoAbsentMachineAndLetsNoStrangerDefineTheRun) {
   EXPECT_EQ(first_step_or_end(), Time{});
 }
 
+TEST_F(TakeoverTest, PassesOnNoDecisionsOfAnUntrustedWorker) {
+  take_over(false, false);
+  enroll(2);
+  enroll(1);
+  const auto copies_sent = [&](std::uint32_t rank) {
+    const Payload record = copy_of(std::as_bytes(std::span("record")), pool_);
+    const Outputs outputs =
+        coordinator_->step(now_, from(worker_node({rank}), protocol::Decisions{}, record));
+    return std::ranges::count(all_of<Send>(outputs), record, &Send::payload);
+  };
+  EXPECT_EQ(copies_sent(1), 0);
+  EXPECT_EQ(copies_sent(2), 1);
+}
+
 TEST_F(TakeoverTest, IgnoresAWorkerOfTheParameterServer) {
   take_over(false);
   for (const std::uint32_t rank : {1U, 2U}) {
