@@ -16,10 +16,10 @@ def write(text, path):
     pathlib.Path(path).write_text(text)
 
 
-def worker(folder, board, epoch=lambda: 0, **options):
+def worker(folder, board, epoch=lambda: 0, is_behind=False, **options):
     rank = int(not board.is_main)
     settings = Settings(**{"folder": str(folder), "rank": rank, "local": rank} | options)
-    return SharedFiles(settings, lambda: board, lambda: (Moment(epoch(), AFTER_LOOP), False))
+    return SharedFiles(settings, lambda: board, lambda: (Moment(epoch(), AFTER_LOOP), is_behind))
 
 
 def start(folder, **options):
@@ -83,6 +83,26 @@ def test_a_script_that_has_lost_its_variables_keeps_the_file_that_it_replaces(tm
         files.save(write, "worse", path)
     assert [kept.read_text() for kept in tmp_path.glob("model.*")] == ["best"] * bool(options)
     assert path.read_text() == "worse" and caplog.text.count("is now model.old1") == bool(options)
+
+
+def test_a_script_that_passes_through_trained_epochs_replaces_no_older_file(tmp_path):
+    write("best", path := tmp_path / "model")
+    main, _ = start(tmp_path, is_resumed=True, is_behind=True)
+    main.save(write, "untrained", path)
+    main.save(write, "untrained", tmp_path / "tmp")
+    main.move(os.replace, tmp_path / "tmp", path)
+    assert [kept.read_text() for kept in tmp_path.glob("model*")] == ["best"]
+
+
+def test_a_new_main_worker_keeps_the_best_file_even_if_it_has_saved_there_before(tmp_path, monkeypatch):
+    (_, other), path = start(tmp_path), tmp_path / "model"
+    monkeypatch.setattr(saving, "is_alive", lambda _: False)
+    monkeypatch.setattr(Settings, "is_main_now", False)
+    other.save(write, "early", path)
+    write("best", path)
+    monkeypatch.setattr(Settings, "is_main_now", True)
+    other.save(write, "worse", path)
+    assert [kept.read_text() for kept in sorted(tmp_path.glob("model*"))] == ["worse", "best"]
 
 
 def test_restarts_keep_a_bounded_number_of_renamed_files(tmp_path, monkeypatch):

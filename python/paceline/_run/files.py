@@ -155,8 +155,10 @@ class SharedFiles:
 
     def _is_foreign(self, name: str) -> bool:
         """Says whether the path is the main worker's, and has no file of this worker."""
-        is_own = (identity := saving.identity(name)) is not None and identity == self._known.get(name)
-        return not is_own and not self._leads() and self._marker(name).exists()
+        return not self._is_own(name) and not self._leads() and self._marker(name).exists()
+
+    def _is_own(self, name: str) -> bool:
+        return (identity := saving.identity(name)) is not None and identity == self._known.get(name)
 
     def _is_like_known(self, name: str) -> bool:
         """Says whether the file has the folder and the suffix of the newest path that the script has saved to."""
@@ -164,7 +166,9 @@ class SharedFiles:
         return path.exists() and (path.parent, path.suffix) == (known.parent, known.suffix)
 
     def _is_kept(self, name: str) -> bool:
-        return self._is_foreign(name) and os.path.exists(name)
+        """A resumed script passes through the trained epochs with its initial weights, which must replace no older file."""
+        _, is_behind = self._position()
+        return (self._is_foreign(name) or (is_behind and not self._is_own(name))) and os.path.exists(name)
 
     def _marker(self, name: str) -> pathlib.Path:
         return saving.marker(self._folder(), name)

@@ -20,11 +20,11 @@ _WARNINGS = 10
 
 
 class OldFiles:
-    """Keeps one file at most for each path and process."""
+    """Keeps one file at most for each path and process, and one more if that process becomes the main worker."""
 
     def __init__(self, settings: Settings) -> None:
         self._settings, self._start_time = settings, time.time()
-        self._replaced: set[str] = set()
+        self._replaced: set[tuple[str, bool]] = set()
         self._warnings = 0
 
     def keep(self, name: str) -> None:
@@ -50,9 +50,10 @@ class OldFiles:
 
     def _is_at_risk(self, name: str) -> bool:
         """A machine that has joined does not know whether the run was resumed. So it keeps the files that it has found."""
-        settings, is_first = self._settings, name not in self._replaced
-        self._replaced.add(name)
+        settings = self._settings
         is_new_main = settings.is_main_now and settings.rank != 0
+        is_first = (name, is_new_main) not in self._replaced
+        self._replaced.add((name, is_new_main))
         was_found = settings.rank != settings.local and (found := saving.identity(name)) is not None and found[1] < self._start_time * 1e9
         return is_first and (self._is_restarted or settings.is_resumed or is_new_main or was_found)
 
