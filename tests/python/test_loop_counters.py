@@ -7,7 +7,7 @@ import threading
 
 import pytest
 import torch
-from fake_run import FakeRun, Partitions
+from fake_run import FakeRun, Partitions, SparseBackend, sparse_session
 from paceline import _compat
 from paceline import script as api
 from paceline._adapters import accelerator
@@ -271,3 +271,17 @@ def test_a_worker_that_leaves_its_loop_in_a_check_makes_the_run_skip_no_epoch():
 
     run = FakeRun(lambda step: [4, 4] if step >= 3 else [8], checks=True)
     assert run.train(script, 2) == [[0, 1]] * 2 and kinds(run, Effect.UNCHECKED) == {"other_epoch"}
+
+
+def test_a_main_script_that_stops_after_sitting_out_makes_the_result_unchecked(monkeypatch):
+    findings = []
+    monkeypatch.setattr(SparseBackend, "report", lambda _, effect, kind, *rest: findings.append((effect, kind)))
+    vars(api._script).update(session=sparse_session([]), loop=None)
+    model, loader = nn.Linear(4, 1), DataLoader(torch.randn(32, 4), 8)
+    optimizer = torch.optim.SGD(model.parameters(), 0.05)
+    paceline.prepare(model, optimizer, loader, keeps_count=False)
+    for batch in loader:
+        model(batch).mean().backward()
+        optimizer.step()
+        break
+    assert (Effect.UNCHECKED, "late_stop") in findings

@@ -179,6 +179,13 @@ class CounterWatch(Watcher):
         if self._shifts and self._setup.settings.is_main_now:  # The script may have freed its average when it ends.
             self._replica.averages.search(only_if_cheap=True)
 
+    def leave_dummy_turn(self) -> None:
+        """The script has sat out an epoch, and now leaves its loop. If the others have not left theirs, the decision may be late."""
+        setup, progress = self._setup, self._replica.progress
+        if setup.has_own_loop and setup.settings.is_main_now and progress.step - progress.epoch_start == setup.epoch_steps:
+            text = "the main script has left its loop after it sat out the epoch, so alone it may stop earlier. Stop on all workers"
+            self._say(Effect.UNCHECKED, "late_stop", text)
+
     def finish(self, left: Step | None = None) -> None:
         self.end_loop(left)
         if self._shifts:

@@ -370,6 +370,8 @@ class Session:
             )
         if step and self.cursor.is_in_epoch:
             self.counters.end_loop(left=step)
+        elif step and not self.cursor.is_behind:
+            self.counters.leave_dummy_turn()
         self.cursor.leave_epoch()
 
     def finish(self, error: BaseException | None = None) -> None:

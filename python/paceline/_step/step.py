@@ -97,16 +97,6 @@ class Step:
         """Whether the present pass is the turn's last. Without a shared loader an adapter makes its own passes."""
         return self._pass is None or (self._pass is self.turn.passes[-1] if self._setup.order else self._pass.exchanges)
 
-    @property
-    def is_in_part(self) -> bool:
-        """Whether the script has less than a whole batch now."""
-        return (
-            self._pass is not None
-            and self._pass.weight < 1
-            and self._setup.division.batch_size > 0
-            and (self._pass.updates or self.turn.is_check)
-        )
-
     def begin_turn(self) -> None:
         turn = self.turn
         self.has_updated, self._pass = False, None
