@@ -78,8 +78,8 @@ class Decisions:
         """The framework has evaluated and saved all that is due after this number of steps and of complete epochs."""
         session = self._session
         entries = {name: self._entry(name, decider) for name, decider in self.deciders.items()}
-        session.replica.decisions = self._own = Record(session.setup.phase.training, step, epochs, entries)
-        session.backend.share_decisions()
+        self._own = Record(session.setup.phase.training, step, epochs, entries)
+        session.share_decisions(self._own)
         self.has_changed = False
         return self._own
 

@@ -152,7 +152,7 @@ class _Loss:
             self._own = self._own + loss.detach().float() * self._factor
         gradients, self._sum = self._session.gradients, transfers.number(self._own)
         if self._is_shared:
-            gradients.vote, gradients.spare_number = None, self._sum
+            gradients.send_number(self._sum)
         usual(loss * self._factor, **options)
         if self._is_shared:
             self._sum = gradients.spare_number

@@ -173,6 +173,10 @@ class GradientAverager:
             each.zero_()
         self._model.reset_broken_statistics()
 
+    def send_number(self, number: SupportsFloat) -> None:
+        """The next exchange averages this number into `spare_number`. The step then has no vote, so it must skip no pass."""
+        self.vote, self.spare_number = None, number
+
     def mean_of(self, value: float) -> float:
         """Returns the weighted mean of one number, at the cost of a whole exchange."""
         if not self._exchange or self.is_void:

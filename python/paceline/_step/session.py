@@ -40,7 +40,7 @@ from paceline._data.generators import seed_apart
 from paceline._run import facts, files, origin, rates, saving, torchrun
 from paceline._run.samples import AUGMENTED
 from paceline._state.components import Components
-from paceline._state.replica import Progress, Replica
+from paceline._state.replica import Progress, Record, Replica
 from paceline._state.schedules import Schedule, Scheduler
 from paceline._state.tensors import FlatModel
 from paceline._step import telemetry, updates
@@ -331,6 +331,11 @@ class Session:
             self.follow_windows()
             self.counters.on_should_step()
         return self.step.should_step() if self.step and (self.setup.order or self.has_trained) else self._has_committed
+
+    def share_decisions(self, record: Record) -> None:
+        """Makes a framework's decisions a part of every replica."""
+        self.replica.decisions = record
+        self.backend.share_decisions()
 
     def end_turn(self) -> None:
         """The script has completed the open turn, if there is one. `next_turn` calls this too."""
