@@ -15,13 +15,15 @@ from paceline.errors import Error, InvalidArgument
 
 
 def install(settings: environment.Settings) -> None:
-    process = os.getpid()
+    if settings.to_agent < 0:
+        return
+    process, to_agent = os.getpid(), os.dup(settings.to_agent)  # A worker that fails to start closes its own descriptor.
 
     def show(usual: Callable[..., None], kind: type, error: BaseException, trace: TracebackType | None) -> None:
         if not isinstance(error, Error) or os.getpid() != process:
             return usual(kind, error, trace)
         text = f"{_place_in_script(trace)}{error}"
-        environment.library().paceline_refuse(settings.to_agent, text.encode(errors="replace"))
+        environment.library().paceline_refuse(to_agent, text.encode(errors="replace"))
         if not settings.is_main_now:  # This goes to the worker's log. The news of its end quotes the last line.
             print(f"{text}\nPaceline has refused the script", file=sys.stderr)
 
