@@ -156,6 +156,8 @@ class Cursor:
             self._setup.order.enter_loop()
 
     def end_loop(self) -> None:
+        if self._setup.order and self.has_had_turn and not self.is_behind and self.progress.step > self.progress.epoch_start:
+            self._vote.end_epoch(self.progress.foreign_seeds, self._setup.order.shuffles)
         if self._setup.reader:
             self._setup.reader.end_epoch()
         if isinstance(self._setup.order, Order):

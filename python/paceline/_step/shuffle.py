@@ -18,15 +18,22 @@ class SeedVote:
         self._backend = backend
         self._count = self._earlier_count = 0  # This worker's own counts.
         self._known: int | None = None
-        self._was_main = False
+        self._was_main = self._has_voted = False
 
     def begin_epoch(self, count: int, is_main: bool) -> None:
         """A worker that has just started or become the main one may have missed the validation."""
         self._known = count if is_main and self._was_main else None
         self._earlier_count, self._count, self._was_main = self._count, count, is_main
+        self._has_voted = False
+
+    def end_epoch(self, agreed: int, shuffles: bool) -> None:
+        """A main worker that has sat out learns only from the replica which number the others have taken."""
+        if shuffles and not self._has_voted and self._known not in (None, agreed):
+            self._report_guess()
 
     def agree(self, assignment: Assignment, last: int, shuffles: bool) -> int | None:
         """Returns the number for this epoch, or None if the exchange is void. `last` is that of the epoch before."""
+        self._has_voted = True
         if self._known is None:  # A worker that has counted too few before does not validate.
             count, weight = self._count, float(self._earlier_count == last or self._count >= last)
         else:
@@ -49,6 +56,9 @@ class SeedVote:
 
     def _guess(self, last: int, shuffles: bool) -> int:
         if last and shuffles:
-            text = "an epoch began without the worker that validates, so its shuffle may be another than alone"
-            self._backend.report(Effect.DIFFERENCE, "guessed_order", f"{text}. Give the training loader its own torch.Generator")
+            self._report_guess()
         return last
+
+    def _report_guess(self) -> None:
+        text = "an epoch began without the worker that validates, so its shuffle may be another than alone"
+        self._backend.report(Effect.DIFFERENCE, "guessed_order", f"{text}. Give the training loader its own torch.Generator")
