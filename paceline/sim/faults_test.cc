@@ -226,7 +226,7 @@ TEST_P(Faults, OfTwoProcessesForOneSlotOneStays) {
   ASSERT_FALSE(result.ends.empty());
   EXPECT_EQ(result.ends[0].node, worker_node({1}));
   EXPECT_EQ(result.ends[0].exit_code, 4);
-  EXPECT_THAT(result.ends[0].why, HasSubstr("another process"));
+  EXPECT_THAT(result.ends[0].why, HasSubstr("refused"));
   EXPECT_GT(steps_of(result, 1), 5U);
 }
 

@@ -10,6 +10,7 @@ from conftest import DEADLINE, run_script, start_script, wait_for
 
 # Each sample has a weight of its own, which adds up the learning rates of the steps that have trained the sample.
 SCRIPT = """
+import functools
 import sys
 import torch
 import paceline
@@ -18,8 +19,8 @@ batch_size, fits = map(int, sys.argv[1:])
 loader = torch.utils.data.DataLoader(range(64), batch_size=batch_size, shuffle=True)
 model = torch.nn.Embedding(64, 1, _weight=torch.zeros(64, 1))
 optimizer = torch.optim.SGD(model.parameters(), lr=1)
-steps = len(loader)
-scheduler = torch.optim.lr_scheduler.LambdaLR(optimizer, lambda step: 1 + step // (2 * steps))
+factor = functools.partial(lambda step, steps: 1 + step // (2 * steps), steps=len(loader))
+scheduler = torch.optim.lr_scheduler.LambdaLR(optimizer, factor)
 paceline.prepare(model, optimizer, scheduler, loader)
 for epoch in paceline.epochs(3):
     for samples in loader:
