@@ -6,7 +6,7 @@
 
 #include "paceline/algo/sync/registry.h"
 #include "paceline/base/text.h"
-#include "paceline/core/lockstep/coded.h"
+#include "paceline/core/lockstep/exchange/coded.h"
 #include "paceline/core/ps/push/coded/library.h"
 #include "paceline/protocol/messages.h"
 #include "paceline/store/run_folder.h"

@@ -8,7 +8,7 @@
 #include "paceline/algo/sync/limits.h"
 #include "paceline/base/finite.h"
 #include "paceline/base/text.h"
-#include "paceline/core/lockstep/coded.h"
+#include "paceline/core/lockstep/exchange/coded.h"
 #include "paceline/core/ps/push/model_trainer.h"
 #include "paceline/core/ps/shards.h"
 #include "paceline/protocol/validate.h"

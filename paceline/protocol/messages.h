@@ -785,7 +785,7 @@ struct Commit {
 };
 
 // The coordinator sends one piece of the mean of a merge that the worker has missed, as the
-// payload. It leads from one base to the next (core/lockstep/merger.h).
+// payload. It leads from one base to the next (core/lockstep/worker/merger.h).
 struct Merged {
   std::uint64_t from = 0;
   std::uint64_t to = 0;

@@ -7,6 +7,7 @@
 //   paceline-swarm --hosts --seeds 1-10000      runs both back ends on up to seven hosts (hosts.h)
 //   paceline-swarm --rough --seeds 1-20000      runs exact steps with stalls, deaths and joins
 //   paceline-swarm --seed 17 --save       prints the seed's run as a file (saved.h)
+//   paceline-swarm --hashes               prints the hash of each run's log, for refactorings
 //   paceline-swarm --saved FILE           runs such a file, or a folder of them
 #include <algorithm>
 #include <chrono>
@@ -19,6 +20,7 @@
 #include <string_view>
 #include <vector>
 
+#include "paceline/base/hash.h"
 #include "paceline/base/text.h"
 #include "paceline/sim/saved.h"
 #include "paceline/sim/simulate.h"
@@ -32,6 +34,7 @@ struct Arguments {
   bool verbose = false;
   std::string kind;  // "--lockstep", "--hosts", "--rough" or empty.
   bool saves = false;
+  bool prints_hashes = false;
   bool are_files_saved = false;
   std::vector<std::filesystem::path> files;  // Without files, everything is drawn.
 };
@@ -45,6 +48,8 @@ std::optional<Arguments> parse(const std::vector<std::string_view>& words) {
       arguments.kind = words[i];
     } else if (words[i] == "--save") {
       arguments.saves = true;
+    } else if (words[i] == "--hashes") {
+      arguments.prints_hashes = true;
     } else if (words[i] == "--saved") {
       arguments.are_files_saved = true;
     } else if (words[i] == "--seeds" && i + 1 < words.size()) {
@@ -92,7 +97,8 @@ void run_one(SavedRun saved, const std::string& how, const Arguments& arguments,
     std::puts(to_text(saved).c_str());
     return;
   }
-  const SimResult result = run(saved, {.keep_log = arguments.verbose});
+  const SimResult result = run(saved, {.keep_log = arguments.verbose || arguments.prints_hashes});
+  if (arguments.prints_hashes) std::puts(cat(how, ": ", sha256_hex(join(result.log))).c_str());
   sum.events += result.events;
   sum.forked += result.is_forked;
   for (const core::WorkerStats& worker : result.stats.workers) {
@@ -101,8 +107,8 @@ void run_one(SavedRun saved, const std::string& how, const Arguments& arguments,
   }
   if (result.exit_code != 0) ++sum.ended_early;
   const std::string description = saved.ps ? describe(*saved.ps) : describe(*saved.lockstep);
-  for (const std::string& line : result.log) std::puts(line.c_str());
   if (arguments.verbose) {
+    for (const std::string& line : result.log) std::puts(line.c_str());
     std::printf("%s\nended with %d (%s) after %llu events\n", description.c_str(), result.exit_code,
                 result.why.c_str(), static_cast<unsigned long long>(result.events));
   }
@@ -179,7 +185,7 @@ int main(int argc, char** argv) {
     std::fprintf(stderr,
                  "usage: paceline-swarm [FILE|FOLDER|--lockstep|--hosts|--rough] [--seeds "
                  "FIRST-LAST | --seed "
-                 "SEED [--save] | --saved] [--verbose]\n");
+                 "SEED [--save] | --saved] [--verbose] [--hashes]\n");
     return 2;
   }
   return paceline::sim::swarm(*arguments);

@@ -23,6 +23,19 @@ std::uint64_t count_of(std::span<const protocol::Range> set);
 // Returns the positions before `end` that the set lacks.
 Ranges gaps(std::span<const protocol::Range> set, std::uint64_t end);
 
+constexpr bool merges(protocol::Mode mode) {
+  return mode == protocol::Mode::Local || mode == protocol::Mode::Whole;
+}
+constexpr bool exchanges_gradients(protocol::Mode mode) {
+  return mode == protocol::Mode::Exact || mode == protocol::Mode::Coded;
+}
+
+// All workers that began a round alike, and took as many means, have the same replica.
+constexpr std::uint64_t common_id(std::uint64_t round, std::uint32_t means) {
+  return (round << 8U) | (means & 0xFFU);
+}
+constexpr std::uint64_t round_of(std::uint64_t common_id) { return common_id >> 8U; }
+
 // A replica is the whole state of a script between two steps. A run can go on from any replica.
 struct Replica {
   protocol::Position position;

@@ -11,6 +11,8 @@
 // Says whether a run has the result of its script alone. docs/how-to/pytorch.md lists the facts.
 namespace paceline::core::lockstep {
 
+inline constexpr std::size_t kMaxFindings = 64;
+
 struct Assessment {
   enum class Verdict : std::uint8_t { Unchecked, Same, Similar, Different };
   std::optional<Verdict> verdict = Verdict::Unchecked;  // Null without a committed step.

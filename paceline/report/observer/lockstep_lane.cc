@@ -2,8 +2,8 @@
 #include <deque>
 #include <utility>
 
-#include "paceline/core/lockstep/coded.h"
-#include "paceline/core/lockstep/stepper.h"
+#include "paceline/core/lockstep/exchange/coded.h"
+#include "paceline/core/lockstep/worker/stepper.h"
 #include "paceline/report/observer/lane.h"
 
 namespace paceline::report {

@@ -8,7 +8,7 @@
 #include "paceline/base/json.h"
 #include "paceline/base/text.h"
 #include "paceline/core/alerts.h"
-#include "paceline/core/lockstep/choice.h"
+#include "paceline/core/lockstep/planner/choice.h"
 #include "paceline/report/summary.h"
 
 namespace paceline::report {

@@ -8,7 +8,7 @@
 
 #include "paceline/base/text.h"
 #include "paceline/core/leased.h"
-#include "paceline/core/lockstep/aggregator.h"
+#include "paceline/core/lockstep/exchange/aggregator.h"
 #include "paceline/sim/driver.h"
 #include "paceline/sim/lockstep/promises.h"
 #include "paceline/sim/lockstep/script.h"

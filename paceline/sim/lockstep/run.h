@@ -7,7 +7,7 @@
 #include <utility>
 #include <vector>
 
-#include "paceline/core/lockstep/coordinator.h"
+#include "paceline/core/lockstep/coordinator/coordinator.h"
 #include "paceline/sim/scenario.h"
 #include "paceline/sim/simulate.h"
 

@@ -6,7 +6,7 @@
 #include <set>
 #include <string>
 
-#include "paceline/core/lockstep/worker.h"
+#include "paceline/core/lockstep/worker/worker.h"
 #include "paceline/sim/lockstep/model.h"
 
 namespace paceline::sim::lockstep {

@@ -15,7 +15,7 @@
 #include "paceline/base/json.h"
 #include "paceline/base/mutex.h"
 #include "paceline/base/text.h"
-#include "paceline/core/lockstep/worker.h"
+#include "paceline/core/lockstep/worker/worker.h"
 #include "paceline/protocol/validate.h"
 #include "paceline/report/summary.h"
 #include "paceline/runtime/run_process.h"

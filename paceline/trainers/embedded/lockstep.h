@@ -6,9 +6,9 @@
 #include "paceline/trainers/embedded/parcel.h"
 
 // The Python package reaches a core::lockstep::Worker through these functions.
-// core/lockstep/worker.h explains them, and its enums give the numbers. One thread calls them at a
-// time. A call that may answer Wait blocks for up to 100 ms first, so that Python can look for
-// signals in between.
+// core/lockstep/worker/worker.h explains them, and its enums give the numbers. One thread calls
+// them at a time. A call that may answer Wait blocks for up to 100 ms first, so that Python can
+// look for signals in between.
 extern "C" {
 
 // Makes this process a worker. Returns 0, or 1 with a message in `error`. `description` is JSON:

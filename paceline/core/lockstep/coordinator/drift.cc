@@ -1,0 +1,115 @@
+#include "paceline/core/lockstep/coordinator/drift.h"
+
+#include <algorithm>
+#include <bit>
+#include <cmath>
+
+namespace paceline::core::lockstep {
+namespace {
+
+constexpr double kFarMore = 10;
+constexpr double kFarMove = 0.1;  // relative to the weights
+constexpr double kBfloat16Rounding = 1.0 / 256;
+constexpr double kIntervalOverRepair = 50;  // Repairs take 2 % of the time.
+constexpr double kUnequalNorms = 1.02;      // Clipping in bfloat16 explains less.
+constexpr std::uint64_t kUnequalSteps = 3;  // One such step may be the fault of a machine.
+
+// Both 16-bit types leave the last 13 bits of a float empty.
+bool differ_in_16_bits(const std::vector<float>& sample, const std::vector<float>& reference) {
+  const auto is_short = [](float each) { return std::bit_cast<std::uint32_t>(each) % 8192 == 0; };
+  for (std::size_t i = 0; i < std::min(sample.size(), reference.size()); ++i) {
+    if (sample[i] != reference[i] && is_short(sample[i]) && is_short(reference[i])) return true;
+  }
+  return false;
+}
+
+// Returns the norm of the difference over the norm of `reference`, for the weights that both have.
+double relative_distance(const std::vector<float>& sample, const std::vector<float>& reference) {
+  double difference = 0;
+  double norm = 0;
+  for (std::size_t i = 0; i < std::min(sample.size(), reference.size()); ++i) {
+    const double own = sample[i];
+    const double other = reference[i];
+    if (!std::isfinite(other)) continue;
+    if (!std::isfinite(own)) return HUGE_VAL;
+    difference += (own - other) * (own - other);
+    norm += other * other;
+  }
+  return difference == 0 ? 0 : std::sqrt(difference / std::max(norm, 1e-30));
+}
+
+// Returns the worker whose value is above `least` and far above those of all other trusted workers,
+// if there are any.
+std::optional<WorkerId> far_above(const std::map<WorkerId, double>& values, double least,
+                                  const std::map<WorkerId, DriftCheck::Evidence>& workers) {
+  for (const auto& [worker, value] : values) {
+    bool is_far = false;
+    for (const auto& [other, usual] : values) {
+      if (other == worker || !workers.at(other).is_trusted) continue;
+      is_far = value > std::max(least, kFarMore * usual);
+      if (!is_far) break;
+    }
+    if (is_far) return worker;
+  }
+  return std::nullopt;
+}
+
+bool have_unequal_norms(const std::map<WorkerId, DriftCheck::Evidence>& workers) {
+  double least = HUGE_VAL;
+  double most = 0;
+  for (const auto& [worker, evidence] : workers) {
+    if (!evidence.is_trusted || !std::isnormal(evidence.norm)) continue;
+    least = std::min(least, evidence.norm);
+    most = std::max(most, evidence.norm);
+  }
+  return most > kUnequalNorms * least;
+}
+
+}  // namespace
+
+// A drift of the size of one rounding would be back after a few steps.
+bool Drift::needs_copy(double price, double elapsed) const {
+  if (has_16_bits && distance < kBfloat16Rounding) return false;
+  return is_gross() || elapsed >= kIntervalOverRepair * price;
+}
+
+DriftCheck::Verdict DriftCheck::compare(const std::map<WorkerId, Evidence>& workers) {
+  std::map<WorkerId, double> norms;
+  std::map<WorkerId, double> moves;
+  for (const auto& [worker, evidence] : workers) {
+    if (evidence.norm != 0) norms[worker] = std::isnan(evidence.norm) ? HUGE_VAL : evidence.norm;
+    if (!evidence.sample.empty()) moves[worker] = relative_distance(evidence.sample, agreed_);
+  }
+  Verdict verdict{.spoiled = far_above(norms, 0, workers)};
+  if (!verdict.spoiled) verdict.spoiled = far_above(moves, kFarMove, workers);
+  if (verdict.spoiled) moves.erase(*verdict.spoiled);
+  if (!verdict.spoiled && have_unequal_norms(workers))
+    verdict.has_own_gradients = ++unequal_steps_ >= kUnequalSteps;
+
+  // The reference is the sample that most others are close to. In a tie the lowest rank wins.
+  const std::vector<float>* reference = nullptr;
+  std::size_t most = 0;
+  for (const auto& each : moves) {
+    if (!workers.at(each.first).is_trusted) continue;
+    const std::vector<float>& sample = workers.at(each.first).sample;
+    const auto close =
+        static_cast<std::size_t>(std::ranges::count_if(moves, [&](const auto& other) {
+          return workers.at(other.first).is_trusted &&
+                 relative_distance(sample, workers.at(other.first).sample) < 1e-3;
+        }));
+    if (close <= most) continue;
+    reference = &sample;
+    most = close;
+    if (2 * most > moves.size()) break;
+  }
+  if (reference == nullptr) return verdict;
+  agreed_ = *reference;
+  for (const auto& each : moves) {
+    const std::vector<float>& sample = workers.at(each.first).sample;
+    const Drift drift{relative_distance(sample, agreed_), differ_in_16_bits(sample, agreed_)};
+    if (drift.is_notable()) verdict.drift[each.first] = drift;
+  }
+  return verdict;
+}
+
+}  // namespace paceline::core::lockstep

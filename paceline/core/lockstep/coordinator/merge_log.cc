@@ -1,0 +1,63 @@
+#include "paceline/core/lockstep/coordinator/merge_log.h"
+
+#include <algorithm>
+
+#include "paceline/core/lockstep/replica.h"
+
+namespace paceline::core::lockstep {
+namespace {
+
+constexpr double kLogOverVector = 0.25;
+constexpr double kLeastLogBytes = 256U << 10U;
+constexpr std::size_t kEntryBytes = 256;  // without its payload
+
+}  // namespace
+
+MergeLog::MergeLog(double vector_bytes)
+    : capacity_(static_cast<std::size_t>(std::max(kLogOverVector * vector_bytes, kLeastLogBytes))) {
+}
+
+void MergeLog::clear() {
+  entries_.clear();
+  size_ = 0;
+}
+
+// A base has an id between two pieces too, so a broken link leaves it usable.
+void MergeLog::append(std::uint64_t from, const protocol::Assign& round, const Layout& layout,
+                      const std::map<std::uint32_t, Payload>& means) {
+  last_step_ = round.step + round.steps;
+  const Compression compression = round.encoding.compression;
+  const bool is_copy_as_good =
+      compression != Compression::Sparse && layout.size() * sizeof(float) > capacity_;
+  if (means.size() < layout.pieces() || is_copy_as_good) return clear();
+  if (!entries_.empty() && entries_.back().head.to != from) clear();
+  for (; size_ > capacity_; entries_.pop_front())
+    size_ -= kEntryBytes + size_of(entries_.front().mean);
+  Rng between(round.round);
+  for (const auto& [index, mean] : means) {
+    const std::uint64_t to =
+        index + 1 == layout.pieces() ? common_id(round.round, 1) : ~between.next();
+    entries_.push_back({{std::exchange(from, to), to, layout.format(index, compression)}, mean});
+    size_ += kEntryBytes + size_of(mean);
+  }
+}
+
+std::deque<MergeLog::Entry>::const_iterator MergeLog::find(std::uint64_t from) const {
+  if (entries_.empty() || entries_.back().head.to == from) return entries_.end();
+  return std::ranges::find(entries_, from, [](const Entry& each) { return each.head.from; });
+}
+
+bool MergeLog::leads(std::uint64_t from, std::uint64_t to) const {
+  const auto arrives = [&](const Entry& each) { return each.head.to == to; };
+  return from != 0 && (from == to || std::any_of(find(from), entries_.end(), arrives));
+}
+
+std::uint64_t MergeLog::feed(WorkerId worker, std::uint64_t base, Outbox& out) const {
+  for (auto each = find(base); each != entries_.end(); ++each) {
+    out.send(worker_node(worker), each->head, each->mean);
+    base = each->head.to;
+  }
+  return base;
+}
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,197 @@
+#include "paceline/core/lockstep/coordinator/phases.h"
+
+#include <algorithm>
+
+#include <nlohmann/json.hpp>
+
+#include "paceline/base/json.h"
+#include "paceline/base/text.h"
+#include "paceline/core/lockstep/replica.h"
+#include "paceline/protocol/validate.h"
+
+namespace paceline::core::lockstep {
+namespace {
+
+constexpr Duration kGather = std::chrono::seconds(10);
+
+nlohmann::json field_of(const nlohmann::json& object, const char* key) {
+  return object.contains(key) ? object[key] : nlohmann::json();
+}
+
+std::uint64_t number_in(const nlohmann::json& object, const char* key) {
+  const nlohmann::json value = field_of(object, key);
+  return value.is_number_unsigned() ? std::min(value.get<std::uint64_t>(), protocol::kMaxSteps) : 0;
+}
+
+ScriptPhase phase_in_batching(const nlohmann::json& batching) {
+  const nlohmann::json phase = field_of(batching, "phase");
+  return {number_in(phase, "training"),   number_in(phase, "growth"),
+          number_in(phase, "first_step"), number_in(phase, "step"),
+          number_in(phase, "epoch"),      field_of(phase, "lingers") == true};
+}
+
+// A script must pass the epochs before that of a checkpoint anyway.
+ScriptPhase phase_in_start(const std::string& text) {
+  const nlohmann::json start = parse_json_or_null(text, kLocalJson);
+  ScriptPhase phase = phase_in_batching(field_of(start, "batching"));
+  phase.epoch = std::max(phase.epoch, number_in(start, "epoch"));
+  return phase;
+}
+
+// A worker that was late for a merge has counted the steps, but lacks the parts of the others.
+bool has_whole_replica(const Presence& presence, std::uint64_t result) {
+  const protocol::Position& position = presence.report->position;
+  if (!presence.has_sound_replica()) return false;
+  if (result != 0) return position.weights == result;
+  return gaps(position.trained, position.step * presence.script.units).empty();
+}
+
+}  // namespace
+
+ScriptPhase phase_of(const protocol::Enroll& script) {
+  return phase_in_batching(parse_json_or_null(script.batching, kPeerJson));
+}
+
+ScriptPhase phase_of(const Checkpoint& checkpoint) { return phase_in_start(checkpoint.start); }
+
+Phases::Phases(const RunHistory& history, Members& members, Outbox& out)
+    : members_(members), out_(out) {
+  if (history.term > 0 && history.before) current_ = phase_in_start(history.before->start);
+  if (history.resume && phase_of(*history.resume).order() >= current_.order())
+    current_ = phase_of(*history.resume);
+}
+
+bool Phases::keeps_out(WorkerId worker, const protocol::Enroll& script, std::uint64_t weights) {
+  forget(worker);
+  const ScriptPhase phase = phase_of(script);
+  if (phase.training == current_.training && phase.first_step != current_.first_step) {
+    dismiss(worker);
+    return true;
+  }
+  if (phase.order() == current_.order()) return false;
+  if (phase.order() > current_.order()) members_.stop_awaiting(worker);
+  outsiders_.emplace(worker, Outsider{{script}, phase, weights});
+  return true;
+}
+
+Presence* Phases::find(WorkerId worker) {
+  const auto found = outsiders_.find(worker);
+  return found == outsiders_.end() ? nullptr : &found->second.presence;
+}
+
+// The main script decides. Without it, the run goes on when the last trusted worker has done so.
+std::optional<WorkerId> Phases::pioneer() {
+  const WorkerId main = members_.main();
+  std::optional<WorkerId> best;
+  for (const auto& [worker, each] : outsiders_) {
+    if (each.phase.order() <= current_.order() || !members_.is_trusted(worker)) continue;
+    if (worker == main) return main;
+    if (!best || each.phase.step > outsiders_.at(*best).phase.step) best = worker;
+  }
+  if (!best || !members_.trusted().empty()) return std::nullopt;
+  // A main script that comes back can still reach further parameters.
+  const bool is_same_training = outsiders_.at(*best).phase.training == current_.training;
+  if (is_same_training && out_.now() - members_.deserted_since() >= kGather) return best;
+  return members_.is_gone(main) || outsiders_.contains(main) ? best : std::nullopt;
+}
+
+std::map<WorkerId, Presence> Phases::follow(WorkerId pioneer) {
+  expected_.clear();
+  for (const WorkerId worker : members_.present()) {
+    Presence& presence = *members_.find(worker);
+    if (presence.standing == Standing::Current) expected_.insert(worker);
+    if (presence.delivery || presence.standing == Standing::Follows) {
+      out_.emit(Disconnect{worker_node(worker)});  // That ends its wait for the rest.
+    } else {
+      outsiders_.emplace(worker, Outsider{presence, phase_of(presence.script)});
+    }
+    members_.remove(worker, std::nullopt);
+  }
+  members_.forget_step_times();
+  current_ = outsiders_.at(pioneer).phase;
+  result_ = outsiders_.at(pioneer).weights;
+  began_ = out_.now();
+  std::map<WorkerId, Presence> arrived;
+  for (const auto& [worker, each] : outsiders_) {
+    if (each.phase.order() != current_.order()) continue;
+    arrived.emplace(worker, each.presence);
+    expected_.insert(worker);
+  }
+  // Nobody screens the gradients of a lone member, so it waits even for late workers.
+  if (expected_.size() == 1) {
+    for (const auto& [worker, each] : outsiders_) expected_.insert(worker);
+  }
+  return arrived;
+}
+
+bool Phases::is_gathering() {
+  std::erase_if(expected_, [&](WorkerId worker) {
+    const Presence* const member = members_.find(worker);
+    if (member != nullptr && member->report && members_.has_link(worker)) return true;
+    if (member == nullptr && !outsiders_.contains(worker)) return true;
+    if (out_.now() - began_ < kGather) return false;
+    out_.log(Level::Warning, cat("worker ", worker, " stays out until its script reaches the ",
+                                 "phase that has begun at step ", current_.step));
+    return true;
+  });
+  return !expected_.empty();
+}
+
+// Within one training, a replica has all that a script misses in the epochs that it passes. But
+// nobody knows what a script takes from one training into the next, such as a teacher.
+void Phases::guide(std::uint64_t epoch, bool is_stuck) {
+  epoch = std::max(epoch, current_.epoch);
+  for (auto next = outsiders_.begin(); next != outsiders_.end();) {
+    auto& [worker, each] = *next++;
+    Presence& presence = each.presence;
+    const bool is_same_training = each.phase.training == current_.training;
+    const bool has_ended = each.phase.order() < current_.order() && presence.has_ended();
+    const bool is_whole = presence.report && has_whole_replica(presence, result_);
+    const bool has_result = is_whole && presence.report->position.step == current_.first_step;
+    if (has_ended && each.phase.lingers && !is_same_training && !presence.is_leaving) {
+      if (!has_result) {
+        dismiss(worker);
+      } else if (!std::exchange(each.is_woken, true)) {
+        out_.send(worker_node(worker), protocol::Ready{});
+      }
+      continue;
+    }
+    if (has_ended || presence.is_leaving) {
+      out_.send(worker_node(worker), protocol::Goodbye{});
+      forget(worker);
+      continue;
+    }
+    if (each.phase.order() > current_.order() || !presence.is_idle() || presence.has_left_loop())
+      continue;
+    const protocol::Report& report = *presence.report;
+    if (is_same_training ? report.epoch >= epoch : !has_result) {
+      if (is_stuck || !is_same_training) dismiss(worker);
+      continue;
+    }
+    presence.told = {report.epoch, report.until, is_same_training ? epoch : kAfterTraining};
+    if (is_whole && report.position.step >= report.until) presence.told->run_epoch = report.epoch;
+    out_.send(worker_node(worker), *presence.told);
+  }
+}
+
+void Phases::dismiss(WorkerId worker) {
+  const std::string why =
+      cat("cannot reach the script's current phase: ",
+          current_.training > 0
+              ? cat("training number ", current_.training + 1,
+                    " may depend on the earlier ones, and this process lacks their result")
+              : "its script has not unfrozen or added the same parameters in the epochs it passed");
+  forget(worker);
+  members_.stop_awaiting(worker);
+  if (worker == members_.main()) {
+    failure_ = cat("the main worker ", why,
+                   ". Start a new run, in which the script loads its results and skips the "
+                   "finished phases");
+    return;
+  }
+  out_.log(members_.is_remote(worker) ? Level::Warning : Level::Info,
+           cat("worker ", worker, " stays out. It ", why));
+  out_.send(worker_node(worker), protocol::Expelled{0, cat("it ", why)});
+}
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,76 @@
+#pragma once
+
+#include <cstdint>
+#include <map>
+#include <optional>
+#include <set>
+#include <string>
+#include <utility>
+
+#include "paceline/core/lockstep/coordinator/members.h"
+
+namespace paceline::core::lockstep {
+
+// A phase is a part of a script in which the same tensors train (ADR 21). The run's steps go on
+// from phase to phase. It travels in Enroll::batching, so statistics and checkpoints keep it.
+struct ScriptPhase {
+  std::uint64_t training = 0;    // Number of the script's earlier trainings, such as folds.
+  std::uint64_t growth = 0;      // Tensors that this training has added since its start.
+  std::uint64_t first_step = 0;  // The run's step at the start of this training.
+  std::uint64_t step = 0;        // With `epoch`, the start of the phase.
+  std::uint64_t epoch = 0;
+  bool lingers = false;  // The script calls Worker::linger() after this training.
+
+  auto order() const { return std::pair(training, growth); }
+  bool is_first() const { return training == 0 && growth == 0; }
+};
+
+ScriptPhase phase_of(const protocol::Enroll& script);
+ScriptPhase phase_of(const Checkpoint& checkpoint);
+
+// Knows the run's phase, and keeps the workers whose scripts are in another one. Those that are
+// ahead wait. Those that are behind pass epochs until they arrive, or must leave.
+//
+// Invariant: a worker is a member or an outsider, but never both.
+class Phases {
+ public:
+  Phases(const RunHistory& history, Members& members, Outbox& out);
+
+  const ScriptPhase& current() const { return current_; }
+  // False: the script is in the run's phase. The worker must be no member. `weights` is the id in
+  // its last report as one, or 0.
+  bool keeps_out(WorkerId worker, const protocol::Enroll& script, std::uint64_t weights);
+  Presence* find(WorkerId worker);  // Null unless the worker is an outsider.
+  void forget(WorkerId worker) { outsiders_.erase(worker); }
+
+  std::optional<WorkerId> pioneer();  // The outsider into whose phase the run should go now.
+  // Makes all members outsiders. Returns the outsiders that are in the pioneer's phase.
+  std::map<WorkerId, Presence> follow(WorkerId pioneer);
+  bool is_gathering();  // The first step of the phase waits for a worker of the last one.
+
+  // Answers those that are behind. The run is in `epoch`, and with `is_stuck` it stays there.
+  void guide(std::uint64_t epoch, bool is_stuck);
+  // Why the run must end: its main script cannot reach the phase.
+  const std::optional<std::string>& failure() const { return failure_; }
+
+ private:
+  struct Outsider {
+    Presence presence;
+    ScriptPhase phase;
+    std::uint64_t weights = 0;
+    bool is_woken = false;
+  };
+
+  void dismiss(WorkerId worker);
+
+  Members& members_;
+  Outbox& out_;
+  ScriptPhase current_;
+  std::uint64_t result_ = 0;  // Id of the weights that ended the last phase, or 0 if unknown.
+  std::map<WorkerId, Outsider> outsiders_;
+  std::set<WorkerId> expected_;
+  Time began_{};
+  std::optional<std::string> failure_;
+};
+
+}  // namespace paceline::core::lockstep

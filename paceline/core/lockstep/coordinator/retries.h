@@ -1,0 +1,57 @@
+#pragma once
+
+#include <map>
+#include <optional>
+#include <set>
+#include <span>
+#include <string>
+
+#include "paceline/core/lockstep/coordinator/findings.h"
+#include "paceline/core/lockstep/coordinator/members.h"
+
+namespace paceline::core::lockstep {
+
+// Finds out whether slicing has caused a script's error. The script that fails on a part tightens
+// the rule for parts, and starts again. The run waits at that step, and the same worker trains it
+// alone. If the worker fails again, the error is an ordinary one, and the old rule returns.
+//
+// Other workers may have completed the step. The worker then tries a later batch, and the others
+// have shown that the step works. They cannot show that for the main script's own code.
+class Retries {
+ public:
+  Retries(const Timeouts& timeouts, Members& members, Findings& findings, Outbox& out,
+          RunStats& stats)
+      : timeouts_(timeouts), members_(members), findings_(findings), out_(out), stats_(stats) {}
+
+  void take(WorkerId worker, const protocol::Finding& finding);  // before it changes the rule
+  bool advance();                                                // True: the rule has changed.
+  bool holds_barrier(std::span<const Candidate> candidates) const;
+  std::optional<Plan> plan(std::span<const Candidate> candidates) const;  // Null without a retry.
+  void note(const Plan& plan, std::uint64_t step);  // The run assigns a round from this step on.
+  const std::optional<std::string>& failure() const { return failure_; }  // Why the run must end.
+
+ private:
+  struct Retry {
+    protocol::Finding error;  // Its number is the step.
+    std::uint64_t failed_process = 0;
+    Time deadline{};
+    std::optional<std::uint64_t> end = {};  // First step after the retry, once it has begun.
+  };
+
+  std::optional<WorkerId> next() const;
+  bool is_back(WorkerId worker) const;
+  bool is_over(WorkerId worker, const Retry& retry);
+  void leave_unexplained(const protocol::Finding& error);
+
+  const Timeouts& timeouts_;
+  Members& members_;
+  Findings& findings_;
+  Outbox& out_;
+  RunStats& stats_;
+  std::map<WorkerId, Retry> open_;
+  std::set<WorkerId> faulty_;  // Workers that have failed a retry. Nobody waits for them again.
+  std::optional<protocol::PartRule> old_rule_;  // Null if the present rule must stay.
+  std::optional<std::string> failure_;
+};
+
+}  // namespace paceline::core::lockstep

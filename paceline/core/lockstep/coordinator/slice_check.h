@@ -1,0 +1,67 @@
+#pragma once
+
+#include <optional>
+#include <set>
+#include <span>
+
+#include "paceline/core/lockstep/coordinator/findings.h"
+#include "paceline/core/lockstep/coordinator/members.h"
+
+namespace paceline::core::lockstep {
+
+inline constexpr std::uint64_t kCheckSteps = 3;
+
+// Lets the workers test whether the parts of a batch add up to the whole, before the run first
+// slices a batch, when a worker asks for it, and rarely otherwise. A check runs a script's loop
+// kCheckSteps times. Meanwhile one worker makes as many steps alone, so the counters of all loops
+// agree again afterwards.
+class SliceCheck {
+ public:
+  SliceCheck(const protocol::Enroll& script, const Situation& situation, Members& members,
+             Findings& findings, Outbox& out, RunStats& stats);
+
+  void take(WorkerId worker, const protocol::Finding& finding);
+  void note(const Plan& plan);  // The run trains with this plan.
+
+  // Says whether `plan` needs a check before `step`. The epoch ends before `until`.
+  bool is_due(const Plan& plan, std::uint64_t step, std::uint64_t until) const;
+  void begin(const Plan& plan, std::span<const Candidate> candidates, std::uint64_t step);
+  std::optional<Plan> plan() const;  // Null unless a check is open.
+  bool needs_barrier(std::uint64_t step) const { return open_ && step >= end_; }
+  // Call it at each barrier. It closes the check when it is time. True: the barrier must wait.
+  bool holds_barrier(std::span<const Candidate> candidates, std::uint64_t step, std::uint64_t epoch,
+                     bool must_wait);
+  // True: the worker's loop has had exactly the iterations of the steps before `step`.
+  bool is_level(WorkerId worker, std::uint64_t step) const {
+    return step == end_ && level_.contains(worker);
+  }
+  bool is_running() const;  // Some worker has not answered yet.
+  bool cancel();            // The run needs such workers for training. False: there is none.
+
+ private:
+  struct Open {
+    WorkerId trainer;
+    std::optional<Duration> answered = {};  // Time until the first verdict.
+    std::optional<Duration> trained = {};   // Time of the trainer's steps.
+  };
+
+  bool slices(const Plan& plan) const;
+  void judge(protocol::Verdict verdict, const std::string& doubt);
+  void note_slicing();
+  void report_doubt();
+
+  const protocol::Enroll& script_;
+  const Situation& situation_;
+  Members& members_;
+  Findings& findings_;
+  Outbox& out_;
+  RunStats& stats_;
+  std::optional<Open> open_;
+  Time began_;                // Start of the last check.
+  std::uint64_t end_;         // First step after it.
+  std::set<WorkerId> level_;  // Its workers, without those that had missed steps before.
+  bool can_repeat_ = true;
+  bool is_wanted_ = false;  // A worker has seen a loss that the last check has not covered.
+};
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,87 @@
+#pragma once
+
+#include <cstdint>
+#include <optional>
+
+#include "paceline/core/lockstep/coordinator/members.h"
+#include "paceline/core/lockstep/replica.h"
+#include "paceline/core/options.h"
+#include "paceline/core/outbox.h"
+#include "paceline/core/run_stats.h"
+
+namespace paceline::core::lockstep {
+
+// Keeps the coordinator's copy of a replica. It fetches the copy from a worker, and writes it as a
+// checkpoint. A large copy lies in a file (BufferPool::draft).
+//
+// Invariants: (1) the copy is never replaced by one that has seen less training, unless it is
+// wrong; (2) its weights are finite.
+class Snapshots {
+ public:
+  struct Taken {
+    bool fits = true;    // False if the sender is broken.
+    Status finite = {};  // Result of check_finite() after the last chunk.
+  };
+
+  Snapshots(const protocol::Enroll& script, std::uint64_t seed, CheckpointOptions checkpoints,
+            std::optional<Replica> first, const Members& members, Outbox& out, RunStats& stats,
+            BufferPool& pool);
+
+  const std::optional<Replica>& replica() const { return replica_; }
+  // The copy has seen at least as much training.
+  bool covers(const protocol::Position& position) const;
+
+  // Asks the worker for its replica or its spare, unless it is asked already.
+  void fetch(WorkerId worker, bool is_spare = false);
+  bool is_fetching() const { return fetch_.has_value(); }
+  // False: the message does not fit, so its sender is broken.
+  bool take(WorkerId worker, const protocol::ReplicaOffer& offer);
+  Taken take(WorkerId worker, const protocol::Chunk& chunk, const Payload& payload);
+  void forget(WorkerId worker);  // It will not answer.
+  // Its replica is wrong, and so is a copy of it. True: the copy is dropped.
+  bool distrust(WorkerId worker);
+
+  // Whether the time since the last copy is at least `times` the cost of a new one.
+  bool is_cheap(int times = 50) const { return age() >= times * took_; }
+  Duration cost() const { return took_; }
+  Duration age() const { return out_.now() - fetched_; }
+  bool is_due(std::uint64_t step) const;  // A checkpoint is due.
+  void want_checkpoint() { is_wanted_ = true; }
+  // Writes the copy if a checkpoint is wanted, and none is being written.
+  void write_if_wanted();
+  void write(Save::When when);
+  void written(const Saved& saved);
+  void inherit_write() { ++writing_; }  // The last phase has begun it.
+  bool is_writing() const { return writing_ > 0; }
+
+ private:
+  struct Fetch {
+    WorkerId worker;
+    std::uint64_t number = 0;
+    bool is_spare = false;
+    Time offered{};  // The time before may have been the script's own.
+    std::optional<IncomingReplica> incoming = {};
+  };
+
+  const protocol::Enroll& script_;
+  std::uint64_t seed_;
+  CheckpointOptions checkpoints_;
+  const Members& members_;
+  Outbox& out_;
+  RunStats& stats_;
+  BufferPool& pool_;
+  std::uint64_t model_bytes_;
+  std::optional<Replica> replica_;
+  std::optional<WorkerId> source_;  // The worker that the copy came from.
+  std::optional<Fetch> fetch_;
+  std::uint64_t fetches_ = 0;
+  Time fetched_{};
+  Duration took_{};  // Estimated time for which a fetch holds up its worker.
+  bool is_wanted_ = false;
+  std::uint32_t writing_ = 0;
+  Time written_{};
+  Duration write_took_{};
+  std::uint64_t written_step_ = 0;
+};
+
+}  // namespace paceline::core::lockstep

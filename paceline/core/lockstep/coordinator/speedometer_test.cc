@@ -1,0 +1,29 @@
+#include "paceline/core/lockstep/coordinator/speedometer.h"
+
+#include <gtest/gtest.h>
+
+namespace paceline::core::lockstep::speedometer_test {
+
+using std::chrono::seconds;
+
+// One worker makes a batch in each second from second 10 on. A new leader begins after 30 batches.
+double speedup_after(const std::optional<RunStats>& inherited) {
+  RunStats stats = inherited.value_or(RunStats{.split = SplitStats{}});
+  Speedometer speedometer(stats, {.term = 1, .before = inherited});
+  stats.samples.applied = 30;
+  speedometer.begin(seconds(40));
+  stats.samples.applied = 60;
+  stats.last_applied = seconds(70);
+  const Candidate workers[] = {{.time = sync::StepTime{0, 1}}};
+  speedometer.update({.batch = {.samples = 1}}, workers, {0}, false);
+  return stats.split->speedup.value();
+}
+
+TEST(Speedometer, ANewLeaderCountsNoBatchWithoutItsTime) {
+  EXPECT_NEAR(speedup_after(std::nullopt), 1, 1e-3);
+  EXPECT_NEAR(speedup_after(RunStats{.now = seconds(10), .split = SplitStats{}}), 1, 1e-3);
+  const SplitStats twice_as_fast{.seconds_alone = 5, .timed_batches = 10};
+  EXPECT_NEAR(speedup_after(RunStats{.started = seconds(10), .split = twice_as_fast}), 0.75, 1e-3);
+}
+
+}  // namespace paceline::core::lockstep::speedometer_test

@@ -1,0 +1,120 @@
+#include "paceline/core/lockstep/exchange/aggregator.h"
+
+#include <algorithm>
+#include <utility>
+#include <vector>
+
+#include "paceline/algo/optim/mean.h"
+#include "paceline/base/text.h"
+
+namespace paceline::core::lockstep {
+namespace {
+
+// A block that all workers have sent in bfloat16 goes back in bfloat16.
+void round_like(std::span<const optim::Weighted> terms, std::size_t begin, std::span<float> mean) {
+  for (std::size_t at = begin; at < mean.size(); at += compression::kBlock) {
+    const std::size_t size = std::min(compression::kBlock, mean.size() - at);
+    const auto is_short = [&](const optim::Weighted& term) {
+      const auto& [values, weight] = term;
+      return compression::is_bfloat16(values.subspan(at, size));
+    };
+    if (std::ranges::all_of(terms, is_short))
+      compression::round_to_bfloat16(mean.subspan(at, size));
+  }
+}
+
+}  // namespace
+
+Averager::Taken Averager::take(WorkerId worker, const protocol::Piece& piece,
+                               const Payload& payload, Payload* sent) {
+  const bool is_sized = piece.weight > 0 ? fits(piece.format, payload) : size_of(payload) == 0;
+  if (piece.format.floats == 0 || !is_sized) return Taken::Broken;
+  const Attempt attempt{piece.exchange, piece.attempt};
+  if (senders_[worker].attempt != attempt) forget(worker);
+  Sender& sender = senders_[worker];
+  sender.attempt = attempt;
+
+  const Key key{attempt, piece.index, piece.workers, piece.format};
+  Terms& terms = open_[key];
+  if (!terms.try_emplace(worker, Term{piece.weight, payload, piece.largest_change}).second)
+    return Taken::Broken;
+  ++sender.kept;
+  if (terms.size() < piece.workers) return Taken::Kept;
+  feedback_.begin(ErrorFeedback::id_of(piece.exchange, piece.attempt), piece.committed);
+  const Payload mean = average(terms, piece.format);
+  for (const auto& [each, term] : terms) {
+    out_.send(worker_node(each), protocol::Mean{piece.exchange, piece.index, piece.attempt}, mean);
+    --senders_[each].kept;
+  }
+  if (sent != nullptr) *sent = mean;
+  open_.erase(key);
+  return Taken::Averaged;
+}
+
+void Averager::forget(WorkerId worker) {
+  const auto sender = senders_.extract(worker);
+  if (!sender || sender.mapped().kept == 0) return;
+  for (auto& [key, terms] : open_) terms.erase(worker);
+  std::erase_if(open_, [](const auto& each) { return each.second.empty(); });
+}
+
+Payload Averager::average(const Terms& terms, const PieceFormat& format) {
+  std::vector<Term> sent;
+  double total = 0;
+  std::size_t bytes = 0;
+  float largest_change = 0;
+  for (const auto& [worker, term] : terms) {
+    if (term.weight > 0) sent.push_back(term);
+    total += term.weight;
+    bytes += size_of(term.values);
+    largest_change = std::max(largest_change, term.largest_change);
+  }
+  const bool is_lossy = compression::is_lossy(format.compression);
+  if (is_lossy && sent.size() == 1) return sent.front().values;
+  const MutablePayload payload = pool_.take(format.floats * sizeof(float));
+  const std::span<float> mean = floats(payload);
+  if (is_lossy || sent.empty()) std::ranges::fill(mean, 0.0F);
+  if (sent.empty()) return pack(format, mean, pool_);
+  if (is_lossy) {
+    for (const Term& term : sent)
+      add_unpacked(format, term.values, static_cast<float>(term.weight / total), mean);
+    // The limit of the step bounds the error, on which the MergeGuard relies.
+    return feedback_.pack(format, mean, 1, pool_, bytes / sent.size(), 2 * largest_change);
+  }
+  std::vector<optim::Weighted> weighted;
+  for (Term& term : sent) {
+    if (format.compression == Compression::BFloat16) {
+      const MutablePayload unpacked = pool_.take(size_of(payload));
+      unpack(format, std::exchange(term.values, unpacked), floats(unpacked));
+    }
+    weighted.push_back({floats(term.values), static_cast<float>(term.weight / total)});
+  }
+  optim::mean_into(mean, weighted, 1);
+  if (format.compression == Compression::Float32) return payload;
+  round_like(weighted, format.lossless, mean);
+  return pack(format, mean, pool_);
+}
+
+Outputs Aggregator::step(Time now, const Input& input) {
+  Outputs outputs;
+  out_.begin(now, outputs);
+  if (const auto* received = std::get_if<Received>(&input)) {
+    const auto* piece = std::get_if<protocol::Piece>(&received->message);
+    if (piece == nullptr || received->from.role != Role::Worker) return outputs;
+    const WorkerId worker{received->from.index};
+    if (averager_.take(worker, *piece, received->payload) == Averager::Taken::Broken ||
+        averager_.kept(worker) > kMaxWindow) {
+      out_.log(Level::Warning,
+               cat("worker ", worker, " has sent a piece that does not fit, or too many"));
+      out_.emit(Disconnect{received->from});
+      averager_.forget(worker);
+    }
+  } else if (const auto* down = std::get_if<PeerDown>(&input)) {
+    if (down->node.role == Role::Worker) averager_.forget({down->node.index});
+  } else if (const auto* request = std::get_if<StopRequested>(&input)) {
+    out_.emit(Stop{request->exit_code, request->why});
+  }
+  return outputs;
+}
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,128 @@
+#include "paceline/core/lockstep/exchange/aggregator.h"
+
+#include <gmock/gmock.h>
+#include <gtest/gtest.h>
+
+#include "paceline/core/lockstep/planner/spread.h"
+
+namespace paceline::core::lockstep::aggregator_test {
+
+using ::testing::Each;
+using ::testing::ElementsAre;
+using ::testing::IsEmpty;
+using ::testing::Pair;
+
+struct Averaging : ::testing::Test {
+  // Returns who gets which mean. The piece has one float.
+  std::vector<std::pair<std::uint32_t, float>> send(std::uint32_t worker, protocol::Piece piece,
+                                                    float value) {
+    piece.format.floats = std::max(piece.format.floats, 1U);
+    const Payload payload = pack({}, {&value, 1}, pool);
+    last = payload;
+    std::vector<std::pair<std::uint32_t, float>> means;
+    for (const Output& output : role.step({}, Received{worker_node({worker}), piece, payload})) {
+      if (const auto* mean = std::get_if<Send>(&output))
+        means.emplace_back(mean->to.index, floats(mean->payload)[0]);
+      has_disconnected = has_disconnected || std::holds_alternative<Disconnect>(output);
+    }
+    return means;
+  }
+
+  HeapPool pool;
+  Aggregator role{pool};
+  std::weak_ptr<const Buffer> last;
+  bool has_disconnected = false;
+};
+
+TEST_F(Averaging, AttemptsNeverMixAndLeaveNothingBehind) {
+  EXPECT_THAT(send(2, {.weight = 1, .workers = 2}, 100), IsEmpty());
+  const auto of_the_dead = last;
+  EXPECT_THAT(send(0, {.index = 1, .weight = 1, .workers = 2}, 100), IsEmpty());
+  const auto of_the_old_attempt = last;
+  EXPECT_THAT(send(0, {.weight = 3, .attempt = 1, .workers = 2}, 4), IsEmpty());
+  EXPECT_THAT(send(1, {.weight = 1, .attempt = 1, .workers = 2}, 8),
+              ElementsAre(Pair(0, 5), Pair(1, 5)));
+  role.step({}, PeerDown{worker_node({2}), "killed"});
+  EXPECT_TRUE(last.expired() && of_the_old_attempt.expired() && of_the_dead.expired());
+  EXPECT_FALSE(has_disconnected);
+}
+
+TEST_F(Averaging, APieceThatIsShorterThanItSaysCostsItsSenderTheLink) {
+  EXPECT_THAT(send(0, {.weight = 1, .format = {.floats = 1000}}, 1), IsEmpty());
+  EXPECT_TRUE(has_disconnected);
+}
+
+TEST_F(Averaging, APieceBeyondTheWindowCostsItsSenderTheLink) {
+  for (std::uint32_t index = 0; index <= kMaxWindow; ++index) {
+    EXPECT_FALSE(has_disconnected);
+    send(0, {.index = index, .weight = 1, .workers = 2}, 1);
+  }
+  EXPECT_TRUE(has_disconnected && last.expired());
+}
+
+// The model has 100 MB.
+struct Spreading : ::testing::Test {
+  void add(double megabits, bool has_aggregator = true) {
+    const auto rank = static_cast<std::uint32_t>(workers.size());
+    workers.push_back({.id = {rank}, .link = {1e-3, 8e-6 / megabits}, .is_remote = rank > 0});
+    situation.machines.push_back({.first_worker = rank, .workers = 1, .is_local = rank == 0});
+    if (has_aggregator) situation.machines.back().servers = {rank};
+  }
+  Spread chosen() { return spread(situation, workers, {}).value(); }
+  double seconds() { return exchange_seconds(situation, workers, {}); }
+
+  Situation situation{.float32_bytes = 1e8, .pieces = 24};
+  std::vector<Candidate> workers;
+};
+
+TEST_F(Spreading, SimilarLinksGetEqualSlicesAndThePriceOfARing) {
+  for (const double megabits : {100, 100, 100, 100, 100, 70, 130, 900}) add(megabits);
+  EXPECT_THAT(chosen().slicing.slices, ::testing::AllOf(::testing::SizeIs(8), Each(1000)));
+  EXPECT_NEAR(seconds(), 8 * 2 * 7.0 / 8, 0.01);
+}
+
+TEST_F(Spreading, ASlowHostAndOneThatNobodyReachesOwnNothing) {
+  for (int i = 0; i < 6; ++i) add(100);
+  add(100, false);
+  add(30);
+  EXPECT_EQ(chosen().owners.size(), 6U);
+  EXPECT_NEAR(seconds(), 800.0 / 30, 0.01);
+}
+
+TEST_F(Spreading, TheCoordinatorKeepsATinyModel) {
+  for (int i = 0; i < 8; ++i) add(100);
+  situation.float32_bytes = 1000;
+  EXPECT_FALSE(spread(situation, workers, {}));
+}
+
+TEST_F(Spreading, TheWindowOfAHugeModelFitsAnAggregator) {
+  for (int i = 0; i < 4; ++i) add(100);
+  situation.float32_bytes = 3e10;
+  EXPECT_EQ(chosen().slicing.window, kMaxWindow);
+}
+
+// The window is what bounds an aggregator's memory.
+TEST_F(Spreading, AWorkerSendsAQuarterOfItsVectorAndThenWaitsForTheOldestMean) {
+  for (int i = 0; i < 4; ++i) add(100);
+  const Spread four = chosen();
+  const Tensor tensors[] = {{.name = "weights", .shape = {1000}}};
+  const Layout layout = Layout(tensors).sliced(four.slicing).value();
+  Outputs outputs;
+  Outbox out;
+  out.begin({}, outputs);
+  AggregatorLinks links(out);
+  links.keep({four.owners.begin(), four.owners.end()});
+  for (const NodeId owner : four.owners) links.on_up(owner);
+  outputs.clear();
+  HeapPool pool;
+  PlainEncoder encoder({.slicing = four.slicing, .route = {0, 4, four.owners}}, layout,
+                       {.steps = 1}, nullptr, links, pool);
+  encoder.ready(std::vector<float>(layout.size()), 0, 1, out);
+  EXPECT_EQ(std::exchange(outputs, {}).size(), 1 + layout.pieces() / 4);  // The first is the Offer.
+  encoder.note({.index = layout.pieces() - 2}, out);
+  EXPECT_THAT(outputs, IsEmpty());
+  encoder.note({.index = layout.pieces() - 1}, out);
+  EXPECT_EQ(outputs.size(), 2U);
+}
+
+}  // namespace paceline::core::lockstep::aggregator_test

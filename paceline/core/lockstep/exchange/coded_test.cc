@@ -1,0 +1,224 @@
+#include "paceline/core/lockstep/exchange/coded.h"
+
+#include <cmath>
+#include <limits>
+#include <set>
+
+#include <gmock/gmock.h>
+
+#include "paceline/base/random.h"
+
+namespace paceline::core::lockstep {
+namespace {
+
+using testing::ElementsAre;
+using testing::HasSubstr;
+
+// Four workers exchange the vector of a small model under a code.
+class CodedExchange {
+ public:
+  static constexpr std::size_t kHeader = 4;
+  static constexpr std::size_t kMatrix = kHeader + 5;  // The matrix follows the bias.
+  static constexpr std::size_t kRows = 64;
+  static constexpr std::size_t kColumns = 48;
+  static constexpr std::size_t kBuffer = kMatrix + kRows * kColumns;
+
+  explicit CodedExchange(const std::string& spec)
+      : code_(ScriptCode::make({spec, 4, 7}, tensors_).value()) {}
+
+  // Draws partitions whose matrices have that rank. Only partition 1 sets the second flag.
+  void draw(std::size_t rank) {
+    const auto number = [&] { return static_cast<float>(rng_.unit() - 0.5); };
+    vectors.assign(4, std::vector<float>(layout_.size()));
+    for (std::vector<float>& vector : vectors) {
+      vector[0] = 1;
+      vector[3] = 2 + number();  // Scripts average their loss here.
+      for (std::size_t i = kHeader; i < kMatrix; ++i) vector[i] = 65536 * number();
+      vector[kBuffer] = number();
+      for (std::size_t r = 0; r < rank; ++r) {
+        std::vector<float> row(kColumns);
+        std::ranges::generate(row, number);
+        for (std::size_t i = 0; i < kRows; ++i) {
+          const float factor = number();
+          for (std::size_t j = 0; j < kColumns; ++j) {
+            vector[kMatrix + i * kColumns + j] += factor * row[j];
+          }
+        }
+      }
+    }
+    vectors[1][1] = 1;
+    std::ranges::fill(vectors[2], std::numeric_limits<float>::quiet_NaN());  // It has no weight.
+  }
+
+  // The workers in `dead` send nothing. `leaves` sends its word, and answers no question.
+  Reducer::Result run(const std::set<std::uint32_t>& dead, std::uint32_t leaves = 4) {
+    ++round_;
+    const std::vector<WorkerId> workers{{10}, {11}, {12}, {13}};
+    const auto reducer = code_.reducer(round_, workers, code_.ranks(), pool_);
+    std::vector<std::unique_ptr<Encoder>> encoders;
+    for (std::uint32_t slot = 0; slot < 4; ++slot) {
+      protocol::Assign assign{.round = round_, .slot = slot, .ranks = code_.ranks()};
+      assign.parts.resize(code_.partitions_of(slot).size());
+      encoders.push_back(code_.encoder(assign, 0, pool_));
+    }
+    Outputs sent;
+    Outbox out;
+    out.begin({}, sent);
+    Reducer::Means means;
+    std::optional<Reducer::Result> result;
+    const auto deliver = [&](std::uint32_t slot) {
+      const Send send = std::get<Send>(sent.back());
+      sent.pop_back();
+      const auto* const piece = std::get_if<protocol::Piece>(&send.message);
+      EXPECT_FALSE(piece && reducer->take(workers[slot], *piece, pool_.take(4)));
+      EXPECT_TRUE(piece ? reducer->take(workers[slot], *piece, send.payload)
+                        : reducer->take(workers[slot], std::get<protocol::Extension>(send.message),
+                                        send.payload));
+      if (piece) word_bytes = size_of(send.payload);
+    };
+    for (std::uint32_t slot = 0; slot < 4; ++slot) {
+      if (!dead.contains(slot)) {
+        for (const std::uint32_t partition : code_.partitions_of(slot)) {
+          encoders[slot]->ready(vectors[partition], 0, kWeights[partition], out);
+        }
+        deliver(slot);
+      }
+      if (dead.contains(slot) || slot == leaves) reducer->drop(workers[slot]);
+      result = reducer->advance(means, out);
+    }
+    for (extensions = 0; !sent.empty(); ++extensions) {
+      const auto extend = std::get<protocol::Extend>(std::get<Send>(sent.back()).message);
+      sent.pop_back();
+      encoders[extend.push.worker.value - 10]->take(extend, out);
+      deliver(extend.push.worker.value - 10);
+      result = reducer->advance(means, out);
+    }
+    mean.assign(layout_.size(), 0);
+    for (const auto& [index, payload] : means) {
+      mean_bytes = size_of(payload);
+      EXPECT_TRUE(fits_mean(layout_, index, {}, payload));
+      EXPECT_FALSE(fits_mean(layout_, index, {}, slice(payload, 0, mean_bytes - sizeof(float))));
+      unpack_mean(layout_, index, {}, payload, mean);
+    }
+    return result.value();
+  }
+
+  // Returns the relative error of a part of the mean.
+  double error(std::size_t begin, std::size_t end) const {
+    double wrong = 0;
+    double right = 0;
+    for (std::size_t i = begin; i < end; ++i) {
+      double exact = 0;
+      for (const std::size_t p : {0U, 1U, 3U}) {
+        exact += kWeights[p] * static_cast<double>(vectors[p][i]) / kWeight;
+      }
+      wrong += std::pow(static_cast<double>(mean[i]) - exact, 2);
+      right += exact * exact;
+    }
+    return std::sqrt(wrong / right);
+  }
+
+  static constexpr double kWeights[] = {3e6, 1, 0, 2e6};
+  static constexpr double kWeight = 5e6 + 1;
+  std::vector<std::vector<float>> vectors;  // [partitions]
+  std::vector<float> mean;
+  std::size_t word_bytes = 0;
+  std::size_t mean_bytes = 0;
+  int extensions = 0;
+
+ private:
+  std::vector<Tensor> tensors_{{.name = "bias", .shape = {5}},
+                               {.name = "weight", .shape = {kRows, kColumns}},
+                               {.name = "mean", .shape = {1}, .kind = TensorKind::Buffer}};
+  Layout layout_{tensors_};
+  ScriptCode code_;
+  HeapPool pool_;
+  Rng rng_{1};
+  std::uint64_t round_ = 0;
+};
+
+TEST(ScriptCode, GivesTheWeightedMeanWithoutAnyOneWorker) {
+  for (const char* spec : {"frc:s=1", "ye_abbe:s=1,d=3", "lowrank(ye_abbe:s=1,d=3),rank=auto"}) {
+    SCOPED_TRACE(spec);
+    CodedExchange exchange(spec);
+    exchange.draw(1);
+    for (std::uint32_t dead = 0; dead < 4; ++dead) {
+      EXPECT_NEAR(exchange.run({dead}).weight / exchange.kWeight, 1, 1e-6);
+      EXPECT_THAT(std::span(exchange.mean).first(3), ElementsAre(1, 1, 0));
+      EXPECT_LT(exchange.error(3, exchange.kHeader), 1e-5);
+      EXPECT_LT(exchange.error(exchange.kHeader, exchange.kMatrix), 1e-5);
+      EXPECT_LT(exchange.error(exchange.kMatrix, exchange.kBuffer), 1e-4);
+    }
+    EXPECT_EQ(exchange.mean_bytes < exchange.mean.size() * sizeof(float) / 3,
+              std::string_view(spec).starts_with("lowrank"));
+    EXPECT_TRUE(exchange.run({0, 1}).is_failed);
+
+    exchange.vectors[3][exchange.kMatrix + 9] = std::numeric_limits<float>::infinity();
+    EXPECT_FALSE(exchange.run({0}).is_failed);
+    EXPECT_EQ(exchange.extensions, 0);
+    EXPECT_FALSE(std::isfinite(exchange.mean[exchange.kMatrix + 9]));
+    EXPECT_LT(exchange.error(exchange.kBuffer, exchange.kBuffer + 1), 1e-4);
+  }
+}
+
+TEST(ScriptCode, ExtendsSketchesWithOtherWorkersAndKeepsTheRank) {
+  CodedExchange exchange("lowrank(ye_abbe:s=1,d=3),rank=auto");
+  exchange.draw(6);
+  EXPECT_FALSE(exchange.run({}, 1).is_failed);
+  EXPECT_EQ(exchange.extensions, 3);
+  EXPECT_LT(exchange.error(exchange.kMatrix, exchange.kBuffer), 1e-4);
+  EXPECT_FALSE(exchange.run({2}).is_failed);
+  EXPECT_EQ(exchange.extensions, 0);
+  EXPECT_LT(exchange.error(exchange.kMatrix, exchange.kBuffer), 1e-4);
+  EXPECT_LT(exchange.word_bytes, exchange.kBuffer * sizeof(float) / 3);
+}
+
+TEST(ScriptCode, WarnsOnceIfTwoWorkersComputeDifferentGradients) {
+  const std::vector<Tensor> tensors{{.name = "bias", .shape = {1}}};
+  const ScriptCode code = ScriptCode::make({"frc:s=1", 2, 1}, tensors).value();
+  const std::vector<WorkerId> workers{{0}, {1}};
+  HeapPool pool;
+  const auto warnings = [&](float other) {
+    Outputs outputs;
+    Outbox out;
+    out.begin({}, outputs);
+    const auto reducer = code.reducer(1, workers, {}, pool);
+    for (std::uint32_t slot = 0; slot < 2; ++slot) {
+      const auto encoder = code.encoder({.round = 1, .parts = {{}, {}}, .slot = slot}, 0, pool);
+      for (const float value : {5.0F, slot == 0 ? 1 : other})
+        encoder->ready(std::vector<float>{1, 0, value}, 0, 1, out);
+      const Send& send = std::get<Send>(outputs.back());
+      reducer->take(workers[slot], std::get<protocol::Piece>(send.message), send.payload);
+    }
+    Reducer::Means means;
+    reducer->advance(means, out);
+    return outputs.size() - 2;
+  };
+  EXPECT_EQ(warnings(1.001F), 0U);
+  EXPECT_EQ(warnings(1.2F), 1U);
+  EXPECT_EQ(warnings(1.2F), 0U);
+}
+
+TEST(ScriptCode, IsTheUsersOrTheNearestExactOne) {
+  const auto chosen = [](const char* spec, std::uint32_t workers, std::uint64_t partitions) {
+    const protocol::Coding coding = choose_code(spec, workers, partitions, 1).coding;
+    return coding.spec + " of " + std::to_string(coding.workers);
+  };
+  EXPECT_EQ(chosen("frc:s=1", 4, 32), "frc:s=1 of 4");
+  EXPECT_EQ(chosen("frc:s=1", 3, 32), "ye_abbe:s=1,d=2 of 3");
+  EXPECT_EQ(chosen("lowrank(ye_abbe:s=1,d=3)", 2, 32), "lowrank(grouped:s=1,d=2),rank=auto of 2");
+  EXPECT_EQ(chosen("heterogeneous:s=1,speeds=1/1/2", 4, 32), "grouped:s=1,d=2 of 4");
+  EXPECT_EQ(chosen("frc:s=1", 6, 4), "grouped:s=1,d=2 of 5");
+  EXPECT_EQ(chosen("frc:s=1", 4, 1), " of 1");
+  EXPECT_EQ(chosen("frc:s=1", 1, 32), " of 1");
+  EXPECT_THAT(choose_code("frc:s=1", 3, 32, 1).reason, HasSubstr("frc:s=1 does not exist for 3"));
+
+  EXPECT_TRUE(check_code("frc:s=2", 1));
+  EXPECT_THAT(to_string(check_code("approximate:s=1", 4).error()), HasSubstr("'grouped:s=1'"));
+  EXPECT_THAT(to_string(check_code("fcr:s=1", 4).error()), HasSubstr("unknown"));
+  EXPECT_THAT(to_string(check_code("lowrank(frc:s=1),sketch=square", 4).error()),
+              HasSubstr("paceline code"));
+}
+
+}  // namespace
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,191 @@
+#include "paceline/core/lockstep/exchange/exchange.h"
+
+#include <algorithm>
+#include <utility>
+
+#include "paceline/base/finite.h"
+#include "paceline/protocol/validate.h"
+
+namespace paceline::core::lockstep {
+namespace {
+
+// An exchange takes one piece longer than its bytes need, and each piece costs two messages.
+constexpr std::size_t kWantedPieces = 16;
+constexpr std::size_t kMinPieceFloats = 32U << 10U;
+constexpr std::size_t kMaxWantedFloats = 1U << 20U;
+constexpr Duration kDialDeadline = std::chrono::seconds(5);
+
+}  // namespace
+
+Layout::Layout(std::span<const Tensor> tensors) : header_(tensors.size() + 1), size_(header_) {
+  trained_ = header_;
+  for (const Tensor& tensor : tensors) {
+    if (trained_ == size_ && tensor.kind != TensorKind::Trained) trained_ += tensor.size();
+    size_ += tensor.size();
+  }
+  const std::size_t piece =
+      std::clamp(size_ / kWantedPieces + 1, kMinPieceFloats, kMaxWantedFloats);
+  stripes_ = static_cast<std::uint32_t>((size_ + piece - 1) / piece);
+}
+
+std::optional<Layout> Layout::sliced(const protocol::Slicing& slicing) const {
+  Layout layout = *this;
+  if (slicing.slices.empty()) return layout;
+  layout.stripes_ = slicing.stripes;
+  layout.cuts_ = {0};
+  for (const std::uint32_t slice : slicing.slices) {
+    layout.cuts_.push_back(layout.cuts_.back() + slice);
+  }
+  const std::size_t stripe = size_ / slicing.stripes;
+  const std::size_t largest = stripe * std::ranges::max(slicing.slices) / layout.cuts_.back() + 3;
+  const bool fits = stripe >= slicing.slices.size() && largest <= protocol::kMaxPieceFloats;
+  return fits ? std::optional(std::move(layout)) : std::nullopt;
+}
+
+// Each slice gets one float, and its share of the rest of the stripe.
+protocol::Range Layout::piece(std::uint32_t index) const {
+  const std::size_t stripe = index / slices();
+  const std::size_t begin = stripe * size_ / stripes_;
+  const std::size_t rest = (stripe + 1) * size_ / stripes_ - begin - slices();
+  const auto cut = [&](std::size_t slice) { return slice + rest * cuts_[slice] / cuts_.back(); };
+  const std::size_t slice = index % slices();
+  return {begin + cut(slice), cut(slice + 1) - cut(slice)};
+}
+
+PieceFormat Layout::format(std::uint32_t index, Compression compression) const {
+  const auto [begin, count] = piece(index);
+  const std::size_t lossless = std::clamp(trained_, begin, begin + count) - begin;
+  return {begin, static_cast<std::uint32_t>(count), static_cast<std::uint32_t>(lossless),
+          compression};
+}
+
+double Layout::squares(std::span<const float> vector, std::size_t begin, std::size_t end) const {
+  begin = std::max(begin, trained_);
+  return begin < end ? sum_of_squares(vector.subspan(begin, end - begin)) : 0;
+}
+
+// ---- links ----
+
+void AggregatorLinks::keep(const std::set<NodeId>& owners) {
+  for (auto dial = dials_.begin(); dial != dials_.end();) {
+    const NodeId node = (dial++)->first;
+    if (!owners.contains(node)) close(node);
+  }
+  for (const NodeId owner : owners) {
+    if (owner == kCoordinator) continue;
+    if (dials_.try_emplace(owner, Dial{out_.now()}).second) out_.emit(Connect{owner, ""});
+  }
+}
+
+void AggregatorLinks::on_up(NodeId node) {
+  if (const auto dial = dials_.find(node); dial != dials_.end()) dial->second.is_up = true;
+}
+
+void AggregatorLinks::close(NodeId node) {
+  if (dials_.erase(node) > 0) out_.emit(Disconnect{node});
+}
+
+bool AggregatorLinks::is_up(NodeId owner) const {
+  const auto dial = dials_.find(owner);
+  return owner == kCoordinator || (dial != dials_.end() && dial->second.is_up);
+}
+
+std::vector<NodeId> AggregatorLinks::overdue() const {
+  std::vector<NodeId> found;
+  for (const auto& [node, dial] : dials_) {
+    if (!dial.is_up && out_.now() - dial.since > kDialDeadline) found.push_back(node);
+  }
+  return found;
+}
+
+// ---- sending ----
+
+PlainEncoder::PlainEncoder(const protocol::Assign& round, Layout layout, protocol::Piece head,
+                           ErrorFeedback* feedback, const AggregatorLinks& links, BufferPool& pool)
+    : layout_(std::move(layout)),
+      route_(round.route),
+      window_(is_spread(route_)
+                  ? std::min(round.slicing.window, round.slicing.stripes) * layout_.slices()
+                  : layout_.pieces()),
+      head_(head),
+      encoding_(round.encoding),
+      feedback_(feedback),
+      links_(links),
+      pool_(pool),
+      pieces_(layout_.pieces()),
+      has_mean_(layout_.pieces()),
+      packed_(layout_.pieces()),
+      sent_(packed_),
+      gathered_(packed_) {}
+
+void PlainEncoder::ready(std::span<const float> vector, std::size_t offset, double weight,
+                         Outbox& out) {
+  if (packed_ == 0) return;
+  head_.weight = weight;
+  head_.norm = norm;
+  head_.is_pinned = is_pinned;
+  // One step for all pieces spends the bits where the largest changes are.
+  const float step = encoding_.compression == Compression::Sparse
+                         ? compression::step_for(vector.subspan(layout_.lossless()), encoding_.bits)
+                         : 0;
+  std::vector<float> copy;
+  while (packed_ > 0 && layout_.piece(packed_ - 1).begin >= offset) {
+    const PieceFormat format = layout_.format(--packed_, encoding_.compression);
+    const std::span<const float> values = vector.subspan(format.begin, format.floats);
+    if (feedback_ != nullptr && weight > 0 && compression::is_lossy(format.compression)) {
+      copy.assign(values.begin(), values.end());
+      pieces_[packed_] = feedback_->pack(format, copy, weight, pool_);
+    } else {
+      pieces_[packed_] = pack(format, values, pool_, step);
+    }
+  }
+  if (packed_ == 0 && is_spread(route_)) {
+    out.send(kCoordinator, protocol::Offer{head_.exchange, weight, head_.steps, norm, is_pinned,
+                                           head_.base, head_.largest_change});
+  }
+  send(out);
+}
+
+// A message without a link would be lost, so a piece waits for the link to its owner.
+void PlainEncoder::send(Outbox& out) {
+  head_.attempt = route_.attempt;
+  head_.workers = route_.workers;
+  while (sent_ > packed_ && gathered_ - sent_ < window_) {
+    const NodeId owner = owner_of(route_, sent_ - 1);
+    if (!links_.is_up(owner)) return;
+    head_.index = --sent_;
+    head_.format = layout_.format(sent_, encoding_.compression);
+    out.send(owner, head_, head_.weight > 0 ? pieces_[sent_] : nullptr);
+  }
+}
+
+void PlainEncoder::reroute(const protocol::Route& route, Outbox& out) {
+  route_ = route;
+  sent_ = gathered_ = layout_.pieces();
+  has_mean_.assign(layout_.pieces(), false);
+  largest_mean_ = 0;
+  send(out);
+}
+
+bool PlainEncoder::awaits(const protocol::Mean& mean) const {
+  return mean.exchange == head_.exchange && mean.attempt == route_.attempt && mean.index >= sent_ &&
+         mean.index < gathered_ && !has_mean_[mean.index];
+}
+
+// The coordinator measures its own means.
+void PlainEncoder::measure(const protocol::Mean& mean, const Payload& payload) {
+  if (owner_of(route_, mean.index) == kCoordinator) return;
+  const PieceFormat format = layout_.format(mean.index, encoding_.compression);
+  largest_mean_ = std::max(largest_mean_, largest_in(format, payload));
+}
+
+void PlainEncoder::note(const protocol::Mean& mean, Outbox& out) {
+  has_mean_[mean.index] = true;
+  while (gathered_ > 0 && has_mean_[gathered_ - 1]) --gathered_;
+  if (gathered_ == 0 && is_spread(route_)) {
+    out.send(kCoordinator, protocol::Gathered{head_.exchange, route_.attempt, largest_mean_});
+  }
+  send(out);
+}
+
+}  // namespace paceline::core::lockstep

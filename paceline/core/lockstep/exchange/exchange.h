@@ -1,0 +1,132 @@
+#pragma once
+
+#include <cstdint>
+#include <map>
+#include <optional>
+#include <set>
+#include <span>
+#include <vector>
+
+#include "paceline/core/lockstep/exchange/packing.h"
+#include "paceline/core/outbox.h"
+
+// An exchange averages one float32 vector over the workers of a round (ADR 15):
+//
+//   worker: PlainEncoder --Piece--> owner of the piece: Averager --Mean--> every worker
+//   worker --Offer, Gathered--> coordinator: Rounds --Commit or Reroute--> every worker
+//
+// The vector travels in pieces. So the first means come back while later pieces still go up, and
+// while the backward pass still computes them. The owners are aggregators on many hosts. In a small
+// run the coordinator owns all pieces. It then sees the exchange, and needs no Offer or Gathered.
+namespace paceline::core::lockstep {
+
+// The vector begins with a header, which belongs to the script: one float for each tensor, and one
+// more. The flat model follows. Piece i belongs to slice i % slices() of stripe i / slices().
+class Layout {
+ public:
+  Layout() = default;
+  explicit Layout(std::span<const Tensor> tensors);
+  // Returns this vector in the pieces of a round, or null if a piece would be empty or too large.
+  std::optional<Layout> sliced(const protocol::Slicing& slicing) const;
+
+  std::size_t header() const { return header_; }
+  std::size_t size() const { return size_; }  // floats, with the header
+  std::uint32_t slices() const { return static_cast<std::uint32_t>(cuts_.size() - 1); }
+  std::uint32_t pieces() const { return stripes_ * slices(); }
+  protocol::Range piece(std::uint32_t index) const;
+  PieceFormat format(std::uint32_t piece, Compression compression = Compression::Float32) const;
+  std::size_t lossless() const { return trained_; }  // floats of the header and the buffers
+
+  // Adds up the squares from `begin` to `end`, without the header and the buffers before the model.
+  double squares(std::span<const float> vector, std::size_t begin, std::size_t end) const;
+
+ private:
+  std::size_t header_ = 0;
+  std::size_t size_ = 0;
+  std::size_t trained_ = 0;  // Offset of the first trained tensor.
+  std::uint32_t stripes_ = 1;
+  std::vector<std::uint32_t> cuts_{0, 1};  // Prefix sums of the slices.
+};
+
+inline bool is_spread(const protocol::Route& route) { return !route.owners.empty(); }
+inline NodeId owner_of(const protocol::Route& route, std::uint32_t piece) {
+  return is_spread(route) ? route.owners[piece % route.owners.size()] : kCoordinator;
+}
+
+// Keeps a worker's links to aggregators. A link that breaks is not dialled again by itself.
+class AggregatorLinks {
+ public:
+  explicit AggregatorLinks(Outbox& out) : out_(out) {}
+
+  void keep(const std::set<NodeId>& owners);  // Dials `owners`, and closes all other links.
+  void on_up(NodeId node);
+  void close(NodeId node);
+  bool is_up(NodeId owner) const;
+  std::vector<NodeId> overdue() const;  // Links that should be up by now.
+
+ private:
+  struct Dial {
+    Time since{};
+    bool is_up = false;
+  };
+
+  Outbox& out_;
+  std::map<NodeId, Dial> dials_;
+};
+
+// An Encoder turns a worker's vectors into messages, for one exchange.
+class Encoder {
+ public:
+  virtual ~Encoder() = default;
+  // The floats of `vector` from `offset` on are final. The offset falls from call to call, and 0
+  // completes the vector of one pass. `weight` is the same in all calls of a pass.
+  virtual void ready(std::span<const float> vector, std::size_t offset, double weight,
+                     Outbox& out) = 0;
+  // A reducer wants more numbers of a low-rank sketch.
+  virtual void take(const protocol::Extend&, Outbox&) {}
+
+  double norm = 0;  // Sent with the pieces. The owner sets it before it completes the last pass.
+  bool is_pinned = false;  // Sent with the pieces.
+};
+
+// Sends a vector without a gradient code, from its last piece to its first one. It keeps the
+// pieces, because a new attempt needs them again. So their owners need not keep them.
+//
+// Invariant: at most a window of pieces is sent and has no mean yet.
+class PlainEncoder final : public Encoder {
+ public:
+  // `layout` is sliced for the round. `head` has the fields that the round does not give. Without
+  // `feedback`, the caller keeps what compression drops. The last three must outlive the encoder.
+  PlainEncoder(const protocol::Assign& round, Layout layout, protocol::Piece head,
+               ErrorFeedback* feedback, const AggregatorLinks& links, BufferPool& pool);
+
+  void ready(std::span<const float> vector, std::size_t offset, double weight,
+             Outbox& out) override;
+  void send(Outbox& out);  // Call it when a link has come up.
+  void reroute(const protocol::Route& route, Outbox& out);
+  bool awaits(const protocol::Mean& mean) const;
+  void measure(const protocol::Mean& mean, const Payload& payload);  // for Gathered::largest_mean
+  void note(const protocol::Mean& mean, Outbox& out);                // It must await this mean.
+
+  const protocol::ExchangeId& exchange() const { return head_.exchange; }
+  const Payload& piece(std::uint32_t index) const { return pieces_[index]; }
+
+ private:
+  Layout layout_;
+  protocol::Route route_;
+  std::uint32_t window_;  // pieces
+  protocol::Piece head_;
+  Encoding encoding_;
+  ErrorFeedback* feedback_;
+  const AggregatorLinks& links_;
+  BufferPool& pool_;
+  std::vector<Payload> pieces_;
+  std::vector<bool> has_mean_;
+  float largest_mean_ = 0;
+  // Lowest indices of the pieces that are packed, that are sent, and that have their means.
+  std::uint32_t packed_;
+  std::uint32_t sent_;
+  std::uint32_t gathered_;
+};
+
+}  // namespace paceline::core::lockstep
