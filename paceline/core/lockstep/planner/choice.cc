@@ -152,7 +152,7 @@ class Estimator {
     double copies = 0;
     double resizing = 0;
     for (const Candidate& worker : members(plan)) {
-      const std::uint64_t size = plan.mode == Mode::Whole ? units_ : plan.shares.at(worker.id);
+      const std::uint64_t size = plan.part_of(worker.id, units_);
       resizing = std::max(
           resizing, worker.seconds_to_take(size) * std::max(1.0, real(worker.sizes.size()) - 2));
       if (worker.has_weights && (worker.has_optimizer || merges(plan.mode))) continue;
@@ -540,6 +540,10 @@ sync::Batching batching_of(const protocol::Enroll& script, const protocol::PartR
 
 double Candidate::seconds_to_take(std::uint64_t size) const {
   return std::ranges::count(sizes, size) > 0 ? 0 : resize_seconds;
+}
+
+std::uint64_t Plan::part_of(WorkerId worker, std::uint64_t units) const {
+  return mode == Mode::Whole ? units : shares.at(worker);
 }
 
 bool Plan::continues(const Plan& other) const {

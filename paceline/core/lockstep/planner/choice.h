@@ -69,6 +69,8 @@ struct Plan {
   CodeChoice code = {};              // Set if the user names a code.
   std::vector<WorkerId> slots = {};  // The workers of the code, in order. A late one has no share.
 
+  // Returns the positions that a worker of the plan computes in one of its steps.
+  std::uint64_t part_of(WorkerId worker, std::uint64_t units) const;
   // The same workers can go from one plan to the other without a barrier.
   bool continues(const Plan& other) const;
 };
