@@ -5,6 +5,7 @@
 #include <string>
 #include <string_view>
 #include <type_traits>
+#include <utility>
 #include <variant>
 #include <vector>
 
@@ -19,7 +20,7 @@
 namespace paceline::protocol {
 
 // Raise this number when a message changes. The handshake refuses a peer with another version.
-inline constexpr std::uint32_t kProtocolVersion = 25;
+inline constexpr std::uint32_t kProtocolVersion = 26;
 
 // ---- joining a run ----
 
@@ -567,6 +568,21 @@ struct Position {
   bool operator==(const Position&) const = default;
 };
 
+// A phase is a part of a script in which the same tensors train (ADR 21). The run's steps go on
+// from phase to phase.
+struct ScriptPhase {
+  std::uint64_t training = 0;    // Number of the script's earlier trainings, such as folds.
+  std::uint64_t growth = 0;      // Tensors that this training has added since its start.
+  std::uint64_t first_step = 0;  // The run's step at the start of this training.
+  std::uint64_t step = 0;        // With `epoch`, the start of the phase.
+  std::uint64_t epoch = 0;
+  bool lingers = false;  // The script calls Worker::linger() after this training.
+
+  auto order() const { return std::pair(training, growth); }
+  bool is_first() const { return training == 0 && growth == 0; }
+  bool operator==(const ScriptPhase&) const = default;
+};
+
 // A worker describes its script. This is its first message on each link.
 struct Enroll {
   std::uint64_t process_id = 0;
@@ -590,6 +606,7 @@ struct Enroll {
   // Positions in a batch whose parts may not add up to the whole. With 0 nothing needs a Check.
   std::uint64_t checked_batch = 0;
   double bf16_share = 0;  // Share of the trained weights that are bfloat16.
+  ScriptPhase phase = {};
   bool operator==(const Enroll&) const = default;
 };
 
@@ -715,6 +732,35 @@ struct ExchangeId {
   auto operator<=>(const ExchangeId&) const = default;
 };
 
+// What a script has left out, although it sees only its part of the step.
+struct Skips {
+  bool backward = false;     // The present pass has had no backward pass.
+  bool update = false;       // The last step has had no update.
+  std::uint8_t earlier = 0;  // Hash of the step's earlier passes without one, below 128.
+  auto operator<=>(const Skips&) const = default;
+};
+
+// How well a worker knows the number that it votes for.
+enum class Certainty : std::uint8_t { None, Counted, Known };
+
+// A script sends a vote with each vector, so that all scripts of a step decide alike. All votes
+// have the same size on the wire.
+struct Vote {
+  Skips skips = {};
+  bool vetoes_repeat = false;             // The script cannot repeat the step if the skips differ.
+  bool needs_resend = false;              // A gradient has changed after its piece had left.
+  Certainty certainty = Certainty::None;  // Of `seeds`.
+  double seeds = 0;  // Number of seeds that other loaders have drawn. It decides the next shuffle.
+  bool operator==(const Vote&) const = default;
+};
+
+// The outcome of the votes of an exchange (core/lockstep/votes.h).
+struct Tally {
+  Vote result = {};
+  bool skips_differ = false;  // The result has no skips then.
+  bool operator==(const Tally&) const = default;
+};
+
 // A worker sends one piece of its vector to the piece's owner, as the payload. With a weight of 0
 // there is no payload. The message says all that the owner must know.
 struct Piece {
@@ -730,6 +776,7 @@ struct Piece {
   std::uint64_t base = 0;       // In a merge, the id of the weights from which the change counts.
   std::uint64_t committed = 0;  // Id of the worker's last committed attempt, for error feedback.
   float largest_change = 0;     // In a merge, the largest magnitude among the trained weights.
+  Vote vote = {};               // Only that of the last piece counts.
   bool operator==(const Piece&) const = default;
 };
 
@@ -751,8 +798,14 @@ struct Offer {
   bool is_pinned = false;
   std::uint64_t base = 0;
   float largest_change = 0;
+  Vote vote = {};
   bool operator==(const Offer&) const = default;
 };
+
+inline Offer offer_of(const Piece& last) {
+  return {last.exchange,  last.weight, last.steps,          last.norm,
+          last.is_pinned, last.base,   last.largest_change, last.vote};
+}
 
 // A worker tells the coordinator that it has all means of a spread exchange.
 struct Gathered {
@@ -781,6 +834,7 @@ struct Commit {
   double weight = 0;                     // The sum of the weights in the mean.
   std::vector<Range> missing;            // Positions of the round that the mean lacks.
   std::uint64_t spread_nanoseconds = 0;  // Time since the last Offer. No role reads it.
+  Tally tally = {};
   bool operator==(const Commit&) const = default;
 };
 

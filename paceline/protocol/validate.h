@@ -62,6 +62,9 @@ inline std::string_view validate(Finding::Effect effect) {
 inline std::string_view validate(Verdict verdict) {
   return require(verdict <= Verdict::Differs, "an unknown verdict");
 }
+inline std::string_view validate(Certainty certainty) {
+  return require(certainty <= Certainty::Known, "an unknown certainty");
+}
 inline std::string_view validate(ExitCode code) {
   return require(!to_string(code).empty(), "an unknown exit code");
 }
@@ -172,6 +175,13 @@ inline std::string_view validate(const Position& position) {
   }
   return require(position.step <= kMaxSteps, "a step that is too large");
 }
+inline std::string_view validate(const ScriptPhase& phase) {
+  for (const std::uint64_t number :
+       {phase.training, phase.growth, phase.first_step, phase.step, phase.epoch}) {
+    if (number > kMaxSteps) return "a phase out of range";
+  }
+  return {};
+}
 inline std::string_view validate(const Enroll& enroll) {
   for (const std::uint64_t size : {enroll.units, enroll.least, enroll.grain, enroll.capacity}) {
     if (size == 0 || size > kMaxUnits) return "a batch that is empty or too large";
@@ -205,6 +215,11 @@ inline std::string_view validate(const PieceFormat& format) {
   return require(format.begin <= kMaxFloats && format.floats <= kMaxPieceFloats &&
                      format.lossless <= format.floats,
                  "a piece that is too large");
+}
+inline std::string_view validate(const Vote& vote) {
+  return require(
+      vote.skips.earlier < 128 && vote.seeds >= 0 && vote.seeds <= static_cast<double>(kMaxSteps),
+      "a vote out of range");
 }
 inline std::string_view validate(const Piece& piece) {
   return require(piece.weight >= 0 && piece.weight < 1e18, "a weight out of range");

@@ -90,6 +90,9 @@ Replica IncomingReplica::replica() const {
 nlohmann::json start_of(const protocol::Enroll& script) {
   nlohmann::json start = nlohmann::json::object();
   start["batching"] = parse_json_or_null(script.batching, kPeerJson);
+  const auto& [training, growth, first_step, step, epoch, lingers] = script.phase;
+  start["phase"] = {{"training", training}, {"growth", growth}, {"first_step", first_step},
+                    {"step", step},         {"epoch", epoch},   {"lingers", lingers}};
   return start;
 }
 

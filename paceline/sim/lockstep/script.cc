@@ -100,7 +100,7 @@ bool Script::ask() {
   if (loop_.epoch >= epochs || (counts_steps && worker_->position().step >= program_.steps)) {
     return go(&Script::finish);
   }
-  if (setup_.second_phase && loop_.epoch >= setup_.second_phase->epoch && script_.batching.empty())
+  if (setup_.second_phase && loop_.epoch >= setup_.second_phase->epoch && script_.phase.is_first())
     begin_phase();
   std::uint64_t until =
       program_.epoch_steps > 0 ? loop_.first + program_.epoch_steps : protocol::kMaxSteps;
@@ -146,16 +146,16 @@ bool Script::after_validation(State next) {
 // The model stays the same, so that the Judge can follow it through both phases.
 void Script::begin_phase() {
   const std::uint64_t step = worker_->position().step;
-  const std::string kind = setup_.second_phase->is_new_training
-                               ? cat(R"("training": 1, "first_step": )", step)
-                               : R"("growth": 1)";
-  script_.batching =
-      cat(R"({"phase": {)", kind, R"(, "step": )", step, R"(, "epoch": )", loop_.epoch, "}}");
+  script_.phase = setup_.second_phase->is_new_training
+                      ? protocol::ScriptPhase{.training = 1, .first_step = step}
+                      : protocol::ScriptPhase{.growth = 1};
+  script_.phase.step = step;
+  script_.phase.epoch = loop_.epoch;
   // Nobody can train what is owed when a script ends a training without notice.
   if (setup_.second_phase->is_new_training && program_.breaks_after > 0)
     learner_.skipped(core::lockstep::gaps(worker_->position().trained, step * program_.units));
   script_.process_id = ~script_.process_id;
-  listener_.note(cat("begins ", script_.batching));
+  listener_.note(cat("begins a phase at step ", step));
   core::lockstep::Worker::begin_phase(worker_, now_, script_);
 }
 

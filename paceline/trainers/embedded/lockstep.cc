@@ -52,6 +52,8 @@ protocol::Enroll enroll_of(const json& description) {
   script.checked_batch = description.value("checked_batch", std::uint64_t{0});
   script.bf16_share = description.value("bf16_share", 0.0);
   script.batching = description.value("batching", json()).dump();
+  if (const json phase = description.value("phase", json()); !phase.is_null())
+    script.phase = {phase.at(0), phase.at(1), phase.at(2), phase.at(3), phase.at(4), phase.at(5)};
   script.profile = profile_of(description);
   if (const json steps = description.value("local_steps", json()); !steps.is_null()) {
     script.local_steps = steps.get<std::uint64_t>();

@@ -15,6 +15,17 @@ TRAINING_OVER = 2**63  # The run's epoch after its last step.
 Mode = Literal["alone", "exact", "coded", "local", "whole"]
 
 
+class Phase(NamedTuple):
+    """The fields of `protocol::ScriptPhase`, in their order."""
+
+    training: int = 0
+    growth: int = 0
+    first_step: int = 0
+    step: int = 0
+    epoch: int = 0
+    lingers: bool = False
+
+
 @dataclasses.dataclass(frozen=True)
 class Enrollment:
     """Describes the script's steps to the run. The fields up to `batching` are those of `protocol::Enroll`."""
@@ -30,22 +41,12 @@ class Enrollment:
     must_split: bool
     has_passes: bool = False
     checked_batch: int = 0
-    batching: dict[str, Any] | None = None  # Result of `Batching.to_json`.
+    phase: Phase = Phase()
+    batching: dict[str, Any] | None = None  # Result of `Batching.to_json`, and the number of the training that it is for.
     reads_ahead: int = 0  # Windows that the loader reads ahead.
     profile: dict[str, Any] = dataclasses.field(default_factory=dict)  # Fields of `protocol::Profile`.
     weight_bytes: int = 0  # With `training_bytes`, the fields of `core::OwnMemory`.
     training_bytes: int = 0
-
-
-class Phase(NamedTuple):
-    """The fields of `core::lockstep::ScriptPhase`."""
-
-    training: int = 0
-    growth: int = 0
-    first_step: int = 0
-    step: int = 0
-    epoch: int = 0
-    lingers: bool = False
 
 
 class Part(NamedTuple):

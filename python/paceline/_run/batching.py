@@ -91,7 +91,7 @@ def ask_run(settings: Settings, training: int = 0) -> tuple[Batching | None, int
             answered, batching = time.monotonic(), Batching.from_json(status.get("batching"))
             if batching or not settings.is_remote or status.get("phase") != "starting":
                 limits = (each.get("limit") for each in status.get("workers", []) if each.get("rank") == settings.rank)
-                if batching and status["batching"].get("phase", {}).get("training", 0) != training:
+                if batching and status["batching"].get("training", 0) != training:
                     batching = None
                 return batching, next(limits, None) or 0
         time.sleep(0.1)  # The run does not announce its first worker.

@@ -125,7 +125,7 @@ void Coordinator::on(const Received& received) {
   if (std::holds_alternative<protocol::Decisions>(received.message))
     return relay_decisions(worker, received.payload);
   const auto* script = std::get_if<protocol::Enroll>(&received.message);
-  if (script != nullptr && !phase_of(*script).is_first()) out_.send(from, protocol::Ready{});
+  if (script != nullptr && !script->phase.is_first()) out_.send(from, protocol::Ready{});
   if (Presence* const outsider = phases_.find(worker); outsider != nullptr && script == nullptr)
     return keep_for_later(*outsider, received.message);
   phases_.forget(worker);

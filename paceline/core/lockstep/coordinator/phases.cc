@@ -23,19 +23,17 @@ std::uint64_t number_in(const nlohmann::json& object, const char* key) {
   return value.is_number_unsigned() ? std::min(value.get<std::uint64_t>(), protocol::kMaxSteps) : 0;
 }
 
-ScriptPhase phase_in_batching(const nlohmann::json& batching) {
-  const nlohmann::json phase = field_of(batching, "phase");
-  return {number_in(phase, "training"),   number_in(phase, "growth"),
-          number_in(phase, "first_step"), number_in(phase, "step"),
-          number_in(phase, "epoch"),      field_of(phase, "lingers") == true};
-}
-
-// A script must pass the epochs before that of a checkpoint anyway.
+// Reads what start_of() has written. A script must pass the epochs before a checkpoint anyway.
 ScriptPhase phase_in_start(const std::string& text) {
   const nlohmann::json start = parse_json_or_null(text, kLocalJson);
-  ScriptPhase phase = phase_in_batching(field_of(start, "batching"));
-  phase.epoch = std::max(phase.epoch, number_in(start, "epoch"));
-  return phase;
+  const nlohmann::json phase = field_of(start, "phase");
+  const std::uint64_t epoch = std::max(number_in(phase, "epoch"), number_in(start, "epoch"));
+  return {number_in(phase, "training"),
+          number_in(phase, "growth"),
+          number_in(phase, "first_step"),
+          number_in(phase, "step"),
+          epoch,
+          field_of(phase, "lingers") == true};
 }
 
 // A worker that was late for a merge has counted the steps, but lacks the parts of the others.
@@ -48,10 +46,6 @@ bool has_whole_replica(const Presence& presence, std::uint64_t result) {
 
 }  // namespace
 
-ScriptPhase phase_of(const protocol::Enroll& script) {
-  return phase_in_batching(parse_json_or_null(script.batching, kPeerJson));
-}
-
 ScriptPhase phase_of(const Checkpoint& checkpoint) { return phase_in_start(checkpoint.start); }
 
 Phases::Phases(const RunHistory& history, Members& members, Outbox& out)
@@ -63,7 +57,7 @@ Phases::Phases(const RunHistory& history, Members& members, Outbox& out)
 
 bool Phases::keeps_out(WorkerId worker, const protocol::Enroll& script, std::uint64_t weights) {
   forget(worker);
-  const ScriptPhase phase = phase_of(script);
+  const ScriptPhase phase = script.phase;
   if (phase.training == current_.training && phase.first_step != current_.first_step) {
     dismiss(worker);
     return true;
@@ -103,7 +97,7 @@ std::map<WorkerId, Presence> Phases::follow(WorkerId pioneer) {
     if (presence.delivery || presence.standing == Standing::Follows) {
       out_.emit(Disconnect{worker_node(worker)});  // That ends its wait for the rest.
     } else {
-      outsiders_.emplace(worker, Outsider{presence, phase_of(presence.script)});
+      outsiders_.emplace(worker, Outsider{presence, presence.script.phase});
     }
     members_.remove(worker, std::nullopt);
   }

@@ -11,21 +11,8 @@
 
 namespace paceline::core::lockstep {
 
-// A phase is a part of a script in which the same tensors train (ADR 21). The run's steps go on
-// from phase to phase. It travels in Enroll::batching, so statistics and checkpoints keep it.
-struct ScriptPhase {
-  std::uint64_t training = 0;    // Number of the script's earlier trainings, such as folds.
-  std::uint64_t growth = 0;      // Tensors that this training has added since its start.
-  std::uint64_t first_step = 0;  // The run's step at the start of this training.
-  std::uint64_t step = 0;        // With `epoch`, the start of the phase.
-  std::uint64_t epoch = 0;
-  bool lingers = false;  // The script calls Worker::linger() after this training.
+using protocol::ScriptPhase;
 
-  auto order() const { return std::pair(training, growth); }
-  bool is_first() const { return training == 0 && growth == 0; }
-};
-
-ScriptPhase phase_of(const protocol::Enroll& script);
 ScriptPhase phase_of(const Checkpoint& checkpoint);
 
 // Knows the run's phase, and keeps the workers whose scripts are in another one. Those that are

@@ -63,7 +63,7 @@ Training::Training(const Options& options, const protocol::Enroll& script,
       speedometer_(stats, options.history),
       sync_points_(options.timeouts.start, members, findings_, out, stats) {
   stats_.split->units = script.units;
-  const bool is_uniform = phase_of(script).training == 0 || stats_.split->samples == script.samples;
+  const bool is_uniform = script.phase.training == 0 || stats_.split->samples == script.samples;
   stats_.split->samples = is_uniform ? script.samples : 0;
   stats_.model.parameter_count = Layout(script.tensors).size() - Layout(script.tensors).header();
   stats_.samples.budget = script.last_step;
@@ -599,7 +599,7 @@ void Training::restart_those_without_replica() {
   if (!std::ranges::all_of(present, [&](WorkerId id) { return members_.find(id)->is_idle(); }))
     return;
   if (present.empty() || members_.await_lost_machine()) return;
-  if (!phase_of(script_).is_first()) {
+  if (!script_.phase.is_first()) {
     failure_ =
         "all workers that trained were lost before the first checkpoint of the script's current "
         "phase. Go on with --resume";
@@ -653,7 +653,7 @@ bool Training::release_departing(const Lead& lead, bool has_holders) {
       return false;
     }
     const bool lingers = has_ended && !presence.is_leaving && presence.report->is_sound &&
-                         members_.find(members_.main()) != nullptr && phase_of(script_).lingers;
+                         members_.find(members_.main()) != nullptr && script_.phase.lingers;
     // The main script may wait until it is the last one.
     if (lingers || keeps_the_result(worker, lead)) {
       stats_.workers[worker.value].state = WorkerStats::State::Out;

@@ -5,7 +5,6 @@
 #include <utility>
 
 #include "paceline/base/text.h"
-#include "paceline/core/lockstep/coordinator/phases.h"
 #include "paceline/core/lockstep/verdict.h"
 
 namespace paceline::core::lockstep {
@@ -41,7 +40,7 @@ void Worker::begin_phase(std::unique_ptr<Worker>& worker, Time now, protocol::En
   options.script = std::move(script);
   auto next = std::make_unique<Worker>(options, old.pool_);
   protocol::Position position = old.position();
-  if (phase_of(options.script).training == phase_of(old.options_.script).training) {
+  if (options.script.phase.training == old.options_.script.phase.training) {
     next->is_behind_ = old.is_behind_;
     next->findings_ = old.findings_;
     std::erase_if(next->findings_, [](const protocol::Finding& each) {
@@ -82,7 +81,7 @@ void Worker::on(const PeerUp& up) {
 }
 
 void Worker::enroll() {
-  if (!phase_of(options_.script).is_first()) ++unanswered_;
+  if (!options_.script.phase.is_first()) ++unanswered_;
   out_.send(kCoordinator, options_.script);
   for (const protocol::Finding& finding : findings_) out_.send(kCoordinator, finding);
   if (decisions_) out_.send(kCoordinator, protocol::Decisions{}, decisions_);

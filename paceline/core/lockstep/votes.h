@@ -1,0 +1,20 @@
+#pragma once
+
+#include <span>
+
+#include "paceline/protocol/messages.h"
+
+namespace paceline::core::lockstep {
+
+// The vote of a worker whose vector or code word counts in an exchange.
+struct Ballot {
+  protocol::Vote vote;
+  double weight = 0;  // From the worker's Offer.
+  bool is_trusted = true;
+};
+
+// Returns the tally for a Commit. It does not depend on the order of the ballots, and it is valid
+// on the wire if they are. Without weight a worker votes only on the seeds.
+protocol::Tally tally(std::span<const Ballot> ballots);
+
+}  // namespace paceline::core::lockstep
