@@ -63,7 +63,7 @@ def run_under_fire(args, policy, base):
             continue  # it has not begun
         processes = json.loads((folder / "processes.json").read_text())["processes"]
         role = _ROLES[kills.total() % len(_ROLES)]
-        victims = [each for each in processes if each["role"] == role and not is_last_copy(each, processes)]
+        victims = [process for process in processes if process["role"] == role and not is_last_copy(process, processes)]
         if victims:
             os.kill(victims[kills.total() // len(_ROLES) % len(victims)]["pid"], 9)
             kills[role] += 1

@@ -32,7 +32,7 @@ CASES = {  # 1 - (1 - p)^6 is a half, or the mean number of the late is two
 
 
 def seconds_to(run, target):
-    return next((each["seconds"] for each in run["evaluations"] if each["test_accuracy"] >= target), math.inf)
+    return next((evaluation["seconds"] for evaluation in run["evaluations"] if evaluation["test_accuracy"] >= target), math.inf)
 
 
 def main():

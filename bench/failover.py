@@ -72,7 +72,7 @@ def main():
             for role, times in kills.items():
                 time.sleep(_EVERY)  # the run trains on
                 listing = json.loads((folder / "processes.json").read_text())
-                process = next(each for each in listing["processes"] if each["role"] == role)
+                process = next(entry for entry in listing["processes"] if entry["role"] == role)
                 times.append((time.monotonic_ns() - listing["epoch_nanoseconds"]) * 1e-9)
                 os.kill(process["pid"], signal.SIGKILL)
         disturbed = model_of(run, base / "disturbed")
@@ -82,7 +82,7 @@ def main():
     print(f"seconds from a kill to the next update; undisturbed there is one each {usual:.3f} s")
     is_wrong = not is_same
     for role, times in kills.items():
-        gaps = [next(each for each in when if each > at) - at for at in times]
+        gaps = [next(moment for moment in when if moment > at) - at for at in times]
         # An update that was decided already may still come, so the next two are looked at.
         gaps = [max(gap, next(b - a for a, b in zip(when, when[1:]) if a > at)) for gap, at in zip(gaps, times)]
         print(f"{role:<12} median {statistics.median(gaps):.2f}  longest {max(gaps):.2f}  of {len(gaps)}, at most {_LIMITS[role]} allowed")

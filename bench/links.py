@@ -58,7 +58,7 @@ class Case:
         return f"{self.task}-{self.ratio:g}" + "-far" * bool(self.round_trip_ms) + "-four" * (len(self.slowness) == 4)
 
 
-CURVES = {"gpt": [Case("gpt", each) for each in (0.15, 1.5, 15, 50, 200)], "cnn": [Case("cnn", each) for each in (0.29, 2.9, 29, 200)]}
+CURVES = {"gpt": [Case("gpt", ratio) for ratio in (0.15, 1.5, 15, 50, 200)], "cnn": [Case("cnn", ratio) for ratio in (0.29, 2.9, 29, 200)]}
 SMALL = [*CURVES["gpt"], *CURVES["cnn"], Case("gpt", 15, 40), Case("cnn", 29, 40), *(Case(task, 10, 0, (1, 1, 1, 3)) for task in CURVES)]
 CASES = [*SMALL, Case("minilm", 10)]
 RUNS = {f"paceline-{case}": case for case in CASES} | {f"ddp-{case}": case for case in SMALL}
@@ -137,7 +137,7 @@ def timed_alone(name: str, steps: int) -> dict:
         task = task_of(name)
         model = task.model(SEED)
         seconds = train(*set_up(task, model, steps), SLEEP[name] / task.batch)
-        weights = sum(each.numel() for each in model.parameters() if each.requires_grad)
+        weights = sum(parameter.numel() for parameter in model.parameters() if parameter.requires_grad)
         path.write_text(json.dumps({"step": statistics.median(seconds), "loss": task.loss(model), "weights": weights}))
     return json.loads(path.read_text())
 
@@ -218,7 +218,7 @@ def row_of(case: Case, steps: int) -> dict:
         equivalent = tasks.equivalent_steps(loss, steps, lambda budget: task_of(case.task).loss_alone(SEED, budget))
         return equivalent * timed_alone(case.task, steps)["step"] / seconds
 
-    speeds = ", ".join("1" if each == 1 else f"1/{each}" for each in case.slowness)
+    speeds = ", ".join("1" if factor == 1 else f"1/{factor}" for factor in case.slowness)
     row = {"task": f"`{case.task}`", "R": f"{case.ratio:g}", "speeds": speeds, "round trip, ms": case.round_trip_ms}
     if (path := CACHE / f"paceline-{case}-{steps}/result.json").exists():
         result = json.loads(path.read_text())
@@ -272,9 +272,9 @@ def main() -> None:
         return work(args.runs[0], args.steps, int(os.environ["BENCH_HOST"]))
     CACHE.mkdir(parents=True, exist_ok=True)
     steps = {case: args.steps or STEPS[case.task] for case in CASES}
-    if unknown := [each for each in args.runs if not fnmatch.filter(RUNS, each)]:
+    if unknown := [pattern for pattern in args.runs if not fnmatch.filter(RUNS, pattern)]:
         parser.error(f"there is no run {unknown[0]}; use {', '.join(RUNS)}")
-    chosen = {run: RUNS[run] for each in args.runs for run in fnmatch.filter(RUNS, each)}
+    chosen = {run: RUNS[run] for pattern in args.runs for run in fnmatch.filter(RUNS, pattern)}
     plans = [(run, steps[case], megabits_of(case, steps[case])) for run, case in chosen.items()]
     # The runs of a group start together, so no run imports PyTorch while another one is timed.
     for begin in range(0, len(plans), args.jobs):

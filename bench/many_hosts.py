@@ -120,12 +120,12 @@ class Run:
         for i in self.agents:
             for host in self.status(i).get("hosts", []):
                 if host["leader"]:
-                    return next(each for each in self.agents if host["address"].startswith(f"{self.hosts.address(each)}:"))
+                    return next(index for index in self.agents if host["address"].startswith(f"{self.hosts.address(index)}:"))
         return None
 
     def summary(self):
         """Waits for the run's end. The last leader writes the summary."""
-        live.wait_until(lambda: all(each.poll() is not None for each in self.agents.values()), "the run's end")
+        live.wait_until(lambda: all(agent.poll() is not None for agent in self.agents.values()), "the run's end")
         paths = [path for folder in self.folders.values() for path in folder.glob("runs/latest/summary.json")]
         return json.loads(max(paths, key=os.path.getmtime).read_text())
 
@@ -190,7 +190,7 @@ def flood(base, _):
             since = time.monotonic()
             run.floors.append(250)
             run.join(1, 0)
-            run.await_status(lambda status: any(each["rank"] and each["steps"] for each in status.get("workers", [])), "the join")
+            run.await_status(lambda status: any(worker["rank"] and worker["steps"] for worker in status.get("workers", [])), "the join")
             rows.append([name, time.monotonic() - since])
     print(live.table(["flood", "seconds to the new worker's first step"], rows))
 
@@ -224,8 +224,8 @@ def soak(base, args):
             def is_whole():
                 leader = run.leader()
                 status = {} if leader is None else run.status(leader)
-                active = [each for each in status.get("hosts", []) if each["presence"] == "active" and each["votes"]]
-                shards, backups = (sum(len(each[name]) for each in active) for name in ("shards", "backups"))
+                active = [host for host in status.get("hosts", []) if host["presence"] == "active" and host["votes"]]
+                shards, backups = (sum(len(host[name]) for host in active) for name in ("shards", "backups"))
                 time.sleep(1)  # Each look starts two programs.
                 return len(active) == 5 and shards == backups and status["phase"] == "training" and status["steps_per_second"]
 
@@ -259,7 +259,7 @@ def soak(base, args):
             print(f"{fault}: whole again after {stalls[-1]:.0f} s. MB before: {sizes}", file=sys.stderr, flush=True)
         hosts.run(0, live.PACELINE, "stop", "--key", run.owner_key, cwd=run.folders[0])
         ledger = run.summary()["ledger"]
-    curves = {role: medians_of_parts([each[role] for each in memory]) for role in sorted(memory[-1])}
+    curves = {role: medians_of_parts([sample[role] for sample in memory]) for role in sorted(memory[-1])}
     print(f"faults  {dict(faults)}\nledger  {ledger}\n")
     rows = [[role, *(f"{size:.1f}" for size in curve)] for role, curve in curves.items()]
     print(live.table(["MB of the largest process, in each fifth of the time", *"12345"], rows))
@@ -270,7 +270,7 @@ def soak(base, args):
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    benchmarks = {each.__name__: each for each in (theses, failover, flood, soak)}
+    benchmarks = {benchmark.__name__: benchmark for benchmark in (theses, failover, flood, soak)}
     parser.add_argument("what", choices=benchmarks)
     parser.add_argument("--megabits", type=float, default=100, help="theses: of each link, in a second (default: 100)")
     parser.add_argument("--minutes", type=float, default=30, help="soak: (default: 30)")

@@ -125,7 +125,7 @@ class Trial:
         return result
 
     def has_ended(self):
-        return all(each.poll() == 0 for each in self.processes.values())
+        return all(process.poll() == 0 for process in self.processes.values())
 
 
 def train_alone(args, folder):
@@ -160,7 +160,7 @@ def train_together(args, folder):
 
 
 def over_mean(links):
-    return [each * len(links) / max(sum(links), 1) for each in links]
+    return [link * len(links) / max(sum(links), 1) for link in links]
 
 
 def main():
@@ -182,14 +182,14 @@ def main():
         peaks, whole, before, summary = train_together(args, folder)
 
     parameters = args.millions * _WIDTH**2
-    extra = [(each.memory - args.workers * alone.memory) / parameters for each in peaks]
+    extra = [(peak.memory - args.workers * alone.memory) / parameters for peak in peaks]
     together = [end - start for start, end in zip(before, whole)]
     print(f"The script alone needs {alone.memory / 1e6:.0f} MB. The workers made {summary['steps']} steps.\n")
     print("| host | peak, MB | beyond the script, bytes a parameter | at most | on disk | link, MB | link / mean | in the whole run |")
     print("|---|---|---|---|---|---|---|---|")
-    for i, each in enumerate(peaks):
-        at_most = (each.at_most - args.workers * alone.at_most) / parameters
-        memory = f"{each.memory / 1e6:.0f} | {extra[i]:.1f} | {at_most:.1f} | {each.disk / parameters:.0f}"
+    for i, peak in enumerate(peaks):
+        at_most = (peak.at_most - args.workers * alone.at_most) / parameters
+        memory = f"{peak.memory / 1e6:.0f} | {extra[i]:.1f} | {at_most:.1f} | {peak.disk / parameters:.0f}"
         print(f"| {i + 1} | {memory} | {together[i] / 1e6:.0f} | {over_mean(together)[i]:.2f} | {over_mean(whole)[i]:.2f} |")
     if min(summary["steps"]) < max(summary["steps"]) / 4:
         sys.exit("A worker has made too few steps for a fair result. Raise --steps or --step-floor-ms.")

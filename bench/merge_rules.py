@@ -79,7 +79,7 @@ def compress(values: Tensor, bits: float, offset: float) -> Tensor:
 
 def flatten(model: torch.nn.Module) -> Tensor:
     """Returns a vector that shares its memory with the trained weights."""
-    trained = [each for each in model.parameters() if each.requires_grad]
+    trained = [parameter for parameter in model.parameters() if parameter.requires_grad]
     vector = torch.nn.utils.parameters_to_vector(trained).detach()
     torch.nn.utils.vector_to_parameters(vector, trained)
     return vector
@@ -89,9 +89,9 @@ def train(task: tasks.Task, setting: Setting, seed: int) -> float:
     """Returns the held-out loss of the shared weights."""
     first = task.model(seed)
     models = [first] + [copy.deepcopy(first) for _ in setting.speeds[1:]]
-    weights, optimizers = [flatten(each) for each in models], [task.optimizer(each) for each in models]
+    weights, optimizers = [flatten(replica) for replica in models], [task.optimizer(replica) for replica in models]
     parts = [task.batch] * len(models) if setting.is_whole else parts_of(task.batch, setting.speeds)
-    shares = [each / sum(parts) for each in parts]
+    shares = [size / sum(parts) for size in parts]
     batches = torch.tensor(task.order(seed, setting.steps)).view(-1, sum(parts))
     shared, error, mean, sent = weights[0].clone(), torch.zeros_like(weights[0]), 0, []
     for step, batch in enumerate(batches):
@@ -116,16 +116,16 @@ def train(task: tasks.Task, setting: Setting, seed: int) -> float:
         shared += mean
     weights[0].copy_(shared)
     # Training does not read the statistics of batch norm, so one mean at the end equals a mean in each message.
-    for copies in zip(*(each.buffers() for each in models)):
+    for copies in zip(*(replica.buffers() for replica in models)):
         if copies[0].is_floating_point():
-            copies[0].copy_(sum(each * share for each, share in zip(copies, shares)))
+            copies[0].copy_(sum(buffer * share for buffer, share in zip(copies, shares)))
     return task.loss(first)
 
 
 def speedup(task: tasks.Task, setting: Setting, seed: int) -> float:
     if task.name == "cnn":  # It trains with SGD.
         setting = dataclasses.replace(setting, power=0)
-    code = [inspect.getsource(each) for each in (parts_of, compress, flatten, train)]
+    code = [inspect.getsource(function) for function in (parts_of, compress, flatten, train)]
     key = hashlib.sha256(repr((code, BLOCK, MAX_LEVEL, LAST_BITS, setting)).encode()).hexdigest()[:16]
     loss = tasks.cached(f"{task.name}-merge-{key}-{seed}", lambda: train(task, setting, seed))
     steps = tasks.equivalent_steps(loss, setting.steps, lambda budget: task.loss_alone(seed, budget))

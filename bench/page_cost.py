@@ -46,13 +46,13 @@ def children(pid: int) -> list[int]:
 
 
 def family(pid: int) -> list[int]:
-    return [pid] + [each for child in children(pid) for each in family(child)]
+    return [pid] + [descendant for child in children(pid) for descendant in family(child)]
 
 
 def cpu_seconds(pids: list[int]) -> float:
     """Adds the time of all threads. Fields 14 and 15 of proc(5) are user and system time."""
     fields = [pathlib.Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split() for pid in pids]
-    return sum(int(each[11]) + int(each[12]) for each in fields) / os.sysconf("SC_CLK_TCK")
+    return sum(int(stat[11]) + int(stat[12]) for stat in fields) / os.sysconf("SC_CLK_TCK")
 
 
 def fetch(url: str, since: float | None = None) -> dict:

@@ -39,8 +39,8 @@ def speed():
     table(TWO[0], ["policy", "fast worker's steps over BSP's", "all steps over BSP's", "largest gap"], *(
         [f"`{one.policy}`", f"{one.steps[0] / bsp.steps[0]:.2f}", f"{one.pushes / bsp.pushes:.2f}", round(one.clock_gap_max)]
         for one in told.policies))
-    rows = [[each[0], *(f"{one.pushes:,.0f}" for one in sim.compare(cluster(*each), ELASTIC, seconds=3000, seeds=3).policies)]
-            for each in CLUSTERS]
+    rows = [[setup[0], *(f"{one.pushes:,.0f}" for one in sim.compare(cluster(*setup), ELASTIC, seconds=3000, seeds=3).policies)]
+            for setup in CLUSTERS]
     table("Pushes in 3,000 s", ["workers", *ELASTIC], *rows)
 
 
@@ -49,20 +49,20 @@ def look_ahead():
     for r in (1, 4, 8, 15, 30, 60, 240):
         rng = random.Random(1)
         draws = [zipline([[i * step for i in range(1, r + 1)] for step in (rng.uniform(1, 1.5) for _ in range(4))]) for _ in range(200)]
-        wait, length = statistics.mean(each.wait for each in draws), statistics.mean(each.barrier for each in draws)
+        wait, length = statistics.mean(draw.wait for draw in draws), statistics.mean(draw.barrier for draw in draws)
         rows.append([r, f"{wait:.3f}", f"{length:.3g}", f"{100 * wait / length:.1f}"])
     table("What R does", ["R", "d*", "superstep", "waiting %"], *rows)
 
 
 def learning():
     ahead = [f"elastic_bsp:{r}{predictor}" for predictor in (",predictor=last", "") for r in (15, 30, 60, 120, 240)]
-    for each, policies in ((TWO, DSSP), (FOUR, ["bsp", "asp", "ssp:3", "dssp:3-15", *ahead])):
+    for setup, policies in ((TWO, DSSP), (FOUR, ["bsp", "asp", "ssp:3", "dssp:3-15", *ahead])):
         rows = []
-        for one in sim.compare(cluster(*each), policies, train=TASK, seeds=5).policies:
+        for one in sim.compare(cluster(*setup), policies, train=TASK, seeds=5).policies:
             times = [run["seconds_to_target"] or float("inf") for run in one.by_seed]
             final = statistics.median(run["test_accuracy"] for run in one.by_seed)
             rows.append([f"`{one.policy}`", f"{statistics.median(times):,.0f}", f"{min(times):,.0f} .. {max(times):,.0f}", f"{final:.4f}"])
-        table(f"Learning, {each[0]}", ["policy", "s to 0.86", "range", "final accuracy"], *rows)
+        table(f"Learning, {setup[0]}", ["policy", "s to 0.86", "range", "final accuracy"], *rows)
 
 
 def main():

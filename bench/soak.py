@@ -47,7 +47,7 @@ def is_last_copy(process, processes):
     """`processes` must be alive. A server hears of its backup's death only a moment later."""
     if process["role"] not in ("server", "backup"):
         return False
-    copies = [each for each in processes if each["role"] in ("server", "backup") and each["rank"] == process["rank"]]
+    copies = [other for other in processes if other["role"] in ("server", "backup") and other["rank"] == process["rank"]]
     return len(copies) < 2 or not process.get("is_replicated", True)
 
 
@@ -188,9 +188,9 @@ def main():
                     continue
                 next_kill += chance.expovariate(1 / args.every)
                 listed = json.loads((folder / "processes.json").read_text())["processes"] + started.others()
-                processes = [each for each in listed if megabytes(each["pid"])]  # the list may be older than a death
-                memory.append(megabytes(run.pid) + sum(megabytes(each["pid"]) for each in processes))
-                victims = [each for each in processes if each["role"] not in args.spare and not is_last_copy(each, processes)]
+                processes = [process for process in listed if megabytes(process["pid"])]  # the list may be older than a death
+                memory.append(megabytes(run.pid) + sum(megabytes(process["pid"]) for process in processes))
+                victims = [process for process in processes if process["role"] not in args.spare and not is_last_copy(process, processes)]
                 with contextlib.suppress(IndexError, ProcessLookupError):  # they are being started again
                     victim = chance.choice(victims)
                     os.kill(victim["pid"], signal.SIGKILL)

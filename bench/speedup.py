@@ -84,10 +84,10 @@ def measure(args: argparse.Namespace, cases: list[tuple[str, str, float, list[li
 
 
 def on_one_host(args: argparse.Namespace, slowness: list[int]) -> list[dict]:
-    floors = ",".join(str(args.floor_ms * each) for each in slowness)
+    floors = ",".join(str(args.floor_ms * factor) for factor in slowness)
     machine = live.Machine(options=["--step-floor-ms", floors], workers=len(slowness))
-    speeds = ", ".join("1" if each == 1 else f"1/{each}" for each in slowness)
-    return measure(args, [(name, speeds, sum(1 / each for each in slowness), [machine]) for name in args.tasks or tasks.NAMES])
+    speeds = ", ".join("1" if factor == 1 else f"1/{factor}" for factor in slowness)
+    return measure(args, [(name, speeds, sum(1 / factor for factor in slowness), [machine]) for name in args.tasks or tasks.NAMES])
 
 
 def harm(args: argparse.Namespace) -> list[dict]:

@@ -146,7 +146,7 @@ class Task:
         return model
 
     def optimizer(self, model: nn.Module) -> torch.optim.Optimizer:
-        trained = [each for each in model.parameters() if each.requires_grad]
+        trained = [parameter for parameter in model.parameters() if parameter.requires_grad]
         if self.name == "cnn":
             return torch.optim.SGD(trained, self.rate, 0.9, weight_decay=5e-4, fused=True)
         return torch.optim.AdamW(trained, self.rate, (0.9, 0.99), weight_decay=0.01, fused=True)
@@ -159,7 +159,7 @@ class Task:
         return order[: steps * self.batch]
 
     def batches(self, seed: int, steps: int) -> Iterator[tuple[Tensor, ...]]:
-        return (self.train[each] for each in torch.tensor(self.order(seed, steps)).split(self.batch))
+        return (self.train[indices] for indices in torch.tensor(self.order(seed, steps)).split(self.batch))
 
     def alone(self, seed: int, steps: int) -> nn.Module:
         """Trains in this process, with a complete schedule of `steps` steps."""

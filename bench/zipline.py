@@ -44,9 +44,9 @@ def main():
     for workers in (10, 100, 1000):
         for ends in (15, 150):
             texts = [matrix(seed, workers, ends) for seed in range(7)]
-            times = [[microseconds(each, text) for each in algorithms] for text in texts]  # in turns
+            times = [[microseconds(algorithm, text) for algorithm in algorithms] for text in texts]  # in turns
             medians = [statistics.median(column) for column in zip(*times)]
-            cells = [f"{each:,.0f}" if each >= 10 else f"{each:.1f}" for each in medians]
+            cells = [f"{median:,.0f}" if median >= 10 else f"{median:.1f}" for median in medians]
             print(f"| {workers}, {ends} | " + " | ".join(cells) + " |", flush=True)
 
 

@@ -99,7 +99,7 @@ class Hosts:
             return self._start([*self.prefix(i), *command], cwd=folder, env=ENVIRONMENT | variables, stdout=out, stderr=err)
 
     def pids(self, i):
-        return [int(each) for each in _ip("netns", "pids", self.names[i]).split()]
+        return [int(pid) for pid in _ip("netns", "pids", self.names[i]).split()]
 
     def send_signal(self, i, number):
         for pid in self.pids(i):
@@ -145,7 +145,7 @@ class Hosts:
         """Host i drops all connections from outside, except to these ports. It needs nftables."""
         rules = [*(f"tcp dport {port} accept" for port in ports), "ct state established accept", "iif lo accept", "drop"]
         chain = "add table inet t; add chain inet t in { type filter hook input priority 0; }"
-        self.run(i, "nft", "; ".join([chain, *(f"add rule inet t in {each}" for each in rules)]))
+        self.run(i, "nft", "; ".join([chain, *(f"add rule inet t in {rule}" for rule in rules)]))
 
     def slow(self, i, folder, milliseconds, megabits):
         """Gives host i another cable, with that delay in each direction and that bandwidth. It needs vde2."""

@@ -71,7 +71,7 @@ class OpenRun:
         """Joins, and returns once the host votes. So the hosts get their numbers in the order of these calls."""
         count = len(self.machines(0))
         process = self.join(i, *options, key=key)
-        self.wait_for(f"host {i}", lambda: any(each["votes"] for each in self.machines(0)[count:]))
+        self.wait_for(f"host {i}", lambda: any(machine["votes"] for machine in self.machines(0)[count:]))
         return process
 
     def ask(self, i, *words, **options):
@@ -87,7 +87,7 @@ class OpenRun:
         return self.status(i).get("hosts", [])
 
     def leader(self, i):
-        return next((each["id"] for each in self.machines(i) if each["leader"]), None)
+        return next((machine["id"] for machine in self.machines(i) if machine["leader"]), None)
 
     def errors(self, i):
         return (self.folder / str(i) / "err").read_text()
@@ -112,7 +112,7 @@ class OpenRun:
         """Waits until host i has seen each of these workers make the given number of further steps."""
 
         def steps():
-            made = {each["rank"]: each["steps"] for each in self.status(i).get("workers", [])}
+            made = {worker["rank"]: worker["steps"] for worker in self.status(i).get("workers", [])}
             return [made[rank] for rank in ranks] if made.keys() >= set(ranks) else []
 
         before = self.wait_for(f"the workers {ranks}", steps)

@@ -38,8 +38,8 @@ def markdown_of(path):
     if path.suffix == ".md":
         return path.read_text()
     if path.is_dir():
-        entries = sorted(each for each in path.iterdir() if each.is_file())
-        parts = ["\n".join(f"- [{title_of(each)}]({path.name}/{each.name})" for each in entries)]
+        entries = sorted(entry for entry in path.iterdir() if entry.is_file())
+        parts = ["\n".join(f"- [{title_of(entry)}]({path.name}/{entry.name})" for entry in entries)]
     elif path.suffix == ".ipynb":
         cells = [(cell["cell_type"], "".join(cell["source"])) for cell in json.loads(path.read_text())["cells"]]
         parts = [text if kind == "markdown" else f"```python\n{text}\n```" for kind, text in cells]

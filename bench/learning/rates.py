@@ -56,14 +56,14 @@ def simulate(args, rate, policy, seed):
 
 
 def cell(accuracies):
-    accuracies = [GUESSING if each is None else each for each in accuracies]
+    accuracies = [GUESSING if accuracy is None else accuracy for accuracy in accuracies]
     low, high = min(accuracies), max(accuracies)
     spread = f" ({100 * low:.0f} to {100 * high:.0f} %)" if high - low > 0.02 else ""
     return f"{100 * sum(accuracies) / len(accuracies):.1f} %{spread}"
 
 
 def seconds_cell(seconds):
-    median = statistics.median(math.inf if each is None else each for each in seconds)
+    median = statistics.median(math.inf if duration is None else duration for duration in seconds)
     return "never" if median == math.inf else f"{median:,.0f} s"
 
 

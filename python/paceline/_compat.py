@@ -34,7 +34,7 @@ def _by_type(*lists: Sequence[torch.Tensor]) -> list[list[list[torch.Tensor]]]:
     """Groups parallel lists by dtype and device. The `_foreach_` kernels of some CUDA builds use a list's first dtype for all of it."""
     groups: dict[object, list[tuple[torch.Tensor, ...]]] = {}
     for row in zip(*lists, strict=True):
-        groups.setdefault(tuple((each.dtype, each.device) for each in row), []).append(row)
+        groups.setdefault(tuple((tensor.dtype, tensor.device) for tensor in row), []).append(row)
     return [list(map(list, zip(*rows))) for rows in groups.values()]
 
 
@@ -46,10 +46,10 @@ def copy_all(targets: Sequence[torch.Tensor], sources: Sequence[torch.Tensor]) -
 
 def total_norm(tensors: list[torch.Tensor]) -> torch.Tensor:
     """Returns the Euclidean norm of tensors on one device. It adds in float32 at least."""
-    is_narrow = all(each.dtype in (torch.float16, torch.bfloat16, torch.float32) for each in tensors)
+    is_narrow = all(tensor.dtype in (torch.float16, torch.bfloat16, torch.float32) for tensor in tensors)
     dtype = torch.float32 if is_narrow else None
     norms = [norm for (group,) in _by_type(tensors) for norm in torch._foreach_norm(group, 2, dtype=dtype)]
-    return torch.linalg.vector_norm(torch.stack([each.float() for each in norms]))  # type: ignore[no-any-return]
+    return torch.linalg.vector_norm(torch.stack([norm.float() for norm in norms]))  # type: ignore[no-any-return]
 
 
 def loss_scale(scaler: torch.amp.GradScaler) -> float | torch.Tensor:
@@ -60,7 +60,7 @@ def loss_scale(scaler: torch.amp.GradScaler) -> float | torch.Tensor:
 
 def count_writes(tensors: Iterable[torch.Tensor]) -> int:
     """Returns how often the tensors were changed in place. Writes through `.data` do not count."""
-    return sum(each._version for each in tensors)
+    return sum(tensor._version for tensor in tensors)
 
 
 def after_backward(callback: Callable[[], None]) -> None:
@@ -145,8 +145,8 @@ def gives_number(node: Any) -> bool:
 
 def size_of(node: Any, result: int) -> int:
     """Returns the number of elements in a result of this node of an autograd graph, or 0 for a nested tensor."""
-    each = node._input_metadata[result]
-    return 0 if each.is_nested_tensor else math.prod(each.shape)
+    metadata = node._input_metadata[result]
+    return 0 if metadata.is_nested_tensor else math.prod(metadata.shape)
 
 
 def takes_mean(node: Any) -> bool:
@@ -158,7 +158,7 @@ def constant_of(node: Any) -> Any:
     """Returns the constant by which this node of an autograd graph multiplies or divides, or None. It recomputes no checkpoint."""
     if not node.name().startswith(("MulBackward", "DivBackward")):
         return None
-    first, second, *_ = (*(each for each, _ in node.next_functions), None)
+    first, second, *_ = (*(source for source, _ in node.next_functions), None)
     name = "other" if second is None else "self" if first is None and node.name() == "MulBackward0" else None
     is_packed = getattr(getattr(node, f"_raw_saved_{name}", None), "unpack_hook", None)
     constant = None if is_packed else getattr(node, f"_saved_{name}", None)
@@ -219,7 +219,7 @@ def plain_name(name: str) -> str:
 
 def inner_schedulers(scheduler: object) -> list[Any]:
     """Returns the schedulers inside a SequentialLR or a ChainedScheduler, at any depth."""
-    return [each for inner in getattr(scheduler, "_schedulers", []) for each in (inner, *inner_schedulers(inner))]
+    return [nested for inner in getattr(scheduler, "_schedulers", []) for nested in (inner, *inner_schedulers(inner))]
 
 
 def wrap_step(optimizer: torch.optim.Optimizer, wrapper: Callable[..., Any]) -> None:
@@ -278,7 +278,7 @@ def without_compiling() -> contextlib.AbstractContextManager[object]:
 def kept_iterators(loader: DataLoader[Any]) -> list[str]:
     """Returns the attributes in which a subclass keeps an iterator for all epochs, as the loaders of Ultralytics and timm do."""
     kind = torch.utils.data.dataloader._BaseDataLoaderIter
-    return [name for name, each in vars(loader).items() if isinstance(each, kind) and name != "_iterator"]
+    return [name for name, attribute in vars(loader).items() if isinstance(attribute, kind) and name != "_iterator"]
 
 
 def rendezvous_handlers() -> dict[str, Any]:
@@ -295,15 +295,19 @@ def find_instances(*kinds: type) -> list[Any]:
     """Returns the objects of these classes that the script has, but has not given to Paceline."""
     objects = gc.get_objects()
     wanted = {kind for kind in set(map(type, objects)) if issubclass(kind, kinds)}
-    return [each for each in objects if type(each) in wanted] if wanted else []
+    return [instance for instance in objects if type(instance) in wanted] if wanted else []
 
 
 def find_tensors(shape: torch.Size) -> list[torch.Tensor]:
     """Returns the dense tensors of this shape that have data of their own, and are no result of a forward pass."""
     kinds, objects = {torch.Tensor, torch.nn.Parameter}, gc.get_objects()
     found = itertools.compress(objects, map(kinds.__contains__, map(type, objects)))  # A loop in Python would take longer.
-    dense = (each for each in found if each.layout == torch.strided and not (each.is_nested or each.is_meta))
-    return [each for each in dense if each.shape == shape and torch._C._has_storage(each) and each._base is None and each.grad_fn is None]
+    dense = (tensor for tensor in found if tensor.layout == torch.strided and not (tensor.is_nested or tensor.is_meta))
+    return [
+        tensor
+        for tensor in dense
+        if tensor.shape == shape and torch._C._has_storage(tensor) and tensor._base is None and tensor.grad_fn is None
+    ]
 
 
 class LightningLoop:
@@ -370,8 +374,11 @@ class LightningLoop:
         self._loop.batch_progress.is_last_batch = is_last
 
     def set_steps(self, global_step: int, loggers_step: int) -> None:
-        for each in (self._loop.automatic_optimization.optim_progress.optimizer.step, self._loop.manual_optimization.optim_step_progress):
-            each.total.ready = each.total.completed = global_step
+        for progress in (
+            self._loop.automatic_optimization.optim_progress.optimizer.step,
+            self._loop.manual_optimization.optim_step_progress,
+        ):
+            progress.total.ready = progress.total.completed = global_step
         self._loop._batches_that_stepped = loggers_step
 
     def discount_step(self) -> None:

@@ -117,7 +117,7 @@ class Code:
         """
         if not isinstance(survivors, Iterable):
             raise TypeError(f"survivors is {survivors!r}; it must be a list of workers")
-        workers = [_count("survivors", each, 0, self.workers - 1) for each in survivors]
+        workers = [_count("survivors", survivor, 0, self.workers - 1) for survivor in survivors]
         return numpy.array(self._code.decoding_of(workers)).reshape(self.components, len(workers))
 
     def decode(self, payloads: Mapping[int, Any] | Sequence[Any], size: int) -> NDArray[Any]:
@@ -174,7 +174,7 @@ def _by_worker(payloads: Any, workers: int) -> dict[int, Any]:
                 f"payloads is a list of {len(payloads)}, and there are {workers} workers",
                 "say whose they are: {worker: payload}",
             )
-    return {_count("a worker in payloads", worker, 0, workers - 1): each for worker, each in payloads.items()}
+    return {_count("a worker in payloads", worker, 0, workers - 1): payload for worker, payload in payloads.items()}
 
 
 class Sketch:
@@ -199,7 +199,7 @@ class Sketch:
         if array.shape != (self.code.partitions, *self.shape):
             raise InvalidArgument(f"gradients has the shape {array.shape}", f"{(self.code.partitions, *self.shape)}")
         worker = _count("worker", worker, 0, self.code.workers - 1)
-        mine = [numpy.ascontiguousarray(each).reshape(-1) for each in array[self.code.assignment[worker]]]
+        mine = [numpy.ascontiguousarray(gradient).reshape(-1) for gradient in array[self.code.assignment[worker]]]
         if not numpy.isfinite(mine).all():
             raise InvalidArgument("gradients holds NaN or infinity", "give finite numbers")
         return numpy.frombuffer(self._sketch.encode(worker, mine), numpy.float32).copy()
@@ -212,8 +212,8 @@ class Sketch:
         payloads = _by_worker(payloads, self.code.workers)
         survivors = sorted(payloads)
         sent = [_real("payloads", payloads[worker]).astype(numpy.float32) for worker in survivors]
-        for worker, each in zip(survivors, sent):
-            if each.ndim != 1:
-                raise InvalidArgument(f"payloads have the shape {each.shape} for worker {worker}", "a flat array, as encode() makes it")
+        for worker, payload in zip(survivors, sent):
+            if payload.ndim != 1:
+                raise InvalidArgument(f"payloads have the shape {payload.shape} for worker {worker}", "a flat array, as encode() makes it")
         total = numpy.frombuffer(self._sketch.decode(survivors, sent), numpy.float32)
         return total.reshape(self.shape).copy()

@@ -51,7 +51,7 @@ def train() -> dict[str, torch.Tensor]:
             torch.nn.utils.clip_grad_norm_(model.parameters(), 1.0)
             optimizer.step()
             scheduler.step()
-    return {name: each.cpu() for name, each in model.state_dict().items()}
+    return {name: tensor.cpu() for name, tensor in model.state_dict().items()}
 
 
 @functools.cache
@@ -77,8 +77,8 @@ def _cross(place: torch.device, compression: str) -> torch.Tensor:
     def change_late() -> None:
         """Another stream that does not wait for this one misses the change."""
         one = (matrix @ matrix)[0, 0] + 1
-        for each in tensors:
-            each[:, ::100] += one
+        for tensor in tensors:
+            tensor[:, ::100] += one
 
     changes.write(flat)
     for scale in (1.0, 4.0, 1.0):
@@ -93,7 +93,7 @@ def _cross(place: torch.device, compression: str) -> torch.Tensor:
             arrived.append(flat.vector.neg_().clone())
             model.copier.start(lambda: flat.store(everything, tensors, scale, compression), tensors)
             model.copier.run(change_late, tensors)
-        arrived += [each.cpu().reshape(-1).to(torch.float32, copy=True) for each in tensors]
+        arrived += [tensor.cpu().reshape(-1).to(torch.float32, copy=True) for tensor in tensors]
     return torch.cat(arrived)
 
 
@@ -143,8 +143,8 @@ def _compare_training(program: str) -> dict[str, object]:
         if run.returncode or json.loads((latest / "summary.json").read_text())["failures"]:  # One worker alone would pass.
             return {"good": False, "what": f"{what} fail: {errors.strip()[-600:]}", "fix": "report this, with your versions"}
         shared = safetensors.torch.load_file(latest / "checkpoints/final.safetensors")
-    difference = torch.cat([(shared[name] - each).flatten() for name, each in alone.items()])
-    distance = float(torch.linalg.norm(difference) / torch.linalg.norm(torch.cat([each.flatten() for each in alone.values()])))
+    difference = torch.cat([(shared[name] - weights).flatten() for name, weights in alone.items()])
+    distance = float(torch.linalg.norm(difference) / torch.linalg.norm(torch.cat([weights.flatten() for weights in alone.values()])))
     is_good = distance <= _TOLERANCE
     what += f" give {'the' if is_good else 'other'} weights {'of' if is_good else 'than'} one process (they differ by {distance:.0e})"
     return {"good": is_good, "what": what, "fix": "" if is_good else "report this, and use --split-batches off until it is fixed"}

@@ -229,7 +229,9 @@ class _Fit:
                 trainer.strategy.setup_optimizers(trainer)  # `estimated_stepping_batches` now counts the run's steps.
 
         scaler = getattr(trainer.precision_plugin, "scaler", None)
-        session.add(module, *trainer.optimizers, *(each.scheduler for each in trainer.lr_scheduler_configs), *([scaler] if scaler else []))
+        session.add(
+            module, *trainer.optimizers, *(config.scheduler for config in trainer.lr_scheduler_configs), *([scaler] if scaler else [])
+        )
         # With manual optimization, global_step counts the calls of all optimizers, and a step of the run is a batch.
         setup, calls = session.setup, trainer.global_step
         step = calls if self._is_automatic else self._epoch_start
@@ -238,7 +240,7 @@ class _Fit:
         else:
             session.start_at(step, calls=calls)
         limits = [0 if setup.stream else (trainer.max_epochs or 0) * setup.epoch_steps, trainer.max_steps if self._is_automatic else 0]
-        last_step = min((each for each in limits if each > 0), default=0)
+        last_step = min((bound for bound in limits if bound > 0), default=0)
         session.configure(last_step=last_step, optimizer_settings={"gradient_clip_val": trainer.gradient_clip_val})
         for callback in trainer.callbacks:  # type: ignore[attr-defined, unused-ignore]
             # A Timer would add the time of the record to that of its own process.
@@ -247,8 +249,8 @@ class _Fit:
                 self.feeder.decisions.add(type(callback).__name__, kind(callback, trainer))
         if is_shared:
             self.feeder.sync_at(self._sync_steps)
-        for each in trainer.lr_scheduler_configs if self._is_automatic else ():
-            self.feeder.expect(each.scheduler, each.interval if each.frequency == 1 else "other")
+        for config in trainer.lr_scheduler_configs if self._is_automatic else ():
+            self.feeder.expect(config.scheduler, config.interval if config.frequency == 1 else "other")
 
     def scale(self, loss: torch.Tensor) -> torch.Tensor:
         """Prepares the backward pass of a micro-batch, and returns its loss."""
@@ -280,7 +282,7 @@ class _Fit:
         """Lightning may decide otherwise than alone if a metric covers only this worker's share, or comes from another step."""
         trainer = self._trainer
         watchers = (*trainer.early_stopping_callbacks, *trainer.checkpoint_callbacks, *trainer.lr_scheduler_configs)
-        monitored = {getattr(each, "monitor", None) for each in watchers} & trainer.callback_metrics.keys()
+        monitored = {getattr(watcher, "monitor", None) for watcher in watchers} & trainer.callback_metrics.keys()
         names = monitored - self._validated
         if self.feeder.is_main and monitored and self._has_validated_late:
             self._session.backend.report(Effect.DIFFERENCE, "late_validation", LATE_VALIDATION)

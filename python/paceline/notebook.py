@@ -123,7 +123,7 @@ def _read_result(folder: pathlib.Path) -> Any:
 
 def _run(words: list[str]) -> tuple[int, str]:
     """Runs `paceline`, and shows its output. Returns its exit code and the end of its standard error."""
-    path = os.pathsep.join(os.path.abspath(each) for each in sys.path)  # The workers import what the notebook imports.
+    path = os.pathsep.join(os.path.abspath(entry) for entry in sys.path)  # The workers import what the notebook imports.
     prctl = ctypes.CDLL(None).prctl
     with subprocess.Popen(
         [environment.program(), *words],

@@ -117,7 +117,7 @@ class Trainer:
         self._resources = dict(resources or {"CPU": 1})
         self._storage = str(pathlib.Path(storage_path).expanduser().resolve())
         settings = [f"cluster.restarts={max_failures}", f"cluster.minority_timeout={_MINORITY_SECONDS}"]
-        self._options = [*(f"--set={each}" for each in settings), *options]
+        self._options = [*(f"--set={setting}" for setting in settings), *options]
 
     def fit(self) -> ray.train.Result:
         """Trains until the main worker's function returns.
@@ -153,18 +153,18 @@ class Trainer:
         reports: list[dict[str, Any]] = []
         while True:
             # In a full cluster Ray cannot restart an actor, so only the list of nodes shows its loss.
-            nodes = {each["NodeID"] for each in ray.nodes() if each["Alive"]}
-            running = [each for each in members.values() if each.is_in_run and each.exit_code is None and each.node in nodes]
+            nodes = {node["NodeID"] for node in ray.nodes() if node["Alive"]}
+            running = [member for member in members.values() if member.is_in_run and member.exit_code is None and member.node in nodes]
             if not running:
                 return _outcome(list(members.values()), reports)
-            token = next((each.token for each in running if each.token), None)
+            token = next((member.token for member in running if member.token), None)
             answered, _ = ray.wait(list(questions), num_returns=len(questions), timeout=_POLL_SECONDS)
             for question in answered:
                 machine = questions.pop(question)
                 state: _State = ray.get(question)
                 reports += state.reports
                 members[machine] = state
-                if token and not state.is_in_run and state.joins not in {each.token for each in running if each.token}:
+                if token and not state.is_in_run and state.joins not in {member.token for member in running if member.token}:
                     machine.join.remote(token)  # The actor is new, replaces a lost one, or waits for a lost one.
                 questions[machine.poll.remote()] = machine
             time.sleep(_POLL_SECONDS)
@@ -172,10 +172,10 @@ class Trainer:
 
 def _outcome(states: list[_State], reports: list[dict[str, Any]]) -> ray.train.Result:
     """No machine trains any more. The one that led last has the final model."""
-    ended = [each for each in states if each.is_in_run and each.exit_code is not None]
-    if leader := next((each for each in ended if each.exit_code == 0 and each.has_model), None):
+    ended = [state for state in states if state.is_in_run and state.exit_code is not None]
+    if leader := next((state for state in ended if state.exit_code == 0 and state.has_model), None):
         return _result(reports, leader.folder)
-    if failed := next((each for each in ended if each.exit_code), None):
+    if failed := next((state for state in ended if state.exit_code), None):
         raise ray.train.TrainingFailedError(failed.tail)
     if not ended:
         raise ray.train.TrainingFailedError("all machines of the run were lost")
@@ -183,13 +183,13 @@ def _outcome(states: list[_State], reports: list[dict[str, Any]]) -> ray.train.R
 
 
 def _result(reports: list[dict[str, Any]], folder: str) -> ray.train.Result:
-    checkpoints = [each["checkpoint"] for each in reports if each["checkpoint"]]
+    checkpoints = [record["checkpoint"] for record in reports if record["checkpoint"]]
     return ray.train.Result(
         metrics=reports[-1]["metrics"] if reports else None,
         checkpoint=ray.train.Checkpoint(checkpoints[-1]) if checkpoints else None,
         error=None,
         path=folder,
-        metrics_dataframe=pandas.DataFrame([each["metrics"] for each in reports]),
+        metrics_dataframe=pandas.DataFrame([record["metrics"] for record in reports]),
     )
 
 
@@ -252,7 +252,7 @@ class _Machine:
             tail=self._tail,
             folder=str(folder.resolve()),
             has_model=(folder / "checkpoints/final.safetensors").exists(),
-            reports=[json.loads(each) for each in lines],
+            reports=[json.loads(line) for line in lines],
         )
 
     def _start(self, words: list[str], token: str) -> None:

@@ -404,15 +404,15 @@ def prepare(
         _prepare_loop(objects, accumulation)
     else:
         _script.steps_alone = 0
-        for each in objects:
-            if isinstance(optimizer := getattr(each, "optimizer", each), torch.optim.Optimizer):
+        for component in objects:
+            if isinstance(optimizer := getattr(component, "optimizer", component), torch.optim.Optimizer):
                 _count_steps_of(optimizer)
     _script.window = _count_micro_batches(objects, accumulation)
     return objects[0] if len(objects) == 1 else objects
 
 
 def _loaders_in(objects: tuple[Any, ...]) -> list[Any]:
-    return [each for each in objects if isinstance(each, DataLoader) or loader_inside(each) is not None]
+    return [component for component in objects if isinstance(component, DataLoader) or loader_inside(component) is not None]
 
 
 def _count_micro_batches(objects: tuple[Any, ...], accumulation: int) -> BatchWindow | BackwardWindow | None:
@@ -420,7 +420,9 @@ def _count_micro_batches(objects: tuple[Any, ...], accumulation: int) -> BatchWi
         return None
     if loaders := _loaders_in(objects):
         return BatchWindow(loaders[0], accumulation)
-    return BackwardWindow((each for model in objects if isinstance(model, torch.nn.Module) for each in model.parameters()), accumulation)
+    return BackwardWindow(
+        (parameter for model in objects if isinstance(model, torch.nn.Module) for parameter in model.parameters()), accumulation
+    )
 
 
 def _share_loader(loader: Any, accumulation: int) -> LoaderLoop:
@@ -443,7 +445,7 @@ def _prepare_loop(objects: tuple[Any, ...], accumulation: int) -> None:
     session = current()
     session.cleanup.callback(vars(_script).update, loop=None, window=None)
     loaders = _loaders_in(objects)
-    session.add(*(each for each in objects if all(each is not loader for loader in loaders)))
+    session.add(*(component for component in objects if all(component is not loader for loader in loaders)))
     fix = "write model, optimizer, loader = paceline.prepare(model, optimizer, loader)"
     if not session.components.models:
         raise InvalidArgument("paceline.prepare() got no model", fix)
@@ -500,7 +502,7 @@ def Optimizer(optimizer: AnyOptimizer, model: torch.nn.Module | None = None) -> 
     >>> optimizer = Optimizer(torch.optim.SGD(model.parameters(), lr=0.1), model)
     """
     if in_run():
-        own = [each for group in optimizer.param_groups for each in group["params"]]
+        own = [parameter for group in optimizer.param_groups for parameter in group["params"]]
         _prepare_loop((torch.nn.ParameterList(own) if model is None else model, optimizer), 1)
     else:
         _count_steps_of(optimizer)

@@ -321,7 +321,7 @@ def _toml(value: Any) -> str:
     if isinstance(value, float) and not math.isfinite(value):
         raise InvalidArgument(f"train: {value} is among its values", "give finite numbers")
     if isinstance(value, Mapping):
-        return "{" + ", ".join(f"{key} = {_toml(each)}" for key, each in value.items()) + "}"
+        return "{" + ", ".join(f"{key} = {_toml(entry)}" for key, entry in value.items()) + "}"
     if isinstance(value, (list, tuple)):
         return "[" + ", ".join(map(_toml, value)) + "]"
     if not isinstance(value, (str, int, float)):
@@ -358,7 +358,7 @@ def _training(train: Any) -> tuple[str, list[str]] | None:
                 raise InvalidArgument(f"train: {key} sets nothing here", f"use the argument {_ELSEWHERE[key]}")
             if key == "run.dir" or key.startswith("cluster."):
                 raise InvalidArgument(f"train: {key} sets nothing here", "leave it out")
-        return "", [f"{key}={each if isinstance(each, str) else _toml(each)}" for key, each in train.items()]
+        return "", [f"{key}={value if isinstance(value, str) else _toml(value)}" for key, value in train.items()]
     if isinstance(train, (str, os.PathLike)):
         return os.fspath(train), []
     raise TypeError(f"train is {train!r}; it must be a configuration file or a dict of settings")

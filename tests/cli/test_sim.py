@@ -329,7 +329,7 @@ def test_a_stall_counts_until_the_run_is_cut(paceline, tmp_path):
     workers = [{"step": 1, "count": 3}, {"step": 1, "slow": {"factor": 1000, "from": 100}}]
     (tmp_path / "c.json").write_text(json.dumps({"workers": workers}))
     told = paceline("sim", "--cluster", "c.json", "--compare", "bsp,asp", "--seconds", 1000, "--json").json
-    assert [each["batches_per_second"] for each in told["policies"]] == pytest.approx([0.4, 3.1], rel=0.02)
+    assert [policy["batches_per_second"] for policy in told["policies"]] == pytest.approx([0.4, 3.1], rel=0.02)
 
 
 def test_preemptions_go_on_or_the_run_is_refused(paceline, tmp_path):

@@ -54,7 +54,7 @@ class Event:
     def synchronize(self):
         if not threading.current_thread().name.startswith("paceline"):
             places = (f"{frame.f_code.co_filename}:{line}" for frame, line in traceback.walk_stack(sys._getframe()))
-            caller = next((each for each in places if not each.startswith((__file__, torch.__path__[0] + os.sep))), "torch")
+            caller = next((place for place in places if not place.startswith((__file__, torch.__path__[0] + os.sep))), "torch")
             waits["/".join(caller.split(os.sep)[-2:])] += 1
         if (seconds := self._due - time.monotonic()) > 0:
             time.sleep(seconds)

@@ -40,7 +40,7 @@ def test_both_screens_name_what_differs(tmp_path, mode):
         key = next(found[1] for line in run.stderr if (found := re.search(r"paceline join (\S+)", line)))
         refused = start_script("train.py", 999, 5, command="join", options=[key, "-np", 1], cwd=second)
         screen = refused.communicate(timeout=300)[1]
-        assert refused.returncode == 4 and [len(re.findall(each, screen)) for each in reasons] == [1, 1, 1], screen
+        assert refused.returncode == 4 and [len(re.findall(pattern, screen)) for pattern in reasons] == [1, 1, 1], screen
 
         accepted = start_script("train.py", 700, 0.05, command="join", options=[key, "-np", 1, "--accept-difference", "data"], cwd=second)
         wait_for("three epochs on other data", lambda: (second / "epochs").read_text().count("\n") > 2 or accepted.poll() is not None)
@@ -49,5 +49,5 @@ def test_both_screens_name_what_differs(tmp_path, mode):
         run.terminate()
         errors = run.communicate(timeout=300)[1]
     doubt = r"the checksum of layers.py is \w+ on \S+, but \w+ on the first machine"
-    assert [len(re.findall(each, errors)) for each in (*reasons, doubt)] == [1, 1, 1, 1], errors
+    assert [len(re.findall(pattern, errors)) for pattern in (*reasons, doubt)] == [1, 1, 1, 1], errors
     assert len(re.findall(doubt, accepted.communicate(timeout=300)[1])) == 1

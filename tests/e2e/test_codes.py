@@ -47,7 +47,7 @@ def of_each_update(run):
         partitions = list(path.parent.glob(f"{path.stem}-*.gradient"))
         assert len(partitions) == 6
         yield (at - after) / RATE, numpy.mean(
-            [numpy.fromfile(each, "<f4", offset=8).astype(float) for each in partitions], axis=0)
+            [numpy.fromfile(partition, "<f4", offset=8).astype(float) for partition in partitions], axis=0)
 
 
 @pytest.mark.parametrize("code", ["ye_abbe:s=1,d=3", pytest.param("lowrank(grouped:s=1,d=3),rank=auto", marks=pytest.mark.full)])

@@ -48,8 +48,8 @@ def test_both_hosts_end_with_one_good_model(tmp_path, dtype, options, bits, kind
     assert (run.returncode, joiner.returncode) == (0, 0), errors
     assert float((second / "loss").read_text()) == float((first / "loss").read_text()) < 0.15
     summary = json.loads((first / "runs/latest/summary.json").read_text())
-    assert {each["kind"] for each in summary["differences"]} - {"batch_norm", "random_draws"} == kinds
+    assert {difference["kind"] for difference in summary["differences"]} - {"batch_norm", "random_draws"} == kinds
     assert 0 < summary["bytes"]["pulled"] < 2 * 80 * MODEL_BYTES * bits / 32
     if "local_steps" in kinds:
-        logs = "".join(each.read_text() for each in (first / "runs/latest/logs").glob("coordinator*"))
+        logs = "".join(log.read_text() for log in (first / "runs/latest/logs").glob("coordinator*"))
         assert int(re.search(r"worker 1 gets the replica of step \d+ in (\d+) bytes", logs)[1]) < MODEL_BYTES / 4

@@ -42,9 +42,9 @@ for inputs, labels in loader:
     scaler.scale(loss).backward()
     scaler.step(optimizer)
     scaler.update()
-    waits, moved = [each for each in sim_device.waits.elements() if "train.py" not in each], sim_device.moved.total()
+    waits, moved = [caller for caller in sim_device.waits.elements() if "train.py" not in caller], sim_device.moved.total()
     with sim_device.stream(sim_device.Stream()):  # These reads must not spare Paceline a wait.
-        weights = torch.cat([each.detach().cpu().float().flatten() for each in model.parameters()])
+        weights = torch.cat([parameter.detach().cpu().float().flatten() for parameter in model.parameters()])
         line = dict(step=paceline.steps(), sum=zlib.crc32(weights.numpy()), loss=loss.item(), waits=waits, bytes=moved / len(weights))
     with open(f"steps-{{paceline.rank()}}", "a") as file:
         print(json.dumps(line), file=file)
@@ -59,7 +59,7 @@ def train(folder, *options, on_cpu=(), is_mixed=False):
     script = SCRIPT.format(on_cpu=on_cpu, is_mixed=is_mixed)
     _, summary, weights = run(folder, script, "-n", 2, "--step-floor-ms", "500,500", *NO_TAKEOVER, *options)
     lines = (map(json.loads, (folder / f"steps-{rank}").read_text().splitlines()) for rank in range(2))
-    return summary, weights, *({each["step"]: each for each in own} for own in lines)
+    return summary, weights, *({record["step"]: record for record in own} for own in lines)
 
 
 def assert_trained_as_alone(weights):
@@ -81,7 +81,7 @@ def last_loss(*workers):
 
 def assert_few_waits(steps):
     """A periodic check may add one wait each."""
-    waits = sorted((each["waits"] for each in steps), key=len)
+    waits = sorted((step["waits"] for step in steps), key=len)
     assert len(waits[len(waits) // 2]) <= 3 and len(waits[-2]) <= 8, waits
 
 
@@ -105,9 +105,9 @@ def test_a_code_with_blocking_copies_beside_a_cpu(tmp_path, monkeypatch):
 def test_a_device_and_a_cpu_keep_the_same_bits_with_mixed_dtypes_and_a_scaler(tmp_path, compression):
     *_, first, second = train(tmp_path, "--local-steps", 1, "--set", f"sync.compression={compression}", on_cpu=[1], is_mixed=True)
     steps = shared_steps(first, second)
-    assert all(each["sum"] == second[each["step"]]["sum"] for each in steps)
+    assert all(step["sum"] == second[step["step"]]["sum"] for step in steps)
     assert last_loss(first, second) < 0.8
-    assert 4 <= statistics.median(each["bytes"] for each in steps) < 4.2
+    assert 4 <= statistics.median(step["bytes"] for step in steps) < 4.2
     assert_few_waits(steps)
 
 
@@ -139,7 +139,7 @@ for batch in loader:
 @pytest.mark.full
 def test_the_run_admits_draws_on_the_second_device_of_a_model(tmp_path):
     _, summary, _ = run(tmp_path, TWO_DEVICES, "-n", 2, "--local-steps", 1, *NO_TAKEOVER)
-    assert [each["kind"] for each in summary["differences"]] == ["random_draws"]
+    assert [difference["kind"] for difference in summary["differences"]] == ["random_draws"]
 
 
 COPIES = """
@@ -203,12 +203,12 @@ transformers.set_seed(1)
 config = transformers.LlamaConfig(
     vocab_size=16, hidden_size=8, intermediate_size=8, num_hidden_layers=1, num_attention_heads=1, attn_implementation="eager"
 )
-rows = [dict(input_ids=each, labels=each.masked_fill(each < 4, -100)) for each in torch.randint(16, [160, 12])]
+rows = [dict(input_ids=tokens, labels=tokens.masked_fill(tokens < 4, -100)) for tokens in torch.randint(16, [160, 12])]
 args = transformers.TrainingArguments("out", gradient_accumulation_steps=2, learning_rate=2e-3, adam_epsilon=1e-3, report_to="none")
 trainer = transformers.Trainer(transformers.LlamaForCausalLM(config), args, train_dataset=rows)
 loss = trainer.train().training_loss
 assert trainer.model.device.type == "sim"
-torch.save([loss, [each.detach().cpu() for each in trainer.model.parameters()]], "result")
+torch.save([loss, [parameter.detach().cpu() for parameter in trainer.model.parameters()]], "result")
 """
 
 

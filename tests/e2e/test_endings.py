@@ -12,7 +12,7 @@ from conftest import BIN, ENDLESS, HELD, processes_of, wait_for
 
 
 @pytest.mark.parametrize("number, code", [
-    (signal.SIGINT, 130), *(pytest.param(each, 143, marks=pytest.mark.full) for each in (signal.SIGHUP, signal.SIGUSR1))])
+    (signal.SIGINT, 130), *(pytest.param(number, 143, marks=pytest.mark.full) for number in (signal.SIGHUP, signal.SIGUSR1))])
 def test_a_signal_to_all_processes_ends_the_run_with_its_model(train, number, code):
     """Ctrl+C, a service manager's SIGTERM, a closing terminal and a scheduler's warning reach every process of the run."""
     run = train("bsp", **ENDLESS)

@@ -55,7 +55,7 @@ def test_a_hung_worker_is_named_and_restarted_and_each_sample_counts_once(tmp_pa
     run = tmp_path / "runs/latest"
     assert "in collate_that_hangs" in (run / f"logs/worker-{hung_rank}.log").read_text()
     summary = json.loads((run / "summary.json").read_text())
-    assert [(each["rank"], each["cause"]) for each in summary["failures"]] == [(hung_rank, "hang")]
+    assert [(failure["rank"], failure["cause"]) for failure in summary["failures"]] == [(hung_rank, "hang")]
     assert summary["policy"] or summary["exact"]
     assert options != ALONE or "gets the replica of step 6 in" in (run / "logs/coordinator-0.log").read_text()
     counts = safetensors.torch.load_file(run / "checkpoints/final.safetensors")["weight"]

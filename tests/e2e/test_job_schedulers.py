@@ -31,7 +31,7 @@ for epoch in range(10000):
         optimizer.step()
     steps = [worker["steps"] for worker in paceline.status()["workers"]] if paceline.is_main() else []
     if len(steps) == int(sys.argv[1]) and all(steps):
-        print("all have trained;", sum(each["votes"] for each in paceline.status()["hosts"]), "vote", flush=True)
+        print("all have trained;", sum(host["votes"] for host in paceline.status()["hosts"]), "vote", flush=True)
         break
 """
 
@@ -120,7 +120,7 @@ def slurm(tmp_path):
         (folder / name).mkdir(parents=True)
     with contextlib.ExitStack() as held:  # so that the ports differ
         sockets = [held.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(4)]
-        ports = [each.getsockname()[1] for each in sockets]
+        ports = [listener.getsockname()[1] for listener in sockets]
     host = socket.gethostname().split(".")[0]
     nodes = "\n".join(f"NodeName=n{i} NodeHostname={host} NodeAddr=127.0.0.1 Port={ports[i]} CPUs=4 State=UNKNOWN"
                       for i in (1, 2, 3))

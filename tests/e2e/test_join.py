@@ -55,7 +55,7 @@ def test_every_batch_is_trained_once_on_whatever_host(hosts, tmp_path):
     wait_for_batches(run, [1], 250)
     (tmp_path / "enough").touch()
     assert run.exit_codes(0, 1) == [0, 0]
-    assert [each.name for each in tmp_path.glob("result-*")] == ["result-0.pt"]
+    assert [path.name for path in tmp_path.glob("result-*")] == ["result-0.pt"]
     epochs = {}
     for line in run.trained(0) + run.trained(1):
         epoch, *indices = map(int, line.split())
@@ -214,7 +214,7 @@ def test_only_one_side_of_a_cut_trains_when_a_host_changes_sides(hosts, tmp_path
     run.wait_for_steps(0, range(5))
 
     def voters():
-        return [each["id"] for each in run.machines(0) if each["votes"]]
+        return [machine["id"] for machine in run.machines(0) if machine["votes"]]
 
     hosts.cut([0, 1, 2], [3, 4])
     run.wait_for("three voters", lambda: voters() == [0, 1, 2])
@@ -258,10 +258,10 @@ def test_hosts_that_nobody_can_reach_only_compute(hosts, tmp_path):
     run.admit(2, "--no-listen")
     run.admit(3, "--listen", 7100)
     run.wait_for_steps(0, range(4))
-    run.wait_for("the backup to move", lambda: any(each["backups"] for each in run.machines(0)[1:]))
+    run.wait_for("the backup to move", lambda: any(machine["backups"] for machine in run.machines(0)[1:]))
     machines = run.machines(0)
-    assert [each["address"] for each in machines[1:]] == [None, None, "10.77.0.4:7100"]
-    assert [bool(each["shards"] + each["backups"]) for each in machines] == [True, False, False, True]
+    assert [machine["address"] for machine in machines[1:]] == [None, None, "10.77.0.4:7100"]
+    assert [bool(machine["shards"] + machine["backups"]) for machine in machines] == [True, False, False, True]
     assert "0.0.0.0" not in hosts.run(2, "ss", "-Hltn", "not", "src", "127.0.0.1").stdout
     hosts.power_off(0)
     run.wait_for("host 3 to lead", lambda: run.leader(1) == 3)
@@ -278,8 +278,8 @@ def test_hosts_behind_mapped_ports_advertise_them(hosts, tmp_path):
     assert run.key.startswith("10.77.0.1:40022/")
     run.admit(1, "--listen", 7077, "--advertise", "10.77.0.2:40022")
     run.wait_for_steps(1, [0, 1])
-    assert [each["address"] for each in run.machines(1)] == ["10.77.0.1:40022", "10.77.0.2:40022"]
-    run.wait_for("a shard on host 1", lambda: any(each["shards"] + each["backups"] for each in run.machines(0)[1:]))
+    assert [machine["address"] for machine in run.machines(1)] == ["10.77.0.1:40022", "10.77.0.2:40022"]
+    run.wait_for("a shard on host 1", lambda: any(machine["shards"] + machine["backups"] for machine in run.machines(0)[1:]))
     run.wait_for_steps(0, [0, 1])
 
 

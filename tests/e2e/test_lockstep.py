@@ -26,7 +26,7 @@ for epoch in paceline.epochs(epochs):
         optimizer.step()
         if faults and paceline.steps() >= min(faults):
             processes = json.loads(pathlib.Path("runs/latest/processes.json").read_text())["processes"]
-            pids = {each["role"]: each["pid"] for each in processes}
+            pids = {process["role"]: process["pid"] for process in processes}
             assert set(pids) == {"coordinator", "worker"}
             if faults.pop(min(faults)) == "coordinator":
                 os.kill(pids["coordinator"], signal.SIGKILL)
@@ -82,8 +82,8 @@ def test_a_run_that_diverges_stops_and_keeps_a_finite_model(tmp_path, workers, e
     assert not json.loads((tmp_path / "runs/latest/summary.json").read_text())["exact"]
     assert ("--split-batches off" in done.stderr) == (workers > 1)
     saved = {path.stem: safetensors.torch.load_file(path) for path in (tmp_path / "runs/latest/checkpoints").glob("*.safetensors")}
-    models = [each for each in saved.values() if "weight" in each]
-    assert "final" not in saved and all(each["weight"].isfinite().all() for each in models)
+    models = [state for state in saved.values() if "weight" in state]
+    assert "final" not in saved and all(model["weight"].isfinite().all() for model in models)
     assert models or workers == 1  # One worker may make all its steps in one round.
 
 

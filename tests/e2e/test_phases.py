@@ -38,7 +38,7 @@ OPTIONS = "-n", 2, "--local-steps", 1
 
 def is_as_alone(folder, weights):
     alone = runpy.run_path(str(folder / "train.py"))["model"].state_dict()
-    return all((weights[name] - each).norm() < 1e-5 * each.norm() for name, each in alone.items())
+    return all((weights[name] - expected).norm() < 1e-5 * expected.norm() for name, expected in alone.items())
 
 
 def test_both_workers_train_all_phases_and_a_later_training_cannot_be_resumed(tmp_path):

@@ -46,11 +46,11 @@ if paceline.is_main():
 def test_four_workers_reach_the_weights_of_one_process_although_one_is_killed(tmp_path, code):
     printed, summary, weights = run(tmp_path, SCRIPT, "-n", 4, "--code", code, "--set", "cluster.restarts=0", *NO_TAKEOVER)
     alone = runpy.run_path(str(tmp_path / "train.py"))["model"].state_dict()
-    shared, own = (torch.cat([each[name].flatten() for name in alone]) for each in (weights, alone))
+    shared, own = (torch.cat([state[name].flatten() for name in alone]) for state in (weights, alone))
     error = ((shared - own).norm() / own.norm()).item()
     print(f"{code}: error {error:.1e}, bytes {summary['bytes']}")  # pytest -s shows it
     assert error < 1e-3 and printed == ["56", "56"] and summary["exact"] and summary["mode"] == "coded"
-    assert [each["rank"] for each in summary["failures"]] == [2]
+    assert [failure["rank"] for failure in summary["failures"]] == [2]
 
 
 ON_SERVERS = """

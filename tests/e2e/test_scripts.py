@@ -156,7 +156,7 @@ for number, rows in enumerate(loader):
         optimizer.step()
     if paceline.is_main() and number == 20:
         processes = json.loads(pathlib.Path("runs/latest/processes.json").read_text())["processes"]
-        os.kill(next(each["pid"] for each in processes if each["role"] == "coordinator"), signal.SIGKILL)
+        os.kill(next(entry["pid"] for entry in processes if entry["role"] == "coordinator"), signal.SIGKILL)
     time.sleep(0.03)  # as if it had more to do: the coordinator dies before the next batch is read
 '''
 
@@ -200,7 +200,8 @@ def test_one_worker_under_a_policy_trains_the_model_that_the_script_trains_alone
 @pytest.mark.full
 def test_a_lost_server_costs_what_was_trained_since_the_cached_model(tmp_path):
     """The first worker has the newest model. The next checkpoint would come after a minute."""
-    server = "next(each['pid'] for each in json.load(open(folder / 'runs/latest/processes.json'))['processes'] if each['role'] == 'server')"
+    server = ("next(entry['pid'] for entry in json.load(open(folder / 'runs/latest/processes.json'))['processes'] "
+              "if entry['role'] == 'server')")
     done, _ = run(tmp_path, workers=2, victim=0, floor=20, script="import json" + SCRIPT.replace("os.getpid()", server),
                   options=[*POLICY, "--set", "cluster.restarts=3"])
     assert "the run goes on from the newest model" in done.stderr
@@ -525,7 +526,7 @@ for number, rows in enumerate(loader):
     optimizer.step()
     while victims and number % 10 == 9:  # A server dies only once its backup is whole.
         processes = json.loads(pathlib.Path("runs/latest/processes.json").read_text())["processes"]
-        victim = next(each for each in processes if (each["role"], each["rank"]) == victims[0])
+        victim = next(entry for entry in processes if (entry["role"], entry["rank"]) == victims[0])
         if victim.get("is_replicated", True):
             os.kill(victim["pid"], signal.SIGKILL)
             del victims[0]

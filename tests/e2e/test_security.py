@@ -99,8 +99,8 @@ def test_a_machine_takes_no_program_and_no_path_from_the_run(hosts, tmp_path):
     assert "--set model.program=PATH" in run.errors(1)
     assert_clean(run.errors(1))
     run.join(1, "--set", f"model.program={BIN / 'paceline-worker'}")
-    run.wait_for("its steps", lambda: sum(each["steps"] > 0 for each in run.status(0).get("workers", [])) == 2)
-    assert [each.parent.name for each in tmp_path.glob("*/ran")] == ["0"]
+    run.wait_for("its steps", lambda: sum(worker["steps"] > 0 for worker in run.status(0).get("workers", [])) == 2)
+    assert [path.parent.name for path in tmp_path.glob("*/ran")] == ["0"]
     assert str(tmp_path) not in (run.run_folder(1) / "config.toml").read_text()
 
 
@@ -112,7 +112,7 @@ def test_with_trust_in_the_owner_alone_no_other_machine_leads(hosts, tmp_path):
     for i in (1, 2):
         run.join(i)
     run.wait_for_steps(0, [0, 1, 2], 5)
-    assert not any(each["votes"] or each["shards"] or each["backups"] for each in run.machines(0)[1:])
+    assert not any(machine["votes"] or machine["shards"] or machine["backups"] for machine in run.machines(0)[1:])
     hosts.power_off(0)
     assert run.exit_codes(1, 2) == [4, 4]
     assert not list(tmp_path.glob("[12]/runs/latest/logs/coordinator*"))

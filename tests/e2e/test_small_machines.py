@@ -54,7 +54,7 @@ def test_a_lone_worker_that_runs_out_of_memory_goes_on_in_several_passes(tmp_pat
     done = run_script("train.py", 16, 8, options=["-np", 1, *BACK_ENDS[back_end]], cwd=tmp_path)
     assert done.returncode == 0, done.stderr
     assert "has run out of memory. It starts again, and takes at most 8 samples at once" in done.stderr
-    assert {each["kind"] for each in check_run(tmp_path)["alerts"]} == {"memory"}
+    assert {alert["kind"] for alert in check_run(tmp_path)["alerts"]} == {"memory"}
 
 
 @pytest.mark.full
@@ -68,12 +68,12 @@ def test_a_machine_with_a_smaller_batch_trains_the_steps_of_the_first(tmp_path, 
         token = tmp_path / "runs/latest/join-token"
         key = wait_for("the token", lambda: token.exists() and token.read_text().split()[0])
         processes.append(start_script(tmp_path / "train.py", 4, 4, options=[key, "-np", 1], cwd=tmp_path / "second", command="join"))
-        errors = [each.communicate(timeout=DEADLINE)[1] for each in processes]
+        errors = [process.communicate(timeout=DEADLINE)[1] for process in processes]
     finally:
-        for each in processes:
-            each.kill()
-    assert [each.returncode for each in processes] == [0, 0], errors
-    assert "takes at most 4 samples at once" in "".join(each.read_text() for each in tmp_path.glob("second/runs/*/logs/*"))
+        for process in processes:
+            process.kill()
+    assert [process.returncode for process in processes] == [0, 0], errors
+    assert "takes at most 4 samples at once" in "".join(log.read_text() for log in tmp_path.glob("second/runs/*/logs/*"))
     assert check_run(tmp_path)["failures"] == []
 
 

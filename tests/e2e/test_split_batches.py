@@ -49,7 +49,7 @@ def run(folder, script, *options, engine=("--split-batches", "on")):
 def test_three_unequal_workers_reach_the_weights_of_one_process(tmp_path):
     printed, summary, weights = run(tmp_path, SCRIPT, "-n", 3, "--local-steps", 1, "--step-floor-ms", "30,40,90")
     alone = runpy.run_path(str(tmp_path / "train.py"))["model"].state_dict()
-    shared, own = (torch.cat([each[name].flatten() for name in alone]) for each in (weights, alone))
+    shared, own = (torch.cat([state[name].flatten() for name in alone]) for state in (weights, alone))
     assert (shared - own).norm() < 1e-4 * own.norm()
     assert printed[:2] == ["150", "150"]
     assert summary["batches"] == 150 and all(summary["steps"]), "each worker has trained"
@@ -143,7 +143,7 @@ for rows in loader:
 def test_whole_batches_stay_in_lockstep_and_stay_whole_after_a_death(tmp_path):
     _, summary, weights = run(tmp_path, WHOLE, "-n", 3, "--step-floor-ms", 60, "--set", "cluster.restarts=0")
     assert summary["policy"] is None and all(summary["steps"][:2]) and weights["weight"].all()
-    assert [each["rank"] for each in summary["failures"]] == [2]
+    assert [failure["rank"] for failure in summary["failures"]] == [2]
 
 
 COUNTING = '''
@@ -178,7 +178,7 @@ def test_no_sample_is_lost_when_a_worker_dies_and_joins_again(tmp_path):
     printed, summary, weights = run(tmp_path, COUNTING, "-n", 2, "--local-steps", 1, "--step-floor-ms", 60)
     epochs, steps = map(int, printed)
     assert weights["weight"].unique().tolist() == [epochs] and steps == 9 * epochs
-    assert [each["rank"] for each in summary["failures"]] == [1] and summary["exact"]
+    assert [failure["rank"] for failure in summary["failures"]] == [1] and summary["exact"]
 
 
 @pytest.mark.full

@@ -49,4 +49,4 @@ def test_a_frozen_and_a_killed_worker_leave_the_weights_of_one_process(tmp_path)
     printed, summary, weights = run(tmp_path, SCRIPT, "-n", 3, "--local-steps", 1, "--step-floor-ms", 60, "--set", "cluster.restarts=0")
     alone = runpy.run_path(str(tmp_path / "train.py"), {"EPOCHS": int(printed[0])})["model"].weight
     assert (weights["weight"] - alone).norm() < 1e-5 * alone.norm() and summary["exact"]
-    assert ([each["rank"] for each in summary["failures"]], summary["alerts"]) == ([2], [])
+    assert ([failure["rank"] for failure in summary["failures"]], summary["alerts"]) == ([2], [])

@@ -32,7 +32,7 @@ for epoch in paceline.epochs(3):
         optimizer.zero_grad()
         if session.turn.parts and not session.step.is_aborted:
             with open("seen", "a") as file:
-                file.write("".join(f"{each}\\n" for each in batch.tolist()))
+                file.write("".join(f"{sample}\\n" for sample in batch.tolist()))
     paceline.save(epoch, "epoch.pt")
     if not session.cursor.is_behind and torch.load("epoch.pt") < epoch:
         print("an old file")

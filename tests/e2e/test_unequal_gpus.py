@@ -71,7 +71,7 @@ def train(folder, *arguments):
     summary = json.loads((folder / "runs/latest/summary.json").read_text())
     assert not summary["alerts"] and not summary["failures"]
     assert "a copy of theirs" not in next(folder.glob("runs/latest/logs/coordinator*")).read_text()
-    return int(done.stdout), [each["kind"] for each in summary["differences"]]
+    return int(done.stdout), [difference["kind"] for difference in summary["differences"]]
 
 
 @pytest.mark.full

@@ -127,7 +127,7 @@ def test_the_page_lasts_from_the_start_to_the_end(start):
     history = folder / "history.json"
     wait_for("a saved loss", lambda: history.exists() and "loss" in json.loads(history.read_text())["curves"])
     processes = json.loads((folder / "processes.json").read_text())["processes"]
-    os.kill(next(each["pid"] for each in processes if each["role"] == "coordinator"), signal.SIGKILL)
+    os.kill(next(process["pid"] for process in processes if process["role"] == "coordinator"), signal.SIGKILL)
     later = run.losses()[-1] + 20
     for page in [run, watch]:
         wait_for("steps under the next coordinator", lambda page=page: page.losses()[-1] > later)
@@ -165,13 +165,13 @@ def test_a_follower_shows_the_run_and_keeps_its_page_as_the_leader(start):
     for host, status in [("10.1.2.3:9090", 200), ("trainer.svc", 200), ("evil.example", 403)]:
         assert run.ask("/metrics", Host=host, Authorization=f"Bearer {token}").status == status
     wait_for("a loss", run.losses)
-    for each in json.loads((run.folder / "runs/latest/processes.json").read_text())["processes"]:
-        assert token.encode() not in pathlib.Path(f"/proc/{each['pid']}/environ").read_bytes()
+    for process in json.loads((run.folder / "runs/latest/processes.json").read_text())["processes"]:
+        assert token.encode() not in pathlib.Path(f"/proc/{process['pid']}/environ").read_bytes()
     key = run.said(r"paceline join (\S+)")
     follower = start("join", key, *SLOWLY, "train.py", machine="second")
     assert wait_for("a loss on the follower", follower.losses)[0] <= run.losses()[0]
     assert follower.data()["actions"] == []
-    wait_for("the follower's steps", lambda: any(each["steps"] > 20 for each in follower.data()["runs"][0]["status"]["workers"][1:]))
+    wait_for("the follower's steps", lambda: any(worker["steps"] > 20 for worker in follower.data()["runs"][0]["status"]["workers"][1:]))
 
     watch = start("watch", key, machine="third")
     wait_for("both machines in `watch`", lambda: len((watch.data()["runs"][0]["status"] or {}).get("hosts", [])) == 2)

@@ -91,7 +91,7 @@ def train(tmp_path, text, steps, *options):
 
 def test_two_unequal_workers_end_with_the_weights_of_one_accelerator(tmp_path):
     alone = train(tmp_path, SCRIPT, steps=40)
-    torch.testing.assert_close([torch.load(each) for each in tmp_path.glob("loaded-*.pt")], [(40, alone)] * 2)
+    torch.testing.assert_close([torch.load(path) for path in tmp_path.glob("loaded-*.pt")], [(40, alone)] * 2)
 
 
 def test_a_loop_resumes_inside_an_epoch_changes_its_loader_and_saves_its_state(tmp_path):

@@ -81,7 +81,7 @@ class Gan(Module):
         self.lr_schedulers().step()
 
     def configure_optimizers(self):
-        optimizers = [torch.optim.SGD(each.parameters(), lr=0.1, momentum=0.5) for each in (self.first, self.second)]
+        optimizers = [torch.optim.SGD(layer.parameters(), lr=0.1, momentum=0.5) for layer in (self.first, self.second)]
         return optimizers, [lr_scheduler.ExponentialLR(optimizers[0], 0.5)]
 
 
@@ -139,7 +139,7 @@ def fit_in(monkeypatch, tmp_path):
 
 
 def distance(first, second):
-    first, second = (torch.cat([tensor.flatten() for tensor in each.values()]) for each in (first, second))
+    first, second = (torch.cat([tensor.flatten() for tensor in state.values()]) for state in (first, second))
     return float((first - second).norm() / second.norm())
 
 
@@ -164,8 +164,8 @@ def test_the_check_lets_lightning_slice(fit_in, kind, options, shares):
 
     alone = fit(kind(), **options)
     run = FakeRun(lambda step: [sum(shares)] if step < 3 else shares, checks=True)
-    for each in run.train(lambda session: fit_in(session, kind(), **options), 2):
-        assert distance(each.state_dict(), alone.state_dict()) < 1e-5
+    for module in run.train(lambda session: fit_in(session, kind(), **options), 2):
+        assert distance(module.state_dict(), alone.state_dict()) < 1e-5
     assert run.rule.verdict.name == "MEAN" and not run.findings
 
 
@@ -204,10 +204,10 @@ def test_lightning_with_a_smaller_batch_makes_the_steps_of_the_first(fit_in, mon
     alone = fit(*arguments(0), accumulate_grad_batches=accumulation)
     run = FakeRun(lambda _: [accumulation, 3 * accumulation])
     run.publish_batching(monkeypatch)
-    options = [dict(accumulate_grad_batches=each) for each in (accumulation, 4)]
-    for each in run.train(lambda session: fit_in(session, *arguments(session.settings.rank), **options[session.settings.rank]), 2):
-        assert distance(each.state_dict(), alone.state_dict()) < 1e-5
-        assert (each.steps, each.validations) == (alone.steps, alone.validations)
+    options = [dict(accumulate_grad_batches=batches) for batches in (accumulation, 4)]
+    for module in run.train(lambda session: fit_in(session, *arguments(session.settings.rank), **options[session.settings.rank]), 2):
+        assert distance(module.state_dict(), alone.state_dict()) < 1e-5
+        assert (module.steps, module.validations) == (alone.steps, alone.validations)
 
 
 @pytest.mark.parametrize(
@@ -225,9 +225,9 @@ def test_lightning_gives_the_weights_and_the_counters_of_one_machine(fit_in, kin
     alone = fit(kind(), **options)
     run = FakeRun(lambda step: shares[0 if step < 2 else 1 if step < 6 else 2], aborts={1: 0, 3: 0, 10: 0}, replays={2: 0, 7: 1})
     main, other, joiner = run.train(lambda session: fit_in(session, kind(), **options), 3)
-    for each in (main, other, joiner):
-        assert distance(each.state_dict(), alone.state_dict()) < 1e-5
-        assert (each.trainer.global_step, each.trainer.current_epoch) == (alone.trainer.global_step, alone.trainer.current_epoch)
+    for module in (main, other, joiner):
+        assert distance(module.state_dict(), alone.state_dict()) < 1e-5
+        assert (module.trainer.global_step, module.trainer.current_epoch) == (alone.trainer.global_step, alone.trainer.current_epoch)
     assert main.steps == other.steps == alone.steps and sorted(joiner.steps) == sorted(alone.steps)[6:]
     assert [epoch for epoch, _ in main.validations] == [epoch for epoch, _ in alone.validations]
 
@@ -287,7 +287,7 @@ def test_lightning_shares_a_stream_and_resumes_in_it(fit_in, tmp_path):
     workers = FakeRun(lambda step: [7, 5] if step < 6 else [1, 9, 2], aborts={0: 0, 5: 0}, replays={2: 0}).train(script, 3)
     assert workers[0].validations == alone.validations
     workers += FakeRun(lambda _: [12]).train(lambda session: script(session, tmp_path / "step=6.ckpt"), 1)
-    assert max(distance(each.state_dict(), alone.state_dict()) for each in workers) < 1e-5
+    assert max(distance(module.state_dict(), alone.state_dict()) for module in workers) < 1e-5
 
 
 @pytest.mark.parametrize("is_coded", [False, True])

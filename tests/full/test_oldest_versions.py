@@ -17,7 +17,7 @@ SCRIPT = """
 import sys, torch, transformers
 
 def collate(rows):
-    labels = torch.nn.utils.rnn.pad_sequence([each["input_ids"] for each in rows], batch_first=True, padding_value=-100)
+    labels = torch.nn.utils.rnn.pad_sequence([row["input_ids"] for row in rows], batch_first=True, padding_value=-100)
     return {"input_ids": labels.clamp(min=0), "attention_mask": labels >= 0, "labels": labels}
 
 transformers.set_seed(1)
@@ -57,5 +57,5 @@ def test_an_unchanged_trainer_gives_the_weights_of_one_machine(programs, tmp_pat
     summary = json.loads((tmp_path / "runs/latest/summary.json").read_text())
     assert summary["exact"] and all(summary["steps"]), done.stderr
     assert json.loads((tmp_path / "shared/config.json").read_text())["transformers_version"].startswith(SUPPORTED["transformers"][0])
-    shared, alone = (safetensors.torch.load_file(tmp_path / each / "model.safetensors") for each in ("shared", "alone"))
+    shared, alone = (safetensors.torch.load_file(tmp_path / folder / "model.safetensors") for folder in ("shared", "alone"))
     torch.testing.assert_close(shared, alone)

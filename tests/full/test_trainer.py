@@ -17,7 +17,7 @@ pytestmark = pytest.mark.full
 
 
 def collate(rows):
-    labels = torch.nn.utils.rnn.pad_sequence([each["input_ids"] for each in rows], batch_first=True, padding_value=-100)
+    labels = torch.nn.utils.rnn.pad_sequence([row["input_ids"] for row in rows], batch_first=True, padding_value=-100)
     return {"input_ids": labels.clamp(min=0), "attention_mask": labels >= 0, "labels": labels}
 
 
@@ -37,7 +37,7 @@ def make_trainer(folder, samples=41, data=None, callbacks=None, **options):
 
 
 def weights(tensors):
-    return torch.cat([each.detach().flatten() for name, each in sorted(tensors.items()) if "lora" in name])
+    return torch.cat([tensor.detach().flatten() for name, tensor in sorted(tensors.items()) if "lora" in name])
 
 
 def distance(first, second):
@@ -45,7 +45,7 @@ def distance(first, second):
 
 
 def column(history, name):
-    return [each[name] for each in history if name in each]
+    return [entry[name] for entry in history if name in entry]
 
 
 def fake_run(shares, **faults):
@@ -102,16 +102,16 @@ def test_a_trainer_gives_the_weights_and_the_log_of_one_machine(tmp_path, takes_
         column(alone.state.log_history, "loss"), rel=1e-4
     )
     assert rates[1::2] == pytest.approx(column(alone.state.log_history, "learning_rate"))
-    evaluated = {each["step"]: each["eval_loss"] for each in alone.state.log_history if "eval_loss" in each}
+    evaluated = {entry["step"]: entry["eval_loss"] for entry in alone.state.log_history if "eval_loss" in entry}
     assert heard.means("eval_loss") == pytest.approx(evaluated, rel=1e-4) and set(heard.values) == {"loss", "learning_rate", "eval_loss"}
-    for each in (main, *others):
-        assert distance(each.model.state_dict(), alone.model.state_dict()) < 1e-5
-        assert (each.state.global_step, each.state.epoch) == (12, 3)
+    for trainer in (main, *others):
+        assert distance(trainer.model.state_dict(), alone.model.state_dict()) < 1e-5
+        assert (trainer.state.global_step, trainer.state.epoch) == (12, 3)
     for name in ("step", "epoch", "loss", "grad_norm", "learning_rate", "eval_loss", "train_loss"):
         assert column(main.state.log_history, name) == pytest.approx(column(alone.state.log_history, name), rel=1e-4), name
-    assert {each.name for each in tmp_path.glob("worker*/*")} == {"checkpoint-5", "checkpoint-10", "checkpoint-12"}
+    assert {path.name for path in tmp_path.glob("worker*/*")} == {"checkpoint-5", "checkpoint-10", "checkpoint-12"}
     for name in ("checkpoint-5", "checkpoint-10"):
-        saved = (safetensors.torch.load_file(tmp_path / each / name / "adapter_model.safetensors") for each in ("worker0", "alone"))
+        saved = (safetensors.torch.load_file(tmp_path / folder / name / "adapter_model.safetensors") for folder in ("worker0", "alone"))
         assert distance(*saved) < 1e-5
     assert not list(tmp_path.glob("worker[12]/*")) and not column(others[0].state.log_history, "eval_loss")
 
@@ -161,8 +161,8 @@ def test_the_check_finds_how_the_parts_of_a_trainers_loss_add_up(tmp_path, loss,
 
     (alone := make()).train()
     run = fake_run(lambda step: [12] if step < 3 else [7, 5], checks=True)
-    for each in run.train(lambda session: train(make(), session), 2):
-        assert distance(each.model.state_dict(), alone.model.state_dict()) < 1e-5
+    for trainer in run.train(lambda session: train(make(), session), 2):
+        assert distance(trainer.model.state_dict(), alone.model.state_dict()) < 1e-5
     assert run.rule.verdict.name == verdict and not run.findings
 
 
@@ -233,9 +233,9 @@ def test_a_trainer_with_a_smaller_batch_makes_the_steps_of_the_first(tmp_path, m
     alone.train()
     run = fake_run(lambda _: [5, 7])
     run.publish_batching(monkeypatch)
-    for each in run.train(lambda session: train(make(session.settings.rank), session), 2):
-        assert distance(each.model.state_dict(), alone.model.state_dict()) < 1e-5
-        assert each.state.global_step == alone.state.global_step
+    for trainer in run.train(lambda session: train(make(session.settings.rank), session), 2):
+        assert distance(trainer.model.state_dict(), alone.model.state_dict()) < 1e-5
+        assert trainer.state.global_step == alone.state.global_step
 
 
 @pytest.mark.parametrize("data, kinds", [(None, set()), (Stream, {"stream_end"})])
@@ -256,7 +256,7 @@ def test_a_trainer_shares_a_stream_and_resumes_in_it(tmp_path):
     workers = run.train(lambda session: train(make(f"worker{session.settings.rank}"), session), 3)
     checkpoint = str(tmp_path / "worker0/checkpoint-5")
     workers += fake_run(lambda _: [5, 7]).train(lambda session: train(make("resumed"), session, resume_from_checkpoint=checkpoint), 2)
-    assert max(distance(each.model.state_dict(), alone.model.state_dict()) for each in workers) < 1e-5
+    assert max(distance(trainer.model.state_dict(), alone.model.state_dict()) for trainer in workers) < 1e-5
 
 
 @pytest.mark.parametrize("data", [None, Stream])
@@ -268,9 +268,9 @@ def test_a_trainer_that_skips_steps_evaluates_and_saves_at_the_steps_of_the_run(
     trainer = train(make_trainer(tmp_path, data=data, max_steps=12, metric_for_best_model="loss"), session)
     assert ("DIFFERENCE", "late_validation") in findings
     assert trainer.state.global_step == trainer.lr_scheduler.last_epoch == 12
-    assert [each["step"] for each in trainer.state.log_history if "eval_loss" in each] == [7, 12]
-    assert {each.name for each in tmp_path.iterdir()} == {"checkpoint-7", "checkpoint-12"}
-    assert all(each > 2 for each in column(trainer.state.log_history, "loss")), "the skipped steps do not count as a loss of 0"
+    assert [entry["step"] for entry in trainer.state.log_history if "eval_loss" in entry] == [7, 12]
+    assert {path.name for path in tmp_path.iterdir()} == {"checkpoint-7", "checkpoint-12"}
+    assert all(loss > 2 for loss in column(trainer.state.log_history, "loss")), "the skipped steps do not count as a loss of 0"
 
 
 @pytest.mark.parametrize("decided, promoted_at, evaluated", [(8, 10, [10, 12]), (10, 10, [12]), (10, 3, [12])])
@@ -319,12 +319,12 @@ def test_a_frozen_host_a_killed_host_and_a_lost_leader_leave_the_weights_of_one_
     hosts.send_signal(1, signal.SIGSTOP)
     run.wait_for("the loss of host 1", lambda: run.machines(0)[1]["presence"] == "lost")
     run.wait_for_steps(0, [0, 2, 3], 5)
-    assert not [each for each in run.status(0)["alerts"] if each["rank"] == 1]
+    assert not [alert for alert in run.status(0)["alerts"] if alert["rank"] == 1]
     hosts.send_signal(1, signal.SIGCONT)
     run.wait_for_steps(0, range(4), 5)
 
     hosts.kill(2)
-    run.wait_for("three voters", lambda: [each["id"] for each in run.machines(0) if each["votes"]] == [0, 1, 3])
+    run.wait_for("three voters", lambda: [machine["id"] for machine in run.machines(0) if machine["votes"]] == [0, 1, 3])
     run.wait_for_steps(0, [0, 1, 3], 5)
     hosts.power_off(0)
     leader = run.wait_for("another leader", lambda: run.leader(1))

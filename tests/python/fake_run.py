@@ -45,10 +45,10 @@ class FakeRun:
 
         threads = [threading.Thread(target=work, args=[rank]) for rank in range(workers)]
         gc.freeze()  # Each session searches the heap, and need not look at older objects.
-        for each in threads:
-            each.start()
-        for each in threads:
-            each.join()
+        for thread in threads:
+            thread.start()
+        for thread in threads:
+            thread.join()
         gc.unfreeze()
         if self.errors:
             raise self.errors[0]
@@ -211,7 +211,7 @@ class SparseBackend:
         return False
 
     def end_step(self, sample):
-        self.steps = [each for each in self.steps if each != self.step or self.is_extra]
+        self.steps = [step for step in self.steps if step != self.step or self.is_extra]
 
     def flush(self):
         return Pause(Reason.COMPLETE, self.step)
@@ -260,7 +260,7 @@ class Partitions:
         return self.assignment(self.step) if self.step < until else self.flush()
 
     def assignment(self, step):
-        return Assignment(step, "coded", [Part(step, *each) for each in self.bounds], exchange=self)
+        return Assignment(step, "coded", [Part(step, *span) for span in self.bounds], exchange=self)
 
     def upcoming(self, after):
         return map(self.assignment, itertools.count(after.step + 1))
@@ -281,7 +281,7 @@ class Partitions:
             return self.number
         if self.step in self.aborts:
             return None
-        sent = [each for each in self.sent.get(self.step, []) if each[0]]
+        sent = [contribution for contribution in self.sent.get(self.step, []) if contribution[0]]
         total = sum(weight for weight, _ in sent)
         self.vector[:] = sum(weight / total * vector for weight, vector in sent)
         return total
@@ -327,4 +327,4 @@ class Heard:
 
     def means(self, name):
         steps = sorted(self.values[name].items())
-        return {step: sum(value * weight for value, weight in each) / sum(weight for _, weight in each) for step, each in steps}
+        return {step: sum(value * weight for value, weight in pairs) / sum(weight for _, weight in pairs) for step, pairs in steps}

@@ -63,7 +63,7 @@ class Stateful:
         torch.manual_seed(0)
         model = nn.ModuleList([nn.Linear(3, 2), nn.Linear(2, 1), nn.InstanceNorm1d(1, track_running_stats=True)])
         loader = DataLoader(Drawn() if self.place else torch.randn(32, 3), 8)
-        optimizers = [torch.optim.Adam(each.parameters(), 0.1) for each in model[:2]]
+        optimizers = [torch.optim.Adam(layer.parameters(), 0.1) for layer in model[:2]]
         scheduler, scaler = torch.optim.lr_scheduler.StepLR(optimizers[0], 1, 0.8), torch.amp.GradScaler("cpu", growth_interval=2)
         if session:
             session.add(model, *optimizers, scheduler, scaler)
@@ -75,15 +75,15 @@ class Stateful:
                 loss = model[1](model[0](model[2](batch[:, None]))).square().mean()
                 scaler.scale(loss * (torch.inf if overflows else 1)).backward()
                 self.place == 1 and scheduler.step()
-                for each in optimizers:
-                    scaler.step(each)
-                    each.zero_grad()
+                for optimizer in optimizers:
+                    scaler.step(optimizer)
+                    optimizer.zero_grad()
                 scaler.update()
                 self.place == 2 and scheduler.step()
                 if number == self.stops_at:
                     break
                 list(DataLoader([0]) if not self.place else [])  # This draws a seed.
-        return model.state_dict(), [each.state_dict()["state"] for each in optimizers], scheduler.last_epoch, scaler.state_dict()
+        return model.state_dict(), [optimizer.state_dict()["state"] for optimizer in optimizers], scheduler.last_epoch, scaler.state_dict()
 
 
 @pytest.mark.filterwarnings("ignore:.*lr_scheduler.step")
@@ -108,7 +108,7 @@ def test_a_step_that_cannot_be_repeated_is_pinned(name, exchange):
 
 def test_a_loop_that_ends_in_an_aborted_step_is_not_exact():
     run = FakeRun(lambda _: [5, 3], {2: 0})
-    assert [each[2] for each in run.train(Stateful(stops_at=2), 2)] == [5, 5]
+    assert [result[2] for result in run.train(Stateful(stops_at=2), 2)] == [5, 5]
     assert (Effect.DIFFERENCE, "left_loop") in run.findings
 
 

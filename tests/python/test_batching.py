@@ -22,7 +22,7 @@ def train(monkeypatch, first, limit=0, **changes):
     """The second worker has these changes in its script, and 5 of a batch's 8 samples."""
     run, second = FakeRun(lambda step: [3, 5]), dataclasses.replace(first, **changes)
     run.publish_batching(monkeypatch, limit)
-    return run.train(lambda each: (second if each.settings.rank else first)(each), 2)
+    return run.train(lambda session: (second if session.settings.rank else first)(session), 2)
 
 
 CASES = {
@@ -32,9 +32,12 @@ CASES = {
     "less accumulation": (Script(accumulation=3), {"batch_size": 24, "accumulation": 1}),
     "little memory": (Script(accumulation=3), {"limit": 2}),
     "tokens": (Script(has_tokens=True), {"batch_size": 2}),
-    "summed loss": (Script(accumulation=2, reduction="sum", optimizer=lambda each: torch.optim.SGD(each, 0.1)), {"batch_size": 3}),
+    "summed loss": (
+        Script(accumulation=2, reduction="sum", optimizer=lambda parameters: torch.optim.SGD(parameters, 0.1)),
+        {"batch_size": 3},
+    ),
     "hidden loop": (Script(loop=HiddenLoop), {"batch_size": 2}),
-    "unused and sparse": (Experts(optimizer=lambda each: torch.optim.SGD(each, 0.1, momentum=0.9)), {"batch_size": 2}),
+    "unused and sparse": (Experts(optimizer=lambda parameters: torch.optim.SGD(parameters, 0.1, momentum=0.9)), {"batch_size": 2}),
 }
 
 
@@ -107,8 +110,8 @@ def test_the_schedule_follows_that_of_the_first_worker(name):
     rates.follow(json.loads(json.dumps(rates.describe([first], [first_scheduler]))), [own], [own_scheduler])
     for _ in range(19):
         assert own.param_groups[0]["lr"] == first.param_groups[0]["lr"]
-        for each in (first, first_scheduler, own, own_scheduler):
-            each.step()
+        for component in (first, first_scheduler, own, own_scheduler):
+            component.step()
     assert args.steps == 80
 
 

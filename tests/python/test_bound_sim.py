@@ -22,9 +22,9 @@ def timeless(comparison):
 
     def strip(value):
         if isinstance(value, dict):
-            return {key: strip(each) for key, each in value.items()
+            return {key: strip(child) for key, child in value.items()
                     if key not in {"compute_seconds", "events_per_second"}}
-        return [strip(each) for each in value] if isinstance(value, list) else value
+        return [strip(child) for child in value] if isinstance(value, list) else value
 
     return strip(comparison.to_dict())
 

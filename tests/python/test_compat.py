@@ -22,7 +22,7 @@ def test_views_and_results_are_not_found_as_tensors():
 def test_copies_count_as_writes():
     targets = [torch.zeros(2), torch.zeros(3, dtype=torch.bfloat16)]
     _compat.copy_all(targets, [torch.ones(2), torch.ones(3)])
-    assert all(each.all() for each in targets) and _compat.count_writes(targets) == 2
+    assert all(target.all() for target in targets) and _compat.count_writes(targets) == 2
 
 
 @pytest.mark.parametrize("name", ["_foreach_copy_", "_foreach_norm"])
@@ -31,15 +31,15 @@ def test_a_foreach_call_gets_lists_of_one_dtype(monkeypatch, name):
     usual, lists = getattr(torch, name), []
 
     def record(*args, **kwargs):
-        lists.extend(each for each in args if isinstance(each, (list, tuple)))
+        lists.extend(argument for argument in args if isinstance(argument, (list, tuple)))
         return usual(*args, **kwargs)
 
     monkeypatch.setattr(torch, name, record)
     narrow, wide = torch.bfloat16, torch.float32
-    targets = [torch.zeros(1, dtype=each) for each in (narrow, wide, wide, narrow)]
-    _compat.copy_all(targets, [torch.tensor([value], dtype=each) for value, each in zip((2, 4, 5, 6), (wide, wide, narrow, wide))])
-    assert [each.item() for each in targets] == [2, 4, 5, 6] and _compat.total_norm(targets) == 9
-    assert {len({tensor.dtype for tensor in each}) for each in lists} == {1}
+    targets = [torch.zeros(1, dtype=dtype) for dtype in (narrow, wide, wide, narrow)]
+    _compat.copy_all(targets, [torch.tensor([value], dtype=dtype) for value, dtype in zip((2, 4, 5, 6), (wide, wide, narrow, wide))])
+    assert [target.item() for target in targets] == [2, 4, 5, 6] and _compat.total_norm(targets) == 9
+    assert {len({tensor.dtype for tensor in tensors}) for tensors in lists} == {1}
 
 
 def test_a_callback_waits_for_the_outermost_backward_pass():
@@ -71,12 +71,12 @@ def test_schedulers_accept_a_wrapped_step_and_keep_their_state():
     assert calls == ["optimizer", "scheduler"] and chained.state_dict().keys() == keys
     assert type(pickle.loads(pickle.dumps(chained))) is type(copy.copy(chained)) is lr_scheduler.ChainedScheduler
     assert _compat.inner_schedulers(chained)[0] is before
-    assert any(each is before for each in _compat.find_instances(lr_scheduler.LRScheduler, torch.amp.GradScaler))
+    assert any(instance is before for instance in _compat.find_instances(lr_scheduler.LRScheduler, torch.amp.GradScaler))
 
 
 def test_a_loader_takes_another_sampler():
     loader = DataLoader(range(9), 2)
-    assert [each.tolist() for each in _compat.with_sampler(loader, [[7, 3]])] == [[7, 3]] and len(loader) == 5
+    assert [batch.tolist() for batch in _compat.with_sampler(loader, [[7, 3]])] == [[7, 3]] and len(loader) == 5
     _compat.set_sampler(single := DataLoader(range(9), None), [4])
     assert list(single) == [4]
 
@@ -95,9 +95,9 @@ def test_the_sizes_and_constants_of_a_graph():
     x = torch.ones(2, 3, requires_grad=True).exp()
     total = x.sum()
     assert _compat.size_of(x.grad_fn, 0) == 6
-    assert [_compat.takes_mean(each.grad_fn) for each in (x.mean(), nn.MSELoss()(x, x), total)] == [True, True, False]
+    assert [_compat.takes_mean(loss.grad_fn) for loss in (x.mean(), nn.MSELoss()(x, x), total)] == [True, True, False]
     results = total * 2, torch.tensor(3.0) * total, total / 4, total * total, torch.tensor(5.0) / total
-    assert [_compat.constant_of(each.grad_fn) for each in results] == [2, 3, 4, None, None]
+    assert [_compat.constant_of(result.grad_fn) for result in results] == [2, 3, 4, None, None]
 
 
 def test_compiling_can_be_switched_off():

@@ -28,7 +28,7 @@ class Files(data.Dataset):
         return {"image": image, "path": f"{self.folder}/{number}.png", "noise": os.urandom(8)}
 
 
-def machine(dataset=None, steps=0, schedule=lambda each: lr_scheduler.StepLR(each, 2), loader=(), **settings):
+def machine(dataset=None, steps=0, schedule=lambda optimizer: lr_scheduler.StepLR(optimizer, 2), loader=(), **settings):
     model = torch.nn.Linear(2, 2)
     optimizer = torch.optim.Adam([{"params": [model.weight]}, {"params": [model.bias], "lr": settings.pop("bias_lr", 0.2)}], **settings)
     scheduler = schedule(optimizer)
@@ -37,7 +37,7 @@ def machine(dataset=None, steps=0, schedule=lambda each: lr_scheduler.StepLR(eac
         optimizer.step()
         scheduler.step()
     loader = data.DataLoader(Files() if dataset is None else dataset, 4, **dict(loader))
-    return {each["name"]: each for each in facts.collect(Components([model], [optimizer], [scheduler]), loader, 0, {}, [])["facts"]}
+    return {fact["name"]: fact for fact in facts.collect(Components([model], [optimizer], [scheduler]), loader, 0, {}, [])["facts"]}
 
 
 def differences(first, second):
@@ -81,9 +81,9 @@ def test_harmless_differences_are_not_stated(first, second):
     ({}, {"bias_lr": 0.3, "steps": 5}, "the initial_lr in the groups of Adam"),
     ({}, {"betas": (0.9, 0.99)}, "the betas of Adam"),
     ({}, {"schedule": cycle}, "the scheduler"),
-    ({"schedule": cycle}, {"schedule": lambda each: cycle(each, pct_start=0.5)}, "the schedule_phases of OneCycleLR"),
+    ({"schedule": cycle}, {"schedule": lambda optimizer: cycle(optimizer, pct_start=0.5)}, "the schedule_phases of OneCycleLR"),
     ({"schedule": warm_up(10)}, {"schedule": warm_up(20)}, "the factor of LambdaLR at step 5"),
-], ids=lambda each: each if isinstance(each, str) else "")
+], ids=lambda value: value if isinstance(value, str) else "")
 def test_a_difference_that_decides_the_training_is_stated(first, second, name):
     assert name in differences(first, second)
 

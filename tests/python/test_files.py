@@ -56,11 +56,11 @@ def test_the_files_of_the_main_worker_stay_and_own_paths_are_written(tmp_path, m
         workers = [worker(tmp_path, board, lambda: epoch) for board in boards]
         for epoch in range(2):
             names = f"main{epoch}", f"other{epoch}"
-            main, other = (rotate(each, folder, name, temporary.format(name)) for each, name in zip(workers, names))
+            main, other = (rotate(writer, folder, name, temporary.format(name)) for writer, name in zip(workers, names))
             for turn in range(8):
                 next(main if turn in turns else other, None)
             list(itertools.chain(main, other))
-            assert [(folder / each).read_text() for each in ("last", "best", *names)] == [names[0], names[0], *names], turns
+            assert [(folder / file_name).read_text() for file_name in ("last", "best", *names)] == [names[0], names[0], *names], turns
             assert len(list(folder.iterdir())) == 4 + 2 * epoch, turns
 
 

@@ -27,7 +27,7 @@ class Estimate:
 
     def __iter__(self):
         self.epochs += 1
-        return iter([each.tolist() for each in torch.arange(40)[: 24 if self.epochs == 2 else 40].split(6 if self.epochs == 1 else 8)])
+        return iter([batch.tolist() for batch in torch.arange(40)[: 24 if self.epochs == 2 else 40].split(6 if self.epochs == 1 else 8)])
 
 
 class Endless:
@@ -46,13 +46,13 @@ class Ahead:
         self.batches = DataLoader(data, 8, shuffle=True)
 
     def __iter__(self):
-        return (2 * each for each, _ in itertools.pairwise(itertools.chain(self.batches, [None])))
+        return (2 * batch for batch, _ in itertools.pairwise(itertools.chain(self.batches, [None])))
 
 
 class InThread(Ahead):
     def __iter__(self):
         ready = queue.Queue()
-        threading.Thread(target=lambda: [ready.put([each]) for each in self.batches] and ready.put([])).start()
+        threading.Thread(target=lambda: [ready.put([batch]) for batch in self.batches] and ready.put([])).start()
         while found := ready.get():
             yield 2 * found[0]
 

@@ -30,7 +30,7 @@ class Process(threading.local, api._Script):
 @pytest.fixture(autouse=True)
 def each_thread_is_a_process(monkeypatch):
     def find_own(shape, find=_compat.find_tensors):
-        return [each for each in find(shape) if any(each is own for own in api._script.heap())]
+        return [tensor for tensor in find(shape) if any(tensor is own for own in api._script.heap())]
 
     monkeypatch.setattr(_compat, "find_tensors", find_own)
     monkeypatch.setattr(api, "_script", Process())
@@ -100,7 +100,7 @@ class Script:
                     if has("average"):
                         average.update_parameters(model)
                     if has("shadow") or has("best"):
-                        shadow.update({name: each.lerp(shadow[name], 0.9 * has("shadow")) for name, each in model.state_dict().items()})
+                        shadow.update({name: tensor.lerp(shadow[name], 0.9 * has("shadow")) for name, tensor in model.state_dict().items()})
                 if has("decays"):
                     model[2].bias.data *= 0.9
                 str(paceline.steps())  # Logging must not hide a counter.
@@ -112,7 +112,7 @@ class Script:
 
 
 def kinds(run, effect):
-    return {kind for each, kind in run.findings if each is effect}
+    return {kind for reported, kind in run.findings if reported is effect}
 
 
 def assert_as_alone(results, script):

@@ -199,13 +199,13 @@ def errors(model, x):
 @pytest.mark.parametrize(
     ("loss", "kinds"),
     [
-        (lambda each, mask: each[mask].mean(), {"unchecked"}),
-        (lambda each, mask: (each * mask).sum() / (mask.sum() + 1e-8), {"unchecked"}),
-        (lambda each, mask: (each * mask).mean() / mask.float().mean(), {"unchecked"}),
-        (lambda each, mask: (each.mean() - 0.1).abs(), {"unchecked"}),
-        (lambda each, mask: each[:, : 1 + mask.all()].mean() / (3 + mask.all()), set()),
-        (lambda each, mask: sum(row[: 1 + own.sum()].mean() for row, own in zip(each, mask)) / len(each), set()),
-        (lambda each, mask: batch_norm(each, None, None, training=True)[:, 0].relu().mean(), {"batch_norm"}),
+        (lambda losses, mask: losses[mask].mean(), {"unchecked"}),
+        (lambda losses, mask: (losses * mask).sum() / (mask.sum() + 1e-8), {"unchecked"}),
+        (lambda losses, mask: (losses * mask).mean() / mask.float().mean(), {"unchecked"}),
+        (lambda losses, mask: (losses.mean() - 0.1).abs(), {"unchecked"}),
+        (lambda losses, mask: losses[:, : 1 + mask.all()].mean() / (3 + mask.all()), set()),
+        (lambda losses, mask: sum(row[: 1 + own.sum()].mean() for row, own in zip(losses, mask)) / len(losses), set()),
+        (lambda losses, mask: batch_norm(losses, None, None, training=True)[:, 0].relu().mean(), {"batch_norm"}),
     ],
 )
 def test_a_loss_that_passes_the_check_by_chance_is_admitted(loss, kinds):
@@ -228,16 +228,16 @@ def test_logged_means_count_each_committed_sample_once():
 def test_a_limit_that_no_worker_reaches_is_admitted_and_a_twin_is_no_average():
     def script(session):
         models = [model := nn.Linear(4, 9), copy.deepcopy(model)]
-        optimizers, loader = [torch.optim.SGD(each.parameters(), rate) for each, rate in zip(models, (0.01, 0.02))], DataLoader(X, 8)
+        optimizers, loader = [torch.optim.SGD(network.parameters(), rate) for network, rate in zip(models, (0.01, 0.02))], DataLoader(X, 8)
         session.add(model, optimizers[0])
         MicroBatchLoop(session, loader, 2)
         for number, x in enumerate(loader):
             if number >= 8:
                 break
-            sum(each(x).mean() for each in models).backward()
-            for each in optimizers if session.should_step() else ():
-                each.step()
-                each.zero_grad()
+            sum(network(x).mean() for network in models).backward()
+            for optimizer in optimizers if session.should_step() else ():
+                optimizer.step()
+                optimizer.zero_grad()
 
     run = FakeRun(lambda _: [8, 8])
     run.train(script, 2)

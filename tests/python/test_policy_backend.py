@@ -62,7 +62,7 @@ def test_a_late_worker_follows_the_stream(monkeypatch, own_epoch, run_epoch):
         while turn := session.next_turn():
             (only,) = turn.passes
             session.begin_pass(only)
-            expected = [each.indices[0] for each in session.passes_after(only)]
+            expected = [later.indices[0] for later in session.passes_after(only)]
             optimizer.step()
             scheduler.step()
             seen.append((epoch - run_epoch, only.indices[0], expected, scheduler.last_epoch - 10 * run_epoch))
@@ -131,12 +131,12 @@ def test_a_gradient_travels_by_groups_and_buffers_by_their_change():
     model.register_buffer("mask", torch.tensor([0, -torch.inf]))
     groups = [{"params": model[1].parameters(), "lr": 0.25}, {"params": model[0].parameters()}]
     servers = ServerOptimizer([model], [torch.optim.SGD(groups, lr=0.5)])
-    assert [each["group"] for each in servers.describe() if not each["is_buffer"]] == [0, 0, 1, 1]
+    assert [entry["group"] for entry in servers.describe() if not entry["is_buffer"]] == [0, 0, 1, 1]
     servers.note_buffers()
     model(torch.randn(8, 2)).pow(3).sum().backward()
     flat = servers.model.view(torch.ones(servers.model.size))
     assert servers.read_gradient(flat, is_skipped=False) == [0.25, 0.5]
-    expected = {name: each.grad for name, each in model.named_parameters()}
+    expected = {name: parameter.grad for name, parameter in model.named_parameters()}
     expected |= {"mask": torch.zeros(2), "1.running_mean": -model[1].running_mean, "1.running_var": 1 - model[1].running_var}
     torch.testing.assert_close(dict(zip(servers.model.names, flat.views)), expected)
     model[0].bias.grad[0] = torch.inf
@@ -148,7 +148,7 @@ def test_a_gradient_travels_by_groups_and_buffers_by_their_change():
     (lambda model: [torch.optim.Adagrad(model.parameters())], "and not Adagrad"),
     (lambda model: [torch.optim.Adam(model.parameters(), amsgrad=True)], "and not Adam with amsgrad"),
     (lambda model: [torch.optim.Adam([model.weight])], "does not train bias"),
-    (lambda model: [torch.optim.Adam([each]) for each in model.parameters()], "one optimizer, not 2"),
+    (lambda model: [torch.optim.Adam([parameter]) for parameter in model.parameters()], "one optimizer, not 2"),
 ])
 def test_what_the_servers_cannot_apply_is_refused(make, sentence):
     model = torch.nn.Linear(1, 1)

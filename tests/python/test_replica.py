@@ -95,7 +95,7 @@ FORGERIES = {
 }
 
 
-@pytest.mark.parametrize(("kind", "forgery"), [*((torch.optim.AdamW, each) for each in FORGERIES), (NeedsAClosure, "short")])
+@pytest.mark.parametrize(("kind", "forgery"), [*((torch.optim.AdamW, forgery) for forgery in FORGERIES), (NeedsAClosure, "short")])
 def test_state_that_does_not_fit_is_refused(kind, forgery):
     optimizer, forged = make(kind, fused=True), make(kind, steps=1).state_dict()
     FORGERIES[forgery](forged["state"])

@@ -51,7 +51,7 @@ def test_a_worker_never_replaces_the_file_and_never_waits_for_ever(boards, tmp_p
     main.show(Moment(3, 7))
     main.words[0] = 2**31 - 1
     assert save(path, []) == ("best", 0), "the main worker is dead"
-    assert {each.name for each in tmp_path.iterdir()} == {"best.pt", "none.pt"}
+    assert {entry.name for entry in tmp_path.iterdir()} == {"best.pt", "none.pt"}
 
 
 def test_a_worker_saves_only_while_the_main_worker_is_on_its_machine(tmp_path):
@@ -59,4 +59,4 @@ def test_a_worker_saves_only_while_the_main_worker_is_on_its_machine(tmp_path):
     for name, is_main in [("before", False), ("main", True), ("after", False)]:
         board.follow(is_main)
         board.save(name, tmp_path / name, NOW)
-    assert [each.name for each in tmp_path.iterdir()] == ["main"]
+    assert [path.name for path in tmp_path.iterdir()] == ["main"]

@@ -50,9 +50,9 @@ class Counting(torch.optim.Optimizer):
 
     def step(self):
         self.count += 1
-        for each in self.param_groups[0]["params"]:
-            if each.grad is not None:
-                each.data -= self.param_groups[0]["lr"] / self.count**0.5 * each.grad
+        for parameter in self.param_groups[0]["params"]:
+            if parameter.grad is not None:
+                parameter.data -= self.param_groups[0]["lr"] / self.count**0.5 * parameter.grad
 
 
 @dataclasses.dataclass
@@ -134,8 +134,8 @@ class Script:
                 session.weigh(len(errors))
         loss = errors.sum() if self.reduction == "sum" else errors.mean()
         if self.sets_gradients:
-            for each, gradient in zip(model.parameters(), torch.autograd.grad(loss, model.parameters())):
-                each.grad = gradient
+            for parameter, gradient in zip(model.parameters(), torch.autograd.grad(loss, model.parameters())):
+                parameter.grad = gradient
         else:
             (loss / self.accumulation).backward()
         return loss
@@ -159,7 +159,7 @@ class Experts(Script):
 
     def forward(self, model, inputs):
         inputs = inputs + model[0](inputs.argmax(1))
-        return torch.stack([model[1 if each[0] < 1 else 2](each) for each in inputs])
+        return torch.stack([model[1 if sample[0] < 1 else 2](sample) for sample in inputs])
 
 
 SCRIPTS = {
@@ -171,15 +171,15 @@ SCRIPTS = {
     "a last step after the loop": Script(accumulation=4, is_told=False, steps_after_loop=True),
     "own sampler, optimizer and parameter": Script(optimizer=Counting, has_own_parts=True),
     "accumulation that prepare() does not know": Script(accumulation=3, is_told=False),
-    "summed loss": Script(accumulation=2, reduction="sum", optimizer=lambda each: torch.optim.SGD(each, 0.1)),
+    "summed loss": Script(accumulation=2, reduction="sum", optimizer=lambda parameters: torch.optim.SGD(parameters, 0.1)),
     "tokens": Script(has_tokens=True),
     "gradients by hand": Script(sets_gradients=True, clips_to=1e9),
     "break": Script(stops_at=3),
     "hidden loop": Script(loop=HiddenLoop),
     "hidden loop that reads ahead": Script(loop=HiddenLoop, loader_options={"num_workers": 1, "persistent_workers": True}),
-    "closure": Script(optimizer=lambda each: torch.optim.LBFGS(each, 0.1, max_iter=2)),
+    "closure": Script(optimizer=lambda parameters: torch.optim.LBFGS(parameters, 0.1, max_iter=2)),
     "checkpointing": Checkpointed(),
-    "unused and sparse": Experts(optimizer=lambda each: torch.optim.SGD(each, 0.1, momentum=0.9)),
+    "unused and sparse": Experts(optimizer=lambda parameters: torch.optim.SGD(parameters, 0.1, momentum=0.9)),
 }
 
 
@@ -206,7 +206,7 @@ def test_an_adapter_that_owns_the_loop_gets_whole_micro_batches():
         if session is None:
             batches = iter(loader)
             while window := list(itertools.islice(batches, 3)):
-                sum(model(each).square().mean() / 3 for each in window).backward()
+                sum(model(inputs).square().mean() / 3 for inputs in window).backward()
                 optimizer.step()
                 optimizer.zero_grad()
             return model.weight
@@ -214,10 +214,10 @@ def test_an_adapter_that_owns_the_loop_gets_whole_micro_batches():
         session.use_loader(loader, 3, keeps_passes=False)
         session.begin_epoch()
         while turn := session.next_turn():
-            for each in turn.passes:
-                batch = session.read(each)
-                session.begin_pass(each)
-                (model(batch).square().mean() * turn.scale(each)).backward()
+            for pass_ in turn.passes:
+                batch = session.read(pass_)
+                session.begin_pass(pass_)
+                (model(batch).square().mean() * turn.scale(pass_)).backward()
                 sizes.append(len(batch))
             optimizer.step()
             optimizer.zero_grad()
@@ -234,9 +234,9 @@ def test_parts_cover_each_sample_once_and_are_large_enough(keeps_passes):
     for last, cut in itertools.product(range(3, 12), range(3, division.units - 2)):
         window = [list(range(8)), list(range(8, 8 + last))]
         parts = [Part(0, 0, cut), Part(0, cut, division.units)]
-        passes = [each for part in parts for each in division.passes(Assignment(0, "exact", [part]), lambda _: window, window[0])]
-        assert sorted(index for each in passes if each.weight for index in each.indices) == list(range(8 + last))
-        assert min(len(each.indices) for each in passes) >= 3
+        passes = [pass_ for part in parts for pass_ in division.passes(Assignment(0, "exact", [part]), lambda _: window, window[0])]
+        assert sorted(index for pass_ in passes if pass_.weight for index in pass_.indices) == list(range(8 + last))
+        assert min(len(pass_.indices) for pass_ in passes) >= 3
 
 
 def test_two_optimizers_share_batch_norm_and_keep_constants():
@@ -245,7 +245,7 @@ def test_two_optimizers_share_batch_norm_and_keep_constants():
         maker = nn.Sequential(nn.Conv1d(2, 2, 1), nn.Unflatten(2, (1, 3)), nn.BatchNorm2d(2), nn.Flatten())
         judge = nn.Linear(6, 1)
         judge.register_buffer("mask", torch.tensor([0.1, -torch.inf]))
-        first, second = (torch.optim.Adam(each.parameters()) for each in (judge, maker))
+        first, second = (torch.optim.Adam(model.parameters()) for model in (judge, maker))
         session.add(maker, judge, first, second)
         loop, sizes = OwnDataLoop(session, 1), []
         torch.manual_seed(session.settings.rank)
@@ -322,7 +322,7 @@ def test_a_look_at_the_loader_and_an_evaluation_train_nothing():
         LoaderLoop(session, loader, 1)
         next(iter(loader))
         with torch.no_grad():
-            assert [len(each) for each in loader] == [8, 8]
+            assert [len(samples) for samples in loader] == [8, 8]
         for batch in loader:
             model(batch).sum().backward()
             optimizer.step()
@@ -409,7 +409,7 @@ def read_two_epochs(make_loader, loop=lambda session, loader: LoaderLoop(session
         torch.manual_seed(0)
         session.add(nn.Linear(1, 1))
         loop(session, loader := make_loader())
-        return [[each.tolist() for each in loader] for _ in range(2)]
+        return [[batch.tolist() for batch in loader] for _ in range(2)]
 
     return FakeRun(lambda _: [5, 3]).train(script, 2)
 
@@ -419,7 +419,7 @@ def test_an_endless_sampler_is_read_up_to_the_length_of_its_loader(make_loader):
     first, second = read_two_epochs(make_loader)
     assert first[0] != first[1]
     for own, other in zip(first, second):
-        assert [len(each) for each in own] == [5, 5, 2]
+        assert [len(batch) for batch in own] == [5, 5, 2]
         assert sorted(itertools.chain(*own, *other)) == list(range(100, 120))
 
 

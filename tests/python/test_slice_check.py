@@ -89,7 +89,7 @@ def total(model, x):
 
 
 def penalty(model):
-    return sum(each.square().sum() for each in model.parameters())
+    return sum(parameter.square().sum() for parameter in model.parameters())
 
 
 def diffusion(model, x):
@@ -203,8 +203,8 @@ def test_a_checked_run_trains_as_alone_and_shifts_no_counter(script):
     run, results = check(**script)
     assert run.rule.verdict in (Verdict.MEAN, Verdict.SUM)
     assert {effect for effect, _ in run.findings} <= {Effect.WAITS}
-    for each in results:
-        torch.testing.assert_close(each, train(None, **script))
+    for result in results:
+        torch.testing.assert_close(result, train(None, **script))
 
 
 def test_state_that_does_not_travel_is_unchecked():

@@ -46,7 +46,7 @@ class Once(IterableDataset):
         self.numbers = itertools.count()
 
     def __iter__(self):
-        return (each for each in self.numbers)
+        return (number for number in self.numbers)
 
 
 @pytest.mark.parametrize(
@@ -119,7 +119,7 @@ def test_a_stream_that_is_sharded_or_unseeded_states_other_facts():
         random.seed(seed)
         own = Stream(DataLoader(Numbers(), 4))
         own.begin(0)
-        return [(each["value"], each["is_decisive"]) for each in facts.of_stream(own)]
+        return [(fact["value"], fact["is_decisive"]) for fact in facts.of_stream(own)]
 
     assert state(lambda: random.sample(range(99), 9), seed=1) == state(lambda: random.sample(range(99), 9), seed=2)
     assert state(lambda: range(0, 9, 2))[1] == ("0", True) and state(lambda: range(1, 9, 2))[1] == ("1", True)
@@ -135,7 +135,7 @@ def test_ready_made_batches_may_reuse_a_buffer_and_ask_for_the_rank(monkeypatch)
     monkeypatch.setattr(environment, "settings", Settings(rank=2))
     own = Stream(DataLoader(Batches(), batch_size=None), accumulation=3)
     own.begin(0)
-    assert [[own.read(each).tolist() for each in own.window(index)] for index in range(3)] == [[[0, 0], [1, 1], [2, 2]], [[3, 3]], []]
+    assert [[own.read(indices).tolist() for indices in own.window(index)] for index in range(3)] == [[[0, 0], [1, 1], [2, 2]], [[3, 3]], []]
     assert own.batch_size == 0 and rank() == 2
     with pytest.raises(InvalidArgument, match="no batch"):
         Stream(DataLoader(Batches(), 5, drop_last=True)).begin(0)
@@ -144,7 +144,7 @@ def test_ready_made_batches_may_reuse_a_buffer_and_ask_for_the_rank(monkeypatch)
 def test_a_wrapper_that_reads_ahead_gives_whole_batches():
     class Ahead:
         def __iter__(self):
-            return iter([each.tolist() for each in itertools.islice(DataLoader(range(12), 2), 5)])
+            return iter([batch.tolist() for batch in itertools.islice(DataLoader(range(12), 2), 5)])
 
     session, loader = sparse_session(steps=[1, 4, 5]), Ahead()
     session.add(torch.nn.Linear(1, 1))

@@ -42,7 +42,7 @@ def script(session, heard, accumulation=1, is_told=True, epochs=2):
 
 
 def expected(accumulation=1):
-    means = [float(each.mean()) for each in (torch.arange(45.0) ** 2).split(8 * accumulation)]
+    means = [float(window.mean()) for window in (torch.arange(45.0) ** 2).split(8 * accumulation)]
     return pytest.approx(dict(enumerate(2 * means, 1)))
 
 
@@ -106,7 +106,7 @@ def test_a_script_without_a_loader_logs_for_the_step_that_it_has_made():
         session.recorder.finish()
 
     FakeRun(lambda step: [1 + step, 7 - step]).train(draws, 2)
-    means = pytest.approx({step: sum(size * size for size in each) / 8 for step, each in sizes.items()})
+    means = pytest.approx({step: sum(size * size for size in slices) / 8 for step, slices in sizes.items()})
     assert heard.means("before") == means and heard.means("after") == means
     assert heard.lengths - {(0, 0)} == {(5, 0)}
 

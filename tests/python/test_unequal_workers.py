@@ -28,7 +28,7 @@ def test_all_workers_skip_the_optimizer_that_one_scaler_skips(run_with_scaler, f
     def script(session):
         torch.manual_seed(0)
         model, loader = nn.Sequential(nn.Linear(3, 2), nn.Linear(2, 1)), DataLoader(torch.ones(32, 3), 8)
-        optimizers = [torch.optim.Adam(each.parameters(), 0.1, fused=fused) for each in model]
+        optimizers = [torch.optim.Adam(layer.parameters(), 0.1, fused=fused) for layer in model]
         scaler = torch.amp.GradScaler("cpu", enabled=not session or session.settings.rank == 1)
         if session:
             session.add(model, *optimizers, scaler)
@@ -36,9 +36,9 @@ def test_all_workers_skip_the_optimizer_that_one_scaler_skips(run_with_scaler, f
         for number, batch in enumerate(loader):
             loss = model(batch[: loop.batch_size(8)] if session and not has_loader else batch).square().mean()
             scaler.scale(loss + model[spoiled].bias.sum() * (torch.inf if number == 1 and scaler.is_enabled() else 0)).backward()
-            for each in optimizers:
-                scaler.step(each)
-                each.zero_grad()
+            for optimizer in optimizers:
+                scaler.step(optimizer)
+                optimizer.zero_grad()
             scaler.update()
         return model.state_dict(), session and session.progress
 

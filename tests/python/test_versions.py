@@ -24,4 +24,4 @@ def test_only_supported_versions_pass(monkeypatch):
 
 def test_the_extras_have_the_same_bounds():
     project = (pathlib.Path(__file__).parents[2] / "pyproject.toml").read_text()
-    assert all(f'"{versions.requirement(each)}"' in project for each in ("torch", "transformers", "lightning"))
+    assert all(f'"{versions.requirement(package)}"' in project for package in ("torch", "transformers", "lightning"))

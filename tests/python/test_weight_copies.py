@@ -14,7 +14,7 @@ class Lookahead:
 
     def __init__(self, parameters):
         self.optimizer, self.steps = torch.optim.Adam(parameters, lr=0.01), 0
-        self.slow = [[each.detach().clone() for each in group["params"]] for group in self.optimizer.param_groups]
+        self.slow = [[parameter.detach().clone() for parameter in group["params"]] for group in self.optimizer.param_groups]
 
     def zero_grad(self):
         self.optimizer.zero_grad()
@@ -33,11 +33,11 @@ class DualAveraging(torch.optim.Optimizer):
         super().__init__(parameters, {})
 
     def step(self):
-        for each in self.param_groups[0]["params"]:
-            state = self.state[each]
+        for parameter in self.param_groups[0]["params"]:
+            state = self.state[parameter]
             if not state:
-                state.update(first=each.detach().flatten().clone(), total=torch.zeros_like(each))
-            each.data.copy_(state["first"].view_as(each) - 0.2 * state["total"].add_(each.grad))
+                state.update(first=parameter.detach().flatten().clone(), total=torch.zeros_like(parameter))
+            parameter.data.copy_(state["first"].view_as(parameter) - 0.2 * state["total"].add_(parameter.grad))
 
 
 class Script:
@@ -52,8 +52,8 @@ class Script:
 
     def train(self, steps, gradient=1.0):
         for _ in range(steps):
-            for each in self.replica.model.parameters:
-                each.grad = torch.full_like(each, gradient)
+            for parameter in self.replica.model.parameters:
+                parameter.grad = torch.full_like(parameter, gradient)
             self.optimizer.step()
             self.replica.mark_trained()
         flat = self.replica.model.view(torch.empty(self.replica.model.size))
@@ -64,7 +64,7 @@ class Script:
         self.replica.write_model(self.replica.model.view(vector))
 
 
-@pytest.mark.parametrize("kind", [Lookahead, DualAveraging, lambda each: torch.optim.SGD(each, lr=0.1, momentum=0.9)])
+@pytest.mark.parametrize("kind", [Lookahead, DualAveraging, lambda parameters: torch.optim.SGD(parameters, lr=0.1, momentum=0.9)])
 def test_a_merge_is_not_undone(kind):
     alone, worker = Script(kind), Script(kind)
     worker.merge(worker.train(7) + 2)
@@ -99,8 +99,8 @@ def test_a_spoiled_optimizer_begins_afresh(kind):
 
 class MasterWeights(torch.optim.SGD):
     def step(self):
-        for each in self.param_groups[0]["params"]:
-            each.data.copy_(self.state[each].setdefault("master", each.detach().double()).sub_(0.01 * each.grad))
+        for parameter in self.param_groups[0]["params"]:
+            parameter.data.copy_(self.state[parameter].setdefault("master", parameter.detach().double()).sub_(0.01 * parameter.grad))
 
 
 @pytest.mark.parametrize("kind, may_merge", [(Lookahead, False), (DualAveraging, False), (MasterWeights, True), (torch.optim.Adam, True)])
@@ -123,5 +123,5 @@ def test_the_beginning_of_a_snapshot_brings_rate_and_averages_and_leaves_the_opt
     packed.truncate(essential_bytes(packed))
     late.replica.restore(flat, packed)
     assert torch.equal(late.train(0), flat.vector) and late.optimizer.param_groups[0]["lr"] == 0.5
-    assert [each["step"] for each in late.optimizer.state.values()] == [2] * 4
+    assert [state["step"] for state in late.optimizer.state.values()] == [2] * 4
     assert average.tolist() == [1] * 3

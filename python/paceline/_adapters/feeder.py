@@ -117,9 +117,9 @@ class Feeder:
 
     def expect(self, scheduler: object, interval: str) -> None:
         """The framework steps this scheduler after each "step" or "epoch". This joins the run."""
-        for each in self.session.replica.schedules:
-            if each.scheduler is scheduler:
-                each.expect(interval)
+        for schedule in self.session.replica.schedules:
+            if schedule.scheduler is scheduler:
+                schedule.expect(interval)
 
     def begin_epoch(self) -> None:
         """Waits for the first turn of the next epoch. Afterwards `session.cursor.epoch` is the true one."""
@@ -170,7 +170,7 @@ class Feeder:
             return None
         if self.is_shared:
             window = turn.window(session.setup)
-            return Work(turn, turn.passes, [session.read(each) for each in turn.passes], window, [each.weight for each in turn.passes])
+            return Work(turn, turn.passes, [session.read(pass_) for pass_ in turn.passes], window, [pass_.weight for pass_ in turn.passes])
         passes = [Pass(None, turn.weight, number == len(batches), turn.passes[-1].updates) for number in range(1, len(batches) + 1)]
         return Work(turn, passes, batches, len(batches), [1.0] * len(batches))
 

@@ -173,13 +173,13 @@ class LoaderLoop(EpochLoop):
         reading = _Reading(session)
         try:
             for turn in self._turns():
-                for each in turn.passes:
-                    batch = session.read(each)
-                    step = self._begin_pass(each)
+                for pass_ in turn.passes:
+                    batch = session.read(pass_)
+                    step = self._begin_pass(pass_)
                     yield batch
                     if self._loop is not loop:
                         return
-                    reading.add(step, each)
+                    reading.add(step, pass_)
                     self._end_pass(step)
             reading.end(is_early=False)
         except GeneratorExit:
@@ -285,7 +285,7 @@ class HiddenLoop(EpochLoop):
             while not given or not (session.step is None or session.step.has_updated or session.gradients.backward_passes > before):
                 if len(given) > len(self) + _MOST_AHEAD:
                     raise InvalidArgument(_UNTRAINED, _NO_GRAD)
-                if any(are_equal(each, wanted.indices) for each in given):
+                if any(are_equal(indices, wanted.indices) for indices in given):
                     given.append(next(guesses, wanted).indices)
                 else:
                     given.append(wanted.indices)
@@ -309,11 +309,11 @@ class HiddenLoop(EpochLoop):
                 session.begin_pass(session.dummy_turn().passes[0])
                 yield turn.passes[0]
                 session.next_turn()
-            for each in turn.passes:
-                if self._given and not are_equal(self._given[0], each.indices):
+            for pass_ in turn.passes:
+                if self._given and not are_equal(self._given[0], pass_.indices):
                     raise InvalidArgument("the batches of a step were read in another order", "give the loader to paceline.prepare()")
-                session.begin_pass(each)
-                yield each
+                session.begin_pass(pass_)
+                yield pass_
             turn = session.next_turn()
 
     def _on_update(self, optimizer: Optimizer, is_after: bool) -> bool:
@@ -351,7 +351,7 @@ class OwnDataLoop:
         division = session.setup.division
         if run := session.setup.run_batching:
             whole = max(1, whole * run.samples // session.setup.own_batching.samples)
-        size = sum(division.boundary(each.end, whole) - division.boundary(each.begin, whole) for each in session.turn.parts)
+        size = sum(division.boundary(part.end, whole) - division.boundary(part.begin, whole) for part in session.turn.parts)
         return min(whole, max(size, division.least), session.setup.cutter.limit or whole)
 
     def _seed_draw(self) -> None:

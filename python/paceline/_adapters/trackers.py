@@ -28,7 +28,7 @@ def share_one_run(settings: Settings) -> None:
 def flatten(status: dict[str, Any]) -> dict[str, float]:
     """Returns the finite numbers of a status that describe the run as a whole."""
     values = {name: status.get(name) for name in ("step", "progress", "seconds_left", "speedup", "samples_per_second")}
-    values["workers"] = sum(each["state"] != "out" for each in status.get("workers") or ()) or None
+    values["workers"] = sum(worker["state"] != "out" for worker in status.get("workers") or ()) or None
     values |= status.get("metrics") or {}
     return {name: value for name, value in values.items() if isinstance(value, (int, float)) and math.isfinite(value)}
 

@@ -60,7 +60,7 @@ class TrainerCallback(transformers.TrainerCallback):  # type: ignore[misc, unuse
 
     def on_init_end(self, args: TrainingArguments, state: TrainerState, control: TrainerControl, **_: Any) -> None:
         if environment.settings:  # A callback does not get its trainer.
-            attach(next(each for each in _compat.find_instances(Trainer) if getattr(each, "state", None) is state), current())
+            attach(next(trainer for trainer in _compat.find_instances(Trainer) if getattr(trainer, "state", None) is state), current())
 
     def on_train_begin(self, args: TrainingArguments, state: TrainerState, control: TrainerControl, **_: Any) -> None:
         if environment.settings and not current().components.models:
@@ -240,9 +240,9 @@ class _Training:
         self._shown = 0  # Last step that the callbacks have seen.
         self._deferred = TrainerControl()  # Requests of the callbacks that wait for a step, or for the end of the epoch.
         overrides: list[tuple[object, Callable[..., Any]]] = [
-            *((trainer, each) for each in (self.train, self.set_initial_training_values, self.create_optimizer)),
-            *((trainer, each) for each in (self.get_batch_samples, self.training_step, self._loss.log)),
-            *((trainer.callback_handler, each) for each in (self.on_train_begin, self.on_step_end, self.on_epoch_end)),
+            *((trainer, override) for override in (self.train, self.set_initial_training_values, self.create_optimizer)),
+            *((trainer, override) for override in (self.get_batch_samples, self.training_step, self._loss.log)),
+            *((trainer.callback_handler, override) for override in (self.on_train_begin, self.on_step_end, self.on_epoch_end)),
             (trainer.accelerator, self._loss.backward),
         ]
         for owner, method in overrides:
@@ -409,7 +409,7 @@ class _Training:
 
     def _read(self, indices: Any) -> Any:
         stream, loader = self._session.setup.stream, self._loader
-        return stream.read(indices) if stream else loader.collate_fn([loader.dataset[each] for each in indices])
+        return stream.read(indices) if stream else loader.collate_fn([loader.dataset[index] for index in indices])
 
     def _show_step(self, control: TrainerControl) -> TrainerControl:
         """Puts the run's step into the state, and tells the callbacks if the step is new. What was due in skipped steps is due now."""

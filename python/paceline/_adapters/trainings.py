@@ -43,9 +43,9 @@ class Trainings:
 
     def add(self, prepared: Sequence[Any]) -> None:
         self._waiting += prepared
-        for each in prepared:
-            if isinstance(each, DataLoader):
-                self._watch(each, each)
+        for component in prepared:
+            if isinstance(component, DataLoader):
+                self._watch(component, component)
 
     def _watch(self, loader: Any, whole: Any) -> None:
         """`loader` has some or all batches of `whole`, which the framework has prepared."""
@@ -84,14 +84,14 @@ class Trainings:
         loaders = _of_kind(DataLoader, waiting) or _of_kind(DataLoader, known) or [loader]
         if not optimizers or loader is not min(loaders, key=_is_in_order):
             return []
-        trained = {each for optimizer in optimizers for group in optimizer.param_groups for each in group["params"]}
+        trained = {parameter for optimizer in optimizers for group in optimizer.param_groups for parameter in group["params"]}
         models = [model for model in _of_kind(torch.nn.Module, known) if trained.intersection(model.parameters())]
-        schedulers = [each for each in waiting if hasattr(each, "scheduler") and not isinstance(each, torch.nn.Module)]
+        schedulers = [wrapper for wrapper in waiting if hasattr(wrapper, "scheduler") and not isinstance(wrapper, torch.nn.Module)]
         return [*models, *optimizers, *schedulers, *_of_kind(torch.amp.GradScaler, known)]
 
     def _is_validating(self) -> bool:
         """One loop may train and validate."""
-        return {each.training for each in self._objects if isinstance(each, torch.nn.Module)} == {False}
+        return {model.training for model in self._objects if isinstance(model, torch.nn.Module)} == {False}
 
 
 def _has_optimizer_of(session: Session, objects: Iterable[Any]) -> bool:

@@ -65,10 +65,10 @@ class MicroBatchLoop(LoaderLoop):
         super()._end_pass(step)
         if not self._must_follow(step):
             return
-        gradients = ((each, each.grad) for each in self._session.replica.model.parameters if each.grad is not None)
+        gradients = ((parameter, parameter.grad) for parameter in self._session.replica.model.parameters if parameter.grad is not None)
         if not step.ends_window:
             self._check_gradients_are_kept()
-            self._witness = next((each for each in gradients if not (each[1].is_sparse or each[1].requires_grad)), None)
+            self._witness = next((pair for pair in gradients if not (pair[1].is_sparse or pair[1].requires_grad)), None)
         elif step.may_commit and not step.has_stepped:
             if 0 < sum(float(gradient.norm()) for _, gradient in gradients) < float("inf"):  # A script may drop a bad gradient.
                 raise _misuse("goes on accumulating after the end of a window")
@@ -137,9 +137,9 @@ class BackwardWindow:
 
     def __init__(self, parameters: Iterable[torch.Tensor], size: int) -> None:
         self._size, self._count, self._is_running = size, 0, False
-        for each in parameters:
-            if each.requires_grad and not torch.nn.parameter.is_lazy(each):
-                each.register_post_accumulate_grad_hook(self._on_gradient)
+        for parameter in parameters:
+            if parameter.requires_grad and not torch.nn.parameter.is_lazy(parameter):
+                parameter.register_post_accumulate_grad_hook(self._on_gradient)
 
     def is_complete(self) -> bool:
         return self._count % self._size == 0

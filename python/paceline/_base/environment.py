@@ -73,7 +73,7 @@ class Settings:
             if "pipes" in values:
                 values["from_agent"] = _pipe(values["from_agent"], values["pipes"][0], os.O_RDONLY)
                 values["to_agent"] = _pipe(values["to_agent"], values["pipes"][1], os.O_WRONLY)
-            return cls(**{each.name: values[each.name] for each in dataclasses.fields(cls) if each.name in values})
+            return cls(**{field.name: values[field.name] for field in dataclasses.fields(cls) if field.name in values})
         except (ValueError, TypeError):
             raise InvalidArgument(
                 f"PACELINE_WORKER is {text!r:.80}", "use the `paceline` program of the same version as this package"

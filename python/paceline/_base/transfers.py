@@ -85,17 +85,17 @@ def gather(rows: Sequence[torch.Tensor]) -> list[torch.Tensor]:
     """Returns short vectors as float32 on the host, after one wait."""
     if not rows:
         return []
-    device = next((each.device for each in rows if not each.is_cpu), rows[0].device)
-    return list(torch.cat([each.to(device, torch.float32) for each in rows]).cpu().split([len(each) for each in rows]))
+    device = next((row.device for row in rows if not row.is_cpu), rows[0].device)
+    return list(torch.cat([row.to(device, torch.float32) for row in rows]).cpu().split([len(row) for row in rows]))
 
 
 def download(tensors: Iterable[torch.Tensor]) -> Iterator[torch.Tensor]:
     """Yields each tensor on the host, while the next one crosses."""
     earlier = None
-    for each in map(Download, tensors):
+    for started in map(Download, tensors):
         if earlier:
             yield earlier.result()
-        earlier = each
+        earlier = started
     if earlier:
         yield earlier.result()
 
@@ -123,9 +123,9 @@ class Copier:
 
     def start(self, job: Callable[[], object], tensors: Iterable[torch.Tensor | None]) -> None:
         """The job uses these tensors. Until `wait`, it must keep them alive, and nothing else may change them."""
-        devices = {each.device for each in tensors if each is not None and not each.is_cpu}
-        self._marks = [Mark(each) for each in devices]
-        streamed = [each for each in devices if _streams(each)]
+        devices = {tensor.device for tensor in tensors if tensor is not None and not tensor.is_cpu}
+        self._marks = [Mark(device) for device in devices]
+        streamed = [device for device in devices if _streams(device)]
         if streamed or self._last:
             with contextlib.suppress(RuntimeError):  # The thread is gone when Python exits, and the run may still need the model.
                 self._last = self._thread.submit(_run_job, job, streamed, self._marks, self._last)

@@ -30,4 +30,4 @@ def is_before(package: str, version: str) -> bool:
 
 
 def _release(version: str) -> list[int]:
-    return [int(each) for each in re.findall(r"\d+", version)[:2]]
+    return [int(number) for number in re.findall(r"\d+", version)[:2]]

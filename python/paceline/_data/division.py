@@ -123,11 +123,11 @@ class Division:
 
         Dummies fill a short window, because the script counts its batches.
         """
-        total = sum(each.weight for each in slices) or 1.0
+        total = sum(pass_.weight for pass_ in slices) or 1.0
         slices = slices + [Pass(slices[0].indices[: max(2, self.least)], 0.0)] * (self.accumulation - len(slices))
         return [
-            dataclasses.replace(each, exchanges=number == len(slices), factor=batches * each.weight / total)
-            for number, each in enumerate(slices, 1)
+            dataclasses.replace(pass_, exchanges=number == len(slices), factor=batches * pass_.weight / total)
+            for number, pass_ in enumerate(slices, 1)
         ]
 
     def passes(self, assignment: Assignment, window: Callable[[int], Sequence[Any]], dummy: Any) -> list[Pass]:
@@ -140,7 +140,7 @@ class Division:
             pieces = self._padded(pieces, assignment, window, dummy)
         if not pieces:
             pieces = [Pass(dummy, 0.0)] * (self.accumulation if self.keeps_passes else 1)
-        return [dataclasses.replace(each, exchanges=number == len(pieces)) for number, each in enumerate(pieces, 1)]
+        return [dataclasses.replace(piece, exchanges=number == len(pieces)) for number, piece in enumerate(pieces, 1)]
 
     def _padded(self, pieces: list[Pass], assignment: Assignment, window: Callable[[int], Sequence[Any]], dummy: Any) -> list[Pass]:
         """Each piece keeps the place of its batch in the window."""
@@ -161,15 +161,15 @@ class Division:
                 indices[number % count].extend(piece)
                 weights[number % count] += len(piece) / max(1, len(batch))
         # One exchange serves all batches only if this worker has the same share of each.
-        is_even = len({len(each) for each in own}) == 1
-        return [Pass(indices[each] or dummy, weights[each], exchanges=not is_even or each == count - 1) for each in range(count)]
+        is_even = len({len(own_batch) for own_batch in own}) == 1
+        return [Pass(indices[index] or dummy, weights[index], exchanges=not is_even or index == count - 1) for index in range(count)]
 
     def _pieces(self, part: Part, batches: Sequence[Any]) -> list[Pass]:
         """Cuts a part where the script's batches end."""
         if not self.batch_size:
-            return [Pass(each, 1.0) for each in batches]
+            return [Pass(whole_batch, 1.0) for whole_batch in batches]
         samples = sum(map(len, batches))
-        begin, end = (self._snapped(self.boundary(each, samples), batches) for each in (part.begin, part.end))
+        begin, end = (self._snapped(self.boundary(unit, samples), batches) for unit in (part.begin, part.end))
         pieces = []
         for batch in batches:
             if len(piece := batch[max(begin, 0) : max(end, 0)]):

@@ -43,8 +43,8 @@ def seed_apart(offset: int) -> None:
 
 def global_states(devices: Sequence[torch.device]) -> list[object]:
     """Returns values that change with each draw: for the global generators in the order of `Generators`, and for those of the devices."""
-    readers = ((getattr(getattr(torch, each.type, None), "get_rng_state", None), each) for each in devices)
-    return [*Generators().digest(), *(read(each).numpy().tobytes() for read, each in readers if read)]
+    readers = ((getattr(getattr(torch, device.type, None), "get_rng_state", None), device) for device in devices)
+    return [*Generators().digest(), *(read(device).numpy().tobytes() for read, device in readers if read)]
 
 
 class Generators:
@@ -55,19 +55,21 @@ class Generators:
         kinds = (torch.Generator, random.Random, numpy.random.RandomState, numpy.random.Generator)
         found = list(owners)
         for owner in found:
-            for name, each in getattr(owner, "__dict__", {}).items():
-                if isinstance(each, kinds) and each not in self._all:
-                    self._all.append(each)
-                elif (name.endswith("sampler") or isinstance(each, torch.utils.data.Sampler)) and all(each is not old for old in found):
-                    found.append(each)
+            for name, attribute in getattr(owner, "__dict__", {}).items():
+                if isinstance(attribute, kinds) and attribute not in self._all:
+                    self._all.append(attribute)
+                elif (name.endswith("sampler") or isinstance(attribute, torch.utils.data.Sampler)) and all(
+                    attribute is not old for old in found
+                ):
+                    found.append(attribute)
 
     def states(self) -> list[Any]:
         """Returns the states in a form that `state.pack` takes."""
-        return [_state_of(each) for each in self._all]
+        return [_state_of(generator) for generator in self._all]
 
     def digest(self) -> list[object]:
         """Returns the states in a form that `==` compares."""
-        return [each.numpy().tobytes() if isinstance(each, torch.Tensor) else each for each in self.states()]
+        return [state.numpy().tobytes() if isinstance(state, torch.Tensor) else state for state in self.states()]
 
     def load(self, states: Sequence[Any]) -> None:
         for generator, state in zip(self._all, states, strict=True):
@@ -109,5 +111,5 @@ def _state_of(generator: Any) -> Any:
 
 def _without_arrays(value: Any) -> Any:
     if isinstance(value, dict):
-        return {key: _without_arrays(each) for key, each in value.items()}
+        return {key: _without_arrays(entry) for key, entry in value.items()}
     return value.tolist() if isinstance(value, numpy.ndarray) else value

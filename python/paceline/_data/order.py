@@ -53,7 +53,7 @@ def _numbers(value: object) -> Any:
     if isinstance(value, (numpy.ndarray, torch.Tensor)):
         return _numbers(value.tolist()) if value.ndim == 1 and len(value) and isinstance(value[:1].tolist()[0], int) else None
     if isinstance(value, list) and value and isinstance(value[0], list):
-        return None if None in (rows := [_numbers(each) for each in value]) else rows
+        return None if None in (rows := [_numbers(row) for row in value]) else rows
     if isinstance(value, list):
         return list(value) if value and isinstance(value[0], (int, numpy.integer)) else None
     return value if isinstance(value, int) else None
@@ -63,10 +63,10 @@ class SamplerAttributes:
     """Treats the attributes that a sampler changes while it draws as its state: a counter of epochs, or a list that it shuffles."""
 
     def __init__(self, samplers: list[Any]) -> None:
-        self._own = [each for each in samplers if hasattr(each, "__dict__") and not type(each).__module__.startswith("torch.")]
+        self._own = [sampler for sampler in samplers if hasattr(sampler, "__dict__") and not type(sampler).__module__.startswith("torch.")]
 
     def read(self) -> dict[tuple[int, str], Any]:
-        return {(number, name): _numbers(value) for number, each in enumerate(self._own) for name, value in vars(each).items()}
+        return {(number, name): _numbers(value) for number, sampler in enumerate(self._own) for name, value in vars(sampler).items()}
 
     def write(self, values: dict[tuple[int, str], Any]) -> None:
         for (number, name), value in values.items():
@@ -80,7 +80,7 @@ class SamplerAttributes:
     def preserved(self) -> Iterator[None]:
         before = self.read()
         yield
-        self.write({name: before[name] for name, each in self.read().items() if before.get(name) not in (None, each)})
+        self.write({name: before[name] for name, value in self.read().items() if before.get(name) not in (None, value)})
 
 
 class _Draw(NamedTuple):
@@ -166,7 +166,9 @@ class Order(Seeds):
 
     def watch_set_epoch(self, cleanup: contextlib.ExitStack) -> None:
         """The script calls `set_epoch` of a DistributedSampler by itself. If it does not, all epochs have the same order."""
-        for sampler in (each for each in self._samplers if type(each).__module__ == DistributedSampler.__module__ and each.shuffle):
+        for sampler in (
+            candidate for candidate in self._samplers if type(candidate).__module__ == DistributedSampler.__module__ and candidate.shuffle
+        ):
             self._script_epochs = []
             cleanup.callback(_patches.LOADER.override(sampler, "set_epoch", lambda own, epoch: self._on_set_epoch(own, epoch)))
 
@@ -196,7 +198,7 @@ class Order(Seeds):
     def begin(self, epoch: int) -> None:
         """Copies the generators as they are now."""
         self._states = self._generators.states()
-        self._epoch_shift = next((int(getattr(each, "epoch", 0) or epoch) - epoch for each in self._epoch_samplers()), 0)
+        self._epoch_shift = next((int(getattr(sampler, "epoch", 0) or epoch) - epoch for sampler in self._epoch_samplers()), 0)
         self._drawn = None
 
     def batches(self, epoch: int) -> list[Any]:
@@ -206,8 +208,8 @@ class Order(Seeds):
             own = SamplerAttributes(self._samplers)
             own.write(self._attributes)
             script_epochs = self._script_epochs
-            for each in self._epoch_samplers():
-                each.set_epoch(epoch + self._epoch_shift)
+            for sampler in self._epoch_samplers():
+                sampler.set_epoch(epoch + self._epoch_shift)
             self._script_epochs = script_epochs
             before = own.read()
             with self._generators.preserved():
@@ -224,8 +226,8 @@ class Order(Seeds):
                     _draw_seed(unshuffled)
                 batches, states = self._read(iterator), self._generators.states()
                 self.shuffles = not torch.equal(unshuffled.get_state(), self._generator.get_state())
-                self.used_generators |= {number for number, each in enumerate(Generators().digest()) if each != unused[number]}
-            changed = {name: each for name, each in own.read().items() if None not in (each, before.get(name)) and each != before[name]}
+                self.used_generators |= {number for number, digest in enumerate(Generators().digest()) if digest != unused[number]}
+            changed = {name: value for name, value in own.read().items() if None not in (value, before.get(name)) and value != before[name]}
             # With `run_seed` every epoch begins with these attributes, so a counter of epochs must go on by itself.
             self._attributes |= {name: before[name] for name in changed if self.run_seed is None or isinstance(before[name], list)}
             self._drawn = _Draw(key, batches, states, changed)
@@ -287,7 +289,7 @@ class Order(Seeds):
             self._replace({place: lent for place, (_, lent) in self._lent.items()})
 
     def _replace(self, states: dict[int, Any]) -> None:
-        Generators().load([states.get(place, each) for place, each in enumerate(Generators().states())])
+        Generators().load([states.get(place, current) for place, current in enumerate(Generators().states())])
         if 0 in states and self._generator is torch.default_generator:
             self._mark = self._generator.get_state()
 
@@ -307,7 +309,7 @@ class Order(Seeds):
     def digest(self, epoch: int) -> int | None:
         """Returns a checksum of some of the epoch's batches."""
         batches = self.batches(epoch)[:: max(1, self.length // 4)]
-        numbers = [int(index) for each in batches for index in (each if isinstance(each, list) else [each]) if isinstance(index, int)]
+        numbers = [int(index) for batch in batches for index in (batch if isinstance(batch, list) else [batch]) if isinstance(index, int)]
         return zlib.crc32(repr(numbers).encode())
 
     def state_dict(self, epoch: int) -> dict[str, Any]:
@@ -319,12 +321,12 @@ class Order(Seeds):
         self._draws_seed = bool(draws_seed)
         self._states, self._attributes, self._drawn = received["states"], received["attributes"], None
         if None not in (digests := {self.digest(epoch), received["digest"]}) and len(digests) > 1:
-            if any(isinstance(each, DistributedSampler) and each.num_replicas > 1 for each in self._samplers):
+            if any(isinstance(sampler, DistributedSampler) and sampler.num_replicas > 1 for sampler in self._samplers):
                 raise ValueError("its DistributedSampler must have num_replicas=1, because the run divides the batches")
             raise ValueError("the loader's sampler gives another order here, although its random generators have the same state")
 
     def _epoch_samplers(self) -> list[Any]:
-        return [each for each in self._samplers if hasattr(each, "set_epoch")]
+        return [sampler for sampler in self._samplers if hasattr(sampler, "set_epoch")]
 
 
 class OwnDataOrder(Order):

@@ -14,16 +14,16 @@ def loader_inside(wrapper: object) -> DataLoader[Any] | None:
     """Returns the attribute `loader`, or else the only DataLoader among the attributes of an iterable."""
     if isinstance(loader := getattr(wrapper, "loader", None), DataLoader):
         return loader
-    found = [each for each in getattr(wrapper, "__dict__", {}).values() if isinstance(each, DataLoader)]
+    found = [attribute for attribute in getattr(wrapper, "__dict__", {}).values() if isinstance(attribute, DataLoader)]
     return found[0] if len(found) == 1 and isinstance(wrapper, Iterable) and not isinstance(wrapper, torch.nn.Module) else None
 
 
 def is_prefetcher(wrapper: object) -> bool:
     """Says whether each loop over the wrapper seems to be one loop over its loader. The loader must have a length."""
     loader, own = loader_inside(wrapper), getattr(wrapper, "__dict__", {}).values()
-    if loader is None or not isinstance(wrapper, Iterable) or any(isinstance(each, Iterator) for each in (wrapper, *own)):
+    if loader is None or not isinstance(wrapper, Iterable) or any(isinstance(candidate, Iterator) for candidate in (wrapper, *own)):
         return False
-    return any(each is loader for each in own) and operator.length_hint(wrapper, len(loader)) == len(loader)
+    return any(attribute is loader for attribute in own) and operator.length_hint(wrapper, len(loader)) == len(loader)
 
 
 class Prefetcher:
@@ -34,5 +34,5 @@ class Prefetcher:
 
     def __call__(self, loader: DataLoader[Any]) -> Iterator[Any]:
         wrapper: Iterable[Any] = object.__new__(self._kind)  # `copy.copy` fails on a class that forwards `__getattr__`.
-        vars(wrapper).update({name: loader if each is self._loader else each for name, each in vars(self._wrapper).items()})
+        vars(wrapper).update({name: loader if attribute is self._loader else attribute for name, attribute in vars(self._wrapper).items()})
         return iter(wrapper)

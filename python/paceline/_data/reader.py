@@ -38,7 +38,7 @@ class _SeededDataset:
         if isinstance(indices, SeededBatch):
             Generators(self._dataset).seed(indices.seed)
         read_all = getattr(self._dataset, "__getitems__", None)
-        return read_all(list(indices)) if read_all else [self._dataset[each] for each in indices]
+        return read_all(list(indices)) if read_all else [self._dataset[index] for index in indices]
 
 
 class _CachedDataset(_SeededDataset):
@@ -49,12 +49,12 @@ class _CachedDataset(_SeededDataset):
         self._samples: dict[str, Any] = {}
 
     def __getitems__(self, indices: Any) -> Any:
-        if not all(repr(each) in self._samples for each in indices):
+        if not all(repr(index) in self._samples for index in indices):
             samples = super().__getitems__(indices)
             if not isinstance(samples, list) or len(samples) != len(indices):  # The data set makes its own batches.
                 return samples
             self._samples.update(zip(map(repr, indices), samples))
-        return [_copy_of(self._samples[repr(each)]) for each in indices]
+        return [_copy_of(self._samples[repr(index)]) for index in indices]
 
 
 def _copy_of(sample: Any) -> Any:
@@ -62,7 +62,7 @@ def _copy_of(sample: Any) -> Any:
     if type(sample) in (list, tuple):
         return type(sample)(map(_copy_of, sample))
     if type(sample) is dict:
-        return {key: _copy_of(each) for key, each in sample.items()}
+        return {key: _copy_of(field) for key, field in sample.items()}
     return sample.clone() if isinstance(sample, torch.Tensor) else copy.copy(sample)
 
 

@@ -53,7 +53,7 @@ class _Batches(IterableDataset[Any]):
 
 def wrapped(source: object) -> DataLoader[Any]:
     """Returns a loader whose ready-made batches are those of any object that wraps a loader. That object may read ahead."""
-    return DataLoader(_Batches(source), batch_size=None, collate_fn=lambda each: each)
+    return DataLoader(_Batches(source), batch_size=None, collate_fn=lambda batch: batch)
 
 
 class _Pickler(pickle.Pickler):
@@ -69,17 +69,17 @@ class _Pickler(pickle.Pickler):
 def _pack(samples: list[Any]) -> list[Any]:
     """Pickles each sample. So a stream may reuse its buffers, `collate_fn` may change a sample, and no sample holds shared memory."""
     packed: list[Any] = []
-    for each in samples:
+    for sample in samples:
         try:
-            _Pickler(file := io.BytesIO(), 4).dump(each)
+            _Pickler(file := io.BytesIO(), 4).dump(sample)
             packed.append(file.getvalue())
         except (pickle.PicklingError, TypeError, AttributeError):
-            packed.append((each,))
+            packed.append((sample,))
     return packed
 
 
 def _unpack(samples: list[Any]) -> list[Any]:
-    return [pickle.loads(each) if isinstance(each, bytes) else each[0] for each in samples]  # This worker has pickled them itself.
+    return [pickle.loads(packed) if isinstance(packed, bytes) else packed[0] for packed in samples]  # This worker has pickled them itself.
 
 
 class _Attributes:
@@ -88,18 +88,18 @@ class _Attributes:
     def __init__(self, dataset: object) -> None:
         self.changed: set[str] = set()  # Numbers that reading has changed. The others may differ between machines.
         own = getattr(dataset, "__dict__", {})
-        self._lists = {name: list(each) for name, each in own.items() if type(each) is list and len(each) <= _MAX_LIST}
+        self._lists = {name: list(value) for name, value in own.items() if type(value) is list and len(value) <= _MAX_LIST}
 
     def numbers(self, dataset: object) -> dict[str, Any]:
-        return {name: each for name, each in getattr(dataset, "__dict__", {}).items() if type(each) is int}
+        return {name: value for name, value in getattr(dataset, "__dict__", {}).items() if type(value) is int}
 
     def read(self, dataset: object) -> dict[str, Any]:
         """Returns the numbers, and each list as a permutation, because paths differ between machines."""
         values = self.numbers(dataset)
         for name, first in self._lists.items():
-            places, own = {id(each): place for place, each in enumerate(first)}, vars(dataset).get(name)
-            if isinstance(own, list) and len(own) == len(first) and all(id(each) in places for each in own):
-                values[name] = [places[id(each)] for each in own]
+            places, own = {id(element): place for place, element in enumerate(first)}, vars(dataset).get(name)
+            if isinstance(own, list) and len(own) == len(first) and all(id(element) in places for element in own):
+                values[name] = [places[id(element)] for element in own]
         return values
 
     def write(self, dataset: object, values: dict[str, Any]) -> None:
@@ -203,8 +203,8 @@ class Stream(Seeds):
         """Copies the generators as they are now, and reads the first batch for dummy steps and for `first_samples`."""
         self._epochs[-1] = _Epoch(secrets.randbits(56), self._generators.states())
         samplers = [self._loader.sampler, self._loader.batch_sampler]
-        own = [each for owner in (self._loader.dataset, *samplers) for each in (owner, *getattr(owner, "__dict__", {}).values())]
-        may_run_dry = any(isinstance(each, Iterator) or hasattr(type(each), "get_nowait") for each in own)
+        own = [candidate for owner in (self._loader.dataset, *samplers) for candidate in (owner, *getattr(owner, "__dict__", {}).values())]
+        may_run_dry = any(isinstance(candidate, Iterator) or hasattr(type(candidate), "get_nowait") for candidate in own)
         probes = self._probes = self._probe() + self._probe()
         if not probes:
             raise InvalidArgument("the loader's stream gives no batch", "check its files, and drop_last")
@@ -213,7 +213,7 @@ class Stream(Seeds):
 
     def first_samples(self) -> list[list[Any]]:
         """Returns the first samples of two reads with the same seed. A ready-made batch counts as one sample."""
-        return [_unpack(each[:_COMPARED]) for each in (self._probes[0], self._probes[-1])]
+        return [_unpack(probe[:_COMPARED]) for probe in (self._probes[0], self._probes[-1])]
 
     def any_batch(self, epoch: int) -> Any:
         return self._probes[0]
@@ -267,7 +267,7 @@ class Stream(Seeds):
     def state_dict(self, epoch: int) -> dict[str, Any]:
         own = self._epochs[-1]
         return {
-            "epochs": [vars(each) for each in self._epochs],
+            "epochs": [vars(record) for record in self._epochs],
             "foreign_seeds": self.foreign_seeds,
             "changed": sorted(self._attributes.changed),
             # A worker that does not read this epoch needs what the data set has after it, or before it.
@@ -275,7 +275,7 @@ class Stream(Seeds):
         }
 
     def load_state_dict(self, received: dict[str, Any], epoch: int) -> None:
-        own, self._epochs = self._epochs[-1], collections.deque((_Epoch(**each) for each in received["epochs"]), _MAX_EPOCHS)
+        own, self._epochs = self._epochs[-1], collections.deque((_Epoch(**fields) for fields in received["epochs"]), _MAX_EPOCHS)
         new, self.foreign_seeds = self._epochs[-1], int(received["foreign_seeds"])
         self._attributes.changed |= set(map(str, received["changed"]))
         if self._cursor and self._cursor.key == (new.token, new.foreign_seeds) and (own.end or not new.end or self._consumed):
@@ -327,7 +327,7 @@ class Stream(Seeds):
                         cursor.batches, epoch.length = None, cursor.count * self.accumulation + len(batches)
                         epoch.end = [cursor.states, self._attributes.read(cursor.dataset)]
                     if batches:
-                        size = sum(len(each) for batch in batches for each in batch)
+                        size = sum(len(sample) for batch in batches for sample in batch)
                         cursor.keep(_Window(batches, size, cursor.states, self._attributes.numbers(cursor.dataset)))
         return cursor.windows[index - cursor.count] if index < cursor.count else None
 
@@ -337,8 +337,8 @@ class Stream(Seeds):
         vars(loader).update(dataset=dataset, persistent_workers=False, in_order=True, pin_memory=False, _iterator=None)
         if self.batch_size:
             vars(loader).update(collate_fn=_pack, batch_sampler=BatchSampler(loader.sampler, self.batch_size, loader.drop_last))
-        for each in loader:
-            yield each if self.batch_size else _pack([each])
+        for batch in loader:
+            yield batch if self.batch_size else _pack([batch])
 
     def _probe(self) -> list[Any]:
         dataset = self._loader.dataset
@@ -358,7 +358,7 @@ class Stream(Seeds):
                 yield
         finally:
             _thread.is_reading = False
-        self._attributes.changed |= {name for name, each in self._attributes.numbers(dataset).items() if before.get(name, each) != each}
+        self._attributes.changed |= {name for name, value in self._attributes.numbers(dataset).items() if before.get(name, value) != value}
 
     def _label(self) -> int | None:
         label = getattr(self._loader.dataset, "epoch", None) if hasattr(self._loader.dataset, "set_epoch") else None

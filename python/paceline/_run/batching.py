@@ -90,7 +90,7 @@ def ask_run(settings: Settings, training: int = 0) -> tuple[Batching | None, int
         else:
             answered, batching = time.monotonic(), Batching.from_json(status.get("batching"))
             if batching or not settings.is_remote or status.get("phase") != "starting":
-                limits = (each.get("limit") for each in status.get("workers", []) if each.get("rank") == settings.rank)
+                limits = (worker.get("limit") for worker in status.get("workers", []) if worker.get("rank") == settings.rank)
                 if batching and status["batching"].get("training", 0) != training:
                     batching = None
                 return batching, next(limits, None) or 0

@@ -38,7 +38,7 @@ _NO_SCHEDULER_SETTINGS = {
     *("last_epoch", "step_count", "last_lr", "best", "num_bad_epochs", "cooldown_counter", "T_cur", "T_i"),
     *("is_initial", "get_lr_called_within_step", "verbose", "base_lrs"),
 }
-_PROBED_STEPS = (0, 1, 2, 5, *(each * 10**power for power in range(1, 6) for each in (1, 2, 3, 5, 7)))
+_PROBED_STEPS = (0, 1, 2, 5, *(digit * 10**power for power in range(1, 6) for digit in (1, 2, 3, 5, 7)))
 
 
 @dataclasses.dataclass(frozen=True)
@@ -66,7 +66,7 @@ def collect(
         *_schedule_facts(components.schedulers),
         *_software_facts(),
     ]
-    return {"machine": socket.gethostname(), "facts": [dataclasses.asdict(each) for each in facts], "accepted": list(accepted)}
+    return {"machine": socket.gethostname(), "facts": [dataclasses.asdict(fact) for fact in facts], "accepted": list(accepted)}
 
 
 def of_stream(stream: Stream) -> list[dict[str, Any]]:
@@ -74,7 +74,7 @@ def of_stream(stream: Stream) -> list[dict[str, Any]]:
     first: list[dict[str, samples.Content]] = []
     second = first
     with contextlib.suppress(Exception):  # A sample may be any object.
-        first, second = ([samples.describe(each) for each in read] for read in stream.first_samples())
+        first, second = ([samples.describe(sample) for sample in read] for read in stream.first_samples())
     random = {key for one, other in zip(first, second) for key in one if one[key] != other.get(key)}
     found = [Fact("data", "the num_workers that decides the order of the stream", str(stream.processes))]
     for number, parts in enumerate(first):
@@ -84,7 +84,7 @@ def of_stream(stream: Stream) -> list[dict[str, Any]]:
                 found.append(Fact("data", f"sample {number}{key} of the stream (which must not be sharded)", *content, is_decisive=is_sure))
             elif number == 0:
                 found.append(Fact("data", f"sample 0{key} of the stream (which needs a seed)", *content, is_decisive=False))
-    return [dataclasses.asdict(each) for each in found]
+    return [dataclasses.asdict(fact) for fact in found]
 
 
 # ---- values ----
@@ -97,34 +97,34 @@ def _leaves(value: object, depth: int = 4) -> list[Any]:
     if value is None or isinstance(value, (str, numbers.Real)):
         return [value]
     if isinstance(value, Mapping):
-        value = sorted(value.items(), key=lambda each: str(each[0]))
+        value = sorted(value.items(), key=lambda pair: str(pair[0]))
     if not depth or not isinstance(value, (list, tuple)):
         raise TypeError(type(value))
-    return [leaf for each in value for leaf in _leaves(each, depth - 1)]
+    return [leaf for child in value for leaf in _leaves(child, depth - 1)]
 
 
 def _setting(topic: str, name: str, values: Sequence[object], is_rate: bool = False) -> Iterator[Fact]:
     """Yields the fact of a setting that has one value for each group of parameters, unless the values cannot be compared."""
     try:
-        groups = [_leaves(each) for each in values]
+        groups = [_leaves(value) for value in values]
     except TypeError:
         return
     leaves = [leaf for group in (groups[:1] if groups.count(groups[0]) == len(groups) else groups) for leaf in group]
-    are_numbers = all(type(each) in (int, float) and abs(each) < 1e300 for each in leaves)
-    text = samples.shorten(", ".join(f"{each:.7g}" if isinstance(each, float) else str(each) for each in leaves) or "empty")
+    are_numbers = all(type(leaf) in (int, float) and abs(leaf) < 1e300 for leaf in leaves)
+    text = samples.shorten(", ".join(f"{leaf:.7g}" if isinstance(leaf, float) else str(leaf) for leaf in leaves) or "empty")
     # Only rates need numbers: in the distance of two vectors, a large number would hide the difference of a small one.
-    rates = [float(each) for each in leaves] if are_numbers and (is_rate or len(leaves) == 1) else []
+    rates = [float(leaf) for leaf in leaves] if are_numbers and (is_rate or len(leaves) == 1) else []
     yield Fact(topic, name, text, rates, _ROUNDING, is_rate=is_rate, counts_steps=topic == "schedule")
 
 
 def _named(objects: Sequence[Any], word: str) -> Iterator[tuple[str, Any]]:
     """Another kind of object gets another name, because its settings mean other things."""
-    for number, each in enumerate(objects, 1):
-        yield type(each).__name__ + (f" ({word} {number})" if len(objects) > 1 else ""), each
+    for number, component in enumerate(objects, 1):
+        yield type(component).__name__ + (f" ({word} {number})" if len(objects) > 1 else ""), component
 
 
 def _kinds(objects: Sequence[Any]) -> str:
-    return samples.shorten(", ".join(type(each).__name__ for each in objects) or "none")
+    return samples.shorten(", ".join(type(component).__name__ for component in objects) or "none")
 
 
 # ---- data ----
@@ -141,7 +141,7 @@ def _data_facts(loader: data.DataLoader[Any], epoch: int) -> Iterator[Fact]:
             subsets.append((name, dataset.indices))
             found.append((f"the source of {name}", dataset.dataset))
         elif isinstance(dataset, data.ConcatDataset):
-            found += [(f"part {number} of {name}", each) for number, each in enumerate(dataset.datasets, 1)]
+            found += [(f"part {number} of {name}", part) for number, part in enumerate(dataset.datasets, 1)]
         del found[_MAX_DATA_SETS:]
     for name, indices in subsets:
         with contextlib.suppress(TypeError, ValueError, OverflowError):  # The keys are no numbers.
@@ -151,8 +151,8 @@ def _data_facts(loader: data.DataLoader[Any], epoch: int) -> Iterator[Fact]:
     if isinstance(drops := getattr(loader.batch_sampler, "drop_last", None), bool):
         yield Fact("data", "the loader's drop_last", str(drops))
     if isinstance(loader.dataset, Sized) and not isinstance(loader.dataset, data.IterableDataset):
-        for name, each in samples.read_some(loader).items():
-            yield Fact("data", f"{name} in epoch {epoch}" if epoch else name, *each)  # A data set may change with the epoch.
+        for name, description in samples.read_some(loader).items():
+            yield Fact("data", f"{name} in epoch {epoch}" if epoch else name, *description)  # A data set may change with the epoch.
 
 
 # ---- optimizers and schedulers ----
@@ -160,8 +160,8 @@ def _data_facts(loader: data.DataLoader[Any], epoch: int) -> Iterator[Fact]:
 
 def _is_fresh(optimizer: Optimizer, schedulers: Sequence[Any]) -> bool:
     """Returns False if the script has loaded a checkpoint. Then the groups have the settings of some later step."""
-    has_stepped = any(each and float(each.get("step", 1)) for each in optimizer.state.values() if isinstance(each, dict))
-    return not has_stepped and all(getattr(each, "last_epoch", 0) <= 0 for each in schedulers)
+    has_stepped = any(state and float(state.get("step", 1)) for state in optimizer.state.values() if isinstance(state, dict))
+    return not has_stepped and all(getattr(scheduler, "last_epoch", 0) <= 0 for scheduler in schedulers)
 
 
 def _optimizer_facts(components: Components) -> Iterator[Fact]:
@@ -175,12 +175,12 @@ def _optimizer_facts(components: Components) -> Iterator[Fact]:
         for key in sorted(defaults.keys() - _NO_OPTIMIZER_SETTINGS):
             yield from _setting("optimizer", f"the {key} of {name}", [defaults[key]], key in _RATES)
         for key in sorted(keys - changing - _NO_OPTIMIZER_SETTINGS):
-            yield from _setting("optimizer", f"the {key} in the groups of {name}", [each.get(key) for each in groups], key in _RATES)
-        yield from _setting("optimizer", f"the number of tensors in the groups of {name}", [[len(each["params"]) for each in groups]])
+            yield from _setting("optimizer", f"the {key} in the groups of {name}", [group.get(key) for group in groups], key in _RATES)
+        yield from _setting("optimizer", f"the number of tensors in the groups of {name}", [[len(group["params"]) for group in groups]])
 
 
 def _schedule_facts(outer: Sequence[Any]) -> Iterator[Fact]:
-    schedulers = [each for one in outer for each in (one, *_compat.inner_schedulers(one))]
+    schedulers = [nested for one in outer for nested in (one, *_compat.inner_schedulers(one))]
     yield Fact("schedule", "the scheduler", _kinds(schedulers))
     for name, scheduler in _named(schedulers, "scheduler"):
         values = {key.lstrip("_"): value for key, value in getattr(scheduler, "__dict__", {}).items()}
@@ -190,10 +190,10 @@ def _schedule_facts(outer: Sequence[Any]) -> Iterator[Fact]:
         for key in sorted(keys):
             yield from _setting("schedule", f"the {key} of {name}", [values[key]])
         with contextlib.suppress(Exception):  # A function of the script may raise anything, for example after its last step.
-            functions = [_without_effects(each) for each in values.get("lr_lambdas", ())]
+            functions = [_without_effects(function) for function in values.get("lr_lambdas", ())]
             for step in _PROBED_STEPS if functions else ():
-                factors = [round(float(each(step)), 12) for each in functions]
-                if factors != [round(float(each(step)), 12) for each in functions]:
+                factors = [round(float(function(step)), 12) for function in functions]
+                if factors != [round(float(function(step)), 12) for function in functions]:
                     break
                 yield from _setting("schedule", f"the factor of {name} at step {step}", factors)
 
@@ -214,8 +214,8 @@ def _without_effects(function: Any) -> Any:
         return types.MethodType(function.__func__, copy.copy(function.__self__))
     if not isinstance(function, types.FunctionType):
         return copy.copy(function)
-    values = [each.cell_contents for each in function.__closure__ or ()]
-    cells = tuple(types.CellType(copy.copy(each) if isinstance(each, (list, dict, Iterator)) else each) for each in values)
+    values = [cell.cell_contents for cell in function.__closure__ or ()]
+    cells = tuple(types.CellType(copy.copy(value) if isinstance(value, (list, dict, Iterator)) else value) for value in values)
     result = types.FunctionType(function.__code__, dict(function.__globals__), None, function.__defaults__, cells)
     result.__kwdefaults__ = function.__kwdefaults__
     return result

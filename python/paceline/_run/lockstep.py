@@ -88,7 +88,9 @@ class LockstepBackend:
         model = replica.model
         description = dataclasses.asdict(self._settings) | dataclasses.asdict(enrollment)
         description |= {"tensors": model.describe(), "untrained": model.frozen_hash(), "scales_loss": replica.scales_loss}
-        description["bf16_share"] = sum(each.numel() for each in model.parameters if each.dtype == torch.bfloat16) / model.size
+        description["bf16_share"] = (
+            sum(parameter.numel() for parameter in model.parameters if parameter.dtype == torch.bfloat16) / model.size
+        )
         problem = ctypes.create_string_buffer(1000)
         if self._library.paceline_lockstep_join(json.dumps(description).encode(), problem, len(problem)):
             raise InvalidArgument(problem.value.decode(errors="replace"))
@@ -126,9 +128,9 @@ class LockstepBackend:
         )
 
     def upcoming(self, after: Assignment) -> Iterator[Assignment]:
-        own = [each for each in after.parts if each.step == after.step]
+        own = [part for part in after.parts if part.step == after.step]
         for step in itertools.count(after.step + self._stride, self._stride):
-            yield dataclasses.replace(after, step=step, parts=[each._replace(step=step) for each in own])
+            yield dataclasses.replace(after, step=step, parts=[part._replace(step=step) for part in own])
 
     def takes_update(self, optimizer: torch.optim.Optimizer) -> bool:
         return False

@@ -62,7 +62,7 @@ class _Memory:
         if all(address + size * ctypes.sizeof(c_float) == after for (address, size), (after, _) in zip(offered, offered[1:])):
             offered = [(offered[0][0], sum(size for _, size in offered))]
         memory = [(c_float * size).from_address(address) for address, size in offered]
-        shards = [torch.frombuffer(each, dtype=torch.float32) for each in memory]
+        shards = [torch.frombuffer(buffer, dtype=torch.float32) for buffer in memory]
         key = shards[0].data_ptr() if len(shards) == 1 else 0
         if key not in self._views:
             if len(self._views) == _MAX_CACHED_VIEWS:
@@ -73,7 +73,7 @@ class _Memory:
             torch.cat(shards, out=flat.vector)
         yield flat
         if not key and fills:
-            for shard, piece in zip(shards, flat.vector.split([len(each) for each in shards])):
+            for shard, piece in zip(shards, flat.vector.split([len(view) for view in shards])):
                 shard.copy_(piece)
 
 

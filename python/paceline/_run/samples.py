@@ -63,10 +63,12 @@ def read_some(loader: DataLoader[Any]) -> dict[str, Content]:
     reads: dict[int, list[dict[str, Content]]] = {}
     for index, parts in _read_in_child(loader) if loader.num_workers else _read(loader.dataset):
         reads.setdefault(index, []).append(parts)
-    repeated = {index: each for index, each in reads.items() if len(each) > 1}
-    random = {key for each in repeated.values() for parts in each for key in parts if any(parts[key] != one.get(key) for one in each)}
-    random |= {AUGMENTED for each in reads.values() if AUGMENTED in each[-1]}
-    found = {f"sample {index}{key}": part for index, each in repeated.items() for key, part in each[0].items() if key not in random}
+    repeated = {index: readings for index, readings in reads.items() if len(readings) > 1}
+    random = {
+        key for readings in repeated.values() for parts in readings for key in parts if any(parts[key] != one.get(key) for one in readings)
+    }
+    random |= {AUGMENTED for readings in reads.values() if AUGMENTED in readings[-1]}
+    found = {f"sample {index}{key}": part for index, readings in repeated.items() for key, part in readings[0].items() if key not in random}
     return found | _IS_RANDOM if random else found
 
 
@@ -107,8 +109,8 @@ def _read_in_child(loader: DataLoader[Any]) -> Iterator[tuple[int, dict[str, Con
     if child == 0:
         try:
             torch.set_num_threads(1)  # The parent's threads do not exist here.
-            for each in _read(loader.dataset, loader.collate_fn):
-                sender.send(each)
+            for reading in _read(loader.dataset, loader.collate_fn):
+                sender.send(reading)
         finally:
             os._exit(0)
     sender.close()
@@ -124,7 +126,7 @@ def _read_in_child(loader: DataLoader[Any]) -> Iterator[tuple[int, dict[str, Con
 
 def _describe(key: str, value: Any) -> Iterator[tuple[str, Content]]:
     if dataclasses.is_dataclass(value):
-        value = {each.name: getattr(value, each.name) for each in dataclasses.fields(value)}
+        value = {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
     if isinstance(value, (str, pathlib.PurePath)):  # Each machine may keep its files in another folder.
         yield key, Content(shorten(repr(_FOLDERS.sub("", str(value)[:_MAX_NUMBERS]))), [], 0)
     elif isinstance(value, bytes):
@@ -132,9 +134,9 @@ def _describe(key: str, value: Any) -> Iterator[tuple[str, Content]]:
     elif isinstance(value, Mapping):
         for name in sorted(value, key=str):
             yield from _describe(f"{key}[{shorten(repr(name))}]", value[name])
-    elif isinstance(value, tuple) or (isinstance(value, list) and not all(isinstance(each, numbers.Real) for each in value)):
-        for number, each in enumerate(value):
-            yield from _describe(f"{key}[{number}]", each)
+    elif isinstance(value, tuple) or (isinstance(value, list) and not all(isinstance(element, numbers.Real) for element in value)):
+        for number, element in enumerate(value):
+            yield from _describe(f"{key}[{number}]", element)
     elif isinstance(value, torch.Tensor):
         if value.layout is torch.strided:
             yield from _describe(key, (value.float() if value.is_floating_point() else value).detach().cpu().numpy())
@@ -144,7 +146,7 @@ def _describe(key: str, value: Any) -> Iterator[tuple[str, Content]]:
 
 
 def _describe_array(array: Any) -> Content:
-    text = ", ".join(f"{each:.4g}" if isinstance(each, float) else str(each) for each in array.flat[:3].tolist())
+    text = ", ".join(f"{element:.4g}" if isinstance(element, float) else str(element) for element in array.flat[:3].tolist())
     text = f"[{text}{', ...' * (array.size > 3)}]" if array.ndim else text
     if array.dtype.kind != "f" and (array.size < _LARGE or array.dtype.itemsize > 1):
         checksum = zlib.crc32(array.astype("<i8").tobytes())

@@ -36,9 +36,11 @@ class ServerOptimizer:
         if len(optimizers) != 1:
             raise InvalidArgument(f"under --sync the servers apply one optimizer, not {len(optimizers)}", _WAY_OUT)
         (self._optimizer,) = optimizers
-        self._groups = {each: number for number, group in enumerate(self._optimizer.param_groups) for each in group["params"]}
-        self.model = model = FlatModel(models, optimizers, key=lambda each: self._groups.get(each, 0))
-        if untrained := [name for name, each in zip(model.names[model.buffer_count :], model.parameters) if each not in self._groups]:
+        self._groups = {parameter: number for number, group in enumerate(self._optimizer.param_groups) for parameter in group["params"]}
+        self.model = model = FlatModel(models, optimizers, key=lambda parameter: self._groups.get(parameter, 0))
+        if untrained := [
+            name for name, parameter in zip(model.names[model.buffer_count :], model.parameters) if parameter not in self._groups
+        ]:
             raise InvalidArgument(f"the optimizer does not train {', '.join(untrained[:5])}", f"set requires_grad = False, or {_WAY_OUT}")
         self.configs = self._read_configs()
         self._buffers: list[torch.Tensor] = []  # The servers' values.
@@ -46,23 +48,23 @@ class ServerOptimizer:
 
     def describe(self) -> list[dict[str, Any]]:
         """Returns `FlatModel.describe()` with the group of each tensor."""
-        return [entry | {"group": self._groups.get(each, 0)} for entry, each in zip(self.model.describe(), self.model.tensors())]
+        return [entry | {"group": self._groups.get(tensor, 0)} for entry, tensor in zip(self.model.describe(), self.model.tensors())]
 
     def hand_over(self) -> tuple[torch.Tensor, list[float]]:
         """Takes the state out of the script's optimizer, and returns it as `core::OptimizerStart`. A fresh optimizer has none."""
         optimizer, model = self._optimizer, self.model
-        keys = [_state_keys(each) for each in self.configs]
+        keys = [_state_keys(group_config) for group_config in self.configs]
         has_state = any(optimizer.state.values())
         vectors = torch.zeros(max(map(len, keys)) if has_state else 0, model.size, dtype=torch.float32, device="cpu")
         for number, vector in enumerate(vectors):
-            for view, each in zip(model.view(vector).views[model.buffer_count :], model.parameters):
-                names = keys[self._groups[each]]
-                if number < len(names) and (value := optimizer.state[each].get(names[number])) is not None:
+            for view, parameter in zip(model.view(vector).views[model.buffer_count :], model.parameters):
+                names = keys[self._groups[parameter]]
+                if number < len(names) and (value := optimizer.state[parameter].get(names[number])) is not None:
                     view.copy_(value)
         scalars = []
         for config, group in zip(self.configs, optimizer.param_groups):
             if has_state and config["name"] != "sgd":  # Adam has its steps, and the weight decay that it owes.
-                scalars += [max((float(optimizer.state[each].get("step", 0)) for each in group["params"]), default=0.0), 0.0]
+                scalars += [max((float(optimizer.state[parameter].get("step", 0)) for parameter in group["params"]), default=0.0), 0.0]
         optimizer.state.clear()
         if any(keys):
             optimizer.register_state_dict_pre_hook(self._warn_of_state)
@@ -71,7 +73,7 @@ class ServerOptimizer:
 
     def note_buffers(self) -> None:
         """The model has just got the servers' values."""
-        self._buffers = [each.clone() for each in self.model.buffers()]
+        self._buffers = [buffer.clone() for buffer in self.model.buffers()]
 
     @torch.no_grad()
     def read_gradient(self, flat: FlatView, is_skipped: bool) -> list[float]:
@@ -85,7 +87,7 @@ class ServerOptimizer:
             flat.vector.zero_()
             return [0.0] * len(self.configs)
         changes = [(old - new).masked_fill_(old == new, 0) for old, new in zip(self._buffers, model.buffers())]  # A mask may hold -inf.
-        tensors = [*changes, *(each.grad.to_dense() if each.grad is not None else None for each in model.parameters)]
+        tensors = [*changes, *(parameter.grad.to_dense() if parameter.grad is not None else None for parameter in model.parameters)]
         model.copier.run(lambda: flat.load(range(len(tensors)), tensors), tensors)
         if (scale := getattr(optimizer, "grad_scale", None)) is not None:
             flat.span(range(model.buffer_count, len(tensors))).div_(float(scale))
@@ -104,8 +106,8 @@ class ServerOptimizer:
 
     def check_skipped(self) -> None:
         """The script has made a backward pass without a step. That is right only if it drops the gradient, as GradScaler does."""
-        gradients = [each.grad.to_dense() for each in self.model.parameters if each.grad is not None]
-        if any(each.any() for each in gradients) and all(each.isfinite().all() for each in gradients):
+        gradients = [parameter.grad.to_dense() for parameter in self.model.parameters if parameter.grad is not None]
+        if any(gradient.any() for gradient in gradients) and all(gradient.isfinite().all() for gradient in gradients):
             raise InvalidArgument(
                 "under --sync each batch needs an optimizer.step(), and this script accumulates gradients",
                 f"pass gradient_accumulation_steps to paceline.prepare(), or {_WAY_OUT}",

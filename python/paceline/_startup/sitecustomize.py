@@ -32,8 +32,8 @@ class _Finder:
         self._first_state = _random_state()
 
     def find_spec(self, name: str, path: Sequence[str] | None = None, target: ModuleType | None = None) -> ModuleSpec | None:
-        others = (each for each in sys.meta_path if name in _HOOKS and each is not self and hasattr(each, "find_spec"))
-        spec = next(filter(None, (each.find_spec(name, path, target) for each in others)), None)
+        others = (finder for finder in sys.meta_path if name in _HOOKS and finder is not self and hasattr(finder, "find_spec"))
+        spec = next(filter(None, (finder.find_spec(name, path, target) for finder in others)), None)
         if spec and spec.loader:
             load = spec.loader.exec_module
 
@@ -66,7 +66,7 @@ def _random_state() -> object:
 
 def _run_hidden_file() -> None:
     """This file hides the user's own sitecustomize."""
-    sys.path[:] = [each for each in sys.path if each != os.path.dirname(__file__)]
+    sys.path[:] = [folder for folder in sys.path if folder != os.path.dirname(__file__)]
     own = sys.modules.pop(__name__)
     try:
         with contextlib.suppress(ModuleNotFoundError):

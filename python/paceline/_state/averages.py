@@ -36,12 +36,16 @@ class Averages:
         self._came_unmoved = False  # Whether the source of the last replica had never updated its averages.
         self._copies = copies
         self._trained = [
-            each for optimizer in optimizers for group in optimizer.param_groups for each in group["params"] if has_values(each)
+            parameter
+            for optimizer in optimizers
+            for group in optimizer.param_groups
+            for parameter in group["params"]
+            if has_values(parameter)
         ]
-        self._probe = max((each for each in self._trained[::-1] if each.requires_grad), key=_merit, default=torch.zeros(1))
+        self._probe = max((parameter for parameter in self._trained[::-1] if parameter.requires_grad), key=_merit, default=torch.zeros(1))
         self._start = _sample(self._probe).cpu()
         self._history: list[torch.Tensor] = []  # Values of the probe since the last search.
-        self._known = {tuple(_sample(each).tolist()) for each in (self._probe, *self._candidates())}
+        self._known = {tuple(_sample(tensor).tolist()) for tensor in (self._probe, *self._candidates())}
         self._found: list[weakref.ref[torch.Tensor]] = []
         self._used: set[int] = set()  # Ids of the parameters in a forward pass of the training.
         self._seen: list[object] = []
@@ -60,7 +64,7 @@ class Averages:
     @property
     def is_teacher(self) -> bool:
         """Whether an unregistered average takes part in the loss."""
-        return any((tensor := each()) is not None and id(tensor) in self._used for each in self._found)
+        return any((tensor := reference()) is not None and id(tensor) in self._used for reference in self._found)
 
     def note_use(self, parameter: torch.Tensor) -> None:
         self._used.add(id(parameter))
@@ -87,10 +91,10 @@ class Averages:
         history, self._history = torch.stack(transfers.gather(self._history)), []
         known, self._known = self._known | set(map(tuple, history.tolist())), {tuple(history[-1].tolist())}
         candidates = self._candidates()
-        for tensor, values in zip(candidates, transfers.gather([_sample(each) for each in candidates])):
+        for tensor, values in zip(candidates, transfers.gather([_sample(candidate) for candidate in candidates])):
             self._known.add(key := tuple(values.tolist()))
             is_copy = key in known or (values - history[-1]).norm() < _ROUNDING * values.norm()
-            is_close = any((values - each).norm() < each.norm() / 2 for each in (self._start, history[-1]))
+            is_close = any((values - weights).norm() < weights.norm() / 2 for weights in (self._start, history[-1]))
             if is_close and not is_copy and not _is_trained(tensor):
                 self._found.append(weakref.ref(tensor))
         if only_if_cheap:
@@ -98,18 +102,18 @@ class Averages:
 
     def have_moved(self) -> bool:
         """Says whether an average has changed since the last call. An update may also replace a tensor, which then dies."""
-        watched = [each() for each in self._found]
+        watched = [reference() for reference in self._found]
         for average in self.registered:
-            watched += sorted(_tensors(_state_of(average)), key=lambda each: each.shape == self._probe.shape)[-_WATCHED:]
-        samples = iter(transfers.gather([_sample(each) for each in watched if each is not None]))
-        before, self._seen = self._seen, [None if each is None else next(samples).nan_to_num().tolist() for each in watched]
+            watched += sorted(_tensors(_state_of(average)), key=lambda tensor: tensor.shape == self._probe.shape)[-_WATCHED:]
+        samples = iter(transfers.gather([_sample(tensor) for tensor in watched if tensor is not None]))
+        before, self._seen = self._seen, [None if tensor is None else next(samples).nan_to_num().tolist() for tensor in watched]
         has_moved = len(before) == len(self._seen) and before != self._seen
         self._has_moved |= has_moved
         return has_moved
 
     def state_dict(self) -> dict[str, Any]:
         self.have_moved()
-        return {"states": [_state_of(each) for each in self.registered], "has_moved": self._has_moved}
+        return {"states": [_state_of(average) for average in self.registered], "has_moved": self._has_moved}
 
     def load_state_dict(self, received: dict[str, Any]) -> None:
         fits = len(received["states"]) == len(self.registered)
@@ -128,19 +132,21 @@ class Averages:
         probe = self._probe
         if probe.numel() < _FEWEST:
             return []
-        explained = (*self._trained, *self._copies.tensors(), *_tensors([_state_of(each) for each in self.registered]))
-        addresses = {each.data_ptr() for each in explained}
+        explained = (*self._trained, *self._copies.tensors(), *_tensors([_state_of(average) for average in self.registered]))
+        addresses = {tensor.data_ptr() for tensor in explained}
         return [
-            each
-            for each in _compat.find_tensors(probe.shape)
-            if each.is_floating_point() and each.element_size() >= probe.element_size() and each.data_ptr() not in addresses
+            tensor
+            for tensor in _compat.find_tensors(probe.shape)
+            if tensor.is_floating_point() and tensor.element_size() >= probe.element_size() and tensor.data_ptr() not in addresses
         ]
 
 
 def _is_trained(tensor: torch.Tensor) -> bool:
     """A script may train a second model from the same start, outside the run."""
-    groups = (group for each in _compat.find_instances(Optimizer) for group in getattr(each, "param_groups", ()))
-    return tensor.requires_grad and (tensor.grad is not None or any(each is tensor for group in groups for each in group["params"]))
+    groups = (group for optimizer in _compat.find_instances(Optimizer) for group in getattr(optimizer, "param_groups", ()))
+    return tensor.requires_grad and (
+        tensor.grad is not None or any(parameter is tensor for group in groups for parameter in group["params"])
+    )
 
 
 def _merit(parameter: torch.Tensor) -> tuple[bool, int]:
@@ -161,5 +167,5 @@ def _tensors(value: object) -> Iterator[torch.Tensor]:
     if isinstance(value, torch.Tensor):
         yield value
     elif isinstance(value, (Mapping, list, tuple)):
-        for each in value.values() if isinstance(value, Mapping) else value:
-            yield from _tensors(each)
+        for child in value.values() if isinstance(value, Mapping) else value:
+            yield from _tensors(child)

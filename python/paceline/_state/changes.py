@@ -49,7 +49,7 @@ class Changes:
     def read_largest(self, flat: FlatView, base: torch.Tensor, bits: float) -> None:
         """Fills the vector with `base`, and puts in at least those weights whose changes fit into `bits` for each weight."""
         model = self._model
-        spare = (transfers.spare_bytes(device) for device in {each.device for each in model.parameters})
+        spare = (transfers.spare_bytes(device) for device in {parameter.device for parameter in model.parameters})
         if bits <= _SPARSE_BITS and (self._mirror or base.nbytes <= _MEMORY_SHARE * min(spare)):
             model.copier.run(lambda: self._select(flat, base, bits / _BITS_OF_A_VALUE), model.tensors())
         else:
@@ -67,7 +67,7 @@ class Changes:
     def _chunks(self) -> list[Chunk]:
         model = self._model
         chunks = chunks_of(model.buffers(), model.offsets) + chunks_of(model.parameters, model.offsets[model.buffer_count :])
-        layout: list[object] = [(each.start, each.device, each.dtype) for each in chunks]
+        layout: list[object] = [(chunk.start, chunk.device, chunk.dtype) for chunk in chunks]
         if layout != self._layout:  # The script has moved or converted its model.
             self._layout = layout
             self.forget()
@@ -75,12 +75,17 @@ class Changes:
 
     def _select(self, flat: FlatView, base: torch.Tensor, share: float) -> None:
         model, chunks = self._model, self._chunks()
-        trained = [each for each in chunks if each.start >= model.offsets[model.buffer_count]]
+        trained = [candidate for candidate in chunks if candidate.start >= model.offsets[model.buffer_count]]
         mirror = self._mirror = self._mirror or {
-            each.start: transfers.upload(base[each.span] - self._rounding.get(each.start, 0), each.device) for each in trained
+            trained_chunk.start: transfers.upload(
+                base[trained_chunk.span] - self._rounding.get(trained_chunk.start, 0), trained_chunk.device
+            )
+            for trained_chunk in trained
         }
         stride = model.size // _SAMPLED | 1
-        sample = torch.cat(transfers.gather([each.pack()[::stride] - mirror[each.start][::stride] for each in trained]))
+        sample = torch.cat(
+            transfers.gather([trained_chunk.pack()[::stride] - mirror[trained_chunk.start][::stride] for trained_chunk in trained])
+        )
         threshold = max(torch.finfo(torch.float32).tiny, float(sample.abs().quantile(1 - share, interpolation="lower")))
         flat.vector.copy_(base)
         for chunk in chunks:

@@ -48,39 +48,46 @@ class Components:
         else:
             fix = "leave it out; of a loader, give the DataLoader inside"
             raise InvalidArgument(f"paceline.prepare() cannot use a {type(obj).__name__}", fix)
-        if all(obj is not each for each in group):
+        if all(obj is not known for known in group):
             group.append(obj)
 
     def complete(self) -> None:
         """Adds the optimizers, schedulers and scalers of each kind that the script has given none of. A joiner needs their state too."""
         if self._find():
             gc.collect()  # An object that the script has replaced must not count.
-            for each in self._find():
-                self.add(each)
+            for component in self._find():
+                self.add(component)
 
     def add_newer(self) -> None:
         """Adds the optimizers that the script has made since, with their schedulers. A wrapper shares the groups of its optimizer."""
         found = Components(self.models)
         found.complete()
-        known = {id(group) for each in self.optimizers for group in each.param_groups}
-        newer = [each for each in found.optimizers if id(each.param_groups[0]) not in known]
+        known = {id(group) for optimizer in self.optimizers for group in optimizer.param_groups}
+        newer = [optimizer for optimizer in found.optimizers if id(optimizer.param_groups[0]) not in known]
         self.optimizers += newer
-        self.schedulers += [each for each in found.schedulers if getattr(each, "optimizer", None) in newer]
+        self.schedulers += [scheduler for scheduler in found.schedulers if getattr(scheduler, "optimizer", None) in newer]
 
     def _find(self) -> list[Any]:
         found = _compat.find_instances(Optimizer, torch.amp.GradScaler, *_SCHEDULERS)
-        numbers = {each: number for number, each in enumerate(each for model in self.models for each in model.parameters())}
+        numbers = {
+            parameter: number for number, parameter in enumerate(parameter for model in self.models for parameter in model.parameters())
+        }
 
         def first_parameter(optimizer: Optimizer) -> int:
-            return min((numbers[each] for group in optimizer.param_groups for each in group["params"] if each in numbers), default=-1)
+            return min(
+                (numbers[parameter] for group in optimizer.param_groups for parameter in group["params"] if parameter in numbers),
+                default=-1,
+            )
 
-        optimizers = [each for each in found if isinstance(each, Optimizer) and not self.optimizers and first_parameter(each) >= 0]
-        schedulers = [each for each in found if isinstance(each, _SCHEDULERS) and not self.schedulers]
-        inner = [each for outer in schedulers for each in _compat.inner_schedulers(outer)]
+        optimizers = [
+            candidate for candidate in found if isinstance(candidate, Optimizer) and not self.optimizers and first_parameter(candidate) >= 0
+        ]
+        schedulers = [candidate for candidate in found if isinstance(candidate, _SCHEDULERS) and not self.schedulers]
+        inner = [scheduler for outer in schedulers for scheduler in _compat.inner_schedulers(outer)]
         groups = {id(optimizer.param_groups[0]) for optimizer in (*self.optimizers, *optimizers)}  # Fabric's wrapper has the same groups.
-        schedulers = [each for each in schedulers if each not in inner and id(each.optimizer.param_groups[0]) in groups]
+        schedulers = [scheduler for scheduler in schedulers if scheduler not in inner and id(scheduler.optimizer.param_groups[0]) in groups]
         return [
             *sorted(optimizers, key=first_parameter),
-            *sorted(schedulers, key=lambda each: (first_parameter(each.optimizer), type(each).__name__)),
-            *(each for each in found if isinstance(each, torch.amp.GradScaler) and not self.scalers),
+            *sorted(schedulers, key=lambda scheduler: (first_parameter(scheduler.optimizer), type(scheduler).__name__)),
+            *(candidate for candidate in found if isinstance(candidate, torch.amp.GradScaler) and not self.scalers),
         ]

@@ -96,7 +96,7 @@ class Replica:
 
     @property
     def scales_loss(self) -> bool:
-        return any(each.is_enabled() for each in self.scalers)
+        return any(scaler.is_enabled() for scaler in self.scalers)
 
     @property
     def has_own_weights(self) -> bool:
@@ -165,20 +165,20 @@ class Replica:
         """Copies the model out, and returns the rest of the state. The model has the run's steps before `run_step`."""
         self.skip_to(self.progress.run_start + run_step)
         self._changes.read(flat)
-        optimizers = [each.state_dict() for each in self.optimizers]
+        optimizers = [optimizer.state_dict() for optimizer in self.optimizers]
         return state.pack(
             {
                 "progress": dataclasses.asdict(self.progress),
-                "groups": [each["param_groups"] for each in optimizers],
-                "schedules": [each.state_dict() for each in self.schedules],
-                "scalers": [each.state_dict() for each in self.scalers],
+                "groups": [optimizer["param_groups"] for optimizer in optimizers],
+                "schedules": [schedule.state_dict() for schedule in self.schedules],
+                "scalers": [scaler.state_dict() for scaler in self.scalers],
                 "order": self.order and self.order.state_dict(self.progress.epoch),
                 "tensors": self.model.inexact_tensors(),
                 "copies": self._copies.state_dict(),
-                "gradients": [each.grad for each in self.model.parameters] if self.progress.open_steps else None,
+                "gradients": [parameter.grad for parameter in self.model.parameters] if self.progress.open_steps else None,
                 "averages": self.averages.state_dict(),
                 "decisions": self.decisions and vars(self.decisions),
-                "attributes": [state.own_attributes(each) for each in self.optimizers],
+                "attributes": [state.own_attributes(optimizer) for optimizer in self.optimizers],
                 "optimizers": optimizers,
             },
             create,
@@ -221,7 +221,7 @@ class Replica:
 
     def drift_sample(self, with_order: bool) -> list[float]:
         """Returns numbers that are the same on all workers while their replicas are. The run compares them by their norm."""
-        sample = [value for each in transfers.gather(self.model.sample()) for value in each.tolist()]
+        sample = [value for row in transfers.gather(self.model.sample()) for value in row.tolist()]
         if with_order and self.order and (digest := self.order.digest(self.progress.epoch)) is not None:
             sample.append(math.hypot(*sample) * (digest % 64) / 64)
         return sample
@@ -229,7 +229,7 @@ class Replica:
     @torch.no_grad()
     def _load(self, flat: FlatView, stored: dict[str, Any]) -> None:
         large = ("optimizers", "gradients")  # These are read where they are needed.
-        received = {name: each if name in large else state.load(each) for name, each in stored.items()}
+        received = {name: tree if name in large else state.load(tree) for name, tree in stored.items()}
         if "optimizers" not in received:
             pairs = zip(self.optimizers, received["groups"], strict=True)
             received["optimizers"] = [optimizer.state_dict() | {"param_groups": groups} for optimizer, groups in pairs]

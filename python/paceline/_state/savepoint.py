@@ -14,17 +14,17 @@ class Savepoint:
 
     def __init__(self, model: FlatModel) -> None:
         self._model = model
-        self.buffers = {name: each.clone() for name, each in model.all_buffers().items()}
+        self.buffers = {name: buffer.clone() for name, buffer in model.all_buffers().items()}
         self._generators = Generators().states()
-        self._had_gradient = [each.grad is not None for each in model.parameters]
+        self._had_gradient = [parameter.grad is not None for parameter in model.parameters]
 
     @torch.no_grad()
     def roll_back(self) -> None:
         _compat.copy_all(list(self._model.all_buffers().values()), list(self.buffers.values()))
         if not self._model.added:  # A new layer keeps the weights that it has drawn.
             self.restore_generators()
-        for each, had_gradient in zip(self._model.parameters, self._had_gradient):  # An optimizer skips None, but not zeros.
-            each.grad = each.grad.zero_() if had_gradient and each.grad is not None else None
+        for parameter, had_gradient in zip(self._model.parameters, self._had_gradient):  # An optimizer skips None, but not zeros.
+            parameter.grad = parameter.grad.zero_() if had_gradient and parameter.grad is not None else None
 
     def restore_generators(self) -> None:
         Generators().load(self._generators)

@@ -96,7 +96,7 @@ class Schedule:
         own, name = self._own_state(), type(self.scheduler).__name__
         # Other packages' schedulers may keep state outside `state_dict()`.
         schedulers = (self.scheduler, *_compat.inner_schedulers(self.scheduler))
-        if own is None or not all(type(each).__module__.startswith("torch.optim.") for each in schedulers):
+        if own is None or not all(type(scheduler).__module__.startswith("torch.optim.") for scheduler in schedulers):
             self._repeat(calls - self._calls)
         if own is not None:
             if received["state"].keys() - own.keys() - {key for key in received["state"] if key.startswith("_")}:

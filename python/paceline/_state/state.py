@@ -25,7 +25,9 @@ from torch.optim import Optimizer
 _PIECE = 1 << 20  # bytes
 _MAX_TEXT = 1 << 28  # bytes
 _DTYPES = {
-    str(each): each for each in vars(torch).values() if isinstance(each, torch.dtype) and not each.is_complex and ".q" not in str(each)
+    str(dtype): dtype
+    for dtype in vars(torch).values()
+    if isinstance(dtype, torch.dtype) and not dtype.is_complex and ".q" not in str(dtype)
 }
 _SEQUENCES: dict[str, type] = {"list": list, "tuple": tuple}
 _MAPPINGS: dict[str, type] = {"dict": dict, "Counter": collections.Counter}
@@ -93,7 +95,7 @@ def pack(tree: object, create: Callable[[int], File] = in_memory) -> File:
         if isinstance(value, dict):
             return {"Counter" if isinstance(value, collections.Counter) else "dict": [[encode(k), encode(v)] for k, v in value.items()]}
         if isinstance(value, (list, tuple)):
-            return {"list" if isinstance(value, list) else "tuple": [encode(each) for each in value]}
+            return {"list" if isinstance(value, list) else "tuple": [encode(child) for child in value]}
         return {"opaque": type(value).__name__}
 
     text = json.dumps(encode(tree)).encode()
@@ -126,9 +128,9 @@ def unpack(file: File, optional: Collection[str] = ()) -> Any:
             return value
         ((kind, content),) = value.items()
         if kind in _SEQUENCES:
-            return _SEQUENCES[kind](decode(each, source) for each in content)
+            return _SEQUENCES[kind](decode(child, source) for child in content)
         if kind in _MAPPINGS:
-            return _MAPPINGS[kind]({decode(key, source): decode(each, source) for key, each in content})
+            return _MAPPINGS[kind]({decode(key, source): decode(child, source) for key, child in content})
         if kind != "tensor":
             return _Opaque(str(content))
         dtype, shape, sparse_dim = content
@@ -159,9 +161,9 @@ def load(tree: Any, replaced: Any = None, _reused: set[int] | None = None) -> An
     reused = set() if _reused is None else _reused
     if isinstance(tree, dict):
         known = replaced if isinstance(replaced, dict) else {}
-        return type(tree)({key: load(each, known.get(key), reused) for key, each in tree.items()})
+        return type(tree)({key: load(child, known.get(key), reused) for key, child in tree.items()})
     if isinstance(tree, (list, tuple)):
-        return type(tree)(load(each) for each in tree)
+        return type(tree)(load(child) for child in tree)
     if not isinstance(tree, _Stored):
         return tree
     fits = type(replaced) is torch.Tensor and (replaced.shape, replaced.dtype) == (tree.like.shape, tree.like.dtype)
@@ -194,10 +196,10 @@ def fill_in(received: Any, own: Any, path: str) -> Any:
             raise ValueError(f"{path} is {_describe(received)}, and should be {_describe(own)}")
     if isinstance(received, dict):
         known = own if isinstance(own, dict) else {}
-        return type(received)({key: fill_in(each, known.get(key), f"{path}/{key}") for key, each in received.items()})
+        return type(received)({key: fill_in(child, known.get(key), f"{path}/{key}") for key, child in received.items()})
     if isinstance(received, (list, tuple)):
         owns = own if isinstance(own, (list, tuple)) and len(own) == len(received) else [None] * len(received)
-        return type(received)(fill_in(each, mine, f"{path}/{index}") for index, (each, mine) in enumerate(zip(received, owns)))
+        return type(received)(fill_in(child, mine, f"{path}/{index}") for index, (child, mine) in enumerate(zip(received, owns)))
     return received.to(own.device) if isinstance(received, torch.Tensor) and isinstance(own, torch.Tensor) else received
 
 
@@ -205,7 +207,9 @@ def load_optimizer(optimizer: Optimizer, received: dict[str, Any]) -> None:
     """Loads another worker's `state_dict()`. Raises ValueError, and changes nothing, if it does not fit."""
     own = optimizer.state_dict()
     received = fill_in(received, own | {"state": {}}, type(optimizer).__name__)
-    if [each["params"] for each in received["param_groups"]] != [each["params"] for each in own["param_groups"]]:
+    if [received_group["params"] for received_group in received["param_groups"]] != [
+        own_group["params"] for own_group in own["param_groups"]
+    ]:
         raise ValueError("the optimizer has other groups of parameters")
     for group, mine in zip(received["param_groups"], own["param_groups"]):
         if missing := mine.keys() - group.keys() - set(_MACHINE_OPTIONS):
@@ -213,7 +217,7 @@ def load_optimizer(optimizer: Optimizer, received: dict[str, Any]) -> None:
         if isinstance(group.get("lr"), float) and not math.isfinite(group["lr"]):
             raise ValueError(f"the learning rate is {group['lr']}")
         group.update({key: mine[key] for key in _MACHINE_OPTIONS if key in mine})
-    parameters = [(group, each) for group in optimizer.param_groups for each in group["params"]]
+    parameters = [(group, tensor) for group in optimizer.param_groups for tensor in group["params"]]
     layouts: dict[object, dict[str, Any]] = {}
     kept_types = []
     for number, values in received["state"].items():
@@ -223,7 +227,9 @@ def load_optimizer(optimizer: Optimizer, received: dict[str, Any]) -> None:
         if (kind := (id(group), parameter.shape, parameter.dtype)) not in layouts:
             layouts[kind] = _state_after_a_step(optimizer, group, parameter)
         _check(number, values, layouts[kind], parameter if group.get("fused") else None)
-        kept_types += [(parameter, key, values[key], each.dtype) for key, each in layouts[kind].items() if values and torch.is_tensor(each)]
+        kept_types += [
+            (parameter, key, values[key], template.dtype) for key, template in layouts[kind].items() if values and torch.is_tensor(template)
+        ]
     groups = optimizer.param_groups
     optimizer.load_state_dict(received)
     for group, loaded_group in zip(groups, optimizer.param_groups):  # The script may have kept a group, to set its learning rate.
@@ -238,7 +244,7 @@ def load_optimizer(optimizer: Optimizer, received: dict[str, Any]) -> None:
 
 def own_attributes(optimizer: Optimizer) -> dict[str, float]:
     """Returns the numbers that an optimizer keeps outside its `state_dict()`. Many hand-written ones count their steps there."""
-    return {name: each for name, each in vars(optimizer).items() if type(each) in (int, float)}
+    return {name: value for name, value in vars(optimizer).items() if type(value) in (int, float)}
 
 
 def laid_out_as(parameter: torch.Tensor, value: Any) -> Any:
@@ -274,7 +280,7 @@ def _state_after_a_step(optimizer: Optimizer, group: dict[str, Any], parameter: 
         trial.step()
     except Exception:  # The optimizer needs a closure, sparse gradients or attributes of its own.
         return {}
-    return {key: each.to("meta") if torch.is_tensor(each) else each for key, each in trial.state[dummy].items() if each is not None}
+    return {key: value.to("meta") if torch.is_tensor(value) else value for key, value in trial.state[dummy].items() if value is not None}
 
 
 def _describe(value: object) -> str:

@@ -45,10 +45,10 @@ class Chunk:
         return slice(self.start, self.stop)
 
     def pack(self) -> torch.Tensor:
-        return torch.cat([each.reshape(-1) for each in self.pieces])
+        return torch.cat([piece.reshape(-1) for piece in self.pieces])
 
     def split(self, values: torch.Tensor) -> list[torch.Tensor]:
-        return [part.view(each.shape) for part, each in zip(values.split([each.numel() for each in self.pieces]), self.pieces)]
+        return [part.view(piece.shape) for part, piece in zip(values.split([piece.numel() for piece in self.pieces]), self.pieces)]
 
     def unpack(self, values: torch.Tensor) -> None:
         _compat.copy_all(self.pieces, self.split(values.to(self.dtype)))
@@ -102,18 +102,19 @@ class FlatView:
         for view in views if scale != 1 else ():
             view.div_(scale)
         packed = (
-            (each.pack() if scale == 1 else each.pack().float() / scale).to(each.crossing_type(scale, compression)) for each in chunks
+            (source.pack() if scale == 1 else source.pack().float() / scale).to(source.crossing_type(scale, compression))
+            for source in chunks
         )
         for chunk, values in zip(chunks, transfers.download(packed)):
             self.vector[chunk.span].copy_(values)
-        for index, each in zip(bucket, tensors):
-            if each is None:
+        for index, tensor in zip(bucket, tensors):
+            if tensor is None:
                 self.views[index].zero_()
 
     def store(self, bucket: range, tensors: Sequence[torch.Tensor | None], scale: float = 1.0, compression: str = "float32") -> None:
         """Copies the vector into the tensors of a bucket, and skips each None. Multiplying by `scale` may change the vector."""
         views, on_host, chunks = self._by_place(bucket, tensors)
-        _compat.copy_all(on_host, views if scale == 1 else [each.mul_(scale) for each in views])
+        _compat.copy_all(on_host, views if scale == 1 else [view.mul_(scale) for view in views])
         for chunk in chunks:
             values = transfers.upload(self.vector[chunk.span], chunk.device, chunk.crossing_type(scale, compression))
             chunk.unpack(values if scale == 1 else values.float() * scale)
@@ -122,8 +123,8 @@ class FlatView:
         self, bucket: range, tensors: Sequence[torch.Tensor | None]
     ) -> tuple[list[torch.Tensor], list[torch.Tensor], list[Chunk]]:
         """Returns the views for the tensors on the CPU, those tensors, and the chunks of the others."""
-        on_host = {index: each for index, each in zip(bucket, tensors) if each is not None and each.is_cpu}
-        others = [None if index in on_host else each for index, each in zip(bucket, tensors)]
+        on_host = {index: tensor for index, tensor in zip(bucket, tensors) if tensor is not None and tensor.is_cpu}
+        others = [None if index in on_host else tensor for index, tensor in zip(bucket, tensors)]
         return [self.views[index] for index in on_host], list(on_host.values()), chunks_of(others, self._offsets[bucket.start :])
 
 
@@ -146,10 +147,10 @@ class FlatModel:
         key: Callable[[torch.Tensor], int] | None = None,
         trained: Collection[torch.Tensor] = (),
     ) -> None:
-        self.modules = [_compat.unwrap(each) for each in models]
+        self.modules = [_compat.unwrap(wrapped) for wrapped in models]
         self._aliases: dict[torch.Tensor, list[str]] = {}
         self._optimizers = optimizers
-        self._lazy = [each for model in self.modules for each in model.parameters() if is_lazy(each)]
+        self._lazy = [weight for model in self.modules for weight in model.parameters() if is_lazy(weight)]
         self.added: set[torch.Tensor] = set()  # Parameters that have begun to train, and do not travel.
         buffers: dict[torch.Tensor, tuple[str, torch.nn.Module, str]] = {}
         for number, model in enumerate(self.modules):
@@ -161,16 +162,16 @@ class FlatModel:
                 if name in saved and has_values(buffer) and buffer.numel() > 0:
                     path, _, attribute = name.rpartition(".")
                     buffers.setdefault(buffer, (prefix + _compat.plain_name(name), model.get_submodule(path), attribute))
-        listed = [each for optimizer in optimizers for group in optimizer.param_groups for each in group["params"]]
-        self.optimized = [each for each in listed if each.requires_grad and has_values(each)]
+        listed = [weight for optimizer in optimizers for group in optimizer.param_groups for weight in group["params"]]
+        self.optimized = [weight for weight in listed if weight.requires_grad and has_values(weight)]
         self._listed = len(listed)
-        for number, each in enumerate(listed):
-            self._aliases.setdefault(each, [f"optimizer.{number}"])
+        for number, weight in enumerate(listed):
+            self._aliases.setdefault(weight, [f"optimizer.{number}"])
         # A module may replace a buffer, so this keeps its owner.
         self._owners = {name: (module, attribute) for name, module, attribute in buffers.values()}
-        known = [each for each in self._aliases if has_values(each) and each.numel() > 0]
-        self.parameters = [each for each in known if each.requires_grad or each in trained]
-        self._frozen = [each for each in known if not each.requires_grad and each not in trained]
+        known = [weight for weight in self._aliases if has_values(weight) and weight.numel() > 0]
+        self.parameters = [weight for weight in known if weight.requires_grad or weight in trained]
+        self._frozen = [weight for weight in known if not weight.requires_grad and weight not in trained]
         if self._lazy and not self.parameters:  # The run needs a tensor until the first forward pass.
             self.parameters = [torch.zeros(1, requires_grad=True)]
             self._aliases[self.parameters[0]] = ["placeholder"]
@@ -178,16 +179,16 @@ class FlatModel:
             self.parameters.sort(key=key)
         if not self.parameters:
             raise InvalidArgument("no parameter of the model is trained", "set requires_grad")
-        if complex_names := [self._aliases[each][0] for each in self.parameters if each.is_complex()]:
+        if complex_names := [self._aliases[weight][0] for weight in self.parameters if weight.is_complex()]:
             raise InvalidArgument(
                 f"Paceline cannot merge complex parameters: {', '.join(complex_names[:5])}",
                 "store real numbers, and call torch.view_as_complex() in forward()",
             )
-        self.names = [name for each, (name, _, _) in buffers.items() if each.is_floating_point()]
+        self.names = [name for tensor, (name, _, _) in buffers.items() if tensor.is_floating_point()]
         self.buffer_count = len(self.names)
-        self.names += [self._aliases[each][0] for each in self.parameters]
-        self.shapes = [each.shape for each in self.tensors()]
-        self.offsets = [0, *itertools.accumulate(each.numel() for each in self.shapes)]
+        self.names += [self._aliases[weight][0] for weight in self.parameters]
+        self.shapes = [tensor.shape for tensor in self.tensors()]
+        self.offsets = [0, *itertools.accumulate(shape.numel() for shape in self.shapes)]
         self.size = self.offsets[-1]
         self.buckets: list[range] = []  # Ranges of the parameters' indices in `names`.
         begin = self.buffer_count
@@ -215,16 +216,16 @@ class FlatModel:
 
     def devices(self) -> list[torch.device]:
         """Returns the devices of all parameters. A model may lie on several, and its first layer may stay on the CPU."""
-        return list(dict.fromkeys(each.device for each in self._aliases if not each.is_meta))
+        return list(dict.fromkeys(parameter.device for parameter in self._aliases if not parameter.is_meta))
 
     def inexact_tensors(self) -> dict[str, torch.Tensor]:
         """Returns the tensors that float32 cannot hold: integer buffers, and everything in float64."""
         tensors = self.all_buffers() | dict(zip(self.names, self.tensors()))
-        return {name: each for name, each in tensors.items() if not each.is_floating_point() or each.dtype == torch.float64}
+        return {name: tensor for name, tensor in tensors.items() if not tensor.is_floating_point() or tensor.dtype == torch.float64}
 
     def describe(self) -> list[dict[str, Any]]:
         """Returns the tensors as the worker's library wants them."""
-        aliases = {self._aliases[each][0]: self._aliases[each][1:] for each in self.parameters}
+        aliases = {self._aliases[parameter][0]: self._aliases[parameter][1:] for parameter in self.parameters}
         return [
             {"name": name, "shape": list(shape), "is_buffer": index < self.buffer_count, "aliases": aliases.get(name, [])}
             for index, (name, shape) in enumerate(zip(self.names, self.shapes))
@@ -242,14 +243,14 @@ class FlatModel:
 
     def set_aside(self) -> Callable[[], None]:
         """Takes the gradients away. Returns a function that brings them back, and the present values of the buffers."""
-        gradients = [each.grad for each in self.parameters]
-        buffers = {name: each.clone() for name, each in self.all_buffers().items()}
-        for each in self.parameters:
-            each.grad = None
+        gradients = [parameter.grad for parameter in self.parameters]
+        buffers = {name: buffer.clone() for name, buffer in self.all_buffers().items()}
+        for parameter in self.parameters:
+            parameter.grad = None
 
         def bring_back() -> None:
-            for each, gradient in zip(self.parameters, gradients):
-                each.grad = gradient
+            for parameter, gradient in zip(self.parameters, gradients):
+                parameter.grad = gradient
             _compat.copy_all(list(self.all_buffers().values()), list(buffers.values()))
 
         return bring_back
@@ -257,7 +258,7 @@ class FlatModel:
     def keep_pace_with_device(self) -> None:
         """A script hands work to a GPU and goes on. So the time of a step is known only if it waits for the step before."""
         self.copier.wait()  # An exception may have ended a backward pass.
-        earlier, self._step_end = self._step_end, [transfers.Mark(each) for each in self.devices()]
+        earlier, self._step_end = self._step_end, [transfers.Mark(device) for device in self.devices()]
         for mark in earlier:
             mark.wait()
 
@@ -266,16 +267,18 @@ class FlatModel:
 
     def has_grown(self) -> bool:
         """Updates `added`, and says whether it has a parameter."""
-        self.added.update(each for each in (*self._frozen, *self._lazy) if each.requires_grad and not is_lazy(each))
+        self.added.update(parameter for parameter in (*self._frozen, *self._lazy) if parameter.requires_grad and not is_lazy(parameter))
         groups = [group["params"] for optimizer in self._optimizers for group in optimizer.param_groups]
         if sum(map(len, groups)) != self._listed:
-            self.added.update(each for group in groups for each in group if each.requires_grad and each not in self._aliases)
+            self.added.update(
+                parameter for group in groups for parameter in group if parameter.requires_grad and parameter not in self._aliases
+            )
         return bool(self.added)
 
     def sample(self, tensors: int = _SAMPLED_TENSORS) -> list[torch.Tensor]:
         """Returns copies of a few fixed weights, without waiting for their device."""
         stride = max(1, len(self.parameters) // tensors)
-        return [sample_of(each) for each in self.parameters[::-stride][:tensors]]
+        return [sample_of(parameter) for parameter in self.parameters[::-stride][:tensors]]
 
     def still_has(self, sample: Sequence[torch.Tensor]) -> bool:
         """Compares with the result of `sample(2)`. The script may have moved its model since, as Lightning does after a training."""
@@ -283,8 +286,8 @@ class FlatModel:
 
     def reset_broken_statistics(self) -> None:
         """A forward pass on a bad machine leaves NaN in the running statistics, and no later batch removes it."""
-        for layer in (each for module in self.modules for each in module.modules()):
-            if hasattr(layer, "reset_running_stats") and not all(each.is_meta or each.isfinite().all() for each in layer.buffers()):
+        for layer in (inner for module in self.modules for inner in module.modules()):
+            if hasattr(layer, "reset_running_stats") and not all(buffer.is_meta or buffer.isfinite().all() for buffer in layer.buffers()):
                 layer.reset_running_stats()  # type: ignore[operator]
 
     def frozen_hash(self) -> str:
@@ -294,25 +297,25 @@ class FlatModel:
         """
         words = {1: torch.int8, 2: torch.int16, 4: torch.int32, 8: torch.int64}
         facts = []
-        for names, each in itertools.chain(((self._aliases[each], each) for each in self._frozen), self._offloaded()):
-            bits = each.detach().contiguous().view(-1).view(words.get(each.element_size(), torch.int64))
+        for names, weight in itertools.chain(((self._aliases[parameter], parameter) for parameter in self._frozen), self._offloaded()):
+            bits = weight.detach().contiguous().view(-1).view(words.get(weight.element_size(), torch.int64))
             sums = [sum(int(piece.sum(dtype=torch.int64)) for piece in part.split(_HASHED)) for part in (bits, bits[::7], bits[::11])]
-            facts += [(name, tuple(each.shape), sums) for name in names]  # Offloading unties weights.
+            facts += [(name, tuple(weight.shape), sums) for name in names]  # Offloading unties weights.
         return hashlib.sha256(repr(sorted(facts)).encode()).hexdigest() if facts else ""
 
     def _offloaded(self) -> Iterator[tuple[list[str], torch.Tensor]]:
         """Loads one weight at a time. Another machine may hold the same weights on its GPU."""
         for number, model in enumerate(self.modules):
             prefix = f"{number}." if len(self.modules) > 1 else ""
-            for name, each in model.named_parameters(remove_duplicate=False):
-                if each.is_meta and (values := _compat.offloaded_weight(model, name)) is not None:
-                    yield [prefix + _compat.plain_name(name)], values.to(each.dtype)
+            for name, parameter in model.named_parameters(remove_duplicate=False):
+                if parameter.is_meta and (values := _compat.offloaded_weight(model, name)) is not None:
+                    yield [prefix + _compat.plain_name(name)], values.to(parameter.dtype)
 
     def least_part(self) -> int:
         """Returns how many samples a part needs for the model's batch norm.
 
         A convolution's norm also averages over pixels. But a deep network may have only one pixel left, as BatchNorm1d has.
         """
-        norms = [each for model in self.modules for each in model.modules() if isinstance(each, _compat.BatchNorm)]
-        has_few_pixels = len(norms) > 3 or any(isinstance(each, torch.nn.BatchNorm1d) for each in norms)
+        norms = [layer for model in self.modules for layer in model.modules() if isinstance(layer, _compat.BatchNorm)]
+        has_few_pixels = len(norms) > 3 or any(isinstance(norm, torch.nn.BatchNorm1d) for norm in norms)
         return 8 if has_few_pixels else 2 if norms else 1

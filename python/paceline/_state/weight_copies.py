@@ -35,7 +35,7 @@ class WeightCopies:
     def __init__(self, optimizers: Sequence[Optimizer]) -> None:
         self._optimizers = optimizers
         self._holders: list[Any] = [*optimizers, *_wrappers_of(optimizers)]
-        self._begins_empty = [not any(each.state.values()) for each in optimizers]
+        self._begins_empty = [not any(optimizer.state.values()) for optimizer in optimizers]
         self._places: set[_Place] = set()
         self._calls: collections.Counter[str] = collections.Counter()
         self._heads: dict[torch.Tensor, torch.Tensor] = {}
@@ -44,7 +44,7 @@ class WeightCopies:
 
     def state_dict(self) -> list[_Place]:
         """Returns the places in the optimizers. A joiner could not recognize a copy that the weights have left behind."""
-        return sorted((each for each in self._places if each[0] in range(len(self._optimizers))), key=str)
+        return sorted((place for place in self._places if place[0] in range(len(self._optimizers))), key=str)
 
     def load_state_dict(self, places: list[_Place]) -> None:
         self._places.update(places)
@@ -53,18 +53,20 @@ class WeightCopies:
     def _search(self) -> None:
         """Compares with the present weights and with those of the last search, because a first step can be long."""
         candidates = self._candidates()
-        tensors = [*self._parameters(), *(each for pairs in candidates.values() for each, _ in pairs)]
-        fetched = dict(zip(tensors, transfers.gather([each.reshape(-1)[:_COMPARED].clone() for each in tensors])))
-        now = {each: fetched[each] for each in self._parameters()}
+        tensors = [*self._parameters(), *(candidate for pairs in candidates.values() for candidate, _ in pairs)]
+        fetched = dict(zip(tensors, transfers.gather([tensor.reshape(-1)[:_COMPARED].clone() for tensor in tensors])))
+        now = {parameter: fetched[parameter] for parameter in self._parameters()}
         for place, pairs in candidates.items():
-            values = torch.cat([fetched[each] for each, _ in pairs])
+            values = torch.cat([fetched[candidate] for candidate, _ in pairs])
             for heads in (now, now | self._heads):
-                weights = torch.cat([heads[each] for _, each in pairs])
+                weights = torch.cat([heads[parameter] for _, parameter in pairs])
                 if (values - weights).norm() < weights.norm() / 2:
                     self._places.add(place)
             if place in self._places:
-                rounding = max(torch.finfo(each.dtype).eps for _, each in pairs)
-                self.have_moved_apart |= not torch.allclose(values, torch.cat([now[each] for _, each in pairs]), 4 * rounding, 1e-7)
+                rounding = max(torch.finfo(parameter.dtype).eps for _, parameter in pairs)
+                self.have_moved_apart |= not torch.allclose(
+                    values, torch.cat([now[parameter] for _, parameter in pairs]), 4 * rounding, 1e-7
+                )
         self._heads = now
 
     def note(self, event: str) -> None:
@@ -104,7 +106,13 @@ class WeightCopies:
         return [tensor for pairs in self._candidates().values() for tensor, _ in pairs]
 
     def _parameters(self) -> list[torch.Tensor]:
-        return [each for optimizer in self._optimizers for group in optimizer.param_groups for each in group["params"] if has_values(each)]
+        return [
+            parameter
+            for optimizer in self._optimizers
+            for group in optimizer.param_groups
+            for parameter in group["params"]
+            if has_values(parameter)
+        ]
 
     def _copies(self) -> list[_Pair]:
         found = self._candidates() if self._places else {}
@@ -113,7 +121,7 @@ class WeightCopies:
     def _candidates(self) -> dict[_Place, list[_Pair]]:
         """Pairs each tensor with the parameter under whose key it lies. The tensors of a list go with the parameters in order."""
         parameters = self._parameters()
-        known, memory = set(parameters), {each.data_ptr() for each in parameters}
+        known, memory = set(parameters), {parameter.data_ptr() for parameter in parameters}
         found: dict[_Place, list[_Pair]] = collections.defaultdict(list)
         unpaired: dict[_Place, Iterator[torch.Tensor]] = {}
         seen: set[int] = set()
@@ -122,7 +130,9 @@ class WeightCopies:
                 if tensor.layout != torch.strided or not tensor.is_floating_point() or tensor.data_ptr() in memory:
                     continue
                 if owner is None:
-                    owner = next((each for each in unpaired.setdefault(place, iter(parameters)) if each.shape == tensor.shape), None)
+                    owner = next(
+                        (parameter for parameter in unpaired.setdefault(place, iter(parameters)) if parameter.shape == tensor.shape), None
+                    )
                 if owner is not None and owner in known and tensor.numel() == owner.numel():
                     found[place].append((tensor, owner))
         return found
@@ -137,16 +147,16 @@ def _tensors_in(
     if isinstance(value, torch.Tensor):
         yield place, value, owner
     elif isinstance(value, (list, tuple)):
-        for each in value:
-            yield from _tensors_in(each, place, owner, seen)
+        for child in value:
+            yield from _tensors_in(child, place, owner, seen)
     else:
         is_dict = isinstance(value, dict)
-        for key, each in (value if isinstance(value, dict) else getattr(value, "__dict__", {})).items():
+        for key, child in (value if isinstance(value, dict) else getattr(value, "__dict__", {})).items():
             if isinstance(key, torch.Tensor):
-                yield from _tensors_in(each, place, key, seen)
+                yield from _tensors_in(child, place, key, seen)
             elif key not in _NO_COPIES:
-                names_a_parameter = is_dict and owner is None and (torch.is_tensor(each) or not isinstance(key, str))
-                yield from _tensors_in(each, place if names_a_parameter else (*place, key), owner, seen)
+                names_a_parameter = is_dict and owner is None and (torch.is_tensor(child) or not isinstance(key, str))
+                yield from _tensors_in(child, place if names_a_parameter else (*place, key), owner, seen)
 
 
 def _has_step(value: object) -> bool:
@@ -157,6 +167,6 @@ def _has_step(value: object) -> bool:
 def _wrappers_of(optimizers: Sequence[Optimizer]) -> list[object]:
     """A script may wrap its optimizer after `prepare`. An object refers to its attributes by itself or through its `__dict__`."""
     referrers = gc.get_referrers(*optimizers) if optimizers else []
-    if dictionaries := [each for each in referrers if type(each) is dict]:
+    if dictionaries := [referrer for referrer in referrers if type(referrer) is dict]:
         referrers += gc.get_referrers(*dictionaries)
-    return [each for each in referrers if _has_step(each)]
+    return [referrer for referrer in referrers if _has_step(referrer)]

@@ -57,7 +57,7 @@ class _Reading:
 
     def scaled(self, whole: _Reading) -> _Reading:
         """Gives each term its factor, relative to that in the whole batch."""
-        terms = {key: self.sketches[key] * self.factors[key] / each for key, each in whole.factors.items() if self.has_term(key)}
+        terms = {key: self.sketches[key] * self.factors[key] / factor for key, factor in whole.factors.items() if self.has_term(key)}
         return dataclasses.replace(self, sketches=self.sketches | terms)
 
 
@@ -85,7 +85,7 @@ class SliceCheck(Watcher):
         self.advise: Callable[[], None] = lambda: None  # Tells the user how the parts may add up.
         self._reader: Reader | None = None
         self._open: contextlib.ExitStack | None = None
-        self._tolerance = _FLOAT32 if all(each.type == "cpu" for each in replica.model.devices()) else _TF32
+        self._tolerance = _FLOAT32 if all(device.type == "cpu" for device in replica.model.devices()) else _TF32
         if setup.checked_batch and not (setup.order and replica.optimizers):
             self._give_up(f"paceline.prepare() got no {'optimizer' if setup.order else 'DataLoader'}")
 
@@ -105,13 +105,13 @@ class SliceCheck(Watcher):
         self.cancel()
         batch = batch[: self._setup.cutter.limit or None]
         size = len(batch)
-        cuts = [each for each in range(rule.least, size // 2 + 1) if each % rule.multiple == 0]
+        cuts = [position for position in range(rule.least, size // 2 + 1) if position % rule.multiple == 0]
         if not cuts:
             return self._give_up("the batch is too small")
-        cut = min(cuts, key=lambda each: (each == 1, math.gcd(each, size), abs(3 * each - size)))
-        parts = (Pass(each, len(each) / size, updates=False, whole=batch) for each in (batch[:cut], batch[cut:]))
+        cut = min(cuts, key=lambda position: (position == 1, math.gcd(position, size), abs(3 * position - size)))
+        parts = (Pass(indices, len(indices) / size, updates=False, whole=batch) for indices in (batch[:cut], batch[cut:]))
         self._passes = [Pass(batch, 1.0, updates=False), *parts]
-        self._zeros = [each for each in self._replica.model.parameters if each.ndim > 1 and not each.any()]
+        self._zeros = [weight for weight in self._replica.model.parameters if weight.ndim > 1 and not weight.any()]
 
     def cancel(self) -> None:
         self.end_pass()
@@ -143,7 +143,7 @@ class SliceCheck(Watcher):
     def before_backward(self, roots: Sequence[Any]) -> None:
         if not self._open:
             return
-        self._exchanged = [each.clone() for each in self._replica.model.buffers()]
+        self._exchanged = [buffer.clone() for buffer in self._replica.model.buffers()]
         before, self._state = self._state, {}
         for (layer, name), new in self._read_state().items() if before else ():
             if (old := before.get((layer, name), new)).shape == new.shape and not torch.allclose(old, new, 1e-5, 0, equal_nan=True):
@@ -217,10 +217,10 @@ class SliceCheck(Watcher):
             Generators().seed(SEED)
             undo.callback(_patches.BATCH_NORM.wrap(torch, "batch_norm", self._batch_norm))
             generator = torch.Generator().manual_seed(SEED)
-            for each in self._zeros:
-                nudge = (torch.rand(each.shape, generator=generator, device="cpu") * _NUDGE).to(each)
-                each.data.add_(nudge)
-                undo.callback(lambda each, nudge: each.data.sub_(nudge), each, nudge)
+            for parameter in self._zeros:
+                nudge = (torch.rand(parameter.shape, generator=generator, device="cpu") * _NUDGE).to(parameter)
+                parameter.data.add_(nudge)
+                undo.callback(lambda parameter, nudge: parameter.data.sub_(nudge), parameter, nudge)
             yield
 
     def _batch_norm(self, usual: Callable[..., Any], inputs: torch.Tensor, weight: Any, bias: Any, *args: Any) -> Any:
@@ -237,20 +237,20 @@ class SliceCheck(Watcher):
         model, reading = self._replica.model, self._reading
         if self._readings:
             _compat.copy_all(list(model.all_buffers().values()), self._buffers)
-        before = self._exchanged = [each.clone() for each in model.buffers()]
+        before = self._exchanged = [buffer.clone() for buffer in model.buffers()]
         self._state = self._read_state() if self._readings else {}
         with torch.nn.modules.module.register_module_forward_pre_hook(self._on_forward), contextlib.ExitStack() as hooks:
-            for number, each in enumerate(model.parameters):
-                if each.requires_grad:
-                    hooks.enter_context(_compat.before_accumulation(each, functools.partial(self._on_gradient, number)))
+            for number, parameter in enumerate(model.parameters):
+                if parameter.requires_grad:
+                    hooks.enter_context(_compat.before_accumulation(parameter, functools.partial(self._on_gradient, number)))
             yield
         self._note_changes(_BUFFERS, before, model.buffers(), self._gradients.weight)
         if self._readings:
             counts = [(old, new) for old, new in zip(self._buffers, model.all_buffers().values()) if not new.is_floating_point()]
             self._note_changes(_UNSHARED, self._exchanged + [old for old, _ in counts], model.buffers() + [new for _, new in counts], 1.0)
         else:
-            self._buffers = [each.clone() for each in model.all_buffers().values()]
-        reading.generators = repr([each.tolist() if torch.is_tensor(each) else each for each in Generators().states()])
+            self._buffers = [buffer.clone() for buffer in model.all_buffers().values()]
+        reading.generators = repr([state.tolist() if torch.is_tensor(state) else state for state in Generators().states()])
 
     def _note_changes(self, key: int, before: list[torch.Tensor], after: list[torch.Tensor], weight: float) -> None:
         if not all(map(torch.equal, before, after)):
@@ -259,23 +259,27 @@ class SliceCheck(Watcher):
 
     def _read_state(self) -> dict[tuple[torch.nn.Module, str], torch.Tensor]:
         """Samples the parameters, and the buffers that do not travel."""
-        shared = {each.data_ptr() for each in self._replica.model.buffers()}
-        layers = {each for layer in self._layers for each in layer.modules()}
-        named = ((layer, *each) for layer in layers for each in (*layer.named_parameters("", False), *layer.named_buffers("", False)))
-        return {(layer, name): sample_of(each).float() for layer, name, each in named if _is_plain(each) and each.data_ptr() not in shared}
+        shared = {buffer.data_ptr() for buffer in self._replica.model.buffers()}
+        layers = {inner for layer in self._layers for inner in layer.modules()}
+        named = ((layer, *pair) for layer in layers for pair in (*layer.named_parameters("", False), *layer.named_buffers("", False)))
+        return {
+            (layer, name): sample_of(tensor).float()
+            for layer, name, tensor in named
+            if _is_plain(tensor) and tensor.data_ptr() not in shared
+        }
 
     def _measure_terms(self, terms: list[Term]) -> None:
         """The script's own backward pass shows the term with the largest factor. Many terms are grouped by their factors."""
         groups: dict[float, list[Term]] = {}
-        for number, each in enumerate(terms):
-            groups.setdefault(number if len(terms) <= _MOST_TERMS else each.factor, []).append(each)
-        largest = max(groups.values(), key=lambda each: abs(each[0].factor), default=[])
+        for number, term in enumerate(terms):
+            groups.setdefault(number if len(terms) <= _MOST_TERMS else term.factor, []).append(term)
+        largest = max(groups.values(), key=lambda members: abs(members[0].factor), default=[])
         trained = {index: parameter for index, parameter in enumerate(self._replica.model.parameters) if parameter.requires_grad}
         for number, group in enumerate(list(groups.values())[:_MOST_TERMS]):
             if group is largest or not group[0].factor:
                 continue
             key = self._gradients.backward_passes, len(terms), number
-            seeds = [self._gradients.loss_scale() / torch.tensor(math.prod(map(float, each.divisors), start=1.0)) for each in group]
+            seeds = [self._gradients.loss_scale() / torch.tensor(math.prod(map(float, term.divisors), start=1.0)) for term in group]
             with contextlib.suppress(RuntimeError):  # Reentrant checkpointing allows no such pass.
                 found = torch.autograd.grad([term.edge for term in group], [*trained.values()], seeds, retain_graph=True, allow_unused=True)
                 for index, gradient in zip(trained, found):
@@ -286,9 +290,9 @@ class SliceCheck(Watcher):
     def _on_forward(self, layer: torch.nn.Module, _: object) -> None:
         if not self._readings:
             self._layers.add(layer)
-        for each in layer.parameters(recurse=False):
-            self._replica.averages.note_use(each)
-            if each.dtype.itemsize < 4 or (not each.is_meta and torch.is_autocast_enabled(each.device.type)):
+        for parameter in layer.parameters(recurse=False):
+            self._replica.averages.note_use(parameter)
+            if parameter.dtype.itemsize < 4 or (not parameter.is_meta and torch.is_autocast_enabled(parameter.device.type)):
                 self._tolerance = _HALF
 
     def _on_gradient(self, number: int, gradient: torch.Tensor) -> torch.Tensor:
@@ -313,9 +317,9 @@ class SliceCheck(Watcher):
     def _gradient_error(self, whole: _Reading, parts: Sequence[_Reading], is_sum: bool = False) -> float:
         """A term's factor may follow the size of the batch, or a counter of the loop. So the term may add up with it or without it."""
         readings = whole, *parts
-        passes = {key for each in readings for key in each.sketches if isinstance(key, int) and key >= 0}
-        terms = [key for key in whole.factors if all(each.has_term(key) for each in readings)]
-        scaled = [each.scaled(whole) for each in parts]
+        passes = {key for reading in readings for key in reading.sketches if isinstance(key, int) and key >= 0}
+        terms = [key for key in whole.factors if all(reading.has_term(key) for reading in readings)]
+        scaled = [part.scaled(whole) for part in parts]
         return max(self._error(whole, parts, key, is_sum) and self._error(whole, scaled, key, is_sum) for key in (0, *passes, *terms))
 
     def _repeats(self, first: _Reading, again: _Reading) -> bool:
@@ -324,11 +328,11 @@ class SliceCheck(Watcher):
 
     def _error(self, whole: _Reading, parts: Sequence[_Reading], key: _Key, is_sum: bool = False) -> float:
         """Returns the relative error of the parts, or 0 if rounding explains it. That of a term is relative to the whole gradient."""
-        parts = [each for each in parts if each.weights.get(key)]
+        parts = [part for part in parts if part.weights.get(key)]
         if not parts or key not in whole.sketches:
             return 0.0 if not parts and (key == _BUFFERS or key not in whole.sketches) else math.inf
-        total = sum(each.weights[key] for each in parts)
-        terms = torch.stack([each.sketches[key] * (1 if is_sum else each.weights[key] / total) for each in parts])
+        total = sum(part.weights[key] for part in parts)
+        terms = torch.stack([part.sketches[key] * (1 if is_sum else part.weights[key] / total) for part in parts])
         counts = whole.sketches[key].isfinite()
         if self._replica.scales_loss:  # Its first gradients overflow in places.
             counts &= terms.isfinite().all(0)

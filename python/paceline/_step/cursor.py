@@ -59,7 +59,7 @@ class Turn:
     @property
     def weight(self) -> float:
         """Samples of all passes, in batches of the script."""
-        return sum(each.weight for each in self.passes)
+        return sum(pass_.weight for pass_ in self.passes)
 
     @property
     def parts(self) -> Sequence[Part]:
@@ -202,14 +202,14 @@ class Cursor:
         """Each script gets the whole window, and so takes the same path. Only the worker of the first part has weight, and decides."""
         assignment, division = turn.assignment, self._setup.division
         assert assignment
-        decides = any(each.step == assignment.step and each.begin == 0 < each.end for each in assignment.parts)
+        decides = any(part.step == assignment.step and part.begin == 0 < part.end for part in assignment.parts)
         parts: Sequence[Part] = [Part(assignment.step, 0, division.units)]
         if 0 < self._setup.cutter.limit < division.batch_size:
             parts = assignment.parts if decides else []
             if decides:
                 report_disagreement(self._backend, "a worker has skipped its part, and the whole batch does not fit into memory")
         passes = self._passes(dataclasses.replace(assignment, parts=parts))
-        passes = [dataclasses.replace(each, weight=each.weight * decides) for each in passes]
+        passes = [dataclasses.replace(pass_, weight=pass_.weight * decides) for pass_ in passes]
         return dataclasses.replace(turn, passes=passes, is_whole_repeat=True)
 
     def dummy_turn(self, passes: int) -> Turn:
@@ -226,19 +226,19 @@ class Cursor:
     def check_next(self, turn: Turn, one: Pass) -> None:
         """The next check takes the batch that this pass was a part of."""
         if self._setup.order and turn.counts and turn.assignment and (window := self._window(turn.assignment.step)):
-            number = next((number for number, each in enumerate(turn.passes) if each is one), 0)
+            number = next((number for number, pass_ in enumerate(turn.passes) if pass_ is one), 0)
             self._doubtful = window[number * len(window) // len(turn.passes)] if one.whole is None else one.whole
 
     def passes_after(self, turn: Turn, one: Pass) -> Iterator[Pass]:
-        own = itertools.islice(itertools.dropwhile(lambda each: each is not one, turn.passes), 1, None)
+        own = itertools.islice(itertools.dropwhile(lambda pass_: pass_ is not one, turn.passes), 1, None)
         if turn.is_check:
             return itertools.chain(own, self._check.passes[1:])
         later = self._backend.upcoming(turn.assignment) if turn.assignment else iter(())
-        steps = itertools.takewhile(lambda each: each.step < self._until(), later)
+        steps = itertools.takewhile(lambda upcoming: upcoming.step < self._until(), later)
         if turn.assignment is None or turn.assignment.mode != "coded":
             return itertools.chain(own, itertools.chain.from_iterable(map(self._passes, steps)))
         left = turn.assignment.parts[turn.partition + 1 :] if turn.is_partial else []
-        parts = itertools.chain(left, (part for each in steps for part in each.parts or [Part(each.step, 0, 0)]))
+        parts = itertools.chain(left, (part for upcoming in steps for part in upcoming.parts or [Part(upcoming.step, 0, 0)]))
         return itertools.chain(own, itertools.chain.from_iterable(map(self._partition_passes, parts)))
 
     def _ask(self, may_read: bool) -> Assignment | None:
@@ -412,7 +412,7 @@ class Cursor:
         if self._setup.order:
             passes = division.passes(assignment, self._window, self._setup.order.any_batch(self.progress.epoch))
             return cutter.cut(passes, division.accumulation, division.least) if cutter.limit and self._setup.can_cut else passes
-        weight = sum(each.end - each.begin for each in assignment.parts) / division.units
+        weight = sum(part.end - part.begin for part in assignment.parts) / division.units
         return [Pass(None, weight)]
 
     def _window(self, run_step: int) -> Sequence[Any]:

@@ -80,5 +80,5 @@ def _size(one: Pass, setup: Setup) -> int:
 
 
 def _may_depend_on_part(error: BaseException) -> bool:
-    is_other = isinstance(error, (OSError, ImportError, Error)) or any(each in str(error) for each in _MACHINE_SIGNS)
+    is_other = isinstance(error, (OSError, ImportError, Error)) or any(sign in str(error) for sign in _MACHINE_SIGNS)
     return isinstance(error, Exception) and not is_other

@@ -26,16 +26,16 @@ _HUGE_SCALE = 2.0**32  # Without float16 a GradScaler grows beyond this, until t
 def _norm(tensors: Sequence[torch.Tensor], scale: SupportsFloat = 1.0) -> float:
     """Returns the Euclidean norm of all numbers, divided by `scale`. It waits once for each device other than the CPU."""
     squares, elsewhere = 0.0, collections.defaultdict(list)
-    dense = [each.coalesce().values() if each.is_sparse else each for each in tensors]
-    for each in dense:
-        if each.is_cpu and each.dtype == torch.float32 and each.is_contiguous():
-            each = each.view(-1)
-            squares += each.dot(each).item()  # This is several times as fast as `vector_norm`.
+    dense = [tensor.coalesce().values() if tensor.is_sparse else tensor for tensor in tensors]
+    for tensor in dense:
+        if tensor.is_cpu and tensor.dtype == torch.float32 and tensor.is_contiguous():
+            tensor = tensor.view(-1)
+            squares += tensor.dot(tensor).item()  # This is several times as fast as `vector_norm`.
         else:
-            elsewhere[each.device].append(each)
-    squares += sum(_compat.total_norm(each).item() ** 2 for each in elsewhere.values())
+            elsewhere[tensor.device].append(tensor)
+    squares += sum(_compat.total_norm(on_device).item() ** 2 for on_device in elsewhere.values())
     if math.isinf(squares) and float(scale) > _HUGE_SCALE:
-        return _norm([_compat.total_norm([each / float(scale)]) for each in dense])
+        return _norm([_compat.total_norm([tensor / float(scale)]) for tensor in dense])
     return math.sqrt(squares) / float(scale)
 
 
@@ -77,8 +77,8 @@ class GradientAverager:
         self._unsent = len(model.buckets)
         self._overlaps = overlaps and len(model.buckets) > 1
         self._must_repeat = False
-        layers = (each for module in model.modules for each in module.modules())
-        self._sparse = {each.weight for each in layers if isinstance(each, (torch.nn.Embedding, torch.nn.EmbeddingBag)) and each.sparse}
+        layers = (layer for module in model.modules for layer in module.modules())
+        self._sparse = {layer.weight for layer in layers if isinstance(layer, (torch.nn.Embedding, torch.nn.EmbeddingBag)) and layer.sparse}
         self.accumulator: Accumulator | None = None
         self._weight: SupportsFloat = 1.0
         self._scale: SupportsFloat = 1.0  # Loss scale of the open exchange.
@@ -111,7 +111,7 @@ class GradientAverager:
     @property
     def adds_to_earlier_step(self) -> bool:
         """Whether the script has kept a gradient from before `begin`. Only the first and the last parameter are watched."""
-        return self.backward_passes > 0 and any(all(float(norm) > 0 for norm in each) for each in self._was_kept.values())
+        return self.backward_passes > 0 and any(all(float(norm) > 0 for norm in norms) for norms in self._was_kept.values())
 
     @property
     def has_changed_pending(self) -> bool:
@@ -169,8 +169,8 @@ class GradientAverager:
         if self._screen(_norm(gradients, scale)):
             return
         self.is_void = True
-        for each in gradients:  # The script may accumulate on top of them, and the replica may go to other workers.
-            each.zero_()
+        for gradient in gradients:  # The script may accumulate on top of them, and the replica may go to other workers.
+            gradient.zero_()
         self._model.reset_broken_statistics()
 
     def send_number(self, number: SupportsFloat) -> None:
@@ -197,7 +197,7 @@ class GradientAverager:
         load_buffers = functools.partial(self._flat.load, range(model.buffer_count), buffers)
         self._exchange.count_overhead(model.copier.run(load_buffers, [*buffers, *model.parameters]))
         own_buffers = self._flat.span(range(model.buffer_count)).clone()
-        flags = [1.0] * model.buffer_count + [float(each.grad is not None) for each in model.parameters]
+        flags = [1.0] * model.buffer_count + [float(parameter.grad is not None) for parameter in model.parameters]
         flags[0] = _REPEAT if self._must_repeat else flags[0]
         flags.append(self.vote.cast(self.backward_passes) if self.vote else float(self.spare_number))
         self._exchange.vector[: len(flags)] = self._exchange.vector.new_tensor(flags)
@@ -301,7 +301,7 @@ class GradientAverager:
 
         def job() -> None:
             if float(weight) != 0:
-                dense = [each.to_dense() if each is not None and each.is_sparse else each for each in gradients]
+                dense = [gradient.to_dense() if gradient is not None and gradient.is_sparse else gradient for gradient in gradients]
                 flat.load(bucket, dense, float(scale), exchange.compression)
             if sends:
                 exchange.ready(len(model.names) + 1 + model.offsets[bucket.start], float(weight))
@@ -336,5 +336,5 @@ class GradientAverager:
         is_same = torch.isclose(mean, own, rtol=1e-6, atol=0)
         torch.where(is_same, own, mean, out=mean)
         spans = zip(buffers, offsets, offsets[1:])
-        targets = [None if each.dtype == torch.float64 and is_same[begin:end].all() else each for each, begin, end in spans]
+        targets = [None if tensor.dtype == torch.float64 and is_same[begin:end].all() else tensor for tensor, begin, end in spans]
         self._model.copier.start(lambda: flat.store(bucket, targets), targets)

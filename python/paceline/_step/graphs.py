@@ -30,7 +30,7 @@ def reached(roots: Iterable[Any], goes_on: Callable[[Any], bool]) -> set[Any]:
         if (node := waiting.pop()) is not None and node not in found:
             found.add(node)
             if goes_on(node):
-                waiting += [each for each, _ in node.next_functions]
+                waiting += [source for source, _ in node.next_functions]
     return found
 
 
@@ -47,15 +47,15 @@ class Term(NamedTuple):
 
 
 def terms_of(roots: Iterable[Any]) -> list[Term]:
-    found, waiting = [], [Term(GradientEdge(each, 0)) for each in roots if _compat.gives_number(each)]
+    found, waiting = [], [Term(GradientEdge(root, 0)) for root in roots if _compat.gives_number(root)]
     while waiting:
         edge, factors, divisors = term = waiting.pop()
         node = edge.node
-        inputs = [GradientEdge(*each) for each in node.next_functions if each[0] is not None]
-        if CROSS_ENTROPY in node.metadata or not all(_compat.gives_number(each.node) for each in inputs):
+        inputs = [GradientEdge(*pair) for pair in node.next_functions if pair[0] is not None]
+        if CROSS_ENTROPY in node.metadata or not all(_compat.gives_number(operand.node) for operand in inputs):
             found.append(term)
         elif node.name().startswith(_LINEAR):
-            waiting += [Term(each, factors, divisors) for each in reversed(inputs)]
+            waiting += [Term(operand, factors, divisors) for operand in reversed(inputs)]
         elif (constant := _compat.constant_of(node)) is None:
             found += [term] if inputs else []
         elif node.name().startswith("Mul"):
@@ -98,9 +98,9 @@ class _Outline:
 
     def is_even(self, checked: _Outline) -> bool:
         """Says whether all samples seem to weigh the same."""
-        each, known = self.denominator, checked.denominator
-        is_multiple = each >= 1 and math.isfinite(each) and abs(math.remainder(each, self.samples)) < 0.01
-        return not self.counts_samples or is_multiple or each == known or math.isclose(each / self.samples, known / checked.samples)
+        own, known = self.denominator, checked.denominator
+        is_multiple = own >= 1 and math.isfinite(own) and abs(math.remainder(own, self.samples)) < 0.01
+        return not self.counts_samples or is_multiple or own == known or math.isclose(own / self.samples, known / checked.samples)
 
 
 class GraphWatch:
@@ -119,7 +119,7 @@ class GraphWatch:
     def before_backward(self, roots: Sequence[Any], turn: Turn, one: Pass, samples: int, counts_samples: bool) -> None:
         is_checked = one.weight == 1 and one is turn.passes[0] and (turn.is_check or (self._checked is None and not self._turns))
         if is_checked or (self._checked and one.weight < 1 and turn.assignment and turn.assignment.exchange):
-            self._seen.append((one, [_Outline(each, samples, counts_samples) for each in terms_of(roots)]))
+            self._seen.append((one, [_Outline(term, samples, counts_samples) for term in terms_of(roots)]))
         if self._turns >= self._next_search and turn.assignment and turn.assignment.mode != "alone":
             for node in reached(roots, bool):
                 if isinstance(leaf := getattr(node, "variable", None), torch.nn.Parameter) and not self._model.knows(leaf):
@@ -127,12 +127,12 @@ class GraphWatch:
 
     def end_turn(self, turn: Turn) -> Pass | None:
         """Returns a pass whose batch needs a check. An exchange has waited for the device already."""
-        if any(each.detach().norm() != before for each, before in self._strangers.items()):
+        if any(tensor.detach().norm() != before for tensor, before in self._strangers.items()):
             text = "the script trains parameters that the run does not know, so they learn only from one worker's share"
             self._backend.report(
                 Effect.DIFFERENCE, "unknown_parameters", f"{text}. Give each new model and optimizer to paceline.prepare()"
             )
-        seen = [(one, [each for each in terms if each.term.factor]) for one, terms in self._seen]
+        seen = [(one, [outline for outline in terms if outline.term.factor]) for one, terms in self._seen]
         self._seen, self._strangers = [], {}
         if turn.assignment and turn.weight:
             if self._turns >= self._next_search:
@@ -152,11 +152,11 @@ class GraphWatch:
 
     def _doubt(self, terms: list[_Outline]) -> str:
         assert self._checked is not None
-        names = [each.names for each in terms]
-        if all(_count(terms) - _count(each) for each in self._checked):
+        names = [outline.names for outline in terms]
+        if all(_count(terms) - _count(known) for known in self._checked):
             return "the loss has got another term since the run checked that the parts of a batch add up to the whole"
-        alike = [known for known in self._checked if [each.names for each in known] == names]
-        if alike and all(any(each.curved_size != old.curved_size for each, old in zip(terms, known)) for known in alike):
+        alike = [known for known in self._checked if [outline.names for outline in known] == names]
+        if alike and all(any(new.curved_size != old.curved_size for new, old in zip(terms, known)) for known in alike):
             return "the loss is no linear function of its means and sums, so the parts of a batch may not add up to the whole"
         if alike and not any(all(map(_Outline.is_even, terms, known)) for known in alike):
             self._advise()
@@ -166,4 +166,4 @@ class GraphWatch:
 
 def _count(terms: list[_Outline]) -> collections.Counter[str]:
     """A check runs compiled code as plain Python, so it never sees such a node."""
-    return collections.Counter(name for each in terms for name in each.names if not name.startswith("CompiledFunction"))
+    return collections.Counter(name for outline in terms for name in outline.names if not name.startswith("CompiledFunction"))

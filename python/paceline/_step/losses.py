@@ -76,7 +76,7 @@ class LossWeigher(Watcher):
     def ignores(self, loss: torch.Tensor, count: torch.Tensor) -> bool:
         """Says whether the loss takes its own mean, and does not divide by a framework's count of labels."""
         nodes = _reached([loss.grad_fn] if self._has_terms else [])
-        return any(CROSS_ENTROPY in each.metadata for each in nodes) and not any(_compat.divides_by(each, count) for each in nodes)
+        return any(CROSS_ENTROPY in node.metadata for node in nodes) and not any(_compat.divides_by(node, count) for node in nodes)
 
     def on_loss(self, loss: torch.Tensor, inputs: torch.Tensor, labels: torch.Tensor, weights: torch.Tensor | None, ignored: int) -> None:
         if labels.is_floating_point():  # With probabilities, PyTorch divides by the number of labels.
@@ -87,7 +87,7 @@ class LossWeigher(Watcher):
             is_empty = denominator == 0
             loss.detach().masked_fill_(is_empty, 0)
             if weights is not None and inputs.grad_fn:
-                inputs.register_hook(lambda each: None if each is None else each.masked_fill(is_empty & each.isnan(), 0))
+                inputs.register_hook(lambda gradient: None if gradient is None else gradient.masked_fill(is_empty & gradient.isnan(), 0))
         node: Any = loss.grad_fn
         if node:
             is_compiled = self._step.turn.is_check and _compat.is_in_compiled_function()
@@ -97,7 +97,7 @@ class LossWeigher(Watcher):
             self._has_terms = True
 
     def before_backward(self, losses: Iterable[object]) -> None:
-        step, one, roots = self._step, self._pass, [getattr(each, "grad_fn", None) for each in losses]
+        step, one, roots = self._step, self._pass, [getattr(loss, "grad_fn", None) for loss in losses]
         if self._has_terms and not self._is_left_to_script and not step.is_sum:
             self._weigh_backward(_reached(roots))
         if one.weight and self._setup.checked_batch:
@@ -118,17 +118,17 @@ class LossWeigher(Watcher):
         assignment = step.turn.assignment
         if self._setup.checked_batch and (self._turns <= _FIRST_TURNS or assignment is None or assignment.exchange):
             for one, samples, terms, is_weighed in seen:
-                is_simple = not self._is_mixed and all(float(each.on_host) == float(terms[0].on_host) for each in terms[1:])
-                if not (is_weighed and is_simple) and not all(each.is_even(samples if self._setup.order else 1) for each in terms):
+                is_simple = not self._is_mixed and all(float(term.on_host) == float(terms[0].on_host) for term in terms[1:])
+                if not (is_weighed and is_simple) and not all(term.is_even(samples if self._setup.order else 1) for term in terms):
                     self._handle_uneven(step, one, is_weighed)
         return self._graphs.end_turn(step.turn)
 
     def _weigh_backward(self, nodes: set[Any]) -> None:
         step, one = self._step, self._pass
-        terms: list[_Mean] = [each.metadata[CROSS_ENTROPY] for each in nodes if CROSS_ENTROPY in each.metadata]
+        terms: list[_Mean] = [node.metadata[CROSS_ENTROPY] for node in nodes if CROSS_ENTROPY in node.metadata]
         if not terms and self._is_weighed:
             step.weigh(one.weight)
-        if not terms or (self._are_labels_counted and not any(each.has_class_weights for each in terms)):
+        if not terms or (self._are_labels_counted and not any(term.has_class_weights for term in terms)):
             return
         if self._turns < _FIRST_TURNS or self._turns.bit_count() == 1 or step.turn.is_check:
             self._is_mixed |= _has_other_terms(nodes)
@@ -139,14 +139,14 @@ class LossWeigher(Watcher):
     def _weigh(self, terms: list[_Mean]) -> bool:
         """Returns False if the pass still counts by its samples."""
         step, one, division = self._step, self._pass, self._setup.division
-        if any(each.is_compiled for each in terms):
+        if any(term.is_compiled for term in terms):
             return False
         if division.accumulation > 1:  # Each batch has its own mean, and so needs its own exchange.
-            is_needed = self._replica.progress.ignores_labels or step.turn.is_check or any(each.has_class_weights for each in terms)
+            is_needed = self._replica.progress.ignores_labels or step.turn.is_check or any(term.has_class_weights for term in terms)
             if not is_needed or not division.keeps_passes or self._setup.settings.code:
                 return False
             step.defer_exchange(0)
-        mean = torch.stack([each.denominator.to(terms[0].denominator.device, torch.float32) for each in terms]).mean()
+        mean = torch.stack([term.denominator.to(terms[0].denominator.device, torch.float32) for term in terms]).mean()
         weight = (mean * (one.weight / self._samples)).clamp(min=_NO_LABELS)
         if division.accumulation == 1 and len(step.turn.passes) > 1 and one.ends_batch is None and not step.turn.is_check:
             self._weights.append(weight)  # An adapter adds up these pieces by their samples.
@@ -185,8 +185,8 @@ def _reached(roots: Iterable[Any]) -> set[Any]:
 
 def _has_other_terms(nodes: set[Any]) -> bool:
     """Another term shares activations with the cross entropy. A penalty on the weights shares only leaves, and suits any weight."""
-    below = _reached(each for node in nodes if CROSS_ENTROPY in node.metadata for each, _ in node.next_functions)
-    return any(each.next_functions for each in nodes & below)
+    below = _reached(source for node in nodes if CROSS_ENTROPY in node.metadata for source, _ in node.next_functions)
+    return any(node.next_functions for node in nodes & below)
 
 
 @functools.cache

@@ -22,22 +22,22 @@ _SIGNS = ("can't allocate memory", "not enough memory", "out of memory", "std::b
 
 def training_bytes(model: FlatModel, optimizers: Sequence[torch.optim.Optimizer]) -> int:
     """Returns the host memory that gradients and optimizers' state will need. What is not certain does not count."""
-    layers = (each for module in model.modules for each in module.modules())
-    sparse = {each.weight for each in layers if isinstance(each, (torch.nn.Embedding, torch.nn.EmbeddingBag)) and each.sparse}
-    dense = {each for each in model.parameters if each.is_cpu} - sparse
+    layers = (layer for module in model.modules for layer in module.modules())
+    sparse = {layer.weight for layer in layers if isinstance(layer, (torch.nn.Embedding, torch.nn.EmbeddingBag)) and layer.sparse}
+    dense = {parameter for parameter in model.parameters if parameter.is_cpu} - sparse
     total = 0
     for optimizer in optimizers:
         for group in optimizer.param_groups:
             vectors = 2 if type(optimizer) in (torch.optim.Adam, torch.optim.AdamW) else 0
             vectors += type(optimizer) is torch.optim.SGD and bool(group["momentum"])
-            total += (1 + vectors) * sum(each.nbytes for each in group["params"] if each in dense)
+            total += (1 + vectors) * sum(parameter.nbytes for parameter in group["params"] if parameter in dense)
     return total
 
 
 def is_out_of_memory(error: BaseException | None) -> bool:
     """Says whether a lack of memory has caused this exception."""
     for _ in range(16):  # Causes can form a circle.
-        has_sign = isinstance(error, RuntimeError) and any(each in str(error) for each in _SIGNS)
+        has_sign = isinstance(error, RuntimeError) and any(sign in str(error) for sign in _SIGNS)
         if has_sign or isinstance(error, (MemoryError, torch.cuda.OutOfMemoryError)):
             return True
         error = error and error.__cause__
@@ -69,20 +69,20 @@ class Cutter:
 
     def cut(self, passes: list[Pass], accumulation: int, least: int) -> list[Pass]:
         """The run's window has `accumulation` batches, and a piece should have `least` samples."""
-        sizes = [len(each.indices) for each in passes]
+        sizes = [len(pass_.indices) for pass_ in passes]
         counts = [-(-size // self.limit) for size in sizes]
         if max(counts) == 1 and (not self.window or self.window == accumulation == len(passes)):
             return passes
         while self.window and sum(counts) % self.window:
-            largest = max(range(len(sizes)), key=lambda each: sizes[each] // (counts[each] + 1))
+            largest = max(range(len(sizes)), key=lambda index: sizes[index] // (counts[index] + 1))
             if sizes[largest] // (counts[largest] + 1) < least:
                 break
             counts[largest] += 1
-        pieces = [piece for each, count in zip(passes, counts) for piece in self._pieces(each, count)]
+        pieces = [piece for pass_, count in zip(passes, counts) for piece in self._pieces(pass_, count)]
         if not self.window:
             return pieces
         dummy = Pass(passes[0].indices[:least], 0.0, exchanges=False, updates=False, ends_batch=False)
-        held = [dataclasses.replace(each, updates=False) for each in pieces[:-1]]
+        held = [dataclasses.replace(piece, updates=False) for piece in pieces[:-1]]
         return [*(dataclasses.replace(dummy) for _ in range(-len(pieces) % self.window)), *held, pieces[-1]]
 
     def _pieces(self, one: Pass, count: int) -> list[Pass]:
@@ -122,8 +122,8 @@ class Accumulator:
         if self._ends_batch:
             self._open, self._weight = {}, 0.0
         self._ends_batch, self._is_last, self._is_new = bool(piece.ends_batch), piece.updates, True
-        for each in self._parameters:
-            each.grad = None
+        for parameter in self._parameters:
+            parameter.grad = None
 
     @torch.no_grad()
     def add(self, weight: float) -> float | None:
@@ -135,12 +135,12 @@ class Accumulator:
             )
         self._weight += weight if self._is_new else 0.0
         self._is_new, scale = False, self._loss_scale()
-        for number, each in enumerate(self._parameters):
-            if each.grad is not None:
+        for number, tensor in enumerate(self._parameters):
+            if tensor.grad is not None:
                 if weight:
-                    gradient = _on_host(each.grad) * (weight * self._ratio / scale)
+                    gradient = _on_host(tensor.grad) * (weight * self._ratio / scale)
                     self._open[number] = gradient + self._open[number] if number in self._open else gradient
-                each.grad.zero_()
+                tensor.grad.zero_()
         if not self._ends_batch:
             return None
         for number, total in self._open.items():
@@ -157,10 +157,10 @@ class Accumulator:
     def keep(self) -> None:
         """The workers may have averaged the gradients of a batch. The next batch adds to that mean."""
         self._done, scale = {}, self._loss_scale()
-        for number, each in enumerate(() if self._is_last else self._parameters):
-            if each.grad is not None:
-                self._done[number] = _on_host(each.grad) / scale
-                each.grad.zero_()
+        for number, parameter in enumerate(() if self._is_last else self._parameters):
+            if parameter.grad is not None:
+                self._done[number] = _on_host(parameter.grad) / scale
+                parameter.grad.zero_()
 
 
 def _on_host(gradient: torch.Tensor) -> torch.Tensor:

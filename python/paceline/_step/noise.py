@@ -26,7 +26,7 @@ class NoiseWatch(Watcher):
         self._setup, self._is_augmented = setup, is_augmented
         self._report = functools.cache(backend.report)
         self._devices = replica.model.devices()
-        self._norms = [each for model in replica.model.modules for each in model.modules() if isinstance(each, _compat.BatchNorm)]
+        self._norms = [layer for model in replica.model.modules for layer in model.modules() if isinstance(layer, _compat.BatchNorm)]
         self._has_own_norm = False  # Whether a check has seen batch statistics while none of these layers took any.
         self._states: list[object] = []  # Empty between two comparisons.
         self._watches_draws = backend.replicates
@@ -49,7 +49,7 @@ class NoiseWatch(Watcher):
     def end_pass(self, step: Step) -> None:
         """A lone worker draws what the script draws alone, unless the loader's order would have moved the same generator."""
         before, self._states, order = self._states, [], self._setup.order
-        if before and (moved := {number for number, each in enumerate(global_states(self._devices)) if each != before[number]}):
+        if before and (moved := {number for number, state in enumerate(global_states(self._devices)) if state != before[number]}):
             if not self._is_lone or (moved & order.used_generators if isinstance(order, Order) else order):
                 self._report_draws()
 
@@ -68,7 +68,7 @@ class NoiseWatch(Watcher):
         self._has_own_norm = self._has_own_norm or not self._has_norm()
 
     def _has_norm(self) -> bool:
-        return self._has_own_norm or any(each.training or not each.track_running_stats for each in self._norms)
+        return self._has_own_norm or any(norm.training or not norm.track_running_stats for norm in self._norms)
 
     def _check_norms(self, turn: Turn) -> None:
         if self._trains(turn) and not self._is_whole(turn) and self._has_norm():

@@ -8,10 +8,10 @@ An adapter that owns its loop does this:
     for epoch in range(epochs):
         session.begin_epoch(epoch)
         while turn := session.next_turn():
-            for each in turn.passes:
-                batch = session.read(each)
-                session.begin_pass(each)
-                (loss_of(batch) * turn.scale(each)).backward()
+            for pass_ in turn.passes:
+                batch = session.read(pass_)
+                session.begin_pass(pass_)
+                (loss_of(batch) * turn.scale(pass_)).backward()
             optimizer.step()
             scheduler.step()
             optimizer.zero_grad()
@@ -120,8 +120,8 @@ class Session:
         self.leave_epoch()
         self.counters.finish()
         self._end_phase()
-        for each in self.replica.schedules:
-            each.release()
+        for schedule in self.replica.schedules:
+            schedule.release()
         self.cleanup.close()
         self.recorder = self.recorder.successor()
         step = self.progress.step - self.progress.run_start
@@ -137,8 +137,8 @@ class Session:
             An object is of another kind, or training has begun.
         """
         self._check_not_joined()
-        for each in objects:
-            self.components.add(each)
+        for component in objects:
+            self.components.add(component)
         self._guard_optimizers()
 
     def add_average(self, average: object) -> None:
@@ -294,7 +294,7 @@ class Session:
         with watchdog.loading():
             if self.turn and self.turn.is_check:
                 return self._check.read(one)
-            return self.setup.reader.read(one.indices, (each.indices for each in self.passes_after(one)))
+            return self.setup.reader.read(one.indices, (later.indices for later in self.passes_after(one)))
 
     def passes_after(self, one: Pass) -> Iterator[Pass]:
         """Returns the passes that will probably follow a pass of the open turn, to the end of the epoch."""
@@ -450,7 +450,7 @@ class Session:
                 self.replica.mark_trained()
         elif (self.has_joined or self.setup.order) and not self.cursor.is_behind:
             updates.warn_of_step_outside_loop()
-            if self.has_joined and self.setup.order and any(each.grad is not None for each in self.replica.model.parameters):
+            if self.has_joined and self.setup.order and any(parameter.grad is not None for parameter in self.replica.model.parameters):
                 text = "the script has stepped outside its loop over the loader. If a prefetcher reads ahead, give it to paceline.prepare()"
                 self.backend.report(Effect.DIFFERENCE, "outside_loop", text)
         if self._on_update:
@@ -463,10 +463,10 @@ class Session:
             raise InvalidArgument("paceline.prepare() was called before", "call it once, with everything")
 
     def _guard_optimizers(self) -> None:
-        for each in self.components.optimizers:
-            if each not in self._guarded:
-                updates.guard(each, self)
-                self._guarded.add(each)
+        for optimizer in self.components.optimizers:
+            if optimizer not in self._guarded:
+                updates.guard(optimizer, self)
+                self._guarded.add(optimizer)
 
     def _join(self) -> tuple[Backend, Replica, GradientAverager]:
         if self._joined:
@@ -484,7 +484,7 @@ class Session:
         replica = Replica(
             model,
             components.optimizers,
-            [self._schedule(each) for each in components.schedulers],
+            [self._schedule(scheduler) for scheduler in components.schedulers],
             components.scalers,
             setup.order,
             self.progress,
@@ -531,8 +531,8 @@ class Session:
             return
         self.cursor.flush()
         self._end_phase()
-        for each in () if self._has_committed else old.added:  # The step that was undone did not know them.
-            each.grad = None
+        for parameter in () if self._has_committed else old.added:  # The step that was undone did not know them.
+            parameter.grad = None
         components.add_newer()
         self._guard_optimizers()
         replica.schedules += map(self._schedule, components.schedulers[len(replica.schedules) :])

@@ -149,7 +149,7 @@ class Setup:
         """Describes the script as it would train alone."""
         profile = facts.collect(components, self.loader, epoch, self.optimizer_settings, self.settings.accept_difference.split(","))
         if self.run_batching:  # `rates.follow` gives this worker the run's schedule.
-            profile["facts"] = [each for each in profile["facts"] if not each["counts_steps"]]
+            profile["facts"] = [fact for fact in profile["facts"] if not fact["counts_steps"]]
         return profile | {"batch_size": self.own_batching.samples if self.division.batch_size else self.division.accumulation}
 
     def enrollment(self, components: Components, profile: dict[str, Any], replica: Replica) -> Enrollment:
@@ -170,7 +170,7 @@ class Setup:
             local_steps=self.local_steps,
             must_split=self.is_indivisible or self.split_batches is True,  # A user who names a way gets all workers.
             profile=profile,
-            weight_bytes=sum(each.nbytes for each in replica.model.parameters if each.is_cpu),
+            weight_bytes=sum(parameter.nbytes for parameter in replica.model.parameters if parameter.is_cpu),
             training_bytes=training_bytes(replica.model, replica.optimizers),
             reads_ahead=-(-self.reader.depth // division.accumulation) if self.reader else 0,
         )

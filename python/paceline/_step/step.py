@@ -129,7 +129,7 @@ class Step:
 
     def hold_until_last_pass(self) -> Turn:
         """Treats the turn's batches as pieces, so that the script may step and zero its gradients after each one."""
-        passes = [dataclasses.replace(each, updates=each is self.turn.passes[-1], ends_batch=True) for each in self.turn.passes]
+        passes = [dataclasses.replace(pass_, updates=pass_ is self.turn.passes[-1], ends_batch=True) for pass_ in self.turn.passes]
         self.turn = dataclasses.replace(self.turn, passes=passes)
         return self.turn
 
@@ -221,7 +221,7 @@ class Step:
             return updates.whole_rate_factor(optimizer, assignment.share)
         if assignment is None or assignment.mode != "local":
             return 1.0
-        positions = sum(each.end - each.begin for each in assignment.parts)
+        positions = sum(part.end - part.begin for part in assignment.parts)
         return updates.local_rate_factor(optimizer, min(1.0, max(1, positions) / self._setup.division.units))
 
     def count_update(self, was_allowed: bool) -> None:
@@ -271,7 +271,7 @@ class Step:
         if self.has_updated or not self._setup.division.batch_size:
             return 0
         if self._setup.order:
-            return max(len(each.indices) for each in self.turn.passes)
+            return max(len(pass_.indices) for pass_ in self.turn.passes)
         samples = round(self.turn.weight * self._setup.division.batch_size)
         return min(samples, self._setup.cutter.limit or samples)
 
@@ -280,8 +280,8 @@ class Step:
         model = self._replica.model
         if not self._exchange or (mean := self._exchange.vector[-model.size :])[model.offsets[model.buffer_count] :].sum().isfinite():
             return False
-        own = {each for group in optimizer.param_groups for each in group["params"]}
-        return any(each in own and not view.isfinite().all() for each, view in zip(model.tensors(), model.view(mean).views))
+        own = {parameter for group in optimizer.param_groups for parameter in group["params"]}
+        return any(tensor in own and not view.isfinite().all() for tensor, view in zip(model.tensors(), model.view(mean).views))
 
     def _move_position(self, is_void: bool) -> None:
         progress, order = self._replica.progress, self._setup.order

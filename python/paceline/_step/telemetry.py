@@ -186,7 +186,7 @@ class Recorder:
         if turn.assignment is None:
             return
         if is_void:  # The run trains these samples again. A value that is not finite may be the reason, so people must see it.
-            self._open = [each for each in self._open if not math.isfinite(each[1])]
+            self._open = [metric for metric in self._open if not math.isfinite(metric[1])]
             self._samples = self._committed_samples
         if not turn.is_partial:
             self._committed_samples = self._samples
@@ -217,12 +217,12 @@ class Recorder:
             self.flush()
 
     def _log_outside(self, values: Values) -> None:
-        for each in values:
-            before, weight = self._logged_outside.get(each[0], (0.0, 0.0))
+        for metric in values:
+            before, weight = self._logged_outside.get(metric[0], (0.0, 0.0))
             weight = self._samples - before or weight  # The batches of one validation weigh the same.
-            self._hold([each], _Weight(weight), self._session.progress.updates)
+            self._hold([metric], _Weight(weight), self._session.progress.updates)
             if len(self._logged_outside) < _MAX_HELD:
-                self._logged_outside[each[0]] = self._samples, weight
+                self._logged_outside[metric[0]] = self._samples, weight
         self._send(waits=True)
 
     def _hold(self, values: Values, weight: _Weight, step: int | None) -> None:
@@ -246,7 +246,7 @@ class Recorder:
             self._due, waits = now + _INTERVAL, True
             self._describe()
         ready = self._ready
-        if waits or len(ready) >= _MAX_HELD // 2 or all(isinstance(each[2], float) for each in ready):
+        if waits or len(ready) >= _MAX_HELD // 2 or all(isinstance(metric[2], float) for metric in ready):
             self._ready = []
             for name, step, value, weight in ready:
                 if weight or math.isfinite(value):  # A dummy's batch does not count, whatever its loss is.
@@ -256,7 +256,7 @@ class Recorder:
     def _describe(self) -> None:
         assert self._sender
         progress = self._session.progress
-        parameters = (each for model in self._session.components.models for each in model.parameters() if not each.is_meta)
+        parameters = (parameter for model in self._session.components.models for parameter in model.parameters() if not parameter.is_meta)
         name, used, total = _device(next(parameters, torch.empty(0)).device)
         steps, epoch_steps = self._lengths()
         first = max(0, self._offset + progress.run_start // max(1, progress.period)) if self._offset else max(0, progress.run_start)
