@@ -58,10 +58,9 @@ class Generators:
             for name, attribute in getattr(owner, "__dict__", {}).items():
                 if isinstance(attribute, kinds) and attribute not in self._all:
                     self._all.append(attribute)
-                elif (name.endswith("sampler") or isinstance(attribute, torch.utils.data.Sampler)) and all(
-                    attribute is not old for old in found
-                ):
-                    found.append(attribute)
+                elif name.endswith("sampler") or isinstance(attribute, torch.utils.data.Sampler):
+                    if all(attribute is not old for old in found):
+                        found.append(attribute)
 
     def states(self) -> list[Any]:
         """Returns the states in a form that `state.pack` takes."""

@@ -166,9 +166,9 @@ class Order(Seeds):
 
     def watch_set_epoch(self, cleanup: contextlib.ExitStack) -> None:
         """The script calls `set_epoch` of a DistributedSampler by itself. If it does not, all epochs have the same order."""
-        for sampler in (
-            candidate for candidate in self._samplers if type(candidate).__module__ == DistributedSampler.__module__ and candidate.shuffle
-        ):
+        for sampler in self._samplers:
+            if type(sampler).__module__ != DistributedSampler.__module__ or not sampler.shuffle:
+                continue
             self._script_epochs = []
             cleanup.callback(_patches.LOADER.override(sampler, "set_epoch", lambda own, epoch: self._on_set_epoch(own, epoch)))
 

@@ -75,17 +75,12 @@ class Changes:
 
     def _select(self, flat: FlatView, base: torch.Tensor, share: float) -> None:
         model, chunks = self._model, self._chunks()
-        trained = [candidate for candidate in chunks if candidate.start >= model.offsets[model.buffer_count]]
+        trained = [chunk for chunk in chunks if chunk.start >= model.offsets[model.buffer_count]]
         mirror = self._mirror = self._mirror or {
-            trained_chunk.start: transfers.upload(
-                base[trained_chunk.span] - self._rounding.get(trained_chunk.start, 0), trained_chunk.device
-            )
-            for trained_chunk in trained
+            chunk.start: transfers.upload(base[chunk.span] - self._rounding.get(chunk.start, 0), chunk.device) for chunk in trained
         }
         stride = model.size // _SAMPLED | 1
-        sample = torch.cat(
-            transfers.gather([trained_chunk.pack()[::stride] - mirror[trained_chunk.start][::stride] for trained_chunk in trained])
-        )
+        sample = torch.cat(transfers.gather([chunk.pack()[::stride] - mirror[chunk.start][::stride] for chunk in trained]))
         threshold = max(torch.finfo(torch.float32).tiny, float(sample.abs().quantile(1 - share, interpolation="lower")))
         flat.vector.copy_(base)
         for chunk in chunks:

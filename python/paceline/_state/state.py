@@ -207,9 +207,7 @@ def load_optimizer(optimizer: Optimizer, received: dict[str, Any]) -> None:
     """Loads another worker's `state_dict()`. Raises ValueError, and changes nothing, if it does not fit."""
     own = optimizer.state_dict()
     received = fill_in(received, own | {"state": {}}, type(optimizer).__name__)
-    if [received_group["params"] for received_group in received["param_groups"]] != [
-        own_group["params"] for own_group in own["param_groups"]
-    ]:
+    if [group["params"] for group in received["param_groups"]] != [group["params"] for group in own["param_groups"]]:
         raise ValueError("the optimizer has other groups of parameters")
     for group, mine in zip(received["param_groups"], own["param_groups"]):
         if missing := mine.keys() - group.keys() - set(_MACHINE_OPTIONS):

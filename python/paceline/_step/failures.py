@@ -18,7 +18,7 @@ _MACHINE_SIGNS = ("CUDA error", "HIP error", "cuDNN error", "DataLoader worker (
 
 
 class FailureWatch(Watcher):
-    """Asks for even parts or whole batches after an exception. The run tests that with a whole batch (core/lockstep/coordinator/retries.h)."""
+    """Asks for even parts or whole batches after an exception. The run tests that with a whole batch."""
 
     def __init__(self, setup: Setup) -> None:
         self._setup = setup
