@@ -2,6 +2,7 @@
 
 #include <algorithm>
 
+#include "paceline/base/random.h"
 #include "paceline/core/lockstep/replica.h"
 
 namespace paceline::core::lockstep {
