@@ -125,7 +125,7 @@ struct Reporting {
     return outputs;
   }
 
-  // On a busy machine the choice may change often. That must not bury the script's own output.
+  // On a busy machine the choice may change often. That must not hide the script's own output.
   void show(Time now, const std::string& chosen) {
     if (chosen.empty() || chosen == reason || now < quiet_until - kChoicesAtOnce * kChoiceEvery)
       return;

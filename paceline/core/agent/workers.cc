@@ -41,7 +41,7 @@ void Workers::keep(const ClusterMap& map, const Spawn& spawn, bool may_start) {
   if (Child* const child = parts_.children.find(node)) {
     listen(slot, *child);
     if (child->ended) {
-      bury(map, slot, *child, may_start);
+      on_exit(map, slot, *child, may_start);
       parts_.children.dismiss(node);
     } else if (std::exchange(child->is_main, spawn.is_main) != spawn.is_main) {
       parts_.children.tell(node, MainChanged{spawn.is_main});
@@ -73,7 +73,7 @@ void Workers::listen(Slot& slot, const Child& child) {
 }
 
 // Decides what follows from the end of a process.
-void Workers::bury(const ClusterMap& map, Slot& slot, const Child& child, bool may_start) {
+void Workers::on_exit(const ClusterMap& map, Slot& slot, const Child& child, bool may_start) {
   const bool is_in_order = (child.has_ended_well() && !must_start_anew(child)) || has_left(child);
   const std::optional<Time> due =
       is_in_order || !may_start ? std::nullopt : restart_time(slot, child);

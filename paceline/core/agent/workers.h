@@ -51,7 +51,7 @@ class Workers {
 
   void keep(const ClusterMap& map, const Spawn& spawn, bool may_start);
   void listen(Slot& slot, const Child& child);
-  void bury(const ClusterMap& map, Slot& slot, const Child& child, bool may_start);
+  void on_exit(const ClusterMap& map, Slot& slot, const Child& child, bool may_start);
   bool ends_the_run(const ClusterMap& map, const Slot& slot, const Child& child);
   std::optional<Time> restart_time(Slot& slot, const Child& child) const;
   bool is_main_script(const Child& child) const {

@@ -6,7 +6,7 @@
 #include "paceline/base/text.h"
 #include "paceline/sim/lockstep/model.h"
 
-namespace paceline::sim::lockstep::ways_test {
+namespace paceline::sim::lockstep::modes_test {
 
 using core::lockstep::Situation;
 using protocol::Mode;
@@ -15,8 +15,8 @@ using ::testing::ElementsAre;
 using ::testing::HasSubstr;
 
 constexpr std::uint64_t kUnits = 12;
-constexpr std::uint64_t kStepsOfAWay = 12;
-constexpr std::uint64_t kSteps = 3 * kStepsOfAWay;
+constexpr std::uint64_t kStepsPerSetting = 12;
+constexpr std::uint64_t kSteps = 3 * kStepsPerSetting;
 constexpr std::uint64_t kFloats = 1000;
 
 // As under Adam, a step moves each weight by 1 at most, however large the gradient is. Gradients
@@ -58,15 +58,16 @@ class SteepLearner final : public Learner {
   std::vector<float> direction_ = std::vector<float>(kFloats);
 };
 
-using Way = std::pair<Mode, Compression>;
-constexpr Way kSparse{Mode::Local, Compression::Sparse};
-constexpr Way kWays[] = {{Mode::Alone, Compression::Float32}, {Mode::Exact, Compression::Float32},
-                         {Mode::Exact, Compression::Int8},    {Mode::Exact, Compression::Int4},
-                         {Mode::Coded, Compression::Float32}, {Mode::Local, Compression::Float32},
-                         {Mode::Whole, Compression::Sparse},  kSparse};
+using Setting = std::pair<Mode, Compression>;
+constexpr Setting kSparse{Mode::Local, Compression::Sparse};
+constexpr Setting kSettings[] = {
+    {Mode::Alone, Compression::Float32}, {Mode::Exact, Compression::Float32},
+    {Mode::Exact, Compression::Int8},    {Mode::Exact, Compression::Int4},
+    {Mode::Coded, Compression::Float32}, {Mode::Local, Compression::Float32},
+    {Mode::Whole, Compression::Sparse},  kSparse};
 
-Situation forcing(Way way, Situation situation) {
-  const auto [mode, compression] = way;
+Situation forcing(Setting setting, Situation situation) {
+  const auto [mode, compression] = setting;
   situation.compression = compression;
   situation.local_steps = core::lockstep::merges(mode) ? 2 : mode == Mode::Exact ? 1 : 0;
   if (mode == Mode::Alone) situation.failed_speedup = 1;
@@ -76,23 +77,23 @@ Situation forcing(Way way, Situation situation) {
 }
 
 // With two hosts the coordinator averages, and with three the aggregators do.
-struct Ways : ::testing::TestWithParam<std::uint32_t> {
-  Ways() {
+struct Modes : ::testing::TestWithParam<std::uint32_t> {
+  Modes() {
     setup.cluster.speeds.assign(GetParam(), {.step = milliseconds(1000) * GetParam()});
     setup.cluster.hosts.assign(GetParam(), {.link = LinkOptions{milliseconds(1), 10'000}});
     setup.run.quorum.machines = GetParam();
   }
 
-  // Trains in the first way, in the second one, and in the first one again.
-  Outcome train(Way first, Way second) {
+  // Trains with the first setting, the second one, and the first one again.
+  Outcome train(Setting first, Setting second) {
     learner = {};
-    ways.clear();
+    settings.clear();
     std::uint64_t step = 0;
     setup.run.choose = [&](const Situation& situation, auto workers, const auto&) {
-      const Way way = step / kStepsOfAWay == 1 ? second : first;
-      auto plan = core::lockstep::choose(forcing(way, situation), workers, {});
+      const Setting setting = step / kStepsPerSetting == 1 ? second : first;
+      auto plan = core::lockstep::choose(forcing(setting, situation), workers, {});
       if (plan) plan->is_trial = true;  // The run leaves a trial without delay.
-      if (plan && way.second == Compression::Sparse) plan->encoding.bits = bits;
+      if (plan && setting.second == Compression::Sparse) plan->encoding.bits = bits;
       return plan;
     };
     const auto watch = [&](Time, const core::Input&, const core::Outputs& outputs,
@@ -106,9 +107,9 @@ struct Ways : ::testing::TestWithParam<std::uint32_t> {
         step = round->step + round->steps;
         // One worker bridges the time in which the others get its weights.
         if (round->route.workers == 1 && round->mode != Mode::Alone) continue;
-        const Way way{round->mode, round->encoding.compression};
-        if (ways.empty() || ways.back() != way) ways.push_back(way);
-        has_spread_merges |= way == kSparse && core::lockstep::is_spread(round->route);
+        const Setting setting{round->mode, round->encoding.compression};
+        if (settings.empty() || settings.back() != setting) settings.push_back(setting);
+        has_spread_merges |= setting == kSparse && core::lockstep::is_spread(round->route);
       }
     };
     return run(setup, learner, {.tap = watch});
@@ -131,42 +132,42 @@ struct Ways : ::testing::TestWithParam<std::uint32_t> {
   lockstep::Setup setup{.program = {.units = kUnits, .steps = kSteps, .epoch_steps = kSteps}};
   SteepLearner learner;
   double bits = 6;
-  std::vector<Way> ways;  // The ways of the last run, in their order.
+  std::vector<Setting> settings;  // The settings of the last run, in their order.
   unsigned refusals = 0;
   bool has_spread_merges = false;
 };
 
-TEST_P(Ways, NoChangeOfPlanLeadsAwayFromTheWeightsAlone) {
-  for (const Way& first : kWays) {
-    for (const Way& second : kWays) {
+TEST_P(Modes, NoChangeOfPlanLeadsAwayFromTheWeightsAlone) {
+  for (const Setting& first : kSettings) {
+    for (const Setting& second : kSettings) {
       const bool has_code = first.first == Mode::Coded || second.first == Mode::Coded;
       if (first == second || (has_code && GetParam() > 2)) continue;  // A code has no aggregators.
-      SCOPED_TRACE(cat("ways ", &first - kWays, " and ", &second - kWays));
+      SCOPED_TRACE(cat("settings ", &first - kSettings, " and ", &second - kSettings));
       EXPECT_EQ(train(first, second).exit_code, 0);
-      EXPECT_THAT(ways, ElementsAre(first, second, first));
+      EXPECT_THAT(settings, ElementsAre(first, second, first));
       // The mean of whole batches moves the model only as far as one worker's steps.
       const bool lags = first.first == Mode::Whole || second.first == Mode::Whole;
-      EXPECT_LT(learner.distance, lags ? 2 * kStepsOfAWay : 2);
+      EXPECT_LT(learner.distance, lags ? 2 * kStepsPerSetting : 2);
     }
   }
   EXPECT_EQ(refusals, 0U);
   EXPECT_EQ(has_spread_merges, GetParam() > 2);
 }
 
-TEST_P(Ways, HeavyCompressionCausesNoRefusal) {
+TEST_P(Modes, HeavyCompressionCausesNoRefusal) {
   bits = 0.05;
   EXPECT_EQ(train(kSparse, {Mode::Whole, Compression::Sparse}).exit_code, 0);
   EXPECT_EQ(refusals, 0U);
 }
 
-TEST_P(Ways, AHugeMergeIsRepeatedAndReachesNoReplica) {
+TEST_P(Modes, AHugeMergeIsRepeatedAndReachesNoReplica) {
   corrupt_attempts(1);
   EXPECT_EQ(train(kSparse, kSparse).exit_code, 0);
   EXPECT_GT(refusals, 0U);
   EXPECT_LT(learner.distance, 2);
 }
 
-TEST_P(Ways, AMergeThatStaysHugeStopsTheRunWithAGoodModel) {
+TEST_P(Modes, AMergeThatStaysHugeStopsTheRunWithAGoodModel) {
   corrupt_attempts(2);
   const Outcome outcome = train(kSparse, kSparse);
   EXPECT_EQ(outcome.exit_code, to_int(ExitCode::Failed));
@@ -175,6 +176,6 @@ TEST_P(Ways, AMergeThatStaysHugeStopsTheRunWithAGoodModel) {
   EXPECT_LT(learner.distance, 2);
 }
 
-INSTANTIATE_TEST_SUITE_P(Hosts, Ways, ::testing::Values(2U, 3U));
+INSTANTIATE_TEST_SUITE_P(Hosts, Modes, ::testing::Values(2U, 3U));
 
-}  // namespace paceline::sim::lockstep::ways_test
+}  // namespace paceline::sim::lockstep::modes_test
