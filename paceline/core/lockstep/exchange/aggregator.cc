@@ -5,6 +5,7 @@
 #include <vector>
 
 #include "paceline/algo/optim/mean.h"
+#include "paceline/base/check.h"
 #include "paceline/base/text.h"
 
 namespace paceline::core::lockstep {
@@ -42,9 +43,12 @@ Averager::Taken Averager::take(WorkerId worker, const protocol::Piece& piece,
   if (terms.size() < piece.workers) return Taken::Kept;
   feedback_.begin(ErrorFeedback::id_of(piece.exchange, piece.attempt), piece.committed);
   const Payload mean = average(terms, piece.format);
-  for (const auto& [each, term] : terms) {
-    out_.send(worker_node(each), protocol::Mean{piece.exchange, piece.index, piece.attempt}, mean);
-    --senders_[each].kept;
+  for (const auto& [receiver, term] : terms) {
+    out_.send(worker_node(receiver), protocol::Mean{piece.exchange, piece.index, piece.attempt},
+              mean);
+    Sender& source = senders_[receiver];
+    PACELINE_CHECK(source.attempt == attempt && source.kept > 0, "a mean has one attempt");
+    --source.kept;
   }
   if (sent != nullptr) *sent = mean;
   open_.erase(key);
@@ -55,7 +59,7 @@ void Averager::forget(WorkerId worker) {
   const auto sender = senders_.extract(worker);
   if (!sender || sender.mapped().kept == 0) return;
   for (auto& [key, terms] : open_) terms.erase(worker);
-  std::erase_if(open_, [](const auto& each) { return each.second.empty(); });
+  std::erase_if(open_, [](const auto& entry) { return entry.second.empty(); });
 }
 
 Payload Averager::average(const Terms& terms, const PieceFormat& format) {

@@ -10,6 +10,7 @@
 #include "paceline/algo/coding/encode.h"
 #include "paceline/algo/coding/layered.h"
 #include "paceline/algo/coding/registry.h"
+#include "paceline/base/check.h"
 #include "paceline/base/finite.h"
 #include "paceline/base/text.h"
 
@@ -183,10 +184,10 @@ class CodedReducer final : public Reducer {
       : code_(std::move(code)),
         pool_(pool),
         round_(round),
-        workers_(workers.begin(), workers.end()),
-        slots_(workers.size()),
         wanted_(first_round(std::move(ranks))),
-        word_floats_(code_->segment_floats + *code_->floats_of(wanted_)) {}
+        word_floats_(code_->segment_floats + *code_->floats_of(wanted_)) {
+    for (const WorkerId worker : workers) slots_.push_back({worker});
+  }
 
   bool take(WorkerId worker, const protocol::Piece& piece, const Payload& payload) override {
     Slot* const slot = slot_of(worker);
@@ -223,33 +224,31 @@ class CodedReducer final : public Reducer {
     const coding::GradientCode& code = *code_->code.linear;
     const auto answered = slots_where([](const Slot& slot) { return slot.answer != nullptr; });
     if (code.can_decode(answered)) {
-      const Status decoded = decode(answered);
-      if (!decoded) {
+      const std::uint32_t extensions = extensions_;
+      if (const Status decoded = decode(answered); !decoded) {
         out.log(Level::Warning, to_string(decoded.error()));
         return result_ = Result{.is_failed = true};
       }
-      if (has_sum_) return result_ = finish(means);
+      if (extensions_ == extensions) return result_ = finish(means);
     }
-    if (!code.can_decode(
-            slots_where([](const Slot& slot) { return slot.answer || !slot.is_lost; }))) {
-      return result_ = Result{.is_failed = true};
-    }
+    const auto left = slots_where([](const Slot& slot) { return slot.answer || !slot.is_lost; });
+    if (!code.can_decode(left)) return result_ = Result{.is_failed = true};
     ask(out);
     return std::nullopt;
   }
 
  private:
   struct Slot {
-    Payload answer;  // The answer to `wanted_`.
+    WorkerId worker;
+    Payload answer = {};  // The answer to `wanted_`.
     bool has_word = false;
     bool is_lost = false;
     std::uint32_t asked = 0;  // The last extension that the worker was asked for.
   };
 
   Slot* slot_of(WorkerId worker) {
-    const auto found = std::ranges::find(workers_, worker);
-    if (found == workers_.end()) return nullptr;
-    return &slots_[static_cast<std::size_t>(found - workers_.begin())];
+    const auto found = std::ranges::find(slots_, worker, &Slot::worker);
+    return found == slots_.end() ? nullptr : &*found;
   }
 
   void compare(std::uint32_t partition, float fingerprint) {
@@ -276,7 +275,6 @@ class CodedReducer final : public Reducer {
       for (std::span<const float>& word : rest) word = word.last(word_floats_);
       if (Status decoded = decode_segments(survivors, rest); !decoded) return decoded;
     }
-    has_sum_ = true;
     if (code_->matrices.empty()) return {};
     // No rank is enough for such a gradient. The script decides what to do, as it does alone.
     if (!std::ranges::all_of(rest, is_finite)) {
@@ -319,7 +317,6 @@ class CodedReducer final : public Reducer {
     if (const coding::Round* const missing = layers.missing()) {
       wanted_ = *missing;
       ++extensions_;
-      has_sum_ = false;
       return {};
     }
     layers.finish(
@@ -332,13 +329,12 @@ class CodedReducer final : public Reducer {
 
   // A worker can extend its sketches when it has sent its word.
   void ask(Outbox& out) {
-    for (std::size_t i = 0; i < slots_.size(); ++i) {
-      Slot& slot = slots_[i];
+    for (Slot& slot : slots_) {
       if (!slot.has_word || slot.is_lost || slot.asked == extensions_) continue;
       slot.asked = extensions_;
-      out.send(worker_node(workers_[i]),
+      out.send(worker_node(slot.worker),
                protocol::Extend{
-                   {workers_[i], 0, round_}, extensions_, wanted_.from, wanted_.to, round_});
+                   {slot.worker, 0, round_}, extensions_, wanted_.from, wanted_.to, round_});
     }
   }
 
@@ -371,7 +367,6 @@ class CodedReducer final : public Reducer {
   CodeState code_;
   BufferPool& pool_;
   std::uint64_t round_;
-  std::vector<WorkerId> workers_;
   std::vector<Slot> slots_;
   coding::Round wanted_;     // The round of sketches that the reducer waits for.
   std::size_t word_floats_;  // without the fingerprints
@@ -380,7 +375,6 @@ class CodedReducer final : public Reducer {
   std::uint32_t extensions_ = 0;
   std::vector<float> sum_;
   std::vector<coding::Product> products_;  // The matrices that `sum_` lacks.
-  bool has_sum_ = false;
   std::optional<Result> result_;
 };
 
@@ -526,6 +520,7 @@ bool ScriptCode::fits(const protocol::Assign& round) const {
 
 std::unique_ptr<Encoder> ScriptCode::encoder(const protocol::Assign& round, std::uint32_t exchange,
                                              BufferPool& pool) const {
+  PACELINE_CHECK(fits(round), "the round belongs to this code");
   return std::make_unique<CodedEncoder>(state_, round, exchange,
                                         *state_->floats_of(first_round(round.ranks)), pool);
 }
