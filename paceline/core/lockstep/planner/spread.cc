@@ -2,7 +2,6 @@
 
 #include <algorithm>
 #include <cmath>
-#include <numeric>
 
 #include "paceline/base/text.h"
 #include "paceline/core/lockstep/exchange/aggregator.h"
@@ -41,9 +40,9 @@ struct Site {
 std::vector<Site> sites_of(std::span<const Machine> machines, std::span<const Candidate> workers) {
   std::map<std::uint32_t, double> probed;
   double fastest = HUGE_VAL;
-  for (const Candidate& each : workers) {
-    probed[each.id.value] = each.link.seconds_per_byte;
-    if (each.is_remote) fastest = std::min(fastest, each.link.seconds_per_byte);
+  for (const Candidate& worker : workers) {
+    probed[worker.id.value] = worker.link.seconds_per_byte;
+    if (worker.is_remote) fastest = std::min(fastest, worker.link.seconds_per_byte);
   }
   std::vector<Site> sites;
   for (const Machine& machine : machines) {
@@ -51,10 +50,10 @@ std::vector<Site> sites_of(std::span<const Machine> machines, std::span<const Ca
     if (machine.bytes_per_second > 0)
       site.seconds_per_byte = 1 / static_cast<double>(machine.bytes_per_second);
     if (machine.is_local) site.seconds_per_byte = std::min(site.seconds_per_byte, fastest);
-    for (auto each = probed.lower_bound(machine.first_worker);
-         each != probed.end() && each->first - machine.first_worker < machine.workers; ++each) {
+    for (auto link = probed.lower_bound(machine.first_worker);
+         link != probed.end() && link->first - machine.first_worker < machine.workers; ++link) {
       ++site.workers;
-      if (!machine.is_local) site.seconds_per_byte = std::min(site.seconds_per_byte, each->second);
+      if (!machine.is_local) site.seconds_per_byte = std::min(site.seconds_per_byte, link->second);
     }
     const bool takes_part = site.workers > 0 || machine.is_local || !machine.servers.empty();
     if (takes_part && site.seconds_per_byte < HUGE_VAL) sites.push_back(site);
@@ -108,24 +107,20 @@ void balance(std::span<Site> sites, double workers) {
   for (Site& site : sites) site.share /= sum;
 }
 
-bool has_aggregator(const Machine& machine) { return !machine.servers.empty(); }
-
 }  // namespace
 
 std::optional<Spread> spread(const Situation& situation, std::span<const Candidate> workers,
                              Encoding encoding) {
-  if (!situation.code.empty() || std::ranges::none_of(situation.machines, has_aggregator) ||
-      std::ranges::none_of(workers, &Candidate::is_remote)) {
+  if (!situation.code.empty() || std::ranges::none_of(workers, &Candidate::is_remote))
     return std::nullopt;
-  }
   std::vector<Site> sites = sites_of(situation.machines, workers);
-  if (std::ranges::none_of(sites, [](const Site& site) { return has_aggregator(*site.machine); }))
+  if (std::ranges::all_of(sites, [](const Site& site) { return site.machine->servers.empty(); }))
     return std::nullopt;
   level(sites);
   const auto count = static_cast<double>(workers.size());
   const double bytes = situation.bytes(encoding);
   double round_trip = 0;
-  for (const Candidate& each : workers) round_trip = std::max(round_trip, each.link.round_trip);
+  for (const Candidate& worker : workers) round_trip = std::max(round_trip, worker.link.round_trip);
 
   for (Site& site : sites) site.share = site.machine->is_local ? 1 : 0;
   const double central = round_trip + bytes * busiest(sites, count) * (1 + 1 / situation.pieces);
@@ -136,20 +131,18 @@ std::optional<Spread> spread(const Situation& situation, std::span<const Candida
 
   const double largest = std::ranges::max(sites, {}, &Site::share).share;
   const double floats = situation.float32_bytes / sizeof(float);
+  double sum = 0;
   for (const Site& site : sites) {
     const auto slice = static_cast<std::uint32_t>(site.share / largest * protocol::kMaxSlice + 0.5);
     if (slice == 0 || result.owners.size() == protocol::kMaxSlices) continue;
-    result.slicing.slices.push_back(slice);
+    sum += result.slicing.slices.emplace_back(slice);
     result.owners.push_back(server_node(site.machine->servers.front()));
   }
-  if (floats < static_cast<double>(result.owners.size())) return std::nullopt;
-  const double sum =
-      std::accumulate(result.slicing.slices.begin(), result.slicing.slices.end(), 0.0);
-  const double stripes =
-      std::max(std::clamp(std::floor(bytes / sizeof(float) / kLeastSlicePiece /
-                                     static_cast<double>(result.owners.size())),
-                          1.0, kWantedStripes),
-               std::ceil(floats * protocol::kMaxSlice / sum / kLargestSlicePiece));
+  const auto owners = static_cast<double>(result.owners.size());
+  if (floats < owners) return std::nullopt;
+  const double most = std::floor(bytes / sizeof(float) / kLeastSlicePiece / owners);
+  const double fewest = std::ceil(floats * protocol::kMaxSlice / sum / kLargestSlicePiece);
+  const double stripes = std::max(std::clamp(most, 1.0, kWantedStripes), fewest);
   // The window must keep the links busy while the first means are on their way.
   const double window = std::clamp(kWindowRoundTrips * round_trip / transfer, kWindowShare, 1.0);
   result.slicing.stripes = static_cast<std::uint32_t>(stripes);

@@ -7,7 +7,7 @@
 #include <string>
 #include <vector>
 
-#include "paceline/core/lockstep/planner/choice.h"
+#include "paceline/core/lockstep/planner/situation.h"
 #include "paceline/core/outbox.h"
 
 // This file decides which aggregator owns how much of an exchange.
@@ -20,7 +20,7 @@ struct Spread {
 };
 
 // Returns the slices that keep the busiest link least busy. It returns null if the coordinator
-// alone would be about as fast. Layout::sliced() accepts the result.
+// alone would be about as fast. Invariant: Layout::sliced() accepts the result.
 std::optional<Spread> spread(const Situation& situation, std::span<const Candidate> workers,
                              Encoding encoding);
 

@@ -1,0 +1,241 @@
+#include "paceline/core/lockstep/planner/cost_model.h"
+
+#include <cmath>
+#include <tuple>
+#include <utility>
+
+#include "paceline/base/check.h"
+
+namespace paceline::core::lockstep {
+namespace {
+
+constexpr double kInexact = 0.9;     // Discount on the speed-up of an inexact plan.
+constexpr double kFirstGuess = 0.1;  // seconds of a batch, before anybody is measured
+constexpr double kFarFaster = 3;
+// Seconds of copying and encoding for each float, by Traffic, until a worker has measured them.
+constexpr double kFirstOverhead[] = {0, 0, 3e-9, 6e-9};
+
+// Returns the seconds in which whole replicas come from other hosts. One may be needed now, and a
+// main worker that sits out needs one after each epoch.
+double fetch_seconds(const Estimator& estimator, const Plan& plan, bool needs_copy) {
+  const Situation& situation = estimator.situation;
+  const auto from_nearest = [&](const auto& holds) {
+    const auto source = std::ranges::find_if(estimator.all, holds);
+    if (source == estimator.all.end() || !source->is_remote) return 0.0;
+    return source->link.seconds(kReplicaOverModel * situation.float32_bytes);
+  };
+  const auto trains = [&](const Candidate& worker) { return plan.shares.contains(worker.id); };
+  const double now = needs_copy ? from_nearest(&Candidate::has_weights) : 0;
+  if (estimator.all.front().is_remote) return now;
+  const double epochs =
+      situation.epoch_steps > 0 ? situation.steps_left / real(situation.epoch_steps) : 1;
+  return now + std::ceil(epochs) * from_nearest(trains);
+}
+
+std::uint64_t small_part(const sync::Batching& batch, const Candidates& all) {
+  const std::uint64_t part = batch.small_part();
+  const auto fits = [&](const Candidate& worker) { return worker.capacity >= part; };
+  const bool has_room = 2 * part * all.size() <= batch.samples && std::ranges::all_of(all, fits);
+  return has_room ? part : batch.least;
+}
+
+}  // namespace
+
+Estimator::Estimator(const Situation& given, std::span<const Candidate> candidates)
+    : situation(given),
+      alone(seconds_alone(given, candidates).value_or(kFirstGuess)),
+      all(candidates.begin(), candidates.end()) {
+  std::ranges::sort(all, {}, [&](const Candidate& worker) {
+    return std::tuple(!worker.is_trusted, worker.link.seconds_per_byte,
+                      time_of(worker).of(situation.batch.samples), worker.id);
+  });
+}
+
+// Slow first steps on small parts look like a fixed time, and so promise a fast whole batch. The
+// estimate believes that only as far as the worker has shown it (seconds_alone).
+sync::StepTime Estimator::time_of(const Candidate& worker) const {
+  const std::uint64_t units = situation.batch.samples;
+  if (!worker.time) return {0, alone / real(units)};
+  const std::uint64_t part = worker.largest_part;
+  if (part == 0 || part >= units || worker.time->of(units) >= alone) return *worker.time;
+  const double known = worker.time->of(part);
+  const double slope = std::min((alone - known) / real(units - part), known / real(part));
+  return {known - slope * real(part), slope};
+}
+
+Candidates Estimator::members(const Plan& plan) const {
+  Candidates found = all;
+  std::erase_if(found, [&](const Candidate& worker) { return !plan.shares.contains(worker.id); });
+  return found;
+}
+
+bool Estimator::is_remote(const Plan& plan) const {
+  return std::ranges::any_of(all, [&](const Candidate& worker) {
+    return worker.is_remote && plan.shares.contains(worker.id);
+  });
+}
+
+double Estimator::overhead(const Candidate& worker, Traffic traffic) const {
+  const auto measured_or = [&](Traffic kind, double guess) {
+    return worker.overheads.contains(kind) ? worker.overheads.at(kind) : guess;
+  };
+  const double encoding =
+      kFirstOverhead[static_cast<int>(traffic)] * situation.float32_bytes / sizeof(float);
+  return measured_or(traffic, measured_or(Traffic::Gradients, 0) + encoding);
+}
+
+double Estimator::exact_exchange(const Plan& plan) const {
+  const Candidates workers = members(plan);
+  double copies = 0;
+  for (const Candidate& worker : workers)
+    copies = std::max(copies, overhead(worker, Traffic::Gradients));
+  return copies + situation.corrections.gradient_seconds(situation, workers, situation.lossless());
+}
+
+double CostModel::compute(const Plan& plan, std::optional<Traffic> traffic) const {
+  double seconds = 0;
+  for (const Candidate& worker : estimator_.members(plan)) {
+    const double overhead = traffic ? estimator_.overhead(worker, *traffic) : 0;
+    seconds = std::max(seconds, busy_seconds(plan, worker) + overhead / real(plan.steps));
+  }
+  return seconds;
+}
+
+double CostModel::score(const Plan& plan) const {
+  const double speedup = learning_speedup(plan, estimator_.alone / step_seconds(plan));
+  double copies = 0;
+  double resizing = 0;
+  for (const Candidate& worker : estimator_.members(plan)) {
+    // The more sizes a worker has had, the less likely the next one is to last.
+    const double resizes = std::max(1.0, real(worker.sizes.size()) - 2);
+    resizing =
+        std::max(resizing, worker.seconds_to_take(plan.part_of(worker.id, units_)) * resizes);
+    const double models = transfer_size(worker);
+    if (models > 0) copies += worker.link.seconds(models * situation_.float32_bytes);
+  }
+  copies += fetch_seconds(estimator_, plan, copies > 0);
+  const double left = estimator_.alone * std::max(situation_.steps_left, 1.0);
+  const double discount = traffic_of(plan.mode, plan.encoding) > Traffic::Gradients ? kInexact : 1;
+  return left / (left / speedup + copies + resizing) * discount;
+}
+
+double CostModel::busy_seconds(const Plan& plan, const Candidate& worker) const {
+  return estimator_.time_of(worker).of(plan.shares.at(worker.id));
+}
+
+double CostModel::transfer_size(const Candidate& worker) const {
+  return worker.has_weights && worker.has_optimizer ? 0 : kReplicaOverModel;
+}
+
+bool CostModel::covers_its_steps(const Plan& plan) const {
+  std::uint64_t covered = 0;
+  for (const auto& [worker, share] : plan.shares) {
+    if (!situation_.batch.allows(share)) return false;
+    covered += share;
+  }
+  return covered == units_;
+}
+
+bool CostModel::split(Plan& plan, std::span<const Candidate> workers, bool keeps_all,
+                      std::optional<Traffic> traffic) const {
+  PACELINE_CHECK(std::ranges::is_partitioned(workers, &Candidate::is_trusted),
+                 "trusted workers come first");
+  std::vector<sync::Capability> abilities;
+  for (const Candidate& worker : workers) {
+    sync::StepTime time = estimator_.time_of(worker);
+    if (traffic) time.fixed += estimator_.overhead(worker, *traffic);
+    abilities.push_back({time, worker.capacity});
+  }
+  std::optional<sync::Shares> shares = sync::divide(situation_.batch, abilities);
+  // One trusted worker gets the least part, however slow it is.
+  const auto trusted = std::ranges::count_if(workers, &Candidate::is_trusted);
+  if (shares &&
+      std::count(shares->samples.begin(), shares->samples.begin() + trusted, 0U) == trusted) {
+    abilities.front() = {{0, 1e-9}, situation_.batch.least};
+    shares = sync::divide(situation_.batch, abilities);
+  }
+  if (!shares) return false;
+  for (std::size_t w = 0; w < workers.size(); ++w) {
+    if (shares->samples[w] > 0) plan.shares[workers[w].id] = shares->samples[w];
+  }
+  const std::uint64_t small = small_part(situation_.batch, estimator_.all);
+  const auto share_of = [](const auto& entry) { return entry.second; };
+  for (const Candidate& worker : workers) {
+    if (!keeps_all || plan.shares.contains(worker.id)) continue;
+    const double least = estimator_.time_of(worker).of(situation_.batch.least);
+    std::uint64_t& largest = std::ranges::max_element(plan.shares, {}, share_of)->second;
+    if (least <= 1.1 * shares->seconds + 0.02 && largest >= 2 * small) {
+      largest -= small;
+      plan.shares[worker.id] = small;
+    }
+  }
+  return plan.shares.size() > 1;
+}
+
+// After a stall, for example, the workers go back to the sizes that they had.
+Plan CostModel::with_old_sizes(Plan plan) const {
+  Plan old = plan;
+  std::uint64_t covered = 0;
+  for (const Candidate& worker : estimator_.members(plan)) {
+    if (worker.sizes.empty()) return plan;
+    std::uint64_t& share = old.shares[worker.id];
+    covered += share = std::ranges::min(
+        worker.sizes, {}, [&](std::uint64_t size) { return std::abs(real(size) - real(share)); });
+    if (share > worker.capacity || !situation_.batch.allows(share)) return plan;
+  }
+  return covered == units_ && score(old) > score(plan) ? old : plan;
+}
+
+Candidates CostModel::newcomers(const Plan& plan) const {
+  Candidates workers = estimator_.members(plan);
+  PACELINE_CHECK(!workers.empty(), "a trial has workers");
+  // A worker that has made a step, but is not measured, was too slow to go on alone.
+  workers.erase(std::ranges::min_element(workers, {}, [](const Candidate& worker) {
+    return std::tuple(!worker.time, !worker.time && worker.last_per_sample, worker.id);
+  }));
+  std::erase_if(workers, [](const Candidate& worker) { return worker.time.has_value(); });
+  return workers;
+}
+
+void CostModel::give_small_parts(Plan& plan, const Candidates& newcomers) const {
+  plan.is_trial = true;
+  if (newcomers.empty()) return;
+  Candidates known = estimator_.members(plan);
+  std::erase_if(known, [&](const Candidate& worker) {
+    return std::ranges::count(newcomers, worker.id, &Candidate::id) > 0;
+  });
+  const std::uint64_t least = small_part(situation_.batch, estimator_.all);
+  std::vector<sync::Capability> abilities;
+  for (const Candidate& worker : known)
+    abilities.push_back({estimator_.time_of(worker), worker.capacity});
+  const auto rest = sync::divide({units_ - least * newcomers.size(), least, 1,
+                                  situation_.batch.multiple, situation_.batch.prefers_pairs},
+                                 abilities);
+  if (!rest || std::ranges::count(rest->samples, 0) > 0) return;
+  for (auto& [id, share] : plan.shares) share = least;
+  for (std::size_t w = 0; w < known.size(); ++w) plan.shares[known[w].id] = rest->samples[w];
+}
+
+// A trial keeps its shares until the largest one is measured, because a very slow worker is
+// measured first. But that share goes at once to a worker whose small part proves it far faster.
+std::optional<Plan> CostModel::continue_trial(Plan plan) const {
+  const Candidates members = estimator_.members(plan);
+  const bool is_intact = members.size() > 1 && members.size() == plan.shares.size();
+  if (!plan.is_trial || !is_intact || !covers_its_steps(plan)) return std::nullopt;
+  const auto share_of = [&](const Candidate& worker) { return plan.shares.at(worker.id); };
+  const auto pace_of = [](const Candidate& worker) {
+    return worker.last_per_sample.value_or(HUGE_VAL);
+  };
+  const Candidate& largest = *std::ranges::max_element(members, {}, share_of);
+  const Candidate& fastest = *std::ranges::min_element(members, {}, pace_of);
+  if (!fastest.time && largest.last_per_sample &&
+      kFarFaster * pace_of(fastest) < pace_of(largest) && fastest.capacity >= share_of(largest)) {
+    std::swap(plan.shares.at(largest.id), plan.shares.at(fastest.id));
+  }
+  const auto is_unknown = [&](const Candidate& worker) {
+    return !worker.time && share_of(worker) > situation_.batch.small_part();
+  };
+  return std::ranges::any_of(members, is_unknown) ? std::optional(plan) : std::nullopt;
+}
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,380 @@
+#include <cmath>
+#include <utility>
+
+#include "paceline/base/text.h"
+#include "paceline/core/lockstep/planner/choice.h"
+#include "paceline/core/lockstep/planner/cost_model.h"
+
+// The cost model of each mode. A gradient code has the costs of exact steps.
+namespace paceline::core::lockstep {
+namespace {
+
+using protocol::Mode;
+
+constexpr double kAloneRound = 0.25;  // seconds
+constexpr std::uint64_t kLocalSteps[] = {1, 2, 3, 4, 6, 8, 12, 16, 24, 32, 48, 64};
+constexpr double kLeastBits = 0.05;
+constexpr double kMostBits = 8;
+constexpr double kLinkShare = 0.8;  // Share of a round for which its merge should travel.
+// Seconds of entropy coding for each float at one bit. Twice the bits take four times as long.
+constexpr double kCodingSeconds = 6e-9;
+// Loss of learning for each step of a round, and further loss with messages of one bit.
+constexpr double kLossOfMerging = 0.15;
+constexpr double kLossOfOneBit = 0.04;
+constexpr std::uint64_t kTrialSteps = 3;
+
+bool asks_for_merges(const Situation& situation) {
+  return situation.local_steps > 1 || situation.compression == Compression::Sparse ||
+         (situation.is_forced() && situation.is_indivisible());
+}
+
+// A guess is no reason to give up exactness.
+bool may_be_inexact(const Situation& situation, const Candidates& all) {
+  return !situation.is_exact && !situation.keeps_exact && situation.local_steps != 1 &&
+         std::ranges::any_of(all, [](const Candidate& worker) { return worker.time.has_value(); });
+}
+
+std::string time_text(double seconds) {
+  if (seconds >= 10) return cat(fixed(seconds, 0), " s");
+  if (seconds >= 1) return cat(fixed(seconds, 1), " s");
+  return cat(fixed(1e3 * seconds, seconds < 0.01 ? 1 : 0), " ms");
+}
+
+std::string shares_text(const Plan& plan) {
+  std::vector<std::string> shares;
+  for (const auto& [id, share] : plan.shares) shares.push_back(cat(share));
+  return join(shares, " + ");
+}
+
+std::string sitting_out_text(const Candidates& all, const Plan& plan) {
+  std::set<WorkerId> ids;
+  for (const Candidate& worker : all) ids.insert(worker.id);
+  std::vector<std::string> out;
+  for (const WorkerId id : ids) {
+    if (!plan.shares.contains(id)) out.push_back(cat(id));
+  }
+  if (out.empty()) return "";
+  return cat(out.size() == 1 ? "; worker " : "; workers ", join(out),
+             out.size() == 1 ? " sits" : " sit", " out, being too slow or too far away");
+}
+
+std::string split_text(const Estimator& estimator, const Plan& plan, double step,
+                       const std::string& action) {
+  const std::string why =
+      estimator.situation.local_steps > 0 || estimator.situation.asks_for_rounding()
+          ? "as you have asked"
+          : cat("because an exchange takes ", time_text(estimator.exact_exchange(plan)),
+                " beside a step of ", time_text(step));
+  return cat(plan.shares.size(), " workers split each batch (", shares_text(plan), ") and ", action,
+             ", ", why, sitting_out_text(estimator.all, plan));
+}
+
+// The workers all-reduce their gradients in each step, exactly or rounded.
+class GradientModel final : public CostModel {
+ public:
+  using CostModel::CostModel;
+
+  std::optional<Plan> exact(std::span<const Candidate> workers, bool keeps_all) const {
+    Plan plan{.mode = Mode::Exact, .encoding = situation_.lossless()};
+    if (!split(plan, workers, keeps_all, Traffic::Gradients)) return std::nullopt;
+    return with_old_sizes(std::move(plan));
+  }
+
+  std::vector<Plan> plans(std::span<const Candidate> workers) const override {
+    auto plan = asks_for_merges(situation_) ? std::nullopt : exact(workers, situation_.is_forced());
+    if (!plan) return {};
+    std::vector<Plan> found;
+    if (!situation_.asks_for_rounding()) found.push_back(*plan);
+    const bool may_round =
+        may_be_inexact(situation_, estimator_.all) && estimator_.is_remote(*plan);
+    for (const Compression rounding : {Compression::Int8, Compression::Int4}) {
+      if (situation_.compression ? situation_.compression == rounding : may_round)
+        found.emplace_back(*plan).encoding = {rounding};
+    }
+    return found;
+  }
+
+  std::optional<Plan> renew(Plan current) const override {
+    return covers_its_steps(current) ? std::optional(current) : std::nullopt;
+  }
+
+  double step_seconds(const Plan& plan) const override {
+    const double network = situation_.corrections.gradient_seconds(
+        situation_, estimator_.members(plan), plan.encoding);
+    return compute(plan, traffic_of(plan.mode, plan.encoding)) + network / real(plan.steps);
+  }
+
+  void begin_trial(Plan& plan) const override { give_small_parts(plan, newcomers(plan)); }
+
+  std::string explain(const Plan& plan) const override {
+    std::string action = "make exact steps";
+    if (plan.encoding.compression == Compression::Int8) action = "send gradients in 8 bits";
+    if (plan.encoding.compression == Compression::Int4) action = "send gradients in 4 bits";
+    return split_text(estimator_, plan, compute(plan), action);
+  }
+
+ private:
+  double learning_speedup(const Plan& plan, double speedup) const override {
+    return speedup * (plan.encoding.compression == Compression::Int4 ? 0.95 : 1);
+  }
+};
+
+class AloneModel final : public CostModel {
+ public:
+  using CostModel::CostModel;
+
+  // Returns at most one plan. The main worker wins a close race, because it validates and saves.
+  std::vector<Plan> plans(std::span<const Candidate> workers) const override {
+    std::optional<std::pair<double, Plan>> best;
+    for (const Candidate& worker : workers) {
+      if (worker.capacity < units_ || !worker.is_trusted) continue;
+      Plan plan{.mode = Mode::Alone, .shares = {{worker.id, units_}}};
+      const double steps = std::clamp(kAloneRound / compute(plan), 1.0, 1000.0);
+      // An unknown step may be long, and a machine that joins waits for the open rounds.
+      plan.steps = worker.time ? static_cast<std::uint64_t>(steps) : 1;
+      const double merit = score(plan) * (worker.id.value == 0 ? 1.1 : 1) * (worker.time ? 1 : 0.5);
+      if (!best || merit > best->first) best = {merit, std::move(plan)};
+    }
+    return best ? std::vector{best->second} : std::vector<Plan>();
+  }
+
+  std::optional<Plan> renew(Plan) const override { return std::nullopt; }
+  double step_seconds(const Plan& plan) const override { return compute(plan); }
+  void begin_trial(Plan&) const override {}
+
+  std::string explain(const Plan& plan) const override {
+    return cat("worker ", plan.shares.begin()->first, " trains alone, because ", obstacle());
+  }
+
+ private:
+  // Says what would let a second worker help.
+  std::string obstacle() const {
+    if (estimator_.all.size() == 1) return "no other worker is there";
+    if (situation_.failed_speedup) {
+      return cat("together the workers were only ", fixed(*situation_.failed_speedup, 2),
+                 " times as fast; the run will try again later");
+    }
+    if (situation_.is_indivisible()) {
+      if (situation_.batch.multiple > 1) return "its batches must stay whole";
+      return "its batch cannot be divided; a larger batch, or paceline.batch_size(n) in a script "
+             "that draws its own data, would help";
+    }
+    const GradientModel gradients(estimator_);
+    const auto plan = gradients.exact(estimator_.all, false);
+    if (!plan) {
+      return "the other workers are too slow even for the smallest part of a batch; a larger batch "
+             "or faster machines would help";
+    }
+    if (gradients.compute(*plan) * kNewWorkers > estimator_.alone)
+      return "a part of a batch is hardly faster than the whole; a larger batch would help";
+    return cat("an exchange takes ", time_text(estimator_.exact_exchange(*plan)),
+               " and a whole step ", time_text(estimator_.alone), "; ", kNetworkObstacle);
+  }
+};
+
+// The workers merge their weights after each round. This class has the costs of the merge's codec.
+class MergeModel : public CostModel {
+ public:
+  using CostModel::CostModel;
+
+  std::optional<Plan> renew(Plan current) const override {
+    if (current.is_trial || !covers_its_steps(current)) return std::nullopt;
+    current.encoding = fitting_encoding(current);
+    return current;
+  }
+
+  double step_seconds(const Plan& plan) const override {
+    const double own = compute(plan, Traffic::Merges);
+    const double network = exchange(plan, plan.encoding);
+    // Within one host the same cores do the exchange, so nothing hides it.
+    if (!estimator_.is_remote(plan)) return own + network / real(plan.steps);
+    const double at_epoch_end =
+        situation_.epoch_steps > 0 ? network / real(situation_.epoch_steps) : 0;
+    return std::max(own, network / real(plan.steps)) + at_epoch_end;
+  }
+
+ protected:
+  bool is_allowed() const {
+    if (asks_for_merges(situation_)) return !situation_.is_exact && situation_.local_steps != 1;
+    return may_be_inexact(situation_, estimator_.all) && !situation_.avoids_merges &&
+           !situation_.asks_for_rounding();
+  }
+
+  // Returns the best of the plans that `make` gives for some steps between two messages. It stops
+  // at the first worse one above `always_tried` steps.
+  std::optional<Plan> best_round(std::uint64_t always_tried, const auto& make) const {
+    const bool is_given = situation_.local_steps > 1;
+    std::optional<std::pair<double, Plan>> best;
+    for (const std::uint64_t steps :
+         is_given ? std::span(&situation_.local_steps, 1) : kLocalSteps) {
+      std::optional<Plan> plan = make(steps);
+      if (!plan) continue;
+      plan->encoding = fitting_encoding(*plan);
+      const double merit = score(*plan);
+      if (best && merit <= best->first && steps > always_tried) break;
+      if (!best || merit > best->first) best = {merit, std::move(*plan)};
+    }
+    return best ? std::optional(best->second) : std::nullopt;
+  }
+
+  static double loss_per_step(const Plan& plan) {
+    const auto [compression, bits] = plan.encoding;
+    return kLossOfMerging + (compression == Compression::Sparse ? kLossOfOneBit / bits : 0);
+  }
+
+  static std::string bits_text(const Plan& plan) {
+    const auto [compression, bits] = plan.encoding;
+    if (compression != Compression::Sparse) return "";
+    return cat(" in ", fixed(bits, bits < 1 ? 2 : 1), " bits a weight");
+  }
+
+ private:
+  double transfer_size(const Candidate& worker) const override {
+    return worker.has_weights ? 0 : worker.has_base ? kClosingBits / 32 : 1;
+  }
+
+  double exchange(const Plan& plan, Encoding encoding) const {
+    return situation_.corrections.merge_seconds(situation_, estimator_.members(plan), encoding);
+  }
+
+  // A merge must be back before the next one is due. Within one host, encoding would save nothing.
+  Encoding fitting_encoding(const Plan& plan) const {
+    const Compression wanted = situation_.compression.value_or(
+        estimator_.is_remote(plan) ? Compression::Sparse : Compression::Float32);
+    if (!compression::is_lossy(wanted)) return {};
+    if (wanted != Compression::Sparse)
+      return {Compression::Sparse, wanted == Compression::Int8 ? 8.0 : 4.0};
+    const double seconds = kLinkShare * compute(plan, Traffic::Merges) * real(plan.steps);
+    const double latency = exchange(plan, {wanted, 0});
+    // Further bits would cost more time for coding than they gain in learning.
+    const double coding = kCodingSeconds * situation_.float32_bytes / sizeof(float);
+    const double useful =
+        std::clamp(std::cbrt(0.25 * kLossOfOneBit * real(plan.steps) * seconds / coding),
+                   kLeastBits, kMostBits);
+    double bits = 1;
+    for (int i = 0; i < 2; ++i) {  // The time is nearly linear in the bits.
+      const double transfer = std::max(exchange(plan, {wanted, bits}) - latency, 1e-12);
+      bits = std::clamp(bits * (seconds - latency) / transfer, kLeastBits, useful);
+    }
+    return {wanted, bits};
+  }
+};
+
+// Each worker makes every step on its part of the batch.
+class LocalStepsModel final : public MergeModel {
+ public:
+  using MergeModel::MergeModel;
+
+  std::vector<Plan> plans(std::span<const Candidate> workers) const override {
+    Plan plan{.mode = Mode::Local};
+    if (!is_allowed() || !split(plan, workers, situation_.is_forced())) return {};
+    return {with_old_sizes(*best_round(0, [&](std::uint64_t steps) {
+      plan.steps = steps;
+      return plan;
+    }))};
+  }
+
+  // Merges report two rounds late, and would need long to grow a part. So a newcomer that keeps
+  // pace gets its full part at once.
+  void begin_trial(Plan& plan) const override {
+    Candidates slow = newcomers(plan);
+    std::erase_if(slow, [](const Candidate& worker) { return worker.keeps_pace; });
+    give_small_parts(plan, slow);
+    plan.steps = std::min(plan.steps, kTrialSteps);
+  }
+
+  std::string explain(const Plan& plan) const override {
+    const auto when =
+        plan.steps == 1 ? " at every step" : cat(" after ", plan.steps, " local steps");
+    return split_text(estimator_, plan, compute(plan), cat("merge", bits_text(plan), when));
+  }
+
+ private:
+  double learning_speedup(const Plan& plan, double speedup) const override {
+    if (speedup <= 1) return speedup;
+    return speedup / (1 + loss_per_step(plan) * real(plan.steps) * (1 - 1 / speedup));
+  }
+};
+
+// Each worker trains as many whole batches as fit into the steps of the fastest one.
+class WholeBatchModel final : public MergeModel {
+ public:
+  using MergeModel::MergeModel;
+
+  std::vector<Plan> plans(std::span<const Candidate> workers) const override {
+    // Two workers gain so little from whole batches that a rule is no reason to give up exactness.
+    const bool is_useful = situation_.is_forced()
+                               ? situation_.is_indivisible()
+                               : workers.size() != 2 || situation_.batch.multiple <= 1;
+    if (!is_allowed() || !is_useful) return {};
+    double fastest = HUGE_VAL;
+    for (const Candidate& worker : workers) {
+      if (worker.capacity >= units_)
+        fastest = std::min(fastest, estimator_.time_of(worker).of(units_));
+    }
+    // Rounding to whole batches makes the scores of short rounds go up and down.
+    const auto best = best_round(6, [&](std::uint64_t most) {
+      Plan plan{.mode = Mode::Whole, .steps = 0};
+      for (const Candidate& worker : workers) {
+        const double steps = real(most) * fastest / estimator_.time_of(worker).of(units_) + 0.25;
+        if (worker.capacity >= units_ && steps >= 1)
+          plan.steps += plan.shares[worker.id] = static_cast<std::uint64_t>(steps);
+      }
+      return plan.shares.size() < 2 ? std::nullopt : std::optional(plan);
+    });
+    return best ? std::vector{*best} : std::vector<Plan>();
+  }
+
+  void begin_trial(Plan& plan) const override {
+    plan.is_trial = true;
+    for (const Candidate& worker : newcomers(plan))
+      plan.steps -= std::exchange(plan.shares[worker.id], 1) - 1;
+  }
+
+  std::optional<Plan> continue_trial(Plan) const override { return std::nullopt; }
+
+  std::string explain(const Plan& plan) const override {
+    const char* const why = situation_.is_indivisible() ? "a batch must stay whole"
+                                                        : "a smaller batch is hardly faster";
+    return cat(plan.shares.size(), " workers train whole batches (", shares_text(plan),
+               " between two merges", bits_text(plan), "), because ", why,
+               sitting_out_text(estimator_.all, plan));
+  }
+
+ private:
+  // This mode learns least, because the model makes fewer steps one after the other.
+  double learning_speedup(const Plan& plan, double speedup) const override {
+    if (speedup <= 1) return speedup;
+    std::uint64_t steps = 1;
+    for (const auto& [worker, share] : plan.shares) steps = std::max(steps, share);
+    return 0.96 * std::cbrt(speedup) / (1 + 0.1 * loss_per_step(plan) * real(steps));
+  }
+
+  double busy_seconds(const Plan& plan, const Candidate& worker) const override {
+    return estimator_.time_of(worker).of(units_) * real(plan.shares.at(worker.id)) /
+           real(plan.steps);
+  }
+
+  bool covers_its_steps(const Plan& plan) const override {
+    std::uint64_t covered = 0;
+    for (const auto& [worker, share] : plan.shares) covered += share;
+    return covered == plan.steps;
+  }
+};
+
+}  // namespace
+
+std::unique_ptr<CostModel> CostModel::of(Mode mode, const Estimator& estimator) {
+  switch (mode) {
+    case Mode::Alone:
+      return std::make_unique<AloneModel>(estimator);
+    case Mode::Local:
+      return std::make_unique<LocalStepsModel>(estimator);
+    case Mode::Whole:
+      return std::make_unique<WholeBatchModel>(estimator);
+    default:
+      return std::make_unique<GradientModel>(estimator);
+  }
+}
+
+}  // namespace paceline::core::lockstep

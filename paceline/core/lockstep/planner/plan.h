@@ -1,0 +1,59 @@
+#pragma once
+
+#include <algorithm>
+#include <cstdint>
+#include <map>
+#include <vector>
+
+#include "paceline/core/lockstep/exchange/coded.h"
+#include "paceline/core/lockstep/replica.h"
+
+namespace paceline::core::lockstep {
+
+// Bits of a message after which the workers must have a good model.
+inline constexpr double kClosingBits = 4;
+
+// The kind of data that a round exchanges. The last two change the result of the training.
+enum class Traffic : std::uint8_t { Nothing, Gradients, RoundedGradients, Merges };
+
+inline Traffic traffic_of(protocol::Mode mode, Encoding encoding) {
+  if (!exchanges_gradients(mode)) return merges(mode) ? Traffic::Merges : Traffic::Nothing;
+  return compression::is_lossy(encoding.compression) ? Traffic::RoundedGradients
+                                                     : Traffic::Gradients;
+}
+
+struct Plan {
+  protocol::Mode mode = protocol::Mode::Alone;
+  // Each worker's positions in a step. With whole batches, its steps in a round.
+  std::map<WorkerId, std::uint64_t> shares;
+  std::uint64_t steps = 1;  // in a round
+  Encoding encoding = {};
+  bool is_trial = false;  // The plan serves to measure new workers.
+  double step_seconds = 0;
+  CodeChoice code = {};              // Set if the user names a code.
+  std::vector<WorkerId> slots = {};  // The workers of the code, in order. A late one has no share.
+
+  // Returns the positions that a worker of the plan computes in one of its steps.
+  std::uint64_t part_of(WorkerId worker, std::uint64_t units) const {
+    return mode == protocol::Mode::Whole ? units : shares.at(worker);
+  }
+  bool trains_like(const Plan& other) const {
+    return mode == other.mode && traffic_of(mode, encoding) == traffic_of(mode, other.encoding);
+  }
+  // The same workers can go from one plan to the other without a barrier.
+  bool continues(const Plan& other) const {
+    return trains_like(other) && code.coding == other.code.coding &&
+           std::ranges::equal(shares, other.shares,
+                              [](const auto& a, const auto& b) { return a.first == b.first; });
+  }
+};
+
+// Returns the encoding of the last round of an epoch with `steps` steps. Its merge may take a
+// hundredth of the epoch longer, because the script validates or saves the result.
+inline Encoding closing(const Plan& plan, std::uint64_t steps) {
+  const auto [compression, bits] = plan.encoding;
+  const double growth = 1 + 0.01 * static_cast<double>(steps) / static_cast<double>(plan.steps);
+  return {compression, std::max(bits, std::min(kClosingBits, bits * growth))};
+}
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,100 @@
+#include "paceline/core/lockstep/planner/situation.h"
+
+#include <algorithm>
+#include <utility>
+
+#include "paceline/core/lockstep/planner/spread.h"
+
+namespace paceline::core::lockstep {
+
+sync::Batching batching_of(const protocol::Enroll& script, const protocol::PartRule& rule) {
+  const std::uint64_t multiple = script.units % rule.multiple == 0 ? rule.multiple : script.units;
+  const std::uint64_t least = std::min(std::max(script.least, rule.least), script.units);
+  return {script.units, (least + multiple - 1) / multiple * multiple, script.grain, multiple,
+          script.checked_batch > 1};
+}
+
+// If a slow worker of this host comes last, it sees nothing of the others' links. So a short merge
+// proves little, and its correction falls only slowly, like the window of TCP grows.
+void Corrections::observe(const Situation& situation, std::span<const Candidate> workers,
+                          protocol::Mode mode, Encoding encoding, double seconds) {
+  constexpr double kLeastCorrection = 0.25;
+  const bool is_remote = std::ranges::any_of(workers, &Candidate::is_remote);
+  const double expected = exchange_seconds(situation, workers, encoding);
+  double ratio = seconds / expected;
+  if (merges(mode)) {
+    if (is_remote)
+      merges_ = std::max(0.7, merges_ * (1 + 0.2 * std::clamp(ratio / merges_ - 1, -0.1, 3.0)));
+    return;
+  }
+  if (ratio > 1)
+    ratio = 1 + (seconds - expected) / exchange_seconds(situation, workers, situation.lossless());
+  std::vector<double>& recent = gradients_[is_remote];
+  if (recent.size() == 9) recent.erase(recent.begin());
+  recent.push_back(is_remote ? std::max(ratio, kLeastCorrection) : ratio);
+}
+
+// Fewer bits do not shorten a delay that the links cannot explain.
+double Corrections::gradient_seconds(const Situation& situation, std::span<const Candidate> workers,
+                                     Encoding encoding) const {
+  const double expected = exchange_seconds(situation, workers, encoding);
+  std::vector<double> recent = gradients_[std::ranges::any_of(workers, &Candidate::is_remote)];
+  if (recent.size() < 3) return expected;
+  std::ranges::sort(recent);
+  const double ratio = recent[(recent.size() - 1) / 2];
+  if (ratio <= 1 || encoding == situation.lossless()) return ratio * expected;
+  return expected + (ratio - 1) * exchange_seconds(situation, workers, situation.lossless());
+}
+
+double Corrections::merge_seconds(const Situation& situation, std::span<const Candidate> workers,
+                                  Encoding encoding) const {
+  return std::ranges::any_of(workers, &Candidate::is_remote)
+             ? merges_ * exchange_seconds(situation, workers, encoding)
+             : gradient_seconds(situation, workers, encoding);
+}
+
+// Small parts say little about a whole batch. So the worker with the largest parts gives the time
+// of a whole batch, and the others are compared with it on parts that they have really had.
+std::optional<double> seconds_alone(const Situation& situation,
+                                    std::span<const Candidate> candidates) {
+  const auto reference = std::ranges::max_element(candidates, {}, [](const Candidate& worker) {
+    return std::pair(worker.time.has_value(), worker.largest_part);
+  });
+  if (reference == candidates.end() || !reference->time) return std::nullopt;
+  double ratio = 1;
+  for (const Candidate& worker : candidates) {
+    const std::uint64_t part =
+        worker.largest_part > 0 ? worker.largest_part : situation.batch.samples;
+    if (worker.time) ratio = std::min(ratio, worker.time->of(part) / reference->time->of(part));
+  }
+  return ratio * reference->time->of(situation.batch.samples);
+}
+
+// Large buffers are mostly constant, so a merge sends little of them.
+double Situation::bytes(Encoding encoding) const {
+  constexpr double kRoundBytes = 400;  // The other messages of a round, with their headers.
+  const double bits[] = {32, 32 - 16 * bf16_share, 8.25, 4.25, encoding.bits};
+  const double trained = float32_bytes - lossless_bytes;
+  const bool is_sparse = encoding.compression == Compression::Sparse;
+  return trained * bits[static_cast<int>(encoding.compression)] / 32 +
+         (is_sparse ? kRoundBytes + std::min(lossless_bytes, trained / 320) : lossless_bytes);
+}
+
+Encoding Situation::lossless() const {
+  const bool is_short = bf16_share > 0 && compression != Compression::Float32;
+  return {is_short ? Compression::BFloat16 : Compression::Float32};
+}
+
+// Without aggregators all bytes pass the coordinator's link, up and down at the same time.
+double exchange_seconds(const Situation& situation, std::span<const Candidate> workers,
+                        Encoding encoding) {
+  if (const auto found = spread(situation, workers, encoding)) return found->seconds;
+  Link all{0, 0};
+  for (const Candidate& worker : workers) {
+    all.round_trip = std::max(all.round_trip, worker.link.round_trip);
+    all.seconds_per_byte += worker.link.seconds_per_byte;
+  }
+  return all.seconds(situation.bytes(encoding) * (1 + 1 / situation.pieces));
+}
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,106 @@
+#pragma once
+
+#include <optional>
+#include <set>
+#include <span>
+#include <string>
+
+#include "paceline/algo/sync/shares.h"
+#include "paceline/core/lockstep/planner/plan.h"
+#include "paceline/core/machine.h"
+
+// The planner's input: the workers, their links, the script and the user's choices.
+namespace paceline::core::lockstep {
+
+inline constexpr double kReplicaOverModel = 3;  // Adam keeps two numbers for each weight.
+
+// The path between a worker and the coordinator. The defaults hold within one host.
+struct Link {
+  double round_trip = 2e-4;  // seconds
+  double seconds_per_byte = 1e-9;
+
+  double seconds(double bytes) const { return round_trip + bytes * seconds_per_byte; }
+};
+
+struct Candidate {
+  WorkerId id;
+  std::optional<sync::StepTime> time;  // Null until the worker has made a few steps.
+  bool is_on_trial = true;             // Its time may still be far off.
+  std::uint64_t capacity = 1;
+  Link link = {};
+  bool is_remote = false;
+  bool is_trusted = true;    // Each plan needs one such worker, whose replica is the run's.
+  bool has_weights = false;  // It has the run's weights, and needs no copy.
+  bool has_optimizer = false;
+  bool has_base = false;    // Merges can bring it the run's weights.
+  bool keeps_pace = false;  // It is not much slower than the others, though not measured yet.
+  std::uint64_t largest_part = 0;              // Most positions on which it has made a few steps.
+  std::optional<double> last_per_sample = {};  // seconds in its last step, with the fixed part
+  double resize_seconds = 0;              // Extra time of its first step on a part of a new size.
+  std::vector<std::uint64_t> sizes = {};  // The sizes of its parts so far.
+  std::map<Traffic, double> overheads = {};  // Seconds of copying and encoding in a round.
+
+  double seconds_to_take(std::uint64_t size) const {
+    return std::ranges::count(sizes, size) > 0 ? 0 : resize_seconds;
+  }
+};
+
+struct Situation;
+
+// Remembers how much longer real exchanges took than their links suggest. Gradients overlap with
+// the backward pass, and a busy host is slower than a probe.
+class Corrections {
+ public:
+  void observe(const Situation& situation, std::span<const Candidate> workers, protocol::Mode mode,
+               Encoding encoding, double seconds);
+  double gradient_seconds(const Situation& situation, std::span<const Candidate> workers,
+                          Encoding encoding) const;
+  double merge_seconds(const Situation& situation, std::span<const Candidate> workers,
+                       Encoding encoding) const;
+
+ private:
+  std::vector<double> gradients_[2];  // Recent ratios within one host, and between hosts.
+  double merges_ = 1;
+};
+
+struct Situation {
+  sync::Batching batch;
+  double float32_bytes = 0;   // Size of an exchange without compression.
+  double lossless_bytes = 0;  // Size of the buffers in it.
+  double bf16_share = 0;
+  double pieces = 1;
+  std::uint64_t epoch_steps = 0;  // 0: the script has no epochs
+  double steps_left = 0;          // A guess, unless the script names its last step.
+  std::uint64_t local_steps = 0;  // The user's choice. With 0 the run chooses.
+  bool must_split = false;
+  bool is_exact = false;  // The user allows no plan that changes the result.
+  std::optional<Compression> compression = {};
+  std::string code = {};   // The gradient code that the user asks for.
+  std::uint64_t seed = 1;  // Seed of the code's coefficients.
+  Corrections corrections = {};
+  std::vector<Machine> machines = {};  // With only the aggregators that the run may use now.
+  std::set<WorkerId> late = {};        // Workers that are expected back.
+  bool keeps_exact = false;    // Somebody is behind, which is no reason to give up exactness.
+  bool avoids_merges = false;  // It merges only if the user asks for that.
+  // The measured speed-up of the workers together, while one trains alone because of it.
+  std::optional<double> failed_speedup = {};
+
+  double bytes(Encoding encoding) const;  // of an exchange
+  Encoding lossless() const;              // The smallest such encoding of the gradients.
+  bool is_indivisible() const { return batch.samples < 2 * batch.least; }
+  bool asks_for_rounding() const { return compression > Compression::BFloat16; }
+  bool is_forced() const { return must_split || local_steps > 0 || asks_for_rounding(); }
+};
+
+// Returns the parts that both the script and the rule allow.
+sync::Batching batching_of(const protocol::Enroll& script, const protocol::PartRule& rule);
+
+// Returns the seconds of a whole batch on the fastest candidate, or null if nobody is measured.
+std::optional<double> seconds_alone(const Situation& situation,
+                                    std::span<const Candidate> candidates);
+
+// Returns the seconds of one exchange as the links suggest them, without the correction.
+double exchange_seconds(const Situation& situation, std::span<const Candidate> workers,
+                        Encoding encoding);
+
+}  // namespace paceline::core::lockstep
