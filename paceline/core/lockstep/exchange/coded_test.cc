@@ -11,8 +11,8 @@
 namespace paceline::core::lockstep {
 namespace {
 
-using testing::ElementsAre;
-using testing::HasSubstr;
+using ::testing::ElementsAre;
+using ::testing::HasSubstr;
 
 // Four workers exchange the vector of a small model under a code.
 class CodedExchange {
