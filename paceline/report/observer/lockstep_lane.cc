@@ -3,7 +3,7 @@
 #include <utility>
 
 #include "paceline/core/lockstep/exchange/coded.h"
-#include "paceline/core/lockstep/worker/stepper.h"
+#include "paceline/core/lockstep/replica.h"
 #include "paceline/report/observer/lane.h"
 
 namespace paceline::report {

@@ -6,7 +6,7 @@
 #include <string>
 #include <vector>
 
-#include "paceline/core/lockstep/worker/stepper.h"
+#include "paceline/core/lockstep/replica.h"
 #include "paceline/sim/lockstep/run.h"
 
 namespace paceline::sim::lockstep {

@@ -139,7 +139,7 @@ class Run final : Driver, Script::Listener {
       has_main_ended |= each.is_main && each.script->has_ended();
       if (each.is_told_to_leave && !each.is_killed) continue;  // The run cannot keep it.
       std::uint64_t& most = each.is_killed ? killed : spared;
-      most = std::max(most, count_of(each.script->worker().position().trained));
+      most = std::max(most, count_of(each.script->worker().script().position.trained));
     }
     return has_main_ended && killed > spared ? killed : 0;
   }
@@ -262,7 +262,7 @@ class Run final : Driver, Script::Listener {
       // The HostChecker allows a restart after an exception. It must not cost the best replica.
       const auto* expelled = std::get_if<protocol::Expelled>(&received->message);
       if (promises_ && expelled != nullptr && expelled->incarnation > 0) {
-        process.has_thrown |= count_of(process.script->worker().position().trained) <
+        process.has_thrown |= count_of(process.script->worker().script().position.trained) <
                               std::max<std::uint64_t>(promises_->most_trained(), 1);
       }
     }
@@ -271,7 +271,7 @@ class Run final : Driver, Script::Listener {
     const std::optional<Time> wakes = process.script->advance(world_.now());
     const core::TimerFired poke{core::TimerId::Wake};
     core::lockstep::Worker& worker = process.script->worker();
-    if (worker.has_outputs()) carry_out(pid, worker.step(world_.now(), poke));
+    if (worker.link().has_outputs()) carry_out(pid, worker.step(world_.now(), poke));
     if (!wakes || std::exchange(process.wakes, wakes) == wakes) return;
     when_awake(pid, *wakes, [this, pid, poke] { perform(pid, poke); });
   }

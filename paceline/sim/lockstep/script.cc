@@ -41,14 +41,12 @@ Script::Script(const Setup& setup, WorkerId id, std::uint64_t process_id, StepCl
               .epoch_steps = program_.epoch_steps,
               .last_step = program_.names_last_step ? program_.steps : 0,
               .checked_batch = program_.multiple > 0 ? program_.units : 0},
-      worker_(std::make_unique<core::lockstep::Worker>(
-          core::lockstep::WorkerOptions{
-              id, to_string(kCoordinator), script_, 1, {}, !setup.cluster.hosts.empty()},
-          pool)),
+      worker_({to_string(kCoordinator), script_, 1, !setup.cluster.hosts.empty()}, pool),
       model_(learner.first_model(process_id)) {}
 
 std::optional<Time> Script::advance(Time now) {
   now_ = now;
+  worker_.link().set_time(now);
   while (now >= busy_until_) {
     if (!(this->*state_)()) return std::nullopt;
   }
@@ -97,7 +95,7 @@ bool Script::ask() {
   const std::uint64_t epochs =
       program_.epoch_steps == 0 ? 1 : (program_.steps - 1) / program_.epoch_steps + 1;
   const bool counts_steps = program_.epoch_steps == 0 && !program_.names_last_step;
-  if (loop_.epoch >= epochs || (counts_steps && worker_->position().step >= program_.steps)) {
+  if (loop_.epoch >= epochs || (counts_steps && worker_.script().position.step >= program_.steps)) {
     return go(&Script::finish);
   }
   if (setup_.second_phase && loop_.epoch >= setup_.second_phase->epoch && script_.phase.is_first())
@@ -106,9 +104,9 @@ bool Script::ask() {
       program_.epoch_steps > 0 ? loop_.first + program_.epoch_steps : protocol::kMaxSteps;
   if (program_.names_last_step) until = std::min(until, program_.steps);
   const std::uint64_t sync = sync_step();
-  const auto is_due = [&] { return sync > 0 && worker_->position().step >= sync; };
+  const auto is_due = [&] { return sync > 0 && worker_.script().position.step >= sync; };
   if (is_due()) return go(&Script::validate);
-  const Action action = worker_->next(now_, loop_.epoch, until, sync);
+  const Action action = worker_.loop().next(loop_.epoch, until, sync);
   if (action == Action::Return && is_due()) return go(&Script::validate);
   if (action == Action::Train) return begin_step();
   if (action == Action::Check) return go(&Script::end_check, 2 * clock_.next(now_, 1));
@@ -118,7 +116,7 @@ bool Script::ask() {
     listener_.returned(loop_.epoch, model_);
     return after_validation(&Script::end_epoch);
   }
-  const bool is_over = worker_->run_epoch() == core::lockstep::kAfterTraining;
+  const bool is_over = worker_.loop().run_epoch() == core::lockstep::kAfterTraining;
   if (id_.value == 0 && !is_over) listener_.missed(cat("the end of epoch ", loop_.epoch));
   return go(is_over ? &Script::finish : &Script::end_epoch, program_.copy);
 }
@@ -129,15 +127,15 @@ std::uint64_t Script::sync_step() const {
 }
 
 bool Script::validate() {
-  const Action action = worker_->flush(now_);
+  const Action action = worker_.loop().flush();
   if (action != Action::Return) return serve(action);
-  if (id_.value == 0 && worker_->position().step != sync_step())
+  if (id_.value == 0 && worker_.script().position.step != sync_step())
     listener_.missed(cat("step ", sync_step()));
   return after_validation(&Script::ask);
 }
 
 bool Script::after_validation(State next) {
-  validated_ = worker_->position().step;
+  validated_ = worker_.script().position.step;
   if (id_.value != 0) return go(next);
   const bool stops = program_.main_stops_at > 0 && validated_ >= program_.main_stops_at;
   return go(stops ? &Script::finish : next, program_.validation);
@@ -145,7 +143,7 @@ bool Script::after_validation(State next) {
 
 // The model stays the same, so that the Judge can follow it through both phases.
 void Script::begin_phase() {
-  const std::uint64_t step = worker_->position().step;
+  const std::uint64_t step = worker_.script().position.step;
   script_.phase = setup_.second_phase->is_new_training
                       ? protocol::ScriptPhase{.training = 1, .first_step = step}
                       : protocol::ScriptPhase{.growth = 1};
@@ -153,36 +151,37 @@ void Script::begin_phase() {
   script_.phase.epoch = loop_.epoch;
   // Nobody can train what is owed when a script ends a training without notice.
   if (setup_.second_phase->is_new_training && program_.breaks_after > 0)
-    learner_.skipped(core::lockstep::gaps(worker_->position().trained, step * program_.units));
+    learner_.skipped(
+        core::lockstep::gaps(worker_.script().position.trained, step * program_.units));
   script_.process_id = ~script_.process_id;
   listener_.note(cat("begins a phase at step ", step));
-  core::lockstep::Worker::begin_phase(worker_, now_, script_);
+  worker_.begin_phase(script_);
 }
 
 bool Script::end_check() {
   using enum protocol::Finding::Effect;
   listener_.note("has checked the slicing");
-  worker_->add_finding(now_, {Multiple, "parts", "", program_.multiple});
-  worker_->add_finding(now_,
-                       {Checked, "parts", "", static_cast<std::uint64_t>(protocol::Verdict::Mean)});
+  worker_.link().add_finding({Multiple, "parts", "", program_.multiple});
+  worker_.link().add_finding(
+      {Checked, "parts", "", static_cast<std::uint64_t>(protocol::Verdict::Mean)});
   return go(&Script::ask);
 }
 
 bool Script::flush() {
-  const Action action = worker_->flush(now_);
+  const Action action = worker_.loop().flush();
   if (action != Action::Return) return serve(action);
-  listener_.note(cat("leaves epoch ", loop_.epoch, " at step ", worker_->position().step));
+  listener_.note(cat("leaves epoch ", loop_.epoch, " at step ", worker_.script().position.step));
   return after_validation(&Script::end_epoch);
 }
 
 bool Script::end_epoch() {
   ++loop_.epoch;
-  loop_.first = worker_->position().step;
+  loop_.first = worker_.script().position.step;
   return go(&Script::ask);
 }
 
 bool Script::finish() {
-  const Action action = worker_->finish(now_, !has_failed_);
+  const Action action = worker_.loop().finish(!has_failed_);
   if (!std::exchange(has_ended_, true)) listener_.ended(has_failed_);
   return serve(action);
 }
@@ -197,7 +196,7 @@ bool Script::serve(Action action) {
 }
 
 bool Script::copy() {
-  const std::span<float> shared = worker_->model();
+  const std::span<float> shared = worker_.script().model();
   if (copying_ == Action::ReadModel || copying_ == Action::ReadChange ||
       copying_ == Action::Snapshot) {
     std::ranges::copy(model_.values, shared.begin());
@@ -214,17 +213,18 @@ bool Script::copy() {
     std::ranges::copy(optimizer, state->bytes().subspan(sizeof loop_).begin());
     std::memcpy(state->bytes().data(), &loop_, sizeof loop_);
   } else if (copying_ == Action::Restore) {
-    std::memcpy(&loop_, worker_->state()->bytes().data(), sizeof loop_);
+    std::memcpy(&loop_, worker_.loop().state()->bytes().data(), sizeof loop_);
     model_.momentum = loop_.momentum;
-    std::ranges::copy(worker_->state()->bytes().subspan(sizeof loop_), optimizer.begin());
-    listener_.note(cat("restores step ", worker_->position().step, " of epoch ", loop_.epoch));
-    listener_.restored(std::exchange(had_, worker_->position()), worker_->position());
+    std::ranges::copy(worker_.loop().state()->bytes().subspan(sizeof loop_), optimizer.begin());
+    listener_.note(
+        cat("restores step ", worker_.script().position.step, " of epoch ", loop_.epoch));
+    listener_.restored(std::exchange(had_, worker_.script().position), worker_.script().position);
   }
-  worker_->done(now_, {.state = state, .essential_bytes = sizeof loop_});
-  if (worker_->ending()) return go(&Script::rest);
+  worker_.loop().done({.state = state, .essential_bytes = sizeof loop_});
+  if (worker_.link().ending()) return go(&Script::rest);
   if (copying_ == Action::WriteModel || copying_ == Action::CorrectModel ||
       copying_ == Action::Restore) {
-    check(learner_.check(model_.values, worker_->position()));
+    check(learner_.check(model_.values, worker_.script().position));
   }
   return go(after_copy_);
 }
@@ -232,7 +232,7 @@ bool Script::copy() {
 // ---- in a step ----
 
 bool Script::begin_step() {
-  const core::lockstep::Turn& turn = worker_->turn();
+  const core::lockstep::Turn& turn = worker_.script().turn;
   if (!turn.is_extra && is_past_break(turn.step)) return go(&Script::flush);
   // With whole batches a script that counts its steps may be given one after its last.
   if (!turn.is_extra && turn.step >= program_.steps) return go(&Script::finish);
@@ -276,7 +276,7 @@ bool Script::load() {
 }
 
 core::lockstep::Ranges Script::parts_of_pass() const {
-  const core::lockstep::Turn& turn = worker_->turn();
+  const core::lockstep::Turn& turn = worker_.script().turn;
   if (turn.mode != protocol::Mode::Coded || turn.parts.empty()) return turn.parts;
   return {turn.parts[passes_]};
 }
@@ -284,9 +284,9 @@ core::lockstep::Ranges Script::parts_of_pass() const {
 bool Script::begin_pass() {
   const core::lockstep::Ranges parts = parts_of_pass();
   learner_.gradient(model_, parts, exchanges_ + 1 == program_.exchanges, is_shared(),
-                    worker_->model());
+                    worker_.script().model());
   spoil(false);
-  const std::uint64_t size = worker_->turn().is_replay ? program_.least : count_of(parts);
+  const std::uint64_t size = worker_.script().turn.is_replay ? program_.least : count_of(parts);
   const double part = static_cast<double>(size) / static_cast<double>(program_.units);
   half_ = clock_.next(now_, part) / (2 * program_.exchanges);
   if (sizes_.insert(size).second) half_ += program_.resize / 2;
@@ -295,17 +295,17 @@ bool Script::begin_pass() {
 
 bool Script::send_half() {
   const auto weight = static_cast<double>(count_of(parts_of_pass()));
-  const core::lockstep::Turn& turn = worker_->turn();
+  const core::lockstep::Turn& turn = worker_.script().turn;
   if (turn.mode == protocol::Mode::Exact)
-    worker_->ready(now_, worker_->gradient().size() / 2, weight);
+    worker_.open_step().ready(worker_.script().vector.size() / 2, weight);
   const auto& fails = program_.fails;
   has_failed_ = fails && fails->first == id_.value && turn.step >= fails->second;
   const bool is_part = count_of(turn.parts) < program_.units;
   has_failed_ &= is_part || program_.error != Program::Error::OnParts;
   if (has_failed_ && is_part && program_.error != Program::Error::OfMachine) {
     using enum protocol::Finding::Effect;
-    worker_->add_finding(now_, {FailedPart, "known_size", "", turn.step});
-    worker_->add_finding(now_, {Multiple, "failed_part", "", program_.units});
+    worker_.link().add_finding({FailedPart, "known_size", "", turn.step});
+    worker_.link().add_finding({Multiple, "failed_part", "", program_.units});
     listener_.starts_again();
   }
   return go(has_failed_ ? &Script::finish : &Script::end_pass, half_);
@@ -317,17 +317,18 @@ bool Script::end_pass() {
     if (weight > 0) update(weight);
     return go(&Script::end_exchange);
   }
-  worker_->ready(now_, 0, weight);
-  const core::lockstep::Turn& turn = worker_->turn();
+  worker_.open_step().ready(0, weight);
+  const core::lockstep::Turn& turn = worker_.script().turn;
   const bool has_more = turn.mode == protocol::Mode::Coded && ++passes_ < turn.parts.size();
-  return go(has_more && !worker_->has_outcome() ? &Script::begin_pass : &Script::await_mean);
+  return go(has_more && !worker_.open_step().has_outcome() ? &Script::begin_pass
+                                                           : &Script::await_mean);
 }
 
 bool Script::await_mean() {
-  const core::lockstep::Outcome outcome = worker_->await_mean(now_);
+  const core::lockstep::Outcome outcome = worker_.loop().await_mean();
   if (outcome == core::lockstep::Outcome::Wait) return false;
   is_void_ = outcome == core::lockstep::Outcome::Void;
-  if (!is_void_) update(worker_->weight());
+  if (!is_void_) update(worker_.script().commit.weight);
   return go(&Script::end_exchange);
 }
 
@@ -336,16 +337,17 @@ void Script::spoil(bool is_after_exchange) {
   if (!garbage || garbage->worker != id_.value || garbage->is_after_exchange != is_after_exchange)
     return;
   if (steps_ > garbage->from && steps_ - garbage->from <= garbage->steps)
-    worker_->model()[1] = garbage->value;
+    worker_.script().model()[1] = garbage->value;
 }
 
 void Script::update(double weight) {
   spoil(true);
-  const bool is_screened = worker_->turn().is_screened;
-  is_void_ = is_screened && !worker_->may_apply(std::sqrt(sum_of_squares(worker_->model())));
+  const bool is_screened = worker_.script().turn.is_screened;
+  is_void_ = is_screened &&
+             !worker_.open_step().may_apply(std::sqrt(sum_of_squares(worker_.script().model())));
   if (is_void_) return;
-  worker_->pin_step();
-  learner_.update(model_, worker_->model(), weight, worker_->turn().step);
+  worker_.open_step().pin();
+  learner_.update(model_, worker_.script().model(), weight, worker_.script().turn.step);
 }
 
 bool Script::end_exchange() {
@@ -355,11 +357,11 @@ bool Script::end_exchange() {
 
 bool Script::end_step() {
   if (is_void_) {
-    worker_->abort_step(now_);
+    worker_.loop().abort_step();
   } else {
-    worker_->end_step(now_, {model_.weights().begin(), model_.weights().end()});
+    worker_.loop().end_step({model_.weights().begin(), model_.weights().end()});
   }
-  const protocol::Position& position = worker_->position();
+  const protocol::Position& position = worker_.script().position;
   const bool has_trained = std::exchange(had_, position).trained != position.trained;
   // After a skipped step only the coordinator knows whether the others have skipped it too.
   if (exchanges_ > 0) check(learner_.check(model_.values, position));

@@ -1,7 +1,6 @@
 #pragma once
 
 #include <cstdint>
-#include <memory>
 #include <optional>
 #include <set>
 #include <string>
@@ -34,7 +33,7 @@ class Script {
   Script(const Setup& setup, WorkerId id, std::uint64_t process_id, StepClock& clock,
          Learner& learner, Listener& listener, BufferPool& pool);
 
-  core::lockstep::Worker& worker() { return *worker_; }  // advance() may replace it.
+  core::lockstep::Worker& worker() { return worker_; }
   // Runs until the script waits. Returns when it goes on by itself, or null.
   std::optional<Time> advance(Time now);
 
@@ -62,7 +61,7 @@ class Script {
   bool copy();
   bool load();
   bool begin_pass();
-  bool give_replica() { return serve(worker_->finish(now_, false)); }
+  bool give_replica() { return serve(worker_.loop().finish(false)); }
   bool send_half();
   bool end_pass();
   bool await_mean();
@@ -76,7 +75,7 @@ class Script {
   std::uint64_t sync_step() const;
   bool after_validation(State next);
   bool begin_step();
-  bool is_shared() const { return core::lockstep::exchanges_gradients(worker_->turn().mode); }
+  bool is_shared() const { return core::lockstep::exchanges_gradients(worker_.script().turn.mode); }
   bool is_past_break(std::uint64_t step) const;
   core::lockstep::Ranges parts_of_pass() const;
   void spoil(bool is_after_exchange);
@@ -91,7 +90,7 @@ class Script {
   Listener& listener_;
   BufferPool& pool_;
   protocol::Enroll script_;
-  std::unique_ptr<core::lockstep::Worker> worker_;
+  core::lockstep::Worker worker_;
   Model model_;
   Loop loop_;
   protocol::Position had_;  // The model's position after its last step or restore.

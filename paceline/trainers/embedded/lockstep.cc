@@ -78,15 +78,14 @@ class SharedWorker {
         .local_steps = script.local_steps.value_or(process_.config().sync.local_steps.count),
         .own = own};
     if (auto ok = process_.check_memory(load); !ok) return ok;
+    step_floor_ = store::step_floor(process_.config(), {embedded_.local});
     process_.make_driver({.save = process_.model_cache()});
     const MutexLock lock(mutex_);
     worker_ = std::make_unique<Worker>(
         core::lockstep::WorkerOptions{
-            .id = {embedded_.index},
             .coordinator = process_.address_of(kCoordinator),
             .script = std::move(script),
             .seed = process_.config().run.seed,
-            .step_floor = store::step_floor(process_.config(), {embedded_.local}),
             .keeps_origin = process_.job().is_open && process_.config().code.scheme == "none"},
         process_.pool());
     thread_ = std::thread([this] { drive(); });
@@ -95,12 +94,16 @@ class SharedWorker {
 
   void begin_phase(protocol::Enroll script) PACELINE_EXCLUDES(mutex_) {
     const MutexLock lock(mutex_);
-    Worker::begin_phase(worker_, process_.now(), std::move(script));
+    worker_->link().set_time(process_.now());
+    worker_->begin_phase(std::move(script));
     ready_from_ = kNothingReady;
     post(core::TimerFired{core::TimerId::Wake});
   }
 
-  Duration since(Time time) const { return process_.now() - time; }
+  // Counts the time since the present call of the worker began.
+  void count_overhead(Worker& worker) const {
+    worker.rounds().count_overhead(process_.now() - worker.link().out().now());
+  }
 
   // The driver calls this.
   core::Outputs step(Time, const core::Input& input) PACELINE_EXCLUDES(mutex_) {
@@ -110,7 +113,7 @@ class SharedWorker {
       outputs = worker_->step(process_.now(), input);
       is_posted_ = false;
       const bool stops = std::ranges::any_of(
-          outputs, [](const auto& each) { return std::holds_alternative<core::Stop>(each); });
+          outputs, [](const auto& output) { return std::holds_alternative<core::Stop>(output); });
       if (gives_up_ && !stops) outputs.emplace_back(*gives_up_);
     }
     changed_.notify_all();
@@ -131,7 +134,7 @@ class SharedWorker {
     const MutexLock lock(mutex_);
     while (!gives_up_) {
       Answer answer = Answer::Wait;
-      use_locked([&](Worker& worker, Time now) { answer = ask(worker, now); });
+      use_locked([&](Worker& worker) { answer = ask(worker); });
       if (answer != Answer::Wait) return answer;
       if (ended_) break;
       if (changed_.wait_until(mutex_, deadline) == std::cv_status::timeout) return Answer::Wait;
@@ -143,12 +146,12 @@ class SharedWorker {
     if (offset == 0) await_floor(true);
     while (true) {
       const MutexLock lock(mutex_);
-      const std::size_t from = std::min(ready_from_, worker_->gradient().size());
+      const std::size_t from = std::min(ready_from_, worker_->script().vector.size());
       const std::size_t next = std::max(offset, from - std::min(from, kFloatsAtOnce));
-      use_locked([&](Worker& worker, Time now) {
-        worker.ready(now, next, weight);
+      use_locked([&](Worker& worker) {
+        worker.open_step().ready(next, weight);
         // Earlier calls may run while a device computes, so only the caller knows their cost.
-        if (offset == 0) worker.count_overhead(since(now));
+        if (offset == 0) count_overhead(worker);
       });
       ready_from_ = next == 0 ? kNothingReady : next;
       if (next == offset) return;
@@ -159,41 +162,39 @@ class SharedWorker {
     await_floor(false);
     const MutexLock lock(mutex_);
     ready_from_ = kNothingReady;
-    use_locked([&](Worker& worker, Time now) {
-      worker.end_step(now, {sample.begin(), sample.end()});
-    });
+    use_locked([&](Worker& worker) { worker.loop().end_step({sample.begin(), sample.end()}); });
   }
 
   void abort_step() PACELINE_EXCLUDES(mutex_) {
     const MutexLock lock(mutex_);
     ready_from_ = kNothingReady;
-    use_locked([](Worker& worker, Time now) { worker.abort_step(now); });
+    use_locked([](Worker& worker) { worker.loop().abort_step(); });
   }
 
   // The copy of the model may go to a disk, so the loop must not wait for it.
   void done(const Payload& state, std::uint64_t essential_bytes) PACELINE_EXCLUDES(mutex_) {
     std::span<const float> values;
-    if (state) use([&](Worker& worker, Time) { values = worker.model(); });
+    if (state) use([&](Worker& worker) { values = worker.script().model(); });
     Payload model;
     try {
       if (state) model = copy_of(std::as_bytes(values), process_.pool());
     } catch (const std::bad_alloc&) {  // The worker tries again, and fails in order.
     }
-    use([&](Worker& worker, Time now) {
-      worker.done(now, {.model = model, .state = state, .essential_bytes = essential_bytes});
-      if (!state) worker.count_overhead(since(now));
+    use([&](Worker& worker) {
+      worker.loop().done({.model = model, .state = state, .essential_bytes = essential_bytes});
+      if (!state) count_overhead(worker);
     });
   }
 
   // The agent stops the run when it hears this from the main worker. So the worker must know of
   // the end before the agent does.
   Action finish(bool is_sound, bool has_failed) PACELINE_EXCLUDES(mutex_) {
-    const auto ask = [&](Worker& worker, Time now) { return worker.finish(now, is_sound); };
+    const auto ask = [&](Worker& worker) { return worker.loop().finish(is_sound); };
     Action action = Action::Over;
     if (std::exchange(has_finished_, true)) {
       action = await(Action::Over, ask);
     } else {
-      use([&](Worker& worker, Time now) { action = ask(worker, now); });
+      use([&](Worker& worker) { action = ask(worker); });
     }
     // The script may become the main one while it waits here.
     if ((runtime::is_main_script() == true || has_failed) &&
@@ -210,7 +211,7 @@ class SharedWorker {
 
   core::Stop ending() PACELINE_EXCLUDES(mutex_) {
     const MutexLock lock(mutex_);
-    while (!ended_ && (worker_->ending() || gives_up_)) changed_.wait(mutex_);
+    while (!ended_ && (worker_->link().ending() || gives_up_)) changed_.wait(mutex_);
     return ended_.value_or(core::Stop{ExitCode::Ok, "the worker has not ended"});
   }
 
@@ -243,8 +244,9 @@ class SharedWorker {
   template <typename Call>
   void use_locked(const Call& call) PACELINE_REQUIRES(mutex_) {
     try {
-      call(*worker_, process_.now());
-      if (!worker_->has_outputs() || std::exchange(is_posted_, true)) return;
+      worker_->link().set_time(process_.now());
+      call(*worker_);
+      if (!worker_->link().has_outputs() || std::exchange(is_posted_, true)) return;
       post(core::TimerFired{core::TimerId::Wake});
     } catch (const std::bad_alloc&) {
       give_up({ExitCode::Refused, "the machine has no more memory: fewer workers need less"});
@@ -263,8 +265,8 @@ class SharedWorker {
   // Under a gradient code the others may complete the exchange without this worker.
   void await_floor(bool is_in_exchange) PACELINE_EXCLUDES(mutex_) {
     const MutexLock lock(mutex_);
-    while (!ended_ && !(is_in_exchange && worker_->has_outcome())) {
-      const Duration left = worker_->floor() - process_.now();
+    while (!ended_ && !(is_in_exchange && worker_->open_step().has_outcome())) {
+      const Duration left = worker_->open_step().floor(step_floor_) - process_.now();
       if (left <= Duration{}) return;
       changed_.wait_for(mutex_, left);
     }
@@ -274,6 +276,7 @@ class SharedWorker {
   runtime::RunProcess process_;
   bool has_finished_ = false;    // Used only by the script's thread.
   bool has_told_agent_ = false;  // The same.
+  Duration step_floor_{};        // The same.
   Mutex mutex_;
   Condition changed_;
   std::unique_ptr<Worker> worker_ PACELINE_GUARDED_BY(mutex_);
@@ -308,8 +311,8 @@ Status join(const char* text) {
   return {};
 }
 
-std::string turn_json(const Worker& worker) {
-  const core::lockstep::Turn& turn = worker.turn();
+std::string turn_json(Worker& worker) {
+  const core::lockstep::Turn& turn = worker.script().turn;
   json parts = json::array();
   for (const protocol::Range& part : turn.parts) parts.push_back({part.begin, part.count});
   return json{{"step", turn.step},
@@ -322,16 +325,15 @@ std::string turn_json(const Worker& worker) {
               {"compression", compression::to_string(turn.compression)},
               {"share", turn.share},
               {"parts", std::move(parts)},
-              {"next_step", worker.position().step},
-              {"run_epoch", worker.run_epoch()},
-              {"is_exact", worker.position().is_exact}}
+              {"next_step", worker.script().position.step},
+              {"run_epoch", worker.loop().run_epoch()},
+              {"is_exact", worker.script().position.is_exact}}
       .dump();
 }
 
 }  // namespace
 }  // namespace paceline::script
 
-using paceline::Time;
 using paceline::core::lockstep::Action;
 using paceline::core::lockstep::Outcome;
 using paceline::core::lockstep::Worker;
@@ -352,44 +354,43 @@ int paceline_lockstep_join(const char* description, char* error, std::size_t siz
 
 float* paceline_lockstep_vector() {
   float* vector = nullptr;
-  shared->use([&](Worker& worker, Time) { vector = worker.gradient().data(); });
+  shared->use([&](Worker& worker) { vector = worker.script().vector.data(); });
   return vector;
 }
 
 const float* paceline_lockstep_base() {
   const float* base = nullptr;
-  shared->use([&](Worker& worker, Time) { base = worker.base().data(); });
+  shared->use([&](Worker& worker) { base = worker.script().base().data(); });
   return base;
 }
 
 double paceline_lockstep_change_bits() {
   double bits = 0;
-  shared->use([&](Worker& worker, Time) { bits = worker.change_bits(); });
+  shared->use([&](Worker& worker) { bits = worker.rounds().change_bits(); });
   return bits;
 }
 
 void paceline_lockstep_count_overhead(double seconds) {
   shared->use(
-      [&](Worker& worker, Time) { worker.count_overhead(paceline::from_seconds(seconds)); });
+      [&](Worker& worker) { worker.rounds().count_overhead(paceline::from_seconds(seconds)); });
 }
 
 int paceline_lockstep_next(std::uint64_t epoch, std::uint64_t until, std::uint64_t sync_step) {
   const Watchdog::Scope waiting(Watchdog::Kind::Waiting);
-  return static_cast<int>(shared->await(Action::Over, [&](Worker& worker, Time now) {
-    return worker.next(now, epoch, until, sync_step);
-  }));
+  return static_cast<int>(shared->await(
+      Action::Over, [&](Worker& worker) { return worker.loop().next(epoch, until, sync_step); }));
 }
 
 int paceline_lockstep_flush() {
   const Watchdog::Scope waiting(Watchdog::Kind::Waiting);
   return static_cast<int>(
-      shared->await(Action::Over, [](Worker& worker, Time now) { return worker.flush(now); }));
+      shared->await(Action::Over, [](Worker& worker) { return worker.loop().flush(); }));
 }
 
 int paceline_lockstep_linger(int is_sound) {
   const Watchdog::Scope alive(Watchdog::Kind::Computing);
   return static_cast<int>(shared->await(
-      Action::Over, [&](Worker& worker, Time now) { return worker.linger(now, is_sound != 0); }));
+      Action::Over, [&](Worker& worker) { return worker.loop().linger(is_sound != 0); }));
 }
 
 int paceline_lockstep_finish(int is_sound, int has_failed) {
@@ -403,24 +404,23 @@ void paceline_lockstep_done(const paceline::script::Parcel* state, std::uint64_t
 
 const char* paceline_lockstep_turn() {
   static std::string text;
-  shared->use([](Worker& worker, Time) { text = paceline::script::turn_json(worker); });
+  shared->use([](Worker& worker) { text = paceline::script::turn_json(worker); });
   return text.c_str();
 }
 
 paceline::script::Parcel* paceline_lockstep_state() {
   paceline::Payload state;
-  shared->use([&](Worker& worker, Time) { state = worker.state(); });
+  shared->use([&](Worker& worker) { state = worker.loop().state(); });
   return paceline::script::parcel_of(state);
 }
 
 void paceline_lockstep_share_decisions(const paceline::script::Parcel* decisions) {
-  shared->use(
-      [&](Worker& worker, Time now) { worker.share_decisions(now, payload_in(decisions)); });
+  shared->use([&](Worker& worker) { worker.link().share_decisions(payload_in(decisions)); });
 }
 
 paceline::script::Parcel* paceline_lockstep_take_decisions() {
   paceline::Payload decisions;
-  shared->use([&](Worker& worker, Time) { decisions = worker.take_decisions(); });
+  shared->use([&](Worker& worker) { decisions = worker.link().take_decisions(); });
   return paceline::script::parcel_of(decisions);
 }
 
@@ -437,36 +437,36 @@ void paceline_lockstep_end_step(const float* sample, std::size_t count) {
 void paceline_lockstep_abort_step() { shared->abort_step(); }
 
 void paceline_lockstep_pin_step() {
-  shared->use([](Worker& worker, Time) { worker.pin_step(); });
+  shared->use([](Worker& worker) { worker.open_step().pin(); });
 }
 
 void paceline_lockstep_finding(int effect, const char* kind, const char* text,
                                std::uint64_t number) {
   using paceline::protocol::Finding;
-  shared->use([&](Worker& worker, Time now) {
-    worker.add_finding(now, {static_cast<Finding::Effect>(effect), kind, text, number});
+  shared->use([&](Worker& worker) {
+    worker.link().add_finding({static_cast<Finding::Effect>(effect), kind, text, number});
   });
 }
 
 int paceline_lockstep_may_apply(double norm) {
   bool may_apply = true;
-  shared->use([&](Worker& worker, Time) { may_apply = worker.may_apply(norm); });
+  shared->use([&](Worker& worker) { may_apply = worker.open_step().may_apply(norm); });
   return may_apply ? 1 : 0;
 }
 
 int paceline_lockstep_has_outcome() {
   bool has_outcome = true;
-  shared->use([&](Worker& worker, Time) { has_outcome = worker.has_outcome(); });
+  shared->use([&](Worker& worker) { has_outcome = worker.open_step().has_outcome(); });
   return has_outcome ? 1 : 0;
 }
 
 int paceline_lockstep_await_mean(double* weight) {
   const Watchdog::Scope waiting(Watchdog::Kind::Waiting);
-  return static_cast<int>(shared->await(Outcome::Void, [&](Worker& worker, Time now) {
-    const Outcome outcome = worker.await_mean(now);
+  return static_cast<int>(shared->await(Outcome::Void, [&](Worker& worker) {
+    const Outcome outcome = worker.loop().await_mean();
     if (outcome != Outcome::Mean) return outcome;
-    *weight = worker.weight();
-    worker.count_overhead(shared->since(now));
+    *weight = worker.script().commit.weight;
+    shared->count_overhead(worker);
     return outcome;
   }));
 }

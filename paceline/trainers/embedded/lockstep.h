@@ -6,9 +6,9 @@
 #include "paceline/trainers/embedded/parcel.h"
 
 // The Python package reaches a core::lockstep::Worker through these functions.
-// core/lockstep/worker/worker.h explains them, and its enums give the numbers. One thread calls
-// them at a time. A call that may answer Wait blocks for up to 100 ms first, so that Python can
-// look for signals in between.
+// Its parts in core/lockstep/worker explain them, and their enums give the numbers. One thread
+// calls them at a time. A call that may answer Wait blocks for up to 100 ms first, so that Python
+// can look for signals in between.
 extern "C" {
 
 // Makes this process a worker. Returns 0, or 1 with a message in `error`. `description` is JSON:
@@ -48,7 +48,7 @@ paceline::script::Parcel* paceline_lockstep_state();
 void paceline_lockstep_share_decisions(const paceline::script::Parcel* decisions);
 paceline::script::Parcel* paceline_lockstep_take_decisions();
 
-// These two sleep for the step floor, as Worker::floor() says.
+// These two sleep for the step floor, as OpenStep::floor() says.
 void paceline_lockstep_ready(std::size_t offset, double weight);
 void paceline_lockstep_end_step(const float* sample, std::size_t count);
 void paceline_lockstep_abort_step();

@@ -51,7 +51,7 @@ _SIGNATURES: Signatures = {
     "leave": (None, []),
 }
 
-# Values of paceline/core/lockstep/worker/worker.h.
+# Values of Action and Outcome in paceline/core/lockstep/worker.
 _Action = enum.IntEnum(
     "_Action", "WAIT TRAIN RETURN BEHIND READ_MODEL WRITE_MODEL SNAPSHOT RESTORE OVER CHECK READ_CHANGE CORRECT_MODEL", start=0
 )

@@ -124,6 +124,7 @@ void PlainEncoder::ready(std::span<const float> vector, std::size_t offset, doub
   head_.weight = weight;
   head_.norm = norm;
   head_.is_pinned = is_pinned;
+  head_.vote = vote;
   // One step for all pieces spends the bits where the largest changes are.
   const float step = encoding_.compression == Compression::Sparse
                          ? compression::step_for(vector.subspan(layout_.lossless()), encoding_.bits)
@@ -139,10 +140,7 @@ void PlainEncoder::ready(std::span<const float> vector, std::size_t offset, doub
       pieces_[packed_] = pack(format, values, pool_, step);
     }
   }
-  if (packed_ == 0 && is_spread(route_)) {
-    out.send(kCoordinator, protocol::Offer{head_.exchange, weight, head_.steps, norm, is_pinned,
-                                           head_.base, head_.largest_change});
-  }
+  if (packed_ == 0 && is_spread(route_)) out.send(kCoordinator, protocol::offer_of(head_));
   send(out);
 }
 

@@ -86,7 +86,8 @@ class Encoder {
   virtual void take(const protocol::Extend&, Outbox&) {}
 
   double norm = 0;  // Sent with the pieces. The owner sets it before it completes the last pass.
-  bool is_pinned = false;  // Sent with the pieces.
+  bool is_pinned = false;  // Sent with the pieces, like the vote.
+  protocol::Vote vote;
 };
 
 // Sends a vector without a gradient code, from its last piece to its first one. It keeps the

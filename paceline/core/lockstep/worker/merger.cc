@@ -4,6 +4,7 @@
 #include <charconv>
 #include <cmath>
 
+#include "paceline/base/check.h"
 #include "paceline/base/finite.h"
 #include "paceline/base/hash.h"
 
@@ -31,6 +32,7 @@ bool Merger::take(const protocol::Merged& merged, const Payload& mean) {
 // The script waits for this. So each block is read from memory once, and then from the cache.
 std::optional<Merger::Change> Merger::to_change(std::span<float> vector,
                                                 const Layout& layout) const {
+  PACELINE_CHECK(base_.size() == vector.size(), "a merge has a base");
   constexpr std::size_t kCachedFloats = 4096;
   double change = 0;
   double base = 0;
@@ -47,7 +49,11 @@ std::optional<Merger::Change> Merger::to_change(std::span<float> vector,
   return Change{std::sqrt(change) / (1 + std::sqrt(base)), largest};
 }
 
-void Merger::add_unsent(std::span<float> vector) {
+void Merger::add_correction(std::span<const MergePiece> pieces, std::span<float> vector) {
+  for (const auto& [format, sent, mean] : pieces) {
+    add_unpacked(format, sent, -1, vector.subspan(format.begin, format.floats));
+    add_unpacked(format, mean, 1, vector.subspan(format.begin, format.floats));
+  }
   if (has_unsent()) compression::add_decompressed(Compression::Int8, unsent_, 1, vector);
   drop_unsent();
 }

@@ -9,6 +9,12 @@
 
 namespace paceline::core::lockstep {
 
+struct MergePiece {
+  PieceFormat format;
+  Payload sent;
+  Payload mean;
+};
+
 // One worker's arithmetic of continuous merging (ADR 22), a relative of CocktailSGD (Wang et al.
 // 2023). All workers keep the same weights z, the base. Each script has its own weights x.
 //
@@ -37,8 +43,9 @@ class Merger {
   };
   // Turns x into x - z, and measures its trained weights. Returns null if it is not finite.
   std::optional<Change> to_change(std::span<float> vector, const Layout& layout) const;
-  void add_unsent(std::span<float> vector);  // The script has it from now on.
-  void to_base(std::span<float> vector);     // Turns x into z, and keeps x - z as unsent.
+  // Adds m - s, and the unsent change. The script has that change from now on.
+  void add_correction(std::span<const MergePiece> pieces, std::span<float> vector);
+  void to_base(std::span<float> vector);  // Turns x into z, and keeps x - z as unsent.
 
  private:
   std::vector<float> base_;

@@ -8,16 +8,15 @@
 namespace paceline::core::lockstep {
 
 // Moves replicas between a worker and its coordinator, while the script does something else. It
-// also keeps the worker's spare (copies.h).
+// also keeps the worker's spare (protocol::Spare).
 //
 // Invariants: (1) the script gets a replica whole or not at all; (2) only the spare outlives a
 // link.
-class Courier {
+class StateTransfer {
  public:
-  Courier(const protocol::Enroll& script, Outbox& out, BufferPool& pool)
+  StateTransfer(const protocol::Enroll& script, Outbox& out, BufferPool& pool)
       : model_bytes_(model_bytes_of(script)), out_(out), pool_(pool) {}
 
-  void link_up();
   void link_down();
 
   // False: the message does not fit.

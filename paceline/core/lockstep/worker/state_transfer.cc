@@ -1,25 +1,21 @@
-#include "paceline/core/lockstep/worker/courier.h"
+#include "paceline/core/lockstep/worker/state_transfer.h"
 
 #include <utility>
 
 namespace paceline::core::lockstep {
 
-void Courier::link_up() {
-  if (spare_) out_.send(kCoordinator, protocol::Spare{spare_->position});
-}
-
-void Courier::link_down() {
+void StateTransfer::link_down() {
   fetch_.reset();
   outgoing_.reset();
   incoming_.reset();
 }
 
-bool Courier::take(const protocol::ReplicaOffer& offer) {
+bool StateTransfer::take(const protocol::ReplicaOffer& offer) {
   incoming_ = IncomingReplica::accept(kCoordinator, offer, model_bytes_, pool_);
   return incoming_.has_value();
 }
 
-bool Courier::take(const protocol::Chunk& chunk, const Payload& payload) {
+bool StateTransfer::take(const protocol::Chunk& chunk, const Payload& payload) {
   if (!incoming_) {
     decline_transfer(kCoordinator, chunk.number, out_);
     return true;
@@ -31,32 +27,32 @@ bool Courier::take(const protocol::Chunk& chunk, const Payload& payload) {
   return true;
 }
 
-void Courier::take(const protocol::ChunksTaken& taken) {
+void StateTransfer::take(const protocol::ChunksTaken& taken) {
   if (outgoing_) outgoing_->take(taken, out_);
   if (outgoing_ && outgoing_->is_done()) outgoing_.reset();
 }
 
 // If the spare is gone, the message that says so is on its way.
-void Courier::take(const protocol::FetchReplica& fetch) {
+void StateTransfer::take(const protocol::FetchReplica& fetch) {
   fetch_ = fetch.is_spare ? std::nullopt : std::optional(fetch);
   if (fetch.is_spare && spare_) {
     outgoing_ = send_replica(kCoordinator, fetch.number, 0, *spare_, fetch.window_bytes, out_);
   }
 }
 
-void Courier::take(const protocol::Spare&) {
+void StateTransfer::take(const protocol::Spare&) {
   spare_.reset();
   if (!has_delivery()) incoming_.reset();
   out_.send(kCoordinator, protocol::Spare{});
 }
 
-void Courier::give(const Replica& replica) {
+void StateTransfer::give(const Replica& replica) {
   if (const auto fetch = std::exchange(fetch_, std::nullopt)) {
     outgoing_ = send_replica(kCoordinator, fetch->number, 0, replica, fetch->window_bytes, out_);
   }
 }
 
-std::optional<Courier::Delivery> Courier::hand_over() {
+std::optional<StateTransfer::Delivery> StateTransfer::hand_over() {
   if (!has_delivery() || !incoming_->is_done()) return std::nullopt;
   const IncomingReplica incoming = *std::exchange(incoming_, std::nullopt);
   return Delivery{incoming.replica(), incoming.round()};

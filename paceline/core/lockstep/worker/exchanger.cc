@@ -1,0 +1,149 @@
+#include "paceline/core/lockstep/worker/exchanger.h"
+
+#include <utility>
+
+#include "paceline/base/check.h"
+#include "paceline/core/lockstep/replica.h"
+
+namespace paceline::core::lockstep {
+
+const RoundExchange::Committed* RoundExchange::committed(std::uint32_t index) const {
+  const auto found = inbound_.find(index);
+  return found != inbound_.end() && found->second.committed ? &*found->second.committed : nullptr;
+}
+
+std::shared_ptr<Encoder> RoundExchange::send(protocol::Piece head, ErrorFeedback* feedback) {
+  PACELINE_CHECK(!encoder_, "one exchange is open at most");
+  PACELINE_CHECK(exchanger_.rounds_.contains(assign_.round), "a closed round sends nothing");
+  head.committed = exchanger_.committed_;
+  return encoder_ = std::make_shared<PlainEncoder>(assign_, layout_, head, feedback,
+                                                   exchanger_.links_, exchanger_.pool_);
+}
+
+std::shared_ptr<Encoder> RoundExchange::send_gradient(std::uint32_t index) {
+  const protocol::ExchangeId id{assign_.round, index};
+  exchanger_.feedback_.begin(ErrorFeedback::id_of(id, assign_.route.attempt),
+                             exchanger_.committed_);
+  return send({.exchange = id, .steps = 1}, &exchanger_.feedback_);
+}
+
+std::shared_ptr<Encoder> RoundExchange::send_code_word(std::uint32_t index) {
+  std::shared_ptr<Encoder> encoder = exchanger_.code_->encoder(assign_, index, exchanger_.pool_);
+  exchanger_.code_word_ = encoder;
+  return encoder;
+}
+
+std::shared_ptr<Encoder> RoundExchange::send_change(protocol::Piece head) {
+  exchanger_.feedback_ = {};
+  head.exchange = {assign_.round};
+  return send(head, nullptr);
+}
+
+void RoundExchange::unpack_means(std::uint32_t index, std::span<float> vector) {
+  for (const auto& [piece, mean] : std::exchange(inbound_[index].means, {})) {
+    unpack_mean(layout_, piece, assign_.encoding.compression, mean, vector);
+  }
+}
+
+std::vector<MergePiece> RoundExchange::merge_pieces() {
+  std::vector<MergePiece> pieces;
+  for (const auto& [piece, mean] : inbound_[0].means) {
+    pieces.push_back(
+        {layout_.format(piece, assign_.encoding.compression), encoder_->piece(piece), mean});
+  }
+  return pieces;
+}
+
+std::optional<RoundExchange::Committed> RoundExchange::end(std::uint32_t index) {
+  encoder_.reset();
+  auto inbound = inbound_.extract(index);
+  return inbound ? std::move(inbound.mapped().committed) : std::nullopt;
+}
+
+bool Exchanger::prepare_code(const protocol::Assign& assign) {
+  if (!code_ || code_->coding() != assign.coding) {
+    Result<ScriptCode> code = ScriptCode::make(assign.coding, tensors_);
+    if (!code || !rounds_.empty()) return false;
+    code_ = std::move(*code);
+  }
+  return code_->fits(assign);
+}
+
+std::shared_ptr<RoundExchange> Exchanger::open(const protocol::Assign& assign) {
+  std::optional<Layout> layout = layout_.sliced(assign.slicing);
+  if (!layout) return nullptr;
+  rounds_[assign.round] = std::make_shared<RoundExchange>(*this, assign, std::move(*layout));
+  links_.keep(owners());
+  return rounds_[assign.round];
+}
+
+// The new attempt brings each mean again, before its Commit.
+bool Exchanger::take(const protocol::Reroute& reroute) {
+  if (!rounds_.contains(reroute.round)) return true;
+  RoundExchange& round = *rounds_[reroute.round];
+  if (reroute.route.owners.size() != round.assign_.route.owners.size()) return false;
+  round.assign_.route = reroute.route;
+  links_.keep(owners());
+  if (round.encoder_ && round.committed(round.encoder_->exchange().index) == nullptr) {
+    round.inbound_.erase(round.encoder_->exchange().index);
+    round.encoder_->reroute(reroute.route, out_);
+  }
+  return true;
+}
+
+// Under a code or in a replay, the coordinator may have the mean before this worker has sent
+// anything.
+bool Exchanger::take(NodeId owner, const protocol::Mean& mean, const Payload& payload) {
+  if (!rounds_.contains(mean.exchange.round)) return true;
+  RoundExchange& round = *rounds_[mean.exchange.round];
+  const protocol::Assign& assign = round.assign_;
+  const bool is_awaited = round.encoder_ && round.encoder_->awaits(mean);
+  const bool is_unasked = assign.mode == protocol::Mode::Coded || assign.replays > 0;
+  if (!is_awaited && !(is_unasked && owner == kCoordinator)) return true;
+  if (owner != owner_of(assign.route, mean.index) ||
+      !fits_mean(round.layout_, mean.index, assign.encoding.compression, payload)) {
+    return false;
+  }
+  round.inbound_[mean.exchange.index].means[mean.index] = payload;
+  if (assign.forwards_means && owner != kCoordinator) out_.send(kCoordinator, mean, payload);
+  if (is_awaited && merges(assign.mode)) round.encoder_->measure(mean, payload);
+  if (is_awaited) round.encoder_->note(mean, out_);
+  return true;
+}
+
+void Exchanger::take(const protocol::Commit& commit) {
+  if (!rounds_.contains(commit.exchange.round)) return;
+  RoundExchange& round = *rounds_[commit.exchange.round];
+  round.inbound_[commit.exchange.index].committed = RoundExchange::Committed{commit, out_.now()};
+  committed_ = ErrorFeedback::id_of(commit.exchange, round.assign_.route.attempt);
+}
+
+void Exchanger::take(const protocol::Extend& question) {
+  if (const auto encoder = code_word_.lock()) encoder->take(question, out_);
+}
+
+void Exchanger::link_up(NodeId aggregator) {
+  links_.on_up(aggregator);
+  for (const auto& [number, round] : rounds_) {
+    if (round->encoder_) round->encoder_->send(out_);
+  }
+}
+
+void Exchanger::link_down(NodeId aggregator) {
+  links_.close(aggregator);
+  if (owners().contains(aggregator)) out_.send(kCoordinator, protocol::Unreachable{aggregator});
+}
+
+void Exchanger::tick() {
+  for (const NodeId aggregator : links_.overdue()) link_down(aggregator);
+}
+
+std::set<NodeId> Exchanger::owners() const {
+  std::set<NodeId> found;
+  for (const auto& [number, round] : rounds_) {
+    found.insert(round->assign_.route.owners.begin(), round->assign_.route.owners.end());
+  }
+  return found;
+}
+
+}  // namespace paceline::core::lockstep

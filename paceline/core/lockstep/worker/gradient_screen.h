@@ -1,0 +1,45 @@
+#pragma once
+
+#include <algorithm>
+#include <cmath>
+#include <cstdint>
+#include <optional>
+
+#include "paceline/core/guard.h"
+
+namespace paceline::core::lockstep {
+
+// The worker's side of the guard against garbage (core/guard.h). Invariant: only finite gradients
+// that the script has applied raise the limit.
+class GradientScreen {
+ public:
+  // A GradScaler lets gradients overflow on purpose, but only a few times in a row. Returns the
+  // norm, or 0 for an overflow that is no reason for doubt.
+  double excuse_overflow(double norm, bool is_allowed) {
+    if (std::isfinite(norm) && norm > 0) overflows_ = 0;
+    return !std::isfinite(norm) && is_allowed && ++overflows_ < kMaxOverflows ? 0 : norm;
+  }
+  double limit(double assigned) const { return Guard::limit_for(assigned, largest_norm_); }
+  void note_applied(double norm) {
+    if (std::isfinite(norm)) largest_norm_ = std::max(largest_norm_, norm);
+  }
+
+  struct Refusal {
+    std::uint64_t round;
+    double norm;
+  };
+  std::optional<Refusal> refusal;  // Null when the coordinator knows of it.
+
+ private:
+  static constexpr std::uint32_t kMaxOverflows = 12;  // Each halves the scale, from 2^16 on.
+
+  std::uint32_t overflows_ = 0;  // in a row
+  double largest_norm_ = 0;
+};
+
+// NaN is the largest norm.
+inline double larger_norm(double one, double other) {
+  return std::isnan(one) || one > other ? one : other;
+}
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,60 @@
+#pragma once
+
+#include "paceline/core/lockstep/worker/stepper.h"
+
+namespace paceline::core::lockstep {
+
+// Mode::Local. The script makes the round's steps by itself. The worker then pushes the change of
+// the model, and the script trains the next round until the mean corrects it (merger.h).
+//
+// Invariant: a committed merge reaches the script, even if the round is abandoned.
+class MergeStepper : public Stepper {
+ public:
+  using Stepper::Stepper;
+
+  bool is_over() const override { return is_cut_ || Stepper::is_over(); }
+  bool is_finished() const override { return stage_ == Stage::Finished; }
+  bool abandon() override { return !is_committed() && Stepper::abandon(); }
+  bool needs_base() const override;
+  bool has_unmerged_steps() const override { return passed_ > 0; }
+  bool is_pushed() const override { return stage_ != Stage::Trains; }
+  void cut() override { is_cut_ = passed_ > 0; }
+  void on_commit() override;
+  std::optional<Action> next_copy() override;
+  bool end_copy() override;
+  void count_overhead(Duration overhead) override {
+    (step_ ? step_->overhead : overhead_) += overhead;
+  }
+  bool end_step(std::vector<float> sample) override;
+
+ private:
+  enum class Stage : std::uint8_t {
+    Trains,       // Ends when the worker has read the change.
+    Pushed,       // A script that has trained on gets a correction, which ends the round.
+    ReadsUnsent,  // Otherwise the worker reads the weights,
+    WritesBase,   // and replaces them.
+    Finished,
+  };
+
+  bool is_committed() const { return is_pushed() && exchange_->committed(0) != nullptr; }
+  std::uint64_t merged_id() const { return common_id(assign().round, 1); }
+  bool push();
+  void finish(std::uint64_t weights);
+
+  const bool is_lone_ = !exchange_->has_peers();  // It was assigned to this worker only.
+  Stage stage_ = Stage::Trains;
+  bool is_cut_ = false;
+  std::uint64_t computed_ = 0;  // positions
+  Time pushed_{};
+  std::uint64_t pushed_weights_ = 0;  // id
+};
+
+// Mode::Whole. Each step belongs to one worker.
+class WholeBatchStepper final : public MergeStepper {
+ public:
+  using MergeStepper::MergeStepper;
+  void skip_steps_of_others(std::uint64_t until) override;
+  Action begin_step() override;
+};
+
+}  // namespace paceline::core::lockstep

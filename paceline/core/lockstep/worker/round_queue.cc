@@ -1,0 +1,172 @@
+#include "paceline/core/lockstep/worker/round_queue.h"
+
+#include "paceline/base/check.h"
+#include "paceline/core/lockstep/worker/gradient_stepper.h"
+#include "paceline/core/lockstep/worker/merge_stepper.h"
+
+namespace paceline::core::lockstep {
+
+template <typename Kind>
+std::shared_ptr<Stepper> RoundQueue::open(const protocol::Assign& assign) {
+  const std::shared_ptr<RoundExchange> exchange = exchanger_.open(assign);
+  return exchange ? std::make_shared<Kind>(exchange, script_, out_) : nullptr;
+}
+
+std::shared_ptr<Stepper> RoundQueue::make_stepper(const protocol::Assign& assign) {
+  switch (assign.mode) {
+    case protocol::Mode::Alone:
+      exchanger_.forget_rounding_errors();
+      return open<SoloStepper>(assign);
+    case protocol::Mode::Exact:
+      return open<GradientStepper>(assign);
+    case protocol::Mode::Coded:
+      if (assign.replays == 0 && !exchanger_.prepare_code(assign)) return nullptr;
+      return open<CodedStepper>(assign);
+    case protocol::Mode::Local:
+      return open<MergeStepper>(assign);
+    case protocol::Mode::Whole:
+      return open<WholeBatchStepper>(assign);
+  }
+  return nullptr;
+}
+
+bool RoundQueue::take(const protocol::Assign& assign) {
+  constexpr std::size_t kMaxQueuedRounds = 16;
+  if (assign.round <= assigned_ || rounds_.size() >= kMaxQueuedRounds) return false;
+  const bool follows_another_mode = !empty() && rounds_.back()->assign().mode != assign.mode;
+  if (assign.replays > 0 ? !exchanges_gradients(assign.mode) : follows_another_mode) return false;
+  std::shared_ptr<Stepper> round = make_stepper(assign);
+  if (!round) return false;
+  assigned_ = assign.round;
+  rounds_.push_back(std::move(round));
+  return true;
+}
+
+void RoundQueue::take(const protocol::Commit& commit) {
+  exchanger_.take(commit);
+  if (!empty() && commit.exchange == protocol::ExchangeId{rounds_.front()->assign().round})
+    rounds_.front()->on_commit();
+}
+
+void RoundQueue::abandon(std::uint64_t from_round) {
+  while (!empty() && rounds_.back()->assign().round >= from_round && rounds_.back()->abandon()) {
+    exchanger_.close(rounds_.back()->assign().round);
+    rounds_.pop_back();
+  }
+}
+
+void RoundQueue::restore(const protocol::Position& position, std::uint64_t round) {
+  script_.position = position;
+  script_.merger.drop_unsent();
+  exchanger_.forget_rounding_errors();
+  release(round);
+}
+
+std::shared_ptr<Stepper> RoundQueue::current() const {
+  const auto found = std::ranges::find_if_not(rounds_, &Stepper::is_pushed);
+  return found == rounds_.end() ? nullptr : *found;
+}
+
+void RoundQueue::pop_if_finished(Stepper& round) {
+  if (!round.is_finished()) return;
+  PACELINE_CHECK(!empty() && rounds_.front().get() == &round, "rounds finish in order");
+  finished_ = round.report();
+  exchanger_.close(round.assign().round);
+  rounds_.pop_front();
+}
+
+std::optional<Action> RoundQueue::next_copy() {
+  if (awaits_origin_) return Action::ReadModel;
+  const std::optional<Action> copy = empty() ? std::nullopt : rounds_.front()->next_copy();
+  if (copy) copying_ = rounds_.front();
+  return copy;
+}
+
+bool RoundQueue::end_copy() {
+  std::fill_n(script_.vector.begin(), script_.layout.header(), 0.0F);
+  if (const auto round = std::exchange(copying_, nullptr)) {
+    if (!round->end_copy()) return false;
+    pop_if_finished(*round);
+  } else if (std::exchange(awaits_origin_, false)) {
+    script_.merger.adopt(script_.vector);
+  } else if (!empty()) {
+    script_.merger.adopt(script_.vector, script_.position.weights);
+  }
+  return true;
+}
+
+void RoundQueue::cut() {
+  if (const auto round = current()) round->cut();
+}
+
+Action RoundQueue::begin_step(std::uint64_t until) {
+  copying_.reset();
+  const std::shared_ptr<Stepper> round = current();
+  if (!round || round->is_over()) return Action::Wait;
+  const protocol::Assign& assign = round->assign();
+  const protocol::Position& position = script_.position;
+  if (assign.epoch > position.epoch) return Action::Return;  // Another script has left the epoch.
+  // The script has cut the round before, or has left the round's epoch.
+  if (round->next_step() != position.step || assign.epoch < position.epoch) {
+    abandon(assign.round);
+    return Action::Wait;
+  }
+  const bool is_first = round == rounds_.front();
+  if (!is_first && assign.replays > 0) return Action::Wait;  // (1)
+  if (is_first && round->needs_base()) return Action::ReadModel;
+  round->skip_steps_of_others(until);
+  const bool is_past_end = position.step >= until && !assign.is_extra;
+  // The round reaches past the end of a stream. The barrier after it ends the epoch.
+  if (is_past_end && script_.is_open_ended) {
+    round->cut();
+    if (!round->is_over()) {
+      abandon(assign.round);
+      return Action::Wait;
+    }
+  }
+  if (round->is_over()) return next_copy().value_or(Action::Wait);
+  if (is_past_end) return Action::Return;
+  const Action action = round->begin_step();
+  (action == Action::Train ? stepping_ : copying_) = round;
+  return action;
+}
+
+void RoundQueue::end_step(std::vector<float> sample) {
+  const auto round = std::exchange(stepping_, nullptr);
+  if (!round) return;
+  if (!round->end_step(std::move(sample))) return abandon(round->assign().round);
+  pop_if_finished(*round);
+}
+
+void RoundQueue::withdraw_step() {
+  const auto round = std::exchange(stepping_, nullptr);
+  if (round && !round->withdraw_step()) abandon(round->assign().round);
+}
+
+void RoundQueue::abort_step() {
+  if (!stepping_) return;
+  stepping_->abort_step();
+  abandon(std::exchange(stepping_, nullptr)->assign().round);
+}
+
+void RoundQueue::count_overhead(Duration overhead) {
+  if (stepping_) return stepping_->count_overhead(overhead);
+  if (!empty()) rounds_.front()->count_overhead(overhead);
+}
+
+double RoundQueue::change_bits() const {
+  const Encoding encoding = empty() ? Encoding{} : rounds_.front()->assign().encoding;
+  return encoding.compression == Compression::Sparse ? encoding.bits : 32;
+}
+
+protocol::Report RoundQueue::report() const {
+  protocol::Report report = finished_;
+  report.released = released();
+  report.position = script_.position;
+  report.base = script_.merger.id();
+  const auto& refusal = script_.screen.refusal;
+  if (refusal && refusal->round <= report.released) report.refused_norm = refusal->norm;
+  return report;
+}
+
+}  // namespace paceline::core::lockstep

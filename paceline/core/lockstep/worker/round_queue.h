@@ -1,0 +1,66 @@
+#pragma once
+
+#include <algorithm>
+#include <deque>
+
+#include "paceline/core/lockstep/worker/stepper.h"
+
+namespace paceline::core::lockstep {
+
+// Keeps a Stepper for each round that the worker has been assigned, and gives them their turns.
+//
+// Invariants:
+//   (1) rounds finish in the order of their numbers;
+//   (2) only the first round merges, so one merge travels at most;
+//   (3) an abandoned round's Stepper lives until the script has ended its step or copy.
+class RoundQueue {
+ public:
+  RoundQueue(ScriptState& script, Exchanger& exchanger, Outbox& out, bool keeps_origin)
+      : script_(script), exchanger_(exchanger), out_(out), awaits_origin_(keeps_origin) {}
+
+  bool take(const protocol::Assign& assign);  // False: the round does not fit.
+  void take(const protocol::Commit& commit);
+  void abandon(std::uint64_t from_round);
+  void release(std::uint64_t round) { assigned_ = std::max(assigned_, round); }
+  void restore(const protocol::Position& position, std::uint64_t round);
+
+  std::optional<Action> next_copy();  // Call end_copy() after the copy.
+  bool end_copy();                    // False: the script's model is not finite.
+  void cut();
+  // Returns Train, Wait, Return if the next step is not before `until`, or a copy.
+  Action begin_step(std::uint64_t until);
+  OpenStep& open_step() { return stepping_ ? *stepping_ : no_step_; }
+  void end_step(std::vector<float> sample);
+  void withdraw_step();
+  void abort_step();
+  // The driver has spent this time on copying or encoding, in a step or for a merge. ScriptLoop
+  // counts the time from a merge's action to done().
+  void count_overhead(Duration overhead);
+
+  bool empty() const { return rounds_.empty(); }
+  bool is_settled() const { return !stepping_ && !awaits_origin_; }
+  bool has_unmerged_steps() const { return !empty() && rounds_.front()->has_unmerged_steps(); }
+  std::uint64_t released() const { return empty() ? assigned_ : rounds_[0]->assign().round - 1; }
+  double change_bits() const;
+  protocol::Report report() const;  // ScriptLoop adds what it knows of the script.
+
+ private:
+  template <typename Kind>
+  std::shared_ptr<Stepper> open(const protocol::Assign& assign);
+  std::shared_ptr<Stepper> make_stepper(const protocol::Assign& assign);
+  std::shared_ptr<Stepper> current() const;  // The first round that is not pushed.
+  void pop_if_finished(Stepper& round);
+
+  ScriptState& script_;
+  Exchanger& exchanger_;
+  Outbox& out_;
+  bool awaits_origin_;
+  std::deque<std::shared_ptr<Stepper>> rounds_;
+  std::shared_ptr<Stepper> stepping_;
+  std::shared_ptr<Stepper> copying_;  // Null if the copy is for a new base.
+  OpenStep no_step_;
+  std::uint64_t assigned_ = 0;  // The newest round.
+  protocol::Report finished_;   // Report of the round that was finished last.
+};
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,192 @@
+#include "paceline/core/lockstep/worker/script_loop.h"
+
+#include <algorithm>
+#include <tuple>
+#include <utility>
+
+#include "paceline/base/check.h"
+
+namespace paceline::core::lockstep {
+namespace {
+
+bool writes(Action action) {
+  return action == Action::WriteModel || action == Action::CorrectModel ||
+         action == Action::Restore;
+}
+
+}  // namespace
+
+void ScriptLoop::link_down() {
+  orders_.check = false;
+  reported_.reset();
+}
+
+// The first report on a link must not come before an old merge that is still to be applied.
+void ScriptLoop::report() {
+  const bool is_settled =
+      loop_ && rounds_.is_settled() && doing_ == Action::Wait && (reported_ || rounds_.empty());
+  if (!link_.is_up() || link_.ending() || !is_settled) return;
+  protocol::Report report = rounds_.report();
+  report.epoch = loop_->epoch;
+  report.until = loop_->until;
+  report.sync_step = loop_->sync_step;
+  report.side_nanoseconds = static_cast<std::uint64_t>(stopwatch_.side_work().count());
+  report.has_ended = loop_->has_ended && rounds_.empty();
+  report.is_sound = loop_->is_sound;
+  const auto news = [](const protocol::Report& r) {
+    return std::tie(r.finished, r.released, r.epoch, r.until, r.sync_step, r.has_ended);
+  };
+  if (reported_ && news(*reported_) == news(report)) return;
+  if (report.refused_norm) script_.screen.refusal.reset();
+  link_.out().send(kCoordinator, *(reported_ = std::move(report)));
+}
+
+// ---- between two steps ----
+
+// Returns what the script must do before anything else.
+std::optional<Action> ScriptLoop::duty() {
+  if (link_.ending()) return Action::Over;
+  if (doing_ != Action::Wait) return doing_;
+  rounds_.withdraw_step();
+  if (const auto action = rounds_.next_copy()) return action;
+  if (transfer_.wants_snapshot() || link_.wants_save()) return Action::Snapshot;
+  if (!transfer_.has_delivery() || loop_->has_ended) return std::nullopt;
+  const std::optional<StateTransfer::Delivery> delivery = transfer_.hand_over();
+  return delivery ? restore(delivery->replica, delivery->round) : Action::Wait;
+}
+
+Action ScriptLoop::restore(const Replica& replica, std::uint64_t round) {
+  if (!replica.model) {
+    if (replica.base != script_.merger.id()) {
+      link_.stop(ExitCode::Bug, "a replica needs weights that this worker does not have");
+      return Action::Over;
+    }
+    std::ranges::copy(script_.base(), script_.model().begin());
+  }
+  auto to = std::as_writable_bytes(script_.model()).begin();
+  read_in_slices(replica.model,
+                 [&](std::span<const std::byte> bytes) { to = std::ranges::copy(bytes, to).out; });
+  restoring_ = replica.state;
+  rounds_.restore(replica.position, round);
+  return Action::Restore;
+}
+
+// Merges the local steps so far, and then abandons all rounds. It returns null when that is done.
+std::optional<Action> ScriptLoop::wind_down() {
+  rounds_.cut();
+  if (const auto action = duty()) return action;
+  if (rounds_.has_unmerged_steps()) return Action::Wait;
+  rounds_.abandon(0);
+  return std::nullopt;
+}
+
+Action ScriptLoop::answer(Action action) {
+  if (action == Action::Restore) loop_.reset();  // The old loop does not fit the new position.
+  report();
+  const bool needs_done = action == Action::ReadModel || action == Action::ReadChange ||
+                          action == Action::Snapshot || writes(action);
+  if (action == Action::Train)
+    stopwatch_.begin_step(script_.turn.step, count_of(script_.turn.parts));
+  if (action == Action::Train || action == Action::Return) stopwatch_.start(now());
+  if (needs_done && std::exchange(doing_, action) != action) doing_since_ = now();
+  script_.is_behind = action == Action::Behind || (script_.is_behind && action != Action::Restore);
+  return action;
+}
+
+Action ScriptLoop::next(std::uint64_t epoch, std::uint64_t until, std::uint64_t sync_step) {
+  stopwatch_.end_lap(now());
+  loop_ = {.epoch = epoch, .until = until, .sync_step = sync_step};
+  if (!script_.is_behind) script_.position.epoch = epoch;
+  const std::optional<protocol::EpochOver>& over = orders_.over;
+  const bool is_over = over && over->epoch == epoch && over->until == until;
+  if (!is_over && !transfer_.has_delivery()) rounds_.release(orders_.roll_call);
+  report();
+  const bool is_flushed = !rounds_.empty() && rounds_.released() < orders_.flush;
+  if (const auto action = is_flushed ? wind_down() : duty()) return answer(*action);
+  if (std::exchange(orders_.check, false)) return answer(Action::Check);
+  if (is_over) return answer(over->run_epoch > epoch ? Action::Behind : Action::Return);
+  if (script_.is_behind) rounds_.abandon(0);  // A round may have crossed the report that says so.
+  if (sync_step > 0 && script_.position.step >= sync_step && rounds_.empty())
+    return answer(Action::Return);
+  return answer(rounds_.begin_step(until));
+}
+
+Action ScriptLoop::flush() {
+  if (!loop_) return Action::Return;
+  stopwatch_.end_lap(now());
+  rounds_.withdraw_step();
+  rounds_.cut();
+  if (link_.ending()) return Action::Over;
+  if (const auto action = rounds_.next_copy()) return answer(*action);
+  return answer(rounds_.has_unmerged_steps() ? Action::Wait : Action::Return);
+}
+
+Action ScriptLoop::finish(bool is_sound) {
+  if (!loop_ || !loop_->has_ended) {
+    // A script that fails in a copy has half a replica.
+    if (writes(doing_)) {
+      link_.stop(ExitCode::Failed, "the script has failed while it loaded the model");
+    }
+    doing_ = Action::Wait;
+    if (!is_sound) rounds_.abandon(0);
+  }
+  const Loop last = loop_.value_or(Loop{script_.position.epoch});
+  loop_ = {last.epoch, last.until, true, is_sound, last.sync_step};
+  rounds_.withdraw_step();
+  return answer(wind_down().value_or(Action::Wait));
+}
+
+void ScriptLoop::done(Replica snapshot) {
+  const Action action = std::exchange(doing_, Action::Wait);
+  restoring_ = nullptr;
+  if (link_.ending()) return;
+  if (action == Action::Snapshot) give_replica(std::move(snapshot));
+  if (action == Action::ReadChange || action == Action::CorrectModel)
+    rounds_.count_overhead(now() - doing_since_);
+  const bool is_for_merge =
+      action != Action::Wait && action != Action::Snapshot && action != Action::Restore;
+  if (is_for_merge && !rounds_.end_copy()) {
+    const std::string why =
+        "the model is not finite after a local step; a smaller learning rate, or "
+        "--exact, may help";
+    link_.out().send(kCoordinator, protocol::Failed{ExitCode::Failed, why});
+    link_.stop(ExitCode::Failed, why);
+  }
+  report();
+}
+
+void ScriptLoop::give_replica(Replica replica) {
+  PACELINE_CHECK(rounds_.is_settled(), "a replica is the state between two steps");
+  if (!replica.model) replica.model = copy_of(std::as_bytes(script_.model()), pool_);
+  replica.position = script_.position;
+  if (replica.position.weights == script_.merger.id() ||
+      std::ranges::equal(script_.model(), script_.base()))
+    replica.base = script_.merger.id();
+  transfer_.give(replica);
+  if (!link_.wants_save()) return;
+  const std::optional<Replica>& spare = transfer_.spare();
+  if (spare && count_of(spare->position.trained) > count_of(replica.position.trained))
+    replica = *spare;
+  link_.save({Save::When::Running, to_checkpoint(replica, options_.script, options_.seed)});
+}
+
+// ---- in a step ----
+
+Outcome ScriptLoop::await_mean() {
+  stopwatch_.stop(now());
+  const Outcome outcome = rounds_.open_step().await_mean();
+  if (outcome != Outcome::Wait) stopwatch_.start(now());
+  return outcome;
+}
+
+void ScriptLoop::end_step(std::vector<float> sample) {
+  rounds_.end_step(std::move(sample));
+  report();
+}
+
+void ScriptLoop::abort_step() {
+  rounds_.abort_step();
+  report();
+}
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,87 @@
+#pragma once
+
+#include <cstdint>
+#include <span>
+#include <vector>
+
+#include "paceline/base/random.h"
+#include "paceline/core/lockstep/replica.h"
+#include "paceline/core/lockstep/worker/gradient_screen.h"
+#include "paceline/core/lockstep/worker/merger.h"
+
+namespace paceline::core::lockstep {
+
+// What the script does next.
+enum class Action : std::uint8_t {
+  Wait,        // It asks again when something has happened.
+  Train,       // It trains its Turn, and calls end_step().
+  Return,      // Its epoch is complete, or flush() is. The model has the steps of all workers.
+  Behind,      // The others have trained this epoch. They are in run_epoch().
+  ReadModel,   // It copies its model to model(), and calls done().
+  WriteModel,  // It copies model() to its model, and calls done().
+  Snapshot,    // It copies its model to model(), and calls done() with its state.
+  Restore,     // It loads model() and state(), goes on at `position`, and calls done().
+  Over,        // The run has ended for this worker.
+  Check,       // It tests the slicing in turns that change nothing, and calls add_finding().
+  // Like ReadModel, but a parameter may stay nearer to base(), because only change_bits() travel.
+  ReadChange,
+  // It adds model() to its model, and calls done(). Where that is -0.0, base() has not moved
+  // either.
+  CorrectModel,
+};
+
+// A turn is one optimizer step of one worker.
+struct Turn {
+  std::uint64_t step = 0;  // With whole batches it may skip steps of other workers.
+  protocol::Mode mode = protocol::Mode::Alone;
+  bool is_extra = false;     // It trains owed positions. Neither the step nor a schedule moves on.
+  Ranges parts;              // May be empty. Under a code, each part is a pass of its own.
+  bool is_screened = false;  // The script calls may_apply().
+  bool has_scaler = false;   // As in protocol::Overflow.
+  bool is_replay = false;    // Other workers have made the step. It has their means, and no parts.
+  protocol::PartRule rule = {};
+  Compression compression = Compression::Float32;
+  double share = 1;  // With whole batches, the worker's share of the round's steps.
+};
+
+// What a script shares with its worker, and what one round leaves to the next. Drivers write only
+// the vector. Between two steps the script's state is a replica, and `position` describes it.
+struct ScriptState {
+  explicit ScriptState(const protocol::Enroll& script)
+      : units(script.units),
+        is_open_ended(script.epoch_steps == 0),
+        layout(script.tensors),
+        vector(layout.size()),
+        ids(script.process_id) {
+    make_private();
+  }
+
+  std::span<float> model() { return std::span(vector).subspan(layout.header()); }
+  std::span<const float> base() const {  // Empty if there is none.
+    return merger.base().subspan(merger.id() == 0 ? 0 : layout.header());
+  }
+  // Gives the replica ids that no other worker has.
+  void make_private() { position.weights = position.optimizer = ids.next(); }
+  void add_trained(const Ranges& covers, const Ranges& missing) {
+    Ranges trained;
+    for (const protocol::Range& range : covers) add(trained, range);
+    for (const protocol::Range& range : missing) remove(trained, range);
+    for (const protocol::Range& range : trained) add(position.trained, range);
+  }
+
+  const std::uint64_t units;
+  const bool is_open_ended;  // The script finds the end of an epoch only when it gets there.
+  const Layout layout;
+  std::vector<float> vector;  // The header, and then a gradient or the model.
+  Rng ids;
+  protocol::Position position;
+  bool is_behind = false;  // The script passes epochs, and its position stays where it was.
+  Turn turn;
+  protocol::Commit commit;  // Of the last mean gradient.
+  Merger merger;
+  GradientScreen screen;
+  Time step_ended{};
+  Duration after_exchange{};  // Time from the last step's last mean to its end.
+};
+
+}  // namespace paceline::core::lockstep
