@@ -2,7 +2,9 @@
 
 #include <algorithm>
 #include <cmath>
+#include <string>
 #include <utility>
+#include <vector>
 
 #include "paceline/base/text.h"
 
@@ -22,23 +24,23 @@ constexpr std::size_t kCodeGroup = 2;    // Larger groups win nowhere on the map
 // A step that is long for everybody is no stall.
 void CodeAdvisor::observe(std::span<const Candidate> workers,
                           const std::map<WorkerId, std::uint64_t>& parts, double exchange_seconds) {
-  const auto took = [&](const Candidate& each) {
-    return to_seconds(stats_.workers[each.id.value].compute);
+  const auto took = [&](const Candidate& worker) {
+    return to_seconds(run_.stats_of(worker.id).compute);
   };
   double stretch = HUGE_VAL;
-  for (const Candidate& each : workers) {
-    if (!each.time || !parts.contains(each.id)) return;
-    stretch = std::min(stretch, took(each) / each.time->of(parts.at(each.id)));
+  for (const Candidate& worker : workers) {
+    if (!worker.time || !parts.contains(worker.id) || parts.at(worker.id) == 0) return;
+    stretch = std::min(stretch, took(worker) / worker.time->of(parts.at(worker.id)));
   }
   double longest = 0;
-  for (const Candidate& each : workers) {
-    const double usual = each.time->of(parts.at(each.id));
-    const double delay = took(each) / std::max(stretch, 1.0) - usual;
-    Record& record = records_[each.id];
-    if (record.work == 0) record.before = stats_.workers[each.id.value].late;
-    record.worker = each;
+  for (const Candidate& worker : workers) {
+    const double usual = worker.time->of(parts.at(worker.id));
+    const double delay = took(worker) / std::max(stretch, 1.0) - usual;
+    Record& record = records_[worker.id];
+    if (record.work == 0) record.before = run_.stats_of(worker.id).late;
+    record.worker = worker;
     record.work += usual;
-    record.positions += static_cast<double>(parts.at(each.id));
+    record.positions += static_cast<double>(parts.at(worker.id));
     longest = std::max(longest, usual + delay);
     if (delay < kLeastStall * usual) continue;
     ++record.stalls;
@@ -54,7 +56,7 @@ void CodeAdvisor::advise() {
   double seconds = compute_ + exchange_;
   double stalls = 0;
   for (auto [worker, record] : records_) {
-    const WorkerStats& stats = stats_.workers[worker.value];
+    const WorkerStats& stats = run_.stats_of(worker);
     if (stats.state == WorkerStats::State::Out) continue;
     record.stalls += static_cast<double>(stats.late.stalls - record.before.stalls);
     record.stalled += to_seconds(stats.late.away - record.before.away);
@@ -62,7 +64,7 @@ void CodeAdvisor::advise() {
     stalls += record.stalls;
     records.push_back(record);
   }
-  std::string& advice = stats_.split->advice;
+  std::string& advice = run_.stats.split->advice;
   advice.clear();
   if (stalls < kLeastStalls || records.size() < 2 * kCodeGroup) return;
   const double gain = seconds / static_cast<double>(steps_) / coded_seconds(records);
@@ -70,27 +72,27 @@ void CodeAdvisor::advise() {
   advice = cat("workers are often late. With --code grouped:s=", kCodeGroup - 1,
                " the steps would be about ", fixed(gain, 1),
                " times as fast, unless slow samples cause the delays");
-  if (!std::exchange(has_logged_, true)) out_.log(Level::Warning, advice);
+  if (!std::exchange(has_logged_, true)) run_.out.log(Level::Warning, advice);
 }
 
 // Estimates a step if the workers of a group compute the same partitions, with one pass for each.
 // Such a step waits only while all workers of a group are behind.
 double CodeAdvisor::coded_seconds(std::span<const Record> records) const {
   const std::size_t partitions = records.size() / kCodeGroup * kCodeGroup;
-  const std::uint64_t part = (situation_.batch.samples + partitions - 1) / partitions;
+  const std::uint64_t part = (job_.situation.batch.samples + partitions - 1) / partitions;
   double work = 0;
   Link all{0, 0};  // All code words pass the coordinator's link, and then all means.
   for (const Record& record : records) {
     const Candidate& worker = record.worker;
-    if (part > worker.capacity || part < situation_.batch.least) return HUGE_VAL;
+    if (part > worker.capacity || part < job_.situation.batch.least) return HUGE_VAL;
     work = std::max(work, record.work / record.positions * static_cast<double>(part * kCodeGroup));
     all.round_trip = std::max(all.round_trip, worker.link.round_trip);
     all.seconds_per_byte += worker.link.seconds_per_byte;
   }
   const double step = work + std::max(exchange_ / static_cast<double>(steps_),
-                                      all.seconds(2 * situation_.float32_bytes));
+                                      all.seconds(2 * job_.situation.float32_bytes));
   double wait = 0;
-  double holdups = 0;
+  double delays = 0;
   double p_free = 1;  // Probability that no earlier group holds up the step.
   for (std::size_t first = 0; first < partitions; first += kCodeGroup) {
     double p_behind = 1;
@@ -104,11 +106,11 @@ double CodeAdvisor::coded_seconds(std::span<const Record> records) const {
     // A stall from an earlier step is half over on average.
     wait += p_free * p_behind * std::min(length, (length + step) / 2);
     p_free *= 1 - p_behind;
-    holdups += p_behind;
+    delays += p_behind;
   }
-  wait = std::min(wait, holdups * kStepsOfTakeover * step);
+  wait = std::min(wait, delays * kStepsOfTakeover * step);
   for (const Record& record : records) {
-    if (record.worker.id != members_.main()) continue;
+    if (record.worker.id != run_.roster.main()) continue;
     const double covered = record.stalls * kStepsAheadOfMain * step;
     wait += std::max(0.0, record.stalled - covered) * work / record.work;
   }

@@ -4,9 +4,7 @@
 #include <map>
 #include <span>
 
-#include "paceline/core/lockstep/coordinator/members.h"
-#include "paceline/core/outbox.h"
-#include "paceline/core/run_stats.h"
+#include "paceline/core/lockstep/coordinator/run_state.h"
 
 namespace paceline::core::lockstep {
 
@@ -14,9 +12,7 @@ namespace paceline::core::lockstep {
 // would be clearly faster. bench/straggler_map.py compares the advice with simulated codes.
 class CodeAdvisor {
  public:
-  // All references must outlive the object.
-  CodeAdvisor(const Situation& situation, const Members& members, Outbox& out, RunStats& stats)
-      : situation_(situation), members_(members), out_(out), stats_(stats) {}
+  CodeAdvisor(RunState& run, const Job& job) : run_(run), job_(job) {}
 
   // Call it after each exact step, with the positions that each worker has computed in it.
   void observe(std::span<const Candidate> workers, const std::map<WorkerId, std::uint64_t>& parts,
@@ -35,10 +31,8 @@ class CodeAdvisor {
   void advise();
   double coded_seconds(std::span<const Record> records) const;
 
-  const Situation& situation_;
-  const Members& members_;
-  Outbox& out_;
-  RunStats& stats_;
+  RunState& run_;
+  const Job& job_;
   std::map<WorkerId, Record> records_;
   std::uint64_t steps_ = 0;
   double compute_ = 0;   // Seconds of the last worker, summed over the steps.

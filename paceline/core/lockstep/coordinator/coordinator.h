@@ -2,33 +2,27 @@
 
 #include <map>
 #include <optional>
-#include <string>
+#include <utility>
 
 #include "paceline/core/hang_detector.h"
 #include "paceline/core/lockstep/coordinator/phases.h"
-#include "paceline/core/lockstep/coordinator/training.h"
-#include "paceline/core/quorum.h"
+#include "paceline/core/lockstep/coordinator/shutdown.h"
+#include "paceline/core/lockstep/coordinator/startup.h"
 
 namespace paceline::core::lockstep {
 
-// Leads a run of a script with split batches. It needs no servers. It admits workers, waits for the
-// first ones, passes their messages to Training, and saves the best replica at the end.
+// Leads a run of a script with split batches. It needs no servers. It admits workers, and passes
+// their messages to the Training of the script's phase.
+//
+// Invariant: the run has members only while it has a Training.
 class Coordinator {
  public:
-  Coordinator(Options options, BufferPool& pool);
-  Coordinator(const Coordinator&) = delete;  // Its parts refer to each other.
+  Coordinator(Options options, BufferPool& pool) : run_(std::move(options), pool) {}
 
   Outputs step(Time now, const Input& input);
-  const RunStats& stats() const { return stats_; }
+  const RunStats& stats() const { return run_.stats; }
 
  private:
-  struct Ending {
-    Stop reason;
-    Time since{};
-    std::uint64_t batches = 0;  // Batches that the saved model of a complete run must have.
-    bool is_saved = false;      // The last checkpoint is being written.
-  };
-
   void on(const Started&);
   void on(const Received& received);
   void on(const PeerDown& down);
@@ -42,49 +36,31 @@ class Coordinator {
   template <typename Other>
   void on(const Other&) {}
 
-  // False: the message does not fit.
-  bool from_member(WorkerId worker, const protocol::Message& message, const Payload& payload);
+  void from_member(WorkerId worker, const protocol::Message& message, const Payload& payload);
   void relay_decisions(WorkerId from, const Payload& decisions);
-  void watch(WorkerId worker, const protocol::Activity& activity);
-  bool is_early(WorkerId worker) const;
-  void admit_early();
-  void hold_back(WorkerId worker, const protocol::Message& message);
+  bool is_early(WorkerId worker) const { return !script_ && startup_.is_early(worker); }
   void enroll(WorkerId worker, const protocol::Enroll& script);
   void enroll(WorkerId worker, const Presence& held);
   void follow_phases();
   Status admit(const protocol::Enroll& script);
   void remove(WorkerId worker, std::optional<Failure> failure);
-  bool may_start();
-  bool has_regathered();
-  bool has_quorum();
-  bool needs_a_worker() const;
   void advance();
   void end(Stop reason);
-  bool awaits_main_worker();
-  bool lacks_the_result() const;
-  void advance_ending();
   void finish(const Stop& stop);
   void end_if_stalled();
   void record();
 
-  Options options_;
-  BufferPool& pool_;
-  Outbox out_;
-  RunStats stats_;
-  Members members_;
-  Phases phases_{options_.history, members_, out_};
-  Guard guard_{out_, stats_};  // Its norms and strikes protect the first steps of a new phase.
-  HangDetector hangs_{options_.timeouts.hang, out_, stats_};
-  Quorum quorum_{options_.quorum, members_.machines()};
+  RunState run_;
+  Startup startup_{run_};
+  Phases phases_{run_};
+  HangDetector hangs_{run_.options.timeouts.hang, run_.out, run_.stats};
   std::optional<protocol::Enroll> script_;  // As described by the first worker of this host.
   std::optional<Training> training_;        // Null until `script_` is known. One for each phase.
-  std::map<WorkerId, Presence> early_;      // Workers that enrolled before `script_` was known.
-  Payload decisions_;                       // Payload of the last protocol::Decisions.
-  Time began_{};
-  bool has_started_ = false;  // The first workers are there.
-  Reminder reminder_;
+  std::optional<Shutdown> shutdown_;
+  std::map<WorkerId, Presence> early_;  // Workers that enrolled before `script_` was known.
+  Payload decisions_;                   // Payload of the last protocol::Decisions.
+  Time stepped_{};
   Time recorded_{};
-  std::optional<Ending> ending_;
   bool is_finished_ = false;
 };
 

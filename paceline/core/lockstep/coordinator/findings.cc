@@ -1,7 +1,6 @@
 #include "paceline/core/lockstep/coordinator/findings.h"
 
 #include <algorithm>
-#include <numeric>
 
 namespace paceline::core::lockstep {
 namespace {
@@ -16,11 +15,6 @@ constexpr const char* kIncomplete = "incomplete_step";
 
 void Findings::take(const protocol::Finding& finding) {
   using enum protocol::Finding::Effect;
-  protocol::PartRule& rule = stats_.rule;
-  const std::uint64_t number = std::max<std::uint64_t>(std::min(finding.number, stats_.units), 1);
-  if (finding.effect == Least) rule.least = std::max(rule.least, number);
-  if (finding.effect == Multiple)
-    rule.multiple = std::min(std::lcm(rule.multiple, number), stats_.units);
   if (finding.effect == NoMerges) harm_of_merges_ = finding;
   if (finding.effect == Checked || finding.effect == NoMerges) return;
   // The summary shows these reasons. They are too common for a warning.
@@ -35,10 +29,28 @@ void Findings::take(const protocol::Finding& finding) {
   }
 }
 
-void Findings::inherit(Seen seen) {
-  seen_ = std::move(seen);
+// The next check covers only its own phase. The user has seen the texts already.
+void Findings::begin_phase(const Assessment& so_far) {
+  stats_.unchecked = so_far.unchecked;
+  stats_.doubt.clear();
+  stats_.has_sliced = has_merged_ = has_rounded_ = false;
+  waits_.reset();
+  harm_of_merges_.reset();
   std::erase_if(seen_,
-                [](const auto& each) { return each.first == protocol::Finding::Effect::Waits; });
+                [](const auto& key) { return key.first == protocol::Finding::Effect::Waits; });
+}
+
+// A doubt counts only once the run has sliced a batch.
+void Findings::note_check(protocol::Verdict verdict, const std::string& doubt) {
+  stats_.doubt = doubt;
+  if (!stats_.has_sliced || doubt.empty()) return;
+  if (verdict == protocol::Verdict::Close) return add({"small_error", doubt});
+  if (verdict == protocol::Verdict::Differs) return add({"sliced_loss", doubt});
+  take({protocol::Finding::Effect::Unchecked, "slicing", doubt});
+}
+
+void Findings::note_slicing(protocol::Verdict verdict) {
+  if (!std::exchange(stats_.has_sliced, true)) note_check(verdict, stats_.doubt);
 }
 
 bool Findings::allow_taking_over() {
@@ -48,10 +60,9 @@ bool Findings::allow_taking_over() {
 
 void Findings::add(Difference difference) { add_reason(stats_.differences, std::move(difference)); }
 
-void Findings::note(Traffic way) {
-  has_merged_ |= way == Traffic::Merges;
-  has_rounded_ |= way == Traffic::RoundedGradients;
-  if (way == Traffic::Merges && harm_of_merges_)
+void Findings::note_merge() {
+  has_merged_ = true;
+  if (harm_of_merges_)
     take({protocol::Finding::Effect::Difference, harm_of_merges_->kind, harm_of_merges_->text});
 }
 
@@ -62,9 +73,9 @@ void Findings::note_lost_change() {
 
 void Findings::judge(const protocol::Position& position) {
   if (position.is_exact) {
-    std::erase_if(stats_.differences, [](const Difference& each) {
-      return each.kind == kMerged || each.kind == kRounded || each.kind == kLostChange ||
-             each.kind == kIncomplete;
+    std::erase_if(stats_.differences, [](const Difference& reason) {
+      return reason.kind == kMerged || reason.kind == kRounded || reason.kind == kLostChange ||
+             reason.kind == kIncomplete;
     });
   } else {
     if (has_merged_)

@@ -1,6 +1,7 @@
 #include "paceline/core/lockstep/coordinator/merge_log.h"
 
 #include <algorithm>
+#include <utility>
 
 #include "paceline/base/random.h"
 #include "paceline/core/lockstep/replica.h"
@@ -45,20 +46,25 @@ void MergeLog::append(std::uint64_t from, const protocol::Assign& round, const L
 
 std::deque<MergeLog::Entry>::const_iterator MergeLog::find(std::uint64_t from) const {
   if (entries_.empty() || entries_.back().head.to == from) return entries_.end();
-  return std::ranges::find(entries_, from, [](const Entry& each) { return each.head.from; });
+  return std::ranges::find(entries_, from, [](const Entry& entry) { return entry.head.from; });
 }
 
 bool MergeLog::leads(std::uint64_t from, std::uint64_t to) const {
-  const auto arrives = [&](const Entry& each) { return each.head.to == to; };
+  const auto arrives = [&](const Entry& entry) { return entry.head.to == to; };
   return from != 0 && (from == to || std::any_of(find(from), entries_.end(), arrives));
 }
 
-std::uint64_t MergeLog::feed(WorkerId worker, std::uint64_t base, Outbox& out) const {
-  for (auto each = find(base); each != entries_.end(); ++each) {
-    out.send(worker_node(worker), each->head, each->mean);
-    base = each->head.to;
+// Means may be on their way to the worker.
+void MergeLog::take(WorkerId worker, const protocol::Report& report) {
+  if (!leads(report.base, base_of(worker))) set_base(worker, report.base);
+}
+
+void MergeLog::feed(WorkerId worker, Outbox& out) {
+  std::uint64_t& base = bases_[worker];
+  for (auto entry = find(base); entry != entries_.end(); ++entry) {
+    out.send(worker_node(worker), entry->head, entry->mean);
+    base = entry->head.to;
   }
-  return base;
 }
 
 }  // namespace paceline::core::lockstep

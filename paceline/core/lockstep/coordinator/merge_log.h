@@ -24,8 +24,14 @@ class MergeLog {
   std::uint64_t last_step() const { return last_step_; }  // of the last merge
 
   bool leads(std::uint64_t from, std::uint64_t to) const;
-  // Sends all means that follow the worker's base, and returns the base that it then has.
-  std::uint64_t feed(WorkerId worker, std::uint64_t base, Outbox& out) const;
+  // Sends all means that follow the worker's base.
+  void feed(WorkerId worker, Outbox& out);
+  // Returns the id of the worker's base once it has all that was sent to it, or 0.
+  std::uint64_t base_of(WorkerId worker) const {
+    return bases_.contains(worker) ? bases_.at(worker) : 0;
+  }
+  void set_base(WorkerId worker, std::uint64_t base) { bases_[worker] = base; }
+  void take(WorkerId worker, const protocol::Report& report);
 
  private:
   struct Entry {
@@ -38,6 +44,7 @@ class MergeLog {
   std::size_t size_ = 0;
   std::uint64_t last_step_ = 0;
   std::deque<Entry> entries_;
+  std::map<WorkerId, std::uint64_t> bases_;
 };
 
 }  // namespace paceline::core::lockstep

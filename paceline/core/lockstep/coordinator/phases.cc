@@ -1,9 +1,11 @@
 #include "paceline/core/lockstep/coordinator/phases.h"
 
 #include <algorithm>
+#include <utility>
 
 #include <nlohmann/json.hpp>
 
+#include "paceline/base/check.h"
 #include "paceline/base/json.h"
 #include "paceline/base/text.h"
 #include "paceline/core/lockstep/replica.h"
@@ -48,14 +50,15 @@ bool has_whole_replica(const Presence& presence, std::uint64_t result) {
 
 ScriptPhase phase_of(const Checkpoint& checkpoint) { return phase_in_start(checkpoint.start); }
 
-Phases::Phases(const RunHistory& history, Members& members, Outbox& out)
-    : members_(members), out_(out) {
+Phases::Phases(RunState& run) : run_(run) {
+  const RunHistory& history = run.options.history;
   if (history.term > 0 && history.before) current_ = phase_in_start(history.before->start);
   if (history.resume && phase_of(*history.resume).order() >= current_.order())
     current_ = phase_of(*history.resume);
 }
 
 bool Phases::keeps_out(WorkerId worker, const protocol::Enroll& script, std::uint64_t weights) {
+  PACELINE_CHECK(!run_.roster.find(worker), "a member is no outsider");
   forget(worker);
   const ScriptPhase phase = script.phase;
   if (phase.training == current_.training && phase.first_step != current_.first_step) {
@@ -63,7 +66,7 @@ bool Phases::keeps_out(WorkerId worker, const protocol::Enroll& script, std::uin
     return true;
   }
   if (phase.order() == current_.order()) return false;
-  if (phase.order() > current_.order()) members_.stop_awaiting(worker);
+  if (phase.order() > current_.order()) run_.liveness.stop_awaiting(worker);
   outsiders_.emplace(worker, Outsider{{script}, phase, weights});
   return true;
 }
@@ -74,58 +77,59 @@ Presence* Phases::find(WorkerId worker) {
 }
 
 // The main script decides. Without it, the run goes on when the last trusted worker has done so.
-std::optional<WorkerId> Phases::pioneer() {
-  const WorkerId main = members_.main();
+std::optional<WorkerId> Phases::first_in_next() const {
+  const WorkerId main = run_.roster.main();
   std::optional<WorkerId> best;
-  for (const auto& [worker, each] : outsiders_) {
-    if (each.phase.order() <= current_.order() || !members_.is_trusted(worker)) continue;
+  for (const auto& [worker, outsider] : outsiders_) {
+    if (outsider.phase.order() <= current_.order() || !run_.roster.is_trusted(worker)) continue;
     if (worker == main) return main;
-    if (!best || each.phase.step > outsiders_.at(*best).phase.step) best = worker;
+    if (!best || outsider.phase.step > outsiders_.at(*best).phase.step) best = worker;
   }
-  if (!best || !members_.trusted().empty()) return std::nullopt;
+  if (!best || !run_.roster.trusted().empty()) return std::nullopt;
   // A main script that comes back can still reach further parameters.
   const bool is_same_training = outsiders_.at(*best).phase.training == current_.training;
-  if (is_same_training && out_.now() - members_.deserted_since() >= kGather) return best;
-  return members_.is_gone(main) || outsiders_.contains(main) ? best : std::nullopt;
+  if (is_same_training && run_.out.now() - run_.liveness.deserted_since() >= kGather) return best;
+  return run_.liveness.is_gone(main) || outsiders_.contains(main) ? best : std::nullopt;
 }
 
-std::map<WorkerId, Presence> Phases::follow(WorkerId pioneer) {
+std::map<WorkerId, Presence> Phases::follow(WorkerId first,
+                                            const std::function<bool(WorkerId)>& is_receiving) {
   expected_.clear();
-  for (const WorkerId worker : members_.present()) {
-    Presence& presence = *members_.find(worker);
+  for (const WorkerId worker : run_.roster.present()) {
+    const Presence& presence = run_.roster.at(worker);
     if (presence.standing == Standing::Current) expected_.insert(worker);
-    if (presence.delivery || presence.standing == Standing::Follows) {
-      out_.emit(Disconnect{worker_node(worker)});  // That ends its wait for the rest.
+    if (is_receiving(worker) || presence.standing == Standing::Follows) {
+      run_.out.emit(Disconnect{worker_node(worker)});  // That ends its wait for the rest.
     } else {
       outsiders_.emplace(worker, Outsider{presence, presence.script.phase});
     }
-    members_.remove(worker, std::nullopt);
+    run_.remove(worker, std::nullopt);
   }
-  members_.forget_step_times();
-  current_ = outsiders_.at(pioneer).phase;
-  result_ = outsiders_.at(pioneer).weights;
-  began_ = out_.now();
+  run_.step_times.clear();
+  current_ = outsiders_.at(first).phase;
+  result_ = outsiders_.at(first).weights;
+  began_ = run_.out.now();
   std::map<WorkerId, Presence> arrived;
-  for (const auto& [worker, each] : outsiders_) {
-    if (each.phase.order() != current_.order()) continue;
-    arrived.emplace(worker, each.presence);
+  for (const auto& [worker, outsider] : outsiders_) {
+    if (outsider.phase.order() != current_.order()) continue;
+    arrived.emplace(worker, outsider.presence);
     expected_.insert(worker);
   }
   // Nobody screens the gradients of a lone member, so it waits even for late workers.
   if (expected_.size() == 1) {
-    for (const auto& [worker, each] : outsiders_) expected_.insert(worker);
+    for (const auto& [worker, outsider] : outsiders_) expected_.insert(worker);
   }
   return arrived;
 }
 
 bool Phases::is_gathering() {
   std::erase_if(expected_, [&](WorkerId worker) {
-    const Presence* const member = members_.find(worker);
-    if (member != nullptr && member->report && members_.has_link(worker)) return true;
+    const Presence* const member = run_.roster.find(worker);
+    if (member != nullptr && member->report && run_.links.is_known(worker)) return true;
     if (member == nullptr && !outsiders_.contains(worker)) return true;
-    if (out_.now() - began_ < kGather) return false;
-    out_.log(Level::Warning, cat("worker ", worker, " stays out until its script reaches the ",
-                                 "phase that has begun at step ", current_.step));
+    if (run_.out.now() - began_ < kGather) return false;
+    run_.out.log(Level::Warning, cat("worker ", worker, " stays out until its script reaches the ",
+                                     "phase that has begun at step ", current_.step));
     return true;
   });
   return !expected_.empty();
@@ -136,26 +140,27 @@ bool Phases::is_gathering() {
 void Phases::guide(std::uint64_t epoch, bool is_stuck) {
   epoch = std::max(epoch, current_.epoch);
   for (auto next = outsiders_.begin(); next != outsiders_.end();) {
-    auto& [worker, each] = *next++;
-    Presence& presence = each.presence;
-    const bool is_same_training = each.phase.training == current_.training;
-    const bool has_ended = each.phase.order() < current_.order() && presence.has_ended();
+    auto& [worker, outsider] = *next++;
+    Presence& presence = outsider.presence;
+    const bool is_same_training = outsider.phase.training == current_.training;
+    const bool has_ended = outsider.phase.order() < current_.order() && presence.has_ended();
     const bool is_whole = presence.report && has_whole_replica(presence, result_);
     const bool has_result = is_whole && presence.report->position.step == current_.first_step;
-    if (has_ended && each.phase.lingers && !is_same_training && !presence.is_leaving) {
+    if (has_ended && outsider.phase.lingers && !is_same_training && !presence.is_leaving) {
       if (!has_result) {
         dismiss(worker);
-      } else if (!std::exchange(each.is_woken, true)) {
-        out_.send(worker_node(worker), protocol::Ready{});
+      } else if (!std::exchange(outsider.is_woken, true)) {
+        run_.out.send(worker_node(worker), protocol::Ready{});
       }
       continue;
     }
     if (has_ended || presence.is_leaving) {
-      out_.send(worker_node(worker), protocol::Goodbye{});
+      run_.out.send(worker_node(worker), protocol::Goodbye{});
       forget(worker);
       continue;
     }
-    if (each.phase.order() > current_.order() || !presence.is_idle() || presence.has_left_loop())
+    if (outsider.phase.order() > current_.order() || !presence.is_idle() ||
+        presence.has_left_loop())
       continue;
     const protocol::Report& report = *presence.report;
     if (is_same_training ? report.epoch >= epoch : !has_result) {
@@ -164,7 +169,7 @@ void Phases::guide(std::uint64_t epoch, bool is_stuck) {
     }
     presence.told = {report.epoch, report.until, is_same_training ? epoch : kAfterTraining};
     if (is_whole && report.position.step >= report.until) presence.told->run_epoch = report.epoch;
-    out_.send(worker_node(worker), *presence.told);
+    run_.out.send(worker_node(worker), *presence.told);
   }
 }
 
@@ -176,16 +181,16 @@ void Phases::dismiss(WorkerId worker) {
                     " may depend on the earlier ones, and this process lacks their result")
               : "its script has not unfrozen or added the same parameters in the epochs it passed");
   forget(worker);
-  members_.stop_awaiting(worker);
-  if (worker == members_.main()) {
+  run_.liveness.stop_awaiting(worker);
+  if (worker == run_.roster.main()) {
     failure_ = cat("the main worker ", why,
                    ". Start a new run, in which the script loads its results and skips the "
                    "finished phases");
     return;
   }
-  out_.log(members_.is_remote(worker) ? Level::Warning : Level::Info,
-           cat("worker ", worker, " stays out. It ", why));
-  out_.send(worker_node(worker), protocol::Expelled{0, cat("it ", why)});
+  run_.out.log(run_.roster.is_remote(worker) ? Level::Warning : Level::Info,
+               cat("worker ", worker, " stays out. It ", why));
+  run_.out.send(worker_node(worker), protocol::Expelled{0, cat("it ", why)});
 }
 
 }  // namespace paceline::core::lockstep

@@ -1,13 +1,13 @@
 #pragma once
 
 #include <cstdint>
+#include <functional>
 #include <map>
 #include <optional>
 #include <set>
 #include <string>
-#include <utility>
 
-#include "paceline/core/lockstep/coordinator/members.h"
+#include "paceline/core/lockstep/coordinator/run_state.h"
 
 namespace paceline::core::lockstep {
 
@@ -21,7 +21,7 @@ ScriptPhase phase_of(const Checkpoint& checkpoint);
 // Invariant: a worker is a member or an outsider, but never both.
 class Phases {
  public:
-  Phases(const RunHistory& history, Members& members, Outbox& out);
+  explicit Phases(RunState& run);
 
   const ScriptPhase& current() const { return current_; }
   // False: the script is in the run's phase. The worker must be no member. `weights` is the id in
@@ -30,9 +30,11 @@ class Phases {
   Presence* find(WorkerId worker);  // Null unless the worker is an outsider.
   void forget(WorkerId worker) { outsiders_.erase(worker); }
 
-  std::optional<WorkerId> pioneer();  // The outsider into whose phase the run should go now.
-  // Makes all members outsiders. Returns the outsiders that are in the pioneer's phase.
-  std::map<WorkerId, Presence> follow(WorkerId pioneer);
+  // Returns the outsider into whose phase the run should go now.
+  std::optional<WorkerId> first_in_next() const;
+  // Makes all members outsiders. Returns the outsiders that are in the phase of `first`.
+  std::map<WorkerId, Presence> follow(WorkerId first,
+                                      const std::function<bool(WorkerId)>& is_receiving);
   bool is_gathering();  // The first step of the phase waits for a worker of the last one.
 
   // Answers those that are behind. The run is in `epoch`, and with `is_stuck` it stays there.
@@ -50,8 +52,7 @@ class Phases {
 
   void dismiss(WorkerId worker);
 
-  Members& members_;
-  Outbox& out_;
+  RunState& run_;
   ScriptPhase current_;
   std::uint64_t result_ = 0;  // Id of the weights that ended the last phase, or 0 if unknown.
   std::map<WorkerId, Outsider> outsiders_;

@@ -1,6 +1,7 @@
 #include "paceline/core/lockstep/coordinator/retries.h"
 
 #include <algorithm>
+#include <string>
 
 #include "paceline/base/text.h"
 #include "paceline/protocol/validate.h"
@@ -19,41 +20,41 @@ void Retries::take(WorkerId worker, const protocol::Finding& finding) {
   using enum protocol::Finding::Effect;
   if ((finding.effect == Least || finding.effect == Multiple) && !open_.contains(worker))
     old_rule_.reset();
-  if (finding.effect != FailedPart || !members_.is_trusted(worker)) return;
-  if (open_.empty()) old_rule_ = stats_.split->rule;
-  const Duration patience = worker == members_.main() ? timeouts_.start : kRetryPatience;
-  open_[worker] = {finding, members_.find(worker)->script.process_id, out_.now() + patience};
+  if (finding.effect != FailedPart || !run_.roster.is_trusted(worker)) return;
+  if (open_.empty()) old_rule_ = run_.progress.rule();
+  const Duration patience =
+      worker == run_.roster.main() ? run_.options.timeouts.start : kRetryPatience;
+  open_[worker] = {finding, run_.roster.at(worker).script.process_id, run_.out.now() + patience};
 }
 
 bool Retries::advance() {
   std::erase_if(open_, [&](const auto& entry) { return is_over(entry.first, entry.second); });
   if (!open_.empty() || !old_rule_) return false;
-  stats_.split->rule.least = old_rule_->least;
-  stats_.split->rule.multiple = old_rule_->multiple;
+  run_.progress.set_rule({old_rule_->least, old_rule_->multiple, run_.progress.rule().verdict});
   old_rule_.reset();
   return true;
 }
 
 bool Retries::is_over(WorkerId worker, const Retry& retry) {
-  if (!members_.machines().is_present(worker)) return true;
-  const Presence* const presence = members_.find(worker);
+  if (!run_.machines.is_present(worker)) return true;
+  const Presence* const presence = run_.roster.find(worker);
   if (retry.end) {
     if (presence == nullptr || !presence->is_willing()) {
-      if (worker != members_.main()) faulty_.insert(worker);
+      if (worker != run_.roster.main()) faulty_.insert(worker);
       return true;
     }
     if (presence->report->position.step < *retry.end) return false;
-    const protocol::PartRule& rule = stats_.split->rule;
-    out_.log(Level::Warning, cat("worker ", worker,
-                                 " has trained whole batches without its error. From now on, a "
-                                 "part of a batch has ",
-                                 rule.multiple > 1 ? "a multiple of " : "at least ",
-                                 rule.multiple > 1 ? rule.multiple : rule.least, " samples"));
+    const protocol::PartRule& rule = run_.progress.rule();
+    run_.out.log(Level::Warning, cat("worker ", worker,
+                                     " has trained whole batches without its error. From now on, a "
+                                     "part of a batch has ",
+                                     rule.multiple > 1 ? "a multiple of " : "at least ",
+                                     rule.multiple > 1 ? rule.multiple : rule.least, " samples"));
   } else {
-    const bool is_main = worker == members_.main();
-    const bool is_too_small = is_back(worker) && presence->script.capacity < stats_.split->units;
+    const bool is_main = worker == run_.roster.main();
+    const bool is_too_small = is_back(worker) && presence->script.capacity < job_.script.units;
     const bool is_too_late =
-        out_.now() > retry.deadline || (is_main && stats_.version > retry.error.number);
+        run_.out.now() > retry.deadline || (is_main && run_.progress.step() > retry.error.number);
     if (!is_too_small && !is_too_late) return false;
     if (is_main) leave_unexplained(retry.error);
   }
@@ -66,34 +67,35 @@ void Retries::leave_unexplained(const protocol::Finding& error) {
   const std::string text = cat("the main script has failed on a part of a batch in step ",
                                error.number, ", and could not repeat it with the whole batch");
   if (error.kind == "new_size") {
-    findings_.take({protocol::Finding::Effect::Unchecked, "script_error", text});
+    run_.findings.take({protocol::Finding::Effect::Unchecked, "script_error", text});
   } else {
-    failure_ = cat(text, ". If it works alone, go on with --resume and --split-batches off");
+    run_.progress.fail(
+        cat(text, ". If it works alone, go on with --resume and --split-batches off"));
   }
 }
 
 std::optional<WorkerId> Retries::next() const {
-  if (open_.contains(members_.main())) return members_.main();
+  if (open_.contains(run_.roster.main())) return run_.roster.main();
   return open_.empty() ? std::nullopt : std::optional(open_.begin()->first);
 }
 
 bool Retries::is_back(WorkerId worker) const {
-  const Presence* const presence = members_.find(worker);
+  const Presence* const presence = run_.roster.find(worker);
   return presence != nullptr && presence->script.process_id != open_.at(worker).failed_process;
 }
 
 bool Retries::holds_barrier(std::span<const Candidate> candidates) const {
   if (open_.empty() || faulty_.contains(*next()) || plan(candidates)) return false;
   const Retry& retry = open_.at(*next());
-  return stats_.version <= retry.error.number && out_.now() <= retry.deadline;
+  return run_.progress.step() <= retry.error.number && run_.out.now() <= retry.deadline;
 }
 
 std::optional<Plan> Retries::plan(std::span<const Candidate> candidates) const {
   const std::optional<WorkerId> worker = next();
   if (!worker || !is_back(*worker) || std::ranges::count(candidates, *worker, &Candidate::id) == 0)
     return std::nullopt;
-  const std::uint64_t units = stats_.split->units;
-  const sync::StepTime time = members_.step_time(*worker).value_or(sync::StepTime{});
+  const std::uint64_t units = job_.script.units;
+  const sync::StepTime time = run_.step_times.of(*worker).value_or(sync::StepTime{});
   return Plan{.shares = {{*worker, units}}, .is_trial = true, .step_seconds = time.of(units)};
 }
 

@@ -1,13 +1,12 @@
 #pragma once
 
+#include <cstdint>
 #include <map>
 #include <optional>
 #include <set>
 #include <span>
-#include <string>
 
-#include "paceline/core/lockstep/coordinator/findings.h"
-#include "paceline/core/lockstep/coordinator/members.h"
+#include "paceline/core/lockstep/coordinator/run_state.h"
 
 namespace paceline::core::lockstep {
 
@@ -19,16 +18,13 @@ namespace paceline::core::lockstep {
 // have shown that the step works. They cannot show that for the main script's own code.
 class Retries {
  public:
-  Retries(const Timeouts& timeouts, Members& members, Findings& findings, Outbox& out,
-          RunStats& stats)
-      : timeouts_(timeouts), members_(members), findings_(findings), out_(out), stats_(stats) {}
+  Retries(RunState& run, const Job& job) : run_(run), job_(job) {}
 
   void take(WorkerId worker, const protocol::Finding& finding);  // before it changes the rule
   bool advance();                                                // True: the rule has changed.
   bool holds_barrier(std::span<const Candidate> candidates) const;
   std::optional<Plan> plan(std::span<const Candidate> candidates) const;  // Null without a retry.
   void note(const Plan& plan, std::uint64_t step);  // The run assigns a round from this step on.
-  const std::optional<std::string>& failure() const { return failure_; }  // Why the run must end.
 
  private:
   struct Retry {
@@ -43,15 +39,11 @@ class Retries {
   bool is_over(WorkerId worker, const Retry& retry);
   void leave_unexplained(const protocol::Finding& error);
 
-  const Timeouts& timeouts_;
-  Members& members_;
-  Findings& findings_;
-  Outbox& out_;
-  RunStats& stats_;
+  RunState& run_;
+  const Job& job_;
   std::map<WorkerId, Retry> open_;
   std::set<WorkerId> faulty_;  // Workers that have failed a retry. Nobody waits for them again.
   std::optional<protocol::PartRule> old_rule_;  // Null if the present rule must stay.
-  std::optional<std::string> failure_;
 };
 
 }  // namespace paceline::core::lockstep

@@ -2,345 +2,251 @@
 
 #include <algorithm>
 #include <cmath>
-#include <utility>
 
+#include "paceline/base/check.h"
 #include "paceline/base/finite.h"
-#include "paceline/core/lockstep/replica.h"
-#include "paceline/protocol/validate.h"
+#include "paceline/core/lockstep/votes.h"
 
 namespace paceline::core::lockstep {
 
-Rounds::Rounds(const protocol::Enroll& script, const Situation& situation, Members& members,
-               Journal& journal, MergeLog& merge_log, Guard& guard, Outbox& out, RunStats& stats,
-               BufferPool& pool)
-    : members_(members),
-      journal_(journal),
-      merge_log_(merge_log),
-      guard_(guard),
-      out_(out),
-      stats_(stats),
-      pool_(pool),
-      tensors_(script.tensors),
-      layout_(script.tensors),
-      units_(script.units),
-      situation_(situation) {}
-
 // ---- assigning ----
 
-void Rounds::begin_at(const protocol::Position& position, std::uint64_t epoch) {
-  if (std::exchange(epoch_, epoch) != epoch) epoch_start_ = position.step;
-  step_ = position.step;
-  owed_ = gaps(position.trained, step_ * units_);
+void Rounds::begin_at(const protocol::Position& position) {
+  PACELINE_CHECK(is_empty(), "a barrier has no open round");
+  strategy_ = make_strategy(parts_.job.plan.mode, parts_);
+  parts_.dealer.begin_at(position, run_.progress.loop().epoch);
+  run_.stats.local_steps = 1;
+  is_draining_ = false;
 }
 
-// The next exact step follows the first mean. Other workers always have a round in reserve.
 bool Rounds::has_room() const {
-  if (open_.empty()) return true;
-  if (open_.size() >= kMaxOpenRounds || open_.front().assign.round <= aborted_) return false;
-  const protocol::Mode mode = open_.back().assign.mode;
-  if (exchanges_gradients(mode)) return open_.back().committed > 0;
-  return std::ranges::count(open_, 0U, &Round::committed) < 2;
+  return !is_draining_ && !is_empty() && open_.all.size() < OpenRounds::kMost &&
+         open_.all.front().assign.round > aborted_ && strategy_->has_room();
 }
 
-// The whole host of a late worker may be frozen.
-std::vector<Machine> Rounds::machines() const {
-  std::vector<Machine> all = aggregators_.usable(members_.machines().all());
-  for (const WorkerId worker : members_.present()) {
-    // A worker without a share is never late, but its aggregator freezes with its host.
-    const bool is_frozen = stats_.workers[worker.value].share == 0 &&
-                           members_.is_quiet(worker, layout_.size() * sizeof(float));
-    if (!is_frozen && members_.find(worker)->standing != Standing::Late) continue;
-    for (Machine& machine : all) {
-      if (!machine.is_local && worker.value - machine.first_worker < machine.workers)
-        machine.servers.clear();
-    }
-  }
-  return all;
-}
-
-void Rounds::assign(const Plan& plan, const std::optional<Spread>& spread, std::uint64_t until,
-                    std::optional<WorkerId> witness) {
-  const bool is_coded = plan.mode == protocol::Mode::Coded;
-  // A doubt lasts until the owed positions are trained, so they cannot wait for the epoch's end.
-  const bool is_extra = step_ >= until || ((is_coded || guard_.suspect()) && !owed_.empty());
-  const std::uint64_t steps =
-      is_extra ? 1 : std::min({plan.steps, until - step_, protocol::kMaxRoundSteps});
-  Round round{.assign = {.round = members_.next_round(),
+void Rounds::assign(std::uint64_t until, std::span<const Candidate> workers) {
+  const Plan& plan = parts_.job.plan;
+  PACELINE_CHECK(is_empty() || open_.all.back().assign.mode == plan.mode, "rounds have one mode");
+  Round round{.assign = {.round = run_.roster.next_round(),
                          .mode = plan.mode,
-                         .step = step_,
-                         .steps = steps,
-                         .is_extra = is_extra,
                          .encoding = plan.encoding,
-                         .epoch = epoch_,
-                         .rule = stats_.split->rule},
-              .witness = witness};
-  if (!is_extra && step_ + steps == until) {
-    const std::uint64_t since = std::max(epoch_start_, closed_ < until ? closed_ : 0);
-    round.assign.encoding = closing(plan, until - std::min(until, since));
-    closed_ = until;
-  }
+                         .rule = run_.progress.rule()}};
   // With a limit of 0 the workers only measure their gradients. A lone worker measures nothing.
-  if (members_.present().size() > 1) round.assign.limit = guard_.limit();
-  round.assign.overflow.is_allowed = !guard_.suspect() && guard_.has_seen_overflow();
-  for (const WorkerId worker : plan.slots) round.shares[worker].state = State::Vacant;
-  for (const auto& [worker, share] : plan.shares) round.shares[worker] = {.began = out_.now()};
-  round.assign.route.workers = working(round);
-  if (spread) {
-    round.assign.slicing = spread->slicing;
-    round.assign.route.owners = spread->owners;
-    round.patience = aggregators_.patience(spread->seconds);
+  if (run_.roster.all().size() > 1) round.assign.limit = run_.guard.limit();
+  round.assign.overflow.is_allowed = !run_.guard.suspect() && run_.guard.has_seen_overflow();
+  for (const WorkerId worker : plan.slots) round.shares[worker].state = Round::State::Vacant;
+  for (const auto& [worker, share] : plan.shares) {
+    round.shares[worker] = {.began = run_.out.now()};
+    round.assign.overflow.has_scaler |= run_.roster.at(worker).script.scales_loss;
   }
-  round.layout = layout_.sliced(round.assign.slicing).value();
-  if (is_coded) {
-    deal_partitions(round, plan.code.coding);
-  } else if (is_extra) {
-    deal_owed(round, plan);
-  } else if (plan.mode == protocol::Mode::Whole) {
-    deal_steps(round, plan);
-  } else {
-    for (std::uint64_t i = 0; i < steps; ++i) split_step(round, plan, step_ + i);
-  }
-  if (!is_extra) step_ += steps;
+  parts_.all_reduce.route(round, workers);
+  strategy_->prepare(round);
+  strategy_->deal(round, until);
+  send(round);
+  open_.all.push_back(std::move(round));
+}
+
+void Rounds::send(Round& round) {
   for (const auto& [worker, share] : round.shares) {
     for (const protocol::Part& part : share.parts) add(round.assign.covers, part.range);
-    round.assign.overflow.has_scaler |=
-        share.state != State::Vacant && members_.find(worker)->script.scales_loss;
   }
   std::uint32_t slot = 0;
   for (const auto& [worker, share] : round.shares) {
     protocol::Assign own = round.assign;
     own.slot = slot++;
-    if (share.state == State::Vacant) continue;
-    own.forwards_means = spread && worker == witness;
+    if (share.state == Round::State::Vacant) continue;
+    own.forwards_means = !own.route.owners.empty() && worker == round.witness;
     own.parts = share.parts;
-    own.overflow.is_allowed |= !guard_.suspect() && members_.find(worker)->script.scales_loss;
-    members_.find(worker)->assigned = own.round;
-    out_.send(worker_node(worker), std::move(own));
-  }
-  open_.push_back(std::move(round));
-}
-
-// Owed positions at most double a part, so that one step does not take much longer.
-void Rounds::split_step(Round& round, const Plan& plan, std::uint64_t step) {
-  std::uint64_t begin = step * units_;
-  for (const auto& [worker, count] : plan.shares) {
-    Share& share = round.shares[worker];
-    share.parts.push_back({step, {std::exchange(begin, begin + count), count}});
-    const std::uint64_t capacity = members_.find(worker)->script.capacity;
-    add_owed(share, step, std::min(count, capacity - std::min(capacity, count)));
+    own.overflow.is_allowed |= !run_.guard.suspect() && run_.roster.at(worker).script.scales_loss;
+    run_.roster.assign(worker, own.round);
+    run_.out.send(worker_node(worker), std::move(own));
   }
 }
 
-// The partitions are equal. If few positions are owed, the last partitions stay empty.
-void Rounds::deal_partitions(Round& round, const protocol::Coding& coding) {
-  // choose_code() has made this code before, so it exists.
-  if (!code_ || code_->coding() != coding) code_ = ScriptCode::make(coding, tensors_).value();
-  round.assign.coding = coding;
-  round.assign.ranks = code_->ranks();
-  protocol::Range all{step_ * units_, round.assign.is_extra ? 0 : units_};
-  if (round.assign.is_extra && !owed_.empty()) {
-    all = first_owed();
-    remove(owed_, all);
+void Rounds::drop(WorkerId worker) {
+  parts_.all_reduce.forget(worker);
+  open_.drop(worker, 0);
+}
+
+std::optional<Wait> Rounds::wait() const {
+  for (const Round& round : open_.all) {
+    if (!round.exchange.vectors.empty()) return strategy_->wait_in(round);
   }
-  const auto filled = std::clamp<std::uint64_t>(all.count / batch_.least, 1, code_->partitions());
-  const auto boundary = [&](std::uint64_t p) {
-    return p >= filled ? all.count : p * (all.count / batch_.multiple) / filled * batch_.multiple;
-  };
-  std::uint32_t slot = 0;
-  for (auto& [worker, share] : round.shares) {
-    for (const std::uint32_t p : code_->partitions_of(slot++)) {
-      share.parts.push_back({step_, {all.begin + boundary(p), boundary(p + 1) - boundary(p)}});
+  // No exchange is open, so only workers that have no round left are waiting.
+  Wait wait;
+  for (const Round& round : open_.all) {
+    wait.place = {round.assign.round};
+    if (round.count(Round::State::Working) == 0) continue;
+    if (round.committed == 0) return std::nullopt;
+    wait.ready.clear();
+    for (const auto& [worker, share] : round.shares) {
+      if (share.state == Round::State::Working) wait.awaited.insert(worker);
+      if (share.state == Round::State::Finished && run_.roster.find(worker)) wait.ready[worker] = 0;
     }
   }
-}
-
-// Each step goes to the worker that would end it first.
-void Rounds::deal_steps(Round& round, const Plan& plan) {
-  for (std::uint64_t step = step_; step < step_ + round.assign.steps; ++step) {
-    const auto next = std::ranges::min_element(plan.shares, {}, [&](const auto& each) {
-      return (static_cast<double>(round.shares[each.first].parts.size()) + 0.5) /
-             static_cast<double>(each.second);
-    });
-    round.shares[next->first].parts.push_back({step, {step * units_, units_}});
-  }
-}
-
-// An extra step must make progress. If the first owed range fits no share and cannot be cut, the
-// worker with the most memory takes it.
-void Rounds::deal_owed(Round& round, const Plan& plan) {
-  const std::uint64_t before = count_of(owed_);
-  for (const auto& [worker, share] : plan.shares) {
-    add_owed(round.shares[worker], step_, plan.mode == protocol::Mode::Whole ? units_ : share);
-  }
-  if (owed_.empty() || count_of(owed_) < before) return;
-  const auto largest = std::ranges::max_element(round.shares, {}, [&](const auto& each) {
-    return members_.find(each.first)->script.capacity;
-  });
-  add_owed(largest->second, step_, first_owed().count);
-}
-
-// Returns the first owed positions that lie in one window.
-protocol::Range Rounds::first_owed() const {
-  const protocol::Range first = owed_.front();
-  return {first.begin, std::min(first.count, units_ - first.begin % units_)};
-}
-
-// No part crosses the end of a window, and no rest is smaller than the least part.
-void Rounds::add_owed(Share& share, std::uint64_t step, std::uint64_t most) {
-  while (!owed_.empty() && most > 0) {
-    const protocol::Range first = first_owed();
-    std::uint64_t count = std::min(first.count, most);
-    if (count < first.count)
-      count = std::min(count, first.count - std::min(first.count, batch_.least));
-    if (count < first.count) count -= count % batch_.multiple;
-    if (count < std::min(first.count, batch_.least)) return;
-    share.parts.push_back({step, {first.begin, count}});
-    remove(owed_, {first.begin, count});
-    most -= count;
-  }
+  return wait.awaited.contains(run_.roster.main()) ? std::nullopt : std::optional(wait);
 }
 
 // ---- reports ----
 
+void Rounds::take(WorkerId worker, const protocol::RollCall& call) {
+  if (Round* const round = open_.find(worker, {call.round})) {
+    round->shares[worker].has_begun = true;
+    round->shares[worker].began = run_.out.now();
+  }
+}
+
 void Rounds::take(WorkerId worker, const protocol::Report& report) {
   // Its script has skipped a step that the others make again.
   if (aborted_ > 0 && round_of(report.position.weights) == aborted_)
-    members_.find(worker)->worsen(Health::Spoiled);
-  for (Round& round : open_) {
+    run_.roster.worsen(worker, Health::Spoiled);
+  for (Round& round : open_.all) {
     const std::uint64_t number = round.assign.round;
-    const auto found = round.shares.find(worker);
-    if (found == round.shares.end() || found->second.state != State::Working) continue;
-    Share& share = found->second;
-    if (number > report.released) continue;
+    if (!round.is_working(worker) || number > report.released) continue;
     if (number > report.finished && report.refused_norm) {
-      if (!guard_.suspect()) doubt(worker, round);
-      guard_.refused(worker, *report.refused_norm);
+      if (!run_.guard.suspect()) doubt(worker, round);
+      run_.guard.refused(worker, *report.refused_norm);
     }
-    if (number > report.finished) return drop(worker, number);
-    share.state = State::Finished;
-    if (round.exchange.reducer) round.exchange.reducer->drop(worker);
-    if (number < report.finished) continue;
-    share.exchange_nanoseconds = report.exchange_nanoseconds;
-    share.evidence = {report.norm, report.sample, members_.is_trusted(worker)};
-    round.trained = report.position.trained;
-    if (exchanges_gradients(round.assign.mode) &&
-        report.position.weights != common_id(number, round.committed)) {
-      drop_skipper(worker, round);
-    }
-    const bool is_whole = round.assign.mode == protocol::Mode::Whole;
-    members_.observe(worker, report, is_whole ? share.parts.size() : round.assign.steps,
-                     traffic_of(round.assign.mode, round.assign.encoding));
-    WorkerStats& stats = stats_.workers[worker.value];
-    ++stats.applied.pushes;
-    for (const protocol::Part& part : share.parts) stats.applied.samples += part.range.count;
-    stats.waited += Duration(std::min<std::uint64_t>(
-        exchanges_gradients(round.assign.mode) ? report.exchange_nanoseconds : 0, 1ULL << 44U));
+    if (number > report.finished) return open_.drop(worker, number);
+    round.retire(worker, Round::State::Finished);
+    if (number == report.finished) finish(worker, round, report);
   }
 }
 
-void Rounds::drop(WorkerId worker) { drop(worker, 0); }
-
-void Rounds::drop(WorkerId worker, std::uint64_t from_round) {
-  for (Round& round : open_) {
-    const auto share = round.shares.find(worker);
-    if (round.assign.round < from_round || share == round.shares.end()) continue;
-    State& state = share->second.state;
-    if (state == State::Working || state == State::Late) state = State::Dropped;
-    if (round.exchange.reducer) round.exchange.reducer->drop(worker);
-  }
-  if (from_round == 0) averager_.forget(worker);
-  if (members_.find(worker)) out_.send(worker_node(worker), protocol::Abandon{from_round});
-  dropouts_.push_back(worker);
+void Rounds::finish(WorkerId worker, Round& round, const protocol::Report& report) {
+  Round::Share& share = round.shares[worker];
+  share.exchange_nanoseconds = report.exchange_nanoseconds;
+  share.evidence = {report.norm, report.sample, run_.roster.is_trusted(worker)};
+  round.trained = report.position.trained;
+  const std::uint64_t steps = strategy_->finished(worker, round, report);
+  run_.step_times.observe(worker, report, steps,
+                          traffic_of(round.assign.mode, round.assign.encoding));
+  const double seconds = step_seconds_of(report);
+  WorkerStats& stats = run_.stats_of(worker);
+  stats.steps += steps;
+  stats.compute = from_seconds(seconds);
+  stats.busy += from_seconds(seconds * static_cast<double>(std::min<std::uint64_t>(steps, 1000)));
+  ++stats.applied.pushes;
+  for (const protocol::Part& part : share.parts) stats.applied.samples += part.range.count;
 }
 
-// The worker has ended its step without a mean that the others have. Its position does not say so.
-void Rounds::drop_skipper(WorkerId worker, Round& round) {
-  if (Presence* const presence = members_.find(worker)) presence->worsen(Health::Drifted);
-  round.shares[worker].evidence = {};
-  drop(worker, round.assign.round + 1);
-}
+// ---- from the vectors to the Commit ----
 
-void Rounds::flush() {
-  if (open_.empty() || exchanges_gradients(open_.back().assign.mode)) return;
-  for (const auto& [worker, share] : open_.back().shares) {
-    if (share.state == State::Working)
-      out_.send(worker_node(worker), protocol::Flush{open_.back().assign.round});
+std::vector<ClosedRound> Rounds::advance() {
+  for (Round& round : open_.all) {
+    if (!round.exchange.vectors.empty()) advance_exchange(round);
   }
-}
-
-// The workers stay in the plan, so the barrier waits for their reports.
-void Rounds::cancel() {
-  if (open_.empty()) return;
-  for (const auto& [worker, share] : open_.back().shares) {
-    if (members_.find(worker)) out_.send(worker_node(worker), protocol::Abandon{0});
-  }
-  open_.clear();
-}
-
-std::vector<Rounds::Closed> Rounds::advance() {
-  for (Round& round : open_) {
-    if (round.exchange.vectors.empty()) continue;
-    screen(round);
-    round.exchange.reducer ? decode(round) : settle(round);
-  }
-  std::vector<Closed> closed;
-  const auto is_working = [](const auto& each) { return each.second.state == State::Working; };
-  while (!open_.empty() && std::ranges::none_of(open_.front().shares, is_working)) {
-    closed.push_back(close(open_.front()));
-    record(open_.front());
-    open_.pop_front();
+  std::vector<ClosedRound> closed;
+  while (!is_empty() && open_.all.front().count(Round::State::Working) == 0) {
+    closed.push_back(close(open_.all.front()));
+    open_.all.pop_front();
   }
   return closed;
+}
+
+void Rounds::advance_exchange(Round& round) {
+  screen(round);
+  if (parts_.all_reduce.needs_everybody(round) && strategy_->must_abort(round)) return abort(round);
+  const std::optional<AllReduce::Result> result = parts_.all_reduce.advance(round);
+  if (!result) return;
+  if (result->is_failed) return abort(round);
+  if (strategy_->admits_mean(round)) commit(round, result->weight);
+}
+
+void Rounds::screen(Round& round) {
+  const Guard::Measure measure = strategy_->measure();
+  const auto pushes = parts_.all_reduce.unscreened(round, run_.guard.has_history(measure));
+  if (pushes.empty()) return;
+  if (round.shares.size() == 1) {
+    run_.guard.learn(measure, pushes);
+  } else if (const std::optional<WorkerId> outlier = run_.guard.screen(measure, pushes)) {
+    doubt(*outlier, round);
+    strategy_->reject(*outlier);
+    open_.drop(*outlier, round.assign.round);
+  }
+  parts_.all_reduce.accept(round, pushes);
 }
 
 void Rounds::doubt(WorkerId worker, const Round& round) {
   const Ranges& covers = round.assign.covers;
   doubted_ = covers.empty() ? 0 : covers.back().begin + covers.back().count;
-  members_.find(worker)->is_benched = true;
+  run_.roster.bench(worker, true);
+}
+
+// A script that ends its step without a gradient has skipped its samples on purpose.
+void Rounds::commit(Round& round, double weight) {
+  const Time now = run_.out.now();
+  const Round::Exchange exchange = std::exchange(round.exchange, {});
+  protocol::Commit message{.exchange = {round.assign.round, round.committed++}, .weight = weight};
+  message.spread_nanoseconds =
+      static_cast<std::uint64_t>((now - exchange.offered.value_or(now)).count());
+  for (auto& [worker, share] : round.shares) {
+    share.began = now;
+    if (share.state == Round::State::Finished) open_.drop_skipper(worker, round);
+    if (share.state == Round::State::Finished || exchange.reducer) continue;
+    const auto vector = exchange.vectors.find(worker);
+    const std::uint64_t steps =
+        vector == exchange.vectors.end() ? 0 : strategy_->steps_in(vector->second.offer);
+    for (const protocol::Part& part : share.parts) {
+      if (part.step >= round.assign.step + steps) add(message.missing, part.range);
+    }
+  }
+  // After a skip nothing is owed, but the step is not exact.
+  if (round.count(Round::State::Finished) > 0) message.missing.emplace_back();
+  std::vector<Ballot> ballots;
+  for (const auto& [worker, vector] : exchange.vectors) {
+    if (vector.is_screened && round.is_working(worker))
+      ballots.push_back({vector.offer.vote, vector.offer.weight, run_.roster.is_trusted(worker)});
+  }
+  message.tally = tally(ballots);
+  run_.stats.pushes.applied += round.count(Round::State::Working);
+  round.tell_all(run_.out, message);
+  strategy_->committed(round, exchange, message);
+}
+
+// The workers stay in the plan, and the barrier assigns the step again.
+void Rounds::abort(Round& first) {
+  run_.progress.count_repeat();
+  aborted_ = first.assign.round;
+  first.tell_all(run_.out, protocol::Abandon{aborted_});
+  for (Round& round : open_.all) {
+    if (round.assign.round < aborted_) continue;
+    round.exchange = {};
+    for (auto& [worker, share] : round.shares) {
+      share.state = Round::State::Dropped;
+      parts_.all_reduce.forget(worker);
+    }
+  }
+}
+
+ClosedRound Rounds::close(Round& round) {
+  ClosedRound closed{.mode = round.assign.mode, .encoding = round.assign.encoding};
+  for (const auto& [worker, share] : round.shares) {
+    if (share.state != Round::State::Finished) continue;
+    std::uint64_t& positions = closed.parts[worker];
+    for (const protocol::Part& part : share.parts) positions += part.range.count;
+    closed.is_finite &= std::isfinite(share.evidence.norm) && is_finite(share.evidence.sample);
+    if (round.committed == 0) continue;
+    closed.exchange_seconds = std::min(closed.exchange_seconds.value_or(HUGE_VAL),
+                                       1e-9 * static_cast<double>(share.exchange_nanoseconds));
+  }
+  strategy_->close(round, closed);
+  review(round);
+  // A straggler must not wait for an exchange that nobody has made.
+  if (round.trained.empty() || round.committed == 0)
+    round.tell_all(run_.out, protocol::Abandon{round.assign.round});
+  return closed;
 }
 
 // With local steps a worker may have trained a doubted position in a later round already. The guard
 // learns that norm only when the later round closes.
 void Rounds::review(const Round& closed) {
-  if (!guard_.suspect() || !gaps(closed.trained, doubted_).empty()) return;
+  if (!run_.guard.suspect() || !gaps(closed.trained, doubted_).empty()) return;
   const auto has_evidence = [&](const Round& round) {
     const Ranges& covers = round.assign.covers;
     return &round != &closed && !covers.empty() && covers.front().begin < doubted_;
   };
-  if (std::ranges::none_of(open_, has_evidence)) guard_.close_doubt();
-}
-
-// A late worker must not wait for an exchange that nobody has made.
-void Rounds::record(Round& round) {
-  const bool is_trained = !round.trained.empty();
-  if (!is_trained || round.committed == 0) tell_all(round, protocol::Abandon{round.assign.round});
-  if (!is_trained) return;
-  if (!round.witness || merges(round.assign.mode)) return journal_.move_to({});
-  journal_.append({std::move(round.assign), std::move(round.recorded)});
-}
-
-Rounds::Closed Rounds::close(const Round& round) {
-  Closed closed{.mode = round.assign.mode, .encoding = round.assign.encoding};
-  std::map<WorkerId, DriftCheck::Evidence> evidence;
-  std::vector<Guard::Push> gradients;
-  for (const auto& [worker, share] : round.shares) {
-    if (share.state != State::Finished) continue;
-    closed.exchanges = round.committed;
-    for (const protocol::Part& part : share.parts) closed.parts[worker] += part.range.count;
-    gradients.push_back({worker, share.evidence.norm});
-    closed.is_finite &= std::isfinite(share.evidence.norm) && is_finite(share.evidence.sample);
-    if (round.committed == 0) continue;
-    closed.exchange_seconds = std::min(closed.exchange_seconds.value_or(HUGE_VAL),
-                                       1e-9 * static_cast<double>(share.exchange_nanoseconds));
-    evidence[worker] = share.evidence;
-  }
-  if (exchanges_gradients(closed.mode)) {
-    closed.verdict = drift_.compare(evidence);
-  } else {
-    guard_.learn(Guard::Measure::Gradient, gradients);
-  }
-  review(round);
-  return closed;
+  if (std::ranges::none_of(open_.all, has_evidence)) run_.guard.close_doubt();
 }
 
 }  // namespace paceline::core::lockstep

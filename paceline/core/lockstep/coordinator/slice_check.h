@@ -1,11 +1,13 @@
 #pragma once
 
+#include <cstdint>
 #include <optional>
 #include <set>
 #include <span>
+#include <string>
+#include <utility>
 
-#include "paceline/core/lockstep/coordinator/findings.h"
-#include "paceline/core/lockstep/coordinator/members.h"
+#include "paceline/core/lockstep/coordinator/run_state.h"
 
 namespace paceline::core::lockstep {
 
@@ -17,26 +19,27 @@ inline constexpr std::uint64_t kCheckSteps = 3;
 // agree again afterwards.
 class SliceCheck {
  public:
-  SliceCheck(const protocol::Enroll& script, const Situation& situation, Members& members,
-             Findings& findings, Outbox& out, RunStats& stats);
+  SliceCheck(RunState& run, const Job& job) : run_(run), job_(job) {}
 
   void take(WorkerId worker, const protocol::Finding& finding);
   void note(const Plan& plan);  // The run trains with this plan.
 
-  // Says whether `plan` needs a check before `step`. The epoch ends before `until`.
-  bool is_due(const Plan& plan, std::uint64_t step, std::uint64_t until) const;
+  // Says whether `plan` needs a check before `step`.
+  bool is_due(const Plan& plan, std::uint64_t step) const;
   void begin(const Plan& plan, std::span<const Candidate> candidates, std::uint64_t step);
   std::optional<Plan> plan() const;  // Null unless a check is open.
   bool needs_barrier(std::uint64_t step) const { return open_ && step >= end_; }
   // Call it at each barrier. It closes the check when it is time. True: the barrier must wait.
-  bool holds_barrier(std::span<const Candidate> candidates, std::uint64_t step, std::uint64_t epoch,
-                     bool must_wait);
+  bool holds_barrier(std::span<const Candidate> candidates, std::uint64_t step);
   // True: the worker's loop has had exactly the iterations of the steps before `step`.
   bool is_level(WorkerId worker, std::uint64_t step) const {
     return step == end_ && level_.contains(worker);
   }
-  bool is_running() const;  // Some worker has not answered yet.
-  bool cancel();            // The run needs such workers for training. False: there is none.
+  bool is_running() const { return !asked_.empty(); }  // Some worker has not answered yet.
+  bool is_running(WorkerId worker) const { return asked_.contains(worker); }
+  void forget(WorkerId worker) { asked_.erase(worker); }
+  // The run needs such workers for training. False: there is none.
+  bool cancel() { return !std::exchange(asked_, {}).empty(); }
 
  private:
   struct Open {
@@ -47,18 +50,13 @@ class SliceCheck {
 
   bool slices(const Plan& plan) const;
   void judge(protocol::Verdict verdict, const std::string& doubt);
-  void note_slicing();
-  void report_doubt();
 
-  const protocol::Enroll& script_;
-  const Situation& situation_;
-  Members& members_;
-  Findings& findings_;
-  Outbox& out_;
-  RunStats& stats_;
+  RunState& run_;
+  const Job& job_;
+  std::set<WorkerId> asked_;
   std::optional<Open> open_;
-  Time began_;                // Start of the last check.
-  std::uint64_t end_;         // First step after it.
+  Time began_ = run_.out.now();               // Start of the last check.
+  std::uint64_t end_ = run_.progress.step();  // First step after it.
   std::set<WorkerId> level_;  // Its workers, without those that had missed steps before.
   bool can_repeat_ = true;
   bool is_wanted_ = false;  // A worker has seen a loss that the last check has not covered.

@@ -3,11 +3,8 @@
 #include <cstdint>
 #include <optional>
 
-#include "paceline/core/lockstep/coordinator/members.h"
+#include "paceline/core/lockstep/coordinator/run_state.h"
 #include "paceline/core/lockstep/replica.h"
-#include "paceline/core/options.h"
-#include "paceline/core/outbox.h"
-#include "paceline/core/run_stats.h"
 
 namespace paceline::core::lockstep {
 
@@ -23,11 +20,10 @@ class Snapshots {
     Status finite = {};  // Result of check_finite() after the last chunk.
   };
 
-  Snapshots(const protocol::Enroll& script, std::uint64_t seed, CheckpointOptions checkpoints,
-            std::optional<Replica> first, const Members& members, Outbox& out, RunStats& stats,
-            BufferPool& pool);
+  Snapshots(RunState& run, const protocol::Enroll& script, std::optional<Replica> first);
 
   const std::optional<Replica>& replica() const { return replica_; }
+  std::uint64_t model_bytes() const { return model_bytes_; }
   // The copy has seen at least as much training.
   bool covers(const protocol::Position& position) const;
 
@@ -44,7 +40,7 @@ class Snapshots {
   // Whether the time since the last copy is at least `times` the cost of a new one.
   bool is_cheap(int times = 50) const { return age() >= times * took_; }
   Duration cost() const { return took_; }
-  Duration age() const { return out_.now() - fetched_; }
+  Duration age() const { return run_.out.now() - fetched_; }
   bool is_due(std::uint64_t step) const;  // A checkpoint is due.
   void want_checkpoint() { is_wanted_ = true; }
   // Writes the copy if a checkpoint is wanted, and none is being written.
@@ -63,25 +59,21 @@ class Snapshots {
     std::optional<IncomingReplica> incoming = {};
   };
 
+  RunState& run_;
   const protocol::Enroll& script_;
-  std::uint64_t seed_;
-  CheckpointOptions checkpoints_;
-  const Members& members_;
-  Outbox& out_;
-  RunStats& stats_;
-  BufferPool& pool_;
-  std::uint64_t model_bytes_;
+  std::uint64_t model_bytes_ = model_bytes_of(script_);
   std::optional<Replica> replica_;
   std::optional<WorkerId> source_;  // The worker that the copy came from.
   std::optional<Fetch> fetch_;
   std::uint64_t fetches_ = 0;
-  Time fetched_{};
+  Time fetched_ = run_.out.now();
   Duration took_{};  // Estimated time for which a fetch holds up its worker.
   bool is_wanted_ = false;
   std::uint32_t writing_ = 0;
-  Time written_{};
+  Time written_ = run_.out.now();
   Duration write_took_{};
-  std::uint64_t written_step_ = 0;
+  std::uint64_t written_step_ = replica_ ? replica_->position.step : 0;
+  bool is_final_ = false;  // The copy is the run's result.
 };
 
 }  // namespace paceline::core::lockstep

@@ -14,25 +14,12 @@ constexpr int kLossesInARow = 6;
 
 }  // namespace
 
-Speedometer::Speedometer(RunStats& stats, const RunHistory& history) : stats_(stats) {
-  if (history.before) inherited_at_ = history.before->now;
-}
-
-// Inherited statistics are some seconds old, and may be older than the first step. No batch counts
-// without its time.
-void Speedometer::begin(Time now) {
-  SplitStats& split = *stats_.split;
-  SampleCounts& counts = stats_.samples;
-  const std::uint64_t batches = counts.applied - std::min(counts.applied, counts.before);
-  if (stats_.started == Time{}) {
-    stats_.started = batches > 0 ? inherited_at_.value_or(now) : now;
-    stats_.last_applied = now;
-    if (!inherited_at_) counts.before += batches;
-  } else if (split.timed_batches > 0 && batches > split.timed_batches) {
-    // The fastest worker of those batches may be lost now.
-    split.seconds_alone *= static_cast<double>(batches) / static_cast<double>(split.timed_batches);
-    split.timed_batches = batches;
-  }
+// Inherited totals are some seconds old. The fastest worker of the batches since may be lost now.
+void Speedometer::begin() {
+  const std::uint64_t batches = progress_.new_batches();
+  if (batches_ == 0 || batches <= batches_) return;
+  stats_.seconds_alone = alone_ *= static_cast<double>(batches) / static_cast<double>(batches_);
+  stats_.timed_batches = batches_ = batches;
 }
 
 void Speedometer::take(WorkerId worker, const protocol::Report& before,
@@ -44,15 +31,12 @@ void Speedometer::take(WorkerId worker, const protocol::Report& before,
 // Perhaps only the main script validates, so its side work counts even on a slow machine.
 void Speedometer::update(const Situation& situation, std::span<const Candidate> workers,
                          WorkerId main, bool is_trial) {
-  SplitStats& split = *stats_.split;
-  const SampleCounts& counts = stats_.samples;
-  const std::uint64_t batches = counts.applied - std::min(counts.applied, counts.before);
-  const std::optional<double> batch = seconds_alone(situation, workers);
-  const double seconds = to_seconds(stats_.last_applied - stats_.started);
-  if (!batch || batches <= split.timed_batches || seconds <= 0) return;
+  const std::uint64_t batches = progress_.new_batches();
+  const std::optional<double> batch = lockstep::seconds_alone(situation, workers);
+  if (!batch || batches <= batches_ || seconds() <= 0) return;
 
-  const auto speed_of = [&](const Candidate& each) {
-    return each.time ? std::min(1.0, *batch / each.time->of(situation.batch.samples)) : 0;
+  const auto speed_of = [&](const Candidate& worker) {
+    return worker.time ? std::min(1.0, *batch / worker.time->of(situation.batch.samples)) : 0;
   };
   const auto found = std::ranges::find(workers, main, &Candidate::id);
   const double main_speed = found == workers.end() ? 0 : speed_of(*found);
@@ -60,21 +44,21 @@ void Speedometer::update(const Situation& situation, std::span<const Candidate> 
       main_speed >= kAboutAsFast ? main : std::ranges::max_element(workers, {}, speed_of)->id;
   const double main_side = main_side_ + main_speed * new_side_[main];
   const double fastest_side = fastest_side_ + new_side_[fastest];
-  const double alone = split.seconds_alone +
-                       *batch * static_cast<double>(batches - split.timed_batches) +
+  const double alone = alone_ + *batch * static_cast<double>(batches - batches_) +
                        std::max(main_side, fastest_side) - std::max(main_side_, fastest_side_);
-  split.speedup = alone / seconds;
+  stats_.speedup = alone / seconds();
   if (is_trial) return;
-  split.seconds_alone = alone;
-  split.timed_batches = batches;
+  stats_.seconds_alone = alone_ = alone;
+  stats_.timed_batches = batches_ = batches;
   main_side_ = main_side;
   fastest_side_ = fastest_side;
   new_side_.clear();
 }
 
-std::optional<double> Fallback::review(const RunStats& stats, bool is_joint, std::size_t workers) {
-  const Times now{to_seconds(stats.last_applied - stats.started), stats.split->seconds_alone};
-  const std::uint64_t batches = stats.split->timed_batches;
+std::optional<double> Fallback::review(const Speedometer& speedometer, bool is_joint,
+                                       std::size_t workers) {
+  const Times now{speedometer.seconds(), speedometer.seconds_alone()};
+  const std::uint64_t batches = speedometer.batches();
   if (pause_ && now.run < pause_->until && workers <= pause_->workers) return pause_->speedup;
   if (std::exchange(pause_, std::nullopt) || !window_) window_ = {now, batches};
   window_->is_joint |= is_joint;

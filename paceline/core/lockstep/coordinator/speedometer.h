@@ -5,29 +5,33 @@
 #include <optional>
 #include <span>
 
+#include "paceline/core/lockstep/coordinator/progress.h"
 #include "paceline/core/lockstep/planner/choice.h"
-#include "paceline/core/options.h"
-#include "paceline/core/run_stats.h"
 
 namespace paceline::core::lockstep {
 
 // Compares the run's whole time since its first step with the time that the fastest worker would
-// need alone, for the same batches and the script's side work (stopwatch.h). Its totals are in the
-// statistics, so a new coordinator goes on from them.
+// need alone, for the same batches and the script's side work (stopwatch.h). It copies its totals
+// to the statistics, and a new coordinator goes on from them.
 class Speedometer {
  public:
-  Speedometer(RunStats& stats, const RunHistory& history);
+  Speedometer(const Progress& progress, SplitStats& stats) : progress_(progress), stats_(stats) {}
 
-  void begin(Time now);  // This coordinator assigns its first round.
+  double seconds() const { return progress_.seconds(); }
+  double seconds_alone() const { return alone_; }
+  std::uint64_t batches() const { return batches_; }
+
+  void begin();  // This coordinator assigns its first round.
   void take(WorkerId worker, const protocol::Report& before, const protocol::Report& report);
   // `workers` include those that are late or sit out. A trial's times count only until it ends.
   void update(const Situation& situation, std::span<const Candidate> workers, WorkerId main,
               bool is_trial);
 
  private:
-  RunStats& stats_;
-  std::optional<Time>
-      inherited_at_;  // Time of the statistics that an earlier coordinator has left.
+  const Progress& progress_;
+  SplitStats& stats_;
+  double alone_ = stats_.seconds_alone;
+  std::uint64_t batches_ = stats_.timed_batches;
   std::map<WorkerId, double> new_side_;  // Seconds of side work that are not counted yet.
   double main_side_ = 0;                 // The main worker's side work, at the fastest one's speed.
   double fastest_side_ = 0;
@@ -40,7 +44,7 @@ class Fallback {
  public:
   // Call it after each round that is no trial. While one worker should train alone, it returns the
   // speed-up that the workers have reached together.
-  std::optional<double> review(const RunStats& stats, bool is_joint, std::size_t workers);
+  std::optional<double> review(const Speedometer& speedometer, bool is_joint, std::size_t workers);
 
  private:
   struct Times {

@@ -23,77 +23,73 @@ void SyncPoints::take(const protocol::Report& report_of_main) {
   if (!report_of_main.has_ended) absent_since_.reset();
 }
 
-std::uint64_t SyncPoints::limit(std::uint64_t until) const {
+std::uint64_t SyncPoints::limit() const {
+  const std::uint64_t until = run_.progress.loop().until;
   return sync_step_ == 0 ? until : std::min(until, sync_step_);
 }
 
-// Scripts that leave their loop early are in the next epoch before the run knows of the end.
-bool SyncPoints::is_reached(const View& run) const {
-  return run.is_epoch_over || run.epoch > trained_epoch_.value_or(run.epoch) ||
-         (run.step >= limit(run.until) && run.step < run.until);
-}
-
-SyncPoints::Need SyncPoints::need(const View& run) {
-  const Presence* const main = members_.find(members_.main());
+SyncPoints::Need SyncPoints::need(const protocol::Position& lead, bool is_epoch_over) const {
+  using enum Need::Kind;
+  const auto [run_epoch, until] = run_.progress.loop();
+  const bool is_at_sync_step = lead.step >= limit() && lead.step < until;
+  // Scripts that leave their loop early are in the next epoch before the run knows of the end.
+  const std::uint64_t last_epoch = std::min(run_epoch, trained_epoch_.value_or(run_epoch));
+  const bool is_reached = is_epoch_over || is_at_sync_step || last_epoch < run_epoch;
+  const Presence* const main = run_.roster.find(run_.roster.main());
   if (main == nullptr || !main->is_willing()) {
-    waits_since_.reset();
-    return {is_reached(run) && waits_for_restart(run) ? Need::Kind::Time : Need::Kind::Nothing};
+    const Duration absent = run_.out.now() - absent_since_.value_or(run_.out.now());
+    const bool may_return =
+        !run_.liveness.is_gone(run_.roster.main()) && absent < run_.options.timeouts.start;
+    return {!is_reached ? Nothing : may_return ? Restart : Skip};
   }
-  const Need need = need_of(*main, run);
-  if (need.kind != Need::Kind::Nothing && !waits_since_) waits_since_ = out_.now();
-  return need;
+  const std::uint64_t epoch = main->report->epoch;
+  if (main->has_weights(lead) && epoch < run_epoch) return {EpochOver, epoch};
+  if (!is_reached || epoch > run_epoch) return {};
+  if (epoch < last_epoch) return {EpochOver, last_epoch};
+  if (epoch < run_epoch) return {main->has_left_loop() ? Time : Replica};
+  if (!is_at_sync_step && !is_epoch_over) return {};
+  if (!main->has_weights(lead)) return {Replica};
+  return {is_at_sync_step ? Time : Nothing};
 }
 
-SyncPoints::Need SyncPoints::need_of(const Presence& main, const View& run) const {
-  using Kind = Need::Kind;
-  const std::uint64_t epoch = main.report->epoch;
-  if (run.has_main_replica && epoch < run.epoch) return {Kind::EpochOver, epoch};
-  if (!is_reached(run) || epoch > run.epoch) return {};
-  const std::uint64_t last_epoch = std::min(run.epoch, trained_epoch_.value_or(run.epoch));
-  if (epoch < last_epoch) return {Kind::EpochOver, last_epoch};
-  if (epoch < run.epoch) return {main.has_left_loop() ? Kind::Time : Kind::Replica};
-  const bool is_at_sync_step = run.step >= limit(run.until) && run.step < run.until;
-  if (!is_at_sync_step && !run.is_epoch_over) return {};
-  if (!run.has_main_replica) return {Kind::Replica};
-  return {is_at_sync_step ? Kind::Time : Kind::Nothing};
+void SyncPoints::note(Need need) {
+  const Presence* const main = run_.roster.find(run_.roster.main());
+  const bool is_absent = main == nullptr || !main->is_willing();
+  if (is_absent) waits_since_.reset();
+  std::optional<Time>& since = is_absent ? absent_since_ : waits_since_;
+  if (need.kind != Need::Kind::Nothing && !since) since = run_.out.now();
+  if (need.kind != Need::Kind::Skip) return;
+  run_.findings.take({protocol::Finding::Effect::Unchecked, "main_absent",
+                      cat("the main worker was away at step ", run_.progress.step(),
+                          ", so its script could not validate, save or stop there")});
 }
 
-bool SyncPoints::waits_for_restart(const View& run) {
-  if (!absent_since_) absent_since_ = out_.now();
-  if (!members_.is_gone(members_.main()) && out_.now() - *absent_since_ < patience_) return true;
-  findings_.take({protocol::Finding::Effect::Unchecked, "main_absent",
-                  cat("the main worker was away at step ", run.step,
-                      ", so its script could not validate, save or stop there")});
-  return false;
-}
-
-void SyncPoints::resume(std::uint64_t epoch, std::uint64_t step, const Plan& plan,
-                        std::uint64_t units) {
-  trained_epoch_ = epoch;
-  if (sync_step_ <= step) sync_step_ = 0;
+void SyncPoints::resume() {
+  trained_epoch_ = run_.progress.loop().epoch;
+  if (sync_step_ <= run_.progress.step()) sync_step_ = 0;
   if (const auto since = std::exchange(waits_since_, std::nullopt))
-    count_delay(out_.now() - *since, plan, units);
+    count_delay(run_.out.now() - *since);
 }
 
 // The fastest worker would have needed a part of that time too.
-void SyncPoints::count_delay(Duration waited, const Plan& plan, std::uint64_t units) {
+void SyncPoints::count_delay(Duration waited) {
   const auto batch_seconds = [&](WorkerId worker) {
-    const std::optional<sync::StepTime> time = members_.step_time(worker);
-    return time ? time->of(units) : HUGE_VAL;
+    const std::optional<sync::StepTime> time = run_.step_times.of(worker);
+    return time ? time->of(job_.script.units) : HUGE_VAL;
   };
-  const WorkerId main = members_.main();
-  const WorkerId fastest = std::ranges::min(members_.present(), {}, batch_seconds);
-  const bool is_unmeasured = plan.shares.contains(main) && !members_.step_time(main);
+  const WorkerId main = run_.roster.main();
+  const WorkerId fastest = std::ranges::min(run_.roster.present(), {}, batch_seconds);
+  const bool is_unmeasured = job_.plan.shares.contains(main) && !run_.step_times.of(main);
   if (is_unmeasured || batch_seconds(fastest) >= batch_seconds(main)) return;
   delay_ += to_seconds(waited) * (1 - batch_seconds(fastest) / batch_seconds(main));
-  const double elapsed = to_seconds(out_.now() - stats_.started);
+  const double elapsed = to_seconds(run_.out.now() - run_.progress.started());
   if (delay_ < std::max(kNotableDelay, kNotableDelayShare * elapsed)) return;
-  findings_.take(
-      {protocol::Finding::Effect::Note, "slow_main",
-       cat("the run has lost ", fixed(delay_, 0), " of ", fixed(elapsed, 0),
-           " s, because the main worker validates and saves slowly. ",
-           members_.share_a_host(main, fastest) ? "Make the device of " : "Make the machine of ",
-           name_of(stats_, fastest), " the first one")});
+  run_.findings.take({protocol::Finding::Effect::Note, "slow_main",
+                      cat("the run has lost ", fixed(delay_, 0), " of ", fixed(elapsed, 0),
+                          " s, because the main worker validates and saves slowly. ",
+                          run_.machines.share_a_host(main, fastest) ? "Make the device of "
+                                                                    : "Make the machine of ",
+                          name_of(run_.stats, fastest), " the first one")});
 }
 
 }  // namespace paceline::core::lockstep

@@ -3,8 +3,7 @@
 #include <cstdint>
 #include <optional>
 
-#include "paceline/core/lockstep/coordinator/findings.h"
-#include "paceline/core/lockstep/coordinator/members.h"
+#include "paceline/core/lockstep/coordinator/run_state.h"
 
 namespace paceline::core::lockstep {
 
@@ -17,42 +16,26 @@ namespace paceline::core::lockstep {
 // a sync point without a main script, a finding says so.
 class SyncPoints {
  public:
-  // The run at a barrier.
-  struct View {
-    std::uint64_t step = 0;
-    std::uint64_t epoch = 0;  // Epoch of the scripts that have the replica.
-    std::uint64_t until = 0;
-    bool is_epoch_over = false;
-    bool has_main_replica = false;  // Whether the main worker has the run's replica.
-  };
   struct Need {
-    enum class Kind : std::uint8_t { Nothing, Time, Replica, EpochOver } kind = Kind::Nothing;
+    // Restart: the run waits for a main script that starts again. Skip: it has given up on that.
+    enum class Kind : std::uint8_t { Nothing, Time, Replica, EpochOver, Restart, Skip };
+    Kind kind = Kind::Nothing;
     std::uint64_t run_epoch = 0;  // For EpochOver.
   };
 
-  // The run waits `patience` for a main script that starts again.
-  SyncPoints(Duration patience, Members& members, Findings& findings, Outbox& out, RunStats& stats)
-      : patience_(patience), members_(members), findings_(findings), out_(out), stats_(stats) {}
+  SyncPoints(RunState& run, const Job& job) : run_(run), job_(job) {}
 
   void take(const protocol::Report& report_of_main);
-  // Returns the step before which the rounds must end, if their epoch ends before `until`.
-  std::uint64_t limit(std::uint64_t until) const;
-  // The barrier goes on only with Nothing.
-  Need need(const View& run);
-  // The run assigns rounds again, in this epoch.
-  void resume(std::uint64_t epoch, std::uint64_t step, const Plan& plan, std::uint64_t units);
+  std::uint64_t limit() const;  // The step before which the rounds must end.
+  Need need(const protocol::Position& lead, bool is_epoch_over) const;
+  void note(Need need);  // The barrier acts on it.
+  void resume();         // The run assigns rounds again.
 
  private:
-  Need need_of(const Presence& main, const View& run) const;
-  bool is_reached(const View& run) const;
-  bool waits_for_restart(const View& run);
-  void count_delay(Duration waited, const Plan& plan, std::uint64_t units);
+  void count_delay(Duration waited);
 
-  const Duration patience_;
-  Members& members_;
-  Findings& findings_;
-  Outbox& out_;
-  RunStats& stats_;
+  RunState& run_;
+  const Job& job_;
   std::uint64_t sync_step_ = 0;                 // 0: none
   std::optional<std::uint64_t> trained_epoch_;  // Epoch of the newest round.
   std::optional<Time> absent_since_;

@@ -4,50 +4,49 @@
 #include <map>
 #include <optional>
 #include <set>
-#include <vector>
 
 #include "paceline/core/lockstep/coordinator/catch_up.h"
 
 namespace paceline::core::lockstep {
 
 // Some workers could go on, and wait for others.
-struct Holdup {
+struct Wait {
   protocol::ExchangeId place;  // Tells one wait from the next.
   // The workers that wait, with their seconds of work on the open exchange.
   std::map<WorkerId, double> ready = {};
   std::set<WorkerId> awaited = {};
   bool is_in_step = false;  // Going on aborts the step.
   double merge_bytes = 0;   // Size of all messages of the awaited merge, if there is one.
-  bool operator==(const Holdup&) const = default;
+  bool operator==(const Wait&) const = default;
 };
 
-// Decides when the run goes on without late workers, and keeps the record of their stalls (ADR 20).
+// Decides when the run goes on without stragglers, and keeps the record of their stalls (ADR 20).
 //
 // As in ElasticBSP (Zhao et al. 2019, arXiv 2001.01347), the measured steps predict when each
 // worker ends. Nobody can predict how long a stall lasts. So the run waits beyond the prediction
 // until it has lost as much as going on would cost. That loses at most twice as much as the best
 // choice (the rule of ski rental; Karlin et al. 1988). While stalls turn out to be long, it waits
 // less.
-class ElasticBarrier {
+//
+// Invariant: the deadline of a wait is computed once.
+class Stragglers {
  public:
-  // All references must outlive the object. `plan` is always the current one.
-  ElasticBarrier(const Situation& situation, const Plan& plan, const CatchUp& catch_up,
-                 Members& members, Outbox& out, RunStats& stats);
+  Stragglers(RunState& run, const Job& job, const Recovery& recovery);
 
   // Call it after each input, with null if nobody waits. It sets a timer for the deadline.
-  bool is_overdue(std::optional<Holdup> holdup);
+  bool is_overdue(std::optional<Wait> wait);
   // The run goes on without the awaited workers, and asks them to report when they are back.
-  void excuse(const Holdup& holdup);
-  // The run cannot go on without this worker, so it waits as for any other.
-  void recall(WorkerId worker);
+  void excuse(const Wait& wait);
+  // The run cannot go on without these workers, so it waits as for any other.
+  void recall(const std::set<WorkerId>& workers);
   void reported(WorkerId worker);
 
   // Returns the workers that are behind, and those that were late when their link broke.
   std::set<WorkerId> late() const;
 
  private:
-  struct Wait {
-    Holdup holdup;
+  struct Timer {
+    Wait wait;
     Time since{};
     std::optional<Time> deadline = {};  // Most waits end before it is worth computing.
   };
@@ -59,17 +58,14 @@ class ElasticBarrier {
     Duration away{};
   };
 
-  double patience(const Holdup& holdup) const;
-  double expected(WorkerId worker, const Holdup& holdup, double stretch) const;
+  double patience(const Wait& wait) const;
+  double expected(WorkerId worker, const Wait& wait, double stretch) const;
   std::optional<double> predicted(WorkerId worker) const;
 
-  const Situation& situation_;
-  const Plan& plan_;
-  const CatchUp& catch_up_;
-  Members& members_;
-  Outbox& out_;
-  RunStats& stats_;
-  std::optional<Wait> wait_;
+  RunState& run_;
+  const Job& job_;
+  const Recovery& recovery_;
+  std::optional<Timer> timer_;
   Time wakes_{};
   Duration jitter_;     // Delay that is no sign of a stall.
   double caution_ = 1;  // Share of the price for which the run waits.

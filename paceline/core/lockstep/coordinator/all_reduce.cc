@@ -1,0 +1,292 @@
+#include "paceline/core/lockstep/coordinator/all_reduce.h"
+
+#include <algorithm>
+#include <cstdint>
+#include <set>
+#include <utility>
+
+#include "paceline/base/check.h"
+#include "paceline/base/text.h"
+
+namespace paceline::core::lockstep {
+
+// The whole host of a late worker may be frozen.
+std::vector<Machine> AllReduce::machines() const {
+  std::vector<Machine> all = aggregators_.usable(run_.machines.all());
+  for (const WorkerId worker : run_.roster.present()) {
+    // A worker without a share is never late, but its aggregator freezes with its host.
+    const bool is_frozen = !job_.plan.shares.contains(worker) &&
+                           run_.liveness.is_quiet(worker, layout_.size() * sizeof(float));
+    if (!is_frozen && run_.roster.at(worker).standing != Standing::Late) continue;
+    for (Machine& machine : all) {
+      if (!machine.is_local && worker.value - machine.first_worker < machine.workers)
+        machine.servers.clear();
+    }
+  }
+  return all;
+}
+
+// Each round may have other aggregators.
+void AllReduce::route(Round& round, std::span<const Candidate> workers) {
+  round.assign.route.workers = round.count(Round::State::Working);
+  const auto slices =
+      workers.size() > 1 ? spread(job_.situation, workers, job_.plan.encoding) : std::nullopt;
+  if (slices) {
+    round.assign.slicing = slices->slicing;
+    round.assign.route.owners = slices->owners;
+    round.patience = aggregators_.patience(slices->seconds);
+  }
+  round.layout = layout_.sliced(round.assign.slicing).value();
+}
+
+// choose_code() has made this code before, so it exists.
+const ScriptCode& AllReduce::use_code(Round& round) {
+  const protocol::Coding& coding = round.assign.coding = job_.plan.code.coding;
+  if (!code_ || code_->coding() != coding) {
+    PACELINE_CHECK(open_.all.empty(), "the code changes only at a barrier");
+    code_ = ScriptCode::make(coding, job_.script.tensors).value();
+  }
+  round.assign.ranks = code_->ranks();
+  return *code_;
+}
+
+bool AllReduce::is_costly_witness(const Round& round, WorkerId worker) const {
+  return !round.assign.route.owners.empty() && run_.roster.is_remote(worker);
+}
+
+// ---- what the workers send ----
+
+bool AllReduce::take(WorkerId worker, const protocol::Piece& piece, const Payload& payload) {
+  Round* const round = open_.find(worker, piece.exchange);
+  if (round == nullptr) return true;
+  const protocol::Assign& assign = round->assign;
+  if (piece.exchange.index > round->committed) return false;
+  if (piece.index == kCodeWord) return take_word(worker, *round, piece, payload);
+  if (piece.index >= round->layout.pieces() || round->exchange.reducer) return false;
+  // A new attempt repeats the last piece, and the first copy has served as the offer.
+  const bool is_offer =
+      piece.index == 0 && !is_spread(assign.route) && !round->exchange.vectors.contains(worker);
+  if (is_offer && !take(worker, offer_of(piece))) return false;
+  if (piece.attempt != assign.route.attempt) return true;
+  if (piece.workers != assign.route.workers ||
+      piece.format != round->layout.format(piece.index, assign.encoding.compression)) {
+    return false;
+  }
+  Payload mean;
+  const Averager::Taken taken = averager_.take(worker, piece, payload, &mean);
+  if (mean && round->witness) round->exchange.means[piece.index] = mean;
+  if (mean && round->measures_mean) {
+    float& largest = round->exchange.largest_mean;
+    largest = std::max(largest, largest_in(piece.format, mean));
+  }
+  if (taken == Averager::Taken::Averaged) ++round->exchange.averaged;
+  return taken != Averager::Taken::Broken;
+}
+
+bool AllReduce::take(WorkerId worker, const protocol::Offer& offer, const Payload&) {
+  Round* const round = open_.find(worker, offer.exchange);
+  if (round == nullptr) return true;
+  if (offer.exchange.index > round->committed || offer.steps > round->assign.steps) return false;
+  return !round->exchange.reducer && add_vector(worker, *round, offer, nullptr);
+}
+
+bool AllReduce::add_vector(WorkerId worker, Round& round, const protocol::Offer& offer,
+                           Payload word) {
+  const Round::Vector vector{.offer = offer,
+                             .worked = run_.out.now() - round.shares[worker].began,
+                             .word = std::move(word)};
+  return round.exchange.vectors.try_emplace(worker, vector).second;
+}
+
+// The witness passes the means on before it says that it has gathered them.
+bool AllReduce::take(WorkerId worker, const protocol::Mean& mean, const Payload& payload) {
+  if (!run_.roster.is_trusted(worker)) return false;
+  Round* const round = open_.find(worker, mean.exchange);
+  if (round == nullptr || round->witness != worker || mean.attempt != round->assign.route.attempt)
+    return true;
+  if (!is_spread(round->assign.route) || mean.index >= round->layout.pieces() ||
+      !fits(round->layout.format(mean.index, round->assign.encoding.compression), payload)) {
+    return false;
+  }
+  round->exchange.means[mean.index] = payload;
+  return true;
+}
+
+bool AllReduce::take_word(WorkerId worker, Round& round, const protocol::Piece& piece,
+                          const Payload& word) {
+  Round::Exchange& exchange = round.exchange;
+  if (round.assign.coding.spec.empty()) return false;
+  run_.stats.bytes.pushed += size_of(word);
+  if (!exchange.reducer) {
+    if (!exchange.vectors.empty()) return false;
+    std::vector<WorkerId> workers;
+    for (const auto& [member, share] : round.shares) workers.push_back(member);
+    exchange.reducer = code_->reducer(round.assign.round, workers, round.assign.ranks, run_.pool);
+    for (const auto& [member, share] : round.shares) {
+      if (share.state != Round::State::Working) exchange.reducer->drop(member);
+    }
+  }
+  return add_vector(worker, round, offer_of(piece), word);
+}
+
+bool AllReduce::take(WorkerId worker, const protocol::Extension& extension,
+                     const Payload& payload) {
+  run_.stats.bytes.pushed += size_of(payload);
+  const auto round = std::ranges::find(open_.all, extension.push.step,
+                                       [](const Round& other) { return other.assign.round; });
+  return round == open_.all.end() || !round->exchange.reducer ||
+         round->exchange.reducer->take(worker, extension, payload);
+}
+
+void AllReduce::take(WorkerId worker, const protocol::Gathered& gathered) {
+  Round* const round = open_.find(worker, gathered.exchange);
+  if (round == nullptr || gathered.attempt != round->assign.route.attempt) return;
+  const auto vector = round->exchange.vectors.find(worker);
+  if (vector != round->exchange.vectors.end()) vector->second.has_gathered = true;
+  round->exchange.largest_mean = std::max(round->exchange.largest_mean, gathered.largest_mean);
+}
+
+// ---- lost aggregators ----
+
+void AllReduce::take(WorkerId worker, const protocol::Unreachable& unreachable) {
+  take_slices_from([&](NodeId owner) {
+    if (owner != unreachable.aggregator) return false;
+    aggregators_.pause(owner, cat("worker ", worker, " cannot reach it"));
+    return true;
+  });
+}
+
+// Nobody knows which aggregator holds an attempt up. The workers dial them anew after the pause,
+// and then name those that do not answer.
+void AllReduce::tick() {
+  for (const Round& round : open_.all) {
+    const std::optional<Time>& offered = round.exchange.offered;
+    if (!offered || run_.out.now() - *offered <= round.patience) continue;
+    for (const NodeId owner : round.assign.route.owners) {
+      if (owner == kCoordinator) continue;
+      aggregators_.pause(owner,
+                         cat("an exchange has taken more than ", seconds_text(round.patience)));
+    }
+  }
+  std::set<NodeId> usable;
+  for (const Machine& machine : machines()) {
+    for (const std::uint32_t server : machine.servers) usable.insert(server_node(server));
+  }
+  take_slices_from([&](NodeId owner) { return !usable.contains(owner); });
+}
+
+// All workers can reach the coordinator, so it takes these slices for the rest of the open rounds.
+void AllReduce::take_slices_from(const std::function<bool(NodeId)>& is_lost) {
+  for (Round& round : open_.all) {
+    bool has_changed = false;
+    for (NodeId& owner : round.assign.route.owners) {
+      if (owner == kCoordinator || !is_lost(owner)) continue;
+      owner = kCoordinator;
+      has_changed = true;
+    }
+    if (has_changed) reroute(round);
+  }
+}
+
+void AllReduce::repeat(Round& round, const std::string& why) {
+  for (NodeId& owner : round.assign.route.owners) {
+    if (owner != kCoordinator) aggregators_.pause(owner, why);
+    owner = kCoordinator;
+  }
+  reroute(round);
+}
+
+void AllReduce::reroute(Round& round) {
+  ++round.assign.route.attempt;
+  round.assign.route.workers = round.count(Round::State::Working);
+  round.exchange.averaged = 0;
+  round.exchange.largest_mean = 0;
+  round.exchange.means.clear();
+  round.exchange.offered.reset();
+  for (auto& [worker, vector] : round.exchange.vectors) vector.has_gathered = false;
+  round.tell_all(run_.out, protocol::Reroute{round.assign.round, round.assign.route});
+}
+
+// ---- from the vectors to the result ----
+
+// Plain vectors wait for each other. A code word waits only while there is nothing to compare it
+// with.
+std::vector<Guard::Push> AllReduce::unscreened(const Round& round, bool has_history) const {
+  const Round::Exchange& exchange = round.exchange;
+  std::vector<Guard::Push> pushes;
+  double weight = 0;
+  for (const auto& [worker, vector] : exchange.vectors) {
+    has_history = has_history || vector.is_screened;
+    if (vector.is_screened || !round.is_working(worker)) continue;
+    const protocol::Offer& offer = vector.offer;
+    pushes.push_back({worker, offer.weight > 0 ? offer.norm : 0, offer.weight});
+    weight += offer.weight;
+  }
+  const bool can_compare = exchange.reducer && (has_history || pushes.size() > 1);
+  if (pushes.size() < round.count(Round::State::Working) && !can_compare) return {};
+  if (exchange.reducer) weight = static_cast<double>(round.shares.size());
+  for (Guard::Push& push : pushes) push.share = weight > 0 ? push.share / weight : 0;
+  return pushes;
+}
+
+void AllReduce::accept(Round& round, std::span<const Guard::Push> screened) {
+  for (const Guard::Push& push : screened) {
+    Round::Vector& vector = round.exchange.vectors[push.worker];
+    vector.is_screened = true;
+    if (!round.exchange.reducer || !round.is_working(push.worker)) continue;
+    const protocol::Piece head{.exchange = vector.offer.exchange, .index = kCodeWord};
+    if (!round.exchange.reducer->take(push.worker, head, std::exchange(vector.word, nullptr)))
+      open_.drop(push.worker, round.assign.round);
+  }
+}
+
+bool AllReduce::needs_everybody(const Round& round) const {
+  const auto counts = [&](const auto& entry) { return round.is_working(entry.first); };
+  return !round.exchange.reducer && std::ranges::any_of(round.exchange.vectors, counts);
+}
+
+std::optional<AllReduce::Result> AllReduce::decode(Round& round) {
+  Reducer::Means means;
+  const std::optional<Result> result = round.exchange.reducer->advance(means, run_.out);
+  for (const auto& [index, payload] : means) {
+    run_.stats.bytes.pulled += round.count(Round::State::Working) * size_of(payload);
+    round.tell_all(run_.out, protocol::Mean{{round.assign.round, round.committed}, index}, payload);
+    if (round.witness) round.exchange.means[index] = payload;
+  }
+  return result;
+}
+
+// A round only loses workers, so their number tells whether the attempt has the right ones.
+std::optional<AllReduce::Result> AllReduce::advance(Round& round) {
+  Round::Exchange& exchange = round.exchange;
+  if (exchange.reducer) return decode(round);
+  const protocol::Route& route = round.assign.route;
+  std::erase_if(exchange.vectors,
+                [&](const auto& entry) { return !round.is_working(entry.first); });
+  if (exchange.vectors.empty()) {
+    exchange.offered.reset();
+    return std::nullopt;
+  }
+  if (route.workers != round.count(Round::State::Working)) reroute(round);
+  if (exchange.vectors.size() < route.workers) return std::nullopt;
+  Result result;
+  bool have_gathered = true;
+  for (const auto& [worker, vector] : exchange.vectors) {
+    PACELINE_CHECK(vector.is_screened, "the guard has seen each vector of a mean");
+    result.weight += vector.offer.weight;
+    have_gathered = have_gathered && vector.has_gathered;
+  }
+  if (is_spread(route) && !exchange.offered) exchange.offered = run_.out.now();
+  // The coordinator's own means go before the Commit, on the same links.
+  if (is_spread(route) ? !have_gathered : exchange.averaged < round.layout.pieces())
+    return std::nullopt;
+  // Only the means show the true size of a sparse message.
+  std::uint64_t bytes = 0;
+  for (const auto& [index, mean] : exchange.means) bytes += size_of(mean);
+  if (bytes == 0) bytes = static_cast<std::uint64_t>(job_.situation.bytes(round.assign.encoding));
+  run_.stats.bytes.pushed += route.workers * bytes;
+  run_.stats.bytes.pulled += route.workers * bytes;
+  return result;
+}
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,66 @@
+#pragma once
+
+#include <functional>
+#include <optional>
+#include <span>
+#include <string>
+#include <vector>
+
+#include "paceline/core/lockstep/coordinator/round.h"
+#include "paceline/core/lockstep/exchange/aggregator.h"
+#include "paceline/core/lockstep/planner/spread.h"
+
+namespace paceline::core::lockstep {
+
+// Carries out the exchanges of the open rounds. Only this class knows their route: through the
+// coordinator, spread over aggregators, or as code words. Rounds decides whether a result counts.
+//
+// Invariants: (1) a result is that of the last attempt, and each working worker has all its means
+// before a later message; (2) no result has a vector that the guard has not seen.
+class AllReduce {
+ public:
+  using Result = Reducer::Result;
+
+  AllReduce(RunState& run, const Job& job, OpenRounds& open) : run_(run), job_(job), open_(open) {}
+
+  // Returns the run's machines, with only the aggregators that a new round may use.
+  std::vector<Machine> machines() const;
+  void route(Round& round, std::span<const Candidate> workers);
+  const ScriptCode& use_code(Round& round);  // The vectors travel under the plan's code.
+  // Whether this witness would have to send the round's means over its link again.
+  bool is_costly_witness(const Round& round, WorkerId worker) const;
+
+  // False: the message does not fit, so its sender is broken.
+  bool take(WorkerId worker, const protocol::Piece& piece, const Payload& payload);
+  bool take(WorkerId worker, const protocol::Extension& extension, const Payload& payload);
+  bool take(WorkerId worker, const protocol::Mean& mean, const Payload& payload);
+  bool take(WorkerId worker, const protocol::Offer& offer, const Payload& = {});
+  void take(WorkerId worker, const protocol::Gathered& gathered);
+  void take(WorkerId worker, const protocol::Unreachable& unreachable);
+  void tick();  // Takes the slices from aggregators that are gone or stuck.
+  void forget(WorkerId worker) { averager_.forget(worker); }
+
+  // Returns the vectors that the guard should compare now. accept() takes them back.
+  std::vector<Guard::Push> unscreened(const Round& round, bool has_history) const;
+  void accept(Round& round, std::span<const Guard::Push> screened);
+  bool needs_everybody(const Round& round) const;  // An exchange without redundancy is under way.
+  std::optional<Result> advance(Round& round);     // Null until the exchange is over.
+  void repeat(Round& round, const std::string& why);  // The next attempt trusts no aggregator.
+
+ private:
+  bool take_word(WorkerId worker, Round& round, const protocol::Piece& piece, const Payload& word);
+  bool add_vector(WorkerId worker, Round& round, const protocol::Offer& offer, Payload word);
+  std::optional<Result> decode(Round& round);
+  void reroute(Round& round);
+  void take_slices_from(const std::function<bool(NodeId)>& is_lost);
+
+  RunState& run_;
+  const Job& job_;
+  OpenRounds& open_;
+  Layout layout_{job_.script.tensors};
+  std::optional<ScriptCode> code_;  // Changes only while no round is open.
+  Averager averager_{run_.out, run_.pool};
+  Aggregators aggregators_{run_.out};
+};
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,259 @@
+#include "paceline/core/lockstep/coordinator/barrier.h"
+
+#include <algorithm>
+#include <string>
+
+#include "paceline/base/check.h"
+#include "paceline/base/text.h"
+
+namespace paceline::core::lockstep {
+
+void Barrier::take(WorkerId worker, const protocol::Report& report) {
+  if (worker == run_.roster.main()) sync_points_.take(report);
+  if (!report.has_ended || !run_.roster.is_trusted(worker)) return;
+  const std::uint64_t trained = report.is_sound ? count_of(report.position.trained) : 0;
+  ends_.trained = std::max(ends_.trained.value_or(0), trained);
+}
+
+void Barrier::advance() {
+  PACELINE_CHECK(rounds_.is_empty(), "a barrier has no open round");
+  awaited_ = unsettled(run_.roster);
+  if (!awaited_.empty()) return;
+  BarrierView view{run_.roster, run_.progress, job_, ends_};
+  do {
+    update(view);
+  } while (perform(decide(view), view));
+}
+
+void Barrier::update(BarrierView& view) const {
+  std::optional<Lead>& lead = view.lead;
+  if (view.stage == BarrierView::Stage::Replica)
+    lead = find_lead(run_.roster, job_.plan, snapshots_.replica());
+  view.copies = {lead && snapshots_.covers(lead->position), snapshots_.is_fetching(),
+                 recovery_.transfers.find_spare(lead ? count_of(lead->position.trained) : 0)};
+  if (view.stage < BarrierView::Stage::Main) return;
+  view.sync_step = sync_step();
+  view.main_needs = sync_points_.need(lead->position, is_epoch_over(view));
+  BarrierView::Followers& followers = view.followers = {};
+  for (const auto& [worker, presence] : run_.roster.all()) {
+    if (!presence.report) continue;
+    if (presence.standing == Standing::Follows) {
+      if (recovery_.replay.is_near(worker)) followers.near.insert(worker);
+    } else if (!scheduler_.check().is_level(worker, lead->position.step) &&
+               recovery_.catch_up().can_follow(worker)) {
+      followers.possible.insert(worker);
+    }
+    if (worker == run_.roster.main())
+      followers.is_main_out_of_room = recovery_.replay.is_out_of_room(worker);
+  }
+}
+
+bool Barrier::perform(const BarrierAction& action, BarrierView& view) {
+  using Kind = BarrierAction::Kind;
+  using Stage = BarrierView::Stage;
+  const auto worker = [&] { return *action.workers.begin(); };
+  // The script must give its snapshot before it leaves its loop.
+  if (action.kind == Kind::EndEpoch && !action.workers.empty() && snapshots_.is_cheap())
+    snapshots_.fetch(worker());
+  run_.roster.tell(action.epoch_ends);
+  switch (action.kind) {
+    case Kind::Accept:
+      accept(view);
+      return true;
+    case Kind::Complete:
+      complete(*view.lead);
+      return true;
+    case Kind::Fetch:
+      snapshots_.fetch(worker());
+      return true;
+    case Kind::Release:
+      run_.out.send(worker_node(worker()), protocol::Goodbye{});
+      scheduler_.remove(worker(), std::nullopt);
+      scheduler_.remove_dropouts();
+      return true;
+    case Kind::Enter:
+      // The main script may wait until it is the last one.
+      for (const WorkerId id : action.workers) run_.stats_of(id).state = WorkerStats::State::Out;
+      view.stage = Stage::Replica;
+      if (view.lead->worker && !run_.roster.find(*view.lead->worker)) return true;  // It has left.
+      run_.progress.enter(view.loop.value_or(Loop{view.lead->position.epoch}));
+      view.stage = Stage::Main;
+      return true;
+    case Kind::Follow:
+      recovery_.replay.follow(worker());
+      view.stage = std::min(view.stage, Stage::Plan);  // The others need a plan without it.
+      return true;
+    case Kind::Proceed:
+      sync_points_.note(view.main_needs);
+      view.stage = Stage::Plan;
+      return true;
+    case Kind::Propose:
+      view.proposal = scheduler_.propose(*view.lead);
+      view.stage = Stage::Start;
+      return true;
+    default:
+      conclude(action, view);
+      return false;
+  }
+}
+
+void Barrier::conclude(const BarrierAction& action, const BarrierView& view) {
+  using Kind = BarrierAction::Kind;
+  const auto worker = [&] { return *action.workers.begin(); };
+  switch (action.kind) {
+    case Kind::Wait:
+      awaited_ = action.workers;
+      return;
+    case Kind::Recall:
+      return stragglers_.recall(action.workers);
+    case Kind::FetchSpare:
+      return recovery_.transfers.recover(view.copies.spare);
+    case Kind::Restart:
+      return restart(action.workers);
+    case Kind::Revive:
+      scheduler_.restart_with(std::nullopt);
+      if (action.workers.empty()) return stragglers_.recall(away(run_.roster));
+      if (!fetch(*view.lead)) return;
+      scheduler_.restart_with(worker());
+      run_.roster.apply(worker(), StandingEvent::Rejoin);
+      recovery_.transfers.restore(worker());
+      return;
+    case Kind::ServeMain:
+      sync_points_.note(view.main_needs);
+      [[fallthrough]];
+    case Kind::Restore:
+      if (!action.workers.empty() && fetch(*view.lead)) recovery_.transfers.restore(worker());
+      return;
+    case Kind::Publish:
+      scheduler_.adopt(*view.proposal->publication, view.proposal->candidates);
+      begin_rounds(view.lead->position);
+      return rounds_.drain();
+    case Kind::Begin:
+      return begin(action, view);
+    default:
+      return;
+  }
+}
+
+void Barrier::accept(BarrierView& view) {
+  const Lead& lead = *view.lead;
+  recovery_.transfers.recover(std::nullopt);
+  if (lead.worker) run_.roster.heal(*lead.worker);  // Nothing better is left.
+  run_.move_to(lead.position);
+  run_.progress.count_owed(lead.position);
+  recovery_.journal.move_to(id_of(lead.position));
+  view.loop = find_loop(view);
+  view.stage = BarrierView::Stage::Departures;
+}
+
+// The scripts that trained have ended. Their processes stay until the model is saved, so the run
+// does not know their exit codes.
+void Barrier::complete(const Lead& lead) {
+  ends_.is_complete = true;
+  const Presence* const main = run_.roster.find(run_.roster.main());
+  if (main == nullptr || !main->is_willing() || main->standing != Standing::Current) return;
+  if (lead.position.step >= sync_step()) return;
+  run_.findings.take(
+      {protocol::Finding::Effect::Unchecked, "ended_without_main",
+       cat("another worker's script has ended the training at step ", lead.position.step,
+           ", while the main worker sat out. If that is too early, see its log")});
+}
+
+// These scripts cannot go back to their first epoch.
+void Barrier::restart(const std::set<WorkerId>& workers) {
+  if (run_.liveness.await_lost_machine()) return;
+  const std::string loss = "all workers that trained were lost before the first checkpoint";
+  if (!job_.script.phase.is_first())
+    return run_.progress.fail(loss + " of the script's current phase. Go on with --resume");
+  const protocol::Expelled message{.incarnation = 1, .why = loss + ", so the scripts start again"};
+  run_.out.log(Level::Warning, message.why);
+  for (const WorkerId worker : workers) scheduler_.expel(worker, FailureCause::Error, message);
+}
+
+void Barrier::begin(const BarrierAction& action, const BarrierView& view) {
+  const Proposal& proposal = *view.proposal;
+  if (!action.workers.empty() && !fetch(*view.lead)) return;
+  scheduler_.adopt(*proposal.plan, proposal.candidates);
+  for (const WorkerId worker : action.workers) {
+    recovery_.merge_log.feed(worker, run_.out);
+    recovery_.transfers.restore(worker, action.needs_optimizer);
+  }
+  awaited_ = unsettled(run_.roster);
+  if (!awaited_.empty() || !action.workers.empty()) return;
+  for (const Candidate& worker : proposal.candidates)
+    run_.roster.apply(worker.id, StandingEvent::Rejoin);
+  if (!run_.progress.has_begun()) {
+    scheduler_.speedometer().begin();
+    run_.progress.begin(run_.out.now());
+    run_.out.log(Level::Info, cat("training begins at step ", view.lead->position.step));
+  }
+  begin_rounds(view.lead->position);
+}
+
+void Barrier::begin_rounds(const protocol::Position& position) {
+  for (const auto& [worker, share] : job_.plan.shares)
+    PACELINE_CHECK(run_.roster.at(worker).has_weights(position), "workers begin with the lead");
+  sync_points_.resume();
+  scheduler_.begin_rounds(position, sync_step());
+}
+
+bool Barrier::fetch(const Lead& lead) {
+  if (!lead.worker || (snapshots_.replica() && snapshots_.replica()->position == lead.position))
+    return true;
+  PACELINE_CHECK(run_.roster.is_trusted(*lead.worker), "a copy comes from a trusted worker");
+  snapshots_.fetch(*lead.worker);
+  awaited_ = {*lead.worker};
+  return false;
+}
+
+// The workers of the last plan have made all its steps, so no awaited worker has a better replica.
+std::optional<Wait> Barrier::wait() const {
+  if (awaited_.empty() || awaited_.contains(run_.roster.main())) return std::nullopt;
+  Wait wait{.place = {run_.roster.last_round()}, .awaited = awaited_};
+  for (const auto& [worker, share] : job_.plan.shares) {
+    const Presence* const presence = run_.roster.find(worker);
+    if (presence == nullptr || awaited_.contains(worker) || presence->has_left_loop()) continue;
+    if (presence->has_sound_replica() && presence->report->position.step >= run_.progress.step())
+      wait.ready[worker] = 0;
+  }
+  return wait;
+}
+
+// ---- the end of the run ----
+
+// A worker that hangs never settles, so an impatient run fetches the best of the others meanwhile.
+bool Barrier::secure(bool is_patient) {
+  const bool is_settled = rounds_.is_empty() && unsettled(run_.roster).empty();
+  if (!is_settled && (is_patient || snapshots_.is_fetching())) return false;
+  run_.guard.abandon_doubt();
+  BarrierView view{run_.roster, run_.progress, job_, ends_};
+  update(view);
+  const BarrierAction action = decide(view);
+  if (is_patient && action.kind == BarrierAction::Kind::Recall) return perform(action, view);
+  recovery_.transfers.recover(view.copies.spare);
+  if (view.copies.spare || (view.lead && !view.copies.has_lead && !fetch(*view.lead))) return false;
+  if (snapshots_.replica()) {
+    run_.move_to(snapshots_.replica()->position);
+    run_.progress.count_owed(snapshots_.replica()->position);
+  }
+  if (run_.roster.has_main_ended()) note_early_end();
+  return is_settled || run_.roster.has_main_ended();
+}
+
+// Under a code, or while the main worker catches up, the others are a few steps ahead of it.
+void Barrier::note_early_end() {
+  const Presence& main = run_.roster.at(run_.roster.main());
+  const std::uint64_t step = main.report->position.step;
+  if (step >= run_.progress.step()) return;
+  if (main.has_left_loop() && main.told->run_epoch > main.told->epoch && !ends_.is_complete) {
+    run_.progress.fail(
+        "the main script has ended while it passed through epochs that were trained already, in "
+        "which it sees old weights. Loop over paceline.epochs(n), and go on with --resume");
+  }
+  if (merges(job_.plan.mode)) return;
+  run_.findings.take({protocol::Finding::Effect::Difference, "early_end",
+                      cat("the main script has ended with the weights of step ", step,
+                          ", and the run's checkpoint has those of step ", run_.progress.step())});
+}
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,61 @@
+#pragma once
+
+#include <cstdint>
+#include <optional>
+#include <set>
+
+#include "paceline/core/lockstep/coordinator/scheduler.h"
+
+namespace paceline::core::lockstep {
+
+// Holds the barrier while no round is open: it shows the run to decide(), and carries out the
+// actions. Each input begins a new pass, from the reports of the workers.
+//
+// Invariants: (1) all workers of the plan have the same weights when they begin a round after a
+// barrier; (2) each copy comes from a trusted worker.
+class Barrier {
+ public:
+  Barrier(RunState& run, const Job& job, Recovery& recovery, Rounds& rounds, Stragglers& stragglers,
+          Scheduler& scheduler)
+      : run_(run),
+        job_(job),
+        recovery_(recovery),
+        rounds_(rounds),
+        stragglers_(stragglers),
+        scheduler_(scheduler) {}
+
+  const ScriptEnds& ends() const { return ends_; }
+  std::uint64_t sync_step() const { return sync_points_.limit(); }
+  // Returns who waits for whom, if the run could go on without the awaited workers.
+  std::optional<Wait> wait() const;
+
+  void take(WorkerId worker, const protocol::Report& report);
+  void advance();
+  // Fetches the best replica at the run's end. True: the coordinator has it, or there is none.
+  bool secure(bool is_patient);
+
+ private:
+  void update(BarrierView& view) const;
+  bool perform(const BarrierAction& action, BarrierView& view);  // False: the pass is over.
+  void conclude(const BarrierAction& action, const BarrierView& view);
+  void accept(BarrierView& view);
+  void complete(const Lead& lead);
+  void restart(const std::set<WorkerId>& workers);
+  void begin(const BarrierAction& action, const BarrierView& view);
+  void begin_rounds(const protocol::Position& position);
+  bool fetch(const Lead& lead);  // True: the coordinator has this replica already.
+  void note_early_end();
+
+  RunState& run_;
+  const Job& job_;
+  Recovery& recovery_;
+  Snapshots& snapshots_ = recovery_.snapshots;
+  Rounds& rounds_;
+  Stragglers& stragglers_;
+  Scheduler& scheduler_;
+  SyncPoints sync_points_{run_, job_};
+  ScriptEnds ends_;
+  std::set<WorkerId> awaited_;  // The workers at which the last pass has stopped.
+};
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,115 @@
+#include "paceline/core/lockstep/coordinator/dealer.h"
+
+#include <algorithm>
+#include <utility>
+
+#include "paceline/base/check.h"
+#include "paceline/protocol/validate.h"
+
+namespace paceline::core::lockstep {
+
+void Dealer::begin_at(const protocol::Position& position, std::uint64_t epoch) {
+  if (std::exchange(epoch_, epoch) != epoch) epoch_start_ = position.step;
+  step_ = position.step;
+  owed_ = gaps(position.trained, step_ * units_);
+}
+
+// A doubt lasts until the owed positions are trained, so they cannot wait for the epoch's end.
+void Dealer::take_steps(protocol::Assign& assign, std::uint64_t until, bool is_owed_first) {
+  PACELINE_CHECK(!job_.plan.shares.empty(), "a round has a worker");
+  assign.step = step_;
+  assign.epoch = epoch_;
+  assign.is_extra = step_ >= until || ((is_owed_first || run_.guard.suspect()) && !owed_.empty());
+  if (assign.is_extra) return;
+  assign.steps = std::min({job_.plan.steps, until - step_, protocol::kMaxRoundSteps});
+  step_ += assign.steps;
+  if (step_ < until) return;
+  const std::uint64_t since = std::max(epoch_start_, closed_ < until ? closed_ : 0);
+  assign.encoding = closing(job_.plan, until - std::min(until, since));
+  closed_ = until;
+}
+
+// Owed positions at most double a part, so that one step does not take much longer.
+void Dealer::split_batches(Round& round, std::uint64_t until) {
+  take_steps(round.assign, until);
+  if (round.assign.is_extra) return deal_owed(round);
+  for (std::uint64_t step = round.assign.step; step < step_; ++step) {
+    std::uint64_t begin = step * units_;
+    for (const auto& [worker, count] : job_.plan.shares) {
+      Round::Share& share = round.shares[worker];
+      share.parts.push_back({step, {std::exchange(begin, begin + count), count}});
+      const std::uint64_t capacity = run_.roster.at(worker).script.capacity;
+      add_owed(share, step, std::min(count, capacity - std::min(capacity, count)));
+    }
+  }
+}
+
+// Each step goes to the worker that would end it first.
+void Dealer::deal_batches(Round& round, std::uint64_t until) {
+  take_steps(round.assign, until);
+  if (round.assign.is_extra) return deal_owed(round);
+  for (std::uint64_t step = round.assign.step; step < step_; ++step) {
+    const auto next = std::ranges::min_element(job_.plan.shares, {}, [&](const auto& share) {
+      return (static_cast<double>(round.shares[share.first].parts.size()) + 0.5) /
+             static_cast<double>(share.second);
+    });
+    round.shares[next->first].parts.push_back({step, {step * units_, units_}});
+  }
+}
+
+// The partitions are equal. If few positions are owed, the last partitions stay empty.
+void Dealer::deal_partitions(Round& round, std::uint64_t until, const ScriptCode& code) {
+  take_steps(round.assign, until, true);
+  const std::uint64_t step = round.assign.step;
+  protocol::Range all{step * units_, round.assign.is_extra ? 0 : units_};
+  if (round.assign.is_extra && !owed_.empty()) {
+    all = first_owed();
+    remove(owed_, all);
+  }
+  const auto filled = std::clamp<std::uint64_t>(all.count / batch_.least, 1, code.partitions());
+  const auto boundary = [&](std::uint64_t p) {
+    return p >= filled ? all.count : p * (all.count / batch_.multiple) / filled * batch_.multiple;
+  };
+  std::uint32_t slot = 0;
+  for (auto& [worker, share] : round.shares) {
+    for (const std::uint32_t p : code.partitions_of(slot++))
+      share.parts.push_back({step, {all.begin + boundary(p), boundary(p + 1) - boundary(p)}});
+  }
+}
+
+// An extra step must make progress. If the first owed range fits no share and cannot be cut, the
+// worker with the most memory takes it.
+void Dealer::deal_owed(Round& round) {
+  const std::uint64_t before = count_of(owed_);
+  for (const auto& [worker, share] : job_.plan.shares) {
+    add_owed(round.shares[worker], step_, job_.plan.part_of(worker, units_));
+  }
+  if (owed_.empty() || count_of(owed_) < before) return;
+  const auto largest = std::ranges::max_element(round.shares, {}, [&](const auto& entry) {
+    return run_.roster.at(entry.first).script.capacity;
+  });
+  add_owed(largest->second, step_, first_owed().count);
+}
+
+// Returns the first owed positions that lie in one window.
+protocol::Range Dealer::first_owed() const {
+  const protocol::Range first = owed_.front();
+  return {first.begin, std::min(first.count, units_ - first.begin % units_)};
+}
+
+// No part crosses the end of a window, and no rest is smaller than the least part.
+void Dealer::add_owed(Round::Share& share, std::uint64_t step, std::uint64_t most) {
+  while (!owed_.empty() && most > 0) {
+    const protocol::Range first = first_owed();
+    std::uint64_t count = std::min(first.count, most);
+    if (count < first.count)
+      count = std::min(count, first.count - std::min(first.count, batch_.least));
+    if (count < first.count) count -= count % batch_.multiple;
+    if (count < std::min(first.count, batch_.least)) return;
+    share.parts.push_back({step, {first.begin, count}});
+    remove(owed_, {first.begin, count});
+    most -= count;
+  }
+}
+
+}  // namespace paceline::core::lockstep

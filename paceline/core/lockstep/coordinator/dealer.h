@@ -1,0 +1,43 @@
+#pragma once
+
+#include <cstdint>
+
+#include "paceline/core/lockstep/coordinator/round.h"
+
+namespace paceline::core::lockstep {
+
+// Deals the positions of the next steps, and the owed ones, to the workers of the plan.
+//
+// Invariant: between two barriers, each position is in one round at most.
+class Dealer {
+ public:
+  Dealer(const RunState& run, const Job& job) : run_(run), job_(job) {}
+
+  std::uint64_t next_step() const { return step_; }
+  std::uint64_t epoch_start() const { return epoch_start_; }
+  void begin_at(const protocol::Position& position, std::uint64_t epoch);
+
+  // These fill the round with steps before `until`. If there are none, it gets an extra step for
+  // owed positions. Under a code, such steps come first.
+  void split_batches(Round& round, std::uint64_t until);
+  void deal_batches(Round& round, std::uint64_t until);
+  void deal_partitions(Round& round, std::uint64_t until, const ScriptCode& code);
+
+ private:
+  void take_steps(protocol::Assign& assign, std::uint64_t until, bool is_owed_first = false);
+  void deal_owed(Round& round);
+  protocol::Range first_owed() const;
+  void add_owed(Round::Share& share, std::uint64_t step, std::uint64_t most);
+
+  const RunState& run_;
+  const Job& job_;
+  const std::uint64_t units_ = job_.script.units;
+  const sync::Batching& batch_ = job_.situation.batch;
+  std::uint64_t epoch_ = 0;
+  std::uint64_t epoch_start_ = 0;  // First step that was assigned in the epoch.
+  std::uint64_t closed_ = 0;       // Step of the last sync point.
+  std::uint64_t step_ = 0;         // First step that no round has yet.
+  Ranges owed_;                    // Positions of earlier steps that no round has.
+};
+
+}  // namespace paceline::core::lockstep

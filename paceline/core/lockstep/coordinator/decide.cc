@@ -1,0 +1,278 @@
+#include "paceline/core/lockstep/coordinator/decide.h"
+
+#include <algorithm>
+#include <tuple>
+
+#include "paceline/base/check.h"
+#include "paceline/protocol/validate.h"
+
+namespace paceline::core::lockstep {
+namespace {
+
+using Next = BarrierAction::Kind;
+
+std::uint64_t trained_by(const Lead& lead) { return count_of(lead.position.trained); }
+
+// Before the run goes back to an older replica, it asks everybody who may have a better one.
+BarrierAction choose_replica(const BarrierView& view) {
+  const std::optional<Lead>& lead = view.lead;
+  const bool is_current =
+      lead && trained_by(*lead) / view.job.script.units >= view.progress.batches();
+  const bool is_spoiled =
+      lead && lead->worker && view.roster.at(*lead->worker).health == Health::Spoiled;
+  const std::set<WorkerId> stragglers = away(view.roster);
+  if ((!is_current || is_spoiled) && !stragglers.empty()) return {Next::Recall, stragglers};
+  if (view.copies.spare) return {Next::FetchSpare};
+  if (lead) return {Next::Accept};
+  const std::vector<WorkerId> trusted = view.roster.trusted();
+  const auto is_idle = [&](WorkerId id) { return view.roster.at(id).is_idle(); };
+  if (trusted.empty() || !std::ranges::all_of(trusted, is_idle)) return {Next::Wait};
+  return {Next::Restart, {trusted.begin(), trusted.end()}};
+}
+
+// The coordinator's copy dies with the coordinator. So the scripts that have ended with the last
+// model stay until it is saved. Another machine stays only if nobody else does.
+bool keeps_the_result(const Roster& roster, WorkerId worker, const Lead& lead) {
+  const auto has_it = [&](WorkerId id) {
+    const Presence& presence = roster.at(id);
+    return id != roster.main() && roster.is_trusted(id) && presence.has_ended() &&
+           presence.report->is_sound && !presence.is_leaving && presence.has_sound_replica() &&
+           lead.position.step > 0 &&
+           count_of(presence.report->position.trained) >= trained_by(lead);
+  };
+  return has_it(worker) &&
+         (!roster.is_remote(worker) || std::ranges::count_if(roster.present(), has_it) == 1);
+}
+
+// Workers go if their script has ended or was told to leave, but not with the only good replica.
+BarrierAction release_departing(const BarrierView& view) {
+  const Roster& roster = view.roster;
+  const Lead& lead = *view.lead;
+  const bool is_trained = trained_by(lead) > 0 && view.ends.trained >= trained_by(lead);
+  if (!view.ends.is_complete && !view.loop && is_trained) return {Next::Complete};
+  std::set<WorkerId> staying;
+  for (const auto& [worker, presence] : roster.all()) {
+    // A worker that comes back may have the last model, so its report comes first.
+    if (!presence.report) continue;
+    const bool has_ended = presence.has_ended();
+    const bool is_done = worker != roster.main() && (has_ended || view.ends.is_complete);
+    if (!presence.is_leaving && !is_done) continue;
+    const bool may_be_last = roster.is_trusted(worker) && presence.has_weights(lead.position) &&
+                             (!view.loop || has_ended);
+    if (may_be_last && !view.copies.has_lead) {
+      if (!view.copies.is_fetching) return {Next::Fetch, {worker}};
+      if (view.loop) continue;
+      return {Next::Wait};
+    }
+    const bool lingers = has_ended && !presence.is_leaving && presence.report->is_sound &&
+                         roster.find(roster.main()) != nullptr && view.job.script.phase.lingers;
+    if (!lingers && !keeps_the_result(roster, worker, lead)) return {Next::Release, {worker}};
+    staying.insert(worker);
+  }
+  return {Next::Enter, staying};
+}
+
+// The main script makes every step, and ends each epoch before the next one is trained.
+std::optional<BarrierAction> await_late_main(const BarrierView& view) {
+  const WorkerId id = view.roster.main();
+  const Presence* const main = view.roster.find(id);
+  if (main == nullptr || !main->is_willing() || main->has_state(view.lead->position)) return {};
+  if (main->standing == Standing::Back && view.followers.possible.contains(id))
+    return BarrierAction{Next::Follow, {id}};
+  const bool is_needed = !view.loop || view.lead->position.step >= view.sync_step ||
+                         view.ends.is_complete || view.followers.is_main_out_of_room ||
+                         main->report->epoch < view.progress.loop().epoch;
+  if (is_needed && main->standing == Standing::Late) return BarrierAction{Next::Recall, {id}};
+  if (is_needed && main->standing == Standing::Follows) return BarrierAction{Next::Wait};
+  return {};
+}
+
+// One willing worker gets the lead, and its loop then says how far the epoch goes.
+BarrierAction revive(const BarrierView& view) {
+  const std::uint64_t epoch = view.progress.loop().epoch;
+  const EpochEnds ends = skipped_epochs(view.roster, {}, epoch);
+  for (const WorkerId worker : view.roster.trusted()) {
+    const Presence& presence = view.roster.at(worker);
+    if (presence.is_willing() && presence.is_idle() && presence.report->epoch >= epoch)
+      return {Next::Revive, {worker}, ends};
+  }
+  return {Next::Revive, {}, ends};
+}
+
+BarrierAction serve_main(const BarrierView& view) {
+  using Need = SyncPoints::Need::Kind;
+  if (const auto action = await_late_main(view)) return *action;
+  if (!view.loop) return revive(view);
+  const WorkerId main = view.roster.main();
+  const auto [need, run_epoch] = view.main_needs;
+  if (need == Need::Replica) return {Next::ServeMain, {main}};
+  if (need == Need::EpochOver) return {Next::ServeMain, {}, {{main, run_epoch}}};
+  return {need == Need::Time || need == Need::Restart ? Next::ServeMain : Next::Proceed};
+}
+
+BarrierAction end_epoch(const BarrierView& view) {
+  const Lead& lead = *view.lead;
+  const auto [epoch, until] = view.progress.loop();
+  const std::uint64_t run_epoch = lead.position.step >= until ? epoch : kAfterTraining;
+  BarrierAction action{Next::EndEpoch};
+  for (const auto& [worker, presence] : view.roster.all()) {
+    if (!presence.is_willing() || !presence.has_weights(lead.position)) continue;
+    const std::uint64_t own = presence.report->epoch;
+    if (own > epoch) continue;  // It is ahead of all trusted workers.
+    const bool is_waiting = presence.told != protocol::EpochOver{epoch, until, run_epoch};
+    if (is_waiting && lead.worker && !view.copies.is_fetching && !view.copies.has_lead)
+      action.workers = {*lead.worker};
+    action.epoch_ends.emplace_back(worker, own == epoch ? run_epoch : own);
+  }
+  for (const auto& end : skipped_epochs(view.roster, view.job.plan, epoch))
+    action.epoch_ends.push_back(end);
+  return action;
+}
+
+// The next plan should include the followers that have nearly caught up.
+BarrierAction gather(const BarrierView& view) {
+  const protocol::Position& position = view.lead->position;
+  const std::uint64_t epoch = view.progress.loop().epoch;
+  BarrierAction action;
+  for (const auto& [worker, presence] : view.roster.all()) {
+    // After a takeover there is no plan. A script that has trained its epoch must not pass it.
+    if (view.job.plan.shares.empty() && presence.has_weights(position) &&
+        presence.report->epoch < epoch)
+      action.epoch_ends.emplace_back(worker, presence.report->epoch);
+    if (view.followers.near.contains(worker) && !presence.has_state(position))
+      action.workers.insert(worker);
+  }
+  for (const auto& end : skipped_epochs(view.roster, view.job.plan, epoch))
+    action.epoch_ends.push_back(end);
+  action.kind = action.workers.empty() ? Next::Propose : Next::Wait;
+  return action;
+}
+
+// A worker of the next plan may catch up first, if the last plan's workers can train meanwhile.
+std::optional<WorkerId> find_follower(const BarrierView& view) {
+  const protocol::Position& position = view.lead->position;
+  const Plan& plan = *view.proposal->plan;
+  if (!view.progress.has_begun() || !exchanges_gradients(plan.mode)) return std::nullopt;
+  std::uint64_t capacity = 0;
+  for (const auto& [worker, presence] : view.roster.all()) {
+    if (view.job.plan.shares.contains(worker) && presence.has_state(position))
+      capacity += presence.script.capacity;
+  }
+  if (capacity < view.job.script.units) return std::nullopt;
+  for (const WorkerId worker : view.followers.possible) {
+    if (plan.shares.contains(worker) && !view.roster.at(worker).has_weights(position))
+      return worker;
+  }
+  return std::nullopt;
+}
+
+// Workers that merge keep their own optimizers. They need not begin together either, so the others
+// do not wait for one that still does what follows its loop.
+BarrierAction start_plan(const BarrierView& view) {
+  if (!view.proposal) return {Next::Wait};
+  const Proposal& proposal = *view.proposal;
+  if (!proposal.plan) return {Next::Recall, away(view.roster)};
+  const protocol::Position& position = view.lead->position;
+  const std::uint64_t epoch = view.progress.loop().epoch;
+  BarrierAction wait{Next::Wait};
+  BarrierAction begin{.kind = Next::Begin, .needs_optimizer = !merges(proposal.plan->mode)};
+  for (const auto& [worker, share] : proposal.plan->shares) {
+    const Presence& presence = view.roster.at(worker);
+    const bool has_weights = presence.has_weights(position);
+    if (has_weights && !begin.needs_optimizer) continue;
+    if (!presence.has_state(position)) begin.workers.insert(worker);
+    if (presence.report->epoch >= epoch) continue;
+    wait.workers.insert(worker);
+    wait.epoch_ends.emplace_back(worker, has_weights ? presence.report->epoch : epoch);
+  }
+  if (!wait.workers.empty()) return wait;
+  if (proposal.restores_main_first) return {Next::Restore, {view.roster.main()}};
+  if (const auto follower = find_follower(view)) return {Next::Follow, {*follower}};
+  return proposal.publication ? BarrierAction{Next::Publish} : begin;
+}
+
+}  // namespace
+
+BarrierAction decide(const BarrierView& view) {
+  using Stage = BarrierView::Stage;
+  if (view.stage == Stage::Replica) return choose_replica(view);
+  PACELINE_CHECK(view.lead, "the barrier has accepted a replica");
+  if (view.stage == Stage::Departures) return release_departing(view);
+  if (view.stage == Stage::Main) return serve_main(view);
+  if (view.stage == Stage::Plan) return is_epoch_over(view) ? end_epoch(view) : gather(view);
+  return start_plan(view);
+}
+
+// A worker that has dropped out of the plan may still have the best replica.
+std::set<WorkerId> unsettled(const Roster& roster) {
+  std::set<WorkerId> found;
+  for (const auto& [worker, presence] : roster.all()) {
+    if (presence.standing == Standing::Late || presence.standing == Standing::Follows) continue;
+    if (presence.assigned > 0 && !presence.is_idle()) found.insert(worker);
+  }
+  return found;
+}
+
+std::set<WorkerId> away(const Roster& roster) {
+  std::set<WorkerId> found;
+  for (const WorkerId worker : roster.behind()) {
+    if (!roster.at(worker).is_idle()) found.insert(worker);
+  }
+  return found;
+}
+
+// Of two replicas that have seen as much, the one that has made no void step is better. One on
+// this host costs least to fetch.
+std::optional<Lead> find_lead(const Roster& roster, const Plan& plan,
+                              const std::optional<Replica>& snapshot) {
+  std::optional<Lead> lead;
+  std::tuple<std::uint64_t, bool, std::uint64_t, bool, std::uint64_t, bool> best;
+  for (const WorkerId worker : roster.trusted()) {
+    const Presence& presence = roster.at(worker);
+    if (!presence.has_replica()) continue;
+    const protocol::Position& position = presence.report->position;
+    const std::tuple merit(presence.health == Health::Spoiled ? 0 : 1 + count_of(position.trained),
+                           presence.report->is_sound && presence.health == Health::Sound,
+                           ~position.step, plan.shares.contains(worker), position.epoch,
+                           !roster.is_remote(worker));
+    if (lead && merit <= best) continue;
+    lead = {position, worker};
+    best = merit;
+  }
+  // An untrained copy cannot help a script that has passed its first epoch.
+  if (snapshot && 1 + count_of(snapshot->position.trained) > (lead ? std::get<0>(best) : 1))
+    return Lead{snapshot->position};
+  return lead;
+}
+
+std::optional<Loop> find_loop(const BarrierView& view) {
+  std::optional<Loop> loop;
+  for (const WorkerId worker : view.roster.trusted()) {
+    const Presence& presence = view.roster.at(worker);
+    if (!presence.is_willing() || !presence.has_weights(view.lead->position)) continue;
+    const Loop own{presence.report->epoch, std::min(presence.report->until, protocol::kMaxSteps)};
+    // It is enough that one worker has found the end of a stream.
+    const bool is_same_stream =
+        loop && loop->epoch == own.epoch && view.job.script.epoch_steps == 0;
+    loop = is_same_stream ? std::min(*loop, own) : std::max(loop.value_or(own), own);
+  }
+  return loop;
+}
+
+bool is_epoch_over(const BarrierView& view) {
+  return view.ends.is_complete ||
+         (view.lead->position.step >= view.progress.loop().until && view.progress.owed() == 0);
+}
+
+// A follower's replay leads it through the epochs.
+EpochEnds skipped_epochs(const Roster& roster, const Plan& plan, std::uint64_t epoch) {
+  EpochEnds ends;
+  for (const auto& [worker, presence] : roster.all()) {
+    if (plan.shares.contains(worker) || !presence.is_willing() || !presence.is_idle()) continue;
+    if (presence.standing != Standing::Follows && presence.report->epoch < epoch)
+      ends.emplace_back(worker, epoch);
+  }
+  return ends;
+}
+
+}  // namespace paceline::core::lockstep

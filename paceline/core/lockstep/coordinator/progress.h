@@ -1,0 +1,71 @@
+#pragma once
+
+#include <algorithm>
+#include <cstdint>
+#include <optional>
+#include <string>
+#include <utility>
+
+#include "paceline/core/options.h"
+#include "paceline/core/run_stats.h"
+
+namespace paceline::core::lockstep {
+
+// The place of the scripts in their training loop.
+struct Loop {
+  std::uint64_t epoch = 0;
+  std::uint64_t until = 0;  // First step after the epoch.
+  auto operator<=>(const Loop&) const = default;
+};
+
+// Knows how far the run has come. It copies each change to the statistics, and reads them only
+// once, to inherit from an earlier coordinator or a checkpoint.
+//
+// Invariants: (1) training begins once; (2) the first failure of a phase stays.
+class Progress {
+ public:
+  Progress(RunStats& stats, const RunHistory& history);
+
+  bool has_begun() const { return has_begun_; }  // This coordinator has assigned a round.
+  std::uint64_t step() const { return step_; }
+  std::uint64_t batches() const { return batches_; }
+  std::uint64_t new_batches() const { return batches_ - std::min(batches_, first_batch_); }
+  std::uint64_t owed() const { return owed_; }        // Untrained positions of earlier steps.
+  std::uint64_t repeats() const { return repeats_; }  // Aborted steps.
+  const Loop& loop() const { return loop_; }
+  const protocol::PartRule& rule() const { return rule_; }
+  protocol::Mode mode() const { return mode_; }  // The mode when all stragglers are back.
+  Time started() const { return started_; }
+  double seconds() const { return to_seconds(advanced_ - started_); }     // of new_batches()
+  const std::optional<std::string>& failure() const { return failure_; }  // Why the run must end.
+
+  void begin(Time now);
+  void begin_phase(std::uint64_t step, std::uint64_t units);
+  void set_units(std::uint64_t units) { stats_.split->units = units_ = units; }
+  void move_to(const protocol::Position& position, Time now);  // The run may also go back.
+  void count_owed(const protocol::Position& position);
+  void count_repeat() { stats_.split->repeated_steps = ++repeats_; }
+  void enter(Loop loop) { loop_ = loop; }
+  void set_rule(protocol::PartRule rule) { stats_.split->rule = rule_ = rule; }
+  void set_mode(protocol::Mode mode) { stats_.split->mode = mode_ = mode; }
+  void fail(std::string why) { failure_ = failure_.value_or(std::move(why)); }
+
+ private:
+  RunStats& stats_;
+  bool has_begun_ = false;
+  std::uint64_t units_ = stats_.split->units;
+  std::uint64_t step_ = stats_.version;
+  std::uint64_t batches_ = stats_.samples.applied;
+  std::uint64_t first_batch_ = stats_.samples.before;
+  std::uint64_t owed_ = stats_.split->owed;
+  std::uint64_t repeats_ = stats_.split->repeated_steps;
+  protocol::PartRule rule_ = stats_.split->rule;
+  protocol::Mode mode_ = stats_.split->mode;
+  Time started_ = stats_.started;
+  Time advanced_ = stats_.last_applied;
+  std::optional<Time> inherited_at_;
+  Loop loop_;
+  std::optional<std::string> failure_;
+};
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,112 @@
+#pragma once
+
+#include <cstdint>
+#include <map>
+#include <optional>
+#include <utility>
+#include <vector>
+
+#include "paceline/core/machines.h"
+#include "paceline/core/options.h"
+#include "paceline/core/outbox.h"
+
+namespace paceline::core::lockstep {
+
+// The epoch in EpochOver once the scripts that trained have ended.
+inline constexpr std::uint64_t kAfterTraining = std::uint64_t{1} << 63U;
+
+// The state of a worker's weights, from good to bad.
+enum class Health : std::uint8_t {
+  Sound,
+  Drifted,   // They differ from those of the others, whatever their id says.
+  Spoiled,   // They are garbage, or lack a step that they claim.
+  Diverged,  // They are not finite, so they count as no replica.
+};
+
+enum class Standing : std::uint8_t {
+  Current,    // It trains, or sits out.
+  Late,       // It is a straggler, and nobody waits for it.
+  Recalled,   // The run needs it, and waits for its report.
+  Back,       // The next barrier decides how it catches up.
+  Follows,    // It catches up while the others train.
+  NeedsCopy,  // That has failed.
+};
+
+// roster.cc has the table of transitions.
+enum class StandingEvent : std::uint8_t { Excuse, Recall, Idle, Follow, FailToFollow, Rejoin };
+
+// The coordinator knows this about a worker on its present link. A broken link clears it.
+struct Presence {
+  protocol::Enroll script;
+  std::optional<protocol::Report> report = {};  // Null until the script is between two steps.
+  std::uint64_t assigned = 0;                   // The newest round or replica that it got.
+  std::optional<protocol::EpochOver> told = {};
+  std::vector<protocol::Finding> findings = {};  // Kept only until the run admits the worker.
+  bool is_leaving = false;
+  Health health = Health::Sound;
+  Standing standing = Standing::Current;
+  bool is_benched = false;  // The run does not trust its gradients now.
+
+  // The report describes its replica, which does not change until the coordinator says so.
+  bool is_idle() const { return report && (report->released >= assigned || report->has_ended); }
+  // Its epoch is over, and it has not asked for the next one. It validates or saves, for example.
+  bool has_left_loop() const {
+    return report && told && told->epoch == report->epoch && told->until == report->until;
+  }
+  bool has_replica() const;
+  bool has_sound_replica() const { return has_replica() && health == Health::Sound; }
+  bool has_weights(const protocol::Position& position) const;
+  bool has_state(const protocol::Position& position) const;  // Weights and optimizer state.
+  bool has_ended() const { return report && report->has_ended; }
+  bool is_willing() const { return report && !report->has_ended && !is_leaving; }
+};
+
+// Workers that must leave their epoch, each with the epoch that the run names to it.
+using EpochEnds = std::vector<std::pair<WorkerId, std::uint64_t>>;
+
+// Knows who is in the run. Nothing else changes a member's Presence.
+//
+// Invariants: (1) a standing changes only by the table; (2) a worker's rounds are numbered upwards.
+class Roster {
+ public:
+  Roster(const Machines& machines, std::uint64_t term, Outbox& out)
+      : machines_(machines), out_(out), round_(first_incarnation(term)) {}
+
+  bool is_remote(WorkerId worker) const { return !machines_.is_local(worker); }
+  // Otherwise the run takes only its gradients: no replica, no position and no end of a loop.
+  bool is_trusted(WorkerId worker) const;
+  WorkerId main() const { return machines_.main(); }  // Its script prints, validates and saves.
+  const Presence* find(WorkerId worker) const;        // Null if the worker is no member.
+  const Presence& at(WorkerId member) const;
+  const std::map<WorkerId, Presence>& all() const { return members_; }
+  std::vector<WorkerId> present() const;
+  std::vector<WorkerId> trusted() const;  // Those of present() that are trusted.
+  std::vector<WorkerId> behind() const;   // The workers whose standing is not Current.
+  bool has_main_ended() const;
+  bool covers_a_batch(const protocol::PartRule& rule) const;  // with one pass of each worker
+  bool can_train(const protocol::PartRule& rule) const;
+  std::uint64_t last_round() const { return round_; }
+
+  void add(WorkerId worker, const protocol::Enroll& script) { members_[worker] = {script}; }
+  void remove(WorkerId worker) { members_.erase(worker); }
+  void take(WorkerId member, const protocol::Report& report);
+  void apply(WorkerId member, StandingEvent event);
+  void mark_leaving(WorkerId member) { edit(member).is_leaving = true; }
+  void bench(WorkerId member, bool is_benched) { edit(member).is_benched = is_benched; }
+  void worsen(WorkerId worker, Health found);  // The worker may have left.
+  void heal(WorkerId member) { edit(member).health = Health::Sound; }
+  void restore(WorkerId member);  // It gets a replica.
+  std::uint64_t next_round() { return ++round_; }
+  std::uint64_t assign(WorkerId member, std::uint64_t round);  // Returns `round`.
+  void tell(const EpochEnds& ends);  // A worker hears of each end only once.
+
+ private:
+  Presence& edit(WorkerId member) { return const_cast<Presence&>(at(member)); }
+
+  const Machines& machines_;
+  Outbox& out_;
+  std::map<WorkerId, Presence> members_;
+  std::uint64_t round_;  // Number of the newest round.
+};
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,100 @@
+#include "paceline/core/lockstep/coordinator/run_state.h"
+
+#include <algorithm>
+#include <utility>
+
+#include "paceline/base/text.h"
+
+namespace paceline::core::lockstep {
+namespace {
+
+RunStats first_stats(const RunHistory& history) {
+  RunStats stats = history.before.value_or(RunStats{});
+  stats.phase = Phase::Starting;
+  stats.training = false;
+  stats.model.saved.reset();
+  for (WorkerStats& worker : stats.workers) worker.state = WorkerStats::State::Out;
+  if (!stats.split) {
+    stats.split.emplace();
+    if (history.resume) inherit_reasons(*history.resume, *stats.split);
+  }
+  if (history.term == 0 && history.resume) {
+    stats.start = history.resume->start;
+    stats.samples.before = stats.samples.applied = history.resume->samples;
+  }
+  return stats;
+}
+
+Situation situation_of(const Options& options, const protocol::Enroll& script,
+                       const protocol::PartRule& rule) {
+  const Layout layout(script.tensors);
+  const std::uint64_t local_steps = script.local_steps.value_or(options.local_steps);
+  return {
+      .batch = batching_of(script, rule),
+      .float32_bytes = static_cast<double>(layout.size() * sizeof(float)),
+      .lossless_bytes = static_cast<double>((layout.lossless() - layout.header()) * sizeof(float)),
+      .bf16_share = script.bf16_share,
+      .pieces = static_cast<double>(layout.pieces()),
+      .epoch_steps = script.epoch_steps,
+      .local_steps = options.is_exact ? std::min<std::uint64_t>(local_steps, 1) : local_steps,
+      .must_split = script.must_split || options.must_split,
+      .is_exact = options.is_exact,
+      .compression = options.compression,
+      .code = options.code,
+      .seed = options.seed};
+}
+
+}  // namespace
+
+Job::Job(const protocol::Enroll& first, const RunState& run)
+    : script(first), situation(situation_of(run.options, first, run.progress.rule())) {}
+
+RunState::RunState(Options run_options, BufferPool& buffers)
+    : options(std::move(run_options)), pool(buffers), stats(first_stats(options.history)) {}
+
+void RunState::enroll(WorkerId worker, const protocol::Enroll& script) {
+  liveness.enroll(worker, script.process_id);
+  roster.add(worker, script);
+  step_times.enroll(worker);
+  stats_of(worker).state = WorkerStats::State::Waiting;
+  out.log(Level::Info, cat("worker ", worker, " is in"));
+  measure_link(worker);
+}
+
+void RunState::remove(WorkerId member, std::optional<Failure> failure) {
+  const Presence& presence = roster.at(member);
+  WorkerStats& own = stats_of(member);
+  // The summary names the workers that sat out until the end.
+  const bool has_stayed = !failure && presence.has_ended() && presence.report->is_sound;
+  if (!has_stayed || own.state != WorkerStats::State::SitsOut) own.state = WorkerStats::State::Out;
+  own.share = 0;
+  liveness.remove(member, std::move(failure));
+  links.cancel(member);
+  roster.remove(member);
+}
+
+// After a takeover the whole run stands still, so the awaited workers do not wait for their turn.
+void RunState::measure_link(WorkerId member) {
+  if (!roster.is_remote(member)) return links.add_local(member);
+  links.measure(member, liveness.is_awaited(member));
+}
+
+void RunState::move_to(const protocol::Position& position) {
+  progress.move_to(position, out.now());
+  findings.judge(position);
+}
+
+std::optional<Candidate> RunState::candidate(WorkerId member, const sync::Batching& batch) const {
+  if (!links.is_known(member)) return std::nullopt;
+  const protocol::Enroll& script = roster.at(member).script;
+  Candidate found = step_times.describe(member, batch);
+  found.link = links.of(member);
+  found.is_remote = roster.is_remote(member);
+  found.is_trusted = roster.is_trusted(member);
+  // Several passes run the script's loop more often than alone, so they are the last resort.
+  const bool needs_passes = script.has_passes && !roster.covers_a_batch(progress.rule());
+  found.capacity = needs_passes ? batch.samples : script.capacity;
+  return found;
+}
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,76 @@
+#pragma once
+
+#include <cstdint>
+#include <functional>
+#include <optional>
+#include <string>
+#include <vector>
+
+#include "paceline/core/guard.h"
+#include "paceline/core/lockstep/coordinator/findings.h"
+#include "paceline/core/lockstep/coordinator/links.h"
+#include "paceline/core/lockstep/coordinator/liveness.h"
+#include "paceline/core/lockstep/coordinator/progress.h"
+#include "paceline/core/lockstep/coordinator/step_times.h"
+
+namespace paceline::core::lockstep {
+
+using Chooser = std::function<decltype(choose)>;
+
+struct Options {
+  std::uint32_t workers = 1;           // Workers on this host, if `machines` is empty.
+  std::vector<Machine> machines = {};  // The run's hosts when the coordinator starts.
+  std::uint64_t seed = 1;
+  std::uint64_t budget = 0;       // Batches until the run stops. With 0 the script decides.
+  std::uint64_t local_steps = 0;  // With 0 the run chooses, and with 1 every step is exact.
+  bool must_split = false;        // The run splits batches even if one worker alone is faster.
+  bool takes_over = true;         // Otherwise the run waits for late workers.
+  bool is_exact = false;          // No merges and no lossy compression.
+  std::optional<Compression> compression = {};  // If null, the run chooses.
+  std::string code = {};
+  Timeouts timeouts = {};
+  QuorumOptions quorum = {};
+  CheckpointOptions checkpoints = {};
+  RecordingOptions recording = {};
+  // `resume` is the newest checkpoint, also after the death of a coordinator.
+  RunHistory history = {};
+  Chooser choose = lockstep::choose;  // The simulator forces changes of plan with another one.
+};
+
+// The parts of a coordinator that outlive a phase of the script.
+struct RunState {
+  RunState(Options run_options, BufferPool& buffers);
+  RunState(const RunState&) = delete;  // Its parts refer to each other.
+
+  void enroll(WorkerId worker, const protocol::Enroll& script);
+  void remove(WorkerId member, std::optional<Failure> failure);  // Null: it leaves in order.
+  void measure_link(WorkerId member);
+  void move_to(const protocol::Position& position);  // The run has this replica now.
+  // Returns null until the worker's link is measured.
+  std::optional<Candidate> candidate(WorkerId member, const sync::Batching& batch) const;
+  WorkerStats& stats_of(WorkerId worker) { return stats.workers[worker.value]; }
+
+  Options options;
+  BufferPool& pool;
+  Outbox out;
+  RunStats stats;  // For people, and for the next coordinator. No part decides by it.
+  Machines machines{options.machines, options.workers};
+  Progress progress{stats, options.history};
+  Roster roster{machines, options.history.term, out};
+  Links links{out, pool};
+  StepTimes step_times;
+  Liveness liveness{*this};
+  Guard guard{out, stats};
+  Findings findings{out, *stats.split};
+};
+
+// What one phase of the script trains, and how. Only the Scheduler changes it.
+struct Job {
+  Job(const protocol::Enroll& first, const RunState& run);
+
+  const protocol::Enroll script;
+  Situation situation;
+  Plan plan;
+};
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,311 @@
+#include "paceline/core/lockstep/coordinator/scheduler.h"
+
+#include <algorithm>
+#include <cmath>
+#include <functional>
+#include <utility>
+
+#include "paceline/base/check.h"
+#include "paceline/core/failures.h"
+
+namespace paceline::core::lockstep {
+namespace {
+
+constexpr Duration kChooseEvery = std::chrono::milliseconds(50);
+// Time for which another mode or other workers must seem better. A busy host has bad moments.
+constexpr Duration kPatience = std::chrono::seconds(2);
+constexpr double kLeastStepsLeft = 200;
+
+// A run that has lasted long will probably go on for as long.
+double steps_left(const protocol::Enroll& script, std::uint64_t step, std::uint64_t until) {
+  const auto before = [&](std::uint64_t end) {
+    return static_cast<double>(end - std::min(end, step));
+  };
+  if (script.last_step > 0) return before(script.last_step);
+  return std::max(
+      {script.epoch_steps > 0 ? before(until) : 0, static_cast<double>(step), kLeastStepsLeft});
+}
+
+}  // namespace
+
+// ---- what the run learns ----
+
+void Scheduler::take(WorkerId worker, const protocol::Finding& finding) {
+  const protocol::PartRule before = run_.progress.rule();
+  retries_.take(worker, finding);
+  run_.findings.take(finding);
+  check_.take(worker, finding);
+  if (run_.progress.rule() != before) follow_rule();
+}
+
+void Scheduler::review_retries() {
+  if (retries_.advance()) follow_rule();
+}
+
+void Scheduler::follow_rule() {
+  situation_.batch = batching_of(job_.script, run_.progress.rule());
+  plan_.code.offered = 0;  // The code may have too many partitions now.
+  rounds_.drain();
+}
+
+void Scheduler::learn(const ClosedRound& closed) {
+  std::vector<Candidate> all;
+  for (const WorkerId worker : run_.roster.present()) {
+    if (auto found = run_.candidate(worker, situation_.batch)) all.push_back(std::move(*found));
+  }
+  speedometer_.update(situation_, all, run_.roster.main(), plan_.is_trial);
+  const std::vector<Candidate> workers = trainers();
+  if (closed.exchange_seconds && workers.size() > 1) {
+    situation_.corrections.observe(situation_, workers, closed.mode, closed.encoding,
+                                   *closed.exchange_seconds);
+  }
+  if (plan_.is_trial) return;
+  situation_.failed_speedup = fallback_.review(speedometer_, plan_.shares.size() > 1, all.size());
+  // A code allows one exchange in a step, and runs the loop's body more often than the script does.
+  if (closed.gradient_exchanges == 1 && !run_.findings.must_wait() && run_.options.code.empty())
+    advisor_.observe(workers, closed.parts, closed.exchange_seconds.value_or(0));
+}
+
+void Scheduler::renew_trials() {
+  for (const auto& [worker, presence] : run_.roster.all()) {
+    if (plan_.shares.contains(worker) || presence.standing != Standing::Current) {
+      run_.step_times.takes_part(worker);
+    } else if (run_.links.is_known(worker) &&
+               run_.step_times.sits_out(worker, run_.out.now(), situation_,
+                                        run_.links.of(worker))) {
+      run_.measure_link(worker);
+      situation_.corrections = {};
+    }
+  }
+}
+
+// ---- workers that go ----
+
+void Scheduler::drop(WorkerId worker) {
+  if (plan_.shares.contains(worker) && !rounds_.is_empty()) rounds_.strategy().lose_work();
+  rounds_.drop(worker);
+  recovery_.snapshots.forget(worker);
+}
+
+void Scheduler::remove(WorkerId member, std::optional<Failure> failure) {
+  run_.remove(member, std::move(failure));
+  check_.forget(member);
+  recovery_.transfers.forget(member);
+  recovery_.merge_log.set_base(member, 0);
+  drop(member);
+}
+
+void Scheduler::expel(WorkerId member, FailureCause cause, const protocol::Expelled& message) {
+  run_.out.send(worker_node(member), message);
+  remove(member, failure_of(worker_node(member), cause, message.why));
+}
+
+void Scheduler::remove_dropouts() {
+  for (const WorkerId worker : rounds_.take_dropouts()) {
+    if (plan_.shares.erase(worker) > 0) rounds_.drain();
+    run_.stats_of(worker).share = 0;
+  }
+  const auto is_trusted = [&](const auto& share) { return run_.roster.is_trusted(share.first); };
+  if (plan_.shares.empty() || std::ranges::any_of(plan_.shares, is_trusted)) return;
+  rounds_.cancel();
+  plan_.shares.clear();
+}
+
+// ---- round after round ----
+
+void Scheduler::begin_rounds(const protocol::Position& position, std::uint64_t until) {
+  rounds_.begin_at(position);
+  assign(until);
+}
+
+void Scheduler::continue_rounds(std::uint64_t until) {
+  run_.roster.tell(skipped_epochs(run_.roster, plan_, run_.progress.loop().epoch));
+  if (is_anybody_due()) rounds_.drain();
+  while (rounds_.has_room() && rounds_.next_step() < until && can_continue()) assign(until);
+}
+
+// Says whether a worker that is behind needs a barrier now.
+bool Scheduler::is_anybody_due() const {
+  return std::ranges::any_of(run_.roster.behind(), [&](WorkerId worker) {
+    const Presence& presence = run_.roster.at(worker);
+    if (presence.is_benched || !presence.is_willing()) return false;
+    if (worker == run_.roster.main() && recovery_.replay.is_out_of_room(worker)) return true;
+    if (presence.standing == Standing::Follows) return recovery_.replay.is_near(worker);
+    return presence.is_idle() && presence.report->epoch >= run_.progress.loop().epoch;
+  });
+}
+
+// Now and then it asks the planner, and adopts new shares.
+bool Scheduler::can_continue() {
+  const std::uint64_t step = rounds_.next_step();
+  const Duration age = run_.out.now() - chosen_at_;
+  if (check_.needs_barrier(step) || check_.is_due(plan_, step)) return false;
+  if (!plan_.is_trial && age < kChooseEvery) return true;
+  const std::vector<Candidate> all = candidates();
+  // A new worker's first step may show that the next one needs quite other shares. The run also
+  // awaits each report of a very slow worker, because a needless step of that worker is costly.
+  const auto is_unseen = [&](const Candidate& worker) {
+    const bool is_slow = !worker.time && worker.last_per_sample > plan_.step_seconds;
+    return worker.has_weights && (!worker.last_per_sample || is_slow);
+  };
+  if (plan_.is_trial && std::ranges::any_of(all, is_unseen)) return false;
+  std::optional<Plan> plan = next_plan(all);
+  const bool serves_only_journal = plan_.mode == protocol::Mode::Exact && plan_.shares.size() == 1;
+  if (plan && plan->continues(plan_)) {
+    adopt(std::move(*plan), all);
+  } else if (!plan || plan->is_trial || plan_.is_trial || serves_only_journal || age >= kPatience) {
+    rounds_.drain();
+  }
+  return rounds_.has_room();
+}
+
+void Scheduler::assign(std::uint64_t until) {
+  check_.note(plan_);
+  retries_.note(plan_, rounds_.next_step());
+  rounds_.assign(until, run_.machines.has_other_hosts() ? trainers() : std::vector<Candidate>());
+}
+
+// ---- plans ----
+
+// Without a lead, rounds are open. Then just the workers of the plan have the run's replica.
+std::vector<Candidate> Scheduler::candidates(const Lead* lead) {
+  const auto [epoch, until] = run_.progress.loop();
+  const std::uint64_t step = lead != nullptr ? lead->position.step : rounds_.next_step();
+  situation_.steps_left = steps_left(job_.script, step, until);
+  situation_.machines = rounds_.all_reduce().machines();
+  std::optional<WorkerId> source = lead != nullptr ? lead->worker : std::nullopt;
+  if (lead == nullptr && !plan_.shares.empty()) source = recovery_.transfers.nearest();
+  const MergeLog& log = recovery_.merge_log;
+  std::vector<Candidate> found;
+  for (const auto& [worker, presence] : run_.roster.all()) {
+    std::optional<Candidate> candidate = run_.candidate(worker, situation_.batch);
+    if (!candidate || !presence.is_willing() || presence.is_benched || check_.is_running(worker))
+      continue;
+    candidate->has_base = source && log.leads(log.base_of(worker), log.base_of(*source));
+    if (lead != nullptr) {
+      candidate->has_weights = presence.has_weights(lead->position);
+      candidate->has_optimizer = presence.has_state(lead->position);
+    } else {
+      candidate->has_weights = plan_.shares.contains(worker);
+      candidate->has_optimizer = candidate->has_weights && !merges(plan_.mode);
+    }
+    // A worker that is one epoch behind may never catch up, unless a barrier waits for it.
+    const bool is_near = presence.report->epoch >= epoch - (lead != nullptr && epoch > 0 ? 1 : 0);
+    const bool is_free = presence.is_idle() && presence.standing != Standing::Follows;
+    if (candidate->has_weights || (is_free && is_near)) found.push_back(*candidate);
+  }
+  return found;
+}
+
+std::vector<Candidate> Scheduler::trainers() {
+  std::vector<Candidate> found = candidates();
+  std::erase_if(found, std::not_fn(&Candidate::has_weights));
+  return found;
+}
+
+std::optional<Plan> Scheduler::next_plan(std::span<const Candidate> candidates) {
+  situation_.late = stragglers_.late();
+  situation_.keeps_exact = !run_.findings.has_lost_bits() && !run_.roster.behind().empty();
+  situation_.avoids_merges = run_.findings.forbids_merges();
+  Plan current = plan_;
+  recovery_.catch_up().expect_stragglers(candidates, situation_, current);
+  std::optional<Plan> plan = check_.plan();
+  if (!plan) plan = retries_.plan(candidates);
+  if (!plan) plan = run_.options.choose(situation_, candidates, current);
+  // Even a lone worker sends its gradients if a straggler will replay them.
+  if (plan && plan->mode == protocol::Mode::Alone && recovery_.catch_up().needs_means()) {
+    plan->mode = protocol::Mode::Exact;
+    plan->steps = 1;
+    if (plan_.encoding.compression != Compression::Sparse) plan->encoding = plan_.encoding;
+  }
+  return plan;
+}
+
+std::optional<Proposal> Scheduler::propose(const Lead& lead) {
+  const std::vector<Candidate> all = candidates(&lead);
+  const std::uint64_t step = lead.position.step;
+  const bool has_begun = run_.progress.has_begun();
+  if (check_.holds_barrier(all, step) || (!check_.plan() && retries_.holds_barrier(all)))
+    return std::nullopt;
+  std::optional<Plan> plan = next_plan(all);
+  // Only measured steps can justify merges. The check's steps may as well be those.
+  std::optional<Plan> likely = plan;
+  if (plan && plan->shares.size() == 1 && !has_begun && !situation_.is_exact) {
+    Situation together = situation_;
+    together.must_split = true;
+    likely = choose(together, all, {});
+  }
+  if (likely && check_.is_due(*likely, step)) {
+    // The main script must not run the turns of a check with old weights.
+    const WorkerId main = run_.roster.main();
+    if (has_begun && likely->shares.contains(main) &&
+        !run_.roster.at(main).has_weights(lead.position))
+      return Proposal{.plan = likely, .restores_main_first = true};
+    check_.begin(*likely, all, step);
+    plan = next_plan(all);
+  }
+  if (!plan) return check_.cancel() ? propose(lead) : Proposal{};
+  return Proposal{plan, all, publication(*plan, lead, all)};
+}
+
+// One worker has trained alone, and others have its base. So one merge of that worker by itself
+// brings them its weights, in far fewer bytes than a copy.
+std::optional<Plan> Scheduler::publication(const Plan& plan, const Lead& lead,
+                                           std::span<const Candidate> all) const {
+  if (!lead.worker || !run_.progress.has_begun() ||
+      plan.encoding.compression != Compression::Sparse)
+    return std::nullopt;
+  const MergeLog& log = recovery_.merge_log;
+  const auto source = std::ranges::find(all, *lead.worker, &Candidate::id);
+  const auto gains = [&](const Candidate& worker) {
+    return plan.shares.contains(worker.id) && worker.has_base && !worker.has_weights;
+  };
+  if (source == all.end() || source->capacity < job_.script.units ||
+      !std::ranges::any_of(all, gains) || log.base_of(source->id) == lead.position.weights ||
+      run_.roster.at(source->id).report->epoch != run_.progress.loop().epoch)
+    return std::nullopt;
+  // The error should stay below the change of one step, however many steps the message stands for.
+  const std::uint64_t steps = lead.position.step - std::min(lead.position.step, log.last_step());
+  const double bits = std::min(8.0, 1 + 0.7 * std::log2(1 + static_cast<double>(steps)));
+  return Plan{.mode = protocol::Mode::Local,
+              .shares = {{source->id, job_.script.units}},
+              .encoding = {Compression::Sparse, std::max(plan.encoding.bits, bits)},
+              .is_trial = true,
+              .step_seconds = plan.step_seconds};
+}
+
+void Scheduler::restart_with(std::optional<WorkerId> worker) {
+  plan_.shares.clear();
+  if (worker) plan_ = {.shares = {{*worker, job_.script.units}}, .is_trial = true};
+}
+
+void Scheduler::adopt(Plan plan, std::span<const Candidate> candidates) {
+  PACELINE_CHECK(rounds_.is_empty() || plan.continues(plan_), "a new plan needs a barrier");
+  plan_ = std::move(plan);
+  chosen_at_ = run_.out.now();
+  const bool is_anybody_behind = !run_.roster.behind().empty();
+  if (plan_.shares.size() > 1 || !is_anybody_behind) run_.progress.set_mode(plan_.mode);
+  run_.stats.split->code = plan_.code.coding.spec;
+  for (const Candidate& worker : candidates) {
+    const bool is_in = plan_.shares.contains(worker.id);
+    WorkerStats& stats = run_.stats_of(worker.id);
+    stats.state = is_in ? WorkerStats::State::Computing : WorkerStats::State::SitsOut;
+    stats.share = is_in ? plan_.part_of(worker.id, job_.script.units) : 0;
+  }
+  const bool will_last = !plan_.is_trial && !is_anybody_behind && !run_.guard.suspect();
+  if (will_last && (plan_.shares.size() > 1 || !check_.is_running())) explain_plan(candidates);
+}
+
+void Scheduler::explain_plan(std::span<const Candidate> candidates) {
+  const bool is_measured = std::ranges::all_of(candidates, [&](const Candidate& worker) {
+    return worker.time || !run_.options.code.empty() || !plan_.shares.contains(worker.id);
+  });
+  const bool is_news = !plan_.continues(explained_) || candidates.size() > explained_among_;
+  if (!is_measured || !(is_news || plan_.shares != explained_.shares)) return;
+  explained_ = plan_;
+  explained_among_ = std::max(explained_among_, candidates.size());
+  run_.stats.split->reason = explain(situation_, candidates, plan_);
+  if (is_news) run_.out.log(Level::Info, run_.stats.split->reason);
+}
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,79 @@
+#pragma once
+
+#include <cstdint>
+#include <optional>
+#include <span>
+#include <vector>
+
+#include "paceline/core/lockstep/coordinator/code_advisor.h"
+#include "paceline/core/lockstep/coordinator/decide.h"
+#include "paceline/core/lockstep/coordinator/retries.h"
+#include "paceline/core/lockstep/coordinator/rounds.h"
+#include "paceline/core/lockstep/coordinator/slice_check.h"
+#include "paceline/core/lockstep/coordinator/speedometer.h"
+
+namespace paceline::core::lockstep {
+
+// Keeps the plan. It tells the planner what the run knows, and assigns round after round until the
+// plan must change.
+//
+// Invariant: while rounds are open, the plan keeps its mode, and gains no worker.
+class Scheduler {
+ public:
+  Scheduler(RunState& run, Job& job, Recovery& recovery, Rounds& rounds,
+            const Stragglers& stragglers)
+      : run_(run), job_(job), recovery_(recovery), rounds_(rounds), stragglers_(stragglers) {}
+
+  const SliceCheck& check() const { return check_; }
+  Speedometer& speedometer() { return speedometer_; }
+
+  void take(WorkerId worker, const protocol::Finding& finding);
+  void learn(const ClosedRound& closed);
+  void review_retries();
+  void renew_trials();  // Call it on each tick.
+
+  void drop(WorkerId worker);  // The worker loses its rounds.
+  void remove(WorkerId member, std::optional<Failure> failure);
+  void expel(WorkerId member, FailureCause cause, const protocol::Expelled& message);
+  void remove_dropouts();  // from the plan
+
+  // Assigns further rounds, with steps before `until`.
+  void continue_rounds(std::uint64_t until);
+
+  // ---- at a barrier
+  // Returns null while a check or a retry holds the barrier.
+  std::optional<Proposal> propose(const Lead& lead);
+  void adopt(Plan plan, std::span<const Candidate> candidates);
+  void restart_with(std::optional<WorkerId> worker);  // The plan has at most this worker.
+  void begin_rounds(const protocol::Position& position, std::uint64_t until);
+
+ private:
+  void follow_rule();
+  std::vector<Candidate> candidates(const Lead* lead = nullptr);
+  std::vector<Candidate> trainers();
+  std::optional<Plan> next_plan(std::span<const Candidate> candidates);
+  std::optional<Plan> publication(const Plan& plan, const Lead& lead,
+                                  std::span<const Candidate> all) const;
+  bool can_continue();
+  bool is_anybody_due() const;
+  void assign(std::uint64_t until);
+  void explain_plan(std::span<const Candidate> candidates);
+
+  RunState& run_;
+  Job& job_;
+  Plan& plan_ = job_.plan;
+  Situation& situation_ = job_.situation;
+  Recovery& recovery_;
+  Rounds& rounds_;
+  const Stragglers& stragglers_;
+  SliceCheck check_{run_, job_};
+  Retries retries_{run_, job_};
+  CodeAdvisor advisor_{run_, job_};
+  Speedometer speedometer_{run_.progress, *run_.stats.split};
+  Fallback fallback_;
+  Time chosen_at_{};
+  Plan explained_;                   // The plan that the user was told of.
+  std::size_t explained_among_ = 0;  // Most workers among which a plan was explained.
+};
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,37 @@
+#pragma once
+
+#include <optional>
+
+#include "paceline/core/lockstep/coordinator/run_state.h"
+#include "paceline/core/quorum.h"
+
+namespace paceline::core::lockstep {
+
+// Decides when the first workers are there.
+//
+// Invariant: time in which the coordinator was frozen counts for no deadline.
+class Startup {
+ public:
+  explicit Startup(RunState& run) : run_(run) {}
+
+  bool is_over() const { return is_over_; }
+  // The script of this host defines the run, so this worker must wait for it.
+  bool is_early(WorkerId worker) const;
+  Quorum& quorum() { return quorum_; }
+
+  void begin();
+  void postpone(Duration frozen);
+  // Returns why the run must end, if too few workers have come in time.
+  std::optional<Stop> advance(bool has_script, bool is_ending);
+
+ private:
+  bool has_regathered(bool is_ending) const;
+
+  RunState& run_;
+  Quorum quorum_{run_.options.quorum, run_.machines};
+  Time began_{};
+  Reminder reminder_;
+  bool is_over_ = false;
+};
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,89 @@
+#include "paceline/core/lockstep/coordinator/step_times.h"
+
+#include <utility>
+
+#include "paceline/core/run_stats.h"
+
+namespace paceline::core::lockstep {
+namespace {
+
+constexpr std::uint64_t kStepsOnTrial = 10;
+constexpr double kLeastPause = 20;      // seconds between two trials of a worker
+constexpr double kPauseOverTrial = 50;  // So trials take a fiftieth of the time at most.
+constexpr std::uint32_t kMaxDoublings = 4;
+
+}  // namespace
+
+std::optional<sync::StepTime> StepTimes::of(WorkerId worker) const {
+  return records_.contains(worker) ? records_.at(worker).trial.timer.model() : std::nullopt;
+}
+
+void StepTimes::enroll(WorkerId worker) {
+  records_[worker].resizes = {};
+  records_[worker].keeps_pace = false;
+}
+
+void StepTimes::observe(WorkerId member, const protocol::Report& report, std::uint64_t steps,
+                        Traffic traffic) {
+  Record& record = records_.at(member);
+  Trial& trial = record.trial;
+  const double seconds = step_seconds_of(report);
+  record.steps += steps;
+  record.last_step = from_seconds(seconds);
+  if (report.units == 0) return;
+  trial.overheads[traffic].add(to_seconds(duration_of(report.overhead_nanoseconds)));
+  for (std::uint64_t i = 0; i < std::min<std::uint64_t>(steps, 3); ++i)
+    trial.timer.observe(report.units, std::max(seconds, 1e-6));
+  record.resizes.observe(report.units, std::max<std::uint64_t>(steps, 1), seconds,
+                         to_seconds(duration_of(report.round_nanoseconds)));
+  trial.steps += steps;
+  if (std::exchange(record.last_units, report.units) == report.units || steps > 1)
+    trial.largest_part = std::max(trial.largest_part, report.units);
+}
+
+Candidate StepTimes::describe(WorkerId member, const sync::Batching& batch) const {
+  const Record& record = records_.at(member);
+  const Trial& trial = record.trial;
+  const std::uint64_t units = record.last_units;
+  Candidate candidate{.id = member,
+                      .time = trial.timer.model(),
+                      .is_on_trial = trial.steps < kStepsOnTrial,
+                      .keeps_pace = record.keeps_pace && record.failed_trials == 0,
+                      .largest_part = trial.largest_part,
+                      .resize_seconds = record.resizes.seconds(),
+                      .sizes = record.resizes.sizes()};
+  for (const auto& [traffic, cost] : trial.overheads) candidate.overheads[traffic] = cost.value();
+  if (trial.steps > 0 && units > 0)
+    candidate.last_per_sample = to_seconds(record.last_step) / static_cast<double>(units);
+  // The time of the least part may be mostly fixed. Only a larger part can show that.
+  const bool knows_only_least = candidate.time && candidate.time->fixed == 0 &&
+                                units >= batch.least && units <= batch.small_part() &&
+                                2 * batch.least <= batch.samples;
+  if (candidate.is_on_trial && knows_only_least) {
+    const double half = candidate.time->of(units) / 2;
+    candidate.time = {half, half / static_cast<double>(units)};
+  }
+  return candidate;
+}
+
+void StepTimes::takes_part(WorkerId member) {
+  Record& record = records_.at(member);
+  record.out_since.reset();
+  if (record.trial.steps > 10 * kStepsOnTrial) record.failed_trials = 0;
+}
+
+bool StepTimes::sits_out(WorkerId member, Time now, const Situation& situation, Link link) {
+  Record& record = records_.at(member);
+  if (!record.out_since) record.out_since = now;
+  if (of(member)) record.trial.steps = kStepsOnTrial;  // Its trial is over.
+  const double step = of(member).value_or(sync::StepTime{}).of(situation.batch.least);
+  const double cost = 3 * step + 8 * link.seconds(situation.float32_bytes);
+  const double pause = std::max(kLeastPause, kPauseOverTrial * cost) * (1U << record.failed_trials);
+  if (to_seconds(now - *record.out_since) < pause) return false;
+  record.trial = {};
+  record.out_since = now;
+  record.failed_trials = std::min(record.failed_trials + 1, kMaxDoublings);
+  return true;
+}
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,59 @@
+#pragma once
+
+#include <algorithm>
+#include <cstdint>
+#include <map>
+#include <optional>
+
+#include "paceline/core/lockstep/planner/choice.h"
+
+namespace paceline::core::lockstep {
+
+// Measures the steps of each worker, and decides when a worker that sits out gets another trial.
+class StepTimes {
+ public:
+  std::optional<sync::StepTime> of(WorkerId worker) const;
+  std::uint64_t steps(WorkerId member) const { return records_.at(member).steps; }
+  // Returns a candidate with only the measured fields.
+  Candidate describe(WorkerId member, const sync::Batching& batch) const;
+
+  void enroll(WorkerId worker);  // A new process may have to compile again.
+  void forget(WorkerId worker) { records_.erase(worker); }
+  void clear() { records_.clear(); }
+  // Records `steps` steps like the one that the worker reports.
+  void observe(WorkerId member, const protocol::Report& report, std::uint64_t steps,
+               Traffic traffic);
+  // Whether it has checked whole batches sooner than the run has trained its own.
+  void note_pace(WorkerId member, bool keeps_pace) { records_.at(member).keeps_pace = keeps_pace; }
+
+  // Call one of these on each tick. True: the worker's times are forgotten, for a new trial.
+  bool sits_out(WorkerId member, Time now, const Situation& situation, Link link);
+  void takes_part(WorkerId member);
+
+ private:
+  struct Trial {
+    sync::StepTimer timer;
+    std::map<Traffic, sync::MovingMedian> overheads;  // seconds
+    std::uint64_t steps = 0;                          // Steps that the timer has seen.
+    std::uint64_t largest_part = 0;
+  };
+  struct Record {
+    Trial trial;
+    sync::ResizeTimer resizes;
+    bool keeps_pace = false;
+    std::uint64_t steps = 0;
+    std::uint64_t last_units = 0;  // Positions in the last step.
+    Duration last_step{};
+    std::optional<Time> out_since;
+    std::uint32_t failed_trials = 0;  // Consecutive trials after which it sat out.
+  };
+
+  std::map<WorkerId, Record> records_;
+};
+
+// Returns the seconds of a usual step, with a limit that keeps sums within range.
+inline double step_seconds_of(const protocol::Report& report) {
+  return std::min(1e-9 * static_cast<double>(report.step_nanoseconds), 1e6);
+}
+
+}  // namespace paceline::core::lockstep

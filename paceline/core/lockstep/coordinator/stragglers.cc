@@ -1,0 +1,194 @@
+#include "paceline/core/lockstep/coordinator/stragglers.h"
+
+#include <algorithm>
+#include <cmath>
+#include <utility>
+#include <vector>
+
+#include "paceline/base/check.h"
+#include "paceline/base/text.h"
+
+namespace paceline::core::lockstep {
+namespace {
+
+// An operating system may keep any process from its core for that long.
+constexpr Duration kLeastJitter = std::chrono::milliseconds(50);
+constexpr double kWarmUpSeconds = 5;          // Allowance for the first steps of a worker.
+constexpr double kUnknownSlowdown = 10;       // Allowance for a worker that is not measured yet.
+constexpr std::uint64_t kStepsToMeasure = 4;  // sync::StepTimer has noticed a new speed by then.
+constexpr double kLongStall = 3;              // relative to the wait at the full price
+constexpr double kLeastCaution = 0.25;
+constexpr double kForEver = 1e6;  // seconds
+constexpr std::size_t kMaxStalls = 64;
+constexpr std::size_t kMaxSubstitutes = 16;
+
+double longest_work(const Wait& wait) {
+  double seconds = 0;
+  for (const auto& [worker, worked] : wait.ready) seconds = std::max(seconds, worked);
+  return seconds;
+}
+
+}  // namespace
+
+Stragglers::Stragglers(RunState& run, const Job& job, const Recovery& recovery)
+    : run_(run), job_(job), recovery_(recovery), jitter_(kLeastJitter) {}
+
+// ---- the deadline ----
+
+bool Stragglers::is_overdue(std::optional<Wait> wait) {
+  const Time now = run_.out.now();
+  if (!wait || wait->ready.empty() || wait->awaited.empty()) {
+    timer_.reset();
+    return false;
+  }
+  if (!timer_ || timer_->wait != *wait) timer_ = {std::move(*wait), now};
+  const Time earliest = timer_->since + jitter_;
+  if (now >= earliest && !timer_->deadline) {
+    timer_->deadline = earliest + from_seconds(std::min(patience(timer_->wait), kForEver));
+  }
+  const Time deadline = timer_->deadline.value_or(earliest);
+  if (now >= deadline) return true;
+  if (wakes_ <= now || deadline < wakes_) run_.out.emit(SetTimer{TimerId::Wake, wakes_ = deadline});
+  return false;
+}
+
+// Returns the seconds until the worker's vector arrives in a usual step.
+std::optional<double> Stragglers::predicted(WorkerId worker) const {
+  const std::optional<sync::StepTime> time = run_.step_times.of(worker);
+  const auto share = job_.plan.shares.find(worker);
+  if (!time || share == job_.plan.shares.end()) return std::nullopt;
+  return time->of(share->second) +
+         run_.links.of(worker).seconds(job_.situation.bytes(job_.plan.encoding));
+}
+
+// Returns the seconds that a healthy worker may still need.
+double Stragglers::expected(WorkerId worker, const Wait& wait, double stretch) const {
+  const Presence& presence = run_.roster.at(worker);
+  if (presence.standing == Standing::Recalled || presence.is_leaving) return HUGE_VAL;
+  if (presence.has_left_loop()) return 0;
+  // A worker that is late whenever it comes back has become slow. Only waiting can measure that.
+  const auto record = records_.find(worker);
+  if (record != records_.end() && record->second.is_relapse &&
+      run_.step_times.steps(worker) < record->second.steps + kStepsToMeasure) {
+    return 2 * to_seconds(record->second.away);
+  }
+  const double worked = longest_work(wait);
+  if (!run_.step_times.of(worker)) return kWarmUpSeconds + kUnknownSlowdown * worked;
+  if (presence.standing == Standing::Follows) return recovery_.replay.seconds_left(worker);
+  // The others have a round of work left while they wait for a merge.
+  const double round = static_cast<double>(job_.plan.steps) * job_.plan.step_seconds;
+  if (wait.merge_bytes > 0) return round + run_.links.of(worker).seconds(wait.merge_bytes);
+  const double step = std::max(predicted(worker).value_or(0), job_.plan.step_seconds);
+  if (!wait.is_in_step) return std::max({step, round, recovery_.catch_up().copy_seconds(worker)});
+  const std::optional<Candidate> own = run_.candidate(worker, job_.situation.batch);
+  const auto share = job_.plan.shares.find(worker);
+  const double resize =
+      own && share != job_.plan.shares.end() ? own->seconds_to_take(share->second) : 0;
+  return std::max(0.0, stretch * step + resize - worked);
+}
+
+// If the ready workers have needed longer than usual, the step is long for everybody.
+double Stragglers::patience(const Wait& wait) const {
+  double stretch = 1;
+  double price = 0;
+  std::vector<Candidate> ready;
+  std::vector<sync::Capability> substitutes;
+  for (const auto& [worker, worked] : wait.ready) {
+    const std::optional<Candidate> candidate = run_.candidate(worker, job_.situation.batch);
+    if (!candidate || !predicted(worker)) continue;
+    stretch = std::max(stretch, worked / *predicted(worker));
+    ready.push_back(*candidate);
+    substitutes.push_back({*candidate->time, candidate->capacity});
+  }
+  const std::optional<sync::Shares> shares = sync::divide(job_.situation.batch, substitutes);
+  if (!shares) return HUGE_VAL;
+  for (std::size_t w = 0; w < ready.size(); ++w) {
+    price = std::max(price, ready[w].seconds_to_take(shares->samples[w]));
+  }
+  // The repeat may stall too, as often as the steps so far.
+  const double attempts = 1 + static_cast<double>(run_.progress.repeats()) /
+                                  static_cast<double>(run_.progress.step() + kStepsToMeasure);
+  if (wait.is_in_step) price += attempts * stretch * job_.plan.step_seconds;
+  double due = 0;
+  for (const WorkerId worker : wait.awaited) {
+    due = std::max(due, expected(worker, wait, stretch));
+    price += recovery_.catch_up().price(worker);
+  }
+  // A second of waiting loses only what the substitutes could train in it.
+  return due + caution_ * price * std::max(1.0, shares->seconds / job_.plan.step_seconds);
+}
+
+// ---- stragglers ----
+
+void Stragglers::excuse(const Wait& wait) {
+  const Time now = run_.out.now();
+  PACELINE_CHECK(!wait.awaited.empty(), "somebody is late");
+  const Time since = timer_ && timer_->wait == wait ? timer_->since : now;
+  Stall stall{.at = since - run_.progress.started(), .step = run_.progress.step()};
+  stall.cost = (now - since + from_seconds(longest_work(wait))) / std::ssize(wait.awaited);
+  for (const auto& [worker, worked] : wait.ready) {
+    run_.stats_of(worker).late.stood_in += wait.awaited.size();
+    run_.stats_of(worker).waited += now - since;
+    if (stall.substitutes.size() < kMaxSubstitutes) stall.substitutes.push_back(worker);
+  }
+  std::vector<Stall>& stalls = run_.stats.split->stalls;
+  for (const WorkerId worker : wait.awaited) {
+    const std::uint64_t steps = run_.step_times.steps(worker);
+    WorkerStats& stats = run_.stats_of(worker);
+    const bool is_relapse = records_.contains(worker) && records_[worker].steps == steps;
+    records_[worker] = {since, now - since, steps, is_relapse};
+    run_.roster.apply(worker, StandingEvent::Excuse);
+    run_.out.send(worker_node(worker),
+                  protocol::RollCall{run_.roster.assign(worker, run_.roster.next_round())});
+    run_.out.log(Level::Info, cat("worker ", worker, " is late at step ", stall.step,
+                                  ", and the others go on without it"));
+    stats.state = WorkerStats::State::Late;
+    stats.share = 0;
+    ++stats.late.stalls;
+    stats.late.cost += stall.cost;
+    stall.worker = worker;
+    if (stalls.size() >= kMaxStalls) stalls.erase(stalls.begin());
+    stalls.push_back(stall);
+  }
+  timer_.reset();
+}
+
+void Stragglers::recall(const std::set<WorkerId>& workers) {
+  for (const WorkerId worker : workers) {
+    if (run_.roster.at(worker).standing == Standing::Late)
+      run_.out.send(worker_node(worker), protocol::Abandon{0});
+    run_.roster.apply(worker, StandingEvent::Recall);
+  }
+}
+
+void Stragglers::reported(WorkerId worker) {
+  const Presence& presence = run_.roster.at(worker);
+  if (!presence.is_idle()) return;
+  WorkerStats& stats = run_.stats_of(worker);
+  if (presence.standing == Standing::Back) stats.state = WorkerStats::State::CatchingUp;
+  const auto found = records_.find(worker);
+  if (found == records_.end() || !found->second.away_since) return;
+  Record& record = found->second;
+  record.away = run_.out.now() - *std::exchange(record.away_since, std::nullopt);
+  stats.late.away += record.away;
+  for (Stall& stall : run_.stats.split->stalls) {
+    if (stall.worker == worker && !stall.away) stall.away = record.away;
+  }
+  // Going on has paid only if the worker has stayed away for as long again.
+  const Duration missed_by = record.away - record.waited;
+  jitter_ = missed_by < record.waited ? jitter_ + missed_by : std::max(kLeastJitter, jitter_ / 2);
+  const bool was_long = caution_ * to_seconds(record.away) > kLongStall * to_seconds(record.waited);
+  caution_ = was_long ? std::max(kLeastCaution, caution_ / 2) : std::min(1.0, 2 * caution_);
+}
+
+std::set<WorkerId> Stragglers::late() const {
+  const std::vector<WorkerId> behind = run_.roster.behind();
+  std::set<WorkerId> found(behind.begin(), behind.end());
+  for (const auto& [worker, record] : records_) {
+    if (record.away_since && run_.out.now() - *record.away_since < kLongestStall)
+      found.insert(worker);
+  }
+  return found;
+}
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,261 @@
+#include "paceline/core/lockstep/coordinator/strategy.h"
+
+#include <algorithm>
+#include <deque>
+#include <utility>
+#include <vector>
+
+namespace paceline::core::lockstep {
+
+// A worker always has a round in reserve.
+bool Strategy::has_room() const { return std::ranges::count(open_.all, 0U, &Round::committed) < 2; }
+
+std::uint64_t Strategy::finished(WorkerId, Round& round, const protocol::Report&) {
+  return round.assign.steps;
+}
+
+// The workers have screened their own gradients, and nobody can replay these steps.
+void Strategy::close(Round& round, ClosedRound& closed) {
+  std::vector<Guard::Push> gradients;
+  for (const auto& [worker, positions] : closed.parts)
+    gradients.push_back({worker, round.shares[worker].evidence.norm});
+  run_.guard.learn(Guard::Measure::Gradient, gradients);
+  if (!round.trained.empty()) parts_.recovery.journal.move_to({});
+}
+
+void Strategy::excuse(WorkerId straggler) {
+  if (open_.all.empty()) return open_.dropouts.push_back(straggler);
+  parts_.all_reduce.forget(straggler);
+  open_.drop(straggler, 0);
+}
+
+namespace {
+
+// The workers average their gradients in each step.
+//
+// Invariant: a step that loses a worker is aborted, unless its workers have pinned it.
+class GradientStrategy : public Strategy {
+ public:
+  using Strategy::Strategy;
+
+  // The next step follows the first mean.
+  bool has_room() const override { return open_.all.back().committed > 0; }
+
+  void prepare(Round& round) override {
+    if (compression::is_lossy(round.assign.encoding.compression)) run_.findings.note_rounding();
+    const Recovery& recovery = parts_.recovery;
+    if (recovery.catch_up().needs_means()) round.witness = recovery.transfers.nearest();
+  }
+
+  bool must_abort(Round& round) override {
+    for (const auto& [worker, share] : round.shares) {
+      if (share.state == Round::State::Late) open_.drop(worker, round.assign.round);
+    }
+    return round.count(Round::State::Dropped) > 0 && can_abort(round);
+  }
+
+  void committed(Round& round, const Round::Exchange& exchange,
+                 const protocol::Commit& commit) override {
+    Recovery& recovery = parts_.recovery;
+    recovery.merge_log.clear();
+    const bool has_means = exchange.reducer || exchange.means.size() == round.layout.pieces();
+    if (!has_means || round.recorded.size() == recovery.journal.capacity()) round.witness.reset();
+    if (round.witness) round.recorded.push_back({exchange.means, commit});
+  }
+
+  std::uint64_t finished(WorkerId worker, Round& round, const protocol::Report& report) override {
+    if (report.position.weights != common_id(round.assign.round, round.committed))
+      open_.drop_skipper(worker, round);
+    run_.stats_of(worker).waited +=
+        Duration(std::min<std::uint64_t>(report.exchange_nanoseconds, 1ULL << 44U));
+    return round.assign.steps;
+  }
+
+  void close(Round& round, ClosedRound& closed) override {
+    std::map<WorkerId, DriftCheck::Evidence> evidence;
+    for (const auto& [worker, positions] : closed.parts) {
+      closed.gradient_exchanges = round.committed;
+      if (round.committed > 0) evidence[worker] = round.shares[worker].evidence;
+    }
+    closed.verdict = parts_.drift.compare(evidence);
+    if (round.trained.empty()) return;
+    if (!round.witness) return parts_.recovery.journal.move_to({});
+    parts_.recovery.journal.append({round.assign, std::move(round.recorded)});
+  }
+
+  // A host may freeze after its Offer. Its aggregator then holds up everybody, and only its silence
+  // shows who is late.
+  std::optional<Wait> wait_in(const Round& round) const override {
+    if (!can_abort(round)) return std::nullopt;
+    Wait wait{.place = {round.assign.round, round.committed}, .is_in_step = true};
+    for (const auto& [worker, share] : round.shares) {
+      if (share.state != Round::State::Working) continue;
+      const auto vector = round.exchange.vectors.find(worker);
+      if (vector == round.exchange.vectors.end() ||
+          run_.liveness.is_quiet(worker, round.layout.size() * sizeof(float))) {
+        wait.awaited.insert(worker);
+      } else {
+        wait.ready[worker] = to_seconds(vector->second.worked);
+      }
+    }
+    const bool needs_main = wait.awaited.contains(run_.roster.main()) && !is_main_stalled(round);
+    return needs_main ? std::nullopt : std::optional(wait);
+  }
+
+  // The straggler keeps the rounds that can do without it.
+  void excuse(WorkerId straggler) override {
+    for (Round& round : open_.all) {
+      if (round.is_working(straggler)) round.retire(straggler, Round::State::Late);
+    }
+    open_.dropouts.push_back(straggler);
+  }
+
+  void flush() override {}                       // A round has only one step.
+  void main_ends() override { open_.cancel(); }  // The others must not make a step without it.
+
+ protected:
+  // A worker that has skipped the step has ended it for good.
+  static bool can_abort(const Round& round) {
+    for (const auto& [worker, vector] : round.exchange.vectors) {
+      if (vector.offer.is_pinned && round.is_working(worker)) return false;
+    }
+    return round.count(Round::State::Finished) == 0;
+  }
+
+  // Between two steps the main script may validate and save, and then end the training. In an
+  // epoch's first step it tells the others the order of the data.
+  virtual bool is_main_stalled(const Round& round) const {
+    const WorkerId main = run_.roster.main();
+    return round.assign.step > parts_.dealer.epoch_start() &&
+           (round.shares.at(main).has_begun || run_.liveness.is_quiet(main, 0));
+  }
+};
+
+// Several workers compute each partition, so a step does not need all of them.
+class CodedStrategy final : public GradientStrategy {
+ public:
+  using GradientStrategy::GradientStrategy;
+
+  void deal(Round& round, std::uint64_t until) override {
+    parts_.dealer.deal_partitions(round, until, parts_.all_reduce.use_code(round));
+  }
+
+  // Only a number travels without the code, and it needs no straggler.
+  bool must_abort(Round& round) override {
+    return round.count(Round::State::Dropped) > 0 && can_abort(round);
+  }
+
+  // The next step or barrier would wait for these workers.
+  std::optional<Wait> outrun() const override {
+    const std::deque<Round>& rounds = open_.all;
+    if (rounds.size() < 2 || (rounds.size() < OpenRounds::kMost && rounds.back().trained.empty()))
+      return std::nullopt;
+    Wait wait;
+    for (const auto& [worker, share] : rounds.front().shares) {
+      if (share.state == Round::State::Working) wait.awaited.insert(worker);
+      if (share.state == Round::State::Finished) wait.ready[worker] = 0;
+    }
+    wait.awaited.erase(run_.roster.main());
+    return wait.awaited.empty() ? std::nullopt : std::optional(wait);
+  }
+
+ private:
+  bool is_main_stalled(const Round&) const override { return false; }
+};
+
+// Each worker makes the round's steps on its part, and a merge follows.
+//
+// Invariant: no committed merge fails the MergeGuard.
+class MergeStrategy : public Strategy {
+ public:
+  using Strategy::Strategy;
+
+  void prepare(Round& round) override {
+    run_.findings.note_merge();
+    run_.stats.local_steps = parts_.job.plan.steps;
+    round.measures_mean = true;
+    const WorkerId nearest = parts_.recovery.transfers.nearest();
+    if (!parts_.all_reduce.is_costly_witness(round, nearest)) round.witness = nearest;
+  }
+
+  Guard::Measure measure() const override { return Guard::Measure::Change; }
+  void reject(WorkerId outlier) override { run_.roster.worsen(outlier, Health::Spoiled); }
+  std::uint64_t steps_in(const protocol::Offer& offer) const override { return offer.steps; }
+
+  // No base moves before the Commit. A new attempt has no fed back error.
+  bool admits_mean(Round& round) override {
+    using Decision = MergeGuard::Decision;
+    float largest = 0;
+    for (const auto& [worker, vector] : round.exchange.vectors)
+      largest = std::max(largest, vector.offer.largest_change);
+    const Decision decision =
+        parts_.merge_guard.judge(round.assign, largest, round.exchange.largest_mean);
+    if (decision == Decision::Repeat) parts_.all_reduce.repeat(round, "a merge was too large");
+    if (decision == Decision::Stop) run_.progress.fail(*parts_.merge_guard.failure());
+    return decision == Decision::Commit;
+  }
+
+  void committed(Round& round, const Round::Exchange& exchange, const protocol::Commit&) override {
+    MergeLog& log = parts_.recovery.merge_log;
+    for (const auto& [worker, vector] : exchange.vectors)
+      log.set_base(worker, common_id(round.assign.round, 1));
+    log.append(exchange.vectors.begin()->second.offer.base, round.assign, round.layout,
+               exchange.means);
+  }
+
+  // While a merge travels, a replica lacks samples that are not owed.
+  void advanced(const protocol::Position&) override {}
+
+  // Nobody can replay the steps of a merge for the main script, so the others wait for it.
+  std::optional<Wait> wait_in(const Round& round) const override {
+    const double bytes =
+        round.count(Round::State::Working) * parts_.job.situation.bytes(round.assign.encoding);
+    Wait wait{.place = {round.assign.round}, .merge_bytes = bytes};
+    for (const auto& [worker, share] : round.shares) {
+      if (share.state != Round::State::Working) continue;
+      if (round.exchange.vectors.contains(worker) &&
+          !run_.liveness.is_quiet(worker, static_cast<std::size_t>(bytes))) {
+        wait.ready[worker] = 0;
+      } else {
+        wait.awaited.insert(worker);
+      }
+    }
+    return wait.awaited.contains(run_.roster.main()) ? std::nullopt : std::optional(wait);
+  }
+
+  void worker_leaves() override {}  // The others complete their rounds.
+  void lose_work() override { run_.findings.note_lost_change(); }
+};
+
+// Each step belongs to one worker.
+class WholeBatchStrategy final : public MergeStrategy {
+ public:
+  using MergeStrategy::MergeStrategy;
+
+  void deal(Round& round, std::uint64_t until) override {
+    parts_.dealer.deal_batches(round, until);
+  }
+  std::uint64_t finished(WorkerId worker, Round& round, const protocol::Report&) override {
+    return round.shares[worker].parts.size();
+  }
+};
+
+}  // namespace
+
+std::unique_ptr<Strategy> make_strategy(protocol::Mode mode, RoundParts& parts) {
+  switch (mode) {
+    case protocol::Mode::Exact:
+      return std::make_unique<GradientStrategy>(parts);
+    case protocol::Mode::Coded:
+      return std::make_unique<CodedStrategy>(parts);
+    case protocol::Mode::Local:
+      return std::make_unique<MergeStrategy>(parts);
+    case protocol::Mode::Whole:
+      return std::make_unique<WholeBatchStrategy>(parts);
+    case protocol::Mode::Alone:
+      break;
+  }
+  return std::make_unique<Strategy>(parts);
+}
+
+}  // namespace paceline::core::lockstep

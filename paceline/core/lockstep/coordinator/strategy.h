@@ -1,0 +1,88 @@
+#pragma once
+
+#include <cstdint>
+#include <map>
+#include <memory>
+#include <optional>
+
+#include "paceline/core/lockstep/coordinator/all_reduce.h"
+#include "paceline/core/lockstep/coordinator/dealer.h"
+#include "paceline/core/lockstep/coordinator/merge_guard.h"
+#include "paceline/core/lockstep/coordinator/stragglers.h"
+
+namespace paceline::core::lockstep {
+
+// What a round has shown.
+struct ClosedRound {
+  protocol::Mode mode = protocol::Mode::Alone;
+  Encoding encoding = {};
+  std::optional<double> exchange_seconds = {};   // Wait of the worker that came last.
+  std::map<WorkerId, std::uint64_t> parts = {};  // Positions of each worker that has finished.
+  std::uint32_t gradient_exchanges = 0;
+  DriftCheck::Verdict verdict = {};
+  bool is_finite = true;  // False if a worker has reported a norm or a weight that is not.
+};
+
+// The parts that carry out rounds. They outlive a change of mode.
+struct RoundParts {
+  RunState& run;
+  const Job& job;
+  Recovery& recovery;
+  OpenRounds open{run};
+  Dealer dealer{run, job};
+  AllReduce all_reduce{run, job, open};
+  DriftCheck drift{};
+  MergeGuard merge_guard{run.out};
+};
+
+// All that differs between the rounds of two modes. A strategy has no state of its own. This base
+// class serves a worker that trains alone.
+class Strategy {
+ public:
+  explicit Strategy(RoundParts& parts) : parts_(parts) {}
+  virtual ~Strategy() = default;
+
+  // ---- assigning
+  virtual bool has_room() const;   // Another round may follow the open ones now.
+  virtual void prepare(Round&) {}  // The round has its workers and its route.
+  virtual void deal(Round& round, std::uint64_t until) {
+    parts_.dealer.split_batches(round, until);
+  }
+
+  // ---- an exchange
+  virtual Guard::Measure measure() const { return Guard::Measure::Gradient; }
+  virtual void reject(WorkerId /*outlier*/) {}
+  // Called while an exchange needs all its workers.
+  virtual bool must_abort(Round&) { return false; }
+  virtual bool admits_mean(Round&) { return true; }
+  virtual std::uint64_t steps_in(const protocol::Offer&) const { return 1; }
+  virtual void committed(Round&, const Round::Exchange&, const protocol::Commit&) {}
+
+  // ---- reports
+  // Returns the steps that the worker has made in the round.
+  virtual std::uint64_t finished(WorkerId worker, Round& round, const protocol::Report& report);
+  virtual void advanced(const protocol::Position& position) { run_.progress.count_owed(position); }
+  virtual void close(Round& round, ClosedRound& closed);
+
+  // ---- stragglers
+  // Returns who waits for whom in the round's exchange, if the run could go on without the latter.
+  virtual std::optional<Wait> wait_in(const Round&) const { return std::nullopt; }
+  // Returns the workers that are so far behind that the run need not wait for a deadline.
+  virtual std::optional<Wait> outrun() const { return std::nullopt; }
+  virtual void excuse(WorkerId straggler);  // Nobody waits for it.
+
+  // ---- early ends
+  virtual void flush() { open_.flush(); }
+  virtual void worker_leaves() { flush(); }
+  virtual void main_ends() {}
+  virtual void lose_work() {}  // A worker's present round will never reach the others.
+
+ protected:
+  RoundParts& parts_;
+  RunState& run_ = parts_.run;
+  OpenRounds& open_ = parts_.open;
+};
+
+std::unique_ptr<Strategy> make_strategy(protocol::Mode mode, RoundParts& parts);
+
+}  // namespace paceline::core::lockstep
