@@ -68,10 +68,10 @@ constexpr Setting kSettings[] = {
 
 Situation forcing(Setting setting, Situation situation) {
   const auto [mode, compression] = setting;
-  situation.compression = compression;
-  situation.local_steps = core::lockstep::merges(mode) ? 2 : mode == Mode::Exact ? 1 : 0;
+  situation.user.compression = compression;
+  situation.user.local_steps = core::lockstep::merges(mode) ? 2 : mode == Mode::Exact ? 1 : 0;
   if (mode == Mode::Alone) situation.failed_speedup = 1;
-  if (mode == Mode::Coded) situation.code = "frc:s=1";
+  if (mode == Mode::Coded) situation.user.code = "frc:s=1";
   if (mode == Mode::Whole) situation.batch.least = kUnits;
   return situation;
 }

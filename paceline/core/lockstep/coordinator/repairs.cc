@@ -67,7 +67,7 @@ void Repairs::keep_steps_whole() {
       {Difference, "own_gradients",
        "the script changes its gradients after backward(), and the workers' optimizers "
        "have got different ones. Scale the loss instead"});
-  if (job_.situation.must_split || job_.plan.shares.empty()) return;
+  if (job_.situation.user.must_split || job_.plan.shares.empty()) return;
   const WorkerId first = job_.plan.shares.begin()->first;
   scheduler_.take(
       first, {Multiple, "own_gradients", "each step stays whole from now on", job_.script.units});

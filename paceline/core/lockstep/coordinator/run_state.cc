@@ -36,12 +36,13 @@ Situation situation_of(const Options& options, const protocol::Enroll& script,
       .bf16_share = script.bf16_share,
       .pieces = static_cast<double>(layout.pieces()),
       .epoch_steps = script.epoch_steps,
-      .local_steps = options.is_exact ? std::min<std::uint64_t>(local_steps, 1) : local_steps,
-      .must_split = script.must_split || options.must_split,
-      .is_exact = options.is_exact,
-      .compression = options.compression,
-      .code = options.code,
-      .seed = options.seed};
+      .user = {
+          .local_steps = options.is_exact ? std::min<std::uint64_t>(local_steps, 1) : local_steps,
+          .must_split = script.must_split || options.must_split,
+          .is_exact = options.is_exact,
+          .compression = options.compression,
+          .code = options.code,
+          .seed = options.seed}};
 }
 
 }  // namespace

@@ -230,9 +230,9 @@ std::optional<Proposal> Scheduler::propose(const Lead& lead) {
   std::optional<Plan> plan = next_plan(all);
   // Only measured steps can justify merges. The check's steps may as well be those.
   std::optional<Plan> likely = plan;
-  if (plan && plan->shares.size() == 1 && !has_begun && !situation_.is_exact) {
+  if (plan && plan->shares.size() == 1 && !has_begun && !situation_.user.is_exact) {
     Situation together = situation_;
-    together.must_split = true;
+    together.user.must_split = true;
     likely = choose(together, all, {});
   }
   if (likely && check_.is_due(*likely, step)) {

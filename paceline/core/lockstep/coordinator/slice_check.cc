@@ -135,7 +135,7 @@ bool SliceCheck::holds_barrier(std::span<const Candidate> candidates, std::uint6
     return false;
   }
   if (!open_->trained) open_->trained = passed;
-  const bool is_forced = job_.situation.is_forced() || !job_.situation.code.empty();
+  const bool is_forced = job_.situation.is_forced() || !job_.situation.user.code.empty();
   const Duration patience = must_wait ? kLongestStall : is_forced ? kWaitIfForced : kWarmUp;
   const auto is_busy = [&](WorkerId worker) {
     const Presence* const presence = run_.roster.find(worker);

@@ -50,8 +50,7 @@ Candidate StepTimes::describe(WorkerId member, const sync::Batching& batch) cons
                       .is_on_trial = trial.steps < kStepsOnTrial,
                       .keeps_pace = record.keeps_pace && record.failed_trials == 0,
                       .largest_part = trial.largest_part,
-                      .resize_seconds = record.resizes.seconds(),
-                      .sizes = record.resizes.sizes()};
+                      .resizes = record.resizes};
   for (const auto& [traffic, cost] : trial.overheads) candidate.overheads[traffic] = cost.value();
   if (trial.steps > 0 && units > 0)
     candidate.last_per_sample = to_seconds(record.last_step) / static_cast<double>(units);

@@ -117,7 +117,8 @@ std::optional<Plan> coded_plan(const Situation& situation, Candidates workers,
     const auto count = static_cast<std::uint32_t>(workers.size());
     if (count == 0) return std::nullopt;
     if (code.offered == count) continue;
-    code = choose_code(situation.code, count, units / situation.batch.least, situation.seed);
+    code =
+        choose_code(situation.user.code, count, units / situation.batch.least, situation.user.seed);
   } while (std::erase_if(workers, is_too_small) > 0);
   workers.resize(code.coding.workers);
   const Estimator estimator(situation, workers);
@@ -135,8 +136,8 @@ std::optional<Plan> coded_plan(const Situation& situation, Candidates workers,
 // The partitions of a code are equal, so they may be too large for workers that cover a batch.
 std::optional<Plan> uncoded_plan(Situation situation, std::span<const Candidate> workers,
                                  const Plan& current) {
-  situation.code.clear();
-  situation.local_steps = 1;
+  situation.user.code.clear();
+  situation.user.local_steps = 1;
   std::optional<Plan> plan = choose(situation, workers, current);
   if (!plan) return std::nullopt;
   plan->code.reason = "the run has no code now, because its partitions exceed the workers' memory";
@@ -148,7 +149,7 @@ std::optional<Plan> uncoded_plan(Situation situation, std::span<const Candidate>
 std::optional<Plan> choose(const Situation& situation, std::span<const Candidate> candidates,
                            const Plan& current) {
   std::optional<Plan> plan;
-  if (situation.code.empty()) {
+  if (situation.user.code.empty()) {
     plan = best_plan(Estimator(situation, candidates), current);
   } else {
     plan = with_vacancies(situation, candidates, current);
@@ -165,7 +166,7 @@ std::optional<Plan> choose(const Situation& situation, std::span<const Candidate
 
 std::string explain(const Situation& situation, std::span<const Candidate> candidates,
                     const Plan& plan) {
-  if (!situation.code.empty()) return plan.code.reason;
+  if (!situation.user.code.empty()) return plan.code.reason;
   const Estimator estimator(situation, candidates);
   return CostModel::of(plan.mode, estimator)->explain(plan);
 }

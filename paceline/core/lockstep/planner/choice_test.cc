@@ -65,7 +65,7 @@ TEST_F(Choice, AScriptThatCannotMergeRoundsItsGradientsUnlessItMustBeExact) {
   situation.avoids_merges = true;
   EXPECT_THAT(reason(), HasSubstr("send gradients in 4 bits"));
   situation.avoids_merges = false;
-  situation.is_exact = true;
+  situation.user.is_exact = true;
   EXPECT_EQ(chosen().mode, Mode::Alone);
   situation.bf16_share = 1;
   workers[1].link.seconds_per_byte /= 2;
@@ -76,7 +76,7 @@ TEST_F(Choice, SlowCopiesFromADeviceCountAsExchange) {
   add(1);
   add(1);
   for (Candidate& worker : workers) worker.overheads[Traffic::Gradients] = 0.1;
-  situation.is_exact = true;
+  situation.user.is_exact = true;
   EXPECT_THAT(reason(), HasSubstr("alone, because an exchange takes 101 ms"));
 }
 
@@ -94,7 +94,7 @@ TEST_F(Choice, AWorkerIsNotWorthACopyThatOutlastsItsGain) {
 TEST_F(Choice, AFarWorkerTrainsAloneOnlyIfThatPaysForACopyAfterEachEpoch) {
   add(1);
   add(2, 0, 10);
-  situation.is_exact = true;
+  situation.user.is_exact = true;
   situation.epoch_steps = 1000;
   EXPECT_THAT(chosen().shares, ElementsAre(Pair(WorkerId{1}, 16)));
   situation.epoch_steps = 20;
@@ -104,7 +104,7 @@ TEST_F(Choice, AFarWorkerTrainsAloneOnlyIfThatPaysForACopyAfterEachEpoch) {
 TEST_F(Choice, WholeBatchesServeWhereASmallerBatchIsNoFaster) {
   for (int i = 0; i < 4; ++i) add(1, 0.98);
   EXPECT_EQ(chosen().mode, Mode::Whole);
-  situation.local_steps = 1;
+  situation.user.local_steps = 1;
   EXPECT_EQ(chosen().mode, Mode::Exact);
   EXPECT_EQ(chosen().shares.size(), 4U);
 }
@@ -117,7 +117,7 @@ TEST_F(Choice, ANewWorkerBeginsWithTheLeastPart) {
   EXPECT_THAT(shares_of(chosen()), ElementsAre(15, 1));
   situation.batch.prefers_pairs = true;
   EXPECT_THAT(shares_of(chosen()), ElementsAre(14, 2));
-  situation.local_steps = 2;
+  situation.user.local_steps = 2;
   workers[1].keeps_pace = true;
   EXPECT_THAT(shares_of(chosen()), ElementsAre(8, 8));
 }

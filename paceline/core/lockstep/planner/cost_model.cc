@@ -107,7 +107,7 @@ double CostModel::score(const Plan& plan) const {
   double resizing = 0;
   for (const Candidate& worker : estimator_.members(plan)) {
     // The more sizes a worker has had, the less likely the next one is to last.
-    const double resizes = std::max(1.0, real(worker.sizes.size()) - 2);
+    const double resizes = std::max(1.0, real(worker.resizes.sizes().size()) - 2);
     resizing =
         std::max(resizing, worker.seconds_to_take(plan.part_of(worker.id, units_)) * resizes);
     const double models = transfer_size(worker);
@@ -177,10 +177,10 @@ Plan CostModel::with_old_sizes(Plan plan) const {
   Plan old = plan;
   std::uint64_t covered = 0;
   for (const Candidate& worker : estimator_.members(plan)) {
-    if (worker.sizes.empty()) return plan;
+    if (worker.resizes.sizes().empty()) return plan;
     std::uint64_t& share = old.shares[worker.id];
-    covered += share = std::ranges::min(
-        worker.sizes, {}, [&](std::uint64_t size) { return std::abs(real(size) - real(share)); });
+    const auto distance = [&](std::uint64_t size) { return std::abs(real(size) - real(share)); };
+    covered += share = std::ranges::min(worker.resizes.sizes(), {}, distance);
     if (share > worker.capacity || !situation_.batch.allows(share)) return plan;
   }
   return covered == units_ && score(old) > score(plan) ? old : plan;

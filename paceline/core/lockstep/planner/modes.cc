@@ -24,13 +24,13 @@ constexpr double kLossOfOneBit = 0.04;
 constexpr std::uint64_t kTrialSteps = 3;
 
 bool asks_for_merges(const Situation& situation) {
-  return situation.local_steps > 1 || situation.compression == Compression::Sparse ||
+  return situation.user.local_steps > 1 || situation.user.compression == Compression::Sparse ||
          (situation.is_forced() && situation.is_indivisible());
 }
 
 // A guess is no reason to give up exactness.
 bool may_be_inexact(const Situation& situation, const Candidates& all) {
-  return !situation.is_exact && !situation.keeps_exact && situation.local_steps != 1 &&
+  return !situation.user.is_exact && !situation.keeps_exact && situation.user.local_steps != 1 &&
          std::ranges::any_of(all, [](const Candidate& worker) { return worker.time.has_value(); });
 }
 
@@ -61,7 +61,7 @@ std::string sitting_out_text(const Candidates& all, const Plan& plan) {
 std::string split_text(const Estimator& estimator, const Plan& plan, double step,
                        const std::string& action) {
   const std::string why =
-      estimator.situation.local_steps > 0 || estimator.situation.asks_for_rounding()
+      estimator.situation.user.local_steps > 0 || estimator.situation.asks_for_rounding()
           ? "as you have asked"
           : cat("because an exchange takes ", time_text(estimator.exact_exchange(plan)),
                 " beside a step of ", time_text(step));
@@ -88,7 +88,7 @@ class GradientModel final : public CostModel {
     const bool may_round =
         may_be_inexact(situation_, estimator_.all) && estimator_.is_remote(*plan);
     for (const Compression rounding : {Compression::Int8, Compression::Int4}) {
-      if (situation_.compression ? situation_.compression == rounding : may_round)
+      if (situation_.user.compression ? situation_.user.compression == rounding : may_round)
         found.emplace_back(*plan).encoding = {rounding};
     }
     return found;
@@ -195,7 +195,8 @@ class MergeModel : public CostModel {
 
  protected:
   bool is_allowed() const {
-    if (asks_for_merges(situation_)) return !situation_.is_exact && situation_.local_steps != 1;
+    if (asks_for_merges(situation_))
+      return !situation_.user.is_exact && situation_.user.local_steps != 1;
     return may_be_inexact(situation_, estimator_.all) && !situation_.avoids_merges &&
            !situation_.asks_for_rounding();
   }
@@ -203,10 +204,10 @@ class MergeModel : public CostModel {
   // Returns the best of the plans that `make` gives for some steps between two messages. It stops
   // at the first worse one above `always_tried` steps.
   std::optional<Plan> best_round(std::uint64_t always_tried, const auto& make) const {
-    const bool is_given = situation_.local_steps > 1;
+    const bool is_given = situation_.user.local_steps > 1;
     std::optional<std::pair<double, Plan>> best;
     for (const std::uint64_t steps :
-         is_given ? std::span(&situation_.local_steps, 1) : kLocalSteps) {
+         is_given ? std::span(&situation_.user.local_steps, 1) : kLocalSteps) {
       std::optional<Plan> plan = make(steps);
       if (!plan) continue;
       plan->encoding = fitting_encoding(*plan);
@@ -239,7 +240,7 @@ class MergeModel : public CostModel {
 
   // A merge must be back before the next one is due. Within one host, encoding would save nothing.
   Encoding fitting_encoding(const Plan& plan) const {
-    const Compression wanted = situation_.compression.value_or(
+    const Compression wanted = situation_.user.compression.value_or(
         estimator_.is_remote(plan) ? Compression::Sparse : Compression::Float32);
     if (!compression::is_lossy(wanted)) return {};
     if (wanted != Compression::Sparse)

@@ -81,7 +81,7 @@ double Situation::bytes(Encoding encoding) const {
 }
 
 Encoding Situation::lossless() const {
-  const bool is_short = bf16_share > 0 && compression != Compression::Float32;
+  const bool is_short = bf16_share > 0 && user.compression != Compression::Float32;
   return {is_short ? Compression::BFloat16 : Compression::Float32};
 }
 

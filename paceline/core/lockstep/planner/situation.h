@@ -36,12 +36,11 @@ struct Candidate {
   bool keeps_pace = false;  // It is not much slower than the others, though not measured yet.
   std::uint64_t largest_part = 0;              // Most positions on which it has made a few steps.
   std::optional<double> last_per_sample = {};  // seconds in its last step, with the fixed part
-  double resize_seconds = 0;              // Extra time of its first step on a part of a new size.
-  std::vector<std::uint64_t> sizes = {};  // The sizes of its parts so far.
+  sync::ResizeTimer resizes = {};
   std::map<Traffic, double> overheads = {};  // Seconds of copying and encoding in a round.
 
   double seconds_to_take(std::uint64_t size) const {
-    return std::ranges::count(sizes, size) > 0 ? 0 : resize_seconds;
+    return std::ranges::count(resizes.sizes(), size) > 0 ? 0 : resizes.seconds();
   }
 };
 
@@ -63,6 +62,15 @@ class Corrections {
   double merges_ = 1;
 };
 
+struct UserChoices {
+  std::uint64_t local_steps = 0;  // With 0 the run chooses.
+  bool must_split = false;
+  bool is_exact = false;  // The user allows no plan that changes the result.
+  std::optional<Compression> compression = {};
+  std::string code = {};   // The gradient code.
+  std::uint64_t seed = 1;  // Seed of the code's coefficients.
+};
+
 struct Situation {
   sync::Batching batch;
   double float32_bytes = 0;   // Size of an exchange without compression.
@@ -71,12 +79,7 @@ struct Situation {
   double pieces = 1;
   std::uint64_t epoch_steps = 0;  // 0: the script has no epochs
   double steps_left = 0;          // A guess, unless the script names its last step.
-  std::uint64_t local_steps = 0;  // The user's choice. With 0 the run chooses.
-  bool must_split = false;
-  bool is_exact = false;  // The user allows no plan that changes the result.
-  std::optional<Compression> compression = {};
-  std::string code = {};   // The gradient code that the user asks for.
-  std::uint64_t seed = 1;  // Seed of the code's coefficients.
+  UserChoices user = {};
   Corrections corrections = {};
   std::vector<Machine> machines = {};  // With only the aggregators that the run may use now.
   std::set<WorkerId> late = {};        // Workers that are expected back.
@@ -88,8 +91,8 @@ struct Situation {
   double bytes(Encoding encoding) const;  // of an exchange
   Encoding lossless() const;              // The smallest such encoding of the gradients.
   bool is_indivisible() const { return batch.samples < 2 * batch.least; }
-  bool asks_for_rounding() const { return compression > Compression::BFloat16; }
-  bool is_forced() const { return must_split || local_steps > 0 || asks_for_rounding(); }
+  bool asks_for_rounding() const { return user.compression > Compression::BFloat16; }
+  bool is_forced() const { return user.must_split || user.local_steps > 0 || asks_for_rounding(); }
 };
 
 // Returns the parts that both the script and the rule allow.

@@ -111,7 +111,7 @@ void balance(std::span<Site> sites, double workers) {
 
 std::optional<Spread> spread(const Situation& situation, std::span<const Candidate> workers,
                              Encoding encoding) {
-  if (!situation.code.empty() || std::ranges::none_of(workers, &Candidate::is_remote))
+  if (!situation.user.code.empty() || std::ranges::none_of(workers, &Candidate::is_remote))
     return std::nullopt;
   std::vector<Site> sites = sites_of(situation.machines, workers);
   if (std::ranges::all_of(sites, [](const Site& site) { return site.machine->servers.empty(); }))
