@@ -1,5 +1,6 @@
 #include "paceline/core/lockstep/coordinator/coordinator.h"
 
+#include "paceline/base/random.h"
 #include "paceline/core/testing.h"
 
 namespace paceline::core::lockstep::coordinator_test {
@@ -16,7 +17,7 @@ class TakeoverTest : public ::testing::Test {
   }
   void take_over(bool is_first_present, bool trusts_all = true) {
     Options options{.machines = machines(is_first_present), .history = {.term = 1}};
-    for (Machine& each : options.machines) each.is_trusted = trusts_all || each.is_local;
+    for (Machine& machine : options.machines) machine.is_trusted = trusts_all || machine.is_local;
     coordinator_.emplace(std::move(options), pool_);
     step(Started{});
   }
@@ -167,119 +168,78 @@ TEST_F(TakeoverTest, TakesNoReplicaFromAWorkerThatItDoesNotTrust) {
   }
 }
 
-TEST(DriftCheck, CopiesOnlyIfThePrecisionAndThePriceJustifyIt) {
-  const auto drift_to = [](float weight) {
-    return DriftCheck()
-        .compare({{{0}, {.sample = {4, 1}}}, {{1}, {.sample = {4, weight}}}})
-        .drift.at({1});
+// Returns something that a broken worker could say after this round.
+Input nonsense(Rng& rng, NodeId node, const protocol::Assign& round, BufferPool& pool) {
+  const auto below = [&](std::uint64_t limit) { return rng.next() % limit; };
+  const auto near = [&](std::uint64_t usual) { return below(12) > 0 ? usual : below(usual + 3); };
+  const auto zeros = [&](std::size_t bytes) {
+    return copy_of(std::vector<std::byte>(bytes), pool);
   };
-  for (const float next_in_16_bits : {1 + 0x1p-7F, 1 + 0x1p-10F}) {
-    EXPECT_TRUE(drift_to(next_in_16_bits).is_rounding());
-    EXPECT_FALSE(drift_to(next_in_16_bits).needs_copy(0.01, 1000));
+  const std::uint64_t step = near(round.step + round.steps);
+  const std::uint64_t id = common_id(near(round.round), 1);
+  const protocol::Position position{step, near(0), {{0, 4 * step + 1}}, true, id, id};
+  switch (below(24)) {
+    case 0:
+      return from(node,
+                  protocol::Enroll{.tensors = {{"w", {10}}}, .units = 4, .capacity = 1 + near(3)});
+    case 1:
+      return from(node, protocol::Spare{position});
+    case 2:
+      return from(node,
+                  protocol::Finding{.effect = static_cast<protocol::Finding::Effect>(below(10)),
+                                    .number = below(3)});
+    case 3:
+      return from(node, protocol::Offer{{round.round}, 1, near(1), below(4) > 0 ? 1 : 1e30});
+    case 4:
+    case 5:
+    case 6:
+      return from(node, protocol::ReplicaOffer{below(6), position});
+    case 7:
+    case 8:
+    case 9:
+      return from(node, protocol::Chunk{below(6)}, zeros(40));
+    case 10:
+    case 11:
+      return TimerFired{TimerId::Tick};
+    case 12:
+      return below(8) > 0 ? from(node, protocol::RollCall{round.round})
+                          : from(node, protocol::Goodbye{});
+    default:
+      return from(node, protocol::Report{.finished = near(round.round),
+                                         .released = round.round + below(3),
+                                         .position = position,
+                                         .epoch = near(0),
+                                         .until = near(1000),
+                                         .has_ended = below(200) == 0,
+                                         .units = 2,
+                                         .step_nanoseconds = 100'000'000});
   }
-  EXPECT_FALSE(drift_to(1.001F).is_rounding());
-  for (const float weight : {1.001F, 1.0625F}) {
-    EXPECT_TRUE(drift_to(weight).needs_copy(1, 100));
-    EXPECT_FALSE(drift_to(weight).needs_copy(10, 100));
-  }
-  for (const float gross : {1.06F, 1.5F}) EXPECT_TRUE(drift_to(gross).needs_copy(10, 0));
 }
 
-TEST(DriftCheck, UntrustedWorkersCannotOutvoteATrustedOne) {
-  const DriftCheck::Evidence lie{.norm = 1e-6, .sample = {7}, .is_trusted = false};
-  const auto verdict =
-      DriftCheck().compare({{{0}, {.norm = 1, .sample = {1}}}, {{1}, lie}, {{2}, lie}});
-  EXPECT_FALSE(verdict.spoiled);
-  EXPECT_EQ(verdict.drift.size(), 2U);
-}
-
-TEST(DriftCheck, FindsScriptsThatScaleTheMeanDifferently) {
-  DriftCheck check;
-  const auto differs = [&](double norm) {
-    return check.compare({{{0}, {.norm = 1}}, {{1}, {.norm = norm}}}).has_own_gradients;
-  };
-  for (const double norm : {1.5, 0.9, 1.01, 0.0, 1e4}) EXPECT_FALSE(differs(norm)) << norm;
-  EXPECT_TRUE(differs(1.1));
-}
-
-TEST(Members, ProbeOneLinkAtATimeButLetNoWorkerWaitForLong) {
-  std::vector<Machine> machines;
-  for (std::uint32_t i = 0; i < 4; ++i) {
-    machines.push_back({.first_worker = i, .workers = 1, .is_local = i == 0, .id = i});
-  }
-  const Timeouts timeouts;
-  Outputs outputs;
-  Outbox out;
-  RunStats stats;
+TEST(Coordinator, SurvivesNonsenseAndDecidesNothingByItsStatistics) {
   HeapPool pool;
-  Members members(Machines(machines, 1), false, timeouts, out, stats, pool);
-  const auto last_probe = [&] { return all_of<Send>(outputs).back(); };
-
-  out.begin(Time{}, outputs);
-  for (const std::uint32_t rank : {1U, 2U, 3U}) members.enroll({rank}, {});
-  while (!members.has_link({1})) {
-    ASSERT_EQ(last_probe().to, worker_node({1}));
-    members.take({1}, std::get<protocol::Probe>(last_probe().message), 0);
-  }
-  EXPECT_EQ(last_probe().to, worker_node({2}));  // This worker never answers.
-
-  out.begin(seconds(5), outputs);
-  members.start_probes();
-  EXPECT_EQ(last_probe().to, worker_node({3}));
-}
-
-TEST(Members, MeasureASlowLinkSoonDespiteItsBurstAndKeepItsQueueShort) {
-  // The bytes a second, and the seconds for which the worker stalls in its probe of 32 KiB.
-  for (const auto& [rate, stall] : {std::pair(9e3, 0.0), {125e3, 0}, {12e6, 0}, {1.3e6, 0.35}}) {
-    const Timeouts timeouts;
-    Outputs outputs;
-    Outbox out;
-    RunStats stats;
-    HeapPool pool;
-    const std::vector<Machine> machines{
-        {.first_worker = 0, .workers = 1, .is_local = true, .id = 0},
-        {.first_worker = 1, .workers = 1, .is_local = false, .id = 1}};
-    Members members(Machines(machines, 1), false, timeouts, out, stats, pool);
-    out.begin(Time{}, outputs);
-    members.enroll({1}, {});
-    while (!members.has_link({1})) {
-      const Send probe = all_of<Send>(outputs).back();
-      const double limited = std::max(0.0, static_cast<double>(size_of(probe.payload)) - 4096);
-      const double delay = 0.04 + (size_of(probe.payload) == 32768 ? stall : 0);
-      out.begin(out.now() + from_seconds(delay + 2 * limited / rate), outputs);
-      members.take({1}, std::get<protocol::Probe>(probe.message), 0);
+  int rounds = 0;
+  for (std::uint64_t seed = 1; seed <= 100; ++seed) {
+    const Options options{
+        .workers = 3, .local_steps = seed % 3, .code = seed % 6 == 0 ? "cyclic:s=1" : ""};
+    Coordinator usual(options, pool), forgetful(options, pool);
+    Rng rng(seed);
+    protocol::Assign round;
+    for (int i = 0; i < 600; ++i) {
+      const NodeId node = worker_node({static_cast<std::uint32_t>(rng.next() % 3)});
+      const Input input = i == 0 ? Started{} : nonsense(rng, node, round, pool);
+      const_cast<RunStats&>(forgetful.stats()) = {.split = SplitStats{}, .workers = {{}, {}, {}}};
+      const auto sent = all_of<Send>(usual.step(i * milliseconds(30), input));
+      const auto others = all_of<Send>(forgetful.step(i * milliseconds(30), input));
+      ASSERT_TRUE(std::ranges::equal(sent, others, {}, &Send::message, &Send::message)) << seed;
+      for (const Send& send : sent) {
+        if (!std::holds_alternative<protocol::Assign>(send.message)) continue;
+        round = std::get<protocol::Assign>(send.message);
+        ++rounds;
+      }
     }
-    EXPECT_LT(out.now(), seconds(4));
-    EXPECT_NEAR(members.link({1}).seconds_per_byte * rate, 1, 0.01);
-
-    outputs.clear();
-    const Sender sender(worker_node({1}), 1, {pool.take(kWindowBytes)}, members.window_bytes({1}),
-                        out);
-    double queued = 0;
-    for (const Send& send : all_of<Send>(outputs))
-      queued += static_cast<double>(size_of(send.payload));
-    EXPECT_NEAR(queued / rate, 0.3, 0.2);
   }
-}
-
-TEST(Members, CountTheBrokenLinkOfALateWorkerOnlyIfItsProcessDoesNotComeBack) {
-  const Timeouts timeouts;
-  Outputs outputs;
-  Outbox out;
-  RunStats stats;
-  HeapPool pool;
-  Members members(Machines({}, 2), 0, timeouts, out, stats, pool);
-  out.begin(Time{}, outputs);
-  for (const std::uint64_t process : {1U, 1U, 2U}) {
-    members.enroll({1}, {.process_id = process});
-    members.find({1})->standing = Standing::Late;
-    members.remove({1}, Failure{.node = worker_node({1}), .cause = FailureCause::Connection});
-    members.silent(0);
-    EXPECT_EQ(stats.failures.size(), process - 1);
-  }
-  out.begin(kLongestStall, outputs);
-  members.silent(0);
-  EXPECT_EQ(stats.failures.size(), 2U);
+  EXPECT_GT(rounds, 300);
 }
 
 }  // namespace paceline::core::lockstep::coordinator_test

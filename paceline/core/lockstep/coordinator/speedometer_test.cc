@@ -9,11 +9,13 @@ using std::chrono::seconds;
 // One worker makes a batch in each second from second 10 on. A new leader begins after 30 batches.
 double speedup_after(const std::optional<RunStats>& inherited) {
   RunStats stats = inherited.value_or(RunStats{.split = SplitStats{}});
-  Speedometer speedometer(stats, {.term = 1, .before = inherited});
-  stats.samples.applied = 30;
-  speedometer.begin(seconds(40));
-  stats.samples.applied = 60;
-  stats.last_applied = seconds(70);
+  Progress progress(stats, {.term = 1, .before = inherited});
+  Speedometer speedometer(progress, *stats.split);
+  progress.set_units(1);
+  progress.move_to({.trained = {{0, 30}}}, seconds(40));
+  speedometer.begin();
+  progress.begin(seconds(40));
+  progress.move_to({.trained = {{0, 60}}}, seconds(70));
   const Candidate workers[] = {{.time = sync::StepTime{0, 1}}};
   speedometer.update({.batch = {.samples = 1}}, workers, {0}, false);
   return stats.split->speedup.value();

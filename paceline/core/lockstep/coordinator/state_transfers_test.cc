@@ -1,0 +1,23 @@
+#include "paceline/core/lockstep/coordinator/state_transfers.h"
+
+#include "paceline/core/lockstep/coordinator/testing.h"
+
+namespace paceline::core::lockstep::state_transfers_test {
+
+using namespace testing;
+
+using StateTransfersTest = PartsTest;
+
+TEST_F(StateTransfersTest, AsksForTheBestSpareOnlyOnce) {
+  StateTransfers& transfers = recovery.transfers;
+  transfers.take(kSecond, protocol::Spare{at_step(7).position});
+  transfers.take(kThird, protocol::Spare{at_step(6).position});
+  for (const WorkerId keeper : {kSecond, kThird}) {
+    EXPECT_EQ(transfers.find_spare(60), keeper);
+    transfers.recover(keeper);
+    recovery.snapshots.forget(keeper);
+  }
+  EXPECT_FALSE(transfers.find_spare(60));
+}
+
+}  // namespace paceline::core::lockstep::state_transfers_test

@@ -1,0 +1,27 @@
+#include "paceline/core/lockstep/coordinator/stragglers.h"
+
+#include "paceline/core/lockstep/coordinator/testing.h"
+
+namespace paceline::core::lockstep::stragglers_test {
+
+using namespace testing;
+
+using StragglersTest = PartsTest;
+
+TEST_F(StragglersTest, WaitsAboutAsLongAsGoingOnWouldCostUnlessItNeedsTheWorker) {
+  for (const WorkerId worker : run.roster.present()) measure(worker);
+  job.plan.step_seconds = 0.04;
+  const Wait step{
+      .ready = {{kMain, 0.04}, {kSecond, 0.04}}, .awaited = {kThird}, .is_in_step = true};
+  const auto milliseconds_waited = [&] {
+    int waited = 0;
+    for (; waited < 1000 && !stragglers.is_overdue(step); ++waited) wait(milliseconds(1));
+    return waited;
+  };
+  EXPECT_NEAR(milliseconds_waited(), 50 + (40 + 10) * 1.5, 5);  // Jitter, a repeat and a copy.
+  stragglers.excuse(step);
+  stragglers.recall({kThird});
+  EXPECT_EQ(milliseconds_waited(), 1000);
+}
+
+}  // namespace paceline::core::lockstep::stragglers_test
