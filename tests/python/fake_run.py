@@ -8,12 +8,21 @@ import threading
 
 import conftest
 import torch
-from paceline._base.backend import Assignment, Effect, Part, PartRule, Pause, Reason, Verdict
+from paceline._base.backend import Assignment, Effect, Part, PartRule, Pause, Reason, Tally, Verdict, Vote
 from paceline._run.batching import Batching
 from paceline._base.environment import Settings
 from paceline._data.generators import Generators
 from paceline._step.session import Session
 from paceline._step.setup import Setup
+
+
+def tally(ballots):
+    """Does what paceline/core/lockstep/votes.h does, for pairs of a weight and a vote."""
+    votes = [vote for weight, vote in ballots if weight] or [Vote()]
+    skips_differ = len({vote[:3] for vote in votes}) > 1
+    certainty, seeds = max((vote.certainty, vote.seeds) for _, vote in ballots)
+    vetoes, resends = any(vote.vetoes_repeat for vote in votes), any(vote.needs_resend for vote in votes)
+    return Tally(Vote(*(Vote() if skips_differ else votes[0])[:3], vetoes, resends, certainty, seeds), skips_differ)
 
 
 class FakeRun:
@@ -27,7 +36,7 @@ class FakeRun:
         self.exact = exact
         self.checks, self.rule = checks, PartRule()
         self.shares, self.aborts, self.replays, self.repeated = shares, dict(aborts), dict(replays), set()
-        self.findings = {}
+        self.findings, self.votes = {}, {}
         self.baton = threading.Condition()
         self.snapshots, self.vectors, self.offsets, self.errors = {}, {}, [], []
 
@@ -167,6 +176,14 @@ class FakeBackend:
     def count_overhead(self, seconds):
         pass
 
+    def vote(self, vote):
+        if self.run.replays.get(self.step) != self.rank:
+            self.run.votes[self.step, self.exchanges, self.rank] = vote
+
+    def tally(self):
+        last = self.step, self.exchanges - 1
+        return tally([(weight, self.run.votes.get((*last, rank), Vote())) for rank, (weight, _) in self.run.vectors[last].items()])
+
     def ready(self, offset, weight):
         self.run.offsets.append(offset)
         self.sent[offset : self.unsent] = self.vector[offset : self.unsent]
@@ -264,6 +281,12 @@ class Partitions:
 
     def upcoming(self, after):
         return map(self.assignment, itertools.count(after.step + 1))
+
+    def vote(self, vote):
+        self.own_vote = vote
+
+    def tally(self):
+        return Tally(self.own_vote)
 
     def ready(self, offset, weight):
         self.number = weight if offset else None  # It is added up without the code.

@@ -4,7 +4,7 @@ import contextlib
 
 import pytest
 import torch
-from fake_run import FakeRun
+from fake_run import FakeBackend, FakeRun
 from paceline._adapters.loops import LoaderLoop
 from paceline._base.backend import Assignment, Effect, Part, PartRule
 from paceline._data.division import Division
@@ -120,3 +120,12 @@ def test_only_an_error_that_a_part_may_cause_changes_the_parts(size, multiple, p
     run.rule = PartRule(multiple=multiple)
     assert run.train(script, 1) == [bool(expected)]
     assert not expected or (Effect.MULTIPLE, f"failed_part_{expected}") in run.findings
+
+
+@pytest.mark.parametrize(("field", "expected"), [("needs_resend", []), ("vetoes_repeat", ["own_decision"])])
+def test_a_worker_that_always_objects_does_not_stop_the_others(monkeypatch, field, expected):
+    usual = FakeBackend.vote
+    monkeypatch.setattr(FakeBackend, "vote", lambda self, vote: usual(self, vote._replace(**{field: self.rank == 1})))
+    run = FakeRun(lambda step: [5, 3])
+    run.train(skipping(lambda rows: 16 in rows), 2)
+    assert differences(run) == expected

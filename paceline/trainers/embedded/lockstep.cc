@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <chrono>
+#include <cstring>
 #include <exception>
 #include <memory>
 #include <new>
@@ -422,6 +423,21 @@ paceline::script::Parcel* paceline_lockstep_take_decisions() {
   paceline::Payload decisions;
   shared->use([&](Worker& worker) { decisions = worker.link().take_decisions(); });
   return paceline::script::parcel_of(decisions);
+}
+
+void paceline_lockstep_vote(const void* vote) {
+  using paceline::protocol::Vote;
+  static_assert(sizeof(Vote) == 16 && offsetof(Vote, certainty) == 5, "see _VOTE in lockstep.py");
+  Vote copy;
+  std::memcpy(&copy, vote, sizeof copy);
+  shared->use([&](Worker& worker) { worker.open_step().vote(copy); });
+}
+
+int paceline_lockstep_tally(void* result) {
+  paceline::protocol::Tally tally;
+  shared->use([&](Worker& worker) { tally = worker.script().commit.tally; });
+  std::memcpy(result, &tally.result, sizeof tally.result);
+  return tally.skips_differ ? 1 : 0;
 }
 
 void paceline_lockstep_ready(std::size_t offset, double weight) {

@@ -16,7 +16,8 @@ extern "C" {
 //   {"folder": "...", "rank": 0, "local": 0, "from_agent": 5, "to_agent": 6,
 //    "tensors": [{"name": "w", "shape": [3, 3], "is_buffer": false, "aliases": []}],
 //    "untrained": "", "units": 32, "least": 1, "grain": 1, "capacity": 32, "epoch_steps": 100,
-//    "last_step": 0, "samples": 32, "local_steps": null, "must_split": false}
+//    "last_step": 0, "samples": 32, "local_steps": null, "must_split": false,
+//    "phase": [0, 0, 0, 0, 0, false]}
 //
 // A further call begins the next phase (Worker::begin_phase).
 int paceline_lockstep_join(const char* description, char* error, std::size_t size);
@@ -57,6 +58,9 @@ void paceline_lockstep_count_overhead(double seconds);
 // `effect` is a protocol::Finding::Effect.
 void paceline_lockstep_finding(int effect, const char* kind, const char* text,
                                std::uint64_t number);
+// Both pointers lead to the bytes of a protocol::Vote. The second call returns Tally::skips_differ.
+void paceline_lockstep_vote(const void* vote);
+int paceline_lockstep_tally(void* result);
 int paceline_lockstep_may_apply(double norm);
 int paceline_lockstep_has_outcome();
 int paceline_lockstep_await_mean(double* weight);

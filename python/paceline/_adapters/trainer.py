@@ -152,10 +152,10 @@ class _Loss:
             self._own = self._own + loss.detach().float() * self._factor
         gradients, self._sum = self._session.gradients, transfers.number(self._own)
         if self._is_shared:
-            gradients.send_number(self._sum)
+            gradients.share_loss(self._sum)
         usual(loss * self._factor, **options)
         if self._is_shared:
-            self._sum = gradients.spare_number
+            self._sum = gradients.loss
 
     def end_step(self, work: Work) -> None:
         """Records the loss of a step, unless this worker has had only a dummy. Under a code the last partition brings it."""

@@ -76,12 +76,39 @@ class PartRule(NamedTuple):
     verdict: int = Verdict.NONE
 
 
+class Certainty(enum.IntEnum):
+    """The values of `protocol::Certainty`."""
+
+    NONE = 0
+    COUNTED = 1
+    KNOWN = 2
+
+
+class Vote(NamedTuple):
+    """The fields of `protocol::Vote`, in their order."""
+
+    skips_backward: bool = False
+    skips_update: bool = False
+    earlier_skips: int = 0
+    vetoes_repeat: bool = False
+    needs_resend: bool = False
+    certainty: int = Certainty.NONE
+    seeds: float = 0
+
+
+class Tally(NamedTuple):
+    """The fields of `protocol::Tally`."""
+
+    result: Vote = Vote()
+    skips_differ: bool = False
+
+
 class Exchange(Protocol):
     """Averages one vector over the workers of a step."""
 
     @property
     def vector(self) -> torch.Tensor:
-        """float32 [tensors + 1 + model]: a header, and then the layout of `FlatModel`."""
+        """float32 [tensors + 1 + model]: a 1 for each tensor that has values, the loss, and then the layout of `FlatModel`."""
 
     @property
     def compression(self) -> str:
@@ -90,8 +117,17 @@ class Exchange(Protocol):
     def count_overhead(self, seconds: float) -> None:
         """The open step has spent this time on copies, which the script alone would not make."""
 
+    def vote(self, vote: Vote) -> None:
+        """Sets the vote of the open exchange, before its vector is complete."""
+
+    def tally(self) -> Tally:
+        """Returns the tally that came with the last mean. All workers get the same, also without weight or in a replay."""
+
     def ready(self, offset: int, weight: float) -> None:
-        """The vector is final from `offset` on. Offsets fall from call to call, and 0 completes a pass."""
+        """The vector is final from `offset` on. Offsets fall from call to call, and 0 completes a pass.
+
+        Under a code, the vector's length as the offset makes an exchange without the code.
+        """
 
     def has_outcome(self) -> bool:
         """Says whether `await_mean` would return at once."""

@@ -8,6 +8,7 @@ import enum
 import functools
 import itertools
 import json
+import struct
 from collections.abc import Callable, Iterator, Sequence
 from ctypes import POINTER, c_char_p, c_double, c_float, c_int, c_size_t, c_uint64, c_void_p
 from typing import Any
@@ -15,7 +16,7 @@ from typing import Any
 import torch
 
 from paceline._base import process
-from paceline._base.backend import Assignment, Effect, Enrollment, Part, PartRule, Pause, Reason
+from paceline._base.backend import Assignment, Effect, Enrollment, Part, PartRule, Pause, Reason, Tally, Vote
 from paceline._base.environment import Settings, Signatures, declare
 from paceline._run import saving
 from paceline._run.parcel import Parcel
@@ -38,6 +39,8 @@ _SIGNATURES: Signatures = {
     "state": (c_void_p, []),
     "share_decisions": (None, [c_void_p]),
     "take_decisions": (c_void_p, []),
+    "vote": (None, [c_char_p]),
+    "tally": (c_int, [c_char_p]),
     "ready": (None, [c_size_t, c_double]),
     "end_step": (None, [POINTER(c_float), c_size_t]),
     "abort_step": (None, []),
@@ -56,6 +59,8 @@ _Action = enum.IntEnum(
     "_Action", "WAIT TRAIN RETURN BEHIND READ_MODEL WRITE_MODEL SNAPSHOT RESTORE OVER CHECK READ_CHANGE CORRECT_MODEL", start=0
 )
 _Outcome = enum.IntEnum("_Outcome", "WAIT MEAN VOID", start=0)
+
+_VOTE = struct.Struct("??B??Bd")  # Layout of `protocol::Vote` in memory.
 
 
 def _floats_at(address: int, count: int) -> torch.Tensor:
@@ -175,6 +180,14 @@ class LockstepBackend:
     def abandon(self) -> None:
         self.drain()  # The run fetches the replica first, if no other worker has it.
         self.finish(False, True)
+
+    def vote(self, vote: Vote) -> None:
+        self._library.paceline_lockstep_vote(_VOTE.pack(*vote))
+
+    def tally(self) -> Tally:
+        result = ctypes.create_string_buffer(_VOTE.size)
+        skips_differ = self._library.paceline_lockstep_tally(result)
+        return Tally(Vote(*_VOTE.unpack(result.raw)), bool(skips_differ))
 
     def ready(self, offset: int, weight: float) -> None:
         self._library.paceline_lockstep_ready(offset, weight)

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import torch
 
 from paceline._base import transfers
-from paceline._base.backend import Exchange
+from paceline._base.backend import Exchange, Tally, Vote
 from paceline._state.savepoint import Savepoint
 from paceline._state.tensors import FlatModel
 from paceline._step.cursor import Turn
@@ -30,6 +30,12 @@ class CodedExchange:
         self._turn = turn
         for parameter in self._model.parameters:
             parameter.grad = None
+
+    def vote(self, vote: Vote) -> None:
+        self._run.vote(vote)
+
+    def tally(self) -> Tally:
+        return Tally() if self._turn.is_partial else self._run.tally()
 
     def ready(self, offset: int, weight: float) -> None:
         assert offset == 0

@@ -14,12 +14,11 @@ import torch
 
 from paceline import _compat
 from paceline._base import transfers
-from paceline._base.backend import Exchange
+from paceline._base.backend import Exchange, Vote
 from paceline._state.tensors import FlatModel, FlatView
 from paceline._step.memory import Accumulator
 from paceline._step.skips import SkipVote
 
-_REPEAT = -1e30  # Header value that asks all workers to exchange again.
 _HUGE_SCALE = 2.0**32  # Without float16 a GradScaler grows beyond this, until the squares of sound gradients overflow.
 
 
@@ -54,9 +53,9 @@ class GradientAverager:
     accumulator
         Sum of the pieces, while the script computes its part in pieces.
     vote
-        Source and reader of the header's last number.
-    spare_number
-        Number that the exchanges average instead of a vote. The step must then skip no pass.
+        The step's vote on skipped passes, if it has one.
+    loss
+        Loss that travels in the header, and its mean after the exchange. A gradient code decodes it like a gradient.
     backward_passes
         Number of backward passes since `begin`.
     is_pending
@@ -76,7 +75,7 @@ class GradientAverager:
         self._complete: set[int] = set()  # Tensors that have their gradients from the running backward pass.
         self._unsent = len(model.buckets)
         self._overlaps = overlaps and len(model.buckets) > 1
-        self._must_repeat = False
+        self._needs_resend = False
         layers = (layer for module in model.modules for layer in module.modules())
         self._sparse = {layer.weight for layer in layers if isinstance(layer, (torch.nn.Embedding, torch.nn.EmbeddingBag)) and layer.sparse}
         self.accumulator: Accumulator | None = None
@@ -84,7 +83,7 @@ class GradientAverager:
         self._scale: SupportsFloat = 1.0  # Loss scale of the open exchange.
         self.factor = self._pending_weight = 1.0
         self.vote: SkipVote | None = None
-        self.spare_number: SupportsFloat = 0.0
+        self.loss: SupportsFloat = 0.0
         self.deferred = self.backward_passes = 0
         self.is_pending = self.is_void = self._has_had_backward = False
         self._pending_writes = math.inf  # Writes to the gradients at the end of a backward pass without an exchange.
@@ -141,7 +140,7 @@ class GradientAverager:
         self._complete.clear()  # An exception may have ended the last backward pass.
         self._was_kept.clear()
         self._unsent = len(self._model.buckets)
-        self.factor, self.accumulator, self.vote, self.spare_number = 1.0, None, None, 0.0
+        self.factor, self.accumulator, self.vote, self.loss = 1.0, None, None, 0.0
         self.deferred = self.backward_passes = 0
         self.is_pending, self.is_void, self._pending_writes = False, is_void, math.inf
         if exchange and self._flat is None:
@@ -173,18 +172,19 @@ class GradientAverager:
             gradient.zero_()
         self._model.reset_broken_statistics()
 
-    def send_number(self, number: SupportsFloat) -> None:
-        """The next exchange averages this number into `spare_number`. The step then has no vote, so it must skip no pass."""
-        self.vote, self.spare_number = None, number
+    def share_loss(self, loss: SupportsFloat) -> None:
+        """The next exchange averages this into `loss`. The caller skips no pass, so the step needs no vote on that."""
+        self.vote, self.loss = None, loss
 
-    def mean_of(self, value: float) -> float:
-        """Returns the weighted mean of one number, at the cost of a whole exchange."""
+    def mean_loss(self, loss: float) -> float:
+        """Returns the weighted mean of the workers' losses, at the cost of a whole exchange."""
         if not self._exchange or self.is_void:
-            return value
-        self._exchange.vector.zero_()[0] = value
+            return loss
+        index = len(self._model.names)
+        self._exchange.vector.zero_()[index] = loss
         self._exchange.ready(0, self.weight)
         self.is_void = self._exchange.await_mean() is None
-        return value if self.is_void else float(self._exchange.vector[0])
+        return loss if self.is_void else float(self._exchange.vector[index])
 
     @torch.no_grad()
     def _send(self) -> torch.Tensor:
@@ -198,18 +198,18 @@ class GradientAverager:
         self._exchange.count_overhead(model.copier.run(load_buffers, [*buffers, *model.parameters]))
         own_buffers = self._flat.span(range(model.buffer_count)).clone()
         flags = [1.0] * model.buffer_count + [float(parameter.grad is not None) for parameter in model.parameters]
-        flags[0] = _REPEAT if self._must_repeat else flags[0]
-        flags.append(self.vote.cast(self.backward_passes) if self.vote else float(self.spare_number))
-        self._exchange.vector[: len(flags)] = self._exchange.vector.new_tensor(flags)
+        self._exchange.vector[: len(flags) + 1] = self._exchange.vector.new_tensor([*flags, float(self.loss)])
+        vote = self.vote.cast(self.backward_passes) if self.vote else Vote()
+        self._exchange.vote(vote._replace(needs_resend=self._needs_resend))
         self._exchange.ready(0, self.weight)
         return own_buffers
 
     @torch.no_grad()
-    def _receive(self, own_buffers: torch.Tensor) -> None:
+    def _receive(self, own_buffers: torch.Tensor, is_resent: bool = False) -> None:
         """Waits for the mean, and puts it into the gradients and buffers."""
         assert self._exchange and self._flat
         model, flat = self._model, self._flat
-        self._must_repeat = False
+        self._needs_resend = False
         total = self._exchange.await_mean()
         if total is None:
             self.is_void = True
@@ -220,13 +220,14 @@ class GradientAverager:
                 if parameter.grad is not None:
                     parameter.grad.zero_()
             return
-        if flags[0] < 0:
+        tally = self._exchange.tally()
+        if tally.result.needs_resend and not is_resent:  # Only a bad machine asks twice.
             self._overlaps = False
-            self.average()
+            self._receive(self._send(), is_resent=True)
             return
-        self.spare_number = float(self._exchange.vector[len(flags)])
+        self.loss = float(self._exchange.vector[len(flags)])
         if self.vote:
-            self.vote.count(self.spare_number, self.backward_passes)
+            self.vote.follow(tally, self.backward_passes)
             self.is_void = self.vote.must_repeat
         trained = range(model.buffer_count, len(model.names))
         targets = [self._target(index, flags[index] > 0) for index in trained]
@@ -266,7 +267,7 @@ class GradientAverager:
     def _send_complete_buckets(self, index: int) -> None:
         buckets = self._model.buckets
         # Under reentrant checkpointing, a shared weight gets a second gradient after its first one has left.
-        self._must_repeat |= index >= buckets[self._unsent - 1].stop
+        self._needs_resend |= index >= buckets[self._unsent - 1].stop
         while self._unsent > 1 and self._complete.issuperset(buckets[self._unsent - 1]):
             self._load_bucket(sends=True)
 

@@ -433,7 +433,7 @@ class Session:
         return self.step.rate_factor(optimizer) if self.step else 1.0
 
     def mean_loss(self, loss: torch.Tensor) -> torch.Tensor:
-        return loss.new_tensor(self.gradients.mean_of(loss.item() * self.gradients.factor)) if self.turn else loss
+        return loss.new_tensor(self.gradients.mean_loss(loss.item() * self.gradients.factor)) if self.turn else loss
 
     def after_update(self, optimizer: Optimizer, was_allowed: bool) -> None:
         progress = self.progress

@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-from paceline._base.backend import Assignment, Backend, Effect
-
-_SURE = 2.0**36  # Weight of a worker that knows the number. Guesses of weight 1 vanish beside it.
-_BASE = 2**17  # The number travels as two digits, which survive a mean in float32.
+from paceline._base.backend import Assignment, Backend, Certainty, Effect, Vote
 
 
 class SeedVote:
@@ -34,25 +31,24 @@ class SeedVote:
     def agree(self, assignment: Assignment, last: int, shuffles: bool) -> int | None:
         """Returns the number for this epoch, or None if the exchange is void. `last` is that of the epoch before."""
         self._has_voted = True
-        if self._known is None:  # A worker that has counted too few before does not validate.
-            count, weight = self._count, float(self._earlier_count == last or self._count >= last)
-        else:
-            count, weight = self._known, _SURE
-        if (exchange := assignment.exchange) is None:
-            return 0 if assignment.mode != "alone" else count if weight else self._guess(last, shuffles)
-        if assignment.is_replay or count == last == 0:
-            weight = 0.0  # No vector travels then, so a script without other loaders pays nothing.
-        vector = exchange.vector
-        if weight:
-            vector.zero_()  # The run would take what is left there for a gradient.
-            vector[0], vector[1] = divmod(count, _BASE)
-        exchange.ready(len(vector) if assignment.mode == "coded" else 0, weight)
-        if (total := exchange.await_mean()) is None:
-            return None
-        count = round(float(vector[0])) * _BASE + round(float(vector[1])) if total else self._guess(last, shuffles)
-        if total >= _SURE:
-            self._known = count
-        return count
+        vote = self._cast(last)
+        if exchange := assignment.exchange:
+            exchange.vote(vote)
+            exchange.ready(len(exchange.vector) if assignment.mode == "coded" else 0, 0.0)  # Without weight no vector travels.
+            if exchange.await_mean() is None:
+                return None
+            vote = exchange.tally().result
+        elif assignment.mode != "alone":
+            return 0
+        if vote.certainty == Certainty.KNOWN:
+            self._known = int(vote.seeds)
+        return self._guess(last, shuffles) if vote.certainty == Certainty.NONE else int(vote.seeds)
+
+    def _cast(self, last: int) -> Vote:
+        if self._known is not None:
+            return Vote(certainty=Certainty.KNOWN, seeds=self._known)
+        validates = self._earlier_count == last or self._count >= last  # Otherwise it has counted too few before.
+        return Vote(certainty=Certainty.COUNTED, seeds=self._count) if validates else Vote()
 
     def _guess(self, last: int, shuffles: bool) -> int:
         if last and shuffles:

@@ -2,11 +2,7 @@
 
 from __future__ import annotations
 
-import math
-
-from paceline._base.backend import Backend, Effect
-
-_PINNED = -1e9  # Factor for the vote of a worker that cannot repeat the step. It outweighs all other votes.
+from paceline._base.backend import Backend, Effect, Tally, Vote
 
 
 def report_disagreement(backend: Backend, what: str) -> None:
@@ -15,10 +11,9 @@ def report_disagreement(backend: Backend, what: str) -> None:
 
 
 class SkipVote:
-    """One number in the header of each exchange says what a worker's script has left out: backward passes, or the last update.
+    """Each exchange has a vote on what the workers' scripts have left out: backward passes, or the last update.
 
-    The number is a logarithm, so that a weighted mean of different votes is no valid vote. All workers get the same mean, also those
-    without weight or in a replay. So they all repeat the step, or none does, and the engine sees only a step with more exchanges.
+    All workers get the same tally. So they all repeat the step, or none does, and the engine sees only a step with more exchanges.
     """
 
     def __init__(self, backend: Backend, lacks_update: bool, can_repeat: bool) -> None:
@@ -40,16 +35,13 @@ class SkipVote:
     def has_skipped(self, backward_passes: int) -> bool:
         return self.skips(backward_passes) or self._earlier > 0
 
-    def cast(self, backward_passes: int) -> float:
-        choice = self.skips(backward_passes) + 2 * self._lacks_update + 4 * self._earlier
-        return math.log1p(math.pi * choice) * (1 if self.can_repeat else _PINNED)
+    def cast(self, backward_passes: int) -> Vote:
+        return Vote(self.skips(backward_passes), self._lacks_update, self._earlier, vetoes_repeat=not self.can_repeat)
 
-    def count(self, mean: float, backward_passes: int) -> None:
-        value = min(10.0, mean / _PINNED if mean < 0 else mean)  # A bad machine may send any number.
-        choice = round(math.expm1(value) / math.pi)
-        if math.isclose(value, math.log1p(math.pi * choice), rel_tol=1e-5):
-            self.is_outvoted = choice % 2 != self.skips(backward_passes)
-        elif mean > 0 and self.can_repeat:
+    def follow(self, tally: Tally, backward_passes: int) -> None:
+        if not tally.skips_differ:
+            self.is_outvoted = tally.result.skips_backward != self.skips(backward_passes)
+        elif self.can_repeat and not tally.result.vetoes_repeat:
             self.must_repeat = True
         else:
             report_disagreement(self._backend, "only some workers have left out backward() or optimizer.step()")

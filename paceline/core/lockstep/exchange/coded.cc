@@ -114,7 +114,8 @@ class CodedEncoder final : public Encoder {
                              .weight = 1,
                              .steps = 1,
                              .norm = norm,
-                             .is_pinned = is_pinned},
+                             .is_pinned = is_pinned,
+                             .vote = vote},
              std::move(word_));
   }
 
