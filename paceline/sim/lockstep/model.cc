@@ -135,6 +135,12 @@ std::string Judge::check_id(std::span<const float> model, const protocol::Positi
   return cat("promise 2: two replicas of step ", position.step, " have one id and other weights");
 }
 
+std::string Judge::check_tallies(const Tallies& tallies, const protocol::Position& position) {
+  const auto first = tallies_.try_emplace({position.weights, position.step}, tallies).first;
+  if (first->second == tallies) return {};
+  return cat("promise 2: two replicas of step ", position.step, " have one id and other tallies");
+}
+
 std::string Judge::check_counters(std::span<const float> model,
                                   const protocol::Position& position) const {
   if (is_rounded_) return {};

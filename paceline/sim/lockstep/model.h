@@ -28,6 +28,8 @@ struct Model {
 // Moves a model's padding by about `size`, alike in all replicas. Otherwise merges would skip it.
 void stir(std::span<float> padding, std::uint64_t step, float size);
 
+using Tallies = std::vector<protocol::Tally>;
+
 // A Learner does the arithmetic of all scripts of a run.
 class Learner {
  public:
@@ -43,6 +45,8 @@ class Learner {
   virtual void skipped(const core::lockstep::Ranges&) {}
   // Sees each replica that has changed. Returns what is wrong, or nothing.
   virtual std::string check(std::span<const float> model, const protocol::Position& position) = 0;
+  // Sees the tallies of the step that has led to this position. Returns what is wrong, or nothing.
+  virtual std::string check_tallies(const Tallies&, const protocol::Position&) { return {}; }
   virtual bool is_done() const { return false; }
 };
 
@@ -61,12 +65,17 @@ class Judge final : public Learner {
   void skipped(const core::lockstep::Ranges& parts) override;
   void see(const protocol::Assign& assign);
 
-  void forget_ids() { sums_.clear(); }  // A resumed or forked run repeats its round numbers.
+  // A resumed or forked run repeats its round numbers.
+  void forget_ids() {
+    sums_.clear();
+    tallies_.clear();
+  }
 
   static bool is_garbage(std::span<const float> model);
 
   // These return what is wrong, or nothing.
   std::string check(std::span<const float> model, const protocol::Position& position) override;
+  std::string check_tallies(const Tallies& tallies, const protocol::Position& position) override;
   std::string check_id(std::span<const float> model, const protocol::Position& position);
 
  private:
@@ -81,6 +90,7 @@ class Judge final : public Learner {
   std::vector<bool> may_lack_;             // Positions that a script has skipped on purpose.
   std::vector<std::vector<float>> alone_;  // [steps + 1] Weights of the script alone.
   std::map<std::pair<std::uint64_t, std::uint64_t>, double> sums_;  // by the id and the step
+  std::map<std::pair<std::uint64_t, std::uint64_t>, Tallies> tallies_;
 };
 
 }  // namespace paceline::sim::lockstep

@@ -105,7 +105,8 @@ std::string describe(const Setup& setup);
 
 // The run stops at the first broken promise. These are the promises:
 //   (1) a replica has seen each position once at most, and its Position says which ones;
-//   (2) replicas with the same id have the same weights, and so have those that end an epoch;
+//   (2) replicas with the same id have the same weights, and so have those that end an epoch.
+//       The workers of a step, and those that replay it, get the same tallies of its votes;
 //   (3) an exact replica has the weights of the script alone;
 //   (4) the parts cover each batch, fit the workers' capacities, and are not below the least one;
 //   (5) the run ends, and it fails only if Scenario::may_fail, or if the last model is lost with

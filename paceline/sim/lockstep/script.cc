@@ -253,6 +253,7 @@ bool Script::begin_step() {
   ++steps_;
   is_void_ = false;
   exchanges_ = 0;
+  tallies_.clear();
   passes_ = 0;
   const auto workers = static_cast<std::uint32_t>(setup_.cluster.speeds.size());
   const std::optional<Hang>& hang = program_.hang;
@@ -317,6 +318,7 @@ bool Script::end_pass() {
     if (weight > 0) update(weight);
     return go(&Script::end_exchange);
   }
+  worker_.open_step().vote(vote());
   worker_.open_step().ready(0, weight);
   const core::lockstep::Turn& turn = worker_.script().turn;
   const bool has_more = turn.mode == protocol::Mode::Coded && ++passes_ < turn.parts.size();
@@ -328,8 +330,20 @@ bool Script::await_mean() {
   const core::lockstep::Outcome outcome = worker_.loop().await_mean();
   if (outcome == core::lockstep::Outcome::Wait) return false;
   is_void_ = outcome == core::lockstep::Outcome::Void;
-  if (!is_void_) update(worker_.script().commit.weight);
+  if (is_void_) return go(&Script::end_exchange);
+  const protocol::Commit& commit = worker_.script().commit;
+  if (commit.tally.result.seeds != vote().seeds) check("promise 2: a tally lacks its votes");
+  tallies_.push_back(commit.tally);
+  update(commit.weight);
   return go(&Script::end_exchange);
+}
+
+// The seeds name the exchange. The skips make the tally depend on whose votes count.
+protocol::Vote Script::vote() const {
+  const std::uint64_t exchange = worker_.script().turn.step * program_.exchanges + exchanges_ + 1;
+  return {.skips = {.update = (exchange + id_.value) % 5 == 0},
+          .certainty = protocol::Certainty::Counted,
+          .seeds = static_cast<double>(exchange)};
 }
 
 void Script::spoil(bool is_after_exchange) {
@@ -365,6 +379,7 @@ bool Script::end_step() {
   const bool has_trained = std::exchange(had_, position).trained != position.trained;
   // After a skipped step only the coordinator knows whether the others have skipped it too.
   if (exchanges_ > 0) check(learner_.check(model_.values, position));
+  if (!is_void_ && !tallies_.empty()) check(learner_.check_tallies(tallies_, position));
   listener_.stepped(id_, began_, position, has_trained);
   const bool breaks = !program_.breaks_in_step && is_past_break(position.step);
   return go(breaks ? &Script::flush : &Script::ask);

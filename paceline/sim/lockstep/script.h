@@ -78,6 +78,7 @@ class Script {
   bool is_shared() const { return core::lockstep::exchanges_gradients(worker_.script().turn.mode); }
   bool is_past_break(std::uint64_t step) const;
   core::lockstep::Ranges parts_of_pass() const;
+  protocol::Vote vote() const;
   void spoil(bool is_after_exchange);
   void update(double weight);
   void check(std::string wrong);
@@ -109,6 +110,7 @@ class Script {
   std::uint64_t validated_ = 0;  // Step of the last validation.
   std::uint32_t exchanges_ = 0;
   std::size_t passes_ = 0;  // Under a code an exchange has several.
+  Tallies tallies_;         // Of the step.
   std::set<std::uint64_t> sizes_;
   bool is_void_ = false;
   bool has_ended_ = false;
