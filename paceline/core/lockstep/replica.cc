@@ -154,8 +154,8 @@ Result<Replica> from_checkpoint(const Checkpoint& checkpoint, const protocol::En
                   .state = checkpoint.optimizer};
   add(replica.position.trained, {0, checkpoint.version * script.units});
   for (const auto& owed : start["owed"]) {
-    const auto is_position = [](const auto& each) {
-      return each.is_number_unsigned() && each <= protocol::kMaxSamples;
+    const auto is_position = [](const auto& value) {
+      return value.is_number_unsigned() && value <= protocol::kMaxSamples;
     };
     if (!owed.is_array() || owed.size() != 2 || !std::ranges::all_of(owed, is_position)) {
       return damaged;

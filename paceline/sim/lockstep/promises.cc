@@ -88,14 +88,19 @@ std::string Promises::check_end(const Outcome& outcome) const {
   if (only_stalls && !(outcome.stats.failures.empty() && outcome.stats.alerts.empty()))
     return "promise 11: a run without faults has a failure or an alert";
   const bool loses_nothing = loses_nobody() && !may_drop_pushes();
-  if (loses_nothing && trained < most_trained_ && !program.skips_alone) {
+  // Nobody can train what is owed when a script ends without notice.
+  const bool ends_early =
+      program.breaks_after > 0 || (program.epoch_steps == 0 && !program.names_last_step);
+  // That includes the local steps of a straggler. The run must then say so.
+  const bool admits_loss = ends_early && outcome.stats.split &&
+                           !outcome.stats.split->stalls.empty() &&
+                           std::ranges::count(outcome.stats.split->differences, "lost_change",
+                                              &core::Difference::kind) > 0;
+  if (loses_nothing && trained < most_trained_ && !program.skips_alone && !admits_loss) {
     return cat("promise 6: the run saves ", trained, " of ", most_trained_, " trained positions");
   }
   if (exit_code == ExitCode::Interrupted) return {};
   if (has_failed_ && outcome.why.find("the script has failed") != std::string::npos) return {};
-  // Nobody can train what is owed when a script ends without notice.
-  const bool ends_early =
-      program.breaks_after > 0 || (program.epoch_steps == 0 && !program.names_last_step);
   if (exit_code != ExitCode::Ok) {
     const std::string& why = outcome.why;
     // To train those steps again, the run would have to repeat a main script that is over.

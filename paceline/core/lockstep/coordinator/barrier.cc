@@ -13,12 +13,14 @@ void Barrier::take(WorkerId worker, const protocol::Report& report) {
   if (!report.has_ended || !run_.roster.is_trusted(worker)) return;
   const std::uint64_t trained = report.is_sound ? count_of(report.position.trained) : 0;
   ends_.trained = std::max(ends_.trained.value_or(0), trained);
+  if (report.is_sound) ends_.step = std::max(ends_.step, report.position.step);
 }
 
 void Barrier::advance() {
   PACELINE_CHECK(rounds_.is_empty(), "a barrier has no open round");
   awaited_ = unsettled(run_.roster);
   if (!awaited_.empty()) return;
+  sync_points_.follow_main();
   BarrierView view{run_.roster, run_.progress, job_, ends_};
   do {
     update(view);
@@ -236,24 +238,7 @@ bool Barrier::secure(bool is_patient) {
     run_.move_to(snapshots_.replica()->position);
     run_.progress.count_owed(snapshots_.replica()->position);
   }
-  if (run_.roster.has_main_ended()) note_early_end();
   return is_settled || run_.roster.has_main_ended();
-}
-
-// Under a code, or while the main worker catches up, the others are a few steps ahead of it.
-void Barrier::note_early_end() {
-  const Presence& main = run_.roster.at(run_.roster.main());
-  const std::uint64_t step = main.report->position.step;
-  if (step >= run_.progress.step()) return;
-  if (main.has_left_loop() && main.told->run_epoch > main.told->epoch && !ends_.is_complete) {
-    run_.progress.fail(
-        "the main script has ended while it passed through epochs that were trained already, in "
-        "which it sees old weights. Loop over paceline.epochs(n), and go on with --resume");
-  }
-  if (merges(job_.plan.mode)) return;
-  run_.findings.take({protocol::Finding::Effect::Difference, "early_end",
-                      cat("the main script has ended with the weights of step ", step,
-                          ", and the run's checkpoint has those of step ", run_.progress.step())});
 }
 
 }  // namespace paceline::core::lockstep

@@ -44,7 +44,6 @@ class Barrier {
   void begin(const BarrierAction& action, const BarrierView& view);
   void begin_rounds(const protocol::Position& position);
   bool fetch(const Lead& lead);  // True: the coordinator has this replica already.
-  void note_early_end();
 
   RunState& run_;
   const Job& job_;

@@ -48,7 +48,9 @@ bool keeps_the_result(const Roster& roster, WorkerId worker, const Lead& lead) {
 BarrierAction release_departing(const BarrierView& view) {
   const Roster& roster = view.roster;
   const Lead& lead = *view.lead;
-  const bool is_trained = trained_by(lead) > 0 && view.ends.trained >= trained_by(lead);
+  // If the last merge was lost, the lead has more parts of the same steps than the ended scripts.
+  const bool is_trained = trained_by(lead) > 0 && (view.ends.trained >= trained_by(lead) ||
+                                                   view.ends.step == lead.position.step);
   if (!view.ends.is_complete && !view.loop && is_trained) return {Next::Complete};
   std::set<WorkerId> staying;
   for (const auto& [worker, presence] : roster.all()) {

@@ -28,6 +28,7 @@ struct Proposal {
 struct ScriptEnds {
   // Null until a script ends. Only scripts that end in order raise it, to their trained positions.
   std::optional<std::uint64_t> trained;
+  std::uint64_t step = 0;    // Latest step at which such a script has ended.
   bool is_complete = false;  // The scripts that trained have ended.
 };
 

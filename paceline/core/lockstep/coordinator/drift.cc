@@ -16,7 +16,7 @@ constexpr std::uint64_t kUnequalSteps = 3;  // One such step may be the fault of
 
 // Both 16-bit types leave the last 13 bits of a float empty.
 bool differ_in_16_bits(const std::vector<float>& sample, const std::vector<float>& reference) {
-  const auto is_short = [](float each) { return std::bit_cast<std::uint32_t>(each) % 8192 == 0; };
+  const auto is_short = [](float value) { return std::bit_cast<std::uint32_t>(value) % 8192 == 0; };
   for (std::size_t i = 0; i < std::min(sample.size(), reference.size()); ++i) {
     if (sample[i] != reference[i] && is_short(sample[i]) && is_short(reference[i])) return true;
   }
@@ -89,9 +89,9 @@ DriftCheck::Verdict DriftCheck::compare(const std::map<WorkerId, Evidence>& work
   // The reference is the sample that most others are close to. In a tie the lowest rank wins.
   const std::vector<float>* reference = nullptr;
   std::size_t most = 0;
-  for (const auto& each : moves) {
-    if (!workers.at(each.first).is_trusted) continue;
-    const std::vector<float>& sample = workers.at(each.first).sample;
+  for (const auto& entry : moves) {
+    if (!workers.at(entry.first).is_trusted) continue;
+    const std::vector<float>& sample = workers.at(entry.first).sample;
     const auto close =
         static_cast<std::size_t>(std::ranges::count_if(moves, [&](const auto& other) {
           return workers.at(other.first).is_trusted &&
@@ -104,10 +104,10 @@ DriftCheck::Verdict DriftCheck::compare(const std::map<WorkerId, Evidence>& work
   }
   if (reference == nullptr) return verdict;
   agreed_ = *reference;
-  for (const auto& each : moves) {
-    const std::vector<float>& sample = workers.at(each.first).sample;
+  for (const auto& entry : moves) {
+    const std::vector<float>& sample = workers.at(entry.first).sample;
     const Drift drift{relative_distance(sample, agreed_), differ_in_16_bits(sample, agreed_)};
-    if (drift.is_notable()) verdict.drift[each.first] = drift;
+    if (drift.is_notable()) verdict.drift[entry.first] = drift;
   }
   return verdict;
 }

@@ -29,6 +29,7 @@ class Shutdown {
 
  private:
   bool secure(Training& training);
+  void note_early_end(const Training& training);
   bool awaits_main_worker(const Training& training) const;
   bool has_missed_the_end() const;
   bool lacks_the_result(Training& training) const;

@@ -23,6 +23,16 @@ void SyncPoints::take(const protocol::Report& report_of_main) {
   if (!report_of_main.has_ended) absent_since_.reset();
 }
 
+// The new main script may have passed the sync point already. It then waits, and reports no more.
+void SyncPoints::follow_main() {
+  if (std::exchange(main_, run_.roster.main()) == run_.roster.main()) return;
+  const Presence* const main = run_.roster.find(main_);
+  if (main == nullptr || !main->report) return;
+  const std::uint64_t awaited = sync_step_;
+  take(*main->report);
+  if (awaited > 0 && awaited <= run_.progress.step() && sync_step_ != awaited) note_absence();
+}
+
 std::uint64_t SyncPoints::limit() const {
   const std::uint64_t until = run_.progress.loop().until;
   return sync_step_ == 0 ? until : std::min(until, sync_step_);
@@ -58,7 +68,10 @@ void SyncPoints::note(Need need) {
   if (is_absent) waits_since_.reset();
   std::optional<Time>& since = is_absent ? absent_since_ : waits_since_;
   if (need.kind != Need::Kind::Nothing && !since) since = run_.out.now();
-  if (need.kind != Need::Kind::Skip) return;
+  if (need.kind == Need::Kind::Skip) note_absence();
+}
+
+void SyncPoints::note_absence() {
   run_.findings.take({protocol::Finding::Effect::Unchecked, "main_absent",
                       cat("the main worker was away at step ", run_.progress.step(),
                           ", so its script could not validate, save or stop there")});

@@ -26,16 +26,19 @@ class SyncPoints {
   SyncPoints(RunState& run, const Job& job) : run_(run), job_(job) {}
 
   void take(const protocol::Report& report_of_main);
+  void follow_main();  // Call it at each barrier. Another worker may have become the main one.
   std::uint64_t limit() const;  // The step before which the rounds must end.
   Need need(const protocol::Position& lead, bool is_epoch_over) const;
   void note(Need need);  // The barrier acts on it.
   void resume();         // The run assigns rounds again.
 
  private:
+  void note_absence();
   void count_delay(Duration waited);
 
   RunState& run_;
   const Job& job_;
+  WorkerId main_ = run_.roster.main();
   std::uint64_t sync_step_ = 0;                 // 0: none
   std::optional<std::uint64_t> trained_epoch_;  // Epoch of the newest round.
   std::optional<Time> absent_since_;
