@@ -140,6 +140,10 @@ Result<Replica> from_checkpoint(const Checkpoint& checkpoint, const protocol::En
   if (!start["epoch"].is_number_unsigned() || checkpoint.version > protocol::kMaxSteps) {
     return damaged;
   }
+  if (!has("phase")) {
+    return fail(Code::InvalidArgument, "the checkpoint comes from an older Paceline",
+                "resume with that version, or load its weights in the script");
+  }
   if (start["units"] != script.units) {
     return fail(Code::InvalidArgument,
                 cat("its batches have ", script.units, " samples, and those of the checkpoint ",

@@ -50,10 +50,6 @@ const ScriptCode& AllReduce::use_code(Round& round) {
   return *code_;
 }
 
-bool AllReduce::is_costly_witness(const Round& round, WorkerId worker) const {
-  return !round.assign.route.owners.empty() && run_.roster.is_remote(worker);
-}
-
 // ---- what the workers send ----
 
 bool AllReduce::take(WorkerId worker, const protocol::Piece& piece, const Payload& payload) {

@@ -27,8 +27,8 @@ class AllReduce {
   std::vector<Machine> machines() const;
   void route(Round& round, std::span<const Candidate> workers);
   const ScriptCode& use_code(Round& round);  // The vectors travel under the plan's code.
-  // Whether this witness would have to send the round's means over its link again.
-  bool is_costly_witness(const Round& round, WorkerId worker) const;
+  // Whether the coordinator sees the means only if a witness passes them on.
+  static bool needs_forwarding(const Round& round) { return !round.assign.route.owners.empty(); }
 
   // False: the message does not fit, so its sender is broken.
   bool take(WorkerId worker, const protocol::Piece& piece, const Payload& payload);

@@ -74,7 +74,7 @@ bool Barrier::perform(const BarrierAction& action, BarrierView& view) {
       scheduler_.remove_dropouts();
       return true;
     case Kind::Enter:
-      // The main script may wait until it is the last one.
+      // The main script may wait until the status shows all other workers as out.
       for (const WorkerId id : action.workers) run_.stats_of(id).state = WorkerStats::State::Out;
       view.stage = Stage::Replica;
       if (view.lead->worker && !run_.roster.find(*view.lead->worker)) return true;  // It has left.
@@ -179,6 +179,9 @@ void Barrier::begin(const BarrierAction& action, const BarrierView& view) {
   for (const WorkerId worker : action.workers) {
     recovery_.merge_log.feed(worker, run_.out);
     recovery_.transfers.restore(worker, action.needs_optimizer);
+    if (run_.roster.at(worker).is_idle())
+      scheduler_.expel(worker, FailureCause::Error,
+                       {0, "it has reported rounds that it never got"});
   }
   awaited_ = unsettled(run_.roster);
   if (!awaited_.empty() || !action.workers.empty()) return;

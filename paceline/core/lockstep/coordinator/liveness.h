@@ -28,7 +28,7 @@ class Liveness {
   std::vector<WorkerId> awaited() const;
   bool is_gone(WorkerId id) const { return id.value >= ranks() || slots_[id.value].is_gone; }
   bool is_deserted() const;  // No trusted worker is there, and none comes back.
-  // Since then the workers cannot compute a batch together, and the main script has no other work.
+  // Returns the last time at which the workers could train, or the main script was busy.
   Time deserted_since() const { return last_present_; }
 
   void update(const Machines::Change& change);  // The workers that are gone are removed already.

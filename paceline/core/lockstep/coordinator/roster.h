@@ -29,7 +29,7 @@ enum class Standing : std::uint8_t {
   Recalled,   // The run needs it, and waits for its report.
   Back,       // The next barrier decides how it catches up.
   Follows,    // It catches up while the others train.
-  NeedsCopy,  // That has failed.
+  NeedsCopy,  // It could not follow, so a barrier gives it a copy.
 };
 
 // roster.cc has the table of transitions.

@@ -55,7 +55,7 @@ void Rounds::send(Round& round) {
     protocol::Assign own = round.assign;
     own.slot = slot++;
     if (share.state == Round::State::Vacant) continue;
-    own.forwards_means = !own.route.owners.empty() && worker == round.witness;
+    own.forwards_means = AllReduce::needs_forwarding(round) && worker == round.witness;
     own.parts = share.parts;
     own.overflow.is_allowed |= !run_.guard.suspect() && run_.roster.at(worker).script.scales_loss;
     run_.roster.assign(worker, own.round);

@@ -53,7 +53,7 @@ struct RunState {
   Options options;
   BufferPool& pool;
   Outbox out;
-  RunStats stats;  // For people, and for the next coordinator. No part decides by it.
+  RunStats stats;  // For people, the next coordinator, and the detectors of garbage and hangs.
   Machines machines{options.machines, options.workers};
   Progress progress{stats, options.history};
   Roster roster{machines, options.history.term, out};

@@ -38,7 +38,7 @@ class SliceCheck {
   bool is_running() const { return !asked_.empty(); }  // Some worker has not answered yet.
   bool is_running(WorkerId worker) const { return asked_.contains(worker); }
   void forget(WorkerId worker) { asked_.erase(worker); }
-  // The run needs such workers for training. False: there is none.
+  // Frees the workers that still check, for training. False: there is none.
   bool cancel() { return !std::exchange(asked_, {}).empty(); }
 
  private:

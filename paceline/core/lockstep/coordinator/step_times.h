@@ -18,7 +18,7 @@ class StepTimes {
   Candidate describe(WorkerId member, const sync::Batching& batch) const;
 
   void enroll(WorkerId worker);  // A new process may have to compile again.
-  void forget(WorkerId worker) { records_.erase(worker); }
+  void forget(WorkerId worker) { records_[worker] = {.steps = records_[worker].steps}; }
   void clear() { records_.clear(); }
   // Records `steps` steps like the one that the worker reports.
   void observe(WorkerId member, const protocol::Report& report, std::uint64_t steps,

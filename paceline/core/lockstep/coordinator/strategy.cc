@@ -140,7 +140,7 @@ class CodedStrategy final : public GradientStrategy {
     parts_.dealer.deal_partitions(round, until, parts_.all_reduce.use_code(round));
   }
 
-  // Only a number travels without the code, and it needs no straggler.
+  // Only a vote travels without the code, and it needs no straggler.
   bool must_abort(Round& round) override {
     return round.count(Round::State::Dropped) > 0 && can_abort(round);
   }
@@ -175,7 +175,9 @@ class MergeStrategy : public Strategy {
     run_.stats.local_steps = parts_.job.plan.steps;
     round.measures_mean = true;
     const WorkerId nearest = parts_.recovery.transfers.nearest();
-    if (!parts_.all_reduce.is_costly_witness(round, nearest)) round.witness = nearest;
+    // A remote witness would send the means over its link again.
+    if (!AllReduce::needs_forwarding(round) || !run_.roster.is_remote(nearest))
+      round.witness = nearest;
   }
 
   Guard::Measure measure() const override { return Guard::Measure::Change; }

@@ -13,7 +13,7 @@
 // An exchange averages one float32 vector over the workers of a round (ADR 15):
 //
 //   worker: PlainEncoder --Piece--> owner of the piece: Averager --Mean--> every worker
-//   worker --Offer, Gathered--> coordinator: Rounds --Commit or Reroute--> every worker
+//   worker --Offer, Gathered--> coordinator: AllReduce --Commit or Reroute--> every worker
 //
 // The vector travels in pieces. So the first means come back while later pieces still go up, and
 // while the backward pass still computes them. The owners are aggregators on many hosts. In a small

@@ -107,7 +107,7 @@ Action CodedStepper::begin_step() {
 
 void CodedStepper::ready(std::size_t offset, double weight) {
   if (script_.turn.is_replay) return;
-  if (offset == script_.vector.size()) {  // Only the weight counts, so it needs no code.
+  if (offset == script_.vector.size()) {  // A vote needs no code.
     if (has_outcome()) return;
     if (!open_.encoder) open_.encoder = exchange_->send_gradient(means_);
     return send(0, weight);

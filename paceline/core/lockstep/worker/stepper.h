@@ -26,8 +26,8 @@ class OpenStep {
   // calls ready() as Encoder::ready() says, and then await_mean() until that does not say Wait.
   //
   // Under a code a step has one such exchange. The script calls await_mean() after the last pass,
-  // or after any pass if has_outcome(). Before its first pass, it may add up a number of all
-  // workers without the code: it gives the number as `weight`, with the vector's size as `offset`.
+  // or after any pass if has_outcome(). Before its first pass, it may exchange a vote without
+  // the code: it gives the vector's size as `offset`.
   virtual void ready(std::size_t /*offset*/, double /*weight*/) {}
   virtual void vote(const protocol::Vote&) {}  // Before the ready() that completes the vector.
   virtual bool has_outcome() const { return true; }

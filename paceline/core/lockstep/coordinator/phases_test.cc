@@ -1,0 +1,21 @@
+#include "paceline/core/lockstep/coordinator/phases.h"
+
+#include "paceline/core/lockstep/coordinator/testing.h"
+
+namespace paceline::core::lockstep::phases_test {
+
+using namespace testing;
+
+using PhasesTest = PartsTest;
+
+TEST_F(PhasesTest, OnlyTheMainScriptLeadsTheRunIntoANewPhase) {
+  Phases phases(run);
+  for (const WorkerId worker : {kThird, kMain}) {
+    EXPECT_FALSE(phases.first_in_next());
+    run.remove(worker, std::nullopt);
+    EXPECT_TRUE(phases.keeps_out(worker, {.phase = {.growth = 1, .step = 5}}, 0));
+  }
+  EXPECT_EQ(phases.first_in_next(), kMain);
+}
+
+}  // namespace paceline::core::lockstep::phases_test
