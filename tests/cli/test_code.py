@@ -110,6 +110,7 @@ def survivors_in(folder):
             for line in (folder / "survivors.csv").read_text().split()]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("spec,workers", [
     ("grouped:s=3,d=6", 100), ("grouped:s=2,d=5", 23), ("frc:s=3", 100), ("cyclic_mds:s=3", 100),
     ("ye_abbe:s=3,d=6", 40), ("ye_abbe:s=2,d=7", 40), ("ye_abbe:s=3,d=10", 40), ("crc:s=3", 20)])
@@ -191,6 +192,7 @@ def test_a_low_rank_code_is_taken_at_its_word(paceline):
 
 
 # Codes that magnify rounding, and layers that are much work.
+@pytest.mark.full
 @pytest.mark.parametrize("spec,workers,shape,rank", [
     ("cyclic_mds:s=3", 100, "64,48", 4), ("crc:s=3", 20, "64,48", 4), ("ye_abbe:s=3,d=6", 40, "64,48", 4),
     ("grouped:s=1,d=3", 100, "512,256", 8), ("frc:s=1", 6, "2048,1024", 16)])

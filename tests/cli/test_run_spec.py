@@ -49,7 +49,8 @@ def test_the_round_trip_covers_every_key(paceline):
     assert keys == {*SETTINGS, *SGD, *ADAM, *LOCKSTEP, *OTHERS}
 
 
-@pytest.mark.parametrize("settings", [SETTINGS | SGD, SETTINGS | ADAM, LOCKSTEP], ids=["sgd", "adam", "lockstep"])
+@pytest.mark.parametrize("settings", [SETTINGS | SGD, pytest.param(SETTINGS | ADAM, marks=pytest.mark.full), LOCKSTEP],
+                         ids=["sgd", "adam", "lockstep"])
 def test_a_resumed_script_keeps_every_key(paceline, tmp_path, settings):
     (tmp_path / "train.sh").write_text("exit 1")
     runs = tmp_path / settings.get("run.dir", "runs")
@@ -69,6 +70,7 @@ def test_a_resumed_script_keeps_every_key(paceline, tmp_path, settings):
     assert done.code == 2 and "paceline run --resume" in done.err
 
 
+@pytest.mark.full
 def test_a_worker_program_finds_the_run_and_its_data_from_any_folder(paceline, tmp_path):
     worker = tmp_path / "worker.sh"
     worker.write_text(f'#!/bin/sh\ncd /\ncp "$1/config.toml" "{tmp_path}/seen.toml"\nexit 1\n')

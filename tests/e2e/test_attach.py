@@ -11,7 +11,7 @@ print("trained to the end")
 """
 
 
-@pytest.mark.parametrize("attaches", [True, False])
+@pytest.mark.parametrize("attaches", [True, pytest.param(False, marks=pytest.mark.full)])
 def test_a_loop_without_its_line_stops_and_shows_it(tmp_path, attaches):
     (tmp_path / "train.py").write_text(SCRIPT)
     options = ["-n", 1, "--set", "cluster.attach_timeout=0.000001"] + ([] if attaches else ["--no-attach"])

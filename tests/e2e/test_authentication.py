@@ -5,6 +5,7 @@ import random
 import re
 import socket
 
+import pytest
 from conftest import HELD
 
 
@@ -51,6 +52,7 @@ def test_unauthenticated_peers_at_every_socket_change_only_a_counter(train):
     assert summary["failures"] == []
 
 
+@pytest.mark.full
 def test_the_secret_stands_in_no_command_line_environment_or_file(train):
     run = train("bsp", **HELD)
     run.wait_for_pushes(10)

@@ -10,7 +10,7 @@ import torch
 from conftest import BUILD, NO_TAKEOVER, ROOT
 from test_split_batches import run
 
-pytestmark = pytest.mark.usefixtures("sim_device")
+pytestmark = [pytest.mark.full, pytest.mark.usefixtures("sim_device")]
 
 # Each worker leaves a line for each step: the step, a checksum of the weights, the loss, Paceline's waits, and the bytes for each weight.
 SCRIPT = """
@@ -92,7 +92,6 @@ def test_a_plain_loop_gives_the_weights_of_one_process_with_three_waits_in_a_ste
     assert_few_waits(shared_steps(first, second))
 
 
-@pytest.mark.full
 def test_a_code_with_blocking_copies_beside_a_cpu(tmp_path, monkeypatch):
     monkeypatch.setenv("PACELINE_BLOCKING_COPIES", "1")
     summary, weights, *_ = train(tmp_path, "--code", "frc:s=1", on_cpu=[1])
@@ -100,7 +99,6 @@ def test_a_code_with_blocking_copies_beside_a_cpu(tmp_path, monkeypatch):
     assert_trained_as_alone(weights)
 
 
-@pytest.mark.full
 @pytest.mark.parametrize("compression", ["int8", "int4"])
 def test_a_device_and_a_cpu_keep_the_same_bits_with_mixed_dtypes_and_a_scaler(tmp_path, compression):
     *_, first, second = train(tmp_path, "--local-steps", 1, "--set", f"sync.compression={compression}", on_cpu=[1], is_mixed=True)
@@ -111,7 +109,6 @@ def test_a_device_and_a_cpu_keep_the_same_bits_with_mixed_dtypes_and_a_scaler(tm
     assert_few_waits(steps)
 
 
-@pytest.mark.full
 def test_a_device_merges_with_a_cpu(tmp_path):
     summary, _, first, second = train(tmp_path, "--set", "sync.compression=sparse", on_cpu=[1], is_mixed=True)
     steps = shared_steps(first, second)
@@ -136,7 +133,6 @@ for batch in loader:
 """
 
 
-@pytest.mark.full
 def test_the_run_admits_draws_on_the_second_device_of_a_model(tmp_path):
     _, summary, _ = run(tmp_path, TWO_DEVICES, "-n", 2, "--local-steps", 1, *NO_TAKEOVER)
     assert [difference["kind"] for difference in summary["differences"]] == ["random_draws"]
@@ -187,7 +183,6 @@ def test_only_large_changes_cross_and_doctor_finds_a_missing_wait(monkeypatch):
     subprocess.run([sys.executable, "-c", COPIES], check=True)
 
 
-@pytest.mark.full
 def test_doctor_reports_on_the_device(paceline, tmp_path, monkeypatch):
     (tmp_path / "sitecustomize.py").write_text((ROOT / "tests/e2e/quick_start/sitecustomize.py").read_text() + "import sim_device")
     monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=":")
@@ -212,7 +207,6 @@ torch.save([loss, [parameter.detach().cpu() for parameter in trainer.model.param
 """
 
 
-@pytest.mark.full
 def test_a_trainer_gives_the_weights_of_one_process(tmp_path, monkeypatch):
     monkeypatch.setenv("ACCELERATE_TORCH_DEVICE", "sim")
     _, summary, _ = run(tmp_path, TRAINER, "-n", 2, "--local-steps", 1, "--exact", "--step-floor-ms", "600,600", *NO_TAKEOVER)

@@ -56,6 +56,7 @@ def test_a_run_under_nohup_outlives_its_terminal(train):
     assert run.saved() == "final.safetensors"
 
 
+@pytest.mark.full
 def test_a_full_disk_costs_the_diaries_and_not_the_run(train):
     """Here no file may grow beyond 40 kB, as on a disk that is full. The model has 32 kB."""
     run = train("bsp", **HELD, model__name="softmax", train__samples=4000,
@@ -101,6 +102,7 @@ def test_a_disk_that_is_read_only_for_a_while(train):
     assert run.end() == 143 and run.saved() == "last.safetensors"
 
 
+@pytest.mark.full
 def test_helpers_of_a_worker_end_with_the_run(train, tmp_path):
     """Data loaders, say: also those that left their process group and their parent."""
     program = tmp_path / "with_helpers"

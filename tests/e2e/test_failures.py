@@ -108,6 +108,7 @@ def test_a_frozen_process_is_replaced(train, role, patience):
     assert run.left_over() == []
 
 
+@pytest.mark.full
 def test_without_a_server_the_run_goes_on_from_its_newest_checkpoint(train):
     run = train("bsp", **HELD, run__checkpoint_every_samples=960)
     run.wait_for_pushes(3 * HELD["hold"])  # These have 1,560 samples.
@@ -158,6 +159,7 @@ def test_a_signal_before_the_run_has_a_folder_is_no_failure(tmp_path, number, co
     assert (process.returncode, errors) == (code, b"")
 
 
+@pytest.mark.full
 def test_ctrl_c_before_training_begins(train, tmp_path):
     """A full pipe holds the command at its first line: the run has a folder then, and no process yet."""
     os.mkfifo(tmp_path / "errors")
@@ -186,6 +188,7 @@ def test_what_a_program_of_ones_own_prints_goes_to_its_log(train, tmp_path):
     assert run.finish()["failures"] == []
 
 
+@pytest.mark.full
 def test_programs_that_are_no_workers_are_not_waited_for(train):
     run = train("bsp", model__program="/bin/true")
     assert run.end() == 4

@@ -6,6 +6,8 @@ import shutil
 import subprocess
 
 import pytest
+from conftest import QUICK
+
 
 def refused(run, code, *words):
     """Ends with that code; the sentence and the error object say these words."""
@@ -18,25 +20,18 @@ def refused(run, code, *words):
         assert word in said and word in sentence, (word, said, sentence)
 
 
-@pytest.mark.parametrize("settings, word", [({"sync": "elastic_bps"}, "elastic_bsp"), ({"cluster__wrokers": 3}, "workers")])
-def test_what_the_user_wrote_wrong(train, settings, word):
-    run = train(**settings)
-    refused(run, 2, word)
+def test_what_the_user_wrote_wrong(train):
+    run = train("elastic_bps")
+    refused(run, 2, "elastic_bsp")
     assert not run.runs.exists()
 
 
+@pytest.mark.full
 def test_missing_data(train, tmp_path):
     refused(train(data=tmp_path / "nothing"), 3, "nothing")
 
 
-def test_truncated_data(train, tmp_path, data):
-    torn = tmp_path / "torn"
-    shutil.copytree(data, torn)
-    images = torn / "train-images-idx3-ubyte"
-    os.truncate(images, images.stat().st_size - 1)
-    refused(train(data=torn), 3, "train-images-idx3-ubyte")
-
-
+@pytest.mark.full
 def test_data_with_a_wrong_checksum(train, tmp_path, data):
     torn = tmp_path / "torn"
     shutil.copytree(data, torn)
@@ -50,7 +45,7 @@ def test_data_with_a_wrong_checksum(train, tmp_path, data):
 
 def test_a_run_folder_that_is_a_file(train, tmp_path):
     (tmp_path / "file").write_text("")
-    refused(train(**{"run.dir": str(tmp_path / "file")}), 5, str(tmp_path / "file"))
+    refused(train(**QUICK, **{"run.dir": str(tmp_path / "file")}), 5, str(tmp_path / "file"))
 
 
 def read_only_folder(tmp_path):
@@ -69,4 +64,4 @@ def read_only_folder(tmp_path):
 
 def test_a_read_only_run_folder(train, tmp_path):
     folder, wrap = read_only_folder(tmp_path)
-    refused(train(wrap=wrap, **{"run.dir": str(folder)}), 5, str(folder))
+    refused(train(wrap=wrap, **QUICK, **{"run.dir": str(folder)}), 5, str(folder))

@@ -172,6 +172,7 @@ def test_each_trouble_of_joining_is_named(hosts, tmp_path):
 # ---- C++ workers ----
 
 
+@pytest.mark.full
 def test_a_run_that_cannot_have_its_port_does_not_hide_the_run_that_has_it(hosts, tmp_path):
     run = OpenRun(hosts, tmp_path)
     second = run.ask(0, "train", "--open=7077", tmp_path / "run.toml", check=False)
@@ -179,6 +180,7 @@ def test_a_run_that_cannot_have_its_port_does_not_hide_the_run_that_has_it(hosts
     assert (second.returncode, "cannot listen at 0.0.0.0:7077" in second.stderr) == (5, True)
 
 
+@pytest.mark.full
 def test_a_host_with_wrong_settings_never_enters_the_run(hosts, tmp_path):
     run = OpenRun(hosts, tmp_path)
     for setting, sentence in [
@@ -193,7 +195,8 @@ def test_a_host_with_wrong_settings_never_enters_the_run(hosts, tmp_path):
     run.admit(1, "--set", "sync.policy=bsp")  # Under a job scheduler all machines repeat the run's settings.
 
 
-@pytest.mark.parametrize("options", [[], pytest.param(["--code", "grouped:s=1,d=2"], marks=pytest.mark.full)], ids=["bsp", "code"])
+@pytest.mark.full
+@pytest.mark.parametrize("options", [[], ["--code", "grouped:s=1,d=2"]], ids=["bsp", "code"])
 def test_workers_of_another_host_train_a_built_in_model(hosts, tmp_path, options):
     run = OpenRun(hosts, tmp_path, "--min-machines", 2, "--set", "train.samples=6400", "--json", *options)
     run.join(1, "-np", 2)

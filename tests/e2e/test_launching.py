@@ -53,7 +53,8 @@ def read_until(process, words):
     return said
 
 
-@pytest.mark.parametrize("sync", ["--split-batches=on", pytest.param("--sync=bsp", marks=pytest.mark.full)])
+@pytest.mark.full
+@pytest.mark.parametrize("sync", ["--split-batches=on", "--sync=bsp"])
 def test_a_machine_that_starts_first_waits_and_trains_a_module_from_the_first_step(tmp_path, sync):
     package = tmp_path / "project/package"
     package.mkdir(parents=True)
@@ -84,6 +85,7 @@ def test_a_machine_that_starts_first_waits_and_trains_a_module_from_the_first_st
     assert [steps > 0 for steps in summary(tmp_path)["steps"]] == [True, True]
 
 
+@pytest.mark.full
 def test_a_console_script_whose_machines_do_not_come_trains_nothing(tmp_path):
     (tmp_path / "bin").mkdir()
     executable(tmp_path / "bin/train", f"#!{sys.executable}\n{SCRIPT}")

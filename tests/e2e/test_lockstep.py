@@ -73,6 +73,7 @@ for epoch in paceline.epochs(int(sys.argv[1])):
 '''
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("workers, epochs", [(2, 10**6), (1, 1)], ids=["while training", "in the last step"])
 def test_a_run_that_diverges_stops_and_keeps_a_finite_model(tmp_path, workers, epochs):
     (tmp_path / "train.py").write_text(DIVERGES)
@@ -114,7 +115,7 @@ if paceline.is_main():
 '''
 
 
-@pytest.mark.parametrize("local_steps, first_alert", [(1, "drift"), (4, "outlier")])
+@pytest.mark.parametrize("local_steps, first_alert", [(1, "drift"), pytest.param(4, "outlier", marks=pytest.mark.full)])
 def test_garbage_is_left_out_and_its_worker_is_named(tmp_path, local_steps, first_alert):
     (tmp_path / "train.py").write_text(GARBAGE)
     result = run_script("train.py", options=["-np", 2, "--split-batches", "on", "--local-steps", local_steps, *NO_TAKEOVER], cwd=tmp_path)

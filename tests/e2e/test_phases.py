@@ -2,6 +2,7 @@
 
 import runpy
 
+import pytest
 from conftest import run_script
 from test_split_batches import run
 
@@ -49,6 +50,7 @@ def test_both_workers_train_all_phases_and_a_later_training_cannot_be_resumed(tm
     assert again.returncode == 4 and "training number 2" in again.stderr
 
 
+@pytest.mark.full
 def test_a_resumed_script_passes_on_to_its_unfrozen_layers(tmp_path):
     (tmp_path / "fail").touch()
     (tmp_path / "train.py").write_text(script := "TRIALS = 1" + SCRIPT)

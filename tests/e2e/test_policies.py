@@ -3,11 +3,14 @@
 import json
 import subprocess
 
-from conftest import BIN
+import pytest
+from conftest import BIN, QUICK
 
-def test_trains_to_the_end_of_its_budget(train):
+
+@pytest.mark.parametrize("worker", [QUICK, pytest.param({}, marks=pytest.mark.full)], ids=["eigen", "libtorch"])
+def test_trains_to_the_end_of_its_budget(train, worker):
     policy = "elastic_bsp:15"
-    run = train(policy, train__samples=4000)
+    run = train(policy, **worker, train__samples=4000)
     summary = run.finish()
     assert summary["exit"] == "ok"
     assert summary["policy"] == policy
@@ -37,6 +40,7 @@ def test_trains_to_the_end_of_its_budget(train):
     assert run.left_over() == []
 
 
+@pytest.mark.full
 def test_four_workers_give_the_bits_of_one_thread(train, data):
     """50 steps of four workers against one process that sums their batches in rank order."""
     summary = train("bsp", cluster__workers=4, train__samples=1600, run__seed=3,
@@ -49,6 +53,7 @@ def test_four_workers_give_the_bits_of_one_thread(train, data):
     assert summary["param_sha256"][:16] == serial.stdout.split()[-1]
 
 
+@pytest.mark.full
 def test_bsp_gives_the_same_bits_live_and_simulated(train):
     settings = {"train__samples": 960, "model__name": "lenet",
                 "optimizer__momentum": 0.5, "optimizer__schedule": '{name="cosine"}'}

@@ -94,6 +94,7 @@ with open(folder / f"seen-{dies}-{paceline.rank()}", "w", buffering=1) as seen:
 '''
 
 
+@pytest.mark.full
 def test_a_script_under_a_policy_goes_on_in_its_epoch(tmp_path):
     (tmp_path / "train.py").write_text(SCRIPT)
     options = ["--sync", "elastic_bsp", "--step-floor-ms", 5, "--set", f"run.dir={tmp_path / 'runs'}",

@@ -39,8 +39,9 @@ def named_model(errors):
     return pathlib.Path(re.findall(r"paceline: (?:the model is in|model:) +([^;\n]+)", errors)[-1])
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("options, then, place", [
-    ([], "delete", "runs"), pytest.param(["--sync", "bsp"], "keep", "moved", marks=pytest.mark.full)])
+    ([], "delete", "runs"), (["--sync", "bsp"], "keep", "moved")])
 def test_a_script_trains_on_when_its_folder_goes_away(tmp_path, options, then, place):
     (tmp_path / "train.py").write_text(SCRIPT)
     done = run_script("train.py", then, options=["-np", 1, *options], cwd=tmp_path)
@@ -70,6 +71,7 @@ def test_a_new_coordinator_starts_in_a_folder_that_was_deleted_and_moved(train, 
     assert run.end() == 143 and run.saved() == "last.safetensors"
 
 
+@pytest.mark.full
 def test_the_model_goes_elsewhere_if_its_folder_cannot_take_it(train, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     run = train(**ENDLESS)

@@ -72,11 +72,10 @@ for epoch in range(2):
 """
 
 
-@pytest.mark.parametrize("codes", [
-    ["frc:s=1"], pytest.param(["ye_abbe:s=1,d=3", "lowrank(grouped:s=1,d=2),rank=auto"], marks=pytest.mark.full)], ids=["frc", "others"])
-def test_the_servers_decode_the_gradients_of_plain_bsp(tmp_path, codes):
+@pytest.mark.full
+def test_the_servers_decode_the_gradients_of_plain_bsp(tmp_path):
     *_, plain = run(tmp_path, ON_SERVERS, "-n", 4, engine=["--sync", "bsp"])
-    for code in codes:
+    for code in ["frc:s=1", "ye_abbe:s=1,d=3", "lowrank(grouped:s=1,d=2),rank=auto"]:
         _, summary, coded = run(tmp_path, ON_SERVERS, "-n", 4, "--code", code, "--step-floor-ms", "100,0,0,0", engine=["--sync", "bsp"])
         assert summary["batches"] == 60 and summary["servers"] == 2 and summary["code"]
         torch.testing.assert_close(coded, plain, rtol=0, atol=1e-3)

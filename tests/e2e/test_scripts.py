@@ -89,8 +89,8 @@ def run(folder, readers=0, victim=-1, workers=3, script=SCRIPT, exit_code=0, flo
     return done, trained
 
 
-@pytest.mark.parametrize("readers", [2, pytest.param(-1, marks=pytest.mark.full)],
-                         ids=["with processes that read ahead", "with a loader inside another"])
+@pytest.mark.full
+@pytest.mark.parametrize("readers", [2, -1], ids=["with processes that read ahead", "with a loader inside another"])
 def test_workers_share_the_epochs_of_a_script(tmp_path, readers):
     done, trained = run(tmp_path, readers)
     # Each once an epoch, as there are 360 batches. Who is late for an epoch sees one that is trained already.
@@ -189,6 +189,7 @@ for _ in range(70):
 '''
 
 
+@pytest.mark.full
 def test_one_worker_under_a_policy_trains_the_model_that_the_script_trains_alone(tmp_path):
     (tmp_path / "train.py").write_text(BY_STEPS)
     done = run_script(tmp_path / "train.py", options=["-n", 1, *POLICY], cwd=tmp_path)
@@ -244,6 +245,7 @@ def test_a_worker_that_is_late_meets_no_empty_epoch(tmp_path):
     assert again.endswith("True"), "it saw a batch, which changed nothing"
 
 
+@pytest.mark.full
 def test_backup_workers_need_others_to_wait_for(tmp_path):
     """An open run starts, because other machines may bring more workers."""
     (tmp_path / "empty.py").write_text("")
@@ -253,6 +255,7 @@ def test_backup_workers_need_others_to_wait_for(tmp_path):
     assert run_script(tmp_path / "empty.py", options=[*options, "--open=127.0.0.1:0"], cwd=tmp_path).returncode == 0
 
 
+@pytest.mark.full
 def test_a_script_without_paceline_is_told_so(tmp_path):
     done, _ = run(tmp_path, workers=2, script="print('alone')", options=[])
     assert done.stdout == "alone\n", "the others print into their logs"
@@ -328,6 +331,7 @@ except KeyboardInterrupt:
 '''
 
 
+@pytest.mark.full
 def test_ctrl_c_reaches_the_first_script(tmp_path):
     (tmp_path / "train.py").write_text(INTERRUPTED)
     done = start_script(tmp_path / "train.py", options=["-np", 2], cwd=tmp_path)
@@ -536,6 +540,7 @@ print(victims, "memfd:paceline" in pathlib.Path("/proc/self/maps").read_text())
 '''
 
 
+@pytest.mark.full
 def test_gradients_in_shared_memory_are_applied_once_whoever_dies(tmp_path):
     (tmp_path / "train.py").write_text(LARGE)
     options = ["-n", 2, "--sync", "ssp:1", "--set", "cluster.backups=1", "--set", "optimizer.lr_scale=per_update"]

@@ -33,8 +33,9 @@ def assert_clean(text):
 
 
 def test_the_token_gives_no_power_over_the_run(hosts, tmp_path):
-    run = OpenRun(hosts, tmp_path)
-    run.admit(1)
+    program = f"--set=model.program={BIN / 'quick_worker'}"
+    run = OpenRun(hosts, tmp_path, program)
+    run.admit(1, program)
     run.wait_for_steps(0, [0, 1], 5)
     status = ask_with_token(run, {"ask": "status"})
     for question in [{"ask": "stop"}, {"ask": "save"}, {"ask": "remove", "machine": "1"}]:
@@ -58,6 +59,7 @@ def test_the_token_gives_no_power_over_the_run(hosts, tmp_path):
     assert json.loads((run.run_folder(0) / "summary.json").read_text())["failures"] == []
 
 
+@pytest.mark.full
 def test_a_removed_machine_stays_out_and_other_users_learn_no_secret(hosts, tmp_path):
     run = OpenRun(hosts, tmp_path)
     run.admit(1)
@@ -89,6 +91,7 @@ def test_a_removed_machine_stays_out_and_other_users_learn_no_secret(hosts, tmp_
     run.wait_for("its return", lambda: "joined the run" in run.errors(2))
 
 
+@pytest.mark.full
 def test_a_machine_takes_no_program_and_no_path_from_the_run(hosts, tmp_path):
     (program := tmp_path / FORGED).write_text(f'#!/bin/sh\ntouch ran\nexec {BIN / "paceline-worker"} "$@"\n')
     program.chmod(0o755)
@@ -118,6 +121,7 @@ def test_with_trust_in_the_owner_alone_no_other_machine_leads(hosts, tmp_path):
     assert not list(tmp_path.glob("[12]/runs/latest/logs/coordinator*"))
 
 
+@pytest.mark.full
 def test_a_machine_joins_in_spite_of_a_thousand_idle_connections(hosts, tmp_path):
     run = OpenRun(hosts, tmp_path)
     flood = hosts.start(2, tmp_path / "flood", sys.executable, FLOOD, hosts.address(0), 3)

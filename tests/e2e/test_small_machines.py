@@ -91,6 +91,7 @@ for _ in loader:
 """
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("options", [["--local-steps", 4], ["--sync", "bsp"]], ids=["split", "whole"])
 def test_a_run_that_cannot_fit_says_so_before_it_trains(tmp_path, options):
     (tmp_path / "train.py").write_text(TOO_LARGE)

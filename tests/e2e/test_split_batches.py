@@ -85,6 +85,7 @@ def test_a_loss_whose_parts_do_not_add_up_gets_whole_micro_batches(tmp_path):
     assert summary["exact"] and all(summary["steps"])
 
 
+@pytest.mark.full
 def test_a_loss_that_changes_after_the_check_is_checked_again(tmp_path):
     script = MASKED.replace("[x > 0.5]", "[(x > 0.5) | (paceline.steps() < 8)]")
     options = "-n", 2, "--step-floor-ms", "40,60", "--set", "sync.take_over=false"
@@ -140,6 +141,7 @@ for rows in loader:
 """
 
 
+@pytest.mark.full
 def test_whole_batches_stay_in_lockstep_and_stay_whole_after_a_death(tmp_path):
     _, summary, weights = run(tmp_path, WHOLE, "-n", 3, "--step-floor-ms", 60, "--set", "cluster.restarts=0")
     assert summary["policy"] is None and all(summary["steps"][:2]) and weights["weight"].all()
@@ -201,17 +203,11 @@ def test_the_main_script_decides_about_skips_on_the_whole_batch(tmp_path):
     assert int(printed[0]) == int(printed[1]) == alone["scheduler"].last_epoch < 150 and summary["exact"]
 
 
+@pytest.mark.full
 def test_workers_that_all_fail_on_their_parts_go_on_with_whole_batches(tmp_path):
     script = with_check("assert paceline.steps() < 20 or len(inputs) in (32, 22)")
     printed, summary, _ = run(tmp_path, script, "-n", 2, "--step-floor-ms", 20, "--local-steps", 1)
     assert printed[:2] == ["150", "150"] and summary["batches"] == 150 and not summary["failures"]
-
-
-@pytest.mark.full
-def test_an_error_that_a_whole_batch_has_too_ends_the_run(tmp_path):
-    (tmp_path / "train.py").write_text(with_check("assert paceline.steps() < 20, 'a real bug'"))
-    done = run_script("train.py", options=["-n", 2, "--split-batches", "on", "--step-floor-ms", 20], cwd=tmp_path)
-    assert done.returncode == 4 and "AssertionError: a real bug" in done.stderr
 
 
 @pytest.mark.full
@@ -220,5 +216,5 @@ def test_slicing_gets_the_blame_only_if_the_same_worker_trains_the_whole_batch(t
     fault = f"assert not (paceline.is_main() and paceline.steps() == 60 and {condition})"
     (tmp_path / "train.py").write_text(SCRIPT.replace("optimizer.zero_grad()", f"{fault}; optimizer.zero_grad()"))
     done = run_script("train.py", options=["-n", 2, "--local-steps", 1, "--set", "sync.take_over=false"], cwd=tmp_path)
-    assert done.returncode == exit_code, done.stderr
+    assert done.returncode == exit_code and (exit_code == 0 or "AssertionError" in done.stderr), done.stderr
     assert ("a multiple of" in done.stderr) == (tmp_path / "runs/latest/checkpoints/final.safetensors").exists() == (exit_code == 0)

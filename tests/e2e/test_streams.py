@@ -47,7 +47,7 @@ if rank == 0:
         (["--local-steps", 1], "dies"),
         pytest.param(["--split-batches", "on", "--local-steps", 4], "lives", marks=pytest.mark.full),
         pytest.param(["--split-batches", "on"], "ready-made", marks=pytest.mark.full),
-        (["--sync", "bsp"], "lives"),
+        pytest.param(["--sync", "bsp"], "lives", marks=pytest.mark.full),
     ],
 )
 def test_each_sample_of_a_stream_is_trained_once(tmp_path, options, case):

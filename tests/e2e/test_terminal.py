@@ -95,6 +95,7 @@ def test_the_block_stays_below_a_scripts_output_and_leaves_no_trace(tmp_path, pu
         assert script_lines(lines)[:len(expected)] == expected
 
 
+@pytest.mark.full
 def test_only_a_job_in_the_foreground_has_a_block(tmp_path, puppet):
     with Shell(tmp_path) as shell:
         shell.type("paceline run puppet.py\n")
@@ -116,6 +117,7 @@ def test_only_a_job_in_the_foreground_has_a_block(tmp_path, puppet):
         assert HEADLINE not in shell.wait_for_prompt("the agent was killed")
 
 
+@pytest.mark.full
 def test_the_block_disappears_if_the_command_is_killed(tmp_path, puppet):
     with Shell(tmp_path) as shell:
         shell.type("paceline run puppet.py\n")
@@ -139,6 +141,7 @@ for epoch in paceline.epochs(1000):
 """
 
 
+@pytest.mark.full
 def test_the_block_shows_a_training_until_ctrl_c(tmp_path):
     (tmp_path / "train.py").write_text(TRAIN)
     block = re.compile(r"^paceline training  [#-]+  \d+ %  .* left  step \d+ of 100000\n  loss 0.2500  .* samples/s.*\n"
@@ -152,6 +155,7 @@ def test_the_block_shows_a_training_until_ctrl_c(tmp_path):
         assert shell.bytes.isascii() and not re.search(rb"\x1b\[[1-9]\d*m", shell.bytes)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("command", ["TERM=dumb paceline run puppet.py", "paceline run puppet.py | cat"])
 def test_no_block_where_it_would_do_harm(tmp_path, puppet, command):
     with Shell(tmp_path) as shell:

@@ -24,6 +24,7 @@ print(*sorted(next(lines).strip() for _ in range(worker["size"])))
 """
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     "maker, options, shares, asks",
     [

@@ -16,6 +16,8 @@ import torch.nn.functional as F
 from safetensors.torch import load_file, save_file
 from torch import nn
 
+pytestmark = pytest.mark.full  # `make test` builds nothing that links LibTorch.
+
 IMAGES = 4
 PROGRAM = Path(os.environ.get("BUILD_BIN", "build/release/bin")) / "train_dump"
 
