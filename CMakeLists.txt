@@ -13,8 +13,10 @@ endif()
 
 option(PACELINE_TORCH "Build paceline-worker and the other programs that link LibTorch" ON)
 option(PACELINE_PYTHON "Build the Python module of the laboratory (nanobind)" OFF)
+option(PACELINE_CODES "Build the gradient codes, which the laboratory and the tests need" ON)
 option(PACELINE_FUZZ "Build the fuzzers (clang)" OFF)
 option(PACELINE_UNITY "Compile each module as one unit" ON)
+set(PACELINE_SKIP_TESTS "" CACHE STRING "Modules whose tests ctest and the target unit_tests leave out")
 set(PACELINE_SANITIZE "" CACHE STRING "Sanitizers of the whole build, as -fsanitize= takes them")
 
 list(APPEND CMAKE_MODULE_PATH ${CMAKE_CURRENT_SOURCE_DIR}/cmake)

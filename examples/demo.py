@@ -1,4 +1,4 @@
-"""`make demo` trains this script five times: a small network learns Fashion-MNIST.
+"""`make demo` trains this script four times: a small network learns Fashion-MNIST.
 
     python examples/demo.py
     paceline run -np 4 --step-floor-ms 100,100,100,300 examples/demo.py
@@ -18,20 +18,21 @@ import time
 import torch
 from fashion_mnist import accuracy, load
 from torch import nn
-from torch.utils.data import DataLoader
+from torch.utils.data import DataLoader, TensorDataset
 
 import paceline
 
 parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
 parser.add_argument("--data", type=pathlib.Path, default="/usr/share/datasets/fashion-mnist")
 parser.add_argument("--epochs", type=int, default=1)
+parser.add_argument("--images", type=int, default=60_000, help="the number of training images")
 parser.add_argument("--seed", type=int, default=1)
 parser.add_argument("--curve", type=pathlib.Path, default="curve.json")
 parser.add_argument("--faults", action="store_true", help="workers 1 and 3 stall now and then, and worker 2 is killed")
 args = parser.parse_args()
 
 torch.manual_seed(args.seed)
-loader = DataLoader(load(args.data, "train"), batch_size=128, shuffle=True)
+loader = DataLoader(TensorDataset(*load(args.data, "train")[:args.images]), batch_size=128, shuffle=True)
 model = nn.Sequential(nn.Linear(784, 64), nn.ReLU(), nn.Linear(64, 10))
 probe = copy.deepcopy(model)
 optimizer = torch.optim.SGD(model.parameters(), lr=0.3)

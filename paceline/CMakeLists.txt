@@ -13,4 +13,16 @@ elseif(CMAKE_BUILD_TYPE STREQUAL Release)  # No step of a training runs in these
   foreach(target paceline paceline_cli paceline_monitor paceline_page paceline_report paceline_store paceline_compare)
     target_compile_options(${target} PRIVATE -O1)
   endforeach()
+elseif(CMAKE_BUILD_TYPE STREQUAL Quick)
+  target_compile_options(paceline_coding PRIVATE -O1)  # Eigen is very slow without inlining.
+  # The numeric modules have their own flags, so they cannot share these precompiled headers.
+  file(CONFIGURE OUTPUT common_headers.cc CONTENT "")
+  add_library(common_headers OBJECT ${CMAKE_CURRENT_BINARY_DIR}/common_headers.cc)
+  target_link_libraries(common_headers PRIVATE paceline_options nlohmann_json::nlohmann_json)
+  target_precompile_headers(common_headers PRIVATE <chrono> <deque> <fstream> <future> <set> <variant> <nlohmann/json.hpp> <tl/expected.hpp>)
+  set(modules sync protocol core ps coded lockstep agent os store report page runtime monitor catalog script worker_library cli sim compare lab)
+  list(TRANSFORM modules PREPEND paceline_)
+  foreach(target paceline paceline-lab ${modules})
+    target_precompile_headers(${target} REUSE_FROM common_headers)
+  endforeach()
 endif()

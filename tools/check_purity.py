@@ -19,6 +19,7 @@ IMPURE = re.compile(
     r"|std::thread|std::jthread|std::condition_variable|this_thread"
     r"|basic_(i|o|)f(stream|ilebuf)<|std::filesystem"
     r"|^(getenv|secure_getenv|setenv|socket|connect|bind|listen|accept|open|open64|fopen|fopen64"
+    r"|__open(64)?_2|__read_chk|__recv_chk"  # _FORTIFY_SOURCE calls these instead.
     r"|read|write|recv|send|time|gettimeofday|clock_gettime|clock|rand|random|srand|getrandom"
     r"|pthread_create|fork|execve|nanosleep|usleep|sleep|pthread_mutex_lock)(@.*)?$"
 )

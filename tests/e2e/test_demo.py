@@ -1,4 +1,4 @@
-"""`make demo` trains its script in five ways, and prints their table."""
+"""`make demo` trains its script in four ways, and prints their table."""
 
 import gzip
 import re
@@ -18,5 +18,5 @@ def test_the_demo_prints_a_row_for_each_way(tmp_path, data):
     demo = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert demo.returncode == 0, demo.stderr
     rows = dict(re.findall(r"^(\w[\w ]*?) +\d+ s +([\d.]+) % +(?:after \d+ s|never; .*|[\d.]+ times sooner)$", demo.stdout, re.M))
-    assert list(rows) == ["fastest worker alone", "BSP", "ElasticBSP", "default", "default with faults"]
+    assert list(rows) == ["fastest worker alone", "BSP", "ElasticBSP", "default with faults"]
     assert min(map(float, rows.values())) > 15  # Guessing gives 10 %.

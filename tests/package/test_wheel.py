@@ -50,6 +50,10 @@ def test_scripts_and_the_laboratory_work_with_the_wheel_alone(tmp_path):
     assert run(tmp_path / "venv/bin/python", "-c", LABORATORY, cwd=tmp_path, env=bare) == "['bsp', 'asp'] True\n"
 
     packages = next(tmp_path.glob("venv/lib/python*/site-packages"))
+    for binary in ["bin/paceline", "libpaceline_worker.so"]:
+        elf = run("readelf", "--wide", "--segments", "--dynamic", "--dyn-syms", packages / "paceline" / binary)
+        for protection in ["file type is DYN", "GNU_RELRO", "BIND_NOW", "__stack_chk_fail", "_chk@"]:
+            assert protection in elf, binary
     (packages / "torch.pth").write_text(str(pathlib.Path(torch.__file__).parents[1]))
     (tmp_path / "train.py").write_text(SCRIPT)
     said = run(paceline, "run", "-np", 2, "--local-steps", 1, "train.py", cwd=tmp_path, env=bare)

@@ -1,6 +1,8 @@
-paceline_module(script DEPS runtime core base EXCEPT library.cc lockstep.cc parcel.cc telemetry.cc watchdog.cc)
+set(c_interface lockstep.cc parcel.cc telemetry.cc watchdog.cc library.cc)
+paceline_module(script DEPS runtime core base EXCEPT ${c_interface})
 # What `import paceline` loads in a script: it shows its C functions and nothing else.
-add_library(paceline_worker_library MODULE library.cc lockstep.cc parcel.cc telemetry.cc watchdog.cc)
+add_library(paceline_worker_library MODULE)
+paceline_sources(paceline_worker_library ${c_interface})
 target_link_libraries(paceline_worker_library PRIVATE paceline_script)
 target_link_options(paceline_worker_library PRIVATE -Wl,--exclude-libs,ALL)
 set_target_properties(paceline_worker_library PROPERTIES
