@@ -36,7 +36,8 @@ def test_trains_to_the_end_of_its_budget(train, worker):
     simulated = json.loads(simulated.stdout)
     (asp,) = simulated["policies"]
     assert simulated["servers"] == summary["servers"]
-    assert asp["bytes"]["pushed"] / asp["pushes"] == summary["bytes"]["pushed"] / 500
+    if worker != QUICK:  # The laboratory knows only the sizes of built-in models.
+        assert asp["bytes"]["pushed"] / asp["pushes"] == summary["bytes"]["pushed"] / 500
     assert run.left_over() == []
 
 
