@@ -576,7 +576,7 @@ struct ScriptPhase {
   std::uint64_t first_step = 0;  // The run's step at the start of this training.
   std::uint64_t step = 0;        // With `epoch`, the start of the phase.
   std::uint64_t epoch = 0;
-  bool lingers = false;  // The script calls Worker::linger() after this training.
+  bool lingers = false;  // The script calls ScriptLoop::linger() after this training.
 
   auto order() const { return std::pair(training, growth); }
   bool is_first() const { return training == 0 && growth == 0; }
