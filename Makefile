@@ -51,20 +51,19 @@ wheel:
 	@tools/setup wheel
 	@JOBS=$(JOBS) tools/wheel
 
+# This runs the C++ tests of the preset, and the Python tests without the mark `full`.
+PRESET = quick
+BESIDE_PIP_quick = -- $(call compile_early,paceline_native)
+TOOLS_release = paceline-swarm no_codes_check
 test:
-	@tools/setup test -- $(call compile_early,paceline_native)
-	@$(MAKE) --no-print-directory test-quick
+	@tools/setup test $(BESIDE_PIP_$(PRESET))
+	@$(call configure,$(PRESET))
+	@cmake --build build/$(PRESET) -j $(JOBS) --target programs test_programs unit_tests $(TOOLS_$(PRESET))
+	@ctest --preset $(PRESET) -j $(JOBS)
+	@BUILD_BIN=build/$(PRESET)/bin $(PYTEST) -m "not full" --ignore tests/full
 
-# Each runs the C++ tests of its preset, and the Python tests without the mark `full`.
-test-release: TOOLS = paceline-swarm no_codes_check
-test-quick test-release: test-%:
-	@tools/setup test
-	@$(call configure,$*)
-	@cmake --build build/$* -j $(JOBS) --target programs test_programs unit_tests $(TOOLS)
-	@ctest --preset $* -j $(JOBS)
-	@BUILD_BIN=build/$*/bin $(PYTEST) -m "not full" --ignore tests/full
-
-test-full: test-release
+test-full: PRESET = release
+test-full: test
 	@tools/setup full
 	@$(PYTEST) -m full
 
@@ -85,4 +84,4 @@ fuzz:
 	@tools/setup clang
 	@tools/fuzz $(SECONDS)
 
-.PHONY: help demo pictures docs build wheel test test-quick test-release test-full lint format tidy fuzz
+.PHONY: help demo pictures docs build wheel test test-full lint format tidy fuzz
