@@ -15,12 +15,12 @@ compile_early = sh -ec '[ -f build/quick/build.ninja ] || cmake --preset demo --
 	cmake --build build/quick -j $(JOBS) --target $1'
 
 help:
-	@echo "make demo       train one script alone and on four unequal workers, and compare: six minutes"
+	@echo "make demo       train one script alone and on four unequal workers, and compare: five minutes"
 	@echo "make build      build all programs, optimised: build/release/bin/paceline"
 	@echo "make wheel      build one file in dist/, which pip installs on other machines"
 	@echo "make docs       build the documentation site in build/docs"
 	@echo "make pictures   make the pictures of README.md again, from real runs"
-	@echo "make test       run unit tests, simulated faults, Python tests and at most 40 live tests: eleven minutes after the demo"
+	@echo "make test       run unit tests, simulated faults, Python tests and at most 40 live tests: ten minutes after the demo"
 	@echo "make test-full  run all tests on the optimised build: also long sweeps, LibTorch, Ray, Slurm, the wheel and the examples"
 	@echo "make lint       check format, types and layers"
 	@echo "make format     format the C++ sources"
