@@ -654,6 +654,7 @@ struct PieceFormat {
   std::uint32_t floats = 0;
   std::uint32_t lossless = 0;  // The first floats are header and buffers, which must stay exact.
   Compression compression = Compression::Float32;
+  std::uint8_t depth = 1;  // With Sparse, the other floats are whole tiles (compression/sparse.h).
   auto operator<=>(const PieceFormat&) const = default;
 };
 
@@ -721,6 +722,7 @@ struct Assign {
   std::uint64_t replays = 0;
   std::uint32_t replayed_exchanges = 0;
   PartRule rule = {};
+  double closing_bits = 0;  // Replaces fewer Encoding::bits if a script leaves its loop.
   bool operator==(const Assign&) const = default;
 };
 
@@ -777,6 +779,7 @@ struct Piece {
   std::uint64_t committed = 0;  // Id of the worker's last committed attempt, for error feedback.
   float largest_change = 0;     // In a merge, the largest magnitude among the trained weights.
   Vote vote = {};               // Only that of the last piece counts.
+  bool is_closing = false;      // In a merge, the message has at least Assign::closing_bits.
   bool operator==(const Piece&) const = default;
 };
 
@@ -799,12 +802,13 @@ struct Offer {
   std::uint64_t base = 0;
   float largest_change = 0;
   Vote vote = {};
+  bool is_closing = false;
   bool operator==(const Offer&) const = default;
 };
 
 inline Offer offer_of(const Piece& last) {
-  return {last.exchange,  last.weight, last.steps,          last.norm,
-          last.is_pinned, last.base,   last.largest_change, last.vote};
+  return {last.exchange, last.weight,         last.steps, last.norm,      last.is_pinned,
+          last.base,     last.largest_change, last.vote,  last.is_closing};
 }
 
 // A worker tells the coordinator that it has all means of a spread exchange.
@@ -835,6 +839,7 @@ struct Commit {
   std::vector<Range> missing;            // Positions of the round that the mean lacks.
   std::uint64_t spread_nanoseconds = 0;  // Time since the last Offer. No role reads it.
   Tally tally = {};
+  std::uint32_t closing = 0;  // Number of workers with Piece::is_closing.
   bool operator==(const Commit&) const = default;
 };
 
@@ -842,7 +847,7 @@ struct Commit {
 // payload. It leads from one base to the next (core/lockstep/worker/merger.h).
 struct Merged {
   std::uint64_t from = 0;
-  std::uint64_t to = 0;
+  std::uint64_t to = 0;  // 0 before the last piece.
   PieceFormat format;
   bool operator==(const Merged&) const = default;
 };

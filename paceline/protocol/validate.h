@@ -213,7 +213,7 @@ inline std::string_view validate(const Assign& assign) {
 }
 inline std::string_view validate(const PieceFormat& format) {
   return require(format.begin <= kMaxFloats && format.floats <= kMaxPieceFloats &&
-                     format.lossless <= format.floats,
+                     format.lossless <= format.floats && format.depth > 0 && format.depth < 128,
                  "a piece that is too large");
 }
 inline std::string_view validate(const Vote& vote) {
