@@ -208,7 +208,8 @@ inline std::string_view validate(const Route& route) {
 }
 inline std::string_view validate(const Assign& assign) {
   if (assign.route.owners.size() != assign.slicing.slices.size()) return "a slice without an owner";
-  return require(assign.step <= kMaxSteps && assign.steps > 0 && assign.steps <= kMaxRoundSteps,
+  const bool is_empty = assign.steps == 0 && assign.mode != Mode::Local;  // A merge needs no step.
+  return require(assign.step <= kMaxSteps && !is_empty && assign.steps <= kMaxRoundSteps,
                  "a round that is empty or too long");
 }
 inline std::string_view validate(const PieceFormat& format) {
