@@ -6,6 +6,7 @@
 #include <string_view>
 
 #include "paceline/base/finite.h"
+#include "paceline/base/hash.h"
 #include "paceline/base/text.h"
 
 namespace paceline::core {
@@ -77,21 +78,36 @@ void Checkpoint::read(std::size_t vector, std::uint64_t begin, std::uint64_t cou
   }
 }
 
-Status check_finite(const Checkpoint& checkpoint) {
+Status check_finite(std::span<const Tensor> tensors, std::uint64_t begin,
+                    std::span<const float> values, Version version) {
   const auto is_allowed = [](float value) { return value < HUGE_VALF; };
-  std::uint64_t end = 0;
-  for (const Tensor& tensor : checkpoint.tensors) {
-    end += tensor.size();
-    if (tensor.kind != TensorKind::Trained) continue;
-    bool is_sound = true;
-    checkpoint.read(0, end - tensor.size(), tensor.size(), [&](std::span<const float> values) {
-      is_sound = is_sound && (is_finite(values) || std::ranges::all_of(values, is_allowed));
-    });
-    if (is_sound) continue;
+  if (is_finite(values)) return {};
+  for (const Tensor& tensor : tensors) {
+    const std::uint64_t skipped = std::min(begin, tensor.size());
+    const auto own = values.first(std::min<std::uint64_t>(values.size(), tensor.size() - skipped));
+    begin -= skipped;
+    values = values.subspan(own.size());
+    if (tensor.kind != TensorKind::Trained || std::ranges::all_of(own, is_allowed)) continue;
     return fail(Code::Corruption, cat("training has diverged: '", tensor.name,
-                                      "' is NaN or infinite at step ", checkpoint.version));
+                                      "' is NaN or infinite at step ", version));
   }
   return {};
+}
+
+Status check_finite(const Checkpoint& checkpoint) {
+  Status finite;
+  std::uint64_t begin = 0;
+  checkpoint.read(0, 0, UINT64_MAX, [&](std::span<const float> values) {
+    if (finite) finite = check_finite(checkpoint.tensors, begin, values, checkpoint.version);
+    begin += values.size();
+  });
+  return finite;
+}
+
+std::string sha256_of(const Checkpoint& checkpoint) {
+  Sha256 hash;
+  checkpoint.read(0, 0, UINT64_MAX, [&](auto values) { hash.update(std::as_bytes(values)); });
+  return hash.hex();
 }
 
 Status fits(const Checkpoint& checkpoint, std::span<const Tensor> tensors,

@@ -63,6 +63,11 @@ Status fits(const Checkpoint& checkpoint, std::span<const Tensor> tensors,
 // Checks that training has not diverged. The error names the first trained tensor with a NaN or a
 // positive infinity. Negative infinity is allowed, because models use it as a mask.
 Status check_finite(const Checkpoint& checkpoint);
+// Checks only these values, which the flat model has from `begin` on.
+Status check_finite(std::span<const Tensor> tensors, std::uint64_t begin,
+                    std::span<const float> values, Version version);
+
+std::string sha256_of(const Checkpoint& checkpoint);  // Hashes only the parameters.
 
 // Returns a server's part of the checkpoint: `count` parameters from `begin` on, followed by the
 // optimizer's vectors. The run's `tensors` must fit the checkpoint, but may have another order. If

@@ -94,7 +94,8 @@ struct Measured {
 
 // The coordinator gets this answer to a Save during training.
 struct Saved {
-  std::string problem;  // Why the checkpoint was not written, or empty.
+  std::string problem;      // Why the checkpoint was not written, or empty.
+  std::string sha256 = {};  // Hash of the parameters, after the last Save of a replica.
 };
 
 // Asks the coordinator for a checkpoint now, because somebody waits for one.

@@ -5,6 +5,7 @@
 #include <cstdint>
 #include <cstdlib>
 #include <new>
+#include <thread>
 #include <utility>
 
 #include <fcntl.h>
@@ -22,11 +23,22 @@ namespace {
 constexpr std::uint64_t kRoomOverSize = 3;
 // Most bytes of a file that one page fault maps around its address.
 constexpr std::size_t kFaultAround = std::size_t{2} << 20U;
+constexpr std::size_t kSlowToFree = std::size_t{64} << 20U;  // bytes
 
 class FileMapping final : public Buffer {
  public:
   explicit FileMapping(std::span<std::byte> bytes) : Buffer(bytes), begin_(bytes.data()) {}
-  ~FileMapping() override { munmap(begin_, bytes().size()); }
+  // The system then frees each cached page of the file. No event loop should wait for that.
+  ~FileMapping() override {
+    try {
+      if (bytes().size() >= kSlowToFree) {
+        std::thread(munmap, begin_, bytes().size()).detach();
+        return;
+      }
+    } catch (const std::exception&) {  // The system has refused a thread.
+    }
+    munmap(begin_, bytes().size());
+  }
 
   void evict(std::span<const std::byte> part) const override {
     const auto offset = static_cast<std::size_t>(part.data() - begin_);
@@ -107,6 +119,13 @@ std::unique_ptr<Draft> make_spilling_draft(const std::string& folder, std::size_
   Fd file = size < kLeastSpilled ? Fd() : open_unnamed(folder, size);
   if (!file.is_open()) return make_memory_draft(size);
   return std::make_unique<FileDraft>(std::move(file), size);
+}
+
+void discard(std::span<std::byte> bytes) {
+  const auto page = static_cast<std::size_t>(sysconf(_SC_PAGESIZE));
+  void* begin = bytes.data();
+  std::size_t size = bytes.size();
+  if (std::align(page, page, begin, size)) madvise(begin, size / page * page, MADV_DONTNEED);
 }
 
 Payload map_for_reading(int file, std::size_t size) {

@@ -17,6 +17,9 @@ inline constexpr std::size_t kLeastSpilled = std::size_t{4} << 20U;  // bytes
 // or if a write fails. It throws std::bad_alloc if that fails too.
 std::unique_ptr<Draft> make_spilling_draft(const std::string& folder, std::size_t size);
 
+// Gives the whole pages among these bytes of the heap back to the system. Their content is lost.
+void discard(std::span<std::byte> bytes);
+
 // Maps the first `size` bytes of an open file for reading. Returns null if the system refuses.
 Payload map_for_reading(int file, std::size_t size);
 

@@ -852,6 +852,12 @@ struct Merged {
   bool operator==(const Merged&) const = default;
 };
 
+// The coordinator tells an idle worker to make its weights the base, if they have this id.
+struct Rebase {
+  std::uint64_t weights = 0;
+  bool operator==(const Rebase&) const = default;
+};
+
 // The coordinator asks a worker to end this round after the step that it is in.
 struct Flush {
   std::uint64_t round = 0;
@@ -933,6 +939,7 @@ struct FetchReplica {
   std::uint64_t number = 0;
   bool is_spare = false;           // It wants the spare instead, at once.
   std::uint64_t window_bytes = 0;  // Window of the transfer.
+  bool is_brief = false;           // It wants no model, and only the essential bytes of the state.
   bool operator==(const FetchReplica&) const = default;
 };
 // A replica follows in chunks with this number: the flat model, and then the script's state in its
@@ -985,7 +992,7 @@ using MessageVariant =
                  Assign, Piece, Mean, Commit, Abandon, Report, EpochOver, FetchReplica,
                  ReplicaOffer, Notice, Interrupt, Telemetry, Offer, Gathered, Unreachable, Reroute,
                  Lead, Spare, Chunk, ChunksTaken, ShardState, Flush, RollCall, Finding, Check,
-                 Merged, Decisions>;
+                 Merged, Decisions, Rebase>;
 
 // Returns the position of T in a variant, or the variant's size if T is not in it.
 template <typename T, typename... Types>

@@ -5,6 +5,7 @@
 #include <new>
 #include <utility>
 
+#include "paceline/core/lockstep/replica.h"
 #include "paceline/core/ps/push/push.h"
 
 namespace paceline::runtime {
@@ -203,17 +204,19 @@ void Driver::carry_out(core::Save&& save) {
   if (!effects_.save) return feed(core::Saved{});
   ++saving_;
   files_->submit([this, what = std::move(save)] {
+    const bool is_last = what.when != core::Save::When::Running;
+    const bool needs_hash = is_last && core::lockstep::holds_replica(what.checkpoint);
+    const std::string sha256 = needs_hash ? sha256_of(what.checkpoint) : "";
     Status saved;
     try {
       saved = effects_.save(what);
     } catch (const std::bad_alloc&) {
       saved = fail(Code::Refused, "the machine has no memory left to write the model");
     }
-    const bool is_last = what.when != core::Save::When::Running;
-    (void)loop_.post([this, saved, is_last] {
+    (void)loop_.post([this, saved, is_last, sha256] {
       --saving_;
       if (is_last) saved_ = saved;
-      feed(core::Saved{saved ? "" : to_string(saved.error())});
+      feed(core::Saved{saved ? "" : to_string(saved.error()), sha256});
       stop_if_saved();
     });
   });

@@ -321,9 +321,9 @@ class Run final : Driver, Script::Listener {
       Disk& disk = hosts_.disk(site);
       disk = {.checkpoint = checkpoint, .stats = disk.stats};
       saved_[site] = position;
-      if (when != core::Save::When::Running)
-        hosts_.say(pid, core::agent::ModelSaved{when == core::Save::When::Complete});
-      perform(pid, core::Saved{});
+      if (when == core::Save::When::Running) return perform(pid, core::Saved{});
+      hosts_.say(pid, core::agent::ModelSaved{when == core::Save::When::Complete});
+      perform(pid, core::Saved{.sha256 = sha256_of(*checkpoint)});
     });
   }
 

@@ -14,7 +14,7 @@ constexpr std::size_t kLargestProbe = 8U << 20U;
 constexpr double kLongProbe = 0.2;  // seconds
 constexpr double kVeryLongProbe = 3;
 constexpr double kSuddenSlowdown = 3;  // Ratio of two probes' seconds for each byte.
-constexpr double kQueuedSeconds = 0.25;
+constexpr double kQueuedSeconds = 0.025;
 constexpr Duration kLongestWaitForProbe = std::chrono::seconds(5);
 
 }  // namespace

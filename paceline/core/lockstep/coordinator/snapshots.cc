@@ -5,7 +5,6 @@
 #include <utility>
 
 #include "paceline/base/check.h"
-#include "paceline/base/hash.h"
 #include "paceline/base/text.h"
 
 namespace paceline::core::lockstep {
@@ -97,12 +96,7 @@ void Snapshots::write(Save::When when) {
   written_ = run_.out.now();
   written_step_ = replica_->position.step;
   is_final_ |= when != Save::When::Running;
-  if (when != Save::When::Running) {
-    Sha256 hash;
-    read_in_slices(replica_->model, [&](std::span<const std::byte> bytes) { hash.update(bytes); });
-    run_.stats.model.sha256 = hash.hex();
-    run_.stats.model.saved = written_step_;
-  }
+  if (when != Save::When::Running) run_.stats.model.saved = written_step_;
   Checkpoint checkpoint = to_checkpoint(*replica_, script_, run_.options.seed);
   record_reasons(run_.stats, checkpoint);
   run_.out.emit(Save{when, std::move(checkpoint)});
@@ -110,6 +104,7 @@ void Snapshots::write(Save::When when) {
 
 void Snapshots::written(const Saved& saved) {
   if (writing_ > 0) --writing_;
+  if (!saved.sha256.empty()) run_.stats.model.sha256 = saved.sha256;
   if (is_final_) return;
   write_took_ = run_.out.now() - written_;
   run_.stats.checkpoints.problem = saved.problem;

@@ -3,7 +3,6 @@
 #include <algorithm>
 #include <utility>
 
-#include "paceline/base/hash.h"
 #include "paceline/base/text.h"
 
 namespace paceline::core::ps {
@@ -22,12 +21,7 @@ Shutdown::Shutdown(Parts parts, Stop reason, std::optional<Stop> requested)
       reminder_(since_) {}
 
 void Shutdown::save(Checkpoint model) {
-  Sha256 hash;
-  for (const Checkpoint::Shard& shard : model.shards) {
-    read_in_slices(slice(shard.values, 0, shard.count * sizeof(float)),
-                   [&](std::span<const std::byte> bytes) { hash.update(bytes); });
-  }
-  stats_.model.sha256 = hash.hex();
+  stats_.model.sha256 = sha256_of(model);
   stats_.model.saved = model.version;
   has_model_ = true;
   since_ = out_.now();
