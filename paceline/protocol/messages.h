@@ -917,8 +917,13 @@ struct Report {
   // Norm of a gradient beyond Assign::limit, for which the worker has abandoned its rounds.
   std::optional<double> refused_norm = {};
   std::uint64_t round_nanoseconds = 0;  // Duration of all steps of the round, without waiting.
-  // Total time that this process has spent on other work than steps, such as validation.
-  std::uint64_t side_nanoseconds = 0;
+  // Times of the script's own code. A step takes the fixed time, and its share of the batch's.
+  struct ScriptTimes {
+    std::uint64_t fixed_nanoseconds = 0;
+    std::uint64_t batch_nanoseconds = 0;  // 0: unknown
+    std::uint64_t side_nanoseconds = 0;   // Total of this process's other work, such as validation.
+    bool operator==(const ScriptTimes&) const = default;
+  } alone = {};
   // Time in which the script has copied and encoded for the round. It is no part of a step.
   std::uint64_t overhead_nanoseconds = 0;
   std::uint64_t base = 0;       // Id of the worker's base for merges, or 0.

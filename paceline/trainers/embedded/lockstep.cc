@@ -166,6 +166,11 @@ class SharedWorker {
     use_locked([&](Worker& worker) { worker.loop().end_step({sample.begin(), sample.end()}); });
   }
 
+  // A step floor imitates a slow script, so the waits for it count as the script's time.
+  void end_lap(double seconds) PACELINE_EXCLUDES(mutex_) {
+    if (step_floor_ == Duration{}) use([&](Worker& worker) { worker.loop().end_lap(seconds); });
+  }
+
   void abort_step() PACELINE_EXCLUDES(mutex_) {
     const MutexLock lock(mutex_);
     ready_from_ = kNothingReady;
@@ -375,6 +380,8 @@ void paceline_lockstep_count_overhead(double seconds) {
   shared->use(
       [&](Worker& worker) { worker.rounds().count_overhead(paceline::from_seconds(seconds)); });
 }
+
+void paceline_lockstep_end_lap(double seconds) { shared->end_lap(seconds); }
 
 int paceline_lockstep_next(std::uint64_t epoch, std::uint64_t until, std::uint64_t sync_step) {
   const Watchdog::Scope waiting(Watchdog::Kind::Waiting);

@@ -28,6 +28,7 @@ float* paceline_lockstep_vector();
 const float* paceline_lockstep_base();
 double paceline_lockstep_change_bits();
 
+void paceline_lockstep_end_lap(double seconds);
 int paceline_lockstep_next(std::uint64_t epoch, std::uint64_t until, std::uint64_t sync_step);
 int paceline_lockstep_flush();
 int paceline_lockstep_linger(int is_sound);

@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <utility>
+#include <vector>
 
 namespace paceline::core::lockstep {
 namespace {
@@ -24,8 +25,9 @@ void Speedometer::begin() {
 
 void Speedometer::take(WorkerId worker, const protocol::Report& before,
                        const protocol::Report& report) {
-  new_side_[worker] +=
-      to_seconds(duration_of(report.side_nanoseconds) - duration_of(before.side_nanoseconds));
+  scripts_[worker] = report.alone;
+  new_side_[worker] += to_seconds(duration_of(report.alone.side_nanoseconds) -
+                                  duration_of(before.alone.side_nanoseconds));
 }
 
 // Perhaps only the main script validates, so its side work counts even on a slow machine.
@@ -35,6 +37,15 @@ void Speedometer::update(const Situation& situation, std::span<const Candidate> 
   const std::optional<double> batch = lockstep::seconds_alone(situation, workers);
   if (!batch || batches <= batches_ || seconds() <= 0) return;
 
+  std::vector<Candidate> scripts(workers.begin(), workers.end());
+  for (Candidate& script : scripts) {
+    const protocol::Report::ScriptTimes& times = scripts_[script.id];
+    if (!script.time || times.batch_nanoseconds == 0) continue;
+    script.time = {to_seconds(duration_of(times.fixed_nanoseconds)),
+                   to_seconds(duration_of(times.batch_nanoseconds)) /
+                       static_cast<double>(situation.batch.samples)};
+  }
+  const double script_batch = std::min(*batch, *lockstep::seconds_alone(situation, scripts));
   const auto speed_of = [&](const Candidate& worker) {
     return worker.time ? std::min(1.0, *batch / worker.time->of(situation.batch.samples)) : 0;
   };
@@ -44,10 +55,11 @@ void Speedometer::update(const Situation& situation, std::span<const Candidate> 
       main_speed >= kAboutAsFast ? main : std::ranges::max_element(workers, {}, speed_of)->id;
   const double main_side = main_side_ + main_speed * new_side_[main];
   const double fastest_side = fastest_side_ + new_side_[fastest];
-  const double alone = alone_ + *batch * static_cast<double>(batches - batches_) +
+  const double alone = alone_ + script_batch * static_cast<double>(batches - batches_) +
                        std::max(main_side, fastest_side) - std::max(main_side_, fastest_side_);
   stats_.speedup = alone / seconds();
   if (is_trial) return;
+  overhead_ += (*batch - script_batch) * static_cast<double>(batches - batches_);
   stats_.seconds_alone = alone_ = alone;
   stats_.timed_batches = batches_ = batches;
   main_side_ = main_side;
@@ -57,7 +69,7 @@ void Speedometer::update(const Situation& situation, std::span<const Candidate> 
 
 std::optional<double> Fallback::review(const Speedometer& speedometer, bool is_joint,
                                        std::size_t workers) {
-  const Times now{speedometer.seconds(), speedometer.seconds_alone()};
+  const Times now{speedometer.seconds(), speedometer.seconds_of_lone_worker()};
   const std::uint64_t batches = speedometer.batches();
   if (pause_ && now.run < pause_->until && workers <= pause_->workers) return pause_->speedup;
   if (std::exchange(pause_, std::nullopt) || !window_) window_ = {now, batches};

@@ -18,7 +18,7 @@ class Speedometer {
   Speedometer(const Progress& progress, SplitStats& stats) : progress_(progress), stats_(stats) {}
 
   double seconds() const { return progress_.seconds(); }
-  double seconds_alone() const { return alone_; }
+  double seconds_of_lone_worker() const { return alone_ + overhead_; }
   std::uint64_t batches() const { return batches_; }
 
   void begin();  // This coordinator assigns its first round.
@@ -32,6 +32,8 @@ class Speedometer {
   SplitStats& stats_;
   double alone_ = stats_.seconds_alone;
   std::uint64_t batches_ = stats_.timed_batches;
+  double overhead_ = 0;  // Seconds by which a lone worker would be slower than the script alone.
+  std::map<WorkerId, protocol::Report::ScriptTimes> scripts_;
   std::map<WorkerId, double> new_side_;  // Seconds of side work that are not counted yet.
   double main_side_ = 0;                 // The main worker's side work, at the fastest one's speed.
   double fastest_side_ = 0;

@@ -30,7 +30,7 @@ void ScriptLoop::report() {
   report.epoch = loop_->epoch;
   report.until = loop_->until;
   report.sync_step = loop_->sync_step;
-  report.side_nanoseconds = static_cast<std::uint64_t>(stopwatch_.side_work().count());
+  report.alone = stopwatch_.times(script_.units);
   report.has_ended = loop_->has_ended && rounds_.empty();
   report.is_sound = loop_->is_sound;
   const auto news = [](const protocol::Report& r) {

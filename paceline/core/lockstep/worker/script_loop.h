@@ -48,6 +48,8 @@ class ScriptLoop {
   Action next(std::uint64_t epoch, std::uint64_t until, std::uint64_t sync_step = 0);
   // The script has left its loop early. This merges its local steps.
   Action flush();
+  // Before these two, the script may say how long its own code has run since the last answer.
+  void end_lap(double seconds) { stopwatch_.end_lap(now(), seconds); }
   // The script has ended. Its replica stays available until Over.
   Action finish(bool is_sound);
   // Like finish(), but it answers Return if the main script begins another training.

@@ -17,14 +17,16 @@ void Stopwatch::stop(Time now) {
 }
 
 // The first step of a size has no excess, because the script alone would not have that size.
-void Stopwatch::end_lap(Time now) {
+void Stopwatch::end_lap(Time now, double seconds) {
   stop(now);
   Lap lap = std::exchange(lap_, {});
+  lap.seconds = std::min(lap.seconds, seconds);
   if (!lap.step) {
     side_seconds_ += lap.seconds;
     return;
   }
   const auto [step, units] = *lap.step;
+  timer_.observe(units, lap.seconds);
   if (usual_.size() > sync::kSizesRemembered) usual_.clear();
   usual_[units].add(lap.seconds);
   lap.excess = lap.seconds - usual_[units].value();
@@ -38,6 +40,13 @@ void Stopwatch::end_lap(Time now) {
   last_ = lap;
 }
 
-Duration Stopwatch::side_work() const { return from_seconds(std::max(0.0, side_seconds_)); }
+protocol::Report::ScriptTimes Stopwatch::times(std::uint64_t batch_units) const {
+  const auto nanoseconds = [](double seconds) {
+    return static_cast<std::uint64_t>(from_seconds(std::clamp(seconds, 0.0, 1e9)).count());
+  };
+  const sync::StepTime step = timer_.model().value_or(sync::StepTime{});
+  return {nanoseconds(step.fixed), nanoseconds(step.of(batch_units) - step.fixed),
+          nanoseconds(side_seconds_)};
+}
 
 }  // namespace paceline::core::lockstep
