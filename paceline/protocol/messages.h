@@ -20,7 +20,7 @@
 namespace paceline::protocol {
 
 // Raise this number when a message changes. The handshake refuses a peer with another version.
-inline constexpr std::uint32_t kProtocolVersion = 26;
+inline constexpr std::uint32_t kProtocolVersion = 27;
 
 // ---- joining a run ----
 
