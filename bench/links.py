@@ -7,7 +7,6 @@ namespaces whose links are limited to give R, so this needs root. docs/explanati
     bench/links.py                               prints the cached results
     bench/links.py 'ddp-*' --jobs 4              measures DDP, with and without PowerSGD
     bench/links.py 'paceline-gpt-*' --jobs 3     these runs mostly sleep, for two to four minutes each
-    bench/links.py paceline-minilm-10            needs two idle cores
     bench/links.py paceline-cnn-29 --steps 100   a short trial
     bench/links.py --write                       writes the table and the README's picture from the cache
 """
@@ -16,7 +15,6 @@ from __future__ import annotations
 
 import argparse
 import concurrent.futures
-import contextlib
 import dataclasses
 import fnmatch
 import functools
@@ -32,16 +30,15 @@ from collections.abc import Iterable
 import live
 import tasks
 import torch
-from torch import Tensor, distributed, nn
-from torch.utils.data import DataLoader, Subset, TensorDataset
+from torch import distributed, nn
+from torch.utils.data import DataLoader, Subset
 
 FILE = pathlib.Path(__file__).resolve()
 CACHE = tasks.CACHE / "links"
 SEED = 1
-STEPS = {"gpt": 1500, "cnn": 1500, "minilm": 80}
-SLEEP = {"gpt": 0.16, "cnn": 0.16, "minilm": 0}  # Seconds for a whole batch at speed 1.
+STEPS = 1500
+SLEEP = 0.16  # Seconds for a whole batch at speed 1.
 RANKS = (1, 4)  # PowerSGD's ranks. The better one counts.
-MINILM, WORDS = "sentence-transformers/all-MiniLM-L6-v2", 500
 TOOLS = ["Paceline", "DDP with PowerSGD", "DDP"]
 # Trained weights, and the estimated seconds of a step on an RTX 3090 or 4090. The page names the sources.
 JOBS = {"8B QLoRA, long texts": (19.7e6, 13.6), "GPT-2": (124e6, 2.4), "ResNet-50": (25.6e6, 0.28), "BERT-base": (110e6, 0.19)}
@@ -59,50 +56,9 @@ class Case:
 
 
 CURVES = {"gpt": [Case("gpt", ratio) for ratio in (0.15, 1.5, 15, 50, 200)], "cnn": [Case("cnn", ratio) for ratio in (0.29, 2.9, 29, 200)]}
-SMALL = [*CURVES["gpt"], *CURVES["cnn"], Case("gpt", 15, 40), Case("cnn", 29, 40), *(Case(task, 10, 0, (1, 1, 1, 3)) for task in CURVES)]
-CASES = [*SMALL, Case("minilm", 10)]
-RUNS = {f"paceline-{case}": case for case in CASES} | {f"ddp-{case}": case for case in SMALL}
-
-
-class Filler(nn.Module):
-    def __init__(self) -> None:
-        from transformers import AutoModel
-
-        super().__init__()
-        self.body = AutoModel.from_pretrained(MINILM, add_pooling_layer=False, hidden_dropout_prob=0.0, attention_probs_dropout_prob=0.0)
-        self.body.embeddings.requires_grad_(False)
-        self.head = nn.Linear(self.body.config.hidden_size, WORDS)
-
-    def forward(self, tokens: Tensor) -> Tensor:
-        return self.head(self.body(tokens).last_hidden_state).transpose(1, 2)
-
-
-class Gaps(tasks.Task):
-    """All layers of a pretrained MiniLM learn to restore a text with gaps. The rare words share one label."""
-
-    def __init__(self) -> None:
-        from transformers import AutoTokenizer
-
-        self.name, self.rate, self.batch = "minilm", 5e-4, 192
-        tokenizer = AutoTokenizer.from_pretrained(MINILM)
-        tokens = torch.tensor(tokenizer(tasks.TEXT.decode(), verbose=False).input_ids)
-        labels = tokens.bincount().argsort(descending=True, stable=True).argsort().clamp(max=WORDS - 1)[tokens].unfold(0, 16, 16)
-        rows = tokens.unfold(0, 16, 16).clone()
-        rows[:, 2::4] = tokenizer.mask_token_id
-        held_out = torch.arange(len(rows)) % 25 == 0
-        self.train, self.test = TensorDataset(rows[~held_out], labels[~held_out]), (rows[held_out], labels[held_out])
-
-    def model(self, seed: int) -> nn.Module:
-        torch.manual_seed(seed)
-        return Filler()
-
-    def loss_alone(self, seed: int, steps: int) -> float:
-        return timed_alone(self.name, steps)["loss"]
-
-
-@functools.cache
-def task_of(name: str) -> tasks.Task:
-    return Gaps() if name == "minilm" else tasks.Task(name)
+CASES = [*CURVES["gpt"], *CURVES["cnn"], Case("gpt", 15, 40), Case("cnn", 29, 40), *(Case(task, 10, 0, (1, 1, 1, 3)) for task in CURVES)]
+RUNS = {f"{tool}-{case}": case for tool in ("paceline", "ddp") for case in CASES}
+task_of = functools.cache(tasks.Task)
 
 
 def set_up(task: tasks.Task, model: nn.Module, steps: int, host: int = 0, hosts: int = 1) -> tuple:
@@ -130,15 +86,14 @@ def train(model: nn.Module, optimizer: torch.optim.Optimizer, loader: Iterable, 
     return [after - before for before, after in zip(times, [*times[1:], time.perf_counter()])]
 
 
-def timed_alone(name: str, steps: int) -> dict:
-    steps = 50 if SLEEP[name] else steps  # The losses of a small task come from runs without sleep.
-    path = CACHE / f"alone-{name}-{steps}.json"
+def timed_alone(name: str) -> dict:
+    path = CACHE / f"alone-{name}.json"
     if not path.exists():
         task = task_of(name)
         model = task.model(SEED)
-        seconds = train(*set_up(task, model, steps), SLEEP[name] / task.batch)
+        seconds = train(*set_up(task, model, 50), SLEEP / task.batch)
         weights = sum(parameter.numel() for parameter in model.parameters() if parameter.requires_grad)
-        path.write_text(json.dumps({"step": statistics.median(seconds), "loss": task.loss(model), "weights": weights}))
+        path.write_text(json.dumps({"step": statistics.median(seconds), "weights": weights}))
     return json.loads(path.read_text())
 
 
@@ -165,9 +120,9 @@ def powersgd_loss(name: str, rank: int, steps: int) -> float:
 def work(run: str, steps: int, host: int) -> None:
     case = RUNS[run]
     task, hosts = task_of(case.task), len(case.slowness)
-    sample_seconds = SLEEP[case.task] / task.batch * case.slowness[host]
+    sample_seconds = SLEEP / task.batch * case.slowness[host]
     if run.startswith("ddp"):
-        distributed.init_process_group("gloo", init_method="tcp://10.78.0.1:29500", rank=host, world_size=hosts)
+        distributed.init_process_group("gloo")
         medians = {}
         for rank in (0, *RANKS):
             count = 40 if rank or case.ratio < 5 else 5
@@ -187,8 +142,8 @@ def work(run: str, steps: int, host: int) -> None:
         live.report(seconds=sum(seconds), loss=task.loss(model))
 
 
-def megabits_of(case: Case, steps: int) -> float:
-    alone = timed_alone(case.task, steps)
+def megabits_of(case: Case) -> float:
+    alone = timed_alone(case.task)
     return 32e-6 * alone["weights"] / (case.ratio * alone["step"])
 
 
@@ -197,17 +152,13 @@ def measure(run: str, steps: int, megabits: float) -> None:
     shutil.rmtree(folder, ignore_errors=True)
     folder.mkdir()
     script = [FILE, run, "--steps", steps]
-    with live.hosts(len(case.slowness), megabits, case.round_trip_ms // 2) as hosts, contextlib.ExitStack() as stack:
-        hosts = [[*host, "env", f"BENCH_HOST={number}", "GLOO_SOCKET_IFNAME=eth0", "HF_HUB_OFFLINE=1"] for number, host in enumerate(hosts)]
-        if not SLEEP[case.task]:
-            hosts = [[*host, "taskset", "-c", core] for host, core in zip(hosts, sorted(os.sched_getaffinity(0))[:2], strict=True)]
+    with live.hosts(len(case.slowness), megabits, case.round_trip_ms // 2) as hosts:
+        hosts = [[*host, "env", f"BENCH_HOST={number}"] for number, host in enumerate(hosts)]
         if run.startswith("ddp"):
-            workers = [stack.enter_context(live.process(*host, sys.executable, *script, cwd=folder)) for host in hosts]
-            if workers[0].wait(live.DEADLINE):
-                sys.exit(f"{run} has failed.")
+            result = live.train_plain(script, hosts, folder)
         else:
             [result] = live.train([live.Run(script, list(map(live.Machine, hosts)))], keep_in=folder)
-            (folder / "result.json").write_text(json.dumps(result))
+    (folder / "result.json").write_text(json.dumps(result))
     print(f"{run} is in {folder}", file=sys.stderr)
 
 
@@ -216,7 +167,7 @@ def row_of(case: Case, steps: int) -> dict:
 
     def speedup(loss: float, seconds: float) -> float:
         equivalent = tasks.equivalent_steps(loss, steps, lambda budget: task_of(case.task).loss_alone(SEED, budget))
-        return equivalent * timed_alone(case.task, steps)["step"] / seconds
+        return equivalent * timed_alone(case.task)["step"] / seconds
 
     speeds = ", ".join("1" if factor == 1 else f"1/{factor}" for factor in case.slowness)
     row = {"task": f"`{case.task}`", "R": f"{case.ratio:g}", "speeds": speeds, "round trip, ms": case.round_trip_ms}
@@ -264,23 +215,22 @@ def main() -> None:
     parser.add_argument("runs", nargs="*", metavar="RUN", help="names or patterns of the runs to measure anew")
     parser.add_argument("--jobs", type=int, default=1, help="runs that train side by side (default: 1)")
     size = parser.add_mutually_exclusive_group()
-    size.add_argument("--steps", type=int, help=f"default: {STEPS}")
+    size.add_argument("--steps", type=int, default=STEPS, help=f"default: {STEPS}")
     size.add_argument("--write", action="store_true", help="write the table and the picture")
     args = parser.parse_args()
     torch.set_num_threads(1)
     if "BENCH_HOST" in os.environ:
         return work(args.runs[0], args.steps, int(os.environ["BENCH_HOST"]))
     CACHE.mkdir(parents=True, exist_ok=True)
-    steps = {case: args.steps or STEPS[case.task] for case in CASES}
     if unknown := [pattern for pattern in args.runs if not fnmatch.filter(RUNS, pattern)]:
         parser.error(f"there is no run {unknown[0]}; use {', '.join(RUNS)}")
     chosen = {run: RUNS[run] for pattern in args.runs for run in fnmatch.filter(RUNS, pattern)}
-    plans = [(run, steps[case], megabits_of(case, steps[case])) for run, case in chosen.items()]
+    plans = [(run, args.steps, megabits_of(case)) for run, case in chosen.items()]
     # The runs of a group start together, so no run imports PyTorch while another one is timed.
     for begin in range(0, len(plans), args.jobs):
         with concurrent.futures.ThreadPoolExecutor(args.jobs) as pool:
             list(pool.map(lambda plan: measure(*plan), plans[begin : begin + args.jobs]))
-    rows = {case: row_of(case, steps[case]) for case in CASES if args.write or not chosen or case in chosen.values()}
+    rows = {case: row_of(case, args.steps) for case in CASES if args.write or not chosen or case in chosen.values()}
     head = ["task", "R", "speeds", "round trip, ms", "same steps", *TOOLS]
     table = live.table(head, [[row.get(key, "not run") for key in head] for row in rows.values()])
     print(table)

@@ -129,6 +129,36 @@ def report(**result: object) -> None:
     pathlib.Path("result.json").write_text(json.dumps(result))
 
 
+def received_bytes() -> int:
+    """Returns the bytes that this host's link has delivered, with all headers."""
+    return sum(map(int, re.findall(r" eth0: *(\d+)", pathlib.Path("/proc/net/dev").read_text())))
+
+
+@contextlib.contextmanager
+def new_folder(name: str, keep_in: pathlib.Path | None = None) -> Iterator[pathlib.Path]:
+    """Gives an empty folder. It outlasts the block only below `keep_in`."""
+    if keep_in:
+        keep_in.mkdir(parents=True, exist_ok=True)
+        yield pathlib.Path(tempfile.mkdtemp(prefix=f"{name}-", dir=keep_in)).resolve()
+    else:
+        with tempfile.TemporaryDirectory(prefix=f"paceline-{name}-") as folder:
+            yield pathlib.Path(folder)
+
+
+def train_plain(script: Sequence[object], hosts: Sequence[Sequence[object]], base: pathlib.Path) -> dict:
+    """Runs a script on each host without Paceline. Several hosts get the variables of torch.distributed. Returns the first report."""
+    group = ["MASTER_ADDR=10.78.0.1", "MASTER_PORT=29500", "GLOO_SOCKET_IFNAME=eth0", f"WORLD_SIZE={len(hosts)}"]
+    with contextlib.ExitStack() as stack:
+        children = []
+        for rank, host in enumerate(hosts):
+            (base / str(rank)).mkdir()
+            variables = [*group, f"RANK={rank}"] if len(hosts) > 1 else []
+            children.append(stack.enter_context(process(*host, "env", *variables, sys.executable, *script, cwd=base / str(rank))))
+        if children[0].wait(DEADLINE):
+            sys.exit(f"{' '.join(children[0].args)} has failed.")
+    return json.loads((base / "0/result.json").read_text())
+
+
 def train(runs: Sequence[Run], keep_in: pathlib.Path | None = None) -> list[dict]:
     """Trains the runs side by side. Returns what each one has reported, with its summary under "summary"."""
     with contextlib.ExitStack() as stack:
