@@ -644,7 +644,8 @@ struct Slicing {
 // How the vectors of a round travel, in both directions.
 struct Encoding {
   Compression compression = Compression::Float32;
-  double bits = 0;  // Target of Compression::Sparse, for each float.
+  double bits = 0;          // Target of Compression::Sparse, for each float.
+  double closing_bits = 0;  // Replaces fewer bits if a script leaves its loop.
   bool operator==(const Encoding&) const = default;
 };
 
@@ -722,7 +723,6 @@ struct Assign {
   std::uint64_t replays = 0;
   std::uint32_t replayed_exchanges = 0;
   PartRule rule = {};
-  double closing_bits = 0;  // Replaces fewer Encoding::bits if a script leaves its loop.
   bool operator==(const Assign&) const = default;
 };
 
@@ -779,7 +779,7 @@ struct Piece {
   std::uint64_t committed = 0;  // Id of the worker's last committed attempt, for error feedback.
   float largest_change = 0;     // In a merge, the largest magnitude among the trained weights.
   Vote vote = {};               // Only that of the last piece counts.
-  bool is_closing = false;      // In a merge, the message has at least Assign::closing_bits.
+  bool is_closing = false;      // In a merge, the message has at least Encoding::closing_bits.
   bool operator==(const Piece&) const = default;
 };
 

@@ -219,12 +219,12 @@ class MergeModel : public CostModel {
   }
 
   static double loss_per_step(const Plan& plan) {
-    const auto [compression, bits] = plan.encoding;
+    const auto [compression, bits, closing] = plan.encoding;
     return kLossOfMerging + (compression == Compression::Sparse ? kLossOfOneBit / bits : 0);
   }
 
   static std::string bits_text(const Plan& plan) {
-    const auto [compression, bits] = plan.encoding;
+    const auto [compression, bits, closing] = plan.encoding;
     if (compression != Compression::Sparse) return "";
     return cat(" in ", fixed(bits, bits < 1 ? 2 : 1), " bits a weight");
   }

@@ -51,7 +51,7 @@ struct Plan {
 // Returns the encoding of the last round of an epoch with `steps` steps. Its merge may take a
 // hundredth of the epoch longer, because the script validates or saves the result.
 inline Encoding closing(const Plan& plan, std::uint64_t steps) {
-  const auto [compression, bits] = plan.encoding;
+  const auto [compression, bits, closing] = plan.encoding;
   const double growth = 1 + 0.01 * static_cast<double>(steps) / static_cast<double>(plan.steps);
   return {compression, std::max(bits, std::min(kClosingBits, bits * growth))};
 }
