@@ -3,7 +3,6 @@
 #include <utility>
 
 #include "paceline/base/text.h"
-#include "paceline/os/socket.h"
 
 namespace paceline::net {
 namespace {
@@ -64,7 +63,6 @@ void TcpDialer::begin_attempt(const Tcp::endpoint& endpoint) {
   }
   const auto socket = attempts_.emplace_back(std::make_shared<Tcp::socket>(wake_.get_executor()));
   socket->open(endpoint.protocol(), ignored);
-  os::close_on_exec(socket->native_handle());
   socket->async_connect(
       endpoint, [self = shared_from_this(), socket](const std::error_code& error) {
         if (self->is_over_ || self->winner_ || error == asio::error::operation_aborted) return;

@@ -16,7 +16,6 @@
 #include "paceline/net/messenger.h"
 #include "paceline/net/relay.h"
 #include "paceline/net/socket_file.h"
-#include "paceline/os/socket.h"
 
 namespace paceline::net {
 namespace {
@@ -133,7 +132,6 @@ Status Gateway::Impl::open_port() {
   if (!error) port_.open(endpoint.protocol(), error);
   if (!error) port_.set_option(asio::socket_base::reuse_address(true), error);
   if (!error && wanted->host == "::") port_.set_option(asio::ip::v6_only(false), error);
-  if (!error) os::close_on_exec(port_.native_handle());
   if (!error) port_.bind(endpoint, error);
   if (!error) port_.listen(asio::socket_base::max_listen_connections, error);
   if (error) {
@@ -210,7 +208,6 @@ Async<> Gateway::Impl::accept_all(Acceptor& acceptor) {
 }
 
 void Gateway::Impl::welcome(asio::local::stream_protocol::socket socket) {
-  os::close_on_exec(socket.native_handle());
   spawn(context_.executor, relay_.serve_process(Socket(std::move(socket))));
 }
 

@@ -6,7 +6,6 @@
 #include <asio/write.hpp>
 
 #include "paceline/net/socket_file.h"
-#include "paceline/os/socket.h"
 
 namespace paceline::net {
 namespace {
@@ -131,7 +130,6 @@ void Relay::start(const LinkPtr& link) {
   link->stands = true;
   link->deadline.clear();
   link->outside->deadline().clear();
-  os::close_on_exec(link->inside.native_handle());
   spawn(context_.executor, copy_outward(link));
   spawn(context_.executor, copy_inward(link));
 }

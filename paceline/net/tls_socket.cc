@@ -40,7 +40,6 @@ TlsSocket::TlsSocket(const Executor& executor, const TlsSetup& setup, Duration l
 void TlsSocket::adopt(Socket socket) {
   if (is_closed_) return;
   socket_ = std::move(socket);
-  os::close_on_exec(socket_.native_handle());
   os::tune_tcp(socket_.native_handle(),
                std::chrono::ceil<std::chrono::milliseconds>(link_timeout_));
 }

@@ -12,10 +12,13 @@
 #include <map>
 #include <utility>
 
+#include <dirent.h>
 #include <fcntl.h>
 #include <netdb.h>
 #include <poll.h>
 #include <sys/prctl.h>
+#include <sys/stat.h>
+#include <sys/syscall.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
@@ -29,6 +32,23 @@ namespace {
 namespace fs = std::filesystem;
 using Clock = std::chrono::steady_clock;
 using namespace std::chrono_literals;
+
+// A copy of a socket would keep its link open after the parent has closed it, and the peer would
+// wait for ever. Asio opens sockets without FD_CLOEXEC, and a fork may come before any later
+// fcntl(). Files and pipes stay, because a script's arguments may name them, as in /dev/fd/63.
+void close_inherited_sockets() {
+  const Fd folder(open("/proc/self/fd", O_RDONLY | O_DIRECTORY | O_CLOEXEC));
+  alignas(dirent64) char entries[4096];  // opendir() would allocate, which is unsafe after a fork.
+  for (long size; (size = syscall(SYS_getdents64, folder.get(), entries, sizeof entries)) > 0;) {
+    for (long at = 0; at < size;) {
+      const auto* const entry = reinterpret_cast<const dirent64*>(entries + at);
+      at += entry->d_reclen;
+      const int fd = static_cast<int>(parse_uint(entry->d_name).value_or(0));
+      struct stat file {};
+      if (fd > STDERR_FILENO && fstat(fd, &file) == 0 && S_ISSOCK(file.st_mode)) close(fd);
+    }
+  }
+}
 
 // Runs between fork and exec, so it may make only async-signal-safe calls.
 [[noreturn]] void become(const ProcessSpec& command, char* const* arguments,
@@ -48,6 +68,8 @@ using namespace std::chrono_literals;
       dup2(log, STDERR_FILENO);
     }
   }
+  if (log > STDERR_FILENO) close(log);  // The next call needs a free descriptor.
+  close_inherited_sockets();
   signal(SIGINT, SIG_IGN);
   signal(SIGHUP, SIG_IGN);
   signal(SIGXFSZ, SIG_IGN);  // A log at its size limit must not kill the child.

@@ -14,6 +14,7 @@
 #include <nlohmann/json.hpp>
 #include <poll.h>
 #include <sys/resource.h>
+#include <sys/socket.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
@@ -94,6 +95,21 @@ TEST(Child, IgnoresCtrlCAndTheEndOfTheTerminal) {
   signal(SIGHUP, hangup);
   ASSERT_TRUE(child);
   EXPECT_THAT(lines_of(*child), ElementsAre("alive"));
+}
+
+// The gateway's thread may have accepted a link just before the agent starts a child.
+TEST(Child, InheritsFilesButKeepsNoLinkOpen) {
+  std::vector<Fd> files(300);  // The child must list its descriptors in several calls.
+  for (Fd& file : files) file = Fd(open("/dev/null", O_RDONLY));
+  int ends[2];
+  ASSERT_EQ(socketpair(AF_UNIX, SOCK_STREAM, 0, ends), 0);
+  const Fd peer(ends[1]);
+  auto child = Child::start(shell(cat("readlink /dev/fd/", files.back().get(), "; read word")));
+  ASSERT_TRUE(child);
+  EXPECT_EQ(first_line_of(*child), "/dev/null");
+  close(ends[0]);
+  char byte = 0;
+  EXPECT_EQ(recv(peer.get(), &byte, 1, MSG_DONTWAIT), 0) << "the link is still open";
 }
 
 TEST(Child, OfAMissingProgramSaysSoInItsLog) {
