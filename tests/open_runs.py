@@ -2,6 +2,7 @@
 
 import json
 import re
+import signal
 
 from conftest import PACELINE, wait_for
 
@@ -101,12 +102,23 @@ class OpenRun:
         return path.read_text().splitlines() if path.exists() else []
 
     def wait_for(self, what, look):
-        """A failure shows what all hosts have said."""
+        """A failure shows where each host stands."""
         try:
             return wait_for(what, look)
         except BaseException:
-            print(*(f"--- host {i}\n{self.errors(i)}" for i in self.processes), sep="\n")
+            for i in self.processes:
+                self._show(i)
             raise
+
+    def _show(self, i):
+        """Prints about 25 lines, because CI shows only the end of its output."""
+        print(f"--- host {i}, exit code {self.processes[i].poll()}", *self.errors(i).splitlines()[-8:], sep="\n")
+        if self.processes[i].poll() == -signal.SIGKILL:
+            return
+        for log in sorted(self.run_folder(i).glob("logs/*.log")):
+            count = 5 if log.name.startswith(("worker", "coordinator")) else 1
+            print(*log.read_text().splitlines(keepends=True)[-count:], sep="", end="")
+        print("rank, state, steps:", [(worker["rank"], worker["state"], worker["steps"]) for worker in self.status(i).get("workers", [])])
 
     def wait_for_steps(self, i, ranks, count=20):
         """Waits until host i has seen each of these workers make the given number of further steps."""
