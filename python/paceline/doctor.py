@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import functools
 import json
 import os
@@ -18,7 +19,8 @@ import torch
 
 import paceline
 from paceline._base import transfers
-from paceline._state.changes import Changes
+from paceline._state.base import Base, MergeTask
+from paceline._state.sparse import MAX_DEPTH
 from paceline._state.tensors import FlatModel
 
 _STEPS, _BATCH = 20, 32
@@ -70,8 +72,8 @@ def _cross(place: torch.device, compression: str) -> torch.Tensor:
     torch.manual_seed(0)
     kinds = [(1100, torch.float32), (300, torch.bfloat16), (1, torch.float32), (2, torch.float32), (100, torch.float16)]
     model = FlatModel([torch.nn.ParameterList(torch.zeros(1000, rows, dtype=dtype, device=place).t() for rows, dtype in kinds)])
-    base, changes, tensors = torch.randint(-99, 99, [model.size]).float(), Changes(model), model.parameters
-    flat, everything, arrived = model.view(base.clone()), range(len(tensors)), []
+    base, tensors = Base(model), model.parameters
+    flat, everything, arrived = model.view(torch.randint(-99, 99, [model.size]).float()), range(len(tensors)), []
     matrix = _slow_matrix(place)
 
     def change_late() -> None:
@@ -80,14 +82,16 @@ def _cross(place: torch.device, compression: str) -> torch.Tensor:
         for tensor in tensors:
             tensor[:, ::100] += one
 
-    changes.write(flat)
+    model.write(flat)
+    base.adopt()
     for scale in (1.0, 4.0, 1.0):
         change_late()
         if compression == "sparse":
-            changes.read_largest(flat, base, 0.3)
-            arrived.append(flat.vector.clone())
-            flat.vector.fill_(-0.0)[::97] = 1 + 2**-10
-            changes.add(flat, base.add_(flat.vector))
+            messages: list[torch.Tensor] = []
+            task = MergeTask(MAX_DEPTH, [], 4, lambda _, room: room.copy_(messages[0]), messages.append)
+            base.merge(task)
+            base.merge(dataclasses.replace(task, terms=[(4, 0.3, -1)]))
+            arrived += [values.reshape(-1).to(torch.float32, copy=True) for values in (*messages, *base.values())]
         else:
             model.copier.run(lambda: flat.load(everything, tensors, scale, compression), tensors)
             arrived.append(flat.vector.neg_().clone())

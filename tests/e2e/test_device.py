@@ -142,27 +142,26 @@ COPIES = """
 import sim_device, torch
 from paceline import doctor
 from paceline._base import transfers
-from paceline._state.changes import Changes
+from paceline._state.base import Base, MergeTask
 from paceline._state.tensors import FlatModel
 
-model = FlatModel([torch.nn.Linear(300, 300).to("sim")])
-flat, exact, changes = model.view(torch.zeros(model.size)), model.view(torch.zeros(model.size)), Changes(model)
-changes.read(exact)
-base = exact.vector + torch.randn(model.size)
-changes.read_largest(flat, base, 0.15)
-sim_device.moved.clear()
-largest = (exact.vector - base).abs().topk(model.size // 25).indices
-assert flat.vector[largest].equal(exact.vector[largest])
-flat.vector.fill_(-0.0)[largest] = 0.0
-base[largest] = exact.vector[largest]
-changes.add(flat, base)
-model.parameters[1].data[-1:] = torch.nan
-changes.read_largest(flat, base, 0.15)
-assert 0.04 < (flat.vector != base).float().mean() < 0.06, "the next largest changes follow"
-assert flat.vector[-1].isnan() and sim_device.moved.total() < 2 * model.size
-sim_device.free_bytes = base.nbytes
-Changes(model).read_largest(flat, base, 0.15)
-assert flat.vector[:-1].equal(exact.vector[:-1]), "without memory for a mirror all weights cross"
+def merge():
+    torch.manual_seed(0)
+    model, sent = FlatModel([torch.nn.Linear(300, 300).to("sim")]), []
+    base = Base(model)
+    base.adopt()
+    model.parameters[0].data.mul_(1.5)
+    base.merge(MergeTask(120, [], 4, None, sent.append))
+    sim_device.moved.clear()
+    base.merge(MergeTask(120, [(4, 0.5, -1), (4, 0.5, 0)], 4, lambda _, room: room.copy_(sent[0]), sent.append))
+    return model, sim_device.moved.total(), sent[1], base.hash()
+
+model, crossed, message, shared = merge()
+assert crossed == 3 * message.nbytes, "two messages cross to the device, and the next one comes back"
+sim_device.free_bytes = 4 * model.size
+_, crossed, same_message, same_shared = merge()
+assert crossed == 8 * model.size and same_message.equal(message) and same_shared == shared, "without room, the host merges"
+sim_device.free_bytes = 1 << 34
 
 later = []
 model.copier.start(lambda: 1 / 0, model.parameters)
@@ -178,7 +177,7 @@ assert "wrong values" in doctor.compare_copies("int8", False) and doctor.compare
 """
 
 
-def test_only_large_changes_cross_and_doctor_finds_a_missing_wait(monkeypatch):
+def test_only_messages_cross_and_doctor_finds_a_missing_wait(monkeypatch):
     monkeypatch.setenv("PYTHONPATH", str(BUILD / "python"), prepend=":")
     subprocess.run([sys.executable, "-c", COPIES], check=True)
 

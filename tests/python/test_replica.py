@@ -10,7 +10,7 @@ import pytest
 import torch
 from paceline._state import state, tensors
 from paceline._data.order import Order
-from paceline._state.changes import Changes
+from paceline._state.replica import Progress, Replica
 from paceline._state.schedules import Schedule
 from paceline._state.tensors import FlatModel
 from torch import nn
@@ -26,7 +26,7 @@ def test_a_model_travels_and_comes_back(monkeypatch, dtype):
     monkeypatch.setattr(tensors, "_CHUNK", 7)
     module = nn.Sequential(nn.Conv2d(2, 3, 3), nn.BatchNorm2d(3), nn.Linear(12, 5)).to(dtype, memory_format=torch.channels_last)
     model = FlatModel([module])
-    flat, changes = model.view(torch.zeros(model.size)), Changes(model)
+    flat, replica = model.view(torch.zeros(model.size)), Replica(model, [], [], [], None, Progress())
 
     def values():
         return torch.cat([module.state_dict()[name].float().cpu().reshape(-1) for name in model.names])
@@ -34,15 +34,10 @@ def test_a_model_travels_and_comes_back(monkeypatch, dtype):
     model.read(flat)
     assert flat.vector.equal(values())
     merged = flat.vector.add_(0.001).clone()
-    changes.write(flat)
+    replica.write_model(flat)
     assert values().equal(merged.to(dtype).float())
-    changes.read(flat)  # It also gets what bfloat16 has no bits for.
+    replica.read_model(flat)  # It also gets what bfloat16 has no bits for.
     torch.testing.assert_close(flat.vector, merged, rtol=1e-6, atol=1e-8)
-    for _ in range(3):
-        flat.vector.fill_(0.001)
-        changes.add(flat, merged)
-    changes.read(flat)
-    torch.testing.assert_close(flat.vector, merged + 0.003, rtol=1e-6, atol=1e-7)
     assert model.least_part() == 2
     assert FlatModel([nn.Sequential(*(nn.BatchNorm2d(1) for _ in range(4)))]).least_part() == 8
 

@@ -4,7 +4,7 @@ import conftest  # noqa: F401, it finds the package
 import pytest
 import torch
 from paceline._state.components import Components
-from paceline._state.replica import Progress, Replica, essential_bytes
+from paceline._state.replica import BaseRole, Progress, Replica, essential_bytes
 from paceline._state.tensors import FlatModel
 from torch import nn
 
@@ -81,12 +81,11 @@ def test_a_joiner_gets_the_weights_that_belong_to_an_old_copy():
 
 def test_a_joiner_gets_the_bits_of_the_base_that_bfloat16_cannot_hold():
     worker, joiner = (Script(torch.optim.Adam, seed, torch.bfloat16) for seed in (0, 1))
-    worker.merge(base := torch.randn(40))
+    base = torch.randn(40)
+    worker.replica.base.adopt(lambda _: base)
     flat = worker.replica.model.view(torch.empty(40))
-    joiner.replica.restore(flat, worker.replica.snapshot(flat, 0))
-    assert torch.equal(joiner.train(0), base)
-    joiner.replica.end_merges()
-    assert torch.equal(joiner.train(0), base.bfloat16().float())
+    joiner.replica.restore(flat, worker.replica.snapshot(flat, 0, role=BaseRole.SOURCE), BaseRole.TARGET)
+    assert next(joiner.replica.base.values()).equal(base) and joiner.train(0).equal(base.bfloat16().float())
 
 
 @pytest.mark.parametrize("kind", [Lookahead, DualAveraging, torch.optim.Adagrad])
@@ -106,9 +105,10 @@ class MasterWeights(torch.optim.SGD):
 @pytest.mark.parametrize("kind, may_merge", [(Lookahead, False), (DualAveraging, False), (MasterWeights, True), (torch.optim.Adam, True)])
 def test_only_weights_that_move_apart_from_the_model_forbid_merges(kind, may_merge):
     alone, worker = Script(kind), Script(kind)
-    correction = worker.replica.model.view(worker.train(2).fill_(2))
+    merged = worker.replica.model.view(worker.train(2) + 2)
     assert worker.replica.has_own_weights != may_merge
-    worker.replica.correct_model(correction, torch.zeros_like(correction.vector))
+    with worker.replica.merging():
+        worker.replica.model.write(merged)
     torch.testing.assert_close(worker.train(7), alone.train(9) + 2)
 
 

@@ -5,7 +5,6 @@
 #include <cmath>
 #include <cstdint>
 #include <span>
-#include <vector>
 
 // The files of this folder share these parts.
 namespace paceline::compression {
@@ -19,8 +18,5 @@ inline float largest_magnitude(std::span<const float> values) {
   for (const float value : values) largest = std::max(largest, bits_of(std::abs(value)));
   return float_of(largest);
 }
-
-void compress_sparse(float step, std::span<const float> values, std::vector<std::byte>& bytes);
-void add_sparse(std::span<const std::byte> bytes, float factor, std::span<float> sums);
 
 }  // namespace paceline::compression

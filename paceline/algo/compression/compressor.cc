@@ -109,10 +109,9 @@ void add_quantized(bool has_nibbles, Bytes& bytes, float factor, std::span<float
 
 }  // namespace
 
-void compress(Compression compression, float step, std::span<const float> values,
+void compress(Compression compression, std::span<const float> values,
               std::vector<std::byte>& bytes) {
   if (compression == Compression::Float32) return append(bytes, values.data(), values.size());
-  if (compression == Compression::Sparse) return compress_sparse(step, values, bytes);
   bytes.reserve(bytes.size() + values.size() * (is_lossy(compression) ? 9 : 17) / 8);
   for (std::size_t at = 0; at < values.size(); at += kBlock) {
     const auto block = values.subspan(at, std::min(kBlock, values.size() - at));
@@ -122,10 +121,6 @@ void compress(Compression compression, float step, std::span<const float> values
 }
 
 Bytes add_decompressed(Compression compression, Bytes bytes, float factor, std::span<float> sums) {
-  if (compression == Compression::Sparse) {
-    add_sparse(bytes, factor, sums);
-    return {};
-  }
   for (std::size_t at = 0; at < sums.size(); at += kBlock) {
     const auto block = sums.subspan(at, std::min(kBlock, sums.size() - at));
     std::uint8_t width = 4;
@@ -141,6 +136,12 @@ void subtract(std::span<const float> base, std::span<float> values) {
     const std::uint32_t kept = bits_of(values[i]) == bits_of(base[i]) ? 0 : ~0U;
     values[i] = float_of(bits_of(values[i] - base[i]) & kept);
   }
+}
+
+PACELINE_VECTOR_CLONES
+float max_norm(std::span<const float> values) {
+  const float largest = largest_magnitude(values);
+  return std::isnan(largest) ? HUGE_VALF : largest;
 }
 
 bool is_bfloat16(std::span<const float> values) { return (used_bits(values) & 0xffffU) == 0; }

@@ -14,8 +14,7 @@
 // Int8 and Int4 have a scale for each block, and integers up to 127 or 7. They decompress to
 // bfloat16 values. One value that is not finite turns its block into NaN.
 //
-// Sparse rounds finite values to multiples of a step, and entropy codes them. So the step sets the
-// size, down to a small fraction of a bit for each value (QSGD, Alistarh et al. 2017).
+// Sparse has functions of its own, in sparse.h.
 namespace paceline::compression {
 
 inline constexpr std::size_t kBlock = 128;  // values
@@ -24,14 +23,11 @@ constexpr bool is_lossy(Compression compression) { return compression > Compress
 // No compression of `count` values needs more bytes.
 constexpr std::size_t max_size(std::size_t count) { return 5 * count + 32; }
 
-// Returns the step with which Sparse needs about `bits` for each value. It reads only a sample.
-float step_for(std::span<const float> values, double bits);
-
-// Appends to `bytes`. Only Sparse uses `step`.
-void compress(Compression compression, float step, std::span<const float> values,
+// Appends to `bytes`.
+void compress(Compression compression, std::span<const float> values,
               std::vector<std::byte>& bytes);
 // Adds the values times `factor` to `sums`, and returns the bytes that follow them. It accepts any
-// bytes, and all machines get the same result. Sparse does not touch a sum whose value is 0.
+// bytes, and all machines get the same result.
 std::span<const std::byte> add_decompressed(Compression compression,
                                             std::span<const std::byte> bytes, float factor,
                                             std::span<float> sums);

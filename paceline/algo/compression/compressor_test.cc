@@ -16,9 +16,9 @@ struct Sent {
   double bits = 0;  // for each value
 };
 
-Sent sent_by(Compression compression, const std::vector<float>& values, float step = 0) {
+Sent sent_by(Compression compression, const std::vector<float>& values) {
   std::vector<std::byte> bytes;
-  compress(compression, step, values, bytes);
+  compress(compression, values, bytes);
   EXPECT_LE(bytes.size(), max_size(values.size()));
   std::vector<float> again(values.size());
   EXPECT_TRUE(add_decompressed(compression, bytes, 1, again).empty());
@@ -65,26 +65,6 @@ TEST(Compressor, BFloat16LosesNothingOfMixedTypes) {
   EXPECT_NEAR(sent.bits, (0 + 16 + 16 + 32) / 4.0, 0.1);
 }
 
-TEST(Compressor, SparseAgreesWithPlainRounding) {
-  for (const std::size_t count : {1U, 63U, 4096U, 9001U}) {
-    for (const float step : {0.125F, 1.0F, 8.0F, 64.0F}) {
-      std::vector<float> values = laplacian(count);
-      std::fill_n(values.begin(), count / 3, 0.0F);  // One gap is far longer than the others.
-      const Sent sent = sent_by(Compression::Sparse, values, step);
-      for (float& value : values)
-        value = std::copysign(step * std::floor(std::abs(value) / step + 0.3F), value);
-      EXPECT_EQ(sent.values, values);
-    }
-  }
-}
-
-TEST(Compressor, SparseTakesTheBitsThatItIsGiven) {
-  const std::vector<float> values = laplacian(100'000);
-  for (const double bits : {0.05, 0.25, 1.0, 2.0, 4.0, 6.0})
-    EXPECT_NEAR(sent_by(Compression::Sparse, values, step_for(values, bits)).bits, bits,
-                0.015 + 0.1 * bits);
-}
-
 // The sanitizers watch this test.
 TEST(Compressor, AcceptsAnyBytes) {
   Rng rng(1);
@@ -93,7 +73,7 @@ TEST(Compressor, AcceptsAnyBytes) {
     for (std::byte& each : bytes)
       each = static_cast<std::byte>(rng.chance(1, 1 + i % 7) ? rng.next() : 0);
     std::vector<float> sums(rng.below(5000));
-    EXPECT_LE(add_decompressed(static_cast<Compression>(i % 5), bytes, 1, sums).size(),
+    EXPECT_LE(add_decompressed(static_cast<Compression>(i % 4), bytes, 1, sums).size(),
               bytes.size());
   }
 }

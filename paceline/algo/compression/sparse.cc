@@ -1,242 +1,267 @@
+#include "paceline/algo/compression/sparse.h"
+
 #include <array>
 #include <cstring>
+#include <vector>
 
 #include "paceline/algo/compression/bits.h"
-#include "paceline/algo/compression/compressor.h"
 #include "paceline/base/vector_clones.h"
 
-// A segment of Sparse has these fields. A subset is its size, and then its gaps in a Rice code.
-//
-//   the subset of levels that are not 0; if it is not empty, the step in bfloat16
-//   the subset of those whose magnitude exceeds 1; these magnitudes in a Rice code
-//   the signs
-namespace paceline::compression {
+namespace paceline::compression::sparse {
 namespace {
 
-constexpr std::size_t kSegment = 4096;  // values
-constexpr std::size_t kSample = 16384;  // values
-constexpr float kTopLevel = 127;
-// Rounding up from 0.5 would leave an error as large as the value, which the next message undoes.
-constexpr float kRoundingOffset = 0.3F;
-constexpr double kCodingOverhead = 1.04;  // Size of the Rice codes over the entropy.
+constexpr std::size_t kStripTiles = 16;  // The choices of a strip stay in the cache.
+constexpr float kLeastScale = 1e-30F;    // Some devices have no subnormal numbers.
 
-using Subset = std::array<std::uint16_t, kSegment + 1>;  // Ascending indices.
-
-unsigned width_of(std::size_t value) { return 64 - static_cast<unsigned>(std::countl_zero(value)); }
-// Returns the low bits of a Rice code for `count` geometric values with this sum.
-unsigned rice_bits(std::size_t sum, std::size_t count) { return width_of(sum / (2 * count)); }
-
-class BitWriter {
- public:
-  explicit BitWriter(std::vector<std::byte>& bytes) : bytes_(bytes) {}
-
-  void put(std::uint64_t value, unsigned width) {  // 32 bits at most
-    word_ |= value << used_;
-    if ((used_ += width) >= 32) emit(4);
-  }
-  void put_rice(unsigned value, unsigned low) {
-    unsigned zeros = value >> low;
-    for (; zeros > 16; zeros -= 16) put(0, 16);
-    put((2 * (value & ((1U << low) - 1)) + 1) << zeros, zeros + 1 + low);
-  }
-  void put_subset(std::span<const std::uint16_t> subset, std::size_t all) {
-    const std::size_t size = subset.size();
-    put(size, width_of(all));
-    if (size == 0) return;
-    const unsigned low = rice_bits(all, size);
-    for (unsigned i = 0, next = 0; i < size; next = subset[i++] + 1U)
-      put_rice(subset[i] - next, low);
-  }
-  void flush() { emit((used_ + 7) / 8); }
-
- private:
-  void emit(unsigned count) {
-    for (unsigned i = 0; i < count; ++i) bytes_.push_back(static_cast<std::byte>(word_ >> (8 * i)));
-    word_ >>= 32U;
-    used_ -= std::min(used_, 32U);
-  }
-
-  std::vector<std::byte>& bytes_;
-  std::uint64_t word_ = 0;
-  unsigned used_ = 0;
+// Points to the value and the row that each lane of a group has chosen.
+struct Choices {
+  float* values;
+  std::int32_t* rows;
+  Choices operator+(std::size_t lanes) const { return {values + lanes, rows + lanes}; }
 };
 
-// Zeros follow the last byte.
-class BitReader {
+class ChoiceTable {
  public:
-  explicit BitReader(std::span<const std::byte> bytes) : bytes_(bytes) {}
-
-  unsigned get(unsigned width) {
-    const auto value = static_cast<unsigned>(peek() & ((1U << width) - 1));
-    at_ += width;
-    return value;
-  }
-  std::size_t get_rice(unsigned low) {
-    const std::size_t begin = at_;
-    std::uint64_t word = peek();
-    for (; static_cast<std::uint32_t>(word) == 0; word = peek()) {
-      if ((at_ += 32) > 8 * bytes_.size()) return 0;
-    }
-    const auto zeros = static_cast<unsigned>(std::countr_zero(word));
-    const std::size_t high = at_ + zeros - begin;
-    at_ += zeros + 1 + low;
-    return (high << low) | ((word >> (zeros + 1)) & ((1U << low) - 1));
-  }
-  std::size_t get_subset(Subset& subset, std::size_t all) {
-    const std::size_t size = std::min<std::size_t>(get(width_of(all)), all);
-    if (size == 0) return 0;
-    const unsigned low = rice_bits(all, size);
-    for (std::size_t i = 0, next = 0; i < size; next = subset[i++] + 1U)
-      subset[i] = static_cast<std::uint16_t>(std::min(next + get_rice(low), all - 1));
-    return size;
-  }
+  explicit ChoiceTable(std::size_t size) : values_(size), rows_(size) {}
+  Choices at(std::size_t index) { return Choices{values_.data(), rows_.data()} + index; }
+  void clear() { std::ranges::fill(values_, 0.0F); }
 
  private:
-  std::uint64_t peek() const {  // 57 bits or more
-    std::uint64_t word = 0;
-    const std::size_t byte = at_ / 8;
-    if (byte + 8 <= bytes_.size()) {
-      std::memcpy(&word, &bytes_[byte], 8);
-    } else if (byte < bytes_.size()) {
-      std::memcpy(&word, &bytes_[byte], bytes_.size() - byte);
-    }
-    return word >> (at_ % 8);
-  }
-
-  std::span<const std::byte> bytes_;
-  std::size_t at_ = 0;  // bits
+  std::vector<float> values_;
+  std::vector<std::int32_t> rows_;
 };
 
-// Returns the segment's step. It is a bfloat16, so its product with a level is exact.
+// What a term adds to one layer.
+struct Addend {
+  Choices choices;
+  std::int32_t row = -1;
+  float to_base = 0;
+  float to_weights = 0;
+};
+
+std::int32_t levels_of(Shape shape) {
+  return static_cast<std::int32_t>(127 / ((shape.depth + shape.groups - 1) / shape.groups));
+}
+
+inline float only_if(bool condition, float value) {
+  return float_of(bits_of(value) & (condition ? ~0U : 0));
+}
+
+// A mask may be infinite, so equal numbers always give 0.
+inline float difference(float a, float b) { return only_if(bits_of(a) != bits_of(b), a - b); }
+
+// Ties go to even.
+inline float rounded(float value, std::uint32_t dropped_bits) {
+  const std::uint32_t bits = bits_of(value);
+  const std::uint32_t low = (1U << dropped_bits) - 1;
+  const std::uint32_t carry = low / 2 + ((bits >> dropped_bits) & low & 1U);
+  return float_of((bits + ((bits & 0x7fffffffU) < 0x7f800000U ? carry : 0)) & ~low);
+}
+
 PACELINE_VECTOR_CLONES
-float to_levels(float least_step, std::span<const float> values, std::uint8_t* __restrict levels) {
-  const float largest = largest_magnitude(values);
-  if (!std::isfinite(largest)) return 0;
-  const float wanted = std::max({1e-30F, least_step, largest / kTopLevel});
-  const float step = float_of((bits_of(wanted) + 0xffffU) & 0xffff0000U);
-  const float inverse = 1 / step;
-  for (std::size_t i = 0; i < values.size(); ++i)
-    levels[i] = static_cast<std::uint8_t>(std::abs(values[i]) * inverse + kRoundingOffset);
-  return step;
+void encode(const float* __restrict values, const std::int32_t* __restrict rows,
+            std::int32_t levels, float limit, std::byte* __restrict block) {
+  const auto top = static_cast<float>(levels);
+  const float largest = std::min(largest_magnitude({values, kLanes}), limit);
+  const float scale = rounded(std::max(largest * (1 / top), kLeastScale), 16);
+  const auto stored = static_cast<std::uint16_t>(bits_of(scale) >> 16U);
+  std::memcpy(block + kLanes, &stored, sizeof stored);
+  for (std::size_t i = 0; i < kLanes; ++i) {
+    const float steps = std::abs(values[i] / scale) + 0.5F;
+    const auto level = static_cast<std::int32_t>(float_of(std::min(bits_of(steps), bits_of(top))));
+    const std::int32_t code = std::min(level, 1) * rows[i] * levels + level;
+    block[i] = static_cast<std::byte>(bits_of(values[i]) >> 31U != 0 ? -code : code);
+  }
 }
 
-void put_segment(float least_step, std::span<const float> values, BitWriter& out) {
-  std::array<std::uint8_t, kSegment> levels{};
-  const float step = to_levels(least_step, values, levels.data());
-  Subset sent;
-  std::size_t count = 0;
-  for (std::size_t at = 0; at < values.size(); at += 64) {
-    std::uint64_t mask = 0;  // One bit for each level that is not 0.
-    for (std::size_t i = 0; i < 64; i += 8) {
-      std::uint64_t eight = 0;
-      std::memcpy(&eight, &levels[at + i], 8);
-      const std::uint64_t high_bits = (eight + 0x7f7f7f7f7f7f7f7fU) & 0x8080808080808080U;
-      mask |= (high_bits * 0x0002040810204081U >> 56U) << i;
-    }
-    for (; mask != 0; mask &= mask - 1)
-      sent[count++] =
-          static_cast<std::uint16_t>(at + static_cast<unsigned>(std::countr_zero(mask)));
+PACELINE_VECTOR_CLONES
+void decode(const std::byte* __restrict block, std::int32_t levels, float* __restrict values,
+            std::int32_t* __restrict rows) {
+  std::uint16_t stored = 0;
+  std::memcpy(&stored, block + kLanes, sizeof stored);
+  const float scale = float_of(std::uint32_t{stored} << 16U);
+  const float inverse = 1 / static_cast<float>(levels);
+  for (std::size_t i = 0; i < kLanes; ++i) {
+    const auto code = static_cast<std::int32_t>(static_cast<std::int8_t>(block[i]));
+    rows[i] = static_cast<std::int32_t>((static_cast<float>(std::abs(code)) - 0.5F) * inverse);
+    values[i] = scale * static_cast<float>(code - rows[i] * (code < 0 ? -levels : levels));
   }
-  out.put_subset({sent.data(), count}, values.size());
-  if (count == 0) return;
-  out.put(bits_of(step) >> 16U, 16);
-  Subset large;
-  std::size_t large_count = 0;
-  std::size_t excess = 0;
-  for (std::size_t i = 0; i < count; ++i) {
-    large[large_count] = static_cast<std::uint16_t>(i);
-    large_count += levels[sent[i]] > 1 ? 1U : 0U;
-    excess += levels[sent[i]] - 1U;
-  }
-  out.put_subset({large.data(), large_count}, count);
-  const unsigned low = rice_bits(excess, large_count + 1);
-  out.put(low, 3);
-  for (std::size_t i = 0; i < large_count; ++i) out.put_rice(levels[sent[large[i]]] - 2U, low);
-  for (std::size_t i = 0; i < count; ++i) out.put(bits_of(values[sent[i]]) >> 31U, 1);
 }
 
-void add_segment(BitReader& in, float factor, std::span<float> sums) {
-  Subset sent;
-  const std::size_t count = in.get_subset(sent, sums.size());
-  if (count == 0) return;
-  const float step = factor * float_of(in.get(16) << 16U);
-  Subset large;
-  const std::size_t large_count = in.get_subset(large, count);
-  const unsigned low = in.get(3);
-  std::array<std::uint8_t, kSegment> levels;
-  std::fill_n(levels.begin(), count, std::uint8_t{1});
-  for (std::size_t i = 0; i < large_count; ++i)
-    levels[large[i]] = static_cast<std::uint8_t>(in.get_rice(low) + 2);
+PACELINE_VECTOR_CLONES
+void add_to_base(Addend term, std::size_t count, float* __restrict base) {
   for (std::size_t i = 0; i < count; ++i)
-    sums[sent[i]] += float_of(bits_of(step * static_cast<float>(levels[i])) ^ (in.get(1) << 31U));
+    base[i] += only_if(term.choices.rows[i] == term.row, term.to_base * term.choices.values[i]);
 }
 
-// Returns the bits that name a subset.
-double entropy(double size, double all) {
-  if (size <= 0 || size >= all) return 0;
-  return size * std::log2(all / size) + (all - size) * std::log2(all / (all - size));
-}
-
+// A usual merge has two terms.
 PACELINE_VECTOR_CLONES
-double estimated_bits(std::span<const float> magnitudes, float step) {
-  const float inverse = 1 / step;
-  int sent = 0;
-  int large = 0;
-  int sum = 0;
-  for (const float magnitude : magnitudes) {
-    const int level = std::min(static_cast<int>(magnitude * inverse + kRoundingOffset), 127);
-    sent += level > 0 ? 1 : 0;
-    large += level > 1 ? 1 : 0;
-    sum += level;
+void add_to_both(Addend a, Addend b, std::size_t count, std::uint32_t dropped_bits,
+                 float* __restrict weights, float* __restrict base) {
+  for (std::size_t i = 0; i < count; ++i) {
+    const float first = only_if(a.choices.rows[i] == a.row, a.choices.values[i]);
+    const float second = only_if(b.choices.rows[i] == b.row, b.choices.values[i]);
+    const float before = base[i];
+    const float after = base[i] = before + a.to_base * first + b.to_base * second;
+    const float own = weights[i] + a.to_weights * first + b.to_weights * second;
+    if (dropped_bits == 0) {
+      weights[i] = own + difference(after, before);
+    } else {
+      const float move = difference(rounded(after, dropped_bits), rounded(before, dropped_bits));
+      weights[i] = rounded(own + move, dropped_bits);
+    }
   }
-  // A gap takes one bit at least.
-  const auto subset = [](double size, double all) {
-    return 2 * size > all ? all : entropy(size, all);
-  };
-  const auto all = static_cast<double>(magnitudes.size());
-  return (sent +
-          kCodingOverhead * (subset(sent, all) + subset(large, sent) + subset(large, sum - sent))) /
-         all;
 }
 
+// Integers order the magnitudes too, and a NaN wins.
 PACELINE_VECTOR_CLONES
-float largest_of(std::span<const float> values) { return largest_magnitude(values); }
+void choose(const float* weights, const float* base, std::size_t count, std::uint32_t dropped_bits,
+            std::int32_t row, float* __restrict values, std::int32_t* __restrict rows) {
+  for (std::size_t i = 0; i < count; ++i) {
+    const float shared = dropped_bits == 0 ? base[i] : rounded(base[i], dropped_bits);
+    const std::uint32_t change = bits_of(difference(weights[i], shared));
+    const std::uint32_t best = bits_of(values[i]);
+    const std::uint32_t wins = change << 1U > best << 1U ? ~0U : 0;
+    values[i] = float_of(best ^ ((best ^ change) & wins));
+    rows[i] ^= (rows[i] ^ row) & static_cast<std::int32_t>(wins);
+  }
+}
+
+// Carries a Merge out for a few tiles at a time.
+class Strips {
+ public:
+  explicit Strips(const Merge& merge) : merge_(merge) {
+    for (const Term& term : merge.terms) decoded_.emplace_back(term.groups * stride_);
+    for (const Run& run : merge.runs) starts_.push_back(starts_.back() + run.count);
+  }
+
+  void merge(std::size_t first, std::size_t tiles) {
+    const auto [depth, groups] = merge_.shape;
+    decode_terms(first, tiles);
+    for (std::uint32_t group = 0; group < groups; ++group) {
+      best_.clear();
+      for (std::uint32_t layer = group; layer < depth; layer += groups) {
+        const std::size_t begin = layer * lanes_ + first * kLanes;
+        const std::size_t end = std::min(begin + tiles * kLanes, merge_.base.size());
+        for (std::size_t at = begin; at < end;) at += merge_run(layer, at - begin, at, end);
+      }
+      for (std::size_t tile = 0; merge_.out != nullptr && tile < tiles; ++tile) {
+        const auto [values, rows] = best_.at(tile * kLanes);
+        encode(values, rows, levels_, HUGE_VALF,
+               merge_.out + ((first + tile) * groups + group) * kBlockBytes);
+      }
+    }
+  }
+
+ private:
+  void decode_terms(std::size_t first, std::size_t tiles) {
+    for (std::size_t i = 0; i < decoded_.size(); ++i) {
+      const Term& term = merge_.terms[i];
+      const std::int32_t levels = levels_of({merge_.shape.depth, term.groups});
+      const std::byte* block = term.blocks + first * term.groups * kBlockBytes;
+      for (std::size_t tile = 0; tile < tiles; ++tile) {
+        for (std::size_t group = 0; group < term.groups; ++group, block += kBlockBytes) {
+          const auto [values, rows] = decoded_[i].at(group * stride_ + tile * kLanes);
+          decode(block, levels, values, rows);
+        }
+      }
+    }
+  }
+
+  Addend addend(std::size_t index, std::uint32_t layer, std::size_t lane) {
+    if (index == decoded_.size()) return {best_.at(lane)};
+    const Term& term = merge_.terms[index];
+    return {decoded_[index].at(layer % term.groups * stride_ + lane),
+            static_cast<std::int32_t>(layer / term.groups), term.to_base, term.to_weights};
+  }
+
+  // Stops at `end` or at the end of a run. Returns the number of weights that it has merged.
+  std::size_t merge_run(std::uint32_t layer, std::size_t lane, std::size_t at, std::size_t end) {
+    float* const base = &merge_.base[at];
+    if (merge_.runs.empty()) {
+      for (std::size_t i = 0; i < decoded_.size(); ++i)
+        add_to_base(addend(i, layer, lane), end - at, base);
+      return end - at;
+    }
+    const auto start = std::ranges::upper_bound(starts_, at) - 1;
+    const Run& run = merge_.runs[static_cast<std::size_t>(start - starts_.begin())];
+    float* const weights = run.weights + (at - *start);
+    const std::size_t count = std::min(end, *start + run.count) - at;
+    for (std::size_t i = 0; i < decoded_.size(); i += 2) {
+      add_to_both(addend(i, layer, lane), addend(i + 1, layer, lane), count, run.dropped_bits,
+                  weights, base);
+    }
+    const auto [values, rows] = best_.at(lane);
+    const auto row = static_cast<std::int32_t>(layer / merge_.shape.groups);
+    if (merge_.out != nullptr) choose(weights, base, count, run.dropped_bits, row, values, rows);
+    return count;
+  }
+
+  const Merge& merge_;
+  const std::size_t lanes_ = merge_.shape.tiles(merge_.base.size()) * kLanes;
+  const std::size_t stride_ = std::min(lanes_, kStripTiles* kLanes);
+  const std::int32_t levels_ = levels_of(merge_.shape);
+  std::vector<ChoiceTable> decoded_;    // [terms] Each is [groups, stride].
+  std::vector<std::size_t> starts_{0};  // of the runs
+  ChoiceTable best_{stride_};
+};
 
 }  // namespace
 
-float max_norm(std::span<const float> values) {
-  const float largest = largest_of(values);
-  return std::isnan(largest) ? HUGE_VALF : largest;
+Shape Shape::of(std::size_t count, double bits) {
+  if (count == 0) return {};
+  const std::size_t tiles = Shape{kMaxDepth}.tiles(count);
+  const auto depth = static_cast<std::uint32_t>((count - 1) / (tiles * kLanes) + 1);
+  const double groups = std::round(bits * depth * kLanes / (8 * kBlockBytes));
+  return {depth, groups > 1 ? static_cast<std::uint32_t>(std::min<double>(groups, depth)) : 1};
 }
 
-// A constant stride could hit one column of a matrix. Multiples of the golden ratio cannot.
-float step_for(std::span<const float> values, double bits) {
-  std::vector<float> sample(std::min(values.size(), kSample));
-  for (std::size_t i = 0; i < sample.size(); ++i) {
-    const std::size_t fraction = (i * 0x9e3779U) & 0xffffffU;
-    sample[i] = std::abs(values[values.size() <= kSample ? i : fraction * values.size() >> 24U]);
+void Merge::run(std::size_t part, std::size_t parts) const {
+  const std::size_t tiles = shape.tiles(base.size());
+  const std::size_t end = tiles * (part + 1) / parts;
+  Strips strips(*this);
+  for (std::size_t first = tiles * part / parts; first < end; first += kStripTiles)
+    strips.merge(first, std::min(kStripTiles, end - first));
+}
+
+void compress(Shape shape, std::span<const float> values, float limit, std::byte* blocks) {
+  constexpr std::array<float, kLanes> kZeros{};
+  ChoiceTable table(kLanes);
+  const Choices best = table.at(0);
+  for (; values.size() >= shape.tile(); values = values.subspan(shape.tile())) {
+    for (std::size_t group = 0; group < shape.groups; ++group, blocks += kBlockBytes) {
+      table.clear();
+      std::int32_t row = 0;
+      for (std::size_t layer = group; layer < shape.depth; layer += shape.groups)
+        choose(&values[layer * kLanes], kZeros.data(), kLanes, 0, row++, best.values, best.rows);
+      encode(best.values, best.rows, levels_of(shape), limit, blocks);
+    }
   }
-  float high = 2 * largest_magnitude(sample);
-  if (!std::isfinite(high) || high < 1e-30F) return 0;
-  float low = high * 1e-6F;
-  for (int i = 0; i < 12; ++i) {
-    const float middle = std::sqrt(low) * std::sqrt(high);
-    (estimated_bits(sample, middle) > bits ? low : high) = middle;
+}
+
+void add_decompressed(Shape shape, const std::byte* blocks, float factor, std::span<float> sums) {
+  ChoiceTable table(kLanes);
+  for (; sums.size() >= shape.tile(); sums = sums.subspan(shape.tile())) {
+    for (std::size_t group = 0; group < shape.groups; ++group, blocks += kBlockBytes) {
+      Addend term{table.at(0), 0, factor};
+      decode(blocks, levels_of(shape), term.choices.values, term.choices.rows);
+      for (std::size_t layer = group; layer < shape.depth; layer += shape.groups, ++term.row)
+        add_to_base(term, kLanes, &sums[layer * kLanes]);
+    }
   }
-  return high;
 }
 
-void compress_sparse(float step, std::span<const float> values, std::vector<std::byte>& bytes) {
-  BitWriter out(bytes);
-  for (std::size_t at = 0; at < values.size(); at += kSegment)
-    put_segment(step, values.subspan(at, std::min(kSegment, values.size() - at)), out);
-  out.flush();
+Magnitude measure(Shape shape, std::span<const std::byte> blocks) {
+  const std::int32_t levels = levels_of(shape);
+  Magnitude found;
+  for (; blocks.size() >= kBlockBytes; blocks = blocks.subspan(kBlockBytes)) {
+    std::uint16_t stored = 0;
+    std::memcpy(&stored, &blocks[kLanes], sizeof stored);
+    const float largest = static_cast<float>(levels) * float_of((stored & 0x7fffU) << 16U);
+    found.largest = std::max(found.largest, std::isnan(largest) ? HUGE_VALF : largest);
+    found.squares += static_cast<double>(largest) * largest * kLanes;
+  }
+  return found;
 }
 
-void add_sparse(std::span<const std::byte> bytes, float factor, std::span<float> sums) {
-  BitReader in(bytes);
-  for (std::size_t at = 0; at < sums.size(); at += kSegment)
-    add_segment(in, factor, sums.subspan(at, std::min(kSegment, sums.size() - at)));
-}
-
-}  // namespace paceline::compression
+}  // namespace paceline::compression::sparse

@@ -3,10 +3,10 @@
 #include <algorithm>
 #include <cmath>
 #include <cstring>
-#include <functional>
 #include <utility>
 
 #include "paceline/base/finite.h"
+#include "paceline/base/hash.h"
 #include "paceline/base/text.h"
 #include "paceline/protocol/validate.h"
 
@@ -19,6 +19,37 @@ using core::lockstep::count_of;
 std::uint64_t capacity_of(const Setup& setup, WorkerId id) {
   return setup.capacities.empty() ? setup.program.units
                                   : setup.capacities[id.value % setup.capacities.size()];
+}
+
+// The simulated models have no buffers, and are one segment.
+void carry_out(const core::lockstep::MergeTask& task, const core::lockstep::Layout& layout,
+               std::span<float> weights, std::span<float> base) {
+  namespace sparse = compression::sparse;
+  const std::uint32_t depth = layout.shape().depth;
+  const bool has_weights = task.kind == core::lockstep::MergeTask::Kind::Merge;
+  const sparse::Run run{weights.data(), static_cast<std::uint32_t>(weights.size()), 0};
+  for (const auto& [delta, to_base, to_weights] : task.terms) {
+    std::vector<std::byte> blocks(sparse::Shape{depth, delta->groups}.bytes(base.size()));
+    std::vector<float> values(blocks.empty() ? base.size() : 0);
+    core::lockstep::DeltaReader(*delta, layout)
+        .read(blocks.empty() ? std::as_writable_bytes(std::span(values)) : blocks);
+    const sparse::Term term{blocks.data(), delta->groups, to_base, to_weights};
+    if (!blocks.empty())
+      sparse::Merge{{&run, has_weights ? 1U : 0}, base, {&term, 1}, {depth}}.run();
+    for (std::size_t i = 0; i < values.size(); ++i) {
+      base[i] += to_base * values[i];
+      if (has_weights) weights[i] += (to_base + to_weights) * values[i];
+    }
+  }
+  if (!task.out) return;
+  if (const sparse::Shape shape{depth, task.out->delta().groups}; shape.groups > 0) {
+    std::vector<std::byte> blocks(shape.bytes(base.size()));
+    sparse::Merge{{&run, 1}, base, {}, shape, blocks.data()}.run();
+    return task.out->write(blocks);
+  }
+  std::vector<float> change(weights.begin(), weights.end());
+  compression::subtract(base, change);
+  task.out->write(std::as_bytes(std::span(change)));
 }
 
 }  // namespace
@@ -196,14 +227,15 @@ bool Script::serve(Action action) {
 }
 
 bool Script::copy() {
+  if (copying_ == Action::Merge) return merge();
+  using core::lockstep::BaseRole;
   const std::span<float> shared = worker_.script().model();
-  if (copying_ == Action::ReadModel || copying_ == Action::ReadChange ||
-      copying_ == Action::Snapshot) {
-    std::ranges::copy(model_.values, shared.begin());
-  } else if (copying_ == Action::CorrectModel) {
-    std::ranges::transform(model_.values, shared, model_.values.begin(), std::plus());
+  const BaseRole role = worker_.script().base_role;
+  if (copying_ == Action::Snapshot) {
+    std::ranges::copy(role == BaseRole::Source ? base_ : model_.values, shared.begin());
   } else {
-    std::ranges::copy(shared, model_.values.begin());
+    std::ranges::copy(role == BaseRole::Source ? base_ : shared, model_.values.begin());
+    if (role == BaseRole::Target) base_ = model_.values;
   }
   const auto optimizer = std::as_writable_bytes(std::span(model_.optimizer));
   MutablePayload state;
@@ -220,12 +252,28 @@ bool Script::copy() {
         cat("restores step ", worker_.script().position.step, " of epoch ", loop_.epoch));
     listener_.restored(std::exchange(had_, worker_.script().position), worker_.script().position);
   }
-  worker_.loop().done({.state = state, .essential_bytes = sizeof loop_});
+  worker_.loop().done(
+      {.state = state, .essential_bytes = sizeof loop_, .base = model_.values == base_});
   if (worker_.link().ending()) return go(&Script::rest);
-  if (copying_ == Action::WriteModel || copying_ == Action::CorrectModel ||
-      copying_ == Action::Restore) {
+  if (copying_ == Action::Restore) check(learner_.check(model_.values, worker_.script().position));
+  return go(after_copy_);
+}
+
+bool Script::merge() {
+  using Kind = core::lockstep::MergeTask::Kind;
+  const core::lockstep::Merger& merger = worker_.script().merger;
+  const Kind kind = merger.task().kind;
+  std::uint64_t hash = 0;
+  if (kind <= Kind::Adopt) base_ = model_.values;
+  if (kind == Kind::LoadBase) model_.values = base_;
+  if (kind == Kind::Merge || kind == Kind::MoveBase)
+    carry_out(merger.task(), worker_.script().layout, model_.values, base_);
+  if (kind == Kind::AdoptOrigin)
+    hash = std::stoull(sha256_hex(std::as_bytes(std::span(base_))).substr(0, 16), nullptr, 16);
+  worker_.loop().end_task(std::sqrt(sum_of_squares(base_)), hash);
+  if (worker_.link().ending()) return go(&Script::rest);
+  if ((kind == Kind::Merge || kind == Kind::LoadBase) && !merger.has_tasks())
     check(learner_.check(model_.values, worker_.script().position));
-  }
   return go(after_copy_);
 }
 

@@ -59,6 +59,7 @@ class Script {
   bool end_epoch();
   bool end_check();
   bool copy();
+  bool merge();
   bool load();
   bool begin_pass();
   bool give_replica() { return serve(worker_.loop().finish(false)); }
@@ -93,6 +94,7 @@ class Script {
   protocol::Enroll script_;
   core::lockstep::Worker worker_;
   Model model_;
+  std::vector<float> base_;
   Loop loop_;
   protocol::Position had_;  // The model's position after its last step or restore.
 

@@ -178,7 +178,8 @@ class SharedWorker {
   }
 
   // The copy of the model may go to a disk, so the loop must not wait for it.
-  void done(const Payload& state, std::uint64_t essential_bytes) PACELINE_EXCLUDES(mutex_) {
+  void done(const Payload& state, std::uint64_t essential_bytes, bool is_base)
+      PACELINE_EXCLUDES(mutex_) {
     std::span<const float> values;
     if (state) use([&](Worker& worker) { values = worker.script().model(); });
     Payload model;
@@ -187,8 +188,8 @@ class SharedWorker {
     } catch (const std::bad_alloc&) {  // The worker tries again, and fails in order.
     }
     use([&](Worker& worker) {
-      worker.loop().done({.model = model, .state = state, .essential_bytes = essential_bytes});
-      if (!state) count_overhead(worker);
+      worker.loop().done(
+          {.model = model, .state = state, .essential_bytes = essential_bytes, .base = is_base});
     });
   }
 
@@ -295,6 +296,28 @@ class SharedWorker {
 
 std::unique_ptr<SharedWorker> shared;  // A process takes part in one run.
 
+// The script's thread works on this copy without the mutex.
+struct OpenTask {
+  core::lockstep::MergeTask task;
+  std::vector<core::lockstep::DeltaReader> readers;
+  std::string text;
+} open_task;
+
+void begin_task(Worker& worker) {
+  const core::lockstep::ScriptState& script = worker.script();
+  auto& [task, readers, text] = open_task = {script.merger.task(), {}, {}};
+  json terms = json::array();
+  for (const auto& [delta, to_base, to_weights] : task.terms) {
+    readers.emplace_back(*delta, script.layout);
+    terms.push_back({delta->groups, to_base, to_weights});
+  }
+  text = json{{"kind", task.kind},
+              {"depth", script.layout.shape().depth},
+              {"terms", terms},
+              {"groups", task.out ? json(task.out->delta().groups) : json()}}
+             .dump();
+}
+
 Status join(const char* text) {
   const auto description = parse_json<json>(text, kLocalJson);
   if (!description) return fail(description.error());
@@ -344,6 +367,7 @@ using paceline::core::lockstep::Action;
 using paceline::core::lockstep::Outcome;
 using paceline::core::lockstep::Worker;
 using paceline::runtime::Watchdog;
+using paceline::script::open_task;
 using paceline::script::put;
 using paceline::script::shared;
 
@@ -364,16 +388,33 @@ float* paceline_lockstep_vector() {
   return vector;
 }
 
-const float* paceline_lockstep_base() {
-  const float* base = nullptr;
-  shared->use([&](Worker& worker) { base = worker.script().base().data(); });
-  return base;
+const char* paceline_lockstep_begin_task() {
+  shared->use(paceline::script::begin_task);
+  return open_task.text.c_str();
 }
 
-double paceline_lockstep_change_bits() {
-  double bits = 0;
-  shared->use([&](Worker& worker) { bits = worker.rounds().change_bits(); });
-  return bits;
+void paceline_lockstep_read_term(std::size_t term, std::byte* bytes, std::size_t size) {
+  open_task.readers[term].read({bytes, size});
+}
+
+int paceline_lockstep_write_change(const std::byte* bytes, std::size_t size) {
+  try {
+    open_task.task.out->write({bytes, size});
+    return 0;
+  } catch (const std::bad_alloc&) {
+    return 1;
+  }
+}
+
+void paceline_lockstep_end_task(double base_norm, std::uint64_t hash) {
+  shared->use([&](Worker& worker) { worker.loop().end_task(base_norm, hash); });
+  open_task = {};
+}
+
+int paceline_lockstep_base_role() {
+  int role = 0;
+  shared->use([&](Worker& worker) { role = static_cast<int>(worker.script().base_role); });
+  return role;
 }
 
 void paceline_lockstep_count_overhead(double seconds) {
@@ -406,8 +447,9 @@ int paceline_lockstep_finish(int is_sound, int has_failed) {
   return static_cast<int>(shared->finish(is_sound != 0, has_failed != 0));
 }
 
-void paceline_lockstep_done(const paceline::script::Parcel* state, std::uint64_t essential_bytes) {
-  shared->done(payload_in(state), essential_bytes);
+void paceline_lockstep_done(const paceline::script::Parcel* state, std::uint64_t essential_bytes,
+                            int is_base) {
+  shared->done(payload_in(state), essential_bytes, is_base != 0);
 }
 
 const char* paceline_lockstep_turn() {

@@ -24,18 +24,23 @@ int paceline_lockstep_join(const char* description, char* error, std::size_t siz
 // Returns the vector: the header of len(tensors) + 1 floats, and then the flat model. It moves
 // only with a new phase.
 float* paceline_lockstep_vector();
-// These two hold until done(), after ReadChange or CorrectModel.
-const float* paceline_lockstep_base();
-double paceline_lockstep_change_bits();
 
-void paceline_lockstep_end_lap(double seconds);
 int paceline_lockstep_next(std::uint64_t epoch, std::uint64_t until, std::uint64_t sync_step);
 int paceline_lockstep_flush();
 int paceline_lockstep_linger(int is_sound);
 // `has_failed` says that the script has raised an exception. The first call tells the agent.
 int paceline_lockstep_finish(int is_sound, int has_failed);
 // Only Snapshot has a state.
-void paceline_lockstep_done(const paceline::script::Parcel* state, std::uint64_t essential_bytes);
+void paceline_lockstep_done(const paceline::script::Parcel* state, std::uint64_t essential_bytes,
+                            int is_base);
+// After Merge, the first of these returns the MergeTask as JSON. The others use its streams.
+//
+//   {"kind": 2, "depth": 120, "terms": [[groups, to_base, to_weights]], "groups": 8 or null}
+const char* paceline_lockstep_begin_task();
+void paceline_lockstep_read_term(std::size_t term, std::byte* bytes, std::size_t size);
+int paceline_lockstep_write_change(const std::byte* bytes, std::size_t size);  // 1: no memory
+void paceline_lockstep_end_task(double base_norm, std::uint64_t hash);
+int paceline_lockstep_base_role();
 // Returns JSON that is valid until the next call:
 //
 //   {"step": 7, "mode": "exact", "is_extra": false, "is_screened": true, "parts": [[224, 10]],

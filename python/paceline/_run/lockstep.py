@@ -21,7 +21,8 @@ from paceline._base.environment import Settings, Signatures, declare
 from paceline._run import saving
 from paceline._run.parcel import Parcel
 from paceline._state import state
-from paceline._state.replica import Replica, essential_bytes
+from paceline._state.base import MergeTask
+from paceline._state.replica import BaseRole, Replica, essential_bytes
 from paceline.errors import InvalidArgument
 
 _SIGNATURES: Signatures = {
@@ -31,9 +32,12 @@ _SIGNATURES: Signatures = {
     "flush": (c_int, []),
     "linger": (c_int, [c_int]),
     "finish": (c_int, [c_int, c_int]),
-    "done": (None, [c_void_p, c_uint64]),
-    "base": (c_void_p, []),
-    "change_bits": (c_double, []),
+    "done": (None, [c_void_p, c_uint64, c_int]),
+    "begin_task": (c_char_p, []),
+    "read_term": (None, [c_size_t, c_void_p, c_size_t]),
+    "write_change": (c_int, [c_void_p, c_size_t]),
+    "end_task": (None, [c_double, c_uint64]),
+    "base_role": (c_int, []),
     "count_overhead": (None, [c_double]),
     "turn": (c_char_p, []),
     "state": (c_void_p, []),
@@ -54,10 +58,9 @@ _SIGNATURES: Signatures = {
     "leave": (None, []),
 }
 
-# Values of Action and Outcome in paceline/core/lockstep/worker.
-_Action = enum.IntEnum(
-    "_Action", "WAIT TRAIN RETURN BEHIND READ_MODEL WRITE_MODEL SNAPSHOT RESTORE OVER CHECK READ_CHANGE CORRECT_MODEL", start=0
-)
+# Values of Action, MergeTask::Kind and Outcome in paceline/core/lockstep/worker.
+_Action = enum.IntEnum("_Action", "WAIT TRAIN RETURN BEHIND MERGE SNAPSHOT RESTORE OVER CHECK", start=0)
+_Task = enum.IntEnum("_Task", "ADOPT_ORIGIN ADOPT MERGE MOVE_BASE LOAD_BASE", start=0)
 _Outcome = enum.IntEnum("_Outcome", "WAIT MEAN VOID", start=0)
 
 _VOTE = struct.Struct("??B??Bd")  # Layout of `protocol::Vote` in memory.
@@ -114,9 +117,11 @@ class LockstepBackend:
         parts = [part for first, count in turn["parts"] for part in self._by_step(first, first + count)]
         if turn["mode"] == "coded":  # Each part is a partition, even if it is empty.
             parts = [Part(first // self._units, first % self._units, first % self._units + count) for first, count in turn["parts"]]
-        if turn["mode"] not in ("local", "whole"):
-            self._replica.end_merges()
         exchange = self if turn["mode"] in ("exact", "coded") else None
+        if exchange:
+            self._replica.base.drop()
+        elif turn["mode"] == "alone":
+            self._replica.base.rest()
         screen = self._library.paceline_lockstep_may_apply if turn["is_screened"] else None
         rule = PartRule(*turn["rule"])
         return Assignment(
@@ -215,33 +220,45 @@ class LockstepBackend:
             raise SystemExit
         self._replica.model.copier.wait()  # After a failed backward pass, a job may still write to the vector.
         while True:
-            action, packed = question(), None
+            action = question()
             if handle := self._library.paceline_lockstep_take_decisions():
                 self._replica.take_decisions(Parcel(handle))
             if action == _Action.WAIT:
                 saving.show_wait()
-                continue
-            if action == _Action.READ_MODEL:
-                self._replica.read_model(self._flat)
-            elif action == _Action.WRITE_MODEL:
-                self._replica.write_model(self._flat)
-            elif action == _Action.READ_CHANGE:
-                self._replica.read_change(self._flat, self._base(), self._library.paceline_lockstep_change_bits())
-            elif action == _Action.CORRECT_MODEL:
-                self._replica.correct_model(self._flat, self._base())
+            elif action == _Action.MERGE:
+                self._merge()
             elif action == _Action.SNAPSHOT:
-                packed = self._replica.snapshot(self._flat, self._position()["next_step"], self._create_parcel)
+                role = BaseRole(self._library.paceline_lockstep_base_role())
+                packed = self._replica.snapshot(self._flat, self._position()["next_step"], self._create_parcel, role)
+                is_base = role is BaseRole.SOURCE or self._replica.base.equals_model()
+                self._library.paceline_lockstep_done(packed, essential_bytes(packed), is_base)
             elif action == _Action.RESTORE:
-                handle = self._library.paceline_lockstep_state()
-                self._replica.restore(self._flat, Parcel(handle) if handle else state.in_memory(0))
+                handle, role = self._library.paceline_lockstep_state(), BaseRole(self._library.paceline_lockstep_base_role())
+                self._replica.restore(self._flat, Parcel(handle) if handle else state.in_memory(0), role)
+                self._library.paceline_lockstep_done(None, 0, False)
+                return action
             else:
                 return action
-            self._library.paceline_lockstep_done(packed, essential_bytes(packed) if packed else 0)
-            if action == _Action.RESTORE:
-                return action
 
-    def _base(self) -> torch.Tensor:
-        return _floats_at(self._library.paceline_lockstep_base(), self._replica.model.size)
+    def _merge(self) -> None:
+        def read(term: int, message: torch.Tensor) -> None:
+            self._library.paceline_lockstep_read_term(term, message.data_ptr(), message.nbytes)
+
+        def write(message: torch.Tensor) -> None:
+            if self._library.paceline_lockstep_write_change(message.data_ptr(), message.nbytes):
+                raise MemoryError("the machine has no memory for the message of a merge")
+
+        fields, base = json.loads(self._library.paceline_lockstep_begin_task()), self._replica.base
+        kind = fields.pop("kind")
+        task = MergeTask(**fields, read=read, write=write)
+        if kind in (_Task.ADOPT_ORIGIN, _Task.ADOPT):
+            base.adopt()
+        elif kind == _Task.MOVE_BASE:
+            base.merge(task, moves_weights=False)
+        else:
+            with self._replica.merging():
+                base.load() if kind == _Task.LOAD_BASE else base.merge(task)
+        self._library.paceline_lockstep_end_task(base.norm, base.hash() if kind == _Task.ADOPT_ORIGIN else 0)
 
     def _position(self) -> dict[str, Any]:
         return dict(json.loads(self._library.paceline_lockstep_turn()))

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import contextlib
 import dataclasses
+import enum
 import io
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import torch
@@ -18,13 +19,15 @@ from paceline._data.order import Order
 from paceline._data.stream import Stream
 from paceline._state import state
 from paceline._state.averages import Averages
-from paceline._state.changes import Changes
+from paceline._state.base import Base
 from paceline._state.schedules import Schedule
 from paceline._state.tensors import FlatModel, FlatView
 from paceline._state.weight_copies import WeightCopies
 from paceline.errors import InvalidArgument
 
 _OWN_IN_MERGES = ("attributes", "optimizers")  # A worker that merges needs no copy of these parts of the state.
+
+BaseRole = enum.IntEnum("BaseRole", "NONE SOURCE TARGET", start=0)  # See paceline/core/lockstep/worker/script_state.h.
 
 
 def essential_bytes(packed: state.File) -> int:
@@ -104,12 +107,13 @@ class Replica:
         return self._copies.have_moved_apart
 
     def __post_init__(self) -> None:
-        self._changes = Changes(self.model)
+        self.set_model(self.model)
         self._copies = WeightCopies(self.optimizers)
         self.averages = Averages(self.registered_averages, self.optimizers, self._copies)
 
     def set_model(self, model: FlatModel) -> None:
-        self.model, self._changes = model, Changes(model)
+        self.model, self.base = model, Base(model)
+        self._rounding: dict[int, torch.Tensor] = {}  # What 16-bit tensors lack of the servers' model, by their indices.
 
     def grow(self, model: FlatModel) -> None:
         """Further parameters train from now on, perhaps with further optimizers."""
@@ -122,32 +126,30 @@ class Replica:
         self.mark_trained()
 
     def read_model(self, flat: FlatView) -> None:
-        """Copies the model out for a merge."""
-        self._changes.read(flat)
+        """Copies the model out for the servers."""
+        self.model.read(flat)
+        for index, lost in self._rounding.items():
+            flat.views[index].add_(lost)
         self._is_spoiled |= bool(flat.vector[self.model.offsets[self.model.buffer_count] :].sum().isnan())
 
-    def read_change(self, flat: FlatView, base: torch.Tensor, bits: float) -> None:
-        """Copies the model out, so that its difference from `base` can travel in `bits` for each weight."""
-        self._changes.read_largest(flat, base, bits)
-
-    def correct_model(self, flat: FlatView, base: torch.Tensor) -> None:
-        """Adds the vector to the model. Where it has -0.0, `base` has not moved either."""
-        with self._copies.following():
-            self._changes.add(flat, base)
-        self._refreshed()
-
     def write_model(self, flat: FlatView) -> None:
-        """Takes a merged model."""
+        """Takes the servers' model. Afterwards `read_model` gives this vector."""
         with self._copies.following():
-            self._changes.write(flat)
+            self.model.write(flat)
+        for index, (values, tensor) in enumerate(zip(flat.views, self.model.tensors())):
+            if tensor.dtype.itemsize < 4:
+                self._rounding[index] = (values - values.to(tensor.dtype)).nan_to_num_(0, 0, 0)
         if self._is_spoiled:
             self._copies.reset_optimizers()
         self._is_spoiled = False
         self._refreshed()
 
-    def end_merges(self) -> None:
-        """The next step is no local one. It must begin from the same weights on all workers, and may need the device's memory."""
-        self._changes.forget()
+    @contextlib.contextmanager
+    def merging(self) -> Iterator[None]:
+        """The block changes the weights through their base."""
+        with self._copies.following():
+            yield
+        self._refreshed()
 
     def skip_to(self, step: int) -> None:
         """Other workers have made the steps before `step`."""
@@ -161,10 +163,15 @@ class Replica:
             for schedule in self.schedules:
                 schedule.skip_steps(updates)
 
-    def snapshot(self, flat: FlatView, run_step: int, create: Callable[[int], state.File] = state.in_memory) -> state.File:
+    def snapshot(
+        self, flat: FlatView, run_step: int, create: Callable[[int], state.File] = state.in_memory, role: BaseRole = BaseRole.NONE
+    ) -> state.File:
         """Copies the model out, and returns the rest of the state. The model has the run's steps before `run_step`."""
         self.skip_to(self.progress.run_start + run_step)
-        self._changes.read(flat)
+        if role is BaseRole.SOURCE:
+            torch.cat(list(self.base.values()), out=flat.vector)
+        else:
+            self.model.read(flat)
         optimizers = [optimizer.state_dict() for optimizer in self.optimizers]
         return state.pack(
             {
@@ -184,7 +191,7 @@ class Replica:
             create,
         )
 
-    def restore(self, flat: FlatView, packed: state.File) -> None:
+    def restore(self, flat: FlatView, packed: state.File, role: BaseRole = BaseRole.NONE) -> None:
         """Loads what `snapshot` has given on another worker.
 
         Raises
@@ -193,7 +200,7 @@ class Replica:
             The state does not fit this script. The worker must not train then.
         """
         try:
-            self._load(flat, state.unpack(packed, _OWN_IN_MERGES))
+            self._load(flat, state.unpack(packed, _OWN_IN_MERGES), role)
         except Exception as problem:  # Foreign bytes can make the parsers raise anything.
             self._fingerprint = (-1, [])
             raise InvalidArgument(
@@ -227,7 +234,7 @@ class Replica:
         return sample
 
     @torch.no_grad()
-    def _load(self, flat: FlatView, stored: dict[str, Any]) -> None:
+    def _load(self, flat: FlatView, stored: dict[str, Any], role: BaseRole) -> None:
         large = ("optimizers", "gradients")  # These are read where they are needed.
         received = {name: tree if name in large else state.load(tree) for name, tree in stored.items()}
         if "optimizers" not in received:
@@ -245,7 +252,16 @@ class Replica:
         for schedule, values in zip(self.schedules, received["schedules"]):
             schedule.load_state_dict(values)
         with self._copies.following():  # This comes first, because it is for the copies that no state_dict() replaces.
-            self._changes.write(flat)
+            if role is BaseRole.TARGET:
+                rest = flat.vector
+
+                def take(count: int) -> torch.Tensor:
+                    nonlocal rest
+                    values, rest = rest[:count], rest[count:]
+                    return values
+
+                self.base.adopt(take)
+            self.model.write(flat) if role is BaseRole.NONE else self.base.load()
         for optimizer, values, attributes in zip(self.optimizers, received["optimizers"], received["attributes"], strict=True):
             state.load_optimizer(optimizer, state.load(values, optimizer.state_dict()))
             own = state.own_attributes(optimizer)

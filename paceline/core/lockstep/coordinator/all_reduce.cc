@@ -68,12 +68,13 @@ bool AllReduce::take(WorkerId worker, const protocol::Piece& piece, const Payloa
       piece.format != round->layout.format(piece.index, assign.encoding.compression)) {
     return false;
   }
+  if (piece.is_closing) round->expect_closing();
   Payload mean;
   const Averager::Taken taken = averager_.take(worker, piece, payload, &mean);
   if (mean && round->witness) round->exchange.means[piece.index] = mean;
   if (mean && round->measures_mean) {
     float& largest = round->exchange.largest_mean;
-    largest = std::max(largest, largest_in(piece.format, mean));
+    largest = std::max(largest, magnitude_of(piece.format, mean).largest);
   }
   if (taken == Averager::Taken::Averaged) ++round->exchange.averaged;
   return taken != Averager::Taken::Broken;
@@ -83,6 +84,7 @@ bool AllReduce::take(WorkerId worker, const protocol::Offer& offer, const Payloa
   Round* const round = open_.find(worker, offer.exchange);
   if (round == nullptr) return true;
   if (offer.exchange.index > round->committed || offer.steps > round->assign.steps) return false;
+  if (offer.is_closing) round->expect_closing();
   return !round->exchange.reducer && add_vector(worker, *round, offer, nullptr);
 }
 
@@ -278,7 +280,10 @@ std::optional<AllReduce::Result> AllReduce::advance(Round& round) {
     return std::nullopt;
   // Only the means show the true size of a sparse message.
   std::uint64_t bytes = 0;
-  for (const auto& [index, mean] : exchange.means) bytes += size_of(mean);
+  for (const auto& [index, mean] : exchange.means) {
+    const PieceFormat format = round.layout.format(index, round.assign.encoding.compression);
+    bytes += size_of(mean) / summands_of(format, mean).size();
+  }
   if (bytes == 0) bytes = static_cast<std::uint64_t>(job_.situation.bytes(round.assign.encoding));
   run_.stats.bytes.pushed += route.workers * bytes;
   run_.stats.bytes.pulled += route.workers * bytes;

@@ -7,6 +7,15 @@
 #include "paceline/protocol/validate.h"
 
 namespace paceline::core::lockstep {
+namespace {
+
+// A script validates or saves the result of a closing merge. That merge may take this share of the
+// time since the last one, if the run knows of it. An end without notice is usually the last one.
+constexpr double kPlannedClosingShare = 0.02;
+constexpr double kSuddenClosingShare = 0.5;
+constexpr double kSuddenClosingSeconds = 2;  // at most
+
+}  // namespace
 
 void Dealer::begin_at(const protocol::Position& position, std::uint64_t epoch) {
   if (std::exchange(epoch_, epoch) != epoch) epoch_start_ = position.step;
@@ -23,9 +32,15 @@ void Dealer::take_steps(protocol::Assign& assign, std::uint64_t until, bool is_o
   if (assign.is_extra) return;
   assign.steps = std::min({job_.plan.steps, until - step_, protocol::kMaxRoundSteps});
   step_ += assign.steps;
-  if (step_ < until) return;
   const std::uint64_t since = std::max(epoch_start_, closed_ < until ? closed_ : 0);
-  assign.encoding = closing(job_.plan, until - std::min(until, since));
+  const double seconds =
+      job_.plan.step_seconds * static_cast<double>(step_ - std::min(step_, since));
+  if (step_ < until) {
+    assign.encoding.closing_bits =
+        closing_bits(job_.plan, std::min(kSuddenClosingSeconds, kSuddenClosingShare * seconds));
+    return;
+  }
+  assign.encoding.bits = closing_bits(job_.plan, kPlannedClosingShare * seconds);
   closed_ = until;
 }
 

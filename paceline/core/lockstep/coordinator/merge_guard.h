@@ -12,9 +12,8 @@ namespace paceline::core::lockstep {
 // Refuses a merge that moves a weight much further than any worker has changed one. It compares
 // single weights, because a few wrong ones can ruin a model and hardly raise a norm.
 //
-// A sound merge is never refused. Let c be the largest change of this merge and the one before. A
-// worker rounds its change up to 1.43 c at most. The error that an Averager feeds back is 1.4 c at
-// most. Rounding their sum gives 4.1 c at most.
+// A sound merge is never refused. The run measures two forwarded messages by the sum of their
+// largest values, and an Averager limits a sum to 4 times its largest term.
 class MergeGuard {
  public:
   static constexpr std::string_view kRefusal = "the run refuses a merge";

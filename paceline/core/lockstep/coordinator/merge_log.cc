@@ -3,7 +3,6 @@
 #include <algorithm>
 #include <utility>
 
-#include "paceline/base/random.h"
 #include "paceline/core/lockstep/replica.h"
 
 namespace paceline::core::lockstep {
@@ -24,7 +23,6 @@ void MergeLog::clear() {
   size_ = 0;
 }
 
-// A base has an id between two pieces too, so a broken link leaves it usable.
 void MergeLog::append(std::uint64_t from, const protocol::Assign& round, const Layout& layout,
                       const std::map<std::uint32_t, Payload>& means) {
   last_step_ = round.step + round.steps;
@@ -33,13 +31,12 @@ void MergeLog::append(std::uint64_t from, const protocol::Assign& round, const L
       compression != Compression::Sparse && layout.size() * sizeof(float) > capacity_;
   if (means.size() < layout.pieces() || is_copy_as_good) return clear();
   if (!entries_.empty() && entries_.back().head.to != from) clear();
-  for (; size_ > capacity_; entries_.pop_front())
+  const auto is_torn = [&] { return !entries_.empty() && entries_.front().head.format.begin > 0; };
+  for (; size_ > capacity_ || is_torn(); entries_.pop_front())
     size_ -= kEntryBytes + size_of(entries_.front().mean);
-  Rng between(round.round);
   for (const auto& [index, mean] : means) {
-    const std::uint64_t to =
-        index + 1 == layout.pieces() ? common_id(round.round, 1) : ~between.next();
-    entries_.push_back({{std::exchange(from, to), to, layout.format(index, compression)}, mean});
+    const std::uint64_t to = index + 1 == layout.pieces() ? common_id(round.round, 1) : 0;
+    entries_.push_back({{from, to, layout.format(index, compression)}, mean});
     size_ += kEntryBytes + size_of(mean);
   }
 }
@@ -51,7 +48,7 @@ std::deque<MergeLog::Entry>::const_iterator MergeLog::find(std::uint64_t from) c
 
 bool MergeLog::leads(std::uint64_t from, std::uint64_t to) const {
   const auto arrives = [&](const Entry& entry) { return entry.head.to == to; };
-  return from != 0 && (from == to || std::any_of(find(from), entries_.end(), arrives));
+  return from != 0 && to != 0 && (from == to || std::any_of(find(from), entries_.end(), arrives));
 }
 
 // Means may be on their way to the worker.

@@ -12,7 +12,7 @@ namespace paceline::core::lockstep {
 // worker that has missed these merges, even while its script stalls. That worker then needs no
 // copy of the weights.
 //
-// Invariant: each entry leads to the base from which the next one starts.
+// Invariant: the log has whole merges, and each leads to the base from which the next one starts.
 class MergeLog {
  public:
   explicit MergeLog(double vector_bytes);

@@ -47,6 +47,10 @@ struct Round {
   std::uint32_t count(State state) const;
   bool is_working(WorkerId worker) const;
   void retire(WorkerId worker, State state);  // The worker sends nothing more.
+  // Deadlines and estimates must know that the messages are larger.
+  void expect_closing() {
+    assign.encoding.bits = std::max(assign.encoding.bits, assign.encoding.closing_bits);
+  }
   void tell_all(Outbox& out, const protocol::Message& message, const Payload& payload = {}) const;
 
   protocol::Assign assign;  // Without parts.

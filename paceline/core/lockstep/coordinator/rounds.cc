@@ -197,6 +197,7 @@ void Rounds::commit(Round& round, double weight) {
   if (round.count(Round::State::Finished) > 0) message.missing.emplace_back();
   std::vector<Ballot> ballots;
   for (const auto& [worker, vector] : exchange.vectors) {
+    if (vector.offer.is_closing) ++message.closing;
     if (vector.is_screened && round.is_working(worker))
       ballots.push_back({vector.offer.vote, vector.offer.weight, run_.roster.is_trusted(worker)});
   }

@@ -47,8 +47,8 @@ bool Shutdown::secure(Training& training) {
   if (!needs_result() || waited > patience) training.wind_down(Training::StopMode::Flush);
   const Duration limit = std::min(kLastReplica, run_.options.timeouts.save);
   // Until the last merge, only a worker itself has its steps.
-  const bool awaits_merge = needs_result() && merges(run_.progress.mode());
-  if (waited > patience + (awaits_merge ? limit / 2 : kLastRounds))
+  const Duration last_merges = needs_result() ? limit / 2 : 2 * kLastRounds;
+  if (waited > patience + (merges(run_.progress.mode()) ? last_merges : kLastRounds))
     training.wind_down(Training::StopMode::Cancel);
   if (passed < patience && awaits_main_worker(training)) return false;
   const bool is_secure = training.secure();

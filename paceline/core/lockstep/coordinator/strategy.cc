@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <deque>
+#include <set>
 #include <utility>
 #include <vector>
 
@@ -199,10 +200,20 @@ class MergeStrategy : public Strategy {
 
   void committed(Round& round, const Round::Exchange& exchange, const protocol::Commit&) override {
     MergeLog& log = parts_.recovery.merge_log;
-    for (const auto& [worker, vector] : exchange.vectors)
+    for (const auto& [worker, vector] : exchange.vectors) {
       log.set_base(worker, common_id(round.assign.round, 1));
+      const std::uint64_t end = round.assign.step + vector.offer.steps;
+      std::erase_if(round.shares[worker].parts,
+                    [&](const protocol::Part& part) { return part.step >= end; });
+    }
     log.append(exchange.vectors.begin()->second.offer.base, round.assign, round.layout,
                exchange.means);
+  }
+
+  std::uint64_t finished(WorkerId worker, Round& round, const protocol::Report&) override {
+    std::set<std::uint64_t> steps;
+    for (const protocol::Part& part : round.shares[worker].parts) steps.insert(part.step);
+    return steps.size();
   }
 
   // While a merge travels, a replica lacks samples that are not owed.
@@ -236,9 +247,6 @@ class WholeBatchStrategy final : public MergeStrategy {
 
   void deal(Round& round, std::uint64_t until) override {
     parts_.dealer.deal_batches(round, until);
-  }
-  std::uint64_t finished(WorkerId worker, Round& round, const protocol::Report&) override {
-    return round.shares[worker].parts.size();
   }
 };
 

@@ -29,7 +29,8 @@ void round_like(std::span<const optim::Weighted> terms, std::size_t begin, std::
 Averager::Taken Averager::take(WorkerId worker, const protocol::Piece& piece,
                                const Payload& payload, Payload* sent) {
   const bool is_sized = piece.weight > 0 ? fits(piece.format, payload) : size_of(payload) == 0;
-  if (piece.format.floats == 0 || !is_sized) return Taken::Broken;
+  if (!is_sized || (piece.format.floats == 0 && piece.format.compression != Compression::Sparse))
+    return Taken::Broken;
   const Attempt attempt{piece.exchange, piece.attempt};
   if (senders_[worker].attempt != attempt) forget(worker);
   Sender& sender = senders_[worker];
@@ -37,15 +38,24 @@ Averager::Taken Averager::take(WorkerId worker, const protocol::Piece& piece,
 
   const Key key{attempt, piece.index, piece.workers, piece.format};
   Terms& terms = open_[key];
-  if (!terms.try_emplace(worker, Term{piece.weight, payload, piece.largest_change}).second)
-    return Taken::Broken;
+  if (!terms.try_emplace(worker, Term{piece.weight, payload}).second) return Taken::Broken;
   ++sender.kept;
   if (terms.size() < piece.workers) return Taken::Kept;
   feedback_.begin(ErrorFeedback::id_of(piece.exchange, piece.attempt), piece.committed);
-  const Payload mean = average(terms, piece.format);
+  const std::vector<Summand> messages = forwarded(terms, piece.format);
+  const Payload mean =
+      messages.empty() ? average(terms, piece.format) : pack_summands(messages, pool_);
+  std::size_t own = 0;
   for (const auto& [receiver, term] : terms) {
+    Payload answer = mean;
+    if (!messages.empty() && term.weight > 0) {
+      std::vector<Summand> others = messages;
+      others[own] = {messages[own].share};
+      answer = pack_summands(others, pool_);
+      ++own;
+    }
     out_.send(worker_node(receiver), protocol::Mean{piece.exchange, piece.index, piece.attempt},
-              mean);
+              answer);
     Sender& source = senders_[receiver];
     PACELINE_CHECK(source.attempt == attempt && source.kept > 0, "a mean has one attempt");
     --source.kept;
@@ -62,28 +72,43 @@ void Averager::forget(WorkerId worker) {
   std::erase_if(open_, [](const auto& entry) { return entry.second.empty(); });
 }
 
+// Returns nothing if the terms must be summed.
+std::vector<Summand> Averager::forwarded(const Terms& terms, const PieceFormat& format) {
+  if (format.compression != Compression::Sparse || terms.size() > 2) return {};
+  double total = 0;
+  for (const auto& [worker, term] : terms) total += term.weight;
+  std::vector<Summand> messages;
+  for (const auto& [worker, term] : terms) {
+    if (term.weight == 0) continue;
+    messages.push_back(summands_of(format, term.values).front());
+    messages.back().share = static_cast<float>(term.weight / total);
+  }
+  return messages;
+}
+
 Payload Averager::average(const Terms& terms, const PieceFormat& format) {
   std::vector<Term> sent;
   double total = 0;
-  std::size_t bytes = 0;
-  float largest_change = 0;
   for (const auto& [worker, term] : terms) {
     if (term.weight > 0) sent.push_back(term);
     total += term.weight;
-    bytes += size_of(term.values);
-    largest_change = std::max(largest_change, term.largest_change);
   }
   const bool is_lossy = compression::is_lossy(format.compression);
   if (is_lossy && sent.size() == 1) return sent.front().values;
-  const MutablePayload payload = pool_.take(format.floats * sizeof(float));
+  const MutablePayload payload =
+      pool_.take(std::max<std::size_t>(format.floats * sizeof(float), 1));
   const std::span<float> mean = floats(payload);
   if (is_lossy || sent.empty()) std::ranges::fill(mean, 0.0F);
   if (sent.empty()) return pack(format, mean, pool_);
   if (is_lossy) {
-    for (const Term& term : sent)
+    std::uint32_t groups = 1;
+    float largest = 0;
+    for (const Term& term : sent) {
       add_unpacked(format, term.values, static_cast<float>(term.weight / total), mean);
-    // The limit of the step bounds the error, on which the MergeGuard relies.
-    return feedback_.pack(format, mean, 1, pool_, bytes / sent.size(), 2 * largest_change);
+      groups = std::max(groups, summands_of(format, term.values).front().groups);
+      largest = std::max(largest, magnitude_of(format, term.values).largest);
+    }
+    return feedback_.pack(format, mean, 1, pool_, groups, 4 * largest);  // See MergeGuard.
   }
   std::vector<optim::Weighted> weighted;
   for (Term& term : sent) {

@@ -14,7 +14,8 @@ namespace paceline::core::lockstep {
 inline constexpr std::size_t kMaxWindow = 32;
 
 // Averages pieces (exchange.h). When all workers of an attempt have sent a piece, it sends them the
-// mean and forgets the piece. It needs no orders, because each piece describes itself.
+// mean and forgets the piece. It needs no orders, because each piece describes itself. Two sparse
+// messages are their own mean, so each of two workers just gets the other one.
 //
 // Invariants:
 //   (1) a mean has the pieces of one attempt, summed in the order of the ranks;
@@ -37,7 +38,6 @@ class Averager {
   struct Term {
     double weight = 0;
     Payload values;
-    float largest_change = 0;
   };
   using Terms = std::map<WorkerId, Term>;
   struct Sender {
@@ -45,6 +45,7 @@ class Averager {
     std::size_t kept = 0;  // pieces
   };
 
+  static std::vector<Summand> forwarded(const Terms& terms, const PieceFormat& format);
   Payload average(const Terms& terms, const PieceFormat& format);
 
   Outbox& out_;

@@ -55,8 +55,17 @@ protocol::Range Layout::piece(std::uint32_t index) const {
 PieceFormat Layout::format(std::uint32_t index, Compression compression) const {
   const auto [begin, count] = piece(index);
   const std::size_t lossless = std::clamp(trained_, begin, begin + count) - begin;
-  return {begin, static_cast<std::uint32_t>(count), static_cast<std::uint32_t>(lossless),
-          compression};
+  PieceFormat format{begin, static_cast<std::uint32_t>(count), static_cast<std::uint32_t>(lossless),
+                     compression};
+  if (compression != Compression::Sparse) return format;
+  const sparse::Shape tiling = shape();
+  const auto tiles_before = [&](std::size_t at) {
+    return tiling.tiles(at - std::min(at, trained_));
+  };
+  const std::size_t tiles = tiles_before(begin + count) - tiles_before(begin);
+  format.floats = static_cast<std::uint32_t>(lossless + tiles * tiling.tile());
+  format.depth = static_cast<std::uint8_t>(tiling.depth);
+  return format;
 }
 
 double Layout::squares(std::span<const float> vector, std::size_t begin, std::size_t end) const {
@@ -101,7 +110,7 @@ std::vector<NodeId> AggregatorLinks::overdue() const {
 // ---- sending ----
 
 PlainEncoder::PlainEncoder(const protocol::Assign& round, Layout layout, protocol::Piece head,
-                           ErrorFeedback* feedback, const AggregatorLinks& links, BufferPool& pool)
+                           ErrorFeedback& feedback, const AggregatorLinks& links, BufferPool& pool)
     : layout_(std::move(layout)),
       route_(round.route),
       window_(is_spread(route_)
@@ -125,22 +134,25 @@ void PlainEncoder::ready(std::span<const float> vector, std::size_t offset, doub
   head_.norm = norm;
   head_.is_pinned = is_pinned;
   head_.vote = vote;
-  // One step for all pieces spends the bits where the largest changes are.
-  const float step = encoding_.compression == Compression::Sparse
-                         ? compression::step_for(vector.subspan(layout_.lossless()), encoding_.bits)
-                         : 0;
   std::vector<float> copy;
   while (packed_ > 0 && layout_.piece(packed_ - 1).begin >= offset) {
     const PieceFormat format = layout_.format(--packed_, encoding_.compression);
     const std::span<const float> values = vector.subspan(format.begin, format.floats);
-    if (feedback_ != nullptr && weight > 0 && compression::is_lossy(format.compression)) {
+    if (weight > 0 && compression::is_lossy(format.compression)) {
       copy.assign(values.begin(), values.end());
-      pieces_[packed_] = feedback_->pack(format, copy, weight, pool_);
+      pieces_[packed_] = feedback_.pack(format, copy, weight, pool_);
     } else {
-      pieces_[packed_] = pack(format, values, pool_, step);
+      pieces_[packed_] = pack(format, values, pool_);
     }
   }
   if (packed_ == 0 && is_spread(route_)) out.send(kCoordinator, protocol::offer_of(head_));
+  send(out);
+}
+
+void PlainEncoder::ready(std::vector<Payload> pieces, Outbox& out) {
+  pieces_ = std::move(pieces);
+  packed_ = 0;
+  if (is_spread(route_)) out.send(kCoordinator, protocol::offer_of(head_));
   send(out);
 }
 
@@ -174,7 +186,7 @@ bool PlainEncoder::awaits(const protocol::Mean& mean) const {
 void PlainEncoder::measure(const protocol::Mean& mean, const Payload& payload) {
   if (owner_of(route_, mean.index) == kCoordinator) return;
   const PieceFormat format = layout_.format(mean.index, encoding_.compression);
-  largest_mean_ = std::max(largest_mean_, largest_in(format, payload));
+  largest_mean_ = std::max(largest_mean_, magnitude_of(format, payload).largest);
 }
 
 void PlainEncoder::note(const protocol::Mean& mean, Outbox& out) {

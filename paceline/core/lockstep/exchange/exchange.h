@@ -36,6 +36,7 @@ class Layout {
   protocol::Range piece(std::uint32_t index) const;
   PieceFormat format(std::uint32_t piece, Compression compression = Compression::Float32) const;
   std::size_t lossless() const { return trained_; }  // floats of the header and the buffers
+  sparse::Shape shape(double bits = 0) const { return sparse::Shape::of(size_ - trained_, bits); }
 
   // Adds up the squares from `begin` to `end`, without the header and the buffers before the model.
   double squares(std::span<const float> vector, std::size_t begin, std::size_t end) const;
@@ -96,14 +97,15 @@ class Encoder {
 // Invariant: at most a window of pieces is sent and has no mean yet.
 class PlainEncoder final : public Encoder {
  public:
-  // `layout` is sliced for the round. `head` has the fields that the round does not give. Without
-  // `feedback`, the caller keeps what compression drops. The last three must outlive the encoder.
+  // `layout` is sliced for the round. `head` has the fields that the round does not give. The last
+  // three must outlive the encoder.
   PlainEncoder(const protocol::Assign& round, Layout layout, protocol::Piece head,
-               ErrorFeedback* feedback, const AggregatorLinks& links, BufferPool& pool);
+               ErrorFeedback& feedback, const AggregatorLinks& links, BufferPool& pool);
 
   void ready(std::span<const float> vector, std::size_t offset, double weight,
              Outbox& out) override;
-  void send(Outbox& out);  // Call it when a link has come up.
+  void ready(std::vector<Payload> pieces, Outbox& out);  // They are packed, and the head is whole.
+  void send(Outbox& out);                                // Call it when a link has come up.
   void reroute(const protocol::Route& route, Outbox& out);
   bool awaits(const protocol::Mean& mean) const;
   void measure(const protocol::Mean& mean, const Payload& payload);  // for Gathered::largest_mean
@@ -118,7 +120,7 @@ class PlainEncoder final : public Encoder {
   std::uint32_t window_;  // pieces
   protocol::Piece head_;
   Encoding encoding_;
-  ErrorFeedback* feedback_;
+  ErrorFeedback& feedback_;
   const AggregatorLinks& links_;
   BufferPool& pool_;
   std::vector<Payload> pieces_;

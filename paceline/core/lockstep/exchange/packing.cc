@@ -1,6 +1,7 @@
 #include "paceline/core/lockstep/exchange/packing.h"
 
 #include <algorithm>
+#include <cstring>
 #include <utility>
 
 #include "paceline/base/finite.h"
@@ -18,20 +19,84 @@ Payload payload_with(std::span<const std::byte> bytes, BufferPool& pool) {
   return payload;
 }
 
+// It stands before the body of each summand.
+struct SummandHead {
+  std::uint32_t bytes = 0;
+  float share = 0;
+  std::uint32_t groups = 0;
+};
+
+std::span<const std::byte> bytes_in(const Payload& payload) {
+  return payload ? payload->bytes() : std::span<const std::byte>();
+}
+
 }  // namespace
 
+std::size_t block_bytes(const PieceFormat& format, std::uint32_t groups) {
+  return sparse::Shape{format.depth, groups}.bytes(format.floats - format.lossless);
+}
+
+std::vector<Summand> summands_of(const PieceFormat& format, const Payload& payload,
+                                 const Payload& own) {
+  if (format.compression != Compression::Sparse) return {{.body = payload}};
+  std::vector<Summand> found;
+  SummandHead head;
+  for (std::size_t at = 0; at < size_of(payload); at += head.bytes) {
+    if (found.size() == 2 || size_of(payload) - at < sizeof head) return {};
+    std::memcpy(&head, &payload->bytes()[std::exchange(at, at + sizeof head)], sizeof head);
+    const std::size_t blocks = block_bytes(format, head.groups);
+    if (head.groups > format.depth || !(head.share >= 0 && head.share <= 1) ||
+        head.bytes < blocks ||
+        head.bytes >
+            std::min(size_of(payload) - at, blocks + compression::max_size(format.lossless))) {
+      return {};
+    }
+    if (head.groups == 0 && !own) return {};
+    found.push_back(head.groups == 0 ? summands_of(format, own).front()
+                                     : Summand{1, head.groups, slice(payload, at, head.bytes)});
+    found.back().share = head.share;
+  }
+  return found;
+}
+
+Payload pack_summands(std::span<const Summand> summands, BufferPool& pool) {
+  std::size_t size = 0;
+  for (const Summand& summand : summands) size += sizeof(SummandHead) + size_of(summand.body);
+  const MutablePayload payload = pool.take(size);
+  std::byte* to = payload->bytes().data();
+  for (const auto& [share, groups, body] : summands) {
+    const SummandHead head{static_cast<std::uint32_t>(size_of(body)), share, groups};
+    std::memcpy(to, &head, sizeof head);
+    to = std::copy_n(bytes_in(body).data(), head.bytes, to + sizeof head);
+  }
+  return payload;
+}
+
+Payload pack_blocks(std::uint32_t groups, std::span<const std::byte> blocks,
+                    std::span<const float> lossless, BufferPool& pool) {
+  std::vector<std::byte> body(blocks.begin(), blocks.end());
+  compression::compress(Compression::BFloat16, lossless, body);
+  return pack_summands({{{1, groups, std::make_shared<Buffer>(body)}}}, pool);
+}
+
 Payload pack(const PieceFormat& format, std::span<const float> values, BufferPool& pool,
-             float step) {
+             std::uint32_t groups, float limit) {
   if (format.compression == Compression::Float32) return payload_with(std::as_bytes(values), pool);
   std::vector<std::byte> bytes;
-  compression::compress(Compression::BFloat16, 0, values.first(format.lossless), bytes);
-  compression::compress(format.compression, step, values.subspan(format.lossless), bytes);
+  if (format.compression == Compression::Sparse) {
+    bytes.resize(block_bytes(format, groups));
+    sparse::compress({format.depth, groups}, values.subspan(format.lossless), limit, bytes.data());
+    return pack_blocks(groups, bytes, values.first(format.lossless), pool);
+  }
+  compression::compress(Compression::BFloat16, values.first(format.lossless), bytes);
+  compression::compress(format.compression, values.subspan(format.lossless), bytes);
   return payload_with(bytes, pool);
 }
 
 bool fits(const PieceFormat& format, const Payload& payload) {
   if (format.compression == Compression::Float32)
     return payload && size_of(payload) == format.floats * sizeof(float);
+  if (format.compression == Compression::Sparse) return !summands_of(format, payload).empty();
   return payload && size_of(payload) <= compression::max_size(format.floats);
 }
 
@@ -46,18 +111,36 @@ void unpack(const PieceFormat& format, const Payload& payload, std::span<float> 
 
 void add_unpacked(const PieceFormat& format, const Payload& payload, float factor,
                   std::span<float> sums) {
+  if (format.compression == Compression::Sparse) {
+    for (const auto& [share, groups, body] : summands_of(format, payload)) {
+      const std::span<const std::byte> bytes = bytes_in(body);
+      sparse::add_decompressed({format.depth, groups}, bytes.data(), factor * share,
+                               sums.subspan(format.lossless));
+      compression::add_decompressed(Compression::BFloat16,
+                                    bytes.subspan(block_bytes(format, groups)), factor * share,
+                                    sums.first(format.lossless));
+    }
+    return;
+  }
   const std::size_t lossless = format.compression == Compression::Float32 ? 0 : format.lossless;
   const auto rest = compression::add_decompressed(Compression::BFloat16, payload->bytes(), factor,
                                                   sums.first(lossless));
   compression::add_decompressed(format.compression, rest, factor, sums.subspan(lossless));
 }
 
-float largest_in(const PieceFormat& format, const Payload& payload) {
-  if (format.compression == Compression::Float32)
-    return compression::max_norm(floats(payload).subspan(format.lossless));
-  std::vector<float> values(format.floats);
-  add_unpacked(format, payload, 1, values);
-  return compression::max_norm(std::span(values).subspan(format.lossless));
+sparse::Magnitude magnitude_of(const PieceFormat& format, const Payload& payload) {
+  if (format.compression == Compression::Float32) {
+    const std::span<const float> values = floats(payload).subspan(format.lossless);
+    return {sum_of_squares(values), compression::max_norm(values)};
+  }
+  sparse::Magnitude sum;
+  for (const auto& [share, groups, body] : summands_of(format, payload)) {
+    if (groups == 0) continue;
+    const auto [squares, largest] =
+        sparse::measure({format.depth, groups}, bytes_in(body).first(block_bytes(format, groups)));
+    sum = {sum.squares + squares, sum.largest + largest};
+  }
+  return sum;
 }
 
 std::uint64_t ErrorFeedback::id_of(const protocol::ExchangeId& exchange, std::uint32_t attempt) {
@@ -72,27 +155,19 @@ void ErrorFeedback::begin(std::uint64_t id, std::uint64_t committed) {
 }
 
 Payload ErrorFeedback::pack(const PieceFormat& format, std::span<float> values, double weight,
-                            BufferPool& pool, std::size_t bytes, float max_step) {
+                            BufferPool& pool, std::uint32_t groups, float limit) {
   const std::span<float> lossy = values.subspan(format.lossless);
   if (const auto last = last_.extract(format)) {
     compression::add_decompressed(Compression::BFloat16, last.mapped().bytes,
                                   static_cast<float>(last.mapped().weight / weight), lossy);
   }
-  float step = 0;
-  if (format.compression == Compression::Sparse && !lossy.empty()) {
-    std::vector<std::byte> lossless;
-    compression::compress(Compression::BFloat16, 0, values.first(format.lossless), lossless);
-    const std::size_t room = bytes - std::min(bytes / 2, lossless.size());
-    step = compression::step_for(lossy,
-                                 8 * static_cast<double>(room) / static_cast<double>(lossy.size()));
-  }
-  Payload payload = lockstep::pack(format, values, pool, std::min(step, max_step));
+  Payload payload = lockstep::pack(format, values, pool, groups, limit);
   add_unpacked(format, payload, -1, values);
   compression::round_to_bfloat16(lossy);
   if (is_finite(lossy) && (floats_ += lossy.size()) <= kMaxErrorFloats &&
       next_.size() < kMaxErrors) {
     Error& error = next_[format] = {{}, weight};
-    compression::compress(Compression::BFloat16, 0, lossy, error.bytes);
+    compression::compress(Compression::BFloat16, lossy, error.bytes);
   }
   return payload;
 }

@@ -7,25 +7,42 @@
 #include <vector>
 
 #include "paceline/algo/compression/compressor.h"
+#include "paceline/algo/compression/sparse.h"
 #include "paceline/base/bytes.h"
 #include "paceline/protocol/messages.h"
 
 // This file turns the floats of one piece into its payload, and back.
 namespace paceline::core::lockstep {
 
+namespace sparse = compression::sparse;
 using protocol::Encoding;
 using protocol::PieceFormat;
 
-// `step` is that of compression::compress().
+// Only Sparse uses `groups` and `limit`, as in sparse::compress().
 Payload pack(const PieceFormat& format, std::span<const float> values, BufferPool& pool,
-             float step = 0);
+             std::uint32_t groups = 1, float limit = HUGE_VALF);
 bool fits(const PieceFormat& format, const Payload& payload);
 // The payload must fit.
 void unpack(const PieceFormat& format, const Payload& payload, std::span<float> values);
 void add_unpacked(const PieceFormat& format, const Payload& payload, float factor,
                   std::span<float> sums);
-// Returns the largest magnitude in the piece, without the header and the buffers.
-float largest_in(const PieceFormat& format, const Payload& payload);
+// Measures a piece of a merge, without the header and the buffers.
+sparse::Magnitude magnitude_of(const PieceFormat& format, const Payload& payload);
+
+// A sparse payload is a sum of one or two messages, so that the mean of two needs no arithmetic.
+// Any other payload is its only summand.
+struct Summand {
+  float share = 1;
+  std::uint32_t groups = 0;  // In a sparse payload, 0 stands for the receiver's own message.
+  Payload body = {};         // The blocks, and then the lossless floats.
+};
+// Returns none if the payload is damaged. `own` is the receiver's payload for this piece.
+std::vector<Summand> summands_of(const PieceFormat& format, const Payload& payload,
+                                 const Payload& own = {});
+Payload pack_summands(std::span<const Summand> summands, BufferPool& pool);
+Payload pack_blocks(std::uint32_t groups, std::span<const std::byte> blocks,
+                    std::span<const float> lossless, BufferPool& pool);
+std::size_t block_bytes(const PieceFormat& format, std::uint32_t groups);
 
 // Keeps what a lossy compression has dropped from each piece, for the next exchange (Seide et al.
 // 2014). It takes 2 bytes for each float.
@@ -40,10 +57,9 @@ class ErrorFeedback {
   // Begins the attempt `id`, unless it has begun. `committed` is the id of the last commit.
   void begin(std::uint64_t id, std::uint64_t committed);
   // Adds the last error to the values, packs them, and keeps the new error. This overwrites the
-  // values. They count `weight` times, which is not 0. Sparse takes about `bytes` bytes, or more
-  // if its step would exceed `max_step`.
+  // values. They count `weight` times, which is not 0.
   Payload pack(const PieceFormat& format, std::span<float> values, double weight, BufferPool& pool,
-               std::size_t bytes = 0, float max_step = HUGE_VALF);
+               std::uint32_t groups = 1, float limit = HUGE_VALF);
 
  private:
   struct Error {

@@ -39,10 +39,10 @@ TEST_F(Feedback, NeitherAnOverflowNorRefusedGarbageComesBack) {
 
 TEST_F(Feedback, TheErrorOfAGradientNeverEntersAMerge) {
   send(1000);
-  std::vector<float> change{0, 1e-3F, 1e-3F};
-  const PieceFormat format{0, 3, 1, Compression::Sparse};
+  std::vector<float> change(65, 1e-3F);
+  const PieceFormat format{0, 65, 1, Compression::Sparse};
   feedback.begin(++attempt, committed);
-  unpack(format, feedback.pack(format, change, 1, pool, 100), change);
+  unpack(format, feedback.pack(format, change, 1, pool), change);
   EXPECT_NEAR(change[2], 1e-3, 1e-3);
 }
 

@@ -11,7 +11,7 @@
 namespace paceline::core::lockstep {
 
 // Bits of a message after which the workers must have a good model.
-inline constexpr double kClosingBits = 4;
+inline constexpr double kClosingBits = 8.25;
 
 // The kind of data that a round exchanges. The last two change the result of the training.
 enum class Traffic : std::uint8_t { Nothing, Gradients, RoundedGradients, Merges };
@@ -32,6 +32,7 @@ struct Plan {
   double step_seconds = 0;
   CodeChoice code = {};              // Set if the user names a code.
   std::vector<WorkerId> slots = {};  // The workers of the code, in order. A late one has no share.
+  double seconds_per_bit = 0;        // Time of a merge on the links, for each bit a weight.
 
   // Returns the positions that a worker of the plan computes in one of its steps.
   std::uint64_t part_of(WorkerId worker, std::uint64_t units) const {
@@ -48,12 +49,11 @@ struct Plan {
   }
 };
 
-// Returns the encoding of the last round of an epoch with `steps` steps. Its merge may take a
-// hundredth of the epoch longer, because the script validates or saves the result.
-inline Encoding closing(const Plan& plan, std::uint64_t steps) {
+// Returns the bits of a merge that may take `seconds` longer than the plan's other ones.
+inline double closing_bits(const Plan& plan, double seconds) {
   const auto [compression, bits, closing] = plan.encoding;
-  const double growth = 1 + 0.01 * static_cast<double>(steps) / static_cast<double>(plan.steps);
-  return {compression, std::max(bits, std::min(kClosingBits, bits * growth))};
+  if (compression != Compression::Sparse) return 0;
+  return std::min(kClosingBits, bits + seconds / std::max(plan.seconds_per_bit, 1e-12));
 }
 
 }  // namespace paceline::core::lockstep

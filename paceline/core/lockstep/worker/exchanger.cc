@@ -12,11 +12,11 @@ const RoundExchange::Committed* RoundExchange::committed(std::uint32_t index) co
   return found != inbound_.end() && found->second.committed ? &*found->second.committed : nullptr;
 }
 
-std::shared_ptr<Encoder> RoundExchange::send(protocol::Piece head, ErrorFeedback* feedback) {
+std::shared_ptr<PlainEncoder> RoundExchange::send(protocol::Piece head) {
   PACELINE_CHECK(!encoder_, "one exchange is open at most");
   PACELINE_CHECK(exchanger_.rounds_.contains(assign_.round), "a closed round sends nothing");
   head.committed = exchanger_.committed_;
-  return encoder_ = std::make_shared<PlainEncoder>(assign_, layout_, head, feedback,
+  return encoder_ = std::make_shared<PlainEncoder>(assign_, layout_, head, exchanger_.feedback_,
                                                    exchanger_.links_, exchanger_.pool_);
 }
 
@@ -24,7 +24,7 @@ std::shared_ptr<Encoder> RoundExchange::send_gradient(std::uint32_t index) {
   const protocol::ExchangeId id{assign_.round, index};
   exchanger_.feedback_.begin(ErrorFeedback::id_of(id, assign_.route.attempt),
                              exchanger_.committed_);
-  return send({.exchange = id, .steps = 1}, &exchanger_.feedback_);
+  return send({.exchange = id, .steps = 1});
 }
 
 std::shared_ptr<Encoder> RoundExchange::send_code_word(std::uint32_t index) {
@@ -33,10 +33,10 @@ std::shared_ptr<Encoder> RoundExchange::send_code_word(std::uint32_t index) {
   return encoder;
 }
 
-std::shared_ptr<Encoder> RoundExchange::send_change(protocol::Piece head) {
+void RoundExchange::send_change(protocol::Piece head, std::vector<Payload> pieces) {
   exchanger_.feedback_ = {};
   head.exchange = {assign_.round};
-  return send(head, nullptr);
+  send(head)->ready(std::move(pieces), exchanger_.out_);
 }
 
 void RoundExchange::unpack_means(std::uint32_t index, std::span<float> vector) {
@@ -48,8 +48,8 @@ void RoundExchange::unpack_means(std::uint32_t index, std::span<float> vector) {
 std::vector<MergePiece> RoundExchange::merge_pieces() {
   std::vector<MergePiece> pieces;
   for (const auto& [piece, mean] : inbound_[0].means) {
-    pieces.push_back(
-        {layout_.format(piece, assign_.encoding.compression), encoder_->piece(piece), mean});
+    const PieceFormat format = layout_.format(piece, assign_.encoding.compression);
+    pieces.push_back({format, summands_of(format, mean, encoder_->piece(piece))});
   }
   return pieces;
 }
@@ -100,13 +100,19 @@ bool Exchanger::take(NodeId owner, const protocol::Mean& mean, const Payload& pa
   const bool is_awaited = round.encoder_ && round.encoder_->awaits(mean);
   const bool is_unasked = assign.mode == protocol::Mode::Coded || assign.replays > 0;
   if (!is_awaited && !(is_unasked && owner == kCoordinator)) return true;
-  if (owner != owner_of(assign.route, mean.index) ||
-      !fits_mean(round.layout_, mean.index, assign.encoding.compression, payload)) {
+  if (owner != owner_of(assign.route, mean.index)) return false;
+  Payload whole = payload;  // with this worker's own summand, if the coordinator has not seen it
+  if (is_awaited && assign.encoding.compression == Compression::Sparse) {
+    const auto summands = summands_of(round.layout_.format(mean.index, Compression::Sparse),
+                                      payload, round.encoder_->piece(mean.index));
+    if (summands.empty()) return false;
+    if (owner != kCoordinator) whole = pack_summands(summands, pool_);
+  } else if (!fits_mean(round.layout_, mean.index, assign.encoding.compression, payload)) {
     return false;
   }
   round.inbound_[mean.exchange.index].means[mean.index] = payload;
-  if (assign.forwards_means && owner != kCoordinator) out_.send(kCoordinator, mean, payload);
-  if (is_awaited && merges(assign.mode)) round.encoder_->measure(mean, payload);
+  if (assign.forwards_means && owner != kCoordinator) out_.send(kCoordinator, mean, whole);
+  if (is_awaited && merges(assign.mode)) round.encoder_->measure(mean, whole);
   if (is_awaited) round.encoder_->note(mean, out_);
   return true;
 }

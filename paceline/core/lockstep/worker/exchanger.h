@@ -28,13 +28,14 @@ class RoundExchange {
       : exchanger_(exchanger), assign_(std::move(assign)), layout_(std::move(layout)) {}
 
   const protocol::Assign& assign() const { return assign_; }
+  const Layout& layout() const { return layout_; }
   bool has_peers() const { return assign_.route.workers > 1; }
   const Committed* committed(std::uint32_t index) const;
 
   // Each of these opens an exchange. The round must be open.
   std::shared_ptr<Encoder> send_gradient(std::uint32_t index);
   std::shared_ptr<Encoder> send_code_word(std::uint32_t index);
-  std::shared_ptr<Encoder> send_change(protocol::Piece head);
+  void send_change(protocol::Piece head, std::vector<Payload> pieces);
 
   void unpack_means(std::uint32_t index, std::span<float> vector);  // Only the new ones.
   std::vector<MergePiece> merge_pieces();                           // After send_change().
@@ -47,7 +48,7 @@ class RoundExchange {
     std::optional<Committed> committed;
   };
 
-  std::shared_ptr<Encoder> send(protocol::Piece head, ErrorFeedback* feedback);
+  std::shared_ptr<PlainEncoder> send(protocol::Piece head);
 
   Exchanger& exchanger_;
   protocol::Assign assign_;  // With the latest route.

@@ -10,7 +10,7 @@ namespace paceline::core::lockstep {
 Action GradientStepper::begin_step() {
   PACELINE_CHECK(!open_.encoder, "no exchange outlives its step");
   Stepper::begin_step();
-  script_.merger = {};
+  script_.merger.reset();
   if (exchange_->has_peers()) out_.send(kCoordinator, protocol::RollCall{assign().round});
   // A worker that waits for a core is busy, not idle.
   step_->began = std::max(script_.step_ended, assigned_);

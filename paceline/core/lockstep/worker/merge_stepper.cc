@@ -1,15 +1,14 @@
 #include "paceline/core/lockstep/worker/merge_stepper.h"
 
 #include <algorithm>
-
-#include "paceline/base/check.h"
+#include <cmath>
 
 namespace paceline::core::lockstep {
 
 // A lone worker keeps its base, so that its change can reach those who have that base too.
 bool MergeStepper::needs_base() const {
   const bool fits = is_lone_ || script_.merger.id() == script_.position.weights;
-  return passed_ == 0 && (script_.merger.base().empty() || !fits);
+  return passed_ == 0 && (script_.merger.id() == 0 || !fits);
 }
 
 bool MergeStepper::end_step(std::vector<float>) {
@@ -18,55 +17,64 @@ bool MergeStepper::end_step(std::vector<float>) {
   return Stepper::end_step({});
 }
 
-// The base moves at once, because the script may stall while further means arrive.
+void MergeStepper::close() {
+  is_cut_ |= script_.merger.closure != Merger::Closure::Closed &&
+             script_.merger.id() == script_.position.weights &&
+             assign().epoch == script_.position.epoch;
+}
+
+// The mean is queued at once, because the script may stall while further means arrive.
 void MergeStepper::on_commit() {
-  if (!is_pushed()) return;
-  for (const MergePiece& piece : exchange_->merge_pieces()) {
-    script_.merger.take({script_.merger.id(), merged_id(), piece.format}, piece.mean);
-  }
+  using enum Merger::Closure;
+  Merger& merger = script_.merger;
+  if (!is_pushed() || merger.id() != head_.base) return;
+  std::shared_ptr<const Delta> sent;
+  if (head_.weight > 0) sent = {change_, &change_->delta()};
+  merger.apply(exchange_->merge_pieces(), std::move(sent), merged_id());
+  const std::uint32_t closing = exchange_->committed(0)->commit.closing;
+  merger.closure = closing >= assign().route.workers ? Closed : closing > 0 ? Wanted : Open;
 }
 
-std::optional<Action> MergeStepper::next_copy() {
-  if (stage_ == Stage::Trains && is_over()) return Action::ReadChange;
-  if (stage_ == Stage::WritesBase) return Action::WriteModel;
-  if (!is_committed()) return std::nullopt;
-  if (script_.position.weights == pushed_weights_ && script_.merger.id() == merged_id()) {
-    stage_ = Stage::ReadsUnsent;
-    return Action::ReadModel;
-  }
-  stage_ = Stage::Pushed;
-  std::ranges::fill(script_.vector, -0.0F);
-  script_.merger.add_correction(exchange_->merge_pieces(), script_.vector);
-  return Action::CorrectModel;
-}
-
-bool MergeStepper::end_copy() {
-  if (stage_ == Stage::Trains) return is_abandoned_ || push();
-  PACELINE_CHECK(is_committed() && !is_abandoned_, "only a committed merge changes the script");
-  if (stage_ != Stage::ReadsUnsent) {
-    finish(stage_ == Stage::WritesBase ? merged_id() : script_.ids.next());
-  } else if (script_.merger.id() == merged_id()) {  // The base may move on during the copy.
-    script_.merger.add_correction(exchange_->merge_pieces(), script_.vector);
-    script_.merger.to_base(script_.vector);
-    stage_ = Stage::WritesBase;
-  }
+bool MergeStepper::advance() {
+  if (script_.merger.closure == Merger::Closure::Wanted) cut();
+  if (stage_ == Stage::Trains && is_over()) encode();
+  if (stage_ == Stage::Encodes && change_->is_complete()) return push();
+  if (is_committed()) finish();
   return true;
 }
 
+void MergeStepper::encode() {
+  if (script_.merger.id() == 0) script_.merger.adopt(script_.position.weights);
+  Encoding encoding = assign().encoding;
+  if (is_cut_) encoding.bits = std::max(encoding.bits, encoding.closing_bits);
+  head_ = {.weight = static_cast<double>(computed_),
+           .steps = passed_,
+           .base = script_.merger.id(),
+           .is_closing = encoding.bits >= encoding.closing_bits};
+  if (passed_ == 0) {  // The message stands for earlier steps.
+    head_.weight = 1;
+    for (const protocol::Part& part : assign().parts)
+      head_.weight = std::max(head_.weight, static_cast<double>(part.range.count));
+  }
+  if (script_.merger.return_unsent()) script_.position.weights = script_.ids.next();
+  change_ = script_.merger.encode(exchange_->layout(), encoding);
+  stage_ = Stage::Encodes;
+}
+
 bool MergeStepper::push() {
-  const auto change = script_.merger.to_change(script_.vector, script_.layout);
-  if (!change) return false;
-  const std::shared_ptr<Encoder> encoder = exchange_->send_change(
-      {.steps = passed_, .base = script_.merger.id(), .largest_change = change->largest});
-  encoder->norm = change->norm;
-  encoder->ready(script_.vector, 0, static_cast<double>(computed_), out_);
+  const auto [squares, largest] = change_->magnitude();
+  if (!std::isfinite(largest)) return false;
+  head_.norm = std::sqrt(squares) / (1 + script_.merger.base_norm);
+  head_.largest_change = largest;
+  exchange_->send_change(head_, change_->payloads());
   stage_ = Stage::Pushed;
   pushed_ = out_.now();
   pushed_weights_ = script_.position.weights;
   return true;
 }
 
-void MergeStepper::finish(std::uint64_t weights) {
+// A message with all weights leaves nothing that is worth keeping.
+void MergeStepper::finish() {
   const auto& [commit, arrived] = *exchange_->committed(0);
   protocol::Position& position = script_.position;
   script_.add_trained(assign().covers, commit.missing);
@@ -74,7 +82,13 @@ void MergeStepper::finish(std::uint64_t weights) {
     const auto [begin, count] = position.trained.back();
     position.step = std::max(position.step, (begin + count - 1) / script_.units + 1);
   }
-  position.weights = weights;
+  const bool takes_base = position.weights == pushed_weights_ && script_.merger.id() == merged_id();
+  const std::uint32_t groups = change_->delta().groups;
+  if (takes_base)
+    script_.merger.load_base(groups > 0 &&
+                             (groups < script_.layout.shape().depth || head_.weight == 0));
+  position.weights = takes_base ? merged_id() : script_.ids.next();
+  position.is_exact = false;
   exchange_time_ = arrived - pushed_;
   stage_ = Stage::Finished;
 }

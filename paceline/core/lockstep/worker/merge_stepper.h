@@ -7,6 +7,9 @@ namespace paceline::core::lockstep {
 // Mode::Local. The script makes the round's steps by itself. The worker then pushes the change of
 // the model, and the script trains the next round until the mean corrects it (merger.h).
 //
+// A script that leaves its loop sends closing messages, which are larger, until a merge has one
+// from each worker. So its model has what the others had not sent.
+//
 // Invariant: a committed merge reaches the script, even if the round is abandoned.
 class MergeStepper : public Stepper {
  public:
@@ -16,35 +19,32 @@ class MergeStepper : public Stepper {
   bool is_finished() const override { return stage_ == Stage::Finished; }
   bool abandon() override { return !is_committed() && Stepper::abandon(); }
   bool needs_base() const override;
-  bool has_unmerged_steps() const override { return passed_ > 0; }
-  bool is_pushed() const override { return stage_ != Stage::Trains; }
-  void cut() override { is_cut_ = passed_ > 0; }
+  bool has_unmerged_steps() const override { return passed_ > 0 || is_cut_; }
+  bool is_pushed() const override { return stage_ >= Stage::Pushed; }
+  void cut() override { is_cut_ |= passed_ > 0; }
+  void close() override;
   void on_commit() override;
-  std::optional<Action> next_copy() override;
-  bool end_copy() override;
+  bool advance() override;
   void count_overhead(Duration overhead) override {
     (step_ ? step_->overhead : overhead_) += overhead;
   }
   bool end_step(std::vector<float> sample) override;
 
  private:
-  enum class Stage : std::uint8_t {
-    Trains,       // Ends when the worker has read the change.
-    Pushed,       // A script that has trained on gets a correction, which ends the round.
-    ReadsUnsent,  // Otherwise the worker reads the weights,
-    WritesBase,   // and replaces them.
-    Finished,
-  };
+  enum class Stage : std::uint8_t { Trains, Encodes, Pushed, Finished };
 
   bool is_committed() const { return is_pushed() && exchange_->committed(0) != nullptr; }
   std::uint64_t merged_id() const { return common_id(assign().round, 1); }
+  void encode();
   bool push();
-  void finish(std::uint64_t weights);
+  void finish();
 
   const bool is_lone_ = !exchange_->has_peers();  // It was assigned to this worker only.
   Stage stage_ = Stage::Trains;
   bool is_cut_ = false;
   std::uint64_t computed_ = 0;  // positions
+  protocol::Piece head_;
+  std::shared_ptr<DeltaWriter> change_;
   Time pushed_{};
   std::uint64_t pushed_weights_ = 0;  // id
 };

@@ -1,67 +1,115 @@
 #include "paceline/core/lockstep/worker/merger.h"
 
 #include <algorithm>
-#include <charconv>
-#include <cmath>
-
-#include "paceline/base/check.h"
-#include "paceline/base/finite.h"
-#include "paceline/base/hash.h"
+#include <utility>
 
 namespace paceline::core::lockstep {
+namespace {
 
-void Merger::adopt(std::span<const float> vector, std::optional<std::uint64_t> id) {
-  drop_unsent();
-  base_.assign(vector.begin(), vector.end());
-  if (!id) {
-    const std::string hash = sha256_hex(std::as_bytes(vector));
-    std::from_chars(hash.data(), hash.data() + 16, id.emplace(), 16);
+using Task = MergeTask::Kind;
+
+constexpr std::size_t kSpareMissedBytes = 64U << 20U;
+constexpr std::size_t kMissedPieceBytes = 256;  // without its payload
+
+// The first piece says what the mean consists of.
+std::vector<MergeTask::Term> terms_of(std::span<const MergePiece> pieces) {
+  std::vector<MergeTask::Term> terms;
+  for (std::size_t i = 0; !pieces.empty() && i < pieces.front().mean.size(); ++i) {
+    const Summand& first = pieces.front().mean[i];
+    Delta delta{first.groups};
+    for (const auto& [format, mean] : pieces) {
+      const bool agrees = i < mean.size() && mean[i].groups == first.groups;
+      delta.pieces.emplace_back(format, agrees ? mean[i].body : nullptr);
+    }
+    terms.push_back({std::make_shared<Delta>(std::move(delta)), first.share});
   }
-  id_ = *id;
+  return terms;
+}
+
+bool shares_memory(const Delta& a, const Delta& b) {
+  const auto address = [](const auto& piece) {
+    return piece.second ? piece.second->bytes().data() : nullptr;
+  };
+  return a.groups == b.groups && std::ranges::equal(a.pieces, b.pieces, {}, address, address);
+}
+
+}  // namespace
+
+void Merger::reset(std::uint64_t id) {
+  id_ = id;
+  closure = Closure::Closed;
+  tasks_.clear();
+  unsent_.reset();
+  missed_.clear();
+  missed_bytes_ = 0;
+}
+
+void Merger::adopt(std::uint64_t id) {
+  id_ = id;
+  closure = Closure::Closed;
+  unsent_.reset();
+  tasks_.push_back({id == 0 ? Task::AdoptOrigin : Task::Adopt});
+}
+
+// A forwarded mean has the worker's own message, which then crosses to a device only once.
+void Merger::apply(std::span<const MergePiece> pieces, std::shared_ptr<const Delta> sent,
+                   std::uint64_t id) {
+  id_ = id;
+  std::vector<MergeTask::Term>& terms = tasks_.emplace_back().terms = terms_of(pieces);
+  if (!sent) return;
+  const auto own = std::ranges::find_if(
+      terms, [&](const MergeTask::Term& term) { return shares_memory(*term.delta, *sent); });
+  if (own != terms.end()) {
+    own->to_weights = -1;
+  } else {
+    terms.push_back({std::move(sent), 0, -1});
+  }
 }
 
 bool Merger::take(const protocol::Merged& merged, const Payload& mean) {
-  if (merged.from != id_) return true;
-  const PieceFormat& format = merged.format;
-  if (format.begin + format.floats > base_.size() || !fits(format, mean)) return false;
-  add_unpacked(format, mean, 1, std::span(base_).subspan(format.begin, format.floats));
-  id_ = merged.to;
+  if (id_ == 0 || merged.from != id_) return true;
+  if (!fits(merged.format, mean)) return false;
+  if (merged.format.begin == 0) missed_.clear();
+  if (merged.format.begin > 0 && missed_.empty()) return true;
+  missed_.push_back({merged.format, summands_of(merged.format, mean)});
+  missed_bytes_ += kMissedPieceBytes + size_of(mean);
+  if (missed_bytes_ > layout_.size() * sizeof(float) + kSpareMissedBytes) {
+    id_ = 0;
+  } else if (merged.to != 0) {
+    tasks_.push_back({Task::MoveBase, terms_of(std::exchange(missed_, {}))});
+    id_ = merged.to;
+  }
   return true;
 }
 
-// The script waits for this. So each block is read from memory once, and then from the cache.
-std::optional<Merger::Change> Merger::to_change(std::span<float> vector,
-                                                const Layout& layout) const {
-  PACELINE_CHECK(base_.size() == vector.size(), "a merge has a base");
-  constexpr std::size_t kCachedFloats = 4096;
-  double change = 0;
-  double base = 0;
-  float largest = 0;
-  for (std::size_t at = 0; at < vector.size(); at += kCachedFloats) {
-    const std::span<float> block = vector.subspan(at, std::min(kCachedFloats, vector.size() - at));
-    compression::subtract(std::span(base_).subspan(at), block);
-    if (!is_finite(block)) return std::nullopt;
-    change += layout.squares(vector, at, at + block.size());
-    base += layout.squares(base_, at, at + block.size());
-    const std::size_t buffers = std::clamp(layout.lossless(), at, at + block.size()) - at;
-    largest = std::max(largest, compression::max_norm(block.subspan(buffers)));
-  }
-  return Change{std::sqrt(change) / (1 + std::sqrt(base)), largest};
+// Only the script's own calls come here, so it is not in that task.
+MergeTask& Merger::last_pass() {
+  const bool is_open = has_tasks() && tasks_.back().kind == Task::Merge && !tasks_.back().out;
+  return is_open ? tasks_.back() : tasks_.emplace_back();
 }
 
-void Merger::add_correction(std::span<const MergePiece> pieces, std::span<float> vector) {
-  for (const auto& [format, sent, mean] : pieces) {
-    add_unpacked(format, sent, -1, vector.subspan(format.begin, format.floats));
-    add_unpacked(format, mean, 1, vector.subspan(format.begin, format.floats));
-  }
-  if (has_unsent()) compression::add_decompressed(Compression::Int8, unsent_, 1, vector);
-  drop_unsent();
+std::shared_ptr<DeltaWriter> Merger::encode(const Layout& sliced, Encoding encoding) {
+  return last_pass().out = std::make_shared<DeltaWriter>(sliced, encoding, pool_);
 }
 
-void Merger::to_base(std::span<float> vector) {
-  compression::subtract(base_, vector);
-  if (is_finite(vector)) compression::compress(Compression::Int8, 0, vector, unsent_);
-  std::ranges::copy(base_, vector.begin());
+void Merger::load_base(bool keeps_unsent) {
+  if (keeps_unsent) {
+    const std::shared_ptr<DeltaWriter> writer = encode(layout_, {Compression::Sparse, HUGE_VAL});
+    unsent_ = {writer, &writer->delta()};
+  }
+  tasks_.push_back({Task::LoadBase});
+}
+
+bool Merger::return_unsent() {
+  if (!unsent_) return false;
+  last_pass().terms.push_back({std::exchange(unsent_, nullptr), 0, 1});
+  return true;
+}
+
+void Merger::end_task(std::uint64_t hash) {
+  if (task().kind == Task::AdoptOrigin) id_ = hash;
+  tasks_.pop_front();
+  if (tasks_.empty()) missed_bytes_ = 0;
 }
 
 }  // namespace paceline::core::lockstep

@@ -1,56 +1,92 @@
 #pragma once
 
 #include <cstdint>
+#include <deque>
+#include <memory>
 #include <optional>
 #include <span>
 #include <vector>
 
-#include "paceline/core/lockstep/exchange/exchange.h"
+#include "paceline/core/lockstep/exchange/delta.h"
 
 namespace paceline::core::lockstep {
 
 struct MergePiece {
   PieceFormat format;
-  Payload sent;
-  Payload mean;
+  std::vector<Summand> mean;
 };
 
-// One worker's arithmetic of continuous merging (ADR 22), a relative of CocktailSGD (Wang et al.
-// 2023). All workers keep the same weights z, the base. Each script has its own weights x.
+// What a script does with its weights x and its base z. It may read a copy of the task, and write
+// to `out`, while the worker goes on.
+struct MergeTask {
+  enum class Kind : std::uint8_t {
+    AdoptOrigin,  // z = x, and the script gives a hash of z.
+    Adopt,        // z = x
+    Merge,        // As in sparse::Merge.
+    MoveBase,     // The same without x.
+    LoadBase,     // x = z
+  };
+  struct Term {
+    std::shared_ptr<const Delta> delta;
+    float to_base = 0;
+    float to_weights = 0;
+  };
+  Kind kind = Kind::Merge;
+  std::vector<Term> terms = {};
+  std::shared_ptr<DeltaWriter> out = {};
+};
+
+// Directs one script's continuous merging (ADR 22), a relative of CocktailSGD (Wang et al. 2023).
+// All scripts keep the same weights z, the base, beside their own weights x.
 //
 //   the worker sends s = compress(x - z), and its script goes on
-//   the mean m comes back: z += m, and the script gets the correction x += m - s
+//   the mean m comes back: z += m and x += m - s, in the pass that makes the next message
 //
 // What compression drops stays in x - z. If the script has not gone on, it gets z itself, and the
-// unsent change waits here for the next correction. So all workers reach a barrier with one model.
+// unsent change waits here for its next step. So all workers reach a barrier with one model.
 //
-// Invariant: two bases with the same id are equal. Each `vector` has the header of its Layout.
+// Invariants: (1) once all tasks are done, two bases with the same id are equal; (2) the missed
+// means that wait for the script take no more memory than about a copy of the model.
 class Merger {
  public:
-  std::uint64_t id() const { return id_; }  // 0 without a base.
-  std::span<const float> base() const { return base_; }
-  bool has_unsent() const { return !unsent_.empty(); }
-  void drop_unsent() { unsent_ = std::vector<std::byte>(); }
+  Merger(const Layout& layout, BufferPool& pool) : layout_(layout), pool_(pool) {}
 
-  // Makes these weights the base. The default id is a hash of them.
-  void adopt(std::span<const float> vector, std::optional<std::uint64_t> id = {});
-  // Adds one piece of a mean to the base, if it has the id `from`. False: the piece does not fit.
-  bool take(const protocol::Merged& merged, const Payload& mean);
-
-  struct Change {
-    double norm = 0;    // relative to z
-    float largest = 0;  // magnitude
+  // Says how much of the workers' changes the last merge has left unsent.
+  enum class Closure : std::uint8_t {
+    Closed,  // As little as the link allows.
+    Open,
+    Wanted,  // Some workers have sent a closing message, and the others should follow.
   };
-  // Turns x into x - z, and measures its trained weights. Returns null if it is not finite.
-  std::optional<Change> to_change(std::span<float> vector, const Layout& layout) const;
-  // Adds m - s, and the unsent change. The script has that change from now on.
-  void add_correction(std::span<const MergePiece> pieces, std::span<float> vector);
-  void to_base(std::span<float> vector);  // Turns x into z, and keeps x - z as unsent.
+  Closure closure = Closure::Closed;
+  double base_norm = 0;  // The script gives it with each task.
+
+  std::uint64_t id() const { return id_; }  // 0 without a base.
+  void reset(std::uint64_t id = 0);         // The script has another base now, or none.
+
+  // ---- These queue tasks.
+  void adopt(std::uint64_t id);  // With 0 the id is the script's hash.
+  // `sent` is null if the mean lacks this worker's message.
+  void apply(std::span<const MergePiece> pieces, std::shared_ptr<const Delta> sent,
+             std::uint64_t id);
+  bool take(const protocol::Merged& merged, const Payload& mean);  // False: it does not fit.
+  std::shared_ptr<DeltaWriter> encode(const Layout& sliced, Encoding encoding);
+  void load_base(bool keeps_unsent);
+  bool return_unsent();  // False: there is none.
+
+  bool has_tasks() const { return !tasks_.empty(); }
+  const MergeTask& task() const { return tasks_.front(); }
+  void end_task(std::uint64_t hash);
 
  private:
-  std::vector<float> base_;
+  MergeTask& last_pass();
+
+  const Layout& layout_;
+  BufferPool& pool_;
   std::uint64_t id_ = 0;
-  std::vector<std::byte> unsent_;  // int8
+  std::deque<MergeTask> tasks_;
+  std::shared_ptr<const Delta> unsent_;
+  std::vector<MergePiece> missed_;  // The beginning of a mean.
+  std::size_t missed_bytes_ = 0;    // since the queue was empty
 };
 
 }  // namespace paceline::core::lockstep

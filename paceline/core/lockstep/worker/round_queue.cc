@@ -57,7 +57,6 @@ void RoundQueue::abandon(std::uint64_t from_round) {
 
 void RoundQueue::restore(const protocol::Position& position, std::uint64_t round) {
   script_.position = position;
-  script_.merger.drop_unsent();
   exchanger_.forget_rounding_errors();
   release(round);
 }
@@ -75,32 +74,22 @@ void RoundQueue::pop_if_finished(Stepper& round) {
   rounds_.pop_front();
 }
 
-std::optional<Action> RoundQueue::next_copy() {
-  if (awaits_origin_) return Action::ReadModel;
-  const std::optional<Action> copy = empty() ? std::nullopt : rounds_.front()->next_copy();
-  if (copy) copying_ = rounds_.front();
-  return copy;
-}
-
-bool RoundQueue::end_copy() {
-  std::fill_n(script_.vector.begin(), script_.layout.header(), 0.0F);
-  if (const auto round = std::exchange(copying_, nullptr)) {
-    if (!round->end_copy()) return false;
+bool RoundQueue::advance() {
+  while (!empty()) {
+    const std::shared_ptr<Stepper> round = rounds_.front();
+    if (!round->advance()) return false;
+    if (!round->is_finished()) break;
     pop_if_finished(*round);
-  } else if (std::exchange(awaits_origin_, false)) {
-    script_.merger.adopt(script_.vector);
-  } else if (!empty()) {
-    script_.merger.adopt(script_.vector, script_.position.weights);
   }
   return true;
 }
 
 void RoundQueue::cut() {
   if (const auto round = current()) round->cut();
+  if (!empty()) rounds_.front()->close();
 }
 
 Action RoundQueue::begin_step(std::uint64_t until) {
-  copying_.reset();
   const std::shared_ptr<Stepper> round = current();
   if (!round || round->is_over()) return Action::Wait;
   const protocol::Assign& assign = round->assign();
@@ -113,21 +102,25 @@ Action RoundQueue::begin_step(std::uint64_t until) {
   }
   const bool is_first = round == rounds_.front();
   if (!is_first && assign.replays > 0) return Action::Wait;  // (1)
-  if (is_first && round->needs_base()) return Action::ReadModel;
+  if (is_first && round->needs_base()) {
+    script_.merger.adopt(position.weights);
+    return Action::Merge;
+  }
   round->skip_steps_of_others(until);
   const bool is_past_end = position.step >= until && !assign.is_extra;
   // The round reaches past the end of a stream. The barrier after it ends the epoch.
   if (is_past_end && script_.is_open_ended) {
-    round->cut();
+    cut();
     if (!round->is_over()) {
-      abandon(assign.round);
+      if (is_first) abandon(assign.round);
       return Action::Wait;
     }
   }
-  if (round->is_over()) return next_copy().value_or(Action::Wait);
+  if (round->is_over())
+    return advance() && script_.merger.has_tasks() ? Action::Merge : Action::Wait;
   if (is_past_end) return Action::Return;
   const Action action = round->begin_step();
-  (action == Action::Train ? stepping_ : copying_) = round;
+  if (action == Action::Train) stepping_ = round;
   return action;
 }
 
@@ -152,11 +145,6 @@ void RoundQueue::abort_step() {
 void RoundQueue::count_overhead(Duration overhead) {
   if (stepping_) return stepping_->count_overhead(overhead);
   if (!empty()) rounds_.front()->count_overhead(overhead);
-}
-
-double RoundQueue::change_bits() const {
-  const Encoding encoding = empty() ? Encoding{} : rounds_.front()->assign().encoding;
-  return encoding.compression == Compression::Sparse ? encoding.bits : 32;
 }
 
 protocol::Report RoundQueue::report() const {

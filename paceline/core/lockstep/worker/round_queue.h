@@ -12,11 +12,13 @@ namespace paceline::core::lockstep {
 // Invariants:
 //   (1) rounds finish in the order of their numbers;
 //   (2) only the first round merges, so one merge travels at most;
-//   (3) an abandoned round's Stepper lives until the script has ended its step or copy.
+//   (3) an abandoned round's Stepper lives until the script has ended its step.
 class RoundQueue {
  public:
   RoundQueue(ScriptState& script, Exchanger& exchanger, Outbox& out, bool keeps_origin)
-      : script_(script), exchanger_(exchanger), out_(out), awaits_origin_(keeps_origin) {}
+      : script_(script), exchanger_(exchanger), out_(out) {
+    if (keeps_origin) script.merger.adopt(0);
+  }
 
   bool take(const protocol::Assign& assign);  // False: the round does not fit.
   void take(const protocol::Commit& commit);
@@ -24,24 +26,23 @@ class RoundQueue {
   void release(std::uint64_t round) { assigned_ = std::max(assigned_, round); }
   void restore(const protocol::Position& position, std::uint64_t round);
 
-  std::optional<Action> next_copy();  // Call end_copy() after the copy.
-  bool end_copy();                    // False: the script's model is not finite.
+  // Moves the merges on, which may give the Merger tasks. False: the model is not finite.
+  bool advance();
   void cut();
-  // Returns Train, Wait, Return if the next step is not before `until`, or a copy.
+  // Returns Train, Wait, Return if the next step is not before `until`, or Merge.
   Action begin_step(std::uint64_t until);
   OpenStep& open_step() { return stepping_ ? *stepping_ : no_step_; }
   void end_step(std::vector<float> sample);
   void withdraw_step();
   void abort_step();
   // The driver has spent this time on copying or encoding, in a step or for a merge. ScriptLoop
-  // counts the time from a merge's action to done().
+  // counts the time from a merge's action to end_task().
   void count_overhead(Duration overhead);
 
   bool empty() const { return rounds_.empty(); }
-  bool is_settled() const { return !stepping_ && !awaits_origin_; }
+  bool is_settled() const { return !stepping_; }
   bool has_unmerged_steps() const { return !empty() && rounds_.front()->has_unmerged_steps(); }
   std::uint64_t released() const { return empty() ? assigned_ : rounds_[0]->assign().round - 1; }
-  double change_bits() const;
   protocol::Report report() const;  // ScriptLoop adds what it knows of the script.
 
  private:
@@ -54,10 +55,8 @@ class RoundQueue {
   ScriptState& script_;
   Exchanger& exchanger_;
   Outbox& out_;
-  bool awaits_origin_;
   std::deque<std::shared_ptr<Stepper>> rounds_;
   std::shared_ptr<Stepper> stepping_;
-  std::shared_ptr<Stepper> copying_;  // Null if the copy is for a new base.
   OpenStep no_step_;
   std::uint64_t assigned_ = 0;  // The newest round.
   protocol::Report finished_;   // Report of the round that was finished last.

@@ -7,14 +7,6 @@
 #include "paceline/base/check.h"
 
 namespace paceline::core::lockstep {
-namespace {
-
-bool writes(Action action) {
-  return action == Action::WriteModel || action == Action::CorrectModel ||
-         action == Action::Restore;
-}
-
-}  // namespace
 
 void ScriptLoop::link_down() {
   orders_.check = false;
@@ -23,8 +15,8 @@ void ScriptLoop::link_down() {
 
 // The first report on a link must not come before an old merge that is still to be applied.
 void ScriptLoop::report() {
-  const bool is_settled =
-      loop_ && rounds_.is_settled() && doing_ == Action::Wait && (reported_ || rounds_.empty());
+  const bool is_settled = loop_ && rounds_.is_settled() && !script_.merger.has_tasks() &&
+                          doing_ == Action::Wait && (reported_ || rounds_.empty());
   if (!link_.is_up() || link_.ending() || !is_settled) return;
   protocol::Report report = rounds_.report();
   report.epoch = loop_->epoch;
@@ -43,12 +35,25 @@ void ScriptLoop::report() {
 
 // ---- between two steps ----
 
+std::optional<Action> ScriptLoop::merge() {
+  if (doing_ == Action::Merge) return doing_;
+  if (rounds_.advance())
+    return script_.merger.has_tasks() ? std::optional(Action::Merge) : std::nullopt;
+  const std::string why =
+      "the model is not finite after a local step; a smaller learning rate, or --exact, may help";
+  link_.out().send(kCoordinator, protocol::Failed{ExitCode::Failed, why});
+  link_.stop(ExitCode::Failed, why);
+  return Action::Over;
+}
+
 // Returns what the script must do before anything else.
 std::optional<Action> ScriptLoop::duty() {
   if (link_.ending()) return Action::Over;
   if (doing_ != Action::Wait) return doing_;
   rounds_.withdraw_step();
-  if (const auto action = rounds_.next_copy()) return action;
+  if (const auto action = merge()) return action;
+  const bool is_base = script_.position.weights == script_.merger.id();
+  script_.base_role = is_base ? BaseRole::Source : BaseRole::None;
   if (transfer_.wants_snapshot() || link_.wants_save()) return Action::Snapshot;
   if (!transfer_.has_delivery() || loop_->has_ended) return std::nullopt;
   const std::optional<StateTransfer::Delivery> delivery = transfer_.hand_over();
@@ -56,13 +61,17 @@ std::optional<Action> ScriptLoop::duty() {
 }
 
 Action ScriptLoop::restore(const Replica& replica, std::uint64_t round) {
-  if (!replica.model) {
-    if (replica.base != script_.merger.id()) {
-      link_.stop(ExitCode::Bug, "a replica needs weights that this worker does not have");
-      return Action::Over;
-    }
-    std::ranges::copy(script_.base(), script_.model().begin());
+  Merger& merger = script_.merger;
+  if (!replica.model && (replica.base == 0 || replica.base != merger.id())) {
+    merger.reset();  // The report says so, and the coordinator then sends the model too.
+    script_.make_private();
+    rounds_.release(round);
+    return Action::Wait;
   }
+  script_.base_role = !replica.model      ? BaseRole::Source
+                      : replica.base != 0 ? BaseRole::Target
+                                          : BaseRole::None;
+  merger.reset(replica.base != 0 ? replica.base : merger.id());
   auto to = std::as_writable_bytes(script_.model()).begin();
   read_in_slices(replica.model,
                  [&](std::span<const std::byte> bytes) { to = std::ranges::copy(bytes, to).out; });
@@ -83,8 +92,8 @@ std::optional<Action> ScriptLoop::wind_down() {
 Action ScriptLoop::answer(Action action) {
   if (action == Action::Restore) loop_.reset();  // The old loop does not fit the new position.
   report();
-  const bool needs_done = action == Action::ReadModel || action == Action::ReadChange ||
-                          action == Action::Snapshot || writes(action);
+  const bool needs_done =
+      action == Action::Merge || action == Action::Snapshot || action == Action::Restore;
   if (action == Action::Train)
     stopwatch_.begin_step(script_.turn.step, count_of(script_.turn.parts));
   if (action == Action::Train || action == Action::Return) stopwatch_.start(now());
@@ -117,14 +126,17 @@ Action ScriptLoop::flush() {
   rounds_.withdraw_step();
   rounds_.cut();
   if (link_.ending()) return Action::Over;
-  if (const auto action = rounds_.next_copy()) return answer(*action);
+  if (const auto action = merge()) return answer(*action);
   return answer(rounds_.has_unmerged_steps() ? Action::Wait : Action::Return);
 }
 
 Action ScriptLoop::finish(bool is_sound) {
   if (!loop_ || !loop_->has_ended) {
     // A script that fails in a copy has half a replica.
-    if (writes(doing_)) {
+    const bool merges = doing_ == Action::Merge;
+    if (merges && script_.merger.task().kind <= MergeTask::Kind::Adopt) {
+      script_.merger.reset();
+    } else if (merges || doing_ == Action::Restore) {
       link_.stop(ExitCode::Failed, "the script has failed while it loaded the model");
     }
     doing_ = Action::Wait;
@@ -141,17 +153,15 @@ void ScriptLoop::done(Replica snapshot) {
   restoring_ = nullptr;
   if (link_.ending()) return;
   if (action == Action::Snapshot) give_replica(std::move(snapshot));
-  if (action == Action::ReadChange || action == Action::CorrectModel)
-    rounds_.count_overhead(now() - doing_since_);
-  const bool is_for_merge =
-      action != Action::Wait && action != Action::Snapshot && action != Action::Restore;
-  if (is_for_merge && !rounds_.end_copy()) {
-    const std::string why =
-        "the model is not finite after a local step; a smaller learning rate, or "
-        "--exact, may help";
-    link_.out().send(kCoordinator, protocol::Failed{ExitCode::Failed, why});
-    link_.stop(ExitCode::Failed, why);
-  }
+  report();
+}
+
+// Only the tasks of a round are its overhead. Those of a barrier are rare.
+void ScriptLoop::end_task(double base_norm, std::uint64_t hash) {
+  if (std::exchange(doing_, Action::Wait) != Action::Merge || link_.ending()) return;
+  if (rounds_.has_unmerged_steps()) rounds_.count_overhead(now() - doing_since_);
+  script_.merger.base_norm = base_norm;
+  script_.merger.end_task(hash);
   report();
 }
 
@@ -159,9 +169,11 @@ void ScriptLoop::give_replica(Replica replica) {
   PACELINE_CHECK(rounds_.is_settled(), "a replica is the state between two steps");
   if (!replica.model) replica.model = copy_of(std::as_bytes(script_.model()), pool_);
   replica.position = script_.position;
-  if (replica.position.weights == script_.merger.id() ||
-      std::ranges::equal(script_.model(), script_.base()))
-    replica.base = script_.merger.id();
+  if (script_.base_role == BaseRole::Source) {
+    replica.base = replica.position.weights;
+  } else if (replica.base != 0) {
+    replica.base = script_.merger.has_tasks() ? 0 : script_.merger.id();
+  }
   transfer_.give(replica);
   if (!link_.wants_save()) return;
   const std::optional<Replica>& spare = transfer_.spare();

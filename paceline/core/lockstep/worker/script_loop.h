@@ -55,7 +55,9 @@ class ScriptLoop {
   // Like finish(), but it answers Return if the main script begins another training.
   Action linger(bool is_sound) { return orders_.wake ? Action::Return : finish(is_sound); }
   // After Snapshot, the argument has the state. The worker copies model() unless it has a model.
+  // `base` is 1 if the model equals the script's base.
   void done(Replica snapshot = {});
+  void end_task(double base_norm, std::uint64_t hash = 0);
   Payload state() const { return restoring_; }
   std::uint64_t run_epoch() const {
     return orders_.over ? orders_.over->run_epoch : script_.position.epoch;
@@ -85,6 +87,7 @@ class ScriptLoop {
   };
 
   Time now() const { return link_.out().now(); }
+  std::optional<Action> merge();
   std::optional<Action> duty();
   std::optional<Action> wind_down();
   Action answer(Action action);

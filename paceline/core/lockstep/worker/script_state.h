@@ -13,21 +13,22 @@ namespace paceline::core::lockstep {
 
 // What the script does next.
 enum class Action : std::uint8_t {
-  Wait,        // It asks again when something has happened.
-  Train,       // It trains its Turn, and calls end_step().
-  Return,      // Its epoch is complete, or flush() is. The model has the steps of all workers.
-  Behind,      // The others have trained this epoch. They are in run_epoch().
-  ReadModel,   // It copies its model to model(), and calls done().
-  WriteModel,  // It copies model() to its model, and calls done().
-  Snapshot,    // It copies its model to model(), and calls done() with its state.
-  Restore,     // It loads model() and state(), goes on at `position`, and calls done().
-  Over,        // The run has ended for this worker.
-  Check,       // It tests the slicing in turns that change nothing, and calls add_finding().
-  // Like ReadModel, but a parameter may stay nearer to base(), because only change_bits() travel.
-  ReadChange,
-  // It adds model() to its model, and calls done(). Where that is -0.0, base() has not moved
-  // either.
-  CorrectModel,
+  Wait,      // It asks again when something has happened.
+  Train,     // It trains its Turn, and calls end_step().
+  Return,    // Its epoch is complete, or flush() is. The model has the steps of all workers.
+  Behind,    // The others have trained this epoch. They are in run_epoch().
+  Merge,     // It carries out the Merger's task(), and calls end_task().
+  Snapshot,  // It copies its model to model(), and calls done() with its state.
+  Restore,   // It loads model() and state(), goes on at `position`, and calls done().
+  Over,      // The run has ended for this worker.
+  Check,     // It tests the slicing in turns that change nothing, and calls add_finding().
+};
+
+// What the script's base has to do with a Snapshot or a Restore.
+enum class BaseRole : std::uint8_t {
+  None,
+  Source,  // The base is the model. It has the bits that narrow weights lack.
+  Target,  // The restored model becomes the base too.
 };
 
 // A turn is one optimizer step of one worker.
@@ -47,19 +48,17 @@ struct Turn {
 // What a script shares with its worker, and what one round leaves to the next. Drivers write only
 // the vector. Between two steps the script's state is a replica, and `position` describes it.
 struct ScriptState {
-  explicit ScriptState(const protocol::Enroll& script)
+  ScriptState(const protocol::Enroll& script, BufferPool& pool)
       : units(script.units),
         is_open_ended(script.epoch_steps == 0),
         layout(script.tensors),
         vector(layout.size()),
-        ids(script.process_id) {
+        ids(script.process_id),
+        merger(layout, pool) {
     make_private();
   }
 
   std::span<float> model() { return std::span(vector).subspan(layout.header()); }
-  std::span<const float> base() const {  // Empty if there is none.
-    return merger.base().subspan(merger.id() == 0 ? 0 : layout.header());
-  }
   // Gives the replica ids that no other worker has.
   void make_private() { position.weights = position.optimizer = ids.next(); }
   void add_trained(const Ranges& covers, const Ranges& missing) {
@@ -79,6 +78,7 @@ struct ScriptState {
   Turn turn;
   protocol::Commit commit;  // Of the last mean gradient.
   Merger merger;
+  BaseRole base_role = BaseRole::None;
   GradientScreen screen;
   Time step_ended{};
   Duration after_exchange{};  // Time from the last step's last mean to its end.

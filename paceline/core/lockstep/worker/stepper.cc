@@ -122,15 +122,9 @@ protocol::Report Stepper::report() {
 }
 
 Action SoloStepper::begin_step() {
-  if (!script_.merger.has_unsent()) return Stepper::begin_step();
-  std::ranges::fill(script_.vector, -0.0F);
-  script_.merger.add_correction({}, script_.vector);
-  return Action::CorrectModel;
-}
-
-bool SoloStepper::end_copy() {
+  if (!script_.merger.return_unsent()) return Stepper::begin_step();
   script_.position.weights = script_.ids.next();
-  return true;
+  return Action::Merge;
 }
 
 }  // namespace paceline::core::lockstep

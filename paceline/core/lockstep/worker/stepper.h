@@ -65,10 +65,10 @@ class Stepper : public OpenStep {
   virtual bool is_pushed() const { return false; }  // The script may train the next round.
   virtual void cut() {}  // Ends a round that has begun, so that its steps are merged.
   virtual void on_commit() {}
-  virtual std::optional<Action> next_copy() { return std::nullopt; }
-  virtual bool end_copy() { return true; }  // False: the script's model is not finite.
+  virtual void close() {}  // Ends the first round even before its steps, if changes are unsent.
+  virtual bool advance() { return true; }  // False: the script's model is not finite.
   virtual void skip_steps_of_others(std::uint64_t /*until*/) {}
-  virtual Action begin_step();  // Returns Train, or a copy.
+  virtual Action begin_step();  // Returns Train or Merge.
 
   // ---- in a step
   bool has_outcome() const override { return step_->is_void || is_abandoned_; }
@@ -116,7 +116,6 @@ class SoloStepper final : public Stepper {
  public:
   using Stepper::Stepper;
   Action begin_step() override;
-  bool end_copy() override;
 };
 
 }  // namespace paceline::core::lockstep

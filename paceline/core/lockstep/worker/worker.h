@@ -34,7 +34,7 @@ class Worker {
     const WorkerOptions options;
     WorkerLink& link;
     BufferPool& pool;
-    ScriptState script{options.script};
+    ScriptState script{options.script, pool};
     Exchanger exchanger{options.script.tensors, link.out(), pool};
     RoundQueue rounds{script, exchanger, link.out(), options.keeps_origin};
     StateTransfer transfer{options.script, link.out(), pool};
