@@ -3,7 +3,7 @@
 
 One process plays all workers, with real gradients in virtual time. Each worker makes every step on its
 part, with its own optimizer state. It sends its compressed distance from the shared weights, and the
-compressed mean arrives one message later. The table has speed-ups, as bench/speedup.py defines them.
+mean arrives one message later. The table has speed-ups, as bench/speedup.py defines them.
 
     bench/merge_rules.py            about 4 minutes on one core; the losses are cached
     bench/merge_rules.py --write    also puts the table into docs/explanation/local-steps.md
@@ -17,17 +17,18 @@ import dataclasses
 import hashlib
 import inspect
 import statistics
+import sys
 
 import live
-import numpy as np
 import tasks
 import torch
 from torch import Tensor
 
+sys.path.insert(0, str(live.PACELINE.parents[1] / "python"))
+from paceline._state import sparse
+
 NAMES = ["lora_timid", "gpt", "cnn"]
-BLOCK = 4096
-MAX_LEVEL = 127
-LAST_BITS = 4
+MAX_BITS = 8.25
 
 
 @dataclasses.dataclass(frozen=True)
@@ -36,7 +37,7 @@ class Setting:
     bits: float = 0.3  # For each parameter, message and direction.
     interval: int = 1  # Steps between two messages.
     power: float = 0.25  # Adam's learning rate is divided by the worker's share to this power.
-    offset: float = 0.3  # Added before rounding down. With 0.5, values go to the nearest level.
+    forwards: bool = False  # More than two workers get each other's messages, which share the bits.
     is_whole: bool = False  # Equal workers take whole batches in turn.
     steps: int = 300
 
@@ -46,8 +47,9 @@ SETTINGS = [
     ("0.3 bits at every step", Setting(), 3),
     ("Adam keeps its rate", Setting(power=0), 3),
     ("2.4 bits every 8 steps", Setting(bits=2.4, interval=8), 3),
-    ("0.05 bits", Setting(bits=0.05), 1),
-    ("speeds 1, 1, 1, 1/3", Setting((3, 3, 3, 1)), 1),
+    ("0.07 bits", Setting(bits=0.07), 1),
+    ("speeds 1, 1, 1, 1/3 and 0.6 bits, summed", Setting((3, 3, 3, 1), 0.6), 3),
+    ("the same, forwarded", Setting((3, 3, 3, 1), 0.6, forwards=True), 3),
     ("whole batches", Setting(is_whole=True, power=0.5), 3),
     ("whole batches, Adam keeps its rate", Setting(is_whole=True, power=0), 3),
     ("whole batches, four workers", Setting((1,) * 4, is_whole=True, power=0.5), 1),
@@ -62,19 +64,11 @@ def parts_of(batch: int, speeds: tuple[int, ...]) -> list[int]:
     return parts
 
 
-def compress(values: Tensor, bits: float, offset: float) -> Tensor:
-    """Rounds to the finest grid that fits into `bits`. The size of a Rice code counts as the entropy of the levels plus 5 %."""
-    sample = np.abs(values.numpy()[:: len(values) // 8192 | 1])
-    coarse = 2 * float(sample.max()) + 1e-20
-    fine = coarse / 4096
-    for _ in range(11):
-        middle = (fine * coarse) ** 0.5
-        shares = np.bincount((sample / middle + offset).astype(int)) / len(sample)
-        entropy = 1 - shares[0] - shares @ np.log2(shares + 1e-30)  # Each level but zero has a sign.
-        fine, coarse = (middle, coarse) if 1.05 * entropy > bits else (fine, middle)
-    blocks = torch.nn.functional.pad(values, (0, -len(values) % BLOCK)).view(-1, BLOCK).abs_()
-    spacing = (blocks.amax(1, keepdim=True) / MAX_LEVEL).clamp(min=coarse)
-    return blocks.div_(spacing).add_(offset).floor_().mul_(spacing).view(-1)[: len(values)].copysign_(values)
+def compress(values: Tensor, bits: float) -> Tensor:
+    """Returns what arrives of the values."""
+    depth = sparse.MAX_DEPTH
+    message = sparse.encode(values, depth, max(1, round(depth * min(1, bits / MAX_BITS))))
+    return torch.zeros_like(values).scatter_add_(0, *sparse.decode(message, depth, len(values)))
 
 
 def flatten(model: torch.nn.Module) -> Tensor:
@@ -107,11 +101,11 @@ def train(task: tasks.Task, setting: Setting, seed: int) -> float:
             continue
         for own, message in zip(weights, sent):
             own.add_(mean).sub_(message)
-        bits = max(setting.bits, min(LAST_BITS, setting.bits * (1 + 0.01 * step / setting.interval))) if is_last else setting.bits
-        sent = [compress(own - shared, bits, setting.offset) for own in weights]
+        bits = setting.bits * (1 + 0.02 * step / setting.interval) if is_last else setting.bits
+        sent = [compress(own - shared, bits / (len(parts) - 1) if setting.forwards else bits) for own in weights]
         for message, share in zip(sent, shares):
             error.add_(message, alpha=share)
-        mean = compress(error, bits, setting.offset)
+        mean = error.clone() if setting.forwards or len(parts) == 2 else compress(error, bits)
         error -= mean
         shared += mean
     weights[0].copy_(shared)
@@ -125,8 +119,8 @@ def train(task: tasks.Task, setting: Setting, seed: int) -> float:
 def speedup(task: tasks.Task, setting: Setting, seed: int) -> float:
     if task.name == "cnn":  # It trains with SGD.
         setting = dataclasses.replace(setting, power=0)
-    code = [inspect.getsource(function) for function in (parts_of, compress, flatten, train)]
-    key = hashlib.sha256(repr((code, BLOCK, MAX_LEVEL, LAST_BITS, setting)).encode()).hexdigest()[:16]
+    code = [inspect.getsource(function) for function in (parts_of, compress, flatten, train, sparse.encode)]
+    key = hashlib.sha256(repr((code, setting)).encode()).hexdigest()[:16]
     loss = tasks.cached(f"{task.name}-merge-{key}-{seed}", lambda: train(task, setting, seed))
     steps = tasks.equivalent_steps(loss, setting.steps, lambda budget: task.loss_alone(seed, budget))
     return steps / setting.steps * sum(setting.speeds) / max(setting.speeds)

@@ -1,6 +1,5 @@
 #include "paceline/algo/compression/sparse.h"
 
-#include <array>
 #include <cstring>
 #include <vector>
 
@@ -94,37 +93,36 @@ void add_to_base(Addend term, std::size_t count, float* __restrict base) {
     base[i] += only_if(term.choices.rows[i] == term.row, term.to_base * term.choices.values[i]);
 }
 
-// A usual merge has two terms.
-PACELINE_VECTOR_CLONES
-void add_to_both(Addend a, Addend b, std::size_t count, std::uint32_t dropped_bits,
-                 float* __restrict weights, float* __restrict base) {
-  for (std::size_t i = 0; i < count; ++i) {
-    const float first = only_if(a.choices.rows[i] == a.row, a.choices.values[i]);
-    const float second = only_if(b.choices.rows[i] == b.row, b.choices.values[i]);
-    const float before = base[i];
-    const float after = base[i] = before + a.to_base * first + b.to_base * second;
-    const float own = weights[i] + a.to_weights * first + b.to_weights * second;
-    if (dropped_bits == 0) {
-      weights[i] = own + difference(after, before);
-    } else {
-      const float move = difference(rounded(after, dropped_bits), rounded(before, dropped_bits));
-      weights[i] = rounded(own + move, dropped_bits);
-    }
-  }
+// Integers order the magnitudes too, and a NaN wins.
+inline void keep_larger(float value, std::int32_t row, float& best, std::int32_t& best_row) {
+  const std::uint32_t wins = bits_of(value) << 1U > bits_of(best) << 1U ? ~0U : 0;
+  best = float_of(bits_of(best) ^ ((bits_of(best) ^ bits_of(value)) & wins));
+  best_row ^= (best_row ^ row) & static_cast<std::int32_t>(wins);
 }
 
-// Integers order the magnitudes too, and a NaN wins.
 PACELINE_VECTOR_CLONES
-void choose(const float* weights, const float* base, std::size_t count, std::uint32_t dropped_bits,
-            std::int32_t row, float* __restrict values, std::int32_t* __restrict rows) {
-  for (std::size_t i = 0; i < count; ++i) {
-    const float shared = dropped_bits == 0 ? base[i] : rounded(base[i], dropped_bits);
-    const std::uint32_t change = bits_of(difference(weights[i], shared));
-    const std::uint32_t best = bits_of(values[i]);
-    const std::uint32_t wins = change << 1U > best << 1U ? ~0U : 0;
-    values[i] = float_of(best ^ ((best ^ change) & wins));
-    rows[i] ^= (rows[i] ^ row) & static_cast<std::int32_t>(wins);
-  }
+void choose(const float* layer, std::int32_t row, float* __restrict values, std::int32_t* __restrict rows) {
+  for (std::size_t i = 0; i < kLanes; ++i) keep_larger(layer[i], row, values[i], rows[i]);
+}
+
+// A usual merge has two terms. In a single loop, the arithmetic hides behind the wait for memory.
+PACELINE_VECTOR_CLONES
+void add_and_choose(Addend a, Addend b, std::size_t count, std::uint32_t dropped_bits,
+                    float* __restrict weights, float* __restrict base, std::int32_t row,
+                    float* __restrict values, std::int32_t* __restrict rows) {
+  const auto loop = [&](auto round) __attribute__((always_inline)) {
+    for (std::size_t i = 0; i < count; ++i) {
+      const float first = only_if(a.choices.rows[i] == a.row, a.choices.values[i]);
+      const float second = only_if(b.choices.rows[i] == b.row, b.choices.values[i]);
+      const float before = round(base[i]);
+      const float after = round(base[i] = base[i] + a.to_base * first + b.to_base * second);
+      const float own = weights[i] + a.to_weights * first + b.to_weights * second;
+      weights[i] = round(own + difference(after, before));
+      keep_larger(difference(weights[i], after), row, values[i], rows[i]);
+    }
+  };
+  if (dropped_bits == 0) return loop([](float value) { return value; });
+  loop([&](float value) { return rounded(value, dropped_bits); });
 }
 
 // Carries a Merge out for a few tiles at a time.
@@ -169,7 +167,7 @@ class Strips {
   }
 
   Addend addend(std::size_t index, std::uint32_t layer, std::size_t lane) {
-    if (index == decoded_.size()) return {best_.at(lane)};
+    if (index >= decoded_.size()) return {ignored_.at(lane)};
     const Term& term = merge_.terms[index];
     return {decoded_[index].at(layer % term.groups * stride_ + lane),
             static_cast<std::int32_t>(layer / term.groups), term.to_base, term.to_weights};
@@ -187,13 +185,12 @@ class Strips {
     const Run& run = merge_.runs[static_cast<std::size_t>(start - starts_.begin())];
     float* const weights = run.weights + (at - *start);
     const std::size_t count = std::min(end, *start + run.count) - at;
-    for (std::size_t i = 0; i < decoded_.size(); i += 2) {
-      add_to_both(addend(i, layer, lane), addend(i + 1, layer, lane), count, run.dropped_bits,
-                  weights, base);
-    }
-    const auto [values, rows] = best_.at(lane);
     const auto row = static_cast<std::int32_t>(layer / merge_.shape.groups);
-    if (merge_.out != nullptr) choose(weights, base, count, run.dropped_bits, row, values, rows);
+    for (std::size_t i = 0; i == 0 || i < decoded_.size(); i += 2) {
+      const auto [values, rows] = (i + 2 < decoded_.size() ? ignored_ : best_).at(lane);
+      add_and_choose(addend(i, layer, lane), addend(i + 1, layer, lane), count, run.dropped_bits,
+                     weights, base, row, values, rows);
+    }
     return count;
   }
 
@@ -204,6 +201,7 @@ class Strips {
   std::vector<ChoiceTable> decoded_;    // [terms] Each is [groups, stride].
   std::vector<std::size_t> starts_{0};  // of the runs
   ChoiceTable best_{stride_};
+  ChoiceTable ignored_{stride_};
 };
 
 }  // namespace
@@ -225,7 +223,6 @@ void Merge::run(std::size_t part, std::size_t parts) const {
 }
 
 void compress(Shape shape, std::span<const float> values, float limit, std::byte* blocks) {
-  constexpr std::array<float, kLanes> kZeros{};
   ChoiceTable table(kLanes);
   const Choices best = table.at(0);
   for (; values.size() >= shape.tile(); values = values.subspan(shape.tile())) {
@@ -233,7 +230,7 @@ void compress(Shape shape, std::span<const float> values, float limit, std::byte
       table.clear();
       std::int32_t row = 0;
       for (std::size_t layer = group; layer < shape.depth; layer += shape.groups)
-        choose(&values[layer * kLanes], kZeros.data(), kLanes, 0, row++, best.values, best.rows);
+        choose(&values[layer * kLanes], row++, best.values, best.rows);
       encode(best.values, best.rows, levels_of(shape), limit, blocks);
     }
   }
