@@ -101,7 +101,8 @@ inline void keep_larger(float value, std::int32_t row, float& best, std::int32_t
 }
 
 PACELINE_VECTOR_CLONES
-void choose(const float* layer, std::int32_t row, float* __restrict values, std::int32_t* __restrict rows) {
+void choose(const float* layer, std::int32_t row, float* __restrict values,
+            std::int32_t* __restrict rows) {
   for (std::size_t i = 0; i < kLanes; ++i) keep_larger(layer[i], row, values[i], rows[i]);
 }
 

@@ -101,6 +101,7 @@ struct Modes : ::testing::TestWithParam<std::uint32_t> {
       for (const core::Output& output : outputs) {
         if (const auto* log = std::get_if<core::Log>(&output))
           refusals += log->text.starts_with(core::lockstep::MergeGuard::kRefusal);
+        if (const auto* save = std::get_if<core::Save>(&output)) saved = save->checkpoint;
         const auto* send = std::get_if<core::Send>(&output);
         const auto* round = send ? std::get_if<protocol::Assign>(&send->message) : nullptr;
         if (round == nullptr || round->replays > 0) continue;
@@ -123,7 +124,7 @@ struct Modes : ::testing::TestWithParam<std::uint32_t> {
       if (piece->exchange.round != 5 || piece->attempt >= attempts) return;
       std::vector<float> values(piece->format.floats);
       core::lockstep::unpack(piece->format, send.payload, values);
-      values.back() = 1000;
+      if (values.size() > piece->format.lossless) values[piece->format.lossless] = 1000;
       send.payload = core::lockstep::pack(piece->format, values, pool);
     };
   }
@@ -131,8 +132,9 @@ struct Modes : ::testing::TestWithParam<std::uint32_t> {
   HeapPool pool;
   lockstep::Setup setup{.program = {.units = kUnits, .steps = kSteps, .epoch_steps = kSteps}};
   SteepLearner learner;
-  double bits = 6;
+  double bits = core::lockstep::kClosingBits;
   std::vector<Setting> settings;  // The settings of the last run, in their order.
+  core::Checkpoint saved;
   unsigned refusals = 0;
   bool has_spread_merges = false;
 };
@@ -158,6 +160,24 @@ TEST_P(Modes, HeavyCompressionCausesNoRefusal) {
   bits = 0.05;
   EXPECT_EQ(train(kSparse, {Mode::Whole, Compression::Sparse}).exit_code, 0);
   EXPECT_EQ(refusals, 0U);
+}
+
+// A message has one weight in 16, so the base lags by many steps.
+TEST_P(Modes, TheSavedModelHasTheUnsentChangesAfterAnySuddenEnd) {
+  bits = 0.5;
+  for (const std::string end : {"break after a step", "break before a step", "Ctrl+C"}) {
+    setup.program.breaks_after = end == "Ctrl+C" ? 0 : 24;
+    setup.program.breaks_in_step = end == "break before a step";
+    if (end == "Ctrl+C")
+      setup.cluster.faults = {
+          {.kind = Fault::Kind::Stop, .node = kCoordinator, .at = Time(milliseconds(30'000))}};
+    train(kSparse, kSparse);
+    const auto replica = core::lockstep::from_checkpoint(
+        saved, {.tensors = learner.tensors(), .units = kUnits, .epoch_steps = kSteps});
+    EXPECT_GT(std::exchange(learner.distance, 0), 3) << end;
+    learner.check(floats(replica.value().model), replica->position);
+    EXPECT_LT(learner.distance, 1.5) << end;
+  }
 }
 
 TEST_P(Modes, AHugeMergeIsRepeatedAndReachesNoReplica) {
