@@ -257,7 +257,7 @@ Magnitude measure(Shape shape, std::span<const std::byte> blocks) {
     std::memcpy(&stored, &blocks[kLanes], sizeof stored);
     const float largest = static_cast<float>(levels) * float_of((stored & 0x7fffU) << 16U);
     found.largest = std::max(found.largest, std::isnan(largest) ? HUGE_VALF : largest);
-    found.squares += static_cast<double>(largest) * largest * kLanes;
+    found.squares += static_cast<double>(largest) * largest;
   }
   return found;
 }

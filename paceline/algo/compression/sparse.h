@@ -64,7 +64,7 @@ struct Merge {
 void compress(Shape shape, std::span<const float> values, float limit, std::byte* blocks);
 void add_decompressed(Shape shape, const std::byte* blocks, float factor, std::span<float> sums);
 struct Magnitude {
-  double squares = 0;  // An upper bound, which needs only the scales.
+  double squares = 0;  // Of the largest value in each block.
   float largest = 0;   // A NaN counts as infinite.
 };
 Magnitude measure(Shape shape, std::span<const std::byte> blocks);

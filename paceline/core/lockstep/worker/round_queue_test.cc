@@ -33,7 +33,12 @@ TEST_F(RoundQueueTest, SurvivesCallsInAnyOrder) {
       [&] { receive(protocol::Abandon{first() + random.next() % 16}); },
       [&] { worker.loop().next(0, 1U << 20U); },
       [&] { worker.loop().flush(); },
-      [&] { worker.loop().done(); },
+      [&] {
+        const Merger& merger = worker.script().merger;
+        if (merger.has_tasks() && merger.task().out)
+          merger.task().out->write(std::vector<std::byte>(4));
+        worker.loop().end_task(0);
+      },
       [&] { worker.loop().await_mean(); },
       [&] { worker.loop().end_step(); },
       [&] { worker.loop().abort_step(); },
