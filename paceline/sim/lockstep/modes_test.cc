@@ -94,6 +94,10 @@ struct Modes : ::testing::TestWithParam<std::uint32_t> {
       auto plan = core::lockstep::choose(forcing(setting, situation), workers, {});
       if (plan) plan->is_trial = true;  // The run leaves a trial without delay.
       if (plan && setting.second == Compression::Sparse) plan->encoding.bits = bits;
+      // A merge weights the unsent changes of earlier steps by the present shares.
+      if (plan && plan->mode == Mode::Local) {
+        for (auto& [worker, share] : plan->shares) share = kUnits / plan->shares.size();
+      }
       return plan;
     };
     const auto watch = [&](Time, const core::Input&, const core::Outputs& outputs,

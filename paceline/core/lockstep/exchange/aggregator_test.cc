@@ -33,6 +33,31 @@ struct Averaging : ::testing::Test {
   bool has_disconnected = false;
 };
 
+// The sanitizers watch the damaged copies.
+TEST_F(Averaging, EachOfTwoWorkersGetsJustTheOtherSparseMessage) {
+  const PieceFormat format{0, 1 + 3 * sparse::kLanes, 1, Compression::Sparse, 3};
+  std::vector<float> values(format.floats, 1);
+  const Payload first = pack(format, values, pool, 1);
+  const Payload second = pack(format, values, pool, 3);
+  protocol::Piece piece{.weight = 1, .workers = 2, .format = format};
+  role.step({}, Received{worker_node({0}), piece, first});
+  piece.weight = 3;
+  const Payload mean =
+      std::get<Send>(role.step({}, Received{worker_node({1}), piece, second})[1]).payload;
+  EXPECT_LT(size_of(mean), size_of(first) + sparse::kBlockBytes);
+  const Payload whole = pack_summands(summands_of(format, mean, second), pool);
+  unpack(format, whole, values);
+  EXPECT_NEAR(values[1], 1, 0.01);
+  EXPECT_NEAR(values.back(), 0.75, 0.01);
+  for (std::size_t at = 0; at < size_of(whole); ++at) {
+    const MutablePayload damaged = pool.take(size_of(whole));
+    std::ranges::copy(whole->bytes(), damaged->bytes().begin());
+    damaged->bytes()[at] ^= std::byte{0x82};
+    if (fits(format, damaged)) unpack(format, damaged, values);
+    EXPECT_EQ(fits(format, slice(whole, 0, at)), at == size_of(first));
+  }
+}
+
 TEST_F(Averaging, AttemptsNeverMixAndLeaveNothingBehind) {
   EXPECT_THAT(send(2, {.weight = 1, .workers = 2}, 100), IsEmpty());
   const auto of_the_dead = last;
