@@ -7,11 +7,13 @@ from __future__ import annotations
 
 import contextlib
 import copy
+import ctypes
 import dataclasses
 import functools
 import gc
 import itertools
 import math
+import random
 import sys
 import traceback
 import types
@@ -32,6 +34,8 @@ BatchNorm = torch.nn.modules.batchnorm._BatchNorm
 
 def _by_type(*lists: Sequence[torch.Tensor]) -> list[list[list[torch.Tensor]]]:
     """Groups parallel lists by dtype and device. The `_foreach_` kernels of some CUDA builds use a list's first dtype for all of it."""
+    if all(len({(tensor.dtype, tensor.is_cpu or tensor.device) for tensor in tensors}) == 1 for tensors in lists):
+        return [list(map(list, lists))]
     groups: dict[object, list[tuple[torch.Tensor, ...]]] = {}
     for row in zip(*lists, strict=True):
         groups.setdefault(tuple((tensor.dtype, tensor.device) for tensor in row), []).append(row)
@@ -42,6 +46,11 @@ def copy_all(targets: Sequence[torch.Tensor], sources: Sequence[torch.Tensor]) -
     """Copies each source to its target, in few calls. Gradient mode must be off."""
     for group_targets, group_sources in _by_type(targets, sources):
         torch._foreach_copy_(group_targets, group_sources)
+
+
+def flatten(tensors: list[torch.Tensor]) -> torch.Tensor:
+    """Returns the values of dense tensors as one vector. It does not copy a single contiguous tensor."""
+    return torch._C._nn.flatten_dense_tensors(tensors)  # type: ignore[attr-defined, no-any-return, unused-ignore]
 
 
 def total_norm(tensors: list[torch.Tensor]) -> torch.Tensor:
@@ -289,6 +298,13 @@ def rendezvous_handlers() -> dict[str, Any]:
 def is_numpy_seeded() -> bool:
     """`numpy.random.seed` drops the entropy that the global generator began with."""
     return numpy.random.mtrand._rand._bit_generator._seed_seq is None  # type: ignore[attr-defined]
+
+
+def generators_memory() -> tuple[object, ...]:
+    """Returns a value that changes with the global generators of Python and NumPy. Their own methods are far slower."""
+    python, legacy, header = vars(random)["_inst"], numpy.random.mtrand._rand, object.__basicsize__
+    owners = python, legacy, legacy._bit_generator
+    return python.gauss_next, *[(ctypes.c_char * type(owner).__basicsize__).from_address(id(owner)).raw[header:] for owner in owners]
 
 
 def find_instances(*kinds: type) -> list[Any]:

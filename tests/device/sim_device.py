@@ -34,6 +34,9 @@ class Stream:
         self.idle_at = 0.0
         self.events = collections.deque()
 
+    def query(self):
+        return self.idle_at <= time.monotonic()
+
     def record_event(self):
         return Event(self)
 

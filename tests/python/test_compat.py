@@ -2,8 +2,10 @@
 
 import copy
 import pickle
+import random
 
 import conftest  # noqa: F401, it finds the package
+import numpy
 import pytest
 import torch
 from paceline import _compat, _patches
@@ -17,6 +19,15 @@ def test_views_and_results_are_not_found_as_tensors():
     own = torch.ones(3, 41, requires_grad=True)
     _others = own * 2, torch.ones(123).view(3, 41), own.detach().to("meta"), own.detach().to_sparse()
     assert list(map(id, _compat.find_tensors(own.shape))) == [id(own)]
+
+
+@pytest.mark.parametrize("draw", [random.random, lambda: random.gauss(0, 1), numpy.random.rand, numpy.random.randn])
+def test_each_draw_shows_in_the_memory_of_the_generators(draw):
+    for _ in range(2):  # Every other normal number comes from a cache.
+        before = _compat.generators_memory()
+        assert _compat.generators_memory() == before
+        draw()
+        assert _compat.generators_memory() != before
 
 
 def test_copies_count_as_writes():

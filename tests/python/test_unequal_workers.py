@@ -55,6 +55,16 @@ def test_a_huge_loss_scale_does_not_make_a_gradient_look_infinite(dtype):
     assert norms == [2]
 
 
+@pytest.mark.parametrize("factor", [1, 3])
+def test_the_screen_sees_large_and_small_gradients_after_the_hooks_of_the_script(factor):
+    model, norms = nn.Linear(399, 100), []
+    GradientAverager(FlatModel([model]), [], False).begin(None, screen=norms.append)
+    for parameter in model.parameters() if factor > 1 else ():
+        parameter.register_post_accumulate_grad_hook(lambda own: setattr(own, "grad", own.grad.mul_(factor)))
+    model(torch.ones(399)).sum().backward()
+    assert norms == [200 * factor]
+
+
 @pytest.mark.full
 @pytest.mark.parametrize("fused", [False, True])
 def test_accelerate_holds_all_schedulers_after_an_overflow(run_with_scaler, fused):

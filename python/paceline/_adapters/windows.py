@@ -15,6 +15,7 @@ from torch.optim import Optimizer
 from paceline import _compat, _patches
 from paceline._adapters.loops import LoaderLoop
 from paceline._base.backend import Effect
+from paceline._base.clock import clock
 from paceline._data.division import Pass
 from paceline._data.stream import is_stream
 from paceline._step.cursor import Turn
@@ -50,6 +51,7 @@ class MicroBatchLoop(LoaderLoop):
         is_cut = len(step.turn.passes) > step.turn.window(setup) or setup.division.accumulation != self._accumulation
         return self._session.cursor.follows_windows or is_cut
 
+    @clock.overhead
     def _begin_pass(self, one: Pass) -> Step:
         step = self._session.begin_pass(one)
         step.accumulate(self._factor(step.turn, one))
@@ -61,6 +63,7 @@ class MicroBatchLoop(LoaderLoop):
                     parameter.grad = None
         return step
 
+    @clock.overhead
     def _end_pass(self, step: Step) -> None:
         super()._end_pass(step)
         if not self._must_follow(step):

@@ -16,6 +16,8 @@ from typing import Any, SupportsFloat
 
 import torch
 
+from paceline._base.clock import clock
+
 BLOCKING = "PACELINE_BLOCKING_COPIES"
 
 
@@ -38,6 +40,16 @@ def spare_bytes(device: torch.device) -> int:
         return int(_streams(device).mem_get_info(device)[0])
     except (AttributeError, RuntimeError):
         return 0
+
+
+def is_busy(devices: Iterable[torch.device]) -> bool:
+    """Says whether one of these accelerators may still have work from this thread."""
+    for device in devices:
+        with contextlib.suppress(AttributeError, RuntimeError):  # The device does not say, or has failed.
+            if _streams(device).current_stream(device).query():
+                continue
+        return True
+    return False
 
 
 class Mark:
@@ -138,6 +150,7 @@ class Copier:
         """Waits for all jobs. Returns the seconds that they have cost the script, without the time in which the device has computed."""
         for mark in self._marks:
             mark.wait()
+            clock.refresh()
         begin, last = time.monotonic(), self._last
         error = last.exception() if last else None
         seconds, self._seconds, self._marks, self._last = self._seconds, 0.0, [], None
@@ -154,6 +167,9 @@ class Copier:
 def _run_job(job: Callable[[], object], devices: list[torch.device], marks: list[Mark], earlier: Future[None] | None) -> None:
     if earlier:
         earlier.result()  # No job runs after a failed one.
+    if not marks and not devices and not torch.is_grad_enabled():
+        job()
+        return
     with torch.no_grad(), contextlib.ExitStack() as stack:
         for device in devices:
             stack.enter_context(_streams(device).device(device))  # A new thread begins on GPU 0, and would take memory there.

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import faulthandler
 import os
 import sys
@@ -11,6 +10,7 @@ from collections.abc import Callable, Iterator
 from ctypes import c_int
 from typing import TypeVar
 
+from paceline._base.clock import clock
 from paceline._base.environment import Settings, Signatures, declare
 
 T = TypeVar("T")
@@ -22,32 +22,25 @@ _SIGNATURES: Signatures = {
     "stacks_are_logged": (None, []),
     "release": (None, []),
 }
+_END = object()
 _LOADING = 1  # Value of protocol::Activity::Kind.
 
-_mark: Callable[[int], int] | None = None  # It is None outside a worker's own process.
+_mark: Callable[[int], int] = int  # It does nothing outside a worker's own process.
 
 
-@contextlib.contextmanager
-def loading() -> Iterator[None]:
-    """Marks the wait for one batch on the script's thread. A nested block begins the wait anew."""
-    if (mark := _mark) is None:
-        yield
-        return
-    before = mark(_LOADING)
+def load(read: Callable[..., T], *arguments: object) -> T:
+    """Marks the wait for one batch on the script's thread. A nested call begins the wait anew."""
+    activity, was_overhead = _mark(_LOADING), clock.switch(False)
     try:
-        yield
+        return read(*arguments)
     finally:
-        mark(before)
+        _mark(activity)
+        clock.switch(was_overhead)
 
 
 def watched(batches: Iterator[T]) -> Iterator[T]:
     """Yields the batches, and marks the wait for each one."""
-    while True:
-        with loading():
-            try:
-                batch = next(batches)
-            except StopIteration:
-                return
+    while (batch := load(next, batches, _END)) is not _END:
         yield batch
 
 
@@ -80,4 +73,4 @@ def start(settings: Settings, give_replica: Callable[[], object]) -> None:
 
 def _stop_marking() -> None:
     global _mark
-    _mark = None
+    _mark = int

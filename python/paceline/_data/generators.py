@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import contextlib
+import ctypes
+import functools
 import hashlib
 import random
 from collections.abc import Iterator, Sequence
@@ -43,8 +45,11 @@ def seed_apart(offset: int) -> None:
 
 def global_states(devices: Sequence[torch.device]) -> list[object]:
     """Returns values that change with each draw: for the global generators in the order of `Generators`, and for those of the devices."""
-    readers = ((getattr(getattr(torch, device.type, None), "get_rng_state", None), device) for device in devices)
-    return [*Generators().digest(), *(read(device).numpy().tobytes() for read, device in readers if read)]
+    states = [_bytes_of(torch.default_generator.get_state()), *_python_and_numpy(_compat.generators_memory())]
+    for device in devices:
+        if read := getattr(getattr(torch, device.type, None), "get_rng_state", None):
+            states.append(_bytes_of(read(device)))
+    return states
 
 
 class Generators:
@@ -63,12 +68,12 @@ class Generators:
                         found.append(attribute)
 
     def states(self) -> list[Any]:
-        """Returns the states in a form that `state.pack` takes."""
-        return [_state_of(generator) for generator in self._all]
+        """Returns the states in a form that `state.pack` takes. The caller must not change them."""
+        return [self._all[0].get_state(), *_python_and_numpy(_compat.generators_memory()), *map(_state_of, self._all[3:])]
 
     def digest(self) -> list[object]:
         """Returns the states in a form that `==` compares."""
-        return [state.numpy().tobytes() if isinstance(state, torch.Tensor) else state for state in self.states()]
+        return [_bytes_of(state) if isinstance(state, torch.Tensor) else state for state in self.states()]
 
     def load(self, states: Sequence[Any]) -> None:
         for generator, state in zip(self._all, states, strict=True):
@@ -96,6 +101,15 @@ class Generators:
             yield
         finally:
             self.load(before)
+
+
+@functools.lru_cache(maxsize=1)
+def _python_and_numpy(_memory: object) -> tuple[Any, Any]:
+    return _state_of(random), _state_of(numpy.random)
+
+
+def _bytes_of(state: torch.Tensor) -> bytes:
+    return (ctypes.c_char * state.nbytes).from_address(state.data_ptr()).raw if state.is_cpu else _bytes_of(state.cpu())
 
 
 def _state_of(generator: Any) -> Any:

@@ -17,6 +17,7 @@ import torch
 
 from paceline._base import process
 from paceline._base.backend import Assignment, Effect, Enrollment, Part, PartRule, Pause, Reason, Tally, Vote
+from paceline._base.clock import clock
 from paceline._base.environment import Settings, Signatures, declare
 from paceline._run import saving
 from paceline._run.parcel import Parcel
@@ -29,6 +30,7 @@ _SIGNATURES: Signatures = {
     "join": (c_int, [c_char_p, c_char_p, c_size_t]),
     "vector": (c_void_p, []),
     "next": (c_int, [c_uint64, c_uint64, c_uint64]),
+    "end_lap": (None, [c_double]),
     "flush": (c_int, []),
     "linger": (c_int, [c_int]),
     "finish": (c_int, [c_int, c_int]),
@@ -108,6 +110,7 @@ class LockstepBackend:
         self._flat = model.view(self.vector[header:])
 
     def next(self, epoch: int, until: int, sync_step: int) -> Assignment | Pause:
+        self._library.paceline_lockstep_end_lap(clock.take())
         action = self._ask(lambda: self._library.paceline_lockstep_next(epoch, until, sync_step))
         if action != _Action.TRAIN:
             return self._pause(action)
@@ -165,6 +168,7 @@ class LockstepBackend:
         self._library.paceline_lockstep_share_decisions(state.pack(vars(self._replica.decisions), self._create_parcel))
 
     def flush(self) -> Pause:
+        self._library.paceline_lockstep_end_lap(clock.take())
         return self._pause(self._ask(self._library.paceline_lockstep_flush))
 
     def linger(self) -> None:

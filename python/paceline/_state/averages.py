@@ -102,6 +102,8 @@ class Averages:
 
     def have_moved(self) -> bool:
         """Says whether an average has changed since the last call. An update may also replace a tensor, which then dies."""
+        if not self._found and not self.registered:
+            return False
         watched = [reference() for reference in self._found]
         for average in self.registered:
             watched += sorted(_tensors(_state_of(average)), key=lambda tensor: tensor.shape == self._probe.shape)[-_WATCHED:]
@@ -156,7 +158,8 @@ def _merit(parameter: torch.Tensor) -> tuple[bool, int]:
 
 def _sample(tensor: torch.Tensor) -> torch.Tensor:
     """Returns a copy of some values, without waiting for their device."""
-    return tensor.detach().reshape(-1)[:: max(1, math.ceil(tensor.numel() / _COMPARED))].to(torch.float32, copy=True)
+    stride = max(1, math.ceil(tensor.numel() / _COMPARED))
+    return tensor.data.contiguous().as_strided((math.ceil(tensor.numel() / stride),), (stride,)).clone().float()
 
 
 def _state_of(average: Any) -> Any:

@@ -219,6 +219,10 @@ class Replica:
         self._copies.note("step")
         self._fingerprint = _compat.count_writes(self.model.parameters), self.model.sample(2)
 
+    def trained_sample(self) -> list[torch.Tensor]:
+        """Returns some weights. Each `mark_trained` makes a new list."""
+        return self._fingerprint[1] if self._fingerprint else []
+
     def is_as_trained(self) -> bool:
         """Returns False if the script has changed the model since, for example by loading its best weights."""
         if self._fingerprint is None:

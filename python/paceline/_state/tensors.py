@@ -28,8 +28,8 @@ def has_values(tensor: torch.Tensor) -> bool:
 
 def sample_of(tensor: torch.Tensor) -> torch.Tensor:
     """Returns a copy of a few fixed values, without waiting for their device."""
-    row = tensor.detach().view(-1) if tensor.is_contiguous() else tensor.detach()[(0,) * (tensor.ndim - 1)]
-    return row[:: max(1, len(row) // _SAMPLED_VALUES)][:_SAMPLED_VALUES].clone()
+    row = tensor.data if tensor.is_contiguous() else tensor.data[(0,) * (tensor.ndim - 1)].contiguous()
+    return row.as_strided((min(row.numel(), _SAMPLED_VALUES),), (max(1, row.numel() // _SAMPLED_VALUES),)).clone()
 
 
 class Chunk:
@@ -124,6 +124,8 @@ class FlatView:
     ) -> tuple[list[torch.Tensor], list[torch.Tensor], list[Chunk]]:
         """Returns the views for the tensors on the CPU, those tensors, and the chunks of the others."""
         on_host = {index: tensor for index, tensor in zip(bucket, tensors) if tensor is not None and tensor.is_cpu}
+        if len(on_host) == len(bucket):
+            return self.views[bucket.start : bucket.stop], list(on_host.values()), []
         others = [None if index in on_host else tensor for index, tensor in zip(bucket, tensors)]
         return [self.views[index] for index in on_host], list(on_host.values()), chunks_of(others, self._offsets[bucket.start :])
 
@@ -196,6 +198,7 @@ class FlatModel:
             if self.offsets[end] - self.offsets[begin] >= _BUCKET or end == len(self.names):
                 self.buckets.append(range(begin, end))
                 begin = end
+        self._one_per_device = {weight.device: weight for weight in self._aliases if not weight.is_meta}.values()
         self.copier = transfers.Copier()
         self._step_end: list[transfers.Mark] = []
 
@@ -216,7 +219,10 @@ class FlatModel:
 
     def devices(self) -> list[torch.device]:
         """Returns the devices of all parameters. A model may lie on several, and its first layer may stay on the CPU."""
-        return list(dict.fromkeys(parameter.device for parameter in self._aliases if not parameter.is_meta))
+        return list(dict.fromkeys(parameter.device for parameter in self._one_per_device))
+
+    def accelerators(self) -> list[torch.device]:
+        return [parameter.device for parameter in self._one_per_device if not parameter.is_cpu]
 
     def inexact_tensors(self) -> dict[str, torch.Tensor]:
         """Returns the tensors that float32 cannot hold: integer buffers, and everything in float64."""
@@ -258,7 +264,7 @@ class FlatModel:
     def keep_pace_with_device(self) -> None:
         """A script hands work to a GPU and goes on. So the time of a step is known only if it waits for the step before."""
         self.copier.wait()  # An exception may have ended a backward pass.
-        earlier, self._step_end = self._step_end, [transfers.Mark(device) for device in self.devices()]
+        earlier, self._step_end = self._step_end, [transfers.Mark(device) for device in self.accelerators()]
         for mark in earlier:
             mark.wait()
 
@@ -284,6 +290,7 @@ class FlatModel:
         """Compares with the result of `sample(2)`. The script may have moved its model since, as Lightning does after a training."""
         return all(torch.equal(old.cpu(), new.cpu()) for old, new in zip(sample, self.sample(2)))
 
+    @torch.no_grad()
     def reset_broken_statistics(self) -> None:
         """A forward pass on a bad machine leaves NaN in the running statistics, and no later batch removes it."""
         for layer in (inner for module in self.modules for inner in module.modules()):

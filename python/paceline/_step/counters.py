@@ -107,9 +107,10 @@ class CounterWatch(Watcher):
     # ---- the session ----
 
     def begin_turn(self, step: Step) -> None:
-        self._step, self._settings, self._weights = step, self._read_settings(), self._replica.model.sample(2)
-        self._knows_steps = False
-        self._replica.averages.note_weights()
+        self._step, self._settings, self._knows_steps = step, self._read_settings(), False
+        if self._weights is not self._replica.trained_sample():
+            self._weights = self._replica.model.sample(2)
+            self._replica.averages.note_weights()
         self._replica.averages.have_moved()  # An update between two turns belongs to a whole step or to an epoch.
 
     def before_update(self, step: Step) -> None:
@@ -165,6 +166,8 @@ class CounterWatch(Watcher):
                 self._dependencies.add(_WEIGHTS)
             self._next_step += step.turn.counts and not step.is_aborted
             self._report_dependencies()
+        # Inside its own loop, no code of the script runs between two turns.
+        self._weights = self._replica.trained_sample() if step.may_commit and self._setup.has_own_loop else []
 
     def end_loop(self, left: Step | None = None) -> None:
         """`left` is the step in which the script has left its loop early. That decision holds for all workers."""
@@ -174,7 +177,7 @@ class CounterWatch(Watcher):
                 self._wait("the script leaves its loop early, perhaps by its own counter")
         if not self._check_turns and not left:
             self._note_position(self._replica.progress.step)
-        self._step = None
+        self._step, self._weights = None, []
         self._replica.averages.note_weights()
         if self._shifts and self._setup.settings.is_main_now:  # The script may have freed its average when it ends.
             self._replica.averages.search(only_if_cheap=True)
@@ -221,8 +224,10 @@ class CounterWatch(Watcher):
             self._contribute()  # Its count decides what the script saves, and when it stops.
 
     def _read_settings(self) -> list[object]:
-        groups = (group for optimizer in self._replica.optimizers for group in optimizer.param_groups)
-        values = (value for group in groups for value in (*group.values(), *group.get("betas", ()), float(group.get("lr") or 0)))
+        values: list[object] = []
+        for optimizer in self._replica.optimizers:
+            for group in optimizer.param_groups:
+                values += *group.values(), *group.get("betas", ()), float(group.get("lr") or 0)
         return [value for value in values if isinstance(value, (int, float))]
 
     def _check_settings(self) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import functools
 import itertools
 from collections.abc import Iterator, Sequence
 from typing import Any, Protocol
@@ -56,7 +57,7 @@ class Turn:
         """Whether its commit moves the step count and the schedulers. Dummy and extra turns and a code's earlier partitions do not."""
         return self.assignment is not None and not self.assignment.is_extra and not self.is_partial
 
-    @property
+    @functools.cached_property
     def weight(self) -> float:
         """Samples of all passes, in batches of the script."""
         return sum(pass_.weight for pass_ in self.passes)
@@ -378,8 +379,9 @@ class Cursor:
             return None
         if isinstance(order, Order) and step == progress.epoch_start and not is_void and self._backend.replicates:
             order.move_script_generators(progress.epoch)
-        turn = Turn(step, progress.epoch, step - progress.epoch_start, [], assignment, is_void, is_repeatable)
-        turn = self.partition(turn, 0) if assignment.mode == "coded" else dataclasses.replace(turn, passes=self._passes(assignment))
+        passes = [] if assignment.mode == "coded" else self._passes(assignment)
+        turn = Turn(step, progress.epoch, step - progress.epoch_start, passes, assignment, is_void, is_repeatable)
+        turn = turn if passes else self.partition(turn, 0)
         if self._setup.stream and not assignment.is_extra and step + 1 != self._setup.last_step:
             self._setup.stream.window(turn.index + 1)  # The adapters must know whether this step is the epoch's last.
         if isinstance(order, Order) and turn.index + 1 in (2, self._setup.epoch_steps):  # A script may look at its first batch early.

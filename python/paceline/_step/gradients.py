@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import array
 import collections
 import contextlib
 import functools
 import math
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, SupportsFloat
 
 import torch
@@ -15,23 +16,39 @@ import torch
 from paceline import _compat
 from paceline._base import transfers
 from paceline._base.backend import Exchange, Vote
+from paceline._base.clock import clock
 from paceline._state.tensors import FlatModel, FlatView
 from paceline._step.memory import Accumulator
 from paceline._step.skips import SkipVote
 
+_SMALL = 1 << 14  # Numbers in a tensor for which a call costs more than a copy.
 _HUGE_SCALE = 2.0**32  # Without float16 a GradScaler grows beyond this, until the squares of sound gradients overflow.
 
 
-def _norm(tensors: Sequence[torch.Tensor], scale: SupportsFloat = 1.0) -> float:
-    """Returns the Euclidean norm of all numbers, divided by `scale`. It waits once for each device other than the CPU."""
-    squares, elsewhere = 0.0, collections.defaultdict(list)
+def _is_plain(tensor: torch.Tensor) -> bool:
+    return tensor.is_cpu and tensor.dtype is torch.float32 and not tensor.is_sparse and tensor.is_contiguous()
+
+
+def _squares(tensors: list[torch.Tensor]) -> float:
+    values = _compat.flatten(tensors)
+    return values.dot(values).item()  # This is several times as fast as `vector_norm`.
+
+
+def _norm(tensors: Sequence[torch.Tensor], scale: SupportsFloat = 1.0, known: Mapping[int, float] | None = None) -> float:
+    """Returns the Euclidean norm of all numbers, divided by `scale`. It waits once for each device other than the CPU.
+
+    `known` has the sums of squares of some tensors, by their ids.
+    """
+    squares, small, elsewhere = 0.0, [], collections.defaultdict(list)
     dense = [tensor.coalesce().values() if tensor.is_sparse else tensor for tensor in tensors]
     for tensor in dense:
-        if tensor.is_cpu and tensor.dtype == torch.float32 and tensor.is_contiguous():
-            tensor = tensor.view(-1)
-            squares += tensor.dot(tensor).item()  # This is several times as fast as `vector_norm`.
-        else:
+        if not _is_plain(tensor):
             elsewhere[tensor.device].append(tensor)
+        elif tensor.numel() <= _SMALL:
+            small.append(tensor)
+        else:
+            squares += known[id(tensor)] if known and id(tensor) in known else _squares([tensor])
+    squares += _squares(small) if small else 0.0
     squares += sum(_compat.total_norm(on_device).item() ** 2 for on_device in elsewhere.values())
     if math.isinf(squares) and float(scale) > _HUGE_SCALE:
         return _norm([_compat.total_norm([tensor / float(scale)]) for tensor in dense])
@@ -70,6 +87,7 @@ class GradientAverager:
         self._exchange: Exchange | None = None
         self._screen: Callable[[float], object] | None = None
         self._screened: int | None = None  # Count of writes when the gradients passed the screen.
+        self._measured: list[tuple[torch.Tensor, int, float]] = []  # Gradients of this backward pass, their writes and their squares.
         self._flat: FlatView | None = None
         self._lock = threading.Lock()  # Each device has its own thread for the backward pass.
         self._complete: set[int] = set()  # Tensors that have their gradients from the running backward pass.
@@ -90,6 +108,8 @@ class GradientAverager:
         self.hooks = contextlib.ExitStack()
         for index, parameter in enumerate(model.parameters, model.buffer_count):
             self._hook(parameter, parameter.register_post_accumulate_grad_hook, functools.partial(self._on_gradient, index))
+            if parameter.is_cpu and parameter.numel() > _SMALL:
+                self._hook(parameter, parameter.register_post_accumulate_grad_hook, self._measure)
         self._scales = False
         if scales:
             self.apply_factors()
@@ -117,14 +137,13 @@ class GradientAverager:
         """Whether the script has changed gradients in place before their exchange."""
         return self.is_pending and not self.accumulator and _compat.count_writes(self._gradients()) > self._pending_writes
 
-    @torch.no_grad()
     def scale_own(self, is_possible: bool) -> bool:
         """Applies `factor` to gradients that the script has set by hand. Returns False if they need it, but cannot get it."""
         gradients = [] if self.backward_passes or self.factor == 1 else self._gradients()
         if self._has_had_backward or not is_possible:  # They may be older gradients.
-            return not _norm(gradients)
+            return not gradients or not _norm(gradients)
         for parameter in self._model.parameters if gradients else ():
-            parameter.grad = None if parameter.grad is None else parameter.grad * self.factor
+            parameter.grad = None if parameter.grad is None else parameter.grad.detach() * self.factor
         return True
 
     def apply_factors(self) -> None:
@@ -139,12 +158,14 @@ class GradientAverager:
         self._exchange, self._screen, self._screened = exchange, screen, None
         self._complete.clear()  # An exception may have ended the last backward pass.
         self._was_kept.clear()
+        self._measured.clear()
         self._unsent = len(self._model.buckets)
         self.factor, self.accumulator, self.vote, self.loss = 1.0, None, None, 0.0
         self.deferred = self.backward_passes = 0
         self.is_pending, self.is_void, self._pending_writes = False, is_void, math.inf
         if exchange and self._flat is None:
             self._flat = self._model.view(exchange.vector[-self._model.size :])
+            self._header = exchange.vector[: len(self._model.names) + 1].numpy().data  # Indexing a tensor takes far longer.
 
     def average(self) -> None:
         """Exchanges the gradients now. All workers of the step must do so equally often."""
@@ -152,9 +173,9 @@ class GradientAverager:
         if self._model.has_grown() and self._exchange:  # The next phase repeats the step.
             self.is_void = True
         if self._exchange and not self.is_void:
-            self._receive(self._send())
+            with torch.set_grad_enabled(False):
+                self._receive(self._send())
 
-    @torch.no_grad()
     def screen(self, is_scaled: bool) -> None:
         """Shows the norm of the gradients to the run, which makes the step void if they look like garbage."""
         if self._screen is None or self.is_void:
@@ -165,11 +186,12 @@ class GradientAverager:
             return
         self._screened = writes
         scale = self._fetch_scale() if is_scaled else 1.0
-        if self._screen(_norm(gradients, scale)):
+        known = {id(gradient): squares for gradient, then, squares in self._measured if _compat.count_writes([gradient]) == then}
+        if self._screen(_norm(gradients, scale, known)):
             return
         self.is_void = True
         for gradient in gradients:  # The script may accumulate on top of them, and the replica may go to other workers.
-            gradient.zero_()
+            gradient.detach().zero_()
         self._model.reset_broken_statistics()
 
     def share_loss(self, loss: SupportsFloat) -> None:
@@ -186,26 +208,25 @@ class GradientAverager:
         self.is_void = self._exchange.await_mean() is None
         return loss if self.is_void else float(self._exchange.vector[index])
 
-    @torch.no_grad()
-    def _send(self) -> torch.Tensor:
-        """Completes this worker's vector. Returns a copy of the buffers in it."""
+    def _send(self) -> torch.Tensor | None:
+        """Completes this worker's vector. Returns a copy of the buffers in it, if it has any."""
         assert self._exchange and self._flat
         model, buffers = self._model, self._model.buffers()
         while self._unsent:
             self._load_bucket(sends=False)
         self._unsent = len(model.buckets)
-        load_buffers = functools.partial(self._flat.load, range(model.buffer_count), buffers)
-        self._exchange.count_overhead(model.copier.run(load_buffers, [*buffers, *model.parameters]))
-        own_buffers = self._flat.span(range(model.buffer_count)).clone()
-        flags = [1.0] * model.buffer_count + [float(parameter.grad is not None) for parameter in model.parameters]
-        self._exchange.vector[: len(flags) + 1] = self._exchange.vector.new_tensor([*flags, float(self.loss)])
+        if buffers:
+            model.copier.start(functools.partial(self._flat.load, range(model.buffer_count), buffers), [*buffers, *model.parameters])
+        self._exchange.count_overhead(model.copier.wait())
+        own_buffers = self._flat.span(range(model.buffer_count)).clone() if buffers else None
+        flags = [True] * model.buffer_count + [parameter.grad is not None for parameter in model.parameters]
+        self._header[:] = array.array("f", [*flags, float(self.loss)])
         vote = self.vote.cast(self.backward_passes) if self.vote else Vote()
         self._exchange.vote(vote._replace(needs_resend=self._needs_resend))
         self._exchange.ready(0, self.weight)
         return own_buffers
 
-    @torch.no_grad()
-    def _receive(self, own_buffers: torch.Tensor, is_resent: bool = False) -> None:
+    def _receive(self, own_buffers: torch.Tensor | None, is_resent: bool = False) -> None:
         """Waits for the mean, and puts it into the gradients and buffers."""
         assert self._exchange and self._flat
         model, flat = self._model, self._flat
@@ -214,8 +235,7 @@ class GradientAverager:
         if total is None:
             self.is_void = True
             return
-        flags = self._exchange.vector[: len(model.names)].tolist() if total > 0 else None
-        if flags is None:  # No worker has had a sample or a token.
+        if not total > 0:  # No worker has had a sample or a token.
             for parameter in model.parameters:
                 if parameter.grad is not None:
                     parameter.grad.zero_()
@@ -225,13 +245,13 @@ class GradientAverager:
             self._overlaps = False
             self._receive(self._send(), is_resent=True)
             return
-        self.loss = float(self._exchange.vector[len(flags)])
+        *flags, self.loss = self._header.tolist()
         if self.vote:
             self.vote.follow(tally, self.backward_passes)
             self.is_void = self.vote.must_repeat
         trained = range(model.buffer_count, len(model.names))
         targets = [self._target(index, flags[index] > 0) for index in trained]
-        if model.buffer_count:
+        if own_buffers is not None:
             self._store_buffers(flat, own_buffers)
         store = functools.partial(flat.store, trained, targets, float(self._scale), self._exchange.compression)
         self._exchange.count_overhead(model.copier.run(store, targets))
@@ -242,7 +262,7 @@ class GradientAverager:
         return gradient if self.factor == 1 else gradient * self.factor
 
     def _gradients(self) -> list[torch.Tensor]:
-        return [parameter.grad for parameter in self._model.parameters if parameter.grad is not None]
+        return [gradient for parameter in self._model.parameters if (gradient := parameter.grad) is not None]
 
     def _hook(self, parameter: torch.Tensor, register: Callable[..., Any], hook: Callable[..., object]) -> None:
         is_trained = parameter.requires_grad  # A GAN may have frozen one of its networks just now.
@@ -254,15 +274,24 @@ class GradientAverager:
         if self._exchange and 0 not in (norms := self._was_kept.setdefault(parameter, [])):
             found = [] if parameter.grad is None else [parameter.grad.detach()]
             would_wait = found and not found[0].is_cpu and not found[0].is_sparse
-            norms.append(transfers.number(_compat.total_norm(found)) if would_wait else _norm(found))
+            norms.append(transfers.number(_compat.total_norm(found)) if would_wait else _norm(found) if found else 0)
 
     def _on_gradient(self, index: int, _: torch.Tensor) -> None:
+        if self._complete and not (self._overlaps and self._exchange):
+            return
         with self._lock:
             if not self._complete:
                 _compat.after_backward(self._on_backward_end)
             self._complete.add(index)
             if self._overlaps and self._exchange and not (self.deferred or self.is_void or self.accumulator):
                 self._send_complete_buckets(index)
+
+    @clock.overhead
+    def _measure(self, parameter: torch.Tensor) -> None:
+        """A new gradient is still in the processor's cache. After the backward pass, the screen would have to fetch it from memory."""
+        gradient = parameter.grad
+        if self._screen and not (self._exchange or self.deferred or self.accumulator) and gradient is not None and _is_plain(gradient):
+            self._measured.append((gradient, _compat.count_writes([gradient]), _squares([gradient.data])))
 
     def _send_complete_buckets(self, index: int) -> None:
         buckets = self._model.buckets
@@ -271,6 +300,7 @@ class GradientAverager:
         while self._unsent > 1 and self._complete.issuperset(buckets[self._unsent - 1]):
             self._load_bucket(sends=True)
 
+    @clock.overhead
     def _on_backward_end(self) -> None:
         self._complete.clear()
         self.backward_passes += 1
@@ -281,6 +311,7 @@ class GradientAverager:
             self.weight = self._pending_weight = weight + (self._pending_weight if self.is_pending else 0)
             self._end_batch()
             self.accumulator.keep()
+        self._measured.clear()
 
     def _end_batch(self) -> None:
         if self.deferred:
@@ -291,6 +322,7 @@ class GradientAverager:
             if not self._exchange:  # Clipping would hide how large the gradient was.
                 self.screen(is_scaled=True)
 
+    @clock.overhead
     def _load_bucket(self, sends: bool) -> None:
         model, flat, exchange = self._model, self._flat, self._exchange
         assert flat and exchange

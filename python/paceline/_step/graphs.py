@@ -153,9 +153,9 @@ class GraphWatch:
     def _doubt(self, terms: list[_Outline]) -> str:
         assert self._checked is not None
         names = [outline.names for outline in terms]
-        if all(_count(terms) - _count(known) for known in self._checked):
-            return "the loss has got another term since the run checked that the parts of a batch add up to the whole"
         alike = [known for known in self._checked if [outline.names for outline in known] == names]
+        if not alike and all(_count(terms) - _count(known) for known in self._checked):
+            return "the loss has got another term since the run checked that the parts of a batch add up to the whole"
         if alike and all(any(new.curved_size != old.curved_size for new, old in zip(terms, known)) for known in alike):
             return "the loss is no linear function of its means and sums, so the parts of a batch may not add up to the whole"
         if alike and not any(all(map(_Outline.is_even, terms, known)) for known in alike):

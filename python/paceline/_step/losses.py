@@ -12,6 +12,7 @@ import torch
 from paceline import _compat, _patches
 from paceline._base import transfers
 from paceline._base.backend import Backend, Effect, Verdict
+from paceline._base.clock import clock
 from paceline._data.division import Pass
 from paceline._state.replica import Replica
 from paceline._step.check import UNEVEN, SliceCheck
@@ -78,6 +79,7 @@ class LossWeigher(Watcher):
         nodes = _reached([loss.grad_fn] if self._has_terms else [])
         return any(CROSS_ENTROPY in node.metadata for node in nodes) and not any(_compat.divides_by(node, count) for node in nodes)
 
+    @clock.overhead
     def on_loss(self, loss: torch.Tensor, inputs: torch.Tensor, labels: torch.Tensor, weights: torch.Tensor | None, ignored: int) -> None:
         if labels.is_floating_point():  # With probabilities, PyTorch divides by the number of labels.
             labels, weights, ignored = labels.new_zeros(labels.numel() // labels.shape[labels.dim() > 1]), None, -1
@@ -96,6 +98,7 @@ class LossWeigher(Watcher):
             )
             self._has_terms = True
 
+    @clock.overhead
     def before_backward(self, losses: Iterable[object]) -> None:
         step, one, roots = self._step, self._pass, [getattr(loss, "grad_fn", None) for loss in losses]
         if self._has_terms and not self._is_left_to_script and not step.is_sum:

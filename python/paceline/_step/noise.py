@@ -17,7 +17,7 @@ from paceline._step.watcher import Watcher
 
 
 class NoiseWatch(Watcher):
-    """Compares the global generators before and after each read, and each pass up to its update. That takes up to 1 ms a step.
+    """Compares the global generators before a turn's first read and after its update.
 
     `is_augmented` says whether a trial has shown random samples. It covers a loader's processes and a data set's own generators.
     """
@@ -25,7 +25,7 @@ class NoiseWatch(Watcher):
     def __init__(self, setup: Setup, backend: Backend, replica: Replica, is_augmented: bool) -> None:
         self._setup, self._is_augmented = setup, is_augmented
         self._report = functools.cache(backend.report)
-        self._devices = replica.model.devices()
+        self._devices = replica.model.accelerators()
         self._norms = [layer for model in replica.model.modules for layer in model.modules() if isinstance(layer, _compat.BatchNorm)]
         self._has_own_norm = False  # Whether a check has seen batch statistics while none of these layers took any.
         self._states: list[object] = []  # Empty between two comparisons.
@@ -47,20 +47,21 @@ class NoiseWatch(Watcher):
             self._mark(step.turn, one)
 
     def end_pass(self, step: Step) -> None:
-        """A lone worker draws what the script draws alone, unless the loader's order would have moved the same generator."""
-        before, self._states, order = self._states, [], self._setup.order
-        if before and (moved := {number for number, state in enumerate(global_states(self._devices)) if state != before[number]}):
-            if not self._is_lone or (moved & order.used_generators if isinstance(order, Order) else order):
-                self._report_draws()
+        if step.turn.passes[0].seed is not None:  # A code seeds the generators before each read and each pass.
+            self._compare()
 
     def after_update(self, step: Step) -> None:
         """The script may switch its model to evaluation after this, and its validation draws a seed."""
         self._updates += 1
         if self._updates >= self._optimizers:
-            self.end_pass(step)
+            self._compare()
         self._check_norms(step.turn)
 
+    def pause_turn(self, step: Step) -> None:
+        self._compare()
+
     def end_turn(self, step: Step) -> None:
+        self._compare()
         self._check_norms(step.turn)
         self._turns += 1
 
@@ -71,7 +72,7 @@ class NoiseWatch(Watcher):
         return self._has_own_norm or any(norm.training or not norm.track_running_stats for norm in self._norms)
 
     def _check_norms(self, turn: Turn) -> None:
-        if self._trains(turn) and not self._is_whole(turn) and self._has_norm():
+        if self._has_norm() and self._trains(turn) and not self._is_whole(turn):
             self._report(Effect.DIFFERENCE, "batch_norm", "batch norm has taken its statistics from each worker's share")
 
     def _trains(self, turn: Turn) -> bool:
@@ -81,14 +82,23 @@ class NoiseWatch(Watcher):
         return len(turn.passes) == turn.weight == (turn.window(self._setup) if self._setup.order else 1)
 
     def _mark(self, turn: Turn, one: Pass) -> None:
+        if self._states or not self._watches_draws:
+            return
         self._is_lone &= turn.assignment is not None and turn.assignment.step == self._turns and self._is_whole(turn) and one.seed is None
         merges = turn.assignment is not None and turn.assignment.mode in ("local", "whole")  # The result differs anyway.
-        if self._watches_draws and self._trains(turn) and not merges:
+        if self._trains(turn) and not merges:
             self._states = global_states(self._devices)
             self._first_states = self._first_states or self._states
             if self._has_drawn_between_passes():
                 self._report_draws()
             if self._is_augmented and (not self._is_lone or getattr(self._setup.loader, "num_workers", 0) > 0):
+                self._report_draws()
+
+    def _compare(self) -> None:
+        """A lone worker draws what the script draws alone, unless the loader's order would have moved the same generator."""
+        before, self._states, order = self._states, [], self._setup.order
+        if before and (moved := {number for number, state in enumerate(global_states(self._devices)) if state != before[number]}):
+            if not self._is_lone or (moved & order.used_generators if isinstance(order, Order) else order):
                 self._report_draws()
 
     def _has_drawn_between_passes(self) -> bool:

@@ -30,9 +30,10 @@ import torch
 from torch.optim import Optimizer
 from torch.utils.data import DataLoader
 
-from paceline._base import environment, process, watchdog
+from paceline._base import environment, process, transfers, watchdog
 from paceline import _compat
 from paceline._base.backend import ENDLESS, Backend, Effect, Enrollment, Phase
+from paceline._base.clock import clock
 from paceline._base.environment import Settings
 from paceline._base.process import logger
 from paceline._data.division import Pass
@@ -235,6 +236,7 @@ class Session:
         self.cursor.begin_epoch(self.cursor.epoch + 1 if epoch is None else epoch)
         saving.show(self.moment.epoch, -1)
 
+    @clock.overhead
     def await_turn(self) -> bool:
         """Waits until `next_turn` would return at once, and says whether the run has a step for this worker.
 
@@ -246,6 +248,7 @@ class Session:
         self._follow_growth()
         return self.cursor.await_turn()
 
+    @clock.overhead
     def next_turn(self, or_dummy: bool = False) -> Turn | None:
         """Ends the open turn, and waits for the next one. Returns None at the end of the epoch.
 
@@ -285,16 +288,16 @@ class Session:
         self.end_turn()
         return self._open(Step(self.cursor.dummy_turn(passes), self.setup, *self._join()))
 
+    @clock.overhead
     def read(self, one: Pass) -> Any:
         """Returns the batch of a pass of the open turn, as the loader collates it. Read the passes in their order."""
         assert self.setup.reader
         if self.step:
             for watcher in self._watchers:
                 watcher.begin_read(self.step, one)
-        with watchdog.loading():
-            if self.turn and self.turn.is_check:
-                return self._check.read(one)
-            return self.setup.reader.read(one.indices, (later.indices for later in self.passes_after(one)))
+        if self.turn and self.turn.is_check:
+            return watchdog.load(self._check.read, one)
+        return watchdog.load(self.setup.reader.read, one.indices, (later.indices for later in self.passes_after(one)))
 
     def passes_after(self, one: Pass) -> Iterator[Pass]:
         """Returns the passes that will probably follow a pass of the open turn, to the end of the epoch."""
@@ -302,6 +305,7 @@ class Session:
         assert turn
         return self.cursor.passes_after(turn, one)
 
+    @clock.overhead
     def begin_pass(self, one: Pass) -> Step:
         """The script runs its loop's body on this pass of the open turn now. The pass ends with the next one, or with the turn."""
         assert self.step
@@ -325,6 +329,7 @@ class Session:
                 self.step.drop_padding()
             self.cursor.follows_windows = True
 
+    @clock.overhead
     def should_step(self) -> bool:
         """Says whether this pass ends a window, and its update counts. After a turn it answers for that turn."""
         if self.has_joined:
@@ -337,6 +342,7 @@ class Session:
         self.replica.decisions = record
         self.backend.share_decisions()
 
+    @clock.overhead
     def end_turn(self) -> None:
         """The script has completed the open turn, if there is one. `next_turn` calls this too."""
         if step := self.step:
@@ -353,6 +359,7 @@ class Session:
             elif step.needs_whole_repeat:
                 self._paused = Step(self.cursor.whole_repeat(step.turn), self.setup, *self._join())
 
+    @clock.overhead
     def leave_epoch(self) -> None:
         """The script has left its loop before the end of the epoch. Afterwards the model has the steps of all workers."""
         for watcher in self._watchers:
@@ -415,6 +422,7 @@ class Session:
 
     # ---- the optimizers call these (updates.UpdateListener) ----
 
+    @clock.overhead
     def before_update(self, optimizer: Optimizer) -> bool:
         if self._on_update and not self._on_update(optimizer, False):
             return False
@@ -423,6 +431,7 @@ class Session:
                 watcher.before_update(self.step)
         return self.step is None or self.step.allows_update
 
+    @clock.overhead
     def may_update(self, optimizer: Optimizer) -> bool:
         if self.step:  # A closure may have changed the settings.
             for watcher in self._watchers:
@@ -435,6 +444,7 @@ class Session:
     def mean_loss(self, loss: torch.Tensor) -> torch.Tensor:
         return loss.new_tensor(self.gradients.mean_loss(loss.item() * self.gradients.factor)) if self.turn else loss
 
+    @clock.overhead
     def after_update(self, optimizer: Optimizer, was_allowed: bool) -> None:
         progress = self.progress
         _compat.mark_skipped(self.components.wrappers.get(optimizer), bool(self.step and self.step.is_call_dropped))
@@ -557,6 +567,7 @@ class Session:
         self.losses = LossWeigher(setup, backend, replica, self._check, self.cursor)
         # The check comes last, so that its verdict follows all other findings.
         self._watchers = [self._failures, self.counters, SkipWatch(backend), self.losses, noise, self._check]
+        clock.is_device_busy = functools.partial(transfers.is_busy, replica.model.accelerators())
         self.cursor.attach(setup, backend, replica, self._check)
         return self._joined
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import functools
 import inspect
 from collections.abc import Callable
@@ -93,14 +92,14 @@ def guard(optimizer: Optimizer, listener: UpdateListener) -> None:
     def step(inner: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
         closure = args[0] if args and callable(args[0]) else kwargs.get("closure")
         result: Any = None
-        undo = contextlib.ExitStack()
+        rates: list[tuple[dict[str, Any], Any]] = []
 
         def begin_update() -> bool:
             if not listener.may_update(optimizer):
                 return False
             if (factor := listener.rate_factor(optimizer)) != 1:
                 for group in optimizer.param_groups:
-                    undo.callback(group.update, lr=group["lr"])
+                    rates.append((group, group["lr"]))
                     group["lr"] = group["lr"] * factor
             return True
 
@@ -115,7 +114,7 @@ def guard(optimizer: Optimizer, listener: UpdateListener) -> None:
             return result
 
         is_allowed = listener.before_update(optimizer)
-        with undo, contextlib.suppress(_NoUpdate):
+        try:
             if not is_allowed:
                 with torch.enable_grad():
                     result = closure() if closure else None
@@ -123,6 +122,11 @@ def guard(optimizer: Optimizer, listener: UpdateListener) -> None:
                 result = inner(*args, **kwargs) if begin_update() else None
             else:
                 result = inner(checked_closure, *args[1:], **kwargs) if args else inner(**kwargs | {"closure": checked_closure})
+        except _NoUpdate:
+            pass
+        finally:
+            for group, rate in reversed(rates):
+                group["lr"] = rate
         listener.after_update(optimizer, is_allowed)
         return result
 
