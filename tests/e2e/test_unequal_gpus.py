@@ -2,7 +2,6 @@
 
 import json
 import os
-import re
 
 import pytest
 from conftest import NO_TAKEOVER, run_script
@@ -45,6 +44,7 @@ def test_workers_divide_the_gpus_that_pytorch_counts(tmp_path, monkeypatch, make
     assert (done.stdout.strip(), (tmp_path / "asked").exists()) == (shares, asks), done.stderr
 
 
+# Two samples have only one division, so the roundings do not depend on the speeds of the workers.
 TRAINS = """
 import sys, torch, paceline
 device, dtype, is_other = sys.argv[1], getattr(torch, sys.argv[2]), paceline.rank() == 1
@@ -55,7 +55,7 @@ torch.manual_seed(0)
 model = torch.nn.Sequential(torch.nn.Linear(8, 16), torch.nn.Tanh(), torch.nn.Linear(16, 4)).to(dtype)
 optimizer = torch.optim.AdamW(model.parameters(), fused=is_other and dtype == torch.bfloat16)
 scaler = torch.amp.GradScaler(device, enabled=is_other and dtype == torch.float32)
-loader = torch.utils.data.DataLoader(torch.randn(400, 8, dtype=dtype), batch_size=8)
+loader = torch.utils.data.DataLoader(torch.randn(100, 8, dtype=dtype), batch_size=2)
 paceline.prepare(model, optimizer, scaler, loader)
 for number, batch in enumerate(loader):
     optimizer.zero_grad()
@@ -72,9 +72,7 @@ def train(folder, *arguments):
     assert done.returncode == 0, done.stderr
     summary = json.loads((folder / "runs/latest/summary.json").read_text())
     assert not summary["alerts"] and not summary["failures"]
-    # Roundings add up, and a run that lasts long enough may repair their sum.
-    log = next(folder.glob("runs/latest/logs/coordinator*")).read_text()
-    assert all(float(percent) >= 0.39 for percent in re.findall(r"([\d.]+) %, so it gets a copy of theirs", log))
+    assert "a copy of theirs" not in next(folder.glob("runs/latest/logs/coordinator*")).read_text()
     return int(done.stdout), [difference["kind"] for difference in summary["differences"]]
 
 
@@ -84,5 +82,5 @@ def test_one_scaler_on_the_default_device_decides_for_all_workers(tmp_path, sim_
 
 
 @pytest.mark.full
-def test_rounding_in_16_bits_is_reported_and_one_rounding_causes_no_copy(tmp_path):
+def test_rounding_in_16_bits_is_reported_and_causes_no_copies(tmp_path):
     assert train(tmp_path, "cpu", "bfloat16") == (50, ["rounding"])
