@@ -99,6 +99,12 @@ function(paceline_sources target)
   endforeach()
   file(CONFIGURE OUTPUT ${target}_unit.cc CONTENT "${includes}")
   target_sources(${target} PRIVATE ${CMAKE_CURRENT_BINARY_DIR}/${target}_unit.cc)
+  # These checks take a fifth of the time to compile, and half with Eigen. In tests, and in modules that
+  # cast no raw bytes, the address sanitizer finds nearly all that they would.
+  if(PACELINE_SANITIZE MATCHES undefined AND NOT PACELINE_FUZZ AND target MATCHES "_(test|coding|sync|ps|agent|report|page|cli|sim|compare|lab)$")
+    set_source_files_properties(${CMAKE_CURRENT_BINARY_DIR}/${target}_unit.cc
+      PROPERTIES COMPILE_OPTIONS "-fno-sanitize=alignment,null,object-size,pointer-overflow,vptr")
+  endif()
   # GCC takes the included files for headers, where an unnamed namespace would be a mistake.
   target_compile_options(${target} PRIVATE $<$<CXX_COMPILER_ID:GNU>:-Wno-subobject-linkage>)
 endfunction()

@@ -6,7 +6,7 @@ foreach(folder
 endforeach()
 
 if(PACELINE_SANITIZE)  # These modules compute little, so optimising them takes longer than their tests.
-  foreach(name net store report runtime monitor script cli lab)
+  foreach(name os net store report page runtime monitor script cli lab)
     target_compile_options(paceline_${name} PRIVATE -O0)
   endforeach()
 elseif(CMAKE_BUILD_TYPE STREQUAL Release)  # No step of a training runs in these, and -O1 compiles sooner.

@@ -18,8 +18,3 @@ if(TARGET coding_test)
   target_compile_options(coding_test PRIVATE -O1)
   set_target_properties(coding_test PROPERTIES DISABLE_PRECOMPILE_HEADERS ON)  # They are for -O0.
 endif()
-if(PACELINE_SANITIZE MATCHES undefined)
-  # These checks double the time that Eigen takes to compile. The address sanitizer stays on.
-  set_source_files_properties(${CMAKE_CURRENT_BINARY_DIR}/paceline_coding_unit.cc ${CMAKE_CURRENT_BINARY_DIR}/coding_test_unit.cc
-    PROPERTIES COMPILE_OPTIONS "-fno-sanitize=alignment,null,object-size,pointer-overflow,vptr")
-endif()
