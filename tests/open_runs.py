@@ -85,7 +85,8 @@ class OpenRun:
         return {} if status.get("phase") == "ended" else status
 
     def machines(self, i):
-        return self.status(i).get("hosts", [])
+        """Waits for an answer, because a busy host may miss a question."""
+        return wait_for(f"an answer of host {i}", lambda: self.status(i).get("hosts"))
 
     def leader(self, i):
         return next((machine["id"] for machine in self.machines(i) if machine["leader"]), None)

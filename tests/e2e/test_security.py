@@ -1,5 +1,6 @@
 """What a stranger, a machine with the token, and another user of a machine cannot do. paceline/net tests the gateway by itself."""
 
+import contextlib
 import hmac
 import json
 import pathlib
@@ -70,8 +71,9 @@ def test_a_removed_machine_stays_out_and_other_users_learn_no_secret(hosts, tmp_
     address, token = run.key.split("/")
     owner_key = (run.run_folder(0) / "owner.key").read_text().strip()
     for pid in hosts.pids(0) + hosts.pids(1):
-        shown = pathlib.Path(f"/proc/{pid}/cmdline").read_text() + pathlib.Path(f"/proc/{pid}/environ").read_text()
-        assert token not in shown and owner_key not in shown
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # A server or a backup may move to another host now.
+            shown = pathlib.Path(f"/proc/{pid}/cmdline").read_text() + pathlib.Path(f"/proc/{pid}/environ").read_text()
+            assert token not in shown and owner_key not in shown
     watch.send_signal(signal.SIGINT)
     for path, mode in [(run.run_folder(0), 0o700), (run.run_folder(1), 0o700), (run.run_folder(0) / "owner.key", 0o600)]:
         assert stat.S_IMODE(path.stat().st_mode) == mode
