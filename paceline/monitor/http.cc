@@ -134,7 +134,6 @@ class BeastServer final : public HttpServer {
     for (const auto& each : found) {  // Most clients try IPv4, also for "localhost".
       if (here_.address().is_v6() && each.endpoint().address().is_v4()) here_ = each.endpoint();
     }
-    // Asio would open sockets that the agent's children inherit.
     const int file = os::open_tcp_socket(here_.protocol().family());
     if (file < 0) throw boost::system::system_error(errno, boost::system::system_category());
     acceptor_.assign(here_.protocol(), file);
