@@ -16,12 +16,13 @@ struct Copies {
   double peak = 0;
 };
 
-// Every worker has the vector that the script reads and writes. An exchange adds the pieces that go
-// up and the means that come down. Merges add their base.
+// An exact step has the flat gradient, the pieces that go up and the means that come down. Merges
+// have their base, which may lie on a GPU.
 Copies lockstep_copies(const HostLoad& load) {
   const double workers = load.workers;
-  if (load.all_workers == 1) return {4, 4};
-  const double least = load.local_steps > 1 ? 8 : 4;
+  if (load.all_workers == 1) return {0, 4};
+  const double least =
+      load.local_steps == 1 || (load.local_steps > 1 && load.own.weights > 0) ? 4 : 0;
   const double peak = load.local_steps == 1 ? 12 : 16;
   constexpr double kAllocator = 4;  // A script's heap may keep a freed gradient beside the new one.
   // An aggregator holds a window of pieces. With two hosts the coordinator averages, and may hold

@@ -19,11 +19,11 @@ HostLoad adamw(std::uint64_t local_steps) {
 }
 
 TEST(MemoryNeed, ARunThatCannotFitIsRefusedWithTheNumbersAndAWayOut) {
-  const auto verdict = judge_memory(adamw(8), {.free = 30 * kBillion, .total = 40 * kBillion});
+  const auto verdict = judge_memory(adamw(8), {.free = 30 * kBillion, .total = 39 * kBillion});
   ASSERT_FALSE(verdict);
   const std::string text = to_string(verdict.error());
   for (const std::string& part :
-       {bytes_text(48e9), bytes_text(30e9), bytes_text(40e9), std::string("fewer workers")}) {
+       {bytes_text(40e9), bytes_text(30e9), bytes_text(39e9), std::string("fewer workers")}) {
     EXPECT_NE(text.find(part), std::string::npos) << text;
   }
 }

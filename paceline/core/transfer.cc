@@ -28,11 +28,12 @@ void Sender::take(const protocol::ChunksTaken& taken, Outbox& out) {
 }
 
 void Sender::fill_window(Outbox& out) {
+  const std::uint64_t third = window_ / 3 / sizeof(float) * sizeof(float);  // It splits no float.
   std::uint64_t begin = 0;
   for (const Payload& part : parts_) {
     const std::uint64_t end = begin + size_of(part);
     while (sent_ < end) {
-      const std::uint64_t size = std::min({kChunkBytes, window_ / 3, end - sent_});
+      const std::uint64_t size = std::min({kChunkBytes, third, end - sent_});
       if (sent_ + size - taken_ > window_) return;
       out.send(to_, protocol::Chunk{number_, sent_}, slice(part, sent_ - begin, size));
       sent_ += size;

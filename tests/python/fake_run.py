@@ -97,7 +97,6 @@ class FakeBackend:
         header = len(replica.model.names) + 1
         self.vector = torch.zeros(header + replica.model.size)
         self.sent, self.unsent = self.vector.clone(), len(self.vector)
-        self.flat = replica.model.view(self.vector[header:])
         self.step = next(step for step in itertools.count() if self.rank < len(run.shares(step)))
         self.is_in, self.exchanges, self.tries, self.is_pinned, self.is_void = self.rank == 0, 0, 0, False, False
 
@@ -108,17 +107,16 @@ class FakeBackend:
             return Pause(Reason.CHECK, 0)
         if not self.is_in:
             run.wait(lambda: self.step in run.snapshots)
-            run_epoch, state, vector = run.snapshots[self.step]
+            run_epoch, state, weights = run.snapshots[self.step]
             if epoch < run_epoch:
                 return Pause(Reason.BEHIND, 0, run_epoch)
-            self.flat.vector.copy_(vector)
-            self.replica.restore(self.flat, copy.copy(state))
+            self.replica.restore(copy.copy(weights), copy.copy(state))
             self.is_in = True
             return Pause(Reason.RESTORED, self.step)
         if self.step >= until:
             return self.flush()
         if self.rank == 0 and not self.tries and (self.step == 0 or len(run.shares(self.step)) > len(run.shares(self.step - 1))):
-            run.snapshots[self.step] = epoch, self.replica.snapshot(self.flat, self.step), self.flat.vector.clone()
+            run.snapshots[self.step] = epoch, self.replica.snapshot(self.step), self.replica.weights()
         if run.checks and len(run.shares(self.step)) > 1:
             run.wait(lambda: run.rule.verdict)
         return self.assignment(self.step, self.step)

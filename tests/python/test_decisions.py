@@ -68,8 +68,7 @@ def test_a_record_applies_after_its_step_and_outlasts_an_older_replica():
     assert not worker.succeed(other, step=12).decisions.leads and worker.values == {"patience": 0}
     other.values, replica = {"patience": 1}, other.session.replica
     other.decisions.publish(10, 0)
-    flat = replica.model.view(torch.zeros(replica.model.size))
-    worker.session.replica.restore(flat, replica.snapshot(flat, 2))
+    worker.session.replica.restore(replica.weights(), replica.snapshot(2))
     worker.session.replica.take_decisions(io.BytesIO(b"damaged"))
     worker.decisions.follow()
     assert worker.decisions.leads and worker.values == {"patience": 2}

@@ -73,8 +73,8 @@ def test_a_merge_is_not_undone(kind):
 
 def test_a_joiner_gets_the_weights_that_belong_to_an_old_copy():
     worker, joiner = Script(DualAveraging), Script(DualAveraging, seed=1)
-    flat = worker.replica.model.view(worker.train(1))
-    joiner.replica.restore(flat, worker.replica.snapshot(flat, 0))
+    worker.train(1)
+    joiner.replica.restore(worker.replica.weights(), worker.replica.snapshot(0))
     joiner.merge(worker.train(9))
     torch.testing.assert_close(joiner.train(2), worker.train(2))
 
@@ -83,8 +83,7 @@ def test_a_joiner_gets_the_bits_of_the_base_that_bfloat16_cannot_hold():
     worker, joiner = (Script(torch.optim.Adam, seed, torch.bfloat16) for seed in (0, 1))
     base = torch.randn(40)
     worker.replica.base.adopt(lambda _: base)
-    flat = worker.replica.model.view(torch.empty(40))
-    joiner.replica.restore(flat, worker.replica.snapshot(flat, 0, role=BaseRole.SOURCE), BaseRole.TARGET)
+    joiner.replica.restore(worker.replica.weights(role=BaseRole.SOURCE), worker.replica.snapshot(0), BaseRole.TARGET)
     assert next(joiner.replica.base.values()).equal(base) and joiner.train(0).equal(base.bfloat16().float())
 
 
@@ -112,16 +111,17 @@ def test_only_weights_that_move_apart_from_the_model_forbid_merges(kind, may_mer
     torch.testing.assert_close(worker.train(7), alone.train(9) + 2)
 
 
-def test_the_beginning_of_a_snapshot_brings_rate_and_averages_and_leaves_the_optimizer():
+@pytest.mark.parametrize("is_brief", [False, True])
+def test_the_beginning_of_a_snapshot_brings_rate_and_averages_and_leaves_the_optimizer(is_brief):
     worker, late = Script(torch.optim.Adam), Script(torch.optim.Adam, seed=1)
     late.train(2)
     worker.replica.registered_averages.append([torch.ones(3)])
     late.replica.registered_averages.append([average := torch.zeros(3)])
     worker.optimizer.param_groups[0]["lr"] = 0.5
-    flat = worker.replica.model.view(worker.train(5))
-    packed = worker.replica.snapshot(flat, 5)
+    weights = worker.train(5)
+    packed = worker.replica.snapshot(5, is_brief=is_brief)
     packed.truncate(essential_bytes(packed))
-    late.replica.restore(flat, packed)
-    assert torch.equal(late.train(0), flat.vector) and late.optimizer.param_groups[0]["lr"] == 0.5
+    late.replica.restore(worker.replica.weights(), packed)
+    assert torch.equal(late.train(0), weights) and late.optimizer.param_groups[0]["lr"] == 0.5
     assert [state["step"] for state in late.optimizer.state.values()] == [2] * 4
     assert average.tolist() == [1] * 3

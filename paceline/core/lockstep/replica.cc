@@ -74,7 +74,7 @@ std::optional<IncomingReplica> IncomingReplica::accept(NodeId from,
                                                        std::uint64_t model_bytes,
                                                        BufferPool& pool) {
   if (offer.state_bytes > max_state_bytes(model_bytes / sizeof(float))) return std::nullopt;
-  if (!offer.has_model && (from != kCoordinator || offer.round == 0 || offer.base == 0))
+  if (!offer.has_model && from == kCoordinator && (offer.round == 0 || offer.base == 0))
     return std::nullopt;
   return IncomingReplica(
       offer, {from, offer.number, (offer.has_model ? model_bytes : 0) + offer.state_bytes, pool});

@@ -44,6 +44,10 @@ struct Replica {
   // Size of the state's beginning, which is enough for a worker that keeps its own optimizer.
   std::uint64_t essential_bytes = ~std::uint64_t{0};
   std::uint64_t base = 0;  // Id of a base for merges that equals the model, or 0.
+
+  Payload essential_state() const {
+    return slice(state, 0, std::min<std::uint64_t>(essential_bytes, size_of(state)));
+  }
 };
 
 std::uint64_t model_bytes_of(const protocol::Enroll& script);
@@ -64,6 +68,7 @@ class IncomingReplica {
   }
   bool is_done() const { return receiver_.is_done(); }
   std::uint64_t round() const { return offer_.round; }
+  std::uint64_t step() const { return offer_.position.step; }
   Replica replica() const;  // The transfer must be done.
 
  private:

@@ -62,6 +62,23 @@ TEST_P(Merging, AWorkerThatStartsAgainIsNotLateWhileItsCopyTravels) {
   EXPECT_EQ(copies, 1U);
 }
 
+// The copy takes 1.6 s on an idle link, or ten to twenty steps.
+TEST_P(Merging, TrainsOnWhileALateMachineGetsItsState) {
+  setup.program.sets_seed = false;
+  setup.program.steps = 400;
+  setup.program.epoch_steps = 20;
+  setup.run.quorum.machines = GetParam() - 1;
+  Time last = setup.cluster.hosts.back().joins = seconds(6);
+  const Outcome outcome = merge();
+  Duration pause{};
+  for (const auto& [site, ended] : outcome.steps_ended) {
+    if (site == 0 && ended > last) pause = std::max(pause, ended - std::exchange(last, ended));
+  }
+  EXPECT_LT(to_seconds(pause), 0.9);
+  EXPECT_GT(outcome.steps[GetParam() - 1], 200U);
+  EXPECT_EQ(copies, GetParam() - 1);
+}
+
 TEST_P(Merging, GoesOnWithoutALateWorkerAndTakesItBackWithoutACopy) {
   setup.cluster.speeds[1].slow = {{.factor = 90, .from = seconds(8), .until = milliseconds(8100)}};
   const Outcome outcome = merge();

@@ -229,31 +229,33 @@ bool Script::serve(Action action) {
 bool Script::copy() {
   if (copying_ == Action::Merge) return merge();
   using core::lockstep::BaseRole;
-  const std::span<float> shared = worker_.script().model();
   const BaseRole role = worker_.script().base_role;
-  if (copying_ == Action::Snapshot) {
-    std::ranges::copy(role == BaseRole::Source ? base_ : model_.values, shared.begin());
-  } else {
-    std::ranges::copy(role == BaseRole::Source ? base_ : shared, model_.values.begin());
-    if (role == BaseRole::Target) base_ = model_.values;
-  }
   const auto optimizer = std::as_writable_bytes(std::span(model_.optimizer));
+  Payload model;
   MutablePayload state;
-  if (copying_ == Action::Snapshot) {
+  if (copying_ != Action::Restore) {
+    const std::span values(role == BaseRole::Source ? base_ : model_.values);
+    if (copying_ == Action::Snapshot) model = copy_of(std::as_bytes(values), pool_);
     loop_.momentum = model_.momentum;
     state = pool_.take(sizeof loop_ + optimizer.size());
     std::ranges::copy(optimizer, state->bytes().subspan(sizeof loop_).begin());
     std::memcpy(state->bytes().data(), &loop_, sizeof loop_);
-  } else if (copying_ == Action::Restore) {
-    std::memcpy(&loop_, worker_.loop().state()->bytes().data(), sizeof loop_);
+  } else {
+    const core::lockstep::Replica& replica = worker_.loop().restoring();
+    std::ranges::copy(role == BaseRole::Source ? base_ : floats(replica.model),
+                      model_.values.begin());
+    if (role == BaseRole::Target) base_ = model_.values;
+    std::memcpy(&loop_, replica.state->bytes().data(), sizeof loop_);
     model_.momentum = loop_.momentum;
-    std::ranges::copy(worker_.loop().state()->bytes().subspan(sizeof loop_), optimizer.begin());
+    std::ranges::copy(replica.state->bytes().subspan(sizeof loop_), optimizer.begin());
     listener_.note(
         cat("restores step ", worker_.script().position.step, " of epoch ", loop_.epoch));
     listener_.restored(std::exchange(had_, worker_.script().position), worker_.script().position);
   }
-  worker_.loop().done(
-      {.state = state, .essential_bytes = sizeof loop_, .base = model_.values == base_});
+  worker_.loop().done({.model = model,
+                       .state = state,
+                       .essential_bytes = sizeof loop_,
+                       .base = model_.values == base_});
   if (worker_.link().ending()) return go(&Script::rest);
   if (copying_ == Action::Restore) check(learner_.check(model_.values, worker_.script().position));
   return go(after_copy_);

@@ -17,6 +17,7 @@
 #include "paceline/base/mutex.h"
 #include "paceline/base/text.h"
 #include "paceline/core/lockstep/worker/worker.h"
+#include "paceline/os/spill.h"
 #include "paceline/protocol/validate.h"
 #include "paceline/report/summary.h"
 #include "paceline/runtime/run_process.h"
@@ -175,22 +176,6 @@ class SharedWorker {
     const MutexLock lock(mutex_);
     ready_from_ = kNothingReady;
     use_locked([](Worker& worker) { worker.loop().abort_step(); });
-  }
-
-  // The copy of the model may go to a disk, so the loop must not wait for it.
-  void done(const Payload& state, std::uint64_t essential_bytes, bool is_base)
-      PACELINE_EXCLUDES(mutex_) {
-    std::span<const float> values;
-    if (state) use([&](Worker& worker) { values = worker.script().model(); });
-    Payload model;
-    try {
-      if (state) model = copy_of(std::as_bytes(values), process_.pool());
-    } catch (const std::bad_alloc&) {  // The worker tries again, and fails in order.
-    }
-    use([&](Worker& worker) {
-      worker.loop().done(
-          {.model = model, .state = state, .essential_bytes = essential_bytes, .base = is_base});
-    });
   }
 
   // The agent stops the run when it hears this from the main worker. So the worker must know of
@@ -388,6 +373,12 @@ float* paceline_lockstep_vector() {
   return vector;
 }
 
+void paceline_lockstep_discard_vector() {
+  std::span<float> vector;
+  shared->use([&](Worker& worker) { vector = worker.script().vector; });
+  paceline::os::discard(std::as_writable_bytes(vector));
+}
+
 const char* paceline_lockstep_begin_task() {
   shared->use(paceline::script::begin_task);
   return open_task.text.c_str();
@@ -447,9 +438,12 @@ int paceline_lockstep_finish(int is_sound, int has_failed) {
   return static_cast<int>(shared->finish(is_sound != 0, has_failed != 0));
 }
 
-void paceline_lockstep_done(const paceline::script::Parcel* state, std::uint64_t essential_bytes,
+void paceline_lockstep_done(const paceline::script::Parcel* model,
+                            const paceline::script::Parcel* state, std::uint64_t essential_bytes,
                             int is_base) {
-  shared->done(payload_in(state), essential_bytes, is_base != 0);
+  shared->use([&](Worker& worker) {
+    worker.loop().done({{}, payload_in(model), payload_in(state), essential_bytes, is_base != 0});
+  });
 }
 
 const char* paceline_lockstep_turn() {
@@ -458,10 +452,10 @@ const char* paceline_lockstep_turn() {
   return text.c_str();
 }
 
-paceline::script::Parcel* paceline_lockstep_state() {
-  paceline::Payload state;
-  shared->use([&](Worker& worker) { state = worker.loop().state(); });
-  return paceline::script::parcel_of(state);
+paceline::script::Parcel* paceline_lockstep_restoring(int wants_model) {
+  paceline::core::lockstep::Replica replica;
+  shared->use([&](Worker& worker) { replica = worker.loop().restoring(); });
+  return paceline::script::parcel_of(wants_model != 0 ? replica.model : replica.state);
 }
 
 void paceline_lockstep_share_decisions(const paceline::script::Parcel* decisions) {

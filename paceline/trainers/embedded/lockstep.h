@@ -21,17 +21,19 @@ extern "C" {
 //
 // A further call begins the next phase (Worker::begin_phase).
 int paceline_lockstep_join(const char* description, char* error, std::size_t size);
-// Returns the vector: the header of len(tensors) + 1 floats, and then the flat model. It moves
+// Returns the vector: the header of len(tensors) + 1 floats, and then a flat gradient. It moves
 // only with a new phase.
 float* paceline_lockstep_vector();
+void paceline_lockstep_discard_vector();  // It then takes no memory until the next exact step.
 
 int paceline_lockstep_next(std::uint64_t epoch, std::uint64_t until, std::uint64_t sync_step);
 int paceline_lockstep_flush();
 int paceline_lockstep_linger(int is_sound);
 // `has_failed` says that the script has raised an exception. The first call tells the agent.
 int paceline_lockstep_finish(int is_sound, int has_failed);
-// Only Snapshot has a state.
-void paceline_lockstep_done(const paceline::script::Parcel* state, std::uint64_t essential_bytes,
+// Only a snapshot has parcels.
+void paceline_lockstep_done(const paceline::script::Parcel* model,
+                            const paceline::script::Parcel* state, std::uint64_t essential_bytes,
                             int is_base);
 // After Merge, the first of these returns the MergeTask as JSON. The others use its streams.
 //
@@ -51,7 +53,7 @@ int paceline_lockstep_base_role();
 // modes are "alone", "exact", "coded", "local" and "whole". `run_epoch` is 2^63 when the training
 // is over.
 const char* paceline_lockstep_turn();
-paceline::script::Parcel* paceline_lockstep_state();
+paceline::script::Parcel* paceline_lockstep_restoring(int wants_model);  // or else the state
 void paceline_lockstep_share_decisions(const paceline::script::Parcel* decisions);
 paceline::script::Parcel* paceline_lockstep_take_decisions();
 

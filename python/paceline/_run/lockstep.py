@@ -29,12 +29,13 @@ from paceline.errors import InvalidArgument
 _SIGNATURES: Signatures = {
     "join": (c_int, [c_char_p, c_char_p, c_size_t]),
     "vector": (c_void_p, []),
+    "discard_vector": (None, []),
     "next": (c_int, [c_uint64, c_uint64, c_uint64]),
     "end_lap": (None, [c_double]),
     "flush": (c_int, []),
     "linger": (c_int, [c_int]),
     "finish": (c_int, [c_int, c_int]),
-    "done": (None, [c_void_p, c_uint64, c_int]),
+    "done": (None, [c_void_p, c_void_p, c_uint64, c_int]),
     "begin_task": (c_char_p, []),
     "read_term": (None, [c_size_t, c_void_p, c_size_t]),
     "write_change": (c_int, [c_void_p, c_size_t]),
@@ -42,7 +43,7 @@ _SIGNATURES: Signatures = {
     "base_role": (c_int, []),
     "count_overhead": (None, [c_double]),
     "turn": (c_char_p, []),
-    "state": (c_void_p, []),
+    "restoring": (c_void_p, [c_int]),
     "share_decisions": (None, [c_void_p]),
     "take_decisions": (c_void_p, []),
     "vote": (None, [c_char_p]),
@@ -61,7 +62,7 @@ _SIGNATURES: Signatures = {
 }
 
 # Values of Action, MergeTask::Kind and Outcome in paceline/core/lockstep/worker.
-_Action = enum.IntEnum("_Action", "WAIT TRAIN RETURN BEHIND MERGE SNAPSHOT RESTORE OVER CHECK", start=0)
+_Action = enum.IntEnum("_Action", "WAIT TRAIN RETURN BEHIND MERGE SNAPSHOT RESTORE OVER CHECK BRIEF_SNAPSHOT", start=0)
 _Task = enum.IntEnum("_Task", "ADOPT_ORIGIN ADOPT MERGE MOVE_BASE LOAD_BASE", start=0)
 _Outcome = enum.IntEnum("_Outcome", "WAIT MEAN VOID", start=0)
 
@@ -107,7 +108,7 @@ class LockstepBackend:
         self._units, self._replica = enrollment.units, replica
         header = len(model.names) + 1
         self.vector = _floats_at(self._library.paceline_lockstep_vector(), header + model.size)
-        self._flat = model.view(self.vector[header:])
+        self._uses_vector = False
 
     def next(self, epoch: int, until: int, sync_step: int) -> Assignment | Pause:
         self._library.paceline_lockstep_end_lap(clock.take())
@@ -125,6 +126,9 @@ class LockstepBackend:
             self._replica.base.drop()
         elif turn["mode"] == "alone":
             self._replica.base.rest()
+        if self._uses_vector and not exchange:
+            self._library.paceline_lockstep_discard_vector()
+        self._uses_vector = bool(exchange)
         screen = self._library.paceline_lockstep_may_apply if turn["is_screened"] else None
         rule = PartRule(*turn["rule"])
         return Assignment(
@@ -231,18 +235,23 @@ class LockstepBackend:
                 saving.show_wait()
             elif action == _Action.MERGE:
                 self._merge()
-            elif action == _Action.SNAPSHOT:
-                role = BaseRole(self._library.paceline_lockstep_base_role())
-                packed = self._replica.snapshot(self._flat, self._position()["next_step"], self._create_parcel, role)
-                is_base = role is BaseRole.SOURCE or self._replica.base.equals_model()
-                self._library.paceline_lockstep_done(packed, essential_bytes(packed), is_base)
+            elif action in (_Action.SNAPSHOT, _Action.BRIEF_SNAPSHOT):
+                self._snapshot(action == _Action.BRIEF_SNAPSHOT)
             elif action == _Action.RESTORE:
-                handle, role = self._library.paceline_lockstep_state(), BaseRole(self._library.paceline_lockstep_base_role())
-                self._replica.restore(self._flat, Parcel(handle) if handle else state.in_memory(0), role)
-                self._library.paceline_lockstep_done(None, 0, False)
+                handles = map(self._library.paceline_lockstep_restoring, (True, False))
+                weights, packed = (Parcel(handle) if handle else state.in_memory(0) for handle in handles)
+                self._replica.restore(weights, packed, BaseRole(self._library.paceline_lockstep_base_role()))
+                self._library.paceline_lockstep_done(None, None, 0, False)
                 return action
             else:
                 return action
+
+    def _snapshot(self, is_brief: bool) -> None:
+        role = BaseRole(self._library.paceline_lockstep_base_role())
+        weights = None if is_brief else self._replica.weights(self._create_parcel, role)
+        packed = self._replica.snapshot(self._position()["next_step"], self._create_parcel, is_brief)
+        is_base = role is BaseRole.SOURCE or self._replica.base.equals_model()
+        self._library.paceline_lockstep_done(weights, packed, essential_bytes(packed), is_base)
 
     def _merge(self) -> None:
         def read(term: int, message: torch.Tensor) -> None:

@@ -21,7 +21,7 @@ from paceline._state import state
 from paceline._state.averages import Averages
 from paceline._state.base import Base
 from paceline._state.schedules import Schedule
-from paceline._state.tensors import FlatModel, FlatView
+from paceline._state.tensors import FlatModel, FlatView, chunks_of
 from paceline._state.weight_copies import WeightCopies
 from paceline.errors import InvalidArgument
 
@@ -33,7 +33,7 @@ BaseRole = enum.IntEnum("BaseRole", "NONE SOURCE TARGET", start=0)  # See paceli
 def essential_bytes(packed: state.File) -> int:
     """Returns the size of the beginning of a snapshot with which a worker can take part in merges."""
     stored = state.unpack(packed)
-    return packed.seek(0, io.SEEK_END) - state.stored_bytes([stored[key] for key in _OWN_IN_MERGES])
+    return packed.seek(0, io.SEEK_END) - state.stored_bytes([stored.get(key) for key in _OWN_IN_MERGES])
 
 
 @dataclasses.dataclass
@@ -163,16 +163,17 @@ class Replica:
             for schedule in self.schedules:
                 schedule.skip_steps(updates)
 
-    def snapshot(
-        self, flat: FlatView, run_step: int, create: Callable[[int], state.File] = state.in_memory, role: BaseRole = BaseRole.NONE
-    ) -> state.File:
-        """Copies the model out, and returns the rest of the state. The model has the run's steps before `run_step`."""
+    def weights(self, create: Callable[[int], state.File] = state.in_memory, role: BaseRole = BaseRole.NONE) -> state.File:
+        """Returns the flat model in float32. It passes through the host's memory in small pieces."""
+        file, chunks = create(4 * self.model.size), chunks_of(self.model.tensors(), self.model.offsets)
+        state.write(file, self.base.values() if role is BaseRole.SOURCE else (chunk.pack().cpu().float() for chunk in chunks))
+        return file
+
+    def snapshot(self, run_step: int, create: Callable[[int], state.File] = state.in_memory, is_brief: bool = False) -> state.File:
+        """Returns the state beside the weights, which have the run's steps before `run_step`."""
         self.skip_to(self.progress.run_start + run_step)
-        if role is BaseRole.SOURCE:
-            torch.cat(list(self.base.values()), out=flat.vector)
-        else:
-            self.model.read(flat)
         optimizers = [optimizer.state_dict() for optimizer in self.optimizers]
+        own = {"attributes": [state.own_attributes(optimizer) for optimizer in self.optimizers], "optimizers": optimizers}
         return state.pack(
             {
                 "progress": dataclasses.asdict(self.progress),
@@ -185,14 +186,13 @@ class Replica:
                 "gradients": [parameter.grad for parameter in self.model.parameters] if self.progress.open_steps else None,
                 "averages": self.averages.state_dict(),
                 "decisions": self.decisions and vars(self.decisions),
-                "attributes": [state.own_attributes(optimizer) for optimizer in self.optimizers],
-                "optimizers": optimizers,
+                **({} if is_brief else own),
             },
             create,
         )
 
-    def restore(self, flat: FlatView, packed: state.File, role: BaseRole = BaseRole.NONE) -> None:
-        """Loads what `snapshot` has given on another worker.
+    def restore(self, weights: state.File, packed: state.File, role: BaseRole = BaseRole.NONE) -> None:
+        """Loads what `weights` and `snapshot` have given on another worker.
 
         Raises
         ------
@@ -200,7 +200,7 @@ class Replica:
             The state does not fit this script. The worker must not train then.
         """
         try:
-            self._load(flat, state.unpack(packed, _OWN_IN_MERGES), role)
+            self._load(weights, state.unpack(packed, _OWN_IN_MERGES), role)
         except Exception as problem:  # Foreign bytes can make the parsers raise anything.
             self._fingerprint = (-1, [])
             raise InvalidArgument(
@@ -238,7 +238,7 @@ class Replica:
         return sample
 
     @torch.no_grad()
-    def _load(self, flat: FlatView, stored: dict[str, Any], role: BaseRole) -> None:
+    def _load(self, weights: state.File, stored: dict[str, Any], role: BaseRole) -> None:
         large = ("optimizers", "gradients")  # These are read where they are needed.
         received = {name: tree if name in large else state.load(tree) for name, tree in stored.items()}
         if "optimizers" not in received:
@@ -256,16 +256,7 @@ class Replica:
         for schedule, values in zip(self.schedules, received["schedules"]):
             schedule.load_state_dict(values)
         with self._copies.following():  # This comes first, because it is for the copies that no state_dict() replaces.
-            if role is BaseRole.TARGET:
-                rest = flat.vector
-
-                def take(count: int) -> torch.Tensor:
-                    nonlocal rest
-                    values, rest = rest[:count], rest[count:]
-                    return values
-
-                self.base.adopt(take)
-            self.model.write(flat) if role is BaseRole.NONE else self.base.load()
+            self._load_weights(weights, role)
         for optimizer, values, attributes in zip(self.optimizers, received["optimizers"], received["attributes"], strict=True):
             state.load_optimizer(optimizer, state.load(values, optimizer.state_dict()))
             own = state.own_attributes(optimizer)
@@ -281,6 +272,21 @@ class Replica:
             tensor.copy_(received["tensors"].get(name, tensor))
         for parameter, gradient in zip(self.model.parameters, received["gradients"] or [None] * len(self.model.parameters)):
             parameter.grad = None if gradient is None else state.laid_out_as(parameter, state.load(gradient).to(parameter))
+
+    def _load_weights(self, weights: state.File, role: BaseRole) -> None:
+        def take(count: int) -> torch.Tensor:
+            if weights.readinto(data := memoryview(bytearray(4 * count))) < len(data):
+                raise ValueError("it has too few weights")
+            return torch.frombuffer(data, dtype=torch.float32)
+
+        weights.seek(0)
+        if role is BaseRole.TARGET:
+            self.base.adopt(take)
+        if role is BaseRole.NONE:
+            for chunk in chunks_of(self.model.tensors(), self.model.offsets):
+                chunk.unpack(take(chunk.stop - chunk.start).to(chunk.dtype).to(chunk.device))
+        else:
+            self.base.load()
 
     def _keep_newer(self, values: dict[str, Any]) -> None:
         record = Record(int(values["training"]), int(values["step"]), int(values["epochs"]), dict(values["entries"]))

@@ -15,7 +15,7 @@ import dataclasses
 import io
 import json
 import math
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Any, Protocol
 
 import numpy
@@ -73,6 +73,13 @@ def _pieces(tensor: torch.Tensor) -> Iterator[tuple[torch.Tensor, torch.Tensor, 
         yield piece, buffer[: len(piece)], data[: piece.nbytes]
 
 
+def write(file: File, tensors: Iterable[torch.Tensor]) -> None:
+    for tensor in tensors:
+        for piece, buffer, data in _pieces(tensor.to_dense() if tensor.is_sparse else tensor):
+            buffer.copy_(piece)
+            file.write(data)
+
+
 def _dense_bytes(tensor: torch.Tensor) -> int:
     return tensor.numel() * tensor.element_size()
 
@@ -101,10 +108,7 @@ def pack(tree: object, create: Callable[[int], File] = in_memory) -> File:
     text = json.dumps(encode(tree)).encode()
     file = create(8 + len(text) + sum(map(_dense_bytes, tensors)))
     file.write(memoryview(bytearray(len(text).to_bytes(8, "little") + text)))
-    for tensor in tensors:
-        for piece, buffer, data in _pieces(tensor.to_dense() if tensor.is_sparse else tensor):
-            buffer.copy_(piece)
-            file.write(data)
+    write(file, tensors)
     tensors.clear()  # `encode` refers to itself, so only the garbage collector would free the list.
     return file
 

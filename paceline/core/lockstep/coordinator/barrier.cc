@@ -41,9 +41,10 @@ void Barrier::update(BarrierView& view) const {
     if (!presence.report) continue;
     if (presence.standing == Standing::Follows) {
       if (recovery_.replay.is_near(worker)) followers.near.insert(worker);
-    } else if (!scheduler_.check().is_level(worker, lead->position.step) &&
-               recovery_.catch_up().can_follow(worker)) {
-      followers.possible.insert(worker);
+    } else if (!scheduler_.check().is_level(worker, lead->position.step)) {
+      if (recovery_.catch_up().can_follow(worker)) followers.possible.insert(worker);
+      if (lead->worker && recovery_.joiners.can_join(worker, *lead->worker))
+        followers.joiners.insert(worker);
     }
     if (worker == run_.roster.main())
       followers.is_main_out_of_room = recovery_.replay.is_out_of_room(worker);
@@ -84,6 +85,10 @@ bool Barrier::perform(const BarrierAction& action, BarrierView& view) {
     case Kind::Follow:
       recovery_.replay.follow(worker());
       view.stage = std::min(view.stage, Stage::Plan);  // The others need a plan without it.
+      return true;
+    case Kind::Join:
+      recovery_.joiners.join(worker(), *view.lead->worker);
+      view.stage = Stage::Plan;
       return true;
     case Kind::Proceed:
       sync_points_.note(view.main_needs);
@@ -174,11 +179,12 @@ void Barrier::restart(const std::set<WorkerId>& workers) {
 
 void Barrier::begin(const BarrierAction& action, const BarrierView& view) {
   const Proposal& proposal = *view.proposal;
-  if (!action.workers.empty() && !fetch(*view.lead)) return;
+  for (const WorkerId worker : action.workers) recovery_.merge_log.feed(worker, run_.out);
+  const Replica* const copy = action.workers.empty() ? nullptr : fetch_for(action, *view.lead);
+  if (!action.workers.empty() && copy == nullptr) return;
   scheduler_.adopt(*proposal.plan, proposal.candidates);
   for (const WorkerId worker : action.workers) {
-    recovery_.merge_log.feed(worker, run_.out);
-    recovery_.transfers.restore(worker, action.needs_optimizer);
+    recovery_.transfers.restore(worker, *copy, action.needs_optimizer);
     if (run_.roster.at(worker).is_idle())
       scheduler_.expel(worker, FailureCause::Error,
                        {0, "it has reported rounds that it never got"});
@@ -202,13 +208,28 @@ void Barrier::begin_rounds(const protocol::Position& position) {
   scheduler_.begin_rounds(position, sync_step());
 }
 
-bool Barrier::fetch(const Lead& lead) {
+bool Barrier::fetch(const Lead& lead, Snapshots::Kind kind) {
   if (!lead.worker || (snapshots_.replica() && snapshots_.replica()->position == lead.position))
     return true;
   PACELINE_CHECK(run_.roster.is_trusted(*lead.worker), "a copy comes from a trusted worker");
-  snapshots_.fetch(*lead.worker);
+  snapshots_.fetch(*lead.worker, kind);
   awaited_ = {*lead.worker};
   return false;
+}
+
+// Everybody waits for this. So it asks only for a brief snapshot if that may be enough.
+const Replica* Barrier::fetch_for(const BarrierAction& begin, const Lead& lead) {
+  const MergeLog& log = recovery_.merge_log;
+  const std::optional<Replica>& brief = snapshots_.brief();
+  const bool has_brief = brief && brief->position == lead.position;
+  const std::uint64_t base = has_brief ? brief->base : lead.worker ? log.base_of(*lead.worker) : 0;
+  const auto needs_more = [&](WorkerId id) {
+    return log.base_of(id) != base || !recovery_.transfers.keeps_optimizer(id);
+  };
+  if (base == 0 || begin.needs_optimizer || std::ranges::any_of(begin.workers, needs_more))
+    return fetch(lead) ? &*snapshots_.replica() : nullptr;
+  if (has_brief) return &*brief;
+  return fetch(lead, Snapshots::Kind::Brief) ? &*snapshots_.replica() : nullptr;
 }
 
 // The workers of the last plan have made all its steps, so no awaited worker has a better replica.

@@ -43,7 +43,9 @@ class Barrier {
   void restart(const std::set<WorkerId>& workers);
   void begin(const BarrierAction& action, const BarrierView& view);
   void begin_rounds(const protocol::Position& position);
-  bool fetch(const Lead& lead);  // True: the coordinator has this replica already.
+  // These return false or null until the coordinator has the lead.
+  bool fetch(const Lead& lead, Snapshots::Kind kind = Snapshots::Kind::Whole);
+  const Replica* fetch_for(const BarrierAction& begin, const Lead& lead);
 
   RunState& run_;
   const Job& job_;

@@ -6,8 +6,8 @@
 #include <optional>
 #include <span>
 
+#include "paceline/core/lockstep/coordinator/joiners.h"
 #include "paceline/core/lockstep/coordinator/journal.h"
-#include "paceline/core/lockstep/coordinator/state_transfers.h"
 
 namespace paceline::core::lockstep {
 
@@ -108,6 +108,7 @@ struct Recovery {
   StateTransfers transfers{run, job, snapshots, merge_log};
   ReplayCatchUp replay{run, job, journal, snapshots, transfers};
   MergeCatchUp merging{run, job, snapshots, transfers};
+  Joiners joiners{run, job, snapshots, transfers, merge_log};
 };
 
 }  // namespace paceline::core::lockstep

@@ -154,14 +154,16 @@ BarrierAction gather(const BarrierView& view) {
 std::optional<WorkerId> find_follower(const BarrierView& view) {
   const protocol::Position& position = view.lead->position;
   const Plan& plan = *view.proposal->plan;
-  if (!view.progress.has_begun() || !exchanges_gradients(plan.mode)) return std::nullopt;
+  const bool replays = exchanges_gradients(plan.mode);
+  const bool has_log = merges(plan.mode) && plan.encoding.compression == Compression::Sparse;
+  if (!view.progress.has_begun() || !(replays || has_log)) return std::nullopt;
   std::uint64_t capacity = 0;
   for (const auto& [worker, presence] : view.roster.all()) {
-    if (view.job.plan.shares.contains(worker) && presence.has_state(position))
-      capacity += presence.script.capacity;
+    const bool is_ready = replays ? presence.has_state(position) : presence.has_weights(position);
+    if (view.job.plan.shares.contains(worker) && is_ready) capacity += presence.script.capacity;
   }
   if (capacity < view.job.script.units) return std::nullopt;
-  for (const WorkerId worker : view.followers.possible) {
+  for (const WorkerId worker : replays ? view.followers.possible : view.followers.joiners) {
     if (plan.shares.contains(worker) && !view.roster.at(worker).has_weights(position))
       return worker;
   }
@@ -189,8 +191,10 @@ BarrierAction start_plan(const BarrierView& view) {
   }
   if (!wait.workers.empty()) return wait;
   if (proposal.restores_main_first) return {Next::Restore, {view.roster.main()}};
-  if (const auto follower = find_follower(view)) return {Next::Follow, {*follower}};
-  return proposal.publication ? BarrierAction{Next::Publish} : begin;
+  const std::optional<WorkerId> follower = find_follower(view);
+  if (follower && begin.needs_optimizer) return {Next::Follow, {*follower}};
+  if (proposal.publication) return {Next::Publish};
+  return follower ? BarrierAction{Next::Join, {*follower}} : begin;
 }
 
 }  // namespace
@@ -209,7 +213,7 @@ BarrierAction decide(const BarrierView& view) {
 std::set<WorkerId> unsettled(const Roster& roster) {
   std::set<WorkerId> found;
   for (const auto& [worker, presence] : roster.all()) {
-    if (presence.standing == Standing::Late || presence.standing == Standing::Follows) continue;
+    if (presence.standing == Standing::Late || presence.catches_up()) continue;
     if (presence.assigned > 0 && !presence.is_idle()) found.insert(worker);
   }
   return found;
@@ -271,8 +275,7 @@ EpochEnds skipped_epochs(const Roster& roster, const Plan& plan, std::uint64_t e
   EpochEnds ends;
   for (const auto& [worker, presence] : roster.all()) {
     if (plan.shares.contains(worker) || !presence.is_willing() || !presence.is_idle()) continue;
-    if (presence.standing != Standing::Follows && presence.report->epoch < epoch)
-      ends.emplace_back(worker, epoch);
+    if (!presence.catches_up() && presence.report->epoch < epoch) ends.emplace_back(worker, epoch);
   }
   return ends;
 }

@@ -44,6 +44,7 @@ struct BarrierView {
     std::set<WorkerId> possible = {};  // Workers that could catch up while the others train.
     std::set<WorkerId> near = {};
     bool is_main_out_of_room = false;
+    std::set<WorkerId> joiners = {};  // Like `possible`, for a plan that merges.
   };
 
   const Roster& roster;
@@ -80,6 +81,7 @@ struct BarrierAction {
     Release,   // The worker may go.
     Enter,     // the loop of the lead. These workers stay, although their scripts have ended.
     Follow,    // The worker catches up while the others train.
+    Join,      // The worker gets the base of merges while the others train.
     Proceed,   // The main script needs nothing.
     Propose,   // a plan
   };

@@ -9,6 +9,7 @@ namespace paceline::core::lockstep {
 namespace {
 
 constexpr double kLogOverVector = 0.25;
+constexpr std::size_t kPinnedOverUsual = 4;
 constexpr double kLeastLogBytes = 256U << 10U;
 constexpr std::size_t kEntryBytes = 256;  // without its payload
 
@@ -32,7 +33,11 @@ void MergeLog::append(std::uint64_t from, const protocol::Assign& round, const L
   if (means.size() < layout.pieces() || is_copy_as_good) return clear();
   if (!entries_.empty() && entries_.back().head.to != from) clear();
   const auto is_torn = [&] { return !entries_.empty() && entries_.front().head.format.begin > 0; };
-  for (; size_ > capacity_ || is_torn(); entries_.pop_front())
+  const auto is_full = [&] {
+    return size_ > capacity_ &&
+           (size_ > kPinnedOverUsual * capacity_ || !pinned_.contains(entries_.front().head.from));
+  };
+  for (; is_full() || is_torn(); entries_.pop_front())
     size_ -= kEntryBytes + size_of(entries_.front().mean);
   for (const auto& [index, mean] : means) {
     const std::uint64_t to = index + 1 == layout.pieces() ? common_id(round.round, 1) : 0;
@@ -56,12 +61,15 @@ void MergeLog::take(WorkerId worker, const protocol::Report& report) {
   if (!leads(report.base, base_of(worker))) set_base(worker, report.base);
 }
 
-void MergeLog::feed(WorkerId worker, Outbox& out) {
+bool MergeLog::feed(WorkerId worker, Outbox& out, std::size_t bytes) {
   std::uint64_t& base = bases_[worker];
   for (auto entry = find(base); entry != entries_.end(); ++entry) {
+    if (bytes == 0 && entry->head.format.begin == 0) return false;
+    bytes -= std::min(bytes, size_of(entry->mean));
     out.send(worker_node(worker), entry->head, entry->mean);
     base = entry->head.to;
   }
+  return true;
 }
 
 }  // namespace paceline::core::lockstep

@@ -3,6 +3,8 @@
 #include <cstdint>
 #include <deque>
 #include <map>
+#include <set>
+#include <utility>
 
 #include "paceline/core/lockstep/exchange/exchange.h"
 
@@ -24,8 +26,10 @@ class MergeLog {
   std::uint64_t last_step() const { return last_step_; }  // of the last merge
 
   bool leads(std::uint64_t from, std::uint64_t to) const;
-  // Sends all means that follow the worker's base.
-  void feed(WorkerId worker, Outbox& out);
+  // Sends the merges that follow the worker's base, until they have `bytes`. False: more are left.
+  bool feed(WorkerId worker, Outbox& out, std::size_t bytes = SIZE_MAX);
+  // The merges from these bases on stay, until they are as large as a copy.
+  void pin(std::set<std::uint64_t> bases) { pinned_ = std::move(bases); }
   // Returns the id of the worker's base once it has all that was sent to it, or 0.
   std::uint64_t base_of(WorkerId worker) const {
     return bases_.contains(worker) ? bases_.at(worker) : 0;
@@ -45,6 +49,7 @@ class MergeLog {
   std::uint64_t last_step_ = 0;
   std::deque<Entry> entries_;
   std::map<WorkerId, std::uint64_t> bases_;
+  std::set<std::uint64_t> pinned_;
 };
 
 }  // namespace paceline::core::lockstep

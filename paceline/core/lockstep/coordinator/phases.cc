@@ -98,7 +98,7 @@ std::map<WorkerId, Presence> Phases::follow(WorkerId first,
   for (const WorkerId worker : run_.roster.present()) {
     const Presence& presence = run_.roster.at(worker);
     if (presence.standing == Standing::Current) expected_.insert(worker);
-    if (is_receiving(worker) || presence.standing == Standing::Follows) {
+    if (is_receiving(worker) || presence.catches_up()) {
       run_.out.emit(Disconnect{worker_node(worker)});  // That ends its wait for the rest.
     } else {
       outsiders_.emplace(worker, Outsider{presence, presence.script.phase});

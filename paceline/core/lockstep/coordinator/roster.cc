@@ -27,14 +27,15 @@ bool Presence::has_state(const protocol::Position& position) const {
 void Roster::apply(WorkerId member, StandingEvent event) {
   using enum Standing;
   // clang-format off
-  constexpr Standing kNext[][6] = {
-      //               Excuse Recall    Idle       Follow     FailToFollow Rejoin
-      /* Current   */ {Late,  Current,  Current,   Follows,   Current,     Current},
-      /* Late      */ {Late,  Recalled, Back,      Follows,   Late,        Current},
-      /* Recalled  */ {Late,  Recalled, Back,      Follows,   Recalled,    Current},
-      /* Back      */ {Late,  Recalled, Back,      Follows,   Back,        Current},
-      /* Follows   */ {Late,  Recalled, Follows,   Follows,   NeedsCopy,   Current},
-      /* NeedsCopy */ {Late,  Recalled, NeedsCopy, NeedsCopy, NeedsCopy,   Current},
+  constexpr Standing kNext[][8] = {
+      //               Excuse Recall    Idle       Follow     FailToFollow Rejoin   Join   Arrive
+      /* Current   */ {Late,  Current,  Current,   Follows,   Current,     Current, Joins, Current},
+      /* Late      */ {Late,  Recalled, Back,      Follows,   Late,        Current, Joins, Late},
+      /* Recalled  */ {Late,  Recalled, Back,      Follows,   Recalled,    Current, Joins, Recalled},
+      /* Back      */ {Late,  Recalled, Back,      Follows,   Back,        Current, Joins, Back},
+      /* Follows   */ {Late,  Recalled, Follows,   Follows,   NeedsCopy,   Current, Joins, Follows},
+      /* NeedsCopy */ {Late,  Recalled, NeedsCopy, NeedsCopy, NeedsCopy,   Current, Joins, NeedsCopy},
+      /* Joins     */ {Late,  Recalled, Joins,     Follows,   Joins,       Current, Joins, Back},
   };
   // clang-format on
   Standing& standing = edit(member).standing;
@@ -72,7 +73,8 @@ std::vector<WorkerId> Roster::trusted() const {
 std::vector<WorkerId> Roster::behind() const {
   std::vector<WorkerId> found;
   for (const auto& [worker, presence] : members_) {
-    if (presence.standing != Standing::Current) found.push_back(worker);
+    if (presence.standing != Standing::Current && presence.standing != Standing::Joins)
+      found.push_back(worker);
   }
   return found;
 }

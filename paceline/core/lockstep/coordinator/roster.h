@@ -30,10 +30,20 @@ enum class Standing : std::uint8_t {
   Back,       // The next barrier decides how it catches up.
   Follows,    // It catches up while the others train.
   NeedsCopy,  // It could not follow, so a barrier gives it a copy.
+  Joins,      // It gets the base of merges while the others train. It is no straggler.
 };
 
 // roster.cc has the table of transitions.
-enum class StandingEvent : std::uint8_t { Excuse, Recall, Idle, Follow, FailToFollow, Rejoin };
+enum class StandingEvent : std::uint8_t {
+  Excuse,
+  Recall,
+  Idle,
+  Follow,
+  FailToFollow,
+  Rejoin,
+  Join,
+  Arrive
+};
 
 // The coordinator knows this about a worker on its present link. A broken link clears it.
 struct Presence {
@@ -53,6 +63,7 @@ struct Presence {
   bool has_left_loop() const {
     return report && told && told->epoch == report->epoch && told->until == report->until;
   }
+  bool catches_up() const { return standing == Standing::Follows || standing == Standing::Joins; }
   bool has_replica() const;
   bool has_sound_replica() const { return has_replica() && health == Health::Sound; }
   bool has_weights(const protocol::Position& position) const;
@@ -81,7 +92,7 @@ class Roster {
   const std::map<WorkerId, Presence>& all() const { return members_; }
   std::vector<WorkerId> present() const;
   std::vector<WorkerId> trusted() const;  // Those of present() that are trusted.
-  std::vector<WorkerId> behind() const;   // The workers whose standing is not Current.
+  std::vector<WorkerId> behind() const;   // The workers whose standing is not Current or Joins.
   bool has_main_ended() const;
   bool covers_a_batch(const protocol::PartRule& rule) const;  // with one pass of each worker
   bool can_train(const protocol::PartRule& rule) const;

@@ -91,6 +91,7 @@ void Scheduler::remove(WorkerId member, std::optional<Failure> failure) {
   run_.remove(member, std::move(failure));
   check_.forget(member);
   recovery_.transfers.forget(member);
+  recovery_.joiners.forget(member);
   recovery_.merge_log.set_base(member, 0);
   drop(member);
 }
@@ -191,7 +192,7 @@ std::vector<Candidate> Scheduler::candidates(const Lead* lead) {
     }
     // A worker that is one epoch behind may never catch up, unless a barrier waits for it.
     const bool is_near = presence.report->epoch >= epoch - (lead != nullptr && epoch > 0 ? 1 : 0);
-    const bool is_free = presence.is_idle() && presence.standing != Standing::Follows;
+    const bool is_free = presence.is_idle() && !presence.catches_up();
     if (candidate->has_weights || (is_free && is_near)) found.push_back(*candidate);
   }
   return found;
@@ -212,6 +213,7 @@ std::optional<Plan> Scheduler::next_plan(std::span<const Candidate> candidates) 
   std::optional<Plan> plan = check_.plan();
   if (!plan) plan = retries_.plan(candidates);
   if (!plan) plan = run_.options.choose(situation_, candidates, current);
+  if (plan) recovery_.joiners.leave_room(*plan);
   // Even a lone worker sends its gradients if a straggler will replay them.
   if (plan && plan->mode == protocol::Mode::Alone && recovery_.catch_up().needs_means()) {
     plan->mode = protocol::Mode::Exact;

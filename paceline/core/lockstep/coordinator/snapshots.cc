@@ -23,12 +23,15 @@ bool Snapshots::covers(const protocol::Position& position) const {
   return replica_ && count_of(replica_->position.trained) >= count_of(position.trained);
 }
 
-void Snapshots::fetch(WorkerId worker, bool is_spare) {
-  if (fetch_ && fetch_->worker == worker && fetch_->is_spare == is_spare) return;
+void Snapshots::fetch(WorkerId worker, Kind kind) {
+  if (fetch_ && fetch_->worker == worker &&
+      (fetch_->kind == kind || (fetch_->kind == Kind::Whole && kind == Kind::Brief)))
+    return;
   if (fetch_) forget(fetch_->worker);
-  fetch_ = {worker, ++fetches_, is_spare};
+  fetch_ = {worker, ++fetches_, kind};
   run_.out.send(worker_node(worker),
-                protocol::FetchReplica{fetches_, is_spare, run_.links.window_bytes(worker)});
+                protocol::FetchReplica{fetches_, kind == Kind::Spare,
+                                       run_.links.window_bytes(worker), kind == Kind::Brief});
 }
 
 bool Snapshots::take(WorkerId worker, const protocol::ReplicaOffer& offer) {
@@ -36,27 +39,41 @@ bool Snapshots::take(WorkerId worker, const protocol::ReplicaOffer& offer) {
     decline_transfer(worker_node(worker), offer.number, run_.out);
     return true;
   }
-  if (fetch_->incoming) return false;
+  const bool is_brief = fetch_->kind == Kind::Brief;
+  if (fetch_->incoming || offer.has_model == is_brief || (is_brief && offer.state_bytes == 0))
+    return false;
   fetch_->offered = run_.out.now();
   fetch_->incoming = IncomingReplica::accept(worker_node(worker), offer, model_bytes_, run_.pool);
   return fetch_->incoming.has_value();
 }
 
+// It checks each chunk as it arrives, so that no message waits for a pass over the whole model.
 Snapshots::Taken Snapshots::take(WorkerId worker, const protocol::Chunk& chunk,
                                  const Payload& payload) {
-  if (!fetch_ || fetch_->worker != worker || !fetch_->incoming) return {};
+  if (!fetch_ || fetch_->worker != worker || !fetch_->incoming || fetch_->number != chunk.number)
+    return {};
   if (!fetch_->incoming->take(chunk, payload, run_.out)) return {.fits = false};
+  if (fetch_->kind != Kind::Brief && chunk.offset < model_bytes_) {
+    if (chunk.offset % sizeof(float) != 0) return {.fits = false};
+    if (fetch_->finite) {
+      fetch_->finite = check_finite(script_.tensors, chunk.offset / sizeof(float), floats(payload),
+                                    fetch_->incoming->step());
+    }
+  }
   if (!fetch_->incoming->is_done()) return {};
   const Fetch fetch = *std::exchange(fetch_, std::nullopt);
+  if (fetch.kind == Kind::Brief) {
+    brief_ = fetch.incoming->replica();
+    return {};
+  }
   fetched_ = run_.out.now();
   took_ = std::max(3 * (fetched_ - fetch.offered),
                    kCostOfAByte * static_cast<std::int64_t>(model_bytes_));
   Replica replica = fetch.incoming->replica();
-  const Status finite = check_finite(to_checkpoint(replica, script_, run_.options.seed));
-  if (!finite) return {.finite = finite};
+  if (!fetch.finite) return {.finite = fetch.finite};
   if (!replica_ || count_of(replica.position.trained) >= count_of(replica_->position.trained)) {
     replica_ = std::move(replica);
-    source_ = fetch.is_spare ? std::nullopt : std::optional(worker);
+    source_ = fetch.kind == Kind::Spare ? std::nullopt : std::optional(worker);
   }
   write_if_wanted();
   return {};
@@ -70,19 +87,20 @@ void Snapshots::forget(WorkerId worker) {
 
 bool Snapshots::distrust(WorkerId worker) {
   forget(worker);
+  brief_.reset();
   if (source_ != worker || !replica_ || is_final_) return false;
-  is_wanted_ = is_wanted_ || written_step_ == replica_->position.step;
+  is_wanted_ = is_wanted_ || written_.step == replica_->position.step;
   replica_.reset();
   return true;
 }
 
 bool Snapshots::is_due(std::uint64_t step) const {
   if (is_writing() || is_wanted_) return is_wanted_ && !is_writing();
-  if (step <= written_step_) return false;
+  if (step <= written_.step) return false;
   const auto [every, every_samples] = run_.options.checkpoints;
-  if (every_samples > 0 && step - written_step_ >= every_samples) return true;
+  if (every_samples > 0 && step - written_.step >= every_samples) return true;
   return every > Duration{} &&
-         run_.out.now() - written_ >= std::max(every, 20 * (write_took_ + took_));
+         run_.out.now() - written_.began >= std::max(every, 20 * (written_.took + took_));
 }
 
 void Snapshots::write_if_wanted() {
@@ -93,10 +111,10 @@ void Snapshots::write(Save::When when) {
   PACELINE_CHECK(replica_, "a checkpoint needs a replica");
   is_wanted_ = false;
   ++writing_;
-  written_ = run_.out.now();
-  written_step_ = replica_->position.step;
+  written_.began = run_.out.now();
+  written_.step = replica_->position.step;
   is_final_ |= when != Save::When::Running;
-  if (when != Save::When::Running) run_.stats.model.saved = written_step_;
+  if (when != Save::When::Running) run_.stats.model.saved = written_.step;
   Checkpoint checkpoint = to_checkpoint(*replica_, script_, run_.options.seed);
   record_reasons(run_.stats, checkpoint);
   run_.out.emit(Save{when, std::move(checkpoint)});
@@ -106,7 +124,7 @@ void Snapshots::written(const Saved& saved) {
   if (writing_ > 0) --writing_;
   if (!saved.sha256.empty()) run_.stats.model.sha256 = saved.sha256;
   if (is_final_) return;
-  write_took_ = run_.out.now() - written_;
+  written_.took = run_.out.now() - written_.began;
   run_.stats.checkpoints.problem = saved.problem;
   if (saved.problem.empty()) {
     ++run_.stats.checkpoints.written;

@@ -15,6 +15,7 @@ namespace paceline::core::lockstep {
 // wrong; (2) its weights are finite.
 class Snapshots {
  public:
+  enum class Kind : std::uint8_t { Whole, Spare, Brief };  // As in protocol::FetchReplica.
   struct Taken {
     bool fits = true;    // False if the sender is broken.
     Status finite = {};  // Result of check_finite() after the last chunk.
@@ -23,12 +24,13 @@ class Snapshots {
   Snapshots(RunState& run, const protocol::Enroll& script, std::optional<Replica> first);
 
   const std::optional<Replica>& replica() const { return replica_; }
+  const std::optional<Replica>& brief() const { return brief_; }  // It has no model.
   std::uint64_t model_bytes() const { return model_bytes_; }
   // The copy has seen at least as much training.
   bool covers(const protocol::Position& position) const;
 
   // Asks the worker for its replica or its spare, unless it is asked already.
-  void fetch(WorkerId worker, bool is_spare = false);
+  void fetch(WorkerId worker, Kind kind = Kind::Whole);
   bool is_fetching() const { return fetch_.has_value(); }
   // False: the message does not fit, so its sender is broken.
   bool take(WorkerId worker, const protocol::ReplicaOffer& offer);
@@ -54,9 +56,15 @@ class Snapshots {
   struct Fetch {
     WorkerId worker;
     std::uint64_t number = 0;
-    bool is_spare = false;
+    Kind kind = Kind::Whole;
     Time offered{};  // The time before may have been the script's own.
     std::optional<IncomingReplica> incoming = {};
+    Status finite = {};
+  };
+  struct Write {
+    Time began;
+    std::uint64_t step = 0;
+    Duration took{};
   };
 
   RunState& run_;
@@ -64,15 +72,14 @@ class Snapshots {
   std::uint64_t model_bytes_ = model_bytes_of(script_);
   std::optional<Replica> replica_;
   std::optional<WorkerId> source_;  // The worker that the copy came from.
+  std::optional<Replica> brief_;
   std::optional<Fetch> fetch_;
   std::uint64_t fetches_ = 0;
   Time fetched_ = run_.out.now();
   Duration took_{};  // Estimated time for which a fetch holds up its worker.
   bool is_wanted_ = false;
   std::uint32_t writing_ = 0;
-  Time written_ = run_.out.now();
-  Duration write_took_{};
-  std::uint64_t written_step_ = replica_ ? replica_->position.step : 0;
+  Write written_{run_.out.now(), replica_ ? replica_->position.step : 0};
   bool is_final_ = false;  // The copy is the run's result.
 };
 

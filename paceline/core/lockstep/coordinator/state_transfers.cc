@@ -11,19 +11,26 @@ constexpr int kIntervalOverSpare = 10;
 
 }  // namespace
 
-std::uint64_t StateTransfers::restore(WorkerId worker, bool needs_optimizer) {
+bool StateTransfers::keeps_optimizer(WorkerId worker) const {
+  return run_.roster.at(worker).health < Health::Spoiled && run_.roster.is_remote(worker) &&
+         worker != run_.roster.main();
+}
+
+std::uint64_t StateTransfers::restore(WorkerId worker) {
   PACELINE_CHECK(snapshots_.replica(), "the coordinator has fetched a replica");
+  return restore(worker, *snapshots_.replica(), true);
+}
+
+std::uint64_t StateTransfers::restore(WorkerId worker, Replica replica, bool needs_optimizer) {
   const Presence& presence = run_.roster.at(worker);
   const std::uint64_t round = run_.roster.assign(worker, run_.roster.next_round());
-  Replica replica = *snapshots_.replica();
-  if (presence.health < Health::Spoiled) {
-    if (replica.base != 0 && replica.base == merge_log_.base_of(worker)) replica.model = nullptr;
-    if (!needs_optimizer && run_.roster.is_remote(worker) && worker != run_.roster.main() &&
-        replica.essential_bytes < size_of(replica.state)) {
-      replica.state = slice(replica.state, 0, replica.essential_bytes);
-      replica.position.optimizer = common_id(round, 0);
-    }
+  if (!needs_optimizer && keeps_optimizer(worker) &&
+      (!replica.model || replica.essential_bytes < size_of(replica.state))) {
+    replica.state = replica.essential_state();
+    replica.position.optimizer = common_id(round, 0);
   }
+  const bool has_weights = replica.base != 0 && replica.base == merge_log_.base_of(worker);
+  if (has_weights && presence.health < Health::Spoiled) replica.model = nullptr;
   run_.roster.restore(worker);
   if (presence.standing != Standing::Current) ++run_.stats_of(worker).late.copies;
   deliver(worker, replica, round);
@@ -70,7 +77,8 @@ WorkerId StateTransfers::nearest() const {
 std::optional<WorkerId> StateTransfers::find_keeper() const {
   for (const WorkerId worker : run_.roster.trusted()) {
     const Presence& presence = run_.roster.at(worker);
-    const bool is_fit = presence.is_willing() && presence.is_idle() && !presence.is_benched;
+    const bool is_fit = presence.is_willing() && presence.is_idle() && !presence.is_benched &&
+                        presence.standing != Standing::Joins;
     if (is_fit && run_.roster.is_remote(worker) && run_.links.is_known(worker)) return worker;
   }
   return std::nullopt;
@@ -123,7 +131,7 @@ void StateTransfers::recover(std::optional<WorkerId> keeper) {
   if (keeper == asked_) return;
   if (asked_) spares_.erase(*asked_);
   asked_ = keeper;
-  if (keeper) snapshots_.fetch(*keeper, true);
+  if (keeper) snapshots_.fetch(*keeper, Snapshots::Kind::Spare);
 }
 
 void StateTransfers::distrust(WorkerId worker) {

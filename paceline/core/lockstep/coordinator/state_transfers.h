@@ -23,6 +23,7 @@ class StateTransfers {
       : run_(run), job_(job), snapshots_(snapshots), merge_log_(merge_log) {}
 
   bool is_sending(WorkerId worker) const { return deliveries_.contains(worker); }
+  bool keeps_optimizer(WorkerId worker) const;  // For merges it gets only the essential state.
   // Returns the worker of the plan whose replica costs least to fetch. The plan must have one.
   WorkerId nearest() const;
   // Returns the keeper of the spare that is being fetched, or else of the best one that has seen
@@ -31,7 +32,8 @@ class StateTransfers {
 
   // The worker is to load the snapshot. Returns the round that this counts as. The weights do not
   // travel if they are its base.
-  std::uint64_t restore(WorkerId worker, bool needs_optimizer = true);
+  std::uint64_t restore(WorkerId worker);
+  std::uint64_t restore(WorkerId worker, Replica replica, bool needs_optimizer);
   void take(WorkerId worker, const protocol::ChunksTaken& taken);
   void take(WorkerId worker, const protocol::Spare& spare);
   void forget(WorkerId worker);  // Its link is gone.

@@ -108,6 +108,7 @@ void Training::advance() {
     // The means reach a straggler's process even while its script stalls.
     for (const WorkerId worker : run_.roster.behind()) recovery_.merge_log.feed(worker, run_.out);
     recovery_.replay.advance();
+    recovery_.joiners.advance();
     if (rounds_.is_empty()) barrier_.advance();
     if (!rounds_.is_empty()) scheduler_.continue_rounds(barrier_.sync_step());
     checkpoint_if_due();

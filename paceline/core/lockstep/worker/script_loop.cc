@@ -54,6 +54,7 @@ std::optional<Action> ScriptLoop::duty() {
   if (const auto action = merge()) return action;
   const bool is_base = script_.position.weights == script_.merger.id();
   script_.base_role = is_base ? BaseRole::Source : BaseRole::None;
+  if (transfer_.wants_brief()) return Action::BriefSnapshot;
   if (transfer_.wants_snapshot() || link_.wants_save()) return Action::Snapshot;
   if (!transfer_.has_delivery() || loop_->has_ended) return std::nullopt;
   const std::optional<StateTransfer::Delivery> delivery = transfer_.hand_over();
@@ -72,10 +73,7 @@ Action ScriptLoop::restore(const Replica& replica, std::uint64_t round) {
                       : replica.base != 0 ? BaseRole::Target
                                           : BaseRole::None;
   merger.reset(replica.base != 0 ? replica.base : merger.id());
-  auto to = std::as_writable_bytes(script_.model()).begin();
-  read_in_slices(replica.model,
-                 [&](std::span<const std::byte> bytes) { to = std::ranges::copy(bytes, to).out; });
-  restoring_ = replica.state;
+  restoring_ = replica;
   rounds_.restore(replica.position, round);
   return Action::Restore;
 }
@@ -92,8 +90,8 @@ std::optional<Action> ScriptLoop::wind_down() {
 Action ScriptLoop::answer(Action action) {
   if (action == Action::Restore) loop_.reset();  // The old loop does not fit the new position.
   report();
-  const bool needs_done =
-      action == Action::Merge || action == Action::Snapshot || action == Action::Restore;
+  const bool needs_done = action == Action::Merge || action == Action::Snapshot ||
+                          action == Action::BriefSnapshot || action == Action::Restore;
   if (action == Action::Train)
     stopwatch_.begin_step(script_.turn.step, count_of(script_.turn.parts));
   if (action == Action::Train || action == Action::Return) stopwatch_.start(now());
@@ -150,9 +148,10 @@ Action ScriptLoop::finish(bool is_sound) {
 
 void ScriptLoop::done(Replica snapshot) {
   const Action action = std::exchange(doing_, Action::Wait);
-  restoring_ = nullptr;
+  restoring_ = {};
   if (link_.ending()) return;
-  if (action == Action::Snapshot) give_replica(std::move(snapshot));
+  if (action == Action::Snapshot || action == Action::BriefSnapshot)
+    give_replica(std::move(snapshot));
   report();
 }
 
@@ -167,7 +166,6 @@ void ScriptLoop::end_task(double base_norm, std::uint64_t hash) {
 
 void ScriptLoop::give_replica(Replica replica) {
   PACELINE_CHECK(rounds_.is_settled(), "a replica is the state between two steps");
-  if (!replica.model) replica.model = copy_of(std::as_bytes(script_.model()), pool_);
   replica.position = script_.position;
   if (script_.base_role == BaseRole::Source) {
     replica.base = replica.position.weights;
@@ -175,7 +173,7 @@ void ScriptLoop::give_replica(Replica replica) {
     replica.base = script_.merger.has_tasks() ? 0 : script_.merger.id();
   }
   transfer_.give(replica);
-  if (!link_.wants_save()) return;
+  if (!link_.wants_save() || !replica.model) return;
   const std::optional<Replica>& spare = transfer_.spare();
   if (spare && count_of(spare->position.trained) > count_of(replica.position.trained))
     replica = *spare;

@@ -33,13 +33,8 @@ class ScriptLoop {
   };
 
   ScriptLoop(const WorkerOptions& options, WorkerLink& link, ScriptState& script,
-             RoundQueue& rounds, StateTransfer& transfer, BufferPool& pool)
-      : options_(options),
-        link_(link),
-        script_(script),
-        rounds_(rounds),
-        transfer_(transfer),
-        pool_(pool) {}
+             RoundQueue& rounds, StateTransfer& transfer)
+      : options_(options), link_(link), script_(script), rounds_(rounds), transfer_(transfer) {}
 
   // ---- between two steps. The script repeats each call until Train, Return, Behind or Over.
 
@@ -54,11 +49,11 @@ class ScriptLoop {
   Action finish(bool is_sound);
   // Like finish(), but it answers Return if the main script begins another training.
   Action linger(bool is_sound) { return orders_.wake ? Action::Return : finish(is_sound); }
-  // After Snapshot, the argument has the state. The worker copies model() unless it has a model.
+  // Only a snapshot has an argument.
   // `base` is 1 if the model equals the script's base.
   void done(Replica snapshot = {});
   void end_task(double base_norm, std::uint64_t hash = 0);
-  Payload state() const { return restoring_; }
+  const Replica& restoring() const { return restoring_; }
   std::uint64_t run_epoch() const {
     return orders_.over ? orders_.over->run_epoch : script_.position.epoch;
   }
@@ -99,14 +94,13 @@ class ScriptLoop {
   ScriptState& script_;
   RoundQueue& rounds_;
   StateTransfer& transfer_;
-  BufferPool& pool_;
   Stopwatch stopwatch_;
   Orders orders_;
   std::optional<protocol::Report> reported_;  // Null on a new link.
   std::optional<Loop> loop_;                  // Null until the script asks, also after Restore.
   Action doing_ = Action::Wait;               // The action that awaits the script's done().
   Time doing_since_{};
-  Payload restoring_;
+  Replica restoring_;
 };
 
 }  // namespace paceline::core::lockstep

@@ -13,7 +13,7 @@ TEST_F(ScriptLoopTest, ReportsAndGivesItsReplicaOnlyBetweenTwoSteps) {
   worker.loop().end_step();
   EXPECT_EQ(sent<protocol::Report>().size(), 1U);
   ASSERT_EQ(next(), Action::Snapshot);
-  worker.loop().done({.state = mean_of(0)});
+  worker.loop().done({.model = mean_of(0), .state = mean_of(0)});
   EXPECT_EQ(sent<protocol::ReplicaOffer>().at(0).position.step, 1U);
 }
 

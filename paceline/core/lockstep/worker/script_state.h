@@ -1,8 +1,10 @@
 #pragma once
 
 #include <cstdint>
+#include <cstdlib>
+#include <memory>
+#include <new>
 #include <span>
-#include <vector>
 
 #include "paceline/base/random.h"
 #include "paceline/core/lockstep/replica.h"
@@ -13,15 +15,16 @@ namespace paceline::core::lockstep {
 
 // What the script does next.
 enum class Action : std::uint8_t {
-  Wait,      // It asks again when something has happened.
-  Train,     // It trains its Turn, and calls end_step().
-  Return,    // Its epoch is complete, or flush() is. The model has the steps of all workers.
-  Behind,    // The others have trained this epoch. They are in run_epoch().
-  Merge,     // It carries out the Merger's task(), and calls end_task().
-  Snapshot,  // It copies its model to model(), and calls done() with its state.
-  Restore,   // It loads model() and state(), goes on at `position`, and calls done().
-  Over,      // The run has ended for this worker.
-  Check,     // It tests the slicing in turns that change nothing, and calls add_finding().
+  Wait,           // It asks again when something has happened.
+  Train,          // It trains its Turn, and calls end_step().
+  Return,         // Its epoch is complete, or flush() is. The model has the steps of all workers.
+  Behind,         // The others have trained this epoch. They are in run_epoch().
+  Merge,          // It carries out the Merger's task(), and calls end_task().
+  Snapshot,       // It calls done() with its model and its state.
+  Restore,        // It loads restoring(), goes on at `position`, and calls done().
+  Over,           // The run has ended for this worker.
+  Check,          // It tests the slicing in turns that change nothing, and calls add_finding().
+  BriefSnapshot,  // It calls done() with the essential part of its state.
 };
 
 // What the script's base has to do with a Snapshot or a Restore.
@@ -52,13 +55,14 @@ struct ScriptState {
       : units(script.units),
         is_open_ended(script.epoch_steps == 0),
         layout(script.tensors),
-        vector(layout.size()),
         ids(script.process_id),
         merger(layout, pool) {
+    if (!memory) throw std::bad_alloc();
+    vector = {static_cast<float*>(memory.get()), layout.size()};
     make_private();
   }
 
-  std::span<float> model() { return std::span(vector).subspan(layout.header()); }
+  std::span<float> model() { return vector.subspan(layout.header()); }
   // Gives the replica ids that no other worker has.
   void make_private() { position.weights = position.optimizer = ids.next(); }
   void add_trained(const Ranges& covers, const Ranges& missing) {
@@ -71,7 +75,10 @@ struct ScriptState {
   const std::uint64_t units;
   const bool is_open_ended;  // The script finds the end of an epoch only when it gets there.
   const Layout layout;
-  std::vector<float> vector;  // The header, and then a gradient or the model.
+  // calloc() touches no page of a large vector, and only exact steps use it.
+  const std::unique_ptr<void, void (*)(void*)> memory{std::calloc(layout.size(), sizeof(float)),
+                                                      std::free};
+  std::span<float> vector;  // The header, and then a gradient.
   Rng ids;
   protocol::Position position;
   bool is_behind = false;  // The script passes epochs, and its position stays where it was.

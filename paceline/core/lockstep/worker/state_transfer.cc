@@ -46,7 +46,14 @@ void StateTransfer::take(const protocol::Spare&) {
   out_.send(kCoordinator, protocol::Spare{});
 }
 
-void StateTransfer::give(const Replica& replica) {
+// The request may have changed while the script made a brief snapshot.
+void StateTransfer::give(Replica replica) {
+  if (wants_brief()) {
+    replica.model = nullptr;
+    replica.state = replica.essential_state();
+  } else if (!replica.model) {
+    return;
+  }
   if (const auto fetch = std::exchange(fetch_, std::nullopt)) {
     outgoing_ = send_replica(kCoordinator, fetch->number, 0, replica, fetch->window_bytes, out_);
   }

@@ -27,7 +27,8 @@ class StateTransfer {
   void take(const protocol::Spare& spare);
 
   bool wants_snapshot() const { return fetch_.has_value(); }
-  void give(const Replica& replica);  // Sends the snapshot, if one is wanted.
+  bool wants_brief() const { return fetch_ && fetch_->is_brief; }
+  void give(Replica replica);  // Sends the snapshot, if one is wanted.
 
   struct Delivery {
     Replica replica;

@@ -99,6 +99,11 @@ void Worker::take(const protocol::Message& message, const Payload& payload) {
       [&](const protocol::Merged& merged) {
         require(script().merger.take(merged, payload), "a merge does not fit this model");
       },
+      [&](const protocol::Rebase& rebase) {
+        const bool has_them = rounds().empty() && script().position.weights == rebase.weights;
+        if (has_them && script().merger.id() != rebase.weights)
+          script().merger.adopt(rebase.weights);
+      },
       [&](const protocol::Finding& finding) {  // A check of the slicing follows these rules.
         protocol::PartRule& rule = script().turn.rule;
         if (finding.effect == protocol::Finding::Effect::Least) rule.least = finding.number;

@@ -38,7 +38,7 @@ class Worker {
     Exchanger exchanger{options.script.tensors, link.out(), pool};
     RoundQueue rounds{script, exchanger, link.out(), options.keeps_origin};
     StateTransfer transfer{options.script, link.out(), pool};
-    ScriptLoop loop{options, link, script, rounds, transfer, pool};
+    ScriptLoop loop{options, link, script, rounds, transfer};
   };
 
   void on(const Started&) { link_.connect(phase_->options.coordinator); }

@@ -1,0 +1,44 @@
+#pragma once
+
+#include <cstdint>
+#include <map>
+
+#include "paceline/core/lockstep/coordinator/state_transfers.h"
+
+namespace paceline::core::lockstep {
+
+// Brings the base of merges to workers that lack it, while the others train. A joiner loads the
+// snapshot of a barrier, makes these weights its base, and gets the merges since from the log. The
+// barrier that then takes it in moves no model.
+//
+// Invariants: (1) nobody waits for a joiner; (2) a worker for which this fails gets a copy at a
+// barrier; (3) all joiners load the same snapshot, and later ones wait for their turn.
+class Joiners {
+ public:
+  Joiners(RunState& run, const Job& job, Snapshots& snapshots, StateTransfers& transfers,
+          MergeLog& log)
+      : run_(run), job_(job), snapshots_(snapshots), transfers_(transfers), log_(log) {}
+
+  // Call these two at a barrier, where `source` has the lead.
+  bool can_join(WorkerId worker, WorkerId source) const;
+  void join(WorkerId worker, WorkerId source);
+  void advance();
+  void forget(WorkerId worker) { stages_.erase(worker); }
+  void leave_room(Plan& plan) const;  // Shortens the merges, so that the joiners can catch up.
+
+ private:
+  enum class Stage : std::uint8_t { Queued, AwaitsCopy, Follows, Done };
+
+  bool is_busy() const;
+  Stage next_stage(WorkerId worker, Stage stage);  // Takes an idle worker.
+
+  RunState& run_;
+  const Job& job_;
+  Snapshots& snapshots_;
+  StateTransfers& transfers_;
+  MergeLog& log_;
+  std::map<WorkerId, Stage> stages_;  // A worker stays here until it trains.
+  std::uint64_t weights_ = 0;         // Id of the snapshot's weights.
+};
+
+}  // namespace paceline::core::lockstep
