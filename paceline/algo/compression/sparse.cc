@@ -9,8 +9,9 @@
 namespace paceline::compression::sparse {
 namespace {
 
-constexpr std::size_t kStripTiles = 16;  // The choices of a strip stay in the cache.
-constexpr float kLeastScale = 1e-30F;    // Some devices have no subnormal numbers.
+constexpr std::size_t kStripTiles = 8;  // The choices of a strip stay in the cache.
+constexpr std::size_t kCacheLine = 64;
+constexpr float kLeastScale = 1e-30F;  // Some devices have no subnormal numbers.
 
 // Points to the value and the row that each lane of a group has chosen.
 struct Choices {
@@ -21,11 +22,16 @@ struct Choices {
 
 class ChoiceTable {
  public:
-  explicit ChoiceTable(std::size_t size) : values_(size), rows_(size) {}
-  Choices at(std::size_t index) { return Choices{values_.data(), rows_.data()} + index; }
+  explicit ChoiceTable(std::size_t size) : values_(size + kCacheLine), rows_(size + kCacheLine) {}
+  Choices at(std::size_t index) { return Choices{aligned(values_), aligned(rows_)} + index; }
   void clear() { std::ranges::fill(values_, 0.0F); }
 
  private:
+  template <typename T>
+  static T* aligned(std::vector<T>& all) {
+    return all.data() + -std::bit_cast<std::uintptr_t>(all.data()) % kCacheLine / sizeof(T);
+  }
+
   std::vector<float> values_;
   std::vector<std::int32_t> rows_;
 };
@@ -106,13 +112,23 @@ void choose(const float* layer, std::int32_t row, float* __restrict values,
   for (std::size_t i = 0; i < kLanes; ++i) keep_larger(layer[i], row, values[i], rows[i]);
 }
 
+// The address need not be valid.
+[[gnu::always_inline]] inline void prefetch_lanes(const float* values, std::size_t ahead) {
+  const std::uintptr_t address = std::bit_cast<std::uintptr_t>(values) + ahead * sizeof(float);
+  for (std::size_t byte = 0; byte < kLanes * sizeof(float); byte += kCacheLine)
+    __builtin_prefetch(std::bit_cast<const void*>(address + byte));
+}
+
 // A usual merge has two terms. In a single loop, the arithmetic hides behind the wait for memory.
+// The next call will probably begin `ahead` weights later.
 PACELINE_VECTOR_CLONES
-void add_and_choose(Addend a, Addend b, std::size_t count, std::uint32_t dropped_bits,
-                    float* __restrict weights, float* __restrict base, std::int32_t row,
-                    float* __restrict values, std::int32_t* __restrict rows) {
-  const auto loop = [&](auto round) __attribute__((always_inline)) {
-    for (std::size_t i = 0; i < count; ++i) {
+void add_and_choose(Addend a, Addend b, std::size_t count, std::size_t ahead,
+                    std::uint32_t dropped_bits, float* __restrict weights, float* __restrict base,
+                    std::int32_t row, float* __restrict values, std::int32_t* __restrict rows) {
+  const auto loop = [&](std::size_t begin, std::size_t size, auto round)
+      __attribute__((always_inline)) {
+    for (std::size_t lane = 0; lane < size; ++lane) {
+      const std::size_t i = begin + lane;
       const float first = only_if(a.choices.rows[i] == a.row, a.choices.values[i]);
       const float second = only_if(b.choices.rows[i] == b.row, b.choices.values[i]);
       const float before = round(base[i]);
@@ -122,8 +138,13 @@ void add_and_choose(Addend a, Addend b, std::size_t count, std::uint32_t dropped
       keep_larger(difference(weights[i], after), row, values[i], rows[i]);
     }
   };
-  if (dropped_bits == 0) return loop([](float value) { return value; });
-  loop([&](float value) { return rounded(value, dropped_bits); });
+  std::size_t at = 0;
+  for (; dropped_bits == 0 && at + kLanes <= count; at += kLanes) {
+    prefetch_lanes(weights + at, ahead);
+    prefetch_lanes(base + at, ahead);
+    loop(at, kLanes, [](float value) { return value; });
+  }
+  loop(at, count - at, [&](float value) { return rounded(value, dropped_bits); });
 }
 
 // Carries a Merge out for a few tiles at a time.
@@ -186,11 +207,13 @@ class Strips {
     const Run& run = merge_.runs[static_cast<std::size_t>(start - starts_.begin())];
     float* const weights = run.weights + (at - *start);
     const std::size_t count = std::min(end, *start + run.count) - at;
-    const auto row = static_cast<std::int32_t>(layer / merge_.shape.groups);
+    const auto [depth, groups] = merge_.shape;
+    const auto row = static_cast<std::int32_t>(layer / groups);
+    const std::size_t next = layer + groups < depth ? layer + groups : layer % groups + 1;
     for (std::size_t i = 0; i == 0 || i < decoded_.size(); i += 2) {
       const auto [values, rows] = (i + 2 < decoded_.size() ? ignored_ : best_).at(lane);
-      add_and_choose(addend(i, layer, lane), addend(i + 1, layer, lane), count, run.dropped_bits,
-                     weights, base, row, values, rows);
+      add_and_choose(addend(i, layer, lane), addend(i + 1, layer, lane), count,
+                     (next - layer) * lanes_, run.dropped_bits, weights, base, row, values, rows);
     }
     return count;
   }
