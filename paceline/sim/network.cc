@@ -342,7 +342,9 @@ Transfers::End Network::end_of(const Link& link, Pid pid, bool is_receiver) cons
   const LinkOptions& options = options_[has_hosts ? wire + 1 : is_worker ? link.options : 0];
   const bool is_upload = !is_receiver && options.upload != 0;
   const std::uint64_t rate = is_upload ? options.upload : options.bytes_per_second;
-  return {2 * wire + (is_receiver ? 1 : 0), static_cast<double>(rate)};
+  const auto [factor, from, until] = options.slow;
+  const bool is_slow = from <= world_.now() && world_.now() < until;
+  return {2 * wire + (is_receiver ? 1 : 0), static_cast<double>(rate) / (is_slow ? factor : 1)};
 }
 
 // Payloads share the bandwidth. A message without a payload is small and does not wait for other

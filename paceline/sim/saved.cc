@@ -59,7 +59,7 @@ PACELINE_STRUCT(Speed, step, jitter, slow, straggler, fixed, stalls)
 PACELINE_STRUCT(Ratio, of, in)
 PACELINE_STRUCT(NetworkOptions, latency, jitter, bytes_per_second, loss, duplication, reordering,
                 reordering_delay)
-PACELINE_STRUCT(LinkOptions, latency, bytes_per_second)
+PACELINE_STRUCT(LinkOptions, latency, bytes_per_second, slow)
 PACELINE_STRUCT(Cut, from, to, both_ways, begin, end)
 PACELINE_STRUCT(Fault, kind, node, step, at, restart_after, length, peer)
 PACELINE_STRUCT(HostSpec, workers, is_reachable, joins, link)

@@ -42,6 +42,7 @@ struct LinkOptions {
   std::uint64_t upload = 0;            // Limit for what the worker sends, unless 0.
   // Transfers that share a link have weights between exp(-uneven) and exp(uneven).
   double uneven = 0;
+  SlowPhase slow = {};  // For the payloads that leave in that time.
 };
 
 // A cut holds back all messages from `from` to `to`. The link breaks if they wait for

@@ -29,7 +29,7 @@ std::string Promises::see(const protocol::Assign& assign) {
   const std::uint64_t units = setup_.program.units;
   core::lockstep::Ranges left_out{{assign.step * units, assign.steps * units}};
   for (const protocol::Range& range : assign.covers) core::lockstep::remove(left_out, range);
-  if (assign.is_extra || left_out.empty()) return {};
+  if (assign.is_extra || core::lockstep::count_of(left_out) == 0) return {};
   return cat("promise 4: round ", assign.round, " leaves out a part of its batches");
 }
 

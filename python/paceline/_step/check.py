@@ -111,7 +111,8 @@ class SliceCheck(Watcher):
         cut = min(cuts, key=lambda position: (position == 1, math.gcd(position, size), abs(3 * position - size)))
         parts = (Pass(indices, len(indices) / size, updates=False, whole=batch) for indices in (batch[:cut], batch[cut:]))
         self._passes = [Pass(batch, 1.0, updates=False), *parts]
-        self._zeros = [weight for weight in self._replica.model.parameters if weight.ndim > 1 and not weight.any()]
+        matrices = (weight for weight in self._replica.model.parameters if weight.ndim > 1)
+        self._zeros = [weight for weight in matrices if not (weight.detach()[:1].any() or weight.any())]  # The first row mostly decides.
 
     def cancel(self) -> None:
         self.end_pass()

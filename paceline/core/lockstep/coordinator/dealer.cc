@@ -28,6 +28,10 @@ void Dealer::take_steps(protocol::Assign& assign, std::uint64_t until, bool is_o
   PACELINE_CHECK(!job_.plan.shares.empty(), "a round has a worker");
   assign.step = step_;
   assign.epoch = epoch_;
+  if (job_.plan.steps == 0) {
+    assign.steps = 0;
+    return;
+  }
   assign.is_extra = step_ >= until || ((is_owed_first || run_.guard.suspect()) && !owed_.empty());
   if (assign.is_extra) return;
   assign.steps = std::min({job_.plan.steps, until - step_, protocol::kMaxRoundSteps});

@@ -1,20 +1,22 @@
 #include "paceline/core/lockstep/coordinator/links.h"
 
 #include <algorithm>
+#include <utility>
 
-#include "paceline/base/check.h"
 #include "paceline/base/text.h"
 
 namespace paceline::core::lockstep {
 namespace {
 
-constexpr std::size_t kFirstProbe = 8U << 10U;    // bytes
-constexpr std::size_t kLeastProbe = 512U << 10U;  // A link may let a short burst pass at once.
-constexpr std::size_t kLargestProbe = 8U << 20U;
+constexpr double kFirstProbe = 8U << 10U;    // bytes
+constexpr double kLeastProbe = 512U << 10U;  // A link may let a short burst pass at once.
+constexpr double kLargestProbe = 8U << 20U;
 constexpr double kLongProbe = 0.2;  // seconds
-constexpr double kVeryLongProbe = 3;
-constexpr double kSuddenSlowdown = 3;  // Ratio of two probes' seconds for each byte.
 constexpr double kQueuedSeconds = 0.025;
+constexpr double kAgreement = 1.5;  // Largest ratio of two rates that confirm each other.
+constexpr Duration kLeastProbePause = std::chrono::seconds(5);
+constexpr int kPauseOverProbes = 33;
+constexpr std::uint32_t kMaxProbeDoublings = 3;
 constexpr Duration kLongestWaitForProbe = std::chrono::seconds(5);
 
 }  // namespace
@@ -36,12 +38,24 @@ void Links::start_probes() {
   for (const auto& [worker, deadline] : std::map(waiting_)) {
     if (!open_.empty() && out_.now() < deadline) continue;
     waiting_.erase(worker);
-    probe(worker, {});
+    probe(worker, {out_.now()});
   }
 }
 
+void Links::review(WorkerId worker, bool is_busy) {
+  if (is_known(worker) && open_.empty() && out_.now() >= known_[worker].due)
+    probe(worker, {out_.now(), is_busy});
+}
+
+void Links::slow_down(WorkerId worker, double factor) {
+  if (!is_known(worker)) return;
+  Known& known = known_[worker];
+  known.link.seconds_per_byte = std::min(known.link.seconds_per_byte * factor, 1.0);
+  known.link.evidence = Link::Evidence::Exchanges;
+  known.last = known.link;
+}
+
 void Links::probe(WorkerId worker, Probing probing) {
-  PACELINE_CHECK(!is_known(worker), "a link is unknown while it is probed");
   probing.number = ++probes_;
   probing.sent = out_.now();
   open_[worker] = probing;
@@ -51,38 +65,64 @@ void Links::probe(WorkerId worker, Probing probing) {
 }
 
 void Links::repeat_probes() {
-  for (const auto& [worker, probing] : open_) probe(worker, {});
+  for (const auto& [worker, probing] : open_) probe(worker, {out_.now(), probing.is_busy});
+}
+
+void Links::grow(WorkerId worker, Probing probing, double bytes) {
+  probing.previous_bytes = std::exchange(probing.bytes, static_cast<std::size_t>(bytes));
+  probing.previous_seconds = std::exchange(probing.seconds, HUGE_VAL);
+  probe(worker, probing);
 }
 
 // The probes grow until one takes long enough to show the bandwidth. Each goes down and then up.
-// A sudden slowdown needs another probe, because the worker may only have been busy.
-void Links::take(WorkerId worker, const protocol::Probe& answer, std::size_t model_bytes) {
-  if (!open_.contains(worker) || open_.at(worker).number != answer.number) return;
-  const Probing last = open_.extract(worker).mapped();
+// The worker may only have been busy, so two probes must agree.
+bool Links::take(WorkerId worker, const protocol::Probe& answer, std::size_t model_bytes) {
+  if (!open_.contains(worker) || open_.at(worker).number != answer.number) return false;
+  Probing last = open_.extract(worker).mapped();
   const double seconds = to_seconds(out_.now() - last.sent);
-  if (last.bytes == 0) return probe(worker, {kFirstProbe, seconds, 0, seconds});
-  const double round_trip = std::min(last.round_trip, seconds);
-  const double transfer = seconds - round_trip;
-  const bool is_short = transfer < (last.bytes == kFirstProbe ? kVeryLongProbe : kLongProbe);
-  const bool is_sudden =
-      last.previous_bytes > 0 &&
-      transfer * static_cast<double>(last.previous_bytes) >
-          kSuddenSlowdown * (last.previous_seconds - round_trip) * static_cast<double>(last.bytes);
-  if (is_short ? last.bytes < std::clamp(model_bytes, kLeastProbe, kLargestProbe)
-               : is_sudden && last.bytes < kLargestProbe) {
-    const std::size_t next = std::min((transfer < kLongProbe ? 4 : 2) * last.bytes, kLargestProbe);
-    return probe(worker, {next, round_trip, last.bytes, seconds});
+  const bool is_repeated = last.seconds <= kAgreement * seconds;
+  last.seconds = std::min(last.seconds, seconds);
+  last.round_trip = last.is_busy ? of(worker).round_trip : std::min(last.round_trip, seconds);
+  const auto bytes = static_cast<double>(last.bytes);
+  const double most = std::clamp(static_cast<double>(model_bytes), kLeastProbe, kLargestProbe);
+  const double transfer = std::max(last.seconds - last.round_trip, 1e-9);
+  const double before = last.previous_seconds - last.round_trip;
+  const double expected = before * bytes / std::max(1.0, static_cast<double>(last.previous_bytes));
+  if (last.bytes == 0) {
+    const double first = is_known(worker) ? kLongProbe / 6 / of(worker).seconds_per_byte : 0;
+    grow(worker, last, std::clamp(first, kFirstProbe, most / 4));
+  } else if (last.previous_bytes == 0 || (transfer < kLongProbe && 2 * bytes <= most)) {
+    grow(worker, last, std::min(most, bytes * std::clamp(1.2 * kLongProbe / transfer, 2.0, 4.0)));
+  } else if (!is_repeated && transfer > kAgreement * expected * (before < kLongProbe ? 1 : 2)) {
+    probe(worker, last);
+  } else {
+    return conclude(worker, last);
   }
+  return false;
+}
+
+bool Links::conclude(WorkerId worker, const Probing& last) {
   // A burst shortens two probes by the same time, so their difference is free of it.
   const double added = static_cast<double>(last.bytes - last.previous_bytes);
-  const double per_byte = std::max(transfer / static_cast<double>(last.bytes),
-                                   (seconds - last.previous_seconds) / added) /
-                          2;
-  known_[worker] = {round_trip, std::max(per_byte, Link{}.seconds_per_byte)};
-  out_.log(Level::Info,
-           cat("the link of worker ", worker, " has a round trip of ", fixed(1e3 * round_trip, 1),
-               " ms and carries ", fixed(8e-6 / of(worker).seconds_per_byte, 2), " Mbit/s"));
+  const double twice = std::max((last.seconds - last.round_trip) / static_cast<double>(last.bytes),
+                                (last.seconds - last.previous_seconds) / added);
+  const Link found{last.round_trip, std::max(twice / 2, Link{}.seconds_per_byte),
+                   Link::Evidence::OneMeasurement};
+  out_.log(Level::Info, cat("the link of worker ", worker, " has a round trip of ",
+                            fixed(1e3 * found.round_trip, 1), " ms and carries ",
+                            fixed(8e-6 / found.seconds_per_byte, 2), " Mbit/s"));
   start_probes();
+  if (known_.try_emplace(worker, Known{found, found}).second) return false;
+  Known& known = known_[worker];
+  const Link other = last.is_busy ? known.link : known.last;
+  const double per_byte = std::min(found.seconds_per_byte, other.seconds_per_byte);
+  const double gain = known.link.seconds_per_byte / per_byte;
+  known.link = {std::min(found.round_trip, other.round_trip), per_byte};
+  known.last = last.is_busy ? known.link : found;
+  const Duration pause = kPauseOverProbes * (out_.now() - last.began) * (std::ssize(known_) - 1);
+  const int backoff = 1 << std::min(known.reviews++, kMaxProbeDoublings);
+  known.due = out_.now() + std::max(backoff * kLeastProbePause, pause);
+  return gain > kAgreement || gain < 1 / kAgreement;
 }
 
 // The window keeps the link full. A larger one would only make heartbeats and means wait longer.

@@ -27,8 +27,8 @@ TEST(Links, ProbeOneLinkAtATimeButLetNoWorkerWaitForLong) {
 }
 
 TEST(Links, MeasureASlowLinkSoonDespiteItsBurstAndKeepItsQueueShort) {
-  // The bytes a second, and the seconds for which the worker stalls in its probe of 32 KiB.
-  for (const auto& [rate, stall] : {std::pair(9e3, 0.0), {125e3, 0}, {12e6, 0}, {1.3e6, 0.35}}) {
+  // The bytes a second, and the probe in which the worker stalls.
+  for (auto [rate, stall] : {std::pair(9e3, 0), {125e3, 0}, {12e6, 0}, {1.3e6, 3}, {12e6, 5}}) {
     Outputs outputs;
     Outbox out;
     HeapPool pool;
@@ -38,7 +38,7 @@ TEST(Links, MeasureASlowLinkSoonDespiteItsBurstAndKeepItsQueueShort) {
     while (!links.is_known({1})) {
       const Send probe = all_of<Send>(outputs).back();
       const double limited = std::max(0.0, static_cast<double>(size_of(probe.payload)) - 4096);
-      const double delay = 0.04 + (size_of(probe.payload) == 32768 ? stall : 0);
+      const double delay = 0.04 + (--stall == 0 ? 0.35 : 0);
       out.begin(out.now() + from_seconds(delay + 2 * limited / rate), outputs);
       links.take({1}, std::get<protocol::Probe>(probe.message), 0);
     }

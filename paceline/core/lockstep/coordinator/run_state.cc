@@ -59,7 +59,9 @@ void RunState::enroll(WorkerId worker, const protocol::Enroll& script) {
   step_times.enroll(worker);
   stats_of(worker).state = WorkerStats::State::Waiting;
   out.log(Level::Info, cat("worker ", worker, " is in"));
-  measure_link(worker);
+  if (!roster.is_remote(worker)) return links.add_local(worker);
+  // After a takeover the whole run stands still, so the awaited workers do not wait for their turn.
+  links.measure(worker, liveness.is_awaited(worker));
 }
 
 void RunState::remove(WorkerId member, std::optional<Failure> failure) {
@@ -72,12 +74,6 @@ void RunState::remove(WorkerId member, std::optional<Failure> failure) {
   liveness.remove(member, std::move(failure));
   links.cancel(member);
   roster.remove(member);
-}
-
-// After a takeover the whole run stands still, so the awaited workers do not wait for their turn.
-void RunState::measure_link(WorkerId member) {
-  if (!roster.is_remote(member)) return links.add_local(member);
-  links.measure(member, liveness.is_awaited(member));
 }
 
 void RunState::move_to(const protocol::Position& position) {

@@ -44,8 +44,7 @@ struct RunState {
 
   void enroll(WorkerId worker, const protocol::Enroll& script);
   void remove(WorkerId member, std::optional<Failure> failure);  // Null: it leaves in order.
-  void measure_link(WorkerId member);
-  void move_to(const protocol::Position& position);  // The run has this replica now.
+  void move_to(const protocol::Position& position);              // The run has this replica now.
   // Returns null until the worker's link is measured.
   std::optional<Candidate> candidate(WorkerId member, const sync::Batching& batch) const;
   WorkerStats& stats_of(WorkerId worker) { return stats.workers[worker.value]; }

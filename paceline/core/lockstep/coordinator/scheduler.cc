@@ -1,7 +1,6 @@
 #include "paceline/core/lockstep/coordinator/scheduler.h"
 
 #include <algorithm>
-#include <cmath>
 #include <functional>
 #include <utility>
 
@@ -14,6 +13,8 @@ namespace {
 constexpr Duration kChooseEvery = std::chrono::milliseconds(50);
 // Time for which another mode or other workers must seem better. A busy host has bad moments.
 constexpr Duration kPatience = std::chrono::seconds(2);
+// Time for which an inexact plan must seem better than exact steps. It lasts five steps or more.
+constexpr double kEvidenceSeconds = 5;
 constexpr double kLeastStepsLeft = 200;
 
 // A run that has lasted long will probably go on for as long.
@@ -38,6 +39,42 @@ void Scheduler::take(WorkerId worker, const protocol::Finding& finding) {
   if (run_.progress.rule() != before) follow_rule();
 }
 
+void Scheduler::take(WorkerId worker, const protocol::Probe& answer) {
+  const bool has_changed = run_.links.take(worker, answer, recovery_.snapshots.model_bytes());
+  if (has_changed && (plan_.shares.size() == 1 || plan_.shares.contains(worker)))
+    situation_.corrections = {};
+}
+
+// An exchange does not show which link is slow. Later probes clear the others.
+void Scheduler::blame_links(const Plan& plan) {
+  const double slowdown = situation_.corrections.slowdown();
+  if (slowdown == 1) return;
+  for (const auto& [worker, share] : plan.shares) {
+    if (run_.roster.is_remote(worker)) run_.links.slow_down(worker, slowdown);
+  }
+  situation_.corrections = {};
+}
+
+// Probes delay the exchanges, so a link in use needs a reason for them.
+void Scheduler::review_busy_links(std::span<const Candidate> workers) {
+  constexpr double kProbedBytes = 64U << 10U;
+  for (const Candidate& worker : workers) {
+    const bool may_be_cleared = worker.link.evidence == Link::Evidence::Exchanges &&
+                                workers.size() > 2 &&
+                                worker.link.seconds(kProbedBytes) < plan_.step_seconds;
+    if (worker.is_remote && (may_be_cleared || situation_.corrections.suggests_faster_links()))
+      run_.links.review(worker.id, true);
+  }
+}
+
+void Scheduler::review_idle_links() {
+  for (const auto& [worker, presence] : run_.roster.all()) {
+    const bool sits_out = !plan_.shares.contains(worker) && presence.standing == Standing::Current;
+    if (sits_out && run_.roster.is_remote(worker) && plan_.steps > 0 && !rounds_.is_empty())
+      run_.links.review(worker, recovery_.transfers.is_sending(worker));
+  }
+}
+
 void Scheduler::review_retries() {
   if (retries_.advance()) follow_rule();
 }
@@ -58,6 +95,8 @@ void Scheduler::learn(const ClosedRound& closed) {
   if (closed.exchange_seconds && workers.size() > 1) {
     situation_.corrections.observe(situation_, workers, closed.mode, closed.encoding,
                                    *closed.exchange_seconds);
+    if (merges(closed.mode)) blame_links(plan_);
+    review_busy_links(workers);
   }
   if (plan_.is_trial) return;
   situation_.failed_speedup = fallback_.review(speedometer_, plan_.shares.size() > 1, all.size());
@@ -67,13 +106,13 @@ void Scheduler::learn(const ClosedRound& closed) {
 }
 
 void Scheduler::renew_trials() {
+  review_idle_links();
   for (const auto& [worker, presence] : run_.roster.all()) {
     if (plan_.shares.contains(worker) || presence.standing != Standing::Current) {
       run_.step_times.takes_part(worker);
     } else if (run_.links.is_known(worker) &&
                run_.step_times.sits_out(worker, run_.out.now(), situation_,
                                         run_.links.of(worker))) {
-      run_.measure_link(worker);
       situation_.corrections = {};
     }
   }
@@ -117,6 +156,7 @@ void Scheduler::remove_dropouts() {
 void Scheduler::begin_rounds(const protocol::Position& position, std::uint64_t until) {
   rounds_.begin_at(position);
   assign(until);
+  review_idle_links();
 }
 
 void Scheduler::continue_rounds(std::uint64_t until) {
@@ -147,14 +187,16 @@ bool Scheduler::can_continue() {
   // awaits each report of a very slow worker, because a needless step of that worker is costly.
   const auto is_unseen = [&](const Candidate& worker) {
     const bool is_slow = !worker.time && worker.last_per_sample > plan_.step_seconds;
-    return worker.has_weights && (!worker.last_per_sample || is_slow);
+    return worker.has_weights &&
+           (worker.last_per_sample ? is_slow : !worker.keeps_pace || !merges(plan_.mode));
   };
   if (plan_.is_trial && std::ranges::any_of(all, is_unseen)) return false;
   std::optional<Plan> plan = next_plan(all);
   const bool serves_only_journal = plan_.mode == protocol::Mode::Exact && plan_.shares.size() == 1;
   if (plan && plan->continues(plan_)) {
     adopt(std::move(*plan), all);
-  } else if (!plan || plan->is_trial || plan_.is_trial || serves_only_journal || age >= kPatience) {
+  } else if (!plan || plan->is_trial || plan_.is_trial || serves_only_journal ||
+             plan_.is_provisional || age >= kPatience) {
     rounds_.drain();
   }
   return rounds_.has_room();
@@ -177,6 +219,7 @@ std::vector<Candidate> Scheduler::candidates(const Lead* lead) {
   std::optional<WorkerId> source = lead != nullptr ? lead->worker : std::nullopt;
   if (lead == nullptr && !plan_.shares.empty()) source = recovery_.transfers.nearest();
   const MergeLog& log = recovery_.merge_log;
+  situation_.unmerged_steps = static_cast<double>(step - std::min(step, log.last_step()));
   std::vector<Candidate> found;
   for (const auto& [worker, presence] : run_.roster.all()) {
     std::optional<Candidate> candidate = run_.candidate(worker, situation_.batch);
@@ -208,6 +251,9 @@ std::optional<Plan> Scheduler::next_plan(std::span<const Candidate> candidates) 
   situation_.late = stragglers_.late();
   situation_.keeps_exact = !run_.findings.has_lost_bits() && !run_.roster.behind().empty();
   situation_.avoids_merges = run_.findings.forbids_merges();
+  const double waited = to_seconds(run_.out.now() - provisional_since_.value_or(run_.out.now()));
+  situation_.needs_evidence = !run_.findings.has_lost_bits() &&
+                              waited < kEvidenceSeconds * std::max(1.0, plan_.step_seconds);
   Plan current = plan_;
   recovery_.catch_up().expect_stragglers(candidates, situation_, current);
   std::optional<Plan> plan = check_.plan();
@@ -230,9 +276,9 @@ std::optional<Proposal> Scheduler::propose(const Lead& lead) {
   if (check_.holds_barrier(all, step) || (!check_.plan() && retries_.holds_barrier(all)))
     return std::nullopt;
   std::optional<Plan> plan = next_plan(all);
-  // Only measured steps can justify merges. The check's steps may as well be those.
+  // Only measured steps can justify a slow link. The check's steps may as well be those.
   std::optional<Plan> likely = plan;
-  if (plan && plan->shares.size() == 1 && !has_begun && !situation_.user.is_exact) {
+  if (plan && plan->shares.size() == 1 && !has_begun) {
     Situation together = situation_;
     together.user.must_split = true;
     likely = choose(together, all, {});
@@ -262,16 +308,19 @@ std::optional<Plan> Scheduler::publication(const Plan& plan, const Lead& lead,
   const auto gains = [&](const Candidate& worker) {
     return plan.shares.contains(worker.id) && worker.has_base && !worker.has_weights;
   };
-  if (source == all.end() || source->capacity < job_.script.units ||
-      !std::ranges::any_of(all, gains) || log.base_of(source->id) == lead.position.weights ||
+  if (source == all.end() || !std::ranges::any_of(all, gains) ||
+      log.base_of(source->id) == lead.position.weights ||
       run_.roster.at(source->id).report->epoch != run_.progress.loop().epoch)
     return std::nullopt;
-  // The error should stay below the change of one step, however many steps the message stands for.
-  const std::uint64_t steps = lead.position.step - std::min(lead.position.step, log.last_step());
-  const double bits = std::min(8.0, 1 + 0.7 * std::log2(1 + static_cast<double>(steps)));
+  // The message is worth no more time than the plan needs for half of the steps that it brings.
+  double one_bit = 0;  // seconds
+  for (const Candidate& worker : all)
+    one_bit += gains(worker) ? worker.link.seconds_per_byte * situation_.float32_bytes / 32 : 0;
+  const double bits = situation_.unmerged_steps / 2 * plan.step_seconds / one_bit;
   return Plan{.mode = protocol::Mode::Local,
               .shares = {{source->id, job_.script.units}},
-              .encoding = {Compression::Sparse, std::max(plan.encoding.bits, bits)},
+              .steps = 0,
+              .encoding = {Compression::Sparse, std::clamp(bits, kLeastBits, kClosingBits)},
               .is_trial = true,
               .step_seconds = plan.step_seconds};
 }
@@ -283,8 +332,13 @@ void Scheduler::restart_with(std::optional<WorkerId> worker) {
 
 void Scheduler::adopt(Plan plan, std::span<const Candidate> candidates) {
   PACELINE_CHECK(rounds_.is_empty() || plan.continues(plan_), "a new plan needs a barrier");
-  plan_ = std::move(plan);
+  for (const auto& [worker, share] : plan.shares) {
+    if (!plan_.shares.contains(worker)) run_.links.cancel(worker);  // The rounds need its link.
+  }
+  const Plan before = std::exchange(plan_, std::move(plan));
   chosen_at_ = run_.out.now();
+  if (plan_.is_provisional && !provisional_since_) provisional_since_ = chosen_at_;
+  if (!plan_.is_provisional && !plan_.is_lossy()) provisional_since_.reset();
   const bool is_anybody_behind = !run_.roster.behind().empty();
   if (plan_.shares.size() > 1 || !is_anybody_behind) run_.progress.set_mode(plan_.mode);
   run_.stats.split->code = plan_.code.coding.spec;
@@ -296,16 +350,20 @@ void Scheduler::adopt(Plan plan, std::span<const Candidate> candidates) {
   }
   const bool will_last = !plan_.is_trial && !is_anybody_behind && !run_.guard.suspect();
   if (will_last && (plan_.shares.size() > 1 || !check_.is_running())) explain_plan(candidates);
+  if (!exchanges_gradients(plan_.mode)) blame_links(before);
 }
 
 void Scheduler::explain_plan(std::span<const Candidate> candidates) {
   const bool is_measured = std::ranges::all_of(candidates, [&](const Candidate& worker) {
     return worker.time || !run_.options.code.empty() || !plan_.shares.contains(worker.id);
   });
-  const bool is_news = !plan_.continues(explained_) || candidates.size() > explained_among_;
-  if (!is_measured || !(is_news || plan_.shares != explained_.shares)) return;
-  explained_ = plan_;
-  explained_among_ = std::max(explained_among_, candidates.size());
+  const bool is_news = !plan_.continues(explained_.plan) || candidates.size() > explained_.among;
+  const auto has_moved = [&](const auto& share) {
+    const auto [less, more] = std::minmax(share.second, explained_.plan.shares.at(share.first));
+    return more - less > 1 + more / 10;
+  };
+  if (!is_measured || !(is_news || std::ranges::any_of(plan_.shares, has_moved))) return;
+  explained_ = {plan_, std::max(explained_.among, candidates.size())};
   run_.stats.split->reason = explain(situation_, candidates, plan_);
   if (is_news) run_.out.log(Level::Info, run_.stats.split->reason);
 }

@@ -28,6 +28,7 @@ class Scheduler {
   Speedometer& speedometer() { return speedometer_; }
 
   void take(WorkerId worker, const protocol::Finding& finding);
+  void take(WorkerId worker, const protocol::Probe& answer);
   void learn(const ClosedRound& closed);
   void review_retries();
   void renew_trials();  // Call it on each tick.
@@ -49,6 +50,9 @@ class Scheduler {
 
  private:
   void follow_rule();
+  void blame_links(const Plan& plan);
+  void review_busy_links(std::span<const Candidate> workers);
+  void review_idle_links();
   std::vector<Candidate> candidates(const Lead* lead = nullptr);
   std::vector<Candidate> trainers();
   std::optional<Plan> next_plan(std::span<const Candidate> candidates);
@@ -72,8 +76,11 @@ class Scheduler {
   Speedometer speedometer_{run_.progress, *run_.stats.split};
   Fallback fallback_;
   Time chosen_at_{};
-  Plan explained_;                   // The plan that the user was told of.
-  std::size_t explained_among_ = 0;  // Most workers among which a plan was explained.
+  std::optional<Time> provisional_since_;
+  struct {
+    Plan plan;
+    std::size_t among = 0;  // Most candidates so far.
+  } explained_;             // What the user was told.
 };
 
 }  // namespace paceline::core::lockstep

@@ -41,11 +41,16 @@ void SliceCheck::take(WorkerId worker, const protocol::Finding& finding) {
   const bool was_asked = asked_.erase(worker) > 0;
   if (!was_asked && verdict == Undecided) can_repeat_ = false;
   if (was_asked && open_ && !open_->answered) open_->answered = run_.out.now() - began_;
-  const bool keeps_pace =
-      open_ && !open_->trained && job_.script.checked_batch == job_.script.units;
-  if (was_asked) run_.step_times.note_pace(worker, keeps_pace);
+  if (was_asked) run_.step_times.note_pace(worker, keeps_pace());
   if (verdict == Close) is_wanted_ = true;  // The error may grow, as under a warm-up.
   judge(verdict, finding.text);
+}
+
+// A check computes two batches, so this worker is at most three times as slow as the trainer. With
+// accumulation it computes only two micro-batches, which prove little.
+bool SliceCheck::keeps_pace() const {
+  return open_ && job_.script.checked_batch == job_.script.units &&
+         (!open_->trained || run_.out.now() - began_ < 2 * *open_->trained);
 }
 
 void SliceCheck::judge(protocol::Verdict verdict, const std::string& doubt) {

@@ -49,6 +49,7 @@ class SliceCheck {
   };
 
   bool slices(const Plan& plan) const;
+  bool keeps_pace() const;  // Whether a worker that answers now does.
   void judge(protocol::Verdict verdict, const std::string& doubt);
 
   RunState& run_;

@@ -29,8 +29,8 @@ void StepTimes::observe(WorkerId member, const protocol::Report& report, std::ui
   Trial& trial = record.trial;
   const double seconds = step_seconds_of(report);
   record.steps += steps;
-  record.last_step = from_seconds(seconds);
   if (report.units == 0) return;
+  record.last_step = from_seconds(seconds);
   trial.overheads[traffic].add(to_seconds(duration_of(report.overhead_nanoseconds)));
   for (std::uint64_t i = 0; i < std::min<std::uint64_t>(steps, 3); ++i)
     trial.timer.observe(report.units, std::max(seconds, 1e-6));
@@ -61,6 +61,11 @@ Candidate StepTimes::describe(WorkerId member, const sync::Batching& batch) cons
   if (candidate.is_on_trial && knows_only_least) {
     const double half = candidate.time->of(units) / 2;
     candidate.time = {half, half / static_cast<double>(units)};
+  } else if (const auto first = of(records_.begin()->first);
+             first && candidate.time && record.keeps_pace && record.resizes.sizes().size() == 1) {
+    // One size shows no fixed time. The first worker has also had whole batches.
+    const double ratio = candidate.time->of(units) / first->of(units);
+    candidate.time = {ratio * first->fixed, ratio * first->per_sample};
   }
   return candidate;
 }
@@ -76,10 +81,12 @@ bool StepTimes::sits_out(WorkerId member, Time now, const Situation& situation, 
   if (!record.out_since) record.out_since = now;
   if (of(member)) record.trial.steps = kStepsOnTrial;  // Its trial is over.
   const double step = of(member).value_or(sync::StepTime{}).of(situation.batch.least);
-  const double cost = 3 * step + 8 * link.seconds(situation.float32_bytes);
+  const double models = record.trial.overheads.contains(Traffic::Merges) ? 1 : 8;
+  const double cost = 3 * step + models * link.seconds(situation.float32_bytes);
   const double pause = std::max(kLeastPause, kPauseOverTrial * cost) * (1U << record.failed_trials);
   if (to_seconds(now - *record.out_since) < pause) return false;
   record.trial = {};
+  for (auto& [worker, other] : records_) other.trial.overheads.erase(Traffic::Merges);
   record.out_since = now;
   record.failed_trials = std::min(record.failed_trials + 1, kMaxDoublings);
   return true;

@@ -23,7 +23,7 @@ class StepTimes {
   // Records `steps` steps like the one that the worker reports.
   void observe(WorkerId member, const protocol::Report& report, std::uint64_t steps,
                Traffic traffic);
-  // Whether it has checked whole batches sooner than the run has trained its own.
+  // Whether its check of the slicing has shown that it is not much slower than the trainer.
   void note_pace(WorkerId member, bool keeps_pace) { records_.at(member).keeps_pace = keeps_pace; }
 
   // Call one of these on each tick. True: the worker's times are forgotten, for a new trial.

@@ -173,7 +173,7 @@ class MergeStrategy : public Strategy {
 
   void prepare(Round& round) override {
     run_.findings.note_merge();
-    run_.stats.local_steps = parts_.job.plan.steps;
+    run_.stats.local_steps = std::max<std::uint64_t>(parts_.job.plan.steps, 1);
     round.measures_mean = true;
     const WorkerId nearest = parts_.recovery.transfers.nearest();
     // A remote witness would send the means over its link again.

@@ -39,10 +39,8 @@ bool Training::receive(WorkerId member, const protocol::Message& message, const 
       take(member, what);
     } else if constexpr (std::same_as<Message, protocol::RollCall>) {
       rounds_.take(member, what);
-    } else if constexpr (std::same_as<Message, protocol::Finding>) {
+    } else if constexpr (requires { scheduler_.take(member, what); }) {
       scheduler_.take(member, what);
-    } else if constexpr (std::same_as<Message, protocol::Probe>) {
-      run_.links.take(member, what, recovery_.snapshots.model_bytes());
     }
     return true;
   };

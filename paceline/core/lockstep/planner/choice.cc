@@ -49,6 +49,21 @@ std::vector<Plan> joint_plans(const Estimator& estimator, const Plan& current) {
   return plans;
 }
 
+// Giving up exactness cannot be undone, so one bad moment must not cause it. Exact steps go on for
+// a while. Without them, a second measurement must have found a link as slow.
+bool lacks_evidence(const Estimator& estimator, const Plan& plan, const Plan& current) {
+  const Situation& situation = estimator.situation;
+  const bool is_asked_for = situation.asks_for_merges() || situation.asks_for_rounding();
+  if (!situation.needs_evidence || !plan.is_lossy() || current.is_lossy() || is_asked_for)
+    return false;
+  const auto is_confirmed = [](const Candidate& worker) {
+    return worker.is_remote && worker.link.evidence == Link::Evidence::Measurements;
+  };
+  if (current.shares.size() > 1) return true;
+  return !situation.is_forced() && estimator.is_remote(plan) &&
+         std::ranges::none_of(estimator.all, is_confirmed);
+}
+
 std::optional<Plan> best_plan(const Estimator& estimator, const Plan& current) {
   const bool is_forced = estimator.situation.is_forced();
   const std::optional<Plan> alone = one_worker(estimator);
@@ -68,7 +83,10 @@ std::optional<Plan> best_plan(const Estimator& estimator, const Plan& current) {
       std::ranges::any_of(plans, [&](const Plan& plan) { return plan.continues(current); });
   if (is_measuring)
     std::erase_if(plans, [&](const Plan& plan) { return !plan.trains_like(current); });
-  if (alone && (plans.empty() || !(is_forced || is_measuring))) plans.insert(plans.begin(), *alone);
+  const bool has_published = current.steps == 0;  // The run has paid for merges with its exactness.
+  if (has_published) std::erase_if(plans, [](const Plan& plan) { return !merges(plan.mode); });
+  if (alone && (plans.empty() || !(is_forced || is_measuring || has_published)))
+    plans.insert(plans.begin(), *alone);
   if (plans.empty()) return std::nullopt;
 
   const auto merit = [&](const Plan& plan) {
@@ -78,10 +96,18 @@ std::optional<Plan> best_plan(const Estimator& estimator, const Plan& current) {
     return score * (stays ? kNewWorkers : 1);
   };
   Plan best = *std::ranges::max_element(plans, {}, merit);
+  const bool is_provisional = lacks_evidence(estimator, best, current);
+  if (is_provisional) {
+    best = std::ranges::max(plans, {}, [&](const Plan& plan) {
+      return std::tuple(!plan.is_lossy(), plan.continues(current), merit(plan));
+    });
+    if (best.mode == Mode::Alone) best.steps = 1;
+  }
   const auto model = CostModel::of(best.mode, estimator);
   const std::optional<Plan> kept = best.continues(current) ? model->renew(current) : std::nullopt;
   if (kept && model->score(best) < kNewShares * model->score(*kept)) best = *kept;
-  best.is_trial = false;
+  best.is_provisional = is_provisional;
+  best.is_trial = is_provisional && best.mode == Mode::Alone;
   if (has_newcomer(best)) model->begin_trial(best);
   return timed(estimator, std::move(best));
 }

@@ -47,7 +47,7 @@ TEST_F(Choice, SlowerLinksGiveFewerBitsThenRarerMessagesAndThenOneWorker) {
   add(1);
   add(1, 0, 150);
   EXPECT_THAT(reason(), HasSubstr("at every step"));
-  EXPECT_NEAR(chosen().encoding.bits, 0.5, 0.03) << "the link would carry 8, but coding takes time";
+  EXPECT_NEAR(chosen().encoding.bits, 0.9, 0.07) << "the link would carry 8, but coding takes time";
   workers[1].link.seconds_per_byte *= 20;
   EXPECT_NEAR(chosen().encoding.bits, 0.4, 0.07);
   EXPECT_EQ(chosen().steps, 1U);
@@ -57,6 +57,26 @@ TEST_F(Choice, SlowerLinksGiveFewerBitsThenRarerMessagesAndThenOneWorker) {
   workers[1].link.seconds_per_byte *= 1000;
   EXPECT_THAT(chosen(plan).shares, ElementsAre(Pair(WorkerId{0}, 16)));
   EXPECT_THAT(reason(), HasSubstr("a faster network would help"));
+}
+
+TEST_F(Choice, ModelsOfRealSizeMergeAtEveryStep) {
+  for (const auto& [weights, step, megabits] :
+       {std::tuple(26e6, 0.3, 1000), {42e6, 0.9, 1000}, {124e6, 2.5, 1000}, {42e6, 0.9, 100}}) {
+    workers.clear();
+    add(0.16 / step, 0.1);
+    add(0.16 / step, 0.1, megabits / 2.0);  // The probes have found half of the rate.
+    situation.float32_bytes = 4 * weights;
+    for (Candidate& worker : workers) worker.overheads[Traffic::Merges] = 2.5e-9 * weights;
+    EXPECT_THAT(reason(), HasSubstr("at every step"));
+    EXPECT_GE(chosen().encoding.bits, 0.25);
+  }
+}
+
+TEST_F(Choice, MergesFollowAPublicationEvenIfTheyNoLongerPay) {
+  add(1);
+  add(1, 0, 0.001);
+  EXPECT_EQ(chosen().mode, Mode::Alone);
+  EXPECT_TRUE(merges(chosen({.mode = Mode::Local, .shares = {{{0}, 16}}, .steps = 0}).mode));
 }
 
 TEST_F(Choice, AScriptThatCannotMergeRoundsItsGradientsUnlessItMustBeExact) {
@@ -117,7 +137,6 @@ TEST_F(Choice, ANewWorkerBeginsWithTheLeastPart) {
   EXPECT_THAT(shares_of(chosen()), ElementsAre(15, 1));
   situation.batch.prefers_pairs = true;
   EXPECT_THAT(shares_of(chosen()), ElementsAre(14, 2));
-  situation.user.local_steps = 2;
   workers[1].keeps_pace = true;
   EXPECT_THAT(shares_of(chosen()), ElementsAre(8, 8));
 }

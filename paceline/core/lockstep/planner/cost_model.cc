@@ -13,7 +13,7 @@ constexpr double kInexact = 0.9;     // Discount on the speed-up of an inexact p
 constexpr double kFirstGuess = 0.1;  // seconds of a batch, before anybody is measured
 constexpr double kFarFaster = 3;
 // Seconds of copying and encoding for each float, by Traffic, until a worker has measured them.
-constexpr double kFirstOverhead[] = {0, 0, 3e-9, 6e-9};
+constexpr double kFirstOverhead[] = {0, 0, 3e-9, 2e-9};
 
 // Returns the seconds in which whole replicas come from other hosts. One may be needed now, and a
 // main worker that sits out needs one after each epoch.
@@ -104,6 +104,7 @@ double CostModel::compute(const Plan& plan, std::optional<Traffic> traffic) cons
 double CostModel::score(const Plan& plan) const {
   const double speedup = learning_speedup(plan, estimator_.alone / step_seconds(plan));
   double copies = 0;
+  double publication = 0;
   double resizing = 0;
   for (const Candidate& worker : estimator_.members(plan)) {
     // The more sizes a worker has had, the less likely the next one is to last.
@@ -111,12 +112,13 @@ double CostModel::score(const Plan& plan) const {
     resizing =
         std::max(resizing, worker.seconds_to_take(plan.part_of(worker.id, units_)) * resizes);
     const double models = transfer_size(worker);
-    if (models > 0) copies += worker.link.seconds(models * situation_.float32_bytes);
+    if (models > 0)
+      (models < 1 ? publication : copies) += worker.link.seconds(models * situation_.float32_bytes);
   }
   copies += fetch_seconds(estimator_, plan, copies > 0);
+  copies += std::min(publication, situation_.unmerged_steps * estimator_.alone / speedup);
   const double left = estimator_.alone * std::max(situation_.steps_left, 1.0);
-  const double discount = traffic_of(plan.mode, plan.encoding) > Traffic::Gradients ? kInexact : 1;
-  return left / (left / speedup + copies + resizing) * discount;
+  return left / (left / speedup + copies + resizing) * (plan.is_lossy() ? kInexact : 1);
 }
 
 double CostModel::busy_seconds(const Plan& plan, const Candidate& worker) const {
@@ -193,12 +195,13 @@ Candidates CostModel::newcomers(const Plan& plan) const {
   workers.erase(std::ranges::min_element(workers, {}, [](const Candidate& worker) {
     return std::tuple(!worker.time, !worker.time && worker.last_per_sample, worker.id);
   }));
-  std::erase_if(workers, [](const Candidate& worker) { return worker.time.has_value(); });
+  std::erase_if(workers, [](const Candidate& worker) { return worker.time || worker.keeps_pace; });
   return workers;
 }
 
-void CostModel::give_small_parts(Plan& plan, const Candidates& newcomers) const {
+void CostModel::begin_trial(Plan& plan) const {
   plan.is_trial = true;
+  const Candidates newcomers = this->newcomers(plan);
   if (newcomers.empty()) return;
   Candidates known = estimator_.members(plan);
   std::erase_if(known, [&](const Candidate& worker) {

@@ -50,7 +50,7 @@ class CostModel {
   // Returns the expected speed-up of learning, less the time for state transfers and new sizes.
   double score(const Plan& plan) const;
   // A new worker may be very slow, so a trial gives it little work.
-  virtual void begin_trial(Plan& plan) const = 0;
+  virtual void begin_trial(Plan& plan) const;
   virtual std::optional<Plan> continue_trial(Plan plan) const;  // Null if the trial is over.
   virtual std::string explain(const Plan& plan) const = 0;
 
@@ -68,9 +68,8 @@ class CostModel {
   bool split(Plan& plan, std::span<const Candidate> workers, bool keeps_all,
              std::optional<Traffic> traffic = {}) const;
   Plan with_old_sizes(Plan plan) const;
-  // Returns the workers that are not measured, except one that trains on if nobody is measured.
+  // Returns the workers that may be very slow, except one that trains on if nobody is measured.
   Candidates newcomers(const Plan& plan) const;
-  void give_small_parts(Plan& plan, const Candidates& newcomers) const;
 
   const Estimator& estimator_;
   const Situation& situation_ = estimator_.situation;

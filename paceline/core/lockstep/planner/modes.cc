@@ -13,20 +13,16 @@ using protocol::Mode;
 
 constexpr double kAloneRound = 0.25;  // seconds
 constexpr std::uint64_t kLocalSteps[] = {1, 2, 3, 4, 6, 8, 12, 16, 24, 32, 48, 64};
-constexpr double kLeastBits = 0.05;
-constexpr double kMostBits = 8;
-constexpr double kLinkShare = 0.8;  // Share of a round for which its merge should travel.
-// Seconds of entropy coding for each float at one bit. Twice the bits take four times as long.
-constexpr double kCodingSeconds = 6e-9;
+constexpr double kCheapBits = 0.5;  // Fewer bits save hardly any time on a host.
+constexpr double kMostBits = 2;
+constexpr double kLinkShare = 0.8;         // Share of a round for which its merge should travel.
+constexpr double kSecondsPerBit = 1.5e-9;  // A host's time for sending and applying messages.
+// Least gain for which merges become rarer than the steps. Their harm differs widely by task.
+constexpr double kRarerMerges = 1.2;
 // Loss of learning for each step of a round, and further loss with messages of one bit.
 constexpr double kLossOfMerging = 0.15;
 constexpr double kLossOfOneBit = 0.04;
 constexpr std::uint64_t kTrialSteps = 3;
-
-bool asks_for_merges(const Situation& situation) {
-  return situation.user.local_steps > 1 || situation.user.compression == Compression::Sparse ||
-         (situation.is_forced() && situation.is_indivisible());
-}
 
 // A guess is no reason to give up exactness.
 bool may_be_inexact(const Situation& situation, const Candidates& all) {
@@ -58,6 +54,13 @@ std::string sitting_out_text(const Candidates& all, const Plan& plan) {
              out.size() == 1 ? " sits" : " sit", " out, being too slow or too far away");
 }
 
+std::string resizing_text(const Candidates& all) {
+  double seconds = 0;
+  for (const Candidate& worker : all) seconds = std::max(seconds, worker.resizes.seconds());
+  if (seconds < 1) return "";
+  return cat("; each new share costs ", time_text(seconds), ", probably for compiling");
+}
+
 std::string split_text(const Estimator& estimator, const Plan& plan, double step,
                        const std::string& action) {
   const std::string why =
@@ -66,7 +69,7 @@ std::string split_text(const Estimator& estimator, const Plan& plan, double step
           : cat("because an exchange takes ", time_text(estimator.exact_exchange(plan)),
                 " beside a step of ", time_text(step));
   return cat(plan.shares.size(), " workers split each batch (", shares_text(plan), ") and ", action,
-             ", ", why, sitting_out_text(estimator.all, plan));
+             ", ", why, sitting_out_text(estimator.all, plan), resizing_text(estimator.all));
 }
 
 // The workers all-reduce their gradients in each step, exactly or rounded.
@@ -81,7 +84,8 @@ class GradientModel final : public CostModel {
   }
 
   std::vector<Plan> plans(std::span<const Candidate> workers) const override {
-    auto plan = asks_for_merges(situation_) ? std::nullopt : exact(workers, situation_.is_forced());
+    auto plan =
+        situation_.asks_for_merges() ? std::nullopt : exact(workers, situation_.is_forced());
     if (!plan) return {};
     std::vector<Plan> found;
     if (!situation_.asks_for_rounding()) found.push_back(*plan);
@@ -103,8 +107,6 @@ class GradientModel final : public CostModel {
         situation_, estimator_.members(plan), plan.encoding);
     return compute(plan, traffic_of(plan.mode, plan.encoding)) + network / real(plan.steps);
   }
-
-  void begin_trial(Plan& plan) const override { give_small_parts(plan, newcomers(plan)); }
 
   std::string explain(const Plan& plan) const override {
     std::string action = "make exact steps";
@@ -179,7 +181,7 @@ class MergeModel : public CostModel {
 
   std::optional<Plan> renew(Plan current) const override {
     if (current.is_trial || !covers_its_steps(current)) return std::nullopt;
-    current.encoding = fitting_encoding(current);
+    fit_encoding(current);
     return current;
   }
 
@@ -195,7 +197,7 @@ class MergeModel : public CostModel {
 
  protected:
   bool is_allowed() const {
-    if (asks_for_merges(situation_))
+    if (situation_.asks_for_merges())
       return !situation_.user.is_exact && situation_.user.local_steps != 1;
     return may_be_inexact(situation_, estimator_.all) && !situation_.avoids_merges &&
            !situation_.asks_for_rounding();
@@ -210,8 +212,9 @@ class MergeModel : public CostModel {
          is_given ? std::span(&situation_.user.local_steps, 1) : kLocalSteps) {
       std::optional<Plan> plan = make(steps);
       if (!plan) continue;
-      plan->encoding = fitting_encoding(*plan);
-      const double merit = score(*plan);
+      fit_encoding(*plan);
+      double merit = score(*plan);
+      if (plan->steps == 1 && merit > kNewWorkers) merit *= kRarerMerges;
       if (best && merit <= best->first && steps > always_tried) break;
       if (!best || merit > best->first) best = {merit, std::move(*plan)};
     }
@@ -238,6 +241,12 @@ class MergeModel : public CostModel {
     return situation_.corrections.merge_seconds(situation_, estimator_.members(plan), encoding);
   }
 
+  void fit_encoding(Plan& plan) const {
+    plan.encoding = fitting_encoding(plan);
+    plan.seconds_per_bit =
+        exchange(plan, {Compression::Sparse, 2}) - exchange(plan, {Compression::Sparse, 1});
+  }
+
   // A merge must be back before the next one is due. Within one host, encoding would save nothing.
   Encoding fitting_encoding(const Plan& plan) const {
     const Compression wanted = situation_.user.compression.value_or(
@@ -247,17 +256,17 @@ class MergeModel : public CostModel {
       return {Compression::Sparse, wanted == Compression::Int8 ? 8.0 : 4.0};
     const double seconds = kLinkShare * compute(plan, Traffic::Merges) * real(plan.steps);
     const double latency = exchange(plan, {wanted, 0});
-    // Further bits would cost more time for coding than they gain in learning.
-    const double coding = kCodingSeconds * situation_.float32_bytes / sizeof(float);
+    // Further bits would cost more time than they gain in learning.
+    const double one_bit = kSecondsPerBit * situation_.float32_bytes / sizeof(float);
     const double useful =
-        std::clamp(std::cbrt(0.25 * kLossOfOneBit * real(plan.steps) * seconds / coding),
-                   kLeastBits, kMostBits);
+        std::clamp(std::sqrt(0.5 * kLossOfOneBit * real(plan.steps) * seconds / one_bit),
+                   kCheapBits, kMostBits);
     double bits = 1;
     for (int i = 0; i < 2; ++i) {  // The time is nearly linear in the bits.
       const double transfer = std::max(exchange(plan, {wanted, bits}) - latency, 1e-12);
       bits = std::clamp(bits * (seconds - latency) / transfer, kLeastBits, useful);
     }
-    return {wanted, bits};
+    return {wanted, std::round(bits / kLeastBits) * kLeastBits};
   }
 };
 
@@ -275,12 +284,8 @@ class LocalStepsModel final : public MergeModel {
     }))};
   }
 
-  // Merges report two rounds late, and would need long to grow a part. So a newcomer that keeps
-  // pace gets its full part at once.
   void begin_trial(Plan& plan) const override {
-    Candidates slow = newcomers(plan);
-    std::erase_if(slow, [](const Candidate& worker) { return worker.keeps_pace; });
-    give_small_parts(plan, slow);
+    CostModel::begin_trial(plan);
     plan.steps = std::min(plan.steps, kTrialSteps);
   }
 

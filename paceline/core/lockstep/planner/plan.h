@@ -12,6 +12,7 @@ namespace paceline::core::lockstep {
 
 // Bits of a message after which the workers must have a good model.
 inline constexpr double kClosingBits = 8.25;
+inline constexpr double kLeastBits = 8.25 / 120;  // The codec has the multiples of this.
 
 // The kind of data that a round exchanges. The last two change the result of the training.
 enum class Traffic : std::uint8_t { Nothing, Gradients, RoundedGradients, Merges };
@@ -26,14 +27,16 @@ struct Plan {
   protocol::Mode mode = protocol::Mode::Alone;
   // Each worker's positions in a step. With whole batches, its steps in a round.
   std::map<WorkerId, std::uint64_t> shares;
-  std::uint64_t steps = 1;  // in a round
+  std::uint64_t steps = 1;  // in a round. A publication has none.
   Encoding encoding = {};
   bool is_trial = false;  // The plan serves to measure new workers.
   double step_seconds = 0;
   CodeChoice code = {};              // Set if the user names a code.
   std::vector<WorkerId> slots = {};  // The workers of the code, in order. A late one has no share.
   double seconds_per_bit = 0;        // Time of a merge on the links, for each bit a weight.
+  bool is_provisional = false;       // An inexact plan seems better, but that needs more evidence.
 
+  bool is_lossy() const { return traffic_of(mode, encoding) > Traffic::Gradients; }
   // Returns the positions that a worker of the plan computes in one of its steps.
   std::uint64_t part_of(WorkerId worker, std::uint64_t units) const {
     return mode == protocol::Mode::Whole ? units : shares.at(worker);

@@ -1,6 +1,7 @@
 #include "paceline/core/lockstep/planner/situation.h"
 
 #include <algorithm>
+#include <bit>
 #include <utility>
 
 #include "paceline/core/lockstep/planner/spread.h"
@@ -19,29 +20,40 @@ sync::Batching batching_of(const protocol::Enroll& script, const protocol::PartR
 void Corrections::observe(const Situation& situation, std::span<const Candidate> workers,
                           protocol::Mode mode, Encoding encoding, double seconds) {
   constexpr double kLeastCorrection = 0.25;
+  constexpr double kLeastSlowdown = 3;
+  constexpr double kBusyHost = 0.05;  // Seconds that say nothing about a link.
   const bool is_remote = std::ranges::any_of(workers, &Candidate::is_remote);
   const double expected = exchange_seconds(situation, workers, encoding);
   double ratio = seconds / expected;
-  if (merges(mode)) {
-    if (is_remote)
-      merges_ = std::max(0.7, merges_ * (1 + 0.2 * std::clamp(ratio / merges_ - 1, -0.1, 3.0)));
-    return;
-  }
-  if (ratio > 1)
-    ratio = 1 + (seconds - expected) / exchange_seconds(situation, workers, situation.lossless());
+  const bool is_short = ratio < 0.4 && compression::is_lossy(encoding.compression);
+  short_exchanges_ = is_short ? short_exchanges_ + 1 : 0;
   std::vector<double>& recent = gradients_[is_remote];
-  if (recent.size() == 9) recent.erase(recent.begin());
-  recent.push_back(is_remote ? std::max(ratio, kLeastCorrection) : ratio);
+  if (!merges(mode)) {
+    if (ratio > 1)
+      ratio = 1 + (seconds - expected) / exchange_seconds(situation, workers, situation.lossless());
+    if (recent.size() == 9) recent.erase(recent.begin());
+    recent.push_back(is_remote ? std::max(ratio, kLeastCorrection) : ratio);
+  } else if (is_remote) {
+    merges_ = std::max(0.7, merges_ * (1 + 0.2 * std::clamp(ratio / merges_ - 1, -0.1, 3.0)));
+    // Gradients may have had a bad moment. They get further chances, with growing pauses.
+    if (++merges_seen_ >= 256 && std::has_single_bit(merges_seen_)) recent.clear();
+  }
+  const double usual = merges(mode) ? merges_ : gradient_ratio(is_remote);
+  slowdown_ = is_remote && usual > kLeastSlowdown && seconds > kBusyHost ? usual : 1;
+}
+
+double Corrections::gradient_ratio(bool is_remote) const {
+  std::vector<double> recent = gradients_[is_remote];
+  if (recent.size() < 3) return is_remote ? std::max(merges_, 1.0) : 1;
+  std::ranges::sort(recent);
+  return recent[(recent.size() - 1) / 2];
 }
 
 // Fewer bits do not shorten a delay that the links cannot explain.
 double Corrections::gradient_seconds(const Situation& situation, std::span<const Candidate> workers,
                                      Encoding encoding) const {
   const double expected = exchange_seconds(situation, workers, encoding);
-  std::vector<double> recent = gradients_[std::ranges::any_of(workers, &Candidate::is_remote)];
-  if (recent.size() < 3) return expected;
-  std::ranges::sort(recent);
-  const double ratio = recent[(recent.size() - 1) / 2];
+  const double ratio = gradient_ratio(std::ranges::any_of(workers, &Candidate::is_remote));
   if (ratio <= 1 || encoding == situation.lossless()) return ratio * expected;
   return expected + (ratio - 1) * exchange_seconds(situation, workers, situation.lossless());
 }
@@ -49,7 +61,8 @@ double Corrections::gradient_seconds(const Situation& situation, std::span<const
 double Corrections::merge_seconds(const Situation& situation, std::span<const Candidate> workers,
                                   Encoding encoding) const {
   return std::ranges::any_of(workers, &Candidate::is_remote)
-             ? merges_ * exchange_seconds(situation, workers, encoding)
+             ? (slowdown_ > 1 ? slowdown_ : merges_) *
+                   exchange_seconds(situation, workers, encoding)
              : gradient_seconds(situation, workers, encoding);
 }
 

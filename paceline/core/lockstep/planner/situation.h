@@ -16,8 +16,11 @@ inline constexpr double kReplicaOverModel = 3;  // Adam keeps two numbers for ea
 
 // The path between a worker and the coordinator. The defaults hold within one host.
 struct Link {
+  enum class Evidence : std::uint8_t { OneMeasurement, Measurements, Exchanges };
+
   double round_trip = 2e-4;  // seconds
   double seconds_per_byte = 1e-9;
+  Evidence evidence = Evidence::Measurements;
 
   double seconds(double bytes) const { return round_trip + bytes * seconds_per_byte; }
 };
@@ -56,10 +59,18 @@ class Corrections {
                           Encoding encoding) const;
   double merge_seconds(const Situation& situation, std::span<const Candidate> workers,
                        Encoding encoding) const;
+  // Returns 1, unless the last exchanges took so long that the links must have changed.
+  double slowdown() const { return slowdown_; }
+  bool suggests_faster_links() const { return short_exchanges_ >= 20; }
 
  private:
+  double gradient_ratio(bool is_remote) const;
+
   std::vector<double> gradients_[2];  // Recent ratios within one host, and between hosts.
   double merges_ = 1;
+  double slowdown_ = 1;
+  std::uint64_t merges_seen_ = 0;
+  std::uint64_t short_exchanges_ = 0;  // Lossy ones in a row.
 };
 
 struct UserChoices {
@@ -79,12 +90,14 @@ struct Situation {
   double pieces = 1;
   std::uint64_t epoch_steps = 0;  // 0: the script has no epochs
   double steps_left = 0;          // A guess, unless the script names its last step.
+  double unmerged_steps = 0;      // Steps since the last merge.
   UserChoices user = {};
   Corrections corrections = {};
   std::vector<Machine> machines = {};  // With only the aggregators that the run may use now.
   std::set<WorkerId> late = {};        // Workers that are expected back.
-  bool keeps_exact = false;    // Somebody is behind, which is no reason to give up exactness.
-  bool avoids_merges = false;  // It merges only if the user asks for that.
+  bool keeps_exact = false;     // Somebody is behind, which is no reason to give up exactness.
+  bool avoids_merges = false;   // It merges only if the user asks for that.
+  bool needs_evidence = false;  // The run is exact, and has not wanted another plan for long.
   // The measured speed-up of the workers together, while one trains alone because of it.
   std::optional<double> failed_speedup = {};
 
@@ -92,6 +105,10 @@ struct Situation {
   Encoding lossless() const;              // The smallest such encoding of the gradients.
   bool is_indivisible() const { return batch.samples < 2 * batch.least; }
   bool asks_for_rounding() const { return user.compression > Compression::BFloat16; }
+  bool asks_for_merges() const {
+    return user.local_steps > 1 || user.compression == Compression::Sparse ||
+           (is_forced() && is_indivisible());
+  }
   bool is_forced() const { return user.must_split || user.local_steps > 0 || asks_for_rounding(); }
 };
 

@@ -40,14 +40,16 @@ struct Site {
 std::vector<Site> sites_of(std::span<const Machine> machines, std::span<const Candidate> workers) {
   std::map<std::uint32_t, double> probed;
   double fastest = HUGE_VAL;
+  bool is_fresh = true;  // A machine's own figure is from the time at which it joined.
   for (const Candidate& worker : workers) {
     probed[worker.id.value] = worker.link.seconds_per_byte;
+    is_fresh = is_fresh && worker.link.evidence != Link::Evidence::Exchanges;
     if (worker.is_remote) fastest = std::min(fastest, worker.link.seconds_per_byte);
   }
   std::vector<Site> sites;
   for (const Machine& machine : machines) {
     Site site{&machine};
-    if (machine.bytes_per_second > 0)
+    if (is_fresh && machine.bytes_per_second > 0)
       site.seconds_per_byte = 1 / static_cast<double>(machine.bytes_per_second);
     if (machine.is_local) site.seconds_per_byte = std::min(site.seconds_per_byte, fastest);
     for (auto link = probed.lower_bound(machine.first_worker);
