@@ -12,7 +12,6 @@ bool MergeStepper::needs_base() const {
 }
 
 bool MergeStepper::end_step(std::vector<float>) {
-  computed_ += step_->units;
   script_.position.is_exact = false;
   return Stepper::end_step({});
 }
@@ -47,15 +46,13 @@ void MergeStepper::encode() {
   if (script_.merger.id() == 0) script_.merger.adopt(script_.position.weights);
   Encoding encoding = assign().encoding;
   if (is_cut_) encoding.bits = std::max(encoding.bits, encoding.closing_bits);
-  head_ = {.weight = static_cast<double>(computed_),
-           .steps = passed_,
+  head_ = {.steps = passed_,
            .base = script_.merger.id(),
            .is_closing = encoding.bits >= encoding.closing_bits};
-  if (passed_ == 0) {  // The message stands for earlier steps.
-    head_.weight = 1;
-    for (const protocol::Part& part : assign().parts)
-      head_.weight = std::max(head_.weight, static_cast<double>(part.range.count));
-  }
+  // The message stands for earlier steps too, so a cut must not change its weight.
+  for (const protocol::Part& part : assign().parts)
+    head_.weight += static_cast<double>(part.range.count);
+  if (passed_ == 0) head_.weight = std::max(head_.weight, 1.0);
   if (script_.merger.return_unsent()) script_.position.weights = script_.ids.next();
   change_ = script_.merger.encode(exchange_->layout(), encoding);
   stage_ = Stage::Encodes;

@@ -42,7 +42,6 @@ class MergeStepper : public Stepper {
   const bool is_lone_ = !exchange_->has_peers();  // It was assigned to this worker only.
   Stage stage_ = Stage::Trains;
   bool is_cut_ = false;
-  std::uint64_t computed_ = 0;  // positions
   protocol::Piece head_;
   std::shared_ptr<DeltaWriter> change_;
   Time pushed_{};
