@@ -158,9 +158,10 @@ void Rounds::screen(Round& round) {
   const auto pushes = parts_.all_reduce.unscreened(round, run_.guard.has_history(measure));
   if (pushes.empty()) return;
   if (round.shares.size() == 1) {
-    // A lone worker refuses such a gradient itself, so it must not count as usual.
+    // A lone worker refuses such a gradient itself, so it must not count as usual. Nor does a
+    // publication, which stands for any number of steps.
     const bool is_refused = round.assign.limit > 0.0 && pushes.front().norm > *round.assign.limit;
-    if (!is_refused) run_.guard.learn(measure, pushes);
+    if (!is_refused && round.assign.steps > 0) run_.guard.learn(measure, pushes);
   } else if (const std::optional<WorkerId> outlier = run_.guard.screen(measure, pushes)) {
     doubt(*outlier, round);
     strategy_->reject(*outlier);
