@@ -7,6 +7,7 @@ import pytest
 import torch
 from paceline._state import base, sparse
 from paceline._state.tensors import FlatModel
+from paceline.errors import Corruption, InvalidArgument
 from torch import nn
 
 DEPTH = sparse.MAX_DEPTH
@@ -89,3 +90,12 @@ def test_a_message_shows_a_weight_that_is_not_finite(form, value):
     worker.model.parameters[0].data[50, 50] = value
     _, (blocks,) = worker.merge(groups=3)
     assert not blocks.view(torch.bfloat16)[..., -1].isfinite().all()
+
+
+def test_a_resized_tensor_fails_a_merge_and_a_failed_merge_is_never_repeated():
+    worker = Worker(nn.Linear(100, 100))
+    worker.merge(groups=3)
+    worker.model.parameters[0].data = torch.zeros(50, 100)
+    for error in (InvalidArgument, Corruption):
+        with pytest.raises(error):
+            worker.merge(groups=3)

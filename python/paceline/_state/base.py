@@ -18,6 +18,7 @@ from torch import Tensor
 from paceline._base import transfers
 from paceline._state import sparse
 from paceline._state.tensors import Chunk, FlatModel, chunks_of
+from paceline.errors import Corruption, InvalidArgument
 
 # The weights that compete for a byte lie in one segment. With a prime number of tiles, they are in no common column of a tensor.
 _SEGMENT = 509 * sparse.LANES * sparse.MAX_DEPTH
@@ -47,6 +48,7 @@ class Base:
         self._cuts = [*range(0, self._trained, _SEGMENT), *range(self._trained, model.size, _SEGMENT), model.size]
         self._segments: list[Tensor] = []
         self._share = _IDLE_SHARE
+        self._is_torn = False  # Whether a merge has stopped halfway. Repeating it would add some changes twice.
         self.norm = 0.0  # Of the trained weights, when they were adopted.
 
     def drop(self) -> None:
@@ -105,12 +107,17 @@ class Base:
                 if (out := form(chunks if moves_weights else [], base, terms, task.depth, wanted)) is not None:
                     task.write(_moved(out, _HOST))
 
+        if self._is_torn:
+            raise Corruption("the script has gone on after an error in a merge", "let that error end the script")
         if task.groups is not None:
             self._place(_MERGING_SHARE)
+        self._is_torn = True
         self._run(job)
+        self._is_torn = False
 
     def _run(self, job: Callable[[], object]) -> None:
-        self._model.copier.run(job, [*self._model.tensors(), *self._segments])
+        with torch.inference_mode(False):
+            self._model.copier.run(job, [*self._model.tensors(), *self._segments])
 
     def _place(self, share: float) -> None:
         def job() -> None:
@@ -134,6 +141,9 @@ class Base:
     def _chunks(self) -> Iterator[list[Chunk]]:
         """Yields the chunks of each segment. Their spans count from its start."""
         tensors, offsets = self._model.tensors(), self._model.offsets
+        for name, tensor, begin, end in zip(self._model.names, tensors, offsets, offsets[1:]):
+            if tensor.numel() != end - begin:
+                raise InvalidArgument(f"the size of '{name}' has changed during the training", "resize it before paceline.prepare()")
         for begin, end in itertools.pairwise(self._cuts):
             views: list[Tensor] = []
             for index in range(bisect.bisect_right(offsets, begin) - 1, bisect.bisect_left(offsets, end)):
