@@ -39,10 +39,13 @@ std::string trains(const std::string& then) {
              send(core::agent::Stats{std::make_shared<core::RunStats>(stats)}),
              send(Notice{"training"}), then, "\n");
 }
+std::string await_stop() {
+  const std::size_t kind = core::agent::Command(core::StopRequested{}).index();
+  return cat("while read line; do case \"$line\" in '[0,[", kind, ",'*) break;; esac; done\n");
+}
 // Saves its model when it is told to stop.
 std::string saves_when_told() {
-  return trains(cat("while read line; do case \"$line\" in *drains*) break;; esac; done\n",
-                    "touch \"$2/checkpoints/last.safetensors\"\n",
+  return trains(cat(await_stop(), "touch \"$2/checkpoints/last.safetensors\"\n",
                     send(store::SavedFiles{.model = "last.safetensors"}), "exit 130"));
 }
 
@@ -223,8 +226,8 @@ TEST_F(HostTest, AnEvaluatorThatDiedIsStartedAgain) {
   const std::string twice = (root_ / "twice").string();
   worker(cat("if [ $2 = --evaluate ]; then\n  if [ -e ", once, " ]; then touch ", twice,
              "; else touch ", once, "; exit 7; fi\nfi\ncat >/dev/null"));
-  coordinate(trains(cat("grep -m1 returns >", (root_ / "died").string(), "\nwhile [ ! -e ", twice,
-                        " ]; do sleep 0.01; done")));
+  coordinate(trains(cat("grep -m1 'exit code 7' >", (root_ / "died").string(), "\nwhile [ ! -e ",
+                        twice, " ]; do sleep 0.01; done")));
   Run run = start();
   EXPECT_EQ(run.end(), 0);
   EXPECT_THAT(run.said, HasSubstr("evaluator is lost: exit code 7; it is started again"));
@@ -257,10 +260,8 @@ TEST_F(HostTest, TooFewOpenFilesAreNamedWithTheNumberNeeded) {
 
 // A service manager may repeat SIGTERM: it is in no hurry.
 TEST_F(HostTest, SigtermLeavesTheModelTime) {
-  coordinate(
-      trains(cat("while read line; do case \"$line\" in *drains*) break;; esac; done\nsleep 3\n",
-                 "touch \"$2/checkpoints/last.safetensors\"\n",
-                 send(store::SavedFiles{.model = "last.safetensors"}), "exit 143")));
+  coordinate(trains(cat(await_stop(), "sleep 3\n", "touch \"$2/checkpoints/last.safetensors\"\n",
+                        send(store::SavedFiles{.model = "last.safetensors"}), "exit 143")));
   Run run = start();
   ASSERT_TRUE(run.wait_for("training"));
   kill(run.pid, SIGTERM);
