@@ -190,7 +190,7 @@ void Cluster::perform(Pid pid, const core::Input& input) {
   std::visit(
       [&](auto& role) {
         if constexpr (requires { role->step(world_.now(), input, outputs_); }) {
-          role->step(world_.now(), input, outputs_);
+          outputs_ = role->step(world_.now(), input, std::move(outputs_));
         } else if constexpr (requires { role->inner(); }) {
           outputs_ = role->step(world_.now(), input);
         }

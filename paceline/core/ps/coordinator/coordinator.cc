@@ -58,13 +58,7 @@ Coordinator::Coordinator(CoordinatorOptions options, std::unique_ptr<sync::SyncP
       first_incarnation(options_.history.term));  // The evaluator may know earlier numbers.
 }
 
-Outputs Coordinator::step(Time now, const Input& input) {
-  Outputs outputs;
-  step(now, input, outputs);
-  return outputs;
-}
-
-void Coordinator::step(Time now, const Input& input, Outputs& outputs) {
+Outputs Coordinator::step(Time now, const Input& input, Outputs outputs) {
   out_.begin(now, outputs);
   if (moves_since_) {
     advance_move(input);
@@ -74,6 +68,7 @@ void Coordinator::step(Time now, const Input& input, Outputs& outputs) {
   }
   metrics_.stats().now = now;
   if (training_) metrics_.stats().samples.leased = training_->ledger().leased_count();
+  return outputs;
 }
 
 void Coordinator::on(const Received& received) {

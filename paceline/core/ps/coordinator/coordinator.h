@@ -28,8 +28,7 @@ class Coordinator {
   Coordinator(CoordinatorOptions options, std::unique_ptr<sync::SyncPolicy> policy);
   Coordinator(const Coordinator&) = delete;  // Its parts refer to each other.
 
-  Outputs step(Time now, const Input& input);
-  void step(Time now, const Input& input, Outputs& outputs);  // Appends to `outputs`.
+  Outputs step(Time now, const Input& input, Outputs outputs = {});  // Appends to `outputs`.
 
   // The statistics as of the last step.
   const RunStats& stats() const { return metrics_.stats(); }

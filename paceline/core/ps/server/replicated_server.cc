@@ -33,18 +33,13 @@ ReplicatedServer::ReplicatedServer(ServerOptions options, BufferPool& pool, std:
       server_(std::move(options), pool),
       leader_(std::move(follows)) {}
 
-Outputs ReplicatedServer::step(Time now, const Input& input) {
-  Outputs outputs;
-  step(now, input, outputs);
-  return outputs;
-}
-
-void ReplicatedServer::step(Time now, const Input& input, Outputs& outputs) {
+Outputs ReplicatedServer::step(Time now, const Input& input, Outputs outputs) {
   if (follows()) {
     follow(now, input, outputs);
   } else {
     lead(now, input, outputs);
   }
+  return outputs;
 }
 
 // ---- the server ----
@@ -82,7 +77,10 @@ bool ReplicatedServer::attend_to_backup(Time now, const Input& input, Outputs& o
 }
 
 void ReplicatedServer::serve(Time now, const Input& input, Outputs& outputs) {
-  if (copied_ == 0 && dropping_ == 0) return server_.step(now, input, outputs);
+  if (copied_ == 0 && dropping_ == 0) {
+    outputs = server_.step(now, input, std::move(outputs));
+    return;
+  }
   if (const auto* up = std::get_if<PeerUp>(&input)) {
     // Answers for an earlier link would mislead a new coordinator.
     std::erase_if(waiting_, [&](const Waiting& each) { return each.send.to == up->node; });

@@ -29,8 +29,7 @@ class ReplicatedServer {
   // A backup gets its server's address as `follows`. A server gets an empty one.
   ReplicatedServer(ServerOptions options, BufferPool& pool, std::string follows = {});
 
-  Outputs step(Time now, const Input& input);
-  void step(Time now, const Input& input, Outputs& outputs);  // Appends to `outputs`.
+  Outputs step(Time now, const Input& input, Outputs outputs = {});  // Appends to `outputs`.
 
   const Server& server() const { return server_; }
   bool follows() const { return !leader_.empty(); }

@@ -16,17 +16,12 @@ constexpr Duration kMaxReportWait = std::chrono::seconds(8);
 Server::Server(ServerOptions options, BufferPool& pool)
     : options_(std::move(options)), pool_(pool), shard_(pool) {}
 
-Outputs Server::step(Time now, const Input& input) {
-  Outputs outputs;
-  step(now, input, outputs);
-  return outputs;
-}
-
-void Server::step(Time now, const Input& input, Outputs& outputs) {
+Outputs Server::step(Time now, const Input& input, Outputs outputs) {
   out_.swap(outputs);
   now_ = now;
   if (!stopped_) std::visit([this](const auto& what) { on(what); }, input);
   out_.swap(outputs);
+  return outputs;
 }
 
 void Server::send(NodeId to, protocol::Message message, Payload payload) {

@@ -44,8 +44,7 @@ class Server {
   // `pool` and options.codes outlive the server.
   Server(ServerOptions options, BufferPool& pool);
 
-  Outputs step(Time now, const Input& input);
-  void step(Time now, const Input& input, Outputs& outputs);  // Appends to `outputs`.
+  Outputs step(Time now, const Input& input, Outputs outputs = {});  // Appends to `outputs`.
 
   // Checkers and tests read these.
   std::span<const float> parameters() const { return shard_.parameters(); }

@@ -14,17 +14,12 @@ constexpr Duration kEvaluatorTick = std::chrono::milliseconds(500);
 
 Evaluator::Evaluator(EvaluatorOptions options) : options_(std::move(options)) {}
 
-Outputs Evaluator::step(Time now, const Input& input) {
-  Outputs outputs;
-  step(now, input, outputs);
-  return outputs;
-}
-
-void Evaluator::step(Time now, const Input& input, Outputs& outputs) {
+Outputs Evaluator::step(Time now, const Input& input, Outputs outputs) {
   out_.swap(outputs);
   now_ = now;
   if (!stopped_) std::visit([this](const auto& what) { on(what); }, input);
   out_.swap(outputs);
+  return outputs;
 }
 
 void Evaluator::send(NodeId to, protocol::Message message, Payload payload) {

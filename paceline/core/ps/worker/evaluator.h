@@ -27,8 +27,7 @@ class Evaluator {
  public:
   explicit Evaluator(EvaluatorOptions options);
 
-  Outputs step(Time now, const Input& input);
-  void step(Time now, const Input& input, Outputs& outputs);  // Appends to `outputs`.
+  Outputs step(Time now, const Input& input, Outputs outputs = {});  // Appends to `outputs`.
 
  private:
   struct Task {

@@ -19,16 +19,11 @@ Worker::Worker(WorkerOptions options, BufferPool& pool)
       options_(std::move(options)),
       pool_(pool) {}
 
-Outputs Worker::step(Time now, const Input& input) {
-  Outputs outputs;
-  step(now, input, outputs);
-  return outputs;
-}
-
-void Worker::step(Time now, const Input& input, Outputs& outputs) {
-  if (session_.state() == SessionState::Stopped) return;
+Outputs Worker::step(Time now, const Input& input, Outputs outputs) {
+  if (session_.state() == SessionState::Stopped) return outputs;
   out_.begin(now, outputs);
   std::visit([this](const auto& what) { on(what); }, input);
+  return outputs;
 }
 
 void Worker::on(const Received& received) {

@@ -51,8 +51,7 @@ class Worker {
   Worker(WorkerOptions options, BufferPool& pool);
   Worker(const Worker&) = delete;  // Its parts refer to each other.
 
-  Outputs step(Time now, const Input& input);
-  void step(Time now, const Input& input, Outputs& outputs);  // Appends to `outputs`.
+  Outputs step(Time now, const Input& input, Outputs outputs = {});  // Appends to `outputs`.
 
   // The samples that its trainer may read ahead. The incarnation is 0 if it knows of none.
   protocol::Lease samples() const { return stay_ ? stay_->steps.samples() : protocol::Lease{}; }
