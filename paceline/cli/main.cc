@@ -54,13 +54,16 @@ std::vector<Option> open_options(OpenArgs& args) {
           {"--trust all|owner", "Which machines may lead and hold shards (all)", &args.trust}};
 }
 
-std::vector<Option> owner_options(OwnerArgs& args, std::vector<Option> own = {}) {
-  own.insert(own.end(),
-             {{"RUN", kLive, &args.run},
-              {"--key FILE", "A copy of owner.key from the first machine's run folder", &args.key},
-              {"--dir DIR", kRuns, &args.dir},
-              json_option(args.json)});
+std::vector<Option> runs_options(RunsArgs& args, std::vector<Option> own = {}) {
+  own.insert(own.end(), {{"--dir DIR", kRuns, &args.dir}, json_option(args.json)});
   return own;
+}
+
+std::vector<Option> owner_options(OwnerArgs& args, std::vector<Option> own = {}) {
+  own.push_back({"RUN", kLive, &args.run});
+  own.push_back(
+      {"--key FILE", "A copy of owner.key from the first machine's run folder", &args.key});
+  return runs_options(args, std::move(own));
 }
 
 std::vector<Option> script_options(ScriptArgs& args) {
@@ -194,11 +197,9 @@ int main(int argc, char** argv) {
         {"--dir DIR", kRuns, &watch.dir},
         {"--page HOST:PORT", "Where the page listens (127.0.0.1, a free port)", &watch.page}},
        [&] { return cmd_watch(watch); }},
-      {"status",
-       "paceline status",
+      {"status", "paceline status",
        "Prints the progress of a live run, or the results of a past run.",
-       {{"RUN", kLive, &status.run}, {"--dir DIR", kRuns, &status.dir}, json_option(status.json)},
-       [&] { return cmd_status(status); }},
+       runs_options(status, {{"RUN", kLive, &status.run}}), [&] { return cmd_status(status); }},
       {"stop", "paceline stop",
        "Saves the model and ends the run. It needs the owner's key, which the first machine has.",
        owner_options(stop), [&] { return cmd_stop(stop); }},
@@ -226,21 +227,14 @@ int main(int argc, char** argv) {
       {"check", "paceline check examples/demo.toml --set optimizer.lr=0.2",
        "Checks a configuration, and prints it with all defaults.", check_options,
        [&] { return cmd_check(check); }, Group::BuiltIn},
-      {"runs",
-       "paceline runs",
-       "Lists past runs, the oldest first.",
-       {{"--dir DIR", kRuns, &runs.dir}, json_option(runs.json)},
-       [&] { return cmd_runs(runs); },
-       Group::Past},
-      {"report",
-       "paceline report latest -o report.html",
+      {"runs", "paceline runs", "Lists past runs, the oldest first.", runs_options(runs),
+       [&] { return cmd_runs(runs); }, Group::Past},
+      {"report", "paceline report latest -o report.html",
        "Compares runs in a table, and in a self-contained HTML report.",
-       {{"RUN", kRun, &report.runs, true},
-        {"-o, --output FILE", "The report's file (report.html)", &report.output},
-        {"--dir DIR", kRuns, &report.dir},
-        json_option(report.json)},
-       [&] { return cmd_report(report); },
-       Group::Past},
+       runs_options(report,
+                    {{"RUN", kRun, &report.runs, true},
+                     {"-o, --output FILE", "The report's file (report.html)", &report.output}}),
+       [&] { return cmd_report(report); }, Group::Past},
       {"list",
        "paceline list policies",
        "Lists the built-in policies, gradient codes, models or data sets.",

@@ -37,8 +37,8 @@ Result<std::string> open_page(monitor::Monitor& monitor, const std::optional<std
   unsetenv(kTokenVariable);  // A script, or its tracker, may log its environment.
   if (page == "off") return "";
   if (page) {
-    const auto address = net::parse_address(*page);
-    if (!address || address->kind != net::Address::Kind::Tcp) {
+    const auto address = net::parse_tcp_address(*page);
+    if (!address) {
       return fail(Code::InvalidArgument, cat("'", *page, "' is no HOST:PORT"),
                   "write 127.0.0.1:9090 for this machine, 0.0.0.0:9090 for all, or off", "--page");
     }

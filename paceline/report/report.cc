@@ -69,6 +69,10 @@ std::string each(const Json& values, Show show) {
 }
 std::string whole(const std::optional<double>& value) { return shown(value, 0); }
 
+std::string above(double usual, const std::optional<double>& value) {
+  return value > usual ? whole(value) : "";
+}
+
 // Returns "32 samples", or "32 batches" for a script.
 std::string in_ledger_units(const Json& summary, const std::optional<double>& count) {
   const bool is_batches = text(field(summary, "ledger"), "unit") == "batches";
@@ -164,21 +168,13 @@ constexpr Row kRows[] = {
        }
        return all > 0 ? in_ledger_units(s, all) : std::string();
      }},
-    {"repeated steps",
-     [](const Json& s) {
-       const auto count = number(s, "repeated_steps");
-       return count > 0 ? whole(count) : std::string();
-     }},
+    {"repeated steps", [](const Json& s) { return above(0, number(s, "repeated_steps")); }},
     {"skipped",
      [](const Json& s) {
        const auto count = number(field(s, "ledger"), "lost");
        return count && *count > 0 ? in_ledger_units(s, count) : std::string();
      }},
-    {"samples not trained",
-     [](const Json& s) {
-       const auto count = number(s, "samples_owed");
-       return count && *count > 0 ? whole(count) : std::string();
-     }},
+    {"samples not trained", [](const Json& s) { return above(0, number(s, "samples_owed")); }},
     {"machine, by worker",
      [](const Json& s) {
        std::vector<std::string> names;
@@ -194,10 +190,7 @@ constexpr Row kRows[] = {
      }},
     {"steps, by worker", [](const Json& s) { return each(list(s, "steps"), whole); }},
     {"local steps between two merges",
-     [](const Json& s) {
-       const auto steps = number(s, "local_steps");
-       return steps && *steps > 1 ? whole(steps) : std::string();
-     }},
+     [](const Json& s) { return above(1, number(s, "local_steps")); }},
     {"waited, by worker",
      [](const Json& s) {
        return each(list(s, "wait_share"), [](const auto& share) { return percent(share); });

@@ -96,8 +96,8 @@ std::optional<net::Address> parse_tcp(std::string_view address) {
   };
   if (address.size() > kMaxAddress || !std::ranges::all_of(address, is_allowed))
     return std::nullopt;
-  const auto parsed = net::parse_address(address);
-  return parsed && parsed->kind == net::Address::Kind::Tcp ? std::optional(*parsed) : std::nullopt;
+  const auto parsed = net::parse_tcp_address(address);
+  return parsed ? std::optional(*parsed) : std::nullopt;
 }
 
 }  // namespace
