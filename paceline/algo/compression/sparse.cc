@@ -278,7 +278,9 @@ Magnitude measure(Shape shape, std::span<const std::byte> blocks) {
   for (; blocks.size() >= kBlockBytes; blocks = blocks.subspan(kBlockBytes)) {
     std::uint16_t stored = 0;
     std::memcpy(&stored, &blocks[kLanes], sizeof stored);
-    const float largest = static_cast<float>(levels) * float_of((stored & 0x7fffU) << 16U);
+    const float scale = float_of((stored & 0x7fffU) << 16U);
+    if (scale < 2 * kLeastScale) continue;  // Zeros have that scale.
+    const float largest = static_cast<float>(levels) * scale;
     found.largest = std::max(found.largest, std::isnan(largest) ? HUGE_VALF : largest);
     found.squares += static_cast<double>(largest) * largest;
   }
