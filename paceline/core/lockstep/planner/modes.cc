@@ -13,7 +13,7 @@ using protocol::Mode;
 
 constexpr double kAloneRound = 0.25;  // seconds
 constexpr std::uint64_t kLocalSteps[] = {1, 2, 3, 4, 6, 8, 12, 16, 24, 32, 48, 64};
-constexpr double kCheapBits = 0.5;  // Fewer bits save hardly any time on a host.
+constexpr double kCheapBits = 0.3;  // Fewer bits save hardly any time on a host.
 constexpr double kMostBits = 2;
 constexpr double kLinkShare = 0.8;         // Share of a round for which its merge should travel.
 constexpr double kSecondsPerBit = 1.5e-9;  // A host's time for sending and applying messages.
@@ -214,7 +214,9 @@ class MergeModel : public CostModel {
       if (!plan) continue;
       fit_encoding(*plan);
       double merit = score(*plan);
-      if (plan->steps == 1 && merit > kNewWorkers) merit *= kRarerMerges;
+      const bool is_under_way =
+          std::ranges::all_of(estimator_.members(*plan), &Candidate::has_weights);
+      if (plan->steps == 1 && merit > (is_under_way ? 1 : kNewWorkers)) merit *= kRarerMerges;
       if (best && merit <= best->first && steps > always_tried) break;
       if (!best || merit > best->first) best = {merit, std::move(*plan)};
     }
