@@ -63,9 +63,11 @@ Candidate StepTimes::describe(WorkerId member, const sync::Batching& batch) cons
     candidate.time = {half, half / static_cast<double>(units)};
   } else if (const auto first = of(records_.begin()->first);
              first && candidate.time && record.keeps_pace && record.resizes.sizes().size() == 1) {
-    // One size shows no fixed time. The first worker has also had whole batches.
-    const double ratio = candidate.time->of(units) / first->of(units);
-    candidate.time = {ratio * first->fixed, ratio * first->per_sample};
+    // One size shows no fixed time. The first worker has also had whole batches. A larger guess
+    // than its fixed time could make this worker sit out.
+    const double seconds = candidate.time->of(units);
+    const double fixed = first->fixed * std::min(1.0, seconds / first->of(units));
+    candidate.time = {fixed, (seconds - fixed) / static_cast<double>(units)};
   }
   return candidate;
 }
