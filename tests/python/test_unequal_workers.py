@@ -55,13 +55,14 @@ def test_a_huge_loss_scale_does_not_make_a_gradient_look_infinite(dtype):
     assert norms == [2]
 
 
-def test_the_screen_of_a_large_model_estimates_the_norm_and_sees_one_bad_activation():
-    model, inputs, norms = nn.Linear(2048, 4100), torch.ones(2048), []
-    GradientAverager(FlatModel([model]), [], False).begin(None, screen=lambda norm: norms.append(norm) or True)
-    model(inputs).sum().backward()
-    inputs[-1] = torch.inf
-    model(inputs).sum().backward()
-    assert norms == pytest.approx([(2049 * 4100) ** 0.5, torch.inf])
+@pytest.mark.parametrize("factor", [1, 3])
+def test_the_screen_sees_large_and_small_gradients_after_the_hooks_of_the_script(factor):
+    model, norms = nn.Linear(399, 100), []
+    GradientAverager(FlatModel([model]), [], False).begin(None, screen=norms.append)
+    for parameter in model.parameters() if factor > 1 else ():
+        parameter.register_post_accumulate_grad_hook(lambda own: setattr(own, "grad", own.grad.mul_(factor)))
+    model(torch.ones(399)).sum().backward()
+    assert norms == [200 * factor]
 
 
 @pytest.mark.full

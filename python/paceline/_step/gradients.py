@@ -8,7 +8,7 @@ import contextlib
 import functools
 import math
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, SupportsFloat
 
 import torch
@@ -22,8 +22,6 @@ from paceline._step.memory import Accumulator
 from paceline._step.skips import SkipVote
 
 _SMALL = 1 << 14  # Numbers in a tensor for which a call costs more than a copy.
-_LARGE_MODEL = 1 << 23  # Weights above which a whole norm costs a CPU more than 5 ms.
-_RUN, _STRIDE = 64, 4159  # A sample takes a run of numbers from each stride. The stride is prime, so the runs meet other columns.
 _HUGE_SCALE = 2.0**32  # Without float16 a GradScaler grows beyond this, until the squares of sound gradients overflow.
 
 
@@ -36,10 +34,10 @@ def _squares(tensors: list[torch.Tensor]) -> float:
     return values.dot(values).item()  # This is several times as fast as `vector_norm`.
 
 
-def _norm(tensors: Sequence[torch.Tensor], scale: SupportsFloat = 1.0, may_sample: bool = False) -> float:
+def _norm(tensors: Sequence[torch.Tensor], scale: SupportsFloat = 1.0, known: Mapping[int, float] | None = None) -> float:
     """Returns the Euclidean norm of all numbers, divided by `scale`. It waits once for each device other than the CPU.
 
-    With `may_sample`, it samples the large tensors on the CPU. A bad activation spoils many numbers, so a sample shows it.
+    `known` has the sums of squares of some tensors, by their ids.
     """
     squares, small, elsewhere = 0.0, [], collections.defaultdict(list)
     dense = [tensor.coalesce().values() if tensor.is_sparse else tensor for tensor in tensors]
@@ -48,11 +46,8 @@ def _norm(tensors: Sequence[torch.Tensor], scale: SupportsFloat = 1.0, may_sampl
             elsewhere[tensor.device].append(tensor)
         elif tensor.numel() <= _SMALL:
             small.append(tensor)
-        elif may_sample:
-            sample = tensor.as_strided((tensor.numel() // _STRIDE, _RUN), (_STRIDE, 1))
-            squares += _squares([sample]) * tensor.numel() / sample.numel()
         else:
-            squares += _squares([tensor])
+            squares += known[id(tensor)] if known and id(tensor) in known else _squares([tensor])
     squares += _squares(small) if small else 0.0
     squares += sum(_compat.total_norm(on_device).item() ** 2 for on_device in elsewhere.values())
     if math.isinf(squares) and float(scale) > _HUGE_SCALE:
@@ -92,6 +87,7 @@ class GradientAverager:
         self._exchange: Exchange | None = None
         self._screen: Callable[[float], object] | None = None
         self._screened: int | None = None  # Count of writes when the gradients passed the screen.
+        self._measured: list[tuple[torch.Tensor, int, float]] = []  # Gradients of this backward pass, their writes and their squares.
         self._flat: FlatView | None = None
         self._lock = threading.Lock()  # Each device has its own thread for the backward pass.
         self._complete: set[int] = set()  # Tensors that have their gradients from the running backward pass.
@@ -112,6 +108,8 @@ class GradientAverager:
         self.hooks = contextlib.ExitStack()
         for index, parameter in enumerate(model.parameters, model.buffer_count):
             self._hook(parameter, parameter.register_post_accumulate_grad_hook, functools.partial(self._on_gradient, index))
+            if parameter.is_cpu and parameter.numel() > _SMALL:
+                self._hook(parameter, parameter.register_post_accumulate_grad_hook, self._measure)
         self._scales = False
         if scales:
             self.apply_factors()
@@ -160,6 +158,7 @@ class GradientAverager:
         self._exchange, self._screen, self._screened = exchange, screen, None
         self._complete.clear()  # An exception may have ended the last backward pass.
         self._was_kept.clear()
+        self._measured.clear()
         self._unsent = len(self._model.buckets)
         self.factor, self.accumulator, self.vote, self.loss = 1.0, None, None, 0.0
         self.deferred = self.backward_passes = 0
@@ -187,8 +186,8 @@ class GradientAverager:
             return
         self._screened = writes
         scale = self._fetch_scale() if is_scaled else 1.0
-        may_sample = not self._exchange and self._model.size > _LARGE_MODEL  # After an exchange, the workers compare their norms.
-        if self._screen(_norm(gradients, scale, may_sample)):
+        known = {id(gradient): squares for gradient, then, squares in self._measured if _compat.count_writes([gradient]) == then}
+        if self._screen(_norm(gradients, scale, known)):
             return
         self.is_void = True
         for gradient in gradients:  # The script may accumulate on top of them, and the replica may go to other workers.
@@ -287,6 +286,13 @@ class GradientAverager:
             if self._overlaps and self._exchange and not (self.deferred or self.is_void or self.accumulator):
                 self._send_complete_buckets(index)
 
+    @clock.overhead
+    def _measure(self, parameter: torch.Tensor) -> None:
+        """A new gradient is still in the processor's cache. After the backward pass, the screen would have to fetch it from memory."""
+        gradient = parameter.grad
+        if self._screen and not (self._exchange or self.deferred or self.accumulator) and gradient is not None and _is_plain(gradient):
+            self._measured.append((gradient, _compat.count_writes([gradient]), _squares([gradient.data])))
+
     def _send_complete_buckets(self, index: int) -> None:
         buckets = self._model.buckets
         # Under reentrant checkpointing, a shared weight gets a second gradient after its first one has left.
@@ -305,6 +311,7 @@ class GradientAverager:
             self.weight = self._pending_weight = weight + (self._pending_weight if self.is_pending else 0)
             self._end_batch()
             self.accumulator.keep()
+        self._measured.clear()
 
     def _end_batch(self) -> None:
         if self.deferred:
