@@ -83,6 +83,14 @@ def test_small_messages_bring_two_workers_to_their_mean(dtype, error):
     torch.testing.assert_close(workers[1].weights(), workers[0].shared().to(dtype).float(), rtol=0, atol=1e-5)
 
 
+def test_two_parameters_on_the_same_memory_move_once():
+    worker = Worker(nn.ParameterList(torch.zeros(2, 10).unbind()))
+    first, second = worker.model.parameters
+    second.data = first.data
+    worker.merge(((1, [sparse.encode(torch.ones(20), DEPTH, 1)]), 0.5, 0))
+    assert first.tolist() == [0.5] * 10
+
+
 @pytest.mark.parametrize("form", [base._merge_on_host, base._merge_tensors])
 @pytest.mark.parametrize("value", [torch.nan, -torch.inf])
 def test_a_message_shows_a_weight_that_is_not_finite(form, value):

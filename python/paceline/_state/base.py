@@ -144,6 +144,10 @@ class Base:
         for name, tensor, begin, end in zip(self._model.names, tensors, offsets, offsets[1:]):
             if tensor.numel() != end - begin:
                 raise InvalidArgument(f"the size of '{name}' has changed during the training", "resize it before paceline.prepare()")
+        owners: dict[object, int] = {}
+        for index, tensor in enumerate(tensors):  # Of two parameters on the same memory, only the first may write to it.
+            if tensor.data_ptr() and owners.setdefault((tensor.device, tensor.data_ptr(), tensor.numel()), index) != index:
+                tensors[index] = tensor.detach().clone()
         for begin, end in itertools.pairwise(self._cuts):
             views: list[Tensor] = []
             for index in range(bisect.bisect_right(offsets, begin) - 1, bisect.bisect_left(offsets, end)):
@@ -177,7 +181,8 @@ def _merge_on_host(chunks: list[Chunk], base: Tensor, terms: list[sparse.Term], 
     runs, copies = [], []
     for chunk in chunks:
         pieces = chunk.pieces
-        if chunk.device != _HOST or chunk.dtype != torch.float32 or not all(piece.is_contiguous() for piece in pieces):
+        is_plain = all(type(piece) is Tensor and piece.is_contiguous() for piece in pieces)
+        if chunk.device != _HOST or chunk.dtype != torch.float32 or not is_plain:
             pieces = [_moved(chunk.pack(), _HOST).float()]
             copies.append((chunk, pieces[0]))
         runs += [(piece, chunk.dtype) for piece in pieces]
