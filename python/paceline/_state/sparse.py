@@ -78,7 +78,7 @@ def difference(first: Tensor, second: Tensor) -> Tensor:
 
 @functools.cache
 def _kernel() -> Callable[..., int]:
-    arguments = [c_char_p, c_size_t, c_void_p, c_size_t, c_char_p, c_size_t, c_uint32, c_uint32, c_void_p, c_size_t]
+    arguments: list[type] = [c_char_p, c_size_t, c_void_p, c_size_t, c_char_p, c_size_t, c_uint32, c_uint32, c_void_p, c_size_t]
     return declare("paceline_sparse", {"merge": (c_int, arguments)}).paceline_sparse_merge
 
 
