@@ -1,6 +1,7 @@
 #include "paceline/algo/compression/sparse.h"
 
 #include <cstring>
+#include <utility>
 #include <vector>
 
 #include "paceline/algo/compression/bits.h"
@@ -9,7 +10,7 @@
 namespace paceline::compression::sparse {
 namespace {
 
-constexpr std::size_t kStripTiles = 8;  // The choices of a strip stay in the cache.
+constexpr std::size_t kStripTiles = 16;  // The choices of a strip stay in the cache.
 constexpr std::size_t kCacheLine = 64;
 constexpr float kLeastScale = 1e-30F;  // Some devices have no subnormal numbers.
 
@@ -120,11 +121,12 @@ void choose(const float* layer, std::int32_t row, float* __restrict values,
 }
 
 // A usual merge has two terms. In a single loop, the arithmetic hides behind the wait for memory.
-// The next call will probably begin `ahead` weights later.
+// `next` has the weights and the base of the next call.
 PACELINE_VECTOR_CLONES
-void add_and_choose(Addend a, Addend b, std::size_t count, std::size_t ahead,
-                    std::uint32_t dropped_bits, float* __restrict weights, float* __restrict base,
-                    std::int32_t row, float* __restrict values, std::int32_t* __restrict rows) {
+void add_and_choose(Addend a, Addend b, std::size_t count,
+                    std::pair<const float*, const float*> next, std::uint32_t dropped_bits,
+                    float* __restrict weights, float* __restrict base, std::int32_t row,
+                    float* __restrict values, std::int32_t* __restrict rows) {
   const auto loop = [&](std::size_t begin, std::size_t size, auto round)
       __attribute__((always_inline)) {
     for (std::size_t lane = 0; lane < size; ++lane) {
@@ -140,8 +142,8 @@ void add_and_choose(Addend a, Addend b, std::size_t count, std::size_t ahead,
   };
   std::size_t at = 0;
   for (; dropped_bits == 0 && at + kLanes <= count; at += kLanes) {
-    prefetch_lanes(weights + at, ahead);
-    prefetch_lanes(base + at, ahead);
+    prefetch_lanes(next.first, at);
+    prefetch_lanes(next.second, at);
     loop(at, kLanes, [](float value) { return value; });
   }
   loop(at, count - at, [&](float value) { return rounded(value, dropped_bits); });
@@ -195,6 +197,13 @@ class Strips {
             static_cast<std::int32_t>(layer / term.groups), term.to_base, term.to_weights};
   }
 
+  Run run_from(std::size_t at) const {
+    const auto start = std::ranges::upper_bound(starts_, at) - 1;
+    const Run& run = merge_.runs[static_cast<std::size_t>(start - starts_.begin())];
+    const auto skipped = static_cast<std::uint32_t>(at - *start);
+    return {run.weights + skipped, run.count - skipped, run.dropped_bits};
+  }
+
   // Stops at `end` or at the end of a run. Returns the number of weights that it has merged.
   std::size_t merge_run(std::uint32_t layer, std::size_t lane, std::size_t at, std::size_t end) {
     float* const base = &merge_.base[at];
@@ -203,17 +212,17 @@ class Strips {
         add_to_base(addend(i, layer, lane), end - at, base);
       return end - at;
     }
-    const auto start = std::ranges::upper_bound(starts_, at) - 1;
-    const Run& run = merge_.runs[static_cast<std::size_t>(start - starts_.begin())];
-    float* const weights = run.weights + (at - *start);
-    const std::size_t count = std::min(end, *start + run.count) - at;
+    const Run run = run_from(at);
+    const std::size_t count = std::min<std::size_t>(end - at, run.count);
     const auto [depth, groups] = merge_.shape;
     const auto row = static_cast<std::int32_t>(layer / groups);
     const std::size_t next = layer + groups < depth ? layer + groups : layer % groups + 1;
+    const std::size_t ahead = std::min(at - layer * lanes_ + next * lanes_, merge_.base.size() - 1);
     for (std::size_t i = 0; i == 0 || i < decoded_.size(); i += 2) {
       const auto [values, rows] = (i + 2 < decoded_.size() ? ignored_ : best_).at(lane);
       add_and_choose(addend(i, layer, lane), addend(i + 1, layer, lane), count,
-                     (next - layer) * lanes_, run.dropped_bits, weights, base, row, values, rows);
+                     {run_from(ahead).weights, &merge_.base[ahead]}, run.dropped_bits, run.weights,
+                     base, row, values, rows);
     }
     return count;
   }
