@@ -105,7 +105,9 @@ std::optional<Plan> best_plan(const Estimator& estimator, const Plan& current) {
   }
   const auto model = CostModel::of(best.mode, estimator);
   const std::optional<Plan> kept = best.continues(current) ? model->renew(current) : std::nullopt;
-  if (kept && model->score(best) < kNewShares * model->score(*kept)) best = *kept;
+  const bool resumes_every_step = best.steps == 1 && current.steps > 1;  // after a bad moment
+  if (kept && !resumes_every_step && model->score(best) < kNewShares * model->score(*kept))
+    best = *kept;
   best.is_provisional = is_provisional;
   best.is_trial = is_provisional && best.mode == Mode::Alone;
   if (has_newcomer(best)) model->begin_trial(best);
