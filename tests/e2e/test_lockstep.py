@@ -118,7 +118,9 @@ if paceline.is_main():
 @pytest.mark.parametrize("local_steps, first_alert", [(1, "drift"), pytest.param(4, "outlier", marks=pytest.mark.full)])
 def test_garbage_is_left_out_and_its_worker_is_named(tmp_path, local_steps, first_alert):
     (tmp_path / "train.py").write_text(GARBAGE)
-    result = run_script("train.py", options=["-np", 2, "--split-batches", "on", "--local-steps", local_steps, *NO_TAKEOVER], cwd=tmp_path)
+    # With tiny steps, a busy machine makes worker 1 seem too slow to take part.
+    options = ["-np", 2, "--split-batches", "on", "--local-steps", local_steps, "--step-floor-ms", "100,100", *NO_TAKEOVER]
+    result = run_script("train.py", options=options, cwd=tmp_path)
     assert result.returncode == 0, result.stderr
     summary = json.loads((tmp_path / "runs/latest/summary.json").read_text())
     assert [(alert["kind"], alert["rank"]) for alert in summary["alerts"]] == [(first_alert, 0)] + 3 * [("outlier", 1)]
