@@ -60,7 +60,7 @@ class Layer(torch.autograd.Function):
     @staticmethod
     def backward(context, upstream: Tensor) -> tuple:
         gradient = context.noise * (upstream * context.inputs).sum()
-        time.sleep(max(0.0, context.due - time.perf_counter()))
+        time.sleep(max(0.0, context.due - time.perf_counter()))  # A GPU would compute this layer.
         return upstream, gradient.view(256, -1), None, None
 
 
@@ -80,7 +80,7 @@ def model_of(job: Job) -> nn.Module:
             for i, weight in enumerate(self.weights):
                 offset = (7919 * step + 104729 * i) % (3 * size)
                 values = Layer.apply(values, weight, noise[offset : offset + size], begin + seconds * (1 - 2 / 3 * i / job.tensors))
-            time.sleep(max(0.0, begin + seconds / 3 - time.perf_counter()))
+            time.sleep(max(0.0, begin + seconds / 3 - time.perf_counter()))  # A GPU would compute the forward pass.
             return values
 
     return Model()

@@ -288,7 +288,7 @@ class GradientAverager:
 
     @clock.overhead
     def _measure(self, parameter: torch.Tensor) -> None:
-        """A new gradient is still in the processor's cache. After the backward pass, the screen would have to fetch it from memory."""
+        """Takes a gradient's norm for the screen. That saves time only if the backward pass has to wait anyway."""
         gradient = parameter.grad
         if self._screen and not (self._exchange or self.deferred or self.accumulator) and gradient is not None and _is_plain(gradient):
             self._measured.append((gradient, _compat.count_writes([gradient]), _squares([gradient.data])))
