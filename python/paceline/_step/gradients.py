@@ -8,7 +8,7 @@ import contextlib
 import functools
 import math
 import threading
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, SupportsFloat
 
 import torch
@@ -34,11 +34,8 @@ def _squares(tensors: list[torch.Tensor]) -> float:
     return values.dot(values).item()  # This is several times as fast as `vector_norm`.
 
 
-def _norm(tensors: Sequence[torch.Tensor], scale: SupportsFloat = 1.0, known: Mapping[int, float] | None = None) -> float:
-    """Returns the Euclidean norm of all numbers, divided by `scale`. It waits once for each device other than the CPU.
-
-    `known` has the sums of squares of some tensors, by their ids.
-    """
+def _norm(tensors: Sequence[torch.Tensor], scale: SupportsFloat = 1.0) -> float:
+    """Returns the Euclidean norm of all numbers, divided by `scale`. It waits once for each device other than the CPU."""
     squares, small, elsewhere = 0.0, [], collections.defaultdict(list)
     dense = [tensor.coalesce().values() if tensor.is_sparse else tensor for tensor in tensors]
     for tensor in dense:
@@ -47,7 +44,7 @@ def _norm(tensors: Sequence[torch.Tensor], scale: SupportsFloat = 1.0, known: Ma
         elif tensor.numel() <= _SMALL:
             small.append(tensor)
         else:
-            squares += known[id(tensor)] if known and id(tensor) in known else _squares([tensor])
+            squares += _squares([tensor])
     squares += _squares(small) if small else 0.0
     squares += sum(_compat.total_norm(on_device).item() ** 2 for on_device in elsewhere.values())
     if math.isinf(squares) and float(scale) > _HUGE_SCALE:
@@ -87,7 +84,6 @@ class GradientAverager:
         self._exchange: Exchange | None = None
         self._screen: Callable[[float], object] | None = None
         self._screened: int | None = None  # Count of writes when the gradients passed the screen.
-        self._measured: list[tuple[torch.Tensor, int, float]] = []  # Gradients of this backward pass, their writes and their squares.
         self._flat: FlatView | None = None
         self._lock = threading.Lock()  # Each device has its own thread for the backward pass.
         self._complete: set[int] = set()  # Tensors that have their gradients from the running backward pass.
@@ -108,8 +104,6 @@ class GradientAverager:
         self.hooks = contextlib.ExitStack()
         for index, parameter in enumerate(model.parameters, model.buffer_count):
             self._hook(parameter, parameter.register_post_accumulate_grad_hook, functools.partial(self._on_gradient, index))
-            if parameter.is_cpu and parameter.numel() > _SMALL:
-                self._hook(parameter, parameter.register_post_accumulate_grad_hook, self._measure)
         self._scales = False
         if scales:
             self.apply_factors()
@@ -158,7 +152,6 @@ class GradientAverager:
         self._exchange, self._screen, self._screened = exchange, screen, None
         self._complete.clear()  # An exception may have ended the last backward pass.
         self._was_kept.clear()
-        self._measured.clear()
         self._unsent = len(self._model.buckets)
         self.factor, self.accumulator, self.vote, self.loss = 1.0, None, None, 0.0
         self.deferred = self.backward_passes = 0
@@ -186,8 +179,7 @@ class GradientAverager:
             return
         self._screened = writes
         scale = self._fetch_scale() if is_scaled else 1.0
-        known = {id(gradient): squares for gradient, then, squares in self._measured if _compat.count_writes([gradient]) == then}
-        if self._screen(_norm(gradients, scale, known)):
+        if self._screen(_norm(gradients, scale)):
             return
         self.is_void = True
         for gradient in gradients:  # The script may accumulate on top of them, and the replica may go to other workers.
@@ -286,13 +278,6 @@ class GradientAverager:
             if self._overlaps and self._exchange and not (self.deferred or self.is_void or self.accumulator):
                 self._send_complete_buckets(index)
 
-    @clock.overhead
-    def _measure(self, parameter: torch.Tensor) -> None:
-        """Takes a gradient's norm for the screen. That saves time only if the backward pass has to wait anyway."""
-        gradient = parameter.grad
-        if self._screen and not (self._exchange or self.deferred or self.accumulator) and gradient is not None and _is_plain(gradient):
-            self._measured.append((gradient, _compat.count_writes([gradient]), _squares([gradient.data])))
-
     def _send_complete_buckets(self, index: int) -> None:
         buckets = self._model.buckets
         # Under reentrant checkpointing, a shared weight gets a second gradient after its first one has left.
@@ -311,7 +296,6 @@ class GradientAverager:
             self.weight = self._pending_weight = weight + (self._pending_weight if self.is_pending else 0)
             self._end_batch()
             self.accumulator.keep()
-        self._measured.clear()
 
     def _end_batch(self) -> None:
         if self.deferred:
