@@ -65,7 +65,8 @@ class Base:
             if not self._segments:
                 self._share = _IDLE_SHARE
                 spans = zip(itertools.pairwise(self._cuts), self._homes())
-                self._segments = [torch.empty(end - begin, dtype=torch.float32, device=home) for (begin, end), home in spans]
+                # The search for averaged weights skips views.
+                self._segments = [torch.empty(1, end - begin, dtype=torch.float32, device=home)[0] for (begin, end), home in spans]
             for chunk, values in self._pairs():  # The sum has no -0.0, which only one form of the codec would keep.
                 values.copy_(_moved(take(len(values)) if take else chunk.pack(), values.device)).add_(0.0)
             trained = self._segments[self._cuts.index(self._trained) :]
