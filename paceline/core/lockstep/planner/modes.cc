@@ -243,10 +243,14 @@ class MergeModel : public CostModel {
     return situation_.corrections.merge_seconds(situation_, estimator_.members(plan), encoding);
   }
 
+  double host_seconds_per_bit() const {
+    return kSecondsPerBit * situation_.float32_bytes / sizeof(float);
+  }
+
   void fit_encoding(Plan& plan) const {
     plan.encoding = fitting_encoding(plan);
-    plan.seconds_per_bit =
-        exchange(plan, {Compression::Sparse, 2}) - exchange(plan, {Compression::Sparse, 1});
+    plan.seconds_per_bit = host_seconds_per_bit() + exchange(plan, {Compression::Sparse, 2}) -
+                           exchange(plan, {Compression::Sparse, 1});
   }
 
   // A merge must be back before the next one is due. Within one host, encoding would save nothing.
@@ -259,10 +263,9 @@ class MergeModel : public CostModel {
     const double seconds = kLinkShare * compute(plan, Traffic::Merges) * real(plan.steps);
     const double latency = exchange(plan, {wanted, 0});
     // Further bits would cost more time than they gain in learning.
-    const double one_bit = kSecondsPerBit * situation_.float32_bytes / sizeof(float);
-    const double useful =
-        std::clamp(std::sqrt(0.5 * kLossOfOneBit * real(plan.steps) * seconds / one_bit),
-                   kCheapBits, kMostBits);
+    const double useful = std::clamp(
+        std::sqrt(0.5 * kLossOfOneBit * real(plan.steps) * seconds / host_seconds_per_bit()),
+        kCheapBits, kMostBits);
     double bits = 1;
     for (int i = 0; i < 2; ++i) {  // The time is nearly linear in the bits.
       const double transfer = std::max(exchange(plan, {wanted, bits}) - latency, 1e-12);

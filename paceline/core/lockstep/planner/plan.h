@@ -33,7 +33,7 @@ struct Plan {
   double step_seconds = 0;
   CodeChoice code = {};              // Set if the user names a code.
   std::vector<WorkerId> slots = {};  // The workers of the code, in order. A late one has no share.
-  double seconds_per_bit = 0;        // Time of a merge on the links, for each bit a weight.
+  double seconds_per_bit = 0;        // Time of a merge, for each bit a weight.
   bool is_provisional = false;       // An inexact plan seems better, but that needs more evidence.
 
   bool is_lossy() const { return traffic_of(mode, encoding) > Traffic::Gradients; }
