@@ -40,17 +40,21 @@ void SliceCheck::take(WorkerId worker, const protocol::Finding& finding) {
   }
   const bool was_asked = asked_.erase(worker) > 0;
   if (!was_asked && verdict == Undecided) can_repeat_ = false;
-  if (was_asked && open_ && !open_->answered) open_->answered = run_.out.now() - began_;
-  if (was_asked) run_.step_times.note_pace(worker, keeps_pace());
+  if (was_asked) run_.step_times.note_pace(worker, false);
+  if (was_asked && open_) open_->answers.emplace_back(worker, run_.out.now() - began_);
   if (verdict == Close) is_wanted_ = true;  // The error may grow, as under a warm-up.
   judge(verdict, finding.text);
 }
 
-// A check computes two batches, so this worker is at most three times as slow as the trainer. With
-// accumulation it computes only two micro-batches, which prove little.
-bool SliceCheck::keeps_pace() const {
-  return open_ && job_.script.checked_batch == job_.script.units &&
-         (!open_->trained || run_.out.now() - began_ < 2 * *open_->trained);
+// A check computes two micro-batches. A worker keeps pace if it is at most three times as slow as
+// the trainer.
+void SliceCheck::close() {
+  const double trained = to_seconds(open_->trained.value_or(run_.out.now() - began_));
+  const double checked =
+      static_cast<double>(job_.script.checked_batch) / static_cast<double>(job_.script.units);
+  for (const auto& [worker, time] : open_->answers)
+    run_.step_times.note_pace(worker, to_seconds(time) < 2 * checked * trained);
+  open_.reset();
 }
 
 void SliceCheck::judge(protocol::Verdict verdict, const std::string& doubt) {
@@ -133,10 +137,9 @@ bool SliceCheck::holds_barrier(std::span<const Candidate> candidates, std::uint6
   const Duration passed = run_.out.now() - began_;
   if (step < end_) {
     const auto trainer = std::ranges::find(candidates, open_->trainer, &Candidate::id);
-    const bool is_slow = !must_wait && open_->answered && step + kCheckSteps == end_ + 1 &&
-                         passed > kWarmUp + kVerySlow * *open_->answered;
-    if (is_slow || trainer == candidates.end() || trainer->capacity < job_.script.units)
-      open_.reset();
+    const bool is_slow = !must_wait && !open_->answers.empty() && step + kCheckSteps == end_ + 1 &&
+                         passed > kWarmUp + kVerySlow * open_->answers.front().second;
+    if (is_slow || trainer == candidates.end() || trainer->capacity < job_.script.units) close();
     return false;
   }
   if (!open_->trained) open_->trained = passed;
@@ -148,7 +151,7 @@ bool SliceCheck::holds_barrier(std::span<const Candidate> candidates, std::uint6
            (is_running(worker) || presence->report->epoch + 1 < run_.progress.loop().epoch);
   };
   if (passed < 2 * *open_->trained + patience && std::ranges::any_of(level_, is_busy)) return true;
-  open_.reset();
+  close();
   return false;
 }
 

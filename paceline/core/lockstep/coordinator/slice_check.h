@@ -6,6 +6,7 @@
 #include <span>
 #include <string>
 #include <utility>
+#include <vector>
 
 #include "paceline/core/lockstep/coordinator/run_state.h"
 
@@ -44,12 +45,12 @@ class SliceCheck {
  private:
   struct Open {
     WorkerId trainer;
-    std::optional<Duration> answered = {};  // Time until the first verdict.
-    std::optional<Duration> trained = {};   // Time of the trainer's steps.
+    std::vector<std::pair<WorkerId, Duration>> answers = {};  // Times until the verdicts.
+    std::optional<Duration> trained = {};                     // Time of the trainer's steps.
   };
 
   bool slices(const Plan& plan) const;
-  bool keeps_pace() const;  // Whether a worker that answers now does.
+  void close();
   void judge(protocol::Verdict verdict, const std::string& doubt);
 
   RunState& run_;
