@@ -494,7 +494,8 @@ HostResult Host::result() {
                                    ? static_cast<std::uint32_t>(map.shards.size())
                                    : 0,
                     .status = progress_.frame.status,
-                    .has_led = has_led};
+                    .has_led = has_led,
+                    .has_finished = exit_->has_finished};
   if (const auto why = result.error ? refusals_.take_reason_of_main() : std::nullopt) {
     result.error = {result.error->code, *why};
   } else if (result.error && result.error->fix.empty()) {

@@ -64,6 +64,7 @@ struct HostResult {
   report::Json status = {};             // Status of the last frame.
   // This host led at the end, or is the first one. It writes the summary.
   bool has_led = false;
+  bool has_finished = false;               // See core::agent::Exit.
   std::vector<std::string> refusals = {};  // Lines that the user has not seen yet.
 };
 

@@ -204,6 +204,9 @@ void Ending::follow_end(const RunEnd& end) {
 // The coordinator's last message may never arrive, so the workers also hear from their agent how
 // the run has ended. A script acts on that, after Ctrl+C for example.
 void Ending::close(Close close, const RunEnd& end) {
+  const ClusterMap& map = consensus_.latest();
+  close.exit.has_finished =
+      end.exit_code == ExitCode::Ok && map.host_of(worker_node({map.main_worker})) == parts_.self;
   close.since = parts_.turn.now;
   close_ = std::move(close);
   for (const NodeId node : parts_.children.nodes()) {
@@ -236,6 +239,8 @@ void Ending::exit() {
     exit.error = {Code::Unavailable, *workers_.late_failure()};
     exit.revokes_final = true;
   }
+  // A signal may have cut the script's last work short.
+  if (exit.exit_code != ExitCode::Ok || signal_) exit.has_finished = false;
   has_exited_ = true;
   parts_.turn.emit(std::move(exit));
 }

@@ -166,6 +166,7 @@ struct Exit {
   bool has_led = false;                // This host led at the end, so it writes the summary.
   Duration grace{};
   bool revokes_final = false;  // The main script has failed after the run took it for complete.
+  bool has_finished = false;   // The run has ended well, and so has its main script on this host.
 };
 
 using Output = std::variant<SendTo, Route, Spawn, Kill, Tell, Notify, Reply, Exit>;
