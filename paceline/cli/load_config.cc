@@ -9,6 +9,7 @@
 #include "paceline/core/lockstep/exchange/coded.h"
 #include "paceline/core/ps/push/coded/library.h"
 #include "paceline/protocol/messages.h"
+#include "paceline/store/checkpoint.h"
 #include "paceline/store/run_folder.h"
 #include "paceline/trainers/catalog/catalog.h"
 #include "paceline/trainers/catalog/data.h"
@@ -206,7 +207,10 @@ Result<store::RunSpec> resumed_spec(const ConfigArgs& args) {
   const auto run = store::find_run(runs_folder(args, dir), args.resume);
   if (!run) return fail(run.error());
   auto spec = store::read_run_spec(run->config().string());
-  if (spec) spec->run.resume = run->path.string();
+  if (!spec) return spec;
+  const auto progress = [](const auto& host) { return store::newest_progress(host.checkpoints()); };
+  const auto folders = store::folders_of_run(*run);
+  spec->run.resume = std::ranges::max(folders, {}, progress).path.string();
   return spec;
 }
 

@@ -35,7 +35,8 @@ bool names_key(const ConfigArgs& args, std::string_view key);
 store::RunSpec with_own_setting(const ConfigArgs& args, std::string_view key);
 // Returns run.dir as --set gives it.
 std::string runs_folder(const ConfigArgs& args, std::string otherwise = store::RunSpec{}.run.dir);
-// Reads the whole spec of the run that args.resume names, and points its run.resume at that run.
+// Reads the whole spec of the run that args.resume names. Its run.resume is the folder with the
+// newest checkpoint, whichever host of that run has written it.
 Result<store::RunSpec> resumed_spec(const ConfigArgs& args);
 
 }  // namespace paceline::cli

@@ -489,6 +489,13 @@ std::string newest_checkpoint(const fs::path& folder) {
   return {};
 }
 
+std::optional<std::uint64_t> newest_progress(const fs::path& folder) {
+  for (const Listed& each : list_checkpoints(folder)) {
+    if (each.version) return each.samples;
+  }
+  return std::nullopt;
+}
+
 Status adopt_checkpoints(const fs::path& from, const fs::path& to) {
   constexpr std::size_t kMax = 2;  // The second one serves if the first is damaged.
   std::size_t adopted = 0;

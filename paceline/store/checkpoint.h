@@ -7,6 +7,7 @@
 #include <functional>
 #include <map>
 #include <memory>
+#include <optional>
 #include <span>
 #include <string>
 #include <string_view>
@@ -44,6 +45,8 @@ Result<std::shared_ptr<const core::Checkpoint>> read_newest_checkpoint(
 
 // Returns the name of the newest checkpoint with a valid manifest, or nothing.
 std::string newest_checkpoint(const std::filesystem::path& folder);
+// Returns the samples that this checkpoint has trained.
+std::optional<std::uint64_t> newest_progress(const std::filesystem::path& folder);
 
 // Puts the newest checkpoints of another run into a folder, without a copy where that is possible.
 Status adopt_checkpoints(const std::filesystem::path& from, const std::filesystem::path& to);

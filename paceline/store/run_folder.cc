@@ -10,6 +10,7 @@
 #include <system_error>
 
 #include "paceline/base/text.h"
+#include "paceline/os/secret_file.h"
 #include "paceline/os/self.h"
 
 namespace paceline::store {
@@ -18,6 +19,9 @@ namespace {
 namespace fs = std::filesystem;
 
 constexpr int kNameTries = 1000;
+constexpr const char* kAside = "others";
+constexpr const char* kFollows =
+    "follows";  // File with the name of the run that a host has joined.
 
 tl::unexpected<Error> refused(const fs::path& path, std::string_view what, std::string fix) {
   return fail(Code::Refused, std::string(what), std::move(fix), path.string());
@@ -50,19 +54,23 @@ Status make_parent(const fs::path& dir) {
 }
 
 // Points `latest` at the run. A failure is no error, because some file systems have no links.
-void point_latest(const fs::path& run) {
+void point_latest(const fs::path& dir, const fs::path& run) {
   std::error_code error;
-  const fs::path link = run.parent_path() / "latest";
+  const fs::path link = dir / "latest";
   if (fs::exists(link, error) && !fs::is_symlink(link, error)) return;
-  const fs::path fresh = run.parent_path() / cat(".latest.", os::process_id());
+  const fs::path fresh = dir / cat(".latest.", os::process_id());
   fs::remove(fresh, error);
-  fs::create_symlink(run.filename(), fresh, error);
+  fs::create_symlink(run.lexically_relative(dir), fresh, error);
   if (!error) fs::rename(fresh, link, error);
 }
 
 bool is_run(const fs::path& path) {
   std::error_code error;
   return fs::is_directory(path, error) && fs::exists(path / "config.toml", error);
+}
+
+std::string name_of_run(const RunFolder& folder) {
+  return os::read_secret(folder.path / kFollows).value_or(folder.name());
 }
 
 }  // namespace
@@ -79,8 +87,9 @@ fs::path RunFolder::log(NodeId node) const {
 }
 
 Result<RunFolder> make_run_folder(const RunSpec& config, std::chrono::system_clock::time_point now,
-                                  const std::string& follows) {
-  const fs::path dir = config.run.dir;
+                                  const std::string& follows, bool is_aside) {
+  fs::path dir = config.run.dir;
+  if (is_aside) dir /= kAside;
   if (auto ok = make_parent(dir); !ok) return fail(ok.error());
   const std::string_view policy =
       config.is_lockstep() ? "split" : split(config.sync.policy, ':').front();
@@ -96,8 +105,35 @@ Result<RunFolder> make_run_folder(const RunSpec& config, std::chrono::system_clo
   }
   if (auto ok = make_sub_folders(run); !ok) return fail(ok.error());
   if (auto ok = write_file(run.config(), to_toml(config)); !ok) return fail(ok.error());
-  if (follows.empty() || run.name() == follows || !is_run(dir / follows)) point_latest(run.path);
+  if (!follows.empty()) {
+    if (auto ok = os::write_secret(run.path / kFollows, follows); !ok) return fail(ok.error());
+  }
+  if (follows.empty() || run.name() == follows || !is_run(dir / follows))
+    point_latest(dir, run.path);
   return run;
+}
+
+void take_latest(const fs::path& dir, const RunFolder& run) {
+  const auto latest = find_run(dir, "latest");
+  if (!latest || name_of_run(*latest) <= name_of_run(run)) point_latest(dir, run.path);
+}
+
+std::vector<RunFolder> folders_of_run(const RunFolder& run) {
+  fs::path dir = run.path.parent_path();
+  if (dir.filename() == kAside) dir = dir.parent_path();
+  // Runs that began on different disks may have the same name.
+  const auto id = [](const RunFolder& folder) {
+    return read_run_spec(folder.config()).value_or(RunSpec{}).run.id;
+  };
+  const std::string name = name_of_run(run);
+  std::vector<RunFolder> folders{run};
+  for (const fs::path& place : {dir, dir / kAside}) {
+    for (const RunFolder& other : list_runs(place).value_or(std::vector<RunFolder>{})) {
+      if (other.path != run.path && name_of_run(other) == name && id(other) == id(run))
+        folders.push_back(other);
+    }
+  }
+  return folders;
 }
 
 Status make_sub_folders(const RunFolder& run) {

@@ -55,9 +55,14 @@ struct SavedFiles {
 // Makes runs/20261130-214501-elastic_bsp-1 (time in UTC, policy, seed) with its sub-folders and
 // config.toml, and points runs/latest at it. A name that is taken gets ".2", ".3" and so on.
 // Returns Code::Refused if the machine refuses. A follower names the leader's run in `follows`. If
-// that run's folder is here too, as on a shared disk, it stays the latest.
+// that run's folder is here too, as on a shared disk, it stays the latest. With `is_aside` the
+// folder lies in runs/others, so that a job of many processes is listed once.
 Result<RunFolder> make_run_folder(const RunSpec& config, std::chrono::system_clock::time_point now,
-                                  const std::string& follows = {});
+                                  const std::string& follows = {}, bool is_aside = false);
+// Points `latest` at the folder of a host that has begun to lead, unless it names a later run.
+void take_latest(const std::filesystem::path& dir, const RunFolder& run);
+// Returns `run`, and then the folders of the run's other hosts, if they share the disk.
+std::vector<RunFolder> folders_of_run(const RunFolder& run);
 
 // Makes the folder with its sub-folders, as far as they are missing. Only the user can open a
 // new folder, because it will hold the model and the keys.
