@@ -7,6 +7,7 @@ of a run. The two hosts are network namespaces, so this needs root, and two idle
 
     bench/life_size.py alone paceline ddp --write          measures everything in about 20 minutes, and writes the tables
     bench/life_size.py paceline --job lora --megabits 100  measures one run
+    bench/life_size.py --cluster --job lora gpt2 --write   compares exact steps over Gloo with DDP, on an unlimited link
     bench/life_size.py --starts 10 --job lora --megabits 1000
     bench/life_size.py                                     prints the cached results
 """
@@ -47,6 +48,7 @@ JOBS = {
 }
 SECONDS = {"alone": 12, "paceline": 120, "ddp": 3}  # Length of a run, as one GPU's time. Only Paceline's steps change over time.
 START_STEPS = 20
+CLUSTER_STEPS = {"ddp": 8, "paceline": 24}
 
 
 class Layer(torch.autograd.Function):
@@ -147,6 +149,18 @@ def busy_start(name: str, megabits: int, folder: pathlib.Path) -> str:
     return f"both train by step {result['both']}; the workers' steps are {result['summary']['steps']}"
 
 
+def cluster_row(name: str, slowdown: int, keep_in: pathlib.Path | None) -> list:
+    """Each host has one core."""
+    seconds, cores = [], sorted(os.sched_getaffinity(0))
+    for tool, steps in CLUSTER_STEPS.items():
+        script = [FILE, tool, "--job", name, "--work", steps, steps]
+        with live.hosts(2, 0) as hosts, live.new_folder(f"{tool}-{name}-{slowdown}", keep_in) as folder:
+            first, second = ([*host, "taskset", "-c", cores[i], "env", f"BENCH_SLOWDOWN={slowdown**i}"] for i, host in enumerate(hosts))
+            run = live.Run(script, [live.Machine(first, ["--exchange", "collective", "--exact"]), live.Machine(second)])
+            seconds.append((live.train_plain(script, [first, second], folder) if tool == "ddp" else live.train([run], folder)[0])["steady"])
+    return [JOBS[name].title, "equal" if slowdown == 1 else f"{slowdown} times slower", *seconds, seconds[0] / seconds[1]]
+
+
 def path_of(tool: str, name: str, megabits: int) -> pathlib.Path:
     return CACHE / (f"alone-{name}.json" if tool == "alone" else f"{tool}-{name}-{megabits}.json")
 
@@ -173,13 +187,19 @@ def main() -> None:
     parser.add_argument("--job", nargs="+", choices=JOBS, default=list(JOBS))
     parser.add_argument("--megabits", nargs="+", type=int, default=[1000, 100], help="the link's Mbit/s (default: 1000 100)")
     parser.add_argument("--starts", type=int, default=0, help=f"runs of {START_STEPS} steps that start beside two spinning processes")
+    parser.add_argument("--cluster", action="store_true", help="compare with DDP on an unlimited link, also with a slow host")
     parser.add_argument("--keep", type=pathlib.Path, metavar="FOLDER", help="keep the runs' folders there")
     parser.add_argument("--write", action="store_true", help="write the tables of the README and of docs/explanation/speedup.md")
     parser.add_argument("--work", nargs=2, type=int, help=argparse.SUPPRESS)
     args = parser.parse_args()
     torch.set_num_threads(1)
     if args.work:
-        return work(args.tools[0], JOBS[args.job[0]], *args.work)
+        job = JOBS[args.job[0]]
+        return work(args.tools[0], job._replace(step_seconds=job.step_seconds * int(os.environ.get("BENCH_SLOWDOWN", 1))), *args.work)
+    if args.cluster:
+        rows = [cluster_row(name, slowdown, args.keep) for slowdown in (1, 3) for name in args.job]
+        print(table := live.table(["job", "second host", "DDP's step, s", "Paceline's step, s", "speed-up over DDP"], rows))
+        return live.publish("README.md", "cluster", table) if args.write else None
     if set(args.tools) - set(SECONDS):
         parser.error(f"the tools are {', '.join(SECONDS)}")
     CACHE.mkdir(parents=True, exist_ok=True)

@@ -39,6 +39,8 @@ def wait_until(condition: Callable[[], object], what: str) -> None:
 
 
 def limit(space: str, device: str, megabits: float, queue: str) -> None:
+    if not megabits:
+        return
     burst = max(4096, int(megabits * 320))  # The bytes of 2.5 ms.
     call("tc", "-n", space, "qdisc", "add", "dev", device, "root", "tbf", "rate", f"{megabits}mbit", "burst", burst, "latency", queue)
 
@@ -84,7 +86,7 @@ def process(*words: object, **options: object) -> Iterator[subprocess.Popen]:
 
 @contextlib.contextmanager
 def hosts(count: int, megabits: float, delay_ms: int = 0) -> Iterator[list[list[str]]]:
-    """Gives, for each host, the words that start a program on it. This needs root.
+    """Gives, for each host, the words that start a program on it. This needs root. With 0 megabits the links have no limit.
 
     The last host's packets take `delay_ms` longer in each direction. That needs vde-switch and vde-wirefilter.
     """

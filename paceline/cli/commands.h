@@ -17,6 +17,7 @@ struct ConfigArgs {
   std::optional<std::string> sync;
   std::optional<std::string> split_batches;
   std::optional<std::string> local_steps;
+  std::optional<std::string> exchange;
   bool exact = false;
   std::optional<std::string> code;
   std::string resume;  // Name of a run.

@@ -119,6 +119,8 @@ Result<std::optional<JobScheduler>> find_job_scheduler() {
 }
 
 void hide_job_scheduler(const JobScheduler& scheduler) {
+  if (!scheduler.name.empty())
+    setenv("PACELINE_CLUSTER", cat(scheduler.name, " ", scheduler.job).c_str(), 1);
   if (scheduler.locals > 1) list_gpus();
   const std::string gpus = os::gpus_of(scheduler.local, scheduler.locals);
   if (!gpus.empty()) setenv("CUDA_VISIBLE_DEVICES", gpus.c_str(), 1);

@@ -168,6 +168,8 @@ int main(int argc, char** argv) {
       {{"--split-batches auto|on|off",
         "The workers divide each batch; off: whole batches with merges (auto)", &run.split_batches},
        {"--exact", "Keeps the result of one machine: no merges, no lossy compression", &run.exact},
+       {"--exchange auto|collective|tls",
+        "Exact gradients take NCCL or Gloo, or encrypted links (auto)", &run.exchange},
        {"--local-steps H", "Steps between two merges; 1: exact steps (auto)", &run.local_steps},
        {"--sync POLICY", "Uses the parameter server, with a policy from `paceline list policies`",
         &run.sync},

@@ -10,4 +10,7 @@ enum class Engine : std::uint8_t {
   Lockstep,         // Each worker of a script holds the whole state. Aggregators add gradients.
 };
 
+// What carries exact gradients in lockstep: torch.distributed, or Paceline's own links.
+enum class Transport : std::uint8_t { Auto, Collective, Tls };
+
 }  // namespace paceline::core

@@ -207,6 +207,7 @@ struct SplitStats {
   protocol::PartRule rule = {};
   std::string doubt = {};   // Why slicing may change the result, or empty.
   bool has_sliced = false;  // A worker has had less than one of the script's batches.
+  std::uint64_t collective_exchanges = 0;  // Committed all-reduces of torch.distributed.
   bool operator==(const SplitStats&) const = default;
 };
 

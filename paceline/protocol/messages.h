@@ -20,7 +20,7 @@
 namespace paceline::protocol {
 
 // Raise this number when a message changes. The handshake refuses a peer with another version.
-inline constexpr std::uint32_t kProtocolVersion = 27;
+inline constexpr std::uint32_t kProtocolVersion = 28;
 
 // ---- joining a run ----
 
@@ -156,12 +156,22 @@ struct Fact {
   bool operator==(const Fact&) const = default;
 };
 
+// Where a worker runs. That decides whether it uses torch.distributed, and with which backend.
+struct Placement {
+  std::string cluster = {};  // The scheduler's job, if one has started the worker.
+  std::string machine = {};  // Equal for workers that share a loopback interface.
+  std::string backend = {};  // That of its only device, such as "NCCL", or empty.
+  std::string device = {};   // UUID
+  bool operator==(const Placement&) const = default;
+};
+
 // A worker describes its machine when it joins.
 struct Profile {
   std::string machine = {};  // Its host name.
   std::vector<Fact> facts = {};
   std::uint64_t batch_size = 0;            // Samples in a step of its script alone.
   std::vector<std::string> accepted = {};  // Topics in which the user accepts differences.
+  Placement placement = {};
   bool operator==(const Profile&) const = default;
 };
 
@@ -664,7 +674,22 @@ struct Route {
   std::uint32_t attempt = 0;
   std::uint32_t workers = 1;        // Number of workers that send their vectors.
   std::vector<NodeId> owners = {};  // [slices] Each is an aggregator or the coordinator.
+  std::uint64_t group = 0;          // The Group that all-reduces the gradients, or 0.
   bool operator==(const Route&) const = default;
+};
+
+// The coordinator invites a worker to a process group of torch.distributed, and again when it knows
+// the store's address. Rank 0 answers with that address. An answer without a port ends the group.
+struct Group {
+  std::uint64_t id = 0;
+  std::uint32_t rank = 0;
+  std::uint32_t size = 0;
+  std::string backend = {};
+  bool is_local = false;                // The members listen only on loopback.
+  std::vector<std::string> hosts = {};  // IP addresses of the store, the most likely one first.
+  std::uint32_t port = 0;
+  std::string problem = {};
+  bool operator==(const Group&) const = default;
 };
 
 // The coordinator asks a worker without a round to test whether the parts of a batch add up to the
@@ -997,7 +1022,7 @@ using MessageVariant =
                  Assign, Piece, Mean, Commit, Abandon, Report, EpochOver, FetchReplica,
                  ReplicaOffer, Notice, Interrupt, Telemetry, Offer, Gathered, Unreachable, Reroute,
                  Lead, Spare, Chunk, ChunksTaken, ShardState, Flush, RollCall, Finding, Check,
-                 Merged, Decisions, Rebase>;
+                 Merged, Decisions, Rebase, Group>;
 
 // Returns the position of T in a variant, or the variant's size if T is not in it.
 template <typename T, typename... Types>

@@ -192,6 +192,13 @@ inline std::string_view validate(const Finding& finding) {
   return require(finding.kind.size() <= 64 && finding.text.size() <= 2000,
                  "a text that is too long");
 }
+inline std::string_view validate(const Placement& placement) {
+  return require(placement.backend.size() <= 64, "a text that is too long");
+}
+inline std::string_view validate(const Group& group) {
+  return require(group.hosts.size() <= 64 && group.problem.size() <= 2000,
+                 "a text that is too long");
+}
 inline std::string_view validate(const Slicing& slicing) {
   for (const std::uint32_t slice : slicing.slices) {
     if (slice == 0 || slice > kMaxSlice) return "a slice that is empty or too large";

@@ -31,6 +31,7 @@ PACELINE_ENUM(optim::MomentumScale, None, Backdated)
 PACELINE_ENUM(optim::ScheduleName, Constant, Cosine)
 PACELINE_ENUM(core::ps::StreamUnit, Samples, Batches)
 PACELINE_ENUM(core::agent::Backups, Off, Auto, On)
+PACELINE_ENUM(core::Transport, Auto, Collective, Tls)
 PACELINE_ENUM(Fault::Kind, Kill, Pause, BreakLink, Twin, Stop, Hang)
 PACELINE_ENUM(HostFault::Kind, SwitchOff, Pause, Leave, Remove, Save)
 PACELINE_ENUM(lockstep::Program::Error, OfMachine, OnParts, OnAnyBatch)
@@ -48,7 +49,7 @@ PACELINE_STRUCT(core::ps::CoordinatorOptions, workers, servers, seed, samples, s
                 batch_size, optimizer, lr, lr_scale, momentum_scale, schedule, evaluation, timeouts,
                 quorum, code, checkpoints)
 PACELINE_STRUCT(core::lockstep::Options, workers, seed, local_steps, must_split, takes_over,
-                compression, code, timeouts, quorum, checkpoints)
+                compression, code, transport, timeouts, quorum, checkpoints)
 PACELINE_STRUCT(core::agent::Options, backups, min_machines, both_go_on, trusts_all, restarts,
                 election_timeout, lost_after, minority_timeout, server_timeout, join_timeout)
 PACELINE_STRUCT(Exponential, mean, min)
@@ -79,7 +80,7 @@ PACELINE_STRUCT(lockstep::Program, units, least, grain, steps, epoch_steps, name
                 garbage, spike_every, spike, hang, slow_load, is_slow_load_busy, validation, copy,
                 padding, multiple, sets_seed, validates_every, main_stops_at)
 PACELINE_STRUCT(lockstep::SecondPhase, epoch, is_new_training)
-PACELINE_STRUCT(lockstep::Setup, cluster, run, program, capacities, second_phase)
+PACELINE_STRUCT(lockstep::Setup, cluster, run, program, capacities, second_phase, collective_faults)
 PACELINE_STRUCT(SavedRun, about, ps, lockstep)
 
 using Tree = nlohmann::ordered_json;

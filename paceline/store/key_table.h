@@ -129,6 +129,10 @@ void each_key(C& config, const Visit& visit) {
             "Lockstep: other workers take the part of a late one. `false`: they wait for it."},
         sync.take_over);
   visit(Key{"sync.exact", "Lockstep: no merges and no lossy compression."}, sync.exact);
+  visit(Key{"sync.exchange",
+            "Lockstep: the route of exact gradients. `collective`: NCCL or Gloo, without "
+            "encryption. `tls`: Paceline's own links. `auto`: the first where DDP would use it."},
+        sync.exchange);
   visit(Key{"code.scheme", "Gradient code: `none`, or one of `paceline list codes`."}, code.scheme);
   visit(Key{"cluster.workers", "Processes that compute gradients.", {1, 10'000}}, cluster.workers);
   visit(Key{"cluster.servers", "Processes that hold the parameters, a shard each.", {1, 1'000}},

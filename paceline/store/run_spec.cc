@@ -195,6 +195,13 @@ Result<SplitBatches> parse_split_batches(std::string_view name) {
   }
   return wrong(cat("sync.split_batches = \"", name, "\" is unknown"), "use auto, on or off");
 }
+Result<core::Transport> parse_transport(std::string_view name) {
+  using enum core::Transport;
+  for (const core::Transport each : {Auto, Collective, Tls}) {
+    if (name == to_string(each)) return each;
+  }
+  return wrong(cat("sync.exchange = \"", name, "\" is unknown"), "use auto, collective or tls");
+}
 template <typename T>
 Result<T> parse_either(std::string_view name, T one, T other) {
   if (name == to_string(one)) return one;
@@ -207,6 +214,7 @@ Result<T> parse_word(std::string_view word) {
   if constexpr (std::same_as<T, Trust>) return parse_either(word, Trust::All, Trust::Owner);
   if constexpr (std::same_as<T, TwoHosts>) return parse_either(word, T::Both, T::First);
   if constexpr (std::same_as<T, SplitBatches>) return parse_split_batches(word);
+  if constexpr (std::same_as<T, core::Transport>) return parse_transport(word);
   if constexpr (std::same_as<T, Compression>) return compression::parse_compression(word);
   if constexpr (std::same_as<T, optim::LrScale>) return optim::parse_lr_scale(word);
   if constexpr (std::same_as<T, optim::MomentumScale>) return optim::parse_momentum_scale(word);
@@ -435,6 +443,7 @@ Status Reader::check_parameter_server() const {
   if (given.local_steps.count > 1) return lacks("local steps", "sync.local_steps");
   if (given.split_batches == SplitBatches::On) return lacks("split batches", "sync.split_batches");
   if (!given.take_over) return lacks("takeovers", "sync.take_over");
+  if (given.exchange == core::Transport::Collective) return lacks("all-reduce", "sync.exchange");
   if (given.exact) return lacks("exact steps", "sync.exact");
   if (compresses(given)) return lacks("compression", "sync.compression");
   if (config_.code.scheme == "none" || given.policy == "bsp") return {};
@@ -457,6 +466,10 @@ Status Reader::check_lockstep() const {
                  cat("leave out --exact, or ",
                      merges ? "--local-steps and --split-batches off" : "sync.compression"),
                  "sync.exact");
+  }
+  if (given.exchange == core::Transport::Collective && (merges || has_code)) {
+    return wrong(cat("a collective carries no ", merges ? "merges" : "gradient code"),
+                 "leave out --exchange", "sync.exchange");
   }
   if (given.compression == Compression::Sparse && given.local_steps.count == 1) {
     return wrong("only merges are sparse, and --local-steps 1 asks for exact steps",
@@ -516,6 +529,11 @@ std::string_view to_string(Trust trust) { return trust == Trust::All ? "all" : "
 
 std::string_view to_string(TwoHosts two_hosts) {
   return two_hosts == TwoHosts::Both ? "both" : "first";
+}
+
+std::string_view to_string(core::Transport transport) {
+  if (transport == core::Transport::Auto) return "auto";
+  return transport == core::Transport::Tls ? "tls" : "collective";
 }
 
 std::string_view to_string(SplitBatches split_batches) {

@@ -42,6 +42,7 @@ std::string_view to_string(TwoHosts two_hosts);
 // faster.
 enum class SplitBatches : std::uint8_t { Auto, On, Off };
 std::string_view to_string(SplitBatches split_batches);
+std::string_view to_string(core::Transport transport);
 
 // Mean number of a worker's local steps between two merges.
 struct LocalSteps {
@@ -108,6 +109,7 @@ struct RunSpec {
     std::optional<Compression> compression;
     bool take_over = true;
     bool exact = false;
+    core::Transport exchange = core::Transport::Auto;
     bool operator==(const Sync&) const = default;
   } sync;
   struct GradientCode {

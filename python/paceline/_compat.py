@@ -9,6 +9,7 @@ import contextlib
 import copy
 import ctypes
 import dataclasses
+import datetime
 import functools
 import gc
 import itertools
@@ -324,6 +325,26 @@ def find_tensors(shape: torch.Size) -> list[torch.Tensor]:
         for tensor in dense
         if tensor.shape == shape and torch._C._has_storage(tensor) and tensor._base is None and tensor.grad_fn is None
     ]
+
+
+def gloo_group(store: Any, rank: int, size: int, address: str | None, timeout: datetime.timedelta) -> Any:
+    """Returns a group that listens on this IP address, or else where Gloo's own variables say."""
+    gloo: Any = torch._C._distributed_c10d.ProcessGroupGloo
+    if address is None:
+        return gloo(store, rank, size, timeout)
+    options = gloo._Options()
+    options._devices, options._timeout = [gloo.create_device(hostname=address)], timeout
+    return gloo(store, rank, size, options)
+
+
+def abort_group(backend: Any) -> None:
+    """Ends the kernels of a device's backend that wait for a peer. PyTorch 2.6 has made this public."""
+    (getattr(backend, "abort", None) or backend._shutdown)()
+
+
+def leak(value: object) -> None:
+    """Keeps Python from ever freeing the object."""
+    ctypes.pythonapi.Py_IncRef(ctypes.py_object(value))
 
 
 class LightningLoop:

@@ -8,6 +8,7 @@ import json
 import os
 import pathlib
 import platform
+import re
 import subprocess
 import sys
 import tempfile
@@ -19,6 +20,7 @@ import torch
 
 import paceline
 from paceline._base import transfers
+from paceline._run.group import Placement
 from paceline._state.base import Base, MergeTask
 from paceline._state.sparse import MAX_DEPTH
 from paceline._state.tensors import FlatModel
@@ -113,13 +115,17 @@ def compare_copies(compression: str, blocks: bool) -> str:
 
 def examine(program: str) -> dict[str, object]:
     """Returns a finding, as `paceline doctor --json` prints it. `program` is the path of `paceline`."""
-    finding = _compare_training(program)
+    finding = _compare_training(program, "tls")
     if device().type == "cpu":
         return finding
     name = getattr(getattr(torch, device().type), "get_device_name", lambda: device().type)()
     version = subprocess.check_output([program, "--version"], text=True).partition("\n")[0]
     toolkit = torch.version.cuda or torch.version.hip or "unknown"
     lines = [f"{finding['what']}", f"{version}, device {name}, toolkit {toolkit}, {platform.platform()}"]
+    if Placement.of([device()]).backend:  # Two workers that share a GPU use Gloo, and the line says so.
+        collective = _compare_training(program, "collective")
+        lines.append(f"{collective['what']}")
+        finding |= {} if collective["good"] else {"good": False, "fix": "report this, and use --exchange tls until it is fixed"}
     for compression in ("float32", "bf16", "int8", "int4", "sparse"):
         usual, blocking = compare_copies(compression, False), compare_copies(compression, True)
         lines.append(f"{compression}, mixed dtypes: usual copies {usual}, blocking copies {blocking}")
@@ -129,12 +135,12 @@ def examine(program: str) -> dict[str, object]:
     return finding | {"what": "\n       ".join(lines)}
 
 
-def _compare_training(program: str) -> dict[str, object]:
+def _compare_training(program: str, exchange: str) -> dict[str, object]:
     what = f"{_STEPS} steps on {device().type} with two workers"
     with tempfile.TemporaryDirectory(prefix="paceline-doctor-") as folder:
         pathlib.Path(folder, "train.py").write_text("import paceline.doctor\n\npaceline.doctor.train()\n")
         environment = os.environ | {"PACELINE_PYTHON": sys.executable}
-        command = [program, "run", "-n", "2", "--page", "off", "train.py"]
+        command = [program, "run", "-n", "2", "--page", "off", "--exchange", exchange, "train.py"]
         with subprocess.Popen(command, cwd=folder, env=environment, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True) as run:
             try:
                 alone = train()
@@ -144,7 +150,11 @@ def _compare_training(program: str) -> dict[str, object]:
             finally:
                 run.kill()
         latest = pathlib.Path(folder, "runs/latest")
-        if run.returncode or json.loads((latest / "summary.json").read_text())["failures"]:  # One worker alone would pass.
+        summary = {} if run.returncode else json.loads((latest / "summary.json").read_text())
+        if exchange == "collective":
+            what += "".join(re.findall(r" over \w+", summary.get("reason", ""))) or " in a collective"
+        # One worker alone would pass, and so would the run's own route.
+        if not summary or summary["failures"] or (exchange == "collective" and not summary["collective_exchanges"]):
             return {"good": False, "what": f"{what} fail: {errors.strip()[-600:]}", "fix": "report this, with your versions"}
         shared = safetensors.torch.load_file(latest / "checkpoints/final.safetensors")
     difference = torch.cat([(shared[name] - weights).flatten() for name, weights in alone.items()])

@@ -1,6 +1,7 @@
 """One test for each use of a private name. A new version of PyTorch must pass these first."""
 
 import copy
+import datetime
 import pickle
 import random
 
@@ -122,3 +123,9 @@ def test_the_loss_scale_stays_a_tensor():
     assert _compat.loss_scale(scaler) == 8 and _compat.loss_scale(torch.amp.GradScaler("cpu", enabled=False)) == 1
     scaler.scale(torch.ones(()))
     assert _compat.loss_scale(scaler).equal(torch.tensor(8.0))
+
+
+@pytest.mark.parametrize("address", ["127.0.0.1", None])
+def test_a_gloo_group_needs_no_default_group(address):
+    group = _compat.gloo_group(torch.distributed.HashStore(), 0, 1, address, datetime.timedelta(minutes=1))
+    assert group.allreduce([torch.ones(1)]).wait() and not torch.distributed.is_initialized()

@@ -283,19 +283,31 @@ class SetupDrawer {
   Duration length_{};  // Rough training time of one worker.
 };
 
+Setup with_transport(Setup setup, std::uint64_t seed) {
+  Rng rng = Rng(seed).stream("transport");
+  if (rng.below(5) < 3) return setup;
+  setup.run.transport = core::Transport::Collective;
+  setup.collective_faults = {rng.below(2), 50};
+  return setup;
+}
+
 }  // namespace
 
 Setup draw_setup(std::uint64_t seed) {
-  Setup setup = SetupDrawer(seed).draw();
+  Setup setup = with_transport(SetupDrawer(seed).draw(), seed);
   // Workers that have sat out miss a second training, so garbage could leave no healthy one.
   const bool trains_twice = seed % 2 == 0 && !setup.program.garbage;
   if (seed % 3 == 0 && setup.program.epoch_steps > 0) setup.second_phase = {1, trains_twice};
   return setup;
 }
 
-Setup draw_hosts(std::uint64_t seed) { return SetupDrawer(seed).draw_with_hosts(); }
+Setup draw_hosts(std::uint64_t seed) {
+  return with_transport(SetupDrawer(seed).draw_with_hosts(), seed);
+}
 
-Setup draw_rough(std::uint64_t seed) { return SetupDrawer(seed).draw_rough(); }
+Setup draw_rough(std::uint64_t seed) {
+  return with_transport(SetupDrawer(seed).draw_rough(), seed);
+}
 
 std::string describe(const Setup& setup) {
   const Program& program = setup.program;
@@ -308,6 +320,7 @@ std::string describe(const Setup& setup) {
                                       : ", all skip",
              ", local steps ", setup.run.local_steps, setup.run.must_split ? ", must split" : "",
              setup.run.code.empty() ? "" : cat(", ", setup.run.code),
+             setup.run.transport == core::Transport::Collective ? ", collective" : "",
              setup.capacities.empty() ? "" : ", capacities", ", ",
              setup.cluster.faults.size() + setup.cluster.cuts.size(), " faults",
              describe_hosts(setup.cluster), program.hang ? ", a script hangs" : "",

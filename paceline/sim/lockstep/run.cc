@@ -21,6 +21,7 @@ using core::lockstep::count_of;
 constexpr Duration kWrite = std::chrono::milliseconds(30);  // of a checkpoint
 constexpr Duration kStuck = std::chrono::seconds(200);      // Longest time in which no step ends.
 constexpr Duration kHung = std::chrono::minutes(20);        // Extra time if a script hangs.
+constexpr Duration kAllReduce = std::chrono::milliseconds(2);
 constexpr Duration kReportEvery = std::chrono::milliseconds(500);
 constexpr Duration kNoRescue = std::chrono::seconds(10);  // Time until a hung process ends.
 constexpr std::uint64_t kEndless = 1'000'000;             // events
@@ -382,6 +383,17 @@ class Run final : Driver, Script::Listener {
                 [this, pid = running_, event] { hosts_.say(pid, event); });
   }
 
+  void all_reduce(const protocol::Group& group, double weight, Collectives::Done done) override {
+    const auto end = [=, this, pid = running_](const std::vector<double>& sum) {
+      when_awake(pid, world_.now() + kAllReduce, [=, this] {
+        done(sum);
+        perform(pid, core::TimerFired{core::TimerId::Wake});
+      });
+    };
+    collectives_.all_reduce(group, processes_[running_].script->worker().script().model(), weight,
+                            end);
+  }
+
   bool may_hang() override { return promises_ && promises_->may_hang(); }
 
   void fail(const std::string& what) override { Driver::fail(what); }
@@ -393,6 +405,7 @@ class Run final : Driver, Script::Listener {
   Promises* promises_;
   Outcome& outcome_;
   std::vector<StepClock> clocks_;
+  Collectives collectives_{scenario_.seed, setup_.collective_faults};
   std::deque<Process> processes_;
   Pid running_ = 0;                                           // The script that calls the Listener.
   const core::lockstep::Coordinator* coordinator_ = nullptr;  // The newest one.

@@ -85,6 +85,7 @@ struct Setup {
   Program program;
   std::vector<std::uint64_t> capacities;  // Without them, each worker can compute a whole batch.
   std::optional<SecondPhase> second_phase = {};
+  Ratio collective_faults = {};                                // As in Collectives.
   std::function<void(NodeId from, core::Send&)> corrupt = {};  // May change each message.
 };
 

@@ -347,7 +347,9 @@ bool Script::begin_pass() {
 bool Script::send_half() {
   const auto weight = static_cast<double>(count_of(parts_of_pass()));
   const core::lockstep::Turn& turn = worker_.script().turn;
-  if (turn.mode == protocol::Mode::Exact)
+  sum_ = worker_.open_step().begin_collective() ? std::make_shared<std::vector<double>>() : nullptr;
+  if (sum_) start_collective(weight);
+  if (turn.mode == protocol::Mode::Exact && !sum_)
     worker_.open_step().ready(worker_.script().vector.size() / 2, weight);
   const auto& fails = program_.fails;
   has_failed_ = fails && fails->first == id_.value && turn.step >= fails->second;
@@ -369,19 +371,43 @@ bool Script::end_pass() {
     return go(&Script::end_exchange);
   }
   worker_.open_step().vote(vote());
-  worker_.open_step().ready(0, weight);
+  if (sum_) {
+    worker_.open_step().offer(weight,
+                              weight > 0 ? std::sqrt(sum_of_squares(worker_.script().model())) : 0);
+    if (!sum_->empty()) worker_.open_step().gathered();
+  } else {
+    worker_.open_step().ready(0, weight);
+  }
   const core::lockstep::Turn& turn = worker_.script().turn;
   const bool has_more = turn.mode == protocol::Mode::Coded && ++passes_ < turn.parts.size();
   return go(has_more && !worker_.open_step().has_outcome() ? &Script::begin_pass
                                                            : &Script::await_mean);
 }
 
+void Script::start_collective(double weight) {
+  const protocol::Group group = worker_.script().group;
+  listener_.all_reduce(group, weight, [=, this, own = sum_](const std::vector<double>& sum) {
+    if (own != sum_ || !worker_.link().is_up()) return;
+    *sum_ = sum;
+    if (sum.empty()) {
+      worker_.link().out().send(kCoordinator, protocol::Group{.id = group.id, .problem = "fault"});
+    } else if (state_ == &Script::await_mean) {
+      worker_.open_step().gathered();
+    }
+  });
+}
+
 bool Script::await_mean() {
   const core::lockstep::Outcome outcome = worker_.loop().await_mean();
   if (outcome == core::lockstep::Outcome::Wait) return false;
+  const auto sum = std::exchange(sum_, nullptr);
+  if (outcome == core::lockstep::Outcome::Resend) return go(&Script::end_pass);
   is_void_ = outcome == core::lockstep::Outcome::Void;
   if (is_void_) return go(&Script::end_exchange);
   const protocol::Commit& commit = worker_.script().commit;
+  if (sum && sum->empty()) check("promise 2: an all-reduce is committed before its end");
+  for (std::size_t i = 0; sum && commit.weight > 0 && i < sum->size(); ++i)
+    worker_.script().model()[i] = static_cast<float>((*sum)[i] / commit.weight);
   if (commit.tally.result.seeds != vote().seeds) check("promise 2: a tally lacks its votes");
   tallies_.push_back(commit.tally);
   update(commit.weight);

@@ -6,6 +6,7 @@
 #include <string>
 
 #include "paceline/core/lockstep/worker/worker.h"
+#include "paceline/sim/lockstep/collectives.h"
 #include "paceline/sim/lockstep/model.h"
 
 namespace paceline::sim::lockstep {
@@ -27,6 +28,8 @@ class Script {
     virtual void starts_again() = 0;
     virtual void ended(bool has_failed) = 0;
     virtual bool may_hang() = 0;  // True once.
+    virtual void all_reduce(const protocol::Group& group, double weight,
+                            Collectives::Done done) = 0;
   };
 
   // The references outlive the script.
@@ -80,6 +83,7 @@ class Script {
   bool is_past_break(std::uint64_t step) const;
   core::lockstep::Ranges parts_of_pass() const;
   protocol::Vote vote() const;
+  void start_collective(double weight);
   void spoil(bool is_after_exchange);
   void update(double weight);
   void check(std::string wrong);
@@ -114,6 +118,7 @@ class Script {
   std::size_t passes_ = 0;  // Under a code an exchange has several.
   Tallies tallies_;         // Of the step.
   std::set<std::uint64_t> sizes_;
+  std::shared_ptr<std::vector<double>> sum_;  // Null unless the open exchange is a collective.
   bool is_void_ = false;
   bool has_ended_ = false;
   bool has_failed_ = false;

@@ -153,5 +153,20 @@ TEST(Stalls, ACodeLosesNoTimeUnlessTooManyAreLate) {
   EXPECT_EQ(group.stats.split->repeated_steps, 1U);
 }
 
+TEST(Collectives, TheRunReturnsToThemAfterStallsHangsAndFailures) {
+  lockstep::Setup setup = equal(3);
+  setup.run.transport = core::Transport::Collective;
+  EXPECT_EQ(run_exactly(setup).stats.split->collective_exchanges, 240U);
+  const Outcome stalled = run_exactly(frozen(setup, 1, seconds(2)));
+  EXPECT_EQ(stalled.stats.split->repeated_steps, 1U);
+  EXPECT_GT(stalled.stats.split->collective_exchanges, 200U);
+  setup.collective_faults = {1, 100};
+  setup.program.exchanges = 2;  // The second one is pinned.
+  const Outcome faulty = run_exactly(setup);
+  EXPECT_EQ(faulty.stats.split->repeated_steps, 0U);
+  EXPECT_GT(faulty.stats.split->collective_exchanges, 100U);
+  EXPECT_LT(faulty.stats.split->collective_exchanges, 480U);
+}
+
 }  // namespace stalls_test
 }  // namespace paceline::sim::lockstep

@@ -42,6 +42,8 @@ inline protocol::Profile profile_of(const nlohmann::json& description) {
                              .is_rate = each.at("is_rate"),
                              .counts_steps = each.at("counts_steps")});
   }
+  if (const auto place = description.find("placement"); place != description.end())
+    profile.placement = {place->at(0), place->at(1), place->at(2), place->at(3)};
   return profile;
 }
 

@@ -17,6 +17,7 @@
 #include "paceline/base/mutex.h"
 #include "paceline/base/text.h"
 #include "paceline/core/lockstep/worker/worker.h"
+#include "paceline/os/interfaces.h"
 #include "paceline/os/spill.h"
 #include "paceline/protocol/validate.h"
 #include "paceline/report/summary.h"
@@ -129,10 +130,11 @@ class SharedWorker {
     use_locked(call);
   }
 
-  // Repeats the question until its answer is not Wait, or until kLongestWait has passed.
+  // Repeats the question until its answer is not Wait, or until `limit` has passed.
   template <typename Answer, typename Ask>
-  Answer await(Answer at_the_end, const Ask& ask) PACELINE_EXCLUDES(mutex_) {
-    const auto deadline = std::chrono::steady_clock::now() + kLongestWait;
+  Answer await(Answer at_the_end, const Ask& ask, Duration limit = kLongestWait)
+      PACELINE_EXCLUDES(mutex_) {
+    const auto deadline = std::chrono::steady_clock::now() + limit;
     const MutexLock lock(mutex_);
     while (!gives_up_) {
       Answer answer = Answer::Wait;
@@ -158,6 +160,11 @@ class SharedWorker {
       ready_from_ = next == 0 ? kNothingReady : next;
       if (next == offset) return;
     }
+  }
+
+  void offer(double weight, double norm) PACELINE_EXCLUDES(mutex_) {
+    await_floor(true);
+    use([&](Worker& worker) { worker.open_step().offer(weight, norm); });
   }
 
   void end_step(std::span<const float> sample) PACELINE_EXCLUDES(mutex_) {
@@ -338,6 +345,7 @@ std::string turn_json(Worker& worker) {
               {"rule", {turn.rule.least, turn.rule.multiple, static_cast<int>(turn.rule.verdict)}},
               {"compression", compression::to_string(turn.compression)},
               {"share", turn.share},
+              {"group", turn.group},
               {"parts", std::move(parts)},
               {"next_step", worker.script().position.step},
               {"run_epoch", worker.loop().run_epoch()},
@@ -519,15 +527,51 @@ int paceline_lockstep_has_outcome() {
   return has_outcome ? 1 : 0;
 }
 
-int paceline_lockstep_await_mean(double* weight) {
+int paceline_lockstep_await_mean(double* weight, double seconds) {
   const Watchdog::Scope waiting(Watchdog::Kind::Waiting);
-  return static_cast<int>(shared->await(Outcome::Void, [&](Worker& worker) {
+  const auto ask = [&](Worker& worker) {
     const Outcome outcome = worker.loop().await_mean();
     if (outcome != Outcome::Mean) return outcome;
     *weight = worker.script().commit.weight;
     shared->count_overhead(worker);
     return outcome;
-  }));
+  };
+  return static_cast<int>(shared->await(Outcome::Void, ask, paceline::from_seconds(seconds)));
+}
+
+int paceline_lockstep_begin_collective() {
+  bool has_begun = false;
+  shared->use([&](Worker& worker) { has_begun = worker.open_step().begin_collective(); });
+  return has_begun ? 1 : 0;
+}
+
+void paceline_lockstep_offer(double weight, double norm) {
+  const Watchdog::Scope waiting(Watchdog::Kind::Waiting);
+  shared->offer(weight, norm);
+}
+
+void paceline_lockstep_gathered() {
+  shared->use([](Worker& worker) { worker.open_step().gathered(); });
+}
+
+const char* paceline_lockstep_group() {
+  thread_local std::string text;
+  shared->use([](Worker& worker) {
+    const auto& [id, rank, size, backend, is_local, hosts, port, problem] = worker.script().group;
+    text = nlohmann::json{id, rank, size, backend, is_local, hosts, port}.dump(
+        -1, ' ', true, nlohmann::json::error_handler_t::replace);
+  });
+  return text.c_str();
+}
+
+void paceline_lockstep_answer_group(std::uint64_t id, std::uint32_t port, const char* problem) {
+  constexpr std::size_t kMostHosts = 16;
+  shared->use([&](Worker& worker) {
+    paceline::protocol::Group news{
+        .id = id, .hosts = paceline::os::own_hosts(), .port = port, .problem = problem};
+    news.hosts.resize(std::min(news.hosts.size(), kMostHosts));
+    if (worker.link().is_up()) worker.link().out().send(paceline::kCoordinator, std::move(news));
+  });
 }
 
 void paceline_lockstep_drain() {

@@ -72,7 +72,13 @@ void paceline_lockstep_vote(const void* vote);
 int paceline_lockstep_tally(void* result);
 int paceline_lockstep_may_apply(double norm);
 int paceline_lockstep_has_outcome();
-int paceline_lockstep_await_mean(double* weight);
+int paceline_lockstep_await_mean(double* weight, double seconds);
+int paceline_lockstep_begin_collective();
+void paceline_lockstep_offer(double weight, double norm);  // Sleeps for the step floor too.
+void paceline_lockstep_gathered();
+// Any thread may call these two. The first returns the last protocol::Group as JSON.
+const char* paceline_lockstep_group();
+void paceline_lockstep_answer_group(std::uint64_t id, std::uint32_t port, const char* problem);
 
 // The worker is to leave the run after the step that it is in. Any thread may call this.
 void paceline_lockstep_drain();

@@ -103,6 +103,10 @@ class Tally(NamedTuple):
     skips_differ: bool = False
 
 
+class Rerouted(Exception):
+    """A collective has failed, and the run wants the same gradient through `Assignment.exchange`."""
+
+
 class Exchange(Protocol):
     """Averages one vector over the workers of a step."""
 
@@ -150,6 +154,7 @@ class Assignment:
     rule: PartRule = PartRule()
     has_scaler: bool = False  # Whether any worker of the step has a GradScaler.
     share: float = 1.0  # With whole batches, this worker's share of the steps between two merges.
+    collective: Callable[[], Exchange | None] | None = None  # Begins an all-reduce in place of `exchange`, if that is still possible.
 
 
 class Reason(enum.Enum):

@@ -16,10 +16,12 @@ from typing import Any
 import torch
 
 from paceline._base import process
-from paceline._base.backend import Assignment, Effect, Enrollment, Part, PartRule, Pause, Reason, Tally, Vote
+from paceline._base.backend import Assignment, Effect, Enrollment, Part, PartRule, Pause, Reason, Rerouted, Tally, Vote
 from paceline._base.clock import clock
 from paceline._base.environment import Settings, Signatures, declare
 from paceline._run import saving
+from paceline._run.collective import CollectiveExchange
+from paceline._run.group import Group, Invitation, Placement
 from paceline._run.parcel import Parcel
 from paceline._state import state
 from paceline._state.base import MergeTask
@@ -55,7 +57,12 @@ _SIGNATURES: Signatures = {
     "finding": (None, [c_int, c_char_p, c_char_p, c_uint64]),
     "may_apply": (c_int, [c_double]),
     "has_outcome": (c_int, []),
-    "await_mean": (c_int, [POINTER(c_double)]),
+    "await_mean": (c_int, [POINTER(c_double), c_double]),
+    "begin_collective": (c_int, []),
+    "offer": (None, [c_double, c_double]),
+    "gathered": (None, []),
+    "group": (c_char_p, []),
+    "answer_group": (None, [c_uint64, c_int, c_char_p]),
     "drain": (None, []),
     "ending": (c_int, [c_char_p, c_size_t, POINTER(c_int)]),
     "leave": (None, []),
@@ -64,9 +71,11 @@ _SIGNATURES: Signatures = {
 # Values of Action, MergeTask::Kind and Outcome in paceline/core/lockstep/worker.
 _Action = enum.IntEnum("_Action", "WAIT TRAIN RETURN BEHIND MERGE SNAPSHOT RESTORE OVER CHECK BRIEF_SNAPSHOT", start=0)
 _Task = enum.IntEnum("_Task", "ADOPT_ORIGIN ADOPT MERGE MOVE_BASE LOAD_BASE", start=0)
-_Outcome = enum.IntEnum("_Outcome", "WAIT MEAN VOID", start=0)
+_Outcome = enum.IntEnum("_Outcome", "WAIT MEAN VOID RESEND", start=0)
 
 _VOTE = struct.Struct("??B??Bd")  # Layout of `protocol::Vote` in memory.
+_WAIT_SECONDS = 0.1  # Python looks for signals between two waits.
+_POLL_SECONDS = 0.0005  # No backend can wait for an all-reduce and for the run at once.
 
 
 def _floats_at(address: int, count: int) -> torch.Tensor:
@@ -84,21 +93,26 @@ class LockstepBackend:
 
     replicates = True
     compression = "float32"
+    _group_id: int
+    _collective: CollectiveExchange | None
 
     def __init__(self, settings: Settings, enrollment: Enrollment, replica: Replica) -> None:
         self._library = declare("paceline_lockstep", _SIGNATURES)
         self._settings = settings
         self._create_parcel = functools.partial(Parcel.create, settings.folder)
         self._is_over = False
+        self._group: Group | None = None
         self.begin_phase(enrollment, replica)
 
     def begin_phase(self, enrollment: Enrollment, replica: Replica) -> None:
         self._stride = 1  # Distance between this worker's last two steps, with whole batches.
         self._last_step = -1
         self._may_merge = True
+        self._leave_group()
         model = replica.model
         description = dataclasses.asdict(self._settings) | dataclasses.asdict(enrollment)
         description |= {"tensors": model.describe(), "untrained": model.frozen_hash(), "scales_loss": replica.scales_loss}
+        description["placement"] = Placement.of(model.devices())
         description["bf16_share"] = (
             sum(parameter.numel() for parameter in model.parameters if parameter.dtype == torch.bfloat16) / model.size
         )
@@ -126,9 +140,12 @@ class LockstepBackend:
             self._replica.base.drop()
         elif turn["mode"] == "alone":
             self._replica.base.rest()
-        if self._uses_vector and not exchange:
+        if turn["group"] != self._group_id:
+            self._leave_group()
+            self._join_group(turn["group"])
+        used_vector, self._uses_vector = self._uses_vector, bool(exchange) and not self._collective
+        if used_vector and not self._uses_vector:
             self._library.paceline_lockstep_discard_vector()
-        self._uses_vector = bool(exchange)
         screen = self._library.paceline_lockstep_may_apply if turn["is_screened"] else None
         rule = PartRule(*turn["rule"])
         return Assignment(
@@ -142,6 +159,7 @@ class LockstepBackend:
             rule,
             turn["has_scaler"],
             share=turn["share"],
+            collective=self._begin_collective if self._collective else None,
         )
 
     def upcoming(self, after: Assignment) -> Iterator[Assignment]:
@@ -183,6 +201,7 @@ class LockstepBackend:
         self._library.paceline_lockstep_drain()
 
     def finish(self, is_sound: bool, has_failed: bool) -> None:
+        self._leave_group()
         try:
             while not self._is_over:
                 self._is_over = self._ask(lambda: self._library.paceline_lockstep_finish(is_sound, has_failed)) == _Action.OVER
@@ -212,10 +231,45 @@ class LockstepBackend:
         return bool(self._library.paceline_lockstep_has_outcome())
 
     def await_mean(self) -> float | None:
-        weight = c_double()
-        while (outcome := self._library.paceline_lockstep_await_mean(weight)) == _Outcome.WAIT:
-            saving.show_wait()  # Python looks for signals between two calls.
+        return self.await_sum(None)
+
+    def offer(self, weight: float, norm: float) -> None:
+        self._library.paceline_lockstep_offer(weight, norm)
+
+    def await_sum(self, is_gathered: Callable[[], bool] | None) -> float | None:
+        weight, wait = c_double(), self._library.paceline_lockstep_await_mean
+        while (outcome := wait(weight, _POLL_SECONDS if is_gathered else _WAIT_SECONDS)) == _Outcome.WAIT:
+            if is_gathered and is_gathered():
+                self._library.paceline_lockstep_gathered()
+                is_gathered = None
+            saving.show_wait()
+        if outcome == _Outcome.RESEND:
+            raise Rerouted
         return weight.value if outcome == _Outcome.MEAN else None
+
+    def _join_group(self, number: int) -> None:
+        def invitation() -> Invitation:
+            return Invitation(*json.loads(self._library.paceline_lockstep_group()))
+
+        def answer(port: int, problem: str) -> None:
+            self._library.paceline_lockstep_answer_group(number, port, problem.encode(errors="replace"))
+
+        if number and (first := invitation()).id == number:
+            model = self._replica.model
+            device = torch.device("cpu") if first.backend == "Gloo" else model.devices()[0]
+            self._group_id, self._group = number, Group(first, device, invitation, answer)
+            try:
+                self._collective = CollectiveExchange(self, self._group, model, device)
+            except RuntimeError as error:  # The device has no room for the scratch copy.
+                self._group.fail(error)
+
+    def _leave_group(self) -> None:
+        if self._group:
+            self._group.close()
+        self._group_id, self._group, self._collective = 0, None, None
+
+    def _begin_collective(self) -> CollectiveExchange | None:
+        return self._collective if self._collective and self._library.paceline_lockstep_begin_collective() else None
 
     def _by_step(self, begin: int, end: int) -> Iterator[Part]:
         for step in range(begin // self._units, -(-end // self._units)):

@@ -84,7 +84,10 @@ def _slices(tensor: torch.Tensor) -> Iterator[torch.Tensor]:
 
 
 class FlatView:
-    """A float32 vector on the CPU, with a view for each tensor of a `FlatModel`. Jobs of its copier call `load` and `store`."""
+    """A float32 vector on the CPU or on the model's only device, with a view for each tensor of a `FlatModel`.
+
+    Jobs of its copier call `load` and `store`.
+    """
 
     def __init__(self, model: FlatModel, vector: torch.Tensor) -> None:
         self.vector = vector
@@ -97,8 +100,8 @@ class FlatView:
 
     def load(self, bucket: range, tensors: Sequence[torch.Tensor | None], scale: float = 1.0, compression: str = "float32") -> None:
         """Copies the tensors of a bucket into the vector, divided by `scale`. None stands for zeros."""
-        views, on_host, chunks = self._by_place(bucket, tensors)
-        _compat.copy_all(views, on_host)
+        views, direct, chunks = self._by_place(bucket, tensors)
+        _compat.copy_all(views, direct)
         for view in views if scale != 1 else ():
             view.div_(scale)
         packed = (
@@ -113,8 +116,8 @@ class FlatView:
 
     def store(self, bucket: range, tensors: Sequence[torch.Tensor | None], scale: float = 1.0, compression: str = "float32") -> None:
         """Copies the vector into the tensors of a bucket, and skips each None. Multiplying by `scale` may change the vector."""
-        views, on_host, chunks = self._by_place(bucket, tensors)
-        _compat.copy_all(on_host, views if scale == 1 else [view.mul_(scale) for view in views])
+        views, direct, chunks = self._by_place(bucket, tensors)
+        _compat.copy_all(direct, views if scale == 1 else [view.mul_(scale) for view in views])
         for chunk in chunks:
             values = transfers.upload(self.vector[chunk.span], chunk.device, chunk.crossing_type(scale, compression))
             chunk.unpack(values if scale == 1 else values.float() * scale)
@@ -122,12 +125,13 @@ class FlatView:
     def _by_place(
         self, bucket: range, tensors: Sequence[torch.Tensor | None]
     ) -> tuple[list[torch.Tensor], list[torch.Tensor], list[Chunk]]:
-        """Returns the views for the tensors on the CPU, those tensors, and the chunks of the others."""
-        on_host = {index: tensor for index, tensor in zip(bucket, tensors) if tensor is not None and tensor.is_cpu}
-        if len(on_host) == len(bucket):
-            return self.views[bucket.start : bucket.stop], list(on_host.values()), []
-        others = [None if index in on_host else tensor for index, tensor in zip(bucket, tensors)]
-        return [self.views[index] for index in on_host], list(on_host.values()), chunks_of(others, self._offsets[bucket.start :])
+        """Returns the views for the tensors that need no staging, those tensors, and the chunks of the others."""
+        takes_all = not self.vector.is_cpu
+        direct = {index: tensor for index, tensor in zip(bucket, tensors) if tensor is not None and (tensor.is_cpu or takes_all)}
+        if len(direct) == len(bucket):
+            return self.views[bucket.start : bucket.stop], list(direct.values()), []
+        others = [None if index in direct else tensor for index, tensor in zip(bucket, tensors)]
+        return [self.views[index] for index in direct], list(direct.values()), chunks_of(others, self._offsets[bucket.start :])
 
 
 class FlatModel:

@@ -8,6 +8,7 @@ import contextlib
 import functools
 import math
 import threading
+import weakref
 from collections.abc import Callable, Sequence
 from typing import Any, SupportsFloat
 
@@ -15,7 +16,7 @@ import torch
 
 from paceline import _compat
 from paceline._base import transfers
-from paceline._base.backend import Exchange, Vote
+from paceline._base.backend import Exchange, Rerouted, Vote
 from paceline._base.clock import clock
 from paceline._state.tensors import FlatModel, FlatView
 from paceline._step.memory import Accumulator
@@ -82,9 +83,12 @@ class GradientAverager:
         self._model = model
         self._scalers = scalers
         self._exchange: Exchange | None = None
+        self._collective: Callable[[], Exchange | None] | None = None
+        self._route: Exchange | None = None  # That of the last gradient: the exchange, or a collective.
         self._screen: Callable[[float], object] | None = None
         self._screened: int | None = None  # Count of writes when the gradients passed the screen.
         self._flat: FlatView | None = None
+        self._views: dict[int, FlatView] = {}  # By the ids of the routes' vectors, while those live.
         self._lock = threading.Lock()  # Each device has its own thread for the backward pass.
         self._complete: set[int] = set()  # Tensors that have their gradients from the running backward pass.
         self._unsent = len(model.buckets)
@@ -146,19 +150,23 @@ class GradientAverager:
             self._hook(parameter, functools.partial(_compat.before_accumulation, parameter), self._times_factor)
         self._scales = True
 
-    def begin(self, exchange: Exchange | None, is_void: bool = False, screen: Callable[[float], object] | None = None) -> None:
+    def begin(
+        self,
+        exchange: Exchange | None,
+        is_void: bool = False,
+        screen: Callable[[float], object] | None = None,
+        collective: Callable[[], Exchange | None] | None = None,
+    ) -> None:
         """Begins a step. With None, backward passes are only counted."""
         self._model.copier.wait()
         self._exchange, self._screen, self._screened = exchange, screen, None
+        self._collective, self._route, self._flat = collective, None, None
         self._complete.clear()  # An exception may have ended the last backward pass.
         self._was_kept.clear()
         self._unsent = len(self._model.buckets)
         self.factor, self.accumulator, self.vote, self.loss = 1.0, None, None, 0.0
         self.deferred = self.backward_passes = 0
         self.is_pending, self.is_void, self._pending_writes = False, is_void, math.inf
-        if exchange and self._flat is None:
-            self._flat = self._model.view(exchange.vector[-self._model.size :])
-            self._header = exchange.vector[: len(self._model.names) + 1].numpy().data  # Indexing a tensor takes far longer.
 
     def average(self) -> None:
         """Exchanges the gradients now. All workers of the step must do so equally often."""
@@ -186,6 +194,14 @@ class GradientAverager:
             gradient.detach().zero_()
         self._model.reset_broken_statistics()
 
+    def has_overflow(self, optimizer: torch.optim.Optimizer) -> bool:
+        """Reads the last mean, in which clipping cannot hide the overflow."""
+        model, flat = self._model, self._flat
+        if not flat or flat.span(range(model.buffer_count, len(model.names))).sum().isfinite():
+            return False
+        own = {parameter for group in optimizer.param_groups for parameter in group["params"]}
+        return any(tensor in own and not view.isfinite().all() for tensor, view in zip(model.tensors(), flat.views))
+
     def share_loss(self, loss: SupportsFloat) -> None:
         """The next exchange averages this into `loss`. The caller skips no pass, so the step needs no vote on that."""
         self.vote, self.loss = None, loss
@@ -202,28 +218,32 @@ class GradientAverager:
 
     def _send(self) -> torch.Tensor | None:
         """Completes this worker's vector. Returns a copy of the buffers in it, if it has any."""
-        assert self._exchange and self._flat
         model, buffers = self._model, self._model.buffers()
         while self._unsent:
             self._load_bucket(sends=False)
+        assert self._route and self._flat
         self._unsent = len(model.buckets)
         if buffers:
             model.copier.start(functools.partial(self._flat.load, range(model.buffer_count), buffers), [*buffers, *model.parameters])
-        self._exchange.count_overhead(model.copier.wait())
+        self._route.count_overhead(model.copier.wait())
         own_buffers = self._flat.span(range(model.buffer_count)).clone() if buffers else None
         flags = [True] * model.buffer_count + [parameter.grad is not None for parameter in model.parameters]
-        self._header[:] = array.array("f", [*flags, float(self.loss)])
+        self._route.vector[: len(flags) + 1].copy_(torch.frombuffer(array.array("f", [*flags, float(self.loss)]), dtype=torch.float32))
         vote = self.vote.cast(self.backward_passes) if self.vote else Vote()
-        self._exchange.vote(vote._replace(needs_resend=self._needs_resend))
-        self._exchange.ready(0, self.weight)
+        self._route.vote(vote._replace(needs_resend=self._needs_resend))
+        self._route.ready(0, self.weight)
         return own_buffers
 
     def _receive(self, own_buffers: torch.Tensor | None, is_resent: bool = False) -> None:
         """Waits for the mean, and puts it into the gradients and buffers."""
-        assert self._exchange and self._flat
+        assert self._route and self._flat
         model, flat = self._model, self._flat
         self._needs_resend = False
-        total = self._exchange.await_mean()
+        try:
+            total = self._route.await_mean()
+        except Rerouted:
+            self._receive(self._send(), is_resent)
+            return
         if total is None:
             self.is_void = True
             return
@@ -232,12 +252,12 @@ class GradientAverager:
                 if parameter.grad is not None:
                     parameter.grad.zero_()
             return
-        tally = self._exchange.tally()
+        tally = self._route.tally()
         if tally.result.needs_resend and not is_resent:  # Only a bad machine asks twice.
             self._overlaps = False
             self._receive(self._send(), is_resent=True)
             return
-        *flags, self.loss = self._header.tolist()
+        *flags, self.loss = self._route.vector[: len(model.names) + 1].tolist()
         if self.vote:
             self.vote.follow(tally, self.backward_passes)
             self.is_void = self.vote.must_repeat
@@ -245,8 +265,8 @@ class GradientAverager:
         targets = [self._target(index, flags[index] > 0) for index in trained]
         if own_buffers is not None:
             self._store_buffers(flat, own_buffers)
-        store = functools.partial(flat.store, trained, targets, float(self._scale), self._exchange.compression)
-        self._exchange.count_overhead(model.copier.run(store, targets))
+        store = functools.partial(flat.store, trained, targets, float(self._scale), self._route.compression)
+        self._route.count_overhead(model.copier.run(store, targets))
 
     def _times_factor(self, gradient: torch.Tensor) -> torch.Tensor:
         if self.factor == 0:  # A dummy may give NaN.
@@ -306,12 +326,21 @@ class GradientAverager:
             if not self._exchange:  # Clipping would hide how large the gradient was.
                 self.screen(is_scaled=True)
 
+    def _open_route(self) -> None:
+        self._route = (self._collective() if self._collective else None) or self._exchange
+        assert self._route
+        if id(vector := self._route.vector) not in self._views:
+            self._views[id(vector)] = self._model.view(vector.data[-self._model.size :])
+            weakref.finalize(vector, self._views.pop, id(vector))
+        self._flat = self._views[id(vector)]
+        self._scale = self._fetch_scale()  # A worker that has just joined may have another scale.
+
     @clock.overhead
     def _load_bucket(self, sends: bool) -> None:
-        model, flat, exchange = self._model, self._flat, self._exchange
+        if self._unsent == len(self._model.buckets):
+            self._open_route()
+        model, flat, exchange = self._model, self._flat, self._route
         assert flat and exchange
-        if self._unsent == len(model.buckets):  # A worker that has just joined may have another scale.
-            self._scale = self._fetch_scale()
         self._unsent -= 1
         bucket, weight, scale = model.buckets[self._unsent], self._weight, self._scale
         gradients = [model.parameters[index - model.buffer_count].grad for index in bucket]

@@ -101,7 +101,7 @@ class Step:
         turn = self.turn
         self.has_updated, self._pass = False, None
         screen = turn.assignment.screen if turn.assignment and self._has_gradient else None
-        self._gradients.begin(self._code or self._exchange, turn.is_void, screen)
+        self._gradients.begin(self._code or self._exchange, turn.is_void, screen, turn.assignment.collective if turn.assignment else None)
         if self._exchange and not self._code:
             lacks_update = self._replica.progress.open_steps > 0
             self._gradients.vote = self._vote = SkipVote(self._backend, lacks_update, turn.counts and not self._is_pinned)
@@ -204,7 +204,7 @@ class Step:
         self._replica.progress.is_aligned = self._pass is None or self._pass is self.turn.passes[-1]
         if not self._has_gradient or gradients.is_void or self._backend.takes_update(optimizer):
             return False
-        if self.turn.assignment.has_scaler and not self._replica.scales_loss and self._has_overflow(optimizer):
+        if self.turn.assignment.has_scaler and not self._replica.scales_loss and gradients.has_overflow(optimizer):
             self.is_call_dropped = not _compat.skips_overflow_itself(optimizer)
             if not self.is_call_dropped:
                 self.pin()
@@ -274,14 +274,6 @@ class Step:
             return max(len(pass_.indices) for pass_ in self.turn.passes)
         samples = round(self.turn.weight * self._setup.division.batch_size)
         return min(samples, self._setup.cutter.limit or samples)
-
-    def _has_overflow(self, optimizer: Optimizer) -> bool:
-        """Reads the last mean on the host. That needs no wait for the device, and clipping cannot hide the overflow."""
-        model = self._replica.model
-        if not self._exchange or (mean := self._exchange.vector[-model.size :])[model.offsets[model.buffer_count] :].sum().isfinite():
-            return False
-        own = {parameter for group in optimizer.param_groups for parameter in group["params"]}
-        return any(tensor in own and not view.isfinite().all() for tensor, view in zip(model.tensors(), model.view(mean).views))
 
     def _move_position(self, is_void: bool) -> None:
         progress, order = self._replica.progress, self._setup.order

@@ -27,11 +27,22 @@ std::vector<Machine> AllReduce::machines() const {
 }
 
 // Each round may have other aggregators.
-void AllReduce::route(Round& round, std::span<const Candidate> workers) {
+void AllReduce::route(Round& round, std::span<const Candidate> workers, bool needs_means) {
+  constexpr Duration kToForm = std::chrono::seconds(30);
+  const Plan& plan = job_.plan;
   round.assign.route.workers = round.count(Round::State::Working);
-  const auto slices =
-      workers.size() > 1 ? spread(job_.situation, workers, job_.plan.encoding) : std::nullopt;
-  if (slices) {
+  std::vector<WorkerId> members;
+  if (plan.suits_collective() && !needs_means) {
+    for (const auto& [worker, share] : plan.shares) members.push_back(worker);
+  }
+  round.assign.route.group = groups_.form(members, round.assign.round);
+  if (round.assign.route.group != 0) {
+    double seconds = 0;
+    for (const WorkerId worker : members)
+      seconds = std::max(seconds, run_.links.of(worker).seconds(2 * job_.situation.float32_bytes));
+    round.patience = aggregators_.patience(seconds) + (groups_.is_proven() ? Duration{} : kToForm);
+  } else if (const auto slices = workers.size() > 1 ? spread(job_.situation, workers, plan.encoding)
+                                                    : std::nullopt) {
     round.assign.slicing = slices->slicing;
     round.assign.route.owners = slices->owners;
     round.patience = aggregators_.patience(slices->seconds);
@@ -144,7 +155,12 @@ void AllReduce::take(WorkerId worker, const protocol::Gathered& gathered) {
   round->exchange.largest_mean = std::max(round->exchange.largest_mean, gathered.largest_mean);
 }
 
-// ---- lost aggregators ----
+// ---- lost aggregators and groups ----
+
+void AllReduce::forget(WorkerId worker) {
+  averager_.forget(worker);
+  groups_.forget(worker);
+}
 
 void AllReduce::take(WorkerId worker, const protocol::Unreachable& unreachable) {
   take_slices_from([&](NodeId owner) {
@@ -160,10 +176,10 @@ void AllReduce::tick() {
   for (const Round& round : open_.all) {
     const std::optional<Time>& offered = round.exchange.offered;
     if (!offered || run_.out.now() - *offered <= round.patience) continue;
+    const std::string why = cat("an exchange has taken more than ", seconds_text(round.patience));
+    if (groups_.id() != 0 && round.assign.route.group == groups_.id()) groups_.fail(why);
     for (const NodeId owner : round.assign.route.owners) {
-      if (owner == kCoordinator) continue;
-      aggregators_.pause(owner,
-                         cat("an exchange has taken more than ", seconds_text(round.patience)));
+      if (owner != kCoordinator) aggregators_.pause(owner, why);
     }
   }
   std::set<NodeId> usable;
@@ -196,6 +212,7 @@ void AllReduce::repeat(Round& round, const std::string& why) {
 
 void AllReduce::reroute(Round& round) {
   ++round.assign.route.attempt;
+  round.assign.route.group = 0;
   round.assign.route.workers = round.count(Round::State::Working);
   round.exchange.averaged = 0;
   round.exchange.largest_mean = 0;
@@ -265,7 +282,8 @@ std::optional<AllReduce::Result> AllReduce::advance(Round& round) {
     exchange.offered.reset();
     return std::nullopt;
   }
-  if (route.workers != round.count(Round::State::Working)) reroute(round);
+  const bool has_lost_group = route.group != 0 && route.group != groups_.id();
+  if (has_lost_group || route.workers != round.count(Round::State::Working)) reroute(round);
   if (exchange.vectors.size() < route.workers) return std::nullopt;
   Result result;
   bool have_gathered = true;
@@ -274,10 +292,12 @@ std::optional<AllReduce::Result> AllReduce::advance(Round& round) {
     result.weight += vector.offer.weight;
     have_gathered = have_gathered && vector.has_gathered;
   }
-  if (is_spread(route) && !exchange.offered) exchange.offered = run_.out.now();
+  // A mere vote passes the coordinator even in the round of a group.
+  const bool is_unseen = is_spread(route) || (route.group != 0 && exchange.averaged == 0);
+  if (is_unseen && !exchange.offered) exchange.offered = run_.out.now();
   // The coordinator's own means go before the Commit, on the same links.
-  if (is_spread(route) ? !have_gathered : exchange.averaged < round.layout.pieces())
-    return std::nullopt;
+  if (is_unseen ? !have_gathered : exchange.averaged < round.layout.pieces()) return std::nullopt;
+  if (is_unseen && route.group != 0) groups_.committed();
   // Only the means show the true size of a sparse message.
   std::uint64_t bytes = 0;
   for (const auto& [index, mean] : exchange.means) {

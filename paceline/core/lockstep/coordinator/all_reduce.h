@@ -6,6 +6,7 @@
 #include <string>
 #include <vector>
 
+#include "paceline/core/lockstep/coordinator/groups.h"
 #include "paceline/core/lockstep/coordinator/round.h"
 #include "paceline/core/lockstep/exchange/aggregator.h"
 #include "paceline/core/lockstep/planner/spread.h"
@@ -13,7 +14,8 @@
 namespace paceline::core::lockstep {
 
 // Carries out the exchanges of the open rounds. Only this class knows their route: through the
-// coordinator, spread over aggregators, or as code words. Rounds decides whether a result counts.
+// coordinator, spread over aggregators, as code words, or in a collective of the scripts. Rounds
+// decides whether a result counts.
 //
 // Invariants: (1) a result is that of the last attempt, and each working worker has all its means
 // before a later message; (2) no result has a vector that the guard has not seen.
@@ -25,7 +27,9 @@ class AllReduce {
 
   // Returns the run's machines, with only the aggregators that a new round may use.
   std::vector<Machine> machines() const;
-  void route(Round& round, std::span<const Candidate> workers);
+  std::string backend() const { return groups_.backend(); }
+  // With `needs_means`, the coordinator must be able to see the means.
+  void route(Round& round, std::span<const Candidate> workers, bool needs_means);
   const ScriptCode& use_code(Round& round);  // The vectors travel under the plan's code.
   // Whether the coordinator sees the means only if a witness passes them on.
   static bool needs_forwarding(const Round& round) { return !round.assign.route.owners.empty(); }
@@ -37,8 +41,9 @@ class AllReduce {
   bool take(WorkerId worker, const protocol::Offer& offer, const Payload& = {});
   void take(WorkerId worker, const protocol::Gathered& gathered);
   void take(WorkerId worker, const protocol::Unreachable& unreachable);
-  void tick();  // Takes the slices from aggregators that are gone or stuck.
-  void forget(WorkerId worker) { averager_.forget(worker); }
+  void take(WorkerId worker, const protocol::Group& news) { groups_.take(worker, news); }
+  void tick();  // Gives up aggregators and groups that are gone or stuck.
+  void forget(WorkerId worker);
 
   // Returns the vectors that the guard should compare now. accept() takes them back.
   std::vector<Guard::Push> unscreened(const Round& round, bool has_history) const;
@@ -61,6 +66,7 @@ class AllReduce {
   std::optional<ScriptCode> code_;  // Changes only while no round is open.
   Averager averager_{run_.out, run_.pool};
   Aggregators aggregators_{run_.out};
+  Groups groups_{run_};
 };
 
 }  // namespace paceline::core::lockstep

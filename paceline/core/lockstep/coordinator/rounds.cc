@@ -39,7 +39,7 @@ void Rounds::assign(std::uint64_t until, std::span<const Candidate> workers) {
     round.shares[worker] = {.began = run_.out.now()};
     round.assign.overflow.has_scaler |= run_.roster.at(worker).script.scales_loss;
   }
-  parts_.all_reduce.route(round, workers);
+  parts_.all_reduce.route(round, workers, parts_.recovery.catch_up().needs_means());
   strategy_->prepare(round);
   strategy_->deal(round, until);
   send(round);
@@ -225,6 +225,7 @@ void Rounds::abort(Round& first) {
 
 ClosedRound Rounds::close(Round& round) {
   ClosedRound closed{.mode = round.assign.mode, .encoding = round.assign.encoding};
+  closed.is_collective = round.assign.route.group != 0;
   for (const auto& [worker, share] : round.shares) {
     if (share.state != Round::State::Finished) continue;
     std::uint64_t& positions = closed.parts[worker];

@@ -6,6 +6,7 @@
 #include <string>
 #include <vector>
 
+#include "paceline/core/engine.h"
 #include "paceline/core/guard.h"
 #include "paceline/core/lockstep/coordinator/findings.h"
 #include "paceline/core/lockstep/coordinator/links.h"
@@ -28,6 +29,7 @@ struct Options {
   bool is_exact = false;          // No merges and no lossy compression.
   std::optional<Compression> compression = {};  // If null, the run chooses.
   std::string code = {};
+  Transport transport = Transport::Auto;
   Timeouts timeouts = {};
   QuorumOptions quorum = {};
   CheckpointOptions checkpoints = {};

@@ -92,7 +92,9 @@ void Scheduler::learn(const ClosedRound& closed) {
   }
   speedometer_.update(situation_, all, run_.roster.main(), plan_.is_trial);
   const std::vector<Candidate> workers = trainers();
-  if (closed.exchange_seconds && workers.size() > 1) {
+  if (closed.exchange_seconds && workers.size() > 1 && closed.is_collective) {
+    situation_.corrections.observe_collective(situation_, workers, *closed.exchange_seconds);
+  } else if (closed.exchange_seconds && workers.size() > 1) {
     situation_.corrections.observe(situation_, workers, closed.mode, closed.encoding,
                                    *closed.exchange_seconds);
     if (merges(closed.mode)) blame_links(plan_);
@@ -216,6 +218,7 @@ std::vector<Candidate> Scheduler::candidates(const Lead* lead) {
   const std::uint64_t step = lead != nullptr ? lead->position.step : rounds_.next_step();
   situation_.steps_left = steps_left(job_.script, step, until);
   situation_.machines = rounds_.all_reduce().machines();
+  situation_.backend = rounds_.all_reduce().backend();
   std::optional<WorkerId> source = lead != nullptr ? lead->worker : std::nullopt;
   if (lead == nullptr && !plan_.shares.empty()) source = recovery_.transfers.nearest();
   const MergeLog& log = recovery_.merge_log;
@@ -357,13 +360,15 @@ void Scheduler::explain_plan(std::span<const Candidate> candidates) {
   const bool is_measured = std::ranges::all_of(candidates, [&](const Candidate& worker) {
     return worker.time || !run_.options.code.empty() || !plan_.shares.contains(worker.id);
   });
-  const bool is_news = !plan_.continues(explained_.plan) || candidates.size() > explained_.among;
+  const bool has_new_route = plan_.suits_collective() && situation_.backend != explained_.backend;
+  const bool is_news =
+      !plan_.continues(explained_.plan) || has_new_route || candidates.size() > explained_.among;
   const auto has_moved = [&](const auto& share) {
     const auto [less, more] = std::minmax(share.second, explained_.plan.shares.at(share.first));
     return more - less > 1 + more / 10;
   };
   if (!is_measured || !(is_news || std::ranges::any_of(plan_.shares, has_moved))) return;
-  explained_ = {plan_, std::max(explained_.among, candidates.size())};
+  explained_ = {plan_, std::max(explained_.among, candidates.size()), situation_.backend};
   run_.stats.split->reason = explain(situation_, candidates, plan_);
   if (is_news) run_.out.log(Level::Info, run_.stats.split->reason);
 }

@@ -80,7 +80,8 @@ class Scheduler {
   struct {
     Plan plan;
     std::size_t among = 0;  // Most candidates so far.
-  } explained_;             // What the user was told.
+    std::string backend;
+  } explained_;  // What the user was told.
 };
 
 }  // namespace paceline::core::lockstep

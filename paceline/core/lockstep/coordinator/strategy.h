@@ -19,6 +19,7 @@ struct ClosedRound {
   std::optional<double> exchange_seconds = {};   // Wait of the worker that came last.
   std::map<WorkerId, std::uint64_t> parts = {};  // Positions of each worker that has finished.
   std::uint32_t gradient_exchanges = 0;
+  bool is_collective = false;
   DriftCheck::Verdict verdict = {};
   bool is_finite = true;  // False if a worker has reported a norm or a weight that is not.
 };

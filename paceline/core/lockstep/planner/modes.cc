@@ -110,6 +110,11 @@ class GradientModel final : public CostModel {
 
   std::string explain(const Plan& plan) const override {
     std::string action = "make exact steps";
+    if (!situation_.backend.empty()) {
+      action += cat(" over ", situation_.backend, " (not encrypted)");
+    } else if (estimator_.is_remote(plan)) {
+      action += " over TLS";
+    }
     if (plan.encoding.compression == Compression::Int8) action = "send gradients in 8 bits";
     if (plan.encoding.compression == Compression::Int4) action = "send gradients in 4 bits";
     return split_text(estimator_, plan, compute(plan), action);

@@ -37,6 +37,7 @@ struct Plan {
   bool is_provisional = false;       // An inexact plan seems better, but that needs more evidence.
 
   bool is_lossy() const { return traffic_of(mode, encoding) > Traffic::Gradients; }
+  bool suits_collective() const { return mode == protocol::Mode::Exact && !is_lossy(); }
   // Returns the positions that a worker of the plan computes in one of its steps.
   std::uint64_t part_of(WorkerId worker, std::uint64_t units) const {
     return mode == protocol::Mode::Whole ? units : shares.at(worker);

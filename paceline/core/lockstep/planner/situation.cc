@@ -7,6 +7,22 @@
 #include "paceline/core/lockstep/planner/spread.h"
 
 namespace paceline::core::lockstep {
+namespace {
+
+// A probe passes two gateways, so it says little about NCCL or Gloo. They deserve a trial.
+constexpr double kFirstCollectiveRatio = 0.1;
+
+void remember(std::vector<double>& recent, double ratio) {
+  if (recent.size() == 9) recent.erase(recent.begin());
+  recent.push_back(ratio);
+}
+
+double median_or(std::vector<double> recent, double guess) {
+  std::ranges::sort(recent);
+  return recent.size() < 3 ? guess : recent[(recent.size() - 1) / 2];
+}
+
+}  // namespace
 
 sync::Batching batching_of(const protocol::Enroll& script, const protocol::PartRule& rule) {
   const std::uint64_t multiple = script.units % rule.multiple == 0 ? rule.multiple : script.units;
@@ -31,8 +47,7 @@ void Corrections::observe(const Situation& situation, std::span<const Candidate>
   if (!merges(mode)) {
     if (ratio > 1)
       ratio = 1 + (seconds - expected) / exchange_seconds(situation, workers, situation.lossless());
-    if (recent.size() == 9) recent.erase(recent.begin());
-    recent.push_back(is_remote ? std::max(ratio, kLeastCorrection) : ratio);
+    remember(recent, is_remote ? std::max(ratio, kLeastCorrection) : ratio);
   } else if (is_remote) {
     merges_ = std::max(0.7, merges_ * (1 + 0.2 * std::clamp(ratio / merges_ - 1, -0.1, 3.0)));
     // Gradients may have had a bad moment. They get further chances, with growing pauses.
@@ -42,17 +57,21 @@ void Corrections::observe(const Situation& situation, std::span<const Candidate>
   slowdown_ = is_remote && usual > kLeastSlowdown && seconds > kBusyHost ? usual : 1;
 }
 
+void Corrections::observe_collective(const Situation& situation, std::span<const Candidate> workers,
+                                     double seconds) {
+  remember(collectives_, seconds / exchange_seconds(situation, workers, situation.lossless()));
+}
+
 double Corrections::gradient_ratio(bool is_remote) const {
-  std::vector<double> recent = gradients_[is_remote];
-  if (recent.size() < 3) return is_remote ? std::max(merges_, 1.0) : 1;
-  std::ranges::sort(recent);
-  return recent[(recent.size() - 1) / 2];
+  return median_or(gradients_[is_remote], is_remote ? std::max(merges_, 1.0) : 1);
 }
 
 // Fewer bits do not shorten a delay that the links cannot explain.
 double Corrections::gradient_seconds(const Situation& situation, std::span<const Candidate> workers,
                                      Encoding encoding) const {
   const double expected = exchange_seconds(situation, workers, encoding);
+  if (!situation.backend.empty() && encoding == situation.lossless())
+    return median_or(collectives_, kFirstCollectiveRatio) * expected;
   const double ratio = gradient_ratio(std::ranges::any_of(workers, &Candidate::is_remote));
   if (ratio <= 1 || encoding == situation.lossless()) return ratio * expected;
   return expected + (ratio - 1) * exchange_seconds(situation, workers, situation.lossless());
@@ -60,10 +79,11 @@ double Corrections::gradient_seconds(const Situation& situation, std::span<const
 
 double Corrections::merge_seconds(const Situation& situation, std::span<const Candidate> workers,
                                   Encoding encoding) const {
-  return std::ranges::any_of(workers, &Candidate::is_remote)
-             ? (slowdown_ > 1 ? slowdown_ : merges_) *
-                   exchange_seconds(situation, workers, encoding)
-             : gradient_seconds(situation, workers, encoding);
+  const double expected = exchange_seconds(situation, workers, encoding);
+  if (std::ranges::any_of(workers, &Candidate::is_remote))
+    return (slowdown_ > 1 ? slowdown_ : merges_) * expected;
+  return situation.backend.empty() ? gradient_seconds(situation, workers, encoding)
+                                   : gradient_ratio(false) * expected;
 }
 
 // Small parts say little about a whole batch. So the worker with the largest parts gives the time

@@ -55,6 +55,8 @@ class Corrections {
  public:
   void observe(const Situation& situation, std::span<const Candidate> workers, protocol::Mode mode,
                Encoding encoding, double seconds);
+  void observe_collective(const Situation& situation, std::span<const Candidate> workers,
+                          double seconds);
   double gradient_seconds(const Situation& situation, std::span<const Candidate> workers,
                           Encoding encoding) const;
   double merge_seconds(const Situation& situation, std::span<const Candidate> workers,
@@ -67,6 +69,7 @@ class Corrections {
   double gradient_ratio(bool is_remote) const;
 
   std::vector<double> gradients_[2];  // Recent ratios within one host, and between hosts.
+  std::vector<double> collectives_;
   double merges_ = 1;
   double slowdown_ = 1;
   std::uint64_t merges_seen_ = 0;
@@ -94,6 +97,7 @@ struct Situation {
   UserChoices user = {};
   Corrections corrections = {};
   std::vector<Machine> machines = {};  // With only the aggregators that the run may use now.
+  std::string backend = {};            // Of torch.distributed, if exact steps may use it.
   std::set<WorkerId> late = {};        // Workers that are expected back.
   bool keeps_exact = false;     // Somebody is behind, which is no reason to give up exactness.
   bool avoids_merges = false;   // It merges only if the user asks for that.

@@ -8,7 +8,7 @@
 namespace paceline::core::lockstep {
 
 Action GradientStepper::begin_step() {
-  PACELINE_CHECK(!open_.encoder, "no exchange outlives its step");
+  PACELINE_CHECK(!open_.has_begun(), "no exchange outlives its step");
   Stepper::begin_step();
   script_.merger.reset();
   if (exchange_->has_peers()) out_.send(kCoordinator, protocol::RollCall{assign().round});
@@ -22,6 +22,7 @@ Action GradientStepper::begin_step() {
 
 void GradientStepper::ready(std::size_t offset, double weight) {
   if (script_.turn.is_replay) return;
+  open_.is_collective = false;
   if (!has_outcome()) {
     if (!open_.encoder) open_.encoder = exchange_->send_gradient(means_);
     measure(offset, weight);
@@ -47,6 +48,31 @@ void GradientStepper::send(std::size_t offset, double weight) {
   open_.encoder->ready(script_.vector, offset, weight, out_);
 }
 
+bool GradientStepper::begin_collective() {
+  const std::uint64_t group = assign().route.group;
+  if (group == 0 || group != script_.group.id || open_.encoder || has_outcome()) return false;
+  open_.is_collective = std::exchange(script_.busy_group, group) != group;
+  if (!open_.is_collective) out_.send(kCoordinator, protocol::Group{group});
+  return open_.is_collective;
+}
+
+void GradientStepper::offer(double weight, double norm) {
+  open_.waits_since = pass_began_ = out_.now();
+  if (has_outcome()) return;
+  out_.send(kCoordinator, protocol::Offer{.exchange = {assign().round, means_},
+                                          .weight = weight,
+                                          .steps = 1,
+                                          .norm = script_.screen.excuse_overflow(
+                                              norm, assign().overflow.is_allowed),
+                                          .is_pinned = step_->is_pinned,
+                                          .vote = open_.vote});
+}
+
+// Only the first attempt of a round has a group.
+void GradientStepper::gathered() {
+  if (!has_outcome()) out_.send(kCoordinator, protocol::Gathered{{assign().round, means_}});
+}
+
 bool GradientStepper::has_outcome() const {
   if (script_.turn.is_replay && means_ >= assign().replayed_exchanges) return true;
   return Stepper::has_outcome() || exchange_->committed(means_) != nullptr;
@@ -56,7 +82,14 @@ Outcome GradientStepper::await_mean() {
   if (step_->is_void) return Outcome::Void;
   if (!open_.waits_since) open_.waits_since = out_.now();
   exchange_->unpack_means(means_, script_.vector);
-  if (!has_outcome()) return Outcome::Wait;
+  if (!has_outcome()) {
+    if (assign().route.group != 0 || !std::exchange(open_.is_collective, false))
+      return Outcome::Wait;
+    open_.encoder = exchange_->send_gradient(means_);
+    step_->waited += out_.now() - *open_.waits_since;
+    return Outcome::Resend;
+  }
+  if (open_.is_collective && exchange_->committed(means_) != nullptr) script_.busy_group = 0;
   const Time since = *std::exchange(open_, {}).waits_since;
   std::optional<RoundExchange::Committed> committed = exchange_->end(means_);
   step_->is_void = !committed;
@@ -87,7 +120,7 @@ bool GradientStepper::record_step(const Ranges& window) {
 
 bool GradientStepper::end_step(std::vector<float> sample) {
   // Under a code the others may have a mean that this script has skipped.
-  step_->is_void |= open_.encoder || means_ < assign().replayed_exchanges ||
+  step_->is_void |= open_.has_begun() || means_ < assign().replayed_exchanges ||
                     exchange_->committed(means_) != nullptr;
   const bool goes_on = Stepper::end_step(std::move(sample));
   if (means_ > 0) script_.after_exchange = out_.now() - pass_began_;
@@ -95,7 +128,7 @@ bool GradientStepper::end_step(std::vector<float> sample) {
 }
 
 bool GradientStepper::withdraw_step() {
-  if (!open_.encoder && means_ == 0) return Stepper::withdraw_step();
+  if (!open_.has_begun() && means_ == 0) return Stepper::withdraw_step();
   abort_step();
   return false;
 }

@@ -18,6 +18,9 @@ class GradientStepper : public Stepper {
   void vote(const protocol::Vote& vote) override { open_.vote = vote; }
   bool has_outcome() const override;
   Outcome await_mean() override;
+  bool begin_collective() override;
+  void offer(double weight, double norm) override;
+  void gathered() override;
   bool may_apply(double norm) override;
   bool end_step(std::vector<float> sample) override;
   bool withdraw_step() override;
@@ -29,6 +32,9 @@ class GradientStepper : public Stepper {
     std::size_t measured = 0;  // Floats at the end of the vector that are in `squares`.
     double squares = 0;
     std::optional<Time> waits_since;
+    bool is_collective = false;
+
+    bool has_begun() const { return encoder || is_collective; }
   };
 
   void measure(std::size_t offset, double weight);

@@ -45,7 +45,8 @@ struct Turn {
   bool is_replay = false;    // Other workers have made the step. It has their means, and no parts.
   protocol::PartRule rule = {};
   Compression compression = Compression::Float32;
-  double share = 1;  // With whole batches, the worker's share of the round's steps.
+  double share = 1;         // With whole batches, the worker's share of the round's steps.
+  std::uint64_t group = 0;  // The script leaves any other group.
 };
 
 // What a script shares with its worker, and what one round leaves to the next. Drivers write only
@@ -84,6 +85,10 @@ struct ScriptState {
   bool is_behind = false;  // The script passes epochs, and its position stays where it was.
   Turn turn;
   protocol::Commit commit;  // Of the last mean gradient.
+  protocol::Group group;    // The last invitation.
+  // A group in which the script has begun an all-reduce that is not committed. The backend would
+  // match the next one with the wrong call of the others.
+  std::uint64_t busy_group = 0;
   Merger merger;
   BaseRole base_role = BaseRole::None;
   GradientScreen screen;

@@ -22,7 +22,8 @@ Action Stepper::begin_step() {
           .has_scaler = round.overflow.has_scaler,
           .is_replay = round.replays > 0,
           .rule = round.rule,
-          .compression = round.encoding.compression};
+          .compression = round.encoding.compression,
+          .group = round.route.group};
   auto part = std::ranges::lower_bound(round.parts, turn.step, {}, &protocol::Part::step);
   for (; part != round.parts.end() && part->step == turn.step; ++part) {
     turn.parts.push_back(part->range);

@@ -13,8 +13,9 @@ namespace paceline::core::lockstep {
 // The outcome of an exchange of gradients.
 enum class Outcome : std::uint8_t {
   Wait,
-  Mean,  // The vector has the weighted mean, and ScriptState::commit describes it.
-  Void,  // There is no mean. The script makes no update, and aborts the step unless it is pinned.
+  Mean,    // The vector has the weighted mean, and ScriptState::commit describes it.
+  Void,    // There is no mean. The script makes no update, and aborts the step unless it is pinned.
+  Resend,  // The collective has failed. The script gives the same gradient to ready().
 };
 
 // The calls of a script in a step. This class itself answers a script that is in no step.
@@ -32,6 +33,11 @@ class OpenStep {
   virtual void vote(const protocol::Vote&) {}  // Before the ready() that completes the vector.
   virtual bool has_outcome() const { return true; }
   virtual Outcome await_mean() { return Outcome::Void; }  // Drivers call it through ScriptLoop.
+  // True: the script all-reduces this exchange itself, in ScriptState::group. In place of ready(),
+  // it calls offer() when its gradient is complete, and gathered() when it has the sum.
+  virtual bool begin_collective() { return false; }
+  virtual void offer(double /*weight*/, double /*norm*/) {}
+  virtual void gathered() {}
   // If Turn::is_screened, the script gives the norm of its gradient before each update, and without
   // an exchange also after the backward pass. False: the script ends the step without an update.
   virtual bool may_apply(double /*norm*/) { return false; }

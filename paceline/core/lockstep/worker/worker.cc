@@ -95,6 +95,7 @@ void Worker::take(const protocol::Message& message, const Payload& payload) {
       [&](const protocol::Mean& mean) {
         require(exchanger.take(kCoordinator, mean, payload), "a mean does not fit this model");
       },
+      [&](const protocol::Group& group) { script().group = group; },
       [&](const protocol::Extend& question) { exchanger.take(question); },
       [&](const protocol::Merged& merged) {
         require(script().merger.take(merged, payload), "a merge does not fit this model");

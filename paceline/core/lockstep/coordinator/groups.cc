@@ -1,0 +1,90 @@
+#include "paceline/core/lockstep/coordinator/groups.h"
+
+#include <algorithm>
+#include <set>
+
+#include "paceline/base/text.h"
+
+namespace paceline::core::lockstep {
+namespace {
+
+// A group that has worked has probably lost a member. Otherwise the network may forbid it.
+constexpr Duration kShortPause = std::chrono::seconds(1);
+constexpr Duration kLongPause = std::chrono::seconds(60);
+constexpr std::uint32_t kMostDoublings = 8;
+constexpr std::uint64_t kCommitsToForgive = 100;
+
+}  // namespace
+
+std::string Groups::backend() const {
+  const Transport wanted = run_.options.code.empty() ? run_.options.transport : Transport::Tls;
+  const auto& all = run_.roster.all();
+  if (wanted == Transport::Tls || all.size() < 2 || run_.out.now() < pauses_until_) return "";
+  const protocol::Placement& first = all.begin()->second.script.profile.placement;
+  bool is_one_job = !first.cluster.empty();
+  bool is_one_machine = true;
+  std::set<std::string_view> devices;
+  for (const auto& [worker, presence] : all) {
+    const protocol::Placement& own = presence.script.profile.placement;
+    is_one_job &= own.cluster == first.cluster;
+    is_one_machine &= own.machine == first.machine;
+    if (!own.backend.empty() && own.backend == first.backend) devices.insert(own.device);
+  }
+  const bool has_own_devices = devices.size() == all.size();
+  if (wanted == Transport::Auto && !is_one_job && !(is_one_machine && has_own_devices)) return "";
+  return has_own_devices ? first.backend : "Gloo";
+}
+
+std::uint64_t Groups::form(const std::vector<WorkerId>& members, std::uint64_t round) {
+  const std::string name = members.size() > 1 ? backend() : "";
+  if (name == group_.backend && members == members_) return group_.id;
+  group_ = {};
+  if (name.empty()) return 0;
+  std::set<std::string_view> machines;
+  for (const WorkerId worker : members)
+    machines.insert(run_.roster.at(worker).script.profile.placement.machine);
+  group_ = {.id = round,
+            .size = static_cast<std::uint32_t>(members.size()),
+            .backend = name,
+            .is_local = machines.size() == 1};
+  members_ = members;
+  commits_ = 0;
+  for (std::uint32_t rank = 0; rank < group_.size; ++rank) invite(rank);
+  return group_.id;
+}
+
+void Groups::invite(std::uint32_t rank) {
+  group_.rank = rank;
+  run_.out.send(worker_node(members_[rank]), group_);
+}
+
+void Groups::take(WorkerId worker, const protocol::Group& news) {
+  if (group_.id == 0 || news.id != group_.id || std::ranges::count(members_, worker) == 0) return;
+  if (!news.problem.empty()) return fail(cat("worker ", worker, " says: ", news.problem));
+  if (news.port == 0) return forget(worker);
+  if (worker != members_.front() || group_.port != 0) return;
+  group_.hosts = news.hosts;
+  group_.port = news.port;
+  for (std::uint32_t rank = 1; rank < group_.size; ++rank) invite(rank);
+}
+
+void Groups::committed() {
+  ++run_.stats.split->collective_exchanges;
+  if (++commits_ == kCommitsToForgive) failures_ = 0;
+}
+
+void Groups::fail(const std::string& why) {
+  const Duration pause = (is_proven() ? kShortPause : kLongPause) * (1U << failures_);
+  run_.out.log(is_proven() && failures_ < 2 ? Level::Info : Level::Warning,
+               cat("the all-reduce over ", group_.backend, " has failed, so the run uses its own ",
+                   "links, and tries again in ", seconds_text(pause), "; ", why));
+  failures_ = std::min(failures_ + 1, kMostDoublings);
+  pauses_until_ = run_.out.now() + pause;
+  group_ = {};
+}
+
+void Groups::forget(WorkerId worker) {
+  if (std::ranges::count(members_, worker) > 0) group_ = {};
+}
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,53 @@
+#include "paceline/core/lockstep/coordinator/groups.h"
+
+#include "paceline/core/lockstep/coordinator/testing.h"
+
+namespace paceline::core::lockstep {
+namespace groups_test {
+
+class GroupsTest : public PartsTest {
+ protected:
+  // The first two workers have a GPU each, on the machine "a".
+  std::string backend(const std::string& cluster, const protocol::Placement& third) {
+    run.roster.add(kMain, {.profile = {.placement = {cluster, "a", "NCCL", "0"}}});
+    run.roster.add(kSecond, {.profile = {.placement = {cluster, "a", "NCCL", "1"}}});
+    run.roster.add(kThird, {.profile = {.placement = third}});
+    return groups.backend();
+  }
+
+  Groups groups{run};
+};
+
+TEST_F(GroupsTest, TheDefaultIsUnencryptedOnlyWhereDdpWouldBe) {
+  EXPECT_EQ(groups.backend(), "");
+  EXPECT_EQ(backend("", {"", "a", "NCCL", "2"}), "NCCL");
+  EXPECT_EQ(backend("", {"", "b", "NCCL", "2"}), "");
+  EXPECT_EQ(backend("job", {"job", "b", "NCCL", "2"}), "NCCL");
+  EXPECT_EQ(backend("job", {"job", "a", "NCCL", "1"}), "Gloo");
+  EXPECT_EQ(backend("job", {"job", "b"}), "Gloo");
+  EXPECT_EQ(backend("job", {"", "b"}), "");
+  EXPECT_EQ(groups.form({kMain, kSecond}, 7), 0U) << "the stranger counts while it sits out";
+  run.options.transport = Transport::Collective;
+  EXPECT_EQ(groups.backend(), "Gloo");
+  run.options.transport = Transport::Tls;
+  EXPECT_EQ(backend("job", {"job", "b"}), "");
+}
+
+TEST_F(GroupsTest, OnlyAMemberEndsAGroupAndTheNextOneFollowsAPause) {
+  backend("job", {"job", "b"});
+  EXPECT_EQ(groups.form({kMain, kSecond}, 7), 7U);
+  groups.take(kSecond, {.id = 7, .port = 1});
+  groups.take(kMain, {.id = 7, .port = 2});
+  EXPECT_EQ(sent_to<protocol::Group>(kSecond).back().port, 2U);
+  EXPECT_TRUE(sent_to<protocol::Group>(kSecond).back().is_local);
+  groups.take(kThird, {.id = 7, .problem = "lie"});
+  EXPECT_EQ(groups.form({kMain, kSecond}, 8), 7U);
+  groups.take(kSecond, {.id = 7, .problem = "firewall"});
+  EXPECT_EQ(groups.form({kMain, kSecond}, 9), 0U);
+  wait(std::chrono::minutes(1));
+  EXPECT_EQ(groups.form({kMain, kThird}, 10), 10U);
+  EXPECT_FALSE(sent_to<protocol::Group>(kThird).back().is_local);
+}
+
+}  // namespace groups_test
+}  // namespace paceline::core::lockstep

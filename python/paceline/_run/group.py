@@ -1,0 +1,158 @@
+"""Forms and ends a process group of torch.distributed. It is apart from the script's own groups, and no call waits for a peer."""
+
+from __future__ import annotations
+
+import atexit
+import contextlib
+import datetime
+import os
+import pathlib
+import socket
+import threading
+from collections.abc import Callable, Sequence
+from typing import Any, NamedTuple
+
+import torch
+from torch import distributed
+
+from paceline import _compat
+
+_BACKENDS = {"cuda": "NCCL", "xpu": "XCCL"}
+_TIMEOUT = datetime.timedelta(minutes=10)  # It only frees a dead group. The coordinator has the deadlines of a step.
+_DIAL_SECONDS = 3
+_POLL_SECONDS = 0.002
+_LOOPBACK = "127.0.0.1"
+
+
+class Invitation(NamedTuple):
+    """The fields of `protocol::Group`, in their order."""
+
+    id: int
+    rank: int
+    size: int
+    backend: str
+    is_local: bool
+    hosts: Sequence[str] = ()
+    port: int = 0
+
+
+class Placement(NamedTuple):
+    """The fields of `protocol::Placement`, in their order."""
+
+    cluster: str
+    machine: str
+    backend: str = ""
+    device: str = ""
+
+    @classmethod
+    def of(cls, devices: Sequence[torch.device]) -> Placement:
+        machine = socket.gethostname()
+        with contextlib.suppress(OSError):  # Machines that come from one image may have the same name.
+            machine = pathlib.Path("/proc/sys/kernel/random/boot_id").read_text() + os.readlink("/proc/self/ns/net")
+        place, device = cls(os.environ.get("PACELINE_CLUSTER", ""), machine), devices[0]
+        if len(devices) > 1 or not hasattr(distributed, f"ProcessGroup{_BACKENDS.get(device.type)}"):
+            return place
+        uuid = getattr(getattr(torch, device.type).get_device_properties(device), "uuid", "")
+        return place._replace(backend=_BACKENDS[device.type], device=f"{machine} {uuid}")
+
+
+class Group:
+    """A thread forms the group, proves it with a small all-reduce, and frees it after `close`.
+
+    `invitation` returns the newest invitation. `answer` tells the run the store's port, or else a problem. `backend` is None until
+    the group is proven.
+    """
+
+    def __init__(self, first: Invitation, device: torch.device, invitation: Callable[[], Invitation], answer: Callable[[int, str], object]):
+        self.backend: Any = None
+        self.calls: list[Any] = []  # All-reduces that have not ended.
+        self._own, self._device, self._invitation, self._answer = first, device, invitation, answer
+        self._formed: Any = None
+        self._closed = threading.Event()
+        self._thread = threading.Thread(target=self._live, name="paceline-group", daemon=True)
+        self._thread.start()
+        atexit.register(self._leave)
+
+    def is_idle(self) -> bool:
+        """Says whether all calls have ended. It raises the backend's error."""
+        while self.calls and self.calls[0].is_completed():
+            self.calls.pop(0).wait()
+        return not self.calls
+
+    def fail(self, error: Exception) -> None:
+        if not self._closed.is_set():
+            self._answer(0, f"{type(error).__name__}: {error}".partition("\n")[0][:300])
+        self.close()
+
+    def close(self) -> None:
+        self.backend = None
+        self._closed.set()
+
+    def _live(self) -> None:
+        try:
+            self._form()
+        except Exception as error:  # The run has another route, whatever has happened.
+            self.fail(error)
+        self._closed.wait()
+        if self._own.backend != "Gloo" and self._formed:
+            _compat.abort_group(self._formed)
+        # Gloo cannot abort. The member with the fewest calls ends first, and its closed sockets end the calls of the others.
+        while not all(call.is_completed() for call in self.calls):
+            threading.Event().wait(10 * _POLL_SECONDS)
+        self.backend, self._formed, self.calls = None, None, []
+        atexit.unregister(self._leave)
+
+    def _leave(self) -> None:
+        self.close()
+        self._thread.join(1)
+        _compat.leak(self)  # The backend's destructor would wait for a frozen peer.
+
+    def _await(self, condition: Callable[[], object]) -> None:
+        while not condition():
+            if self._closed.wait(_POLL_SECONDS):
+                raise InterruptedError
+
+    def _form(self) -> None:
+        own = self._own
+        store, address = self._open_store() if own.rank == 0 else self._dial_store()
+        store.add("members", 1)
+        self._await(lambda: store.add("members", 0) == own.size)
+        if not own.is_local and address == _LOOPBACK and store.check(["address"]):
+            address = store.get("address").decode()
+        if own.backend == "Gloo":
+            is_named = "GLOO_SOCKET_IFNAME" in os.environ and not own.is_local
+            self._formed = _compat.gloo_group(store, own.rank, own.size, None if is_named else address, _TIMEOUT)
+        else:  # This has never run.
+            getattr(torch, self._device.type).set_device(self._device)
+            os.environ["TORCH_NCCL_ASYNC_ERROR_HANDLING"] = "2"  # An error ends the group, and not the process.
+            os.environ.update({"NCCL_SOCKET_IFNAME": "lo"} if own.is_local else {})
+            self._formed = getattr(distributed, f"ProcessGroup{own.backend}")(store, own.rank, own.size)
+        proof = torch.full([own.size], own.rank + 1.0, dtype=torch.float32, device=self._device)
+        self.calls.append(self._formed.allreduce([proof]))
+        self._await(self.is_idle)
+        if proof.tolist() != [own.size * (own.size + 1) / 2] * own.size:
+            raise ArithmeticError("a test all-reduce has given a wrong sum")
+        self.backend = self._formed
+
+    def _open_store(self) -> tuple[Any, str]:
+        if self._own.is_local or not socket.has_dualstack_ipv6():
+            listener = socket.create_server((_LOOPBACK if self._own.is_local else "", 0))
+        else:
+            listener = socket.create_server(("", 0), family=socket.AF_INET6, dualstack_ipv6=True)
+        port = listener.getsockname()[1]
+        store = distributed.TCPStore(_LOOPBACK, port, is_master=True, wait_for_workers=False, master_listen_fd=listener.detach())
+        self._answer(port, "")
+        return store, _LOOPBACK
+
+    def _dial_store(self) -> tuple[Any, str]:
+        """Also returns this machine's address on the way there. Members on the store's machine learn theirs from the others."""
+        self._await(lambda: (new := self._invitation()).id == self._own.id and new.port)
+        *_, hosts, port = self._invitation()
+        for host in [_LOOPBACK] if self._own.is_local else hosts:
+            with contextlib.suppress(OSError), socket.create_connection((host, port), _DIAL_SECONDS) as probe:
+                store, address = distributed.TCPStore(host, port), probe.getsockname()[0]
+                if address == host:
+                    return store, _LOOPBACK
+                store.set("address", host)
+                return store, address
+        raise ConnectionError(f"cannot reach port {port} of {', '.join(hosts)}. A firewall or NAT may be in the way")

@@ -1,0 +1,68 @@
+"""Exact gradients travel through Gloo, and no fault inside an all-reduce changes a weight."""
+
+import runpy
+
+import pytest
+from test_split_batches import run
+
+# The gradient has two buckets and three all-reduces. Each fault waits until a group has committed two steps since the last fault.
+SCRIPT = """
+import os, pathlib, signal, subprocess
+import torch
+import paceline
+from paceline._run.collective import CollectiveExchange
+
+usual, faults = CollectiveExchange.await_mean, ["listen", "fail", "freeze", "die"]
+frozen = pathlib.Path("frozen")
+
+def await_mean(self):
+    self.uses = getattr(self, "uses", 0) + 1
+    fault = faults.pop(0) if paceline.rank() == 1 and self.uses > 2 else None
+    if fault == "listen":
+        os.system(f"ss -Htlnp | grep -e pid={os.getpid()}, -e pid=$(cat main), > listeners")
+    if fault == "fail":
+        self.vector.fill_(1e3)
+        self._group.fail(RuntimeError("a broken cable"))
+    if fault == "freeze":
+        frozen.symlink_to(str(os.getpid()))
+    if fault in ("freeze", "die"):
+        os.kill(os.getpid(), signal.SIGSTOP if fault == "freeze" else signal.SIGKILL)
+    return usual(self)
+
+if "EPOCHS" not in globals():
+    CollectiveExchange.await_mean = await_mean
+    if paceline.is_main():
+        pathlib.Path("main").write_text(str(os.getpid()))
+torch.manual_seed(0)
+loader = torch.utils.data.DataLoader(range(60), batch_size=12, shuffle=True)
+model = torch.nn.ModuleList([torch.nn.Embedding(60, 18_000), torch.nn.Embedding(60, 36_000)])
+model.register_buffer("mask", torch.tensor([torch.finfo().min]))
+optimizer = torch.optim.SGD(model.parameters(), lr=1e3)
+scheduler = torch.optim.lr_scheduler.LambdaLR(optimizer, lambda step: 1 + step % 7)
+paceline.prepare(model, optimizer, loader, scheduler, keeps_count=False)
+for epoch in paceline.epochs(globals().get("EPOCHS", 10**6)):
+    for samples in loader:
+        optimizer.zero_grad()
+        paceline.weight(len(samples))
+        sum(layer(samples).mean() for layer in model).backward()
+        optimizer.step()
+        scheduler.step()
+    if "EPOCHS" not in globals() and paceline.is_main() and frozen.is_symlink():
+        state = paceline.status()["workers"][1]["state"]
+        subprocess.run(f"kill -CONT {os.readlink(frozen)}", shell=True)
+        if state == "out" and not os.path.exists(f"/proc/{os.readlink(frozen)}"):
+            print(epoch + 1)
+            break
+"""
+
+
+@pytest.mark.full
+def test_a_worker_that_fails_freezes_and_dies_in_the_all_reduce_changes_no_weight(tmp_path):
+    options = ["-n", 3, "--exchange", "collective", "--local-steps", 1, "--step-floor-ms", 150, "--set", "cluster.restarts=0"]
+    printed, summary, weights = run(tmp_path, SCRIPT, *options)
+    alone = runpy.run_path(str(tmp_path / "train.py"), {"EPOCHS": int(printed[0])})["model"].state_dict()
+    assert weights["mask"] == alone.pop("mask")
+    assert all((weights[name] - tensor).norm() < 1e-5 * tensor.norm() for name, tensor in alone.items())
+    assert summary["exact"] and summary["collective_exchanges"] >= 6
+    listeners = (tmp_path / "listeners").read_text().splitlines()
+    assert listeners and all(line.split()[3].startswith("127.0.0.1:") for line in listeners)
