@@ -1,16 +1,14 @@
-# One run on a Kubernetes cluster: a first machine, and others that join it.
+# One job on a Kubernetes cluster, in which any pod may be evicted.
 #
-#   kubectl create secret generic paceline --from-literal=join=paceline:7077/$(openssl rand -hex 16) \
-#       --from-literal=page=$(openssl rand -hex 16)
+#   kubectl create secret generic paceline --from-literal=page=$(openssl rand -hex 16)
 #   kubectl apply -f examples/kubernetes.yaml
-#   kubectl patch job paceline-followers -p '{"spec": {"parallelism": 8}}'     more machines, at any time
-#   kubectl port-forward job/paceline-first 9090       the page is then at http://localhost:9090/?token=PAGE
+#   kubectl port-forward job/paceline 9090       the page is then at http://localhost:9090/?token=PAGE
 #
 # `kubectl get secret paceline -o jsonpath='{.data.page}' | base64 -d` prints PAGE. The last manifest is for Prometheus.
-# Tests check these manifests against the schemas of Kubernetes and Prometheus. They have never run on a cluster.
+# Tests check the schemas, and run the Job's command on simulated hosts. These manifests have never run on a cluster.
 #
-# The Service and the volume belong to the first pod. If that pod is lost, the others train on, but no new pod can
-# join, and the model ends up in a pod without a volume. So give the followers a volume too, or add `--trust owner`.
+# The pods find each other through the volume, and the model ends up there, in runs/latest. The volume must keep the
+# owners of files. If it squashes root, set runAsUser. The log of the pod that begins a run shows the join token.
 #
 # The image has Python, PyTorch, Paceline's wheel, your script and its data.
 apiVersion: v1
@@ -18,92 +16,57 @@ kind: PersistentVolumeClaim
 metadata:
   name: runs
 spec:
-  accessModes: [ReadWriteOnce]
+  accessModes: [ReadWriteMany]
   resources:
     requests:
       storage: 10Gi
 ---
-apiVersion: v1
-kind: Service
-metadata:
-  name: paceline
-spec:
-  selector:
-    app: paceline-first
-  publishNotReadyAddresses: true
-  ports:
-    - port: 7077
----
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: paceline-first
+  name: paceline
 spec:
-  backoffLimit: 0
+  completionMode: Indexed
+  completions: 3  # Keep both numbers equal to --min-machines, or above it.
+  parallelism: 3
+  backoffLimit: 12
+  podFailurePolicy:  # Evictions and stopped runs do not count as failures.
+    rules:
+      - action: Ignore
+        onPodConditions:
+          - type: DisruptionTarget
+            status: "True"
+      - action: Ignore
+        onExitCodes:
+          operator: In
+          values: [143]
   template:
     metadata:
       labels:
-        app: paceline-first
         run: paceline
     spec:
       restartPolicy: Never
+      enableServiceLinks: false  # They would set variables that begin with PACELINE_.
+      terminationGracePeriodSeconds: 120  # Time to save the model.
       containers:
         - name: train
           image: registry.example.com/train:1
-          command: [paceline, run, --open, --page, "0.0.0.0:9090", train.py]
-          ports:
-            - name: run
-              containerPort: 7077
-            - name: page
-              containerPort: 9090
-          # This pod has no liveness probe, because a failed probe would end it for good.
-          readinessProbe:
-            httpGet:
-              path: /healthz
-              port: page
+          command: [paceline, run, --open, --resume, auto, --job, $(JOB), --min-machines, "3", --page, "0.0.0.0:9090"]
+          args: [train.py]
+          workingDir: /train
           env:
-            - name: PACELINE_JOIN
+            - name: JOB  # With a fixed value, a Job that you delete and apply again goes on too.
               valueFrom:
-                secretKeyRef:
-                  name: paceline
-                  key: join
+                fieldRef:
+                  fieldPath: metadata.labels['batch.kubernetes.io/controller-uid']
             - name: PACELINE_PAGE_TOKEN
               valueFrom:
                 secretKeyRef:
                   name: paceline
                   key: page
-          resources:
-            limits:
-              cpu: "4"
-              memory: 8Gi
-          volumeMounts:
-            - name: runs
-              mountPath: /train/runs
-          workingDir: /train
-      volumes:
-        - name: runs
-          persistentVolumeClaim:
-            claimName: runs
----
-# Pods that are lost are replaced. When the run ends, each of them ends.
-apiVersion: batch/v1
-kind: Job
-metadata:
-  name: paceline-followers
-spec:
-  parallelism: 3
-  backoffLimit: 1000
-  template:
-    metadata:
-      labels:
-        run: paceline
-    spec:
-      restartPolicy: OnFailure
-      containers:
-        - name: train
-          image: registry.example.com/train:1
-          command: [paceline, join, --page, "0.0.0.0:9090", train.py]
           ports:
+            - name: run
+              containerPort: 7077
             - name: page
               containerPort: 9090
           readinessProbe:
@@ -116,22 +79,23 @@ spec:
               port: page
             timeoutSeconds: 10
             failureThreshold: 6
-          env:
-            - name: PACELINE_JOIN
-              valueFrom:
-                secretKeyRef:
-                  name: paceline
-                  key: join
-            - name: PACELINE_PAGE_TOKEN
-              valueFrom:
-                secretKeyRef:
-                  name: paceline
-                  key: page
           resources:
             limits:
               cpu: "4"
-              memory: 8Gi
-          workingDir: /train
+              memory: 16Gi
+              nvidia.com/gpu: "1"
+          volumeMounts:
+            - name: runs
+              mountPath: /train/runs
+            - name: shared-memory
+              mountPath: /dev/shm
+      volumes:
+        - name: runs
+          persistentVolumeClaim:
+            claimName: runs
+        - name: shared-memory
+          emptyDir:
+            medium: Memory
 ---
 # This name resolves to each pod that answers at /healthz.
 apiVersion: v1
@@ -146,8 +110,8 @@ spec:
     - name: page
       port: 9090
 ---
-# Add this job to your Prometheus. Mount only the Secret's key `page` there, as /etc/paceline/page: the key `join` admits
-# machines to the run. Each pod reports the whole run, so query with `max without (instance) (...)`, and not with `sum`.
+# Add this job to your Prometheus. Mount the Secret's key `page` there, as /etc/paceline/page.
+# Each pod reports the whole run, so query with `max without (instance) (...)`, and not with `sum`.
 apiVersion: v1
 kind: ConfigMap
 metadata:

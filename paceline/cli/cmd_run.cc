@@ -1,11 +1,12 @@
 // `paceline run` begins a run of a PyTorch script. Under a job scheduler only the first process
-// does so, and the others join it.
+// does so, and the others join it. With --resume auto, the job's folder decides.
 
 #include <optional>
 #include <string>
 #include <utility>
 
 #include "paceline/algo/sync/registry.h"
+#include "paceline/base/hash.h"
 #include "paceline/base/text.h"
 #include "paceline/cli/commands.h"
 #include "paceline/cli/environment.h"
@@ -17,6 +18,7 @@
 #include "paceline/cli/terminal.h"
 #include "paceline/net/address.h"
 #include "paceline/os/interfaces.h"
+#include "paceline/store/checkpoint.h"
 
 namespace paceline::cli {
 namespace {
@@ -66,16 +68,14 @@ Result<runtime::NewRun> port_of(const RunArgs& args, const store::RunSpec& confi
   return runtime::NewRun{};
 }
 
-Result<Hosting> plan_first(RunArgs args, const JobScheduler& scheduler, const Session& session) {
-  const auto saved = saved_spec(args);
-  if (!saved) return fail(saved.error());
-  if (*saved && !args.workers) args.workers = (*saved)->cluster.workers;
-  const auto script = find_script(args);
-  if (!script) return fail(script.error());
-  const auto config = on_this_host(saved->value_or(store::script_defaults()), args, *script);
+Result<Hosting> plan_first(RunArgs args, const JobScheduler& scheduler, const Script& script,
+                           const std::optional<store::RunSpec>& before) {
+  if (scheduler.size > 1)
+    args.set.insert(args.set.begin(), cat("cluster.min_machines=", scheduler.size));
+  const auto config = on_this_host(before.value_or(store::script_defaults()), args, script);
   if (!config) return fail(config.error());
   // Each engine saves the optimizer's state in its own format.
-  if (const auto& before = *saved; before && before->engine() != config->engine()) {
+  if (before && before->engine() != config->engine()) {
     return fail(Code::InvalidArgument,
                 cat(before->run.resume, " trained ",
                     before->is_lockstep() ? "in lockstep" : "on the parameter server",
@@ -84,35 +84,102 @@ Result<Hosting> plan_first(RunArgs args, const JobScheduler& scheduler, const Se
   }
   auto run = port_of(args, *config, scheduler);
   if (!run) return fail(run.error());
-  run->script_sha256 = script->sha256;
-  const auto page = open_page(session.monitor, args.page);
-  if (!page) return fail(page.error());
-  Hosting hosting{.config = *config, .run = *run, .page = *page};
+  run->script_sha256 = script.sha256;
+  Hosting hosting{.config = *config, .run = *run};
   if (args.open.is_given) hosting.invitation = script_words(args);
-  if (scheduler.size > 1)
-    hosting.rendezvous = std::make_shared<Rendezvous>(scheduler, runs_folder(args), script->python);
   return hosting;
 }
 
 // These processes do not read a resumed run. They know only the options.
-Result<Hosting> plan_other(RunArgs args, const JobScheduler& scheduler, const Session& session) {
+Result<Hosting> plan_other(const RunArgs& args, const JobScheduler& scheduler, const Script& script,
+                           const Session& session, Joining joining) {
+  if (const auto config = on_this_host(store::script_defaults(), args, script); !config)
+    return fail(config.error());
+  joining.application = {.listens = scheduler.local == 0, .is_secondary = scheduler.local > 0};
+  auto hosting = join_run(std::move(joining), args, script, session);
+  if (hosting) hosting->is_aside = true;  // All processes may share one folder.
+  return hosting;
+}
+
+Result<Hosting> plan_by_rank(RunArgs args, const JobScheduler& scheduler, const Session& session) {
+  if (!args.job.empty())
+    return fail(Code::InvalidArgument, "only --resume auto uses a job's name", "add it", "--job");
+  const auto saved = scheduler.rank == 0 ? saved_spec(args) : std::nullopt;
+  if (!saved) return fail(saved.error());
+  if (*saved && !args.workers) args.workers = (*saved)->cluster.workers;
   const auto script = find_script(args);
   if (!script) return fail(script.error());
-  if (const auto config = on_this_host(store::script_defaults(), args, *script); !config)
-    return fail(config.error());
-  const std::string folder = runs_folder(args);
-  const auto rendezvous = std::make_shared<Rendezvous>(scheduler, folder, script->python);
-  args.set.push_back(cat("run.dir=", folder, "/others"));  // All processes may share one folder.
-  // The first process of each machine stands for it, and opens a page if the user has named one.
-  const bool is_secondary = scheduler.local > 0;
-  const auto page = open_page(session.monitor, is_secondary ? "off" : args.page.value_or("off"));
-  if (!page) notify(to_string(page.error()));
-  const Joining joining{.find = [&] { return rendezvous->find(); },
-                        .application = {.listens = !is_secondary, .is_secondary = is_secondary}};
-  auto hosting = join_run(joining, args, *script, session);
-  if (!hosting) return hosting;
-  hosting->page = page.value_or("");
-  hosting->rendezvous = rendezvous;
+  if (scheduler.size == 1) return plan_first(args, scheduler, *script, *saved);
+  const auto rendezvous =
+      std::make_shared<Rendezvous>(scheduler, runs_folder(args), script->python);
+  const Joining joining{.find = [&] { return rendezvous->find(); }};
+  auto hosting = scheduler.rank == 0 ? plan_first(args, scheduler, *script, *saved)
+                                     : plan_other(args, scheduler, *script, session, joining);
+  if (hosting) hosting->rendezvous = rendezvous;
+  return hosting;
+}
+
+// ---- --resume auto ----
+
+Result<std::shared_ptr<JobFolder>> open_job(const RunArgs& args, const std::string& scheduled) {
+  const std::string name = args.job.empty() ? scheduled : args.job;
+  if (name.empty() || name.starts_with('.') || name.find('/') != name.npos) {
+    return fail(Code::InvalidArgument, "this job needs a name",
+                "add --job NAME, without a slash or a leading dot", "--resume auto");
+  }
+  const double lost_after = with_own_setting(args, "cluster.lost_after").cluster.lost_after;
+  auto job =
+      std::make_shared<JobFolder>(cat(runs_folder(args), "/jobs/", name), from_seconds(lost_after));
+  const std::string command = sha256_hex(script_words(args));
+  const auto first = job->open(command);
+  if (!first) return fail(first.error());
+  // A batch file may train several models under one ID.
+  if (*first == command || !args.job.empty()) return job;
+  return fail(Code::InvalidArgument,
+              cat("the job ", name, " began with another script or other arguments"),
+              "give each training its own --job NAME", "--resume auto");
+}
+
+Result<Hosting> plan_next_run(RunArgs args, const JobScheduler& scheduler, const Script& script,
+                              const JobFolder& job) {
+  const auto run = job.newest_run();
+  if (!run && run.error().code != Code::NotFound) return fail(run.error());
+  args.resume = run.value_or("");
+  auto saved = saved_spec(args);
+  if (!saved) {
+    saved.error().fix = cat("to begin the job anew, delete ", job.path().string());
+    return fail(saved.error());
+  }
+  if (auto& before = *saved) {
+    const auto checkpoints = store::RunFolder{before->run.resume}.checkpoints();
+    if (!store::newest_progress(checkpoints)) before.reset();
+    notify(before ? cat("the job goes on from ", checkpoints.string())
+                  : "the job has no checkpoint yet, and begins anew");
+  }
+  // Restarted hosts cannot join a minority, and no new run begins while it waits.
+  args.set.insert(args.set.begin(), "cluster.minority_timeout=300");
+  return plan_first(args, scheduler, script, *saved);
+}
+
+// Each process tries to join the job's run, until the job has finished or needs a new run.
+Result<Hosting> plan_job(const RunArgs& args, const JobScheduler& scheduler,
+                         const std::string& scheduled, const Session& session) {
+  const auto script = find_script(args);
+  if (!script) return fail(script.error());
+  const auto opened = open_job(args, scheduled);
+  if (!opened) return fail(opened.error());
+  JobFolder& job = **opened;
+  Result<bool> begins = false;
+  const auto find = [&] {
+    if (!job.has_other_hosts() && scheduler.rank == 0) begins = job.claim();
+    const bool may_join = begins && !*begins && !job.is_finished();
+    return may_join ? job.keys() : fail(Code::Cancelled, "the job has no run to join");
+  };
+  auto hosting = plan_other(args, scheduler, *script, session, {find});
+  if (!begins) return fail(begins.error());
+  if (*begins) hosting = plan_next_run(args, scheduler, *script, job);
+  if (job.is_finished()) hosting = Hosting{};
+  if (hosting) hosting->job = *opened;
   return hosting;
 }
 
@@ -120,13 +187,23 @@ Result<Hosting> plan_script(RunArgs args, const Session& session) {
   const auto scheduler = scheduler_or_none();
   if (!scheduler) return fail(scheduler.error());
   if (scheduler->locals > 1 && !args.workers) args.workers = 1;  // Each process brings one worker.
+  const std::string scheduled = job_of_scheduler();
   hide_job_scheduler(*scheduler);
-  if (scheduler->size > 1) {
-    args.set.insert(args.set.begin(), cat("cluster.min_machines=", scheduler->size));
-  }
   add_settings(args, args.set);
-  const auto plan = scheduler->rank == 0 ? plan_first : plan_other;
-  return plan(std::move(args), *scheduler, session);
+  // The first process of each machine stands for it, and opens a page if the user has named one.
+  if (scheduler->local > 0 || (scheduler->rank > 0 && !args.page)) args.page = "off";
+  const auto page = open_page(session.monitor, args.page);
+  if (!page && scheduler->rank == 0) return fail(page.error());
+  if (!page) notify(to_string(page.error()));
+  auto hosting = args.resume == "auto" ? plan_job(args, *scheduler, scheduled, session)
+                                       : plan_by_rank(args, *scheduler, session);
+  if (!hosting) return hosting;
+  hosting->page = page.value_or("");
+  if (scheduler->name == "torchrun" && !scheduler->has_one_machine() && scheduler->local == 0) {
+    hosting->last_notice =
+        "torchrun now waits for its other nodes. If one was lost, it ends after 300 s";
+  }
+  return hosting;
 }
 
 }  // namespace

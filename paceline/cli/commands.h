@@ -44,7 +44,9 @@ struct ScriptArgs : ConfigArgs {
   std::optional<std::string> accept_difference;
   std::optional<std::string> page;
 };
-struct RunArgs : ScriptArgs, OpenArgs {};
+struct RunArgs : ScriptArgs, OpenArgs {
+  std::string job;
+};
 struct JoinArgs : ScriptArgs {
   std::string key;     // "ADDRESS:PORT/TOKEN", or "-"
   std::string listen;  // "[ADDRESS:]PORT"

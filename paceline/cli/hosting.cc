@@ -34,7 +34,8 @@ using runtime::HostResult;
 
 // Makes the run's folder, with the spec and with the checkpoint that the run goes on from. The
 // paths that workers open become absolute, so that a worker may change its working directory.
-Result<store::RunFolder> make_folder(store::RunSpec& config, const std::string& follows) {
+Result<store::RunFolder> make_folder(store::RunSpec& config, const std::string& follows,
+                                     bool is_aside) {
   for (std::string* path : {&config.data.path, &config.model.program}) {
     if (!path->empty()) *path = store::absolute_path(*path);
   }
@@ -48,10 +49,18 @@ Result<store::RunFolder> make_folder(store::RunSpec& config, const std::string& 
     before = std::move(*found);
   }
   os::block_stop_signals();  // A run that has a folder must live to write its summary.
-  auto folder = store::make_run_folder(config, std::chrono::system_clock::now(), follows);
+  auto folder = store::make_run_folder(config, std::chrono::system_clock::now(), follows, is_aside);
   if (!folder || !before) return folder;
   const Status adopted = store::adopt_checkpoints(before->checkpoints(), folder->checkpoints());
   return adopted ? folder : fail(adopted.error());
+}
+
+// Tells the job's other processes of this host. The first host adds its keys once its port is open.
+Status enter_job(const Hosting& hosting, const std::string& run) {
+  if (!hosting.admission) return hosting.job->note_run(run);
+  const core::agent::ClusterMap& map = hosting.admission->map;
+  const std::string& address = map.find(hosting.admission->self)->offer.address;
+  return address.empty() ? hosting.job->publish({}) : hosting.job->publish({{address, map.token}});
 }
 
 void set_environment_of_children(const store::RunSpec& config) {
@@ -129,9 +138,12 @@ HostResult run_agent(Hosting& hosting, const store::RunFolder& folder, const Ses
   say_beginning(hosting, folder);
   const std::string address = is_first ? "" : hosting.admission->address;
   double unjudged_rate = is_first ? 0 : hosting.admission->link.bytes_per_second;
+  bool led = is_first;
   const auto on_frame = [&](const report::Frame& frame) {
     monitor.add(frame);
-    if (is_first || is_leader_in(frame.status, self)) monitor.add_to_tensorboard(frame);
+    const bool leads = is_leader_in(frame.status, self);
+    if (!std::exchange(led, leads) && leads) store::take_latest(hosting.config.run.dir, folder);
+    if (is_first || leads) monitor.add_to_tensorboard(frame);
     show_status(frame.status);
     const double parameters = report::number(frame.status, "parameter_count").value_or(0);
     if (unjudged_rate > 0 && parameters > 0)
@@ -139,6 +151,7 @@ HostResult run_agent(Hosting& hosting, const store::RunFolder& folder, const Ses
   };
   const auto on_invitation = [&](const std::vector<net::JoinToken>& keys) {
     if (hosting.invitation) invite(keys, *hosting.invitation);
+    if (hosting.job) return hosting.job->publish(keys);
     return is_first && hosting.rendezvous ? hosting.rendezvous->publish(keys) : Status{};
   };
   HostResult result = runtime::run_host(
@@ -267,19 +280,46 @@ void finish(const Hosting& hosting, const HostResult& result, monitor::Monitor& 
       : say_result_of_model(result, summary, hosting.json, written.has_value());
 }
 
+// A scheduler never restarts a process that has exited with 0. So that code must mean that the
+// whole job has finished, and each host waits as long as the main script lives.
+ExitCode leave_job(JobFolder& job, const std::string& run, const HostResult& result, int guard) {
+  if (const Status noted = result.has_finished ? job.finish() : Status{}; !noted)
+    notify(to_string(noted.error()));
+  job.leave();
+  if (result.has_finished || result.exit_code != ExitCode::Ok) return result.exit_code;
+  while (job.has_other_hosts() && !job.is_finished() && job.newest_run() == run) {
+    if (!pause_unless_stopped(guard)) break;
+  }
+  if (job.is_finished()) return ExitCode::Ok;
+  notify("the job has not finished. It goes on when it starts again");
+  return ExitCode::Terminated;
+}
+
 int run_planned(Hosting hosting, const Session& session) {
+  if (hosting.job && hosting.job->is_finished()) {
+    notify(cat("this job has finished. To train again, give another --job NAME, or delete ",
+               hosting.job->path().string()));
+    return to_int(ExitCode::Ok);
+  }
   // Another run may have the port. A new folder would become `latest`, and hide that run.
   if (const std::string& listen = hosting.run.listen; !listen.empty()) {
     if (const auto port = runtime::Port::open({listen}); !port)
       return report_error(port.error(), hosting.json);
   }
-  const auto folder = make_folder(hosting.config, hosting.admission ? hosting.admission->run : "");
+  const auto folder = make_folder(hosting.config, hosting.admission ? hosting.admission->run : "",
+                                  hosting.is_aside);
   if (!folder) return report_error(folder.error(), hosting.json);
+  const std::string run = hosting.admission ? hosting.admission->run : folder->name();
+  if (const Status entered = hosting.job ? enter_job(hosting, run) : Status{}; !entered)
+    return report_error(entered.error(), hosting.json);
   set_environment_of_children(hosting.config);
   const HostResult result = run_agent(hosting, *folder, session);
   finish(hosting, result, session.monitor);
   for (const std::string& refusal : result.refusals) notify(refusal);
-  return to_int(result.exit_code);
+  const ExitCode code =
+      hosting.job ? leave_job(*hosting.job, run, result, session.guard) : result.exit_code;
+  if (code == ExitCode::Ok && !hosting.last_notice.empty()) notify(hosting.last_notice);
+  return to_int(code);
 }
 
 }  // namespace
@@ -294,6 +334,11 @@ int host_run(const std::function<Result<Hosting>(const Session&)>& plan, bool js
     monitor.end();
     return exit_code;
   });
+}
+
+bool pause_unless_stopped(int guard) {
+  return !os::await_stop_signal(std::chrono::milliseconds(250)) &&
+         (guard == 0 || os::parent_process() == guard);
 }
 
 Result<runtime::NewRun> open_run(const OpenArgs& args) {

@@ -7,6 +7,7 @@
 #include <vector>
 
 #include "paceline/cli/commands.h"
+#include "paceline/cli/job_folder.h"
 #include "paceline/cli/rendezvous.h"
 #include "paceline/monitor/monitor.h"
 #include "paceline/runtime/host.h"
@@ -28,13 +29,18 @@ struct Hosting {
   std::optional<runtime::Admission> admission = {};  // Set if the machine joins a run.
   std::optional<std::string> invitation = {};        // What other machines type after the token.
   std::shared_ptr<Rendezvous> rendezvous = {};       // Removes its files when the run has ended.
-  std::string page = {};                             // Address from open_page().
-  std::string report = {};                           // File for a copy of the report.
+  std::shared_ptr<JobFolder> job = {};  // Takes the rendezvous' place with --resume auto.
+  bool is_aside = false;                // See store::make_run_folder().
+  std::string last_notice = {};         // Shown after a run that has ended well.
+  std::string page = {};                // Address from open_page().
+  std::string report = {};              // File for a copy of the report.
   bool json = false;
 };
 // Calls `plan` under guarded_with_terminal(). Then it makes the run's folder, runs the agent to its
 // end, and tells the user the result. Returns the exit code.
 int host_run(const std::function<Result<Hosting>(const Session&)>& plan, bool json = false);
+// Waits for a moment. Returns false after a stop signal, or if the guard has died.
+bool pause_unless_stopped(int guard);
 
 // Returns where a new run listens. The user may choose port and token in PACELINE_JOIN, so that all
 // machines can start with the same variable.

@@ -49,10 +49,22 @@ constexpr std::array<Variables, 3> kSchedulers{
       "SLURM_STEP_TASKS_PER_NODE",
       {"SLURM_JOB_ID", "SLURM_STEP_ID", "SLURM_RESTART_COUNT"}}}};
 
-// Returns the number that a value begins with. Slurm's "2(x3)" means 2 on each of 3 machines.
-std::uint32_t number_in(const std::string& value, std::uint32_t otherwise) {
+// Returns the number that a value begins with.
+std::uint32_t number_in(std::string_view value, std::uint32_t otherwise) {
   const auto number = parse_uint(value.substr(0, value.find_first_not_of("0123456789")));
   return number && *number < (1U << 16U) ? static_cast<std::uint32_t>(*number) : otherwise;
+}
+
+// Slurm lists all machines: "2(x3),1" means 2 processes on each of 3 machines, and 1 on the fourth.
+std::uint32_t processes_here(const std::string& list) {
+  std::uint32_t node = number_in(variable("SLURM_NODEID"), 0);
+  for (const std::string_view entry : split(list, ',')) {
+    const auto parts = split(entry, 'x');
+    const std::uint32_t nodes = parts.size() == 2 ? number_in(parts[1], 1) : 1;
+    if (node < nodes) return number_in(entry, 1);
+    node -= nodes;
+  }
+  return number_in(list, 1);  // The other schedulers give one number.
 }
 
 Result<std::optional<JobScheduler>> look_for(const Variables& its) {
@@ -78,7 +90,7 @@ Result<std::optional<JobScheduler>> look_for(const Variables& its) {
                          .rank = static_cast<std::uint32_t>(*number),
                          .size = static_cast<std::uint32_t>(*count),
                          .local = number_in(variable(its.local), 0),
-                         .locals = number_in(variable(its.locals), 1)};
+                         .locals = processes_here(variable(its.locals))};
   for (const char* const part : its.job) {
     if (const std::string value = variable(part); !value.empty()) {
       scheduler.job += cat(scheduler.job.empty() ? "" : "-", value);
@@ -116,6 +128,14 @@ Result<std::optional<JobScheduler>> find_job_scheduler() {
                 "PMI_SIZE");
   }
   return std::nullopt;
+}
+
+std::string job_of_scheduler() {
+  if (const std::string array = variable("SLURM_ARRAY_JOB_ID"); !array.empty())
+    return cat("slurm-", array, "_", variable("SLURM_ARRAY_TASK_ID"));
+  if (const std::string job = variable("SLURM_JOB_ID"); !job.empty()) return "slurm-" + job;
+  const std::string id = variable("TORCHELASTIC_RUN_ID");
+  return id.empty() || id == "none" ? "" : "torchrun-" + id;  // "none" is torchrun's default.
 }
 
 void hide_job_scheduler(const JobScheduler& scheduler) {

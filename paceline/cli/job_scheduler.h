@@ -26,6 +26,9 @@ struct JobScheduler {
 // mistake. So does a master whose name cannot be resolved.
 Result<std::optional<JobScheduler>> find_job_scheduler();
 
+// Returns a name that stays the same when the scheduler starts this job again, or an empty text.
+std::string job_of_scheduler();
+
 // Removes the scheduler's variables, so that the script does not start its own distributed
 // training. It also gives each process of a host its own GPUs.
 void hide_job_scheduler(const JobScheduler& scheduler);

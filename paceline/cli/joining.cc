@@ -11,8 +11,6 @@
 #include "paceline/base/text.h"
 #include "paceline/cli/load_config.h"
 #include "paceline/cli/terminal.h"
-#include "paceline/os/events.h"
-#include "paceline/os/process.h"
 
 namespace paceline::cli {
 namespace {
@@ -39,7 +37,7 @@ Result<Admission> await_admission(const Joining& joining, double seconds, int gu
     auto admission = ask_each_address(joining);
     if (admission) return admission;
     const Error& error = admission.error();
-    const bool is_final = error.code == Code::InvalidArgument ||
+    const bool is_final = error.code == Code::InvalidArgument || error.code == Code::Cancelled ||
                           (error.code == Code::Refused && joining.is_token_typed);
     if (is_final || seconds == 0) return admission;
     const double waited = to_seconds(std::chrono::steady_clock::now() - began);
@@ -53,8 +51,7 @@ Result<Admission> await_admission(const Joining& joining, double seconds, int gu
       notify(cat("waiting up to ", fixed(seconds - waited, 0),
                  " s for the run to begin: ", error.what));
     }
-    if (os::await_stop_signal(std::chrono::milliseconds(250)) ||
-        (guard != 0 && os::parent_process() != guard)) {
+    if (!pause_unless_stopped(guard)) {
       return fail(Code::Cancelled, "stopped while this machine waited for the run");
     }
   }

@@ -11,7 +11,7 @@
 namespace paceline::cli {
 
 struct Joining {
-  // Returns the run's addresses, as far as they are known by now.
+  // Returns the run's addresses, as far as they are known by now. Code::Cancelled ends the wait.
   std::function<Result<std::vector<net::JoinToken>>()> find;
   bool is_token_typed = false;            // Otherwise a wrong token may belong to an earlier run.
   runtime::Application application = {};  // join_run() adds the workers and the script.

@@ -150,13 +150,11 @@ int main(int argc, char** argv) {
   DoctorArgs doctor;
   std::string shell;
 
-  const auto resume = [](ConfigArgs& args) {
-    return Option{"--resume RUN", "Continues from a run's newest checkpoint (latest, or a name)",
-                  &args.resume};
-  };
   std::vector<Option> train_options = config_options(train);
   for (const Option& option : open_options(train)) train_options.push_back(option);
-  train_options.push_back(resume(train));
+  train_options.push_back({"--resume RUN",
+                           "Continues from a run's newest checkpoint (latest, or a name)",
+                           &train.resume});
   train_options.push_back({"--report FILE", "Writes an HTML report", &train.report});
   train_options.push_back(page_option(train.page));
   std::vector<Option> check_options = config_options(check);
@@ -174,7 +172,8 @@ int main(int argc, char** argv) {
        {"--sync POLICY", "Uses the parameter server, with a policy from `paceline list policies`",
         &run.sync},
        {"--code CODE", "Uses a gradient code from `paceline list codes`", &run.code},
-       resume(run)});
+       {"--resume RUN", "Continues a run: latest, a name, or auto for this job's run", &run.resume},
+       {"--job NAME", "The job of --resume auto (the scheduler's job ID)", &run.job}});
   const std::vector<Option> opening = open_options(run);
   run_options.insert(run_options.begin() + 1, opening.begin(), opening.end());
 

@@ -159,8 +159,7 @@ RequestHandler::Options Host::handler_options() {
   const auto ask = [this](agent::Request request, RequestHandler::OnReply on_reply) {
     port().inbox().post([this, request = std::move(request), on_reply = std::move(on_reply)] {
       if (exit_)
-        return on_reply(
-            {.error = Error{Code::InvalidArgument, "this machine's part in the run is over"}});
+        return on_reply({.error = Error{Code::Refused, "this machine's part in the run is over"}});
       asked_[++requests_] = on_reply;
       feed(agent::Asked{requests_, request});
     });

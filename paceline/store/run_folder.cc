@@ -115,7 +115,8 @@ Result<RunFolder> make_run_folder(const RunSpec& config, std::chrono::system_clo
 
 void take_latest(const fs::path& dir, const RunFolder& run) {
   const auto latest = find_run(dir, "latest");
-  if (!latest || name_of_run(*latest) <= name_of_run(run)) point_latest(dir, run.path);
+  if (is_run(run.path) && (!latest || name_of_run(*latest) <= name_of_run(run)))
+    point_latest(dir, run.path);
 }
 
 std::vector<RunFolder> folders_of_run(const RunFolder& run) {

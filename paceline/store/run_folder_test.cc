@@ -56,6 +56,23 @@ TEST_F(RunFolderTest, HoldsTheCompletedConfigurationAndIsTheLatest) {
   EXPECT_EQ(find_run(config_.run.dir, "latest")->name(), run->name());
 }
 
+TEST_F(RunFolderTest, ANewLeaderBecomesTheLatestUnlessALaterRunHasBegun) {
+  const RunFolder first = *make();
+  const RunFolder other = *make_run_folder(config_, kNow, first.name(), true);
+  const auto latest = [&] { return find_run(config_.run.dir, "latest")->path; };
+  EXPECT_EQ(latest(), first.path);
+  take_latest(config_.run.dir, other);
+  EXPECT_EQ(latest(), other.path);
+  const RunFolder later = *make();
+  take_latest(config_.run.dir, other);
+  EXPECT_EQ(latest(), later.path);
+
+  config_.run.id = "a run of the same name on another disk";
+  ASSERT_TRUE(make_run_folder(config_, kNow, first.name(), true));
+  ASSERT_EQ(folders_of_run(other).size(), 2);
+  EXPECT_EQ(folders_of_run(other)[1].path, first.path);
+}
+
 TEST_F(RunFolderTest, RunsOfOneSecondDoNotShareAFolder) {
   const auto first = make();
   const auto second = make();

@@ -7,8 +7,9 @@ import socket
 import subprocess
 import sys
 
+import jobs
 import pytest
-from conftest import BIN, wait_for
+from conftest import BIN, ROOT, wait_for
 from torch.distributed import TCPStore
 
 # Under a job scheduler the first process opens the default port, so these tests run one after the other.
@@ -62,7 +63,8 @@ ReturnToService=2
 SlurmdParameters=config_overrides
 MailProg=/bin/true
 InactiveLimit=0
-KillWait=2
+KillWait=120
+AuthInfo=cred_expire=5
 SchedulerParameters=sched_interval=1,bf_interval=1,batch_sched_delay=0
 {nodes}
 PartitionName=p Nodes=ALL Default=YES MaxTime=INFINITE State=UP OverSubscribe=YES
@@ -139,10 +141,45 @@ def slurm(tmp_path):
 
 
 @pytest.mark.full
-def test_slurm(tmp_path, slurm):
-    done = subprocess.run(["srun", "-N3", "--no-kill", *paceline(tmp_path, 3)], cwd=tmp_path, env=slurm,
-                          capture_output=True, text=True, timeout=600)
-    check(done, 3)
+def test_slurm_requeues_a_job_with_unequal_nodes(tmp_path, slurm):
+    def ask(*command):
+        variables = slurm | {"PATH": f"{BIN}:{slurm['PATH']}"}
+        return subprocess.run(command, cwd=tmp_path, env=variables, check=True, stdout=subprocess.PIPE, text=True).stdout.strip()
+
+    def state():
+        return ask("squeue", "-h", "--states=all", "-o", "%T")
+
+    (tmp_path / "train.py").write_text(jobs.SCRIPT)
+    job = ask("sbatch", "--parsable", "-N2", "-n3", "-o", "log", ROOT / "examples/slurm.sbatch", *jobs.OPTIONS, "train.py")
+    try:
+        jobs.wait_for_epochs(tmp_path)
+        ask("scontrol", "requeue", job)
+        wait_for("the second start", lambda: "the job goes on from" in (tmp_path / "log").read_text())
+        jobs.wait_for_epochs(tmp_path)
+        (tmp_path / "enough").touch()
+        wait_for("the job's end", lambda: state() in ("COMPLETED", "FAILED"))
+    finally:
+        ask("scancel", "--quiet", job)
+        print((tmp_path / "log").read_text())
+    assert state() == "COMPLETED"
+    assert (tmp_path / "log").read_text().count("3 workers trained") == 2
+    jobs.check_weights(tmp_path)
+
+
+@pytest.mark.full
+def test_a_task_of_slurm_knows_its_job_and_its_gpus(tmp_path):
+    def start(index, word="first", node="0"):
+        variables = environment(SLURM_JOB_ID="7", SLURM_ARRAY_JOB_ID="7", SLURM_ARRAY_TASK_ID=index, SLURM_NODEID=node, SLURM_PROCID="0",
+                                SLURM_STEP_NUM_TASKS="6", SLURM_STEP_TASKS_PER_NODE="1(x2),4", CUDA_VISIBLE_DEVICES="0,1,2,3")
+        done = subprocess.run([BIN / "paceline", "run", "-np", "1", "--resume", "auto", "gpus.py", word], cwd=tmp_path, env=variables,
+                              stdout=subprocess.PIPE, text=True, timeout=600)
+        return done.returncode, done.stdout.strip()
+
+    (tmp_path / "gpus.py").write_text("import os; print(os.environ['CUDA_VISIBLE_DEVICES'])")
+    assert start("0", node="1") == (0, "0,1,2,3")
+    assert start("1", node="2") == (0, "0")
+    assert start("1") == (0, ""), "the job has finished"
+    assert start("1", "second") == (2, ""), "another training must not pass for finished"
 
 
 @pytest.mark.full
@@ -164,5 +201,6 @@ def test_the_token_goes_through_the_store_of_torchrun_only_with_a_warning(tmp_pa
     for process in processes:
         errors = process.communicate(timeout=600)[1]
         assert (process.returncode, "token goes through torchrun's store" in errors) == (0, way == "store"), errors
+        assert "torchrun now waits for its other nodes" in errors
     assert store.get("paceline").endswith(b"6" * 32) == (way != "store")
     assert not list(tmp_path.glob("*/runs/.torchrun*"))

@@ -104,6 +104,8 @@ TEST(AgentTest, OthersGoOnSoonAfterTheFirstHostIsSwitchedOff) {
   rig.end(leader, kCoordinator, 0);
   EXPECT_EQ(exit_of(rig, 1), ExitCode::Ok);
   EXPECT_EQ(exit_of(rig, 2), ExitCode::Ok);
+  EXPECT_TRUE(rig.hosts[leader].exit->has_finished);
+  EXPECT_FALSE(rig.hosts[3 - leader].exit->has_finished) << "it cannot know how the script ends";
 }
 
 TEST(AgentTest, AServerHearsOfADroppedBackupOnlyAfterTheCommit) {

@@ -86,7 +86,8 @@ Status admit(ClusterMap& map, Offer offer, const Options& options) {
     if (known->presence != Presence::Expelled) return {};
     return refuse("the run's owner has removed it", "ask the owner for the new token");
   }
-  if (map.stopping) return refuse("the run is ending", "join when the run has been resumed");
+  if (map.stopping)  // With this code, a process of a job waits for the job's next run.
+    return fail(Code::Refused, "the run is ending", "join when the run has been resumed");
   if (offer.workers == 0 || offer.workers > kMaxWorkersOfHost) {
     return refuse(cat("it brings ", offer.workers, " workers"),
                   cat("bring 1 to ", kMaxWorkersOfHost));
