@@ -9,8 +9,8 @@ namespace paceline::core::lockstep {
 namespace {
 
 // A group that has worked has probably lost a member. Otherwise the network may forbid it.
-constexpr Duration kShortPause = std::chrono::seconds(1);
-constexpr Duration kLongPause = std::chrono::seconds(60);
+constexpr Duration kPauseIfProven = std::chrono::seconds(1);
+constexpr Duration kPauseIfNew = std::chrono::seconds(60);
 constexpr std::uint32_t kMostDoublings = 8;
 constexpr std::uint64_t kCommitsToForgive = 100;
 
@@ -74,7 +74,7 @@ void Groups::committed() {
 }
 
 void Groups::fail(const std::string& why) {
-  const Duration pause = (is_proven() ? kShortPause : kLongPause) * (1U << failures_);
+  const Duration pause = (is_proven() ? kPauseIfProven : kPauseIfNew) * (1U << failures_);
   run_.out.log(is_proven() && failures_ < 2 ? Level::Info : Level::Warning,
                cat("the all-reduce over ", group_.backend, " has failed, so the run uses its own ",
                    "links, and tries again in ", seconds_text(pause), "; ", why));
