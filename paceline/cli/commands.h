@@ -46,6 +46,7 @@ struct ScriptArgs : ConfigArgs {
 };
 struct RunArgs : ScriptArgs, OpenArgs {
   std::string job;
+  std::string on;
 };
 struct JoinArgs : ScriptArgs {
   std::string key;     // "ADDRESS:PORT/TOKEN", or "-"
@@ -87,6 +88,7 @@ struct ReportArgs : RunsArgs {
 
 int cmd_train(const TrainArgs& args);
 int cmd_run(const RunArgs& args);
+int cmd_run_on(const RunArgs& args, const std::vector<std::string>& words);  // Words after "run".
 int cmd_join(const JoinArgs& args);
 int cmd_watch(const WatchArgs& args);
 int cmd_status(const StatusArgs& args);

@@ -176,6 +176,8 @@ int main(int argc, char** argv) {
        {"--job NAME", "The job of --resume auto (the scheduler's job ID)", &run.job}});
   const std::vector<Option> opening = open_options(run);
   run_options.insert(run_options.begin() + 1, opening.begin(), opening.end());
+  run_options.insert(run_options.begin() + 1,
+                     {"--on ray", "Trains on a Ray cluster; -np counts all its workers", &run.on});
 
   std::vector<Command> commands{
       {"train", "paceline train examples/demo.toml --sync elastic_bsp:15",
@@ -186,7 +188,11 @@ int main(int argc, char** argv) {
        "needs "
        "one line of Paceline; "
        "see docs/how-to/pytorch.md.",
-       run_options, [&] { return cmd_run(run); }, Group::Train},
+       run_options,
+       [&] {
+         return run.on.empty() ? cmd_run(run) : cmd_run_on(run, {argv + 2, argv + argc});
+       },
+       Group::Train},
       {"join", "paceline join 192.168.1.20:7077/TOKEN train.py",
        "Adds this machine to a run on another one. It waits if that run has not begun yet. The "
        "script must be the same file on both machines.",

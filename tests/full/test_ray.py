@@ -1,81 +1,127 @@
-"""`paceline.ray.Trainer` on three raylets, of which the first worker's is removed while it trains."""
+"""A command and a function train on a Ray cluster."""
 
-import concurrent.futures
+import json
 import os
+import pathlib
+import runpy
+import sys
 
+import pyarrow.fs
 import pytest
 import ray
+import ray.tune
+import safetensors.torch
 import torch
-from conftest import BIN, ROOT, wait_for
+from conftest import BIN, DEADLINE, start_script, wait_for
 from ray.cluster_utils import Cluster
 
 pytestmark = pytest.mark.full
 
+# It trains until the file `enough` exists, or for the given number of steps. Each worker counts its steps in a file.
+PROGRAM = """
+import os, pathlib, sys, time, torch, transformers
 
-def train(folder):
-    """Goes on until another machine has come in place of the one that was removed."""
-    import os
-    import pathlib
-    import tempfile
+marks, steps = pathlib.Path(sys.argv[1]), int(sys.argv[2])
 
-    import paceline
-    import ray.train
-    import torch
+class Model(torch.nn.Linear):
+    def forward(self, x, labels):
+        time.sleep(0 if steps else 0.04 * len(x))  # Without any work, all workers but one would sit out.
+        return {"loss": (super().forward(x) - labels).square().mean()}
 
-    torch.manual_seed(0)
-    x = torch.randn(960, 8)
-    loader = torch.utils.data.DataLoader(torch.utils.data.TensorDataset(x, (x.sum(1) > 0).long()), batch_size=8, shuffle=True)
-    model = torch.nn.Linear(8, 2)
-    optimizer = torch.optim.SGD(model.parameters(), lr=0.1)
-    model, optimizer, loader = paceline.prepare(model, optimizer, loader)
-    mark = pathlib.Path(folder) / f"node-{paceline.rank()}-{os.environ['RAY_RAYLET_PID']}"
-    while not (pathlib.Path(folder) / "enough").exists():
-        for inputs, labels in loader:
-            optimizer.zero_grad()
-            torch.nn.functional.cross_entropy(model(inputs), labels).backward()
-            optimizer.step()
-        if paceline.size() == 3:
-            mark.touch()
-    with tempfile.TemporaryDirectory() as temporary:
-        torch.save(model.state_dict(), f"{temporary}/model.pt")
-        right = (model(x).argmax(1) == (x.sum(1) > 0)).float().mean()
-        paceline.ray.report({"right": right}, checkpoint=ray.train.Checkpoint.from_directory(temporary))
+class Marks(transformers.TrainerCallback):
+    def on_step_end(self, args, state, control, **_):
+        with (marks / f"{state.is_world_process_zero}-{os.getenv('RAY_RAYLET_PID')}").open("a") as file:
+            file.write(".")
+        control.should_training_stop = state.global_step == steps if steps else (marks / "enough").exists()
+
+torch.manual_seed(0)
+args = transformers.TrainingArguments("out", max_steps=10**6, per_device_train_batch_size=12, optim="sgd", learning_rate=1e-3,
+                                      save_strategy="no", logging_strategy="no", disable_tqdm=True, use_cpu=True)
+trainer = transformers.Trainer(Model(8, 1), args, train_dataset=torch.load("rows.pt"), callbacks=[Marks()])
+trainer.train()
+trainer.save_model()
+print("steps:", trainer.state.global_step)
+"""
 
 
-def test_the_first_machine_is_removed_and_another_one_comes(tmp_path, monkeypatch):
-    monkeypatch.setenv("PYTHONPATH", f"{BIN.parent / 'python'}:{ROOT / 'tests'}:{ROOT / 'tests/full'}")
-    monkeypatch.setenv("PATH", f"{BIN}:{os.environ['PATH']}")
+@pytest.fixture
+def cluster(monkeypatch, tmp_path):
+    monkeypatch.setenv("PYTHONPATH", str(BIN.parent / "python"))
     monkeypatch.setenv("RAY_worker_niceness", "0")
+    cluster = Cluster(initialize_head=True, head_node_args={"num_cpus": 0, "include_dashboard": False})
+    (tmp_path / "project").mkdir()
+    yield cluster
+    ray.shutdown()
+    cluster.shutdown()
+
+
+def test_an_unchanged_command_loses_its_first_node_and_gets_another(cluster, tmp_path, monkeypatch):
+    nodes = {str(node.all_processes["raylet"][0].process.pid): node for node in [cluster.add_node(num_cpus=1) for _ in range(3)]}
+    project = tmp_path / "project"
+    (project / "train.py").write_text(PROGRAM)
+    torch.save([{"x": row[:8], "labels": row[8:]} for row in torch.randn(1200, 9)], project / "rows.pt")
+    written = (project / "train.py").stat().st_mtime_ns
+    options = ["--on", "ray", "-np", "3", "--local-steps", "1", "--split-batches", "on"]
+    run = start_script("train.py", tmp_path, 0, options=options, cwd=project, RAY_ADDRESS=cluster.address)
+
+    def have_trained(count):
+        assert run.poll() is None, run.communicate()
+        return len({mark.name.split("-")[1] for mark in tmp_path.glob("*-*") if mark.stat().st_size > 3}) == count
+
+    wait_for("three workers", lambda: have_trained(3))
+    wait_for("Gloo", lambda: any("over Gloo" in path.read_text() for path in project.glob("runs/*/*/stderr")))
+    cluster.remove_node(nodes[next(tmp_path.glob("True-*")).name.split("-")[1]], allow_graceful=False)
+    cluster.add_node(num_cpus=1)
+    wait_for("another worker", lambda: have_trained(4))
+    (tmp_path / "enough").touch()
+    output, errors = run.communicate(timeout=DEADLINE)
+    assert run.returncode == 0, errors
+    summary = json.loads((project / "runs/latest/summary.json").read_text())
+    assert summary["collective_exchanges"] > 0, errors
+    assert (project / "train.py").stat().st_mtime_ns == written, "only new files come back"
+    trained = safetensors.torch.load((project / "out/model.safetensors").read_bytes())
+    monkeypatch.chdir(project)
+    monkeypatch.setattr(sys, "argv", ["train.py", str(tmp_path), output.split("steps:")[1].split()[0]])
+    torch.testing.assert_close(trained, dict(runpy.run_path("train.py")["trainer"].model.state_dict()), atol=1e-5, rtol=0)
+
+
+def test_a_tune_trial_stores_its_results_where_the_nodes_cannot_write(cluster, tmp_path):
+    def train(config):
+        import paceline
+
+        model = torch.nn.Linear(1, 1)
+        loader = torch.utils.data.DataLoader(torch.load("rows.pt"), batch_size=2)
+        model, optimizer, loader = paceline.prepare(model, torch.optim.SGD(model.parameters(), **config), loader)
+        for batch in loader:
+            optimizer.zero_grad()
+            model(batch).mean().backward()
+            optimizer.step()
+        pathlib.Path("out/deep").mkdir(parents=True)
+        torch.save([model.state_dict(), torch.arange(3_000_000)], "out/deep/model.gz")  # It travels in two chunks.
+        paceline.ray.report({"bias": model.bias[0]}, ray.train.Checkpoint.from_directory("out"))
+
+    def trial(config):
+        import paceline.ray
+
+        filesystem = pyarrow.fs.SubTreeFileSystem(str(tmp_path), pyarrow.fs.LocalFileSystem())
+        result = paceline.ray.Trainer(train, config=config, storage_path="bucket", storage_filesystem=filesystem).fit()
+        result.checkpoint.to_directory(tmp_path / "loaded")
+        return {"folder": result.path, **result.metrics}
+
+    cluster.add_node(num_cpus=2)
+    torch.save(torch.ones(8, 1), tmp_path / "project/rows.pt")
+    ray.init(address=cluster.address, runtime_env={"working_dir": str(tmp_path / "project")})
+    (result,) = ray.tune.Tuner(trial, param_space={"lr": 0.1}, run_config=ray.tune.RunConfig(storage_path=str(tmp_path / "tune"))).fit()
+    assert not result.error
+    folder = tmp_path / result.metrics["folder"]
+    weights, padding = torch.load(tmp_path / "loaded/deep/model.gz")
+    assert weights["bias"] == result.metrics["bias"] == safetensors.torch.load_file(folder / "checkpoints/final.safetensors")["bias"]
+    assert padding.equal(torch.arange(3_000_000))
+    assert os.listdir(folder / "files") == ["out"] and not (folder / "owner.key").exists()
+
+
+def test_a_uri_never_becomes_a_local_folder():
     import paceline.ray
 
-    cluster = Cluster(initialize_head=True, head_node_args={"num_cpus": 0, "include_dashboard": False})
-    try:
-        nodes = {}
-        for _ in range(3):
-            node = cluster.add_node(num_cpus=1)
-            nodes[str(node.all_processes["raylet"][0].process.pid)] = node
-        ray.init(address=cluster.address)
-        trainer = paceline.ray.Trainer(
-            train,
-            workers=(2, 3),
-            config=str(tmp_path),
-            storage_path=tmp_path / "runs",
-            options=["--local-steps", "1", "--split-batches", "on"],
-        )
-        with concurrent.futures.ThreadPoolExecutor(1) as pool:
-            fitted = pool.submit(trainer.fit)
-            try:
-                wait_for("three workers", lambda: fitted.done() or len(list(tmp_path.glob("node-*"))) == 3)
-                cluster.remove_node(nodes[next(tmp_path.glob("node-0-*")).name.split("-")[2]], allow_graceful=False)
-                cluster.add_node(num_cpus=1)
-                wait_for("another worker", lambda: fitted.done() or len(list(tmp_path.glob("node-*"))) == 4)
-            finally:
-                (tmp_path / "enough").touch()
-            result = fitted.result(timeout=300)
-    finally:
-        ray.shutdown()
-        cluster.shutdown()
-    assert result.metrics["right"] > 0.9
-    assert result.checkpoint.path.startswith(str(tmp_path / "runs")), "where all machines can read it"
-    assert torch.load(f"{result.checkpoint.path}/model.pt").keys() == {"weight", "bias"}
-    assert os.path.exists(f"{result.path}/checkpoints/final.safetensors")
+    with pytest.raises(paceline.InvalidArgument, match="storage_path"):
+        paceline.ray.Trainer(print, storage_path="s4://bucket/runs")

@@ -1,0 +1,325 @@
+"""Runs a command on a Ray cluster, for `paceline.ray.Trainer` and `paceline run --on ray`.
+
+Ray places the workers, and replaces lost machines. On each machine an actor starts the command that people type elsewhere:
+`paceline run --open` on the first machine, and `paceline join` on the others. The run survives the loss of any machine.
+
+Invariants:
+  (1) The driver copies all results to the storage. So the nodes need no shared disk and no credentials.
+  (2) A report names its checkpoint only if the copy is complete.
+  (3) Each actor works in its own copy of the job's `working_dir`. So all new files there are its worker's.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+import os
+import pathlib
+import re
+import secrets
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+import pyarrow.fs
+import ray
+
+from paceline._base import environment
+from paceline.errors import InvalidArgument, Unavailable
+
+REPORTS_VARIABLE = "RAY_REPORTS_TO"  # Variable with the folder that `report` writes to.
+REPORTS_FILE = "reports.jsonl"
+_POLL_SECONDS = 0.5
+_NOTICE_SECONDS = 10  # Wait for a place after which the user is told.
+_ANSWER_SECONDS = 300
+_CHUNK_BYTES = 16 << 20
+_PROGRESS = re.compile(r"^paceline: .* samples a second.*\n", re.MULTILINE)  # All machines print the same.
+_NEVER_COPIED = {"owner.key", "join-token", "__pycache__"}
+_TAIL = 2000  # Characters of a machine's output that an error quotes.
+_MINORITY_SECONDS = 300  # Ray never brings a lost machine back, so the others wait only for a cut network.
+
+
+def run_command(script: Sequence[str], options: Sequence[str], workers: int, runs: str) -> int:
+    """Trains in a copy of the current folder, and returns the exit code. With 0 workers, each GPU gets one."""
+    submitted = json.loads(os.environ.get("RAY_JOB_CONFIG_JSON_ENV_VAR", "{}")).get("runtime_env") or {}  # from `ray job submit`
+    upload = {"working_dir": ".", "excludes": [f"/{os.path.relpath(runs)}/"]}
+    try:
+        ray.init(runtime_env={name: value for name, value in upload.items() if name not in submitted})
+    except (ValueError, RuntimeError, ray.exceptions.RayError) as error:
+        raise InvalidArgument(str(error), "check RAY_ADDRESS, and list large files in .rayignore", "--on ray") from error
+    gpus = int(ray.cluster_resources().get("GPU", 0))
+    workers = workers or gpus or 1
+    job = Job(pyarrow.fs.LocalFileSystem(), os.path.abspath(runs))
+    for number in (signal.SIGINT, signal.SIGTERM):
+        signal.signal(number, job.stop)
+    resources = {"CPU": 1, "GPU": min(gpus, 1)}
+    leader = job.run(script, [f"--min-machines={workers}", *options], (workers, workers), resources, os.getcwd(), {})
+    if leader.has_summary:
+        os.symlink(os.path.basename(job.path), f"{job.path}.link")
+        os.replace(f"{job.path}.link", f"{runs}/latest")
+        _say(f"the run's folder is now {os.path.relpath(job.path)}, and the script's files are in the current folder")
+    return leader.exit_code or 0
+
+
+class Job:
+    """The driver's side of one run. `path` is the run's folder in the storage."""
+
+    def __init__(self, filesystem: pyarrow.fs.FileSystem, storage: str) -> None:
+        self.path = f"{storage.rstrip('/')}/{time.strftime('%Y%m%d-%H%M%S', time.gmtime())}-ray-{secrets.token_hex(4)}"
+        self.reports: list[dict[str, Any]] = []
+        self._filesystem = filesystem
+        self._signal = 0
+        filesystem.create_dir(self.path)  # A wrong storage fails before the training.
+        if filesystem.type_name == "local":
+            os.chmod(self.path, 0o700)
+
+    def stop(self, number: int, _: object) -> None:
+        """Handles a signal: the run saves its model and ends. A second signal ends the driver at once."""
+        self._signal = number
+        signal.signal(number, signal.SIG_DFL)
+
+    def run(
+        self,
+        script: Sequence[str],
+        options: Sequence[str],
+        workers: tuple[int, int],
+        resources: Mapping[str, float],
+        outputs: str,
+        files: Mapping[str, str],
+    ) -> _State:
+        """Returns the last state of the leader. Each worker also gets `files`, and the main worker's new files go to `outputs`."""
+        least, most = workers
+        custom = dict(resources)
+        # The strategy keeps the actors out of the caller's placement group. That of a Tune trial has no room for them.
+        actor: Any = ray.remote(max_restarts=-1, max_task_retries=-1, scheduling_strategy="DEFAULT")(_Machine)
+        actor = actor.options(num_cpus=custom.pop("CPU", 0), num_gpus=custom.pop("GPU", 0), resources=custom)
+        machines = [actor.remote(script, files, self.path) for _ in range(most)]
+        try:
+            first = self._place(machines, least, resources)
+            ended = self._watch(machines, first, [f"--set=cluster.minority_timeout={_MINORITY_SECONDS}", *options])
+            return self._collect(ended, outputs)
+        except ray.exceptions.RayError as error:
+            raise Unavailable(f"a machine of the run has failed: {error}") from error
+        finally:
+            for machine in machines:
+                ray.kill(machine)
+
+    def _place(self, machines: list[Any], least: int, resources: Mapping[str, float]) -> Any:
+        """Returns the first machine. As in Ray Train, the job waits in the cluster's queue until the user ends it."""
+        questions = [machine.poll.remote() for machine in machines]
+        while len(placed := ray.wait(questions, num_returns=least, timeout=_NOTICE_SECONDS)[0]) < least:
+            if self._signal:
+                sys.exit(128 + self._signal)
+            _say(f"Ray has placed {len(placed)} of {least} workers, and each needs {resources}; see `ray status`")
+        return machines[questions.index(placed[0])]
+
+    def _watch(self, machines: list[Any], first: Any, options: list[str]) -> dict[Any, _State]:
+        """Returns the members that are left when no machine trains any more."""
+        members = {first: self._take(first, _ask(first.run, options), first)}  # Actors that have begun.
+        questions = {machine.poll.remote(): machine for machine in machines}
+        while True:
+            # In a full cluster Ray cannot restart an actor, so only the list of nodes shows its loss.
+            nodes = {node["NodeID"] for node in ray.nodes() if node["Alive"]}
+            alive = {machine: state for machine, state in members.items() if state.is_in_run and state.node in nodes}
+            running = [machine for machine, state in alive.items() if state.exit_code is None]
+            if not running:
+                return alive
+            if self._signal:
+                running[0].stop.remote(self._signal)  # The first machine ends the run. Without it, the others leave one by one.
+            tokens = [token for machine in running if (token := members[machine].token)]
+            answered, _ = ray.wait(list(questions), num_returns=len(questions), timeout=_POLL_SECONDS)
+            for question in answered:
+                machine = questions.pop(question)
+                members[machine] = state = self._take(machine, ray.get(question), running[0])
+                if tokens and not state.is_in_run and state.joins not in tokens:
+                    machine.join.remote(tokens[0])  # The actor is new, replaces a lost one, or waits for a lost one.
+                questions[machine.poll.remote()] = machine
+            time.sleep(_POLL_SECONDS)
+
+    def _take(self, machine: Any, state: _State, oldest: Any) -> _State:
+        """Shows a machine's output, and stores its reports."""
+        for text, stream in zip(state.output, (sys.stdout, sys.stderr)):
+            print(text if machine is oldest else _PROGRESS.sub("", text), end="", file=stream, flush=True)
+        for report in state.reports:
+            if source := report["checkpoint"]:
+                report["checkpoint"] = f"{self.path}/checkpoint_{len(self.reports):06d}"
+                try:
+                    self._copy(machine, source, report["checkpoint"])
+                    machine.remove.remote(source)
+                except ray.exceptions.RayError as error:
+                    _say(f"a reported checkpoint was lost with its machine: {error}")
+                    self._filesystem.delete_dir(report.pop("checkpoint"))
+            self.reports.append(report)
+        return state
+
+    def _collect(self, ended: dict[Any, _State], outputs: str) -> _State:
+        """The machine that led last has the model. The main worker's machine has the script's files."""
+        witnesses = [machine for machine, state in ended.items() if state.has_summary or state.exit_code]
+        if not witnesses:
+            raise Unavailable("the machines that had the run's model were lost")
+        leader = max(witnesses, key=lambda machine: (ended[machine].has_summary, ended[machine].map_version))
+        last = ended[leader]
+        if last.has_summary:
+            self._copy(leader, last.folder, self.path)
+        if main := next((machine for machine, state in ended.items() if state.rank == last.main_rank), None):
+            self._copy(main, ended[main].working_dir, outputs)
+        elif not last.exit_code:
+            raise Unavailable("the script's files were lost with the main worker's machine", f"the model is in {self.path}")
+        # After an error, the logs and checkpoints of all machines stay.
+        removals = [machine.remove.remote(state.working_dir) for machine, state in ended.items()]
+        removals += [machine.remove.remote(os.path.dirname(state.folder)) for machine, state in ended.items() if not last.exit_code]
+        ray.wait(removals, num_returns=len(removals), timeout=_ANSWER_SECONDS)
+        return last
+
+    def _copy(self, machine: Any, source: str, target: str) -> None:
+        self._filesystem.create_dir(target)
+        for name, size in _ask(machine.new_files, source).items():
+            self._filesystem.create_dir(os.path.dirname(f"{target}/{name}"))
+            # By default pyarrow compresses a file whose name ends in .gz.
+            with self._filesystem.open_output_stream(f"{target}/{name}", compression=None) as file:
+                for offset in range(0, size, _CHUNK_BYTES):
+                    file.write(_ask(machine.read, f"{source}/{name}", offset))
+
+
+def _ask(method: Any, *arguments: object) -> Any:
+    """Calls an actor, and does not wait for the replacement of a lost one."""
+    return ray.get(method.options(max_task_retries=0).remote(*arguments), timeout=_ANSWER_SECONDS)
+
+
+def _say(text: str) -> None:
+    print(f"paceline: {text}", file=sys.stderr, flush=True)
+
+
+@dataclasses.dataclass(frozen=True)
+class _State:
+    """An actor answers `poll` with this."""
+
+    node: str
+    is_in_run: bool  # Whether it has begun the run, or the run has admitted it.
+    joins: str | None  # Token that it was told to join with.
+    token: str | None  # Token for joining through this machine.
+    exit_code: int | None
+    output: list[str]  # Standard output and standard error since the last poll.
+    tail: str
+    folder: str
+    working_dir: str
+    has_summary: bool
+    map_version: int
+    rank: int
+    main_rank: int
+    reports: list[dict[str, Any]]  # Reports since the last poll.
+
+
+class _Machine:
+    """This actor runs one worker. If its machine is lost, Ray makes a new actor, which has not begun."""
+
+    _process: subprocess.Popen[bytes] | None = None  # Ray also finalises an object that it has never initialised.
+
+    def __init__(self, script: Sequence[str], files: Mapping[str, str], run: str) -> None:
+        self._script = script
+        self._cluster = os.path.basename(run)
+        self._home = pathlib.Path(tempfile.mkdtemp(prefix="paceline-ray-"))
+        if ray.get_runtime_context().runtime_env.get("working_dir"):
+            shutil.copytree(".", self._home, dirs_exist_ok=True)
+            self._home.chmod(0o700)
+        for name, text in files.items():
+            (self._home / name).write_text(text)
+        self._inputs = {path: path.stat().st_mtime_ns for path in self._home.rglob("*")}
+        # This folder holds the run's folder and the reports. On a shared disk, the run's checkpoints outlast all machines.
+        shared = run if os.path.isabs(run) and os.access(run, os.W_OK) else None
+        self._own = pathlib.Path(tempfile.mkdtemp(prefix="paceline-machine-", dir=shared))
+        self._outputs = [(self._own / name).open("w+", errors="replace", newline="") for name in ("stdout", "stderr")]
+        self._tail = ""
+        self._is_stopping = False
+        self._known_reports = 0
+        self._joins: str | None = None
+
+    def run(self, options: list[str]) -> _State:
+        address = ray.util.get_node_ip_address()
+        self._start(["run", f"--open={address}:0", *options], f"{address}:0/{secrets.token_hex(16)}")
+        return self.poll()
+
+    def join(self, token: str) -> None:
+        if not (self._own / "latest").exists():
+            self._terminate()
+            self._joins = token
+            self._start(["join"], token)
+
+    def poll(self) -> _State:
+        exit_code = self._process.poll() if self._process else None  # It comes first, so that no last report is missed.
+        output = [file.read() for file in self._outputs]
+        self._tail = (self._tail + "".join(output))[-_TAIL:]
+        path = self._own / REPORTS_FILE
+        lines = path.read_text().split("\n")[self._known_reports : -1] if path.exists() else []  # The last line may be incomplete.
+        self._known_reports += len(lines)
+        folder = self._own / "latest"
+        last_map = json.loads((folder / "map.json").read_text()) if exit_code is not None and (folder / "map.json").exists() else {}
+        return _State(
+            node=str(ray.get_runtime_context().get_node_id()),
+            is_in_run=self._process is not None and (self._joins is None or folder.exists()),
+            joins=self._joins,
+            token=self._token(),
+            exit_code=exit_code,
+            output=output,
+            tail=self._tail,
+            folder=str(folder),
+            working_dir=str(self._home),
+            has_summary=(folder / "summary.json").exists(),
+            map_version=last_map.get("version", 0),
+            rank=next((host["first_worker"] for host in last_map.get("hosts", []) if host["id"] == last_map["self"]), -1),
+            main_rank=last_map.get("main_worker", 0),
+            reports=[json.loads(line) for line in lines],
+        )
+
+    def stop(self, number: int) -> None:
+        if self._process and not self._is_stopping:  # After a second signal the run would not save.
+            self._is_stopping = True
+            self._process.send_signal(number)
+
+    def new_files(self, folder: str) -> dict[str, int]:
+        """Returns the names and sizes of the files that the run has written in a folder."""
+        root = pathlib.Path(folder)
+        root.stat()  # The replacement of a lost actor must fail, and not answer with no files.
+        found = {path: path.stat() for path in root.rglob("*") if path.is_file() and _NEVER_COPIED.isdisjoint(path.parts)}
+        return {str(path.relative_to(root)): stat.st_size for path, stat in found.items() if stat.st_mtime_ns != self._inputs.get(path)}
+
+    def read(self, path: str, offset: int) -> bytes:
+        with open(path, "rb") as file:
+            file.seek(offset)
+            return file.read(_CHUNK_BYTES)
+
+    def remove(self, folder: str) -> None:
+        shutil.rmtree(folder, ignore_errors=True)
+
+    def _start(self, words: list[str], token: str) -> None:
+        """Starts `paceline`. The token goes into the environment, because other users can read a command line."""
+        with (self._own / "stdout").open("ab") as output, (self._own / "stderr").open("ab") as errors:
+            self._process = subprocess.Popen(
+                [environment.program(), *words, "-np", "1", f"--set=run.dir={self._own}", *self._script],
+                cwd=self._home,
+                env=environment.variables(PACELINE_JOIN=token, PACELINE_CLUSTER=self._cluster, **{REPORTS_VARIABLE: str(self._own)}),
+                stdin=subprocess.DEVNULL,
+                stdout=output,
+                stderr=errors,
+            )
+
+    def _token(self) -> str | None:
+        """A machine keeps its address and the token in this file while it is in the run."""
+        try:
+            port_and_token = (self._own / "latest/join-token").read_text().partition("\n")[0].rpartition(":")[2]
+        except OSError:
+            return None
+        host = ray.util.get_node_ip_address()
+        return f"[{host}]:{port_and_token}" if ":" in host else f"{host}:{port_and_token}"
+
+    def _terminate(self) -> None:
+        if self._process and self._process.poll() is None:
+            self._process.terminate()
+
+    def __del__(self) -> None:
+        self._terminate()
