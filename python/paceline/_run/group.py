@@ -13,10 +13,10 @@ from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 import torch
-from torch import distributed
 
 from paceline import _compat
 
+_distributed: Any = torch.distributed  # Its classes depend on the build.
 _BACKENDS = {"cuda": "NCCL", "xpu": "XCCL"}
 _TIMEOUT = datetime.timedelta(minutes=10)  # It only frees a dead group. The coordinator has the deadlines of a step.
 _DIAL_SECONDS = 3
@@ -50,7 +50,7 @@ class Placement(NamedTuple):
         with contextlib.suppress(OSError):  # Machines that come from one image may have the same name.
             machine = pathlib.Path("/proc/sys/kernel/random/boot_id").read_text() + os.readlink("/proc/self/ns/net")
         place, device = cls(os.environ.get("PACELINE_CLUSTER", ""), machine), devices[0]
-        if len(devices) > 1 or not hasattr(distributed, f"ProcessGroup{_BACKENDS.get(device.type)}"):
+        if len(devices) > 1 or not hasattr(_distributed, f"ProcessGroup{_BACKENDS.get(device.type)}"):
             return place
         uuid = getattr(getattr(torch, device.type).get_device_properties(device), "uuid", "")
         return place._replace(backend=_BACKENDS[device.type], device=f"{machine} {uuid}")
@@ -126,7 +126,7 @@ class Group:
             getattr(torch, self._device.type).set_device(self._device)
             os.environ["TORCH_NCCL_ASYNC_ERROR_HANDLING"] = "2"  # An error ends the group, and not the process.
             os.environ.update({"NCCL_SOCKET_IFNAME": "lo"} if own.is_local else {})
-            self._formed = getattr(distributed, f"ProcessGroup{own.backend}")(store, own.rank, own.size)
+            self._formed = getattr(_distributed, f"ProcessGroup{own.backend}")(store, own.rank, own.size)
         proof = torch.full([own.size], own.rank + 1.0, dtype=torch.float32, device=self._device)
         self.calls.append(self._formed.allreduce([proof]))
         self._await(self.is_idle)
@@ -140,7 +140,7 @@ class Group:
         else:
             listener = socket.create_server(("", 0), family=socket.AF_INET6, dualstack_ipv6=True)
         port = listener.getsockname()[1]
-        store = distributed.TCPStore(_LOOPBACK, port, is_master=True, wait_for_workers=False, master_listen_fd=listener.detach())
+        store = _distributed.TCPStore(_LOOPBACK, port, is_master=True, wait_for_workers=False, master_listen_fd=listener.detach())
         self._answer(port, "")
         return store, _LOOPBACK
 
@@ -150,7 +150,7 @@ class Group:
         *_, hosts, port = self._invitation()
         for host in [_LOOPBACK] if self._own.is_local else hosts:
             with contextlib.suppress(OSError), socket.create_connection((host, port), _DIAL_SECONDS) as probe:
-                store, address = distributed.TCPStore(host, port), probe.getsockname()[0]
+                store, address = _distributed.TCPStore(host, port), probe.getsockname()[0]
                 if address == host:
                     return store, _LOOPBACK
                 store.set("address", host)
