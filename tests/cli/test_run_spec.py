@@ -23,6 +23,7 @@ SETTINGS = {
     "cluster.election_timeout": 4, "cluster.trust": "owner", "cluster.two_hosts": "first",
 }  # fmt: skip
 LOCKSTEP = {"sync.split_batches": "on", "sync.local_steps": 4, "sync.compression": "int8", "sync.take_over": False}
+LOCKSTEP |= {"sync.exchange": "tls"}
 SGD = {"optimizer.momentum": 0.5, "optimizer.nesterov": True}
 ADAM = {"optimizer.name": "adamw", "optimizer.beta1": 0.5, "optimizer.beta2": 0.75, "optimizer.eps": 0.125}
 # The command line sets the first five in other ways, a script has no train.epochs, and a code excludes other keys.
