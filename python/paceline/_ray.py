@@ -60,6 +60,8 @@ def run_command(script: Sequence[str], options: Sequence[str], workers: int, run
     resources = {"CPU": 1, "GPU": min(gpus, 1)}
     leader = job.run(script, [f"--min-machines={workers}", *options], (workers, workers), resources, os.getcwd(), {})
     if leader.has_summary:
+        config = pathlib.Path(job.path, "config.toml")  # A resumed run takes `run.dir` from there.
+        config.write_text(config.read_text().replace(f'dir = "{os.path.dirname(leader.folder)}"', f'dir = "{runs}"'))
         os.symlink(os.path.basename(job.path), f"{job.path}.link")
         os.replace(f"{job.path}.link", f"{runs}/latest")
         _say(f"the run's folder is now {os.path.relpath(job.path)}, and the script's files are in the current folder")
