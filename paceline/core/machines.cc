@@ -43,6 +43,11 @@ bool Machines::is_present(WorkerId worker) const { return of(worker) && of(worke
 
 bool Machines::is_local(WorkerId worker) const { return of(worker) && of(worker)->is_local; }
 
+bool Machines::is_trusted(WorkerId worker) const {
+  const Machine* const machine = of(worker);
+  return machine != nullptr && machine->is_trusted;
+}
+
 bool Machines::share_a_host(WorkerId one, WorkerId other) const {
   return of(one) != nullptr && of(one) == of(other);
 }

@@ -29,6 +29,7 @@ class Machines {
   const Machine* of(WorkerId worker) const;  // Null if the rank is not in use.
   bool is_present(WorkerId worker) const;
   bool is_local(WorkerId worker) const;
+  bool is_trusted(WorkerId worker) const;
   bool share_a_host(WorkerId one, WorkerId other) const;
   std::vector<WorkerId> present_workers() const;
   bool has_other_hosts() const;  // Another host is present.

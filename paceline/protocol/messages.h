@@ -20,7 +20,7 @@
 namespace paceline::protocol {
 
 // Raise this number when a message changes. The handshake refuses a peer with another version.
-inline constexpr std::uint32_t kProtocolVersion = 28;
+inline constexpr std::uint32_t kProtocolVersion = 29;
 
 // ---- joining a run ----
 
@@ -244,7 +244,7 @@ struct Configure {
   // the index of the first one in the model.
   std::vector<TensorShape> tensors;
   std::uint64_t first_tensor = 0;
-  bool is_resumed = false;  // The first parameters come from the coordinator, not from a worker.
+  std::optional<WorkerId> initialiser = {};  // The only worker that may send Initialise.
   bool operator==(const Configure&) const = default;
 };
 

@@ -104,6 +104,7 @@ class SmallRun {
       configure.count = cuts[s + 1] - cuts[s];
       configure.parts = parts_in(tensors, cuts[s], cuts[s + 1]);
       configure.coding = coding;
+      configure.initialiser = WorkerId{0};
       const TensorRange range = tensors_in(tensors, cuts[s], cuts[s + 1]);
       configure.tensors = range.tensors;
       configure.first_tensor = range.first;

@@ -42,11 +42,6 @@ void Roster::apply(WorkerId member, StandingEvent event) {
   standing = kNext[static_cast<int>(standing)][static_cast<int>(event)];
 }
 
-bool Roster::is_trusted(WorkerId worker) const {
-  const Machine* const machine = machines_.of(worker);
-  return machine != nullptr && machine->is_trusted;
-}
-
 const Presence* Roster::find(WorkerId worker) const {
   const auto found = members_.find(worker);
   return found == members_.end() ? nullptr : &found->second;

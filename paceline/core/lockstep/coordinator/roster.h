@@ -85,7 +85,7 @@ class Roster {
 
   bool is_remote(WorkerId worker) const { return !machines_.is_local(worker); }
   // Otherwise the run takes only its gradients: no replica, no position and no end of a loop.
-  bool is_trusted(WorkerId worker) const;
+  bool is_trusted(WorkerId worker) const { return machines_.is_trusted(worker); }
   WorkerId main() const { return machines_.main(); }  // Its script prints, validates and saves.
   const Presence* find(WorkerId worker) const;        // Null if the worker is no member.
   const Presence& at(WorkerId member) const;

@@ -19,6 +19,7 @@ Admission::Admission(Parts parts)
 
 void Admission::configure(std::uint32_t server) {
   if (options_.history.term > 0 && !roster_.all_registered()) return;
+  roster_.choose_initialiser();  // The message names it.
   const auto message = roster_.configure(server);
   if (!message) return;
   out_.send(server_node(server), *message);
@@ -75,9 +76,9 @@ std::optional<Admission::Admitted> Admission::admit(WorkerId worker, const proto
     return std::nullopt;
   }
   stats_.start = roster_.start();
-  configure_all();
   const bool was_in = roster_.is_in(worker);
   const auto [verdict, incarnation] = roster_.admit(worker, join, out_.now());
+  configure_all();
   if (verdict == Roster::Verdict::Replaced) {
     refuse(node, cat("another process took the slot of ", to_string(node)));
   }
@@ -94,7 +95,6 @@ void Admission::welcome(WorkerId worker, const Admitted& admitted, bool is_adopt
                  is_adopted ? ", and goes on with its step" : ""));
   }
   if (admitted.is_first) return welcome_all();
-  roster_.choose_initialiser();
   welcome(worker_node(worker));
 }
 
@@ -117,12 +117,12 @@ void Admission::welcome(NodeId node) {
 }
 
 void Admission::welcome_all() {
-  roster_.choose_initialiser();
   for (const WorkerId worker : roster_.members()) welcome(worker_node(worker));
   if (roster_.evaluator().in) welcome(kEvaluator);
 }
 
 void Admission::welcome_initialiser() {
+  configure_all();
   if (const auto worker = roster_.choose_initialiser()) welcome(worker_node(*worker));
 }
 

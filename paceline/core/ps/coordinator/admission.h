@@ -45,7 +45,7 @@ class Admission {
   // Admits and welcomes it. False: it is refused.
   bool admit_evaluator(const protocol::Join& join);
   void welcome_all();
-  // Asks a worker for the first parameters, if the servers lack them.
+  // If the servers lack the first parameters, this names a worker to them, and asks that worker.
   void welcome_initialiser();
 
   void readmit_all(const std::string& why);  // All workers join anew.

@@ -222,7 +222,7 @@ std::optional<protocol::Configure> Roster::configure(std::uint32_t index) const 
                                 .count = end - begin,
                                 .optimizer_configs = optimizer_configs(),
                                 .parts = parts_in(first_.tensors, begin, end),
-                                .is_resumed = options_.is_resumed};
+                                .initialiser = initialiser_};
   if (!options_.code) return configure;
   configure.coding = options_.coding;
   if (options_.code->needs_whole_tensors()) {
@@ -332,11 +332,12 @@ std::optional<protocol::Welcome> Roster::welcome(NodeId node) {
   return welcome;
 }
 
-// All models begin alike, so any worker will do. This prefers one of this host.
+// All models begin alike, so any trusted worker will do. This prefers one of this host.
 std::optional<WorkerId> Roster::choose_initialiser() {
-  if (all_initialised() || !all_registered() || options_.is_resumed) return {};
+  if (all_initialised() || options_.is_resumed) return {};
   if (initialiser_ && members_.is_in(*initialiser_)) return initialiser_;
   auto members = members_.members();
+  std::erase_if(members, [&](WorkerId id) { return !machines_.is_trusted(id); });
   std::stable_partition(members.begin(), members.end(),
                         [&](WorkerId id) { return !is_remote(id); });
   initialiser_ = members.empty() ? std::nullopt : std::optional(members.front());

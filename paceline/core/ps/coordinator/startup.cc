@@ -46,6 +46,7 @@ bool Startup::defers(WorkerId worker) const {
   const bool is_takeover = options_.history.term > 0;
   if (is_takeover && !has_examined_servers_) return true;
   if (roster_.has_model() || !roster_.is_remote(worker)) return false;
+  if (!roster_.machines().is_trusted(worker)) return true;
   if (is_takeover && out_.now() - waits_since_ >= kRejoin) return false;
   return std::ranges::any_of(roster_.machines().present_workers(), [&](WorkerId id) {
     return !roster_.is_remote(id) && !(is_takeover && roster_.has_ended(id));
@@ -149,7 +150,6 @@ Stop Startup::give_up() const {
 }
 
 Startup::Outcome Startup::tick(bool is_stopping) {
-  admission_.configure_all();
   admission_.welcome_initialiser();
   stop_awaiting_other_hosts();
   if (Outcome outcome = advance(); !std::holds_alternative<Waiting>(outcome)) {

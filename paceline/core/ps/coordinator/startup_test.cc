@@ -15,6 +15,31 @@ TEST_F(StartupTest, StartsNothingBeforeEveryServerHasItsFirstParameters) {
   EXPECT_THAT(sent<protocol::Lease>(say(server_node(1), protocol::Initialised{})), SizeIs(2));
 }
 
+TEST_F(StartupTest, AnUntrustedWorkerNeverGivesTheFirstParameters) {
+  options_.machines = {{.workers = 1, .is_local = true},
+                       {.first_worker = 1, .workers = 1, .id = 1, .is_trusted = false}};
+  make("bsp");
+  servers_in();
+  EXPECT_EQ(sent<protocol::Configure>(join(0)).at(0).initialiser, WorkerId{0});
+  join(1, 2);
+  const Outputs alone = step(PeerDown{worker_node({0})});
+  EXPECT_EQ(sent<protocol::Configure>(alone).at(0).initialiser, std::nullopt);
+  EXPECT_THAT(sent<protocol::Welcome>(alone), IsEmpty());
+  EXPECT_EQ(sent<protocol::Configure>(join(0, 3)).at(0).initialiser, WorkerId{0});
+}
+
+TEST_F(StartupTest, AnUntrustedWorkerDoesNotDefineTheModelAfterATakeover) {
+  options_.machines = {{.workers = 1, .is_local = true},
+                       {.first_worker = 1, .workers = 1, .id = 1, .is_trusted = false}};
+  options_.history.term = 1;
+  make("bsp");
+  for (std::uint32_t s = 0; s < 2; ++s)
+    step_in(server_node(s), protocol::Register{.process_id = 10 + s, .address = "s", .term = 1});
+  now_ = seconds(2);
+  EXPECT_THAT(sent<protocol::Configure>(join(1, 2)), IsEmpty());
+  EXPECT_THAT(sent<protocol::Configure>(join(0)), Not(IsEmpty()));
+}
+
 TEST_F(StartupTest, StartsWithAsManyWorkersAsItIsToldAndTheOthersJoin) {
   options_.start_workers = 2;
   make("asp", 4);

@@ -15,7 +15,9 @@ class BackupTest : public ::testing::Test {
     step(Started{});
     step(PeerUp{kCoordinator});
     const protocol::OptimizerConfig sgd{.name = "sgd", .beta1 = 0.9, .beta2 = 0.999, .eps = 1e-8};
-    step(from(kCoordinator, protocol::Configure{.count = 1, .optimizer_configs = {sgd}}));
+    step(from(
+        kCoordinator,
+        protocol::Configure{.count = 1, .optimizer_configs = {sgd}, .initialiser = WorkerId{0}}));
     step(from(worker_node({0}), protocol::Initialise{}, payload_of({1})));
     const protocol::Ping ping = sent<protocol::Ping>(step(PeerUp{backup_node(0)})).at(0);
     wait(seconds(10));

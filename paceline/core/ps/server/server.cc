@@ -78,7 +78,7 @@ void Server::take(NodeId from, const protocol::Configure& configure) {
       shard_.is_configured() &&
       (configure.optimizer_configs == configure_.optimizer_configs || version_ > 0);
   if (is_known && initialised_) send(kCoordinator, protocol::Initialised{});
-  if (!initialised_) configure_.is_resumed = configure.is_resumed;
+  if (!initialised_) configure_.initialiser = configure.initialiser;
   if (is_known) return;
   std::uint64_t floats = 0;
   for (const ShardPart& part : configure.parts) floats += part.count;
@@ -103,7 +103,7 @@ void Server::take(NodeId from, const protocol::Initialise& initialise, const Pay
   if (initialised_ && is_checkpoint && decided_ == 0 && initialise.version != version_) {
     return fail(ExitCode::Failed, "it has other first parameters than the run's checkpoint");
   }
-  if (!initialised_ && !is_checkpoint && configure_.is_resumed) return;
+  if (!initialised_ && !is_checkpoint && configure_.initialiser != WorkerId{from.index}) return;
   if (!initialised_) {
     const std::size_t size = shard_.parameters().size();
     const auto values = floats(payload);

@@ -29,10 +29,12 @@ class ServerTest : public ::testing::Test {
   ServerTest() : server_({.coordinator = "c", .address = "s", .process_id = 5}, pool_) {
     step(Started{});
     step(PeerUp{kCoordinator});
-    step(from(kCoordinator, protocol::Configure{
-                                .count = 2,
-                                .optimizer_configs = {
-                                    {.name = "sgd", .beta1 = 0.9, .beta2 = 0.999, .eps = 1e-8}}}));
+    step(from(kCoordinator,
+              protocol::Configure{
+                  .count = 2,
+                  .optimizer_configs = {{.name = "sgd", .beta1 = 0.9, .beta2 = 0.999, .eps = 1e-8}},
+                  .initialiser = WorkerId{0}}));
+    step(from(worker_node({1}), protocol::Initialise{}, payload_of({7, 7})));  // Nobody asked it.
     step(from(worker_node({0}), protocol::Initialise{}, payload_of({1, 2})));
   }
   Outputs step(const Input& input) { return server_.step(now_, input); }
@@ -185,7 +187,7 @@ TEST_F(ServerTest, WhatWasSentDoesNotChangeWhenTheShardMoves) {
 }
 
 TEST_F(ServerTest, OnlyTheFirstParametersCountAndOnlyTheCoordinatorDecides) {
-  step(from(worker_node({1}), protocol::Initialise{}, payload_of({7, 7})));
+  step(from(worker_node({0}), protocol::Initialise{}, payload_of({7, 7})));
   EXPECT_THAT(parameters(), ElementsAre(1, 2));
   step(from(worker_node({0}), protocol::Decide{.number = 1}));
   step(from(worker_node({0}), protocol::Finish{}));
@@ -196,8 +198,9 @@ TEST_F(ServerTest, OnlyTheFirstParametersCountAndOnlyTheCoordinatorDecides) {
 TEST_F(ServerTest, BeginsWithTheStateOfAScriptsOptimizerIfItFits) {
   const protocol::Configure configure{
       .count = 2,
-      .optimizer_configs = {
-          {.name = "sgd", .momentum = 0.9, .beta1 = 0.9, .beta2 = 0.999, .eps = 1e-8}}};
+      .optimizer_configs =
+          {{.name = "sgd", .momentum = 0.9, .beta1 = 0.9, .beta2 = 0.999, .eps = 1e-8}},
+      .initialiser = WorkerId{0}};
   for (const std::vector<float>& sent_state : {std::vector<float>{3, 4}, {5}}) {
     Server server({.coordinator = "c", .address = "s", .process_id = 5}, pool_);
     server.step(now_, Started{});

@@ -46,7 +46,8 @@ class SketchedPushTest : public ::testing::Test {
                   .count = 323,
                   .optimizer_configs = {{.name = "sgd", .beta1 = 0.9, .beta2 = 0.999, .eps = 1e-8}},
                   .coding = kCoding,
-                  .tensors = {{20, 16}, {3}}}));
+                  .tensors = {{20, 16}, {3}},
+                  .initialiser = WorkerId{0}}));
     step(from(worker_node({0}), protocol::Initialise{}, payload_of(std::vector<float>(323))));
     const auto begun = decide({.recipients = {{worker_node({0}), 1, 0}, {worker_node({1}), 2, 0}}});
     for (std::uint32_t w = 0; w < 2; ++w) {
