@@ -124,7 +124,7 @@ def upload(tensor: torch.Tensor, device: torch.device, dtype: torch.dtype = torc
 class Copier:
     """Runs jobs that copy, in order. They get a thread and a side stream, so the script and its device go on computing.
 
-    On the CPU and with blocking copies a job runs at once.
+    On the CPU and with blocking copies a job runs at once, unless it asks for the thread.
     """
 
     def __init__(self) -> None:
@@ -133,12 +133,12 @@ class Copier:
         self._marks: list[Mark] = []
         self._seconds = 0.0
 
-    def start(self, job: Callable[[], object], tensors: Iterable[torch.Tensor | None]) -> None:
+    def start(self, job: Callable[[], object], tensors: Iterable[torch.Tensor | None], in_thread: bool = False) -> None:
         """The job uses these tensors. Until `wait`, it must keep them alive, and nothing else may change them."""
         devices = {tensor.device for tensor in tensors if tensor is not None and not tensor.is_cpu}
         self._marks = [Mark(device) for device in devices]
         streamed = [device for device in devices if _streams(device)]
-        if streamed or self._last:
+        if streamed or self._last or (in_thread and not devices):
             with contextlib.suppress(RuntimeError):  # The thread is gone when Python exits, and the run may still need the model.
                 self._last = self._thread.submit(_run_job, job, streamed, self._marks, self._last)
                 return

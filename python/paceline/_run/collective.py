@@ -20,11 +20,11 @@ class Engine(Exchange, Protocol):
 
     def offer(self, weight: float, norm: float) -> None: ...
 
-    def await_sum(self, is_gathered: Callable[[], bool]) -> float | None: ...
+    def await_sum(self, count_open: Callable[[], int]) -> float | None: ...
 
 
 class CollectiveExchange:
-    """An `Exchange` whose vector is a scratch copy on the group's device.
+    """An `Exchange` whose vector is a scratch copy on the group's device. The gradient in it must be multiplied by the weight already.
 
     Invariant: the backend writes only to that copy, and nobody reads it without a commit. Any other outcome ends the group.
     """
@@ -36,7 +36,7 @@ class CollectiveExchange:
         self.vote, self.tally, self.has_outcome, self.count_overhead = engine.vote, engine.tally, engine.has_outcome, engine.count_overhead
         self._engine, self._group = engine, group
         self._trained = len(self.vector) - model.size + model.offsets[model.buffer_count]  # Offset of the first gradient.
-        self._end = len(self.vector)  # Offset from which the vector is weighted.
+        self._end = len(self.vector)  # Offset from which the vector is on its way.
         self._squares = 0.0
         self._queued: list[torch.Tensor] = []  # Segments that wait for the group to form.
 
@@ -45,10 +45,10 @@ class CollectiveExchange:
             segment, self._end = self.vector[begin : self._end], begin
             if weight:
                 squares = segment.dot(segment).item()
-                self._squares += segment.double().square().sum().item() if math.isinf(squares) else squares
+                self._squares += (segment.double().square().sum().item() if math.isinf(squares) else squares) / weight**2
             self._reduce(segment, weight)
         if offset == 0:
-            self._head = self.vector[: self._trained].double()  # A mask's lowest float must survive the weight.
+            self._head = self.vector[: self._trained].double() * weight  # A mask's lowest float must survive the weight.
             self._reduce(self._head, weight)
             self._engine.offer(weight, math.sqrt(self._squares))
             self._end, self._squares = len(self.vector), 0.0
@@ -68,16 +68,17 @@ class CollectiveExchange:
         return total
 
     def _reduce(self, values: torch.Tensor, weight: float) -> None:
-        self._queued.append(values.mul_(weight) if weight else values.zero_())
+        self._queued.append(values if weight else values.zero_())
         self._advance()
 
-    def _advance(self) -> bool:
-        """Starts what is queued. Says whether this worker has all sums so far."""
+    def _advance(self) -> int:
+        """Starts what is queued. Returns about how many sums this worker lacks, and 0 only if it has all."""
         group = self._group
         try:
             while group.backend and self._queued:
                 group.calls.append(group.backend.allreduce([self._queued.pop(0)]))
-            return bool(group.backend) and not self._queued and group.is_idle()
+            if group.backend and not self._queued and group.is_idle():
+                return 0
         except RuntimeError as error:
             group.fail(error)
-            return False
+        return max(1, len(group.calls))

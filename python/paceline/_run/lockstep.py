@@ -75,7 +75,7 @@ _Outcome = enum.IntEnum("_Outcome", "WAIT MEAN VOID RESEND", start=0)
 
 _VOTE = struct.Struct("??B??Bd")  # Layout of `protocol::Vote` in memory.
 _WAIT_SECONDS = 0.1  # Python looks for signals between two waits.
-_POLL_SECONDS = 0.0005  # No backend can wait for an all-reduce and for the run at once.
+_POLL_SECONDS = 0.0003  # For each open all-reduce. No backend can wait for those and for the run at once.
 
 
 def _floats_at(address: int, count: int) -> torch.Tensor:
@@ -236,12 +236,11 @@ class LockstepBackend:
     def offer(self, weight: float, norm: float) -> None:
         self._library.paceline_lockstep_offer(weight, norm)
 
-    def await_sum(self, is_gathered: Callable[[], bool] | None) -> float | None:
-        weight, wait = c_double(), self._library.paceline_lockstep_await_mean
-        while (outcome := wait(weight, _POLL_SECONDS if is_gathered else _WAIT_SECONDS)) == _Outcome.WAIT:
-            if is_gathered and is_gathered():
+    def await_sum(self, count_open: Callable[[], int] | None) -> float | None:
+        weight, wait, left = c_double(), self._library.paceline_lockstep_await_mean, int(bool(count_open))
+        while (outcome := wait(weight, min(left * _POLL_SECONDS, _WAIT_SECONDS) or _WAIT_SECONDS)) == _Outcome.WAIT:
+            if count_open and left and not (left := count_open()):
                 self._library.paceline_lockstep_gathered()
-                is_gathered = None
             saving.show_wait()
         if outcome == _Outcome.RESEND:
             raise Rerouted

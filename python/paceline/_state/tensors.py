@@ -101,9 +101,10 @@ class FlatView:
     def load(self, bucket: range, tensors: Sequence[torch.Tensor | None], scale: float = 1.0, compression: str = "float32") -> None:
         """Copies the tensors of a bucket into the vector, divided by `scale`. None stands for zeros."""
         views, direct, chunks = self._by_place(bucket, tensors)
-        _compat.copy_all(views, direct)
-        for view in views if scale != 1 else ():
-            view.div_(scale)
+        if scale == 1:
+            _compat.copy_all(views, direct)
+        for view, source in zip(views, direct) if scale != 1 else ():
+            torch.div(source if source.dtype == view.dtype and source.device == view.device else view.copy_(source), scale, out=view)
         packed = (
             (source.pack() if scale == 1 else source.pack().float() / scale).to(source.crossing_type(scale, compression))
             for source in chunks

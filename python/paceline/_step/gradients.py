@@ -344,15 +344,16 @@ class GradientAverager:
         self._unsent -= 1
         bucket, weight, scale = model.buckets[self._unsent], self._weight, self._scale
         gradients = [model.parameters[index - model.buffer_count].grad for index in bucket]
+        is_collective = exchange is not self._exchange
 
         def job() -> None:
             if float(weight) != 0:
                 dense = [gradient.to_dense() if gradient is not None and gradient.is_sparse else gradient for gradient in gradients]
-                flat.load(bucket, dense, float(scale), exchange.compression)
+                flat.load(bucket, dense, float(scale) / (float(weight) if is_collective else 1), exchange.compression)
             if sends:
                 exchange.ready(len(model.names) + 1 + model.offsets[bucket.start], float(weight))
 
-        model.copier.start(job, gradients)
+        model.copier.start(job, gradients, in_thread=is_collective and sends)
 
     def loss_scale(self) -> float:
         return float(self._fetch_scale())
