@@ -7,7 +7,7 @@ of a run. The two hosts are network namespaces, so this needs root, and two idle
 
     bench/life_size.py alone paceline ddp --write          measures everything in about 20 minutes, and writes the tables
     bench/life_size.py paceline --job lora --megabits 100  measures one run
-    bench/life_size.py --cluster --job lora gpt2 --write   compares exact steps over Gloo with DDP, on an unlimited link
+    bench/life_size.py --cluster --write                   compares exact steps over Gloo with DDP, on an unlimited link
     bench/life_size.py --starts 10 --job lora --megabits 1000
     bench/life_size.py                                     prints the cached results
 """
@@ -43,11 +43,12 @@ FILE = pathlib.Path(__file__).resolve()
 CACHE = tasks.CACHE / "life_size"
 JOBS = {
     "resnet": Job("ResNet-50", 25.6, 64, 256, 0.28),
-    "lora": Job("8B QLoRA, short texts", 42, 128, 8, 0.85),
+    "lora": Job("8B QLoRA", 42, 128, 8, 0.85),
     "gpt2": Job("GPT-2", 124, 64, 256, 2.4),
 }
 SECONDS = {"alone": 12, "paceline": 120, "ddp": 3}  # Length of a run, as one GPU's time. Only Paceline's steps change over time.
 START_STEPS = 20
+CLUSTER_CASES = [(name, slowdown) for slowdown in (1, 3) for name in ("lora", "gpt2")]
 CLUSTER_STEPS = {"ddp": 8, "paceline": 24}
 
 
@@ -149,27 +150,35 @@ def busy_start(name: str, megabits: int, folder: pathlib.Path) -> str:
     return f"both train by step {result['both']}; the workers' steps are {result['summary']['steps']}"
 
 
-def cluster_row(name: str, slowdown: int, keep_in: pathlib.Path | None) -> list:
+def measure_cluster(tool: str, name: str, slowdown: int, folder: pathlib.Path) -> dict:
     """Each host has one core."""
-    seconds, cores = [], sorted(os.sched_getaffinity(0))
-    for tool, steps in CLUSTER_STEPS.items():
-        script = [FILE, tool, "--job", name, "--work", steps, steps]
-        with live.hosts(2, 0) as hosts, live.new_folder(f"{tool}-{name}-{slowdown}", keep_in) as folder:
-            first, second = ([*host, "taskset", "-c", cores[i], "env", f"BENCH_SLOWDOWN={slowdown**i}"] for i, host in enumerate(hosts))
-            run = live.Run(script, [live.Machine(first, ["--exchange", "collective", "--exact"]), live.Machine(second)])
-            seconds.append((live.train_plain(script, [first, second], folder) if tool == "ddp" else live.train([run], folder)[0])["steady"])
-    return [JOBS[name].title, "equal" if slowdown == 1 else f"{slowdown} times slower", *seconds, seconds[0] / seconds[1]]
+    script, cores = [FILE, tool, "--job", name, "--work", *[CLUSTER_STEPS[tool]] * 2], sorted(os.sched_getaffinity(0))
+    with live.hosts(2, 0) as hosts:
+        first, second = ([*host, "taskset", "-c", cores[i], "env", f"BENCH_SLOWDOWN={slowdown**i}"] for i, host in enumerate(hosts))
+        run = live.Run(script, [live.Machine(first, ["--exchange", "collective", "--exact"]), live.Machine(second)])
+        return live.train_plain(script, [first, second], folder) if tool == "ddp" else live.train([run], folder)[0]
 
 
-def path_of(tool: str, name: str, megabits: int) -> pathlib.Path:
-    return CACHE / (f"alone-{name}.json" if tool == "alone" else f"{tool}-{name}-{megabits}.json")
+def cluster_row(name: str, slowdown: int) -> dict:
+    row = {"job": JOBS[name].title, "weights": f"{JOBS[name].millions:.0f} M", "Mbit/s": "unlimited"}
+    row["second machine"] = "equal" if slowdown == 1 else f"{slowdown}× slower"
+    paths = [path_of(tool, name, f"cluster-{slowdown}") for tool in SECONDS]
+    if all(path.exists() for path in paths):
+        alone, ours, ddp = (json.loads(path.read_text())["steady"] for path in paths)
+        row |= {"DDP": alone / ddp, "Paceline, steady": alone / ours, "our step over DDP's": ours / ddp}
+    return row
+
+
+def path_of(tool: str, name: str, link: object) -> pathlib.Path:
+    return CACHE / (f"alone-{name}.json" if tool == "alone" else f"{tool}-{name}-{link}.json")
 
 
 def row_of(name: str, megabits: int) -> dict:
     """Returns the cells for which the cache has a result."""
     job, paths = JOBS[name], [path_of(tool, name, megabits) for tool in SECONDS]
     alone, ours, ddp = (path.exists() and json.loads(path.read_text()) for path in paths)
-    row = {"job": job.title, "trained weights": f"{job.millions:.0f} M", "step": f"{job.step_seconds} s", "Mbit/s": megabits}
+    row = {"job": job.title, "weights": f"{job.millions:.0f} M", "step": f"{job.step_seconds} s", "Mbit/s": megabits}
+    row["second machine"] = "equal"
     if alone and ddp:
         row["DDP"] = alone["steady"] / ddp["steady"]
     if alone and ours:
@@ -196,10 +205,6 @@ def main() -> None:
     if args.work:
         job = JOBS[args.job[0]]
         return work(args.tools[0], job._replace(step_seconds=job.step_seconds * int(os.environ.get("BENCH_SLOWDOWN", 1))), *args.work)
-    if args.cluster:
-        rows = [cluster_row(name, slowdown, args.keep) for slowdown in (1, 3) for name in args.job]
-        print(table := live.table(["job", "second host", "DDP's step, s", "Paceline's step, s", "speed-up over DDP"], rows))
-        return live.publish("README.md", "cluster", table) if args.write else None
     if set(args.tools) - set(SECONDS):
         parser.error(f"the tools are {', '.join(SECONDS)}")
     CACHE.mkdir(parents=True, exist_ok=True)
@@ -210,14 +215,20 @@ def main() -> None:
     for case, number in itertools.product(cases, range(1, args.starts + 1)):
         with live.new_folder(f"start-{number}", args.keep) as folder:
             print(f"start {number}: {busy_start(*case, folder)}", flush=True)
-    speedups = ["Mbit/s", "DDP", "Paceline, steady", "with its start"]
-    details = ["claimed", "steps a merge", "bits a weight", "both train by step"]
-    pages = {"README.md": ["job", "trained weights", "step", *speedups], "docs/explanation/speedup.md": ["job", *speedups, *details]}
-    for page, head in pages.items():
-        table = live.table(head, [[row.get(key, "not run") for key in head] for row in itertools.starmap(row_of, cases)])
+    for (name, slowdown), tool in itertools.product(CLUSTER_CASES if args.cluster else (), CLUSTER_STEPS):
+        with live.new_folder(f"{tool}-{name}-{slowdown}", args.keep) as folder:
+            path_of(tool, name, f"cluster-{slowdown}").write_text(json.dumps(measure_cluster(tool, name, slowdown, folder)))
+    speedups = ["DDP", "Paceline, steady"]
+    details = ["with its start", "claimed", "steps a merge", "bits a weight", "both train by step"]
+    limited, unlimited = [row_of(*case) for case in cases], [cluster_row(*case) for case in CLUSTER_CASES]
+    for page, marker, head, rows in (
+        ("README.md", "life_size", ["job", "weights", "Mbit/s", "second machine", *speedups], unlimited + limited),
+        ("docs/explanation/speedup.md", "life_size", ["job", "step", "Mbit/s", *speedups, *details], limited),
+        ("docs/explanation/speedup.md", "cluster", ["job", "second machine", *speedups, "our step over DDP's"], unlimited),
+    ):
+        print(table := live.table(head, [[row.get(key, "not run") for key in head] for row in rows]), end="\n\n")
         if args.write:
-            live.publish(page, "life_size", table)
-    print(table)
+            live.publish(page, marker, table)
 
 
 if __name__ == "__main__":

@@ -8,7 +8,7 @@ namespaces whose links are limited to give R, so this needs root. docs/explanati
     bench/links.py 'ddp-*' --jobs 4              measures DDP, with and without PowerSGD
     bench/links.py 'paceline-gpt-*' --jobs 3     these runs mostly sleep, for two to four minutes each
     bench/links.py paceline-cnn-29 --steps 100   a short trial
-    bench/links.py --write                       writes the table and the README's picture from the cache
+    bench/links.py --write                       writes the table and the picture from the cache
 """
 
 from __future__ import annotations

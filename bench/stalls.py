@@ -112,7 +112,7 @@ def speedup(result: dict, alone: dict) -> float:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--steps", type=int, default=40, help=f"in each of the {EPOCHS} epochs (default: 40)")
-    parser.add_argument("--write", action="store_true", help="put the table into README.md")
+    parser.add_argument("--write", action="store_true", help="put the table into docs/explanation/speedup.md")
     parser.add_argument("--tool", help=argparse.SUPPRESS)
     parser.add_argument("--case", help=argparse.SUPPRESS)
     parser.add_argument("--rank", type=int, default=0, help=argparse.SUPPRESS)
@@ -127,7 +127,7 @@ def main() -> None:
     text = live.table(["speed-up over one worker", *TOOLS], rows)
     print(text)
     if args.write:
-        live.publish("README.md", "stalls", text)
+        live.publish("docs/explanation/speedup.md", "stalls", text)
 
 
 if __name__ == "__main__":

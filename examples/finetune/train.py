@@ -7,11 +7,9 @@ import peft
 import torch
 import transformers
 
-import paceline
-
 parser = argparse.ArgumentParser(description=__doc__)
 parser.add_argument("--model", default="distilbert/distilgpt2", help="a name on Hugging Face, or a folder")
-parser.add_argument("--text", type=pathlib.Path, default="/usr/share/common-licenses/GPL-3")
+parser.add_argument("--text", type=pathlib.Path, default="text.txt")
 parser.add_argument("--epochs", type=int, default=8)
 args = parser.parse_args()
 
@@ -27,6 +25,5 @@ settings = transformers.TrainingArguments(
     "tuned", num_train_epochs=args.epochs, per_device_train_batch_size=16, learning_rate=4e-3,
     logging_steps=5, save_strategy="no", dataloader_pin_memory=False)
 trainer = transformers.Trainer(model, settings, train_dataset=samples, processing_class=tokenizer)
-trainer = paceline.prepare(trainer)
 trainer.train()
-trainer.save_model("tuned")  # Only the first worker comes here.
+trainer.save_model("tuned")
