@@ -35,8 +35,8 @@ std::string shown(std::string_view text) {
 
 bool is_close(const Fact& own, const Fact& first, double factor) {
   if (own.numbers.size() != first.numbers.size()) return false;
-  double distance = 0;
-  double norm = 0;
+  long double distance = 0;  // hypot() of doubles needs a newer glibc than Rocky 9 has.
+  long double norm = 0;
   for (std::size_t i = 0; i < own.numbers.size(); ++i) {
     distance = std::hypot(distance, own.numbers[i] - factor * first.numbers[i]);
     norm = std::hypot(norm, factor * first.numbers[i]);

@@ -5,6 +5,7 @@
 #include <utility>
 
 #include "paceline/base/text.h"
+#include "paceline/base/wait.h"
 #include "paceline/os/self.h"
 
 namespace paceline::runtime {
@@ -29,7 +30,7 @@ Watchdog& Watchdog::instance() {
 Watchdog::Kind Watchdog::mark(Kind kind) {
   const MutexLock lock(mutex_);
   if (std::this_thread::get_id() == rescuer_) return kind;
-  while (is_restarting_) changed_.wait(mutex_);
+  while (is_restarting_) wait_on(changed_, mutex_);
   const Clock::time_point now = Clock::now();
   if (kind_ == Kind::Loading && kind == Kind::Computing) {
     longest_load_ = std::max({longest_load_, Duration(now - since_), Duration{1}});
@@ -107,7 +108,7 @@ void Watchdog::interrupt(const protocol::Interrupt& order, const Log& log) {
 bool Watchdog::await_interrupt() {
   const MutexLock lock(mutex_);
   rescuer_ = std::this_thread::get_id();
-  while (!std::exchange(wants_stacks_, false)) changed_.wait(mutex_);
+  while (!std::exchange(wants_stacks_, false)) wait_on(changed_, mutex_);
   const Clock::time_point at_rest = since_ + kScriptComesToRest;
   while (Clock::now() < at_rest) changed_.wait_until(mutex_, at_rest);
   return is_restarting_;
@@ -128,7 +129,7 @@ void Watchdog::release() {
   const MutexLock lock(mutex_);
   is_released_ = is_restarting_;
   changed_.notify_all();
-  while (is_restarting_) changed_.wait(mutex_);
+  while (is_restarting_) wait_on(changed_, mutex_);
 }
 
 void Watchdog::end_process(const Log& log) {

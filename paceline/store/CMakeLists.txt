@@ -1,4 +1,5 @@
-paceline_module(store DEPS os ps agent net LINK_PUBLIC nlohmann_json::nlohmann_json)
+# The static libgcc has the conversion to _Float16, which the shared one of Rocky 9 lacks.
+paceline_module(store DEPS os ps agent net LINK gcc LINK_PUBLIC nlohmann_json::nlohmann_json)
 
 find_path(TOML_INCLUDE_DIR toml++/toml.h)
 if(NOT TOML_INCLUDE_DIR)

@@ -3,6 +3,8 @@
 #include <algorithm>
 #include <utility>
 
+#include "paceline/base/wait.h"
+
 namespace paceline::script {
 namespace {
 
@@ -144,7 +146,7 @@ void Exchange::initial_parameters(std::span<float> parameters) {
 void Exchange::ask(Task task) {
   task_ = task;
   changed_.notify_all();
-  while ((!over_ && task_ != Task::None) || is_copying_) changed_.wait(mutex_);
+  while ((!over_ && task_ != Task::None) || is_copying_) wait_on(changed_, mutex_);
 }
 
 Result<core::ps::BatchResult> Exchange::step(const core::ps::BatchRequest& batch) {

@@ -16,6 +16,7 @@
 #include "paceline/base/json.h"
 #include "paceline/base/mutex.h"
 #include "paceline/base/text.h"
+#include "paceline/base/wait.h"
 #include "paceline/core/lockstep/worker/worker.h"
 #include "paceline/os/interfaces.h"
 #include "paceline/os/spill.h"
@@ -210,7 +211,7 @@ class SharedWorker {
 
   core::Stop ending() PACELINE_EXCLUDES(mutex_) {
     const MutexLock lock(mutex_);
-    while (!ended_ && (worker_->link().ending() || gives_up_)) changed_.wait(mutex_);
+    while (!ended_ && (worker_->link().ending() || gives_up_)) wait_on(changed_, mutex_);
     return ended_.value_or(core::Stop{ExitCode::Ok, "the worker has not ended"});
   }
 
