@@ -41,7 +41,9 @@ done
 _CHECK_PYTHON = r"""
 case $1 in "~/"*) set -- "$HOME/${1#??}" ;; esac
 command -v "$1" >/dev/null && [ ! -d "$1" ] || { echo "there is no program $1; give --remote-python the path of a Python" >&2; exit 1; }
-exec "$1" -c 'import importlib.util, sys
+exec "$1" -c 'import sys
+sys.path = [folder for folder in sys.path if folder]
+import importlib.util
 if sys.version_info < (3, 10):
     sys.exit(sys.executable + " is older than Python 3.10; leave out --remote-python, or name a newer one")
 missing = [name for name in ("torch", "numpy", "safetensors") if not importlib.util.find_spec(name)]
@@ -53,10 +55,14 @@ print(sys.executable)'
 # Standard input has Packages.pins. Each line of the output is a note for the user.
 _BUILD = r"""
 entry=$1 uv=$2 version=$3 downloads=$4
-fail() { echo "$1, or name an existing environment with --remote-python" >&2; find "$entry" -mindepth 1 ! -name .lock -delete; exit 1; }
+fail() {
+  echo "$1, or name an existing environment with --remote-python" >&2
+  find "$entry" -mindepth 1 ! -name .build-lock -delete
+  exit 1
+}
 add() { "$uv" pip install --quiet --python "$entry/bin/python" "$@"; }
 mkdir -p "$entry" && cd "$entry"
-exec 9>.lock
+exec 9>.build-lock  # uv itself locks .lock.
 flock 9
 [ ! -e .done ] || [ ! -x bin/python ] || exit 0
 rm -rf .done ./*
@@ -74,7 +80,9 @@ fi
 add --no-deps -r index.txt || fail "a package cannot be installed; uninstall it here, set an index in uv.toml there"
 # Conda and Linux distributions have packages that are on no index, and that scripts rarely need.
 add --no-deps -r system.txt 2>/dev/null || for pin in $(cat system.txt); do
-  add --no-deps "$pin" 2>/dev/null || echo "goes on without $pin, which uv cannot install"
+  add --no-deps "$pin" 2>error && continue
+  grep -qE 'No solution found|Failed to build' error || fail "$(cat error); check its disk and network"
+  echo "goes on without $pin, which uv cannot install"
 done
 
 set -- -r torch.txt --overrides index.txt
@@ -205,7 +213,7 @@ def _content(source: Path | bytes) -> bytes:
 
 
 def _stamp(source: Path | bytes) -> object:
-    return hashlib.sha256(source).digest() if isinstance(source, bytes) else (source.stat().st_size, source.stat().st_ctime_ns)
+    return hashlib.sha256(source).digest() if isinstance(source, bytes) else (source.stat().st_size, source.stat().st_mtime_ns)
 
 
 def _hash(*values: object) -> str:
