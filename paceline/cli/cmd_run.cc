@@ -18,6 +18,7 @@
 #include "paceline/cli/terminal.h"
 #include "paceline/net/address.h"
 #include "paceline/os/interfaces.h"
+#include "paceline/runtime/port.h"
 #include "paceline/store/checkpoint.h"
 
 namespace paceline::cli {
@@ -51,6 +52,13 @@ Result<std::optional<store::RunSpec>> saved_spec(const RunArgs& args) {
 Result<runtime::NewRun> port_of(const RunArgs& args, const store::RunSpec& config,
                                 const JobScheduler& scheduler) {
   if (args.open.is_given) return open_run(args);
+  if (!variable(kInvitationVariable).empty()) {
+    // Any port will do, but a firewall may let only the usual one through.
+    auto run = open_run(args);
+    if (run && !runtime::Port::open({run->listen}))
+      run->listen = net::to_string(net::Address{.host = os::any_host()});
+    return run;
+  }
   if (auto ok = check_closed(args, config, scheduler.size); !ok) return fail(ok.error());
   if (scheduler.size > 1) {
     auto run = open_run(args);
@@ -86,6 +94,7 @@ Result<Hosting> plan_first(RunArgs args, const JobScheduler& scheduler, const Sc
   if (!run) return fail(run.error());
   run->script_sha256 = script.sha256;
   Hosting hosting{.config = *config, .run = *run};
+  hosting.invitation_file = variable(kInvitationVariable);
   if (args.open.is_given) hosting.invitation = script_words(args);
   return hosting;
 }

@@ -1,5 +1,6 @@
-// `paceline run --on` replaces this process with python/paceline/_remote.py.
+// `paceline run --on` and `paceline fetch` replace this process with python/paceline/_remote.py.
 
+#include <set>
 #include <string>
 #include <vector>
 
@@ -10,28 +11,70 @@
 #include "paceline/cli/python.h"
 #include "paceline/cli/script_command.h"
 #include "paceline/os/self.h"
+#include "paceline/report/json_field.h"
+#include "paceline/store/run_folder.h"
 
 namespace paceline::cli {
+namespace {
 
-int cmd_run_on(const RunArgs& args, const std::vector<std::string>& words) {
+int hand_to_python(const std::string& name, const report::Json& request,
+                   const std::vector<std::string>& words = {}) {
   const auto python = find_python();
   if (!python) return report_error(python.error(), false);
-  std::vector<std::string> command{*python, "-m", "paceline._remote"};
-  const std::string workers = args.workers ? cat(*args.workers) : "";
-  command.insert(command.end(),
-                 {args.on, workers, runs_folder(args), args.resume, script_words(args)});
-  for (std::size_t i = 0; i + args.script.size() < words.size(); ++i) {
-    if (words[i] == "--on") {
-      ++i;
-    } else if (!words[i].starts_with("--on=")) {
-      command.push_back(words[i]);
-    }
-  }
+  std::vector<std::string> command{*python, "-c", isolated_module("paceline._remote")};
+  command.insert(command.end(), {name, report::json_line(request)});
+  command.insert(command.end(), words.begin(), words.end());
   set_package_path();
   os::replace_process(command);
   return report_error(
-      {Code::Refused, cat(*python, " cannot be started"), "activate your environment", "--on"},
-      false);
+      {Code::Refused, cat(*python, " cannot be started"), "activate your environment"}, false);
+}
+
+// Returns the script with its flags as one text, followed by the options for the run itself.
+std::vector<std::string> words_of_run(const RunArgs& args, const std::vector<std::string>& words) {
+  const std::set<std::string> options{"--on", "--remote-python", "--remote-wheel", "--env"};
+  const std::set<std::string> flags{"--yes", "-m", "--module", "--no-python", "--no-attach", "--"};
+  std::vector<std::string> kept{script_words(args)};
+  for (std::size_t i = 0; i + args.script.size() < words.size(); ++i) {
+    const std::string name = words[i].substr(0, words[i].find('='));
+    if (!options.contains(name) && !flags.contains(name)) kept.push_back(words[i]);
+    if (options.contains(words[i])) ++i;
+  }
+  return kept;
+}
+
+}  // namespace
+
+int cmd_run_on(const RunArgs& args, const std::vector<std::string>& words) {
+  const SshArgs& ssh = args.ssh;
+  if ((args.on.empty() || args.on == "ray") && ssh != SshArgs{}) {
+    return report_error(
+        {Code::InvalidArgument, "--remote-python, --remote-wheel, --env and --yes are only for SSH",
+         "leave them out, or write --on HOST"},
+        false);
+  }
+  if (args.on.empty()) return cmd_run(args);
+  if (args.on == "ray") {
+    const report::Json request{{"workers", report::or_null(args.workers)},
+                               {"runs", runs_folder(args)},
+                               {"resume", args.resume}};
+    return hand_to_python("ray", request, words_of_run(args, words));
+  }
+  const report::Json request{
+      {"on", args.on},
+      {"runs", runs_folder(args)},
+      {"min_machines", args.open.is_given ? 1 : args.min_machines.value_or(1)},
+      {"remote_python", ssh.python},
+      {"remote_wheel", ssh.wheels},
+      {"env", ssh.variables},
+      {"yes", ssh.yes}};
+  return hand_to_python("ssh", request, words_of_run(args, words));
+}
+
+int cmd_fetch(const StatusArgs& args) {
+  const auto run = store::find_run(args.dir, args.run.empty() ? "latest" : args.run);
+  if (!run) return report_error(run.error(), false);
+  return hand_to_python("fetch", {{"run", run->path.string()}});
 }
 
 }  // namespace paceline::cli

@@ -44,9 +44,17 @@ struct ScriptArgs : ConfigArgs {
   std::optional<std::string> accept_difference;
   std::optional<std::string> page;
 };
+struct SshArgs {
+  std::string python;
+  std::vector<std::string> wheels;
+  std::vector<std::string> variables;
+  bool yes = false;
+  bool operator==(const SshArgs&) const = default;
+};
 struct RunArgs : ScriptArgs, OpenArgs {
   std::string job;
   std::string on;
+  SshArgs ssh;
 };
 struct JoinArgs : ScriptArgs {
   std::string key;     // "ADDRESS:PORT/TOKEN", or "-"
@@ -89,6 +97,7 @@ struct ReportArgs : RunsArgs {
 int cmd_train(const TrainArgs& args);
 int cmd_run(const RunArgs& args);
 int cmd_run_on(const RunArgs& args, const std::vector<std::string>& words);  // Words after "run".
+int cmd_fetch(const StatusArgs& args);
 int cmd_join(const JoinArgs& args);
 int cmd_watch(const WatchArgs& args);
 int cmd_status(const StatusArgs& args);

@@ -12,10 +12,10 @@ namespace {
 
 constexpr std::string_view kPrefix = "PACELINE_";
 // A worker's shell script has PACELINE_WORKER, and may call `paceline status`.
-constexpr std::array<std::string_view, 9> kKnown{
-    kJoinVariable,         kOwnerKeyVariable,          "PACELINE_PAGE_HOSTS",
-    "PACELINE_PAGE_TOKEN", "PACELINE_PYTHON",          "PACELINE_TORCH",
-    "PACELINE_WORKER",     "PACELINE_BLOCKING_COPIES", "PACELINE_CLUSTER"};
+constexpr std::array<std::string_view, 10> kKnown{
+    kInvitationVariable,        kJoinVariable,     kOwnerKeyVariable, "PACELINE_PAGE_HOSTS",
+    "PACELINE_PAGE_TOKEN",      "PACELINE_PYTHON", "PACELINE_TORCH",  "PACELINE_WORKER",
+    "PACELINE_BLOCKING_COPIES", "PACELINE_CLUSTER"};
 
 }  // namespace
 

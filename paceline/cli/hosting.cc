@@ -18,6 +18,7 @@
 #include "paceline/os/file.h"
 #include "paceline/os/interfaces.h"
 #include "paceline/os/process.h"
+#include "paceline/os/secret_file.h"
 #include "paceline/page/page.h"
 #include "paceline/report/report.h"
 #include "paceline/report/summary.h"
@@ -65,6 +66,7 @@ Status enter_job(const Hosting& hosting, const std::string& run) {
 
 void set_environment_of_children(const store::RunSpec& config) {
   unsetenv(kJoinVariable);
+  unsetenv(kInvitationVariable);
   unsetenv(kOwnerKeyVariable);
   if (!config.is_script()) return;
   // The workers divide the cores among them. Otherwise each would take them all.
@@ -151,6 +153,11 @@ HostResult run_agent(Hosting& hosting, const store::RunFolder& folder, const Ses
   };
   const auto on_invitation = [&](const std::vector<net::JoinToken>& keys) {
     if (hosting.invitation) invite(keys, *hosting.invitation);
+    if (const std::string file = std::exchange(hosting.invitation_file, {}); !file.empty()) {
+      std::string text = folder.path.string();
+      for (const net::JoinToken& key : keys) text += cat("\n", net::to_string(key));
+      if (Status written = os::write_secret(file, text); !written) return written;
+    }
     if (hosting.job) return hosting.job->publish(keys);
     return is_first && hosting.rendezvous ? hosting.rendezvous->publish(keys) : Status{};
   };

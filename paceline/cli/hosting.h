@@ -28,6 +28,7 @@ struct Hosting {
   runtime::NewRun run = {};
   std::optional<runtime::Admission> admission = {};  // Set if the machine joins a run.
   std::optional<std::string> invitation = {};        // What other machines type after the token.
+  std::string invitation_file = {};                  // See kInvitationVariable.
   std::shared_ptr<Rendezvous> rendezvous = {};       // Removes its files when the run has ended.
   std::shared_ptr<JobFolder> job = {};  // Takes the rendezvous' place with --resume auto.
   bool is_aside = false;                // See store::make_run_folder().

@@ -143,6 +143,7 @@ int main(int argc, char** argv) {
   ListArgs list;
   RunsArgs runs;
   StatusArgs status;
+  StatusArgs fetch;
   WatchArgs watch;
   OwnerArgs stop;
   RemoveArgs remove;
@@ -176,8 +177,16 @@ int main(int argc, char** argv) {
        {"--job NAME", "The job of --resume auto (the scheduler's job ID)", &run.job}});
   const std::vector<Option> opening = open_options(run);
   run_options.insert(run_options.begin() + 1, opening.begin(), opening.end());
-  run_options.insert(run_options.begin() + 1,
-                     {"--on ray", "Trains on a Ray cluster; -np counts all its workers", &run.on});
+  run_options.insert(
+      run_options.begin() + 1,
+      {{"--on HOST,...", "Also trains on each [USER@]HOST[:PORT], over SSH; ray: on a Ray cluster",
+        &run.on},
+       {"--remote-python PATH", "A Python on these hosts (a copy of this environment)",
+        &run.ssh.python},
+       {"--remote-wheel FILE", "Paceline for another processor or an older system; repeatable",
+        &run.ssh.wheels},
+       {"--env NAME", "Passes a variable to these hosts; repeatable", &run.ssh.variables},
+       {"--yes", "Sends large folders, and files that git ignores, without asking", &run.ssh.yes}});
 
   std::vector<Command> commands{
       {"train", "paceline train examples/demo.toml --sync elastic_bsp:15",
@@ -190,7 +199,7 @@ int main(int argc, char** argv) {
        "see docs/how-to/pytorch.md.",
        run_options,
        [&] {
-         return run.on.empty() ? cmd_run(run) : cmd_run_on(run, {argv + 2, argv + argc});
+         return cmd_run_on(run, {argv + 2, argv + argc});
        },
        Group::Train},
       {"join", "paceline join 192.168.1.20:7077/TOKEN train.py",
@@ -236,6 +245,13 @@ int main(int argc, char** argv) {
        [&] { return cmd_check(check); }, Group::BuiltIn},
       {"runs", "paceline runs", "Lists past runs, the oldest first.", runs_options(runs),
        [&] { return cmd_runs(runs); }, Group::Past},
+      {"fetch",
+       "paceline fetch",
+       "Brings home what a run with --on has left on other machines. Each machine's model and "
+       "files go into a new folder beside the run's.",
+       {{"RUN", kRun, &fetch.run}, {"--dir DIR", kRuns, &fetch.dir}},
+       [&] { return cmd_fetch(fetch); },
+       Group::Past},
       {"report", "paceline report latest -o report.html",
        "Compares runs in a table, and in a self-contained HTML report.",
        runs_options(report,

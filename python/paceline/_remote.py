@@ -1,18 +1,20 @@
-"""`paceline run --on` hands its command line to this module."""
+"""`paceline run --on` and `paceline fetch` hand their command line to this module, as JSON."""
 
 import importlib.util
+import json
 import os
+import pathlib
 import shlex
 import sys
+import tempfile
+from typing import Any
 
 from paceline.errors import Error, InvalidArgument
 
 
-def main(on: str, workers: str, runs: str, resume: str, script: str, *options: str) -> int:
-    """Returns the exit code. `options` are all options except --on. `workers` and `resume` repeat two of them, or are empty."""
-    if on != "ray":
-        raise InvalidArgument(f"'{on}' is unknown", "write --on ray, or use --open and type `paceline join` on each machine", "--on")
-    if workers == "0":
+def on_ray(workers: int | None, runs: str, resume: str, script: list[str], options: list[str]) -> int:
+    """Returns the exit code. `options` are all options except --on. `workers` and `resume` repeat two of them."""
+    if workers == 0:
         raise InvalidArgument("nobody trains with 0 workers", "take 1 or more", "-np")
     if resume and not os.path.isabs(resume):
         raise InvalidArgument("Ray's nodes do not see this machine's runs", "give the run's absolute path on a shared disk", "--resume")
@@ -20,12 +22,25 @@ def main(on: str, workers: str, runs: str, resume: str, script: str, *options: s
         raise InvalidArgument(f"{sys.executable} lacks Ray or pyarrow", "type: pip install 'ray[train]'", "--on")
     from paceline._ray import run_command
 
-    return run_command(shlex.split(script), options, int(workers or 0), runs)
+    return run_command(script, options, workers or 0, runs)
+
+
+def main(command: str, request: dict[str, Any], script: str = "", *options: str) -> int:
+    if command == "ray":
+        return on_ray(**request, script=shlex.split(script), options=list(options))
+    if not importlib.util.find_spec("pathspec"):
+        raise InvalidArgument(f"{sys.executable} lacks pathspec", "activate your environment, or type: pip install pathspec")
+    from paceline._ssh import fetch, launch
+
+    with tempfile.TemporaryDirectory(prefix="paceline-ssh-", ignore_cleanup_errors=True) as scratch:
+        if command == "fetch":
+            return fetch.fetch(pathlib.Path(request["run"]), pathlib.Path(scratch))
+        return launch.launch(launch.Request(**request, script=shlex.split(script), options=list(options)), pathlib.Path(scratch))
 
 
 if __name__ == "__main__":
     try:
-        sys.exit(main(*sys.argv[1:]))
+        sys.exit(main(sys.argv[1], json.loads(sys.argv[2]), *sys.argv[3:]))
     except (Error, OSError) as error:
         print(f"paceline: {error}", file=sys.stderr)
         sys.exit(2 if isinstance(error, InvalidArgument) else 4 if isinstance(error, ConnectionError) else 5)

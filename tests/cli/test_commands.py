@@ -107,7 +107,8 @@ def test_a_wrong_command_line(refused, words):
     (["join", "host:1/token", "--no-listen", "--listen", "7077"], "--no-listen: a machine that does not listen has no address"),
     (["join", "host:1/token", "--listen", "a:b"], "--listen: 'a:b' is no [ADDRESS:]PORT"),
     (["join", "host:1/token", "--advertise", "0.0.0.0:7077"], "--advertise: other machines cannot dial"),
-    (["run", "--on", "a,b", "train.py"], "--on: 'a,b' is unknown; write --on ray"),
+    (["run", "--on=-oProxyCommand=x", "train.py"], "is no [USER@]HOST[:PORT]"),
+    (["run", "--env", "HOME", "train.py"], "are only for SSH"),
     (["run", "--on=ray", "--resume", "auto", "train.py"], "--resume: Ray's nodes do not see"),
     (["status", "-"], "this is no ADDRESS:PORT/TOKEN"),
 ])

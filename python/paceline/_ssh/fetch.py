@@ -1,0 +1,97 @@
+"""`paceline fetch` brings home what a run has left on its hosts.
+
+Invariant: a host's archive fills one new folder, with nothing but folders and regular files. So no path in it leads elsewhere.
+"""
+
+from __future__ import annotations
+
+import itertools
+import json
+import os
+import shutil
+import tarfile
+import tempfile
+from collections.abc import Callable
+from pathlib import Path, PurePosixPath
+from typing import IO
+
+from paceline._ssh import terminal
+from paceline._ssh.host import Host, HostError
+from paceline._ssh.workspace import Workspace, plain
+from paceline.errors import InvalidArgument
+
+RECORD = "ssh.json"  # File in a run's folder that names its hosts.
+_NEVER_FETCHED = {RECORD, "join-token", "action-token", "owner.key"}  # Later commands would dial what these files name.
+
+
+def fetch(run: Path, scratch: Path) -> int:
+    """Returns the exit code."""
+    try:
+        record = json.loads((run / RECORD).read_text())
+        hosts, key, name = [Host(name, scratch) for name in record["hosts"]], plain(record["key"]), record["run"]
+        if not name[:1].isdigit() or name != plain(name):
+            raise ValueError(name)
+    except (OSError, ValueError, LookupError, TypeError) as error:
+        raise InvalidArgument(f"{run} did not begin with --on HOST", "name another run from `paceline runs`") from error
+    code = 0
+    for host in hosts:
+        try:
+            with host.connected():
+                _fetch_from(host, Workspace(host, key, name), run.with_name(name))
+        except (HostError, OSError, tarfile.TarError) as error:
+            host.say(f"cannot fetch: {error}")
+            code = 4
+    return code
+
+
+def _fetch_from(host: Host, workspace: Workspace, run: Path) -> None:
+    is_ours, stop = workspace.state()
+    if is_ours and stop:
+        raise HostError(f"the run has not ended there; try again later, or first let it save and end with `{stop}`")
+    results = workspace.results()
+    if others := results.keys() - {run.name}:
+        host.say(f"`paceline fetch RUN` brings the results of {terminal.some(others)}")
+    if run.name not in results:
+        host.say("nothing to fetch from this run")
+        return
+    with tempfile.TemporaryDirectory(prefix=".fetch-", dir=run.parent) as hidden:
+        part = Path(hidden, "part")
+        with workspace.pack() as archive:
+            links = unpack(archive, part, terminal.progress_bar(host.name, results[run.name]))
+        names = (f"{run}-{plain(host.name)}{f'.{number}' if number else ''}" for number in itertools.count())
+        folder = part.rename(next(name for name in names if not os.path.lexists(name)))
+    os.sync()  # The only other copy goes next.
+    workspace.drop_results()
+    host.say(f"fetched {terminal.size(results[run.name])} into {folder}")
+    if models := [*folder.glob("checkpoints/final.safetensors"), *folder.glob("checkpoints/last.safetensors")]:
+        host.say(f"the model is in {models[0]}")
+    if (folder / "files").exists():
+        host.say(f"the script's files are in {folder / 'files'}")
+    if links:
+        host.say(f"links are left out: {terminal.some(links, 20)}")
+
+
+def unpack(stream: IO[bytes], folder: Path, show: Callable[[int], None]) -> list[str]:
+    """Creates `folder`, and returns the script's links, which it leaves out."""
+    folder.mkdir(0o700)
+    links = []
+    with tarfile.open(fileobj=stream, mode="r|") as archive:
+        for member in archive:
+            name = PurePosixPath(member.name)
+            if name.is_absolute() or ".." in name.parts or "\0" in member.name:
+                raise HostError(f"it has tried to write {name}, outside the folder; do not trust that machine")
+            if member.issym() and name.is_relative_to("files"):
+                links.append(f"{name} -> {member.linkname}")
+            if not member.isfile() or str(name).lower() in _NEVER_FETCHED:
+                continue
+            if member.size > shutil.disk_usage(folder).free:
+                raise HostError(f"this machine has no room for {name} ({terminal.size(member.size)})")
+            (folder / name).parent.mkdir(parents=True, exist_ok=True)
+            source = archive.extractfile(member)
+            with open(folder / name, "xb", opener=lambda path, flags: os.open(path, flags, 0o600)) as file:
+                while source and (chunk := source.read(1 << 20)):
+                    file.write(chunk)
+                    show(member.offset_data + file.tell())
+    stream.read(1 << 20)  # tar pads its archive, and fails if nobody reads that.
+    (folder / ".gitignore").write_text("*\n")
+    return links

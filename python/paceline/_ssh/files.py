@@ -1,0 +1,168 @@
+"""Chooses the files of the working folder that go to other machines, and asks the user where that is needed."""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import hashlib
+import json
+import os
+import re
+import shutil
+import socket
+import subprocess
+import sys
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+
+import pathspec
+
+from paceline._ssh import terminal
+from paceline.errors import InvalidArgument
+
+_LARGE_BYTES = 2 * 10**9
+_SECRETS = ["owner.key", "join-token", "action-token", "*.p12", "*.pfx", "*.ppk"]
+_DEFAULTS = pathspec.GitIgnoreSpec.from_lines([".*", "__pycache__/", "/runs/", *_SECRETS])
+_PRIVATE_KEY = re.compile(rb"-----BEGIN [A-Z0-9 ]*PRIVATE KEY[A-Z ]*-----(\s|\\n)+\w")
+_MAX_KEY_BYTES = 1 << 15
+_SOURCES = {".py", ".sh", ".toml", ".yaml", ".yml"}  # People write these while a run trains.
+_OUTPUT = "written during an earlier run"
+
+
+class Files:
+    """All names are relative to `root`."""
+
+    def __init__(self, root: Path, runs: Path) -> None:
+        self.root, self._runs = root.resolve(), runs.resolve()
+        if Path.home().resolve().is_relative_to(self.root) or self.root.parent == Path("/home"):
+            raise InvalidArgument(f"{root} is or holds a home folder", "move the project into a folder of its own", "--on")
+        self.key = hashlib.sha256(os.fsencode(f"{socket.gethostname()}:{self.root}")).hexdigest()[:12]
+        self.sizes: dict[str, int] = {}
+        self.folders: list[str] = []
+        self._left: dict[str, str] = {}  # Names that stay at home, each with a reason if the user may not expect it.
+        self._record = Path(os.environ.get("XDG_STATE_HOME") or Path.home() / ".local/state", "paceline", f"{self.key}.json")
+        self._allowed: dict[str, dict[str, int]] = {}  # For each host, the names and sizes that it may have.
+        with contextlib.suppress(OSError, ValueError):
+            self._allowed = json.loads(self._record.read_text())
+        self._inputs = self._git("ls-files", "-z").union(*self._allowed.values())
+        self._run_times = [_time_of_run(config) for config in runs.glob("*/config.toml")]
+        rules = root / ".pacelineignore"
+        try:
+            self._rules = pathspec.GitIgnoreSpec.from_lines(rules.read_text().splitlines() if rules.exists() else [])
+        except ValueError as error:
+            raise InvalidArgument(str(error), "use the syntax of .gitignore", rules.name) from error
+        self._walk("", [self.root])
+
+    def confirm(self, hosts: Sequence[str], is_allowed: bool) -> None:
+        """Raises an error unless these hosts may have the files."""
+        for reason in sorted(set(self._left.values()) - {""}):
+            terminal.say(f"not sent ({reason}): {terminal.some(name for name, why in self._left.items() if why == reason)}")
+        known = [self._allowed.setdefault(host, {}) for host in hosts]
+        ignored = self._ignored([name for name in self.sizes if any(name not in each for each in known)])
+        growth = max(sum(max(0, size - each.get(name, 0)) for name, size in self.sizes.items()) for each in known)
+        if ignored:
+            folders = collections.defaultdict(list)
+            for name in sorted(ignored):
+                folders[name.partition("/")[0]].append(name)
+            lines = [f"\n  {terminal.some(names)} ({terminal.size(sum(self.sizes[name] for name in names))})" for names in folders.values()]
+            terminal.say(f"git ignores these files, so they may hold secrets:{''.join(lines)}")
+        if (ignored or growth > _LARGE_BYTES) and not is_allowed:
+            question = f"send {'them, and in all ' if ignored else ''}{terminal.size(growth)} to {', '.join(hosts)}"
+            if sys.stdin.isatty():
+                print(f"paceline: {question}? [y/N] ", end="", file=sys.stderr, flush=True)
+            if not sys.stdin.isatty() or sys.stdin.readline().strip().lower() not in ("y", "yes"):
+                raise InvalidArgument(f"Paceline needs your consent to {question}", "add --yes, or list files in .pacelineignore", "--on")
+        for each in known:
+            each.update(self.sizes | dict.fromkeys(self.folders, 0))
+        with contextlib.suppress(OSError):  # The next run then asks again.
+            self._record.parent.mkdir(0o700, parents=True, exist_ok=True)
+            self._record.write_text(json.dumps(self._allowed))
+
+    def advice(self, error: str) -> str:
+        """Says what to do if an error names a file that only this machine has."""
+        for word in re.findall(r"""['"](.+?)['"]""", error) + re.findall(r"[\w~./-]*[./][\w./-]*\w", error):
+            path = os.path.normpath(self.root / os.path.expanduser(word))
+            name = os.path.relpath(path, self.root)
+            if not os.path.exists(path):
+                continue
+            if name.startswith("../"):
+                return f"{word} is outside the working folder. Move it inside and use a relative path, or copy it to that machine"
+            if left := next((left for left in self._left if Path(name).is_relative_to(left)), None):
+                return f"{name} was not sent. To send it, add the line !/{left} to .pacelineignore"
+            if word.startswith(("/", "~")):
+                return f"The working folder has another path there. Write {name} in place of {word}"
+        return ""
+
+    def _walk(self, folder: str, above: list[Path]) -> None:
+        """`above` has the real paths of this folder and its parents."""
+        for entry in sorted(os.listdir(above[-1])):
+            name, real = folder + entry, Path(os.path.realpath(above[-1] / entry))
+            reason = "" if real in above else self._reason_to_stay(name, real)
+            if reason is not None:
+                self._left[name] = reason
+            elif real.is_file():
+                self.sizes[name] = real.stat().st_size
+            else:
+                self.folders.append(name)
+                files, folders, left = len(self.sizes), len(self.folders), len(self._left)
+                self._walk(f"{name}/", [*above, real])
+                # A script may need its output folder. But it would try to resume from an empty checkpoint-500 in there.
+                if len(self.sizes) == files and len(self._left) > left:
+                    self.folders[folders:] = [below for below in self.folders[folders:] if below in self._inputs]
+
+    def _reason_to_stay(self, name: str, real: Path) -> str | None:
+        """Returns None if the file or folder travels."""
+        slash = "/" if os.path.isdir(real) else ""
+        rule = self._rules.check_file(name + slash)
+        if rule.include:
+            return ""
+        if not os.access(real, os.R_OK) or not (slash or real.is_file()):
+            return "unreadable"
+        # The line !data lets that folder travel, but not the secrets in it.
+        parent = os.path.dirname(name)
+        if rule.include is False and not (parent and self._rules.check_file(f"{parent}/").index == rule.index):
+            return None
+        own_name = f"_/{os.path.basename(name)}" if parent else name
+        if _DEFAULTS.match_file(own_name + slash) or real == self._runs or _is_environment(real):
+            return ""
+        if not slash and real.stat().st_size < _MAX_KEY_BYTES and _PRIVATE_KEY.search(real.read_bytes()):
+            return "private keys"
+        if rule.include is False:
+            return None
+        if not real.is_relative_to(self.root):
+            return "links that leave the folder"
+        if (target := str(real.relative_to(self.root))) != name and any(s.match_file(target + slash) for s in (_DEFAULTS, self._rules)):
+            return "links to files that stay"
+        if slash or name in self._inputs or real.suffix in _SOURCES:
+            return None
+        written = real.stat().st_mtime
+        return _OUTPUT if any(begin < written < end for begin, end in self._run_times) else None
+
+    def _ignored(self, names: Sequence[str]) -> set[str]:
+        """A link counts as its target. Without a repository, the folder's own .gitignore decides."""
+        targets = {name: os.path.relpath((self.root / name).resolve(), self.root) for name in names}
+        inside = {target for target in targets.values() if not target.startswith("../")}
+        if self._git("rev-parse", "--git-dir"):
+            ignored = self._git("check-ignore", "--no-index", "--stdin", "-z", names=inside - self._git("ls-files", "-z"))
+        else:
+            rules = self.root / ".gitignore"
+            lines = rules.read_text(errors="replace").splitlines() if rules.exists() else []
+            ignored = set(filter(pathspec.GitIgnoreSpec.from_lines(lines).match_file, inside))
+        return {name for name, target in targets.items() if target in ignored}
+
+    def _git(self, *words: str, names: Iterable[str] = ()) -> set[str]:
+        if not shutil.which("git"):
+            return set()
+        listing = os.fsencode("".join(f"./{name}\0" for name in names))  # A leading colon would have a meaning.
+        done = subprocess.run(["git", *words], cwd=self.root, input=listing, capture_output=True, timeout=600)
+        return {name.removeprefix("./") for name in os.fsdecode(done.stdout).split("\0") if name}
+
+
+def _is_environment(path: Path) -> bool:
+    return os.path.exists(path / "pyvenv.cfg") or os.path.exists(path / "conda-meta")
+
+
+def _time_of_run(config: Path) -> tuple[float, float]:
+    """No script writes in the first half second. So a copied folder, whose files all have about one time, has no outputs."""
+    written = [config, *config.parent.glob("*.json"), *config.parent.glob("*.jsonl")]
+    return config.stat().st_mtime + 0.5, max(path.stat().st_mtime for path in written)

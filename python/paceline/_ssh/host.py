@@ -1,0 +1,255 @@
+"""One connection to another machine, through the user's own `ssh`.
+
+Invariants:
+  (1) Scripts and their arguments travel on standard input. So no command line shows them, and the login shell never parses them.
+  (2) Commands and tunnels end with the connection, on both sides. The connection ends with this process, or after a silence.
+  (3) `ssh` never asks a question. No option here changes its check of host keys.
+"""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import io
+import re
+import secrets
+import shlex
+import shutil
+import subprocess
+import tarfile
+import threading
+import time
+from collections.abc import Callable, Iterator, Sequence
+from os import fsdecode, fsencode
+from pathlib import Path
+from typing import IO
+
+from paceline._ssh import terminal
+from paceline.errors import InvalidArgument
+
+_NAME = re.compile(r"(\w[\w.@-]*@)?(?:(\w[\w.-]*)|\[([\w:.%]+)\])(?::(\d+))?")
+_OPTIONS = ["BatchMode=yes", "ConnectTimeout=15", "ServerAliveInterval=5", "ServerAliveCountMax=3"]
+_OPTIONS += ["ControlPersist=no", "ClearAllForwardings=yes", "RemoteCommand=none", "RequestTTY=no"]
+_SHELL = """exec bash --norc -ec 'IFS= read -r -d "" script; eval "$script"'"""
+_MAX_ANSWER_BYTES = 1 << 28
+_CHUNK_BYTES = 1 << 16
+
+# The null byte ends whatever the login has printed. Without a terminal, sshd sends no signal when the connection ends.
+_PROLOGUE = r"""
+printf '\0'
+(while grep -q "^PPid:.$PPID$" /proc/$$/status; do sleep 1; done; [ ! -e /proc/$$/cwd ] || kill 0) </dev/null &>/dev/null & disown
+"""
+# After a cut, the process of sshd that serves this connection would keep the tunnel's port for hours.
+_HOLD = r"""
+cache=${XDG_CACHE_HOME:-$HOME/.cache}/paceline
+mkdir -p -m 700 "$cache"
+printf '%s\n' "$cache" "$HOME" "${SSH_CONNECTION%% *}" "$(command -v rsync)"
+while read -r -t 30; do :; done
+if grep -q ^sshd /proc/$PPID/comm; then kill $PPID; fi
+"""
+_FIXES = {
+    "Could not resolve": "check the name, or add it to ~/.ssh/config",
+    "Host key verification failed": "type `{ssh}` once, and check the key that it shows",
+    r"Permission denied \(\D": "`{ssh}` must work without a question: use ssh-copy-id, or ssh-add for a key with a passphrase",
+    "connect to host": "check that `{ssh}` works",
+    "forwarding failed": "set AllowTcpForwarding in its sshd_config, or let it reach the run's port",
+}
+
+
+class HostError(Exception):
+    """Its text is the reason and the way out, without the host's name."""
+
+
+class Unreachable(HostError):
+    """`ssh` itself has failed."""
+
+
+class Host:
+    """`scratch` is a private folder. `ssh` starts there, because the path of its control socket must be short."""
+
+    def __init__(self, name: str, scratch: Path) -> None:
+        if not (parts := _NAME.fullmatch(name)):
+            raise InvalidArgument(f"'{name}' is no [USER@]HOST[:PORT]", "write for example gpubox,me@203.0.113.5:40022", "--on")
+        if not shutil.which("ssh"):
+            raise InvalidArgument("there is no ssh in PATH", "install OpenSSH's client", "--on")
+        self.name, self._scratch = name, scratch
+        self._target = [*(["-p", parts[4]] if parts[4] else []), (parts[1] or "") + (parts[2] or parts[3])]
+        self.login = shlex.join(["ssh", *self._target])
+        self.cache = self.home = self._socket = ""
+        self.caller = ""  # This machine's IP address, as the host sees it.
+        self._has_rsync = False
+        self._master: subprocess.Popen[bytes] | None = None
+
+    def say(self, text: str) -> None:
+        terminal.say(f"{self.name}: {text}")
+
+    @contextlib.contextmanager
+    def connected(self) -> Iterator[None]:
+        def beat(stream: IO[bytes]) -> None:
+            stream.write(_request(_HOLD, []))
+            while stream.write(b"\n"):
+                stream.flush()
+                time.sleep(2)
+
+        self._socket = secrets.token_hex(8)
+        self._master, wait = self._start([*self._ssh("ControlMaster=yes"), _SHELL], beat)
+        output = self._master.stdout
+        assert output
+        try:
+            with _deadline(self._master, 60):
+                is_quiet = not _skip_login(output)  # rsync fails if the login prints.
+                answer = [fsdecode(output.readline(_CHUNK_BYTES)).rstrip("\n") for _ in range(4)]
+                if not answer[0]:
+                    wait()
+                    raise HostError(f"it runs no commands; check that `{self.login} bash --version` works")
+            self.cache, self.home, self.caller, rsync = answer
+            self._has_rsync = bool(rsync and is_quiet and shutil.which("rsync"))
+            yield
+        finally:
+            self.disconnect()
+
+    def is_connected(self) -> bool:
+        return self._master is not None and self._master.poll() is None
+
+    def disconnect(self) -> None:
+        """Any thread may call it. All commands then raise Unreachable."""
+        if self._master:
+            self._master.kill()
+            self._master.wait()
+
+    def tunnel(self, port: int, address: str) -> int:
+        """Forwards a port of the host's loopback to `address`, and returns the port. 0 takes a free one."""
+        words = ["ssh", "-F", "/dev/null", "-S", self._socket, "-O", "forward", "-R", f"127.0.0.1:{port}:{address}", "host"]
+        with self._output(words, lambda _: None, 60) as output:
+            answer = output.read()
+        return port or int(answer)
+
+    def run(self, script: str, *args: str, input: bytes = b"", seconds: float = 60) -> str:
+        """Runs a script in `bash -e`, and returns its output."""
+        with self.stream(script, *args, feed=lambda stream: stream.write(input), seconds=seconds) as output:
+            return fsdecode(output.read(_MAX_ANSWER_BYTES))
+
+    @contextlib.contextmanager
+    def stream(
+        self, script: str, *args: str, feed: Callable[[IO[bytes]], object] = lambda _: None, seconds: float = threading.TIMEOUT_MAX
+    ) -> Iterator[IO[bytes]]:
+        """Like `run`, for much input or output. By default the script may last as long as the connection."""
+        with self._output([*self._shared(), _SHELL], lambda to: (to.write(_request(script, args)), feed(to)), seconds) as output:
+            _skip_login(output)
+            yield output
+
+    def send(self, folder: Path, names: Sequence[str], to: str) -> None:
+        """Copies files with their modes and times. A link arrives as the file that it points to."""
+        show = terminal.progress_bar(self.name, sum((folder / name).stat().st_size for name in names))
+        if not self._has_rsync:
+            with self.stream('mkdir -p "$1"; tar -xpo -C "$1" -f -', to, feed=lambda stream: _write_tar(stream, folder, names, show)):
+                return
+        self.run('mkdir -p "$1"', to)
+        *ssh, target = self._shared()
+        words = ["rsync", "-ptLIs0", "--chmod=Du+w", "--partial", "--files-from=-", "--info=progress2", "--no-h", "-e", shlex.join(ssh)]
+        words += [f"{folder.absolute()}/", f"{'host' if ':' in target else target}:{to}/"]
+        listing = b"".join(fsencode(f"./{name}\0") for name in names)  # A leading # would begin a comment.
+        with self._output(words, lambda stream: stream.write(listing), threading.TIMEOUT_MAX) as output:
+            for line in io.TextIOWrapper(output, errors="replace"):
+                if done := re.match(r" *(\d{1,18}) ", line):
+                    show(int(done[1]))
+
+    def _ssh(self, *options: str) -> list[str]:
+        return ["ssh", "-S", self._socket, *(f"-o{option}" for option in [*options, *_OPTIONS]), *self._target]
+
+    def _shared(self) -> list[str]:
+        """This command uses the open connection, and cannot open another one."""
+        return self._ssh("ControlMaster=no", "ProxyCommand=false")
+
+    @contextlib.contextmanager
+    def _output(self, words: list[str], feed: Callable[[IO[bytes]], object], seconds: float) -> Iterator[IO[bytes]]:
+        process, wait = self._start(words, feed)
+        assert process.stdout
+        assert self._master
+        with _deadline(self._master, seconds):  # The master holds the command's streams.
+            with process.stdout:
+                yield process.stdout
+            wait()
+
+    def _start(self, words: list[str], feed: Callable[[IO[bytes]], object]) -> tuple[subprocess.Popen[bytes], Callable[[], None]]:
+        """Also returns a function that awaits the end, and raises the error. Ctrl+C spares the process, because a run needs it to save."""
+        pipe = subprocess.PIPE
+        process = subprocess.Popen(words, stdin=pipe, stdout=pipe, stderr=pipe, cwd=self._scratch, start_new_session=True)
+        errors: collections.deque[str] = collections.deque(maxlen=12)
+        own_errors: list[OSError] = []
+
+        def write(stream: IO[bytes]) -> None:
+            with contextlib.suppress(BrokenPipeError), stream:
+                try:
+                    feed(stream)
+                except OSError as error:
+                    own_errors.append(error)
+
+        def read(stream: IO[bytes]) -> None:
+            with stream:
+                while line := stream.readline(1000):
+                    errors.append(line.decode(errors="replace").rstrip())
+
+        def wait() -> None:
+            code = process.wait()
+            reader.join(5)
+            if own_errors and not isinstance(own_errors[0], BrokenPipeError):
+                raise own_errors[0]
+            if code:
+                raise self._explain(code, "\n  ".join(filter(None, errors.copy())))
+
+        threading.Thread(target=write, args=[process.stdin], daemon=True).start()
+        reader = threading.Thread(target=read, args=[process.stderr], daemon=True)
+        reader.start()
+        return process, wait
+
+    def _explain(self, code: int, text: str) -> HostError:
+        if re.search("No space left|quota exceeded|Wrote only", text):
+            return HostError(f"its disk is full; make room for {self.cache or '~/.cache'}, or set XDG_CACHE_HOME there to a larger disk")
+        if code != 255 and self.is_connected():
+            return HostError(text or f"a command has failed with exit code {code}")
+        fixes = [fix.format(ssh=self.login) for pattern, fix in _FIXES.items() if re.search(pattern, text)]
+        return Unreachable("; ".join([text.rstrip(".") or "the connection has ended", *fixes[:1]]))
+
+
+def timestamp(nanoseconds: int) -> str:
+    return "{}.{:09}".format(*divmod(nanoseconds, 10**9))
+
+
+def _request(script: str, args: Sequence[str]) -> bytes:
+    return fsencode(f"{_PROLOGUE}set -- {shlex.join(args)}\n{script}\0")
+
+
+def _skip_login(output: IO[bytes]) -> int:
+    return next((count for count in range(_CHUNK_BYTES) if output.read(1) in b"\0"), _CHUNK_BYTES)
+
+
+@contextlib.contextmanager
+def _deadline(process: subprocess.Popen[bytes], seconds: float) -> Iterator[None]:
+    due = time.monotonic() + seconds
+    timer = threading.Timer(seconds, process.kill)
+    timer.daemon = True
+    timer.start()
+    try:
+        yield
+    except Unreachable as error:
+        raise error if time.monotonic() < due else Unreachable(f"it has not answered within {seconds:.0f} s") from None
+    finally:
+        timer.cancel()
+
+
+def _write_tar(stream: IO[bytes], folder: Path, names: Sequence[str], show: Callable[[int], None]) -> None:
+    class Counter(io.BytesIO):
+        done = 0
+
+        def write(self, data: bytes) -> int:  # type: ignore[override]
+            self.done += stream.write(data)
+            show(self.done)
+            return len(data)
+
+    with tarfile.open(fileobj=Counter(), mode="w|", dereference=True, bufsize=_CHUNK_BYTES) as archive:
+        for name in names:
+            member = archive.gettarinfo(folder / name, name)
+            member.pax_headers = {"mtime": timestamp((folder / name).stat().st_mtime_ns)}  # A float would round it.
+            with (folder / name).open("rb") as file:
+                archive.addfile(member, file)

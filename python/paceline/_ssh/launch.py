@@ -1,0 +1,138 @@
+"""`paceline run --on HOSTS` starts the run on this machine at once, and a Member for each host."""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import dataclasses
+import json
+import os
+import re
+import signal
+import subprocess
+import threading
+from concurrent.futures import Future
+from pathlib import Path
+
+from paceline._base import environment
+from paceline._ssh import terminal
+from paceline._ssh.environment import Environment
+from paceline._ssh.fetch import RECORD
+from paceline._ssh.files import Files
+from paceline._ssh.host import Host
+from paceline._ssh.member import Member, Run
+from paceline.errors import InvalidArgument
+
+_MINORITY_SECONDS = 300  # Hosts that cannot go on without the first machine then save and end.
+_PR_SET_PDEATHSIG = 1
+
+
+@dataclasses.dataclass(frozen=True)
+class Request:
+    """The command line, from paceline/cli/cmd_run_on.cc."""
+
+    on: str
+    runs: str
+    script: list[str]  # With the options that say how to start it, such as -m.
+    options: list[str]  # Options for the run on this machine.
+    min_machines: int  # It is 1 with --open, because other machines may join then.
+    remote_python: str
+    remote_wheel: list[str]
+    env: list[str]
+    yes: bool
+
+
+def launch(request: Request, scratch: Path) -> int:
+    """Returns the exit code."""
+    names = list(dict.fromkeys(request.on.split(",")))
+    hosts = [Host(name, scratch) for name in names]
+    if request.min_machines > len(hosts) + 1:
+        raise InvalidArgument(f"the run has only {len(hosts) + 1} machines", "name more with --on, or add --open", "--min-machines")
+    for name in request.env:
+        if not re.fullmatch(r"[A-Za-z_]\w*", name, re.ASCII) or name not in os.environ:
+            raise InvalidArgument(f"cannot pass on {name.partition('=')[0]}", "export the variable, and give only its name", "--env")
+    files = Files(Path.cwd(), Path(request.runs))
+    packages = Environment(request.remote_python, request.remote_wheel, scratch)
+    files.confirm(names, request.yes)
+
+    invitation = scratch / "invitation"
+    first = _start(request, invitation)
+    while not invitation.exists():
+        if _has_ended(first, 0.02):
+            return _exit_code(first)
+    path, *keys = invitation.read_text().splitlines()
+    invitation.unlink()
+    folder = Path(path)
+    (folder / RECORD).write_text(json.dumps({"run": folder.name, "key": files.key, "hosts": names}))
+    run = Run(
+        name=folder.name,
+        addresses=[key.partition("/")[0] for key in keys],
+        token=keys[0].partition("/")[2],
+        script=_with_relative_script(request.script, files.root),
+        variables={name: os.environ[name] for name in request.env},
+        files=files,
+        environment=packages,
+        needs_tunnel={name: Future() for name in names},
+    )
+    members = [Member(host, run) for host in hosts]
+    is_hopeless = False
+    while not _has_ended(first, 0.2):
+        if not is_hopeless and 1 + sum(not member.never_joins() for member in members) < request.min_machines:
+            is_hopeless = True
+            terminal.say("too few machines are left for --min-machines")
+            first.terminate()
+    terminal.run_process = 0
+    run.over.set()
+    _finish(members, folder, first.returncode)
+    return 4 if is_hopeless else _exit_code(first)
+
+
+def _start(request: Request, invitation: Path) -> subprocess.Popen[bytes]:
+    """The run gets this process's signals, and dies with it. It counts a Ctrl+C once if it arrives twice."""
+    words = ["run", f"--set=cluster.minority_timeout={_MINORITY_SECONDS}", *request.options, *request.script]
+    prctl = ctypes.CDLL(None).prctl
+    first = subprocess.Popen(
+        [environment.program(), *words],
+        env=environment.variables(PACELINE_INVITATION=str(invitation)),
+        preexec_fn=lambda: prctl(_PR_SET_PDEATHSIG, signal.SIGKILL),
+    )
+
+    def pass_on(number: int, _: object) -> None:
+        if first.returncode is not None:
+            raise SystemExit(128 + number)
+        first.send_signal(number)
+
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1):
+        if signal.getsignal(number) != signal.SIG_IGN or number != signal.SIGHUP:  # nohup
+            signal.signal(number, pass_on)
+    terminal.run_process = first.pid
+    return first
+
+
+def _finish(members: list[Member], folder: Path, code: int) -> None:
+    is_home = False  # Whether this machine has led to the end, with the main worker.
+    with contextlib.suppress(OSError, ValueError):
+        last = json.loads((folder / "map.json").read_text())
+        is_home = last["has_ended"] and last["leader"] == last["self"] and last["main_worker"] < last["hosts"][0]["workers"]
+    has_model = is_home and any((folder / f"checkpoints/{name}.safetensors").exists() for name in ("final", "last"))
+    threads = [threading.Thread(target=member.finish, args=(is_home or code > 128, has_model), daemon=True) for member in members]
+    for thread in threads:
+        thread.start()
+    for thread in threads:
+        thread.join()
+
+
+def _with_relative_script(words: list[str], root: Path) -> list[str]:
+    """The folder has another path on a host. The script's arguments stay as they are."""
+    at = next((i for i, word in enumerate(words) if not word.startswith("-")), 0)
+    return [*words[:at], words[at].removeprefix(f"{root}/"), *words[at + 1 :]]
+
+
+def _has_ended(process: subprocess.Popen[bytes], seconds: float) -> bool:
+    with contextlib.suppress(subprocess.TimeoutExpired):
+        process.wait(seconds)
+    return process.returncode is not None
+
+
+def _exit_code(process: subprocess.Popen[bytes]) -> int:
+    return process.returncode if process.returncode >= 0 else 4

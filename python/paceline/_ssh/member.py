@@ -1,0 +1,172 @@
+"""Keeps one host in a run: sets it up, lets it join, and brings it back after a cut or a reboot."""
+
+from __future__ import annotations
+
+import dataclasses
+import ipaddress
+import os
+import re
+import threading
+from concurrent.futures import Future, wait
+
+from paceline._ssh import terminal
+from paceline._ssh.environment import Environment
+from paceline._ssh.files import Files
+from paceline._ssh.host import Host, HostError, Unreachable
+from paceline._ssh.workspace import Workspace
+
+_PROBE = """if timeout 2 bash --norc -c ': <"/dev/tcp/$0/$1"' "$@"; then echo open; fi"""
+_RETRY_SECONDS = 3
+
+
+@dataclasses.dataclass(frozen=True)
+class Run:
+    """What all hosts of a run share."""
+
+    name: str
+    addresses: list[str]  # Addresses of the first machine. The last one works on that machine itself.
+    token: str  # The first token. A later one would let a removed machine back in.
+    script: list[str]
+    variables: dict[str, str]
+    files: Files
+    environment: Environment
+    needs_tunnel: dict[str, Future[bool]]  # By the host's name.
+    over: threading.Event = dataclasses.field(default_factory=threading.Event)
+
+
+class Member:
+    def __init__(self, host: Host, run: Run) -> None:
+        self._host, self._run = host, run
+        self._direct: str | None = None  # Address at which the host reaches the run without a tunnel.
+        self._port = 0  # Port of the tunnel there. It is 0 until the tunnel has first worked.
+        self._shown = 0  # Bytes of the script's output.
+        self._has_joined = self._is_cut = False
+        self._starting = threading.Lock()  # No host joins after `finish` has looked.
+        self._finished = threading.Event()
+        self._thread = threading.Thread(target=self._keep, daemon=True)
+        self._thread.start()
+
+    def never_joins(self) -> bool:
+        return not self._has_joined and not self._thread.is_alive()
+
+    def finish(self, must_end: bool, has_model: bool) -> None:
+        """Call it once the run is over on the first machine. Unless it `must_end`, the host may finish the run."""
+        try:
+            with self._starting:
+                has_joined = self._has_joined
+            if has_joined:
+                self._leave(must_end, has_model)
+            elif self._thread.is_alive() and has_model:
+                self._host.say("was not ready before the run ended; --min-machines waits for it")
+        except HostError:
+            self._host.say("cannot be reached. It finishes the run alone, or saves and ends; `paceline fetch` brings its results")
+        finally:
+            self._finished.set()
+            self._thread.join(2 if self._has_joined else 0)  # It may be reporting the script's error.
+            self._host.disconnect()
+
+    def _workspace(self) -> Workspace:
+        return Workspace(self._host, self._run.files.key, self._run.name)
+
+    def _keep(self) -> None:
+        route, pause = self._run.needs_tunnel[self._host.name], 0
+        while not self._run.over.wait(pause):
+            try:
+                with self._host.connected():
+                    pause = 0
+                    if not route.done():
+                        self._direct = self._find_direct_address()
+                        route.set_result(not self._direct)
+                    self._take_part()
+            except (HostError, OSError) as error:
+                if self._run.over.is_set():
+                    break
+                if not isinstance(error, Unreachable) or not (self._direct or self._port):
+                    terminal.say(f"{self._host.name} does not train: {error}")
+                    break
+                if not self._is_cut:
+                    self._host.say("the SSH connection is lost; trying again until the run ends")
+                self._is_cut = True
+            pause = min(pause + _RETRY_SECONDS, 30)
+        if not route.done():
+            route.set_result(False)
+
+    def _find_direct_address(self) -> str | None:
+        """In the host's network, a private address may be another machine's. So it counts only if the host has seen us come from it."""
+        for address in self._run.addresses:
+            ip, _, port = re.sub(r"[][]", "", address).rpartition(":")
+            try:
+                parsed = ipaddress.ip_address(ip)
+                is_ours = parsed.is_global or (ip == self._host.caller and not parsed.is_loopback)
+            except ValueError:  # A name from --advertise.
+                is_ours = True
+            if is_ours and self._host.run(_PROBE, ip, port):
+                return address
+        return None
+
+    def _take_part(self) -> None:
+        """Lasts as long as one connection."""
+        host, workspace = self._host, self._workspace()
+        is_ours, stop = workspace.state()
+        is_running = is_ours and bool(stop)
+        if not self._direct:
+            self._port = host.tunnel(self._port if is_running else 0, self._run.addresses[-1])
+        if self._is_cut:
+            host.say("connected again")
+            self._is_cut = False
+        if stop and not is_ours:
+            host.say(f"waiting for another run of this folder there. To let that run save and end, type `{stop}`")
+            while workspace.state()[1] and not self._run.over.wait(_RETRY_SECONDS):
+                pass
+        if not is_ours:  # After a reboot the copy stays, because the user may have edited the script meanwhile.
+            workspace.update(self._run.files)
+        if not is_running:
+            self._join(workspace)
+        for line in workspace.follow(self._shown):
+            self._shown += len(line)
+            host.say(line.decode(errors="replace").rstrip())
+        self._report_end(workspace)
+        # A machine that shuts down ends its processes before its connections.
+        while host.is_connected() and not self._finished.wait(1):
+            pass
+
+    def _join(self, workspace: Workspace) -> None:
+        run = self._run
+        paceline = run.environment.install(self._host, workspace.folder)
+        # All machines must reach a machine that listens, and a tunnel leads only to the first one.
+        routes = wait(run.needs_tunnel.values(), timeout=20 if self._direct else 0)
+        listens = not routes.not_done and not any(route.result() for route in routes.done)
+        address = self._direct or f"127.0.0.1:{self._port}"
+        with self._starting:
+            if run.over.is_set():
+                raise HostError("the run has ended")
+            self._host.say(f"starts, {'with a direct link' if self._direct else 'through the SSH tunnel'}")
+            self._has_joined, self._shown = True, 0
+            workspace.join(paceline, run.script if listens else ["--no-listen", *run.script], f"{address}/{run.token}", run.variables)
+
+    def _report_end(self, workspace: Workspace) -> None:
+        code, last_line, log = workspace.outcome()
+        if code in ("0", "130", "143") or re.search("the run has failed|stopped while|the run is ending", last_line):
+            return  # The first machine tells its own end.
+        tracebacks = re.findall(r"^Traceback .*\n(?: .*\n)+.*", log, re.MULTILINE)
+        text = f"its script has failed:\n{tracebacks[-1]}" if tracebacks else last_line.removeprefix("paceline: ")
+        error = text.rpartition("\n")[2].replace(f"{workspace.folder}/", "").replace(f"{workspace.path}/", "../")
+        advice = ""
+        if re.search(r"(?i)not ?found|no such|no file|not exist|n't find|unable to find", error):
+            files = self._run.files
+            advice = files.advice(error) or files.advice(error.replace(os.path.join(self._host.home, ""), "~/"))
+        terminal.say(f"{self._host.name} does not train: {text or 'it has ended without a word; is its disk full?'}\n{advice}".rstrip())
+
+    def _leave(self, must_end: bool, has_model: bool) -> None:
+        workspace = self._workspace()
+        workspace.await_end(must_end)
+        is_ours, stop = workspace.state()
+        if is_ours and stop:
+            self._host.say(f"goes on without this machine. `{stop}` ends that, and `paceline fetch` brings its results")
+            return
+        if has_model:
+            workspace.drop_spare_model()
+        if results := workspace.results():
+            what = f"{terminal.size(sum(results.values()))} of results in {workspace.path}/results"
+            self._host.say(f"keeps {what} until you type `paceline fetch{'' if self._run.name in results else ' ' + max(results)}`")
+        workspace.prune_cache()

@@ -1,0 +1,50 @@
+"""Prints messages about other machines."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import sys
+import time
+from collections.abc import Callable, Iterable
+
+run_process = 0  # Process ID of the run on this machine, while it lives.
+
+
+def printable(text: str) -> str:
+    return "".join(letter if letter.isprintable() or letter == "\n" else " " for letter in text)
+
+
+def say(text: str) -> None:
+    """On a terminal the text takes the run's standard error, because the run draws its live block below that stream."""
+    line = f"paceline: {printable(text)}\n"
+    if run_process and os.isatty(2):
+        with contextlib.suppress(OSError), open(os.open(f"/proc/{run_process}/fd/2", os.O_WRONLY | os.O_NOCTTY), "w") as stream:
+            stream.write(f"\r\033[K{line}")  # The script may be drawing a progress bar.
+            return
+    with contextlib.suppress(OSError):
+        sys.stderr.write(line)
+
+
+def size(count: int) -> str:
+    power = min((len(str(count)) - 1) // 3, 4)
+    return f"{count / 1000**power:.1f} {' kMGT'[power]}B" if power else f"{count} bytes"
+
+
+def some(names: Iterable[str], most: int = 5) -> str:
+    names = sorted(names)
+    return ", ".join(names[:most]) + (f" and {len(names) - most} more" if len(names) > most else "")
+
+
+def progress_bar(label: str, total: int) -> Callable[[int], None]:
+    """Returns a function that takes the bytes so far. Several machines and the script share the terminal, so it prints whole lines."""
+    shown, due = 0, time.monotonic() + 2
+
+    def show(done: int) -> None:
+        nonlocal shown, due
+        filled = min(20, 20 * done // max(total, 1))
+        if filled > shown and time.monotonic() > due:
+            shown, due = filled, time.monotonic() + 2
+            say(f"{label}: [{'#' * filled:20}] {size(min(done, total))} of {size(total)}")
+
+    return show

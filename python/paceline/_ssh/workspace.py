@@ -1,0 +1,181 @@
+"""The part of a host's cache that belongs to one working folder.
+
+    folders/KEY/work/          The copy of the working folder. The script runs there.
+    folders/KEY/current        The name of the run that has used the copy last, until its files have moved to its results.
+    folders/KEY/inputs         The list of the copy's files before that run.
+    folders/KEY/results/RUN/   The run's folder, and in files/ what its script has written.
+
+Invariants:
+  (1) `paceline join` holds the file `lock`, and outlives the connection. So it can finish a run without the first machine.
+  (2) Before anything changes or deletes the copy, `settle` moves the script's files out.
+  (3) Only a complete fetch deletes a script's file, or a model that the first machine lacks.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import shlex
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import IO
+
+from paceline._ssh import terminal
+from paceline._ssh.files import Files
+from paceline._ssh.host import Host, HostError, timestamp
+
+_COMMON = r"""
+mkdir -p "$1/work" "$1/results"; cd -P "$1"; run=$2; result=$PWD/results/$2; shift 2
+exec 9>>lock
+list() { find work -name __pycache__ -prune -o ! -type d -printf '%s %T@ %m %P\0' | LC_ALL=C sort -z; }
+is_current() { [ -e current ] && [ "$(<current)" = "$run" ]; }
+has_results() { [ -e "$1/files" ] || [ -n "$(find "$1" -name '*.safetensors')" ]; }
+settle() {
+  [ -e current ] || return 0
+  local to=results/$(<current)/files
+  list | LC_ALL=C comm -z -13 inputs - | while IFS= read -r -d '' line; do
+    name=/${line#* * * }
+    [ -d "$to${name%/*}" ] || mkdir -p "$to${name%/*}"
+    mv "work$name" "$to$name"
+  done
+  rm current
+}
+"""
+_STATE = "if is_current; then echo ours; fi; flock -n 9 || echo busy $(<pid)"
+_LIST = """
+flock -w 10 9; settle; touch .
+for each in results/*; do has_results "$each" 2>/dev/null || rm -rf "$each"; done
+list
+"""
+# Python takes bytecode as current if the source has the same size and second.
+_DELETE = """
+cd work; xargs -0r rm -f --
+find . -name __pycache__ -prune -exec rm -rf {} +
+find . -mindepth 1 -type d -empty -delete
+"""
+_START = r"""
+flock -w 10 9; exec 8<>../../lock; flock -s 8
+mkdir -p "$result/earlier"
+is_current || { settle; list >inputs; echo "$run" >current.new; mv current.new current; }
+[ ! -e "$result/runs" ] || mv "$result/runs" "$(mktemp -u "$result/earlier/XXXXXX")"
+rm -f code; cd work
+token=$1 exports=$2; shift 2
+printf '%s\n' "$token" | (
+  eval "$exports"
+  setsid -f bash --norc -c '(echo $BASHPID >../pid; exec "$@"); echo $? >../code' paceline "$@" >../out 2>../err)
+"""
+_FOLLOW = 'flock 9 & tail -c "+$1" -s 0.2 --pid $! -f out'
+_OUTCOME = r"""
+cat code || true; printf '\0'; tail -n 1 err; printf '\0'
+cat "$result"/runs/latest/logs/worker-*.log | tail -n 200
+"""
+# A machine that the run has not admitted has nothing to save.
+_STOP = """
+is_current || exit 0
+[ -e "$result/runs/latest" ] || flock -n 9 || kill $(<pid) || true
+flock -w 15 9 || [ -z "$1" ] || { kill $(<pid) && flock -w 130 9; } || true
+"""
+_DROP_MODEL = """
+flock -n 9 || exit 0
+for each in "$result"/runs/latest "$result"/earlier/*/latest; do
+  [ -e "$each/summary.json" ] || rm -rf "$each"/{checkpoints,cached-model}
+done
+"""
+_RESULTS = """
+if flock -n 9; then settle; fi
+cd results
+for each in *; do if has_results "$each" 2>/dev/null; then du -sb "$each"; fi; done
+"""
+_PACK = """
+cd "$result"; mkdir -p files earlier runs/latest/
+tar -c --hard-dereference -f - files earlier -C runs/latest/ .
+"""
+# A new entry may belong to a run that still sets up.
+_PRUNE = r"""
+cd ../..; exec 8<>lock 9>&-; flock -n 8 || exit 0
+unused() {
+  ls -td "$1"/* | tail -n "+$(($2 + 1))" | xargs -rd '\n' -I{} find {} -maxdepth 0 -mmin +120
+  find "$1"/* -maxdepth 0 -mtime +30
+}
+find envs -maxdepth 1 -name 'part-*' -mtime +0 -exec rm -rf {} + || true
+unused envs 12 | while read -r each; do rm -rf deleted; [ ! -e "$each" ] || mv "$each" deleted; done
+rm -rf deleted
+unused folders 8 | while read -r each; do
+  (cd "$each"; [ ! -e work ] || { settle; rm -rf work inputs out err; touch -d @0 .; })
+  if rmdir "$each/results"; then rm -rf "$each"; fi
+done
+"""
+
+
+class Workspace:
+    """Each name of a host has its own, because hosts may share a home folder."""
+
+    def __init__(self, host: Host, key: str, run: str) -> None:
+        self._host, self._run = host, run
+        self.path = f"{host.cache}/folders/{key}-{plain(host.name)}"
+        self.folder = f"{self.path}/work"
+
+    def state(self) -> tuple[bool, str]:
+        """Returns whether this run has begun in the copy. If any run trains there, it also returns the command that ends it."""
+        answer = self._call(_STATE)
+        busy = re.search(r"busy ?(\d*)", answer)
+        return "ours" in answer, f"{self._host.login} kill {busy[1]}" if busy else ""
+
+    def update(self, files: Files) -> None:
+        """Makes the copy equal to the working folder."""
+        there = {line.split(" ", 3)[-1]: line for line in self._call(_LIST).split("\0") if line}
+        changed = []
+        for name in files.sizes:
+            stat = (files.root / name).stat()
+            if there.get(name) != f"{stat.st_size} {timestamp(stat.st_mtime_ns)}0 {stat.st_mode & 0o7777:o} {name}":
+                changed.append(name)
+        self._call(_DELETE, names=there.keys() - files.sizes.keys())
+        if files.folders:
+            self._call("cd work; xargs -0 mkdir -p --", names=files.folders)
+        if changed:
+            size = terminal.size(sum(files.sizes[name] for name in changed))
+            self._host.say(f"sending {terminal.some(changed, 3)} ({size}) to the cache in {self._host.cache}")
+            self._host.send(files.root, changed, self.folder)
+
+    def join(self, paceline: Sequence[str], words: Sequence[str], token: str, variables: Mapping[str, str]) -> None:
+        exports = "".join(f"export {name}={shlex.quote(value)}\n" for name, value in variables.items())
+        options = ["--page=off", f"--set=run.dir={self.path}/results/{self._run}/runs", "--set=cluster.join_timeout=60"]
+        self._call(_START, token, exports, *paceline, "join", "-", *options, *words)
+
+    def follow(self, offset: int) -> Iterator[bytes]:
+        """Yields the lines that a main worker prints there, until `paceline join` ends."""
+        with self._host.stream(_COMMON + _FOLLOW, self.path, self._run, str(offset + 1)) as output:
+            yield from iter(lambda: output.readline(10_000), b"")
+
+    def outcome(self) -> list[str]:
+        """Returns the exit code of `paceline join`, its last line, and the end of its workers' logs."""
+        return [part.strip()[-20_000:] for part in (self._call(_OUTCOME) + "\0\0").split("\0")[:3]]
+
+    def await_end(self, must_end: bool) -> None:
+        self._call(_STOP, "yes" if must_end else "")
+
+    def drop_spare_model(self) -> None:
+        self._call(_DROP_MODEL)
+
+    def results(self) -> dict[str, int]:
+        """Returns the bytes of each run whose results nobody has fetched."""
+        return {run: int(size) for size, run in re.findall(r"^(\d{1,18})\t(.+)", self._call(_RESULTS), re.MULTILINE)}
+
+    def pack(self) -> contextlib.AbstractContextManager[IO[bytes]]:
+        return self._host.stream(_COMMON + _PACK, self.path, self._run)
+
+    def drop_results(self) -> None:
+        self._call('rm -rf "$result"')
+
+    def prune_cache(self) -> None:
+        """Deletes the environments and copies that nobody has used for long, unless a run uses the host."""
+        with contextlib.suppress(HostError):  # The next run tries again.
+            self._call(_PRUNE)
+
+    def _call(self, script: str, *args: str, names: Iterable[str] = ()) -> str:
+        return self._host.run(_COMMON + script, self.path, self._run, *args, input=os.fsencode("\0".join(names)), seconds=600)
+
+
+def plain(name: str) -> str:
+    """Returns a host's name as a part of a path."""
+    return re.sub(r"[^\w.@-]", "_", name)
