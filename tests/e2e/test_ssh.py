@@ -42,7 +42,7 @@ pathlib.Path("result").write_text(json.dumps([name, text, os.environ["SECRET"]])
 @pytest.fixture
 def project(tmp_path, monkeypatch):
     """Returns a working folder. The host `box` has its home in the test's folder. `stranger` has an unknown key."""
-    server = ROOT / ".venv/openssh/usr"
+    server = ROOT / ".venv/openssh-server/usr"
     for name in ("bin", "the home", "project"):
         (tmp_path / name).mkdir()
     if os.getuid() == 0:
