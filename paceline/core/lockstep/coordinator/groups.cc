@@ -40,9 +40,10 @@ std::uint64_t Groups::form(const std::vector<WorkerId>& members, std::uint64_t r
   if (name == group_.backend && members == members_) return group_.id;
   group_ = {};
   if (name.empty()) return 0;
+  // Workers that sit out count too, because NCCL keeps the interface of a process's first group.
   std::set<std::string_view> machines;
-  for (const WorkerId worker : members)
-    machines.insert(run_.roster.at(worker).script.profile.placement.machine);
+  for (const auto& [worker, presence] : run_.roster.all())
+    machines.insert(presence.script.profile.placement.machine);
   group_ = {.id = round,
             .size = static_cast<std::uint32_t>(members.size()),
             .backend = name,

@@ -39,14 +39,15 @@ TEST_F(GroupsTest, OnlyAMemberEndsAGroupAndTheNextOneFollowsAPause) {
   groups.take(kSecond, {.id = 7, .port = 1});
   groups.take(kMain, {.id = 7, .port = 2});
   EXPECT_EQ(sent_to<protocol::Group>(kSecond).back().port, 2U);
-  EXPECT_TRUE(sent_to<protocol::Group>(kSecond).back().is_local);
+  EXPECT_FALSE(sent_to<protocol::Group>(kSecond).back().is_local);
   groups.take(kThird, {.id = 7, .problem = "lie"});
   EXPECT_EQ(groups.form({kMain, kSecond}, 8), 7U);
   groups.take(kSecond, {.id = 7, .problem = "firewall"});
   EXPECT_EQ(groups.form({kMain, kSecond}, 9), 0U);
   wait(std::chrono::minutes(1));
+  backend("job", {"job", "a"});
   EXPECT_EQ(groups.form({kMain, kThird}, 10), 10U);
-  EXPECT_FALSE(sent_to<protocol::Group>(kThird).back().is_local);
+  EXPECT_TRUE(sent_to<protocol::Group>(kThird).back().is_local);
 }
 
 }  // namespace groups_test
