@@ -241,12 +241,15 @@ bool lacks_shared_metrics(const HostResult& result) {
 
 // Standard output belongs to the script.
 void say_result_of_script(const store::RunSpec& config, const HostResult& result) {
+  const bool has_ended_well = !result.error && result.exit_code == ExitCode::Ok;
   if (result.setup_seconds) {
     if (lacks_shared_metrics(result))
       notify("a training loss that the script prints covers one worker. paceline.log() covers all");
     const std::string model = where_the_model_is(result, "");
     for (const std::string& line : report::outcome_lines(config, result.stats, model)) notify(line);
-  } else if (!result.error && result.exit_code == ExitCode::Ok) {
+  } else if (has_ended_well && !config.run.resume.empty() && !result.saved.model.empty()) {
+    notify(cat("no steps were left; ", where_the_model_is(result, "the model is in ")));
+  } else if (has_ended_well) {
     notify(
         "the script did not train through Paceline: does it call paceline.prepare(model, "
         "optimizer, loader), and use the loader?");

@@ -20,8 +20,7 @@ namespace fs = std::filesystem;
 
 constexpr int kNameTries = 1000;
 constexpr const char* kAside = "others";
-constexpr const char* kFollows =
-    "follows";  // File with the name of the run that a host has joined.
+constexpr const char* kFollows = "follows";  // This file names the run that a host has joined.
 
 tl::unexpected<Error> refused(const fs::path& path, std::string_view what, std::string fix) {
   return fail(Code::Refused, std::string(what), std::move(fix), path.string());
