@@ -54,6 +54,8 @@ def test_each_sample_counts_once_after_a_lost_coordinator_a_stop_and_a_resume(tm
     assert (second["batches"], second["samples"], second["samples_owed"]) == (10 * epochs, 80 * epochs, 0)
     counts = safetensors.torch.load_file(run / "checkpoints/final.safetensors")["weight"]
     assert counts.flatten().tolist() == [epochs] * 80
+    again = run_script("train.py", epochs, options=["--resume", "latest"], cwd=tmp_path)
+    assert again.returncode == 0 and "no steps were left" in again.stderr, again.stderr
 
 
 # From step 15 on, the loss is a mean of nothing. The model has a mask, which is no sign of divergence.
