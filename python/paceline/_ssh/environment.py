@@ -85,7 +85,7 @@ add --no-deps -r system.txt 2>/dev/null || for pin in $(cat system.txt); do
   echo "goes on without $pin, which uv cannot install"
 done
 
-set -- -r torch.txt --overrides index.txt
+set -- -r torch.txt --excludes index.txt
 no_torch="PyTorch cannot be installed; set an index or torch-backend in uv.toml there"
 settings=$(cat "${UV_CONFIG_FILE:-${XDG_CONFIG_HOME:-$HOME/.config}/uv/uv.toml}" /etc/uv/uv.toml 2>/dev/null || true)
 if [ -n "$UV_TORCH_BACKEND" ] || echo "$settings" | grep -q '^ *torch-backend'; then
