@@ -87,6 +87,11 @@ Result<store::RunSpec> own_spec(const std::string& of_run, ScriptArgs args, cons
   const auto run = store::parse_run_spec(of_run, "the run's configuration");
   if (!run) return run;
   auto spec = run;
+  if (spec->cluster.servers > core::agent::kMaxAutoShards && !names_key(args, "cluster.servers")) {
+    return fail(Code::InvalidArgument,
+                cat("the run may start ", spec->cluster.servers, " servers on this machine"),
+                cat("allow that with --set cluster.servers=", spec->cluster.servers));
+  }
   const bool has_program = !spec->is_script() && !spec->model.program.empty();
   if (has_program && !names_key(args, "model.program")) {
     return fail(Code::InvalidArgument,

@@ -162,7 +162,8 @@ Result<Admission> ask_to_join(const net::JoinToken& run, const Application& appl
   auto welcome = ask_leader(leader, {run.token}, join, kDecision).and_then(parse_welcome);
   if (!welcome) return fail(welcome.error());
   const core::agent::Host* const self = welcome->map.find_key(join.offer.key);
-  if (self == nullptr) return fail(Code::Corruption, "the run's map does not have this machine");
+  if (self == nullptr || self->offer.workers != application.workers)
+    return fail(Code::InvalidArgument, "the run's map does not have this machine with its workers");
   Admission admission{.run = welcome->run,
                       .config = welcome->config,
                       .address = run.address,

@@ -39,6 +39,7 @@ class TestHost {
       auto next = std::make_shared<agent::ClusterMap>(map);
       if (const auto* admit = std::get_if<agent::Admit>(&request)) {
         next->hosts.push_back({.id = next->next_host++, .offer = admit->offer, .first_worker = 4});
+        next->hosts.back().offer.workers += forged_workers;
       }
       if (std::holds_alternative<agent::Remove>(request)) next->token = "new";
       ++asked;
@@ -71,6 +72,7 @@ class TestHost {
  public:
   std::atomic<int> asked = 0;
   std::atomic<int> notices = 0;
+  std::atomic<std::uint32_t> forged_workers = 0;
   std::optional<RequestHandler> handler;
 
  private:
@@ -129,6 +131,11 @@ TEST_F(RequestHandlerTest, AHostThatDoesNotFitIsToldWhy) {
               HasSubstr("another version of Paceline"));
   EXPECT_EQ(leader_->notices, 3);
   EXPECT_EQ(leader_->asked, 0);
+}
+
+TEST_F(RequestHandlerTest, AHostRefusesMoreWorkersThanItHasOffered) {
+  leader_->forged_workers = 3;
+  EXPECT_FALSE(ask_to_join(leader_->invitation(), {.workers = 1, .script_sha256 = "abc"}));
 }
 
 TEST_F(RequestHandlerTest, OnlyTheOwnerReachesTheAgent) {

@@ -328,5 +328,24 @@ TEST(AgentTest, AHostSpeaksOnlyForItself) {
   for (const ProcessDied& died : deaths) EXPECT_EQ(before.host_of(died.node), 1U);
 }
 
+TEST(AgentTest, ALeaderThatLiesStartsNoFurtherProcessesAndKeepsTheOwner) {
+  using Lie = void (*)(ClusterMap&);
+  const Lie lies[] = {
+      [](ClusterMap& map) { map.find(1)->offer.workers = 4; },
+      [](ClusterMap& map) { map.owner_key = "the liar"; },
+      [](ClusterMap& map) { map.shards.assign(kMaxAutoShards + 1, {.primary = 1}); },
+      [](ClusterMap& map) { map.shards.assign(kMaxAutoShards + 1, {.backup = 1}); }};
+  for (const Lie lie : lies) {
+    Rig rig = training(2);
+    const std::size_t started = rig.hosts[1].children.size();
+    ClusterMap forged = rig.map(1);
+    ++forged.stamp.version;
+    lie(forged);
+    rig.give(1, Heard{0, Append{forged.stamp.term, forged, forged.stamp}});
+    EXPECT_EQ(rig.hosts[1].children.size(), started);
+    EXPECT_EQ(rig.map(1).owner_key, "owner");
+  }
+}
+
 }  // namespace agent_test
 }  // namespace paceline::core::agent

@@ -125,5 +125,7 @@ inline constexpr std::size_t kMaxHosts = 2048;
 inline constexpr std::uint32_t kMaxWorkersOfHost = 1024;
 inline constexpr std::uint32_t kMaxWorkers = 1U << 16U;
 inline constexpr std::uint32_t kMaxShards = 1000;
+// Most shards under a policy, unless the configuration asks for more. One host may get them all.
+inline constexpr std::uint32_t kMaxAutoShards = 64;
 
 }  // namespace paceline::core::agent

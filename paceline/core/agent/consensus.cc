@@ -33,6 +33,12 @@ bool is_same_host(const ClusterMap& one, const ClusterMap& other, HostId id) {
   return a && b && a->offer.key == b->offer.key && a->first_worker == b->first_worker;
 }
 
+// No leader may replace the owner, or make this host start other workers than it has offered.
+bool is_acceptable(const ClusterMap& next, const ClusterMap& known, HostId self) {
+  return is_same_host(next, known, self) && next.owner_key == known.owner_key &&
+         next.find(self)->offer.workers == known.find(self)->offer.workers;
+}
+
 ClusterMap with_vote(ClusterMap map, HostId id, bool votes) {
   map.find(id)->votes = votes;
   return map;
@@ -297,7 +303,7 @@ void Consensus::on(HostId from, const Seek& seek) {
 // may adopt that map, because a map with a higher stamp follows from all committed ones before it.
 void Consensus::on(HostId from, const Latest& latest) {
   const Stamp stamp = latest.map.stamp;
-  if (leader(now_) || !is_trusted_in(latest_, from) || !is_same_host(latest.map, latest_, self_))
+  if (leader(now_) || !is_trusted_in(latest_, from) || !is_acceptable(latest.map, latest_, self_))
     return;
   if (stamp <= latest_.stamp || stamp.term > term_ + kMaxTermStep) return;
   follow(std::max(term_, stamp.term));
@@ -309,7 +315,7 @@ void Consensus::on(HostId from, const Latest& latest) {
 void Consensus::on(HostId from, const Append& append) {
   const std::optional<ClusterMap>& map = append.map;
   if (!is_trusted_in(latest_, from)) return;
-  if (map && (!is_same_host(*map, latest_, self_) || !is_same_host(*map, latest_, from))) return;
+  if (map && (!is_acceptable(*map, latest_, self_) || !is_same_host(*map, latest_, from))) return;
   if (map && map->stamp.term != append.term) return;
   if (is_leader() && !(map && map->needs_majority && latest_.needs_majority)) {
     if (!map || !yields_to(from, append)) return;

@@ -116,7 +116,8 @@ std::uint32_t shard_count(const ClusterMap& map, std::uint32_t least) {
   std::uint64_t hosts = suitable_hosts(map).size();
   if (hosts < kHostsToSpread) return least;
   if (map.parameter_count != 0) hosts = std::min(hosts, map.parameter_count);
-  return std::max(least, static_cast<std::uint32_t>(std::min<std::uint64_t>(hosts, kMaxShards)));
+  return std::max(least,
+                  static_cast<std::uint32_t>(std::min<std::uint64_t>(hosts, kMaxAutoShards)));
 }
 
 std::vector<Shard> place_shards(const ClusterMap& map, std::uint32_t count) {

@@ -1,5 +1,6 @@
 #include "paceline/core/agent/servers.h"
 
+#include <algorithm>
 #include <chrono>
 #include <utility>
 
@@ -16,9 +17,16 @@ Life life_of(const ServerReport& report) { return {report.generation, report.tak
 
 void Servers::match(const ClusterMap& map) {
   dismiss_unwanted(map);
+  const auto is_here = [&](const Shard& shard) {
+    return shard.primary == parts_.self || shard.backup == parts_.self;
+  };
+  // Only a leader that lies puts more shards here.
+  const bool averages = parts_.options.engine == Engine::Lockstep;
+  const std::uint32_t limit = averages ? 1 : std::max(parts_.options.servers, kMaxAutoShards);
+  if (std::ranges::count_if(map.shards, is_here) > limit) return;
   for (std::uint32_t index = 0; index < map.shards.size(); ++index) {
     const Shard& shard = map.shards[index];
-    if (shard.primary != parts_.self && shard.backup != parts_.self) continue;
+    if (!is_here(shard)) continue;
     const Life server{map.generation, shard.takeovers};
     const Life backup{map.generation, shard.backups};
     if (is_wanted(map, server_node(index), server)) {
