@@ -167,6 +167,15 @@ TEST(Codec, RefusesValuesOutsideTheirLimits) {
   }
 }
 
+TEST(Codec, LimitsTheMemoryOfAllListsTogether) {
+  const Enroll large{.tensors = std::vector<Tensor>(200'000, {"w", {2, 2}})};
+  EXPECT_EQ(problem_with(Enroll{}, encode(large)), "");
+  const Enroll hollow{.tensors =
+                          std::vector<Tensor>(1500, {.aliases = std::vector<std::string>(1000)})};
+  EXPECT_EQ(problem_with(Enroll{}, encode(hollow)),
+            "a message of type Enroll with lists that need too much memory");
+}
+
 // A run that diverges still reports its loss.
 TEST(Codec, KeepsALossThatIsNotFinite) {
   const auto decoded = again(Progress{.loss = std::numeric_limits<float>::quiet_NaN()});

@@ -49,6 +49,10 @@ void write(std::string& out, const T& value) {
   }
 }
 
+// Memory for all lists of one message. An entry of one byte may take 32 bytes once it is decoded.
+// A model of 200,000 tensors fits.
+inline constexpr std::size_t kMaxListBytes = 32U << 20U;
+
 // The reader remembers the first problem. After a problem it has no bytes left, so every further
 // read ends at once.
 class Reader {
@@ -81,7 +85,11 @@ class Reader {
       const std::uint64_t count = varint(kMaxList, "a list that is too long");
       value.clear();
       value.reserve(std::min(count, kReserved));
-      while (value.size() < count && problem_.empty()) read(value.emplace_back(), must_be_finite);
+      while (value.size() < count && problem_.empty()) {
+        list_bytes_ += sizeof(typename T::value_type);
+        if (list_bytes_ > kMaxListBytes) return refuse("lists that need too much memory");
+        read(value.emplace_back(), must_be_finite);
+      }
     } else {
       for_each_field(value, [this](auto& field) { this->read(field, !kMayBeNonFinite<T>); });
       refuse_if(problem_of(value));
@@ -132,6 +140,7 @@ class Reader {
 
   std::span<const std::byte> rest_;
   std::string_view problem_;
+  std::size_t list_bytes_ = 0;
 };
 
 }  // namespace paceline::protocol

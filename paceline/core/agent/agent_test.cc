@@ -347,5 +347,11 @@ TEST(AgentTest, ALeaderThatLiesStartsNoFurtherProcessesAndKeepsTheOwner) {
   }
 }
 
+TEST(AgentTest, AnUntrustedHostBringsFewWorkers) {
+  Rig rig({.trusts_all = false});
+  EXPECT_TRUE(rig.ask(0, Admit{{.key = "many", .workers = 17}, "token"}).error);
+  EXPECT_TRUE(rig.ask(0, Admit{{.key = "few", .workers = 16}, "token"}).map);
+}
+
 }  // namespace agent_test
 }  // namespace paceline::core::agent

@@ -16,6 +16,8 @@ constexpr std::size_t kLongestKey = 64;
 constexpr std::size_t kLongestAddress = 262;
 // Most lost hosts that a run remembers when others join. A restarted agent is a new host each time.
 constexpr std::ptrdiff_t kLostHostsKept = 16;
+// Each worker has its own links, and so its own share of the first host's memory.
+constexpr std::uint32_t kMaxUntrustedWorkers = 16;
 
 std::optional<std::uint32_t> free_ranks(const ClusterMap& map, std::uint32_t count) {
   std::vector<std::pair<std::uint32_t, std::uint32_t>> taken;
@@ -88,9 +90,9 @@ Status admit(ClusterMap& map, Offer offer, const Options& options) {
   }
   if (map.stopping)  // With this code, a process of a job waits for the job's next run.
     return fail(Code::Refused, "the run is ending", "join when the run has been resumed");
-  if (offer.workers == 0 || offer.workers > kMaxWorkersOfHost) {
-    return refuse(cat("it brings ", offer.workers, " workers"),
-                  cat("bring 1 to ", kMaxWorkersOfHost));
+  const std::uint32_t most = options.trusts_all ? kMaxWorkersOfHost : kMaxUntrustedWorkers;
+  if (offer.workers == 0 || offer.workers > most) {
+    return refuse(cat("it brings ", offer.workers, " workers"), cat("bring 1 to ", most));
   }
   if (offer.key.empty() || offer.key.size() > kLongestKey ||
       offer.address.size() > kLongestAddress) {
