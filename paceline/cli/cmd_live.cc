@@ -1,4 +1,4 @@
-// The commands `status`, `stop` and `remove` reach a live run from any of its machines.
+// The commands `status`, `stop`, `remove` and `revoke` reach a live run from any of its machines.
 
 #include <chrono>
 #include <string>
@@ -84,6 +84,14 @@ int cmd_remove(const RemoveArgs& args) {
   args.json ? print_json({{"removed", args.machine}, {"token", *token}})
             : print(cat(args.machine, " is removed. Machines join with this token from now on: ",
                         printable(*token), "\n"));
+  return 0;
+}
+
+int cmd_revoke(const OwnerArgs& args) {
+  const auto token = ask_own_run(args, core::agent::Revoke{});
+  if (!token) return report_error(token.error(), args.json);
+  args.json ? print_json({{"token", *token}})
+            : print(cat("machines join with this token from now on: ", printable(*token), "\n"));
   return 0;
 }
 

@@ -104,6 +104,7 @@ int cmd_status(const StatusArgs& args);
 int cmd_doctor(const DoctorArgs& args);
 int cmd_stop(const OwnerArgs& args);
 int cmd_remove(const RemoveArgs& args);
+int cmd_revoke(const OwnerArgs& args);
 int cmd_check(const CheckArgs& args);
 int cmd_list(const ListArgs& args);
 int cmd_runs(const RunsArgs& args);

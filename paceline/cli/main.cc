@@ -147,6 +147,7 @@ int main(int argc, char** argv) {
   WatchArgs watch;
   OwnerArgs stop;
   RemoveArgs remove;
+  OwnerArgs revoke;
   ReportArgs report;
   DoctorArgs doctor;
   std::string shell;
@@ -225,6 +226,9 @@ int main(int argc, char** argv) {
        owner_options(remove, {{"MACHINE", "Its name, address or number in `paceline status`",
                                &remove.machine, true}}),
        [&] { return cmd_remove(remove); }},
+      {"revoke", "paceline revoke",
+       "Changes the token. Machines that have left or are lost stay out. It needs the owner's key.",
+       owner_options(revoke), [&] { return cmd_revoke(revoke); }},
       {"doctor",
        "paceline doctor 192.168.1.20:7077/TOKEN",
        "Checks this machine, or the connection to a run. On this machine it trains twenty steps, "

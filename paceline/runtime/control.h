@@ -89,7 +89,7 @@ struct Owner {
   std::string address;  // Address of any host of the run.
   net::Identity key;
 };
-// Sends stop_request(), SaveNow or Remove. Returns the run's token, which Remove changes.
+// Sends stop_request(), SaveNow, Remove or Revoke. Returns the token, which the last two change.
 Result<std::string> ask_as_owner(Owner owner, const Request& request);
 core::agent::StopRun stop_request();
 

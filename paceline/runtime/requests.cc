@@ -62,6 +62,7 @@ Json json_of(const AskJoin& join) {
 }
 Json json_of(const core::agent::StopRun& stop) { return {{"ask", "stop"}, {"who", stop.who}}; }
 Json json_of(const core::SaveNow&) { return {{"ask", "save"}}; }
+Json json_of(const core::agent::Revoke&) { return {{"ask", "revoke"}}; }
 Json json_of(const core::agent::Remove& remove) {
   return {{"ask", "remove"}, {"machine", remove.machine}};
 }
@@ -118,6 +119,7 @@ Result<Request> parse_request(std::string_view text) {
   if (ask == "join") return parse_join(json);
   if (ask == "stop") return core::agent::StopRun{short_text(json, "who")};
   if (ask == "save") return core::SaveNow{};
+  if (ask == "revoke") return core::agent::Revoke{};
   if (ask == "remove") return core::agent::Remove{short_text(json, "machine", kMaxAddress)};
   return fail(Code::InvalidArgument, "the run does not understand the request",
               "install the same version of Paceline on both machines");

@@ -34,8 +34,9 @@ struct AskJoin {
   core::agent::Offer offer;
 };
 // Only the owner may ask for the last four.
-using Request = std::variant<AskHello, AskStatus, AskHistory, AskFrames, AskJoin,
-                             core::agent::StopRun, core::SaveNow, core::agent::Remove>;
+using Request =
+    std::variant<AskHello, AskStatus, AskHistory, AskFrames, AskJoin, core::agent::StopRun,
+                 core::SaveNow, core::agent::Remove, core::agent::Revoke>;
 
 std::string to_text(const Request& request);
 // Names in the result are short and printable, and addresses are TCP addresses.

@@ -11,7 +11,7 @@ import pytest
 from conftest import PACELINE, commands_in
 
 ROOT = Path(__file__).resolve().parents[2]
-COMMANDS = ["run", "join", "watch", "status", "stop", "remove", "doctor", "completion", "runs", "report", "train", "check",
+COMMANDS = ["run", "join", "watch", "status", "stop", "remove", "revoke", "doctor", "completion", "runs", "report", "train", "check",
             "list", "sim", "zipline", "code"]
 
 

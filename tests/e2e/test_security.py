@@ -39,7 +39,7 @@ def test_the_token_gives_no_power_over_the_run(hosts, tmp_path):
     run.admit(1, program)
     run.wait_for_steps(0, [0, 1], 5)
     status = ask_with_token(run, {"ask": "status"})
-    for question in [{"ask": "stop"}, {"ask": "save"}, {"ask": "remove", "machine": "1"}]:
+    for question in [{"ask": "stop"}, {"ask": "save"}, {"ask": "revoke"}, {"ask": "remove", "machine": "1"}]:
         assert "owner" in ask_with_token(run, question)["refusal"]["what"]
     for costly in [b"[" * 200_000, json.dumps({"ask": "status"} | dict.fromkeys(range(15_000), 0)).encode()]:
         assert "refusal" in ask_with_token(run, costly)
@@ -47,6 +47,10 @@ def test_the_token_gives_no_power_over_the_run(hosts, tmp_path):
     assert "refusal" in ask_with_token(run, stranger)
     run.wait_for("the stranger's name", lambda: "forged" in run.errors(0))
     assert_clean(run.errors(0))
+
+    token = json.loads(run.ask(0, "revoke", "--json").stdout)["token"]
+    assert "does not know this token" in run.ask(0, "status", run.key, check=False).stderr
+    run.ask(0, "status", f"{run.key.split('/')[0]}/{token}")
 
     refused = run.ask(1, "stop", check=False)
     assert (refused.returncode, "--key FILE" in refused.stderr) == (5, True)

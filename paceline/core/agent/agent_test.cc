@@ -353,5 +353,26 @@ TEST(AgentTest, AnUntrustedHostBringsFewWorkers) {
   EXPECT_TRUE(rig.ask(0, Admit{{.key = "few", .workers = 16}, "token"}).map);
 }
 
+TEST(AgentTest, AHostThatIsGoneNeverLearnsTheTokenAfterARevocation) {
+  for (const std::uint32_t count : {2U, 3U, 4U}) {
+    for (const bool is_lost : {false, true}) {
+      SCOPED_TRACE(cat(count, " hosts, lost: ", is_lost));
+      Rig rig = training(count, {.is_script = true, .engine = Engine::Lockstep});
+      if (!is_lost) rig.give(1, kCtrlC);
+      rig.hosts[1].side = 1;
+      rig.run(20s);
+      EXPECT_EQ(rig.map(0).token, "token") << "a host may join again after a reboot";
+      const Reply reply = rig.ask(0, Revoke{});
+      ASSERT_TRUE(reply.map);
+      rig.hosts[1].side = 0;
+      rig.run(10s);
+      EXPECT_EQ(rig.map(1).token, "token");
+      EXPECT_EQ(rig.map(0).hosts.size(), count - 1);
+      EXPECT_TRUE(rig.ask(0, Admit{Rig::offer("1"), "token"}).error);
+      EXPECT_TRUE(rig.ask(0, Admit{Rig::offer("new"), reply.map->token}).map);
+    }
+  }
+}
+
 }  // namespace agent_test
 }  // namespace paceline::core::agent

@@ -5,6 +5,7 @@
 #include <utility>
 #include <vector>
 
+#include "paceline/base/hash.h"
 #include "paceline/base/text.h"
 
 namespace paceline::core::agent {
@@ -111,6 +112,11 @@ Status admit(ClusterMap& map, Offer offer, const Options& options) {
                        .first_worker = *first,
                        .is_trusted = options.trusts_all});
   return {};
+}
+
+void change_token(ClusterMap& map, const Options& options) {
+  constexpr std::size_t kTokenDigits = 32;
+  map.token = sha256_hex(options.secret + map.token).substr(0, kTokenDigits);
 }
 
 void judge_hosts(ClusterMap& map, Reports& reports, const Options& options) {

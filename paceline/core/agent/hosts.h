@@ -11,6 +11,9 @@ namespace paceline::core::agent {
 // Adds the host with the lowest free ranks, unless the map has its key already.
 Status admit(ClusterMap& map, Offer offer, const Options& options);
 
+// Nobody but this host can derive the new token from the old one.
+void change_token(ClusterMap& map, const Options& options);
+
 // Sets the presence of each host from its reports, and erases those that are gone for good.
 void judge_hosts(ClusterMap& map, Reports& reports, const Options& options);
 

@@ -68,7 +68,8 @@ struct StopRun {
 struct Remove {
   std::string machine;  // A host's name, address or id.
 };
-using Request = std::variant<Admit, StopRun, SaveNow, Remove>;
+struct Revoke {};  // Changes the token.
+using Request = std::variant<Admit, StopRun, SaveNow, Remove, Revoke>;
 
 // ---- inputs ----
 

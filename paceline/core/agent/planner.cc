@@ -4,7 +4,6 @@
 #include <chrono>
 #include <utility>
 
-#include "paceline/base/hash.h"
 #include "paceline/base/text.h"
 #include "paceline/core/agent/hosts.h"
 #include "paceline/core/agent/placement.h"
@@ -119,7 +118,6 @@ void Planner::plan_stop(ClusterMap& map) {
 // A host first learns that it is expelled. Then it leaves the map, and only that map has the new
 // token.
 void Planner::finish_removals(ClusterMap& map) {
-  constexpr std::size_t kTokenDigits = 32;
   const auto is_needed = [&](const Host& host) {
     return is_expelled(host) && (host.votes || host.id == parts_.self);
   };
@@ -129,7 +127,7 @@ void Planner::finish_removals(ClusterMap& map) {
   if (!parts_.turn.has_come(*expels_at_)) return;
   expels_at_.reset();
   std::erase_if(map.hosts, is_expelled);
-  map.token = sha256_hex(parts_.options.secret + map.token).substr(0, kTokenDigits);
+  change_token(map, parts_.options);
 }
 
 void Planner::plan_shards(ClusterMap& map) {

@@ -27,7 +27,8 @@ Result<HostId> find_machine(const ClusterMap& map, const std::string& text) {
   return fail(Code::InvalidArgument,
               cat("the run has ", found.empty() ? "no machine" : "several machines", " named ",
                   text.substr(0, kMaxReportText)),
-              "give the machine's id, which `paceline status` shows");
+              "give the machine's id, which `paceline status` shows. If it has left, `paceline "
+              "revoke` keeps it out");
 }
 
 Status check_removable(const ClusterMap& map, const Host& host) {
@@ -51,8 +52,10 @@ void Requests::add(const Asked& asked) {
 }
 
 void Requests::apply(ClusterMap& map) {
+  const std::string token = map.token;
   for (Open& open : open_) {
     if (open.error) continue;
+    if (!open.is_applied) open.token = token;
     const Status status = std::visit([&](const auto& request) { return apply(map, open, request); },
                                      open.asked.request);
     if (!status) open.error = status.error();
@@ -64,7 +67,7 @@ Status Requests::apply(ClusterMap& map, Open&, const Admit& request) const {
   // An expelled host must not come back under a new key before the token has changed.
   const bool is_closed = request.token != map.token || std::ranges::any_of(map.hosts, is_expelled);
   if (is_closed && map.find_key(request.offer.key) == nullptr) {
-    return fail(Code::Refused, "the run's owner has removed a machine, so the token has changed",
+    return fail(Code::Refused, "the run's owner has changed the token",
                 "ask the owner for the new token");
   }
   return admit(map, request.offer, parts_.options);
@@ -98,11 +101,30 @@ Status Requests::apply(ClusterMap& map, Open& open, const Remove& remove) const 
   return {};
 }
 
+// A host that is gone may still be in the map. It could come back with its key and learn the new
+// token, so it is expelled. The Planner then changes the token.
+Status Requests::apply(ClusterMap& map, Open& open, const Revoke&) const {
+  if (open.token != map.token) return {};
+  const auto hands_over = [&](const Host& host) {
+    return host.presence == Presence::Leaving &&
+           (host.id == map.leader || holds_a_shard(map, host.id));
+  };
+  if (std::ranges::any_of(map.hosts, hands_over))
+    return fail(Code::Unavailable, "a machine is still leaving", "try again, or remove it");
+  for (Host& host : map.hosts) {
+    if (host.presence != Presence::Active && host.id != kFirstHost && host.id != map.leader)
+      host.presence = Presence::Expelled;
+  }
+  if (std::ranges::none_of(map.hosts, is_expelled)) change_token(map, parts_.options);
+  return {};
+}
+
 bool Requests::is_done(const ClusterMap& map, const Open& open) {
   const Request& request = open.asked.request;
   if (!open.is_applied) return false;
   if (const auto* admit = std::get_if<Admit>(&request)) return map.find_key(admit->offer.key);
   if (std::holds_alternative<StopRun>(request)) return map.stopping.has_value();
+  if (std::holds_alternative<Revoke>(request)) return map.token != open.token;
   return !open.removed || map.find(*open.removed) == nullptr;
 }
 

@@ -26,6 +26,7 @@ class Requests {
     Asked asked;
     Time since{};
     std::optional<HostId> removed = {};  // The host that a Remove names.
+    std::string token = {};              // The committed token before the request was applied.
     std::optional<Error> error = {};
     bool is_applied = false;
   };
@@ -34,6 +35,7 @@ class Requests {
   Status apply(ClusterMap& map, Open& open, const StopRun& stop) const;
   Status apply(ClusterMap& map, Open& open, const SaveNow& save) const;
   Status apply(ClusterMap& map, Open& open, const Remove& remove) const;
+  Status apply(ClusterMap& map, Open& open, const Revoke&) const;
   static bool is_done(const ClusterMap& map, const Open& open);
   std::optional<Reply> reply_to(const ClusterMap& map, std::optional<HostId> leader,
                                 const Open& open) const;
