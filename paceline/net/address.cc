@@ -2,6 +2,9 @@
 
 #include <algorithm>
 
+#include <asio/ip/address.hpp>
+#include <asio/ip/network_v4.hpp>
+
 #include "paceline/base/text.h"
 #include "paceline/net/gateway.h"
 
@@ -59,6 +62,20 @@ std::string to_string(const Address& address) {
   if (address.kind == Address::Kind::Unix) return cat(kUnix, address.name);
   const bool v6 = address.host.find(':') != std::string::npos;
   return v6 ? cat("[", address.host, "]:", address.port) : cat(address.host, ":", address.port);
+}
+
+Scope scope_of(const std::string& host) {
+  std::error_code is_name;
+  const asio::ip::address ip = asio::ip::make_address(host, is_name);
+  if (is_name) return Scope::Unknown;
+  // Only 2000::/3 is public in IPv6. RFC 6890 lists the other ranges.
+  if (ip.is_v6()) return ip.to_v6().to_bytes()[0] >> 5U == 1 ? Scope::Public : Scope::Private;
+  for (const char* text : {"0.0.0.0/8", "10.0.0.0/8", "100.64.0.0/10", "127.0.0.0/8",
+                           "169.254.0.0/16", "172.16.0.0/12", "192.168.0.0/16", "224.0.0.0/3"}) {
+    if (asio::ip::network_v4(ip.to_v4(), 32).is_subnet_of(asio::ip::make_network_v4(text)))
+      return Scope::Private;
+  }
+  return Scope::Public;
 }
 
 std::string to_string(const JoinToken& key) { return cat(key.address, "/", key.token); }

@@ -23,4 +23,8 @@ Result<Address> parse_address(std::string_view text);
 Result<Address> parse_tcp_address(std::string_view text);
 std::string to_string(const Address& address);
 
+// The internet does not lead to a private IP address. The loopback is private, and a name unknown.
+enum class Scope : std::uint8_t { Unknown, Private, Public };
+Scope scope_of(const std::string& host);
+
 }  // namespace paceline::net

@@ -148,16 +148,16 @@ Result<Admission> ask_to_join(const net::JoinToken& run, const Application& appl
   const auto offered = offered_address(**port, application);
   if (!offered) return fail(offered.error());
   const LinkSpeed link = measure_link(run).value_or(LinkSpeed{});
-  const AskJoin join{
-      .protocol = protocol::kProtocolVersion,
-      .script_sha256 = application.script_sha256,
-      .offer = {.name = os::host_name(),
-                .key = (*port)->identity().fingerprint(),
-                .address = *offered,
-                .workers = application.workers,
-                .memory_bytes = os::free_memory(),
-                .bytes_per_second = static_cast<std::uint64_t>(link.bytes_per_second),
-                .is_secondary = application.is_secondary}};
+  AskJoin join{.protocol = protocol::kProtocolVersion,
+               .script_sha256 = application.script_sha256,
+               .offer = {.name = os::host_name(),
+                         .key = (*port)->identity().fingerprint(),
+                         .address = *offered,
+                         .workers = application.workers,
+                         .memory_bytes = os::free_memory(),
+                         .bytes_per_second = static_cast<std::uint64_t>(link.bytes_per_second),
+                         .is_secondary = application.is_secondary}};
+  join.signature = (*port)->identity().sign(text_to_sign(join.offer, run.token));
   std::string leader = run.address;
   auto welcome = ask_leader(leader, {run.token}, join, kDecision).and_then(parse_welcome);
   if (!welcome) return fail(welcome.error());

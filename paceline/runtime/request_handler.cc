@@ -6,6 +6,7 @@
 #include <utility>
 
 #include "paceline/base/text.h"
+#include "paceline/net/address.h"
 #include "paceline/os/machine.h"
 #include "paceline/protocol/messages.h"
 #include "paceline/report/observer/observer.h"
@@ -149,7 +150,7 @@ Json RequestHandler::redirect(HostId leader, const net::Caller& caller) const {
 
 // ---- joining ----
 
-Status RequestHandler::check(const AskJoin& join) const {
+Status RequestHandler::check(const AskJoin& join, const net::Caller& caller) const {
   const store::RunSpec& config = options_.config;
   if (join.protocol != protocol::kProtocolVersion) {
     return fail(Code::InvalidArgument,
@@ -157,6 +158,8 @@ Status RequestHandler::check(const AskJoin& join) const {
                     ", the run's is ", protocol::kProtocolVersion, ")"),
                 "install the same version on both");
   }
+  if (net::signer_of(join.signature, text_to_sign(join.offer, caller.token)) != join.offer.key)
+    return fail(Code::InvalidArgument, "it has not proven its key");
   if (join.script_sha256 != options_.script_sha256) {
     if (!config.is_script())
       return fail(Code::InvalidArgument, "the run trains no script", "join without one");
@@ -172,16 +175,25 @@ Status RequestHandler::check(const AskJoin& join) const {
 
 // A caller on the loopback is on this machine, so others reach it where they reach this host. If it
 // has come through a tunnel instead, the probe fails.
+//
+// A caller from the internet must not make this host dial into its private network, and a name may
+// lead there. An untrusted caller on the loopback may be from the internet too.
 std::string RequestHandler::address_to_try(const std::string& offered,
                                            const net::Caller& caller) const {
-  if (!offered.starts_with(':')) return offered;
+  const bool is_trusted = options_.config.cluster.trust == store::Trust::All;
+  if (offered.empty() || (is_loopback(caller.address) && !is_trusted)) return {};
+  if (!offered.starts_with(':')) {
+    const bool may_dial = net::scope_of(caller.address) == net::Scope::Private ||
+                          net::scope_of(ip_of(offered)) == net::Scope::Public;
+    return may_dial ? offered : tcp_address(caller.address, port_of(offered));
+  }
   const std::string here = ip_of(view_.address_of(view_.self));
   return tcp_address(is_loopback(caller.address) && !here.empty() ? here : caller.address,
                      port_of(cat("caller", offered)));
 }
 
 void RequestHandler::answer(const Question& question, AskJoin join) {
-  if (const Status fits = check(join); !fits) {
+  if (const Status fits = check(join, question.caller); !fits) {
     options_.on_notice(
         cat(join.offer.name, " (", question.caller.address, ") may not join: ", fits.error().what));
     return reply(question, refusal({Code::InvalidArgument,

@@ -9,6 +9,7 @@
 
 #include "paceline/base/text.h"
 #include "paceline/core/agent/agent.h"
+#include "paceline/net/address.h"
 #include "paceline/protocol/messages.h"
 #include "paceline/runtime/control.h"
 
@@ -33,7 +34,7 @@ class TestHost {
   }
   net::JoinToken invitation() const { return {port_->address(), kToken}; }
 
-  void open(const View& view) {
+  void open(const View& view, store::Trust trust = store::Trust::All) {
     const auto ask = [this, map = *view.map](agent::Request request,
                                              const RequestHandler::OnReply& on_reply) {
       auto next = std::make_shared<agent::ClusterMap>(map);
@@ -47,6 +48,7 @@ class TestHost {
     };
     store::RunSpec config = store::script_defaults();
     config.model.script = "train.py";
+    config.cluster.trust = trust;
     handler.emplace(RequestHandler::Options{.welcome = {"a-run", "the config", "a-job"},
                                             .config = config,
                                             .script_sha256 = "abc",
@@ -136,6 +138,52 @@ TEST_F(RequestHandlerTest, AHostThatDoesNotFitIsToldWhy) {
 TEST_F(RequestHandlerTest, AHostRefusesMoreWorkersThanItHasOffered) {
   leader_->forged_workers = 3;
   EXPECT_FALSE(ask_to_join(leader_->invitation(), {.workers = 1, .script_sha256 = "abc"}));
+}
+
+TEST_F(RequestHandlerTest, AHostMustProveTheKeyThatItNames) {
+  const net::Identity own = net::Identity::draw().value();
+  const agent::Offer offer{.key = own.fingerprint(), .workers = 1};
+  const auto is_admitted = [&](const std::string& signature) {
+    const AskJoin join{protocol::kProtocolVersion, "abc", offer, signature};
+    return ask_host(leader_->invitation().address, {kToken}, join, kLong).has_value();
+  };
+  EXPECT_FALSE(is_admitted(""));
+  EXPECT_FALSE(is_admitted(std::string(192, 'x')));
+  EXPECT_FALSE(is_admitted(owner_.sign(text_to_sign(offer, kToken))));
+  EXPECT_FALSE(is_admitted(own.sign(text_to_sign(offer, "an old token"))));
+  EXPECT_FALSE(is_admitted(own.sign(text_to_sign({.address = "elsewhere:1"}, kToken))));
+  EXPECT_EQ(leader_->notices, 5);
+  EXPECT_TRUE(is_admitted(own.sign(text_to_sign(offer, kToken))));
+}
+
+TEST_F(RequestHandlerTest, OnlyACallerFromInsideMakesTheLeaderDialAPrivateAddress) {
+  const auto port = Port::open({"127.0.0.1:0"}).value();
+  const auto is_dialled = [&](TestHost& leader, const std::string& caller, const std::string& ip) {
+    const agent::Offer offer{.key = port->identity().fingerprint(),
+                             .address = tcp_address(ip, port_of(port->address())),
+                             .workers = 1};
+    const AskJoin join{protocol::kProtocolVersion, "abc", offer,
+                       port->identity().sign(text_to_sign(offer, kToken))};
+    const auto answer = std::make_shared<std::promise<std::string>>();
+    auto text = answer->get_future();
+    leader.handler->take({{.address = caller, .token = kToken},
+                          to_text(join),
+                          [answer](const std::string& said) { answer->set_value(said); }});
+    return parse_answer(text.get())
+               .and_then(parse_welcome)
+               .value()
+               .map.hosts.back()
+               .offer.address == offer.address;
+  };
+  EXPECT_TRUE(is_dialled(*leader_, "192.168.1.2", "127.0.0.1"));
+  EXPECT_FALSE(is_dialled(*leader_, "2001:db8::1", "127.0.0.1"));
+  EXPECT_FALSE(is_dialled(*leader_, "2001:db8::1", "localhost"));
+  TestHost wary;
+  wary.open({0, map_, 0}, store::Trust::Owner);
+  EXPECT_FALSE(is_dialled(wary, "127.0.0.1", "127.0.0.1")) << "it may come through a tunnel";
+  for (const char* ip : {"0.0.0.0", "169.254.169.254", "172.31.0.1", "::ffff:10.0.0.1", "fd00::1"})
+    EXPECT_EQ(net::scope_of(ip), net::Scope::Private) << ip;
+  EXPECT_EQ(net::scope_of("172.32.0.1"), net::Scope::Public);
 }
 
 TEST_F(RequestHandlerTest, OnlyTheOwnerReachesTheAgent) {

@@ -52,6 +52,7 @@ Json json_of(const AskJoin& join) {
   return {{"ask", "join"},
           {"protocol", join.protocol},
           {"script", join.script_sha256},
+          {"signature", join.signature},
           {"name", offer.name},
           {"key", offer.key},
           {"address", offer.address},
@@ -76,7 +77,8 @@ Result<Request> parse_join(const Json& json) {
                          .workers = whole_number<std::uint32_t>(json, "workers"),
                          .memory_bytes = whole_number<std::uint64_t>(json, "memory_bytes"),
                          .bytes_per_second = whole_number<std::uint64_t>(json, "bytes_per_second"),
-                         .is_secondary = field(json, "is_secondary") == true}};
+                         .is_secondary = field(json, "is_secondary") == true},
+               .signature = short_text(json, "signature", kMaxSentence)};
   if (join.offer.name.empty()) join.offer.name = "a machine";
   const std::string& key = join.offer.key;
   if (key.size() != 64 || boost::algorithm::hex_lower(bytes_of_hex(key)) != key) {
@@ -102,6 +104,10 @@ std::optional<net::Address> parse_tcp(std::string_view address) {
 }
 
 }  // namespace
+
+std::string text_to_sign(const core::agent::Offer& offer, const std::string& token) {
+  return cat("paceline join ", offer.address, "/", token);
+}
 
 std::string to_text(const Request& request) {
   return report::json_line(std::visit([](const auto& each) { return json_of(each); }, request));

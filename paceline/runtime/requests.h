@@ -32,7 +32,11 @@ struct AskJoin {
   std::string script_sha256;
   // An address without a host, ":7077", means the IP address from which the request comes.
   core::agent::Offer offer;
+  std::string signature = {};  // Of text_to_sign(), with the offer's key.
 };
+// Whoever sees a signature cannot use it with another address, or after the token has changed.
+std::string text_to_sign(const core::agent::Offer& offer, const std::string& token);
+
 // Only the owner may ask for the last four.
 using Request =
     std::variant<AskHello, AskStatus, AskHistory, AskFrames, AskJoin, core::agent::StopRun,
