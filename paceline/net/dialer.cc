@@ -10,6 +10,10 @@ namespace {
 constexpr Duration kNextAddress = std::chrono::milliseconds(250);
 constexpr Duration kNextAttempt = std::chrono::seconds(1);
 constexpr std::size_t kMaxAttempts = 4;  // Limit of concurrent attempts.
+constexpr const char* kWaysIn =
+    " The address is private, so it works only inside its own network. From another network, "
+    "start the run with `paceline run --on THIS_MACHINE`, or start it here and join from there, "
+    "or use an SSH tunnel";
 
 }  // namespace
 
@@ -31,9 +35,9 @@ Async<Result<Socket>> TcpDialer::dial(Address to) {
     co_return fail(Code::NotFound, cat("nobody listens at ", to_string(to)),
                    "the run may have ended, or the port is another one");
   }
-  co_return fail(
-      Code::Unavailable, cat("cannot reach ", to_string(to), ": ", why()),
-      "are both machines in one network, and does the firewall there let this port through?");
+  const bool is_private = scope_of(endpoints_.front().address().to_string()) == Scope::Private;
+  co_return fail(Code::Unavailable, cat("cannot reach ", to_string(to), ": ", why()),
+                 cat("does the firewall there let this port through?", is_private ? kWaysIn : ""));
 }
 
 // Asio looks a name up on a thread of its own. That cannot be interrupted, so nobody awaits it.
