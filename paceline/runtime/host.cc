@@ -254,7 +254,10 @@ void Host::take(Children::News news) {
   } else if (const auto* saved = std::get_if<store::SavedFiles>(&event)) {
     const bool is_new = !files_.has_model() && !saved->model.empty();
     files_.note(*saved);
-    if (is_new) feed(agent::ChildSaid{news.child, agent::ModelSaved{saved->is_complete}});
+    const auto run =
+        saved->elsewhere.empty() ? files_.folder() : store::RunFolder{saved->elsewhere};
+    const agent::ModelSaved model{saved->is_complete, store::absolute_path(run.checkpoints())};
+    if (is_new) feed(agent::ChildSaid{news.child, model});
   }
 }
 

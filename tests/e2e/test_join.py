@@ -56,6 +56,7 @@ def test_every_batch_is_trained_once_on_whatever_host(hosts, tmp_path):
     (tmp_path / "enough").touch()
     assert run.exit_codes(0, 1) == [0, 0]
     assert [path.name for path in tmp_path.glob("result-*")] == ["result-0.pt"]
+    assert f"(10.77.0.1:7077), in {run.run_folder(0).resolve()}/checkpoints" in run.errors(1)
     epochs = {}
     for line in run.trained(0) + run.trained(1):
         epoch, *indices = map(int, line.split())

@@ -101,7 +101,10 @@ TEST(AgentTest, OthersGoOnSoonAfterTheFirstHostIsSwitchedOff) {
   rig.say(leader, worker(2 * leader), ScriptEnded{});
   ASSERT_TRUE(rig.map(leader).stopping);
   rig.end(leader, worker(2 * leader), 0);
+  rig.say(leader, kCoordinator, ModelSaved{true, "/there"});
   rig.end(leader, kCoordinator, 0);
+  EXPECT_THAT(rig.hosts[3 - leader].screen,
+              HasSubstr(cat("the model is on host", leader, " (at", leader, "), in /there")));
   EXPECT_EQ(exit_of(rig, 1), ExitCode::Ok);
   EXPECT_EQ(exit_of(rig, 2), ExitCode::Ok);
   EXPECT_TRUE(rig.hosts[leader].exit->has_finished);

@@ -72,6 +72,7 @@ enum class Stage : std::uint8_t {
 struct RunEnd {
   ExitCode exit_code = ExitCode::Ok;
   std::string why;
+  std::string model_folder = {};  // On the leader's host. Empty until the model is saved.
   bool operator==(const RunEnd&) const = default;
 };
 

@@ -198,6 +198,9 @@ void Ending::follow_end(const RunEnd& end) {
   } else if (!exit.error) {
     parts_.turn.notify("the run has ended");
   }
+  if (const ClusterMap& map = consensus_.latest(); !end.model_folder.empty())
+    parts_.turn.notify(
+        cat("the model is on ", name_of(map, map.leader), ", in ", end.model_folder));
   close({.exit = std::move(exit)}, end);
 }
 

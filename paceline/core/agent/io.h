@@ -29,6 +29,7 @@ struct Stats {
 // The coordinator has written the run's last model.
 struct ModelSaved {
   bool is_complete = false;  // The run has trained to its end.
+  std::string folder = {};
 };
 // A worker has answered SaveNow. It may have had no model to write.
 struct CacheSaved {};

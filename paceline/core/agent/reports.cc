@@ -13,6 +13,7 @@ void shorten(std::string& text) { text = text.substr(0, kMaxReportText); }
 void make_sound(std::optional<RunEnd>& end) {
   if (!end) return;
   shorten(end->why);
+  end->model_folder.clear();
   if (to_string(end->exit_code).empty()) end->exit_code = ExitCode::Failed;
 }
 

@@ -60,6 +60,7 @@ Verdict verdict_on(const ClusterMap& map, const Child& coordinator,
     const bool is_bug = ended.exit_code == to_int(ExitCode::Bug);
     end = {is_bug ? ExitCode::Bug : exit_code_of(*error), error->what};
   }
+  if (coordinator.saved) end.model_folder = coordinator.saved->folder;
   Verdict verdict = make_verdict(map, std::move(end),
                                  lost_server ? "a server is lost with its part of it"
                                              : "the coordinator ended before it was saved");
