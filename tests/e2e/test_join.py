@@ -158,7 +158,6 @@ def test_each_trouble_of_joining_is_named(hosts, tmp_path):
     address, token = run.key.split("/")
     for words, sentence in [
         ([f"{address}/{token[::-1]}"], "does not know this token"),
-        ([f"10.77.0.1:7078/{token}"], "firewall"),
         ([f"10.77.0.3:7077/{token}"], "nobody listens at 10.77.0.3:7077"),
         ([run.key, other], "its script is not the run's"),
         ([run.key], "script"),
@@ -168,6 +167,9 @@ def test_each_trouble_of_joining_is_named(hosts, tmp_path):
         assert run.exit_codes(1) != [0]
         assert sentence in run.errors(1)
     assert "may not join: its script is not the run's" in run.errors(0)
+    run.start(1, "join", f"10.77.0.1:7078/{token}")
+    run.wait_for("the ways out, while it waits", lambda: "paceline run --on" in run.errors(1))
+    assert "firewall" in run.errors(1)
 
 
 # ---- C++ workers ----
