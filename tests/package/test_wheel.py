@@ -2,6 +2,7 @@
 
 import os
 import pathlib
+import platform
 import subprocess
 import sys
 
@@ -36,6 +37,9 @@ def run(*command, **options):
 
 def test_scripts_and_the_laboratory_work_with_the_wheel_alone(tmp_path):
     run(ROOT / "tools/wheel", tmp_path)
+    # auditwheel chooses this tag only if Rocky 9 has each version of a symbol. Newer systems than Debian 12 add versions of their own.
+    if platform.libc_ver()[1] <= "2.36":
+        assert "manylinux_2_34" in next(tmp_path.glob("*.whl")).name
     run(sys.executable, "-m", "venv", tmp_path / "venv")
     run(tmp_path / "venv/bin/pip", "install", *tmp_path.glob("*.whl"))
     bare = {name: os.environ[name] for name in ("HOME", "TMPDIR") if name in os.environ} | {"PATH": "/usr/bin:/bin"}
@@ -50,6 +54,15 @@ def test_scripts_and_the_laboratory_work_with_the_wheel_alone(tmp_path):
     assert run(tmp_path / "venv/bin/python", "-c", LABORATORY, cwd=tmp_path, env=bare) == "['bsp', 'asp'] True\n"
 
     packages = next(tmp_path.glob("venv/lib/python*/site-packages"))
+    notice = next(packages.glob("paceline-*.dist-info/licenses/NOTICE")).read_text()
+    for library in (packages / "paceline.libs").iterdir():
+        assert library.name.partition("-")[0] in notice
+    # `run --on` sends all that the wheel has installed.
+    sent = run(
+        tmp_path / "venv/bin/python", "-c", "from paceline._ssh.packages import paceline; print(*paceline())", cwd=tmp_path, env=bare
+    )
+    for name in ["paceline/bin/paceline ", "paceline/libpaceline_worker.so", "paceline.libs/libssl", "NOTICE"]:
+        assert name in sent
     for binary in ["bin/paceline", "libpaceline_worker.so"]:
         elf = run("readelf", "--wide", "--segments", "--dynamic", "--dyn-syms", packages / "paceline" / binary)
         for protection in ["file type is DYN", "GNU_RELRO", "BIND_NOW", "__stack_chk_fail", "_chk@"]:

@@ -130,7 +130,7 @@ class Environment:
         failure = f"this Paceline does not run on its system, which has glibc {glibc}; {way_out}"
         host.run('touch "$1"; "$2" --version || { echo "$3" >&2; exit 1; }', entries[0], program, failure)
 
-        paths = [Path(each).resolve() for each in os.environ.get("PYTHONPATH", "").split(":") if each]
+        paths = [Path(entry).resolve() for entry in os.environ.get("PYTHONPATH", "").split(":") if entry]
         if self._remote_python:
             python = host.run(_CHECK_PYTHON, self._remote_python).rstrip("\n")
         else:
@@ -153,7 +153,7 @@ class Environment:
                     host.say(note)
             host.run('touch -c "$@"', venv, *entries)  # The cache keeps what was used last.
             python = f"{venv}/bin/python"
-        copies = [str(folder / each.relative_to(Path.cwd())) for each in paths if each.is_relative_to(Path.cwd())]
+        copies = [str(folder / source.relative_to(Path.cwd())) for source in paths if source.is_relative_to(Path.cwd())]
         commands = [os.path.dirname(program), *(f"{entry}/bin" for entry in entries[1:]), os.path.dirname(python), path]
         return ["env", f"PATH={':'.join(commands)}", f"PYTHONPATH={':'.join(entries + copies)}", f"PACELINE_PYTHON={python}", program]
 
