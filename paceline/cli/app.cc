@@ -90,8 +90,8 @@ std::string help_of_all(const std::vector<Command>& commands) {
       "  paceline run --open train.py                # on the first machine\n"
       "  paceline join ADDRESS:PORT/TOKEN train.py   # on the others, as `run` prints\n\n"
       "Paceline trains one PyTorch model on several machines, fast and slow ones.\n",
-      described("Train", Group::Train), described("Watch and control", Group::Watch),
-      described("Set up", Group::Setup), "\n", named("Past runs", Group::Past),
+      described("Train", Group::Train), described("Watch and control", Group::Watch), "\n",
+      named("Set up", Group::Setup), named("Past runs", Group::Past),
       named("Built-in models", Group::BuiltIn), named("Laboratory", Group::Laboratory),
       "\n`paceline COMMAND --help` has an example. `paceline --version` has the version.\n");
 }

@@ -227,7 +227,7 @@ int main(int argc, char** argv) {
                                &remove.machine, true}}),
        [&] { return cmd_remove(remove); }},
       {"revoke", "paceline revoke",
-       "Changes the token. Machines that have left or are lost stay out. It needs the owner's key.",
+       "Changes the token, so that departed and lost machines stay out. It needs the owner's key.",
        owner_options(revoke), [&] { return cmd_revoke(revoke); }},
       {"doctor",
        "paceline doctor 192.168.1.20:7077/TOKEN",
