@@ -11,8 +11,8 @@ import pytest
 from conftest import PACELINE, commands_in
 
 ROOT = Path(__file__).resolve().parents[2]
-COMMANDS = ["run", "join", "watch", "status", "stop", "remove", "revoke", "doctor", "completion", "runs", "report", "train", "check",
-            "list", "sim", "zipline", "code"]
+COMMANDS = ["run", "join", "watch", "status", "stop", "remove", "revoke", "doctor", "completion", "runs", "fetch", "report",
+            "train", "check", "list", "sim", "zipline", "code"]
 
 
 def test_help_fits_a_screen_and_begins_with_an_example(paceline):
