@@ -24,6 +24,7 @@ constexpr std::size_t kLongestValue = 120;  // bytes
 
 constexpr std::string_view kSameScript =
     "start the same script with the same arguments and data on all machines";
+constexpr std::string_view kSameCode = "copy the code with which the first machine began the run";
 
 // A peer's text must not control the user's terminal.
 std::string shown(std::string_view text) {
@@ -52,10 +53,18 @@ bool agree(const Fact& own, const Fact& first, double ratio) {
          (first.is_rate && (is_close(own, first, ratio) || is_close(own, first, std::sqrt(ratio))));
 }
 
+// A fact of a sample or a file has only numbers, which no message may show.
+std::string difference_text(const Fact& own, const Fact& first, const std::string& machine) {
+  if (first.value.empty())
+    return cat(shown(own.name), " is not the same on ", shown(machine), " as on the first machine");
+  return cat(shown(own.name), " is ", shown(own.value), " on ", shown(machine), ", but ",
+             shown(first.value), " on the first machine");
+}
+
 struct Differences {
   std::string text;    // Empty if the machines agree.
   std::string option;  // The option that accepts all differences.
-  bool is_only_data = false;
+  std::vector<std::string> topics;
 };
 
 Differences compare(const Profile& own, const Profile& first, bool are_decisive) {
@@ -79,11 +88,10 @@ Differences compare(const Profile& own, const Profile& first, bool are_decisive)
     const Fact& other = *found->second;
     if (other.is_decisive != are_decisive || agree(fact, other, ratio)) continue;
     // One argument of a script often shows in several facts.
-    const bool is_new = values.emplace(fact.value, other.value).second;
+    const bool is_new = other.value.empty() || values.emplace(fact.value, other.value).second;
     if (!is_new && are_decisive && counts.contains(fact.topic)) continue;
     if (++counts[fact.topic] > (are_decisive ? kNamedReasons : kNamedDoubts)) continue;
-    sentences.push_back(cat(shown(fact.name), " is ", shown(fact.value), " on ", shown(own.machine),
-                            ", but ", shown(other.value), " on the first machine"));
+    sentences.push_back(difference_text(fact, other, own.machine));
   }
   std::vector<std::string> names;
   std::size_t all = 0;
@@ -92,8 +100,7 @@ Differences compare(const Profile& own, const Profile& first, bool are_decisive)
     all += count;
   }
   if (all > sentences.size()) sentences.push_back(cat(all - sentences.size(), " more differ"));
-  return {join(sentences, "; "), cat("--accept-difference ", join(names, ",")),
-          counts.size() == 1 && counts.contains("data")};
+  return {join(sentences, "; "), cat("--accept-difference ", join(names, ",")), names};
 }
 
 tl::unexpected<Error> differs(std::string what, std::string_view fix = kSameScript) {
@@ -118,13 +125,16 @@ Status check(const Request& own, const Request& first) {
   }
   const Differences found = compare(own.profile, first.profile, true);
   if (found.text.empty()) return {};
-  if (found.is_only_data && own.profile.machine == first.profile.machine) {
+  if (found.topics.size() == 1 && found.topics.front() == "data" &&
+      own.profile.machine == first.profile.machine) {
     return differs("two workers on one machine have different training data",
                    "the script probably splits or shuffles its data without a seed. Set one, as in "
                    "train_test_split(0.2, seed=0). "
                    "If each worker should have its own data, add --accept-difference data");
   }
-  return differs(found.text, cat(kSameScript, ". If you want the difference, add ", found.option));
+  const std::string_view fix =
+      std::ranges::count(found.topics, "code") > 0 ? kSameCode : kSameScript;
+  return differs(found.text, cat(fix, ". If you want the difference, add ", found.option));
 }
 
 }  // namespace

@@ -56,6 +56,16 @@ TEST(Agreement, DifferentDataOnOneMachineSuggestsASeed) {
   EXPECT_THAT(why(with_data("laptop", "1"), with_data("desk", "2")), HasSubstr("1 on laptop"));
 }
 
+TEST(Agreement, ARefusalShowsNothingOfASample) {
+  const auto with_sample = [](std::string name, double checksum) {
+    return protocol::Profile{std::move(name), {{"data", "sample 0", "", {checksum}}}};
+  };
+  EXPECT_EQ(why(with_sample("laptop", 77), with_sample("desk", 77)), "");
+  EXPECT_THAT(
+      why(with_sample("laptop", 78), with_sample("desk", 77)),
+      AllOf(HasSubstr("sample 0 is not the same on laptop"), testing::Not(HasSubstr("77"))));
+}
+
 TEST(Agreement, RoundingAndFactsOfOneMachineAloneAreNoDifference) {
   EXPECT_EQ(why(machine("laptop", 0.05F), machine("desk", 0.05)), "");
   EXPECT_EQ(why({"laptop"}, machine("desk", 0.05)), "");

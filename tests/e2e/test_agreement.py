@@ -6,8 +6,9 @@ import pytest
 from conftest import start_script, wait_for
 
 SCRIPT = '''
-import pathlib, sys, torch, paceline, layers
+import pathlib, sys, types, torch, paceline, layers
 
+sys.modules["timm"] = types.SimpleNamespace(__version__=pathlib.Path.cwd().name, __spec__=None)
 files = range(int(sys.argv[1]))
 train, test = torch.utils.data.random_split(files, [0.8, 0.2])
 model = layers.make()
@@ -34,20 +35,22 @@ def test_both_screens_name_what_differs(tmp_path, mode):
         (folder / "layers.py").write_text(f"import torch\nmake = lambda: torch.nn.Embedding(1000, 2)  # {folder.name}\n")
         (folder / "epochs").touch()
     reasons = [r"the length of the source of the training set is 999 on \S+, but 1000 on the first machine",
-               r"the lr of SGD is 5 on \S+, but 0.05 on the first machine", "--accept-difference data,optimizer"]
+               r"the lr of SGD is 5 on \S+, but 0.05 on the first machine", "--accept-difference code,data,optimizer",
+               r"the file layers.py is not the same on \S+ as on the first machine.*copy the code"]
     run = start_script("train.py", 1000, 0.05, options=["-np", 1, "--open=127.0.0.1:0", "--step-floor-ms", 20, *mode], cwd=first)
     try:
         key = next(found[1] for line in run.stderr if (found := re.search(r"paceline join (\S+)", line)))
         refused = start_script("train.py", 999, 5, command="join", options=[key, "-np", 1], cwd=second)
         screen = refused.communicate(timeout=300)[1]
-        assert refused.returncode == 4 and [len(re.findall(pattern, screen)) for pattern in reasons] == [1, 1, 1], screen
+        assert refused.returncode == 4 and [len(re.findall(pattern, screen)) for pattern in reasons] == [1, 1, 1, 1], screen
 
+        (second / "layers.py").write_text((first / "layers.py").read_text())
         accepted = start_script("train.py", 700, 0.05, command="join", options=[key, "-np", 1, "--accept-difference", "data"], cwd=second)
         wait_for("three epochs on other data", lambda: (second / "epochs").read_text().count("\n") > 2 or accepted.poll() is not None)
         assert accepted.poll() is None, accepted.communicate()[1]
     finally:
         run.terminate()
         errors = run.communicate(timeout=300)[1]
-    doubt = r"the checksum of layers.py is \w+ on \S+, but \w+ on the first machine"
-    assert [len(re.findall(pattern, errors)) for pattern in (*reasons, doubt)] == [1, 1, 1, 1], errors
+    doubt = r"the version of timm is \w+ on \S+, but \w+ on the first machine"
+    assert [len(re.findall(pattern, errors)) for pattern in (*reasons, doubt)] == [1] * 5, errors
     assert len(re.findall(doubt, accepted.communicate(timeout=300)[1])) == 1

@@ -2,6 +2,8 @@
 
 import os
 import random
+import sys
+import types
 
 import numpy
 import pytest
@@ -61,11 +63,12 @@ def cycle(optimizer, **settings):
 @pytest.mark.parametrize("first, second", [
     ({}, {"dataset": Files(folder="/mnt/data")}),
     ({}, {"dataset": Files(images=(IMAGES * 255).round() / 255)}),
+    ({"dataset": IMAGES[:, 0, 0]}, {"dataset": IMAGES[:, 0, 0] + 1e-7}),
     ({}, {"loader": {"num_workers": 1}, "foreach": True}),
     ({}, {"steps": 5}),
     ({"schedule": cycle}, {"schedule": cycle, "steps": 5}),
     ({"schedule": warm_up(10)}, {"schedule": warm_up(10), "steps": 5}),
-], ids=["folder", "rounding", "hardware", "resumed", "resumed cycle", "resumed warm-up"])
+], ids=["folder", "rounding", "last bits", "hardware", "resumed", "resumed cycle", "resumed warm-up"])
 def test_harmless_differences_are_not_stated(first, second):
     assert differences(first, second) == []
 
@@ -78,6 +81,7 @@ def test_harmless_differences_are_not_stated(first, second):
      "the subset of part 1 of the training set"),
     ({"loader": {"sampler": data.SubsetRandomSampler([1, 2])}}, {"loader": {"sampler": data.SubsetRandomSampler([1, 3])}},
      "the subset of the sampler"),
+    ({"dataset": IMAGES[:, 0, 0]}, {"dataset": IMAGES[:, 0, 0] * 10}, "sample 0"),
     ({}, {"bias_lr": 0.3, "steps": 5}, "the initial_lr in the groups of Adam"),
     ({}, {"betas": (0.9, 0.99)}, "the betas of Adam"),
     ({}, {"schedule": cycle}, "the scheduler"),
@@ -106,3 +110,20 @@ def test_collecting_facts_changes_nothing_in_the_script():
     lazy = Files()
     facts.collect(components, data.DataLoader(lazy, num_workers=1), 0, {}, [])
     assert lazy.opener is None, "the loader's processes would share its files"
+
+
+def test_no_fact_holds_a_part_of_a_sample():
+    stated = machine([("Ann is ill", 987654321, 7654.25, [7654.25] * 9, torch.full([40], 7654.25))])
+    parts = [fact for name, fact in stated.items() if name.startswith("sample")]
+    assert [(fact["value"], len(fact["numbers"])) for fact in parts] == [("", 1)] * 5
+    assert not any(secret in str(stated) for secret in ("Ann", "987654321", "7654.25"))
+
+
+@pytest.mark.parametrize("folder", ["project", "site-packages"])
+def test_own_code_is_decisive_as_it_was_at_the_first_training(tmp_path, monkeypatch, folder):
+    (script := tmp_path / folder / "train.py").parent.mkdir()
+    script.touch()
+    monkeypatch.setitem(sys.modules, "__main__", types.SimpleNamespace(__file__=str(script), __spec__=None))
+    first = machine()["the file train.py"]
+    script.write_text("edited = True")
+    assert machine()["the file train.py"] == first and first["is_decisive"] == (folder == "project")

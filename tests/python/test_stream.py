@@ -119,10 +119,11 @@ def test_a_stream_that_is_sharded_or_unseeded_states_other_facts():
         random.seed(seed)
         own = Stream(DataLoader(Numbers(), 4))
         own.begin(0)
-        return [(fact["value"], fact["is_decisive"]) for fact in facts.of_stream(own)]
+        return [(fact["numbers"], fact["is_decisive"]) for fact in facts.of_stream(own)]
 
     assert state(lambda: random.sample(range(99), 9), seed=1) == state(lambda: random.sample(range(99), 9), seed=2)
-    assert state(lambda: range(0, 9, 2))[1] == ("0", True) and state(lambda: range(1, 9, 2))[1] == ("1", True)
+    even, odd = state(lambda: range(0, 9, 2))[1], state(lambda: range(1, 9, 2))[1]
+    assert even[0] != odd[0] and even[1] and odd[1]
     assert not state(lambda: [random.SystemRandom().random()])[1][1]
 
 
@@ -150,3 +151,12 @@ def test_a_wrapper_that_reads_ahead_gives_whole_batches():
     session.add(torch.nn.Linear(1, 1))
     LoaderLoop(session, loader, 1)
     assert [list(loader), list(loader)] == [[[2, 3], [8, 9]], [[0, 1]]]
+
+
+def test_a_peer_changes_only_numbers_of_a_stream():
+    dataset = Shuffled()
+    dataset.path = "data"
+    own = Stream(DataLoader(dataset, 4))
+    own.begin(0)
+    own.load_state_dict(own.state_dict(0) | {"changed": ["path", "loops"], "attributes": {"path": 0, "set_epoch": [], "loops": 3}}, 0)
+    assert (dataset.path, dataset.loops) == ("data", 3) and callable(dataset.set_epoch)

@@ -8,10 +8,12 @@ from __future__ import annotations
 import contextlib
 import copy
 import dataclasses
+import functools
 import inspect
 import math
 import numbers
 import pathlib
+import re
 import socket
 import sys
 import types
@@ -238,10 +240,15 @@ def _software_facts() -> Iterator[Fact]:
         # A virtual environment in the folder has other names than the packages inside it.
         if isinstance(file, str) and package != "paceline" and file.startswith((f"{folder}/{package}/", f"{folder}/{package}.py")):
             files.add(pathlib.Path(file))
+    is_own = folder.name not in ("site-packages", "dist-packages")  # Beside an installed module lie all packages.
     for path in sorted(files)[:_MAX_FILES]:
         with contextlib.suppress(OSError):
             if path.suffix == ".py" and path.stat().st_size <= _MAX_FILE_BYTES:
-                checksum = zlib.crc32(path.read_bytes().replace(b"\r\n", b"\n"))
-                yield Fact(
-                    "code", f"the checksum of {samples.shorten(str(path.relative_to(folder)))}", f"{checksum:08x}", is_decisive=False
-                )
+                name = f"the file {samples.shorten(str(path.relative_to(folder)))}"
+                yield Fact("code", name, "", [_checksum_of_code(path)], is_decisive=is_own)
+
+
+@functools.cache  # A further training in this process runs the same code, even if somebody has edited the file.
+def _checksum_of_code(path: pathlib.Path) -> int:
+    """Leaves out the line that names the interpreter, because installers write a local path there."""
+    return zlib.crc32(re.sub(rb"\A#!.*", b"", path.read_bytes().replace(b"\r\n", b"\n")))

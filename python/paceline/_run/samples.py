@@ -1,9 +1,13 @@
-"""Reads a few samples of a data set, and describes them so that two machines with the same data give the same description."""
+"""Reads a few samples of a data set, and describes them so that two machines with the same data give the same description.
+
+The description travels to the leader. So it has only checksums, and a few projections of each long array.
+"""
 
 from __future__ import annotations
 
 import contextlib
 import dataclasses
+import hashlib
 import multiprocessing
 import numbers
 import os
@@ -29,11 +33,12 @@ _READS = 3  # A part of the samples counts only if all reads of each sample give
 _SECONDS = 1.5  # Time limit for starting reads.
 _MAX_PARTS, _MAX_NUMBERS = 16, 4096  # of one sample, and of one part
 _LARGE = 256  # Size from which an array may be an image, which two decoders give differently.
+_PER_PROJECTION = 32  # Least numbers for each projection, so that nobody can solve for them.
 _FOLDERS = re.compile(r"(?<![\w.~-])[\w.~-]*/(?:[\w.~@+ -]*/)*")
 
 
 class Content(NamedTuple):
-    """Describes one part of a sample, with the fields of `protocol::Fact`."""
+    """Describes one part of a sample, with the fields of `protocol::Fact`. Its value is empty, because a refusal would show that."""
 
     value: str
     numbers: list[float]
@@ -128,9 +133,9 @@ def _describe(key: str, value: Any) -> Iterator[tuple[str, Content]]:
     if dataclasses.is_dataclass(value):
         value = {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
     if isinstance(value, (str, pathlib.PurePath)):  # Each machine may keep its files in another folder.
-        yield key, Content(shorten(repr(_FOLDERS.sub("", str(value)[:_MAX_NUMBERS]))), [], 0)
+        yield key, _checksum(ascii(_FOLDERS.sub("", str(value)[:_MAX_NUMBERS])).encode())
     elif isinstance(value, bytes):
-        yield key, Content(f"{len(value)} bytes (checksum {zlib.crc32(value):08x})", [], 0)
+        yield key, _checksum(value)
     elif isinstance(value, Mapping):
         for name in sorted(value, key=str):
             yield from _describe(f"{key}[{shorten(repr(name))}]", value[name])
@@ -145,15 +150,18 @@ def _describe(key: str, value: Any) -> Iterator[tuple[str, Content]]:
             yield key, _describe_array(array)
 
 
+def _checksum(data: bytes) -> Content:
+    return Content("", [int(hashlib.sha256(data).hexdigest()[:6], 16)], 0)
+
+
 def _describe_array(array: Any) -> Content:
-    text = ", ".join(f"{element:.4g}" if isinstance(element, float) else str(element) for element in array.flat[:3].tolist())
-    text = f"[{text}{', ...' * (array.size > 3)}]" if array.ndim else text
     if array.dtype.kind != "f" and (array.size < _LARGE or array.dtype.itemsize > 1):
-        checksum = zlib.crc32(array.astype("<i8").tobytes())
-        return Content(text if array.size <= 3 else f"{text} (checksum {checksum:08x})", [], 0)
+        return _checksum(array.astype("<i8").tobytes())
     values = array.flat[:: array.size // _MAX_NUMBERS + 1].astype(float)
     values = numpy.nan_to_num(values, posinf=0, neginf=0).clip(-1e100, 1e100)
-    if len(values) > 8:  # Projections in scattered directions keep the distance of two arrays.
-        values = numpy.cos(numpy.outer(numpy.arange(1, 9), numpy.arange(len(values)) ** 2)) @ values
-        text += f" (norm {numpy.linalg.norm(array.astype(float).ravel()):.4g})"
-    return Content(text, values.tolist(), 0.01 if array.size < _LARGE else 0.1)
+    if count := min(8, len(values) // _PER_PROJECTION):  # Projections in scattered directions keep the distance of two arrays.
+        values = numpy.cos(numpy.outer(numpy.arange(1, count + 1), numpy.arange(len(values)) ** 2)) @ values
+        return Content("", values.tolist(), 0.01 if array.size < _LARGE else 0.1)
+    # Two processors may differ in the last bits, so this rounds to 2 % of the largest number. Pi keeps round numbers off the edges.
+    step = float(f"{abs(values).max(initial=1e-6) * numpy.pi / 50:.0e}")
+    return _checksum(repr((step, (values * numpy.pi / step).round().astype(int).tolist())).encode())
