@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 __all__ = [
     "Cancelled",
     "ContractError",
@@ -13,6 +15,11 @@ __all__ = [
     "Refused",
     "Unavailable",
 ]
+
+
+def printable(text: str) -> str:
+    """Replaces the characters with which a peer's text could control a terminal."""
+    return re.sub(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]", " ", text)
 
 
 class Error(Exception):
@@ -30,8 +37,8 @@ class Error(Exception):
 
     def __init__(self, what: str, fix: str = "", where: str = "") -> None:
         super().__init__(what, fix, where)
-        self.what = what
-        self.fix = fix
+        self.what = printable(what)
+        self.fix = printable(fix)
         self.where = where
 
     def __str__(self) -> str:

@@ -1,5 +1,6 @@
 """What travels between a script and the run. State from another machine is checked before it is loaded."""
 
+import functools
 import io
 import json
 import random
@@ -9,10 +10,13 @@ import numpy
 import pytest
 import torch
 from paceline._state import state, tensors
+from paceline._data.generators import Generators
+from paceline._run import rates
 from paceline._data.order import Order
 from paceline._state.replica import Progress, Replica
 from paceline._state.schedules import Schedule
 from paceline._state.tensors import FlatModel
+from paceline.errors import InvalidArgument
 from torch import nn
 from torch.optim import lr_scheduler
 
@@ -245,3 +249,53 @@ def test_an_order_travels_with_the_generators_of_its_sampler(kind):
     assert second.batches(1) == list(alone.batch_sampler)
     first.run_seed = second.run_seed = 7
     assert first.batches(5) == second.batches(5) != second.batches(4)
+
+
+@pytest.mark.parametrize("name, value", [("path", 0), ("__len__", 0), ("indices", [0, "/etc/passwd"])])
+def test_a_peer_changes_only_numbers_of_a_sampler(name, value):
+    sampler = Shuffled(random.Random(1))
+    sampler.path, sampler.indices = "data", [0, 1]
+    order = Order(torch.utils.data.DataLoader(range(50), 5, sampler=sampler))
+    order.begin(0)
+    with pytest.raises(ValueError, match=name):
+        order.load_state_dict(order.state_dict(0) | {"attributes": {(0, name): value}}, 0)
+
+
+@pytest.mark.parametrize("generator, forge", [
+    (numpy.random.RandomState(), lambda own: own | {"state": own["state"] | {"pos": 2 * 10**9}}),
+    (numpy.random.RandomState(), lambda own: ("MT19937", own["state"]["key"], 2 * 10**9)),
+    (numpy.random.Generator(numpy.random.Philox()), lambda own: own | {"buffer_pos": -(10**9)}),
+    (torch.Generator(), lambda own: own.view(torch.int32).index_fill(0, torch.tensor([2, 4]), 624).view(torch.uint8)),
+], ids=["twister", "tuple", "philox", "torch"])
+def test_a_generator_refuses_a_position_outside_its_state(generator, forge):
+    generators = Generators(Shuffled(generator))
+    for _ in range(700):  # This passes each valid position.
+        torch.rand(()), numpy.random.bytes(4)
+        generators.load(states := generators.states())
+    with pytest.raises(ValueError, match="damaged"):
+        generators.load([*states[:-1], forge(states[-1])])
+
+
+def test_a_peer_replaces_no_text_of_a_schedule_or_an_optimizer(caplog):
+    optimizer, seen = make(torch.optim.SGD), set()
+    optimizer.param_groups[0]["formula"] = "own"
+    scheduler = lr_scheduler.LambdaLR(optimizer, functools.partial(lambda _, formulas: seen.update(formulas) or 1, formulas=["own"]))
+    scheduler.formula = "own"
+
+    def forged(tree, old='"own"'):
+        return json.loads(json.dumps(tree).replace(old, '"evil"'))
+
+    rates.follow(forged(rates.describe([optimizer], [scheduler])), [optimizer], [scheduler])
+    with pytest.raises(InvalidArgument, match="should be a number"):
+        rates.follow(forged(rates.describe([optimizer], [scheduler]), "0.1"), [optimizer], [scheduler])
+    schedule = Schedule(scheduler, lambda: False, lambda: True)
+    schedule.load_state_dict(received := forged(schedule.state_dict()))
+    state.load_optimizer(optimizer, forged(optimizer.state_dict()))
+    assert {*seen, scheduler.formula, optimizer.param_groups[0]["formula"]} == {"own"} and "formula stays 'own'" in caplog.text
+    received["state"]["_of_the_class"] = "evil"
+    with pytest.raises(ValueError, match="_of_the_class"):
+        schedule.load_state_dict(received)
+
+
+def test_a_text_of_a_peer_cannot_control_the_terminal():
+    assert travelled("a\x1b\x9b\n") == str(InvalidArgument("a\x1b\x9b\n")) == "a  \n"

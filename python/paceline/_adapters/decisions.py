@@ -124,11 +124,11 @@ class Decisions:
     def _apply(self, name: str, decider: Decider, entry: dict[str, Any]) -> None:
         if entry["state"] is None:
             raise ValueError(f"it has more than {_MAX_STATE_BYTES} bytes")
-        own, values = decider.state_dict(), state.fill_in(entry["state"], None, "the state")
+        own, values = decider.state_dict(), state.fill_in(entry["state"], None, "the state", takes_texts=True)
         changed = [key for key, value in values.items() if _pack(value) != _pack(own.get(key))]
         values |= {key: _relocate(values[key], entry["folder"], decider.folder, key in decider.path_keys) for key in changed}
         if self._lost.pop(name, None) or changed:
-            decider.load_state_dict(state.fill_in(values, own, "the state"))
+            decider.load_state_dict(state.fill_in(values, own, "the state", takes_texts=True))  # `_relocate` has checked them.
         # An earlier run may have left a file of the same name.
         if (best := entry["best"]) and not (self.leads and _checksum(decider.best()[1] or "") == best["checksum"]):
             self._lost[name] = dict(best)

@@ -7,6 +7,7 @@ import ctypes
 import functools
 import hashlib
 import random
+import struct
 from collections.abc import Iterator, Sequence
 from typing import Any
 
@@ -14,6 +15,8 @@ import numpy
 import torch
 
 from paceline import _compat
+
+_TWISTER_WORDS, _PHILOX_WORDS = 624, 4
 
 
 def mix_seed(*numbers: int) -> int:
@@ -77,6 +80,8 @@ class Generators:
 
     def load(self, states: Sequence[Any]) -> None:
         for generator, state in zip(self._all, states, strict=True):
+            if not _is_in_bounds(generator, state):
+                raise ValueError("the state of a random generator is damaged")
             if isinstance(generator, numpy.random.Generator):
                 generator.bit_generator.state = state
             elif hasattr(generator, "setstate"):
@@ -101,6 +106,17 @@ class Generators:
             yield
         finally:
             self.load(before)
+
+
+def _is_in_bounds(generator: Any, state: Any) -> bool:
+    """A state may be a peer's. NumPy and PyTorch read wherever its position points. Python checks that by itself."""
+    if isinstance(generator, torch.Generator):
+        left, position = struct.unpack_from("=8xi4xQ", _bytes_of(state)) if generator.device.type == "cpu" else (0, 0)
+        return bool(left + position <= _TWISTER_WORDS + 1)
+    if not isinstance(state, dict):
+        return hasattr(generator, "setstate")
+    position = state["state"]["pos"] if state["bit_generator"] == "MT19937" else 0
+    return bool(0 <= position <= _TWISTER_WORDS and 0 <= state.get("buffer_pos", 0) <= _PHILOX_WORDS)
 
 
 @functools.lru_cache(maxsize=1)

@@ -59,6 +59,13 @@ def _numbers(value: object) -> Any:
     return value if isinstance(value, int) else None
 
 
+def is_numeric(value: object) -> bool:
+    """Says whether a peer may replace this attribute, or send this value. None stands for an attribute that a first epoch sets."""
+    if isinstance(value, (list, tuple)):
+        return all(map(is_numeric, value))
+    return value is None or isinstance(value, (int, float, range, numpy.number, numpy.ndarray, torch.Tensor))
+
+
 class SamplerAttributes:
     """Treats the attributes that a sampler changes while it draws as its state: a counter of epochs, or a list that it shuffles."""
 
@@ -67,6 +74,11 @@ class SamplerAttributes:
 
     def read(self) -> dict[tuple[int, str], Any]:
         return {(number, name): _numbers(value) for number, sampler in enumerate(self._own) for name, value in vars(sampler).items()}
+
+    def check(self, received: dict[tuple[int, str], Any]) -> None:
+        for (number, name), value in received.items():
+            if not is_numeric([getattr(self._own[number], name, None), value]):
+                raise ValueError(f"the sampler's {name} must hold only numbers")
 
     def write(self, values: dict[tuple[int, str], Any]) -> None:
         for (number, name), value in values.items():
@@ -317,6 +329,7 @@ class Order(Seeds):
         return {"states": self._states, "numbers": numbers, "digest": self.digest(epoch), "attributes": self._attributes}
 
     def load_state_dict(self, received: dict[str, Any], epoch: int) -> None:
+        SamplerAttributes(self._samplers).check(received["attributes"])
         self.foreign_seeds, self._epoch_shift, draws_seed = map(int, received["numbers"])
         self._draws_seed = bool(draws_seed)
         self._states, self._attributes, self._drawn = received["states"], received["attributes"], None

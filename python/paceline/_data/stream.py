@@ -21,7 +21,7 @@ from paceline._base import watchdog
 from paceline._base.backend import ENDLESS
 from paceline._base.process import logger
 from paceline._data.generators import Generators, mix_seed
-from paceline._data.order import SamplerAttributes, Seeds, length_of
+from paceline._data.order import SamplerAttributes, Seeds, is_numeric, length_of
 from paceline.errors import InvalidArgument
 
 # A worker keeps its latest windows, because it may have to train the parts of a lost worker. It reads older ones again.
@@ -104,9 +104,9 @@ class _Attributes:
 
     def write(self, dataset: object, values: dict[str, Any]) -> None:
         for name, value in values.items():
-            if name in self.changed and isinstance(value, int):
+            if name in self.changed and isinstance(value, int) and is_numeric(getattr(dataset, name, None)):
                 vars(dataset)[name] = value
-            elif isinstance(value, list) and len(value) == len(first := self._lists.get(name, [])):
+            elif isinstance(value, list) and name in self._lists and len(value) == len(first := self._lists[name]):
                 wanted, own = [first[place] for place in value], vars(dataset).get(name)
                 if not isinstance(own, list) or list(map(id, own)) != list(map(id, wanted)):  # The script may share the list.
                     vars(dataset)[name] = wanted
@@ -370,7 +370,7 @@ class Stream(Seeds):
         dataset: Any = self._loader.dataset
         own = self._label()
         with contextlib.ExitStack() as stack:
-            if None not in (own, label) and own != label:
+            if own is not None and isinstance(label, int) and own != label:
                 stack.callback(dataset.set_epoch, own)
                 dataset.set_epoch(label)
             yield

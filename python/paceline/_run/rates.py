@@ -17,6 +17,7 @@ from torch.optim import Optimizer
 
 from paceline import _compat, _patches
 from paceline._run import facts
+from paceline._state.state import fill_in
 from paceline.errors import InvalidArgument
 
 _RATES = ("lr", "initial_lr", "max_lr", "min_lr", "momentum")
@@ -37,7 +38,7 @@ def follow(first: Any, optimizers: Sequence[Optimizer], schedulers: Sequence[Any
         return
     try:
         for group, rates in zip(_groups(optimizers), first["groups"], strict=True):
-            group.update({name: rates[name] for name in _RATES if name in rates})
+            group.update(fill_in({name: rates[name] for name in _RATES if name in rates}, group, "the optimizer"))
         functions = {id(own): _adapted(own, *wanted) for own, wanted in zip(functions_of(schedulers), first["functions"], strict=True)}
         for scheduler, values in zip(_all(schedulers), first["schedulers"], strict=True):
             vars(scheduler).update(_taken(vars(scheduler), values))
@@ -72,8 +73,8 @@ def functions_of(schedulers: Sequence[Any]) -> list[Any]:
 
 
 def _taken(own: Mapping[str, Any], first: Mapping[str, Any]) -> dict[str, Any]:
-    names = (name for name in _plain(own) if name in first)
-    return {name: collections.Counter(first[name]) if isinstance(own[name], collections.Counter) else first[name] for name in names}
+    taken = {name: fill_in(first[name], value, name) for name, value in _plain(own).items() if name in first}
+    return {name: collections.Counter(value) if isinstance(own[name], collections.Counter) else value for name, value in taken.items()}
 
 
 def _plain(values: Mapping[str, Any]) -> dict[str, Any]:

@@ -101,7 +101,7 @@ class Schedule:
         if own is not None:
             if received["state"].keys() - own.keys() - {key for key in received["state"] if key.startswith("_")}:
                 raise ValueError(f"the run has another scheduler than {name}")
-            self.scheduler.load_state_dict(fill_in(received["state"], own, name))
+            self.scheduler.load_state_dict(fill_in(received["state"], self._own_state(), name))  # The calls may have changed a text.
         self._calls, self._interval = calls, str(received["interval"])
 
     def _own_state(self) -> dict[str, Any] | None:

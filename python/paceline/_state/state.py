@@ -22,6 +22,9 @@ import numpy
 import torch
 from torch.optim import Optimizer
 
+from paceline._base.process import logger
+from paceline.errors import printable
+
 _PIECE = 1 << 20  # bytes
 _MAX_TEXT = 1 << 28  # bytes
 _DTYPES = {
@@ -129,14 +132,14 @@ def unpack(file: File, optional: Collection[str] = ()) -> Any:
     def decode(value: Any, source: File) -> Any:
         nonlocal offset
         if not isinstance(value, dict):
-            return value
+            return printable(value) if isinstance(value, str) else value
         ((kind, content),) = value.items()
         if kind in _SEQUENCES:
             return _SEQUENCES[kind](decode(child, source) for child in content)
         if kind in _MAPPINGS:
             return _MAPPINGS[kind]({decode(key, source): decode(child, source) for key, child in content})
         if kind != "tensor":
-            return _Opaque(str(content))
+            return _Opaque(printable(str(content)))
         dtype, shape, sparse_dim = content
         stored = _Stored(source, offset, torch.empty(shape, dtype=_DTYPES[dtype], device="meta"), sparse_dim)
         offset += _dense_bytes(stored.like)
@@ -183,8 +186,8 @@ def load(tree: Any, replaced: Any = None, _reused: set[int] | None = None) -> An
     return tensor if tree.sparse_dim is None else tensor.to_sparse(tree.sparse_dim)
 
 
-def fill_in(received: Any, own: Any, path: str) -> Any:
-    """Replaces what could not travel by this worker's own value.
+def fill_in(received: Any, own: Any, path: str, takes_texts: bool = False) -> Any:
+    """Replaces what could not travel by this worker's own value, and by default each text too: it may be a formula or a path.
 
     Raises ValueError if this worker has no such value, or if a number or a tensor has become something else.
     """
@@ -194,23 +197,30 @@ def fill_in(received: Any, own: Any, path: str) -> Any:
         return own
     if isinstance(own, (int, float)) and received is not None and not isinstance(received, (int, float, torch.Tensor)):
         raise ValueError(f"{path} is {received!r:.40}, and should be a number")
+    if not takes_texts and isinstance(own, str):
+        if not isinstance(received, str) or received != own:
+            logger.warning("paceline: %s stays %.40r, but is %.40r in the run. Keep state that changes in numbers", path, own, received)
+        return own
+    if not takes_texts and isinstance(received, str):
+        raise ValueError(f"{path} is a text that this script lacks. Keep state that changes in numbers")
     if isinstance(received, torch.Tensor) and isinstance(own, (int, float, torch.Tensor)):
         fits = _describe(received) == _describe(own) if isinstance(own, torch.Tensor) else received.numel() == 1
         if not fits:
             raise ValueError(f"{path} is {_describe(received)}, and should be {_describe(own)}")
     if isinstance(received, dict):
         known = own if isinstance(own, dict) else {}
-        return type(received)({key: fill_in(child, known.get(key), f"{path}/{key}") for key, child in received.items()})
+        return type(received)({key: fill_in(child, known.get(key), f"{path}/{key}", takes_texts) for key, child in received.items()})
     if isinstance(received, (list, tuple)):
         owns = own if isinstance(own, (list, tuple)) and len(own) == len(received) else [None] * len(received)
-        return type(received)(fill_in(child, mine, f"{path}/{index}") for index, (child, mine) in enumerate(zip(received, owns)))
+        return type(received)(fill_in(child, owns[index], f"{path}/{index}", takes_texts) for index, child in enumerate(received))
     return received.to(own.device) if isinstance(received, torch.Tensor) and isinstance(own, torch.Tensor) else received
 
 
 def load_optimizer(optimizer: Optimizer, received: dict[str, Any]) -> None:
     """Loads another worker's `state_dict()`. Raises ValueError, and changes nothing, if it does not fit."""
-    own = optimizer.state_dict()
-    received = fill_in(received, own | {"state": {}}, type(optimizer).__name__)
+    own, name = optimizer.state_dict(), type(optimizer).__name__
+    of_steps = fill_in(received["state"], None, f"{name}/state", takes_texts=True)  # This worker may have made no step yet.
+    received = fill_in(received | {"state": {}}, own, name) | {"state": of_steps}
     if [group["params"] for group in received["param_groups"]] != [group["params"] for group in own["param_groups"]]:
         raise ValueError("the optimizer has other groups of parameters")
     for group, mine in zip(received["param_groups"], own["param_groups"]):
