@@ -6,6 +6,7 @@
 #include "paceline/base/text.h"
 #include "paceline/cli/environment.h"
 #include "paceline/cli/terminal.h"
+#include "paceline/os/terminal.h"
 
 namespace paceline::cli {
 namespace {
@@ -56,8 +57,12 @@ Result<std::string> open_page(monitor::Monitor& monitor, const std::optional<std
     notify(url.error().what);
     return "";
   }
+  const std::string start = url->substr(0, url->rfind('=') + 1);
+  // Others may read a log. Jupyter saves what its pseudo-terminal shows.
+  if (os::is_terminal(os::kStandardError) && variable("JPY_PARENT_PID").empty())
+    return start + monitor.action_token();
   // Logs outlive a run, and such a token does too.
-  return is_token_given ? cat(url->substr(0, url->rfind('=')), "=$", kTokenVariable) : *url;
+  return is_token_given ? cat(start, "$", kTokenVariable) : *url;
 }
 
 void announce_page(const std::string& url) {

@@ -78,12 +78,16 @@ std::optional<Response> refusal_of(const Request& request, const AccessRules& ru
   }
   if (request.origin && !is_own_origin(*request.origin, request.host))
     return Response{403, "Other web pages may not use this page.\n"};
-  if (!has_token(request, rules.token)) {
+  if (!has_token(request, rules.token) && !has_token(request, rules.action_token)) {
     return Response{401,
                     "The page needs its token. Use the whole address that Paceline has printed, "
                     "or type `paceline watch` for a new one.\n"};
   }
   return std::nullopt;
+}
+
+bool may_act(const Request& request, const AccessRules& rules) {
+  return request.is_local && has_token(request, rules.action_token);
 }
 
 std::string_view path_of(const Request& request) {

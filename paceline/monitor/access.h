@@ -18,10 +18,14 @@ struct AccessRules {
   // Host may be any IP address. Nobody can rebind one, and a container does not know all of its
   // own.
   bool accepts_any_address = false;
+  std::string action_token = {};  // A second token, which also lets the page save and stop.
 };
 
 // Returns the response that refuses the request, or null if the request may pass.
 std::optional<Response> refusal_of(const Request& request, const AccessRules& rules);
+// Logs and Prometheus know the first token, and each token travels in plain text. So only a local
+// request with the action token may save or stop the run.
+bool may_act(const Request& request, const AccessRules& rules);
 
 // Returns "/data" for "/data?since=3".
 std::string_view path_of(const Request& request);

@@ -8,6 +8,7 @@
 #include "paceline/base/text.h"
 #include "paceline/os/interfaces.h"
 #include "paceline/os/machine.h"
+#include "paceline/os/secret_file.h"
 #include "paceline/page/page.h"
 #include "paceline/report/prometheus.h"
 #include "paceline/runtime/control.h"
@@ -36,9 +37,11 @@ Result<std::string> ask_run(const store::RunFolder& folder, const runtime::Reque
 Result<std::string> Monitor::serve(PageOptions options) {
   const auto token = options.token.empty() ? runtime::draw_token() : options.token;
   if (!token) return fail(token.error());
+  const auto action_token = runtime::draw_token();
+  if (!action_token) return action_token;
   net::Address address = options.address;
   const bool is_everywhere = address.host == "0.0.0.0" || address.host == "::";
-  rules_ = {*token, std::move(options.hosts), is_everywhere};
+  rules_ = {*token, std::move(options.hosts), is_everywhere, *action_token};
   rules_.hosts.push_back(is_everywhere ? os::host_name() : address.host);
   auto server = HttpServer::open(address, [this](const Request& asked) { return answer(asked); });
   if (!server) return fail(server.error());
@@ -61,6 +64,8 @@ void Monitor::open_folder(const store::RunFolder& folder, const std::string& con
     owned_ = machine == Machine::First ? std::optional(folder) : std::nullopt;
     cached_.clear();
   }
+  if (server_ && machine == Machine::First)
+    (void)os::write_secret(folder.path / "action-token", rules_.action_token);
   archive_ = std::make_unique<Archive>(folder, [this] { return report::json_line(saved()); });
 }
 
@@ -149,15 +154,14 @@ Response Monitor::answer(const Request& request) {
           .type = std::string(report::kPrometheusContentType)};
 }
 
-// The token travels in plain text, and Prometheus knows it. So it alone must not stop a run.
 Response Monitor::act(std::string_view action, const Request& request) {
   std::optional<store::RunFolder> folder;
   {
     const MutexLock lock(mutex_);
     folder = owned_;
   }
-  if (!folder || !request.is_local)
-    return {403, "Only the page of a live run's first machine can do this, on that machine.\n"};
+  if (!folder || !may_act(request, rules_))
+    return {403, "This needs the action-token of a live run's folder, on its first machine.\n"};
   const auto done = action == "/save" ? ask_run(*folder, core::SaveNow{})
                                       : ask_run(*folder, runtime::stop_request());
   if (!done) return {503, to_string(done.error()) + "\n"};
@@ -175,7 +179,7 @@ std::string Monitor::data(const Request& request) {
   const auto stale = stale_seconds();
   // Only stale_seconds changes between two frames, so it goes in front of the cached fields.
   return cat(R"({"live":)", !has_ended_, R"(,"actions":)",
-             owned_ && request.is_local ? R"(["save","stop"])" : "[]", R"(,"problems":)",
+             owned_ && may_act(request, rules_) ? R"(["save","stop"])" : "[]", R"(,"problems":)",
              report::json_line(problems_), R"(,"runs":[{"stale_seconds":)",
              stale ? fixed(*stale, 1) : "null", ",", std::string_view(cached_).substr(1), "]}");
 }

@@ -40,6 +40,7 @@ class Monitor {
 
   // Opens the page, and returns its address with the token. Call it at most once.
   Result<std::string> serve(PageOptions options);
+  const std::string& action_token() const { return rules_.action_token; }
 
   // Only the first machine has the owner's key, so only its page offers to save and to stop.
   enum class Machine : std::uint8_t { First, Other };

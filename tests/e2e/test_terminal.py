@@ -149,6 +149,7 @@ def test_the_block_shows_a_training_until_ctrl_c(tmp_path):
     with Shell(tmp_path, columns=100, LANG="C", NO_COLOR="1") as shell:
         shell.type("paceline run --step-floor-ms 50 train.py; echo exit $?\n")
         shell.wait_for("the whole block", lambda lines: block.search("\n".join(lines)))
+        assert (tmp_path / "runs/latest/action-token").read_bytes() in shell.bytes
         shell.type("\x03")
         lines = shell.wait_for_prompt("exit 130")
         assert not any("of samples" in line for line in lines) and "paceline: model:" in "".join(lines)

@@ -118,6 +118,9 @@ def test_the_page_lasts_from_the_start_to_the_end(start):
 
     watch = start("watch")
     assert wait_for("a loss in `watch`", watch.losses)[0] <= run.losses()[0]
+    assert run.data()["actions"] == [] and run.ask(f"/stop?token={run.token}", "POST").status == 403, "a log shows this token"
+    run.token = (folder / "action-token").read_text()
+    assert run.token not in run.log.read_text()
     assert (run.data()["actions"], watch.data()["actions"]) == (["save", "stop"], [])
     assert watch.ask(f"/stop?token={watch.token}", "POST").status == 403
     assert not run.data()["runs"][0]["status"]["checkpoints"]
