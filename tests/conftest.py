@@ -161,6 +161,9 @@ class Run:
         (base / "run.toml").write_text(CONFIG.format(data=data))
         if program:
             settings.setdefault("model__program", program)
+        if resume:
+            settings = resume.paths | settings
+        self.paths = {"data__path": data, "model__program": settings.get("model__program", '""')}  # A resumed run must name them again.
         if hold is not None:
             self.hold(hold)
         settings.setdefault("run.dir", str(base / "runs"))

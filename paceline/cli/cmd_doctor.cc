@@ -67,7 +67,7 @@ Result<Json> ask_python(const std::string& arguments) {
 }
 
 Finding look_at_python() {
-  const auto found = ask_python(cat("-c ", quoted(kLook)));
+  const auto found = ask_python(cat("-c ", cli::quoted(isolated_code(kLook))));
   if (!found) return {false, found.error().what, found.error().fix};
   return {true,
           cat("Python ", found->value("python", ""), ", PyTorch ", found->value("torch", ""), ", ",
@@ -76,15 +76,15 @@ Finding look_at_python() {
 
 // Trains some steps on this machine's device, with and without Paceline.
 Finding look_at_training() {
-  const auto found =
-      ask_python(cat("-m paceline.doctor ", quoted(cat(os::program_folder(), "/paceline"))));
+  const auto found = ask_python(cat("-c ", cli::quoted(isolated_module("paceline.doctor")), " ",
+                                    quoted(cat(os::program_folder(), "/paceline"))));
   if (!found) return {false, found.error().what, found.error().fix};
   return {found->value("good", false), found->value("what", ""), found->value("fix", "")};
 }
 
 // Returns the registry of python/paceline/_patches.py. It is empty if Python fails.
 Json list_patches() {
-  const auto found = ask_python(cat("-c ", quoted(kListPatches)));
+  const auto found = ask_python(cat("-c ", cli::quoted(isolated_code(kListPatches))));
   return found ? found->value("patches", Json::array()) : Json::array();
 }
 

@@ -21,7 +21,7 @@ int hand_to_python(const std::string& name, const report::Json& request,
                    const std::vector<std::string>& words = {}) {
   const auto python = find_python();
   if (!python) return report_error(python.error(), false);
-  std::vector<std::string> command{*python, "-m", "paceline._remote"};
+  std::vector<std::string> command{*python, "-c", isolated_module("paceline._remote")};
   command.insert(command.end(), {name, report::json_line(request)});
   command.insert(command.end(), words.begin(), words.end());
   set_package_path();

@@ -20,6 +20,7 @@ Result<std::string> JobFolder::open(const std::string& command) const {
   const auto read = [&] { return os::read_secret(path_ / "command"); };
   if (auto first = read(); first || first.error().code != Code::NotFound) return first;
   std::error_code error;  // The write says what is wrong.
+  os::make_secret_folder(path_, error);
   std::filesystem::create_directories(own_.parent_path(), error);
   return os::write_secret(path_ / "command", command).and_then(read);
 }

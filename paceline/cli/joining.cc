@@ -101,11 +101,8 @@ Result<store::RunSpec> own_spec(const std::string& of_run, ScriptArgs args, cons
                 cat("the workers of this run are a program of its owner, ", spec->model.program),
                 "name your copy with --set model.program=PATH", "model.program");
   }
-  spec->run.dir = store::RunSpec{}.run.dir;
-  spec->run.resume.clear();
-  std::erase_if(spec->run.id, [](char c) { return c == '/' || c == '\0'; });  // W&B names a folder.
+  drop_programs_and_paths(*spec);
   spec->model = {.name = spec->model.name};
-  spec->data.path.clear();
   spec->cluster.step_floor_ms.clear();
   // The run has decided these.
   args.sync = args.split_batches = args.local_steps = args.code = args.exchange = std::nullopt;

@@ -6,6 +6,7 @@
 
 #include "paceline/algo/sync/registry.h"
 #include "paceline/base/text.h"
+#include "paceline/cli/python.h"
 #include "paceline/core/lockstep/exchange/coded.h"
 #include "paceline/core/ps/push/coded/library.h"
 #include "paceline/protocol/messages.h"
@@ -121,6 +122,19 @@ Result<store::RunSpec> completed(const ConfigArgs& args, std::vector<store::Over
   return config;
 }
 
+// Without its program or its data, a resumed run would silently train something else.
+Status check_named_again(const store::RunSpec& config, const ConfigArgs& args) {
+  const auto data = train::find_data(config.data.name);
+  const bool has_usual_data = data && (*data)->default_path == config.data.path;
+  for (const auto& [key, path] : {std::pair{"model.program", config.model.program},
+                                  {"data.path", has_usual_data ? "" : config.data.path}}) {
+    if (path.empty() || names_key(args, key)) continue;
+    return fail(Code::InvalidArgument, "a run's folder may choose no program and no path",
+                cat("if you trust it, add --set ", cli::quoted(cat(key, "=", path))), key);
+  }
+  return {};
+}
+
 }  // namespace
 
 Status check_data(const store::RunSpec& config) {
@@ -137,6 +151,7 @@ Result<store::RunSpec> load_config(const ConfigArgs& args, bool with_data, Worke
       return fail(Code::InvalidArgument, "this run trains a script",
                   cat("type: paceline run --resume RUN ", config.model.name), "model.script");
     }
+    if (auto ok = args.config.empty() ? check_named_again(config, args) : Status{}; !ok) return ok;
     if (auto ok = check_names(config, workers); !ok) return ok;
     if (config.is_lockstep()) return {};
     const Status fits = sync::check_workers(config.sync.policy, config.cluster.workers);
@@ -153,6 +168,7 @@ Result<store::RunSpec> load_config(const ConfigArgs& args, bool with_data, Worke
                {"run.seed", cat(saved->run.seed), "--resume"}};
     // It held for the earlier start only.
     if (args.config.empty()) resumes.push_back({"cluster.min_machines", "1", "--resume"});
+    if (args.config.empty()) resumes.push_back({"run.dir", saved->run.dir, "--resume"});
   }
   return completed(args, std::move(resumes), [&](const auto& overrides) {
     return store::read_run_spec(file, overrides, check);
@@ -174,6 +190,14 @@ Result<store::RunSpec> apply_options(store::RunSpec spec, const ConfigArgs& args
         std::move(spec), "the run's configuration", overrides,
         [](const auto& config) { return check_names(config, Workers::MayGrow); });
   });
+}
+
+void drop_programs_and_paths(store::RunSpec& spec) {
+  spec.run.dir = store::RunSpec{}.run.dir;
+  spec.run.resume.clear();
+  std::erase_if(spec.run.id, [](char c) { return c == '/' || c == '\0'; });  // W&B names a folder.
+  spec.model.program.clear();
+  spec.data.path.clear();
 }
 
 bool names_key(const ConfigArgs& args, std::string_view key) {
@@ -209,6 +233,7 @@ Result<store::RunSpec> resumed_spec(const ConfigArgs& args) {
   if (!run) return fail(run.error());
   auto spec = store::read_run_spec(run->config().string());
   if (!spec) return spec;
+  drop_programs_and_paths(*spec);
   const auto progress = [](const auto& host) { return store::newest_progress(host.checkpoints()); };
   const auto folders = store::folders_of_run(*run);
   spec->run.resume = std::ranges::max(folders, {}, progress).path.string();

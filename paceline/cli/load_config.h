@@ -29,6 +29,9 @@ Result<store::RunSpec> apply_options(store::RunSpec spec, const ConfigArgs& args
 // Checks that the files of the data set exist.
 Status check_data(const store::RunSpec& config);
 
+// Removes what would let another's spec choose what this machine runs, reads or writes.
+void drop_programs_and_paths(store::RunSpec& spec);
+
 // Says whether --set names this key.
 bool names_key(const ConfigArgs& args, std::string_view key);
 // Returns the default spec with what --set says about `key`. It ignores a wrong value.
@@ -36,7 +39,8 @@ store::RunSpec with_own_setting(const ConfigArgs& args, std::string_view key);
 // Returns run.dir as --set gives it.
 std::string runs_folder(const ConfigArgs& args, std::string otherwise = store::RunSpec{}.run.dir);
 // Reads the whole spec of the run that args.resume names. Its run.resume is the folder with the
-// newest checkpoint, whichever host of that run has written it.
+// newest checkpoint, whichever host of that run has written it. The folder may be foreign, so the
+// spec has no program and no path of it.
 Result<store::RunSpec> resumed_spec(const ConfigArgs& args);
 
 }  // namespace paceline::cli

@@ -13,7 +13,12 @@
 
 namespace paceline::cli {
 
-void print(std::string_view text) { std::fwrite(text.data(), 1, text.size(), stdout); }
+// Any text may come from a peer or from a foreign run folder.
+void print(std::string_view text) {
+  std::vector<std::string> lines;
+  for (const std::string_view line : split(text, '\n')) lines.push_back(printable(line));
+  std::fputs(join(lines, "\n").c_str(), stdout);
+}
 
 std::string wrapped(std::string_view text, std::size_t indent) {
   constexpr std::size_t kWidth = 96;

@@ -5,6 +5,7 @@
 #include <filesystem>
 
 #include "paceline/base/text.h"
+#include "paceline/cli/environment.h"
 #include "paceline/os/file.h"
 #include "paceline/os/process.h"
 
@@ -29,9 +30,9 @@ print(*(named.split(",")[:count] if named else range(count)), sep=",", file=answ
 void add_python_path(const char* relative, const char* content) {
   const fs::path folder = fs::path(os::program_folder()) / relative;
   if (!fs::exists(folder / content)) return;
-  const char* const before = std::getenv("PYTHONPATH");
+  const std::string before = variable("PYTHONPATH");  // An empty entry is the working directory.
   const std::string path = fs::canonical(folder).string();
-  setenv("PYTHONPATH", before == nullptr ? path.c_str() : cat(path, ":", before).c_str(), 1);
+  setenv("PYTHONPATH", before.empty() ? path.c_str() : cat(path, ":", before).c_str(), 1);
 }
 
 }  // namespace
@@ -62,11 +63,21 @@ Result<std::string> find_python() {
               "install Python, or activate your environment", "PATH");
 }
 
+std::string isolated_code(const std::string& code) {
+  return cat("import sys; sys.path[:] = filter(None, sys.path)\n", code);
+}
+
+std::string isolated_module(const std::string& name) {
+  return isolated_code(
+      cat("import runpy; runpy.run_module('", name, "', run_name='__main__', alter_sys=True)"));
+}
+
 std::optional<std::string> run_python(const std::string& python, const std::string& code,
                                       const std::string& argument) {
   std::fflush(nullptr);
-  std::FILE* const output =
-      popen(cat(quoted(python), " -c ", quoted(code), " ", quoted(argument)).c_str(), "re");
+  const std::string command =
+      cat(quoted(python), " -c ", cli::quoted(isolated_code(code)), " ", quoted(argument));
+  std::FILE* const output = popen(command.c_str(), "re");
   if (output == nullptr) return std::nullopt;
   std::string text;
   for (int c = std::fgetc(output); c != EOF; c = std::fgetc(output)) text += static_cast<char>(c);

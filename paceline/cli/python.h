@@ -23,7 +23,13 @@ std::string quoted(const std::string& word);
 // Returns the path of a command, or nothing if PATH has no such command.
 std::string find_in_path(const std::string& name);
 
-// Runs `code` with one argument, and returns what it prints. It returns null if the code fails.
+// Python imports from the working directory under -c and -m, and others may write there. These
+// return code for -c that does not.
+std::string isolated_code(const std::string& code);
+std::string isolated_module(const std::string& name);
+
+// Runs `code` isolated with one argument, and returns what it prints. It returns null if the code
+// fails.
 std::optional<std::string> run_python(const std::string& python, const std::string& code,
                                       const std::string& argument);
 

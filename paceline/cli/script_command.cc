@@ -19,6 +19,7 @@ namespace {
 // packages on the way, because their imports may take long.
 constexpr const char* kFindModule = R"(
 import importlib.util, sys
+sys.path[:0] = [] if getattr(sys.flags, "safe_path", False) else [""]
 def find(name, runs_packages):
     path = ""
     for part in [*name.split("."), "__main__"]:

@@ -48,7 +48,7 @@ void copy_file(const Fd& from, const fs::path& to) {
   struct stat status {};
   if (fstat(from.get(), &status) != 0) return;
   const std::string fresh = to.string() + ".restored";
-  const Fd copy(open(fresh.c_str(), O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, status.st_mode));
+  const Fd copy(open(fresh.c_str(), O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, status.st_mode));
   off_t copied = 0;
   while (sendfile(copy.get(), from.get(), &copied, 1U << 30U) > 0) {
   }

@@ -45,4 +45,25 @@ Result<std::string> read_secret(const std::filesystem::path& path) {
   return secret;
 }
 
+bool make_secret_folder(const std::filesystem::path& path, std::error_code& error) {
+  std::filesystem::create_directories(path.parent_path(), error);
+  const bool is_new = mkdir(path.c_str(), S_IRWXU) == 0;
+  error.assign(is_new || errno == EEXIST ? 0 : errno, std::generic_category());
+  if (is_new) (void)write_secret(path / ".gitignore", "*\n");
+  return is_new;
+}
+
+Result<std::filesystem::path> follow_own_links(std::filesystem::path path) {
+  constexpr int kMaxLinks = 40;
+  std::error_code error;
+  for (int i = 0; i < kMaxLinks && !error; ++i) {
+    struct stat about {};
+    if (lstat(path.c_str(), &about) != 0 || !S_ISLNK(about.st_mode)) return path;
+    if (about.st_uid != geteuid() && about.st_uid != 0) break;
+    path = path.parent_path() / std::filesystem::read_symlink(path, error);
+  }
+  return fail(Code::Refused, "this link is another user's, or leads to itself",
+              "remove it, or name another file", path.string());
+}
+
 }  // namespace paceline::os

@@ -4,6 +4,7 @@
 #include <set>
 
 #include "paceline/base/json.h"
+#include "paceline/base/printable.h"
 #include "paceline/base/text.h"
 #include "paceline/report/history/history.h"
 #include "paceline/report/json_field.h"
@@ -278,7 +279,8 @@ std::string report_text(std::span<const ReportRun> runs) {
   std::string out = table.text();
   for (const ReportRun& run : runs) {
     for (const std::string& remark : remark_lines(run.summary)) out += cat(remark, "\n");
-    for (const std::string& trouble : troubles(run.summary)) out += cat("! ", trouble, "\n");
+    for (const std::string& trouble : troubles(run.summary))
+      out += cat("! ", printable_lines(trouble), "\n");
   }
   return out;
 }

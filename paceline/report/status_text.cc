@@ -118,9 +118,9 @@ std::string machines_table(const Json& status) {
     const std::string address = text(host, "address");
     const double first = number(host, "first_worker").value_or(0);
     const double count = number(host, "workers").value_or(0);
-    table.add({fixed(number(host, "id").value_or(0), 0), printable(text(host, "name")),
-               address.empty() ? "-" : printable(address),
-               field(host, "leader") == true ? "leader" : printable(text(host, "presence")),
+    table.add({fixed(number(host, "id").value_or(0), 0), text(host, "name"),
+               address.empty() ? "-" : address,
+               field(host, "leader") == true ? "leader" : text(host, "presence"),
                cat(fixed(first, 0), count > 1 ? cat("-", fixed(first + count - 1, 0)) : ""),
                numbers(host, "shards"), numbers(host, "backups")});
   }
@@ -146,9 +146,8 @@ std::string workers_table(const Json& status) {
       return value ? words(*value) : "-";
     };
     const std::string device = text(worker, "device");
-    table.add({cell("rank", whole), printable(text(worker, "host")),
-               device.empty() ? "-" : printable(device),
-               printable(state_words(text(worker, "state"))), cell("steps", whole),
+    table.add({cell("rank", whole), text(worker, "host"), device.empty() ? "-" : device,
+               state_words(text(worker, "state")), cell("steps", whole),
                cell(has_samples ? "samples_per_second" : "steps_per_second", rate_words),
                cell("samples_share", whole_percent), cell("memory_bytes", bytes_text),
                cell("heard_seconds", [](double ago) { return cat(rough_duration(ago), " ago"); })});

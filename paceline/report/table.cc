@@ -4,6 +4,7 @@
 #include <utility>
 
 #include "paceline/base/check.h"
+#include "paceline/base/printable.h"
 
 namespace paceline::report {
 
@@ -15,6 +16,7 @@ std::size_t columns_of(std::string_view text) {
 
 void Table::add(std::vector<std::string> cells) {
   PACELINE_CHECK(cells.size() <= columns_.size(), "a row has no more cells than columns");
+  for (std::string& cell : cells) cell = printable(cell);
   cells.resize(columns_.size());
   rows_.push_back(std::move(cells));
 }

@@ -508,7 +508,8 @@ Status adopt_checkpoints(const fs::path& from, const fs::path& to) {
       const fs::path old = from / cat(each.name, part);
       const fs::path fresh = to / cat(name, part);
       std::error_code error;
-      if (!fs::exists(old, error)) continue;
+      // The new run may write to a file of the name kHalf, and would follow a foreign link.
+      if (!fs::exists(old, error) || (part == kHalf && fs::is_symlink(old, error))) continue;
       fs::create_hard_link(old, fresh, error);
       if (error) fs::copy_file(old, fresh, error);
       if (error) {

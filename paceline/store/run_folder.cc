@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <array>
 #include <cerrno>
+#include <cstdio>
 #include <cstring>
 #include <ctime>
 #include <fstream>
@@ -10,6 +11,7 @@
 #include <system_error>
 
 #include "paceline/base/text.h"
+#include "paceline/os/file.h"
 #include "paceline/os/secret_file.h"
 #include "paceline/os/self.h"
 
@@ -97,7 +99,7 @@ Result<RunFolder> make_run_folder(const RunSpec& config, std::chrono::system_clo
   for (int i = 1; i <= kNameTries; ++i) {
     run.path = dir / (i == 1 ? name : cat(name, ".", i));
     std::error_code error;
-    if (fs::create_directory(run.path, error)) break;  // Only one process can create it.
+    if (os::make_secret_folder(run.path, error)) break;  // Only one process can create it.
     if (error) return no_folder(run.path, error);
     if (i == kNameTries)
       return refused(run.path, "all names for this second are taken", "try again");
@@ -137,15 +139,10 @@ std::vector<RunFolder> folders_of_run(const RunFolder& run) {
 }
 
 Status make_sub_folders(const RunFolder& run) {
-  std::error_code ignored;  // Some file systems have no modes.
-  fs::create_directories(run.path, ignored);
-  if (fs::is_empty(run.path, ignored)) {
-    fs::permissions(run.path, fs::perms::group_all | fs::perms::others_all,
-                    fs::perm_options::remove, ignored);
-  }
+  std::error_code error;
+  os::make_secret_folder(run.path, error);
   for (const char* sub : {"logs", "checkpoints"}) {
-    std::error_code error;
-    fs::create_directories(run.path / sub, error);
+    if (!error) fs::create_directory(run.path / sub, error);
     if (error) return no_folder(run.path / sub, error);
   }
   return {};
@@ -160,11 +157,13 @@ std::string absolute_path(const fs::path& path) {
 Status write_file(const fs::path& name, std::string_view content) {
   // This writes through a link, and never replaces a device or a pipe.
   std::error_code unknown;
-  const fs::path there = fs::canonical(name, unknown);
-  const fs::path path = unknown ? name : there;
-  if (!unknown && !fs::is_regular_file(path, unknown)) {
-    return refused(path, "this is there, and no file", "name another");
+  if (const auto there = fs::status(name, unknown);
+      fs::exists(there) && !fs::is_regular_file(there)) {
+    return refused(name, "this is there, and no file", "name another");
   }
+  const auto followed = os::follow_own_links(name);
+  if (!followed) return fail(followed.error());
+  const fs::path& path = *followed;
   const fs::path fresh = path.string() + ".new";
   const auto failed = [&](std::string_view what) {
     const std::string why = std::strerror(errno);
@@ -172,10 +171,11 @@ Status write_file(const fs::path& name, std::string_view content) {
     fs::remove(fresh, error);
     return refused(path, cat(what, ": ", why), "is there space, and may you write there?");
   };
-  std::ofstream file(fresh, std::ios::binary | std::ios::trunc);
-  file.write(content.data(), static_cast<std::streamsize>(content.size()));
-  file.close();
-  if (!file) return failed("the file cannot be written");
+  fs::remove(fresh, unknown);
+  std::FILE* const file = std::fopen(fresh.c_str(), "wxe");  // "x" follows no link.
+  if (file == nullptr) return failed("the file cannot be written");
+  const bool is_whole = os::write_all(fileno(file), content) == content.size();
+  if (std::fclose(file) != 0 || !is_whole) return failed("the file cannot be written");
   if (std::rename(fresh.c_str(), path.c_str()) != 0)
     return failed("the file cannot be put in place");
   return {};

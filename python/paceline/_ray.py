@@ -39,7 +39,7 @@ _NOTICE_SECONDS = 10  # Wait for a place after which the user is told.
 _ANSWER_SECONDS = 300
 _CHUNK_BYTES = 16 << 20
 _PROGRESS = re.compile(r"^paceline: .* samples a second.*\n", re.MULTILINE)  # All machines print the same.
-_NEVER_COPIED = {"owner.key", "join-token", "__pycache__"}
+_NEVER_COPIED = {"owner.key", "join-token", "action-token", "__pycache__"}
 _TAIL = 2000  # Characters of a machine's output that an error quotes.
 _MINORITY_SECONDS = 300  # Ray never brings a lost machine back, so the others wait only for a cut network.
 
@@ -60,8 +60,6 @@ def run_command(script: Sequence[str], options: Sequence[str], workers: int, run
     resources = {"CPU": 1, "GPU": min(gpus, 1)}
     leader = job.run(script, [f"--min-machines={workers}", *options], (workers, workers), resources, os.getcwd(), {})
     if leader.has_summary:
-        config = pathlib.Path(job.path, "config.toml")  # A resumed run takes `run.dir` from there.
-        config.write_text(config.read_text().replace(f'dir = "{os.path.dirname(leader.folder)}"', f'dir = "{runs}"'))
         os.symlink(os.path.basename(job.path), f"{job.path}.link")
         os.replace(f"{job.path}.link", f"{runs}/latest")
         _say(f"the run's folder is now {os.path.relpath(job.path)}, and the script's files are in the current folder")
@@ -76,9 +74,9 @@ class Job:
         self.reports: list[dict[str, Any]] = []
         self._filesystem = filesystem
         self._signal = 0
-        filesystem.create_dir(self.path)  # A wrong storage fails before the training.
         if filesystem.type_name == "local":
-            os.chmod(self.path, 0o700)
+            os.makedirs(self.path, 0o700)
+        filesystem.create_dir(self.path)  # A wrong storage fails before the training.
 
     def stop(self, number: int, _: object) -> None:
         """Handles a signal: the run saves its model and ends. A second signal ends the driver at once."""

@@ -52,7 +52,7 @@ def test_the_round_trip_covers_every_key(paceline):
 
 @pytest.mark.parametrize("settings", [SETTINGS | SGD, pytest.param(SETTINGS | ADAM, marks=pytest.mark.full), LOCKSTEP],
                          ids=["sgd", "adam", "lockstep"])
-def test_a_resumed_script_keeps_every_key(paceline, tmp_path, settings):
+def test_a_resumed_script_keeps_every_key_but_the_paths(paceline, tmp_path, settings):
     (tmp_path / "train.sh").write_text("exit 1")
     runs = tmp_path / settings.get("run.dir", "runs")
     options = [word for key, value in settings.items() for word in ("--set", f"{key}={json.dumps(value)}")]
@@ -63,7 +63,8 @@ def test_a_resumed_script_keeps_every_key(paceline, tmp_path, settings):
     assert first["cluster.start_timeout"] == settings.get("cluster.start_timeout", 7200)
 
     paceline("run", "--resume", folder, "train.sh", "--epochs", 3, env=SHELL)
-    assert newest_spec(runs) == first | {"run.resume": str(folder)}
+    assert newest_spec(tmp_path / "runs") == first | {"run.resume": str(folder), "run.dir": "runs", "data.path": ""}
+    assert (folder / ".gitignore").read_text() == "*\n" and not folder.stat().st_mode & 0o077
 
     done = paceline("run", "--resume", folder, "--set=sync.policy=" if first["sync.policy"] else "--sync=bsp", "train.sh", env=SHELL)
     assert done.code == 2 and "leave out --sync" in done.err

@@ -1,6 +1,7 @@
 """runs, status and report on folders as a run leaves them, or as a killed one does."""
 
 import json
+import os
 
 import pytest
 
@@ -80,3 +81,30 @@ def test_report_compares_in_one_file(paceline, refused, runs, tmp_path):
     assert paceline("report", *names, "--json").json["report"] == "report.html"
     refused(5, "report", *names, "-o", "no/such/folder.html")
     refused(3, "report", "nope")
+
+
+@pytest.mark.parametrize("words", [["runs"], ["status"], ["status", "--json"], ["report", "latest"]], ids=" ".join)
+def test_a_foreign_summary_cannot_control_the_terminal(paceline, runs, words):
+    text = "evil\x1b]52;c;eA==\x07\x9b\nforged"
+    (runs / "latest/summary.json").write_text(json.dumps(SUMMARY | {"model": text, "failures": [SUMMARY["failures"][0] | {"text": text}]}))
+    shown = paceline(*words).out
+    assert "evil" in shown and shown.replace("\n", "").isprintable() and "\nforged" not in shown
+
+
+def test_a_report_follows_no_planted_link(paceline, runs, tmp_path):
+    (target := tmp_path / "target").write_text("own")
+    (tmp_path / "report.html.new").symlink_to(target)
+    assert paceline("report", "latest").code == 0
+    (link := tmp_path / "link.html").symlink_to("target")
+    if os.geteuid() == 0:  # Only root can make another user's link.
+        os.lchown(link, 1, -1)
+        assert "another user's" in paceline("report", "latest", "-o", link).err
+        os.lchown(link, 0, -1)
+    assert target.read_text() == "own"
+    assert paceline("report", "latest", "-o", link).code == 0 and target.read_text() != "own"
+
+
+@pytest.mark.parametrize("key", ["model.program", "data.path"])
+def test_a_resumed_folder_chooses_no_program_and_no_path(refused, runs, key):
+    (runs / "latest/config.toml").write_text(f'{key} = "/evil"\ntrain.samples = 9\n')
+    assert f"--set {key}=/evil" in refused(2, "train", "--resume", "latest")["fix"]

@@ -122,3 +122,20 @@ def test_a_resumed_script_keeps_the_best_file_that_it_removes_first(tmp_path):
     main.remove(os.unlink, best)
     main.copy(os.link, tmp_path / "last.pt", best)
     assert [path.read_text() for path in sorted(tmp_path.glob("best*"))] == ["worse", "best"]
+
+
+def test_other_users_can_neither_read_nor_redirect_a_save(tmp_path, monkeypatch):
+    def write_in_private(text, path):
+        assert not pathlib.Path(path).parent.stat().st_mode & 0o077
+        write(text, path)
+
+    (main, _), link, target = start(tmp_path), tmp_path / "model.part", tmp_path / "target"
+    tmp_path.chmod(0o777)
+    link.symlink_to("target")
+    main.save(write_in_private, "own", link)
+    saving.write("redirected", tmp_path / "model")
+    os.lchown(link, os.geteuid() or 1, -1)
+    monkeypatch.setattr(os, "geteuid", lambda: 0)
+    with pytest.raises(PermissionError, match="another user's"):
+        main.save(write, "redirected", link)
+    assert target.read_text() == "own"

@@ -11,7 +11,6 @@ import functools
 import io
 import os
 import pathlib
-import secrets
 import shutil
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -22,10 +21,12 @@ from paceline import _patches
 from paceline._base.environment import Settings
 from paceline._base.process import logger
 from paceline._run import old_files, saving
+from paceline.errors import Refused
 
 _Function = Callable[..., Any]
 _LOCK_SECONDS = 5.0  # A stopped worker holds up the others no longer.
 _WRITE_SECONDS = 600.0
+_MAX_LINKS = 40
 
 
 class _Wrapped:
@@ -63,7 +64,7 @@ class SharedFiles:
 
     def save(self, usual: _Function, obj: object, f: Any, *args: Any, **kwargs: Any) -> None:
         if name := _name_of(f):
-            name = os.path.realpath(name)
+            name = _follow_own_links(name)
             self._write(name, name, lambda part: usual(obj, part, *args, **kwargs))
         elif isinstance(f, io.BufferedWriter) and f.mode == "wb" and (name := _name_of(f.name)):
             self._write_open(name, f, lambda: usual(obj, f, *args, **kwargs))
@@ -111,20 +112,17 @@ class SharedFiles:
             logger.warning(text, name)
 
     def _write(self, name: str, source: str, write: Callable[[str], object]) -> None:
-        part = os.path.join(os.path.dirname(name), f".paceline-{secrets.token_hex(8)}.part")
         with self._in_turn(name, source):
             if self._is_kept(name):
                 return
-            try:
+            with saving.draft(name) as part:
                 write(part)
                 with contextlib.suppress(OSError):
-                    shutil.copymode(name, part)
+                    if os.lstat(name).st_uid == os.stat(part).st_uid:  # Another user must not choose the mode.
+                        shutil.copymode(name, part)
                 with self._locked():
                     if not self._is_kept(name):
                         self._publish(part, name)
-            finally:
-                with contextlib.suppress(OSError):
-                    saving.unlink(part)
 
     def _publish(self, source: str, name: str) -> None:
         self._old.keep(name)
@@ -176,6 +174,18 @@ class SharedFiles:
     def _locked(self) -> contextlib.AbstractContextManager[None]:
         """No claim comes between a worker's look at a marker and its change."""
         return saving.locked(self._marker("lock"), _LOCK_SECONDS)
+
+
+def _follow_own_links(name: str) -> str:
+    """Another user's link must not choose the file that this user replaces. The kernel checks only links that it follows itself."""
+    for _ in range(_MAX_LINKS):
+        if not os.path.islink(name):
+            return name
+        if os.lstat(name).st_uid not in (0, os.geteuid()):
+            break
+        folder, file = os.path.split(os.path.join(os.path.dirname(name), os.readlink(name)))
+        name = os.path.join(os.path.realpath(folder), file)
+    raise Refused("this link is another user's, or leads to itself", "remove it, or name another file", name)
 
 
 def _name_of(path: object) -> str:

@@ -13,6 +13,7 @@ import hashlib
 import mmap
 import os
 import pathlib
+import tempfile
 import time
 import zlib
 from collections.abc import Callable, Iterator
@@ -42,18 +43,22 @@ class Moment(NamedTuple):
     step: int
 
 
+@contextlib.contextmanager
+def draft(path: str | pathlib.Path) -> Iterator[str]:
+    """Yields a free name on the path's disk. No other user can open a file of that name, or put a link there."""
+    with tempfile.TemporaryDirectory(".part", ".paceline-", os.path.dirname(path) or ".", ignore_cleanup_errors=True) as folder:
+        yield os.path.join(folder, "archive.part")
+
+
 def write(obj: object, path: pathlib.Path, replaces: bool = True) -> None:
     """Writes a file whole or not at all."""
-    part = path.with_name(path.name + (".part" if replaces else f".{os.getpid()}.part"))
-    try:
+    with draft(path) as part:
         torch.serialization.save(obj, part)  # `files` has wrapped torch.save.
         if replaces:
-            part.replace(path)
+            os.replace(part, path)
         else:
             with contextlib.suppress(OSError):  # The main worker was first, or the file system has no links.
                 os.link(part, path)
-    finally:
-        part.unlink(missing_ok=True)
 
 
 def marker(folder: str, name: str) -> pathlib.Path:
