@@ -19,7 +19,7 @@ __all__ = [
 
 def printable(text: str) -> str:
     """Replaces the characters with which a peer's text could control a terminal."""
-    return re.sub(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]", " ", text)
+    return re.sub(r"[\x01-\x08\x0b-\x1f\x7f-\x9f]", " ", text)
 
 
 class Error(Exception):
