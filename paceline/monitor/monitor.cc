@@ -65,7 +65,7 @@ void Monitor::open_folder(const store::RunFolder& folder, const std::string& con
     cached_.clear();
   }
   if (server_ && machine == Machine::First)
-    (void)os::write_secret(folder.path / "action-token", rules_.action_token);
+    (void)os::write_secret(folder.action_token(), rules_.action_token);
   archive_ = std::make_unique<Archive>(folder, [this] { return report::json_line(saved()); });
 }
 

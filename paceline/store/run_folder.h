@@ -26,6 +26,7 @@ struct RunFolder {
 
   std::string name() const { return path.filename().string(); }
   std::filesystem::path config() const { return path / "config.toml"; }
+  std::filesystem::path action_token() const { return path / "action-token"; }
   std::filesystem::path summary() const { return path / "summary.json"; }
   std::filesystem::path metrics() const { return path / "metrics.jsonl"; }
   std::filesystem::path decisions() const { return path / "decisions.jsonl"; }
