@@ -17,10 +17,9 @@
 #include "paceline/cli/terminal.h"
 #include "paceline/core/agreement.h"
 #include "paceline/net/gateway.h"
-#include "paceline/os/events.h"
+#include "paceline/os/secret_file.h"
 #include "paceline/os/self.h"
 #include "paceline/runtime/role_process.h"
-#include "paceline/store/run_folder.h"
 
 namespace paceline::cli {
 namespace {
@@ -129,8 +128,7 @@ void hide_tokens(char** argv) {
   for (; *argv != nullptr; ++argv) {
     if (const auto key = net::parse_join_token(*argv)) {
       std::memset(*argv + key->address.size() + 1, '*', key->token.size());
-      const auto parent = store::read_file(cat("/proc/", os::parent_process(), "/cmdline"));
-      if (parent && parent->find(net::to_string(*key)) != std::string::npos) {
+      if (os::parent_shows(net::to_string(*key))) {
         notify(
             "other users can read the token in the command that has started paceline. Give "
             "ADDRESS:PORT/TOKEN in PACELINE_JOIN instead");

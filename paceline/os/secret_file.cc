@@ -45,6 +45,11 @@ Result<std::string> read_secret(const std::filesystem::path& path) {
   return secret;
 }
 
+bool parent_shows(std::string_view secret) {
+  const auto line = read_secret(cat("/proc/", getppid(), "/cmdline"));
+  return line && line->find(secret) != std::string::npos;
+}
+
 bool make_secret_folder(const std::filesystem::path& path, std::error_code& error) {
   std::filesystem::create_directories(path.parent_path(), error);
   const bool is_new = mkdir(path.c_str(), S_IRWXU) == 0;

@@ -14,6 +14,8 @@ namespace paceline::os {
 Status write_secret(const std::filesystem::path& path, std::string_view secret);
 // Returns Code::NotFound if there is no such file, and Code::Refused if another user owns it.
 Result<std::string> read_secret(const std::filesystem::path& path);
+// Says whether the command line of the parent process has the secret. All users can read that line.
+bool parent_shows(std::string_view secret);
 // Works like create_directory(). Only this user can ever enter the new folder, and git ignores it.
 bool make_secret_folder(const std::filesystem::path& path, std::error_code& error);
 // Returns the file that a write to `path` means. It follows only links of this user and of root.
