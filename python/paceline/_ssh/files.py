@@ -26,7 +26,6 @@ _DEFAULTS = pathspec.GitIgnoreSpec.from_lines([".*", "__pycache__/", "/runs/", *
 _PRIVATE_KEY = re.compile(rb"-----BEGIN [A-Z0-9 ]*PRIVATE KEY[A-Z ]*-----(\s|\\n)+\w")
 _MAX_KEY_BYTES = 1 << 15
 _SOURCES = {".py", ".sh", ".toml", ".yaml", ".yml"}  # People write these while a run trains.
-_OUTPUT = "written during an earlier run"
 
 
 class Files:
@@ -136,7 +135,7 @@ class Files:
         if slash or name in self._inputs or real.suffix in _SOURCES:
             return None
         written = real.stat().st_mtime
-        return _OUTPUT if any(begin < written < end for begin, end in self._run_times) else None
+        return "written during an earlier run" if any(begin < written < end for begin, end in self._run_times) else None
 
     def _ignored(self, names: Sequence[str]) -> set[str]:
         """A link counts as its target. Without a repository, the folder's own .gitignore decides."""

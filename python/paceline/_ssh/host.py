@@ -43,7 +43,7 @@ printf '\0'
 _HOLD = r"""
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/paceline
 mkdir -p -m 700 "$cache"
-printf '%s\n' "$cache" "$HOME" "${SSH_CONNECTION%% *}" "$(command -v rsync)"
+printf '%s\n' "$cache" "$HOME" "${SSH_CONNECTION%% *}" "$(rsync --version &>/dev/null && echo yes)"
 while read -r -t 30; do :; done
 if grep -q ^sshd /proc/$PPID/comm; then kill $PPID; fi
 """

@@ -78,7 +78,7 @@ class Member:
                         self._direct = self._find_direct_address()
                         route.set_result(not self._direct)
                     self._take_part()
-            except (HostError, OSError) as error:
+            except (HostError, OSError, ValueError) as error:
                 if self._run.over.is_set():
                     break
                 if not isinstance(error, Unreachable) or not (self._direct or self._port):

@@ -56,7 +56,7 @@ find . -mindepth 1 -type d -empty -delete
 _START = r"""
 flock -w 10 9; exec 8<>../../lock; flock -s 8
 mkdir -p "$result/earlier"
-is_current || { settle; list >inputs; echo "$run" >current.new; mv current.new current; }
+is_current || { settle; list >inputs; echo "$run" >current.new; sync inputs current.new; mv current.new current; }
 [ ! -e "$result/runs" ] || mv "$result/runs" "$(mktemp -u "$result/earlier/XXXXXX")"
 rm -f code; cd work
 token=$1 exports=$2; shift 2
