@@ -63,8 +63,10 @@ def _fetch_from(host: Host, workspace: Workspace, run: Path) -> None:
     os.sync()  # The only other copy goes next.
     workspace.drop_results()
     host.say(f"fetched {terminal.size(results[run.name])} into {folder}")
-    if models := [*folder.glob("checkpoints/final.safetensors"), *folder.glob("checkpoints/last.safetensors")]:
-        host.say(f"the model is in {models[0]}")
+    if (model := folder / "checkpoints/final.safetensors").exists():
+        host.say(f"the model is in {model}")
+    elif model.parent.exists():
+        host.say(f"an unfinished model is in {model.parent}; --resume {run.name} goes on from the newest one")
     if (folder / "files").exists():
         host.say(f"the script's files are in {folder / 'files'}")
     if links:

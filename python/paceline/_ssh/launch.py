@@ -74,6 +74,7 @@ def launch(request: Request, scratch: Path) -> int:
         environment=packages,
         needs_tunnel={name: Future() for name in names},
     )
+    terminal.say(f"setting up {terminal.some(names)}. If this machine fails, `paceline fetch` brings the model home later")
     members = [Member(host, run) for host in hosts]
     is_hopeless = False
     while not _has_ended(first, 0.2):
