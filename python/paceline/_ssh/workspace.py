@@ -44,7 +44,7 @@ settle() {
 _STATE = "if is_current; then echo ours; fi; flock -n 9 || echo busy $(<pid)"
 _LIST = """
 flock -w 10 9; settle; touch .
-for each in results/*; do has_results "$each" 2>/dev/null || rm -rf "$each"; done
+for entry in results/*; do has_results "$entry" 2>/dev/null || rm -rf "$entry"; done
 list
 """
 # Python takes bytecode as current if the source has the same size and second.
@@ -77,14 +77,14 @@ flock -w 15 9 || [ -z "$1" ] || { kill $(<pid) && flock -w 130 9; } || true
 """
 _DROP_MODEL = """
 flock -n 9 || exit 0
-for each in "$result"/runs/latest "$result"/earlier/*/latest; do
-  [ -e "$each/summary.json" ] || rm -rf "$each"/{checkpoints,cached-model}
+for entry in "$result"/runs/latest "$result"/earlier/*/latest; do
+  [ -e "$entry/summary.json" ] || rm -rf "$entry"/{checkpoints,cached-model}
 done
 """
 _RESULTS = """
 if flock -n 9; then settle; fi
 cd results
-for each in *; do if has_results "$each" 2>/dev/null; then du -sb "$each"; fi; done
+for entry in *; do if has_results "$entry" 2>/dev/null; then du -sb "$entry"; fi; done
 """
 _PACK = """
 cd "$result"; mkdir -p files earlier runs/latest/
@@ -98,11 +98,11 @@ unused() {
   find "$1"/* -maxdepth 0 -mtime +30
 }
 find envs -maxdepth 1 -name 'part-*' -mtime +0 -exec rm -rf {} + || true
-unused envs 12 | while read -r each; do rm -rf deleted; [ ! -e "$each" ] || mv "$each" deleted; done
+unused envs 12 | while read -r each; do rm -rf deleted; [ ! -e "$entry" ] || mv "$entry" deleted; done
 rm -rf deleted
 unused folders 8 | while read -r each; do
-  (cd "$each"; [ ! -e work ] || { settle; rm -rf work inputs out err; touch -d @0 .; })
-  if rmdir "$each/results"; then rm -rf "$each"; fi
+  (cd "$entry"; [ ! -e work ] || { settle; rm -rf work inputs out err; touch -d @0 .; })
+  if rmdir "$entry/results"; then rm -rf "$entry"; fi
 done
 """
 
