@@ -57,8 +57,8 @@ class Files:
         for reason in sorted(set(self._left.values()) - {""}):
             terminal.say(f"not sent ({reason}): {terminal.some(name for name, why in self._left.items() if why == reason)}")
         known = [self._allowed.setdefault(host, {}) for host in hosts]
-        ignored = self._ignored([name for name in self.sizes if any(name not in each for each in known)])
-        growth = max(sum(max(0, size - each.get(name, 0)) for name, size in self.sizes.items()) for each in known)
+        ignored = self._ignored([name for name in self.sizes if any(name not in listed for listed in known)])
+        growth = max(sum(max(0, size - listed.get(name, 0)) for name, size in self.sizes.items()) for listed in known)
         if ignored:
             folders = collections.defaultdict(list)
             for name in sorted(ignored):
@@ -71,8 +71,8 @@ class Files:
                 print(f"paceline: {question}? [y/N] ", end="", file=sys.stderr, flush=True)
             if not sys.stdin.isatty() or sys.stdin.readline().strip().lower() not in ("y", "yes"):
                 raise InvalidArgument(f"Paceline needs your consent to {question}", "add --yes, or list files in .pacelineignore", "--on")
-        for each in known:
-            each.update(self.sizes | dict.fromkeys(self.folders, 0))
+        for listed in known:
+            listed.update(self.sizes | dict.fromkeys(self.folders, 0))
         with contextlib.suppress(OSError):  # The next run then asks again.
             self._record.parent.mkdir(0o700, parents=True, exist_ok=True)
             self._record.write_text(json.dumps(self._allowed))

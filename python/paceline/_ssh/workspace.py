@@ -98,9 +98,9 @@ unused() {
   find "$1"/* -maxdepth 0 -mtime +30
 }
 find envs -maxdepth 1 -name 'part-*' -mtime +0 -exec rm -rf {} + || true
-unused envs 12 | while read -r each; do rm -rf deleted; [ ! -e "$entry" ] || mv "$entry" deleted; done
+unused envs 12 | while read -r entry; do rm -rf deleted; [ ! -e "$entry" ] || mv "$entry" deleted; done
 rm -rf deleted
-unused folders 8 | while read -r each; do
+unused folders 8 | while read -r entry; do
   (cd "$entry"; [ ! -e work ] || { settle; rm -rf work inputs out err; touch -d @0 .; })
   if rmdir "$entry/results"; then rm -rf "$entry"; fi
 done
