@@ -161,11 +161,12 @@ TEST(Collectives, TheRunReturnsToThemAfterStallsHangsAndFailures) {
   EXPECT_EQ(stalled.stats.split->repeated_steps, 1U);
   EXPECT_GT(stalled.stats.split->collective_exchanges, 200U);
   setup.collective_faults = {1, 100};
+  setup.program.steps = 1200;   // A group that fails at once causes a pause of a minute.
   setup.program.exchanges = 2;  // The second one is pinned.
   const Outcome faulty = run_exactly(setup);
   EXPECT_EQ(faulty.stats.split->repeated_steps, 0U);
   EXPECT_GT(faulty.stats.split->collective_exchanges, 100U);
-  EXPECT_LT(faulty.stats.split->collective_exchanges, 480U);
+  EXPECT_LT(faulty.stats.split->collective_exchanges, 2400U);
 }
 
 }  // namespace stalls_test
