@@ -12,6 +12,7 @@
 namespace paceline::os {
 
 int process_id();
+unsigned user_id();
 char** environment();  // "NAME=VALUE" entries, ending with null.
 // Returns only after a failure, which sets errno. The first word is the program's path.
 void replace_process(std::vector<std::string> words);

@@ -136,6 +136,7 @@ struct RunSpec {
     double election_timeout = 3;
     double minority_timeout = 43200;
     std::uint32_t restarts = 5;
+    std::uint32_t token_lifetime = 0;
     bool operator==(const Cluster&) const = default;
   } cluster;
 

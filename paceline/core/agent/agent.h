@@ -36,6 +36,7 @@ struct Options {
   Duration election_timeout = std::chrono::seconds(3);
   Duration lost_after = std::chrono::seconds(15);
   Duration minority_timeout = std::chrono::hours(12);
+  Duration token_lifetime = {};  // Zero means that the token never expires.
   Duration server_timeout = std::chrono::seconds(300);
   Duration start_timeout = std::chrono::seconds(600);
   Duration join_timeout = std::chrono::seconds(1800);

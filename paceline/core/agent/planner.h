@@ -1,6 +1,7 @@
 #pragma once
 
 #include <optional>
+#include <string>
 
 #include "paceline/core/agent/coordinator_keeper.h"
 #include "paceline/core/agent/reports.h"
@@ -36,6 +37,7 @@ class Planner {
   void learn(ClusterMap& map) const;
   void plan_stop(ClusterMap& map);
   void finish_removals(ClusterMap& map);
+  void expire_token(ClusterMap& map);
   void plan_shards(ClusterMap& map);
   void plan_move(ClusterMap& map);
   void follow_plan(ClusterMap& map, bool needs_generation);
@@ -55,6 +57,8 @@ class Planner {
   std::optional<Time> expels_at_;    // Time at which the expelled hosts leave the map.
   Time asks_to_move_{};              // Earliest time to ask the coordinator to move the shards.
   std::optional<Loss> lost_server_;  // A loss that the run cannot survive.
+  std::string token_;                // The token that expires at `token_expires_at_`.
+  Time token_expires_at_{};
   std::optional<Verdict> verdict_;
 };
 
