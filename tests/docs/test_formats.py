@@ -30,7 +30,7 @@ def assigned(path, variable, begin="", end="\x00"):
 def test_files_of_a_run():
     header = (docs.ROOT / "paceline/store/run_folder.h").read_text()
     named = set(re.findall(r'path / "([\w.-]+)"', header))
-    named |= {"processes.json", "map.json", "owner.key", "follows", "main-worker.state", "main-worker.files"}
+    named |= {"processes.json", "map.json", "owner.key", "ssh.json", "follows", "main-worker.state", "main-worker.files"}
     listed = {name.split("/")[0] for name in first_column(section(JSON, "A run's folder"))}
     assert listed == named | {"logs"}
 
@@ -66,7 +66,7 @@ def test_cluster_files():
     assert len(fields) > 30 and fields - named == set()
     assert set(re.findall(r'kind == "(\w+)"', source)) <= named
     profiles = (docs.ROOT / "paceline/lab/profiles.cc").read_text()
-    listed = first_column(section(page, "Ready ones"))
+    listed = first_column(section(page, "Built-in clusters"))
     assert set(re.findall(r'(?:"name": |name = )"(\w+)"', profiles)) == set(listed)
     example = re.search(r"```json\n(.*?)```", page, re.S).group(1)
     assert example == (docs.ROOT / "examples/clusters/cloud.json").read_text()
