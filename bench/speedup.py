@@ -62,7 +62,7 @@ def row_of(name: str, speeds: str, possible: float, result: dict, seconds_alone:
     """`seconds_alone` is the time that one machine needs for the result's loss."""
     summary = result["summary"]
     row = [name, speeds, possible, seconds_alone / result["seconds"], summary["speedup"], result["seconds"],
-           result["loss"], loss_alone, summary["reason"]]
+           result["loss"], loss_alone, summary["reason"].partition(", because")[0]]
     print(*row, file=sys.stderr, flush=True)
     return dict(zip(HEAD, row))
 

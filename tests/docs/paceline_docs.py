@@ -57,16 +57,19 @@ def commands():
     lines, explained = [], {}
     for name in paceline("__complete", "").split()[1:]:
         example, doc, _usage, options = paceline(name, "--help").split("\n\n")
-        rows, shared = [], {}
+        rows, shared = [], []
         for line in options.splitlines():
             option, text = re.split(r"  +", line.strip())
             first = explained.setdefault((option, text), name)
             if first == name:
                 rows.append(f"| `{in_table(option)}` | {in_table(text)} |")
             else:
-                shared.setdefault(first, []).append(f"`{in_table(option)}`")
-        rows += [f"| {', '.join(names)} | As for [{first}](#{first}) |" for first, names in shared.items()]
-        lines += [f"## {name}", "", "```sh", example.strip(), "```", "", doc, "", "| option | meaning |", "|---|---|", *rows, ""]
+                shared.append(f"[`{option}`](#{first})")
+        lines += [f"## {name}", "", "```sh", example.strip(), "```", "", doc, ""]
+        if rows:
+            lines += ["| option | meaning |", "|---|---|", *rows, ""]
+        if shared:
+            lines += [f"Shared options: {', '.join(shared)}.", ""]
     return lines[:-1]
 
 
