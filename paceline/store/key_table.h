@@ -195,6 +195,10 @@ void each_key(C& config, const Visit& visit) {
             "Seconds that a machine waits for a majority. Then it keeps its model and exits.",
             {0, 1e6}},
         cluster.minority_timeout);
+  visit(Key{"cluster.token_lifetime",
+            "Seconds until the token expires, and the run makes a new one. 0: never.",
+            {0, 1e7}},
+        cluster.token_lifetime);
   visit(Key{"cluster.restarts",
             "Restarts in a row of a worker that crashes. A killed worker gets more. 0: none.",
             {0, 1e6}},

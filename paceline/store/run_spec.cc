@@ -679,6 +679,7 @@ core::agent::Options agent_options(const RunSpec& config) {
   options.election_timeout = from_seconds(cluster.election_timeout);
   options.lost_after = from_seconds(cluster.lost_after);
   options.minority_timeout = from_seconds(cluster.minority_timeout);
+  options.token_lifetime = from_seconds(cluster.token_lifetime);
   options.server_timeout = from_seconds(cluster.server_timeout);
   options.start_timeout = from_seconds(cluster.start_timeout);
   options.join_timeout = from_seconds(cluster.join_timeout);

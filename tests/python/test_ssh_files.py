@@ -10,6 +10,7 @@ import pytest
 from paceline._ssh.fetch import unpack
 from paceline._ssh.files import Files
 from paceline._ssh.host import HostError
+from paceline._ssh.launch import token_for_hosts
 from paceline.errors import InvalidArgument
 
 KEY = "-----BEGIN OPENSSH PRIVATE KEY-----\nabc"
@@ -101,3 +102,9 @@ def test_a_host_cannot_write_outside_the_fetched_folder(tmp_path):
     fetch("c", *tricks, *((name, tarfile.REGTYPE, "") for name in ("up/new", "same", "./ssh.json")))
     assert sorted(os.listdir(tmp_path)) == ["a", "b", "c", "mine"] and (tmp_path / "mine").read_text() == "mine"
     assert sorted(os.listdir(tmp_path / "c")) == [".gitignore", "same", "up"] and (tmp_path / "c/same").stat().st_mode == 0o100600
+
+
+@pytest.mark.parametrize("newest, given", [("12345678new", "12345678new"), ("after-a-removal", "12345678old")])
+def test_a_host_gets_the_new_token_only_after_an_expiry(tmp_path, newest, given):
+    (tmp_path / "join-token").write_text(f"0.0.0.0:7077/{newest}\ndesk 10.0.0.1:7077\n")
+    assert token_for_hosts(tmp_path, "12345678old") == given

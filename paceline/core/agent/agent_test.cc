@@ -377,5 +377,26 @@ TEST(AgentTest, AHostThatIsGoneNeverLearnsTheTokenAfterARevocation) {
   }
 }
 
+TEST(AgentTest, AnExpiredTokenAdmitsNobodyButTheHostsStay) {
+  Options options{.is_script = true, .engine = Engine::Lockstep};
+  options.token_lifetime = 60s;
+  Rig rig = training(3, options);
+  rig.hosts[1].side = 1;
+  rig.run(30s);
+  EXPECT_EQ(rig.map(0).token, "token");
+  rig.run(31s);
+  EXPECT_TRUE(rig.ask(0, Admit{Rig::offer("late"), "token"}).error);
+  rig.hosts[1].side = 0;
+  rig.run(10s);
+  EXPECT_EQ(rig.map(0).find(1)->presence, Presence::Active);
+  const std::string second = rig.map(1).token;
+  EXPECT_TRUE(rig.ask(0, Admit{Rig::offer("new"), second}).map);
+  rig.run(60s);
+  EXPECT_NE(rig.map(0).token, second);
+  EXPECT_EQ(rig.map(0).token.substr(0, 8), second.substr(0, 8));
+  rig.ask(0, Revoke{});
+  EXPECT_NE(rig.map(0).token.substr(0, 8), second.substr(0, 8));
+}
+
 }  // namespace agent_test
 }  // namespace paceline::core::agent

@@ -57,6 +57,7 @@ void Planner::plan(ClusterMap& map) {
   plan_stop(map);
   judge_hosts(map, reports_, parts_.options);
   finish_removals(map);
+  expire_token(map);
   if (parts_.options.is_script && !map.stopping) choose_main_worker(map, reports_);
   if (map.engine == Engine::ParameterServer) plan_shards(map);
   if (map.engine == Engine::Lockstep) map.shards = place_aggregators(map);
@@ -128,6 +129,18 @@ void Planner::finish_removals(ClusterMap& map) {
   expels_at_.reset();
   std::erase_if(map.hosts, is_expelled);
   change_token(map, parts_.options);
+}
+
+// The hosts stay, because they prove their keys. They share no clock, so a new leader counts anew.
+// The new token begins like the old one. So `--on` can tell an expiry from a removal.
+void Planner::expire_token(ClusterMap& map) {
+  constexpr std::size_t kKeptLetters = 8;
+  const Duration lifetime = parts_.options.token_lifetime;
+  if (lifetime == Duration{} || std::ranges::any_of(map.hosts, is_expelled)) return;
+  if (std::exchange(token_, map.token) != map.token) token_expires_at_ = parts_.turn.now + lifetime;
+  if (!parts_.turn.has_come(token_expires_at_)) return;
+  change_token(map, parts_.options);
+  map.token.insert(0, token_, 0, kKeptLetters);
 }
 
 void Planner::plan_shards(ClusterMap& map) {

@@ -67,8 +67,7 @@ Status Requests::apply(ClusterMap& map, Open&, const Admit& request) const {
   // An expelled host must not come back under a new key before the token has changed.
   const bool is_closed = request.token != map.token || std::ranges::any_of(map.hosts, is_expelled);
   if (is_closed && map.find_key(request.offer.key) == nullptr) {
-    return fail(Code::Refused, "the run's owner has changed the token",
-                "ask the owner for the new token");
+    return fail(Code::Refused, "the run's token has changed", "ask the owner for the new token");
   }
   return admit(map, request.offer, parts_.options);
 }

@@ -25,6 +25,7 @@ from paceline.errors import InvalidArgument
 
 _MINORITY_SECONDS = 300  # Hosts that cannot go on without the first machine then save and end.
 _PR_SET_PDEATHSIG = 1
+_KEPT_LETTERS = 8  # Start of a token that stays when it expires (paceline/core/agent/planner.cc).
 
 
 @dataclasses.dataclass(frozen=True)
@@ -67,7 +68,7 @@ def launch(request: Request, scratch: Path) -> int:
     run = Run(
         name=folder.name,
         addresses=[key.partition("/")[0] for key in keys],
-        token=keys[0].partition("/")[2],
+        token=lambda: token_for_hosts(folder, keys[0].partition("/")[2]),
         script=_with_relative_script(request.script, files.root),
         variables={name: os.environ[name] for name in request.env},
         files=files,
@@ -86,6 +87,15 @@ def launch(request: Request, scratch: Path) -> int:
     run.over.set()
     _finish(members, folder, first.returncode)
     return 4 if is_hopeless else _exit_code(first)
+
+
+def token_for_hosts(folder: Path, first: str) -> str:
+    """Follows a token that expires. It does not follow `remove` and `revoke`, because that would let a removed host back in."""
+    with contextlib.suppress(OSError):
+        newest = (folder / "join-token").read_text().partition("\n")[0].partition("/")[2]
+        if newest.startswith(first[:_KEPT_LETTERS]):
+            return newest
+    return first
 
 
 def _start(request: Request, invitation: Path) -> subprocess.Popen[bytes]:

@@ -7,6 +7,7 @@ import ipaddress
 import os
 import re
 import threading
+from collections.abc import Callable
 from concurrent.futures import Future, wait
 
 from paceline._ssh import terminal
@@ -17,6 +18,7 @@ from paceline._ssh.workspace import Workspace
 
 _PROBE = """if timeout 2 bash --norc -c ': <"/dev/tcp/$0/$1"' "$@"; then echo open; fi"""
 _RETRY_SECONDS = 3
+_REFUSED = "5"  # Exit code.
 
 
 @dataclasses.dataclass(frozen=True)
@@ -25,7 +27,7 @@ class Run:
 
     name: str
     addresses: list[str]  # Addresses of the first machine. The last one works on that machine itself.
-    token: str  # The first token. A later one would let a removed machine back in.
+    token: Callable[[], str]
     script: list[str]
     variables: dict[str, str]
     files: Files
@@ -37,6 +39,7 @@ class Run:
 class Member:
     def __init__(self, host: Host, run: Run) -> None:
         self._host, self._run = host, run
+        self._token = ""  # Token of the last join.
         self._direct: str | None = None  # Address at which the host reaches the run without a tunnel.
         self._port = 0  # Port of the tunnel there. It is 0 until the tunnel has first worked.
         self._shown = 0  # Bytes of the script's output.
@@ -125,6 +128,8 @@ class Member:
         for line in workspace.follow(self._shown):
             self._shown += len(line)
             host.say(line.decode(errors="replace").rstrip())
+        if self._token != self._run.token() and workspace.outcome()[0] == _REFUSED:
+            return  # The token has expired on its way. The next connection brings the new one.
         self._report_end(workspace)
         # A machine that shuts down ends its processes before its connections.
         while host.is_connected() and not self._finished.wait(1):
@@ -141,8 +146,8 @@ class Member:
             if run.over.is_set():
                 raise HostError("the run has ended")
             self._host.say(f"starts, {'with a direct link' if self._direct else 'through the SSH tunnel'}")
-            self._has_joined, self._shown = True, 0
-            workspace.join(paceline, run.script if listens else ["--no-listen", *run.script], f"{address}/{run.token}", run.variables)
+            self._has_joined, self._shown, self._token = True, 0, run.token()
+            workspace.join(paceline, run.script if listens else ["--no-listen", *run.script], f"{address}/{self._token}", run.variables)
 
     def _report_end(self, workspace: Workspace) -> None:
         code, last_line, log = workspace.outcome()
