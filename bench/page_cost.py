@@ -75,11 +75,12 @@ def measure(groups: list[list[int]], seconds: int, url: str | None) -> list[floa
 def await_training(run: subprocess.Popen, log: pathlib.Path) -> str:
     """Returns the page's address once the run has trained for a while."""
     for _ in range(300):
-        found = re.search(r"watch the run at (\S+)\n", log.read_text())
+        found = re.search(r"watch the run at (\S+=)", log.read_text())
         if run.poll() is not None:
             break
-        if found and (fetch(found[1])["seconds"] or 0) > 10:
-            return found[1]
+        url = found and found[1] + (log.parent / "runs/latest/action-token").read_text()
+        if url and (fetch(url)["seconds"] or 0) > 10:
+            return url
         time.sleep(1)  # Only the log and the page show that the run trains.
     sys.exit(f"the run does not train:\n{log.read_text()}")
 

@@ -86,7 +86,7 @@ int cmd_watch(const WatchArgs& args) {
   monitor::Monitor monitor;
   const auto url = open_page(monitor, args.page.value_or("127.0.0.1:0"));
   if (!url) return report_error(url.error(), false);
-  announce_page(*url);
+  announce_page(*url, monitor.action_token());  // This page has no folder, and no actions.
   if (!follow_run(*run, monitor)) return 0;
   show_end(*run, monitor);
   while (await_next_look()) {

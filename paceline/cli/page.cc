@@ -59,14 +59,16 @@ Result<std::string> open_page(monitor::Monitor& monitor, const std::optional<std
   }
   const std::string start = url->substr(0, url->rfind('=') + 1);
   // Others may read a log. Jupyter saves what its pseudo-terminal shows.
-  if (os::is_terminal(os::kStandardError) && variable("JPY_PARENT_PID").empty())
-    return start + monitor.action_token();
-  // Logs outlive a run, and such a token does too.
-  return is_token_given ? cat(start, "$", kTokenVariable) : *url;
+  const bool is_notebook = !variable("JPY_PARENT_PID").empty();
+  if (os::is_terminal(os::kStandardError) && !is_notebook) return start + monitor.action_token();
+  if (is_token_given) return cat(start, "$", kTokenVariable);
+  // While a cell trains, its user cannot read a file. This token only shows the run.
+  return is_notebook ? *url : start;
 }
 
-void announce_page(const std::string& url) {
+void announce_page(std::string url, const std::string& in_log) {
   if (url.empty()) return;
+  if (url.ends_with('=')) url += in_log;
   notify(cat("watch the run at ", url));
   show_page(url);
 }

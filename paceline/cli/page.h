@@ -12,7 +12,7 @@ namespace paceline::cli {
 // is empty if there is no page. Only what the user has named can fail: without the default page,
 // the run warns and trains.
 Result<std::string> open_page(monitor::Monitor& monitor, const std::optional<std::string>& page);
-// Tells the user that address, unless it is empty.
-void announce_page(const std::string& url);
+// Tells the user that address, unless it is empty. A log gets `in_log` in place of the token.
+void announce_page(std::string url, const std::string& in_log);
 
 }  // namespace paceline::cli

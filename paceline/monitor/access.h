@@ -23,8 +23,8 @@ struct AccessRules {
 
 // Returns the response that refuses the request, or null if the request may pass.
 std::optional<Response> refusal_of(const Request& request, const AccessRules& rules);
-// Logs and Prometheus know the first token, and each token travels in plain text. So only a local
-// request with the action token may save or stop the run.
+// Notebooks and Prometheus know the first token, and each token travels in plain text. So only a
+// local request with the action token may save or stop the run.
 bool may_act(const Request& request, const AccessRules& rules);
 
 // Returns "/data" for "/data?since=3".

@@ -64,8 +64,7 @@ void Monitor::open_folder(const store::RunFolder& folder, const std::string& con
     owned_ = machine == Machine::First ? std::optional(folder) : std::nullopt;
     cached_.clear();
   }
-  if (server_ && machine == Machine::First)
-    (void)os::write_secret(folder.action_token(), rules_.action_token);
+  if (server_) (void)os::write_secret(folder.action_token(), rules_.action_token);
   archive_ = std::make_unique<Archive>(folder, [this] { return report::json_line(saved()); });
 }
 

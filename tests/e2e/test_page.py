@@ -95,8 +95,8 @@ def shows_hostile_names_as_text(page):
 
 
 def test_the_page_follows_a_run_and_its_report_needs_no_network(tmp_path, browser, run):
-    address = wait_for("the page's address", lambda: re.search(r"(http://\S+)\n", (tmp_path / "output").read_text()))[1]
-    page, errors = open_page(browser, f"{address.partition('=')[0]}={(tmp_path / 'runs/latest/action-token').read_text()}")
+    address = wait_for("the page's address", lambda: re.search(r"(http://\S+=).+\n", (tmp_path / "output").read_text()))[1]
+    page, errors = open_page(browser, address + (tmp_path / "runs/latest/action-token").read_text())
     first = loss_points(page)
     wait_for("a longer curve", lambda: loss_points(page) > first + 3)
     wait_for("three machines", lambda: page.locator("#machines tbody tr").count() == 3)

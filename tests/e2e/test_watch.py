@@ -40,8 +40,8 @@ class Command:
         return wait_for(pattern, look)[1]
 
     def connect(self):
-        url = urllib.parse.urlsplit(self.said(r"watch the run at (\S+)\n"))
-        self.token = self.token or url.query.removeprefix("token=")
+        url = urllib.parse.urlsplit(self.said(r"watch the run at (.+)\n"))
+        self.token = self.token or subprocess.getoutput(f"cd {self.folder} && echo {url.query.removeprefix('token=')}")
         self.address = (url.hostname, url.port)
         return self
 
@@ -110,7 +110,7 @@ def check_that_bad_clients_do_no_harm(page):
 
 
 def test_the_page_lasts_from_the_start_to_the_end(start):
-    run = start("run", *SLOWLY, "--set", "run.checkpoint_every=0", "train.py")
+    run = start("run", *SLOWLY, "--set", "run.checkpoint_every=0", "train.py", JPY_PARENT_PID="1")
     wait_for("a loss", run.losses)
     folder = (run.folder / "runs/latest").resolve()
     check_who_may_ask(run, (folder / "join-token").read_text().split()[0].split("/")[1])
@@ -118,7 +118,7 @@ def test_the_page_lasts_from_the_start_to_the_end(start):
 
     watch = start("watch")
     assert wait_for("a loss in `watch`", watch.losses)[0] <= run.losses()[0]
-    assert run.data()["actions"] == [] and run.ask(f"/stop?token={run.token}", "POST").status == 403, "a log shows this token"
+    assert run.data()["actions"] == [] and run.ask(f"/stop?token={run.token}", "POST").status == 403, "a notebook shows this token"
     run.token = (folder / "action-token").read_text()
     assert run.token not in run.log.read_text()
     assert (run.data()["actions"], watch.data()["actions"]) == (["save", "stop"], [])
@@ -173,7 +173,7 @@ def test_a_follower_shows_the_run_and_keeps_its_page_as_the_leader(start):
     key = run.said(r"paceline join (\S+)")
     follower = start("join", key, *SLOWLY, "train.py", machine="second")
     assert wait_for("a loss on the follower", follower.losses)[0] <= run.losses()[0]
-    assert follower.data()["actions"] == []
+    assert follower.data()["actions"] == [] and follower.token not in follower.log.read_text()
     wait_for("the follower's steps", lambda: any(worker["steps"] > 20 for worker in follower.data()["runs"][0]["status"]["workers"][1:]))
 
     watch = start("watch", key, machine="third")
