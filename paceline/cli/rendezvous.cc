@@ -10,6 +10,7 @@
 #include "paceline/cli/python.h"
 #include "paceline/cli/terminal.h"
 #include "paceline/os/secret_file.h"
+#include "paceline/os/self.h"
 
 namespace paceline::cli {
 namespace {
@@ -17,9 +18,9 @@ namespace {
 namespace fs = std::filesystem;
 
 fs::path rendezvous_file(const JobScheduler& scheduler, const std::string& folder) {
-  std::string name = cat(".", scheduler.name, "-", scheduler.job);
+  std::string name = cat(scheduler.name, "-", scheduler.job);
   for (char& c : name) c = c == '/' || c == ' ' ? '-' : c;
-  return fs::path(folder) / name;
+  return fs::path(folder) / cat(".rendezvous-", os::user_id()) / name;  // Users may share `folder`.
 }
 
 // Sets a text in torchrun's store, or prints the text if it is there.
@@ -43,7 +44,7 @@ Rendezvous::Rendezvous(JobScheduler scheduler, const std::string& folder, std::s
       given_(trim(variable(kJoinVariable))) {
   if (!given_.empty()) return;
   std::error_code error;
-  fs::create_directories(folder, error);
+  os::make_secret_folder(file_.parent_path(), error);
   if (scheduler_.rank == 0) fs::remove(file_, error);  // An earlier attempt may have left it.
   uses_store_ = scheduler_.name == "torchrun" && !scheduler_.has_one_machine() && !await_marks();
   if (!uses_store_ || scheduler_.local > 0) return;

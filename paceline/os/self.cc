@@ -59,6 +59,7 @@ void raise_unblocked(int number) {
 }  // namespace
 
 int process_id() { return getpid(); }
+unsigned user_id() { return geteuid(); }
 
 char** environment() { return environ; }
 

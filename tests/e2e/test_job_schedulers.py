@@ -1,6 +1,7 @@
 """Real job schedulers start `paceline run` several times, and it becomes one run."""
 
 import contextlib
+import json
 import os
 import shutil
 import socket
@@ -76,9 +77,9 @@ def environment(**more):
     return os.environ | {"PATH": path, "OMP_NUM_THREADS": "1"} | more
 
 
-def paceline(folder, workers):
+def paceline(folder, workers, *options):
     (folder / "train.py").write_text(SCRIPT)
-    return [BIN / "paceline", "run", "--local-steps", "1", folder / "train.py", str(workers)]
+    return [BIN / "paceline", "run", "--local-steps", "1", *options, folder / "train.py", str(workers)]
 
 
 def check(done, workers):
@@ -90,9 +91,10 @@ def check(done, workers):
 
 @pytest.mark.full
 def test_open_mpi(tmp_path):
-    done = subprocess.run(["mpirun", "--allow-run-as-root", "--oversubscribe", "-np", "3", *paceline(tmp_path, 3)],
+    done = subprocess.run(["mpirun", "--allow-run-as-root", "--oversubscribe", "-np", "3", *paceline(tmp_path, 3, "--trust=owner")],
                           cwd=tmp_path, env=environment(), capture_output=True, text=True, timeout=600)
     check(done, 3)
+    assert json.loads((tmp_path / "runs/latest/summary.json").read_text())["collective_exchanges"] == 0, "Gloo is not encrypted"
 
 
 @pytest.mark.full
@@ -203,4 +205,4 @@ def test_the_token_goes_through_the_store_of_torchrun_only_with_a_warning(tmp_pa
         assert (process.returncode, "token goes through torchrun's store" in errors) == (0, way == "store"), errors
         assert "torchrun now waits for its other nodes" in errors
     assert store.get("paceline").endswith(b"6" * 32) == (way != "store")
-    assert not list(tmp_path.glob("*/runs/.torchrun*"))
+    assert {path.name for path in tmp_path.glob("*/runs/.rendezvous-*/*")} == (set() if way == "PACELINE_JOIN" else {".gitignore"})
