@@ -51,8 +51,7 @@ Result<Admission> await_admission(const Joining& joining, double seconds, int gu
       notify(cat("waiting up to ", fixed(seconds - waited, 0),
                  " s for the run to begin: ", error.what));
       // Waiting may never help if the run cannot be reached.
-      if (joining.is_token_typed && error.code == Code::Unavailable && !error.fix.empty())
-        notify(error.fix);
+      if (joining.is_token_typed && !error.fix.empty()) notify(error.fix);
     }
     if (!pause_unless_stopped(guard)) {
       return fail(Code::Cancelled, "stopped while this machine waited for the run");

@@ -31,11 +31,13 @@ Async<Result<Socket>> TcpDialer::dial(Address to) {
   }
   cancel();
   if (winner_) co_return std::move(*winner_);
+  // In another network, a private address may belong to another machine, or to this one.
+  const asio::ip::address ip = endpoints_.front().address();
+  const bool is_private = !ip.is_loopback() && scope_of(ip.to_string()) == Scope::Private;
   if (error_ == asio::error::connection_refused) {
     co_return fail(Code::NotFound, cat("nobody listens at ", to_string(to)),
-                   "the run may have ended, or the port is another one");
+                   cat("is the run live, and is this its port?", is_private ? kWaysIn : ""));
   }
-  const bool is_private = scope_of(endpoints_.front().address().to_string()) == Scope::Private;
   co_return fail(Code::Unavailable, cat("cannot reach ", to_string(to), ": ", why()),
                  cat("does the firewall there let this port through?", is_private ? kWaysIn : ""));
 }

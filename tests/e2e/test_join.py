@@ -153,7 +153,7 @@ def test_a_slow_way_for_a_large_model_is_named_with_its_rate(hosts, tmp_path):
 @pytest.mark.full
 def test_each_trouble_of_joining_is_named(hosts, tmp_path):
     hosts.firewall(0, 7077)
-    run = OpenRun(hosts, tmp_path, script=SCRIPT)
+    run = OpenRun(hosts, tmp_path, "--set=cluster.servers=65", script=SCRIPT)
     (other := tmp_path / "other.py").write_text(SCRIPT + "\n# another one")
     address, token = run.key.split("/")
     for words, sentence in [
@@ -161,14 +161,17 @@ def test_each_trouble_of_joining_is_named(hosts, tmp_path):
         ([f"10.77.0.3:7077/{token}"], "nobody listens at 10.77.0.3:7077"),
         ([run.key, other], "its script is not the run's"),
         ([run.key], "script"),
+        ([run.key, tmp_path / "train.py"], "allow that with --set cluster.servers=65"),
+        (["--set=cluster.servers=2", run.key, tmp_path / "train.py"], "for all machines: 65"),
         (["10.77.0.1"], "this is no ADDRESS:PORT/TOKEN"),
     ]:
         run.start(1, "join", "--set", "cluster.join_timeout=0", *words)
         assert run.exit_codes(1) != [0]
         assert sentence in run.errors(1)
     assert "may not join: its script is not the run's" in run.errors(0)
-    run.start(1, "join", f"10.77.0.1:7078/{token}")
-    run.wait_for("the ways out, while it waits", lambda: "paceline run --on" in run.errors(1))
+    for i, private in [(2, "10.77.0.3:7077"), (1, "10.77.0.1:7078")]:  # Two containers often have the same address.
+        run.start(i, "join", f"{private}/{token}")
+        run.wait_for("the ways out, while it waits", lambda i=i: "paceline run --on" in run.errors(i))
     assert "firewall" in run.errors(1)
 
 
