@@ -127,3 +127,13 @@ def test_own_code_is_decisive_as_it_was_at_the_first_training(tmp_path, monkeypa
     first = machine()["the file train.py"]
     script.write_text("edited = True")
     assert machine()["the file train.py"] == first and first["is_decisive"] == (folder == "project")
+
+
+@pytest.mark.parametrize("folder, counts", [("scripts/..", True), ("src", True), ("venv/lib", False)])
+def test_a_script_in_a_subfolder_states_the_modules_of_its_project(tmp_path, monkeypatch, folder, counts):
+    (module := tmp_path / folder / "layers.py").parent.mkdir(parents=True, exist_ok=True)
+    module.touch()
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setitem(sys.modules, "__main__", types.SimpleNamespace(__file__="scripts/train.py", __spec__=None))
+    monkeypatch.setitem(sys.modules, "layers", types.SimpleNamespace(__file__=str(module)))
+    assert ("the file layers.py" in machine()) == counts

@@ -12,6 +12,7 @@ import functools
 import inspect
 import math
 import numbers
+import os
 import pathlib
 import re
 import socket
@@ -230,22 +231,36 @@ def _software_facts() -> Iterator[Fact]:
     for name in _PACKAGES:
         if version := getattr(sys.modules.get(name), "__version__", None):  # After a plus sign it names the build, such as cu121.
             yield Fact("versions", f"the version of {name}", str(version).partition("+")[0], is_decisive=False)
-    main = sys.modules["__main__"]
-    if not (script := getattr(main, "__file__", None)):
-        return
-    folder = pathlib.Path(script).resolve().parents[main.__spec__.name.count(".") if main.__spec__ else 0]
-    files = {pathlib.Path(script).resolve()}
-    for name, module in list(sys.modules.items()):
-        file, package = getattr(module, "__dict__", {}).get("__file__"), name.partition(".")[0]
-        # A virtual environment in the folder has other names than the packages inside it.
-        if isinstance(file, str) and package != "paceline" and file.startswith((f"{folder}/{package}/", f"{folder}/{package}.py")):
-            files.add(pathlib.Path(file))
-    is_own = folder.name not in ("site-packages", "dist-packages")  # Beside an installed module lie all packages.
-    for path in sorted(files)[:_MAX_FILES]:
+    for name, path in sorted(_code_files().items(), key=lambda entry: (_is_installed(entry[1]), entry[0]))[:_MAX_FILES]:
         with contextlib.suppress(OSError):
             if path.suffix == ".py" and path.stat().st_size <= _MAX_FILE_BYTES:
-                name = f"the file {samples.shorten(str(path.relative_to(folder)))}"
-                yield Fact("code", name, "", [_checksum_of_code(path)], is_decisive=is_own)
+                yield Fact("code", f"the file {samples.shorten(name)}", "", [_checksum_of_code(path)], is_decisive=not _is_installed(path))
+
+
+def _is_installed(path: pathlib.Path) -> bool:
+    """Beside an installed script lie all packages."""
+    return not {"site-packages", "dist-packages"}.isdisjoint(path.parts)
+
+
+def _code_files() -> dict[str, pathlib.Path]:
+    """Returns the script, and what it has imported from its own folder, the working folder or `src`, by their paths in that folder."""
+    main = sys.modules["__main__"]
+    if not getattr(main, "__file__", None):
+        return {}
+    script = pathlib.Path(str(main.__file__)).resolve()
+    own = script.parents[main.__spec__.name.count(".") if main.__spec__ else 0]
+    folders = [str(own)]
+    with contextlib.suppress(FileNotFoundError):  # The script has deleted its working folder.
+        folders += [os.getcwd(), os.path.abspath("src")]
+    files = {str(script.relative_to(own)): script}
+    for name, module in list(sys.modules.items()):
+        file, package = getattr(module, "__dict__", {}).get("__file__"), name.partition(".")[0]
+        file = os.path.normpath(file) if isinstance(file, str) and package != "paceline" else ""
+        for folder in folders:
+            # A virtual environment in the folder has other names than the packages inside it.
+            if file.startswith((f"{folder}/{package}/", f"{folder}/{package}.py")):
+                files[os.path.relpath(file, folder)] = pathlib.Path(file)
+    return files
 
 
 @functools.cache  # A further training in this process runs the same code, even if somebody has edited the file.
