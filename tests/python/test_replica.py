@@ -292,6 +292,8 @@ def test_a_peer_replaces_no_text_of_a_schedule_or_an_optimizer(caplog):
     schedule.load_state_dict(received := forged(schedule.state_dict()))
     state.load_optimizer(optimizer, forged(optimizer.state_dict()))
     assert {*seen, scheduler.formula, optimizer.param_groups[0]["formula"]} == {"own"} and "formula stays 'own'" in caplog.text
+    with pytest.raises(ValueError, match="should be a list"):
+        state.fill_in({"evil": 0}, ["own"], "formulas")
     received["state"]["_of_the_class"] = "evil"
     with pytest.raises(ValueError, match="_of_the_class"):
         schedule.load_state_dict(received)

@@ -208,6 +208,8 @@ def fill_in(received: Any, own: Any, path: str, takes_texts: bool = False) -> An
         if not fits:
             raise ValueError(f"{path} is {_describe(received)}, and should be {_describe(own)}")
     if isinstance(received, dict):
+        if not takes_texts and own is not None and not isinstance(own, dict):  # A loop over it would get the peer's keys.
+            raise ValueError(f"{path} is a dict, and should be a {type(own).__name__}")
         known = own if isinstance(own, dict) else {}
         return type(received)({key: fill_in(child, known.get(key), f"{path}/{key}", takes_texts) for key, child in received.items()})
     if isinstance(received, (list, tuple)):
