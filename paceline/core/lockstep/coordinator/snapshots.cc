@@ -11,12 +11,18 @@ namespace paceline::core::lockstep {
 namespace {
 
 constexpr Duration kCostOfAByte = std::chrono::nanoseconds(4);  // of the model, with its state
+// Estimate until a write has been measured: the model and Adam's two moments go to a cloud disk of
+// 125 MB/s. The limit bounds what a wrong estimate puts at risk.
+constexpr Duration kFirstWriteOfAByte = std::chrono::nanoseconds(24);
+constexpr Duration kLongestFirstWrite = std::chrono::seconds(15);
 
 }  // namespace
 
 Snapshots::Snapshots(RunState& run, const protocol::Enroll& script, std::optional<Replica> first)
     : run_(run), script_(script), replica_(std::move(first)) {
-  took_ = kCostOfAByte * static_cast<std::int64_t>(model_bytes_);
+  const auto bytes = static_cast<std::int64_t>(model_bytes_);
+  took_ = kCostOfAByte * bytes;
+  written_.took = std::min(kFirstWriteOfAByte * bytes, kLongestFirstWrite);
 }
 
 bool Snapshots::covers(const protocol::Position& position) const {

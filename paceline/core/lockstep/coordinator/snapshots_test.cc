@@ -19,4 +19,17 @@ TEST_F(SnapshotsTest, KeepsNoOlderReplicaAndNoneThatHasDiverged) {
   }
 }
 
+TEST_F(SnapshotsTest, ALargeModelsFirstCheckpointCountsTheTimeToWriteIt) {
+  RunState timed{{.workers = 1, .checkpoints = {.every = std::chrono::minutes(1)}}, pool};
+  protocol::Enroll large = job.script;
+  large.tensors.front().shape = {100'000'000};
+  const Snapshots of_small(timed, job.script, {});
+  const Snapshots of_large(timed, large, {});
+  timed.out.begin(std::chrono::minutes(2), outputs);
+  EXPECT_TRUE(of_small.is_due(1));
+  EXPECT_FALSE(of_large.is_due(1));
+  timed.out.begin(std::chrono::minutes(4), outputs);
+  EXPECT_TRUE(of_large.is_due(1));
+}
+
 }  // namespace paceline::core::lockstep::snapshots_test
