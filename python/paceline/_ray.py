@@ -36,6 +36,7 @@ REPORTS_VARIABLE = "RAY_REPORTS_TO"  # Variable with the folder that `report` wr
 REPORTS_FILE = "reports.jsonl"
 _POLL_SECONDS = 0.5
 _NOTICE_SECONDS = 10  # Wait for a place after which the user is told.
+_JOIN_SECONDS = 1800  # Default of cluster.join_timeout.
 _ANSWER_SECONDS = 300
 _CHUNK_BYTES = 16 << 20
 _PROGRESS = re.compile(r"^paceline: .* samples a second.*\n", re.MULTILINE)  # All machines print the same.
@@ -100,7 +101,7 @@ class Job:
         actor = actor.options(num_cpus=custom.pop("CPU", 0), num_gpus=custom.pop("GPU", 0), resources=custom)
         machines = [actor.remote(script, files, self.path) for _ in range(most)]
         try:
-            first = self._place(machines, least, resources)
+            first = self._place(machines, least, resources, options)
             ended = self._watch(machines, first, [f"--set=cluster.minority_timeout={_MINORITY_SECONDS}", *options])
             return self._collect(ended, outputs)
         except ray.exceptions.RayError as error:
@@ -109,13 +110,18 @@ class Job:
             for machine in machines:
                 ray.kill(machine)
 
-    def _place(self, machines: list[Any], least: int, resources: Mapping[str, float]) -> Any:
-        """Returns the first machine. As in Ray Train, the job waits in the cluster's queue until the user ends it."""
+    def _place(self, machines: list[Any], least: int, resources: Mapping[str, float], options: Sequence[str]) -> Any:
+        """Returns the first machine. The cluster's queue and its autoscaler get `cluster.join_timeout`."""
+        given = re.findall(r"cluster\.join_timeout *= *(\d+\.?\d*(?:e\+?\d+)?)(?!\S)", " ".join(options))
+        deadline = time.monotonic() + float(given[-1] if given else _JOIN_SECONDS)
         questions = [machine.poll.remote() for machine in machines]
         while len(placed := ray.wait(questions, num_returns=least, timeout=_NOTICE_SECONDS)[0]) < least:
             if self._signal:
                 sys.exit(128 + self._signal)
-            _say(f"Ray has placed {len(placed)} of {least} workers, and each needs {resources}; see `ray status`")
+            state = f"Ray has placed {len(placed)} of {least} workers, and each needs {resources}"
+            if (left := deadline - time.monotonic()) <= 0:
+                raise Unavailable(state, "see `ray status`. To wait longer, add the option --set=cluster.join_timeout=SECONDS")
+            _say(f"{state}; waiting up to {left:.0f} s for free or new nodes, see `ray status`")
         return machines[questions.index(placed[0])]
 
     def _watch(self, machines: list[Any], first: Any, options: list[str]) -> dict[Any, _State]:

@@ -95,8 +95,8 @@ class Trainer:
         options: Sequence[str] = (),
         max_failures: int = 3,
     ) -> None:
-        self._least, self._most = (workers, workers) if isinstance(workers, int) else workers
-        if not 1 <= self._least <= self._most:
+        least, most = self._workers = (workers, workers) if isinstance(workers, int) else workers
+        if not 1 <= least <= most:
             raise InvalidArgument(f"workers = {workers} is not a range that begins at 1 or more", "write workers=(2, 8)")
         pickled = base64.b64encode(cloudpickle.dumps((train_fn, () if config is None else (config,)))).decode()
         self._script = f"import paceline.ray\n\npaceline.ray.call({pickled!r})\n"
@@ -123,14 +123,13 @@ class Trainer:
         Raises
         ------
         ray.train.TrainingFailedError
-            The training function failed on the main worker, or too many machines were lost at once.
+            The training function failed on the main worker, too many machines were lost at once, or Ray found no room in time.
         OSError
             The driver cannot write to the storage.
         """
         job = Job(self._filesystem, self._storage)
-        workers = self._least, self._most
         try:
-            leader = job.run([_SCRIPT], self._options, workers, self._resources, f"{job.path}/files", {_SCRIPT: self._script})
+            leader = job.run([_SCRIPT], self._options, self._workers, self._resources, f"{job.path}/files", {_SCRIPT: self._script})
         except Unavailable as error:
             raise ray.train.TrainingFailedError(str(error)) from error
         if leader.exit_code:

@@ -85,7 +85,9 @@ def test_an_unchanged_command_loses_its_first_node_and_gets_another(cluster, tmp
     torch.testing.assert_close(trained, dict(runpy.run_path("train.py")["trainer"].model.state_dict()), atol=1e-5, rtol=0)
 
 
-def test_a_tune_trial_stores_its_results_where_the_nodes_cannot_write(cluster, tmp_path):
+def test_a_tune_trial_stores_its_results_where_the_nodes_cannot_write(cluster, tmp_path, monkeypatch):
+    from paceline.ray import Trainer
+
     def train(config):
         import paceline
 
@@ -118,6 +120,10 @@ def test_a_tune_trial_stores_its_results_where_the_nodes_cannot_write(cluster, t
     assert weights["bias"] == result.metrics["bias"] == safetensors.torch.load_file(folder / "checkpoints/final.safetensors")["bias"]
     assert padding.equal(torch.arange(3_000_000))
     assert os.listdir(folder / "files") == ["out"] and not (folder / "owner.key").exists()
+
+    monkeypatch.setattr("paceline._ray._NOTICE_SECONDS", 0.1)
+    with pytest.raises(ray.train.TrainingFailedError, match=r"placed 0 of 1 workers.*GPU.*join_timeout"):
+        Trainer(print, resources={"GPU": 1}, storage_path=tmp_path, options=["--set", "cluster.join_timeout=0.3"]).fit()
 
 
 def test_a_uri_never_becomes_a_local_folder():
