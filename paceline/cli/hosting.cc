@@ -58,7 +58,7 @@ Result<store::RunFolder> make_folder(store::RunSpec& config, const std::string& 
 
 // Tells the job's other processes of this host. The first host adds its keys once its port is open.
 Status enter_job(const Hosting& hosting, const std::string& run) {
-  if (!hosting.admission) return hosting.job->note_run(run);
+  if (Status entered = hosting.job->enter(run); !entered || !hosting.admission) return entered;
   const core::agent::ClusterMap& map = hosting.admission->map;
   const std::string& address = map.find(hosting.admission->self)->offer.address;
   return address.empty() ? hosting.job->publish({}) : hosting.job->publish({{address, map.token}});
@@ -293,7 +293,7 @@ void finish(const Hosting& hosting, const HostResult& result, monitor::Monitor& 
 // A scheduler never restarts a process that has exited with 0. So that code must mean that the
 // whole job has finished, and each host waits as long as the main script lives.
 ExitCode leave_job(JobFolder& job, const std::string& run, const HostResult& result, int guard) {
-  if (const Status noted = result.has_finished ? job.finish() : Status{}; !noted)
+  if (const Status noted = result.has_finished ? job.finish(run) : Status{}; !noted)
     notify(to_string(noted.error()));
   job.leave();
   if (result.has_finished || result.exit_code != ExitCode::Ok) return result.exit_code;

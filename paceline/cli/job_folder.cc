@@ -1,10 +1,12 @@
 #include "paceline/cli/job_folder.h"
 
 #include <algorithm>
+#include <cstdlib>
 #include <functional>
 #include <utility>
 
 #include "paceline/base/text.h"
+#include "paceline/cli/terminal.h"
 #include "paceline/os/events.h"
 #include "paceline/os/secret_file.h"
 #include "paceline/runtime/run_process.h"
@@ -25,17 +27,32 @@ Result<std::string> JobFolder::open(const std::string& command) const {
   return os::write_secret(path_ / "command", command).and_then(read);
 }
 
-bool JobFolder::is_finished() const {
+Result<std::string> JobFolder::newest_run() const {
   std::error_code error;
   const std::filesystem::directory_iterator listing(path_, error);  // NFS then looks again.
-  return os::read_secret(path_ / "finished").has_value();
+  return os::read_secret(path_ / "run");
 }
 
-Result<std::string> JobFolder::newest_run() const { return os::read_secret(path_ / "run"); }
-Status JobFolder::note_run(const std::string& name) const {
-  return os::write_secret(path_ / "run", name);
+bool JobFolder::is_finished() const {
+  return os::read_secret(path_ / cat(newest_run().value_or(""), ".done")).has_value();
 }
-Status JobFolder::finish() const { return os::write_secret(path_ / "finished", ""); }
+Status JobFolder::finish(const std::string& run) const {
+  return os::write_secret(path_ / cat(run, ".done"), "");
+}
+
+Status JobFolder::enter(const std::string& run) {
+  const MutexLock lock(mutex_);
+  exit_if_replaced();
+  const bool has_claimed = std::exchange(run_, run).has_value();
+  return has_claimed ? os::write_secret(path_ / "run", run) : Status{};
+}
+
+// The workers die with this process. After an orderly stop, the script would save its old model.
+void JobFolder::exit_if_replaced() const {
+  if (!is_replaced(run_, newest_run().value_or(""))) return;
+  notify("the job has begun a newer run while this machine was silent, so this run ends");
+  std::_Exit(to_int(ExitCode::Terminated));
+}
 
 bool JobFolder::has_other_hosts() {
   const auto now = std::chrono::steady_clock::now();
@@ -71,7 +88,11 @@ Result<std::vector<net::JoinToken>> JobFolder::keys() const {
 Result<bool> JobFolder::claim() {
   if (is_finished()) return false;
   if (const Status shown = publish({}); !shown) return fail(shown.error());
-  if (!has_other_hosts() && !is_finished()) return true;
+  if (!has_other_hosts() && !is_finished()) {
+    const MutexLock lock(mutex_);
+    run_ = newest_run().value_or("");
+    return true;
+  }
   leave();
   return false;
 }
@@ -96,6 +117,7 @@ void JobFolder::beat(const std::stop_token& stop) {
     {
       const MutexLock lock(mutex_);
       Condition().wait_for(mutex_, stop, pause, [] { return false; });
+      exit_if_replaced();
       text = cat(count, keys_);
     }
     (void)os::write_secret(own_, text);

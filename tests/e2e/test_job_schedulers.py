@@ -4,6 +4,7 @@ import contextlib
 import json
 import os
 import shutil
+import signal
 import socket
 import subprocess
 import sys
@@ -35,6 +36,15 @@ for epoch in range(10000):
     if len(steps) == int(sys.argv[1]) and all(steps):
         print("all have trained;", sum(host["votes"] for host in paceline.status()["hosts"]), "vote", flush=True)
         break
+"""
+
+FREEZES = """
+import os, pathlib, signal
+if os.environ["AGE"] == "old":
+    signal.signal(signal.SIGTERM, lambda *_: None)
+    print(os.getppid(), flush=True)
+    signal.pause()
+pathlib.Path("model").write_text(os.environ["AGE"])
 """
 
 SLURM = """
@@ -182,6 +192,22 @@ def test_a_task_of_slurm_knows_its_job_and_its_gpus(tmp_path):
     assert start("1", node="2") == (0, "0")
     assert start("1") == (0, ""), "the job has finished"
     assert start("1", "second") == (2, ""), "another training must not pass for finished"
+
+
+@pytest.mark.full
+def test_a_frozen_run_ends_without_saving_once_the_job_has_a_newer_one(tmp_path):
+    (tmp_path / "train.py").write_text(FREEZES)
+    command = [BIN / "paceline", "run", "-np", "1", "--resume", "auto", "--job", "a", "--set", "cluster.lost_after=4", "train.py"]
+    with subprocess.Popen(command, cwd=tmp_path, env=environment(AGE="old"), stdout=subprocess.PIPE) as old:
+        host = int(old.stdout.readline())
+        os.kill(host, signal.SIGSTOP)
+        try:
+            new = subprocess.run(command, cwd=tmp_path, env=environment(AGE="new"), timeout=600)
+            os.kill(host, signal.SIGCONT)
+            wait_for("the old run's end", lambda: old.poll() is not None)
+        finally:
+            old.kill()
+    assert (old.returncode, new.returncode, (tmp_path / "model").read_text()) == (143, 0, "new")
 
 
 @pytest.mark.full
