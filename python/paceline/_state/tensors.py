@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import itertools
+import weakref
 from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import Any
 
@@ -156,6 +157,7 @@ class FlatModel:
     ) -> None:
         self.modules = [_compat.unwrap(wrapped) for wrapped in models]
         self._aliases: dict[torch.Tensor, list[str]] = {}
+        self._views: dict[int, FlatView] = {}  # By the ids of their vectors.
         self._optimizers = optimizers
         self._lazy = [weight for model in self.modules for weight in model.parameters() if is_lazy(weight)]
         self.added: set[torch.Tensor] = set()  # Parameters that have begun to train, and do not travel.
@@ -221,6 +223,13 @@ class FlatModel:
 
     def tensors(self) -> list[torch.Tensor]:
         return [*self.buffers(), *self.parameters]
+
+    def cached_view(self, vector: torch.Tensor) -> FlatView:
+        """Returns a view of the vector's end, and keeps it while the vector lives."""
+        if id(vector) not in self._views:
+            self._views[id(vector)] = self.view(vector.data[-self.size :])
+            weakref.finalize(vector, self._views.pop, id(vector))
+        return self._views[id(vector)]
 
     def devices(self) -> list[torch.device]:
         """Returns the devices of all parameters. A model may lie on several, and its first layer may stay on the CPU."""

@@ -8,7 +8,6 @@ import contextlib
 import functools
 import math
 import threading
-import weakref
 from collections.abc import Callable, Sequence
 from typing import Any, SupportsFloat
 
@@ -53,6 +52,36 @@ def _norm(tensors: Sequence[torch.Tensor], scale: SupportsFloat = 1.0) -> float:
     return math.sqrt(squares) / float(scale)
 
 
+class _Route:
+    """Chooses the way of each gradient of one turn: a collective while the run offers one, or else the run's own exchange.
+
+    Invariant: all buckets of a gradient take one route. `exchange` and `flat` are those of the last gradient.
+    """
+
+    def __init__(self, model: FlatModel, own: Exchange, collective: Callable[[], Exchange | None] | None) -> None:
+        self._model, self._collective = model, collective
+        self.own = self.exchange = own
+        self.flat: FlatView | None = None
+
+    def load(self, bucket: range, weight: SupportsFloat, scale: SupportsFloat, sends: bool) -> None:
+        if not self.flat or bucket == self._model.buckets[-1]:  # A gradient begins with its last bucket.
+            self.exchange = (self._collective() if self._collective else None) or self.own
+            self.flat = self._model.cached_view(self.exchange.vector)
+        model, flat, exchange = self._model, self.flat, self.exchange
+        gradients = [model.parameters[index - model.buffer_count].grad for index in bucket]
+        is_collective = exchange is not self.own
+
+        def job() -> None:
+            if float(weight) != 0:
+                dense = [gradient.to_dense() if gradient is not None and gradient.is_sparse else gradient for gradient in gradients]
+                flat.load(bucket, dense, float(scale) / (float(weight) if is_collective else 1), exchange.compression)
+            if sends:
+                exchange.ready(len(model.names) + 1 + model.offsets[bucket.start], float(weight))
+
+        # A bucket without gradients writes zeros to the vector, so it needs that device's side stream too.
+        model.copier.start(job, [*gradients, flat.vector], in_thread=is_collective and sends)
+
+
 class GradientAverager:
     """Hooks into the backward passes of a model.
 
@@ -82,13 +111,9 @@ class GradientAverager:
     def __init__(self, model: FlatModel, scalers: Sequence[torch.amp.GradScaler], scales: bool, overlaps: bool = True) -> None:
         self._model = model
         self._scalers = scalers
-        self._exchange: Exchange | None = None
-        self._collective: Callable[[], Exchange | None] | None = None
-        self._route: Exchange | None = None  # That of the last gradient: the exchange, or a collective.
+        self._route: _Route | None = None  # None unless the step exchanges gradients.
         self._screen: Callable[[float], object] | None = None
         self._screened: int | None = None  # Count of writes when the gradients passed the screen.
-        self._flat: FlatView | None = None
-        self._views: dict[int, FlatView] = {}  # By the ids of the routes' vectors, while those live.
         self._lock = threading.Lock()  # Each device has its own thread for the backward pass.
         self._complete: set[int] = set()  # Tensors that have their gradients from the running backward pass.
         self._unsent = len(model.buckets)
@@ -159,8 +184,8 @@ class GradientAverager:
     ) -> None:
         """Begins a step. With None, backward passes are only counted."""
         self._model.copier.wait()
-        self._exchange, self._screen, self._screened = exchange, screen, None
-        self._collective, self._route, self._flat = collective, None, None
+        self._route = _Route(self._model, exchange, collective) if exchange else None
+        self._screen, self._screened = screen, None
         self._complete.clear()  # An exception may have ended the last backward pass.
         self._was_kept.clear()
         self._unsent = len(self._model.buckets)
@@ -171,9 +196,9 @@ class GradientAverager:
     def average(self) -> None:
         """Exchanges the gradients now. All workers of the step must do so equally often."""
         self.is_pending = False
-        if self._model.has_grown() and self._exchange:  # The next phase repeats the step.
+        if self._model.has_grown() and self._route:  # The next phase repeats the step.
             self.is_void = True
-        if self._exchange and not self.is_void:
+        if self._route and not self.is_void:
             with torch.set_grad_enabled(False):
                 self._receive(self._send())
 
@@ -196,7 +221,7 @@ class GradientAverager:
 
     def has_overflow(self, optimizer: torch.optim.Optimizer) -> bool:
         """Reads the last mean, in which clipping cannot hide the overflow."""
-        model, flat = self._model, self._flat
+        model, flat = self._model, self._route.flat if self._route else None
         if not flat or flat.span(range(model.buffer_count, len(model.names))).sum().isfinite():
             return False
         own = {parameter for group in optimizer.param_groups for parameter in group["params"]}
@@ -208,39 +233,40 @@ class GradientAverager:
 
     def mean_loss(self, loss: float) -> float:
         """Returns the weighted mean of the workers' losses, at the cost of a whole exchange."""
-        if not self._exchange or self.is_void:
+        if not self._route or self.is_void:
             return loss
-        index = len(self._model.names)
-        self._exchange.vector.zero_()[index] = loss
-        self._exchange.ready(0, self.weight)
-        self.is_void = self._exchange.await_mean() is None
-        return loss if self.is_void else float(self._exchange.vector[index])
+        exchange, index = self._route.own, len(self._model.names)
+        exchange.vector.zero_()[index] = loss
+        exchange.ready(0, self.weight)
+        self.is_void = exchange.await_mean() is None
+        return loss if self.is_void else float(exchange.vector[index])
 
     def _send(self) -> torch.Tensor | None:
         """Completes this worker's vector. Returns a copy of the buffers in it, if it has any."""
         model, buffers = self._model, self._model.buffers()
         while self._unsent:
             self._load_bucket(sends=False)
-        assert self._route and self._flat
+        assert self._route and self._route.flat
+        exchange, flat = self._route.exchange, self._route.flat
         self._unsent = len(model.buckets)
         if buffers:
-            model.copier.start(functools.partial(self._flat.load, range(model.buffer_count), buffers), [*buffers, *model.parameters])
-        self._route.count_overhead(model.copier.wait())
-        own_buffers = self._flat.span(range(model.buffer_count)).clone() if buffers else None
+            model.copier.start(functools.partial(flat.load, range(model.buffer_count), buffers), [*buffers, *model.parameters])
+        exchange.count_overhead(model.copier.wait())
+        own_buffers = flat.span(range(model.buffer_count)).clone() if buffers else None
         flags = [True] * model.buffer_count + [parameter.grad is not None for parameter in model.parameters]
-        self._route.vector[: len(flags) + 1].copy_(torch.frombuffer(array.array("f", [*flags, float(self.loss)]), dtype=torch.float32))
+        exchange.vector[: len(flags) + 1].copy_(torch.frombuffer(array.array("f", [*flags, float(self.loss)]), dtype=torch.float32))
         vote = self.vote.cast(self.backward_passes) if self.vote else Vote()
-        self._route.vote(vote._replace(needs_resend=self._needs_resend))
-        self._route.ready(0, self.weight)
+        exchange.vote(vote._replace(needs_resend=self._needs_resend))
+        exchange.ready(0, self.weight)
         return own_buffers
 
     def _receive(self, own_buffers: torch.Tensor | None, is_resent: bool = False) -> None:
         """Waits for the mean, and puts it into the gradients and buffers."""
-        assert self._route and self._flat
-        model, flat = self._model, self._flat
+        assert self._route and self._route.flat
+        model, exchange, flat = self._model, self._route.exchange, self._route.flat
         self._needs_resend = False
         try:
-            total = self._route.await_mean()
+            total = exchange.await_mean()
         except Rerouted:
             self._receive(self._send(), is_resent)
             return
@@ -252,21 +278,21 @@ class GradientAverager:
                 if parameter.grad is not None:
                     parameter.grad.zero_()
             return
-        tally = self._route.tally()
+        tally = exchange.tally()
         if tally.result.needs_resend and not is_resent:  # Only a bad machine asks twice.
             self._overlaps = False
             self._receive(self._send(), is_resent=True)
             return
-        *flags, self.loss = self._route.vector[: len(model.names) + 1].tolist()
+        *flags, self.loss = exchange.vector[: len(model.names) + 1].tolist()
         if self.vote:
             self.vote.follow(tally, self.backward_passes)
             self.is_void = self.vote.must_repeat
         trained = range(model.buffer_count, len(model.names))
-        targets = [self._target(index, flags[index] > 0) for index in trained]
+        targets = [self._target(flat, index, flags[index] > 0) for index in trained]
         if own_buffers is not None:
             self._store_buffers(flat, own_buffers)
-        store = functools.partial(flat.store, trained, targets, float(self._scale), self._route.compression)
-        self._route.count_overhead(model.copier.run(store, targets))
+        store = functools.partial(flat.store, trained, targets, float(self._scale), exchange.compression)
+        exchange.count_overhead(model.copier.run(store, targets))
 
     def _times_factor(self, gradient: torch.Tensor) -> torch.Tensor:
         if self.factor == 0:  # A dummy may give NaN.
@@ -283,19 +309,19 @@ class GradientAverager:
         parameter.requires_grad_(is_trained)
 
     def _before_gradient(self, parameter: torch.Tensor, _: torch.Tensor) -> None:
-        if self._exchange and 0 not in (norms := self._was_kept.setdefault(parameter, [])):
+        if self._route and 0 not in (norms := self._was_kept.setdefault(parameter, [])):
             found = [] if parameter.grad is None else [parameter.grad.detach()]
             would_wait = found and not found[0].is_cpu and not found[0].is_sparse
             norms.append(transfers.number(_compat.total_norm(found)) if would_wait else _norm(found) if found else 0)
 
     def _on_gradient(self, index: int, _: torch.Tensor) -> None:
-        if self._complete and not (self._overlaps and self._exchange):
+        if self._complete and not (self._overlaps and self._route):
             return
         with self._lock:
             if not self._complete:
                 _compat.after_backward(self._on_backward_end)
             self._complete.add(index)
-            if self._overlaps and self._exchange and not (self.deferred or self.is_void or self.accumulator):
+            if self._overlaps and self._route and not (self.deferred or self.is_void or self.accumulator):
                 self._send_complete_buckets(index)
 
     def _send_complete_buckets(self, index: int) -> None:
@@ -320,40 +346,19 @@ class GradientAverager:
     def _end_batch(self) -> None:
         if self.deferred:
             self.deferred -= 1
-            self.is_pending, self._pending_writes = self._exchange is not None, _compat.count_writes(self._gradients())
+            self.is_pending, self._pending_writes = self._route is not None, _compat.count_writes(self._gradients())
         else:
             self.average()
-            if not self._exchange:  # Clipping would hide how large the gradient was.
+            if not self._route:  # Clipping would hide how large the gradient was.
                 self.screen(is_scaled=True)
-
-    def _open_route(self) -> None:
-        self._route = (self._collective() if self._collective else None) or self._exchange
-        assert self._route
-        if id(vector := self._route.vector) not in self._views:
-            self._views[id(vector)] = self._model.view(vector.data[-self._model.size :])
-            weakref.finalize(vector, self._views.pop, id(vector))
-        self._flat = self._views[id(vector)]
-        self._scale = self._fetch_scale()  # A worker that has just joined may have another scale.
 
     @clock.overhead
     def _load_bucket(self, sends: bool) -> None:
+        assert self._route
         if self._unsent == len(self._model.buckets):
-            self._open_route()
-        model, flat, exchange = self._model, self._flat, self._route
-        assert flat and exchange
+            self._scale = self._fetch_scale()  # A worker that has just joined may have another scale.
         self._unsent -= 1
-        bucket, weight, scale = model.buckets[self._unsent], self._weight, self._scale
-        gradients = [model.parameters[index - model.buffer_count].grad for index in bucket]
-        is_collective = exchange is not self._exchange
-
-        def job() -> None:
-            if float(weight) != 0:
-                dense = [gradient.to_dense() if gradient is not None and gradient.is_sparse else gradient for gradient in gradients]
-                flat.load(bucket, dense, float(scale) / (float(weight) if is_collective else 1), exchange.compression)
-            if sends:
-                exchange.ready(len(model.names) + 1 + model.offsets[bucket.start], float(weight))
-
-        model.copier.start(job, gradients, in_thread=is_collective and sends)
+        self._route.load(self._model.buckets[self._unsent], self._weight, self._scale, sends)
 
     def loss_scale(self) -> float:
         return float(self._fetch_scale())
@@ -361,15 +366,14 @@ class GradientAverager:
     def _fetch_scale(self) -> SupportsFloat:
         return transfers.number(_compat.loss_scale(self._scalers[0])) if len(self._scalers) == 1 else 1.0
 
-    def _target(self, index: int, has_mean: bool) -> torch.Tensor | None:
+    def _target(self, flat: FlatView, index: int, has_mean: bool) -> torch.Tensor | None:
         """Returns the dense gradient that gets the mean. It sets other gradients by itself."""
-        assert self._flat
         parameter = self._model.parameters[index - self._model.buffer_count]
         gradient = parameter.grad
         if not has_mean:
             parameter.grad = None
         elif parameter in self._sparse if gradient is None else gradient.is_sparse:
-            parameter.grad = (self._flat.views[index].to_sparse(1) * float(self._scale)).to(parameter.device, parameter.dtype)
+            parameter.grad = (flat.views[index].to_sparse(1) * float(self._scale)).to(parameter.device, parameter.dtype)
         else:
             if gradient is None:
                 gradient = parameter.grad = torch.empty_like(parameter)
