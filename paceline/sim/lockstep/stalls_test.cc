@@ -161,7 +161,7 @@ TEST(Collectives, TheRunReturnsToThemAfterStallsHangsAndFailures) {
   EXPECT_EQ(stalled.stats.split->repeated_steps, 1U);
   EXPECT_GT(stalled.stats.split->collective_exchanges, 200U);
   setup.collective_faults = {1, 100};
-  setup.program.steps = 1200;   // A group that fails at once causes a pause of a minute.
+  setup.program.steps = 1200;   // Each failure doubles the pause.
   setup.program.exchanges = 2;  // The second one is pinned.
   const Outcome faulty = run_exactly(setup);
   EXPECT_EQ(faulty.stats.split->repeated_steps, 0U);

@@ -8,9 +8,9 @@
 namespace paceline::core::lockstep {
 namespace {
 
-// A group that has worked has probably lost a member. Otherwise the network may forbid it.
-constexpr Duration kPauseIfProven = std::chrono::seconds(1);
-constexpr Duration kPauseIfNew = std::chrono::seconds(60);
+// A failure is probably a lost member. If two new groups fail in a row, the network may forbid all.
+constexpr Duration kPauseAfterLoss = std::chrono::seconds(1);
+constexpr Duration kPauseIfForbidden = std::chrono::seconds(30);
 constexpr std::uint32_t kMostDoublings = 8;
 constexpr std::uint64_t kCommitsToForgive = 100;
 
@@ -71,11 +71,13 @@ void Groups::take(WorkerId worker, const protocol::Group& news) {
 
 void Groups::committed() {
   ++run_.stats.split->collective_exchanges;
+  is_doubted_ = false;
   if (++commits_ == kCommitsToForgive) failures_ = 0;
 }
 
 void Groups::fail(const std::string& why) {
-  const Duration pause = (is_proven() ? kPauseIfProven : kPauseIfNew) * (1U << failures_);
+  const Duration pause = (is_doubted_ ? kPauseIfForbidden : kPauseAfterLoss) * (1U << failures_);
+  is_doubted_ = !is_proven();
   run_.out.log(is_proven() && failures_ < 2 ? Level::Info : Level::Warning,
                cat("the all-reduce over ", group_.backend, " has failed, so the run uses its own ",
                    "links, and tries again in ", seconds_text(pause), "; ", why));

@@ -36,6 +36,7 @@ class Groups {
   std::vector<WorkerId> members_;
   std::uint64_t commits_ = 0;   // of this group
   std::uint32_t failures_ = 0;  // Each one doubles the pause.
+  bool is_doubted_ = false;     // A new group has failed since the last commit.
   Time pauses_until_{};
 };
 

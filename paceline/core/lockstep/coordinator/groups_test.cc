@@ -44,10 +44,15 @@ TEST_F(GroupsTest, OnlyAMemberEndsAGroupAndTheNextOneFollowsAPause) {
   EXPECT_EQ(groups.form({kMain, kSecond}, 8), 7U);
   groups.take(kSecond, {.id = 7, .problem = "firewall"});
   EXPECT_EQ(groups.form({kMain, kSecond}, 9), 0U);
-  wait(std::chrono::minutes(1));
+  wait(std::chrono::seconds(1));
   backend("job", {"job", "a"});
   EXPECT_EQ(groups.form({kMain, kThird}, 10), 10U);
   EXPECT_TRUE(sent_to<protocol::Group>(kThird).back().is_local);
+  groups.fail("firewall");
+  wait(std::chrono::seconds(59));
+  EXPECT_EQ(groups.backend(), "") << "the second failure in a row";
+  wait(std::chrono::seconds(1));
+  EXPECT_EQ(groups.backend(), "Gloo");
 }
 
 }  // namespace groups_test
