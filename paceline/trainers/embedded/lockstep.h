@@ -71,7 +71,7 @@ void paceline_lockstep_finding(int effect, const char* kind, const char* text,
 void paceline_lockstep_vote(const void* vote);
 int paceline_lockstep_tally(void* result);
 int paceline_lockstep_may_apply(double norm);
-int paceline_lockstep_has_outcome();
+int paceline_lockstep_has_outcome();  // Any thread may call it.
 int paceline_lockstep_await_mean(double* weight, double seconds);
 int paceline_lockstep_begin_collective();
 void paceline_lockstep_offer(double weight, double norm);  // Sleeps for the step floor too.

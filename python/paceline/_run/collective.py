@@ -35,6 +35,7 @@ class CollectiveExchange:
         self.vector = torch.empty(len(engine.vector), dtype=torch.float32, device=device)
         self.vote, self.tally, self.has_outcome, self.count_overhead = engine.vote, engine.tally, engine.has_outcome, engine.count_overhead
         self._engine, self._group = engine, group
+        group.has_outcome = engine.has_outcome
         self._trained = len(self.vector) - model.size + model.offsets[model.buffer_count]  # Offset of the first gradient.
         self._end = len(self.vector)  # Offset from which the vector is on its way.
         self._squares = 0.0

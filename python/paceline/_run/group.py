@@ -21,6 +21,7 @@ _BACKENDS = {"cuda": "NCCL", "xpu": "XCCL"}
 _TIMEOUT = datetime.timedelta(minutes=10)  # It only frees a dead group. The coordinator has the deadlines of a step.
 _DIAL_SECONDS = 3
 _POLL_SECONDS = 0.002
+_ABORT_SECONDS = 30  # A thread that returns from an abort while Python exits would crash the process.
 _LOOPBACK = "127.0.0.1"
 
 
@@ -60,12 +61,13 @@ class Group:
     """A thread forms the group, proves it with a small all-reduce, and frees it after `close`.
 
     `invitation` returns the newest invitation. `answer` tells the run the store's port, or else a problem. `backend` is None until
-    the group is proven.
+    the group is proven. Its user sets `has_outcome`, which says whether the run has ended the open exchange.
     """
 
     def __init__(self, first: Invitation, device: torch.device, invitation: Callable[[], Invitation], answer: Callable[[int, str], object]):
         self.backend: Any = None
         self.calls: list[Any] = []  # All-reduces that have not ended.
+        self.has_outcome: Callable[[], bool] = lambda: False
         self._own, self._device, self._invitation, self._answer = first, device, invitation, answer
         self._formed: Any = None
         self._closed = threading.Event()
@@ -93,9 +95,13 @@ class Group:
             self._form()
         except Exception as error:  # The run has another route, whatever has happened.
             self.fail(error)
-        self._closed.wait()
         if self._own.backend != "Gloo" and self._formed:
+            # A kernel that waits for a lost peer can block the script inside CUDA, so that it never calls `close`.
+            while not self._closed.wait(100 * _POLL_SECONDS):
+                if any(self.has_outcome() and not call.is_completed() for call in self.calls[-1:]):
+                    break
             _compat.abort_group(self._formed)
+        self._closed.wait()
         # Gloo cannot abort. The member with the fewest calls ends first, and its closed sockets end the calls of the others.
         while not all(call.is_completed() for call in self.calls):
             threading.Event().wait(10 * _POLL_SECONDS)
@@ -104,7 +110,7 @@ class Group:
 
     def _leave(self) -> None:
         self.close()
-        self._thread.join(1)
+        self._thread.join(1 if self._own.backend == "Gloo" else _ABORT_SECONDS)
         _compat.leak(self)  # The backend's destructor would wait for a frozen peer.
 
     def _await(self, condition: Callable[[], object]) -> None:
@@ -124,7 +130,8 @@ class Group:
             self._formed = _compat.gloo_group(store, own.rank, own.size, None if is_named else address, _TIMEOUT)
         else:  # This has never run.
             getattr(torch, self._device.type).set_device(self._device)
-            os.environ["TORCH_NCCL_ASYNC_ERROR_HANDLING"] = "2"  # An error ends the group, and not the process.
+            os.environ["TORCH_NCCL_BLOCKING_WAIT"] = "1"  # `wait` then raises each error, and no watchdog stalls or ends the process.
+            os.environ["NCCL_RUNTIME_CONNECT"] = "0"  # Otherwise the first large call waits until all peers have connected.
             os.environ.update({"NCCL_SOCKET_IFNAME": "lo"} if own.is_local else {})
             self._formed = getattr(_distributed, f"ProcessGroup{own.backend}")(store, own.rank, own.size)
         proof = torch.full([own.size], own.rank + 1.0, dtype=torch.float32, device=self._device)
