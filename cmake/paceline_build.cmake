@@ -181,11 +181,23 @@ function(paceline_module name)
   target_link_libraries(paceline_${name} PUBLIC paceline_options ${ARG_DEPS} ${ARG_LINK_PUBLIC} PRIVATE ${ARG_LINK})
   install(TARGETS paceline_${name} EXPORT PacelineTargets ARCHIVE DESTINATION ${CMAKE_INSTALL_LIBDIR} FILE_SET HEADERS)
 
+  # ALL_OBJECTS lists the object files of all modules below this one, and then its own.
+  set(objects "")
+  foreach(dependency ${ARG_DEPS})
+    get_target_property(below ${dependency} ALL_OBJECTS)
+    list(APPEND objects ${below})
+  endforeach()
+  list(APPEND objects $<TARGET_OBJECTS:paceline_${name}>)
+  list(REMOVE_DUPLICATES objects)
+  set_property(TARGET paceline_${name} PROPERTY ALL_OBJECTS ${objects})
+
   if(BUILD_TESTING AND tests)
     add_executable(${name}_test ${ARG_TEST_SOURCES})
     paceline_sources(${name}_test ${tests})
     # A test runs once, so optimising it would take longer than running it.
     target_compile_options(${name}_test PRIVATE ${unoptimised})
+    # The linker keeps the first copy of each template. The test's slow copies must not replace the modules'.
+    target_link_options(${name}_test PRIVATE ${objects})
     target_link_libraries(${name}_test PRIVATE paceline_${name} ${ARG_TEST_LINK} ${ARG_LINK} GTest::gmock_main)
     if(TARGET test_headers)
       target_precompile_headers(${name}_test REUSE_FROM test_headers)
