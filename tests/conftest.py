@@ -129,12 +129,14 @@ def wait_for(what, look, deadline=DEADLINE):
     """The first truthy value of look(); fails with the words in `what` after the deadline."""
     end = time.monotonic() + deadline
     while True:
+        start = time.monotonic()
         seen = look()
         if seen:
             return seen
         if time.monotonic() > end:
             pytest.fail(f"waited {deadline:.0f} s for {what}")
-        select.select([], [], [], 0.02)
+        # Some looks start a program. Without a longer pause they would take half a core from the runs.
+        select.select([], [], [], min(0.02 + 10 * (time.monotonic() - start), 0.25))
 
 
 def processes_of(folder):
