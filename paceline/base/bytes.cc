@@ -4,6 +4,7 @@
 #include <utility>
 
 #include "paceline/base/check.h"
+#include "paceline/base/copy.h"
 
 namespace paceline {
 namespace {
@@ -34,7 +35,7 @@ class MemoryDraft final : public Draft {
   explicit MemoryDraft(MutablePayload buffer) : buffer_(std::move(buffer)) {}
   void append(std::span<const std::byte> bytes) override {
     PACELINE_CHECK(bytes.size() <= size_of(buffer_) - size_, "the bytes fit the draft");
-    std::ranges::copy(bytes, buffer_->bytes().subspan(size_).begin());
+    copy_to(bytes, buffer_->bytes().subspan(size_).begin());
     size_ += bytes.size();
   }
   Payload finish() override { return std::move(buffer_); }

@@ -5,6 +5,7 @@
 #include <new>
 #include <utility>
 
+#include "paceline/base/copy.h"
 #include "paceline/core/lockstep/replica.h"
 #include "paceline/core/ps/push/push.h"
 
@@ -181,11 +182,10 @@ void Driver::carry_out(core::MakeInitial&& initial) {
   for (const MutablePayload& shard : initial.parameters) {
     const std::span<float> part = floats(shard);
     const std::size_t count = part.size() / (1 + vectors);
-    std::ranges::copy(floats(initial_).subspan(begin, count), part.begin());
+    copy_to(floats(initial_).subspan(begin, count), part.begin());
     std::ranges::fill(part.subspan(count), 0.0F);
     for (std::size_t v = 0; v < vectors && !state.empty(); ++v) {
-      std::ranges::copy(state.subspan(v * size + begin, count),
-                        part.subspan((1 + v) * count).begin());
+      copy_to(state.subspan(v * size + begin, count), part.subspan((1 + v) * count).begin());
     }
     begin += count;
   }

@@ -4,6 +4,7 @@
 #include <utility>
 
 #include "paceline/base/check.h"
+#include "paceline/base/copy.h"
 #include "paceline/base/text.h"
 
 namespace paceline::optim {
@@ -98,7 +99,7 @@ void ShardOptimizer::read_state(std::span<float> vectors) {
   PACELINE_CHECK(vectors.size() == state_vectors() * size, "room for the whole state");
   std::ranges::fill(vectors, 0.0F);
   each_run([&](std::size_t v, std::size_t first, std::span<float> numbers) {
-    std::ranges::copy(numbers, vectors.subspan(v * size + first).begin());
+    copy_to(numbers, vectors.subspan(v * size + first).begin());
   });
 }
 
@@ -117,11 +118,11 @@ bool ShardOptimizer::write_state(std::span<const float> vectors, std::span<const
     return false;
   }
   each_run([&](std::size_t v, std::size_t first, std::span<float> numbers) {
-    std::ranges::copy(vectors.subspan(v * size + first, numbers.size()), numbers.begin());
+    copy_to(vectors.subspan(v * size + first, numbers.size()), numbers.begin());
   });
   for (const Group& group : groups_) {
     const std::span<float> its = group.optimizer->state().scalars;
-    std::ranges::copy(scalars.first(its.size()), its.begin());
+    copy_to(scalars.first(its.size()), its.begin());
     scalars = scalars.subspan(its.size());
   }
   return true;

@@ -5,6 +5,7 @@
 #include <cstring>
 #include <utility>
 
+#include "paceline/base/copy.h"
 #include "paceline/base/finite.h"
 #include "paceline/base/hash.h"
 #include "paceline/base/text.h"
@@ -238,16 +239,15 @@ bool Script::copy() {
     if (copying_ == Action::Snapshot) model = copy_of(std::as_bytes(values), pool_);
     loop_.momentum = model_.momentum;
     state = pool_.take(sizeof loop_ + optimizer.size());
-    std::ranges::copy(optimizer, state->bytes().subspan(sizeof loop_).begin());
+    copy_to(optimizer, state->bytes().subspan(sizeof loop_).begin());
     std::memcpy(state->bytes().data(), &loop_, sizeof loop_);
   } else {
     const core::lockstep::Replica& replica = worker_.loop().restoring();
-    std::ranges::copy(role == BaseRole::Source ? base_ : floats(replica.model),
-                      model_.values.begin());
+    copy_to(role == BaseRole::Source ? base_ : floats(replica.model), model_.values.begin());
     if (role == BaseRole::Target) base_ = model_.values;
     std::memcpy(&loop_, replica.state->bytes().data(), sizeof loop_);
     model_.momentum = loop_.momentum;
-    std::ranges::copy(replica.state->bytes().subspan(sizeof loop_), optimizer.begin());
+    copy_to(replica.state->bytes().subspan(sizeof loop_), optimizer.begin());
     listener_.note(
         cat("restores step ", worker_.script().position.step, " of epoch ", loop_.epoch));
     listener_.restored(std::exchange(had_, worker_.script().position), worker_.script().position);

@@ -15,6 +15,7 @@
 
 #include <nlohmann/json.hpp>
 
+#include "paceline/base/copy.h"
 #include "paceline/base/json.h"
 #include "paceline/base/text.h"
 #include "paceline/core/ps/push/push.h"
@@ -104,7 +105,7 @@ class Member {
 Payload payload_of(std::span<const float> numbers) {
   if (numbers.empty()) return nullptr;
   const MutablePayload payload = HeapPool().take(numbers.size_bytes());
-  std::ranges::copy(numbers, floats(payload).begin());
+  copy_to(numbers, floats(payload).begin());
   return payload;
 }
 
@@ -141,7 +142,7 @@ int paceline_policy_next(std::uint64_t until, std::uint64_t* position) {
 
 std::size_t paceline_policy_upcoming(std::uint64_t* positions, std::size_t most) {
   const std::vector<std::uint64_t> found = member->exchange().upcoming(most);
-  std::ranges::copy(found, positions);
+  copy_to(found, positions);
   return found.size();
 }
 

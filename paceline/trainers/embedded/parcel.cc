@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <new>
 
+#include "paceline/base/copy.h"
 #include "paceline/os/spill.h"
 
 using paceline::script::Parcel;
@@ -32,7 +33,7 @@ std::size_t paceline_parcel_size(const Parcel* parcel) { return size_of(parcel->
 std::size_t paceline_parcel_read(const Parcel* parcel, std::size_t offset, std::byte* to,
                                  std::size_t size) {
   size = std::min(size, size_of(parcel->payload) - std::min(offset, size_of(parcel->payload)));
-  if (size > 0) std::ranges::copy(slice(parcel->payload, offset, size)->bytes(), to);
+  if (size > 0) paceline::copy_to(slice(parcel->payload, offset, size)->bytes(), to);
   return size;
 }
 

@@ -4,6 +4,7 @@
 #include <cstring>
 #include <utility>
 
+#include "paceline/base/copy.h"
 #include "paceline/base/finite.h"
 
 namespace paceline::core::lockstep {
@@ -15,7 +16,7 @@ constexpr std::size_t kMaxErrors = std::size_t{1} << 16U;
 
 Payload payload_with(std::span<const std::byte> bytes, BufferPool& pool) {
   const MutablePayload payload = pool.take(bytes.size());
-  std::ranges::copy(bytes, payload->bytes().begin());
+  copy_to(bytes, payload->bytes().begin());
   return payload;
 }
 
@@ -102,7 +103,7 @@ bool fits(const PieceFormat& format, const Payload& payload) {
 
 void unpack(const PieceFormat& format, const Payload& payload, std::span<float> values) {
   if (format.compression == Compression::Float32) {
-    std::ranges::copy(floats(payload), values.begin());
+    copy_to(floats(payload), values.begin());
     return;
   }
   std::ranges::fill(values, 0.0F);

@@ -3,6 +3,8 @@
 #include <algorithm>
 #include <utility>
 
+#include "paceline/base/copy.h"
+
 namespace paceline::core::ps {
 namespace {
 
@@ -32,14 +34,14 @@ Status ParameterShard::configure(const protocol::Configure& configure) {
 }
 
 void ParameterShard::set_parameters(std::span<const float> values) {
-  std::ranges::copy(values.first(parameters_.size()), parameters_.begin());
+  copy_to(values.first(parameters_.size()), parameters_.begin());
   snapshot_ = nullptr;
 }
 
 Payload ParameterShard::parameters_and_state() {
   const std::size_t size = parameters_.size();
   const MutablePayload all = pool_->take((1 + optimizer_->state_vectors()) * size * sizeof(float));
-  std::ranges::copy(parameters_, floats(all).begin());
+  copy_to(parameters_, floats(all).begin());
   optimizer_->read_state(floats(all).subspan(size));
   return all;
 }
@@ -58,7 +60,7 @@ Status ParameterShard::apply(const protocol::Update& update,
   Status merged = merger.merge(update, pushes, [&](std::size_t first, std::span<const float> mean) {
     const auto moved = std::span(parameters_).subspan(first, mean.size());
     optimizer_->move(first, moved, mean);
-    if (copy) std::ranges::copy(moved, floats(copy).subspan(first).begin());
+    if (copy) copy_to(moved, floats(copy).subspan(first).begin());
   });
   snapshot_ = merged ? copy : nullptr;
   return merged;
@@ -67,7 +69,7 @@ Status ParameterShard::apply(const protocol::Update& update,
 const Payload& ParameterShard::snapshot() {
   if (snapshot_) return snapshot_;
   const MutablePayload copy = pool_->take(parameters_.size() * sizeof(float));
-  std::ranges::copy(parameters_, floats(copy).begin());
+  copy_to(parameters_, floats(copy).begin());
   return snapshot_ = copy;
 }
 
