@@ -1,7 +1,6 @@
 #include "paceline/core/lockstep/coordinator/merge_log.h"
 
 #include <algorithm>
-#include <utility>
 
 #include "paceline/core/lockstep/replica.h"
 

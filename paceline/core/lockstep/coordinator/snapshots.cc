@@ -1,7 +1,6 @@
 #include "paceline/core/lockstep/coordinator/snapshots.h"
 
 #include <algorithm>
-#include <span>
 #include <utility>
 
 #include "paceline/base/check.h"

@@ -1,6 +1,5 @@
 #include "paceline/core/lockstep/worker/script_loop.h"
 
-#include <algorithm>
 #include <tuple>
 #include <utility>
 

@@ -38,10 +38,9 @@ class Recovery {
   void take(std::uint32_t server, const protocol::Register& message);
   void take(const protocol::Decide& decide);
   void take(std::uint32_t server, const protocol::Held& held);
-  // These three need the Register of every server.
+  // These two need the Register of every server.
   bool have_servers_trained() const;  // Otherwise they wait for their first parameters.
   bool do_servers_disagree() const;   // No decision can bring their shards together.
-  const protocol::RunProgress& progress() const { return furthest_server().progress; }
   // The run has another code than the servers may have. No step of the old one counts.
   void recode();
 
