@@ -14,7 +14,7 @@ target_link_libraries(no_codes_check PRIVATE paceline_cli paceline_monitor)
 # Every clone (vector_clones.h) must round alike, so the compiler may not fuse multiply and add.
 target_compile_options(paceline_coding PRIVATE -ffp-contract=off)
 if(TARGET coding_test)
-  # The linker prefers the tests' copies of Eigen's functions to the library's, so they must be fast too.
+  # These tests compute with Eigen, which is very slow without inlining.
   target_compile_options(coding_test PRIVATE -O1)
   set_target_properties(coding_test PROPERTIES DISABLE_PRECOMPILE_HEADERS ON)  # They are for -O0.
 endif()
