@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import collections
 import contextlib
 import hashlib
+import itertools
 import json
 import os
 import re
@@ -18,6 +18,7 @@ from pathlib import Path
 import pathspec
 
 from paceline._ssh import terminal
+from paceline._ssh.host import timestamp
 from paceline.errors import InvalidArgument
 
 _LARGE_BYTES = 2 * 10**9
@@ -25,7 +26,7 @@ _SECRETS = ["owner.key", "join-token", "action-token", "*.p12", "*.pfx", "*.ppk"
 _DEFAULTS = pathspec.GitIgnoreSpec.from_lines([".*", "__pycache__/", "/runs/", *_SECRETS])
 _PRIVATE_KEY = re.compile(rb"-----BEGIN [A-Z0-9 ]*PRIVATE KEY[A-Z ]*-----(\s|\\n)+\w")
 _MAX_KEY_BYTES = 1 << 15
-_SOURCES = {".py", ".sh", ".toml", ".yaml", ".yml"}  # People write these while a run trains.
+SOURCES = (".py", ".sh", ".toml", ".yaml", ".yml")  # People write these while a run trains.
 
 
 class Files:
@@ -37,7 +38,9 @@ class Files:
             raise InvalidArgument(f"{root} is or holds a home folder", "move the project into a folder of its own", "--on")
         self.key = hashlib.sha256(os.fsencode(f"{socket.gethostname()}:{self.root}")).hexdigest()[:12]
         self.sizes: dict[str, int] = {}
+        self.stamps: dict[str, str] = {}  # As the files were when the run began.
         self.folders: list[str] = []
+        self._targets: dict[str, str] = {}  # The real name of each link, and of all below it.
         self._left: dict[str, str] = {}  # Names that stay at home, each with a reason if the user may not expect it.
         self._record = Path(os.environ.get("XDG_STATE_HOME") or Path.home() / ".local/state", "paceline", f"{self.key}.json")
         self._allowed: dict[str, dict[str, int]] = {}  # For each host, the names and sizes that it may have.
@@ -50,20 +53,19 @@ class Files:
             self._rules = pathspec.GitIgnoreSpec.from_lines(rules.read_text().splitlines() if rules.exists() else [])
         except ValueError as error:
             raise InvalidArgument(str(error), "use the syntax of .gitignore", rules.name) from error
-        self._walk("", [self.root])
+        self._walk("", [str(self.root)])
 
     def confirm(self, hosts: Sequence[str], is_allowed: bool) -> None:
         """Raises an error unless these hosts may have the files."""
         for reason in sorted(set(self._left.values()) - {""}):
-            terminal.say(f"not sent ({reason}): {terminal.some(name for name, why in self._left.items() if why == reason)}")
+            left = [name for name, why in self._left.items() if why == reason]
+            lines = [f"\n  {terminal.some(names, 3)}" for names in _by_folder(left)]
+            terminal.say(f"not sent ({reason}); a line !/NAME in .pacelineignore sends one:{''.join(lines)}")
         known = [self._allowed.setdefault(host, {}) for host in hosts]
         ignored = self._ignored([name for name in self.sizes if any(name not in listed for listed in known)])
         growth = max(sum(max(0, size - listed.get(name, 0)) for name, size in self.sizes.items()) for listed in known)
         if ignored:
-            folders = collections.defaultdict(list)
-            for name in sorted(ignored):
-                folders[name.partition("/")[0]].append(name)
-            lines = [f"\n  {terminal.some(names)} ({terminal.size(sum(self.sizes[name] for name in names))})" for names in folders.values()]
+            lines = [f"\n  {terminal.some(part)} ({terminal.size(sum(self.sizes[name] for name in part))})" for part in _by_folder(ignored)]
             terminal.say(f"git ignores these files, so they may hold secrets:{''.join(lines)}")
         if (ignored or growth > _LARGE_BYTES) and not is_allowed:
             question = f"send {'them, and in all ' if ignored else ''}{terminal.size(growth)} to {', '.join(hosts)}"
@@ -76,6 +78,11 @@ class Files:
         with contextlib.suppress(OSError):  # The next run then asks again.
             self._record.parent.mkdir(0o700, parents=True, exist_ok=True)
             self._record.write_text(json.dumps(self._allowed))
+
+    def is_unchanged(self, name: str) -> bool:
+        with contextlib.suppress(OSError):
+            return _stamp(os.stat(f"{self.root}/{name}")) == self.stamps[name]
+        return False
 
     def advice(self, error: str) -> str:
         """Says what to do if an error names a file that only this machine has."""
@@ -92,15 +99,17 @@ class Files:
                 return f"The working folder has another path there. Write {name} in place of {word}"
         return ""
 
-    def _walk(self, folder: str, above: list[Path]) -> None:
-        """`above` has the real paths of this folder and its parents."""
-        for entry in sorted(os.listdir(above[-1])):
-            name, real = folder + entry, Path(os.path.realpath(above[-1] / entry))
-            reason = "" if real in above else self._reason_to_stay(name, real)
+    def _walk(self, folder: str, above: list[str]) -> None:
+        """`above` has the real paths of this folder and its parents. pathlib is too slow for a data set of small files."""
+        for entry in sorted(os.scandir(above[-1]), key=lambda entry: entry.name):
+            name, real = folder + entry.name, os.path.realpath(entry) if entry.is_symlink() else entry.path
+            if real != f"{self.root}/{name}":
+                self._targets[name] = os.path.relpath(real, self.root)
+            reason = "" if real in above else self._reason_to_stay(name, entry)
             if reason is not None:
                 self._left[name] = reason
-            elif real.is_file():
-                self.sizes[name] = real.stat().st_size
+            elif entry.is_file():
+                self.sizes[name], self.stamps[name] = entry.stat().st_size, _stamp(entry.stat())
             else:
                 self.folders.append(name)
                 files, folders, left = len(self.sizes), len(self.folders), len(self._left)
@@ -109,37 +118,38 @@ class Files:
                 if len(self.sizes) == files and len(self._left) > left:
                     self.folders[folders:] = [below for below in self.folders[folders:] if below in self._inputs]
 
-    def _reason_to_stay(self, name: str, real: Path) -> str | None:
+    def _reason_to_stay(self, name: str, entry: os.DirEntry[str]) -> str | None:
         """Returns None if the file or folder travels."""
-        slash = "/" if os.path.isdir(real) else ""
+        slash = "/" if os.path.isdir(entry) else ""
         rule = self._rules.check_file(name + slash)
-        if rule.include:
+        if rule.include:  # True for a line that ignores the name, False for a line with !, and None without a line.
             return ""
-        if not os.access(real, os.R_OK) or not (slash or real.is_file()):
+        if not os.access(entry, os.R_OK) or not (slash or entry.is_file()):
             return "unreadable"
         # The line !data lets that folder travel, but not the secrets in it.
         parent = os.path.dirname(name)
         if rule.include is False and not (parent and self._rules.check_file(f"{parent}/").index == rule.index):
             return None
-        own_name = f"_/{os.path.basename(name)}" if parent else name
-        if _DEFAULTS.match_file(own_name + slash) or real == self._runs or _is_environment(real):
+        own_name = f"_/{entry.name}" if parent else name  # A hidden parent has been allowed already.
+        if _DEFAULTS.match_file(own_name + slash) or (slash and (Path(entry).resolve() == self._runs or _is_environment(Path(entry)))):
             return ""
-        if not slash and real.stat().st_size < _MAX_KEY_BYTES and _PRIVATE_KEY.search(real.read_bytes()):
+        if not slash and entry.stat().st_size < _MAX_KEY_BYTES and _PRIVATE_KEY.search(Path(entry).read_bytes()):
             return "private keys"
         if rule.include is False:
             return None
-        if not real.is_relative_to(self.root):
-            return "links that leave the folder"
-        if (target := str(real.relative_to(self.root))) != name and any(s.match_file(target + slash) for s in (_DEFAULTS, self._rules)):
-            return "links to files that stay"
-        if slash or name in self._inputs or real.suffix in _SOURCES:
+        if target := self._targets.get(name):
+            if Path(target).is_relative_to(".."):
+                return "links that leave the folder"
+            if any(rules.match_file(target + slash) for rules in (_DEFAULTS, self._rules)):
+                return "links to files that stay"
+        if slash or name in self._inputs or name.endswith(SOURCES):
             return None
-        written = real.stat().st_mtime
+        written = entry.stat().st_mtime
         return "written during an earlier run" if any(begin < written < end for begin, end in self._run_times) else None
 
     def _ignored(self, names: Sequence[str]) -> set[str]:
         """A link counts as its target. Without a repository, the folder's own .gitignore decides."""
-        targets = {name: os.path.relpath((self.root / name).resolve(), self.root) for name in names}
+        targets = {name: self._targets.get(name, name) for name in names}
         inside = {target for target in targets.values() if not target.startswith("../")}
         if self._git("rev-parse", "--git-dir"):
             ignored = self._git("check-ignore", "--no-index", "--stdin", "-z", names=inside - self._git("ls-files", "-z"))
@@ -155,6 +165,16 @@ class Files:
         listing = os.fsencode("".join(f"./{name}\0" for name in names))  # A leading colon would have a meaning.
         done = subprocess.run(["git", *words], cwd=self.root, input=listing, capture_output=True, timeout=600)
         return {name.removeprefix("./") for name in os.fsdecode(done.stdout).split("\0") if name}
+
+
+def _stamp(status: os.stat_result) -> str:
+    """Returns what `find -printf '%s %T@ %m'` prints."""
+    return f"{status.st_size} {timestamp(status.st_mtime_ns)}0 {status.st_mode & 0o7777:o}"
+
+
+def _by_folder(names: Iterable[str]) -> list[list[str]]:
+    """Groups names by their first part, so that a large folder hides no other name in a message."""
+    return [list(group) for _, group in itertools.groupby(sorted(names), lambda name: name.partition("/")[0])]
 
 
 def _is_environment(path: Path) -> bool:

@@ -9,6 +9,7 @@ Invariants:
   (1) `paceline join` holds the file `lock`, and outlives the connection. So it can finish a run without the first machine.
   (2) Before anything changes or deletes the copy, `settle` moves the script's files out.
   (3) Only a complete fetch deletes a script's file, or a model that the first machine lacks.
+  (4) The copy gets a file only as it was when the run began. Otherwise machines could train with different settings.
 """
 
 from __future__ import annotations
@@ -21,24 +22,26 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import IO
 
 from paceline._ssh import terminal
-from paceline._ssh.files import Files
-from paceline._ssh.host import Host, HostError, timestamp
+from paceline._ssh.files import SOURCES, Files
+from paceline._ssh.host import Host, HostError
 
+# Descriptor 9 is the lock of this copy. Descriptor 8 is the lock of the cache, which runs share and _PRUNE needs alone.
 _COMMON = r"""
 mkdir -p "$1/work" "$1/results"; cd -P "$1"; run=$2; result=$PWD/results/$2; shift 2
 exec 9>>lock
 list() { find work -name __pycache__ -prune -o ! -type d -printf '%s %T@ %m %P\0' | LC_ALL=C sort -z; }
 is_current() { [ -e current ] && [ "$(<current)" = "$run" ]; }
 has_results() { [ -e "$1/files" ] || [ -n "$(find "$1" -name '*.safetensors')" ]; }
+each_output() { (cd work; xargs -0r "$@" --) <outputs; }
 settle() {
   [ -e current ] || return 0
-  local to=results/$(<current)/files
-  list | LC_ALL=C comm -z -13 inputs - | while IFS= read -r -d '' line; do
-    name=/${line#* * * }
-    [ -d "$to${name%/*}" ] || mkdir -p "$to${name%/*}"
-    mv "work$name" "$to$name"
-  done
-  rm current
+  local to=$PWD/results/$(<current)/files
+  list | LC_ALL=C comm -z -13 inputs - | cut -z -d ' ' -f 4- >outputs
+  [ ! -s outputs ] || mkdir -p "$to"
+  # mv would need one process for each file. Some file systems have no hard links.
+  each_output cp -Plf --parents -t "$to" 2>/dev/null || each_output cp -P --remove-destination --parents -t "$to"
+  each_output rm -f
+  rm current outputs
 }
 """
 _STATE = "if is_current; then echo ours; fi; flock -n 9 || echo busy $(<pid)"
@@ -124,18 +127,15 @@ class Workspace:
     def update(self, files: Files) -> None:
         """Makes the copy equal to the working folder."""
         there = {line.split(" ", 3)[-1]: line for line in self._call(_LIST).split("\0") if line}
-        changed = []
-        for name in files.sizes:
-            stat = (files.root / name).stat()
-            if there.get(name) != f"{stat.st_size} {timestamp(stat.st_mtime_ns)}0 {stat.st_mode & 0o7777:o} {name}":
-                changed.append(name)
+        changed = [name for name, stamp in files.stamps.items() if there.get(name) != f"{stamp} {name}"]
         self._call(_DELETE, names=there.keys() - files.sizes.keys())
         if files.folders:
             self._call("cd work; xargs -0 mkdir -p --", names=files.folders)
         if changed:
             size = terminal.size(sum(files.sizes[name] for name in changed))
             self._host.say(f"sending {terminal.some(changed, 3)} ({size}) to the cache in {self._host.cache}")
-            self._host.send(files.root, changed, self.folder)
+            self._send(files, [name for name in changed if name.endswith(SOURCES)])  # The user may edit them while the data travels.
+            self._send(files, [name for name in changed if not name.endswith(SOURCES)])
 
     def join(self, paceline: Sequence[str], words: Sequence[str], token: str, variables: Mapping[str, str]) -> None:
         exports = "".join(f"export {name}={shlex.quote(value)}\n" for name, value in variables.items())
@@ -171,6 +171,19 @@ class Workspace:
         """Deletes the environments and copies that nobody has used for long, unless a run uses the host."""
         with contextlib.suppress(HostError):  # The next run tries again.
             self._call(_PRUNE)
+
+    def _send(self, files: Files, names: list[str]) -> None:
+        rest = names
+        while rest := list(filter(files.is_unchanged, rest)):
+            try:
+                self._host.send(files.root, rest, self.folder)
+                break
+            except (HostError, OSError):
+                if all(map(files.is_unchanged, rest)):  # Otherwise a file may have vanished on the way.
+                    raise
+        if edited := [name for name in names if not files.is_unchanged(name)]:
+            self._call("cd work; xargs -0 rm -f --", names=edited)
+            self._host.say(f"does not get what has changed since the run began: {terminal.some(edited)}")
 
     def _call(self, script: str, *args: str, names: Iterable[str] = ()) -> str:
         return self._host.run(_COMMON + script, self.path, self._run, *args, input=os.fsencode("\0".join(names)), seconds=600)
