@@ -4,6 +4,7 @@ import contextlib
 import json
 import os
 import pathlib
+import pty
 import shutil
 import signal
 import subprocess
@@ -116,15 +117,34 @@ def test_a_host_survives_a_cut_and_the_first_machine_and_fetch_brings_its_result
     assert (folder / "checkpoints/final.safetensors").exists() and (project / "result").read_text() == "mine"
 
 
-def test_a_file_that_a_host_misses_is_named_and_ctrl_c_ends_everything(project, tmp_path):
+def test_a_file_that_a_late_host_misses_is_named_and_ctrl_c_ends_everything(project, tmp_path):
     (tmp_path / "outside").touch()
+    config = (tmp_path / "config").read_text()
+    (tmp_path / "config").write_text("ProxyCommand false")
     first, said = start(project, "box", "../outside")
+    wait_for("the first try", lambda: "trying again" in said())
+    (tmp_path / "new").write_text(config)
+    (tmp_path / "new").replace(tmp_path / "config")
     wait_for("the host's error", lambda: "../outside is outside the working folder" in said())
     assert "Traceback" in said()
     wait_for("steps of the first machine", (tmp_path / "trains-0").exists)
     first.send_signal(signal.SIGINT)
     wait_for("the end of all processes", lambda: not processes(tmp_path))
     assert first.wait() == 130
+
+
+def test_ssh_asks_about_a_new_host_key_on_a_terminal(project):
+    run = project / "runs/1"
+    run.mkdir(parents=True)
+    (run / "config.toml").touch()
+    (run / "ssh.json").write_text(json.dumps({"run": "1", "key": "key", "hosts": ["stranger"]}))
+    keyboard, terminal = pty.openpty()
+    with open(keyboard, "r+b", buffering=0) as user, open(terminal) as stdin:
+        os.set_blocking(keyboard, False)
+        fetch = subprocess.Popen(["setsid", "--ctty", PACELINE, "fetch", "1"], cwd=project, stdin=stdin, stderr=subprocess.PIPE, text=True)
+        wait_for("the question", lambda: b"?" in (user.read() or b"") or fetch.poll() is not None)
+        user.write(b"yes\n")
+        assert "stranger: nothing to fetch" in fetch.communicate()[1]
 
 
 @pytest.mark.parametrize("has_rsync", [False, True])
@@ -139,6 +159,15 @@ def test_only_changes_travel_and_results_outlast_transfers_and_the_bound_of_the_
             workspace.join(["sh", "-c", "ls; cat train.py >>model"], [], "", {})
             assert list(workspace.follow(0)) == [f"{ODD}\n".encode(), b"train.py\n"]
         assert "sending train.py (1 bytes)" in capsys.readouterr().err.splitlines()[-1]
+
+        for name in ("edited", "deleted"):
+            (project / name).touch()
+        files, late = Files(project, project / "runs"), Workspace(host, "late", "3")
+        (project / "edited").write_text("after the start")
+        (project / "deleted").unlink()
+        late.update(files)
+        assert sorted(os.listdir(late.folder)) == [ODD, "train.py"] and "run began: deleted, edited" in capsys.readouterr().err
+
         place, envs = pathlib.Path(workspace.path), pathlib.Path(host.cache, "envs")
         for path, time in {envs / "old": (1, 1), envs / "new": None, place: (1, 1)}.items():
             path.mkdir(parents=True, exist_ok=True)

@@ -16,7 +16,7 @@ from pathlib import Path, PurePosixPath
 from typing import IO
 
 from paceline._ssh import terminal
-from paceline._ssh.host import Host, HostError
+from paceline._ssh.host import Host, HostError, log_in
 from paceline._ssh.workspace import Workspace, plain
 from paceline.errors import InvalidArgument
 
@@ -33,6 +33,7 @@ def fetch(run: Path, scratch: Path) -> int:
             raise ValueError(name)
     except (OSError, ValueError, LookupError, TypeError) as error:
         raise InvalidArgument(f"{run} did not begin with --on HOST", "name another run from `paceline runs`") from error
+    log_in(hosts)
     code = 0
     for host in hosts:
         try:

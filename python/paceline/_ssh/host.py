@@ -3,7 +3,7 @@
 Invariants:
   (1) Scripts and their arguments travel on standard input. So no command line shows them, and the login shell never parses them.
   (2) Commands and tunnels end with the connection, on both sides. The connection ends with this process, or after a silence.
-  (3) `ssh` never asks a question. No option here changes its check of host keys.
+  (3) `ssh` asks questions only in `log_in`. No option here changes its check of host keys.
 """
 
 from __future__ import annotations
@@ -11,30 +11,38 @@ from __future__ import annotations
 import collections
 import contextlib
 import io
+import os
 import re
 import secrets
 import shlex
 import shutil
+import signal
 import subprocess
 import tarfile
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
+from concurrent import futures
 from os import fsdecode, fsencode
 from pathlib import Path
-from typing import IO
+from typing import IO, Any
 
 from paceline._ssh import terminal
 from paceline.errors import InvalidArgument
 
+Feed = Callable[[IO[bytes]], object]  # Writes the standard input of a command.
+
 _NAME = re.compile(r"(\w[\w.@-]*@)?(?:(\w[\w.-]*)|\[([\w:.%]+)\])(?::(\d+))?")
 _OPTIONS = ["BatchMode=yes", "ConnectTimeout=15", "ServerAliveInterval=5", "ServerAliveCountMax=3"]
 _OPTIONS += ["ControlPersist=no", "ClearAllForwardings=yes", "RemoteCommand=none", "RequestTTY=no"]
+# The answers to a jump host count as time to connect, and the wait for a second factor counts as silence.
+_ASKING_OPTIONS = ["BatchMode=no", "ConnectTimeout=300", "ServerAliveCountMax=12"]
 _SHELL = """exec bash --norc -ec 'IFS= read -r -d "" script; eval "$script"'"""
 _MAX_ANSWER_BYTES = 1 << 28
 _CHUNK_BYTES = 1 << 16
 
 # The null byte ends whatever the login has printed. Without a terminal, sshd sends no signal when the connection ends.
+# So a loop in the background ends the script's processes if the script has lost its parent.
 _PROLOGUE = r"""
 printf '\0'
 (while grep -q "^PPid:.$PPID$" /proc/$$/status; do sleep 1; done; [ ! -e /proc/$$/cwd ] || kill 0) </dev/null &>/dev/null & disown
@@ -47,12 +55,11 @@ printf '%s\n' "$cache" "$HOME" "${SSH_CONNECTION%% *}" "$(rsync --version &>/dev
 while read -r -t 30; do :; done
 if grep -q ^sshd /proc/$PPID/comm; then kill $PPID; fi
 """
-_FIXES = {
+_REFUSALS = {
     "Could not resolve": "check the name, or add it to ~/.ssh/config",
     "Host key verification failed": "type `{ssh}` once, and check the key that it shows",
-    r"Permission denied \(\D": "`{ssh}` must work without a question: use ssh-copy-id, or ssh-add for a key with a passphrase",
-    "connect to host": "check that `{ssh}` works",
-    "forwarding failed": "set AllowTcpForwarding in its sshd_config, or let it reach the run's port",
+    r"Permission denied \(\D|Too many authentication": "use ssh-copy-id or ssh-add, so that `{ssh}` works without a question",
+    "listen port 0": "set AllowTcpForwarding in its sshd_config, or let it reach the run's port",  # Another port may just be busy.
 }
 
 
@@ -62,6 +69,10 @@ class HostError(Exception):
 
 class Unreachable(HostError):
     """`ssh` itself has failed."""
+
+
+class Refused(Unreachable):
+    """Waiting is unlikely to help."""
 
 
 class Host:
@@ -85,6 +96,15 @@ class Host:
 
     @contextlib.contextmanager
     def connected(self) -> Iterator[None]:
+        """Takes over the connection of `log_in`, or opens one."""
+        try:
+            if not self.is_connected():
+                self.connect()
+            yield
+        finally:
+            self.disconnect()
+
+    def connect(self, asks: bool = False) -> None:
         def beat(stream: IO[bytes]) -> None:
             stream.write(_request(_HOLD, []))
             while stream.write(b"\n"):
@@ -92,29 +112,29 @@ class Host:
                 time.sleep(2)
 
         self._socket = secrets.token_hex(8)
-        self._master, wait = self._start([*self._ssh("ControlMaster=yes"), _SHELL], beat)
+        words = self._ssh("ControlMaster=yes", *(_ASKING_OPTIONS if asks else []))
+        self._master, wait = self._start([*words, _SHELL], beat, keeps_terminal=asks)
         output = self._master.stdout
         assert output
-        try:
-            with _deadline(self._master, 60):
-                is_quiet = not _skip_login(output)  # rsync fails if the login prints.
-                answer = [fsdecode(output.readline(_CHUNK_BYTES)).rstrip("\n") for _ in range(4)]
-                if not answer[0]:
-                    wait()
-                    raise HostError(f"it runs no commands; check that `{self.login} bash --version` works")
-            self.cache, self.home, self.caller, rsync = answer
-            self._has_rsync = bool(rsync and is_quiet and shutil.which("rsync"))
-            yield
-        finally:
-            self.disconnect()
+        with _deadline(self._master, 300 if asks else 60), terminal.lend(self._master.pid) if asks else contextlib.nullcontext():
+            is_quiet = not _skip_login(output)  # rsync fails if the login prints.
+            answer = [fsdecode(output.readline(_CHUNK_BYTES)).rstrip("\n") for _ in range(4)]
+            if not answer[0]:
+                if self._master.wait() == -signal.SIGINT and asks:
+                    raise KeyboardInterrupt
+                wait()
+                raise HostError(f"it runs no commands; check that `{self.login} bash --version` works")
+        self.cache, self.home, self.caller, rsync = answer
+        self._has_rsync = bool(rsync and is_quiet and shutil.which("rsync"))
 
     def is_connected(self) -> bool:
         return self._master is not None and self._master.poll() is None
 
     def disconnect(self) -> None:
         """Any thread may call it. All commands then raise Unreachable."""
-        if self._master:
-            self._master.kill()
+        if self._master and self.is_connected():
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(self._master.pid, signal.SIGKILL)  # A jump host has an `ssh` of its own.
             self._master.wait()
 
     def tunnel(self, port: int, address: str) -> int:
@@ -130,9 +150,7 @@ class Host:
             return fsdecode(output.read(_MAX_ANSWER_BYTES))
 
     @contextlib.contextmanager
-    def stream(
-        self, script: str, *args: str, feed: Callable[[IO[bytes]], object] = lambda _: None, seconds: float = threading.TIMEOUT_MAX
-    ) -> Iterator[IO[bytes]]:
+    def stream(self, script: str, *args: str, feed: Feed = lambda _: None, seconds: float = threading.TIMEOUT_MAX) -> Iterator[IO[bytes]]:
         """Like `run`, for much input or output. By default the script may last as long as the connection."""
         with self._output([*self._shared(), _SHELL], lambda to: (to.write(_request(script, args)), feed(to)), seconds) as output:
             _skip_login(output)
@@ -162,7 +180,7 @@ class Host:
         return self._ssh("ControlMaster=no", "ProxyCommand=false")
 
     @contextlib.contextmanager
-    def _output(self, words: list[str], feed: Callable[[IO[bytes]], object], seconds: float) -> Iterator[IO[bytes]]:
+    def _output(self, words: list[str], feed: Feed, seconds: float) -> Iterator[IO[bytes]]:
         process, wait = self._start(words, feed)
         assert process.stdout
         assert self._master
@@ -171,10 +189,11 @@ class Host:
                 yield process.stdout
             wait()
 
-    def _start(self, words: list[str], feed: Callable[[IO[bytes]], object]) -> tuple[subprocess.Popen[bytes], Callable[[], None]]:
+    def _start(self, words: list[str], feed: Feed, keeps_terminal: bool = False) -> tuple[subprocess.Popen[bytes], Callable[[], None]]:
         """Also returns a function that awaits the end, and raises the error. Ctrl+C spares the process, because a run needs it to save."""
         pipe = subprocess.PIPE
-        process = subprocess.Popen(words, stdin=pipe, stdout=pipe, stderr=pipe, cwd=self._scratch, start_new_session=True)
+        group: dict[str, Any] = {"preexec_fn": os.setpgrp} if keeps_terminal else {"start_new_session": True}
+        process = subprocess.Popen(words, stdin=pipe, stdout=pipe, stderr=pipe, cwd=self._scratch, **group)
         errors: collections.deque[str] = collections.deque(maxlen=12)
         own_errors: list[OSError] = []
 
@@ -189,6 +208,8 @@ class Host:
             with stream:
                 while line := stream.readline(1000):
                     errors.append(line.decode(errors="replace").rstrip())
+                    if terminal.belongs_to(process.pid):  # The line may explain a question.
+                        self.say(errors[-1])
 
         def wait() -> None:
             code = process.wait()
@@ -206,10 +227,30 @@ class Host:
     def _explain(self, code: int, text: str) -> HostError:
         if re.search("No space left|quota exceeded|Wrote only", text):
             return HostError(f"its disk is full; make room for {self.cache or '~/.cache'}, or set XDG_CACHE_HOME there to a larger disk")
-        if code != 255 and self.is_connected():
-            return HostError(text or f"a command has failed with exit code {code}")
-        fixes = [fix.format(ssh=self.login) for pattern, fix in _FIXES.items() if re.search(pattern, text)]
-        return Unreachable("; ".join([text.rstrip(".") or "the connection has ended", *fixes[:1]]))
+        if code != 255 and (self.is_connected() or (code > 0 and not self.cache)):  # The first login may fail too, as without bash.
+            return HostError(text or f"a command has failed with exit code {code}; check that `{self.login} bash --version` works")
+        for pattern, fix in _REFUSALS.items():
+            if line := re.search(f".*({pattern}).*", text):
+                return Refused(f"{line[0].strip(' .')}; {fix.format(ssh=self.login)}")
+        return Unreachable(text.rstrip(".") or "the connection has ended")
+
+
+def log_in(hosts: Sequence[Host]) -> None:
+    """On a terminal, lets `ssh` ask about new host keys and for passwords. A host that fails here gives its reason on the next try."""
+    if not terminal.belongs_to(os.getpgrp()):
+        return
+    with futures.ThreadPoolExecutor(len(hosts)) as pool:
+        tries = {host: pool.submit(host.connect) for host in hosts}
+        try:
+            futures.wait(tries.values(), timeout=5)  # A host that is down must not hold up the run.
+        finally:
+            for host in hosts:
+                if not tries[host].done():
+                    host.disconnect()
+    for host in hosts:
+        if isinstance(tries[host].exception(), Refused):
+            with contextlib.suppress(HostError):
+                host.connect(asks=True)
 
 
 def timestamp(nanoseconds: int) -> str:
@@ -221,7 +262,8 @@ def _request(script: str, args: Sequence[str]) -> bytes:
 
 
 def _skip_login(output: IO[bytes]) -> int:
-    return next((count for count in range(_CHUNK_BYTES) if output.read(1) in b"\0"), _CHUNK_BYTES)
+    """Reads up to the prologue's null byte, and returns the number of bytes before it."""
+    return next((count for count in range(_CHUNK_BYTES) if output.read(1) in (b"\0", b"")), _CHUNK_BYTES)
 
 
 @contextlib.contextmanager

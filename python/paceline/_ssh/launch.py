@@ -11,7 +11,6 @@ import re
 import signal
 import subprocess
 import threading
-from concurrent.futures import Future
 from pathlib import Path
 
 from paceline._base import environment
@@ -19,7 +18,7 @@ from paceline._ssh import terminal
 from paceline._ssh.environment import Environment
 from paceline._ssh.fetch import RECORD
 from paceline._ssh.files import Files
-from paceline._ssh.host import Host
+from paceline._ssh.host import Host, log_in
 from paceline._ssh.member import Member, Run
 from paceline.errors import InvalidArgument
 
@@ -55,6 +54,7 @@ def launch(request: Request, scratch: Path) -> int:
     files = Files(Path.cwd(), Path(request.runs))
     packages = Environment(request.remote_python, request.remote_wheel, scratch)
     files.confirm(names, request.yes)
+    log_in(hosts)
 
     invitation = scratch / "invitation"
     first = _start(request, invitation)
@@ -73,7 +73,7 @@ def launch(request: Request, scratch: Path) -> int:
         variables={name: os.environ[name] for name in request.env},
         files=files,
         environment=packages,
-        needs_tunnel={name: Future() for name in names},
+        routes=dict.fromkeys(names, ""),
     )
     terminal.say(f"setting up {terminal.some(names)}. If this machine fails, `paceline fetch` brings the model home later")
     members = [Member(host, run) for host in hosts]
@@ -122,11 +122,12 @@ def _start(request: Request, invitation: Path) -> subprocess.Popen[bytes]:
 
 def _finish(members: list[Member], folder: Path, code: int) -> None:
     is_home = False  # Whether this machine has led to the end, with the main worker.
-    with contextlib.suppress(OSError, ValueError):
-        last = json.loads((folder / "map.json").read_text())
+    with contextlib.suppress(OSError, ValueError, LookupError, TypeError):
+        last = json.loads((folder / "map.json").read_text())  # docs/reference/json.md describes it.
         is_home = last["has_ended"] and last["leader"] == last["self"] and last["main_worker"] < last["hosts"][0]["workers"]
+    must_end = is_home or code > 128  # The user has stopped the run with a signal.
     has_model = is_home and any((folder / f"checkpoints/{name}.safetensors").exists() for name in ("final", "last"))
-    threads = [threading.Thread(target=member.finish, args=(is_home or code > 128, has_model), daemon=True) for member in members]
+    threads = [threading.Thread(target=member.finish, args=(must_end, has_model), daemon=True) for member in members]
     for thread in threads:
         thread.start()
     for thread in threads:

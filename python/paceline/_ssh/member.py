@@ -8,12 +8,12 @@ import os
 import re
 import threading
 from collections.abc import Callable
-from concurrent.futures import Future, wait
+import time
 
 from paceline._ssh import terminal
 from paceline._ssh.environment import Environment
 from paceline._ssh.files import Files
-from paceline._ssh.host import Host, HostError, Unreachable
+from paceline._ssh.host import Host, HostError, Refused, Unreachable
 from paceline._ssh.workspace import Workspace
 
 _PROBE = """if timeout 2 bash --norc -c ': <"/dev/tcp/$0/$1"' "$@"; then echo open; fi"""
@@ -32,18 +32,21 @@ class Run:
     variables: dict[str, str]
     files: Files
     environment: Environment
-    needs_tunnel: dict[str, Future[bool]]  # By the host's name.
+    routes: dict[str, str]  # What each host's first try has found: direct, tunnel or down. Only its Member writes it.
     over: threading.Event = dataclasses.field(default_factory=threading.Event)
 
 
 class Member:
+    """Its own thread does all the work, except for `finish`."""
+
     def __init__(self, host: Host, run: Run) -> None:
         self._host, self._run = host, run
         self._token = ""  # Token of the last join.
         self._direct: str | None = None  # Address at which the host reaches the run without a tunnel.
         self._port = 0  # Port of the tunnel there. It is 0 until the tunnel has first worked.
         self._shown = 0  # Bytes of the script's output.
-        self._has_joined = self._is_cut = False
+        self._has_joined = False
+        self._outage: type[Exception] | None = None  # Kind of the last failure to connect, until the host is back.
         self._starting = threading.Lock()  # No host joins after `finish` has looked.
         self._finished = threading.Event()
         self._thread = threading.Thread(target=self._keep, daemon=True)
@@ -54,45 +57,57 @@ class Member:
 
     def finish(self, must_end: bool, has_model: bool) -> None:
         """Call it once the run is over on the first machine. Unless it `must_end`, the host may finish the run."""
+        with self._starting:
+            has_joined = self._has_joined
         try:
-            with self._starting:
-                has_joined = self._has_joined
             if has_joined:
-                self._leave(must_end, has_model)
+                try:
+                    self._leave(must_end, has_model)
+                except Unreachable:  # The host may be back by now, and would train on alone.
+                    self._stop_thread()
+                    self._host.connect()
+                    self._leave(must_end, has_model)
             elif self._thread.is_alive() and has_model:
                 self._host.say("was not ready before the run ended; --min-machines waits for it")
-        except HostError:
-            self._host.say("cannot be reached. It finishes the run alone, or saves and ends; `paceline fetch` brings its results")
+        except HostError as error:
+            self._host.say(f"{error}. If it still trains, it finishes alone, or saves and ends; `paceline fetch` brings its results")
         finally:
-            self._finished.set()
-            self._thread.join(2 if self._has_joined else 0)  # It may be reporting the script's error.
-            self._host.disconnect()
+            self._stop_thread()
+
+    def _stop_thread(self) -> None:
+        self._finished.set()
+        self._thread.join(2 if self._has_joined else 0)  # It may be reporting the script's error.
+        self._host.disconnect()
+        self._thread.join(10 if self._has_joined else 0)
 
     def _workspace(self) -> Workspace:
         return Workspace(self._host, self._run.files.key, self._run.name)
 
     def _keep(self) -> None:
-        route, pause = self._run.needs_tunnel[self._host.name], 0
+        name, routes, pause = self._host.name, self._run.routes, 0
         while not self._run.over.wait(pause):
             try:
                 with self._host.connected():
                     pause = 0
-                    if not route.done():
+                    if not self._has_route():
                         self._direct = self._find_direct_address()
-                        route.set_result(not self._direct)
+                        routes[name] = routes[name] or ("direct" if self._direct else "tunnel")
                     self._take_part()
             except (HostError, OSError, ValueError) as error:
+                routes[name] = routes[name] or "down"
                 if self._run.over.is_set():
-                    break
-                if not isinstance(error, Unreachable) or not (self._direct or self._port):
-                    terminal.say(f"{self._host.name} does not train: {error}")
-                    break
-                if not self._is_cut:
-                    self._host.say("the SSH connection is lost; trying again until the run ends")
-                self._is_cut = True
+                    return
+                if not isinstance(error, Unreachable) or (isinstance(error, Refused) and not self._has_route()):
+                    terminal.say(f"{name} does not train: {error}")
+                    return
+                if self._outage not in (type(error), Refused):
+                    is_cut = self._has_route() and not isinstance(error, Refused)
+                    self._host.say(f"{'the SSH connection is lost' if is_cut else error}; trying again until the run ends")
+                    self._outage = type(error)
             pause = min(pause + _RETRY_SECONDS, 30)
-        if not route.done():
-            route.set_result(False)
+
+    def _has_route(self) -> bool:
+        return bool(self._direct or self._port)
 
     def _find_direct_address(self) -> str | None:
         """In the host's network, a private address may be another machine's. So it counts only if the host has seen us come from it."""
@@ -114,9 +129,9 @@ class Member:
         is_running = is_ours and bool(stop)
         if not self._direct:
             self._port = host.tunnel(self._port if is_running else 0, self._run.addresses[-1])
-        if self._is_cut:
+        if self._outage:
             host.say("connected again")
-            self._is_cut = False
+            self._outage = None
         if stop and not is_ours:
             host.say(f"waiting for another run of this folder there. To let that run save and end, type `{stop}`")
             while workspace.state()[1] and not self._run.over.wait(_RETRY_SECONDS):
@@ -139,8 +154,12 @@ class Member:
         run = self._run
         paceline = run.environment.install(self._host, workspace.folder)
         # All machines must reach a machine that listens, and a tunnel leads only to the first one.
-        routes = wait(run.needs_tunnel.values(), timeout=20 if self._direct else 0)
-        listens = not routes.not_done and not any(route.result() for route in routes.done)
+        due = time.monotonic() + 20
+        while self._direct and not all(run.routes.values()) and time.monotonic() < due:
+            time.sleep(0.1)
+        listens = set(run.routes.values()) - {"down"} == {"direct"}
+        if listens and not self._direct:
+            raise HostError("it needs a tunnel, and the others have begun with direct links; stop the run, and add --resume latest")
         address = self._direct or f"127.0.0.1:{self._port}"
         with self._starting:
             if run.over.is_set():

@@ -1,29 +1,46 @@
-"""Prints messages about other machines."""
+"""Prints messages about other machines, and lets `ssh` ask its questions."""
 
 from __future__ import annotations
 
 import contextlib
 import os
+import signal
 import sys
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 
 run_process = 0  # Process ID of the run on this machine, while it lives.
 
 
-def printable(text: str) -> str:
-    return "".join(letter if letter.isprintable() or letter == "\n" else " " for letter in text)
-
-
 def say(text: str) -> None:
     """On a terminal the text takes the run's standard error, because the run draws its live block below that stream."""
-    line = f"paceline: {printable(text)}\n"
+    line = "".join(letter if letter.isprintable() or letter == "\n" else " " for letter in f"paceline: {text}\n")
     if run_process and os.isatty(2):
         with contextlib.suppress(OSError), open(os.open(f"/proc/{run_process}/fd/2", os.O_WRONLY | os.O_NOCTTY), "w") as stream:
             stream.write(f"\r\033[K{line}")  # The script may be drawing a progress bar.
             return
     with contextlib.suppress(OSError):
         sys.stderr.write(line)
+
+
+def belongs_to(group: int) -> bool:
+    """Returns whether standard input is a terminal with this process group in the foreground."""
+    with contextlib.suppress(OSError):
+        return os.tcgetpgrp(0) == group
+    return False
+
+
+@contextlib.contextmanager
+def lend(group: int) -> Iterator[None]:
+    """Puts a process group in the foreground, as a shell does."""
+    usual = signal.signal(signal.SIGTTOU, signal.SIG_IGN)
+    try:
+        os.tcsetpgrp(0, group)
+        os.killpg(group, signal.SIGCONT)  # It has stopped if it asked too early.
+        yield
+    finally:
+        os.tcsetpgrp(0, os.getpgrp())
+        signal.signal(signal.SIGTTOU, usual)
 
 
 def size(count: int) -> str:
