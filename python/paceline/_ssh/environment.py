@@ -13,6 +13,7 @@ import re
 import secrets
 import subprocess
 import sys
+import sysconfig
 import tempfile
 import threading
 import zipfile
@@ -115,6 +116,7 @@ class Environment:
         self._wheels = {Path(wheel).name: self._read_wheel(wheel) for wheel in wheels}
         self._lock = threading.Lock()
         self._packages: packages.Packages | None = None  # The first host lists them, so that the run need not wait.
+        sysconfig.get_config_vars()  # uv reads them. Before Python 3.12, a second thread can see them half loaded.
 
     def install(self, host: Host, folder: str) -> list[str]:
         """Returns the words that start Paceline on the host. `folder` is the host's copy of the working folder."""

@@ -93,7 +93,7 @@ class Member:
                         self._direct = self._find_direct_address()
                         routes[name] = routes[name] or ("direct" if self._direct else "tunnel")
                     self._take_part()
-            except (HostError, OSError, ValueError) as error:
+            except Exception as error:  # Whatever has happened, the user learns which host is missing.
                 routes[name] = routes[name] or "down"
                 if self._run.over.is_set():
                     return
