@@ -109,7 +109,7 @@ class Host:
             stream.write(_request(_HOLD, []))
             while stream.write(b"\n"):
                 stream.flush()
-                time.sleep(2)
+                time.sleep(2)  # Interval of the heartbeat that _HOLD reads.
 
         self._socket = secrets.token_hex(8)
         words = self._ssh("ControlMaster=yes", *(_ASKING_OPTIONS if asks else []))

@@ -90,7 +90,7 @@ def launch(request: Request, scratch: Path) -> int:
 
 
 def token_for_hosts(folder: Path, first: str) -> str:
-    """Follows a token that expires. It does not follow `remove` and `revoke`, because that would let a removed host back in."""
+    """Returns the newest token. After `remove` or `revoke` it returns the first one, so that a removed host cannot join again."""
     with contextlib.suppress(OSError):
         newest = (folder / "join-token").read_text().partition("\n")[0].partition("/")[2]
         if newest.startswith(first[:_KEPT_LETTERS]):

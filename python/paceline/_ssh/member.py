@@ -156,7 +156,7 @@ class Member:
         # All machines must reach a machine that listens, and a tunnel leads only to the first one.
         due = time.monotonic() + 20
         while self._direct and not all(run.routes.values()) and time.monotonic() < due:
-            time.sleep(0.1)
+            time.sleep(0.1)  # The threads of the other hosts are still probing their routes.
         listens = set(run.routes.values()) - {"down"} == {"direct"}
         if listens and not self._direct:
             raise HostError("it needs a tunnel, and the others have begun with direct links; stop the run, and add --resume latest")

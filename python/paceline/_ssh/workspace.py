@@ -1,9 +1,9 @@
-"""The part of a host's cache that belongs to one working folder.
+"""The part of a host's cache that belongs to one working folder. It lies in folders/KEY.
 
-    folders/KEY/work/          The copy of the working folder. The script runs there.
-    folders/KEY/current        The name of the run that has used the copy last, until its files have moved to its results.
-    folders/KEY/inputs         The list of the copy's files before that run.
-    folders/KEY/results/RUN/   The run's folder, and in files/ what its script has written.
+    work/          The copy of the working folder. The script runs there.
+    current        The name of the run that has used the copy last, until its files have moved to its results.
+    inputs         The list of the copy's files before that run.
+    results/RUN/   The run's folder, and in files/ what its script has written.
 
 Invariants:
   (1) `paceline join` holds the file `lock`, and outlives the connection. So it can finish a run without the first machine.
