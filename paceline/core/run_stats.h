@@ -186,6 +186,14 @@ struct Difference {
   bool operator==(const Difference&) const = default;
 };
 
+struct AuditStats {
+  std::uint64_t passed = 0;
+  std::uint64_t failed = 0;
+  std::optional<protocol::Range> shared = {};  // Shared steps since the last audit with a result.
+  std::string doubt = {};                      // Why the last audit has no result, or empty.
+  bool operator==(const AuditStats&) const = default;
+};
+
 // How a run with split batches trains, and what that gains.
 struct SplitStats {
   protocol::Mode mode = protocol::Mode::Alone;
@@ -205,7 +213,7 @@ struct SplitStats {
   double seconds_alone = 0;         // Time that the fastest worker would need for `timed_batches`.
   std::uint64_t timed_batches = 0;  // Without those of a resumed checkpoint.
   protocol::PartRule rule = {};
-  std::string doubt = {};   // Why slicing may change the result, or empty.
+  AuditStats audits = {};
   bool has_sliced = false;  // A worker has had less than one of the script's batches.
   std::uint64_t collective_exchanges = 0;  // Committed all-reduces of torch.distributed.
   bool operator==(const SplitStats&) const = default;

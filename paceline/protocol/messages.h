@@ -20,7 +20,7 @@
 namespace paceline::protocol {
 
 // Raise this number when a message changes. The handshake refuses a peer with another version.
-inline constexpr std::uint32_t kProtocolVersion = 29;
+inline constexpr std::uint32_t kProtocolVersion = 30;
 
 // ---- joining a run ----
 
@@ -593,6 +593,16 @@ struct ScriptPhase {
   bool operator==(const ScriptPhase&) const = default;
 };
 
+// What an Audit can do with a script.
+struct Auditing {
+  bool is_possible = false;   // The run chooses the script's samples, and holds its optimizer.
+  bool rehearses = false;     // A framework's adapter can run further turns before a step.
+  bool may_count = false;     // The script's own loop may depend on its position.
+  bool cuts_batches = false;  // This worker cannot compute one of the script's batches at once.
+  bool has_private_samples = false;  // No seed gives two workers the same augmentation.
+  bool operator==(const Auditing&) const = default;
+};
+
 // A worker describes its script. This is its first message on each link.
 struct Enroll {
   std::uint64_t process_id = 0;
@@ -613,10 +623,11 @@ struct Enroll {
   bool has_passes = false;  // It can compute more than `capacity`, in several passes.
   // The script's batches as JSON, for workers that join later. Only scripts read it.
   std::string batching = {};
-  // Positions in a batch whose parts may not add up to the whole. With 0 nothing needs a Check.
+  // Positions in a batch of the script that the run may slice, or 0.
   std::uint64_t checked_batch = 0;
   double bf16_share = 0;  // Share of the trained weights that are bfloat16.
   ScriptPhase phase = {};
+  Auditing auditing = {};
   bool operator==(const Enroll&) const = default;
 };
 
@@ -692,14 +703,7 @@ struct Group {
   bool operator==(const Group&) const = default;
 };
 
-// The coordinator asks a worker without a round to test whether the parts of a batch add up to the
-// whole. The worker answers with a Finding that has the verdict.
-struct Check {
-  std::uint64_t step = 0;  // The run's next step.
-  bool operator==(const Check&) const = default;
-};
-
-// The result of a Check. Of two verdicts, the later one in this list holds.
+// The result of an Audit. Of two verdicts, the later one in this list holds.
 enum class Verdict : std::uint8_t {
   None,
   Undecided,
@@ -714,7 +718,46 @@ struct PartRule {
   std::uint64_t least = 1;     // Fewest positions in a part.
   std::uint64_t multiple = 1;  // Each part is a multiple of this.
   Verdict verdict = Verdict::None;
+  bool exchanges_each_batch = false;  // Each micro-batch of a window needs its own weights.
   bool operator==(const PartRule&) const = default;
+};
+
+// A worker computes parts of the audited batch without training on them, and sends a Sketch for
+// each (core/lockstep/audit). The batch and the weights are those at the first order of a number.
+// The order comes with a round, or as a message for a worker that has none.
+struct Audit {
+  struct Task {
+    std::uint32_t index = 0;
+    Range range;  // Positions in the window.
+    bool operator==(const Task&) const = default;
+  };
+  std::uint64_t number = 0;    // 0: no audit
+  bool is_controlled = false;  // Random draws and batch norm are switched off.
+  // Without control, the task of the worker that trains the round is its real step.
+  std::vector<Task> tasks = {};
+  PartRule rule = {};  // Set only in a message.
+  bool operator==(const Audit&) const = default;
+};
+
+// A sketch has this number of floats for each group of tensors.
+inline constexpr std::size_t kSketchColumns = 8;
+
+// A worker has computed a task of an Audit.
+struct Sketch {
+  struct Entry {
+    double weight = 0;  // As in Piece.
+    std::vector<float> gradient;
+    std::vector<float> buffers = {};
+    bool operator==(const Entry&) const = default;
+  };
+  std::uint64_t audit = 0;
+  std::uint32_t task = 0;
+  std::vector<Entry> entries = {};  // One for each exchange that the turn would have had.
+  double tolerance = 0;             // Relative error that the worker's rounding explains.
+  bool is_noisy = false;            // Only a controlled audit can compare this script's gradients.
+  std::uint64_t draws = 0;          // Hash of the random generators after a controlled pass.
+  std::uint64_t nanoseconds = 0;
+  bool operator==(const Sketch&) const = default;
 };
 
 // What a round does with gradients that are infinite or NaN.
@@ -748,6 +791,7 @@ struct Assign {
   std::uint64_t replays = 0;
   std::uint32_t replayed_exchanges = 0;
   PartRule rule = {};
+  Audit audit = {};
   bool operator==(const Assign&) const = default;
 };
 
@@ -911,11 +955,12 @@ struct Finding {
     Difference,  // The result is not that of the script alone.
     Least,       // A part needs `number` positions or more. The run shows the text once.
     Multiple,    // A part must be a multiple of `number` positions. The run shows the text once.
-    Checked,     // `number` is a Verdict. The text is the difference that slicing then makes.
+    Evaluated,   // The script has evaluated its model, or has ended an epoch of its own loop.
     NoMerges,    // Merges would harm the script. The text is the difference that they make.
     Unchecked,   // The result may differ from that of the script alone, and no check can tell.
     Sliced,      // The worker has trained less than one of the script's batches at once.
     FailedPart,  // The script has failed on a part in step `number`, and starts again (retries.h).
+    EachBatch,   // The script needs PartRule::exchanges_each_batch.
   };
   Effect effect = Effect::Note;
   std::string kind;  // A word for programs, such as "loop_counter".
@@ -1021,8 +1066,8 @@ using MessageVariant =
                  Failed, Goodbye, Finish, Extend, Extension, Copy, CommitMarker, Enroll, Probe,
                  Assign, Piece, Mean, Commit, Abandon, Report, EpochOver, FetchReplica,
                  ReplicaOffer, Notice, Interrupt, Telemetry, Offer, Gathered, Unreachable, Reroute,
-                 Lead, Spare, Chunk, ChunksTaken, ShardState, Flush, RollCall, Finding, Check,
-                 Merged, Decisions, Rebase, Group>;
+                 Lead, Spare, Chunk, ChunksTaken, ShardState, Flush, RollCall, Finding, Audit,
+                 Merged, Decisions, Rebase, Group, Sketch>;
 
 // Returns the position of T in a variant, or the variant's size if T is not in it.
 template <typename T, typename... Types>

@@ -30,6 +30,8 @@ template <>
 inline constexpr bool kMayBeNonFinite<Offer> = true;
 template <>
 inline constexpr bool kMayBeNonFinite<Metric> = true;
+template <>
+inline constexpr bool kMayBeNonFinite<Sketch::Entry> = true;
 
 constexpr std::string_view require(bool holds, std::string_view problem) {
   return holds ? std::string_view() : problem;
@@ -57,7 +59,7 @@ inline std::string_view validate(Activity::Kind kind) {
   return require(kind <= Activity::Kind::Computing, "an unknown activity");
 }
 inline std::string_view validate(Finding::Effect effect) {
-  return require(effect <= Finding::Effect::FailedPart, "an unknown effect");
+  return require(effect <= Finding::Effect::EachBatch, "an unknown effect");
 }
 inline std::string_view validate(Verdict verdict) {
   return require(verdict <= Verdict::Differs, "an unknown verdict");
@@ -191,6 +193,13 @@ inline std::string_view validate(const Enroll& enroll) {
 inline std::string_view validate(const Finding& finding) {
   return require(finding.kind.size() <= 64 && finding.text.size() <= 2000,
                  "a text that is too long");
+}
+inline std::string_view validate(const Sketch::Entry& entry) {
+  return require(entry.gradient.size() + entry.buffers.size() <= 1024,
+                 "a sketch that is too large");
+}
+inline std::string_view validate(const Sketch& sketch) {
+  return require(sketch.entries.size() <= 16 && sketch.tolerance <= 0.1, "a sketch out of range");
 }
 inline std::string_view validate(const Placement& placement) {
   return require(placement.backend.size() <= 64, "a text that is too long");

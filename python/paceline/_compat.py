@@ -13,7 +13,6 @@ import datetime
 import functools
 import gc
 import itertools
-import math
 import random
 import sys
 import traceback
@@ -147,35 +146,11 @@ def is_in_backward() -> bool:
     return bool(torch._C._current_graph_task_id() != -1)
 
 
-def gives_number(node: Any) -> bool:
-    """Says whether the first result of this node of an autograd graph has no dimensions. PyTorch 2.4 does not tell."""
+def may_have_16_bits(node: Any) -> bool:
+    """Says whether this node of an autograd graph has a 16-bit result, or hides compiled code on a GPU. PyTorch 2.4 does not tell."""
     results: Sequence[Any] = getattr(node, "_input_metadata", ())
-    return bool(results) and not results[0].is_nested_tensor and not results[0].shape
-
-
-def size_of(node: Any, result: int) -> int:
-    """Returns the number of elements in a result of this node of an autograd graph, or 0 for a nested tensor."""
-    metadata = node._input_metadata[result]
-    return 0 if metadata.is_nested_tensor else math.prod(metadata.shape)
-
-
-def takes_mean(node: Any) -> bool:
-    """Says whether this node of an autograd graph is a mean, or a loss function that takes one."""
-    return node.name().startswith("Mean") or getattr(node, "_saved_reduction", None) == torch.nn._reduction.get_enum("mean")
-
-
-def constant_of(node: Any) -> Any:
-    """Returns the constant by which this node of an autograd graph multiplies or divides, or None. It recomputes no checkpoint."""
-    if not node.name().startswith(("MulBackward", "DivBackward")):
-        return None
-    first, second, *_ = (*(source for source, _ in node.next_functions), None)
-    name = "other" if second is None else "self" if first is None and node.name() == "MulBackward0" else None
-    is_packed = getattr(getattr(node, f"_raw_saved_{name}", None), "unpack_hook", None)
-    constant = None if is_packed else getattr(node, f"_saved_{name}", None)
-    if torch.is_tensor(constant) and constant.is_cpu:
-        with torch._C._DisableTorchDispatch():  # A dispatch mode cannot pass on a tensor that wraps a Python number.
-            constant = constant.item() if constant.numel() == 1 else None
-    return None if isinstance(constant, complex) or (torch.is_tensor(constant) and constant.is_complex()) else constant
+    is_hidden = node.name().startswith("CompiledFunction") and torch.cuda.is_initialized()
+    return is_hidden or any(result.dtype.itemsize < 4 for result in results)
 
 
 def divides_by(node: Any, divisor: torch.Tensor) -> bool:

@@ -77,12 +77,13 @@ LOSSES = Patch(
     "torch", "torch._C._nn", "cross_entropy_loss nll_loss_nd", "A part weighs as much as its labels. A mode would slow each operator."
 )
 BACKWARD = Patch("torch", "torch.autograd", "backward", "No hook shows the loss before its backward pass, or that a script trains at all.")
+EVAL = Patch("torch", "torch.nn.Module", "eval", "An audit follows the first evaluation, and no hook shows that.")
 HUB = Patch("transformers", "Hugging Face's base classes", "save_pretrained push_to_hub", "Only the main worker writes and publishes.")
 EXCEPTHOOK = Patch("python", "sys", "excepthook", "The host shows Paceline's own errors once, and without a traceback.")
 
-# ---- during the check of slicing ----
+# ---- during an audit ----
 
-BATCH_NORM = Patch("torch", "torch", "batch_norm", "The check needs fixed statistics, and a dispatch mode cannot change the derivative.")
+BATCH_NORM = Patch("torch", "torch", "batch_norm", "An audit needs fixed statistics, and a dispatch mode cannot change the derivative.")
 
 # ---- on the objects that train ----
 
@@ -126,7 +127,6 @@ FABRIC = Patch(
 LIGHTNING = Patch(
     "lightning",
     "Lightning's Trainer and its loops",
-    "__init__ rank run on_advance_start _should_accumulate _num_ready_batches_reached _should_check_val_fx _make_zero_grad_fn "
-    "resume_start",
+    "__init__ rank run on_advance_start _should_accumulate _num_ready_batches_reached _should_check_val_fx _make_zero_grad_fn resume_start",
     "A strategy cannot choose the batches, or say when a step ends.",
 )

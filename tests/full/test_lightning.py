@@ -152,7 +152,7 @@ def test_a_cross_entropy_may_have_class_weights(fit_in, window, shares):
             return torch.nn.functional.cross_entropy(self.first(batch), batch.argmax(1), torch.tensor([1.0, 3.0, 9.0]))
 
     options = dict(max_epochs=1, limit_train_batches=9, accumulate_grad_batches=window)
-    alone, run = fit(Weighted(), **options), FakeRun(lambda step: shares if step else [sum(shares)], checks=True)
+    alone, run = fit(Weighted(), **options), FakeRun(lambda step: shares if step else [sum(shares)], audits_apart=True)
     main, _ = run.train(lambda session: fit_in(session, Weighted(), **options), 2)
     torch.testing.assert_close(main.state_dict(), alone.state_dict())
     assert [effect.name for effect, _ in run.findings] == ["MULTIPLE"] * (window > 1)
@@ -163,7 +163,7 @@ def test_the_check_lets_lightning_slice(fit_in, kind, options, shares):
     from fake_run import FakeRun
 
     alone = fit(kind(), **options)
-    run = FakeRun(lambda step: [sum(shares)] if step < 3 else shares, checks=True)
+    run = FakeRun(lambda step: [sum(shares)] if step < 3 else shares, audits_apart=True)
     for module in run.train(lambda session: fit_in(session, kind(), **options), 2):
         assert distance(module.state_dict(), alone.state_dict()) < 1e-5
     assert run.rule.verdict.name == "MEAN" and not run.findings

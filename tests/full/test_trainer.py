@@ -143,7 +143,7 @@ def test_a_subclass_may_take_its_own_cross_entropy(tmp_path, takes_count, window
         trainer.__class__, trainer.model_accepts_loss_kwargs = Weighted, takes_count
         return trainer
 
-    alone, run = make(), fake_run(lambda step: shares if step else [sum(shares)], checks=True)
+    alone, run = make(), fake_run(lambda step: shares if step else [sum(shares)], audits_apart=True)
     alone.train()
     main, _ = run.train(lambda session: train(make(), session), 2)
     assert distance(main.model.state_dict(), alone.model.state_dict()) < 1e-5
@@ -160,7 +160,7 @@ def test_the_check_finds_how_the_parts_of_a_trainers_loss_add_up(tmp_path, loss,
         return trainer
 
     (alone := make()).train()
-    run = fake_run(lambda step: [12] if step < 3 else [7, 5], checks=True)
+    run = fake_run(lambda step: [12] if step < 3 else [7, 5], audits_apart=True)
     for trainer in run.train(lambda session: train(make(), session), 2):
         assert distance(trainer.model.state_dict(), alone.model.state_dict()) < 1e-5
     assert run.rule.verdict.name == verdict and not run.findings

@@ -8,12 +8,14 @@ import threading
 
 import conftest
 import torch
-from paceline._base.backend import Assignment, Effect, Part, PartRule, Pause, Reason, Tally, Verdict, Vote
+from paceline._base.backend import Assignment, Audit, Effect, Part, PartRule, Pause, Reason, Tally, Verdict, Vote
 from paceline._run.batching import Batching
 from paceline._base.environment import Settings
 from paceline._data.generators import Generators
 from paceline._step.session import Session
 from paceline._step.setup import Setup
+
+BATCH_NORM = torch.batch_norm
 
 
 def tally(ballots):
@@ -25,16 +27,35 @@ def tally(ballots):
     return Tally(Vote(*(Vote() if skips_differ else votes[0])[:3], vetoes, resends, certainty, seeds), skips_differ)
 
 
+def judge(whole, *parts):
+    """A simple form of paceline/core/lockstep/audit/readings.h."""
+
+    def adds_up(field, is_sum=False):
+        for reference, *entries in zip(whole.entries, *(part.entries for part in parts)):
+            total = sum(entry[0] for entry in entries)
+            terms = torch.stack([numbers(entry[field]) * (1 if is_sum else entry[0] / total) for entry in entries if entry[0]])
+            if not (terms.sum(0) - numbers(reference[field])).norm() <= parts[0].tolerance * terms.abs().sum(0).norm():
+                return False
+        return True
+
+    def numbers(values):
+        return torch.tensor([torch.nan if value is None else value for value in values], dtype=torch.float64)
+
+    if not all(part.entries and part.draws == whole.draws for part in parts) or not any(any(entry[1]) for entry in whole.entries):
+        return Verdict.UNDECIDED
+    return Verdict.DIFFERS if not adds_up(2) else Verdict.MEAN if adds_up(1) else Verdict.SUM if adds_up(1, True) else Verdict.DIFFERS
+
+
 class FakeRun:
     """Makes exact steps. `shares(step)` gives the positions of each worker. A worker joins at its first step with a share.
 
     `aborts` maps a step to the exchange that fails in its first try. `replays` maps a step to the worker that only replays it.
-    With `checks`, the other workers check the slicing before they join.
+    With `audits_apart`, the other workers make an audit before they join. `audit` is "direct" or "controlled" for one in the first steps.
     """
 
-    def __init__(self, shares, aborts=(), replays=(), checks=False, exact=False):
+    def __init__(self, shares, aborts=(), replays=(), audits_apart=False, audit=None, exact=False):
         self.exact = exact
-        self.checks, self.rule = checks, PartRule()
+        self.audits_apart, self.audit, self.rule, self.sketches = audits_apart, audit, PartRule(), {}
         self.shares, self.aborts, self.replays, self.repeated = shares, dict(aborts), dict(replays), set()
         self.findings, self.votes = {}, {}
         self.baton = threading.Condition()
@@ -82,18 +103,26 @@ class FakeRun:
         monkeypatch.setattr("paceline._step.setup.ask_run", ask_run)
 
     def wait(self, is_ready):
-        own = Generators().states()
+        """The workers share one process, so this keeps apart what each one would have for itself."""
+        own, hooks = Generators().states(), torch.nn.modules.module._global_forward_pre_hooks
+        own_hooks, own_norm, torch.batch_norm = dict(hooks), torch.batch_norm, BATCH_NORM
+        hooks.clear()
         self.baton.notify_all()
         assert self.baton.wait_for(lambda: self.errors or is_ready(), conftest.DEADLINE) and not self.errors
+        hooks.update(own_hooks)
+        torch.batch_norm = own_norm
         Generators().load(own)
 
 
 class FakeBackend:
     replicates = True
-    has_checked = False
+    has_audited = False
 
     def __init__(self, run, setup, enrollment, replica):
         self.run, self.rank, self.replica = run, setup.settings.rank, replica
+        units, self.rehearses = enrollment.units, enrollment.auditing.rehearses
+        cut = max(enrollment.least, units // 2 - 1)
+        self.tasks = [(0, 0, units), (1, 0, cut), (2, cut, units)]
         header = len(replica.model.names) + 1
         self.vector = torch.zeros(header + replica.model.size)
         self.sent, self.unsent = self.vector.clone(), len(self.vector)
@@ -102,9 +131,9 @@ class FakeBackend:
 
     def next(self, epoch, until, sync_step):
         run = self.run
-        if run.checks and self.rank and not self.has_checked:
-            self.has_checked = True
-            return Pause(Reason.CHECK, 0)
+        if run.audits_apart and self.rank and not self.has_audited:
+            self.has_audited = True
+            return Pause(Reason.AUDIT, 0, rule=run.rule, audit=Audit(1, True, self.tasks))
         if not self.is_in:
             run.wait(lambda: self.step in run.snapshots)
             run_epoch, state, weights = run.snapshots[self.step]
@@ -117,9 +146,26 @@ class FakeBackend:
             return self.flush()
         if self.rank == 0 and not self.tries and (self.step == 0 or len(run.shares(self.step)) > len(run.shares(self.step - 1))):
             run.snapshots[self.step] = epoch, self.replica.snapshot(self.step), self.replica.weights()
-        if run.checks and len(run.shares(self.step)) > 1:
+        if self.step < len(orders := self.audit_orders()):
+            trainer, tasks = orders[self.step]
+            parts = [Part(self.step, *self.tasks[0][1:])] if self.rank == trainer else []
+            audit = Audit(1, run.audit == "controlled", [self.tasks[task] for task in tasks if min(task, 1) == self.rank])
+            return Assignment(self.step, "exact", parts, exchange=self, audit=audit)
+        if (run.audits_apart or run.audit) and len(run.shares(self.step)) > 1:
             run.wait(lambda: run.rule.verdict)
         return self.assignment(self.step, self.step)
+
+    def audit_orders(self):
+        """Returns the trainer and the tasks of each step. Worker 0 has the reference, and worker 1 the parts."""
+        if self.run.audit and self.rehearses:
+            return [(0, [0, 1, 2])]
+        return {None: [], "direct": [(0, [0, 1]), (0, [2])], "controlled": [(0, [1]), (0, [2]), (1, [0])]}[self.run.audit]
+
+    def send_sketch(self, sketch):
+        run = self.run
+        run.sketches[sketch.task] = sketch
+        if len(run.sketches) == len(self.tasks):
+            run.rule = run.rule._replace(verdict=judge(*map(run.sketches.get, range(len(self.tasks)))))
 
     def assignment(self, step, like):
         shares = list(self.run.shares(like))[:: -1 if self.tries else 1]
@@ -128,7 +174,7 @@ class FakeBackend:
         if late is not None:
             shares[late - 1], shares[late] = shares[late - 1] + shares[late], 0
         begin = sum(shares[: self.rank])
-        mode = "alone" if self.run.checks and len(shares) == 1 else "exact"
+        mode = "alone" if self.run.audits_apart and len(shares) == 1 else "exact"
         return Assignment(step, mode, [Part(step, begin, begin + shares[self.rank])], exchange=self, rule=self.run.rule)
 
     def upcoming(self, after):
@@ -159,11 +205,9 @@ class FakeBackend:
         pass
 
     def report(self, effect, kind, text, number=0):
-        if effect is Effect.CHECKED and number:
-            self.run.rule = self.run.rule._replace(verdict=max(number, self.run.rule.verdict))
-        if effect is Effect.CHECKED and text and number != Verdict.DIFFERS:
-            self.run.findings.setdefault((Effect.DIFFERENCE, "unchecked"), text)
-        elif effect not in (Effect.CHECKED, Effect.SLICED):
+        if effect is Effect.EACH_BATCH:
+            self.run.rule = self.run.rule._replace(exchanges_each_batch=True)
+        elif effect not in (Effect.EVALUATED, Effect.SLICED):
             self.run.findings.setdefault((effect, kind), text)
 
     def flush(self):
@@ -327,7 +371,7 @@ class Partitions:
         pass
 
     def report(self, effect, kind, text, number=0):
-        if effect is not Effect.SLICED:
+        if effect not in (Effect.EVALUATED, Effect.SLICED):
             self.findings.setdefault((effect, kind), text)
 
 

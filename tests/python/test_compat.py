@@ -98,18 +98,9 @@ def test_rendezvous_handlers(monkeypatch):
     assert torch.distributed.rendezvous("env://").startswith("env:")
 
 
-def test_nodes_that_give_a_number():
+def test_nodes_with_16_bits():
     x = torch.ones(1, requires_grad=True)
-    assert _compat.gives_number(x.sum().grad_fn) and not _compat.gives_number(x.exp().grad_fn)
-
-
-def test_the_sizes_and_constants_of_a_graph():
-    x = torch.ones(2, 3, requires_grad=True).exp()
-    total = x.sum()
-    assert _compat.size_of(x.grad_fn, 0) == 6
-    assert [_compat.takes_mean(loss.grad_fn) for loss in (x.mean(), nn.MSELoss()(x, x), total)] == [True, True, False]
-    results = total * 2, torch.tensor(3.0) * total, total / 4, total * total, torch.tensor(5.0) / total
-    assert [_compat.constant_of(result.grad_fn) for result in results] == [2, 3, 4, None, None]
+    assert _compat.may_have_16_bits(x.bfloat16().grad_fn) and not _compat.may_have_16_bits(x.exp().grad_fn)
 
 
 def test_compiling_can_be_switched_off():

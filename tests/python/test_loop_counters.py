@@ -175,7 +175,7 @@ EVENTS = {
 @pytest.mark.parametrize("habits", ["", "declares exact"])
 def test_a_worker_that_contributes_after_other_iterations_leaves_the_result_unchecked(habits):
     runs = {event: make_run() for event, make_run in EVENTS.items()}
-    runs["check"] = FakeRun(lambda step: [8] if step < 3 else [5, 3], checks=True)
+    runs["check"] = FakeRun(lambda step: [8] if step < 3 else [5, 3], audits_apart=True)
     runs["idle"] = FakeRun(lambda step: [8] if step < 3 else [8, 0])
     for event, run in runs.items():
         run.train(Script(habits), 2)
@@ -241,7 +241,7 @@ def test_a_check_that_outlasts_the_first_steps_does_not_end_the_loop_unseen(monk
         return steps
 
     monkeypatch.setattr(accelerator, "current", lambda: api._script.session)
-    run = FakeRun(lambda step: [4, 4] if step else [8], checks=True)
+    run = FakeRun(lambda step: [4, 4] if step else [8], audits_apart=True)
     assert run.train(script, 2) == counts and OWN_COUNT in run.findings
 
 
@@ -269,7 +269,7 @@ def test_a_worker_that_leaves_its_loop_in_a_check_makes_the_run_skip_no_epoch():
             epochs.append(session.progress.epoch)
         return epochs[-2:]
 
-    run = FakeRun(lambda step: [4, 4] if step >= 3 else [8], checks=True)
+    run = FakeRun(lambda step: [4, 4] if step >= 3 else [8], audits_apart=True)
     assert run.train(script, 2) == [[0, 1]] * 2 and kinds(run, Effect.UNCHECKED) == {"other_epoch"}
 
 

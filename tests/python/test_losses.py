@@ -51,7 +51,7 @@ def train(session, loss=weighted, window=1, loop=LoaderLoop, layer=nn.Tanh, data
 
 def run_of(shares=(7, 1), **script):
     """Returns the run, and whether its weights are those of the script alone."""
-    run = FakeRun(lambda step: [sum(shares)] if step < 3 else shares, checks=True)
+    run = FakeRun(lambda step: [sum(shares)] if step < 3 else shares, audits_apart=True)
     results = run.train(lambda session: train(session, **script), len(shares))
     return run, torch.allclose(results[0], train(None, **script), atol=1e-6)
 
@@ -99,10 +99,12 @@ def test_shared_micro_batches_stay_whole(shares):
 
 
 @pytest.mark.parametrize("other", [lambda out, y: out.square().mean(), cross_entropy])
-def test_terms_with_other_denominators_show_without_a_check(other):
-    run = FakeRun(lambda _: [5, 3])
+@pytest.mark.parametrize("exact", [False, True])
+def test_terms_with_other_denominators_show_without_an_audit(other, exact):
+    run = FakeRun(lambda _: [5, 3], exact=exact)
     run.train(lambda session: train(session, lambda model, x, y: cross_entropy(out := model(x), y, W + 1) + other(out, y)), 2)
-    assert {WHOLE, (Effect.NOTE, "weight")} <= run.findings.keys() and differences(run) == {"sliced_loss"}
+    assert ({WHOLE, (Effect.NOTE, "weight")} <= run.findings.keys()) == exact
+    assert differences(run) == {"sliced_loss" if exact else "small_error"}
 
 
 def test_the_scripts_own_weight_wins(monkeypatch):
@@ -114,13 +116,7 @@ def test_the_scripts_own_weight_wins(monkeypatch):
 
     assert run_of(loss=loss)[1]
     run, _ = run_of(loss=lambda model, x, y: loss(model, x, y).square())
-    assert WHOLE in run.findings and not any("paceline.weight" in text for text in run.findings.values())
-
-
-@pytest.mark.parametrize(("factor", "verdict"), [(1e-3, Verdict.CLOSE), (1, Verdict.DIFFERS)])
-def test_a_small_term_beside_ignored_labels_is_sliced(factor, verdict):
-    run, _ = run_of(loss=lambda model, x, y: cross_entropy(out := model(x), y, ignore_index=0) + factor * out.mean(0).square().sum())
-    assert run.rule.verdict == verdict and (WHOLE in run.findings) == (verdict is Verdict.DIFFERS)
+    assert run.rule.verdict == Verdict.DIFFERS and not any("paceline.weight" in text for text in run.findings.values())
 
 
 @pytest.mark.full
@@ -181,37 +177,9 @@ def test_all_workers_draw_the_settings_of_a_further_training_as_alone():
     assert run.train(script, 2) == [script(None)] * 2 and not differences(run)
 
 
-@pytest.mark.parametrize("add", [lambda term, is_on: term if is_on else 0, lambda term, is_on: is_on * term])
-def test_a_term_that_begins_after_the_check_is_unchecked(add):
-    def loss(model, x, y):
-        return cross_entropy(out := model(x), y) + add(out.std(), model.session().progress.step > 0)
-
-    run = FakeRun(lambda step: [8] if step < 3 else [5, 3], checks=True)
-    run.train(lambda session: train(session, loss), 2)
-    assert run.rule.verdict == Verdict.MEAN and differences(run) == {"unchecked"}
-
-
-def errors(model, x):
-    """Returns three errors for each sample, and a mask that the first batches lack."""
-    return (model(x) - 1).square(), (x[:, :3] > 0) | (model.session().progress.step < 5)
-
-
-@pytest.mark.parametrize(
-    ("loss", "kinds"),
-    [
-        (lambda losses, mask: losses[mask].mean(), {"unchecked"}),
-        (lambda losses, mask: (losses * mask).sum() / (mask.sum() + 1e-8), {"unchecked"}),
-        (lambda losses, mask: (losses * mask).mean() / mask.float().mean(), {"unchecked"}),
-        (lambda losses, mask: (losses.mean() - 0.1).abs(), {"unchecked"}),
-        (lambda losses, mask: losses[:, : 1 + mask.all()].mean() / (3 + mask.all()), set()),
-        (lambda losses, mask: sum(row[: 1 + own.sum()].mean() for row, own in zip(losses, mask)) / len(losses), set()),
-        (lambda losses, mask: batch_norm(losses, None, None, training=True)[:, 0].relu().mean(), {"batch_norm"}),
-    ],
-)
-def test_a_loss_that_passes_the_check_by_chance_is_admitted(loss, kinds):
-    run = FakeRun(lambda step: [8] if step < 3 else [5, 3], checks=True)
-    run.train(lambda session: train(session, lambda model, x, _: loss(*errors(model, x)), drop_last=True), 2)
-    assert run.rule.verdict == Verdict.MEAN and differences(run) == kinds
+def test_a_run_admits_batch_norm_without_a_layer():
+    run, _ = run_of((5, 3), loss=lambda model, x, _: batch_norm(model(x), None, None, training=True).relu().mean(), drop_last=True)
+    assert run.rule.verdict == Verdict.MEAN and differences(run) == {"batch_norm"}
 
 
 def test_logged_means_count_each_committed_sample_once():
@@ -219,7 +187,7 @@ def test_logged_means_count_each_committed_sample_once():
         session.recorder.start(heard)
         train(session, lambda model, x, y: session.recorder.log(telemetry.checked({"x": x.mean()})) or weighted(model, x, y))
 
-    heard, run = Heard(), FakeRun(lambda step: [8] if step < 3 else [5, 3], aborts={4: 0}, replays={6: 1}, checks=True)
+    heard, run = Heard(), FakeRun(lambda step: [8] if step < 3 else [5, 3], aborts={4: 0}, replays={6: 1}, audits_apart=True)
     run.train(script, 2)
     values, weights = torch.tensor(list(itertools.chain(*heard.values["x"].values()))).T
     assert weights.sum() == len(X) and torch.isclose(values @ weights, X.mean(1).sum())

@@ -36,12 +36,12 @@ std::vector<Difference> differences_of(const RunStats& stats) {
 std::vector<Difference> unchecked_of(const SplitStats& split) {
   using enum protocol::Verdict;
   std::vector<Difference> all = split.unchecked;
-  const bool has_passed = split.rule.verdict > Undecided && split.rule.verdict < Differs;
-  const bool has_failed =
-      std::ranges::count(split.differences, "sliced_loss", &Difference::kind) > 0;
-  if (split.has_sliced && !has_passed && !has_failed)
+  const AuditStats& audits = split.audits;
+  if (!audits.shared && !split.has_sliced) return all;
+  if (!audits.doubt.empty()) add_reason(all, {"slicing", audits.doubt});
+  if (split.rule.verdict <= Undecided)
     add_reason(all,
-               {"slicing", "no check has shown that the parts of a batch add up to the whole"});
+               {"slicing", "no audit has shown that the parts of a batch add up to the whole"});
   return all;
 }
 

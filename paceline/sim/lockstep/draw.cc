@@ -31,7 +31,7 @@ class SetupDrawer {
     // Only a second trusted worker could check a spike.
     setup_.cluster.agent.trusts_all =
         !one_in(4) || setup_.program.spike_every > 0 || setup_.program.garbage;
-    draw_check();
+    draw_audits();
     return std::move(setup_);
   }
 
@@ -52,7 +52,7 @@ class SetupDrawer {
       const Duration own = from_seconds(std::min(step * scale(0.7, 2), 10.0));
       cluster.speeds.push_back({.step = own, .jitter = 0.2 * rng_.unit(), .fixed = up_to(own / 2)});
     }
-    draw_check();
+    draw_audits();
     return std::move(setup_);
   }
 
@@ -100,11 +100,13 @@ class SetupDrawer {
     if (setup_.cluster.seed % 7 < 2) program.validates_every = 2 + setup_.cluster.seed % 11;
   }
 
-  // A run whose trainer has too little memory slices without a check.
-  void draw_check() {
+  // A run whose trainer has too little memory slices without an audit.
+  void draw_audits() {
     if (one_in(2) || !setup_.capacities.empty()) return;
     Program& program = setup_.program;
     program.multiple = std::gcd(program.units, 1 + rng_.below(program.units));
+    program.rehearses = setup_.cluster.seed % 3 == 0;
+    program.is_noisy = setup_.cluster.seed % 4 == 0;
   }
 
   void draw_workers() {

@@ -61,11 +61,14 @@ struct Program {
   Duration resize{};          // Extra time of the first pass of each size.
   bool counts = true;         // The model counts how often it has seen each position.
   std::uint64_t padding = 0;  // Further floats in the model.
-  // The script can be checked, and finds that parts must be multiples of this. 0: no check.
+  // The script can be audited, and finds that parts must be multiples of this. 0: no audit.
   std::uint64_t multiple = 0;
   bool sets_seed = false;             // All workers begin with the same weights.
   std::uint64_t validates_every = 0;  // Steps between two validations inside an epoch. 0: none.
   std::uint64_t main_stops_at = 0;    // The main script ends after its validation at this step.
+  bool rehearses = false;             // As in protocol::Auditing.
+  bool is_noisy = false;              // As in protocol::Sketch.
+  std::optional<std::uint64_t> parts_differ_from = {};  // First step whose parts do not add up.
 
   bool skips(std::uint64_t step, std::uint32_t worker, std::uint32_t workers) const;
 };

@@ -72,9 +72,14 @@ Script::Script(const Setup& setup, WorkerId id, std::uint64_t process_id, StepCl
               .capacity = capacity_of(setup, id),
               .epoch_steps = program_.epoch_steps,
               .last_step = program_.names_last_step ? program_.steps : 0,
-              .checked_batch = program_.multiple > 0 ? program_.units : 0},
+              .checked_batch = program_.multiple > 0 ? program_.units : 0,
+              .auditing = {program_.multiple > 0, program_.rehearses, !program_.rehearses}},
       worker_({to_string(kCoordinator), script_, 1, !setup.cluster.hosts.empty()}, pool),
-      model_(learner.first_model(process_id)) {}
+      model_(learner.first_model(process_id)) {
+  if (program_.multiple > 1)
+    worker_.link().add_finding(
+        {protocol::Finding::Effect::Multiple, "parts", "", program_.multiple});
+}
 
 std::optional<Time> Script::advance(Time now) {
   now_ = now;
@@ -141,7 +146,7 @@ bool Script::ask() {
   const Action action = worker_.loop().next(loop_.epoch, until, sync);
   if (action == Action::Return && is_due()) return go(&Script::validate);
   if (action == Action::Train) return begin_step();
-  if (action == Action::Check) return go(&Script::end_check, 2 * clock_.next(now_, 1));
+  if (action == Action::Audit) return go(&Script::end_audit, begin_readings());
   if (action != Action::Return && action != Action::Behind) return serve(action);
   listener_.note(cat(action == Action::Return ? "ends" : "passes", " epoch ", loop_.epoch));
   if (action == Action::Return) {
@@ -190,12 +195,40 @@ void Script::begin_phase() {
   worker_.begin_phase(script_);
 }
 
-bool Script::end_check() {
-  using enum protocol::Finding::Effect;
-  listener_.note("has checked the slicing");
-  worker_.link().add_finding({Multiple, "parts", "", program_.multiple});
-  worker_.link().add_finding(
-      {Checked, "parts", "", static_cast<std::uint64_t>(protocol::Verdict::Mean)});
+// A sketch depends on the audited weights, so an audit fails if its workers have different ones.
+// Returns the time of the readings.
+Duration Script::begin_readings() {
+  const core::lockstep::Turn& turn = worker_.script().turn;
+  const protocol::Audit& audit = turn.audit;
+  if (audit.number != 0 && audit.number != audited_.first) {
+    const double squares = program_.garbage ? 0 : sum_of_squares(model_.weights());
+    audited_ = {audit.number, static_cast<float>(1 + std::sqrt(squares))};
+  }
+  const bool differs = worker_.script().position.step >= program_.parts_differ_from.value_or(~0ULL);
+  Duration total{};
+  for (const auto& [index, range] : audit.tasks) {
+    const auto size = static_cast<float>(range.count);
+    const bool is_real = !turn.parts.empty() && !audit.is_controlled;
+    const Duration took =
+        is_real ? Duration{} : clock_.next(now_, size / static_cast<double>(program_.units));
+    total += took;
+    sketches_.push_back({.audit = audit.number,
+                         .task = index,
+                         .entries = {{size, {audited_.second / (differs ? size : 1)}}},
+                         .tolerance = 1e-4,
+                         .is_noisy = program_.is_noisy,
+                         .nanoseconds = static_cast<std::uint64_t>(took.count())});
+  }
+  return total;
+}
+
+void Script::send_sketches() {
+  for (const protocol::Sketch& sketch : std::exchange(sketches_, {})) worker_.link().send(sketch);
+}
+
+bool Script::end_audit() {
+  listener_.note("has audited apart");
+  send_sketches();
   return go(&Script::ask);
 }
 
@@ -290,7 +323,7 @@ bool Script::begin_step() {
   for (const protocol::Range& part : turn.parts) {
     parts += cat(" ", part.begin, "+", part.count);
     if (program_.multiple > 0 && part.count % program_.multiple != 0)
-      check(cat("promise 4: the check forbids a part of ", part.count, " positions"));
+      check(cat("promise 4: the script forbids a part of ", part.count, " positions"));
     if (turn.mode == protocol::Mode::Coded || part.count >= program_.least) continue;
     check(cat("promise 4: a part has only ", part.count, " positions"));
   }
@@ -313,9 +346,11 @@ bool Script::begin_step() {
     hung_since_ = now_;
     return go(&Script::rest);
   }
+  const Duration readings = begin_readings();
+  worker_.rounds().count_overhead(readings);
   if (!program_.skips(turn.step, id_.value, workers)) {
     const bool is_slow = turn.step % 7 == 6 && turn.step / 7 % workers == id_.value;
-    return go(&Script::load, is_slow ? program_.slow_load : Duration{});
+    return go(&Script::load, readings + (is_slow ? program_.slow_load : Duration{}));
   }
   learner_.skipped(turn.parts);
   return go(&Script::end_step, std::chrono::milliseconds(1));
@@ -446,6 +481,7 @@ bool Script::end_exchange() {
 }
 
 bool Script::end_step() {
+  send_sketches();
   if (is_void_) {
     worker_.loop().abort_step();
   } else {

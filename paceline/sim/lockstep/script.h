@@ -60,7 +60,7 @@ class Script {
   bool flush();
   bool finish();
   bool end_epoch();
-  bool end_check();
+  bool end_audit();
   bool copy();
   bool merge();
   bool load();
@@ -76,6 +76,8 @@ class Script {
   bool go(State state, Duration after = {});
   bool serve(core::lockstep::Action action);
   void begin_phase();
+  Duration begin_readings();
+  void send_sketches();
   std::uint64_t sync_step() const;
   bool after_validation(State next);
   bool begin_step();
@@ -115,8 +117,10 @@ class Script {
   std::uint64_t steps_ = 0;
   std::uint64_t validated_ = 0;  // Step of the last validation.
   std::uint32_t exchanges_ = 0;
-  std::size_t passes_ = 0;  // Under a code an exchange has several.
-  Tallies tallies_;         // Of the step.
+  std::size_t passes_ = 0;                   // Under a code an exchange has several.
+  Tallies tallies_;                          // Of the step.
+  std::pair<std::uint64_t, float> audited_;  // Number of the audit, and a sketch of its weights.
+  std::vector<protocol::Sketch> sketches_;
   std::set<std::uint64_t> sizes_;
   std::shared_ptr<std::vector<double>> sum_;  // Null unless the open exchange is a collective.
   bool is_void_ = false;

@@ -58,6 +58,8 @@ protocol::Enroll enroll_of(const json& description) {
   script.batching = description.value("batching", json()).dump();
   if (const json phase = description.value("phase", json()); !phase.is_null())
     script.phase = {phase.at(0), phase.at(1), phase.at(2), phase.at(3), phase.at(4), phase.at(5)};
+  if (const json own = description.value("auditing", json()); !own.is_null())
+    script.auditing = {own.at(0), own.at(1), own.at(2), own.at(3), own.at(4)};
   script.profile = profile_of(description);
   if (const json steps = description.value("local_steps", json()); !steps.is_null()) {
     script.local_steps = steps.get<std::uint64_t>();
@@ -333,17 +335,41 @@ Status join(const char* text) {
   return {};
 }
 
+protocol::Sketch sketch_of(const json& fields) {
+  const auto floats = [](const json& numbers) {
+    std::vector<float> found;
+    for (const json& number : numbers)
+      found.push_back(number.is_null() ? NAN : number.get<float>());
+    return found;
+  };
+  protocol::Sketch sketch{.audit = fields.at("audit"),
+                          .task = fields.at("task"),
+                          .tolerance = fields.at("tolerance"),
+                          .is_noisy = fields.at("is_noisy"),
+                          .draws = fields.at("draws"),
+                          .nanoseconds = fields.at("nanoseconds")};
+  for (const json& entry : fields.at("entries"))
+    sketch.entries.push_back({entry.at(0), floats(entry.at(1)), floats(entry.at(2))});
+  return sketch;
+}
+
 std::string turn_json(Worker& worker) {
   const core::lockstep::Turn& turn = worker.script().turn;
   json parts = json::array();
   for (const protocol::Range& part : turn.parts) parts.push_back({part.begin, part.count});
+  json tasks = json::array();
+  for (const auto& [index, range] : turn.audit.tasks)
+    tasks.push_back({index, range.begin, range.begin + range.count});
   return json{{"step", turn.step},
               {"mode", report::to_string(turn.mode)},
               {"is_extra", turn.is_extra},
               {"is_screened", turn.is_screened},
               {"has_scaler", turn.has_scaler},
               {"is_replay", turn.is_replay},
-              {"rule", {turn.rule.least, turn.rule.multiple, static_cast<int>(turn.rule.verdict)}},
+              {"rule",
+               {turn.rule.least, turn.rule.multiple, static_cast<int>(turn.rule.verdict),
+                turn.rule.exchanges_each_batch}},
+              {"audit", {turn.audit.number, turn.audit.is_controlled, std::move(tasks)}},
               {"compression", compression::to_string(turn.compression)},
               {"share", turn.share},
               {"group", turn.group},
@@ -514,6 +540,11 @@ void paceline_lockstep_finding(int effect, const char* kind, const char* text,
   shared->use([&](Worker& worker) {
     worker.link().add_finding({static_cast<Finding::Effect>(effect), kind, text, number});
   });
+}
+
+void paceline_lockstep_sketch(const char* fields) {
+  const auto sketch = paceline::script::sketch_of(nlohmann::json::parse(fields));
+  shared->use([&](Worker& worker) { worker.link().send(sketch); });
 }
 
 int paceline_lockstep_may_apply(double norm) {

@@ -67,6 +67,8 @@ void paceline_lockstep_end_lap(double seconds);
 // `effect` is a protocol::Finding::Effect.
 void paceline_lockstep_finding(int effect, const char* kind, const char* text,
                                std::uint64_t number);
+// Takes the fields of a protocol::Sketch as JSON, with null for a number that is not finite.
+void paceline_lockstep_sketch(const char* fields);
 // Both pointers lead to the bytes of a protocol::Vote. The second call returns Tally::skips_differ.
 void paceline_lockstep_vote(const void* vote);
 int paceline_lockstep_tally(void* result);

@@ -164,7 +164,7 @@ class Feeder:
         batches = [] if self.is_shared else list(itertools.islice(watchdog.watched(own_data), self.accumulation))
         turn = session.next_turn(or_dummy=True) if self.is_shared or batches else None
         decisions.follow()
-        if decisions.is_inherited and self.is_main and not (turn and turn.is_check) and not self._take_over(make_up):
+        if decisions.is_inherited and self.is_main and not (turn and turn.is_rehearsal) and not self._take_over(make_up):
             return None
         if turn is None:
             return None

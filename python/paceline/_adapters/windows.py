@@ -39,7 +39,7 @@ class MicroBatchLoop(LoaderLoop):
     def weigh(self, step: Step, tokens: float) -> None:
         """Keeps the micro-batches whole. Their tokens do not matter then, because all micro-batches weigh the same alone."""
         self._report(Effect.MULTIPLE, "sliced_loss", "", self._session.setup.division.batch_size)
-        if step.turn.is_check:
+        if step.turn.is_reading:
             step.weigh(tokens)
         elif step.turn.assignment and any(0 < one.weight < 1 for one in step.turn.passes):
             text = "a worker has had a part of a micro-batch, and paceline.weight() needs whole ones. Call it from the first step on"

@@ -26,6 +26,16 @@ class Phase(NamedTuple):
     lingers: bool = False
 
 
+class Auditing(NamedTuple):
+    """The fields of `protocol::Auditing`, in their order."""
+
+    is_possible: bool = False
+    rehearses: bool = False
+    may_count: bool = False
+    cuts_batches: bool = False
+    has_private_samples: bool = False
+
+
 @dataclasses.dataclass(frozen=True)
 class Enrollment:
     """Describes the script's steps to the run. The fields up to `batching` are those of `protocol::Enroll`."""
@@ -42,6 +52,7 @@ class Enrollment:
     has_passes: bool = False
     checked_batch: int = 0
     phase: Phase = Phase()
+    auditing: Auditing = Auditing()
     batching: dict[str, Any] | None = None  # Result of `Batching.to_json`, and the number of the training that it is for.
     reads_ahead: int = 0  # Windows that the loader reads ahead.
     profile: dict[str, Any] = dataclasses.field(default_factory=dict)  # Fields of `protocol::Profile`.
@@ -69,11 +80,33 @@ class Verdict(enum.IntEnum):
 
 
 class PartRule(NamedTuple):
-    """What the run has learned about parts: their least size, a divisor of their sizes, and a `Verdict`."""
+    """What the run has learned about parts. It has the fields of `protocol::PartRule`."""
 
     least: int = 1
     multiple: int = 1
     verdict: int = Verdict.NONE
+    exchanges_each_batch: bool = False
+
+
+class Audit(NamedTuple):
+    """As `protocol::Audit`. Each task has its index, and the begin and end of its positions."""
+
+    number: int = 0
+    is_controlled: bool = False
+    tasks: Sequence[tuple[int, int, int]] = ()
+
+
+@dataclasses.dataclass
+class Sketch:
+    """The fields of `protocol::Sketch`. None stands for a number that is not finite."""
+
+    audit: int = 0
+    task: int = 0
+    entries: list[tuple[float, list[float | None], list[float | None]]] = dataclasses.field(default_factory=list)
+    tolerance: float = 0.0
+    is_noisy: bool = False
+    draws: int = 0
+    nanoseconds: int = 0
 
 
 class Certainty(enum.IntEnum):
@@ -155,13 +188,14 @@ class Assignment:
     has_scaler: bool = False  # Whether any worker of the step has a GradScaler.
     share: float = 1.0  # With whole batches, this worker's share of the steps between two merges.
     collective: Callable[[], Exchange | None] | None = None  # Begins an all-reduce in place of `exchange`, if that is still possible.
+    audit: Audit = Audit()
 
 
 class Reason(enum.Enum):
     COMPLETE = enum.auto()  # The epoch is trained, and the model has the steps of all workers.
     BEHIND = enum.auto()  # The run is in a later epoch.
     RESTORED = enum.auto()  # The back end has called `Replica.restore`. The session asks again.
-    CHECK = enum.auto()  # The run waits for a `Verdict`.
+    AUDIT = enum.auto()  # The worker makes the readings of an audit, apart from the run's steps.
 
 
 class Pause(NamedTuple):
@@ -170,7 +204,8 @@ class Pause(NamedTuple):
     reason: Reason
     step: int  # The replica's next step.
     run_epoch: int = 0  # The run's epoch, with BEHIND.
-    rule: PartRule = PartRule()  # With CHECK.
+    rule: PartRule = PartRule()  # With AUDIT, like the next field.
+    audit: Audit = Audit()
 
 
 class Effect(enum.IntEnum):
@@ -181,11 +216,12 @@ class Effect(enum.IntEnum):
     DIFFERENCE = 2  # The result is not that of the script alone.
     LEAST = 3  # A part needs `number` positions or more. The run shows the text once.
     MULTIPLE = 4  # A part must be a multiple of `number` positions. The run shows the text once.
-    CHECKED = 5  # `number` is a `Verdict`. The text is the difference that slicing then makes. NONE asks for a check.
+    EVALUATED = 5  # The script has evaluated its model, or has ended an epoch of its own loop.
     NO_MERGES = 6  # Merges would harm the script. The text is the difference that they make.
     UNCHECKED = 7  # The result may differ from that of the script alone, and no check can tell.
     SLICED = 8  # The worker has trained less than one of the script's batches at once.
     FAILED_PART = 9  # The script has failed on a part in step `number`. Its next process gets the whole batch.
+    EACH_BATCH = 10  # The script needs `PartRule.exchanges_each_batch`.
 
 
 class Backend(Protocol):
@@ -221,6 +257,9 @@ class Backend(Protocol):
 
     def report(self, effect: Effect, kind: str, text: str, number: int = 0) -> None:
         """Tells the run a finding about the script. The run keeps the first text of each effect and kind."""
+
+    def send_sketch(self, sketch: Sketch) -> None:
+        """Answers a task of an `Audit`."""
 
     def share_decisions(self) -> None:
         """Sends `Replica.decisions` to the replicas of all other workers."""

@@ -11,13 +11,13 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 import torch
-from torch.utils.data import DataLoader
+from torch.utils.data import DataLoader, Subset
 
 from paceline import _compat, _patches
 from paceline._base.backend import ENDLESS
 from paceline._data.division import SeededBatch
-from paceline._data.draws import fixed_draws
-from paceline._data.generators import Generators
+from paceline._data.draws import SEED, fixed_draws
+from paceline._data.generators import Generators, mix_seed
 from paceline._data.order import has_endless_sampler
 from paceline._data.prefetcher import Prefetcher
 
@@ -42,18 +42,23 @@ class _SeededDataset:
 
 
 class _CachedDataset(_SeededDataset):
-    """Reads each sample once, and hands out copies."""
+    """Reads each sample once, with a seed that depends only on its index, and hands out copies."""
 
     def __init__(self, dataset: Any) -> None:
         super().__init__(dataset)
         self._samples: dict[str, Any] = {}
 
     def __getitems__(self, indices: Any) -> Any:
-        if not all(repr(index) in self._samples for index in indices):
-            samples = super().__getitems__(indices)
-            if not isinstance(samples, list) or len(samples) != len(indices):  # The data set makes its own batches.
-                return samples
-            self._samples.update(zip(map(repr, indices), samples))
+        inner = self._dataset
+        while isinstance(inner, Subset):
+            inner = inner.dataset
+        with (generators := Generators(inner)).preserved():
+            for index in (index for index in indices if repr(index) not in self._samples):
+                generators.seed(mix_seed(index))
+                samples = super().__getitems__([index])
+                if not isinstance(samples, list) or len(samples) != 1:  # The data set makes its own batches.
+                    return super().__getitems__(indices)
+                self._samples[repr(index)] = samples[0]
         return [_copy_of(self._samples[repr(index)]) for index in indices]
 
 
@@ -67,6 +72,7 @@ def _copy_of(sample: Any) -> Any:
 
 
 def _collate_alike(collate: Callable[[Any], Any], samples: Any) -> Any:
+    Generators().seed(SEED)
     with fixed_draws():
         return collate(samples)
 

@@ -16,7 +16,7 @@ from typing import Any
 import torch
 
 from paceline._base import process
-from paceline._base.backend import Assignment, Effect, Enrollment, Part, PartRule, Pause, Reason, Rerouted, Tally, Vote
+from paceline._base.backend import Assignment, Audit, Effect, Enrollment, Part, PartRule, Pause, Reason, Rerouted, Sketch, Tally, Vote
 from paceline._base.clock import clock
 from paceline._base.environment import Settings, Signatures, declare
 from paceline._run import saving
@@ -55,6 +55,7 @@ _SIGNATURES: Signatures = {
     "abort_step": (None, []),
     "pin_step": (None, []),
     "finding": (None, [c_int, c_char_p, c_char_p, c_uint64]),
+    "sketch": (None, [c_char_p]),
     "may_apply": (c_int, [c_double]),
     "has_outcome": (c_int, []),
     "await_mean": (c_int, [POINTER(c_double), c_double]),
@@ -69,7 +70,7 @@ _SIGNATURES: Signatures = {
 }
 
 # Values of Action, MergeTask::Kind and Outcome in paceline/core/lockstep/worker.
-_Action = enum.IntEnum("_Action", "WAIT TRAIN RETURN BEHIND MERGE SNAPSHOT RESTORE OVER CHECK BRIEF_SNAPSHOT", start=0)
+_Action = enum.IntEnum("_Action", "WAIT TRAIN RETURN BEHIND MERGE SNAPSHOT RESTORE OVER AUDIT BRIEF_SNAPSHOT", start=0)
 _Task = enum.IntEnum("_Task", "ADOPT_ORIGIN ADOPT MERGE MOVE_BASE LOAD_BASE", start=0)
 _Outcome = enum.IntEnum("_Outcome", "WAIT MEAN VOID RESEND", start=0)
 
@@ -160,6 +161,7 @@ class LockstepBackend:
             turn["has_scaler"],
             share=turn["share"],
             collective=self._begin_collective if self._collective else None,
+            audit=Audit(*turn["audit"]),
         )
 
     def upcoming(self, after: Assignment) -> Iterator[Assignment]:
@@ -185,6 +187,9 @@ class LockstepBackend:
 
     def report(self, effect: Effect, kind: str, text: str, number: int = 0) -> None:
         self._library.paceline_lockstep_finding(int(effect), kind.encode(), text.encode(), number)
+
+    def send_sketch(self, sketch: Sketch) -> None:
+        self._library.paceline_lockstep_sketch(json.dumps(vars(sketch), allow_nan=False).encode())
 
     def share_decisions(self) -> None:
         self._library.paceline_lockstep_share_decisions(state.pack(vars(self._replica.decisions), self._create_parcel))
@@ -335,6 +340,6 @@ class LockstepBackend:
             raise process.ending(self._settings.is_main_now, self._library.paceline_lockstep_ending)
         reasons: dict[int, Reason] = {_Action.RETURN: Reason.COMPLETE, _Action.BEHIND: Reason.BEHIND, _Action.RESTORE: Reason.RESTORED}
         position = self._position()
-        if action == _Action.CHECK:
-            return Pause(Reason.CHECK, position["next_step"], rule=PartRule(*position["rule"]))
+        if action == _Action.AUDIT:
+            return Pause(Reason.AUDIT, position["next_step"], rule=PartRule(*position["rule"]), audit=Audit(*position["audit"]))
         return Pause(reasons[action], position["next_step"], position["run_epoch"])

@@ -183,6 +183,9 @@ class PolicyBackend:
     def report(self, effect: Effect, kind: str, text: str, number: int = 0) -> None:
         """A run with a policy repeats no step, and does not claim to be exact."""
 
+    def send_sketch(self, sketch: object) -> None:
+        """The parameter server makes no audits."""
+
     def share_decisions(self) -> None:
         """A run with a policy has no replicas."""
 

@@ -27,6 +27,7 @@ from torch.utils.data import DataLoader
 from paceline._data.generators import Generators
 
 AUGMENTED = "the augmentation"
+UNSEEDED = f"{AUGMENTED} under a fixed seed"
 
 _SAMPLES = 12
 _READS = 3  # A part of the samples counts only if all reads of each sample give the same.
@@ -63,7 +64,7 @@ def read_some(loader: DataLoader[Any]) -> dict[str, Content]:
     """Describes the parts of some samples, by names such as "sample 7['label']". All random generators stay as they are.
 
     It leaves out parts that change from read to read, and samples that are too slow or cannot be read.
-    It has the name AUGMENTED if the samples are random.
+    It has the name AUGMENTED if the samples are random, and UNSEEDED if no known generator decides them.
     """
     reads: dict[int, list[dict[str, Content]]] = {}
     for index, parts in _read_in_child(loader) if loader.num_workers else _read(loader.dataset):
@@ -74,6 +75,7 @@ def read_some(loader: DataLoader[Any]) -> dict[str, Content]:
     }
     random |= {AUGMENTED for readings in reads.values() if AUGMENTED in readings[-1]}
     found = {f"sample {index}{key}": part for index, readings in repeated.items() for key, part in readings[0].items() if key not in random}
+    found |= {UNSEEDED: _IS_RANDOM[AUGMENTED]} if random - {AUGMENTED} else {}
     return found | _IS_RANDOM if random else found
 
 

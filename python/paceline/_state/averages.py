@@ -47,7 +47,6 @@ class Averages:
         self._history: list[torch.Tensor] = []  # Values of the probe since the last search.
         self._known = {tuple(_sample(tensor).tolist()) for tensor in (self._probe, *self._candidates())}
         self._found: list[weakref.ref[torch.Tensor]] = []
-        self._used: set[int] = set()  # Ids of the parameters in a forward pass of the training.
         self._seen: list[object] = []
         self._has_moved = False
         self._turns, self._searched_turns, self._rests_until = 0, 0, 0.0
@@ -60,14 +59,6 @@ class Averages:
     def is_stale(self) -> bool:
         """Whether a replica has come without the averages that this worker updates. A script may do so on the main worker only."""
         return self._came_unmoved and self._has_moved and bool(self.registered)
-
-    @property
-    def is_teacher(self) -> bool:
-        """Whether an unregistered average takes part in the loss."""
-        return any((tensor := reference()) is not None and id(tensor) in self._used for reference in self._found)
-
-    def note_use(self, parameter: torch.Tensor) -> None:
-        self._used.add(id(parameter))
 
     def note_weights(self) -> None:
         """The script may copy the present weights."""

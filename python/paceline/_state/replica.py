@@ -50,7 +50,6 @@ class Progress:
     period: int = 0  # Steps between two updates, or 0 before the first update.
     is_aligned: bool = True  # Whether the script's last update came at the end of a step's last pass.
     foreign_seeds: int = 0  # `Seeds.foreign_seeds` of the latest epoch that has a step.
-    ignores_labels: bool = False  # Whether a cross entropy has ignored labels. Then a loop exchanges after each of its batches.
     lacks_checkpoint: bool = False  # As in the setup, until the replica of a script with that checkpoint arrives.
 
     @property

@@ -46,11 +46,6 @@ class Schedule:
         self._is_repeatable = not isinstance(scheduler, ReduceLROnPlateau)  # Whether its step takes no arguments.
         self.release = _patches.OPTIMIZER.override(scheduler, "step", lambda _, *args, **kwargs: self._on_step(*args, **kwargs))
 
-    @property
-    def is_level(self) -> bool:
-        """Whether the scheduler expects no further call for the last update."""
-        return not self._updates or self._interval == "epoch"
-
     def expect(self, interval: str) -> None:
         """A framework will call the scheduler after each "step" or "epoch". So it can catch up before its first call."""
         self._interval = interval

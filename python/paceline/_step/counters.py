@@ -66,9 +66,8 @@ class CounterWatch(Watcher):
         self._step: Step | None = None
         self._next_step = replica.progress.step
         self._last_mode: Mode | None = None
-        self._check_turns = 0  # Turns of a check since the last step. They stand for the steps that the run has made meanwhile.
-        self._surplus = 0  # Number of check turns that the script has counted as steps, but the run has not made.
-        self._has_checked = False
+        self._rehearsals = 0  # Turns of an audit since the last step. They stand for the steps that the run has made meanwhile.
+        self._has_rehearsed = False
         self._settings: list[object] = []
         self._aborted: tuple[int, list[object]] | None = None  # The last aborted step, and the settings of its update.
         self._weights: list[torch.Tensor] = []  # Some weights at the start of the turn.
@@ -86,13 +85,6 @@ class CounterWatch(Watcher):
 
     def on_should_step(self) -> None:
         self._has_asked = self._uses_should_step = True
-
-    def takes_back_surplus(self) -> bool:
-        """Says whether the script shall not count this step. That is safe only after the calls of its optimizer and its schedulers."""
-        is_done = self._step is not None and self._step.has_stepped and all(schedule.is_level for schedule in self._replica.schedules)
-        if takes := self._surplus > 0 and is_done:
-            self._surplus -= 1
-        return takes
 
     @contextlib.contextmanager
     def scheduling(self, has_arguments: bool) -> Iterator[None]:
@@ -128,7 +120,7 @@ class CounterWatch(Watcher):
 
     def end_pass(self, step: Step) -> None:
         # Without a loader a turn ends inside optimizer.step(), so the update of an average falls into the next turn.
-        if self._replica.averages.have_moved() and self._setup.order and not step.turn.is_check:
+        if self._replica.averages.have_moved() and self._setup.order and not step.turn.is_rehearsal:
             if not step.ends_window:
                 self._dependencies.add(_AVERAGE_OF_PASSES)
             elif not (self._has_asked and step.may_commit):
@@ -141,10 +133,9 @@ class CounterWatch(Watcher):
         """The finding must reach the run before the step does, because the run may end with it."""
         turn = step.turn
         self._check_settings()
-        if turn.is_check:
-            self._check_turns, self._has_checked = self._check_turns + 1, True
-            if len(turn.passes) < turn.window(self._setup) and not self._setup.division.keeps_passes:
-                self._shift(Shift.MICRO_BATCHES)
+        if turn.is_rehearsal:
+            self._rehearsals += self._setup.has_own_loop
+            self._has_rehearsed |= self._setup.has_own_loop
             return
         if turn.assignment:
             self._note_position(turn.step)
@@ -153,7 +144,7 @@ class CounterWatch(Watcher):
             self._shift(Shift.EXTRA)
         elif self._setup.order and len(turn.passes) != turn.window(self._setup):
             self._shift(Shift.EXTRA if self._setup.division.keeps_passes else Shift.MICRO_BATCHES)
-        if turn.assignment and turn.weight:
+        if turn.trains:
             self._contribute()
 
     def after_turn(self, step: Step) -> None:
@@ -175,7 +166,7 @@ class CounterWatch(Watcher):
             self._contribute()
             if left.has_updated:  # An exception leaves a loop too.
                 self._wait("the script leaves its loop early, perhaps by its own counter")
-        if not self._check_turns and not left:
+        if not self._rehearsals and not left:
             self._note_position(self._replica.progress.step)
         self._step, self._weights = None, []
         self._replica.averages.note_weights()
@@ -211,11 +202,10 @@ class CounterWatch(Watcher):
             self._say(Effect.WAITS, "own_count", f"the run waits for late workers, because {reason}. {_DECLARE}")
 
     def _note_position(self, step: int) -> None:
-        turns, self._check_turns = self._check_turns, 0
+        turns, self._rehearsals = self._rehearsals, 0
         sits_out = step > self._next_step + turns and self._last_mode not in (None, "whole")
         if turns and step < self._next_step + turns:
             self._shift(Shift.EXTRA)
-            self._surplus += self._next_step + turns - step
         elif step != self._next_step + turns:
             self._shift(Shift.SKIP if step > self._next_step else Shift.REPEAT)
         self._next_step = step
@@ -238,7 +228,7 @@ class CounterWatch(Watcher):
 
     def _report_dependencies(self) -> None:
         averages, setup = self._replica.averages, self._setup
-        if self._has_checked and averages.has_unregistered and (averages.is_teacher or setup.settings.is_main_now):
+        if self._has_rehearsed and averages.has_unregistered and setup.settings.is_main_now:
             self._shifts.add(Shift.SKIP)  # The average lacks the weights of those steps.
         if averages.has_unregistered or (averages.is_stale and Shift.SKIP in self._shifts):
             self._dependencies.add(_UNSHARED_AVERAGE)
@@ -263,7 +253,7 @@ class SkipWatch(Watcher):
         if step.turn.assignment is None:
             return
         self._skips_by_size |= step.turn.is_whole_repeat and self._skipped_part and not step.has_skipped
-        self._skipped_part = step.has_skipped and not step.turn.is_whole_repeat and step.turn.weight > 0
+        self._skipped_part = step.has_skipped and not step.turn.is_whole_repeat and step.turn.trains
         self._has_lost_batch |= self._skipped_part and not step.is_aborted and step.turn.passes[0].weight < 1
         if self._skips_by_size and self._has_lost_batch:
             text = "all workers have skipped their parts of a batch that the script alone may have trained. Use --split-batches off"

@@ -6,9 +6,9 @@ import dataclasses
 import functools
 import itertools
 from collections.abc import Iterator, Sequence
-from typing import Any, Protocol
+from typing import Any
 
-from paceline._base.backend import ENDLESS, TRAINING_OVER, Assignment, Backend, Effect, Part, PartRule, Pause, Reason
+from paceline._base.backend import ENDLESS, TRAINING_OVER, Assignment, Audit, Backend, Effect, Part, PartRule, Pause, Reason, Sketch
 from paceline._data.division import Division, Pass
 from paceline._data.generators import mix_seed, seed_apart
 from paceline._data.order import Order
@@ -19,8 +19,7 @@ from paceline._step.shuffle import SeedVote
 from paceline._step.skips import report_disagreement
 from paceline.errors import NotFound
 
-CHECK_TURNS = 3  # The whole batch and two parts. The run makes as many steps meanwhile (kCheckSteps).
-_CHECK = Assignment(0, "alone", [])  # Stands for the next turn of a check.
+_REHEARSAL = Assignment(0, "alone", [])  # Stands for the next rehearsal, or for the turn that has waited for the last one.
 _SYNC = Assignment(0, "alone", [])  # Stands for a dummy turn in place of the last step, after which the framework validates or saves.
 
 
@@ -50,7 +49,21 @@ class Turn:
     partition: int = 0
     is_partial: bool = False  # Whether more turns of the same step follow.
     is_whole_repeat: bool = False  # Whether it repeats a step in which only some workers have skipped their parts.
-    is_check: bool = False  # Whether it is a dummy turn whose first pass the `SliceCheck` measures.
+    rule: PartRule = PartRule()
+    audit: Audit = Audit()
+    task: int | None = None  # Index of the audit's task that this turn answers.
+    is_reading: bool = False  # Whether its passes have samples of an audit. They have weights, but the run does not train on them.
+    batches: int = 0  # Batches in the window of a rehearsal.
+
+    @property
+    def is_rehearsal(self) -> bool:
+        """Whether it is a reading outside the run's steps. It changes nothing, like a dummy turn."""
+        return self.is_reading and self.assignment is None
+
+    @property
+    def trains(self) -> bool:
+        """Whether its samples go into the model."""
+        return self.assignment is not None and self.weight > 0 and not self.is_reading
 
     @property
     def counts(self) -> bool:
@@ -64,13 +77,13 @@ class Turn:
 
     @property
     def parts(self) -> Sequence[Part]:
-        if self.assignment is None or not self.weight:
+        if self.assignment is None or not self.trains:
             return []
         return [self.assignment.parts[self.partition]] if self.assignment.mode == "coded" else self.assignment.parts
 
     def window(self, setup: Setup) -> int:
         """Returns the number of batches that the script has in this step alone. A dummy or an extra turn stands for a whole window."""
-        count = setup.division.accumulation
+        count = self.batches or setup.division.accumulation
         return count if self.assignment is None or self.assignment.is_extra else min(count, setup.epoch_batches - self.index * count)
 
     def scale(self, one: Pass) -> float:
@@ -78,15 +91,15 @@ class Turn:
         return one.weight / self.weight if self.weight else 1.0
 
 
-class Check(Protocol):
-    """The source of the turns that the run asks for before it slices. `SliceCheck` implements it."""
+@dataclasses.dataclass
+class _Audited:
+    """The batches of an audit, and the turns that it still needs."""
 
-    @property
-    def passes(self) -> list[Pass]: ...
-
-    def begin(self, rule: PartRule, batch: Any) -> None: ...
-
-    def cancel(self) -> None: ...
+    number: int = 0
+    window: Sequence[Any] = ()
+    is_trainer: bool = False  # Whether this worker has trained these batches.
+    rehearsals: list[Turn] = dataclasses.field(default_factory=list)
+    waiting: Turn | None = None  # The step's own turn, which follows the rehearsals.
 
 
 class Cursor:
@@ -106,15 +119,15 @@ class Cursor:
         self.awaited: Assignment | None = None  # Result of `await_turn`, until its turn begins.
         self.rule = PartRule()
         self.follows_windows = False  # Whether the script asks where its windows end, and does not count their batches.
-        self._check_turns = 0  # Turns that the open check has had in this epoch.
-        self._doubtful: Any = None  # Batch for the next check.
+        self._audited = _Audited()
+        self._rehearsed = 0  # Rehearsals in this epoch.
         self._is_attached = False
 
-    def attach(self, setup: Setup, backend: Backend, replica: Replica, check: Check) -> None:
+    def attach(self, setup: Setup, backend: Backend, replica: Replica) -> None:
         if not self._is_attached:
             self._vote = SeedVote(backend)
         self._setup, self._backend, self._replica, self._is_attached = setup, backend, replica, True
-        self._check, self.rule, self.awaited = check, PartRule(), None
+        self._audited, self.rule, self.awaited = _Audited(), PartRule(), None
 
     @property
     def is_behind(self) -> bool:
@@ -136,6 +149,11 @@ class Cursor:
         """Whether dummies stand in for the other workers' micro-batches."""
         return self._setup.has_own_loop and not (self._setup.division.keeps_passes or self.follows_windows)
 
+    @property
+    def is_trainer(self) -> bool:
+        """Whether this worker trains the batch of the open audit."""
+        return self._audited.is_trainer
+
     def begin_epoch(self, epoch: int) -> None:
         if not self._is_attached:
             self.progress.epoch = epoch
@@ -144,7 +162,7 @@ class Cursor:
         elif epoch > self.progress.epoch:
             self._advance_epoch(epoch, skipped=epoch - 1 - max(self.epoch, self.progress.epoch - 1))
         self.epoch, self.is_in_epoch, self.has_had_turn = epoch, True, False
-        self._check_turns = 0
+        self._rehearsed = 0
 
     def leave_epoch(self) -> None:
         if self.is_in_epoch and self._is_attached:
@@ -166,6 +184,8 @@ class Cursor:
 
     def flush(self) -> None:
         """Withdraws a step that has not begun, and merges the local steps."""
+        if self._audited.waiting:
+            self._audited = _Audited()
         while (answer := self._backend.flush()).reason is Reason.RESTORED:
             self._take(answer)
         self._take(answer)
@@ -183,12 +203,12 @@ class Cursor:
         if self._setup.order and not self.has_had_turn:
             self._vote.begin_epoch(self._setup.order.count_foreign_seeds(), self._setup.settings.is_main_now and not self.is_behind)
         while assignment := self._ask(may_read=True):
-            if assignment is _CHECK:
-                return self._check_turn()
+            if assignment is _REHEARSAL:
+                return self._next_of_audit()
             if assignment is _SYNC:
                 return dataclasses.replace(self.dummy_turn(0), index=self.progress.step - self.progress.epoch_start - 1)
             if not self._is_past_stream(assignment) and (turn := self._turn(assignment)):
-                return turn
+                return self._with_audit(turn, assignment)
         return None
 
     def partition(self, turn: Turn, number: int) -> Turn:
@@ -211,7 +231,7 @@ class Cursor:
                 report_disagreement(self._backend, "a worker has skipped its part, and the whole batch does not fit into memory")
         passes = self._passes(dataclasses.replace(assignment, parts=parts))
         passes = [dataclasses.replace(pass_, weight=pass_.weight * decides) for pass_ in passes]
-        return dataclasses.replace(turn, passes=passes, is_whole_repeat=True)
+        return dataclasses.replace(turn, passes=passes, is_whole_repeat=True, task=None, is_reading=False)
 
     def dummy_turn(self, passes: int) -> Turn:
         order, division, cutter = self._setup.order, self._setup.division, self._setup.cutter
@@ -224,16 +244,17 @@ class Cursor:
         self.has_had_turn = True
         return Turn(self.progress.step, self.epoch, 0, [Pass(batch, 0.0, updates=False) for _ in range(passes)], None)
 
-    def check_next(self, turn: Turn, one: Pass) -> None:
-        """The next check takes the batch that this pass was a part of."""
-        if self._setup.order and turn.counts and turn.assignment and (window := self._window(turn.assignment.step)):
-            number = next((number for number, pass_ in enumerate(turn.passes) if pass_ is one), 0)
-            self._doubtful = window[number * len(window) // len(turn.passes)] if one.whole is None else one.whole
+    def end_rehearsal(self, seconds: float, is_last: bool) -> None:
+        audited = self._audited
+        del audited.rehearsals[: None if is_last else 1]
+        self._rehearsed += 1
+        if audited.waiting and audited.waiting.assignment and audited.waiting.assignment.exchange:
+            audited.waiting.assignment.exchange.count_overhead(seconds)
 
     def passes_after(self, turn: Turn, one: Pass) -> Iterator[Pass]:
         own = itertools.islice(itertools.dropwhile(lambda pass_: pass_ is not one, turn.passes), 1, None)
-        if turn.is_check:
-            return itertools.chain(own, self._check.passes[1:])
+        if turn.is_rehearsal:
+            return itertools.chain(own, *(later.passes for later in self._audited.rehearsals[1:]))
         later = self._backend.upcoming(turn.assignment) if turn.assignment else iter(())
         steps = itertools.takewhile(lambda upcoming: upcoming.step < self._until(), later)
         if turn.assignment is None or turn.assignment.mode != "coded":
@@ -247,10 +268,10 @@ class Cursor:
         if awaited := self.awaited:
             self.awaited = None
             return awaited
-        # A script may count its iterations, so a check goes on in the next epoch if this one is short.
-        is_full = self._setup.has_own_loop and self._check_turns >= self._setup.epoch_steps and self._setup.epoch_steps < CHECK_TURNS
-        if self.is_in_epoch and self._check.passes and not is_full:
-            return _CHECK
+        # A script may count its iterations, so its rehearsals go on in the next epoch if this one is short.
+        is_full = self._setup.has_own_loop and self._rehearsed >= self._setup.epoch_steps
+        if self.is_in_epoch and (self._audited.rehearsals or self._audited.waiting) and not is_full:
+            return _REHEARSAL
         while self.is_in_epoch and self.epoch >= max(self.progress.epoch, self.run_epoch):
             if may_read:
                 self._catch_up()
@@ -259,13 +280,12 @@ class Cursor:
             sync_step = self._setup.sync_step()
             answer = self._backend.next(self.progress.epoch, self._until(), sync_step - self.progress.run_start if sync_step else 0)
             if isinstance(answer, Assignment):
-                self._check.cancel()
+                self._audited.rehearsals.clear()
                 self._obey(answer.rule)
                 return answer
-            if answer.reason is Reason.CHECK:
+            if answer.reason is Reason.AUDIT:
                 self._obey(answer.rule)
-                self._begin_check()
-                self._check_turns = 0
+                self._audit_apart(answer.audit)
                 return self._ask(may_read)
             self._take(answer)
             if answer.reason is Reason.COMPLETE and sync_step and sync_step <= self.progress.step and self._backend.replicates:
@@ -287,22 +307,64 @@ class Cursor:
             division = dataclasses.replace(division, least=min(least, max(1, division.batch_size)))
             self._setup = dataclasses.replace(self._setup, division=division)
 
-    def _begin_check(self) -> None:
-        """A later check takes a recent batch, because a loader without a shuffle always begins with the same one."""
-        order, progress, batch = self._setup.order, self.progress, self._doubtful
-        assert order
-        if batch is None and isinstance(order, Order) and progress.step > progress.epoch_start:
-            batch = next(iter(self._window(progress.step - progress.run_start - 1)), None)
-        self._check.begin(self.rule, order.any_batch(progress.epoch) if batch is None else batch)
-        self._doubtful = None
+    def _audit_apart(self, audit: Audit) -> None:
+        """This worker may not know the run's order of the data, so any batch serves."""
+        setup = self._setup
+        assert setup.order
+        if audit.number != self._audited.number:
+            count = min(setup.division.accumulation, setup.epoch_batches)
+            self._audited = _Audited(audit.number, [setup.order.any_batch(self.progress.epoch)] * count)
+        self._rehearse(audit)
 
-    def _check_turn(self) -> Turn:
-        """Small dummies fill the window of a script that counts its batches."""
-        one, setup, turn = self._check.passes[0], self._setup, self.dummy_turn(0)
-        count = min(len(turn.passes), setup.epoch_batches - self._check_turns % setup.epoch_steps * setup.division.accumulation)
-        dummies = [Pass(setup.division.shrink(one.indices), 0.0, updates=False) for _ in range(count - 1)]
-        self._check_turns += 1
-        return dataclasses.replace(turn, passes=[one, *dummies], is_check=True)
+    def _with_audit(self, turn: Turn, assignment: Assignment) -> Turn:
+        """Under a framework, the readings come before the step. In a script's own loop, one reading replaces the step's dummies."""
+        if not (audit := assignment.audit).number:
+            return turn
+        turn, window = dataclasses.replace(turn, audit=audit), self._window(assignment.step)
+        if audit.number != self._audited.number:
+            self._audited = _Audited(audit.number, window, is_trainer=bool(assignment.parts))
+        if assignment.parts and not audit.is_controlled:
+            return dataclasses.replace(turn, task=audit.tasks[0][0] if audit.tasks else None)
+        if not self._setup.has_own_loop:
+            self._rehearse(audit)
+            self._audited.waiting = turn
+            return self._next_of_audit()
+        for task in audit.tasks:
+            if passes := self._reading_passes(task, window):
+                return dataclasses.replace(turn, passes=passes, task=task[0], is_reading=True)
+        return turn if assignment.parts else dataclasses.replace(turn, passes=self._filled(turn.passes, len(window)))
+
+    def _rehearse(self, audit: Audit) -> None:
+        like = Turn(0, 0, 0, [], None, rule=self.rule, audit=audit, is_reading=True, batches=len(self._audited.window))
+        for task in audit.tasks:
+            if passes := [dataclasses.replace(one, updates=False) for one in self._reading_passes(task, self._audited.window)]:
+                self._audited.rehearsals.append(dataclasses.replace(like, passes=passes, task=task[0]))
+
+    def _next_of_audit(self) -> Turn | None:
+        audited, self.has_had_turn = self._audited, True
+        turn = audited.waiting
+        if audited.rehearsals:
+            return dataclasses.replace(audited.rehearsals[0], step=self.progress.step, epoch=self.epoch, index=turn.index if turn else 0)
+        audited.waiting = None
+        return turn
+
+    def _reading_passes(self, task: tuple[int, int, int], window: Sequence[Any]) -> list[Pass]:
+        """Returns the passes of a task, in a step that has these batches. If the task does not fit, it answers with an empty sketch."""
+        (index, begin, end), audited, division = task, self._audited.window, self._setup.division
+        passes = division.passes(Assignment(0, "exact", [Part(0, begin, end)]), lambda _: audited, audited[0]) if audited else []
+        # All workers of a step must exchange equally often. And a short batch may be too small for two parts.
+        has_same_shape = window is audited or (len(window), len(set(map(len, window)))) == (len(audited), len(set(map(len, audited))))
+        if not has_same_shape or (end - begin < division.units and sum(one.weight for one in passes) == len(audited)) or not passes:
+            self._backend.send_sketch(Sketch(self._audited.number, index))
+            return []
+        return self._filled(self._cut(passes), len(window))
+
+    def _filled(self, passes: list[Pass], count: int) -> list[Pass]:
+        """Dummies fill a window of a script's own loop. They come last, so a loop that picks its data by position fails the audit."""
+        if not self._setup.has_own_loop or self._setup.division.keeps_passes:
+            return passes
+        passes = passes + [Pass(self._setup.division.shrink(passes[0].indices), 0.0)] * (count - len(passes))
+        return [dataclasses.replace(one, exchanges=number == len(passes)) for number, one in enumerate(passes, 1)]
 
     def _catch_up(self) -> None:
         """Reads a stream up to the replica's step. Inside a step, that would make this worker seem slow."""
@@ -328,8 +390,6 @@ class Cursor:
             self.run_epoch = pause.run_epoch
         elif pause.reason is Reason.RESTORED:
             self.restores += 1
-            if self._check.passes:
-                self._begin_check()
             # A replica from the start of the next epoch has the weights with which this epoch has ended.
             ends_epoch = (self.progress.epoch, self.progress.step) == (self.epoch + 1, self.progress.epoch_start)
             self.run_epoch = self.progress.epoch - ends_epoch
@@ -380,7 +440,7 @@ class Cursor:
         if isinstance(order, Order) and step == progress.epoch_start and not is_void and self._backend.replicates:
             order.move_script_generators(progress.epoch)
         passes = [] if assignment.mode == "coded" else self._passes(assignment)
-        turn = Turn(step, progress.epoch, step - progress.epoch_start, passes, assignment, is_void, is_repeatable)
+        turn = Turn(step, progress.epoch, step - progress.epoch_start, passes, assignment, is_void, is_repeatable, rule=self.rule)
         turn = turn if passes else self.partition(turn, 0)
         if self._setup.stream and not assignment.is_extra and step + 1 != self._setup.last_step:
             self._setup.stream.window(turn.index + 1)  # The adapters must know whether this step is the epoch's last.
@@ -410,12 +470,15 @@ class Cursor:
     def _passes(self, assignment: Assignment) -> list[Pass]:
         if self._setup.settings.code and not self._backend.replicates:  # On the parameter server, a whole window is one partition.
             return self._partition_passes(assignment.parts[0])
-        division, cutter = self._division(), self._setup.cutter
+        division = self._division()
         if self._setup.order:
-            passes = division.passes(assignment, self._window, self._setup.order.any_batch(self.progress.epoch))
-            return cutter.cut(passes, division.accumulation, division.least) if cutter.limit and self._setup.can_cut else passes
+            return self._cut(division.passes(assignment, self._window, self._setup.order.any_batch(self.progress.epoch)))
         weight = sum(part.end - part.begin for part in assignment.parts) / division.units
         return [Pass(None, weight)]
+
+    def _cut(self, passes: list[Pass]) -> list[Pass]:
+        division, cutter = self._setup.division, self._setup.cutter
+        return cutter.cut(passes, division.accumulation, division.least) if cutter.limit and self._setup.can_cut else passes
 
     def _window(self, run_step: int) -> Sequence[Any]:
         assert self._setup.order

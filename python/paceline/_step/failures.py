@@ -51,7 +51,7 @@ class FailureWatch(Watcher):
             return False
         step, one = self._open
         size = _size(one, self._setup)
-        knows_rule = step.turn.assignment is not None or step.turn.is_check  # Otherwise each new process could fail here again.
+        knows_rule = step.turn.assignment is not None or step.turn.is_reading  # Otherwise each new process could fail here again.
         is_part = knows_rule and (one.weight < 1 if one.weight else size < whole)
         is_new = size not in self._good_sizes
         if not is_part or (not is_new and (self._is_reading or step.has_updated)):

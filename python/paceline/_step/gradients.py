@@ -100,6 +100,10 @@ class GradientAverager:
         The step's vote on skipped passes, if it has one.
     loss
         Loss that travels in the header, and its mean after the exchange. A gradient code decodes it like a gradient.
+    is_muted
+        Whether this worker sends its gradients without weight, because they only serve an audit.
+    on_backward
+        Gets each gradient before it leaves, and learns whether an exchange follows.
     backward_passes
         Number of backward passes since `begin`.
     is_pending
@@ -126,6 +130,8 @@ class GradientAverager:
         self._scale: SupportsFloat = 1.0  # Loss scale of the open exchange.
         self.factor = self._pending_weight = 1.0
         self.vote: SkipVote | None = None
+        self.is_muted = False
+        self.on_backward: Callable[[bool], None] | None = None
         self.loss: SupportsFloat = 0.0
         self.deferred = self.backward_passes = 0
         self.is_pending = self.is_void = self._has_had_backward = False
@@ -149,6 +155,10 @@ class GradientAverager:
     @weight.setter
     def weight(self, value: float | torch.Tensor) -> None:
         self._weight = transfers.number(value)
+
+    @property
+    def _sent_weight(self) -> SupportsFloat:
+        return 0.0 if self.is_muted else self._weight
 
     @property
     def adds_to_earlier_step(self) -> bool:
@@ -190,6 +200,7 @@ class GradientAverager:
         self._was_kept.clear()
         self._unsent = len(self._model.buckets)
         self.factor, self.accumulator, self.vote, self.loss = 1.0, None, None, 0.0
+        self.is_muted, self.on_backward = False, None
         self.deferred = self.backward_passes = 0
         self.is_pending, self.is_void, self._pending_writes = False, is_void, math.inf
 
@@ -237,7 +248,7 @@ class GradientAverager:
             return loss
         exchange, index = self._route.own, len(self._model.names)
         exchange.vector.zero_()[index] = loss
-        exchange.ready(0, self.weight)
+        exchange.ready(0, float(self._sent_weight))
         self.is_void = exchange.await_mean() is None
         return loss if self.is_void else float(exchange.vector[index])
 
@@ -257,7 +268,7 @@ class GradientAverager:
         exchange.vector[: len(flags) + 1].copy_(torch.frombuffer(array.array("f", [*flags, float(self.loss)]), dtype=torch.float32))
         vote = self.vote.cast(self.backward_passes) if self.vote else Vote()
         exchange.vote(vote._replace(needs_resend=self._needs_resend))
-        exchange.ready(0, self.weight)
+        exchange.ready(0, float(self._sent_weight))
         return own_buffers
 
     def _receive(self, own_buffers: torch.Tensor | None, is_resent: bool = False) -> None:
@@ -344,6 +355,8 @@ class GradientAverager:
             self.accumulator.keep()
 
     def _end_batch(self) -> None:
+        if self.on_backward:
+            self.on_backward(not self.deferred)
         if self.deferred:
             self.deferred -= 1
             self.is_pending, self._pending_writes = self._route is not None, _compat.count_writes(self._gradients())
@@ -358,7 +371,7 @@ class GradientAverager:
         if self._unsent == len(self._model.buckets):
             self._scale = self._fetch_scale()  # A worker that has just joined may have another scale.
         self._unsent -= 1
-        self._route.load(self._model.buckets[self._unsent], self._weight, self._scale, sends)
+        self._route.load(self._model.buckets[self._unsent], self._sent_weight, self._scale, sends)
 
     def loss_scale(self) -> float:
         return float(self._fetch_scale())

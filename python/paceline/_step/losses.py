@@ -15,13 +15,14 @@ from paceline._base.backend import Backend, Effect, Verdict
 from paceline._base.clock import clock
 from paceline._data.division import Pass
 from paceline._state.replica import Replica
-from paceline._step.check import UNEVEN, SliceCheck
-from paceline._step.cursor import Cursor
-from paceline._step.graphs import CROSS_ENTROPY, GraphWatch, reached
+from paceline._step.audit import Auditor
+from paceline._step.graphs import GraphWatch, reached
 from paceline._step.setup import Setup
 from paceline._step.step import Step
 from paceline._step.watcher import Watcher
 
+_CROSS_ENTROPY = "paceline.cross_entropy"  # Key in the metadata of a node of the autograd graph.
+_UNEVEN = "the run cannot combine the parts of a batch for this loss, which has class weights or ignored labels"
 _NO_LABELS = 1e-9  # Weight of a part without labels. A total of 0 would clear the gradients of earlier batches.
 _FIRST_TURNS = 8  # Turns that may wait for the device, and read the whole graph.
 
@@ -35,7 +36,7 @@ class _Mean(NamedTuple):
     on_host: SupportsFloat  # The denominator.
     size: int  # Number of labels, with the ignored ones.
     has_class_weights: bool
-    is_compiled: bool  # Only a check runs compiled code as plain Python, so real steps do not show this term.
+    is_compiled: bool  # Only an audit runs compiled code as plain Python, so real steps do not show this term.
 
     def is_even(self, samples: int) -> bool:
         """Says whether all samples seem to weigh the same. It waits for the device. A script's own batch has an unknown size, so give 1."""
@@ -49,12 +50,11 @@ class LossWeigher(Watcher):
     the weight is that of any other loss. Where no weight is right, the weigher asks the run to keep each batch whole.
     """
 
-    def __init__(self, setup: Setup, backend: Backend, replica: Replica, check: SliceCheck, cursor: Cursor) -> None:
-        self._setup, self._replica, self._check, self._cursor = setup, replica, check, cursor
+    def __init__(self, setup: Setup, backend: Backend, replica: Replica, auditor: Auditor) -> None:
+        self._setup, self._auditor = setup, auditor
         self._report = functools.cache(backend.report)
-        self._graphs = GraphWatch(replica.model, backend, self._advise)
+        self._graphs = GraphWatch(replica.model, backend)
         self._can_advise = setup.has_own_loop or setup.division.accumulation == 1  # Whether a call of `paceline.weight` could help.
-        check.advise = self._advise
         self._seen: list[tuple[Pass, int, list[_Mean], bool]] = []  # This turn's passes, their samples and terms, and `_is_weighed`.
         self._weights: list[torch.Tensor] = []  # Weights of this turn's pieces.
         self._turns = 0
@@ -77,7 +77,7 @@ class LossWeigher(Watcher):
     def ignores(self, loss: torch.Tensor, count: torch.Tensor) -> bool:
         """Says whether the loss takes its own mean, and does not divide by a framework's count of labels."""
         nodes = _reached([loss.grad_fn] if self._has_terms else [])
-        return any(CROSS_ENTROPY in node.metadata for node in nodes) and not any(_compat.divides_by(node, count) for node in nodes)
+        return any(_CROSS_ENTROPY in node.metadata for node in nodes) and not any(_compat.divides_by(node, count) for node in nodes)
 
     @clock.overhead
     def on_loss(self, loss: torch.Tensor, inputs: torch.Tensor, labels: torch.Tensor, weights: torch.Tensor | None, ignored: int) -> None:
@@ -92,8 +92,8 @@ class LossWeigher(Watcher):
                 inputs.register_hook(lambda gradient: None if gradient is None else gradient.masked_fill(is_empty & gradient.isnan(), 0))
         node: Any = loss.grad_fn
         if node:
-            is_compiled = self._step.turn.is_check and _compat.is_in_compiled_function()
-            node.metadata[CROSS_ENTROPY] = _Mean(
+            is_compiled = self._step.turn.is_reading and _compat.is_in_compiled_function()
+            node.metadata[_CROSS_ENTROPY] = _Mean(
                 denominator, transfers.number(denominator), labels.numel(), weights is not None, is_compiled
             )
             self._has_terms = True
@@ -104,18 +104,19 @@ class LossWeigher(Watcher):
         if self._has_terms and not self._is_left_to_script and not step.is_sum:
             self._weigh_backward(_reached(roots))
         if one.weight and self._setup.checked_batch:
-            self._graphs.before_backward(roots, step.turn, one, self._samples, not (self._is_left_to_script or self._are_labels_counted))
-            self._check.before_backward(roots)
+            self._graphs.before_backward(roots, step.turn)
+        self._auditor.before_backward(roots)
 
     def pause_turn(self, step: Step) -> None:
         self._judge(step)
 
     def end_turn(self, step: Step) -> None:
-        if doubtful := self._judge(step):
-            self._cursor.check_next(step.turn, doubtful)
+        self._judge(step)
+        if step.turn.rule.verdict == Verdict.DIFFERS:
+            self._advise()
 
-    def _judge(self, step: Step) -> Pass | None:
-        """Judges the turn's weights, and returns a pass whose batch needs a check. An exchange has waited for the device already."""
+    def _judge(self, step: Step) -> None:
+        """Judges the turn's weights. An exchange has waited for the device already."""
         seen, self._seen, self._weights, _thread.weigher = self._seen, [], [], None
         self._turns += bool(seen)
         assignment = step.turn.assignment
@@ -124,16 +125,16 @@ class LossWeigher(Watcher):
                 is_simple = not self._is_mixed and all(float(term.on_host) == float(terms[0].on_host) for term in terms[1:])
                 if not (is_weighed and is_simple) and not all(term.is_even(samples if self._setup.order else 1) for term in terms):
                     self._handle_uneven(step, one, is_weighed)
-        return self._graphs.end_turn(step.turn)
+        self._graphs.end_turn(step.turn)
 
     def _weigh_backward(self, nodes: set[Any]) -> None:
         step, one = self._step, self._pass
-        terms: list[_Mean] = [node.metadata[CROSS_ENTROPY] for node in nodes if CROSS_ENTROPY in node.metadata]
+        terms: list[_Mean] = [node.metadata[_CROSS_ENTROPY] for node in nodes if _CROSS_ENTROPY in node.metadata]
         if not terms and self._is_weighed:
             step.weigh(one.weight)
         if not terms or (self._are_labels_counted and not any(term.has_class_weights for term in terms)):
             return
-        if self._turns < _FIRST_TURNS or self._turns.bit_count() == 1 or step.turn.is_check:
+        if self._turns < _FIRST_TURNS or self._turns.bit_count() == 1 or step.turn.audit.number:
             self._is_mixed |= _has_other_terms(nodes)
         self._is_weighed = self._weigh(terms)
         if one.weight:
@@ -145,13 +146,13 @@ class LossWeigher(Watcher):
         if any(term.is_compiled for term in terms):
             return False
         if division.accumulation > 1:  # Each batch has its own mean, and so needs its own exchange.
-            is_needed = self._replica.progress.ignores_labels or step.turn.is_check or any(term.has_class_weights for term in terms)
+            is_needed = step.turn.rule.exchanges_each_batch or any(term.has_class_weights for term in terms)
             if not is_needed or not division.keeps_passes or self._setup.settings.code:
                 return False
             step.defer_exchange(0)
         mean = torch.stack([term.denominator.to(terms[0].denominator.device, torch.float32) for term in terms]).mean()
         weight = (mean * (one.weight / self._samples)).clamp(min=_NO_LABELS)
-        if division.accumulation == 1 and len(step.turn.passes) > 1 and one.ends_batch is None and not step.turn.is_check:
+        if division.accumulation == 1 and len(step.turn.passes) > 1 and one.ends_batch is None:
             self._weights.append(weight)  # An adapter adds up these pieces by their samples.
             step.weigh(torch.stack(self._weights).sum())
             return False
@@ -160,21 +161,26 @@ class LossWeigher(Watcher):
 
     def _handle_uneven(self, step: Step, one: Pass, is_weighed: bool) -> None:
         """The samples of this pass weigh differently, and its weight has not made up for that."""
-        setup, assignment = self._setup, step.turn.assignment
-        if assignment and assignment.mode == "alone":  # The other workers get this replica before they train again.
-            self._replica.progress.ignores_labels = True
-        is_sliced = assignment is not None and one.weight < 1
-        if is_weighed and self._check.accepts_small_error and setup.order:  # The check measures the error.
-            self._check.is_inexact = True
-            if not assignment or assignment.rule.verdict == Verdict.CLOSE or not (is_sliced or assignment.rule.verdict):
-                return
-        if not setup.division.keeps_passes:  # The workers still share the micro-batches.
-            self._report(Effect.MULTIPLE, "sliced_loss", "", setup.division.batch_size)
+        setup, division, turn = self._setup, self._setup.division, step.turn
+        is_sliced = turn.trains and one.weight < 1 and not step.is_aborted
+        # If each worker can get a micro-batch, whole ones leave nobody idle.
+        prefers_slices = not setup.settings.exact and (division.keeps_passes or division.accumulation < max(2, setup.settings.size))
+        if is_weighed and prefers_slices and setup.order:  # The audits measure the error, and refuse a large one.
+            if is_sliced:
+                text = "the terms of the loss are means over different labels, so slicing has changed the gradient"
+                self._report(Effect.DIFFERENCE, "small_error", f"{text}. With --exact, such batches stay whole")
+            return
+        if not division.keeps_passes:  # The workers still share the micro-batches.
+            self._report(Effect.MULTIPLE, "sliced_loss", "", division.batch_size)
+        elif division.accumulation > 1 and not (is_weighed or turn.rule.exchanges_each_batch or setup.settings.code):
+            self._report(Effect.EACH_BATCH, "sliced_loss", "")
         elif one.weight < 1:
-            self._check.keep_whole(UNEVEN, setup.division.batch_size)
+            if not (setup.split_batches or setup.settings.split_batches == "on"):
+                text = f"{_UNEVEN}, so each batch stays whole. --split-batches on would change the training"
+                self._report(Effect.MULTIPLE, "sliced_loss", text, division.batch_size)
             self._advise()
-        if is_sliced and not step.is_aborted:
-            self._report(Effect.DIFFERENCE, "sliced_loss", f"{UNEVEN}, but it has sliced some batches")
+        if is_sliced:
+            self._report(Effect.DIFFERENCE, "sliced_loss", f"{_UNEVEN}, but it has sliced some batches")
 
     def _advise(self) -> None:
         if self._can_advise:
@@ -183,12 +189,12 @@ class LossWeigher(Watcher):
 
 def _reached(roots: Iterable[Any]) -> set[Any]:
     """Returns the nodes of the graph from the roots down to the terms."""
-    return reached(roots, lambda node: CROSS_ENTROPY not in node.metadata)
+    return reached(roots, lambda node: _CROSS_ENTROPY not in node.metadata)
 
 
 def _has_other_terms(nodes: set[Any]) -> bool:
     """Another term shares activations with the cross entropy. A penalty on the weights shares only leaves, and suits any weight."""
-    below = _reached(source for node in nodes if CROSS_ENTROPY in node.metadata for source, _ in node.next_functions)
+    below = _reached(source for node in nodes if _CROSS_ENTROPY in node.metadata for source, _ in node.next_functions)
     return any(node.next_functions for node in nodes & below)
 
 

@@ -17,17 +17,14 @@ from paceline._step.watcher import Watcher
 
 
 class NoiseWatch(Watcher):
-    """Compares the global generators before a turn's first read and after its update.
+    """Compares the global generators before a turn's first read and after its update."""
 
-    `is_augmented` says whether a trial has shown random samples. It covers a loader's processes and a data set's own generators.
-    """
-
-    def __init__(self, setup: Setup, backend: Backend, replica: Replica, is_augmented: bool) -> None:
-        self._setup, self._is_augmented = setup, is_augmented
+    def __init__(self, setup: Setup, backend: Backend, replica: Replica) -> None:
+        self._setup = setup
         self._report = functools.cache(backend.report)
         self._devices = replica.model.accelerators()
         self._norms = [layer for model in replica.model.modules for layer in model.modules() if isinstance(layer, _compat.BatchNorm)]
-        self._has_own_norm = False  # Whether a check has seen batch statistics while none of these layers took any.
+        self._has_own_norm = False  # Whether an audit has seen batch statistics while none of these layers took any.
         self._states: list[object] = []  # Empty between two comparisons.
         self._watches_draws = backend.replicates
         self._is_lone = setup.settings.rank == 0  # Whether this worker has had exactly the passes of the script alone.
@@ -72,11 +69,8 @@ class NoiseWatch(Watcher):
         return self._has_own_norm or any(norm.training or not norm.track_running_stats for norm in self._norms)
 
     def _check_norms(self, turn: Turn) -> None:
-        if self._has_norm() and self._trains(turn) and not self._is_whole(turn):
+        if self._has_norm() and turn.trains and not self._is_whole(turn):
             self._report(Effect.DIFFERENCE, "batch_norm", "batch norm has taken its statistics from each worker's share")
-
-    def _trains(self, turn: Turn) -> bool:
-        return turn.assignment is not None and turn.weight > 0
 
     def _is_whole(self, turn: Turn) -> bool:
         return len(turn.passes) == turn.weight == (turn.window(self._setup) if self._setup.order else 1)
@@ -86,12 +80,12 @@ class NoiseWatch(Watcher):
             return
         self._is_lone &= turn.assignment is not None and turn.assignment.step == self._turns and self._is_whole(turn) and one.seed is None
         merges = turn.assignment is not None and turn.assignment.mode in ("local", "whole")  # The result differs anyway.
-        if self._trains(turn) and not merges:
+        if turn.trains and not merges:
             self._states = global_states(self._devices)
             self._first_states = self._first_states or self._states
             if self._has_drawn_between_passes():
                 self._report_draws()
-            if self._is_augmented and (not self._is_lone or getattr(self._setup.loader, "num_workers", 0) > 0):
+            if self._setup.is_augmented and (not self._is_lone or getattr(self._setup.loader, "num_workers", 0) > 0):
                 self._report_draws()
 
     def _compare(self) -> None:

@@ -45,7 +45,7 @@ from paceline._state.replica import Progress, Record, Replica
 from paceline._state.schedules import Schedule, Scheduler
 from paceline._state.tensors import FlatModel
 from paceline._step import telemetry, updates
-from paceline._step.check import SliceCheck
+from paceline._step.audit import Auditor, EvaluationWatch
 from paceline._step.counters import CounterWatch, SkipWatch
 from paceline._step.cursor import Cursor, Turn
 from paceline._step.failures import FailureWatch
@@ -82,7 +82,8 @@ class Session:
 
     counters: CounterWatch  # It exists once the session has joined.
     losses: LossWeigher
-    _check: SliceCheck
+    _auditor: Auditor
+    _evaluations: EvaluationWatch
     _failures: FailureWatch
 
     def __init__(self, settings: Settings, connect: Callable[[Setup, Enrollment, Replica], Backend] = connect) -> None:
@@ -233,6 +234,8 @@ class Session:
     def begin_epoch(self, epoch: int | None = None) -> None:
         """The script begins a loop over its data: by default the next one. The schedulers make up for epochs that it leaves out."""
         self.leave_epoch()
+        if self.has_joined and self.setup.has_own_loop:  # A script may evaluate without `model.eval()`.
+            self._evaluations.note("epoch")
         self.cursor.begin_epoch(self.cursor.epoch + 1 if epoch is None else epoch)
         saving.show(self.moment.epoch, -1)
 
@@ -283,7 +286,7 @@ class Session:
         If the script has not begun to train the open turn, `next_turn` returns that one again.
         """
         self._join()
-        if self.step and (self.step.turn.assignment or self.step.turn.is_check) and not self.step.has_trained:
+        if self.step and (self.step.turn.assignment or self.step.turn.is_rehearsal) and not self.step.has_trained:
             self._pause(self.step, self.step.turn)
         self.end_turn()
         return self._open(Step(self.cursor.dummy_turn(passes), self.setup, *self._join()))
@@ -295,8 +298,8 @@ class Session:
         if self.step:
             for watcher in self._watchers:
                 watcher.begin_read(self.step, one)
-        if self.turn and self.turn.is_check:
-            return watchdog.load(self._check.read, one)
+        if self.turn and self.turn.is_reading and self.turn.audit.is_controlled:
+            return watchdog.load(self._auditor.read, one)
         return watchdog.load(self.setup.reader.read, one.indices, (later.indices for later in self.passes_after(one)))
 
     def passes_after(self, one: Pass) -> Iterator[Pass]:
@@ -368,7 +371,7 @@ class Session:
             self.next_turn()
         step = self.step
         self._untrained = None if self.has_trained else step
-        if step and self._untrained and step.turn.is_check:  # The turn has shown nothing, and comes again.
+        if step and self._untrained and step.turn.is_rehearsal:  # The turn has shown nothing, and comes again.
             self._pause(step, step.turn)
         if step and self._untrained and (step.turn.counts or step.turn.is_partial) and self.backend.replicates:
             self._pause(step, step.turn)
@@ -395,7 +398,8 @@ class Session:
             return
         backend, replica, _ = self._joined
         saving.show(saving.AFTER_LOOP, saving.AFTER_LOOP)
-        self._check.cancel()
+        self._auditor.cancel()
+        self._evaluations.close()
         self.recorder.finish()
         left = self.step if self.cursor.is_in_epoch else None
         self.cursor.stop()
@@ -488,6 +492,7 @@ class Session:
         self.progress.lacks_checkpoint = self.setup.lacks_checkpoint
         self.progress.run_start -= self.setup.phase.first_step
         profile = self._profile = self.setup.profile(components, self.progress.epoch)
+        self.configure(is_augmented=any(fact["name"].startswith(AUGMENTED) for fact in profile["facts"]))
         self._guard_optimizers()
         model = FlatModel(components.models, components.optimizers)
         setup = self.setup = self.setup.with_model(model, components.optimizers)
@@ -553,7 +558,8 @@ class Session:
         self._begin_phase(self._enroll(replica), replica)
 
     def _end_phase(self) -> None:
-        self._check.cancel()
+        self._auditor.cancel()
+        self._evaluations.close()
         self.gradients.hooks.close()
 
     def _begin_phase(self, backend: Backend, replica: Replica) -> tuple[Backend, Replica, GradientAverager]:
@@ -561,14 +567,13 @@ class Session:
         scales = setup.loss_reduction == "sum" or (is_coded and setup.division.accumulation > 1)
         scales |= setup.has_own_loop and not setup.division.keeps_passes
         self._joined = backend, replica, GradientAverager(replica.model, components.scalers, scales, overlaps=not is_coded)
-        is_augmented = any(fact["name"].startswith(AUGMENTED) for fact in self._profile["facts"])
-        noise = NoiseWatch(setup, backend, replica, is_augmented)
-        self._check = SliceCheck(setup, *self._joined, noise.note_batch_norm)
-        self.losses = LossWeigher(setup, backend, replica, self._check, self.cursor)
-        # The check comes last, so that its verdict follows all other findings.
-        self._watchers = [self._failures, self.counters, SkipWatch(backend), self.losses, noise, self._check]
+        noise = NoiseWatch(setup, backend, replica)
+        self._auditor = Auditor(setup, *self._joined, self.cursor, noise.note_batch_norm)
+        self._evaluations = EvaluationWatch(backend, replica)
+        self.losses = LossWeigher(setup, backend, replica, self._auditor)
+        self._watchers = [self._failures, self.counters, SkipWatch(backend), self.losses, noise, self._auditor]
         clock.is_device_busy = functools.partial(transfers.is_busy, replica.model.accelerators())
-        self.cursor.attach(setup, backend, replica, self._check)
+        self.cursor.attach(setup, backend, replica)
         return self._joined
 
     def _open(self, step: Step) -> Turn:

@@ -9,7 +9,7 @@ from typing import Any, Literal
 from torch.optim import Optimizer
 from torch.utils.data import DataLoader
 
-from paceline._base.backend import ENDLESS, Enrollment, Phase
+from paceline._base.backend import ENDLESS, Auditing, Enrollment, Phase
 from paceline._base.environment import Settings
 from paceline._base.process import logger
 from paceline._data.division import Division
@@ -19,6 +19,7 @@ from paceline._data.reader import Reader
 from paceline._data.stream import Stream, is_stream
 from paceline._run import facts, rates
 from paceline._run.batching import Batching, ask_run, rebatched
+from paceline._run.samples import UNSEEDED
 from paceline._state.components import Components
 from paceline._state.replica import Replica
 from paceline._state.tensors import FlatModel
@@ -43,6 +44,7 @@ class Setup:
     has_own_loop: bool = False  # False under a framework, whose counters its adapter keeps true.
     keeps_count: bool = True  # Whether the script's own loop may count its iterations.
     loader: DataLoader[Any] | None = None
+    is_hidden: bool = False  # Whether the script reads the loader by itself, and gets only the indices from the session.
     prefetcher: Prefetcher | None = None
     order: Order | Stream | None = None
     reader: Reader | Stream | None = None
@@ -54,6 +56,7 @@ class Setup:
     division: Division = Division()  # Division of the run's batches.
     cutter: Cutter = Cutter()
     can_cut: bool = False  # Whether the script can compute a part in pieces.
+    is_augmented: bool = False  # Whether a trial has shown random samples, also in a loader's processes.
 
     def __post_init__(self) -> None:
         run = self.settings
@@ -126,7 +129,8 @@ class Setup:
             limit = limit or len(ordered)
         order = (OwnDataOrder if self._has_own_data else Order)(ordered, is_hidden, limit)
         reader = Reader(loader, is_seeded=bool(self.settings.code), prefetcher=self.prefetcher)
-        return dataclasses.replace(setup, loader=loader, order=order, reader=reader).with_division(size, accumulation, keeps_passes)
+        setup = dataclasses.replace(setup, loader=loader, is_hidden=is_hidden, order=order, reader=reader)
+        return setup.with_division(size, accumulation, keeps_passes)
 
     def with_own_data(self, batch_size: int) -> Setup:
         accumulation = self.division.accumulation
@@ -162,6 +166,13 @@ class Setup:
             capacity=self._capacity(),
             has_passes=self.can_cut,
             checked_batch=self.checked_batch,
+            auditing=Auditing(
+                is_possible=bool(self.order and replica.optimizers) and not (self.is_hidden and self.is_augmented),
+                rehearses=not self.has_own_loop,
+                may_count=self.has_own_loop and self.keeps_count,
+                cuts_batches=0 < self.cutter.limit < division.batch_size,
+                has_private_samples=any(fact["name"].startswith(UNSEEDED) for fact in profile["facts"]),
+            ),
             batching=(self.run_batching or self._batching(components)).to_json() | {"training": self.phase.training},
             phase=self.phase,
             epoch_steps=0 if self.stream else self.epoch_steps,

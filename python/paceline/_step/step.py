@@ -48,9 +48,9 @@ class Step:
         self._is_pinned = not turn.is_repeatable
         self._was_void: bool | None = None  # Outcome of a step that has ended.
         self._exchange = turn.assignment.exchange if turn.assignment else None
-        self._has_gradient = (turn.weight > 0 and not turn.is_check) or self._exchange is not None
-        self._verdict = turn.assignment.rule.verdict if turn.assignment else Verdict.NONE
-        self.is_sum = setup.loss_reduction == "sum" or self._verdict == Verdict.SUM  # Whether the loss adds up its samples.
+        self._has_gradient = turn.trains or self._exchange is not None
+        self._is_refused = turn.rule.verdict == Verdict.DIFFERS
+        self.is_sum = setup.loss_reduction == "sum" or turn.rule.verdict == Verdict.SUM  # Whether the loss adds up its samples.
         self._roll_back: Callable[[], None] = lambda: None
         self._vote = SkipVote(backend, False, False)
         self._code: CodedExchange | None = None
@@ -102,6 +102,7 @@ class Step:
         self.has_updated, self._pass = False, None
         screen = turn.assignment.screen if turn.assignment and self._has_gradient else None
         self._gradients.begin(self._code or self._exchange, turn.is_void, screen, turn.assignment.collective if turn.assignment else None)
+        self._gradients.is_muted = turn.is_reading
         if self._exchange and not self._code:
             lacks_update = self._replica.progress.open_steps > 0
             self._gradients.vote = self._vote = SkipVote(self._backend, lacks_update, turn.counts and not self._is_pinned)
@@ -148,9 +149,9 @@ class Step:
             self._begin_piece(one)
         gradients.deferred = 0 if one.exchanges or not self._replica.progress.is_aligned else sys.maxsize
         gradients.factor = one.factor
-        if 0 < one.weight < 1 and not self.turn.is_check:
+        if 0 < one.weight < 1 and self.turn.trains:
             self._backend.report(Effect.SLICED, "slicing", "")
-        if self._verdict == Verdict.DIFFERS and one.whole is not None and self._setup.cutter.limit:
+        if self._is_refused and self.turn.trains and one.whole is not None and self._setup.cutter.limit:
             text = "a batch does not fit into memory, and its pieces give another result than the whole batch"
             self._backend.report(Effect.DIFFERENCE, "sliced_loss", text)
         if self.is_sum and one.weight:  # The gradient becomes that of a whole batch.
@@ -169,7 +170,9 @@ class Step:
         self._gradients.weight = self.turn.weight
 
     def drop_padding(self) -> None:
-        """Leaves out the dummies between the present pass and the turn's last one."""
+        """Leaves out the dummies between the present pass and the turn's last one. An audit needs them, so that all loops count alike."""
+        if self.turn.audit.number:
+            return
         passes = self.turn.passes
         first = next(number for number, one in enumerate(passes, 1) if one is self._pass)
         passes[first:-1] = [one for one in passes[first:-1] if one.weight]
@@ -178,7 +181,7 @@ class Step:
         """Says whether an update would count now. A script that leaves out a held update has done as well as one that calls it."""
         if not self.may_commit and not self.has_stepped and (self.ends_window or not self.allows_update):
             self.count_update(self.allows_update)
-        return self.ends_window and (self.may_commit or self.turn.is_check)  # A check's turn stands for a step of the run.
+        return self.ends_window and (self.may_commit or self.turn.is_rehearsal)  # A rehearsal stands for a step of the run.
 
     def defer_exchange(self, backward_passes: int) -> None:
         """Lets the next `backward_passes` only accumulate their gradients."""
@@ -301,7 +304,7 @@ class Step:
             if self._setup.order and index == 0:  # The repeat agrees on the number again.
                 self._setup.order.foreign_seeds = 0
             return self._backend.abort_step()
-        is_sampled = self._exchange is not None and index % _SAMPLE_EVERY == 0
+        is_sampled = self._exchange is not None and (index % _SAMPLE_EVERY == 0 or self.turn.audit.number > 0)
         self._backend.end_step(replica.drift_sample(with_order=index == 0) if is_sampled else [])
 
     def _begin_piece(self, one: Pass) -> None:

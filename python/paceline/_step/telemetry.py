@@ -171,7 +171,7 @@ class Recorder:
             self._hold(values, self._weight if samples is None else _Weight(samples), None)
 
     def begin_pass(self, step: Step, one: Pass) -> None:
-        self._weight = _Weight(self._session.setup.division.samples_of(one))
+        self._weight = _Weight(0 if step.turn.is_reading else self._session.setup.division.samples_of(one))
         if step.turn.assignment:
             self._samples += self._weight.samples
 

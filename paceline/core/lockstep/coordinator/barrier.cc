@@ -41,7 +41,7 @@ void Barrier::update(BarrierView& view) const {
     if (!presence.report) continue;
     if (presence.standing == Standing::Follows) {
       if (recovery_.replay.is_near(worker)) followers.near.insert(worker);
-    } else if (!scheduler_.check().is_level(worker, lead->position.step)) {
+    } else if (!scheduler_.audits().is_level(worker, lead->position.step)) {
       if (recovery_.catch_up().can_follow(worker)) followers.possible.insert(worker);
       if (lead->worker && recovery_.joiners.can_join(worker, *lead->worker))
         followers.joiners.insert(worker);

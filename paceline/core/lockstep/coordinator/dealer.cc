@@ -24,8 +24,9 @@ void Dealer::begin_at(const protocol::Position& position, std::uint64_t epoch) {
 }
 
 // A doubt lasts until the owed positions are trained, so they cannot wait for the epoch's end.
-void Dealer::take_steps(protocol::Assign& assign, std::uint64_t until, bool is_owed_first) {
+void Dealer::take_steps(Round& round, std::uint64_t until, bool is_owed_first) {
   PACELINE_CHECK(!job_.plan.shares.empty(), "a round has a worker");
+  protocol::Assign& assign = round.assign;
   assign.step = step_;
   assign.epoch = epoch_;
   if (job_.plan.steps == 0) {
@@ -33,8 +34,9 @@ void Dealer::take_steps(protocol::Assign& assign, std::uint64_t until, bool is_o
     return;
   }
   assign.is_extra = step_ >= until || ((is_owed_first || run_.guard.suspect()) && !owed_.empty());
-  if (assign.is_extra) return;
-  assign.steps = std::min({job_.plan.steps, until - step_, protocol::kMaxRoundSteps});
+  if (assign.is_extra) return round.whole.reset();
+  assign.steps =
+      std::min({round.whole ? 1 : job_.plan.steps, until - step_, protocol::kMaxRoundSteps});
   step_ += assign.steps;
   const std::uint64_t since = std::max(epoch_start_, closed_ < until ? closed_ : 0);
   const double seconds =
@@ -50,8 +52,12 @@ void Dealer::take_steps(protocol::Assign& assign, std::uint64_t until, bool is_o
 
 // Owed positions at most double a part, so that one step does not take much longer.
 void Dealer::split_batches(Round& round, std::uint64_t until) {
-  take_steps(round.assign, until);
+  take_steps(round, until);
   if (round.assign.is_extra) return deal_owed(round);
+  if (round.whole) {
+    const std::uint64_t step = round.assign.step;
+    return round.shares[round.whole->trainer].parts.push_back({step, {step * units_, units_}});
+  }
   for (std::uint64_t step = round.assign.step; step < step_; ++step) {
     std::uint64_t begin = step * units_;
     for (const auto& [worker, count] : job_.plan.shares) {
@@ -65,7 +71,7 @@ void Dealer::split_batches(Round& round, std::uint64_t until) {
 
 // Each step goes to the worker that would end it first.
 void Dealer::deal_batches(Round& round, std::uint64_t until) {
-  take_steps(round.assign, until);
+  take_steps(round, until);
   if (round.assign.is_extra) return deal_owed(round);
   for (std::uint64_t step = round.assign.step; step < step_; ++step) {
     const auto next = std::ranges::min_element(job_.plan.shares, {}, [&](const auto& share) {
@@ -78,7 +84,7 @@ void Dealer::deal_batches(Round& round, std::uint64_t until) {
 
 // The partitions are equal. If few positions are owed, the last partitions stay empty.
 void Dealer::deal_partitions(Round& round, std::uint64_t until, const ScriptCode& code) {
-  take_steps(round.assign, until, true);
+  take_steps(round, until, true);
   const std::uint64_t step = round.assign.step;
   protocol::Range all{step * units_, round.assign.is_extra ? 0 : units_};
   if (round.assign.is_extra && !owed_.empty()) {

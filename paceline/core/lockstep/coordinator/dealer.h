@@ -24,7 +24,7 @@ class Dealer {
   void deal_partitions(Round& round, std::uint64_t until, const ScriptCode& code);
 
  private:
-  void take_steps(protocol::Assign& assign, std::uint64_t until, bool is_owed_first = false);
+  void take_steps(Round& round, std::uint64_t until, bool is_owed_first = false);
   void deal_owed(Round& round);
   protocol::Range first_owed() const;
   void add_owed(Round::Share& share, std::uint64_t step, std::uint64_t most);

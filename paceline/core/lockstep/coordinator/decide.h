@@ -22,7 +22,7 @@ struct Proposal {
   std::optional<Plan> plan = {};  // Null if the candidates cannot compute a batch.
   std::vector<Candidate> candidates = {};
   std::optional<Plan> publication = {};  // A merge that is cheaper than copies of the lead.
-  bool restores_main_first = false;  // A check is due, for which the main worker lacks the lead.
+  bool restores_main_first = false;  // An audit is due, for which the main worker lacks the lead.
 };
 
 struct ScriptEnds {

@@ -83,8 +83,8 @@ DriftCheck::Verdict DriftCheck::compare(const std::map<WorkerId, Evidence>& work
   Verdict verdict{.spoiled = far_above(norms, 0, workers)};
   if (!verdict.spoiled) verdict.spoiled = far_above(moves, kFarMove, workers);
   if (verdict.spoiled) moves.erase(*verdict.spoiled);
-  if (!verdict.spoiled && have_unequal_norms(workers))
-    verdict.has_own_gradients = ++unequal_steps_ >= kUnequalSteps;
+  verdict.has_unequal_norms = !verdict.spoiled && have_unequal_norms(workers);
+  if (verdict.has_unequal_norms) verdict.has_own_gradients = ++unequal_steps_ >= kUnequalSteps;
 
   // The reference is the sample that most others are close to. In a tie the lowest rank wins.
   const std::vector<float>* reference = nullptr;

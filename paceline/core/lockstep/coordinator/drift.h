@@ -36,6 +36,7 @@ class DriftCheck {
     std::map<WorkerId, Drift> drift = {};  // Only notable drift.
     // In several steps the scripts have turned the same mean into different gradients.
     bool has_own_gradients = false;
+    bool has_unequal_norms = false;  // They have done so in this step.
   };
 
   Verdict compare(const std::map<WorkerId, Evidence>& workers);

@@ -16,7 +16,8 @@ constexpr const char* kIncomplete = "incomplete_step";
 void Findings::take(const protocol::Finding& finding) {
   using enum protocol::Finding::Effect;
   if (finding.effect == NoMerges) harm_of_merges_ = finding;
-  if (finding.effect == Checked || finding.effect == NoMerges) return;
+  if (finding.effect == Sliced) stats_.has_sliced = true;
+  if (finding.effect == NoMerges) return;
   // The summary shows these reasons. They are too common for a warning.
   if (finding.effect == Unchecked)
     return add_reason(stats_.unchecked, {finding.kind, finding.text});
@@ -29,28 +30,15 @@ void Findings::take(const protocol::Finding& finding) {
   }
 }
 
-// The next check covers only its own phase. The user has seen the texts already.
+// The next audit covers only its own phase. The user has seen the texts already.
 void Findings::begin_phase(const Assessment& so_far) {
   stats_.unchecked = so_far.unchecked;
-  stats_.doubt.clear();
+  stats_.audits = {stats_.audits.passed, stats_.audits.failed};
   stats_.has_sliced = has_merged_ = has_rounded_ = false;
   waits_.reset();
   harm_of_merges_.reset();
   std::erase_if(seen_,
                 [](const auto& key) { return key.first == protocol::Finding::Effect::Waits; });
-}
-
-// A doubt counts only once the run has sliced a batch.
-void Findings::note_check(protocol::Verdict verdict, const std::string& doubt) {
-  stats_.doubt = doubt;
-  if (!stats_.has_sliced || doubt.empty()) return;
-  if (verdict == protocol::Verdict::Close) return add({"small_error", doubt});
-  if (verdict == protocol::Verdict::Differs) return add({"sliced_loss", doubt});
-  take({protocol::Finding::Effect::Unchecked, "slicing", doubt});
-}
-
-void Findings::note_slicing(protocol::Verdict verdict) {
-  if (!std::exchange(stats_.has_sliced, true)) note_check(verdict, stats_.doubt);
 }
 
 bool Findings::allow_taking_over() {

@@ -27,8 +27,6 @@ class Findings {
   void judge(const protocol::Position& position);  // The run has this replica now.
   void add(Difference difference);
   void begin_phase(const Assessment& so_far);
-  void note_check(protocol::Verdict verdict, const std::string& doubt);
-  void note_slicing(protocol::Verdict verdict);
 
  private:
   Outbox& out_;

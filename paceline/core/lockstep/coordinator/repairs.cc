@@ -14,6 +14,7 @@ constexpr int kIntervalOverCheck = 20;  // Checks for divergence take at most 5 
 }  // namespace
 
 void Repairs::take(const ClosedRound& closed) {
+  if (undo_stray_update(closed)) return;
   const DriftCheck::Verdict& verdict = closed.verdict;
   if (verdict.spoiled) {
     condemn(*verdict.spoiled, Health::Spoiled);
@@ -31,6 +32,22 @@ void Repairs::take(const ClosedRound& closed) {
       !snapshots.is_fetching() && snapshots.is_cheap(kIntervalOverCheck)) {
     snapshots.fetch(recovery_.transfers.nearest());
   }
+}
+
+// An auditor's script has seen only a part, and may have changed its weights by that part. The
+// trainer has made the step of the script alone, so its copy undoes all harm.
+bool Repairs::undo_stray_update(const ClosedRound& closed) {
+  const DriftCheck::Verdict& verdict = closed.verdict;
+  const auto is_stray = [](const auto& entry) { return !entry.second.is_rounding(); };
+  if (!verdict.has_unequal_norms && std::ranges::none_of(verdict.drift, is_stray)) return false;
+  if (!closed.trainer || !run_.roster.is_trusted(*closed.trainer) || verdict.spoiled ||
+      !closed.parts.contains(*closed.trainer) || !scheduler_.audits().explains_drift())
+    return false;
+  for (const auto& [worker, positions] : closed.parts) {
+    if (worker != closed.trainer && run_.roster.find(worker)) condemn(worker, Health::Drifted);
+  }
+  scheduler_.take_stray_update();
+  return true;
 }
 
 void Repairs::condemn(WorkerId worker, Health health) {

@@ -22,6 +22,7 @@ class Repairs {
 
  private:
   void condemn(WorkerId worker, Health health);
+  bool undo_stray_update(const ClosedRound& closed);
   void keep_steps_whole();
   void repair(const std::map<WorkerId, Drift>& drifts);
 

@@ -30,7 +30,10 @@ void Retries::take(WorkerId worker, const protocol::Finding& finding) {
 bool Retries::advance() {
   std::erase_if(open_, [&](const auto& entry) { return is_over(entry.first, entry.second); });
   if (!open_.empty() || !old_rule_) return false;
-  run_.progress.set_rule({old_rule_->least, old_rule_->multiple, run_.progress.rule().verdict});
+  protocol::PartRule rule = run_.progress.rule();
+  rule.least = old_rule_->least;
+  rule.multiple = old_rule_->multiple;
+  run_.progress.set_rule(rule);
   old_rule_.reset();
   return true;
 }

@@ -7,6 +7,7 @@
 #include <optional>
 #include <vector>
 
+#include "paceline/core/lockstep/audit/attempt.h"
 #include "paceline/core/lockstep/coordinator/drift.h"
 #include "paceline/core/lockstep/coordinator/journal.h"
 #include "paceline/core/lockstep/coordinator/run_state.h"
@@ -54,6 +55,7 @@ struct Round {
   void tell_all(Outbox& out, const protocol::Message& message, const Payload& payload = {}) const;
 
   protocol::Assign assign;  // Without parts.
+  std::optional<WholeStep> whole = {};
   Layout layout = {};
   Duration patience{};  // Time limit of a spread attempt after its last Offer.
   std::map<WorkerId, Share> shares = {};

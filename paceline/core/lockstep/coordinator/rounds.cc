@@ -24,13 +24,15 @@ bool Rounds::has_room() const {
          open_.all.front().assign.round > aborted_ && strategy_->has_room();
 }
 
-void Rounds::assign(std::uint64_t until, std::span<const Candidate> workers) {
+void Rounds::assign(std::uint64_t until, std::span<const Candidate> workers,
+                    std::optional<WholeStep> whole) {
   const Plan& plan = parts_.job.plan;
   PACELINE_CHECK(is_empty() || open_.all.back().assign.mode == plan.mode, "rounds have one mode");
   Round round{.assign = {.round = run_.roster.next_round(),
                          .mode = plan.mode,
                          .encoding = plan.encoding,
-                         .rule = run_.progress.rule()}};
+                         .rule = run_.progress.rule()},
+              .whole = std::move(whole)};
   // With a limit of 0 the workers only measure their gradients. A lone worker measures nothing.
   if (run_.roster.all().size() > 1) round.assign.limit = run_.guard.limit();
   round.assign.overflow.is_allowed = !run_.guard.suspect() && run_.guard.has_seen_overflow();
@@ -57,6 +59,7 @@ void Rounds::send(Round& round) {
     if (share.state == Round::State::Vacant) continue;
     own.forwards_means = AllReduce::needs_forwarding(round) && worker == round.witness;
     own.parts = share.parts;
+    if (round.whole) own.audit = round.whole->orders[worker];
     own.overflow.is_allowed |= !run_.guard.suspect() && run_.roster.at(worker).script.scales_loss;
     run_.roster.assign(worker, own.round);
     run_.out.send(worker_node(worker), std::move(own));
@@ -119,8 +122,10 @@ void Rounds::finish(WorkerId worker, Round& round, const protocol::Report& repor
   share.evidence = {report.norm, report.sample, run_.roster.is_trusted(worker)};
   round.trained = report.position.trained;
   const std::uint64_t steps = strategy_->finished(worker, round, report);
-  run_.step_times.observe(worker, report, steps,
-                          traffic_of(round.assign.mode, round.assign.encoding));
+  // The overhead of a whole step includes the audit's work.
+  run_.step_times.observe(
+      worker, report, steps,
+      round.whole ? Traffic::Nothing : traffic_of(round.assign.mode, round.assign.encoding));
   const double seconds = step_seconds_of(report);
   WorkerStats& stats = run_.stats_of(worker);
   stats.steps += steps;
@@ -225,13 +230,14 @@ void Rounds::abort(Round& first) {
 
 ClosedRound Rounds::close(Round& round) {
   ClosedRound closed{.mode = round.assign.mode, .encoding = round.assign.encoding};
+  if (round.whole) closed.trainer = round.whole->trainer;
   closed.is_collective = round.assign.route.group != 0;
   for (const auto& [worker, share] : round.shares) {
     if (share.state != Round::State::Finished) continue;
     std::uint64_t& positions = closed.parts[worker];
     for (const protocol::Part& part : share.parts) positions += part.range.count;
     closed.is_finite &= std::isfinite(share.evidence.norm) && is_finite(share.evidence.sample);
-    if (round.committed == 0) continue;
+    if (round.committed == 0 || round.whole) continue;
     closed.exchange_seconds = std::min(closed.exchange_seconds.value_or(HUGE_VAL),
                                        1e-9 * static_cast<double>(share.exchange_nanoseconds));
   }

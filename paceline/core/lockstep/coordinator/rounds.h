@@ -31,7 +31,8 @@ class Rounds {
   // Goes on from this replica, which all workers of the plan have. No round may be open.
   void begin_at(const protocol::Position& position);
   // Assigns steps before `until`. The exchange may use aggregators on the hosts of `workers`.
-  void assign(std::uint64_t until, std::span<const Candidate> workers);
+  void assign(std::uint64_t until, std::span<const Candidate> workers,
+              std::optional<WholeStep> whole = {});
   void drain() { is_draining_ = true; }  // There is no room until the next barrier.
   void cancel() { open_.cancel(); }
   void drop(WorkerId worker);  // Removes the worker from all open rounds.

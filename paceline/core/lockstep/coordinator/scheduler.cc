@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <functional>
+#include <numeric>
 #include <utility>
 
 #include "paceline/base/check.h"
@@ -27,6 +28,16 @@ double steps_left(const protocol::Enroll& script, std::uint64_t step, std::uint6
       {script.epoch_steps > 0 ? before(until) : 0, static_cast<double>(step), kLeastStepsLeft});
 }
 
+protocol::PartRule tightened(protocol::PartRule rule, const protocol::Finding& finding,
+                             std::uint64_t units) {
+  using enum protocol::Finding::Effect;
+  const std::uint64_t size = std::clamp<std::uint64_t>(finding.number, 1, units);
+  if (finding.effect == Least) rule.least = std::max(rule.least, size);
+  if (finding.effect == Multiple) rule.multiple = std::min(std::lcm(rule.multiple, size), units);
+  rule.exchanges_each_batch |= finding.effect == EachBatch;
+  return rule;
+}
+
 }  // namespace
 
 // ---- what the run learns ----
@@ -35,8 +46,13 @@ void Scheduler::take(WorkerId worker, const protocol::Finding& finding) {
   const protocol::PartRule before = run_.progress.rule();
   retries_.take(worker, finding);
   run_.findings.take(finding);
-  check_.take(worker, finding);
+  if (worker == run_.roster.main()) audits_.take(finding);
+  run_.progress.set_rule(tightened(before, finding, job_.script.units));
   if (run_.progress.rule() != before) follow_rule();
+}
+
+void Scheduler::follow(const std::vector<protocol::Finding>& findings) {
+  for (const protocol::Finding& finding : findings) take(run_.roster.main(), finding);
 }
 
 void Scheduler::take(WorkerId worker, const protocol::Probe& answer) {
@@ -82,6 +98,7 @@ void Scheduler::review_retries() {
 void Scheduler::follow_rule() {
   situation_.batch = batching_of(job_.script, run_.progress.rule());
   plan_.code.offered = 0;  // The code may have too many partitions now.
+  audits_.restart();
   rounds_.drain();
 }
 
@@ -100,7 +117,7 @@ void Scheduler::learn(const ClosedRound& closed) {
     if (merges(closed.mode)) blame_links(plan_);
     review_busy_links(workers);
   }
-  if (plan_.is_trial) return;
+  if (plan_.is_trial || closed.trainer) return;
   situation_.failed_speedup = fallback_.review(speedometer_, plan_.shares.size() > 1, all.size());
   // A code allows one exchange in a step, and runs the loop's body more often than the script does.
   if (closed.gradient_exchanges == 1 && !run_.findings.must_wait() && run_.options.code.empty())
@@ -130,7 +147,7 @@ void Scheduler::drop(WorkerId worker) {
 
 void Scheduler::remove(WorkerId member, std::optional<Failure> failure) {
   run_.remove(member, std::move(failure));
-  check_.forget(member);
+  audits_.forget(member);
   recovery_.transfers.forget(member);
   recovery_.joiners.forget(member);
   recovery_.merge_log.set_base(member, 0);
@@ -182,7 +199,7 @@ bool Scheduler::is_anybody_due() const {
 bool Scheduler::can_continue() {
   const std::uint64_t step = rounds_.next_step();
   const Duration age = run_.out.now() - chosen_at_;
-  if (check_.needs_barrier(step) || check_.is_due(plan_, step)) return false;
+  if (audits_.needs_barrier(step)) return false;
   if (!plan_.is_trial && age < kChooseEvery) return true;
   const std::vector<Candidate> all = candidates();
   // A new worker's first step may show that the next one needs quite other shares. The run also
@@ -205,9 +222,13 @@ bool Scheduler::can_continue() {
 }
 
 void Scheduler::assign(std::uint64_t until) {
-  check_.note(plan_);
-  retries_.note(plan_, rounds_.next_step());
-  rounds_.assign(until, run_.machines.has_other_hosts() ? trainers() : std::vector<Candidate>());
+  const std::uint64_t step = rounds_.next_step();
+  retries_.note(plan_, step);
+  const auto whole = step < until ? audits_.next_round(step, rounds_.is_empty()) : std::nullopt;
+  rounds_.assign(until, run_.machines.has_other_hosts() ? trainers() : std::vector<Candidate>(),
+                 whole);
+  if (!whole) audits_.note_shared(step, rounds_.next_step());
+  if (whole && !merges(plan_.mode)) rounds_.drain();
 }
 
 // ---- plans ----
@@ -226,7 +247,7 @@ std::vector<Candidate> Scheduler::candidates(const Lead* lead) {
   std::vector<Candidate> found;
   for (const auto& [worker, presence] : run_.roster.all()) {
     std::optional<Candidate> candidate = run_.candidate(worker, situation_.batch);
-    if (!candidate || !presence.is_willing() || presence.is_benched || check_.is_running(worker))
+    if (!candidate || !presence.is_willing() || presence.is_benched || audits_.is_busy(worker))
       continue;
     candidate->has_base = source && log.leads(log.base_of(worker), log.base_of(*source));
     if (lead != nullptr) {
@@ -259,7 +280,7 @@ std::optional<Plan> Scheduler::next_plan(std::span<const Candidate> candidates) 
                               waited < kEvidenceSeconds * std::max(1.0, plan_.step_seconds);
   Plan current = plan_;
   recovery_.catch_up().expect_stragglers(candidates, situation_, current);
-  std::optional<Plan> plan = check_.plan();
+  std::optional<Plan> plan = audits_.plan(candidates);
   if (!plan) plan = retries_.plan(candidates);
   if (!plan) plan = run_.options.choose(situation_, candidates, current);
   if (plan) recovery_.joiners.leave_room(*plan);
@@ -272,30 +293,47 @@ std::optional<Plan> Scheduler::next_plan(std::span<const Candidate> candidates) 
   return plan;
 }
 
+// Before the first step, nobody knows whether a step is long enough to justify a slow link.
+bool Scheduler::can_send_gradients(const Plan& plan) const {
+  const double most = situation_.user.is_exact ? 5 : 0.25;  // seconds
+  return exchanges_gradients(plan.mode) && std::ranges::all_of(plan.shares, [&](const auto& share) {
+           return !run_.roster.is_remote(share.first) ||
+                  run_.links.of(share.first).seconds(situation_.float32_bytes) < most;
+         });
+}
+
 std::optional<Proposal> Scheduler::propose(const Lead& lead) {
-  const std::vector<Candidate> all = candidates(&lead);
   const std::uint64_t step = lead.position.step;
   const bool has_begun = run_.progress.has_begun();
-  if (check_.holds_barrier(all, step) || (!check_.plan() && retries_.holds_barrier(all)))
-    return std::nullopt;
+  if (audits_.holds_barrier(step)) return std::nullopt;
+  review_audit();
+  audits_.order_apart(step);
+  const std::vector<Candidate> all = candidates(&lead);
+  if (!audits_.plan(all) && retries_.holds_barrier(all)) return std::nullopt;
   std::optional<Plan> plan = next_plan(all);
-  // Only measured steps can justify a slow link. The check's steps may as well be those.
+  // Only measured steps can justify a large model's exchange. The audit's steps may as well be
+  // those.
   std::optional<Plan> likely = plan;
-  if (plan && plan->shares.size() == 1 && !has_begun) {
+  if (plan && plan->shares.size() == 1 && !has_begun && !audits_.is_apart()) {
     Situation together = situation_;
     together.user.must_split = true;
     likely = choose(together, all, {});
+    if (likely && audits_.is_due(*likely, step) && can_send_gradients(*likely)) plan = likely;
   }
-  if (likely && check_.is_due(*likely, step)) {
-    // The main script must not run the turns of a check with old weights.
+  if (plan && audits_.is_due(*plan, step)) {
+    plan->is_trial |= plan->mode == protocol::Mode::Coded;
+    plan->mode = protocol::Mode::Exact;  // A code has no whole steps.
+    plan->slots.clear();
+  } else if (likely && audits_.is_due_apart(*likely)) {
+    // The main script must not run the turns of an audit with old weights.
     const WorkerId main = run_.roster.main();
     if (has_begun && likely->shares.contains(main) &&
         !run_.roster.at(main).has_weights(lead.position))
       return Proposal{.plan = likely, .restores_main_first = true};
-    check_.begin(*likely, all, step);
+    audits_.begin_apart(*likely, all, step);
     plan = next_plan(all);
   }
-  if (!plan) return check_.cancel() ? propose(lead) : Proposal{};
+  if (!plan) return audits_.cancel_apart() ? propose(lead) : Proposal{};
   return Proposal{plan, all, publication(*plan, lead, all)};
 }
 
@@ -352,7 +390,7 @@ void Scheduler::adopt(Plan plan, std::span<const Candidate> candidates) {
     stats.share = is_in ? plan_.part_of(worker.id, job_.script.units) : 0;
   }
   const bool will_last = !plan_.is_trial && !is_anybody_behind && !run_.guard.suspect();
-  if (will_last && (plan_.shares.size() > 1 || !check_.is_running())) explain_plan(candidates);
+  if (will_last && (plan_.shares.size() > 1 || !audits_.is_apart())) explain_plan(candidates);
   if (!exchanges_gradients(plan_.mode)) blame_links(before);
 }
 

@@ -5,11 +5,11 @@
 #include <span>
 #include <vector>
 
+#include "paceline/core/lockstep/coordinator/audits.h"
 #include "paceline/core/lockstep/coordinator/code_advisor.h"
 #include "paceline/core/lockstep/coordinator/decide.h"
 #include "paceline/core/lockstep/coordinator/retries.h"
 #include "paceline/core/lockstep/coordinator/rounds.h"
-#include "paceline/core/lockstep/coordinator/slice_check.h"
 #include "paceline/core/lockstep/coordinator/speedometer.h"
 
 namespace paceline::core::lockstep {
@@ -24,11 +24,14 @@ class Scheduler {
             const Stragglers& stragglers)
       : run_(run), job_(job), recovery_(recovery), rounds_(rounds), stragglers_(stragglers) {}
 
-  const SliceCheck& check() const { return check_; }
+  const Audits& audits() const { return audits_; }
   Speedometer& speedometer() { return speedometer_; }
 
   void take(WorkerId worker, const protocol::Finding& finding);
   void take(WorkerId worker, const protocol::Probe& answer);
+  void take(WorkerId worker, const protocol::Sketch& sketch) { audits_.take(worker, sketch); }
+  void take_stray_update() { follow(audits_.take_stray_update()); }
+  void review_audit() { follow(audits_.review()); }
   void learn(const ClosedRound& closed);
   void review_retries();
   void renew_trials();  // Call it on each tick.
@@ -42,14 +45,16 @@ class Scheduler {
   void continue_rounds(std::uint64_t until);
 
   // ---- at a barrier
-  // Returns null while a check or a retry holds the barrier.
+  // Returns null while an audit or a retry holds the barrier.
   std::optional<Proposal> propose(const Lead& lead);
   void adopt(Plan plan, std::span<const Candidate> candidates);
   void restart_with(std::optional<WorkerId> worker);  // The plan has at most this worker.
   void begin_rounds(const protocol::Position& position, std::uint64_t until);
 
  private:
+  void follow(const std::vector<protocol::Finding>& findings);
   void follow_rule();
+  bool can_send_gradients(const Plan& plan) const;
   void blame_links(const Plan& plan);
   void review_busy_links(std::span<const Candidate> workers);
   void review_idle_links();
@@ -70,7 +75,7 @@ class Scheduler {
   Recovery& recovery_;
   Rounds& rounds_;
   const Stragglers& stragglers_;
-  SliceCheck check_{run_, job_};
+  Audits audits_{run_, job_};
   Retries retries_{run_, job_};
   CodeAdvisor advisor_{run_, job_};
   Speedometer speedometer_{run_.progress, *run_.stats.split};

@@ -41,6 +41,35 @@ void StepTimes::observe(WorkerId member, const protocol::Report& report, std::ui
     trial.largest_part = std::max(trial.largest_part, report.units);
 }
 
+void StepTimes::observe_reading(WorkerId member, std::uint64_t positions, Duration took) {
+  Trial& trial = records_.at(member).trial;
+  const bool is_slower = to_seconds(took) * static_cast<double>(trial.read_positions) >
+                         trial.read_seconds * static_cast<double>(positions);
+  ++trial.readings;
+  if (is_slower) return;
+  trial.read_positions = positions;
+  trial.read_seconds = std::max(to_seconds(took), 1e-6);
+}
+
+// A reading runs neither compiled nor warmed up. So it counts as a measurement only if the worker
+// is so much slower or faster than the trainer that a trial would be costly.
+void StepTimes::compare_readings(WorkerId trainer) {
+  constexpr double kKeepsPace = 3;
+  constexpr double kFarOff = 10;
+  const Record& best = records_[trainer];
+  for (auto& [worker, record] : records_) {
+    Trial& trial = record.trial;
+    if (trial.readings == 0 || trial.steps > 0 || best.last_units == 0) continue;
+    const double expected = to_seconds(best.last_step) * static_cast<double>(trial.read_positions) /
+                            static_cast<double>(best.last_units);
+    record.keeps_pace = trial.read_seconds < kKeepsPace * expected;
+    const auto [less, more] = std::minmax(expected, trial.read_seconds);
+    if (trial.readings < 2 || more < kFarOff * less + 1) continue;
+    for (int i = 0; i < 3; ++i) trial.timer.observe(trial.read_positions, trial.read_seconds);
+    trial.steps = kStepsOnTrial;
+  }
+}
+
 Candidate StepTimes::describe(WorkerId member, const sync::Batching& batch) const {
   const Record& record = records_.at(member);
   const Trial& trial = record.trial;

@@ -23,8 +23,9 @@ class StepTimes {
   // Records `steps` steps like the one that the worker reports.
   void observe(WorkerId member, const protocol::Report& report, std::uint64_t steps,
                Traffic traffic);
-  // Whether its check of the slicing has shown that it is not much slower than the trainer.
-  void note_pace(WorkerId member, bool keeps_pace) { records_.at(member).keeps_pace = keeps_pace; }
+  // An audit's readings give a first idea of a new worker's speed, relative to the trainer's.
+  void observe_reading(WorkerId member, std::uint64_t positions, Duration took);
+  void compare_readings(WorkerId trainer);
 
   // Call one of these on each tick. True: the worker's times are forgotten, for a new trial.
   bool sits_out(WorkerId member, Time now, const Situation& situation, Link link);
@@ -36,6 +37,9 @@ class StepTimes {
     std::map<Traffic, sync::MovingMedian> overheads;  // seconds
     std::uint64_t steps = 0;                          // Steps that the timer has seen.
     std::uint64_t largest_part = 0;
+    std::uint32_t readings = 0;
+    std::uint64_t read_positions = 0;  // Of the fastest reading, like the next field.
+    double read_seconds = 0;
   };
   struct Record {
     Trial trial;

@@ -61,6 +61,20 @@ std::optional<double> Stragglers::predicted(WorkerId worker) const {
          run_.links.of(worker).seconds(job_.situation.bytes(job_.plan.encoding));
 }
 
+// No worker computes more than a batch, except a trainer that also reads the audit's reference.
+// Workers that begin together also warm up together.
+double Stragglers::expected_in_whole_step(WorkerId worker, const Wait& wait) const {
+  constexpr double kAuditSeconds = 1;  // Allowance for copying weights and restarting a loader.
+  const double worked = longest_work(wait);
+  const double link = run_.links.of(worker).seconds(job_.situation.bytes(job_.plan.encoding));
+  const bool is_trainer = worker == wait.trainer;
+  if (const std::optional<sync::StepTime> time = run_.step_times.of(worker))
+    return kAuditSeconds + link + (is_trainer ? 2 : 1) * time->of(job_.script.units);
+  const bool is_wanted = job_.situation.is_forced() || !run_.options.code.empty();
+  if (is_trainer || is_wanted) return kWarmUpSeconds + link + kUnknownSlowdown * worked;
+  return (run_.step_times.of(*wait.trainer) ? kWarmUpSeconds : kAuditSeconds) + link + 2 * worked;
+}
+
 // Returns the seconds that a healthy worker may still need.
 double Stragglers::expected(WorkerId worker, const Wait& wait, double stretch) const {
   const Presence& presence = run_.roster.at(worker);
@@ -72,6 +86,7 @@ double Stragglers::expected(WorkerId worker, const Wait& wait, double stretch) c
       run_.step_times.steps(worker) < record->second.steps + kStepsToMeasure) {
     return 2 * to_seconds(record->second.away);
   }
+  if (wait.trainer) return expected_in_whole_step(worker, wait);
   const double worked = longest_work(wait);
   if (!run_.step_times.of(worker)) return kWarmUpSeconds + kUnknownSlowdown * worked;
   if (presence.standing == Standing::Follows) return recovery_.replay.seconds_left(worker);
@@ -89,6 +104,12 @@ double Stragglers::expected(WorkerId worker, const Wait& wait, double stretch) c
 
 // If the ready workers have needed longer than usual, the step is long for everybody.
 double Stragglers::patience(const Wait& wait) const {
+  double due = 0;
+  if (wait.is_in_step && wait.trainer && wait.ready.contains(*wait.trainer) &&
+      !wait.awaited.contains(run_.roster.main())) {  // The step needs no auditor.
+    for (const WorkerId worker : wait.awaited) due = std::max(due, expected(worker, wait, 1));
+    return due;
+  }
   double stretch = 1;
   double price = 0;
   std::vector<Candidate> ready;
@@ -109,7 +130,6 @@ double Stragglers::patience(const Wait& wait) const {
   const double attempts = 1 + static_cast<double>(run_.progress.repeats()) /
                                   static_cast<double>(run_.progress.step() + kStepsToMeasure);
   if (wait.is_in_step) price += attempts * stretch * job_.plan.step_seconds;
-  double due = 0;
   for (const WorkerId worker : wait.awaited) {
     due = std::max(due, expected(worker, wait, stretch));
     price += recovery_.catch_up().price(worker);

@@ -17,6 +17,7 @@ struct Wait {
   std::set<WorkerId> awaited = {};
   bool is_in_step = false;  // Going on aborts the step.
   double merge_bytes = 0;   // Size of all messages of the awaited merge, if there is one.
+  std::optional<WorkerId> trainer = {};  // Set in a WholeStep.
   bool operator==(const Wait&) const = default;
 };
 
@@ -59,6 +60,7 @@ class Stragglers {
   };
 
   double patience(const Wait& wait) const;
+  double expected_in_whole_step(WorkerId worker, const Wait& wait) const;
   double expected(WorkerId worker, const Wait& wait, double stretch) const;
   std::optional<double> predicted(WorkerId worker) const;
 

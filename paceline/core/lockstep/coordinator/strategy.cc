@@ -45,14 +45,21 @@ class GradientStrategy : public Strategy {
   void prepare(Round& round) override {
     if (compression::is_lossy(round.assign.encoding.compression)) run_.findings.note_rounding();
     const Recovery& recovery = parts_.recovery;
-    if (recovery.catch_up().needs_means()) round.witness = recovery.transfers.nearest();
+    // A step goes on without a late auditor, which then replays it.
+    if (round.whole || recovery.catch_up().needs_means())
+      round.witness = recovery.transfers.nearest();
   }
 
   bool must_abort(Round& round) override {
     for (const auto& [worker, share] : round.shares) {
       if (share.state == Round::State::Late) open_.drop(worker, round.assign.round);
     }
-    return round.count(Round::State::Dropped) > 0 && can_abort(round);
+    const auto is_missed = [&](const auto& entry) {
+      const auto& [worker, share] = entry;
+      const bool is_needed = !round.whole || !share.parts.empty() || worker == run_.roster.main();
+      return share.state == Round::State::Dropped && is_needed;
+    };
+    return std::ranges::any_of(round.shares, is_missed) && can_abort(round);
   }
 
   void committed(Round& round, const Round::Exchange& exchange,
@@ -89,6 +96,7 @@ class GradientStrategy : public Strategy {
   std::optional<Wait> wait_in(const Round& round) const override {
     if (!can_abort(round)) return std::nullopt;
     Wait wait{.place = {round.assign.round, round.committed}, .is_in_step = true};
+    if (round.whole) wait.trainer = round.whole->trainer;
     for (const auto& [worker, share] : round.shares) {
       if (share.state != Round::State::Working) continue;
       const auto vector = round.exchange.vectors.find(worker);
@@ -224,6 +232,7 @@ class MergeStrategy : public Strategy {
     const double bytes =
         round.count(Round::State::Working) * parts_.job.situation.bytes(round.assign.encoding);
     Wait wait{.place = {round.assign.round}, .merge_bytes = bytes};
+    if (round.whole) wait.trainer = round.whole->trainer;
     for (const auto& [worker, share] : round.shares) {
       if (share.state != Round::State::Working) continue;
       if (round.exchange.vectors.contains(worker) &&

@@ -20,6 +20,7 @@ struct ClosedRound {
   std::map<WorkerId, std::uint64_t> parts = {};  // Positions of each worker that has finished.
   std::uint32_t gradient_exchanges = 0;
   bool is_collective = false;
+  std::optional<WorkerId> trainer = {};  // Set if the round was a WholeStep.
   DriftCheck::Verdict verdict = {};
   bool is_finite = true;  // False if a worker has reported a norm or a weight that is not.
 };

@@ -118,6 +118,7 @@ void Training::close_rounds() {
   for (const ClosedRound& closed : rounds_.advance()) {
     scheduler_.learn(closed);
     repairs_.take(closed);
+    if (closed.trainer) scheduler_.review_audit();
   }
   scheduler_.review_retries();
   if (!had_failed && run_.progress.failure()) {

@@ -32,6 +32,15 @@ double fetch_seconds(const Estimator& estimator, const Plan& plan, bool needs_co
   return now + std::ceil(epochs) * from_nearest(trains);
 }
 
+// A single step includes the warm-up, but it still says more than a constant.
+double first_guess(const Situation& situation, std::span<const Candidate> workers) {
+  double per_sample = HUGE_VAL;
+  for (const Candidate& worker : workers)
+    per_sample = std::min(per_sample, worker.last_per_sample.value_or(HUGE_VAL));
+  if (per_sample == HUGE_VAL) return kFirstGuess;
+  return std::max(kFirstGuess, per_sample * real(situation.batch.samples));
+}
+
 std::uint64_t small_part(const sync::Batching& batch, const Candidates& all) {
   const std::uint64_t part = batch.small_part();
   const auto fits = [&](const Candidate& worker) { return worker.capacity >= part; };
@@ -43,7 +52,7 @@ std::uint64_t small_part(const sync::Batching& batch, const Candidates& all) {
 
 Estimator::Estimator(const Situation& given, std::span<const Candidate> candidates)
     : situation(given),
-      alone(seconds_alone(given, candidates).value_or(kFirstGuess)),
+      alone(seconds_alone(given, candidates).value_or(first_guess(given, candidates))),
       all(candidates.begin(), candidates.end()) {
   std::ranges::sort(all, {}, [&](const Candidate& worker) {
     return std::tuple(!worker.is_trusted, worker.link.seconds_per_byte,

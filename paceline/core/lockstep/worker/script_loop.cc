@@ -8,7 +8,7 @@
 namespace paceline::core::lockstep {
 
 void ScriptLoop::link_down() {
-  orders_.check = false;
+  orders_.audit.reset();
   reported_.reset();
 }
 
@@ -109,7 +109,10 @@ Action ScriptLoop::next(std::uint64_t epoch, std::uint64_t until, std::uint64_t 
   report();
   const bool is_flushed = !rounds_.empty() && rounds_.released() < orders_.flush;
   if (const auto action = is_flushed ? wind_down() : duty()) return answer(*action);
-  if (std::exchange(orders_.check, false)) return answer(Action::Check);
+  if (const auto audit = std::exchange(orders_.audit, std::nullopt); audit && rounds_.empty()) {
+    script_.turn = {.rule = audit->rule, .audit = *audit};
+    return answer(Action::Audit);
+  }
   if (is_over) return answer(over->run_epoch > epoch ? Action::Behind : Action::Return);
   if (script_.is_behind) rounds_.abandon(0);  // A round may have crossed the report that says so.
   if (sync_step > 0 && script_.position.step >= sync_step && rounds_.empty())

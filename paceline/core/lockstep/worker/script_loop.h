@@ -28,7 +28,7 @@ class ScriptLoop {
     std::uint64_t flush = 0;  // Last round that should end early.
     std::uint64_t roll_call = 0;
     std::optional<protocol::EpochOver> over;
-    bool check = false;
+    std::optional<protocol::Audit> audit;
     bool wake = false;  // Ends linger().
   };
 

@@ -23,7 +23,7 @@ enum class Action : std::uint8_t {
   Snapshot,       // It calls done() with its model and its state.
   Restore,        // It loads restoring(), goes on at `position`, and calls done().
   Over,           // The run has ended for this worker.
-  Check,          // It tests the slicing in turns that change nothing, and calls add_finding().
+  Audit,          // It computes the tasks of Turn::audit in turns that change nothing.
   BriefSnapshot,  // It calls done() with the essential part of its state.
 };
 
@@ -47,6 +47,7 @@ struct Turn {
   Compression compression = Compression::Float32;
   double share = 1;         // With whole batches, the worker's share of the round's steps.
   std::uint64_t group = 0;  // The script leaves any other group.
+  protocol::Audit audit = {};
 };
 
 // What a script shares with its worker, and what one round leaves to the next. Drivers write only

@@ -23,7 +23,8 @@ Action Stepper::begin_step() {
           .is_replay = round.replays > 0,
           .rule = round.rule,
           .compression = round.encoding.compression,
-          .group = round.route.group};
+          .group = round.route.group,
+          .audit = round.audit};
   auto part = std::ranges::lower_bound(round.parts, turn.step, {}, &protocol::Part::step);
   for (; part != round.parts.end() && part->step == turn.step; ++part) {
     turn.parts.push_back(part->range);

@@ -105,15 +105,10 @@ void Worker::take(const protocol::Message& message, const Payload& payload) {
         if (has_them && script().merger.id() != rebase.weights)
           script().merger.adopt(rebase.weights);
       },
-      [&](const protocol::Finding& finding) {  // A check of the slicing follows these rules.
-        protocol::PartRule& rule = script().turn.rule;
-        if (finding.effect == protocol::Finding::Effect::Least) rule.least = finding.number;
-        if (finding.effect == protocol::Finding::Effect::Multiple) rule.multiple = finding.number;
-      },
       [&](const protocol::Flush& flush) { orders.flush = flush.round; },
       [&](const protocol::RollCall& call) { orders.roll_call = call.round; },
       [&](const protocol::Ready&) { orders.wake = true; },
-      [&](const protocol::Check&) { orders.check = true; },
+      [&](const protocol::Audit& audit) { orders.audit = audit; },
       [&](const protocol::EpochOver& over) { orders.over = over; },
       [&](const protocol::ReplicaOffer& offer) {
         if (offer.round > 0) orders.over.reset();

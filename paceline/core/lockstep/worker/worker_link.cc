@@ -40,7 +40,7 @@ void WorkerLink::enroll(const protocol::Enroll& script, const std::optional<Repl
 void WorkerLink::begin_phase(const protocol::Enroll& script, bool is_same_training) {
   std::erase_if(findings_, [&](const protocol::Finding& finding) {
     using enum protocol::Finding::Effect;
-    return !is_same_training || finding.effect == Checked || finding.effect == Sliced;
+    return !is_same_training || finding.effect == Evaluated || finding.effect == Sliced;
   });
   decisions_ = new_decisions_ = nullptr;
   if (is_up_ && !ending_) enroll(script, std::nullopt);
@@ -76,8 +76,7 @@ void WorkerLink::share_decisions(Payload decisions) {
 void WorkerLink::add_finding(protocol::Finding finding) {
   const bool is_new =
       findings_.size() < kMaxFindings && std::ranges::count(findings_, finding) == 0;
-  const bool is_answer = finding.effect == protocol::Finding::Effect::Checked;
-  if (is_up_ && (is_new || is_answer)) out_.send(kCoordinator, finding);
+  if (is_up_ && is_new) out_.send(kCoordinator, finding);
   if (is_new) findings_.push_back(std::move(finding));
 }
 

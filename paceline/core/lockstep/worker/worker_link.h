@@ -33,7 +33,10 @@ class WorkerLink {
   bool is_up() const { return is_up_; }
   bool admit(const protocol::Message& message);  // False: it belongs to an old phase.
 
-  // The script may call these three at any time.
+  // The script may call these four at any time.
+  void send(protocol::Sketch sketch) {
+    if (is_up_) out_.send(kCoordinator, std::move(sketch));
+  }
   void add_finding(protocol::Finding finding);
   void share_decisions(Payload decisions);
   // Returns the last payload of protocol::Decisions, or null if the script has it already.

@@ -1,4 +1,4 @@
-"""The check finds losses whose parts do not add up, and nothing else."""
+"""The workers' sketches add up if the parts of a batch do, and an audit changes neither the training nor a loop's count."""
 
 import numpy
 import pytest
@@ -6,42 +6,35 @@ import torch
 from fake_run import FakeRun
 from paceline._adapters.loops import HiddenLoop, LoaderLoop
 from paceline._base.backend import Effect, Verdict
+from paceline._step.sketch import sketch
 from torch import nn
 from torch.nn import functional as F
 from torch.utils.checkpoint import checkpoint
 from torch.utils.data import DataLoader, TensorDataset
 
 X = torch.randn(96, 8, generator=torch.Generator().manual_seed(0))
+OWN = torch.Generator()
 
 
 class Augmented(TensorDataset):
-    noise = numpy.random.default_rng(0)
+    noise = numpy.random
 
     def __getitem__(self, index):
         return (X[index] + self.noise.normal(),)
 
 
+class PrivatelyAugmented(Augmented):
+    noise = numpy.random.default_rng(0)
+
+
 class Scale(nn.Module):
-    def __init__(self, is_once):
+    def __init__(self):
         super().__init__()
-        self.is_once = is_once
         self.register_buffer("scale", torch.zeros(()))
 
     def forward(self, x):
-        if not (self.is_once and self.scale):
-            self.scale += x.detach().max()
-        return x / self.scale if self.is_once else x
-
-
-class Centre(nn.Module):
-    """Subtracts a slow running mean, which is a frozen parameter."""
-
-    def __init__(self):
-        super().__init__()
-        self.centre = nn.Parameter(torch.zeros(16), requires_grad=False)
-
-    def forward(self, x):
-        return x - self.centre.lerp_(x.detach().mean(0), 1e-6)
+        self.scale += x.detach().max()
+        return x
 
 
 class Count(nn.Module):
@@ -52,16 +45,6 @@ class Count(nn.Module):
     def forward(self, x):
         self.count += len(x)
         return x
-
-
-class Adapter(nn.Linear):
-    def __init__(self):
-        super().__init__(16, 16)
-        nn.init.zeros_(self.weight)
-
-    def forward(self, x):
-        self.change = super().forward(x)
-        return x + self.change
 
 
 class Recurrent(nn.LSTM):
@@ -111,10 +94,6 @@ def inner_gradient(model, x):
     return total(model, x + inner)
 
 
-def balanced(model, x):
-    return 1e-4 * model(x).std(0).sum() + mean(model, x)
-
-
 def train(session, loss=mean, layer=nn.Tanh, data=None, accumulation=1, is_hidden=False, processes=0, backward=None, **options):
     torch.manual_seed(1)
     model = nn.Sequential(nn.Linear(8, 16), layer(), nn.Linear(16, 8))
@@ -137,8 +116,9 @@ def train(session, loss=mean, layer=nn.Tanh, data=None, accumulation=1, is_hidde
     return nn.utils.parameters_to_vector(model.parameters())
 
 
-def check(exact=False, **script):
-    run = FakeRun(lambda step: [16] if step < 3 else [10, 6], checks=True, exact=exact)
+def audit(kind="controlled", **script):
+    is_apart = kind == "apart"
+    run = FakeRun(lambda step: [16] if step < 3 and is_apart else [10, 6], audits_apart=is_apart, audit=None if is_apart else kind)
     return run, run.train(lambda session: train(session, **script), 2)
 
 
@@ -156,31 +136,26 @@ def attention():
         ({"layer": noisy, "data": Augmented(X)}, Verdict.MEAN),
         ({"data": Augmented(X), "processes": 1}, Verdict.MEAN),
         ({"layer": attention, "loss": lambda model, x: checkpoint(mean, model, x, use_reentrant=False)}, Verdict.MEAN),
+        ({"data": PrivatelyAugmented(X), "kind": "apart"}, Verdict.MEAN),
+        ({"loss": lambda model, x: mean(model, x + torch.randn(x.shape, generator=OWN))}, Verdict.MEAN),
         ({"layer": Recurrent}, Verdict.MEAN),
         ({"loss": diffusion}, Verdict.MEAN),
         ({"loss": lambda model, x: torch.autocast("cpu")(mean)(model, x)}, Verdict.MEAN),
         ({"layer": lambda: nn.utils.parametrizations.spectral_norm(nn.Linear(16, 16))}, Verdict.MEAN),
-        ({"loss": lambda model, x: mean(model, x) + model(x).sum() * (1e-6 / len(x)) + 0 * model(x).sum()}, Verdict.MEAN),
         ({"loss": lambda model, x: mean(model, x) + model(x).softmax(1).mean()}, Verdict.MEAN),
         ({"loss": masked}, Verdict.DIFFERS),
-        ({"loss": balanced}, Verdict.CLOSE),
-        ({"loss": balanced, "exact": True}, Verdict.DIFFERS),
         ({"loss": lambda model, x: 1e6 * mean(model, x), "backward": by_hand}, Verdict.DIFFERS),  # Each worker would clip its own.
-        ({"loss": lambda model, x: total(model, x) + 1e-6 * penalty(model)}, Verdict.DIFFERS),
-        ({"loss": lambda model, x: mean(model, x) + model[1].change.var(0).sum(), "layer": Adapter}, Verdict.DIFFERS),
         ({"layer": Count}, Verdict.DIFFERS),
         ({"loss": contrastive, "layer": noisy}, Verdict.DIFFERS),
-        ({"layer": lambda: Scale(is_once=False)}, Verdict.DIFFERS),
+        ({"layer": Scale}, Verdict.DIFFERS),
         ({"loss": lambda model, x: 0 * mean(model, x)}, Verdict.UNDECIDED),
-        ({"loss": lambda model, x: mean(model, x + Augmented.noise.normal())}, Verdict.UNDECIDED),
         ({"loss": lambda model, x: mean(model, x + torch.tensor(numpy.random.rand(len(x), 1)).float())}, Verdict.UNDECIDED),
     ],
 )
 def test_the_verdict(script, verdict):
     usual = torch.batch_norm
-    run, _ = check(**script)
+    run, _ = audit(**script)
     assert run.rule.verdict == verdict
-    assert ((Effect.MULTIPLE, "sliced_loss") in run.findings) == (verdict is Verdict.DIFFERS)
     assert torch.batch_norm is usual
 
 
@@ -192,67 +167,56 @@ def test_the_verdict(script, verdict):
         {"loss": inner_gradient},
         {"loss": lambda model, x: total(model, x) / 50, "accumulation": 2},
         {"loss": total, "loss_reduction": "sum"},
-        {"layer": lambda: Scale(is_once=True)},
-        {"layer": Adapter, "loss": lambda model, x: mean(model, x) + 0.1 * penalty(model).sqrt()},
         {"data": TensorDataset(X[:16])},
         {"data": TensorDataset(X[:32])},
         {"is_hidden": True},
+        {"loss": lambda model, x: F.mse_loss(F.linear(x, model[0].weight).tanh() @ model[2].weight.T, x)},
     ],
 )
-def test_a_checked_run_trains_as_alone_and_shifts_no_counter(script):
-    run, results = check(**script)
+@pytest.mark.parametrize("kind", ["direct", "controlled", "apart"])
+def test_an_audited_run_trains_as_alone_and_shifts_no_counter(kind, script):
+    run, results = audit(kind, **script)
     assert run.rule.verdict in (Verdict.MEAN, Verdict.SUM)
     assert {effect for effect, _ in run.findings} <= {Effect.WAITS}
     for result in results:
         torch.testing.assert_close(result, train(None, **script))
 
 
-def test_state_that_does_not_travel_is_unchecked():
-    run, _ = check(layer=Centre)
-    assert "Centre.centre" in run.findings[Effect.UNCHECKED, "slicing"]
+@pytest.mark.parametrize(
+    ("script", "is_noisy"),
+    [
+        ({}, False),
+        ({"layer": nn.Dropout}, True),
+        ({"layer": lambda: nn.BatchNorm1d(16)}, True),
+        ({"data": Augmented(X), "processes": 1}, True),
+        ({"loss": lambda model, x: mean(model, x + torch.rand((), generator=OWN))}, True),
+    ],
+)
+def test_a_reading_says_whether_it_needs_control(script, is_noisy):
+    assert audit("direct", **script)[0].sketches[1].is_noisy == is_noisy
 
 
-@pytest.mark.parametrize("accumulation", [1, 2])
-@pytest.mark.parametrize("divides", [False, True])
-def test_a_division_after_backward_shows_despite_clipping_and_a_scaler(accumulation, divides):
+def test_outside_its_passes_an_auditor_sees_the_true_weights():
     def script(session):
-        model, loader, scaler, tokens = nn.Linear(8, 8), DataLoader(X[:64].repeat(2, 1), 16), torch.amp.GradScaler("cpu"), 0
-        session.add(model, optimizer := torch.optim.SGD(model.parameters(), 0.01), scaler)
-        LoaderLoop(session, loader, accumulation)
-        for count, x in enumerate(loader, 1):
-            tokens += len(x)
-            scaler.scale(total(model, x)).backward()
-            if count % accumulation == 0:
-                scaler.unscale_(optimizer)
-                for parameter in model.parameters():
-                    parameter.grad /= tokens if divides else 16
-                nn.utils.clip_grad_norm_(model.parameters(), 0.01)
-                scaler.step(optimizer)
-                scaler.update()
-                optimizer.zero_grad()
-                tokens = 0
+        def loss(model, x):
+            with torch.no_grad():
+                seen.append(model(X).sum())
+            return mean(model, x)
 
-    run = FakeRun(lambda step: [16] if step < 3 else [10, 6], checks=True)
-    run.train(script, 2)
-    assert run.rule.verdict == (Verdict.DIFFERS if divides else Verdict.SUM)
-    assert ("after backward()" in run.findings.get((Effect.MULTIPLE, "sliced_loss"), "")) == divides
+        seen = []
+        train(session, loss, backward=lambda loss, model: (loss.backward(), seen.append(model[0].weight.data.sum())))
+        return seen
+
+    torch.testing.assert_close(FakeRun(lambda _: [10, 6], audit="controlled").train(script, 2), [script(None)] * 2, atol=1e-4, rtol=0)
+
+
+def test_a_sketch_is_linear_and_keeps_the_norm():
+    first, second = ([torch.randn(size) + 1 for size in (3, 5000, 600_000, 600_000)] for _ in range(2))
+    torch.testing.assert_close(sketch(first) + sketch(second), sketch(map(torch.add, first, second)), atol=0.1, rtol=0)
+    many = torch.randn(64, 3000, generator=torch.Generator().manual_seed(0))
+    assert sketch(many).norm() / 8**0.5 == pytest.approx(many.norm(), rel=0.2)
 
 
 def test_clipping_inside_a_window_is_unchecked():
-    run, _ = check(accumulation=2, backward=lambda loss, model: (loss.backward(), nn.utils.clip_grad_norm_(model.parameters(), 0.1)))
+    run, _ = audit(accumulation=2, backward=lambda loss, model: (loss.backward(), nn.utils.clip_grad_norm_(model.parameters(), 0.1)))
     assert (Effect.UNCHECKED, "early_clipping") in run.findings
-
-
-@pytest.mark.parametrize("keeps", [False, True])
-def test_a_draw_that_the_script_keeps_is_unchecked(keeps):
-    def loss(model, x):
-        if not (keeps and hasattr(model, "projection")):
-            model.projection = torch.randn(8, 8) / 3
-        return mean(model, torch.stack([row + torch.rand(8) for row in x]) @ model.projection)
-
-    assert ((Effect.UNCHECKED, "kept_draws") in check(loss=loss)[0].findings) == keeps
-
-
-def test_the_user_may_slice_all_the_same():
-    run, _ = check(loss=masked, split_batches=True)
-    assert run.rule.verdict == Verdict.DIFFERS and (Effect.MULTIPLE, "sliced_loss") not in run.findings

@@ -1,0 +1,138 @@
+#include "paceline/core/lockstep/audit/judge.h"
+
+#include <algorithm>
+
+#include "paceline/base/text.h"
+
+namespace paceline::core::lockstep {
+namespace {
+
+using FindingEffect = protocol::Finding::Effect;
+
+constexpr double kSmallError = 0.01;  // Largest relative error with which the run still slices.
+constexpr double kClearError = 0.03;  // Least relative error that needs no second batch.
+constexpr int kMostRetries = 4;
+constexpr const char* kUnconfirmed = "an audit has found a difference, and could not confirm it";
+
+}  // namespace
+
+std::optional<Ruling> AuditJudge::judge(const AuditAttempt& attempt, std::uint64_t step,
+                                        bool may_overflow) {
+  using enum Comparison::Result;
+  for (const Reading& reading : attempt.readings())
+    is_noisy_ |= reading.sketch && reading.sketch->is_noisy;
+  if (is_noisy_ && !attempt.is_controlled()) return Ruling{Ruling::Next::Retry};
+  const std::vector<Reading> readings = attempt.complete();
+  if (readings.empty()) return std::nullopt;
+  Comparison found = compare(readings, largest_norm_, may_overflow);
+  if (found.result == Blind) {
+    const std::string why = "the gradients of its batches were missing, zero or not finite";
+    return attempt.team().is_apart ? give_up(why) : retry(why);
+  }
+  if (found.result == FreeDraws)
+    return give_up("the script draws random numbers for each sample outside PyTorch");
+  // The workers have treated the earlier steps as means.
+  if (found.result == Sum && stats_.audits.shared) found = {PartsDiffer, 1};
+  const bool is_known = stats_.rule.verdict == protocol::Verdict::Close &&
+                        found.result == PartsDiffer && found.error <= kSmallError;
+  if (found.result == Mean || found.result == Sum || is_known) return pass(found);
+  if (!attempt.is_extended()) return Ruling{.next = Ruling::Next::Extend, .doubt = kUnconfirmed};
+  is_noisy_ |= found.result == Moves;  // A loader's process may have drawn unseen.
+  // A script may initialise itself from its first batch, or switch a term on during an attempt.
+  const bool is_clear =
+      found.result != Moves && found.error >= kClearError && step > script_.phase.step;
+  if (++failures_ > 1 || is_clear || attempt.team().is_apart) return fail(found, attempt.team());
+  return Ruling{.next = Ruling::Next::Retry, .doubt = kUnconfirmed};
+}
+
+Ruling AuditJudge::judge_stray_update() {
+  if (++failures_ == 1) return {Ruling::Next::Retry};
+  return refuse("own_gradients",
+                "the script changes its weights, or its gradients after backward(), by its part of "
+                "the batch or at random",
+                "If it scales its gradients, scale the loss instead");
+}
+
+Ruling AuditJudge::retry(const std::string& why) {
+  return ++retries_ < kMostRetries ? Ruling{Ruling::Next::Retry} : give_up(why);
+}
+
+Ruling AuditJudge::give_up(const std::string& why) {
+  return end({.verdict = protocol::Verdict::Undecided,
+              .doubt = cat("the run could not audit its shared steps, because ", why)});
+}
+
+Ruling AuditJudge::end(Ruling ruling) {
+  failures_ = retries_ = 0;
+  return ruling;
+}
+
+Ruling AuditJudge::pass(const Comparison& found) {
+  largest_norm_ = std::max(largest_norm_, found.norm);
+  const bool is_sum = found.result == Comparison::Result::Sum;
+  return end({.verdict = is_sum ? protocol::Verdict::Sum : protocol::Verdict::Mean});
+}
+
+Ruling AuditJudge::fail(const Comparison& found, const AuditTeam& team) {
+  using enum Comparison::Result;
+  const std::string moves = "the same samples give another gradient in another iteration";
+  if (found.result == Moves && !script_.auditing.may_count) return give_up(moves);
+  if (found.result != PartsDiffer) {
+    const bool is_moving = found.result == Moves;
+    const std::string kind = is_moving ? "loop_position" : "scripts_differ";
+    const std::string text = is_moving ? moves
+                                       : cat("workers ", team.trainer, " and ", found.deviant,
+                                             " get different gradients from the same batch");
+    Ruling ruling = refuse(kind, text,
+                           is_moving ? "The loop may pick its data by its own position, as from a "
+                                       "cache, or draw from a generator of its own outside PyTorch"
+                                     : "Look for a value that only one worker's script changes");
+    ruling.findings.push_back({FindingEffect::NoMerges, kind, text});
+    // Nobody knows which of the scripts is right, and both may have trained whole steps.
+    if (!is_moving) ruling.findings.push_back({FindingEffect::Unchecked, kind, text});
+    return ruling;
+  }
+  const std::uint64_t micro_batches = script_.grain > 1 ? script_.units / script_.grain : 1;
+  // If each worker can get a micro-batch, whole ones leave nobody idle.
+  if (found.error <= kSmallError && !options_.is_exact && micro_batches <= team.auditors.size()) {
+    const std::string text =
+        cat("slicing has changed the gradient of an audited batch by ", fixed(100 * found.error, 3),
+            " %. With --exact, such batches stay whole");
+    return end({.verdict = protocol::Verdict::Close,
+                .findings = {{FindingEffect::Difference, "small_error", text}}});
+  }
+  const std::string text = "the parts of a batch give another result than the whole batch";
+  const std::string advice =
+      "The loss or a buffer depends on the batch as a whole, as a contrastive loss does. So "
+      "--split-batches on, or smaller batches with accumulation, would change the training";
+  if (micro_batches == 1 || team.batch.multiple % script_.grain == 0 || options_.must_split)
+    return refuse("sliced_loss", text, advice);
+  Ruling ruling{Ruling::Next::Retry};  // The next attempt tests whole micro-batches.
+  ruling.findings.push_back({FindingEffect::Multiple, "micro_batches",
+                             cat(text, ", so each micro-batch stays whole"), script_.grain});
+  if (stats_.has_sliced)
+    ruling.findings.push_back({FindingEffect::Difference, "sliced_loss", text + steps_in_doubt()});
+  return end(ruling);
+}
+
+Ruling AuditJudge::refuse(const std::string& kind, const std::string& found,
+                          const std::string& advice) {
+  Ruling ruling{.verdict = protocol::Verdict::Differs};
+  if (!options_.must_split) {
+    ruling.findings.push_back({FindingEffect::Multiple, kind,
+                               cat(found, ", so each step stays whole. ", advice), script_.units});
+  }
+  if (options_.must_split || stats_.audits.shared)
+    ruling.findings.push_back({FindingEffect::Difference, kind, found + steps_in_doubt()});
+  return end(ruling);
+}
+
+// People count steps from 1.
+std::string AuditJudge::steps_in_doubt() const {
+  const std::optional<protocol::Range>& shared = stats_.audits.shared;
+  if (!shared) return "";
+  if (options_.must_split) return cat(". The steps from ", shared->begin + 1, " on are in doubt");
+  return cat(". Steps ", shared->begin + 1, " to ", shared->begin + shared->count, " are in doubt");
+}
+
+}  // namespace paceline::core::lockstep

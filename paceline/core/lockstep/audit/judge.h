@@ -1,0 +1,65 @@
+#pragma once
+
+#include <cstdint>
+#include <optional>
+#include <string>
+#include <vector>
+
+#include "paceline/core/lockstep/audit/attempt.h"
+#include "paceline/core/run_stats.h"
+
+namespace paceline::core::lockstep {
+
+// What follows from an attempt.
+struct Ruling {
+  enum class Next : std::uint8_t {
+    Extend,  // The attempt goes on with repeats and twins.
+    Retry,   // A new attempt takes the next batch.
+    End,     // The audit is over.
+  };
+  Next next = Next::End;
+  protocol::Verdict verdict = protocol::Verdict::None;
+  std::vector<protocol::Finding> findings = {};
+  std::string doubt = {};  // Why the shared steps are unchecked if the run ends now.
+};
+
+// Turns the sketches of an audit into rules for the parts, and into reasons for the verdict.
+//
+// A wrong refusal costs the whole speed-up, so a small or doubtful error must show in two batches.
+// A single ReLU whose input is rounded to the other side of 0 can cause such an error.
+class AuditJudge {
+ public:
+  struct Options {
+    bool is_exact = false;    // The user accepts no small error.
+    bool must_split = false;  // The user wants parts, whatever the audit finds.
+  };
+
+  AuditJudge(const protocol::Enroll& script, const SplitStats& stats, Options options)
+      : script_(script), stats_(stats), options_(options) {}
+
+  bool is_noisy() const { return is_noisy_; }  // The script needs controlled attempts.
+  // Returns null while sketches are missing. `step` is the first step of the attempt.
+  std::optional<Ruling> judge(const AuditAttempt& attempt, std::uint64_t step, bool may_overflow);
+  // The auditors have got the trainer's gradient, and have still reached other weights.
+  Ruling judge_stray_update();
+  // The attempt has shown nothing. The audit ends unchecked if that happens again and again.
+  Ruling retry(const std::string& why);
+  Ruling give_up(const std::string& why);
+
+ private:
+  Ruling end(Ruling ruling);
+  Ruling pass(const Comparison& found);
+  Ruling fail(const Comparison& found, const AuditTeam& team);
+  Ruling refuse(const std::string& kind, const std::string& found, const std::string& advice);
+  std::string steps_in_doubt() const;
+
+  const protocol::Enroll& script_;
+  const SplitStats& stats_;
+  Options options_;
+  bool is_noisy_ = false;
+  double largest_norm_ = 0;
+  int failures_ = 0;  // Attempts of this audit that have failed.
+  int retries_ = 0;   // Attempts of this audit that have shown nothing.
+};
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,58 @@
+#pragma once
+
+#include <cstdint>
+#include <optional>
+#include <span>
+#include <vector>
+
+#include "paceline/algo/sync/shares.h"
+#include "paceline/protocol/messages.h"
+
+// The arithmetic of an audit: which parts the workers compute, and what their sketches say.
+//
+// A sketch is a random projection of a gradient (Alon, Matias and Szegedy 1996). It is linear, so
+// the sketches of the parts add up to that of the whole if the gradients do. It also keeps norms on
+// average, so their difference shows how large an error is.
+namespace paceline::core::lockstep {
+
+// One worker computes some positions of the audited batch, with the audited weights.
+struct Reading {
+  enum class Role : std::uint8_t {
+    Reference,  // All positions at once.
+    Part,
+    Repeat,  // A part again. It differs if the script depends on the position of its loop.
+    Twin,    // The reference on another worker. It differs if the scripts have drifted apart.
+  };
+  Role role = Role::Part;
+  WorkerId worker;
+  protocol::Range range;
+  std::uint32_t turn = 0;  // Iterations of the worker's loop since the audit began.
+  std::optional<protocol::Sketch> sketch = {};
+};
+
+struct Comparison {
+  enum class Result : std::uint8_t {
+    Blind,          // The gradient is missing, zero or not finite.
+    Mean,           // The reference is the weighted mean of the parts.
+    Sum,            // It is their sum.
+    PartsDiffer,    // It is neither.
+    WorkersDiffer,  // The twin on `deviant` differs from it too.
+    Moves,          // The same samples give another gradient each time.
+    FreeDraws,      // The script draws for each sample, and the audit cannot fix these draws.
+  };
+  Result result = Result::Blind;
+  double error = 0;  // Error of the mean, relative to the reference.
+  double norm = 0;   // of the reference
+  WorkerId deviant = {};
+};
+
+// All readings have sketches, and the first one is the reference. A gradient far below
+// `earlier_norm` consists of rounding errors. With `may_overflow`, only finite numbers count.
+Comparison compare(std::span<const Reading> readings, double earlier_norm, bool may_overflow);
+
+// Cuts `size` positions into about `count` parts that the batching allows. It makes more parts if
+// one would exceed `most`. The parts are unequal, because equal ones hide wrong weights.
+std::vector<protocol::Range> cut_for_audit(std::uint64_t size, std::uint64_t count,
+                                           std::uint64_t most, const sync::Batching& batch);
+
+}  // namespace paceline::core::lockstep

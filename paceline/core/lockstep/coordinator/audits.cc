@@ -1,0 +1,279 @@
+#include "paceline/core/lockstep/coordinator/audits.h"
+
+#include <algorithm>
+#include <tuple>
+#include <utility>
+
+namespace paceline::core::lockstep {
+namespace {
+
+constexpr Duration kWarmUp = std::chrono::seconds(1);  // Usual spread of the scripts' first steps.
+constexpr Duration kWaitIfForced = std::chrono::seconds(10);
+constexpr double kMainBonus = 1.25;  // The main script prints its losses, so it wins a close race.
+constexpr std::uint64_t kStepsBesideRehearsals = 2;  // The planner needs them to measure a step.
+constexpr const char* kTooLarge = "no worker can compute a whole batch at once";
+
+bool holds_batch(const protocol::Enroll& script) {
+  return script.capacity >= script.units && !script.auditing.cuts_batches;
+}
+
+bool shares_steps(const Plan& plan) {
+  return plan.shares.size() > 1 && plan.mode != protocol::Mode::Whole;
+}
+
+}  // namespace
+
+Audits::Audits(RunState& run, const Job& job)
+    : run_(run),
+      job_(job),
+      judge_(job.script, *run.stats.split,
+             {job.situation.user.is_exact, job.situation.user.must_split}) {}
+
+// ---- what the run learns ----
+
+void Audits::take(const protocol::Finding& finding) {
+  if (finding.effect == protocol::Finding::Effect::Evaluated) schedule_.note_evaluation();
+}
+
+void Audits::take(WorkerId worker, const protocol::Sketch& sketch) {
+  const std::uint64_t positions = attempt_ ? attempt_->take(worker, sketch) : 0;
+  if (positions > 0 && worker != attempt_->team().trainer)
+    run_.step_times.observe_reading(worker, positions, duration_of(sketch.nanoseconds));
+}
+
+void Audits::forget(WorkerId worker) {
+  apart_.level.erase(worker);
+  if (attempt_ && (attempt_->awaits(worker) || attempt_->team().trainer == worker)) restart();
+}
+
+void Audits::restart() {
+  attempt_.reset();
+  schedule_.interrupt();
+}
+
+std::vector<protocol::Finding> Audits::review() {
+  if (!attempt_ || (is_apart() && !apart_.is_over)) return {};
+  const bool may_overflow = std::ranges::any_of(
+      run_.roster.all(), [](const auto& member) { return member.second.script.scales_loss; });
+  run_.step_times.compare_readings(attempt_->team().trainer);
+  const std::optional<Ruling> ruling = judge_.judge(*attempt_, steps_.begin, may_overflow);
+  return ruling ? follow(*ruling) : std::vector<protocol::Finding>();
+}
+
+bool Audits::explains_drift() const {
+  return attempt_ && !stats_.shared && !job_.situation.user.must_split;
+}
+
+std::vector<protocol::Finding> Audits::take_stray_update() {
+  return follow(judge_.judge_stray_update());
+}
+
+std::vector<protocol::Finding> Audits::follow(Ruling ruling) {
+  using enum protocol::Verdict;
+  if (!ruling.doubt.empty() || ruling.verdict > Undecided) stats_.doubt = ruling.doubt;
+  if (ruling.next == Ruling::Next::Extend) {
+    attempt_->extend();
+    return {};
+  }
+  if (ruling.next == Ruling::Next::End) {
+    is_owed_ = is_apart();  // Such an audit has compared no two workers.
+    schedule_.end(std::max(run_.progress.step(), steps_.begin + 1), run_.out.now());
+  }
+  attempt_.reset();
+  protocol::PartRule rule = run_.progress.rule();
+  rule.verdict = std::max(rule.verdict, ruling.verdict);
+  run_.progress.set_rule(rule);
+  if (ruling.verdict > Undecided) stats_.shared.reset();
+  if (ruling.verdict == Mean || ruling.verdict == Sum) ++stats_.passed;
+  if (ruling.verdict == Close || ruling.verdict == Differs) ++stats_.failed;
+  return std::move(ruling.findings);
+}
+
+// ---- rounds ----
+
+bool Audits::can_compare() const {
+  return job_.script.auditing.is_possible &&
+         run_.progress.rule().verdict != protocol::Verdict::Differs;
+}
+
+bool Audits::is_due(const Plan& plan, std::uint64_t step) const {
+  if (!shares_steps(plan) || !exchanges_gradients(plan.mode)) return false;
+  if (!fastest(plan) || !can_compare()) return fastest(plan) && is_timing_due(step);
+  return is_owed_ || schedule_.is_due(step, run_.out.now());
+}
+
+// The first step of a script warms up, so it is not worth timing.
+bool Audits::is_timing_due(std::uint64_t step) const {
+  return step > job_.script.phase.step && schedule_.is_due(step, run_.out.now());
+}
+
+bool Audits::needs_barrier(std::uint64_t step) const {
+  if (is_apart()) return apart_.is_over ? !attempt_->complete().empty() : step >= apart_.end;
+  return is_due(job_.plan, step);
+}
+
+std::optional<Plan> Audits::plan(std::span<const Candidate> candidates) const {
+  if (!attempt_ || (is_apart() && apart_.is_over)) return std::nullopt;
+  const WorkerId trainer = attempt_->team().trainer;
+  const sync::StepTime time = run_.step_times.of(trainer).value_or(sync::StepTime{});
+  const Plan plan = is_apart() ? Plan{.shares = {{trainer, job_.script.units}},
+                                      .is_trial = true,
+                                      .step_seconds = time.of(job_.script.units)}
+                               : job_.plan;
+  const bool are_all_there = std::ranges::all_of(plan.shares, [&](const auto& share) {
+    return std::ranges::count(candidates, share.first, &Candidate::id) > 0;
+  });
+  const bool goes_on = is_apart() || is_intact(run_.progress.step());
+  return are_all_there && goes_on ? std::optional(plan) : std::nullopt;
+}
+
+std::optional<WorkerId> Audits::fastest(const Plan& plan) const {
+  std::optional<std::pair<double, WorkerId>> best;
+  for (const auto& [worker, share] : plan.shares) {
+    const Presence* const presence = run_.roster.find(worker);
+    if (presence == nullptr || !holds_batch(presence->script)) continue;
+    const std::optional<sync::StepTime> time = run_.step_times.of(worker);
+    const double speed = time ? static_cast<double>(share) / time->of(share) : 1e-9;
+    const double merit = speed * (worker == run_.roster.main() ? kMainBonus : 1);
+    if (!best || merit > best->first) best = {merit, worker};
+  }
+  return best ? std::optional(best->second) : std::nullopt;
+}
+
+AuditTeam Audits::team_of(const Plan& plan, WorkerId trainer) const {
+  AuditTeam team{.trainer = trainer,
+                 .batch = job_.situation.batch,
+                 .rehearses = job_.script.auditing.rehearses,
+                 .has_private_samples = job_.script.auditing.has_private_samples};
+  const std::optional<sync::StepTime> best = run_.step_times.of(trainer);
+  for (const auto& [worker, share] : plan.shares) {
+    if (worker == trainer) continue;
+    const std::optional<sync::StepTime> time = run_.step_times.of(worker);
+    team.auditors.push_back({worker, run_.roster.at(worker).script.capacity,
+                             time && best ? time->of(share) / best->of(share) : 1});
+  }
+  std::ranges::stable_sort(team.auditors, {}, &AuditTeam::Auditor::slowdown);
+  return team;
+}
+
+bool Audits::is_intact(std::uint64_t step) const {
+  const AuditTeam& team = attempt_->team();
+  const auto is_ready = [&](WorkerId worker) {
+    return job_.plan.shares.contains(worker) && !attempt_->awaits(worker);
+  };
+  return !team.is_apart && step == steps_.begin + steps_.count && attempt_->turns_left() > 0 &&
+         is_ready(team.trainer) &&
+         std::ranges::all_of(team.auditors, is_ready, &AuditTeam::Auditor::id);
+}
+
+void Audits::begin(AuditTeam team, std::uint64_t step) {
+  attempt_.emplace(run_.roster.next_round(), std::move(team), judge_.is_noisy());
+  steps_ = {step, 0};
+  is_owed_ = true;
+  schedule_.begin(step, run_.out.now());
+}
+
+std::optional<WholeStep> Audits::next_round(std::uint64_t step, bool is_at_barrier) {
+  const Plan& plan = job_.plan;
+  const Time now = run_.out.now();
+  if (!shares_steps(plan) || plan.mode == protocol::Mode::Coded) return std::nullopt;
+  const std::optional<WorkerId> trainer = fastest(plan);
+  if (!trainer) {
+    if (can_compare() && is_owed_) stats_.doubt = judge_.give_up(kTooLarge).doubt;
+    return std::nullopt;
+  }
+  if (merges(plan.mode) || !can_compare()) {
+    if (!is_timing_due(step)) return std::nullopt;
+    const auto workers = static_cast<double>(plan.shares.size());
+    schedule_.begin(step, now);
+    schedule_.end(step + 1, now + from_seconds(workers * plan.step_seconds));
+    return WholeStep{*trainer};
+  }
+  if (!is_at_barrier || !is_due(plan, step)) return std::nullopt;
+  if (attempt_ && !is_intact(step)) {
+    restart();
+    follow(judge_.retry("its workers were late again and again"));
+    if (!is_owed_) return WholeStep{*trainer};
+  }
+  if (!attempt_) begin(team_of(plan, *trainer), step);
+  ++steps_.count;
+  return attempt_->next_step();
+}
+
+void Audits::note_shared(std::uint64_t begin, std::uint64_t end) {
+  if (!shares_steps(job_.plan) || end <= begin) return;
+  if (stats_.shared) begin = std::min(begin, stats_.shared->begin);
+  stats_.shared = {begin, end - begin};
+}
+
+// ---- apart ----
+
+// Whole batches need an audit only for a loop that may pick its data by its position.
+bool Audits::is_due_apart(const Plan& plan) const {
+  const bool may_harm = plan.mode != protocol::Mode::Whole ||
+                        (job_.script.auditing.may_count && !job_.situation.user.must_split);
+  return plan.shares.size() > 1 && may_harm && can_compare() &&
+         run_.progress.rule().verdict == protocol::Verdict::None;
+}
+
+// The main script prints and saves, so it should make the real steps.
+void Audits::begin_apart(const Plan& plan, std::span<const Candidate> candidates,
+                         std::uint64_t step) {
+  const bool is_start = !run_.progress.has_begun() || step == job_.script.phase.step;
+  const auto is_current = [&](const Candidate& worker) { return worker.has_weights || is_start; };
+  const auto holds = [&](const Candidate& worker) {
+    return holds_batch(run_.roster.at(worker.id).script);
+  };
+  const Candidate& trainer =
+      *std::ranges::max_element(candidates, {}, [&](const Candidate& worker) {
+        return std::tuple(worker.is_trusted, holds(worker), is_current(worker),
+                          worker.id == run_.roster.main());
+      });
+  AuditTeam team = team_of(plan, trainer.id);
+  team.is_apart = true;
+  begin(std::move(team), step);
+  if (!holds(trainer)) return void(follow(judge_.give_up(kTooLarge)));
+  apart_ = {};
+  for (const Candidate& worker : candidates) {
+    if (worker.id != trainer.id && plan.shares.contains(worker.id) && is_current(worker))
+      apart_.level.insert(worker.id);
+  }
+  order_apart(step);
+}
+
+// The trainer makes as many steps as the auditors have turns, so that all loops count alike.
+void Audits::order_apart(std::uint64_t step) {
+  if (!is_apart() || attempt_->turns_left() == 0) return;
+  const std::uint64_t steps =
+      attempt_->team().rehearses ? kStepsBesideRehearsals : attempt_->turns_left();
+  apart_ = {.level = apart_.level, .began = run_.out.now(), .end = step + steps, .is_over = false};
+  for (auto& [worker, order] : attempt_->next_step().orders) {
+    order.rule = run_.progress.rule();
+    if (run_.roster.find(worker) != nullptr) run_.out.send(worker_node(worker), std::move(order));
+  }
+}
+
+bool Audits::holds_barrier(std::uint64_t step) {
+  if (!is_apart() || apart_.is_over || step < apart_.end) return false;
+  const Time now = run_.out.now();
+  const bool must_wait = !run_.options.takes_over || run_.findings.must_wait();
+  const Duration patience = must_wait                    ? kLongestStall
+                            : job_.situation.is_forced() ? kWaitIfForced
+                                                         : kWarmUp;
+  if (!apart_.deadline) apart_.deadline = now + (now - apart_.began) + patience;
+  const auto is_awaited = [&](WorkerId worker) {
+    const Presence& presence = run_.roster.at(worker);
+    return presence.is_willing() &&
+           (is_busy(worker) || presence.report->epoch + 1 < run_.progress.loop().epoch);
+  };
+  apart_.is_over = now >= *apart_.deadline || std::ranges::none_of(apart_.level, is_awaited);
+  return !apart_.is_over;
+}
+
+bool Audits::cancel_apart() {
+  const bool was_apart = is_apart();
+  if (was_apart) follow(judge_.give_up("the worker that trained meanwhile was lost"));
+  return was_apart;
+}
+
+}  // namespace paceline::core::lockstep

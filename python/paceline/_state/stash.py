@@ -1,0 +1,68 @@
+"""Lets a script compute a gradient with the weights of an earlier step, as PipeDream does (Narayanan et al. 2019)."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator
+from typing import Any
+
+import torch
+from torch.overrides import TorchFunctionMode
+
+from paceline import _compat
+from paceline._state.tensors import FlatModel
+
+
+class WeightStash(TorchFunctionMode):
+    """Keeps a copy of the trained weights and the buffers in the host's memory.
+
+    The model has that copy only from the first operation that autograd records until `swap_out`. So whatever else the script does in
+    its loop, such as saving, validating or averaging, sees the true weights.
+    """
+
+    def __init__(self, model: FlatModel) -> None:
+        self._model = model
+        self._weights = [parameter.detach().to("cpu", copy=True) for parameter in model.parameters]
+        self.buffers = self._moved_buffers = [buffer.clone() for buffer in model.buffers()]
+        self._true: tuple[list[torch.Tensor], list[torch.Tensor]] | None = None
+
+    def rewind(self) -> None:
+        """Forgets what forward passes have done to the stashed buffers."""
+        self._moved_buffers = self.buffers
+
+    @contextlib.contextmanager
+    def in_forward_passes(self) -> Iterator[None]:
+        with torch.nn.modules.module.register_module_forward_pre_hook(lambda *_: self._swap_in()), self:
+            try:
+                yield
+            finally:
+                self.swap_out()
+
+    def swap_out(self) -> None:
+        if self._true:
+            (weights, buffers), self._true = self._true, None
+            self._moved_buffers = self._swap(weights, buffers)[1]
+
+    def __torch_function__(self, function: Any, _: Any, args: Any = (), kwargs: Any = None) -> Any:
+        """A script may use a parameter before it calls any module."""
+        result = function(*args, **kwargs or {})
+        if self._true or not (isinstance(result, torch.Tensor) and result.grad_fn) or any(result is argument for argument in args):
+            return result
+        if not any(isinstance(getattr(node, "variable", None), torch.nn.Parameter) for node, _ in result.grad_fn.next_functions):
+            if not any(isinstance(argument, torch.nn.Parameter) for argument in args):
+                return result
+        self._swap_in()
+        return function(*args, **kwargs or {})
+
+    def _swap_in(self) -> None:
+        if not self._true and torch.is_grad_enabled():
+            weights = [old.to(parameter) for old, parameter in zip(self._weights, self._model.parameters)]
+            self._true = self._swap(weights, self._moved_buffers)
+
+    def _swap(self, weights: list[torch.Tensor], buffers: list[torch.Tensor]) -> tuple[list[torch.Tensor], list[torch.Tensor]]:
+        model = self._model
+        before = [parameter.data for parameter in model.parameters], [buffer.clone() for buffer in model.buffers()]
+        for parameter, values in zip(model.parameters, weights):
+            parameter.data = values
+        _compat.copy_all(model.buffers(), buffers)
+        return before

@@ -1,0 +1,281 @@
+"""Makes this worker's readings for the run's audits. paceline/core/lockstep/audit plans and judges them."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import math
+import random
+import time
+import weakref
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any
+
+import numpy
+import torch
+
+from paceline import _compat, _patches
+from paceline._base.backend import Backend, Effect, Sketch
+from paceline._base.clock import clock
+from paceline._data.division import Pass
+from paceline._data.draws import SEED, Draws, fixed_draws
+from paceline._data.generators import Generators, global_states, mix_seed
+from paceline._data.reader import Reader, repeatable
+from paceline._state.replica import Replica
+from paceline._state.stash import WeightStash
+from paceline._step.cursor import Cursor
+from paceline._step.gradients import GradientAverager
+from paceline._step.graphs import reached
+from paceline._step.setup import Setup
+from paceline._step.sketch import sketch
+from paceline._step.step import Step
+from paceline._step.watcher import Watcher
+
+_FLOAT32, _TF32, _HALF = 1e-3, 1e-2, 5e-2  # Relative errors that rounding explains.
+_MAX_ENTRIES = 16  # The limit of `protocol::Sketch`.
+_BUFFER_SHARE = 0.01  # Share of a buffer that is added to its change, because a tiny change is mostly rounding.
+
+
+class _Reading:
+    """Sketches what one turn would send in each of its exchanges."""
+
+    def __init__(
+        self, replica: Replica, gradients: GradientAverager, stash: WeightStash | None, has_all_passes: bool, is_seeded: bool
+    ) -> None:
+        model = self._model = replica.model
+        self._gradients, self._has_all_passes = gradients, has_all_passes
+        self.stash = stash
+        self.began = time.perf_counter()
+        self.result = Sketch(tolerance=_TF32 if model.accelerators() else _FLOAT32)
+        self._states = None if is_seeded else global_states(model.accelerators())
+        self._buffers = [*(stash.buffers if stash else map(torch.clone, model.buffers())), *map(torch.clone, self._counters())]
+        self._earlier: torch.Tensor | None = None  # Sketch of the gradients before the open entry's first backward pass.
+        self._closed = 0  # Entries that are final.
+        self._exchanges = 0  # in this pass
+        if any(weight.dtype.itemsize < 4 for module in model.modules for weight in module.parameters()):
+            self.result.tolerance = _HALF
+
+    def begin_pass(self) -> None:
+        self._exchanges = 0
+
+    def before_backward(self, roots: Sequence[Any]) -> None:
+        self.result.is_noisy |= self._exchanges > 0  # The script may have changed its weights since, as for a GAN.
+        if self._earlier is None:
+            self._earlier = self._sketch_gradients()
+            if any(_compat.may_have_16_bits(node) for node in reached(roots, bool)):
+                self.result.tolerance = _HALF
+
+    def after_backward(self, is_exchanged: bool) -> None:
+        if is_exchanged:
+            self._record(1.0)
+            self._closed, self._earlier, self._exchanges = len(self.result.entries), None, self._exchanges + 1
+        if self.stash:
+            self.stash.swap_out()
+
+    def before_update(self) -> None:
+        """The step exchanges what is left, also gradients that were set by hand. But the optimizer's closure may still add to them."""
+        if self._earlier is not None or not self._gradients.backward_passes:
+            self._record(1.0 if self._gradients.backward_passes else self._gradients.factor)
+        if self.stash:
+            self.stash.swap_out()
+
+    def on_forward(self, layer: torch.nn.Module, _: object) -> None:
+        if any(not weight.is_meta and torch.is_autocast_enabled(weight.device.type) for weight in layer.parameters(recurse=False)):
+            self.result.tolerance = _HALF
+
+    def _record(self, factor: float) -> None:
+        model, weight = self._model, self._gradients.weight
+        self.result.is_noisy |= self._states is not None and global_states(model.accelerators()) != self._states
+        if self._closed < _MAX_ENTRIES and math.isfinite(weight):
+            gradient = self._sketch_gradients() * factor - (0 if self._earlier is None else self._earlier)
+            pairs = zip([*model.buffers(), *self._counters()], self._buffers)
+            changes = (
+                (new.float() - old.float() * (1 - _BUFFER_SHARE * old.is_floating_point())).nan_to_num(0, 0, 0) for new, old in pairs
+            )
+            self.result.entries[self._closed :] = [(weight, _listed(gradient), _listed(sketch(changes)) if self._buffers else [])]
+
+    def _sketch_gradients(self) -> torch.Tensor:
+        return sketch(parameter.grad for parameter in self._model.parameters) / self._gradients.loss_scale()
+
+    def _counters(self) -> list[torch.Tensor]:
+        """No exchange averages integer buffers, so a part must change them as the whole batch does."""
+        return [buffer for buffer in self._model.all_buffers().values() if not buffer.is_floating_point() and self._has_all_passes]
+
+
+class Auditor(Watcher):
+    """Sends a `Sketch` for each turn that has a task. A turn that trains is only observed.
+
+    A reading runs the loop's body without compiling, so that its size costs no compilation. It has the weights with which the audit
+    began. In a controlled audit, its random draws and the statistics of its batch norms have fixed values.
+    """
+
+    def __init__(
+        self, setup: Setup, backend: Backend, replica: Replica, gradients: GradientAverager, cursor: Cursor, on_norm: Callable[[], None]
+    ) -> None:
+        self._setup, self._backend, self._replica, self._gradients = setup, backend, replica, gradients
+        self._cursor, self._on_norm = cursor, on_norm
+        self._audit = self._step = 0  # The audit's number, and its first step.
+        self._stash: WeightStash | None = None
+        self._reader: Reader | None = None
+        self._reading: _Reading | None = None
+        self._pass = contextlib.ExitStack()
+
+    def cancel(self) -> None:
+        self._close_turn()
+        if self._reader:
+            self._reader.end_epoch()
+        self._audit, self._stash, self._reader = 0, None, None
+
+    def read(self, one: Pass) -> Any:
+        """Gives a sample of a controlled audit the same augmentation in each reading."""
+        with Generators().preserved():
+            if stream := self._setup.stream:
+                Generators().seed(SEED)
+                with fixed_draws():
+                    return stream.read(one.indices)
+            assert self._setup.loader is not None
+            self._reader = self._reader or Reader(repeatable(self._setup.loader), prefetcher=self._setup.prefetcher)
+            return self._reader.read(one.indices, iter(()))
+
+    def begin_turn(self, step: Step) -> None:
+        turn, audit = step.turn, step.turn.audit
+        if audit.number != self._audit and (audit.number or turn.assignment):
+            self.cancel()
+            self._audit, self._step = audit.number, turn.step
+        if turn.task is not None:
+            self._gradients.on_backward = self._after_backward
+
+    def begin_read(self, step: Step, one: Pass) -> None:
+        self._pass.close()
+        self._begin_reading(step)
+
+    def begin_pass(self, step: Step, one: Pass) -> None:
+        turn, stack = step.turn, self._pass
+        self._begin_reading(step)
+        if turn.is_reading or (turn.assignment and not turn.assignment.parts and not turn.assignment.is_replay):
+            stack.enter_context(_compat.without_compiling())
+        if reading := self._reading:
+            reading.begin_pass()
+        if reading and turn.is_reading:
+            stack.enter_context(self._watching_noise(reading.result, turn.audit.is_controlled, one))
+            stack.enter_context(torch.nn.modules.module.register_module_forward_pre_hook(reading.on_forward))
+            if reading.stash:
+                stack.enter_context(reading.stash.in_forward_passes())
+
+    def before_backward(self, roots: Sequence[Any]) -> None:
+        if self._reading:
+            self._reading.before_backward(roots)
+
+    def before_update(self, step: Step) -> None:
+        if self._reading:
+            self._reading.before_update()
+
+    def after_update(self, step: Step) -> None:
+        """The script may validate after its update, with its own random numbers."""
+        if len(self._replica.optimizers) == 1 and step.ends_window and self._reading:
+            self._send(step)
+
+    def end_pass(self, step: Step) -> None:
+        self._pass.close()
+
+    def pause_turn(self, step: Step) -> None:
+        self._close_turn()
+
+    def leave_loop(self) -> None:
+        self._pass.close()
+
+    def end_turn(self, step: Step) -> None:
+        self._send(step)
+
+    def _begin_reading(self, step: Step) -> None:
+        turn = step.turn
+        if not turn.audit.number or step.has_trained or self._reading:
+            return
+        if not self._stash and (not self._cursor.is_trainer or (turn.audit.is_controlled and self._setup.has_own_loop)):
+            self._stash = WeightStash(self._replica.model)
+        if turn.task is not None:
+            may_move = turn.step != self._step or (turn.audit.is_controlled and turn.assignment is not None)
+            if stash := self._stash if turn.is_reading and may_move else None:
+                stash.rewind()
+            self._reading = _Reading(self._replica, self._gradients, stash, self._setup.division.keeps_passes, turn.audit.is_controlled)
+
+    def _after_backward(self, is_exchanged: bool) -> None:
+        if self._reading:
+            self._reading.after_backward(is_exchanged)
+
+    def _close_turn(self) -> None:
+        self._pass.close()
+        self._reading = None
+
+    def _send(self, step: Step) -> None:
+        turn, reading = step.turn, self._reading
+        self._close_turn()
+        if reading is None or turn.task is None:
+            return
+        result, seconds = reading.result, time.perf_counter() - reading.began
+        result.is_noisy |= self._setup.is_augmented
+        result.audit, result.task, result.nanoseconds = turn.audit.number, turn.task, round(1e9 * seconds)
+        self._backend.send_sketch(result)
+        if turn.assignment is None:
+            self._cursor.end_rehearsal(seconds, is_last=result.is_noisy and not turn.audit.is_controlled)
+            clock.take()  # The script alone would not have made this turn.
+
+    @contextlib.contextmanager
+    def _watching_noise(self, result: Sketch, is_controlled: bool, one: Pass) -> Iterator[None]:
+        def batch_norm(usual: Callable[..., Any], inputs: torch.Tensor, weight: Any, bias: Any, *args: Any) -> Any:
+            mean, variance, is_training, *rest = args
+            if is_training and len(inputs) > 1:  # Weight standardisation has a batch of one.
+                result.is_noisy = True
+                self._on_norm()
+            if not is_controlled:
+                return usual(inputs, weight, bias, *args)
+            if mean is None:
+                mean = (inputs if weight is None else weight).new_zeros(inputs.shape[1])
+                variance = mean + 1
+            return usual(inputs, weight, bias, mean, variance, False, *rest)
+
+        with contextlib.ExitStack() as stack:
+            stack.callback(_patches.BATCH_NORM.wrap(torch, "batch_norm", batch_norm))
+            if is_controlled:
+                stack.enter_context(Generators().preserved())
+                Generators().seed(SEED)
+            with Draws(are_fixed=is_controlled) as draws:
+                yield
+            result.is_noisy |= draws.count > 0
+            if is_controlled and one.weight:  # The next numbers show how many the script has drawn.
+                result.draws = mix_seed(
+                    random.getrandbits(32), int(numpy.random.randint(2**31)), int(torch.randint(2**31, (), device="cpu"))
+                )
+
+
+class EvaluationWatch:
+    """Tells the run when the script first evaluates after a step. A callback or the loop may change the training by the result."""
+
+    _all: weakref.WeakSet[EvaluationWatch] = weakref.WeakSet()
+
+    def __init__(self, backend: Backend, replica: Replica) -> None:
+        self._report, self._replica, self._first = functools.cache(backend.report), replica, replica.progress.updates
+        self._all.add(self)
+        self._install()
+
+    def note(self, kind: str) -> None:
+        if self._replica.progress.updates > self._first:
+            self._report(Effect.EVALUATED, kind, "")
+
+    def close(self) -> None:
+        self._all.discard(self)
+
+    @classmethod
+    @functools.cache
+    def _install(cls) -> None:
+        def evaluate(usual: Callable[..., Any], module: torch.nn.Module) -> Any:
+            for watch in () if torch.compiler.is_compiling() else list(cls._all):
+                if any(_compat.unwrap(module) is model for model in watch._replica.model.modules):
+                    watch.note("evaluation")
+            return usual(module)
+
+        _patches.EVAL.wrap(torch.nn.Module, "eval", evaluate)
+
+
+def _listed(numbers: torch.Tensor) -> list[float | None]:
+    return [number if math.isfinite(number) else None for number in numbers.float().tolist()]

@@ -1,0 +1,112 @@
+"""Plants faults that make shared steps differ from the script alone, and looks at the verdict."""
+
+import json
+import re
+import runpy
+import sys
+
+import pytest
+import safetensors.torch
+import torch
+from conftest import NO_TAKEOVER, run_script
+
+pytestmark = pytest.mark.full
+
+# An epoch has 32 steps, and the evaluation comes after step 18.
+SCRIPT = """
+import sys, torch, paceline
+
+loop, fault, start, noise = sys.argv[1:]
+torch.manual_seed(0)
+rows = [{"x": x, "labels": x[:4].sin()} for x in torch.randn(512, 8)]
+state = {"step": 1, "has_evaluated": False}
+
+class Net(torch.nn.Sequential):
+    def forward(self, x, labels):
+        out = super().forward(x)
+        is_on = state["has_evaluated"] if start == "evaluation" else state["step"] >= int(start)
+        if is_on and fault == "statistic":
+            labels = labels - labels.mean(0).detach()
+        loss = (out - labels).square().mean()
+        if is_on and fault == "term":
+            loss = loss + (out @ out.T).logsumexp(1).mean()
+        if is_on and fault == "value":
+            loss = loss + paceline.rank() * out.square().mean()
+        if fault == "schedule":
+            loss = loss + state["step"] / 20 * out.square().mean()
+        return {"loss": loss}
+
+layer = {"none": torch.nn.Identity(), "dropout": torch.nn.Dropout(0.2), "norm": torch.nn.BatchNorm1d(16)}[noise]
+model = Net(torch.nn.Linear(8, 16), layer, torch.nn.Tanh(), torch.nn.Linear(16, 4))
+if loop == "plain":
+    optimizer, loader = torch.optim.SGD(model.parameters(), 0.05), torch.utils.data.DataLoader(rows, 16)
+    paceline.prepare(model, optimizer, loader)
+    for batch in loader:
+        optimizer.zero_grad()
+        model(**batch)["loss"].backward()
+        optimizer.step()
+        if state["step"] == 18:
+            model.eval().train()
+            state["has_evaluated"] = True
+        state["step"] += 1
+else:
+    import transformers
+
+    class Follow(transformers.TrainerCallback):
+        def on_step_end(self, *_, **__):
+            state["step"] += 1
+
+        def on_evaluate(self, *_, **__):
+            state["has_evaluated"] = True
+
+    args = transformers.TrainingArguments("out", num_train_epochs=1, per_device_train_batch_size=16, learning_rate=0.05, optim="sgd",
+        eval_strategy="steps", eval_steps=18, save_strategy="no", use_cpu=True, report_to=[], disable_tqdm=True)
+    transformers.Trainer(model, args, train_dataset=rows, eval_dataset=rows[:8], callbacks=[Follow()]).train()
+"""
+
+FAULTS = {"term": "sliced_loss", "statistic": "sliced_loss", "value": "scripts_differ"}
+LOOPS = ["plain", "trainer"]
+
+
+def run(folder, *words):
+    (folder / "train.py").write_text(SCRIPT)
+    done = run_script("train.py", *words, options=["-n", 2, "--local-steps", 1, "--step-floor-ms", 40, *NO_TAKEOVER], cwd=folder)
+    assert done.returncode == 0, done.stderr
+    return json.loads((folder / "runs/latest/summary.json").read_text()), done.stderr
+
+
+def assert_weights_alone(folder, monkeypatch, *words):
+    monkeypatch.chdir(folder)
+    monkeypatch.setattr(sys, "argv", ["train.py", *words])
+    alone = dict(runpy.run_path("train.py")["model"].state_dict())
+    torch.testing.assert_close(safetensors.torch.load_file("runs/latest/checkpoints/final.safetensors"), alone)
+
+
+@pytest.mark.parametrize("loop", LOOPS)
+@pytest.mark.parametrize(("start", "noise"), [("5", "none"), ("evaluation", "none"), ("7", "dropout")])
+@pytest.mark.parametrize("fault", FAULTS)
+def test_a_later_fault_names_the_steps_in_doubt(tmp_path, fault, start, noise, loop):
+    summary, _ = run(tmp_path, loop, fault, start, noise)
+    assert summary["verdict"] == "different" and summary["audits"]["passed"] >= 1
+    (text,) = (reason["text"] for reason in summary["differences"] if reason["kind"] == FAULTS[fault])
+    first, last = map(int, re.search(r"Steps (\d+) to (\d+) are in doubt", text).groups())
+    assert first <= (18 if start == "evaluation" else int(start)) <= last
+
+
+@pytest.mark.parametrize("loop", LOOPS)
+@pytest.mark.parametrize("fault", FAULTS)
+def test_a_fault_from_the_first_step_harms_nothing(tmp_path, monkeypatch, fault, loop):
+    summary, said = run(tmp_path, loop, fault, "1", "none")
+    assert summary["audits"] == {"passed": 0, "failed": 1} and "each step stays whole" in said
+    assert summary["verdict"] == ("unchecked" if fault == "value" else "same")
+    assert_weights_alone(tmp_path, monkeypatch, loop, fault, "1", "none")
+
+
+@pytest.mark.parametrize("loop", LOOPS)
+@pytest.mark.parametrize(("loss", "noise"), [("usual", "none"), ("schedule", "none"), ("usual", "dropout"), ("usual", "norm")])
+def test_a_control_passes_all_audits(tmp_path, monkeypatch, loss, noise, loop):
+    summary, _ = run(tmp_path, loop, loss, "1", noise)
+    assert summary["audits"] == {"passed": 3, "failed": 0}
+    assert summary["verdict"] == ("same" if noise == "none" else "similar")
+    if noise == "none":
+        assert_weights_alone(tmp_path, monkeypatch, loop, loss, "1", noise)
