@@ -155,13 +155,17 @@ Result<Hosting> plan_next_run(RunArgs args, const JobScheduler& scheduler, const
   if (!run && run.error().code != Code::NotFound) return fail(run.error());
   args.resume = run.value_or("");
   auto saved = saved_spec(args);
-  if (!saved) {
-    saved.error().fix = cat("to begin the job anew, delete ", job.path().string());
-    return fail(saved.error());
-  }
+  const auto give_up = [&](Error error) {
+    if (error.code != Code::Refused)
+      error.fix = cat("to begin the job anew, delete ", job.path().string());
+    return fail(std::move(error));
+  };
+  if (!saved) return give_up(saved.error());
   if (auto& before = *saved) {
     const auto checkpoints = store::RunFolder{before->run.resume}.checkpoints();
-    if (!store::newest_progress(checkpoints)) before.reset();
+    const auto progress = store::newest_progress(checkpoints);
+    if (!progress && progress.error().code != Code::NotFound) return give_up(progress.error());
+    if (!progress) before.reset();
     notify(before ? cat("the job goes on from ", checkpoints.string())
                   : "the job has no checkpoint yet, and begins anew");
   }

@@ -10,6 +10,7 @@
 #include "paceline/os/events.h"
 #include "paceline/os/secret_file.h"
 #include "paceline/runtime/run_process.h"
+#include "paceline/store/run_folder.h"
 
 namespace paceline::cli {
 
@@ -33,9 +34,11 @@ Result<std::string> JobFolder::newest_run() const {
   return os::read_secret(path_ / "run");
 }
 
-bool JobFolder::is_finished() const {
-  return os::read_secret(path_ / cat(newest_run().value_or(""), ".done")).has_value();
+Result<std::string> JobFolder::read_done() const {
+  return newest_run().and_then(
+      [&](const std::string& run) { return os::read_secret(path_ / cat(run, ".done")); });
 }
+bool JobFolder::is_finished() const { return read_done().has_value(); }
 Status JobFolder::finish(const std::string& run) const {
   return os::write_secret(path_ / cat(run, ".done"), "");
 }
@@ -67,7 +70,9 @@ bool JobFolder::has_other_hosts() {
     if (text != seen.text) seen = {text, now, !seen.text.empty()};
     if (now - seen.since > lost_after_) std::filesystem::remove(file, error);
   }
-  std::erase_if(others_, [&](auto& host) { return !std::filesystem::exists(host.first, error); });
+  std::erase_if(others_, [&](auto& host) {
+    return store::is_missing(host.first) || now - host.second.since > lost_after_;
+  });
   return !others_.empty();
 }
 
@@ -86,7 +91,10 @@ Result<std::vector<net::JoinToken>> JobFolder::keys() const {
 
 // Each process writes before it looks again. So two that claim at once cannot both succeed.
 Result<bool> JobFolder::claim() {
-  if (is_finished()) return false;
+  const auto done = read_done();
+  if (done) return false;
+  if (done.error().code != Code::NotFound) return fail(done.error());
+  if (const auto hosts = store::list_folder(own_.parent_path()); !hosts) return fail(hosts.error());
   if (const Status shown = publish({}); !shown) return fail(shown.error());
   if (!has_other_hosts() && !is_finished()) {
     const MutexLock lock(mutex_);

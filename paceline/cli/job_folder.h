@@ -59,6 +59,7 @@ class JobFolder {
   void leave();
 
  private:
+  Result<std::string> read_done() const;  // Code::NotFound until the job has finished.
   struct Heartbeat {
     std::string text;
     std::chrono::steady_clock::time_point since;

@@ -234,9 +234,20 @@ Result<store::RunSpec> resumed_spec(const ConfigArgs& args) {
   auto spec = store::read_run_spec(run->config().string());
   if (!spec) return spec;
   drop_programs_and_paths(*spec);
-  const auto progress = [](const auto& host) { return store::newest_progress(host.checkpoints()); };
   const auto folders = store::folders_of_run(*run);
-  spec->run.resume = std::ranges::max(folders, {}, progress).path.string();
+  if (!folders) return fail(folders.error());
+  // A damaged checkpoint ranks above none, so that the user hears of the damage.
+  std::optional<std::pair<bool, std::uint64_t>> best;
+  spec->run.resume = run->path.string();
+  for (const store::RunFolder& host : *folders) {
+    const auto progress = store::newest_progress(host.checkpoints());
+    if (!progress && progress.error().code == Code::Refused) return fail(progress.error());
+    if (!progress && progress.error().code == Code::NotFound) continue;
+    if (const std::pair rank(progress.has_value(), progress.value_or(0)); !best || rank > *best) {
+      best = rank;
+      spec->run.resume = host.path.string();
+    }
+  }
   return spec;
 }
 

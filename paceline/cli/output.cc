@@ -53,7 +53,7 @@ Status check_writable(const std::string& file) {
   if (std::filesystem::exists(file, error) && !std::filesystem::is_regular_file(file, error)) {
     return store::write_file(file, {});  // This call fails, and says why.
   }
-  const std::string beside = file + ".try";
+  const std::string beside = file + ".paceline-try";
   Status ok = store::write_file(beside, {});
   if (!ok) ok.error().where = file;
   if (ok) std::filesystem::remove(beside, error);

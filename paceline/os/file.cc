@@ -71,7 +71,12 @@ bool reopen(const Fd& fd, const fs::path& path) {
 Result<Payload> map_file(const std::string& path) {
   const Fd file = open_to_read(path);
   struct stat status {};
-  if (!file.is_open() || fstat(file.get(), &status) != 0 || !S_ISREG(status.st_mode)) {
+  const bool is_known = file.is_open() && fstat(file.get(), &status) == 0;
+  if (!is_known && errno != ENOENT && errno != ENOTDIR) {
+    return fail(Code::Refused, cat("the file cannot be read: ", std::strerror(errno)),
+                "check its permissions and its disk, and try again", path);
+  }
+  if (!S_ISREG(status.st_mode)) {
     return fail(Code::NotFound, "there is no such file", "check the path", path);
   }
   const auto size = static_cast<std::size_t>(status.st_size);

@@ -37,6 +37,10 @@ Result<std::string> read_secret(const std::filesystem::path& path) {
   std::string secret(kMaxSecret, '\0');
   const bool is_own = file.is_open() && fstat(file.get(), &about) == 0 && about.st_uid == geteuid();
   const ssize_t size = is_own ? ::read(file.get(), secret.data(), secret.size()) : -1;
+  if (size < 0 && (is_own || !file.is_open()) && errno != EACCES && errno != ELOOP) {
+    return fail(Code::Refused, cat("the file cannot be read: ", std::strerror(errno)),
+                "check its disk, and try again", path.string());
+  }
   if (size < 0) {
     return fail(Code::Refused, "this is no file of yours",
                 "remove it, or set run.dir to a folder of your own", path.string());

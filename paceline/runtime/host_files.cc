@@ -100,8 +100,7 @@ HostFiles::Found HostFiles::look_for_the_model(const std::string& why_none) {
   saved.left_out["logs"] = log_lines_left_out_;
   if (!saved.elsewhere.empty()) return found;
   const std::filesystem::path checkpoints = folder().checkpoints();
-  std::error_code error;
-  if (has_model() && std::filesystem::exists(checkpoints / saved.model, error)) return found;
+  if (has_model() && !store::is_missing(checkpoints / saved.model)) return found;
   if (!std::exchange(saved.model, {}).empty()) {
     saved.problem = "somebody has deleted its file";
     found.is_result_deleted = saved.is_complete;

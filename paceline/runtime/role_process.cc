@@ -62,6 +62,7 @@ Result<std::shared_ptr<const core::Checkpoint>> find_checkpoint(RunProcess& proc
   auto found = store::read_newest_checkpoint(folder.checkpoints(), [&](const Error& damage) {
     process.log(core::Level::Warning, cat(to_string(damage), "; trying the one before"));
   });
+  if (!found && found.error().code == Code::Refused) return found;
   if (!found && rolls_back) return nullptr;  // The run has no checkpoint yet, and begins anew.
   if (!found || rolls_back) return found;
   const core::Checkpoint& checkpoint = **found;

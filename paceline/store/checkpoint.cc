@@ -9,6 +9,7 @@
 #include <cstring>
 #include <limits>
 #include <optional>
+#include <set>
 #include <string_view>
 #include <tuple>
 #include <type_traits>
@@ -52,6 +53,9 @@ constexpr std::string_view kState = kCheckpointParts[1];
 constexpr std::string_view kRun = kCheckpointParts[2];
 constexpr std::string_view kNew = ".new";  // Suffix of a file while it is being written.
 constexpr std::string_view kHalf = ".safetensors.new";
+constexpr std::string_view kUpdate = "update-";
+constexpr std::size_t kDigits = 9;  // Least length of the version after kUpdate.
+constexpr std::string_view kAdopted = "from-";
 
 // ---- the types of saved numbers ----
 
@@ -395,34 +399,56 @@ Result<core::Checkpoint> read_checkpoint(const fs::path& manifest_path) {
 
 // ---- the checkpoints of a folder ----
 
+// Says whether write_checkpoint() or adopt_checkpoints() gives this name to a checkpoint.
+bool is_own_name(std::string_view name) {
+  if (name.starts_with(kUpdate)) {
+    name.remove_prefix(kUpdate.size());
+    return name.size() >= kDigits && name.find_first_not_of("0123456789") == name.npos;
+  }
+  while (name.starts_with(kAdopted)) name.remove_prefix(kAdopted.size());
+  return name == "final" || name == "last";
+}
+
+// Returns NAME for each NAME.safetensors, also if it is only half written.
+Result<std::set<std::string>> list_models(const fs::path& folder) {
+  const auto files = list_folder(folder);
+  if (!files) return fail(files.error());
+  std::set<std::string> names;
+  for (const fs::path& path : *files) {
+    const fs::path file = path.extension() == kNew ? path.stem() : path.filename();
+    if (file.extension() == kModel) names.insert(file.stem());
+  }
+  return names;
+}
+
 struct Listed {
   std::string name;
   std::optional<Version> version;  // Empty if the checkpoint is damaged or unfinished.
   std::uint64_t samples = 0;
+  bool is_finished = true;
   Error problem;
 };
 // Lists the damaged checkpoints first, and then the others by falling progress. Versions do not
 // order them, because a folder may hold checkpoints of a dropped run.
-std::vector<Listed> list_checkpoints(const fs::path& folder) {
+Result<std::vector<Listed>> list_checkpoints(const fs::path& folder) {
+  const auto names = list_models(folder);
+  if (!names) return fail(names.error());
   std::vector<Listed> all;
-  std::error_code error;
-  for (const fs::directory_entry& entry : fs::directory_iterator(folder, error)) {
-    std::string file = entry.path().filename().string();
-    if (file.ends_with(kNew)) file.resize(file.size() - kNew.size());
-    if (!file.ends_with(kModel) || file.ends_with(kState)) continue;
-    const bool is_half = file != entry.path().filename();
-    if (is_half && fs::exists(folder / file, error)) continue;
-    Listed listed{.name = file.substr(0, file.size() - kModel.size())};
-    if (auto manifest = read_manifest(folder / cat(listed.name, kRun))) {
+  for (const std::string& name : *names) {
+    Listed listed{.name = name};
+    if (const auto manifest = read_manifest(folder / cat(name, kRun))) {
       listed.version = manifest->checkpoint.version;
       listed.samples = manifest->checkpoint.samples;
+    } else if (!is_own_name(name)) {
+      continue;
+    } else if (manifest.error().code == Code::NotFound) {
+      listed.is_finished = false;
+      listed.problem = {
+          Code::Corruption, "this checkpoint was not finished", {}, folder / cat(name, kModel)};
+    } else if (manifest.error().code == Code::Corruption) {
+      listed.problem = manifest.error();
     } else {
-      listed.problem = manifest.error().code == Code::NotFound
-                           ? Error{Code::Corruption,
-                                   "this checkpoint was not finished",
-                                   {},
-                                   entry.path().string()}
-                           : manifest.error();
+      return fail(manifest.error());
     }
     all.push_back(std::move(listed));
   }
@@ -444,10 +470,10 @@ Result<fs::path> write_checkpoint(const fs::path& folder, const core::Save& save
   metadata["version"] = cat(checkpoint.version);
   metadata[std::string(unit)] = cat(checkpoint.samples);
   std::string number = cat(checkpoint.version);
-  number.insert(0, 9 - std::min<std::size_t>(number.size(), 9), '0');
+  number.insert(0, kDigits - std::min(number.size(), kDigits), '0');
   const std::string name = save.when == core::Save::When::Complete  ? "final"
                            : save.when == core::Save::When::Stopped ? "last"
-                                                                    : cat("update-", number);
+                                                                    : cat(kUpdate, number);
   const fs::path path = folder / cat(name, kModel);
   const auto model = write_entries(path, std::move(entries->model), checkpoint, metadata);
   if (!model) return fail(model.error());
@@ -472,44 +498,53 @@ Result<std::shared_ptr<const core::Checkpoint>> read_newest_checkpoint(
     const fs::path& folder, const std::function<void(const Error&)>& on_damage) {
   Error problem{Code::NotFound, "the run has no checkpoint", "it ended before the first one",
                 folder.string()};
-  for (const Listed& each : list_checkpoints(folder)) {
+  const auto all = list_checkpoints(folder);
+  if (!all) return fail(all.error());
+  for (const Listed& each : *all) {
     auto checkpoint =
         each.version ? read_checkpoint(folder / cat(each.name, kRun)) : fail(each.problem);
     if (checkpoint) return std::make_shared<const core::Checkpoint>(std::move(*checkpoint));
     problem = checkpoint.error();
+    if (problem.code == Code::Refused) break;
     on_damage(problem);
   }
   return fail(std::move(problem));
 }
 
 std::string newest_checkpoint(const fs::path& folder) {
-  for (const Listed& each : list_checkpoints(folder)) {
+  for (const Listed& each : list_checkpoints(folder).value_or(std::vector<Listed>{})) {
     if (each.version) return each.name;
   }
   return {};
 }
 
-std::optional<std::uint64_t> newest_progress(const fs::path& folder) {
-  for (const Listed& each : list_checkpoints(folder)) {
+Result<std::uint64_t> newest_progress(const fs::path& folder) {
+  const auto all = list_checkpoints(folder);
+  if (!all) return fail(all.error());
+  Error problem{Code::NotFound, "the run has no checkpoint"};
+  for (const Listed& each : *all) {
     if (each.version) return each.samples;
+    if (each.is_finished) problem = each.problem;
   }
-  return std::nullopt;
+  return fail(std::move(problem));
 }
 
 Status adopt_checkpoints(const fs::path& from, const fs::path& to) {
   constexpr std::size_t kMax = 2;  // The second one serves if the first is damaged.
   std::size_t adopted = 0;
-  for (const Listed& each : list_checkpoints(from)) {
+  const auto all = list_checkpoints(from);
+  if (!all) return fail(all.error());
+  for (const Listed& each : *all) {
     if (adopted == kMax) break;
     if (each.version) ++adopted;
     // The prefix keeps the names `final` and `last` free for the new run.
-    const std::string name = each.name.starts_with("update-") ? each.name : cat("from-", each.name);
+    const std::string name = each.name.starts_with(kUpdate) ? each.name : cat(kAdopted, each.name);
     for (const std::string_view part : {kModel, kState, kRun, kHalf}) {
       const fs::path old = from / cat(each.name, part);
       const fs::path fresh = to / cat(name, part);
       std::error_code error;
       // The new run may write to a file of the name kHalf, and would follow a foreign link.
-      if (!fs::exists(old, error) || (part == kHalf && fs::is_symlink(old, error))) continue;
+      if (is_missing(old) || (part == kHalf && fs::is_symlink(old, error))) continue;
       fs::create_hard_link(old, fresh, error);
       if (error) fs::copy_file(old, fresh, error);
       if (error) {
@@ -536,6 +571,8 @@ Result<fs::path> adopt_cached_model(const fs::path& cached, const fs::path& to,
     }
     const auto spill = [&](std::size_t size) { return os::make_spilling_draft(to.string(), size); };
     if (!save.checkpoint.optimizer) core::take_optimizers(save.checkpoint, **last, spill);
+  } else if (last.error().code == Code::Refused) {
+    return fail(last.error());
   }
   auto written = write_checkpoint(to, save, unit);
   if (written) fs::remove_all(cached, error);
@@ -545,19 +582,15 @@ Result<fs::path> adopt_cached_model(const fs::path& cached, const fs::path& to,
 void remove_old_checkpoints(const fs::path& folder, std::size_t keep, const std::string& name) {
   std::error_code error;
   std::size_t kept = 0;
-  for (const Listed& each : list_checkpoints(folder)) {
-    const bool is_unfinished = !fs::exists(folder / cat(each.name, kRun), error);
-    if (!is_unfinished && (!each.version || kept++ < keep || each.name == name)) continue;
+  for (const Listed& each : list_checkpoints(folder).value_or(std::vector<Listed>{})) {
+    if (!is_own_name(each.name)) continue;
+    const bool stays = each.is_finished && (!each.version || kept++ < keep || each.name == name);
     // The manifest goes first, so no partial checkpoint looks whole.
-    for (const std::string_view part : {kRun, kModel, kState}) {
-      fs::remove(folder / cat(each.name, part), error);
+    for (const std::string_view part : {kRun, kState, kModel}) {
+      fs::remove(folder / cat(each.name, part, kNew), error);
+      if (!stays) fs::remove(folder / cat(each.name, part), error);
     }
   }
-  std::vector<fs::path> left;
-  for (const fs::directory_entry& entry : fs::directory_iterator(folder, error)) {
-    if (entry.path().extension() == kNew) left.push_back(entry.path());
-  }
-  for (const fs::path& path : left) fs::remove(path, error);
 }
 
 Result<SavedModel> read_model(const std::string& path) {

@@ -7,7 +7,6 @@
 #include <functional>
 #include <map>
 #include <memory>
-#include <optional>
 #include <span>
 #include <string>
 #include <string_view>
@@ -25,7 +24,10 @@
 //
 // The last one is written last, and each is written under another name first. So a checkpoint is
 // there whole or not at all. NAME is update-VERSION while training, at the end `final` if the run
-// is complete, else `last`.
+// is complete, else `last`. Files with other names are the user's, and stay.
+//
+// A file or a folder that cannot be read gives Code::Refused. It never counts as missing or
+// damaged.
 namespace paceline::store {
 
 // Suffixes of a checkpoint's files, in the order in which they are written.
@@ -45,8 +47,9 @@ Result<std::shared_ptr<const core::Checkpoint>> read_newest_checkpoint(
 
 // Returns the name of the newest checkpoint with a valid manifest, or nothing.
 std::string newest_checkpoint(const std::filesystem::path& folder);
-// Returns the samples that this checkpoint has trained.
-std::optional<std::uint64_t> newest_progress(const std::filesystem::path& folder);
+// Returns the samples that this checkpoint has trained. Returns Code::NotFound if no checkpoint was
+// finished, and Code::Corruption if all manifests are damaged.
+Result<std::uint64_t> newest_progress(const std::filesystem::path& folder);
 
 // Puts the newest checkpoints of another run into a folder, without a copy where that is possible.
 Status adopt_checkpoints(const std::filesystem::path& from, const std::filesystem::path& to);

@@ -201,14 +201,56 @@ TEST_F(CheckpointTest, KilledAtAnyByteOfItsWritingItIsNone) {
 TEST_F(CheckpointTest, OnlyTheNewestStay) {
   for (Version version = 1; version <= 5; ++version) write(version);
   write(5, When::Complete);
-  std::ofstream(folder_ / "update-9.safetensors.new") << "half";
-  std::ofstream(folder_ / "update-9.safetensors") << "half";
+  std::ofstream(folder_ / "update-000000009.safetensors.new") << "half";
+  std::ofstream(folder_ / "update-000000009.safetensors") << "half";
   remove_old_checkpoints(folder_, 1, "final");
   EXPECT_EQ((*newest())->version, 5U);
   EXPECT_THAT(damages_, IsEmpty());
   std::size_t files = 0;
   for ([[maybe_unused]] const auto& file : std::filesystem::directory_iterator(folder_)) ++files;
   EXPECT_EQ(files, 6U);
+}
+
+TEST_F(CheckpointTest, TheUsersFilesStay) {
+  write(1);
+  std::vector<std::string> names{"best.safetensors", "notes.new", "update-1.safetensors"};
+  for (const std::string& name : names) std::ofstream(folder_ / name) << "mine";
+  for (const char* const part : kCheckpointParts) {
+    names.push_back(cat("update-000000001-good", part));
+    std::filesystem::copy(folder_ / cat("update-000000001", part), folder_ / names.back());
+  }
+  write(2);
+  EXPECT_TRUE(newest());
+  EXPECT_THAT(damages_, IsEmpty());
+  remove_old_checkpoints(folder_, 1, {});
+  for (const std::string& name : names) EXPECT_TRUE(exists(folder_ / name)) << name;
+}
+
+// Even root cannot open a link to itself, or read the start of its own memory.
+TEST_F(CheckpointTest, AnUnreadableOneIsNeitherSkippedNorRemoved) {
+  write(1);
+  for (const auto& [name, target] : {std::pair{"last.json", "last.json"},
+                                     {"last.json", "/proc/self/mem"},
+                                     {"last.state.safetensors", "last.state.safetensors"}}) {
+    const std::filesystem::path model = write(2, When::Stopped);
+    std::filesystem::remove(folder_ / name);
+    std::filesystem::create_symlink(target, folder_ / name);
+    const auto found = newest();
+    ASSERT_FALSE(found) << target;
+    EXPECT_EQ(found.error().code, Code::Refused);
+    remove_old_checkpoints(folder_, 2, {});
+    EXPECT_TRUE(exists(model));
+  }
+}
+
+TEST_F(CheckpointTest, ProgressTellsAbsenceFromDamageAndFromAReadError) {
+  std::ofstream(folder_ / "last.safetensors") << "half";
+  EXPECT_EQ(newest_progress(folder_).error().code, Code::NotFound);
+  std::ofstream(folder_ / "last.json") << "damaged";
+  EXPECT_EQ(newest_progress(folder_).error().code, Code::Corruption);
+  std::filesystem::create_symlink("loop", folder_ / "loop");
+  EXPECT_EQ(newest_progress(folder_ / "loop").error().code, Code::Refused);
+  EXPECT_FALSE(adopt_checkpoints(folder_ / "loop", folder_));
 }
 
 TEST_F(CheckpointTest, AnotherRunTakesThemOver) {

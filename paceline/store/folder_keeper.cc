@@ -33,7 +33,7 @@ void FolderKeeper::restore() {
   if (!make_sub_folders(now)) return;
   std::error_code error;
   for (const auto& [name, file] : held_) {
-    if (!fs::exists(now.path / name, error)) os::copy_file(file, now.path / name);
+    if (is_missing(now.path / name)) os::copy_file(file, now.path / name);
   }
   if (!was_deleted) return;
   // The descriptor keeps its number, so the link leads to the new folder.

@@ -21,6 +21,7 @@ namespace {
 namespace fs = std::filesystem;
 
 constexpr int kNameTries = 1000;
+constexpr const char* kCheckAccess = "check its permissions and its disk, and try again";
 constexpr const char* kAside = "others";
 constexpr const char* kFollows = "follows";  // This file names the run that a host has joined.
 
@@ -65,9 +66,11 @@ void point_latest(const fs::path& dir, const fs::path& run) {
   if (!error) fs::rename(fresh, link, error);
 }
 
+// A folder that cannot be read may be a run, unless it is another user's.
 bool is_run(const fs::path& path) {
   std::error_code error;
-  return fs::is_directory(path, error) && fs::exists(path / "config.toml", error);
+  if (fs::exists(path / "config.toml", error)) return true;
+  return error && error != std::errc::permission_denied && fs::is_directory(path, error);
 }
 
 std::string name_of_run(const RunFolder& folder) {
@@ -120,7 +123,7 @@ void take_latest(const fs::path& dir, const RunFolder& run) {
     point_latest(dir, run.path);
 }
 
-std::vector<RunFolder> folders_of_run(const RunFolder& run) {
+Result<std::vector<RunFolder>> folders_of_run(const RunFolder& run) {
   fs::path dir = run.path.parent_path();
   if (dir.filename() == kAside) dir = dir.parent_path();
   // Runs that began on different disks may have the same name.
@@ -130,9 +133,14 @@ std::vector<RunFolder> folders_of_run(const RunFolder& run) {
   const std::string name = name_of_run(run);
   std::vector<RunFolder> folders{run};
   for (const fs::path& place : {dir, dir / kAside}) {
-    for (const RunFolder& other : list_runs(place).value_or(std::vector<RunFolder>{})) {
-      if (other.path != run.path && name_of_run(other) == name && id(other) == id(run))
-        folders.push_back(other);
+    const auto others = list_runs(place);
+    if (!others && others.error().code == Code::Refused) return fail(others.error());
+    for (const RunFolder& other : others.value_or(std::vector<RunFolder>{})) {
+      const auto follows = read_file(other.path / kFollows);
+      if (!follows && follows.error().code == Code::Refused) return fail(follows.error());
+      if (other.path == run.path || name_of_run(other) != name) continue;
+      if (const auto config = read_file(other.config()); !config) return fail(config.error());
+      if (id(other) == id(run)) folders.push_back(other);
     }
   }
   return folders;
@@ -164,7 +172,7 @@ Status write_file(const fs::path& name, std::string_view content) {
   const auto followed = os::follow_own_links(name);
   if (!followed) return fail(followed.error());
   const fs::path& path = *followed;
-  const fs::path fresh = path.string() + ".new";
+  const fs::path fresh = path.string() + ".paceline-new";  // NAME.new may be the user's.
   const auto failed = [&](std::string_view what) {
     const std::string why = std::strerror(errno);
     std::error_code error;
@@ -183,7 +191,7 @@ Status write_file(const fs::path& name, std::string_view content) {
 
 Result<std::string> read_file(const fs::path& path) {
   std::error_code error;
-  if (!fs::exists(path, error)) {
+  if (is_missing(path)) {
     return fail(Code::NotFound, "there is no such file", "check the path", path.string());
   }
   if (fs::is_directory(path, error)) return refused(path, "this is a folder", "name a file");
@@ -191,23 +199,42 @@ Result<std::string> read_file(const fs::path& path) {
     return refused(path, "this is a device", "name a file");
   }
   std::ifstream file(path, std::ios::binary);
-  std::string text((std::istreambuf_iterator<char>(file)), std::istreambuf_iterator<char>());
-  if (!file) return refused(path, "the file cannot be read", "check its permissions");
-  return text;
+  std::string text;
+  for (std::array<char, 4096> piece{}; file;) {
+    file.read(piece.data(), piece.size());
+    text.append(piece.data(), static_cast<std::size_t>(file.gcount()));
+  }
+  if (file.eof()) return text;
+  return refused(path, cat("the file cannot be read: ", std::strerror(errno)), kCheckAccess);
+}
+
+bool is_missing(const fs::path& path) {
+  std::error_code error;
+  return fs::status(path, error).type() == fs::file_type::not_found;
+}
+
+Result<std::vector<fs::path>> list_folder(const fs::path& folder) {
+  std::vector<fs::path> paths;
+  std::error_code error;
+  for (fs::directory_iterator each(folder, error), end; each != end; each.increment(error))
+    paths.push_back(each->path());
+  if (!error || error == std::errc::no_such_file_or_directory ||
+      error == std::errc::not_a_directory)
+    return paths;
+  return refused(folder, cat("the folder cannot be read: ", error.message()), kCheckAccess);
 }
 
 Result<std::vector<RunFolder>> list_runs(const fs::path& dir) {
-  std::vector<RunFolder> runs;
   std::error_code error;
-  if (!fs::exists(dir, error)) return runs;
-  if (!fs::is_directory(dir, error)) {
+  if (fs::exists(dir, error) && !fs::is_directory(dir, error)) {
     return fail(Code::InvalidArgument, "this is no folder", "give the folder of runs: --dir runs",
                 dir.string());
   }
-  fs::directory_iterator entries(dir, error);
-  if (error) return refused(dir, "the folder cannot be read", "check its permissions");
-  for (const fs::directory_entry& entry : entries) {
-    if (!entry.is_symlink(error) && is_run(entry.path())) runs.push_back({entry.path()});
+  const auto paths = list_folder(dir);
+  if (!paths) return fail(paths.error());
+  std::vector<RunFolder> runs;
+  for (const fs::path& path : *paths) {
+    if (!fs::is_symlink(path, error) && is_run(path)) runs.push_back({path});
   }
   std::ranges::sort(runs, {}, &RunFolder::path);
   return runs;

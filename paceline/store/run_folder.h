@@ -63,7 +63,7 @@ Result<RunFolder> make_run_folder(const RunSpec& config, std::chrono::system_clo
 // Points `latest` at the folder of a host that has begun to lead, unless it names a later run.
 void take_latest(const std::filesystem::path& dir, const RunFolder& run);
 // Returns `run`, and then the folders of the run's other hosts, if they share the disk.
-std::vector<RunFolder> folders_of_run(const RunFolder& run);
+Result<std::vector<RunFolder>> folders_of_run(const RunFolder& run);
 
 // Makes the folder with its sub-folders, as far as they are missing. Only the user can open a
 // new folder, because it will hold the model and the keys.
@@ -76,6 +76,10 @@ std::string absolute_path(const std::filesystem::path& path);
 Status write_file(const std::filesystem::path& path, std::string_view content);
 // Returns Code::NotFound, or Code::Refused if the file cannot be read.
 Result<std::string> read_file(const std::filesystem::path& path);
+// Returns true only if the disk says that nothing is there, and false after an error.
+bool is_missing(const std::filesystem::path& path);
+// A missing folder counts as empty. Returns Code::Refused if the folder cannot be read.
+Result<std::vector<std::filesystem::path>> list_folder(const std::filesystem::path& folder);
 
 // Returns the runs below `dir`, the oldest first. A missing folder has none.
 Result<std::vector<RunFolder>> list_runs(const std::filesystem::path& dir);

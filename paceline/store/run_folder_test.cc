@@ -69,8 +69,8 @@ TEST_F(RunFolderTest, ANewLeaderBecomesTheLatestUnlessALaterRunHasBegun) {
 
   config_.run.id = "a run of the same name on another disk";
   ASSERT_TRUE(make_run_folder(config_, kNow, first.name(), true));
-  ASSERT_EQ(folders_of_run(other).size(), 2);
-  EXPECT_EQ(folders_of_run(other)[1].path, first.path);
+  ASSERT_EQ(folders_of_run(other)->size(), 2);
+  EXPECT_EQ(folders_of_run(other)->at(1).path, first.path);
 }
 
 TEST_F(RunFolderTest, RunsOfOneSecondDoNotShareAFolder) {
@@ -125,11 +125,11 @@ TEST_F(RunFolderTest, AFileIsWrittenWholeOrNotAtAll) {
   ASSERT_TRUE(write_file(file, "one"));
   ASSERT_TRUE(write_file(file, "two"));
   EXPECT_EQ(read_file(file).value(), "two");
-  EXPECT_FALSE(fs::exists(root_ / "a.txt.new"));
+  EXPECT_FALSE(fs::exists(root_ / "a.txt.paceline-new"));
   EXPECT_EQ(write_file(root_ / "no" / "a.txt", "x").error().code, Code::Refused);
   fs::create_directory(root_ / "folder");
   EXPECT_FALSE(write_file(root_ / "folder", "x"));
-  EXPECT_FALSE(fs::exists(root_ / "folder.new")) << "nothing is left behind";
+  EXPECT_FALSE(fs::exists(root_ / "folder.paceline-new")) << "nothing is left behind";
 }
 
 }  // namespace run_folder_test

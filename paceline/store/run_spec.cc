@@ -583,11 +583,11 @@ Result<RunSpec> read_run_spec(const std::string& path, std::span<const Override>
   };
   std::error_code error;
   if (std::filesystem::is_directory(path, error)) return unusable("this is a folder");
-  if (!std::filesystem::exists(path, error)) return unusable("there is no such file");
+  if (!std::filesystem::exists(path, error) && !error) return unusable("there is no such file");
   std::ifstream file(path, std::ios::binary);
-  if (!file) return unusable("the file cannot be read");
   std::string text(kMaxFileBytes + 1, '\0');
   file.read(text.data(), static_cast<std::streamsize>(text.size()));
+  if (!file && !file.eof()) return unusable("the file cannot be read");
   text.resize(static_cast<std::size_t>(file.gcount()));
   if (text.size() > kMaxFileBytes) return unusable("the file is larger than a megabyte");
   return parse_run_spec(text, path, overrides, check);

@@ -93,7 +93,7 @@ def test_a_foreign_summary_cannot_control_the_terminal(paceline, runs, words):
 
 def test_a_report_follows_no_planted_link(paceline, runs, tmp_path):
     (target := tmp_path / "target").write_text("own")
-    (tmp_path / "report.html.new").symlink_to(target)
+    (tmp_path / "report.html.paceline-new").symlink_to(target)
     assert paceline("report", "latest").code == 0
     (link := tmp_path / "link.html").symlink_to("target")
     if os.geteuid() == 0:  # Only root can make another user's link.
