@@ -9,12 +9,15 @@ import shutil
 import signal
 import subprocess
 import sys
+import threading
+import types
 
 import pytest
 from conftest import PACELINE, ROOT, hear_ctrl_c, wait_for
 
 from paceline._ssh.files import Files
 from paceline._ssh.host import Host
+from paceline._ssh.member import Member, Run
 from paceline._ssh.workspace import Workspace
 
 pytestmark = pytest.mark.full
@@ -175,3 +178,48 @@ def test_only_changes_travel_and_results_outlast_transfers_and_the_bound_of_the_
         Workspace(host, "other", "3").prune_cache()
     assert os.listdir(envs) == ["new"] and not (place / "work").exists()
     assert [(place / f"results/{run}/files/model").read_text() for run in "12"] == ["1", "2"]
+
+
+def test_neither_a_transfer_nor_the_bound_of_the_cache_deletes_the_users_files(project, tmp_path):
+    host = Host("box", tmp_path)
+    with host.connected():
+        workspace = Workspace(host, "key", "1")
+        place, copy = pathlib.Path(workspace.path), pathlib.Path(workspace.folder)
+        (project / "large").touch()
+        workspace.update(Files(project, project / "runs"))
+        for path in (copy / "data/a", copy / "notes", copy / "clash", place / "results/9; touch HINT/files"):
+            path.parent.mkdir(exist_ok=True)
+            path.write_text("by hand")
+        (project / ".pacelineignore").write_text("data/\nlarge")
+        (project / ODD).rename(project / "clash")
+        workspace.update(Files(project, project / "runs"))
+        assert sorted(os.listdir(copy)) == ["clash", "data", "large", "notes", "train.py"]
+        assert (place / "results/1/files/replaced/clash").read_text() == "by hand" and list(workspace.results()) == ["1"]
+        for result in place.glob("results/*"):
+            shutil.rmtree(result)
+        os.utime(place, (1, 1))
+        Workspace(host, "other", "2").prune_cache()
+    assert sorted(os.listdir(copy)) == ["data", "large", "notes"]
+
+
+def test_a_run_that_installs_keeps_another_run_out_of_its_copy(project, tmp_path, monkeypatch):
+    said, installs, installed, over, members = [], [], threading.Event(), threading.Event(), []
+
+    def install(*_):
+        installs.append(True)
+        installed.wait()
+        return ["sh", "-c", 'cat train.py >>"$0"', str(seen)]
+
+    (seen := tmp_path / "seen").touch()
+    monkeypatch.setattr("paceline._ssh.terminal.say", said.append)
+    for name in "12":
+        (project / "train.py").write_text(name)
+        files, environment = Files(project, project / "runs"), types.SimpleNamespace(install=install)
+        members.append(Member(Host("box", tmp_path), Run(name, ["127.0.0.1:1"], str, [], {}, files, environment, {"box": ""}, over)))
+        wait_for("an installation or a wait", lambda: len(installs) == len(members) or "another run" in "".join(said))
+    installed.set()
+    wait_for("both scripts", lambda: len(seen.read_text()) == 2)
+    over.set()
+    for member in members:
+        member.finish(True, False)
+    assert seen.read_text() == "12"

@@ -102,6 +102,13 @@ def test_a_host_cannot_write_outside_the_fetched_folder(tmp_path):
     fetch("c", *tricks, *((name, tarfile.REGTYPE, "") for name in ("up/new", "same", "./ssh.json")))
     assert sorted(os.listdir(tmp_path)) == ["a", "b", "c", "mine"] and (tmp_path / "mine").read_text() == "mine"
     assert sorted(os.listdir(tmp_path / "c")) == [".gitignore", "same", "up"] and (tmp_path / "c/same").stat().st_mode == 0o100600
+    fetch("d", *((name, tarfile.REGTYPE, "") for name in ("files/.git/config", "files/a/.GIT", "files/bare/HEAD")))
+    assert {path.name for path in tmp_path.glob("d/files/**/*")} == {".git.fetched", "config", "a", ".GIT.fetched", "bare", "HEAD.fetched"}
+
+
+def test_a_hosts_error_cannot_stall_the_search_for_advice(root):
+    write(root, ".env")
+    assert "!/.env" in chosen(root).advice("." * 20_000 + " no such file: .env.")
 
 
 @pytest.mark.parametrize("newest, given", [("12345678new", "12345678new"), ("after-a-removal", "12345678old")])

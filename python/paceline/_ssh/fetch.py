@@ -1,6 +1,7 @@
 """`paceline fetch` brings home what a run has left on its hosts.
 
 Invariant: a host's archive fills one new folder, with nothing but folders and regular files. So no path in it leads elsewhere.
+It holds no repository, because a shell's prompt may call git there, and git runs the commands in a repository's settings.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ from paceline.errors import InvalidArgument
 
 RECORD = "ssh.json"  # File in a run's folder that names its hosts.
 _NEVER_FETCHED = {RECORD, "join-token", "action-token", "owner.key"}  # Later commands would dial what these files name.
+_REPOSITORIES = {".git", ".hg", ".jj", ".sl"}
 
 
 def fetch(run: Path, scratch: Path) -> int:
@@ -89,6 +91,7 @@ def unpack(stream: IO[bytes], folder: Path, show: Callable[[int], None]) -> list
                 continue
             if member.size > shutil.disk_usage(folder).free:
                 raise HostError(f"this machine has no room for {name} ({terminal.size(member.size)})")
+            name = _without_repository(name)
             (folder / name).parent.mkdir(parents=True, exist_ok=True)
             source = archive.extractfile(member)
             with open(folder / name, "xb", opener=lambda path, flags: os.open(path, flags, 0o600)) as file:
@@ -98,3 +101,9 @@ def unpack(stream: IO[bytes], folder: Path, show: Callable[[int], None]) -> list
     stream.read(1 << 20)  # tar pads its archive, and fails if nobody reads that.
     (folder / ".gitignore").write_text("*\n")
     return links
+
+
+def _without_repository(name: PurePosixPath) -> PurePosixPath:
+    """Renames what makes a repository, since the host deletes its copy. For git, any folder with a file HEAD may be one."""
+    name = PurePosixPath(*(f"{part}.fetched" if part.lower() in _REPOSITORIES else part for part in name.parts))
+    return name.with_suffix(".fetched") if name.name.lower() == "head" else name

@@ -84,9 +84,14 @@ class Files:
             return _stamp(os.stat(f"{self.root}/{name}")) == self.stamps[name]
         return False
 
+    def is_ignored(self, name: str) -> bool:
+        """Says whether .pacelineignore lists a name. On a host, a link may stand for a folder."""
+        return name not in self.sizes and (self._rules.match_file(name) or self._rules.match_file(f"{name}/"))
+
     def advice(self, error: str) -> str:
         """Says what to do if an error names a file that only this machine has."""
-        for word in re.findall(r"""['"](.+?)['"]""", error) + re.findall(r"[\w~./-]*[./][\w./-]*\w", error):
+        words = (word.rstrip("~./-") for word in re.findall(r"[\w~./-]+", error))  # A host chooses the text, so nothing may backtrack.
+        for word in re.findall(r"""['"](.+?)['"]""", error) + [word for word in words if "." in word or "/" in word]:
             path = os.path.normpath(self.root / os.path.expanduser(word))
             name = os.path.relpath(path, self.root)
             if not os.path.exists(path):

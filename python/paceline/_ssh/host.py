@@ -34,7 +34,7 @@ Feed = Callable[[IO[bytes]], object]  # Writes the standard input of a command.
 
 _NAME = re.compile(r"(\w[\w.@-]*@)?(?:(\w[\w.-]*)|\[([\w:.%]+)\])(?::(\d+))?")
 _OPTIONS = ["BatchMode=yes", "ConnectTimeout=15", "ServerAliveInterval=5", "ServerAliveCountMax=3"]
-_OPTIONS += ["ControlPersist=no", "ClearAllForwardings=yes", "RemoteCommand=none", "RequestTTY=no"]
+_OPTIONS += ["ControlPersist=no", "ClearAllForwardings=yes", "ForwardAgent=no", "ForwardX11=no", "RemoteCommand=none", "RequestTTY=no"]
 # The answers to a jump host count as time to connect, and the wait for a second factor counts as silence.
 _ASKING_OPTIONS = ["BatchMode=no", "ConnectTimeout=300", "ServerAliveCountMax=12"]
 _SHELL = """exec bash --norc -ec 'IFS= read -r -d "" script; eval "$script"'"""

@@ -132,14 +132,8 @@ class Member:
         if self._outage:
             host.say("connected again")
             self._outage = None
-        if stop and not is_ours:
-            host.say(f"waiting for another run of this folder there. To let that run save and end, type `{stop}`")
-            while workspace.state()[1] and not self._run.over.wait(_RETRY_SECONDS):
-                pass
-        if not is_ours:  # After a reboot the copy stays, because the user may have edited the script meanwhile.
-            workspace.update(self._run.files)
         if not is_running:
-            self._join(workspace)
+            self._set_up(workspace)
         for line in workspace.follow(self._shown):
             self._shown += len(line)
             host.say(line.decode(errors="replace").rstrip())
@@ -149,6 +143,22 @@ class Member:
         # A machine that shuts down ends its processes before its connections.
         while host.is_connected() and not self._finished.wait(1):
             pass
+
+    def _set_up(self, workspace: Workspace) -> None:
+        said = None
+        while not self._run.over.is_set():
+            with workspace.reserve() as is_reserved:
+                is_ours, stop = workspace.state()
+                if is_reserved and not stop:
+                    if not is_ours:  # After a reboot the copy stays, because the user may have edited the script meanwhile.
+                        workspace.update(self._run.files)
+                    return self._join(workspace)
+            if stop != said:
+                way_out = f". To let that run save and end, type `{stop}`" if stop else ""
+                self._host.say(f"waiting for another run of this folder there{way_out}")
+                said = stop
+            self._run.over.wait(_RETRY_SECONDS)
+        raise HostError("the run has ended")
 
     def _join(self, workspace: Workspace) -> None:
         run = self._run

@@ -3,6 +3,7 @@
     work/          The copy of the working folder. The script runs there.
     current        The name of the run that has used the copy last, until its files have moved to its results.
     inputs         The list of the copy's files before that run.
+    sent           The names of the files that Paceline has put into the copy.
     results/RUN/   The run's folder, and in files/ what its script has written.
 
 Invariants:
@@ -10,6 +11,8 @@ Invariants:
   (2) Before anything changes or deletes the copy, `settle` moves the script's files out.
   (3) Only a complete fetch deletes a script's file, or a model that the first machine lacks.
   (4) The copy gets a file only as it was when the run began. Otherwise machines could train with different settings.
+  (5) A run holds the file `reserved` from before its transfer until `paceline join` runs. So no other run changes its copy.
+  (6) A transfer and the cache's clean-up delete only the files in `sent`, bytecode and empty folders.
 """
 
 from __future__ import annotations
@@ -18,6 +21,7 @@ import contextlib
 import os
 import re
 import shlex
+import threading
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import IO
 
@@ -31,30 +35,34 @@ mkdir -p "$1/work" "$1/results"; cd -P "$1"; run=$2; result=$PWD/results/$2; shi
 exec 9>>lock
 list() { find work -name __pycache__ -prune -o ! -type d -printf '%s %T@ %m %P\0' | LC_ALL=C sort -z; }
 is_current() { [ -e current ] && [ "$(<current)" = "$run" ]; }
-has_results() { [ -e "$1/files" ] || [ -n "$(find "$1" -name '*.safetensors')" ]; }
+has_results() { [ -e "$1/files" ] || { [ -e "$1" ] && [ -n "$(find "$1" -name '*.safetensors' 2>&1)" ]; }; }  # An error counts too.
 each_output() { (cd work; xargs -0r "$@" --) <outputs; }
+move_to() {
+  cat >outputs
+  [ ! -s outputs ] || mkdir -p "$1"
+  # mv would need one process for each file. Some file systems have no hard links.
+  each_output cp -Plf --parents -t "$1" 2>/dev/null || each_output cp -P --remove-destination --parents -t "$1"
+  each_output rm -f
+  rm outputs
+}
 settle() {
   [ -e current ] || return 0
-  local to=$PWD/results/$(<current)/files
-  list | LC_ALL=C comm -z -13 inputs - | cut -z -d ' ' -f 4- >outputs
-  [ ! -s outputs ] || mkdir -p "$to"
-  # mv would need one process for each file. Some file systems have no hard links.
-  each_output cp -Plf --parents -t "$to" 2>/dev/null || each_output cp -P --remove-destination --parents -t "$to"
-  each_output rm -f
-  rm current outputs
+  list | LC_ALL=C comm -z -13 inputs - | cut -z -d ' ' -f 4- | move_to "$PWD/results/$(<current)/files"
+  rm current
 }
+# Python takes bytecode as current if the source has the same size and second.
+delete() (
+  cd work; xargs -0r rm -f --
+  find . -name __pycache__ -prune -exec rm -rf {} +
+  find . -mindepth 1 -type d -empty -delete
+)
 """
+_RESERVE = "exec 7>>reserved; if flock -n 7; then echo yes; else echo no; fi; cat"
 _STATE = "if is_current; then echo ours; fi; flock -n 9 || echo busy $(<pid)"
 _LIST = """
 flock -w 10 9; settle; touch .
 for entry in results/*; do has_results "$entry" 2>/dev/null || rm -rf "$entry"; done
 list
-"""
-# Python takes bytecode as current if the source has the same size and second.
-_DELETE = """
-cd work; xargs -0r rm -f --
-find . -name __pycache__ -prune -exec rm -rf {} +
-find . -mindepth 1 -type d -empty -delete
 """
 _START = r"""
 flock -w 10 9; exec 8<>../../lock; flock -s 8
@@ -81,7 +89,7 @@ flock -w 15 9 || [ -z "$1" ] || { kill $(<pid) && flock -w 130 9; } || true
 _DROP_MODEL = """
 flock -n 9 || exit 0
 for entry in "$result"/runs/latest "$result"/earlier/*/latest; do
-  [ -e "$entry/summary.json" ] || rm -rf "$entry"/{checkpoints,cached-model}
+  [ -e "$entry/summary.json" ] || rm -rf "$entry"/{checkpoints/{update-*[0-9],last,final}.{json,{,state.}safetensors},cached-model}
 done
 """
 _RESULTS = """
@@ -89,6 +97,7 @@ if flock -n 9; then settle; fi
 cd results
 for entry in *; do if has_results "$entry" 2>/dev/null; then du -sb "$entry"; fi; done
 """
+_RESULT = re.compile(r"^(\d{1,18})\t(\d[\w.@-]*)$", re.MULTILINE)  # The user may paste the run's name into a shell.
 _PACK = """
 cd "$result"; mkdir -p files earlier runs/latest/
 tar -c --hard-dereference -f - files earlier -C runs/latest/ .
@@ -104,8 +113,11 @@ find envs -maxdepth 1 -name 'part-*' -mtime +0 -exec rm -rf {} + || true
 unused envs 12 | while read -r entry; do rm -rf deleted; [ ! -e "$entry" ] || mv "$entry" deleted; done
 rm -rf deleted
 unused folders 8 | while read -r entry; do
-  (cd "$entry"; [ ! -e work ] || { settle; rm -rf work inputs out err; touch -d @0 .; })
-  if rmdir "$entry/results"; then rm -rf "$entry"; fi
+  [ ! -e "$entry/work" ] || (
+    cd "$entry"; settle; touch sent
+    list | cut -z -d ' ' -f 4- | LC_ALL=C sort -z | LC_ALL=C comm -z -12 sent - | delete
+    rm -f sent inputs out err; rmdir work || true; touch -d @0 .)
+  if [ ! -e "$entry/work" ] && rmdir "$entry/results"; then rm -rf "$entry"; fi
 done
 """
 
@@ -124,11 +136,26 @@ class Workspace:
         busy = re.search(r"busy ?(\d*)", answer)
         return "ours" in answer, f"{self._host.login} kill {busy[1]}" if busy else ""
 
+    @contextlib.contextmanager
+    def reserve(self) -> Iterator[bool]:
+        """Yields False if another run sets up the copy. The reservation ends with the connection at the latest."""
+        released = threading.Event()
+
+        def hold(stream: IO[bytes]) -> None:
+            stream.flush()
+            released.wait()
+
+        with self._host.stream(_COMMON + _RESERVE, self.path, self._run, feed=hold) as output:
+            try:
+                yield output.readline(10) == b"yes\n"
+            finally:
+                released.set()
+
     def update(self, files: Files) -> None:
-        """Makes the copy equal to the working folder."""
+        """Makes the copy equal to the working folder, except for ignored files and those that somebody else has put there."""
         there = {line.split(" ", 3)[-1]: line for line in self._call(_LIST).split("\0") if line}
         changed = [name for name, stamp in files.stamps.items() if there.get(name) != f"{stamp} {name}"]
-        self._call(_DELETE, names=there.keys() - files.sizes.keys())
+        self._make_room(files, set(there), changed)
         if files.folders:
             self._call("cd work; xargs -0 mkdir -p --", names=files.folders)
         if changed:
@@ -159,7 +186,7 @@ class Workspace:
 
     def results(self) -> dict[str, int]:
         """Returns the bytes of each run whose results nobody has fetched."""
-        return {run: int(size) for size, run in re.findall(r"^(\d{1,18})\t(.+)", self._call(_RESULTS), re.MULTILINE)}
+        return {run: int(size) for size, run in _RESULT.findall(self._call(_RESULTS))}
 
     def pack(self) -> contextlib.AbstractContextManager[IO[bytes]]:
         return self._host.stream(_COMMON + _PACK, self.path, self._run)
@@ -171,6 +198,17 @@ class Workspace:
         """Deletes the environments and copies that nobody has used for long, unless a run uses the host."""
         with contextlib.suppress(HostError):  # The next run tries again.
             self._call(_PRUNE)
+
+    def _make_room(self, files: Files, there: set[str], changed: list[str]) -> None:
+        sent = set(self._call("touch sent; cat sent").split("\0"))
+        if in_the_way := (there - sent) & {*changed, *files.folders}:
+            self._call('move_to "$result/files/replaced"', names=in_the_way)
+            self._host.say(f"moves its own {terminal.some(in_the_way)} to this run's results, to make room for the folder's files")
+        surplus = {name for name in there - in_the_way - files.sizes.keys() if not files.is_ignored(name)}
+        if own := surplus - sent:
+            self._host.say(f"keeps files that Paceline has not sent: {terminal.some(own)}")
+        self._call("delete", names=surplus & sent)
+        self._call("LC_ALL=C sort -z >sent.new; mv sent.new sent", names=files.sizes)
 
     def _send(self, files: Files, names: list[str]) -> None:
         rest = names
