@@ -138,7 +138,7 @@ constexpr Row kRows[] = {
      [](const Json& s) -> std::string {
        if (field(s, "mode").is_null() || field(s, "verdict").is_null()) return "";
        if (text(s, "verdict") == "similar")
-         return "yes, except for random draws, batch norm or rounding";
+         return "yes, except for random draws, batch norm, overflow or rounding";
        if (text(s, "verdict") == "unchecked") return "unchecked";
        return field(s, "exact") == true ? "yes" : "no";
      }},

@@ -62,6 +62,11 @@ def total_norm(tensors: list[torch.Tensor]) -> torch.Tensor:
     return torch.linalg.vector_norm(torch.stack([norm.float() for norm in norms]))  # type: ignore[no-any-return]
 
 
+def has_scaled(scaler: torch.amp.GradScaler) -> bool:
+    """Says whether the script has used this scaler. A script may make one on all machines, and use it only for float16."""
+    return scaler.is_enabled() and scaler._get_scale_async() is not None
+
+
 def loss_scale(scaler: torch.amp.GradScaler) -> float | torch.Tensor:
     """Returns what `get_scale` does, without waiting for the device."""
     scale = scaler._get_scale_async() if scaler.is_enabled() else None

@@ -9,6 +9,7 @@ from fake_run import FakeRun, sparse_session
 from paceline._base import environment
 from paceline._run import facts
 from paceline._data import stream
+from paceline._base.backend import Effect
 from paceline._base.environment import Settings
 from paceline.errors import InvalidArgument
 from paceline._adapters.loops import LoaderLoop
@@ -108,6 +109,21 @@ def test_old_windows_are_read_again(monkeypatch):
     second = [own.window(index) for index in range(5)]
     assert own.window(1 - len(first)) == first[1] and own.window(0) == second[0] and own.window(4) == second[4]
     assert own.read(own.window(5)[0]).min() >= 1100 and data.loops == 1
+
+
+def test_samples_that_cannot_be_read_again_reach_the_verdict(monkeypatch):
+    findings = []
+    monkeypatch.setattr(stream, "_MAX_WINDOWS", 2)
+    monkeypatch.setattr("fake_run.SparseBackend.report", lambda _, *finding: findings.append(finding[:2]))
+    session, model, loader = sparse_session(range(9)), torch.nn.Linear(1, 1), DataLoader(Once(), 8)
+    session.add(model, optimizer := torch.optim.SGD(model.parameters(), 0.1))
+    LoaderLoop(session, loader, 1)
+    for number, batch in zip(range(7), loader):
+        assert ((Effect.DIFFERENCE, "lost_samples") in findings) == (number == 6)
+        model(batch[:, None].float()).mean().backward()
+        optimizer.step()
+        if number == 5:
+            assert not session.setup.stream.window(1)
 
 
 def test_a_stream_that_is_sharded_or_unseeded_states_other_facts():

@@ -6,6 +6,7 @@ import pytest
 import torch
 from fake_run import FakeBackend, FakeRun
 from paceline._adapters.loops import LoaderLoop, OwnDataLoop
+from paceline._base.backend import Effect
 from paceline._data.reader import Reader
 from paceline._state.tensors import FlatModel
 from paceline._step.gradients import GradientAverager
@@ -45,6 +46,43 @@ def test_all_workers_skip_the_optimizer_that_one_scaler_skips(run_with_scaler, f
     (plain, progress), (scaled, scaled_progress) = run_with_scaler.train(script, 2)
     torch.testing.assert_close([plain, scaled], [script(None)[0]] * 2)
     assert progress == scaled_progress
+    assert (Effect.DIFFERENCE, "overflow") in run_with_scaler.findings
+
+
+@pytest.mark.parametrize("overflows", [False, True])
+def test_an_unused_scaler_counts_as_none(run_with_scaler, overflows):
+    def script(session):
+        torch.manual_seed(0)
+        model, loader = nn.Linear(3, 1), DataLoader(torch.randn(32, 3), 8)
+        optimizer = torch.optim.SGD(model.parameters(), 0.1)
+        scaler = torch.amp.GradScaler("cpu", growth_interval=2, enabled=not session or session.settings.rank == 1)
+        if session:
+            session.add(model, optimizer, scaler, torch.amp.GradScaler("cpu"))
+            LoaderLoop(session, loader, 1)
+        for number, batch in enumerate(loader):
+            scaler.scale(model(batch).square().mean() * (torch.inf if overflows and number == 3 else 1)).backward()
+            scaler.step(optimizer)
+            scaler.update()
+            optimizer.zero_grad()
+        return model.state_dict()
+
+    torch.testing.assert_close(run_with_scaler.train(script, 2), [script(None)] * 2)
+    assert ((Effect.DIFFERENCE, "overflow") in run_with_scaler.findings) == overflows
+
+
+@pytest.mark.parametrize("stages", [["warm", "warm"], ["cold", "warm"]])
+def test_a_text_that_a_joiner_keeps_reaches_the_verdict(stages):
+    def script(session):
+        model, loader = nn.Linear(3, 1), DataLoader(torch.ones(16, 3), 8)
+        session.add(model, optimizer := torch.optim.SGD([{"params": model.parameters(), "stage": stages[session.settings.rank]}]))
+        LoaderLoop(session, loader, 1)
+        for batch in loader:
+            optimizer.zero_grad()
+            model(batch).mean().backward()
+            optimizer.step()
+
+    (run := FakeRun(lambda _: [5, 3])).train(script, 2)
+    assert ((Effect.UNCHECKED, "other_texts") in run.findings) == ("cold" in stages)
 
 
 @pytest.mark.parametrize("dtype", [torch.float32, torch.bfloat16])
@@ -88,6 +126,7 @@ def test_accelerate_holds_all_schedulers_after_an_overflow(run_with_scaler, fuse
         return scheduler.last_epoch
 
     assert run_with_scaler.train(script, 2) == [3 + fused] * 2
+    assert (Effect.DIFFERENCE, "overflow") in run_with_scaler.findings
 
 
 def test_a_loader_reads_under_another_default_device():

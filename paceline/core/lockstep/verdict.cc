@@ -84,7 +84,7 @@ std::string_view to_string(Assessment::Verdict verdict) {
 
 bool is_statistical(const Difference& difference) {
   return difference.kind == "random_draws" || difference.kind == "batch_norm" ||
-         difference.kind == "rounding";
+         difference.kind == "rounding" || difference.kind == "overflow";
 }
 
 void add_reason(std::vector<Difference>& reasons, Difference reason) {

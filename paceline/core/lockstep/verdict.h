@@ -24,8 +24,8 @@ Assessment assess(const RunStats& stats);
 
 std::string_view to_string(Assessment::Verdict verdict);  // "same"
 
-// Returns true for random draws, batch norm and rounding, which differ in all data-parallel
-// training.
+// Returns true for random draws, batch norm, rounding and overflows, which differ in all
+// data-parallel training.
 bool is_statistical(const Difference& difference);
 
 // A list of reasons is bounded, and keeps the first reason of each kind.

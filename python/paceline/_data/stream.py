@@ -171,6 +171,8 @@ class Stream(Seeds):
 
     depth = 0  # It needs no guess of the steps that follow.
 
+    has_lost_samples = False  # Whether the run has asked for batches that the stream cannot give again.
+
     def __init__(self, loader: DataLoader[Any], accumulation: int = 1, limit: int | None = None) -> None:
         super().__init__(loader)
         self._loader = copy.copy(loader)  # The copy has the class that the script has given it.
@@ -295,6 +297,7 @@ class Stream(Seeds):
         if self._cursor and self._cursor.can_reach(key, index):
             return self._reach(self._cursor, epoch, index)
         if self._consumed:
+            self.has_lost_samples = True
             logger.warning("paceline: some samples of a lost worker are not trained, because the stream cannot be read again")
             return None
         with self._labelled(epoch.label):

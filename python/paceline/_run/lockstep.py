@@ -111,7 +111,7 @@ class LockstepBackend:
         self._leave_group()
         model = replica.model
         description = dataclasses.asdict(self._settings) | dataclasses.asdict(enrollment)
-        description |= {"tensors": model.describe(), "untrained": model.frozen_hash(), "scales_loss": replica.scales_loss}
+        description |= {"tensors": model.describe(), "untrained": model.frozen_hash(), "scales_loss": bool(replica.scalers)}
         description["placement"] = Placement.of(model.devices())
         description["bf16_share"] = (
             sum(parameter.numel() for parameter in model.parameters if parameter.dtype == torch.bfloat16) / model.size

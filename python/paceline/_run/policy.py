@@ -15,7 +15,7 @@ from ctypes import POINTER, c_char_p, c_float, c_int, c_size_t, c_uint64, c_void
 
 import torch
 
-from paceline._base import process
+from paceline._base import advice, process
 from paceline._base.backend import ENDLESS, Assignment, Effect, Enrollment, Part, Pause, Reason
 from paceline._base.environment import Settings, Signatures, declare
 from paceline._run import saving
@@ -80,8 +80,9 @@ class _Memory:
 def _check_repeatable(replica: Replica) -> None:
     """The servers decode a wrong sum if two workers compute different gradients for one batch."""
     if replica.order is None:
-        raise InvalidArgument("--sync with --code needs a shared DataLoader", "give the loader to paceline.prepare(), or leave out --sync")
-    if replica.scales_loss:
+        fix = advice.choose("give the loader to paceline.prepare(), or leave out --sync", "leave out --sync")
+        raise InvalidArgument("--sync with --code needs a shared DataLoader", fix)
+    if replica.scalers:
         raise InvalidArgument("--sync with --code cannot use a GradScaler, because the workers' scales differ", "leave out --sync")
 
 

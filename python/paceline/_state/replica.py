@@ -94,12 +94,13 @@ class Replica:
     after_refresh: Callable[[], object] | None = None
     registered_averages: list[Any] = dataclasses.field(default_factory=list)
     decisions: Record | None = None
+    has_other_texts: bool = False  # Whether a restore has kept a text of this script that differs from the run's.
     _is_spoiled: bool = False  # Whether garbage has gone through the optimizers. They begin afresh with the next merged model.
     _fingerprint: tuple[int, list[torch.Tensor]] | None = None
 
     @property
     def scales_loss(self) -> bool:
-        return any(scaler.is_enabled() for scaler in self.scalers)
+        return any(map(_compat.has_scaled, self.scalers))
 
     @property
     def has_own_weights(self) -> bool:
@@ -266,6 +267,12 @@ class Replica:
         vars(self.progress).update(vars(progress))
         self.averages.load_state_dict(received["averages"])
         self._copies.load_state_dict(received["copies"])
+        loaded = {
+            "groups": [optimizer.param_groups for optimizer in self.optimizers],
+            "attributes": [state.own_attributes(optimizer) for optimizer in self.optimizers],
+            "schedules": [schedule.state_dict() for schedule in self.schedules],
+        }
+        self.has_other_texts |= state.differs_in_text(received, loaded)
         if received["decisions"]:
             self._keep_newer(received["decisions"])
         for name, tensor in self.model.inexact_tensors().items():

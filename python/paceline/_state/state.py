@@ -218,6 +218,15 @@ def fill_in(received: Any, own: Any, path: str, takes_texts: bool = False) -> An
     return received.to(own.device) if isinstance(received, torch.Tensor) and isinstance(own, torch.Tensor) else received
 
 
+def differs_in_text(received: Any, own: Any) -> bool:
+    """Says whether `own` has a text where `received` has another value."""
+    if isinstance(received, dict) and isinstance(own, dict):
+        return any(differs_in_text(received[key], child) for key, child in own.items() if key in received)
+    if isinstance(received, (list, tuple)) and isinstance(own, (list, tuple)):
+        return any(map(differs_in_text, received, own))
+    return isinstance(own, str) and not (isinstance(received, str) and received == own)
+
+
 def load_optimizer(optimizer: Optimizer, received: dict[str, Any]) -> None:
     """Loads another worker's `state_dict()`. Raises ValueError, and changes nothing, if it does not fit."""
     own, name = optimizer.state_dict(), type(optimizer).__name__

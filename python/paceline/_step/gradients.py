@@ -364,7 +364,8 @@ class GradientAverager:
         return float(self._fetch_scale())
 
     def _fetch_scale(self) -> SupportsFloat:
-        return transfers.number(_compat.loss_scale(self._scalers[0])) if len(self._scalers) == 1 else 1.0
+        used = list(filter(_compat.has_scaled, self._scalers))
+        return transfers.number(_compat.loss_scale(used[0])) if len(used) == 1 else 1.0
 
     def _target(self, flat: FlatView, index: int, has_mean: bool) -> torch.Tensor | None:
         """Returns the dense gradient that gets the mean. It sets other gradients by itself."""

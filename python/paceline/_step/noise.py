@@ -1,14 +1,17 @@
-"""Notices what differs from the script alone although the objective is the same: random draws, batch norm and a worker's own output."""
+"""Notices what differs from the script alone although the objective is the same, such as random draws, batch norm and overflows."""
 
 from __future__ import annotations
 
 import functools
+from typing import SupportsFloat
 
 from paceline import _compat
+from paceline._base import transfers
 from paceline._base.backend import Backend, Effect
 from paceline._data.division import Pass, SeededBatch
 from paceline._data.generators import Generators, global_states
 from paceline._data.order import Order
+from paceline._data.stream import Stream
 from paceline._state.replica import Replica
 from paceline._step.cursor import Turn
 from paceline._step.setup import Setup
@@ -23,7 +26,7 @@ class NoiseWatch(Watcher):
     """
 
     def __init__(self, setup: Setup, backend: Backend, replica: Replica, is_augmented: bool) -> None:
-        self._setup, self._is_augmented = setup, is_augmented
+        self._setup, self._replica, self._is_augmented = setup, replica, is_augmented
         self._report = functools.cache(backend.report)
         self._devices = replica.model.accelerators()
         self._norms = [layer for model in replica.model.modules for layer in model.modules() if isinstance(layer, _compat.BatchNorm)]
@@ -34,6 +37,19 @@ class NoiseWatch(Watcher):
         self._optimizers = len(replica.optimizers)
         self._turns = self._updates = 0  # `_updates` counts from the start of the pass.
         self._first_states: list[object] = []
+        self._scalers = replica.scalers  # Empty after the first overflow in a divided step.
+        self._scales: list[SupportsFloat] = []  # Their scales at the start of the turn.
+        self._unread: list[tuple[SupportsFloat, SupportsFloat]] = []  # Their scales before and after the last divided turn.
+        self._may_be_last = False  # Whether the loop may end with this turn.
+
+    def begin_turn(self, step: Step) -> None:
+        setup, turn = self._setup, step.turn
+        self._may_be_last = not isinstance(setup.order, Order) or turn.index + 1 == setup.epoch_steps or turn.step + 1 == setup.last_step
+        self._scales = self._fetch_scales()
+        if isinstance(setup.order, Stream) and setup.order.has_lost_samples:
+            self._report(Effect.DIFFERENCE, "lost_samples", "the run has not trained some samples of the stream")
+        if self._replica.has_other_texts:
+            self._report(Effect.UNCHECKED, "other_texts", "a worker's optimizer or scheduler holds another text than the run's")
 
     def begin_read(self, step: Step, one: Pass) -> None:
         self.end_pass(step)
@@ -63,7 +79,12 @@ class NoiseWatch(Watcher):
     def end_turn(self, step: Step) -> None:
         self._compare()
         self._check_norms(step.turn)
+        self._note_scales(step.turn)
         self._turns += 1
+
+    def leave_loop(self) -> None:
+        self._may_be_last = True
+        self._check_scales()
 
     def note_batch_norm(self) -> None:
         self._has_own_norm = self._has_own_norm or not self._has_norm()
@@ -74,6 +95,27 @@ class NoiseWatch(Watcher):
     def _check_norms(self, turn: Turn) -> None:
         if self._has_norm() and self._trains(turn) and not self._is_whole(turn):
             self._report(Effect.DIFFERENCE, "batch_norm", "batch norm has taken its statistics from each worker's share")
+
+    def _fetch_scales(self) -> list[SupportsFloat]:
+        return [transfers.number(_compat.loss_scale(scaler)) for scaler in self._scalers]
+
+    def _note_scales(self, turn: Turn) -> None:
+        """Reading a new scale would wait for the device. So the next turn reads it, unless this one may be the last."""
+        self._check_scales()
+        if turn.assignment and not self._is_whole(turn):
+            self._unread = list(zip(self._scales, self._fetch_scales()))
+        if self._may_be_last:
+            self._check_scales()
+
+    def _check_scales(self) -> None:
+        """In the mean over a part, each sample has a larger gradient than in the mean over the batch. So a part overflows sooner.
+
+        A scaler lowers its scale after each step that it skips, also if a fused optimizer does the skipping.
+        """
+        pairs, self._unread = self._unread, []
+        if any(float(after) < float(before) for before, after in pairs):
+            self._scalers = []
+            self._report(Effect.DIFFERENCE, "overflow", "a GradScaler has skipped a divided step, which the script alone may have trained")
 
     def _trains(self, turn: Turn) -> bool:
         return turn.assignment is not None and turn.weight > 0

@@ -1,0 +1,24 @@
+"""Chooses advice that fits the program. A script that leaves its objects to a framework has no call of `paceline.prepare` to change."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+WHOLE_BATCHES = "With --split-batches off, each batch stays whole, but merges change the training"
+
+# Who has given the objects of the present training to the run. Transformers and Lightning both have a Trainer.
+caller: Literal["script", "Accelerate", "Fabric", "Trainer"] = "script"
+
+
+def choose(with_prepare: str, under_framework: str) -> str:
+    return with_prepare if caller == "script" else under_framework
+
+
+def accumulation() -> str:
+    """Says what a script can do if the run does not know that it accumulates gradients."""
+    return {
+        "script": "give gradient_accumulation_steps to paceline.prepare()",
+        "Accelerate": "use Accelerator(gradient_accumulation_steps=N) and accelerator.accumulate()",
+        "Fabric": "load the samples of a step as one batch",
+        "Trainer": "leave the accumulation to the Trainer",
+    }[caller]
