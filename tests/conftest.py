@@ -68,6 +68,13 @@ _started = []
 
 
 @pytest.fixture(autouse=True)
+def plain_advice():
+    """An earlier test may have trained under a framework."""
+    if advice := sys.modules.get("paceline._base.advice"):
+        advice.caller = "script"
+
+
+@pytest.fixture(autouse=True)
 def scripts(request, monkeypatch):
     """Lets the scripts of tests/e2e start quickly, except the examples. Ends the runs that a failed test leaves."""
     if request.path.parent.name == "e2e" and request.path.name != "test_examples.py":

@@ -251,8 +251,8 @@ void say_result_of_script(const store::RunSpec& config, const HostResult& result
     notify(cat("no steps were left; ", where_the_model_is(result, "the model is in ")));
   } else if (has_ended_well) {
     notify(
-        "the script did not train through Paceline: does it call paceline.prepare(model, "
-        "optimizer, loader), and use the loader?");
+        "the script did not train through Paceline: does it reach its training? A plain loop must "
+        "use the loader of paceline.prepare(model, optimizer, loader)");
   }
   if (result.error) notify(to_string(*result.error));
 }

@@ -154,7 +154,7 @@ Status check_agreement(const protocol::Enroll& own, const protocol::Enroll& firs
   if (!splits_alike || own.local_steps != first.local_steps) {
     return differs(
         "its script asks for other split batches or local steps than the run's first one",
-        "call paceline.prepare() in the same way on all workers");
+        std::string(kSameScript));
   }
   return check(own, first);
 }

@@ -15,7 +15,7 @@ from typing import Any
 
 import paceline
 from paceline import _patches
-from paceline._base import environment
+from paceline._base import advice, environment
 from paceline._base.process import logger
 from paceline._base.refusals import refuse_sharding
 
@@ -90,6 +90,7 @@ def to_fabric(module: ModuleType) -> None:
     def init(usual: Callable[..., None], fabric: Any, **options: Any) -> None:
         def prepare(*objects: Any) -> None:
             paceline.prepare(*objects)
+            advice.caller = "Fabric"
             _announce("Fabric")
             if difference:
                 current().backend.report(Effect.DIFFERENCE, "devices", difference)
@@ -122,6 +123,7 @@ def to_accelerate(module: ModuleType) -> None:
     def prepare(loader: Any, *objects: Any) -> None:
         loader.set_epoch(loader.iteration)
         paceline.prepare(*objects, loader)
+        advice.caller = "Accelerate"
         _announce("Accelerate")
 
     def collect(usual: Callable[..., Any], owner: Any, *args: Any, **kwargs: Any) -> Any:

@@ -34,7 +34,7 @@ from paceline._adapters import accelerator, trackers
 from paceline._adapters.loops import EpochLoop, HiddenLoop, LoaderLoop, OwnDataLoop
 from paceline._adapters.trainings import Trainings
 from paceline._adapters.windows import BackwardWindow, BatchWindow, MicroBatchLoop
-from paceline._base import environment
+from paceline._base import advice, environment
 from paceline._data.generators import seed_apart
 from paceline._data.order import can_share
 from paceline._data.prefetcher import is_prefetcher, loader_inside
@@ -401,6 +401,7 @@ def prepare(
         if session.components.models:
             raise InvalidArgument("paceline.prepare() was called before", "call it once before each training, with everything")
         session.configure(loss_reduction=loss_reduction, keeps_count=keeps_count, **options)
+        advice.caller = "script"
         _prepare_loop(objects, accumulation)
     else:
         _script.steps_alone = 0

@@ -86,6 +86,7 @@ def train(tmp_path, text, steps, *options):
     summary = json.loads((tmp_path / "runs/latest/summary.json").read_text())
     assert summary["batches"] == steps and all(summary["steps"]) and not summary["failures"], done.stderr
     assert summary["verdict"] == ("same" if options else "unchecked"), "a worker that runs only its own micro-batches counts fewer"
+    assert "prepare" not in done.stderr, "the script has no such call to change"
     return torch.load(alone / "model.pt")
 
 

@@ -95,7 +95,7 @@ def test_accumulated_gradients_are_not_dropped_silently(monkeypatch):
     session.next_turn()
     model.zero_grad()
     model.weight.sum().backward()
-    with pytest.raises(InvalidArgument, match="pass gradient_accumulation_steps"):
+    with pytest.raises(InvalidArgument, match="give gradient_accumulation_steps"):
         session.next_turn()
 
 

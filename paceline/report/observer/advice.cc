@@ -40,7 +40,8 @@ std::string advice_on_waiting(const Json& status) {
     if (field(worker, "sits_out") == true) idle += seconds_in(worker, "waiting");
   }
   if (idle > all / 2) {
-    return ", mostly because some sit out: a larger batch would give them work";
+    return ", mostly because some sit out: a larger batch would give them work, but changes the "
+           "training";
   }
   const Json* const straggler = straggler_of(workers);
   const std::string whom =
@@ -54,7 +55,7 @@ std::string advice_on_waiting(const Json& status) {
       (family == "bsp" || family == "ssp" || family == "dssp")) {
     return cat(whom, ": with `--sync elastic_bsp`, fast workers make more steps instead");
   }
-  return cat(whom, ": they meet less often with a larger batch");
+  return cat(whom, ": they meet less often with a larger batch, which changes the training");
 }
 
 }  // namespace
@@ -77,7 +78,8 @@ std::string policy_reason(std::string_view policy, bool is_coded) {
 }
 
 std::string how_to_send_less(const AdviceSettings& settings) {
-  return settings.has_network ? "a larger batch or a faster network" : "a larger batch";
+  return cat("a larger batch (which changes the training)",
+             settings.has_network ? " or a faster network" : "");
 }
 
 std::string advice(const Json& status, const AdviceSettings& settings) {

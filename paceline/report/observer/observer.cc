@@ -553,7 +553,7 @@ void Observer::watch_network(const Frame& frame, const core::RunStats& stats) {
   if (cut_off >= kPeriods) {
     alerts_.raise({.kind = "network",
                    .text = "the network is the limit: one worker alone is faster than all together",
-                   .fix = "Try a larger batch or a faster network",
+                   .fix = "Try a faster network, or a larger batch, which changes the training",
                    .at = frame.seconds});
   } else if (is_steady && computing > 0 && sending > all / 2) {
     alerts_.raise({.kind = "network",

@@ -13,7 +13,7 @@ from torch.utils.data import DataLoader
 from paceline import _patches
 from paceline._adapters import hub
 from paceline._adapters.decisions import Decisions
-from paceline._base import watchdog
+from paceline._base import advice, watchdog
 from paceline._base.backend import ENDLESS, TRAINING_OVER, Effect
 from paceline._base.process import logger
 from paceline._data.division import Pass
@@ -62,6 +62,7 @@ class Feeder:
     ) -> None:
         if session.setup.has_own_loop:
             raise InvalidArgument("paceline.prepare() has got the objects of a Trainer", "leave that call out, or add --no-attach")
+        advice.caller = "Trainer"
         self.session = session
         self._seed = torch.initial_seed()  # before `seed_apart`
         self.accumulation = accumulation

@@ -15,7 +15,7 @@ from torch.utils.data import DataLoader
 
 from paceline import _compat, _patches
 from paceline._adapters.batch_count import BatchCount
-from paceline._base import watchdog
+from paceline._base import advice, watchdog
 from paceline._base.backend import Effect
 from paceline._base.process import logger
 from paceline._data import stream
@@ -232,7 +232,7 @@ class LoaderLoop(EpochLoop):
         least = max(division.least, session.cursor.rule.multiple)
         is_too_small = 0 < division.batch_size < max(2, setup.settings.size) * least
         is_slow = session.cursor.pads_windows or (division.keeps_passes and is_too_small)
-        if window > 1 and is_slow and not (setup.is_indivisible or setup.settings.policy):
+        if window > 1 and is_slow and advice.caller == "script" and not (setup.is_indivisible or setup.settings.policy):
             self._is_advised = True
             text = f"the workers would be faster if they shared the {window} batches of a step. That needs `if paceline.should_step():`"
             text += f", and paceline.prepare(..., gradient_accumulation_steps={window}, keeps_count=False)"

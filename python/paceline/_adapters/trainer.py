@@ -64,7 +64,7 @@ class TrainerCallback(transformers.TrainerCallback):  # type: ignore[misc, unuse
 
     def on_train_begin(self, args: TrainingArguments, state: TrainerState, control: TrainerControl, **_: Any) -> None:
         if environment.settings and not current().components.models:
-            raise InvalidArgument("paceline.TrainerCallback was added after the Trainer was made", "call paceline.prepare(trainer) instead")
+            raise InvalidArgument("paceline.TrainerCallback was added after the Trainer was made", "give it to Trainer(callbacks=...)")
 
 
 def attach(trainer: Trainer, session: Session, **options: Any) -> None:

@@ -86,6 +86,8 @@ class Trainings:
             return []
         trained = {parameter for optimizer in optimizers for group in optimizer.param_groups for parameter in group["params"]}
         models = [model for model in _of_kind(torch.nn.Module, known) if trained.intersection(model.parameters())]
+        if not models:
+            raise InvalidArgument("the framework has an optimizer, but not the model that it trains", "give it the model too")
         schedulers = [wrapper for wrapper in waiting if hasattr(wrapper, "scheduler") and not isinstance(wrapper, torch.nn.Module)]
         return [*models, *optimizers, *schedulers, *_of_kind(torch.amp.GradScaler, known)]
 

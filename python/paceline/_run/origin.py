@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import Any
 
 from paceline import _compat
+from paceline._base import advice
 from paceline._state.components import Components
 from paceline.errors import InvalidArgument
 
@@ -27,6 +28,9 @@ def compare(own: dict[str, int], first: Any, counts_epochs: bool) -> str:
     if counts_epochs and own["steps"] != first.get("steps"):
         raise InvalidArgument(
             "this script and the run's first one have not loaded the same checkpoint, so their loops would count different epochs",
-            "after paceline.prepare(), loop over paceline.epochs(first, last) in place of range(first, last), and read no batch before",
+            advice.choose(
+                "after paceline.prepare(), loop over paceline.epochs(first, last) in place of range(first, last), and read no batch before",
+                "give all machines the same checkpoint",
+            ),
         )
     return "the scripts have not loaded the same checkpoint, so their loops may count differently. Give it to all machines"

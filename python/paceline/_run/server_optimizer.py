@@ -8,6 +8,7 @@ from typing import Any
 import torch
 from torch.optim import Optimizer
 
+from paceline._base import advice
 from paceline._base.process import logger
 from paceline._state.tensors import FlatModel, FlatView
 from paceline.errors import InvalidArgument
@@ -110,7 +111,7 @@ class ServerOptimizer:
         if any(gradient.any() for gradient in gradients) and all(gradient.isfinite().all() for gradient in gradients):
             raise InvalidArgument(
                 "under --sync each batch needs an optimizer.step(), and this script accumulates gradients",
-                f"pass gradient_accumulation_steps to paceline.prepare(), or {_WAY_OUT}",
+                f"{advice.accumulation()}, or {_WAY_OUT}",
             )
 
     def _read_configs(self) -> list[dict[str, Any]]:

@@ -144,7 +144,7 @@ class Base:
         tensors, offsets = self._model.tensors(), self._model.offsets
         for name, tensor, begin, end in zip(self._model.names, tensors, offsets, offsets[1:]):
             if tensor.numel() != end - begin:
-                raise InvalidArgument(f"the size of '{name}' has changed during the training", "resize it before paceline.prepare()")
+                raise InvalidArgument(f"the size of '{name}' has changed during the training", "resize it before the training")
         owners: dict[object, int] = {}
         for index, tensor in enumerate(tensors):  # Of two parameters on the same memory, only the first may write to it.
             if tensor.data_ptr() and owners.setdefault((tensor.device, tensor.data_ptr(), tensor.numel()), index) != index:

@@ -47,7 +47,7 @@ class Components:
             group = self.schedulers
         else:
             fix = "leave it out; of a loader, give the DataLoader inside"
-            raise InvalidArgument(f"paceline.prepare() cannot use a {type(obj).__name__}", fix)
+            raise InvalidArgument(f"Paceline cannot use a {type(obj).__name__}", fix)
         if all(obj is not known for known in group):
             group.append(obj)
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import torch
 
-from paceline._base import transfers
+from paceline._base import advice, transfers
 from paceline._base.backend import Exchange, Tally, Vote
 from paceline._state.savepoint import Savepoint
 from paceline._state.tensors import FlatModel
@@ -42,8 +42,8 @@ class CodedExchange:
         if self._sent > self._turn.partition:
             raise InvalidArgument(
                 "a gradient code allows one exchange of gradients for each optimizer step, and this script needs several",
-                "add the losses and call backward() once, or leave out --code. If the script accumulates gradients, give "
-                "gradient_accumulation_steps to paceline.prepare(), step only after whole windows, and do not call paceline.weight()",
+                "add the losses and call backward() once, or leave out --code. If the script accumulates gradients, "
+                f"{advice.accumulation()}, step only after whole windows, and do not call paceline.weight()",
             )
         # Buffers travel as changes, because decoding must not add its rounding errors to a constant.
         for view, before in self._buffer_views():
@@ -75,7 +75,8 @@ class CodedExchange:
             if not has_called_optimizer and (turn.is_partial or (len(turn.assignment.parts) == 1 and self.vector.isfinite().all())):
                 raise InvalidArgument(
                     "under a gradient code, optimizer.step() must follow each backward pass",
-                    "give paceline.prepare() the optimizer, and gradient_accumulation_steps if the script accumulates gradients",
+                    f"if the script accumulates gradients, {advice.accumulation()}. Otherwise "
+                    + advice.choose("give paceline.prepare() the optimizer", "leave out --code"),
                 )
             return True
         self.ready(0, 0)

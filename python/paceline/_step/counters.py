@@ -10,14 +10,18 @@ from typing import NamedTuple
 
 import torch
 
+from paceline._base import advice
 from paceline._base.backend import Backend, Effect, Mode
 from paceline._state.replica import Replica
 from paceline._step.setup import Setup
 from paceline._step.step import Step
 from paceline._step.watcher import Watcher
 
-_DECLARE = "Use paceline.steps() for limits and schedules, and give paceline.prepare() keeps_count=False"
 _MAIN_SITS_OUT = "the main worker sits out steps, so the script cannot validate or save there. It still does so after each epoch"
+
+
+def _fix() -> str:
+    return "Use paceline.steps() for limits and schedules" + advice.choose(", and give paceline.prepare() keeps_count=False", "")
 
 
 class Shift(enum.Enum):
@@ -204,11 +208,11 @@ class CounterWatch(Watcher):
 
     def _contribute(self) -> None:
         if self._may_count and self._first_shift:
-            self._say(Effect.UNCHECKED, "own_count", f"{self._first_shift.value}, which shifts any count that the loop keeps. {_DECLARE}")
+            self._say(Effect.UNCHECKED, "own_count", f"{self._first_shift.value}, which shifts any count that the loop keeps. {_fix()}")
 
     def _wait(self, reason: str) -> None:
         if self._may_count:
-            self._say(Effect.WAITS, "own_count", f"the run waits for late workers, because {reason}. {_DECLARE}")
+            self._say(Effect.WAITS, "own_count", f"the run waits for late workers, because {reason}. {_fix()}")
 
     def _note_position(self, step: int) -> None:
         turns, self._check_turns = self._check_turns, 0
@@ -266,5 +270,5 @@ class SkipWatch(Watcher):
         self._skipped_part = step.has_skipped and not step.turn.is_whole_repeat and step.turn.weight > 0
         self._has_lost_batch |= self._skipped_part and not step.is_aborted and step.turn.passes[0].weight < 1
         if self._skips_by_size and self._has_lost_batch:
-            text = "all workers have skipped their parts of a batch that the script alone may have trained. Use --split-batches off"
-            self._report(Effect.UNCHECKED, "skipped_batch", text)
+            text = "all workers have skipped their parts of a batch that the script alone may have trained"
+            self._report(Effect.UNCHECKED, "skipped_batch", f"{text}. {advice.WHOLE_BATCHES}")

@@ -30,7 +30,7 @@ import torch
 from torch.optim import Optimizer
 from torch.utils.data import DataLoader
 
-from paceline._base import environment, process, transfers, watchdog
+from paceline._base import advice, environment, process, transfers, watchdog
 from paceline import _compat
 from paceline._base.backend import ENDLESS, Backend, Effect, Enrollment, Phase
 from paceline._base.clock import clock
@@ -461,7 +461,8 @@ class Session:
         elif (self.has_joined or self.setup.order) and not self.cursor.is_behind:
             updates.warn_of_step_outside_loop()
             if self.has_joined and self.setup.order and any(parameter.grad is not None for parameter in self.replica.model.parameters):
-                text = "the script has stepped outside its loop over the loader. If a prefetcher reads ahead, give it to paceline.prepare()"
+                text = "the script has stepped outside its loop over the loader. If a prefetcher reads ahead, "
+                text += advice.choose("give it to paceline.prepare()", "leave it out")
                 self.backend.report(Effect.DIFFERENCE, "outside_loop", text)
         if self._on_update:
             self._on_update(optimizer, True)
@@ -470,7 +471,7 @@ class Session:
 
     def _check_not_joined(self) -> None:
         if self.has_joined:
-            raise InvalidArgument("paceline.prepare() was called before", "call it once, with everything")
+            raise InvalidArgument("the training has begun already", "set up its models, optimizers and data before the first batch")
 
     def _guard_optimizers(self) -> None:
         for optimizer in self.components.optimizers:

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from paceline._base import advice
 from paceline._base.backend import Backend, Effect, Tally, Vote
 
 
 def report_disagreement(backend: Backend, what: str) -> None:
-    text = f"{what}. Each worker's loop sees only its part of a batch. With --split-batches off, each batch stays whole"
+    text = f"{what}. Each worker's loop sees only its part of a batch. {advice.WHOLE_BATCHES}"
     backend.report(Effect.DIFFERENCE, "own_decision", text)
 
 

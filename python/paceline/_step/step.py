@@ -10,6 +10,7 @@ import torch
 from torch.optim import Optimizer
 
 from paceline import _compat
+from paceline._base import advice
 from paceline._base.backend import Backend, Effect, Verdict
 from paceline._data.division import Pass
 from paceline._data.generators import seed_all
@@ -281,7 +282,7 @@ class Step:
         is_closed |= self.has_stepped and self._backend.replicates  # A scaler has dropped the gradients.
         progress.count_step(self.turn.step, is_closed, self._gradients.backward_passes > 0, self._setup.epoch_steps)
         if self._exchange and progress.period > 1 and progress.updates >= _SETTLED_AFTER:
-            text = "the script accumulates gradients, so no step can be repeated. Give gradient_accumulation_steps to paceline.prepare()"
+            text = f"the script accumulates gradients, so no step can be repeated. To allow that, {advice.accumulation()}"
             self._backend.report(Effect.WAITS, "accumulation", text)
         if order and self.turn.index == 0:  # In a void step, some workers may not have heard the number.
             progress.foreign_seeds = order.foreign_seeds = 0 if is_void else order.foreign_seeds
@@ -316,5 +317,5 @@ class Step:
             if is_missing or replica.progress.period > 1 or (self._held_updates and not gradients.backward_passes):
                 raise InvalidArgument(
                     "this worker computes its part of a batch in several passes, which needs backward() and optimizer.step() in each step",
-                    "give gradient_accumulation_steps to paceline.prepare() if the script accumulates gradients",
+                    f"{advice.accumulation()} if the script accumulates gradients",
                 )

@@ -55,7 +55,9 @@ void Repairs::discard_replica(WorkerId worker, const Error& why) {
           ". If the script also diverges alone, start a new run with a lower learning "
           "rate: --resume keeps the old rate");
   if (run_.liveness.ranks() > 1 && job_.script.least < job_.script.units)
-    text += ". If its loss is undefined on a part of a batch, add --split-batches off";
+    text +=
+        ". If its loss is undefined on a part of a batch, add --split-batches off, whose merges "
+        "change the training";
   run_.progress.fail(text);
   run_.findings.add({"divergence", "the weights are not finite"});
 }
@@ -95,7 +97,9 @@ void Repairs::repair(const std::map<WorkerId, Drift>& drifts) {
       run_.out.log(Level::Info, text);
       continue;
     }
-    text += ". If the script changes its weights or gradients at random, pass --split-batches off";
+    text +=
+        ". If the script changes its weights or gradients at random, pass --split-batches off, "
+        "whose merges change the training";
     raise_alert(run_.stats, run_.out, AlertKind::Drift, worker, text);
   }
 }

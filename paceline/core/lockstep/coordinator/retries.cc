@@ -69,8 +69,9 @@ void Retries::leave_unexplained(const protocol::Finding& error) {
   if (error.kind == "new_size") {
     run_.findings.take({protocol::Finding::Effect::Unchecked, "script_error", text});
   } else {
-    run_.progress.fail(
-        cat(text, ". If it works alone, go on with --resume and --split-batches off"));
+    run_.progress.fail(cat(text,
+                           ". If it works alone, go on with --resume and --split-batches off, "
+                           "whose merges change the training"));
   }
 }
 

@@ -163,17 +163,19 @@ class AloneModel final : public CostModel {
     }
     if (situation_.is_indivisible()) {
       if (situation_.batch.multiple > 1) return "its batches must stay whole";
-      return "its batch cannot be divided; a larger batch, or paceline.batch_size(n) in a script "
+      return "its batch cannot be divided; a larger batch (which changes the training), or "
+             "paceline.batch_size(n) in a script "
              "that draws its own data, would help";
     }
     const GradientModel gradients(estimator_);
     const auto plan = gradients.exact(estimator_.all, false);
     if (!plan) {
       return "the other workers are too slow even for the smallest part of a batch; a larger batch "
-             "or faster machines would help";
+             "(which changes the training) or faster machines would help";
     }
     if (gradients.compute(*plan) * kNewWorkers > estimator_.alone)
-      return "a part of a batch is hardly faster than the whole; a larger batch would help";
+      return "a part of a batch is hardly faster than the whole; a larger batch (which changes the "
+             "training) would help";
     return cat("an exchange takes ", time_text(estimator_.exact_exchange(*plan)),
                " and a whole step ", time_text(estimator_.alone), "; ", kNetworkObstacle);
   }
