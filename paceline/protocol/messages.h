@@ -711,6 +711,7 @@ enum class Verdict : std::uint8_t {
   Close,    // It is that mean with a small error.
   Sum,      // It is their sum.
   Differs,  // It is neither.
+  Varies,   // A step depends on more than its samples, such as its worker or its loop's position.
 };
 
 // What the run has learned about the parts of the script's batches.

@@ -62,7 +62,7 @@ inline std::string_view validate(Finding::Effect effect) {
   return require(effect <= Finding::Effect::EachBatch, "an unknown effect");
 }
 inline std::string_view validate(Verdict verdict) {
-  return require(verdict <= Verdict::Differs, "an unknown verdict");
+  return require(verdict <= Verdict::Varies, "an unknown verdict");
 }
 inline std::string_view validate(Certainty certainty) {
   return require(certainty <= Certainty::Known, "an unknown certainty");

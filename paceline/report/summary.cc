@@ -206,7 +206,8 @@ Json training_json(const store::RunSpec& config, const core::RunStats& stats,
   out["samples_owed"] = or_null(samples_owed(stats));
   const auto mean_loss = stats.pushes.applied > 0 ? std::optional(stats.train_loss) : std::nullopt;
   out["train_loss"] = or_null(config.is_script() ? logged_loss : mean_loss);
-  out["audits"] = split ? Json{{"passed", split->audits.passed}, {"failed", split->audits.failed}} : Json();
+  out["audits"] =
+      split ? Json{{"passed", split->audits.passed}, {"failed", split->audits.failed}} : Json();
   out["collective_exchanges"] = split ? Json(split->collective_exchanges) : Json();
   out["repeated_steps"] = split ? Json(split->repeated_steps) : Json();
   out["stalls"] = split ? list_of(split->stalls, stall_json) : Json();

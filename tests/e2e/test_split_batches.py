@@ -85,12 +85,26 @@ def test_a_loss_whose_parts_do_not_add_up_gets_whole_micro_batches(tmp_path):
     assert summary["exact"] and all(summary["steps"])
 
 
+CACHED = """
+import torch, paceline
+
+torch.manual_seed(0)
+cache, loader, model = torch.randn(120, 4), torch.utils.data.DataLoader(range(120)), torch.nn.Linear(4, 4)
+optimizer = torch.optim.SGD(model.parameters(), lr=0.02)
+paceline.prepare(model, optimizer, loader, gradient_accumulation_steps=4)
+for position, _ in enumerate(loader):
+    (model(cache[position]) - cache[position].sin()).square().mean().backward()
+    if paceline.should_step():
+        optimizer.step()
+        optimizer.zero_grad()
+"""
+
+
 @pytest.mark.full
-def test_a_loss_that_changes_after_the_check_is_checked_again(tmp_path):
-    script = MASKED.replace("[x > 0.5]", "[(x > 0.5) | (paceline.steps() < 8)]")
-    options = "-n", 2, "--step-floor-ms", "40,60", "--set", "sync.take_over=false"
-    _, summary, _ = run(tmp_path, script, *options, engine=["--local-steps", 1])
-    assert {"loss_changed", "sliced_loss"} <= {reason["kind"] for reason in summary["unchecked"] + summary["differences"]}
+def test_steps_stay_whole_if_the_loop_picks_its_data_by_its_position(tmp_path):
+    _, summary, weights = run(tmp_path, CACHED, "-n", 2, "--step-floor-ms", 40, engine=["--local-steps", 1])
+    torch.testing.assert_close(weights, dict(runpy.run_path(str(tmp_path / "train.py"))["model"].state_dict()))
+    assert summary["audits"] == {"passed": 0, "failed": 1} and summary["exact"]
 
 
 TOKENS = """
@@ -118,7 +132,7 @@ for x in loader:
 def test_steps_stay_whole_if_the_script_divides_by_its_own_tokens(tmp_path, first):
     script = TOKENS.replace("FIRST", str(first))
     _, summary, weights = run(tmp_path, script, "-n", 2, "--step-floor-ms", "40,60", engine=["--local-steps", 1])
-    if first:  # The check has passed, so only the norms show it.
+    if first:  # The first audit has passed, so only the norms show it.
         assert "own_gradients" in [difference["kind"] for difference in summary["differences"]] and sum(summary["steps"]) < 60
     else:
         torch.testing.assert_close(weights, dict(runpy.run_path(str(tmp_path / "train.py"))["model"].state_dict()))

@@ -151,16 +151,18 @@ def test_a_subclass_may_take_its_own_cross_entropy(tmp_path, takes_count, window
 
 
 @pytest.mark.parametrize("loss, verdict", [("counted", "MEAN"), ("uncounted", "MEAN"), ("summed", "SUM")])
-def test_the_check_finds_how_the_parts_of_a_trainers_loss_add_up(tmp_path, loss, verdict):
+def test_an_audit_finds_how_the_parts_of_a_trainers_loss_add_up(tmp_path, loss, verdict):
     def make():
         trainer = make_trainer(tmp_path, eval_strategy="no", save_strategy="no", gradient_checkpointing=True, max_steps=6)
         trainer.model_accepts_loss_kwargs = loss == "counted"
-        if loss == "summed":
+        if loss == "summed":  # With several micro-batches, the run would keep them whole.
+            trainer.args.per_device_train_batch_size = trainer._train_batch_size = 12
+            trainer.args.gradient_accumulation_steps = 1
             trainer.compute_loss_func = lambda outputs, labels, **_: outputs.logits[labels >= 0].square().sum() / 1000
         return trainer
 
     (alone := make()).train()
-    run = fake_run(lambda step: [12] if step < 3 else [7, 5], audits_apart=True)
+    run = fake_run(lambda _: [7, 5], audit="controlled" if loss == "counted" else "direct")
     for trainer in run.train(lambda session: train(make(), session), 2):
         assert distance(trainer.model.state_dict(), alone.model.state_dict()) < 1e-5
     assert run.rule.verdict.name == verdict and not run.findings

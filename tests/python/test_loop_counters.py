@@ -210,9 +210,9 @@ def test_a_run_waits_for_what_a_shift_would_change_and_admits_a_shift(habits, ki
             assert_as_alone(results, Script(habits))
 
 
-@pytest.mark.parametrize("is_steered, counts", [(True, [6, 6]), (False, [6, 8])])
-def test_a_check_that_outlasts_the_first_steps_does_not_end_the_loop_unseen(monkeypatch, is_steered, counts):
-    """The second worker has three turns of a check while a slow first worker makes one step."""
+@pytest.mark.parametrize("is_steered", [True, False])
+def test_an_audit_that_outlasts_the_first_steps_does_not_end_the_loop_unseen(monkeypatch, is_steered):
+    """The second worker has three turns of an audit while the first worker makes one step."""
 
     class Accelerator:
         gradient_accumulation_steps, sync_gradients = 2, True
@@ -236,13 +236,13 @@ def test_a_check_that_outlasts_the_first_steps_does_not_end_the_loop_unseen(monk
                     optimizer.zero_grad()
             if owner.sync_gradients:
                 steps += 1
-            if steps >= counts[1]:
+            if steps >= 8:
                 break
         return steps
 
     monkeypatch.setattr(accelerator, "current", lambda: api._script.session)
     run = FakeRun(lambda step: [4, 4] if step else [8], audits_apart=True)
-    assert run.train(script, 2) == counts and OWN_COUNT in run.findings
+    assert run.train(script, 2) == [6, 8] and OWN_COUNT in run.findings
 
 
 @pytest.mark.parametrize(("habit", "kind"), [("logs_first", "own_schedule"), ("decays", "own_update")])
@@ -253,7 +253,7 @@ def test_a_run_admits_what_shows_only_after_a_repeat(habit, kind):
         assert kinds(run, Effect.DIFFERENCE) == expected
 
 
-def test_a_worker_that_leaves_its_loop_in_a_check_makes_the_run_skip_no_epoch():
+def test_a_worker_that_leaves_its_loop_in_an_audit_makes_the_run_skip_no_epoch():
     def script(session):
         api._script.session, api._script.heap, epochs = session, list, []
         model, loader = nn.Linear(1, 1), DataLoader(torch.arange(48.0)[:, None], 8)

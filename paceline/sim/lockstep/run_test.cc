@@ -124,17 +124,48 @@ TEST(Lockstep, LosesLittleToAMachineThatDoesNotHelp) {
   EXPECT_EQ(run_well(far, 0.95).stats.split->mode, Mode::Alone);
 }
 
-TEST(Lockstep, ChecksBeforeItSlicesAndRarelyAfterwards) {
-  lockstep::Setup setup = with_slowdowns({1, 1, 3});
-  setup.program.multiple = 4;
-  EXPECT_EQ(run_well(setup, 1.9).steps, (std::vector<std::uint64_t>{300, 297, 297}));
-
-  setup = with_slowdowns({4, 4});
-  setup.program = {.steps = 2500, .counts = false, .multiple = 1};
-  EXPECT_EQ(run(setup).steps, (std::vector<std::uint64_t>{2500, 2494}));
+TEST(Lockstep, AuditsAtSteps1And10And100AndThenRarely) {
+  for (const int kind : {0, 1, 2, 3}) {
+    lockstep::Setup setup = with_slowdowns({1, 1, 3});
+    setup.program = {.steps = 130, .multiple = 4, .rehearses = kind % 2 == 1, .is_noisy = kind > 1};
+    const Outcome outcome = run(setup);
+    EXPECT_EQ(outcome.failure, "");
+    EXPECT_EQ(outcome.steps, std::vector<std::uint64_t>(3, 130)) << "no loop misses a step";
+    EXPECT_EQ(outcome.stats.split->audits.passed, 3U);
+  }
+  lockstep::Setup setup = with_slowdowns({1, 1});
+  setup.program = {.steps = 2500, .counts = false};
+  const double without = run(setup).seconds;
+  setup.program.multiple = 1;
+  const Outcome outcome = run(setup);
+  EXPECT_GT(outcome.stats.split->audits.passed, 5U);
+  EXPECT_LT(outcome.seconds, 1.01 * without);
 }
 
-TEST(Lockstep, TheCheckWaitsForNoVerySlowWorker) {
+TEST(Lockstep, AFailedAuditKeepsStepsWholeAndNamesThoseInDoubt) {
+  lockstep::Setup setup = with_slowdowns({1, 1});
+  setup.program = {.steps = 130, .multiple = 1, .parts_differ_from = 50};
+  const core::SplitStats late = *run(setup).stats.split;
+  EXPECT_EQ(late.mode, Mode::Alone);
+  ASSERT_EQ(late.differences.size(), 1U);
+  EXPECT_TRUE(late.differences[0].text.ends_with("Steps 13 to 100 are in doubt"));
+
+  setup.program.parts_differ_from = 0;
+  const core::SplitStats early = *run(setup).stats.split;
+  EXPECT_EQ(early.mode, Mode::Alone);
+  EXPECT_TRUE(early.differences.empty());
+}
+
+TEST(Lockstep, NobodyAuditsABatchThatFitsNoWorker) {
+  lockstep::Setup setup = with_slowdowns({1, 1});
+  setup.program = {.steps = 20, .multiple = 1};
+  setup.capacities = {20};
+  const core::RunStats stats = run(setup).stats;
+  EXPECT_EQ(core::lockstep::to_string(*core::lockstep::assess(stats).verdict), "unchecked");
+  EXPECT_EQ(stats.split->speedup, std::nullopt);
+}
+
+TEST(Lockstep, AnAuditWaitsForNoVerySlowWorker) {
   for (const auto& [slowdowns, most] :
        {std::pair(std::vector<double>{1, 50}, 1.1), {{50, 1}, 1.25}}) {
     lockstep::Setup setup = with_slowdowns(slowdowns);

@@ -77,6 +77,7 @@ class Verdict(enum.IntEnum):
     CLOSE = 3
     SUM = 4
     DIFFERS = 5
+    VARIES = 6
 
 
 class PartRule(NamedTuple):

@@ -74,29 +74,30 @@ Ruling AuditJudge::pass(const Comparison& found) {
 }
 
 Ruling AuditJudge::fail(const Comparison& found, const AuditTeam& team) {
-  using enum Comparison::Result;
+  if (found.result == Comparison::Result::PartsDiffer) return fail_parts(found.error, team);
   const std::string moves = "the same samples give another gradient in another iteration";
-  if (found.result == Moves && !script_.auditing.may_count) return give_up(moves);
-  if (found.result != PartsDiffer) {
-    const bool is_moving = found.result == Moves;
-    const std::string kind = is_moving ? "loop_position" : "scripts_differ";
-    const std::string text = is_moving ? moves
-                                       : cat("workers ", team.trainer, " and ", found.deviant,
-                                             " get different gradients from the same batch");
-    Ruling ruling = refuse(kind, text,
-                           is_moving ? "The loop may pick its data by its own position, as from a "
-                                       "cache, or draw from a generator of its own outside PyTorch"
-                                     : "Look for a value that only one worker's script changes");
-    ruling.findings.push_back({FindingEffect::NoMerges, kind, text});
-    // Nobody knows which of the scripts is right, and both may have trained whole steps.
-    if (!is_moving) ruling.findings.push_back({FindingEffect::Unchecked, kind, text});
-    return ruling;
+  if (found.result == Comparison::Result::Moves) {
+    if (!script_.auditing.may_count) return give_up(moves);
+    return keep_to_one_worker("loop_position", moves,
+                              "The loop may pick its data by its own position, as from a cache, or "
+                              "draw from a generator of its own outside PyTorch");
   }
+  const std::string text = cat("workers ", team.trainer, " and ", found.deviant,
+                               " get different gradients from the same batch");
+  Ruling ruling = keep_to_one_worker("scripts_differ", text,
+                                     "Look for a value that only one worker's script changes");
+  // Nobody knows which of the scripts is right, and both may have trained whole steps.
+  if (!stats_.audits.shared)
+    ruling.findings.push_back({FindingEffect::Unchecked, "scripts_differ", text});
+  return ruling;
+}
+
+Ruling AuditJudge::fail_parts(double error, const AuditTeam& team) {
   const std::uint64_t micro_batches = script_.grain > 1 ? script_.units / script_.grain : 1;
   // If each worker can get a micro-batch, whole ones leave nobody idle.
-  if (found.error <= kSmallError && !options_.is_exact && micro_batches <= team.auditors.size()) {
+  if (error <= kSmallError && !options_.is_exact && micro_batches <= team.auditors.size()) {
     const std::string text =
-        cat("slicing has changed the gradient of an audited batch by ", fixed(100 * found.error, 3),
+        cat("slicing has changed the gradient of an audited batch by ", fixed(100 * error, 3),
             " %. With --exact, such batches stay whole");
     return end({.verdict = protocol::Verdict::Close,
                 .findings = {{FindingEffect::Difference, "small_error", text}}});
@@ -125,6 +126,15 @@ Ruling AuditJudge::refuse(const std::string& kind, const std::string& found,
   if (options_.must_split || stats_.audits.shared)
     ruling.findings.push_back({FindingEffect::Difference, kind, found + steps_in_doubt()});
   return end(ruling);
+}
+
+// Whole batches on several workers would be wrong too.
+Ruling AuditJudge::keep_to_one_worker(const std::string& kind, const std::string& found,
+                                      const std::string& advice) {
+  Ruling ruling = refuse(kind, found, advice);
+  ruling.verdict = protocol::Verdict::Varies;
+  ruling.findings.push_back({FindingEffect::NoMerges, kind, found});
+  return ruling;
 }
 
 // People count steps from 1.

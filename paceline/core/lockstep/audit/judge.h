@@ -50,6 +50,9 @@ class AuditJudge {
   Ruling end(Ruling ruling);
   Ruling pass(const Comparison& found);
   Ruling fail(const Comparison& found, const AuditTeam& team);
+  Ruling fail_parts(double error, const AuditTeam& team);
+  Ruling keep_to_one_worker(const std::string& kind, const std::string& found,
+                            const std::string& advice);
   Ruling refuse(const std::string& kind, const std::string& found, const std::string& advice);
   std::string steps_in_doubt() const;
 

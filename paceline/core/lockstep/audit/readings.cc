@@ -148,8 +148,7 @@ std::vector<protocol::Range> cut_for_audit(std::uint64_t size, std::uint64_t cou
                                            std::uint64_t most, const sync::Batching& batch) {
   // Some scripts need even parts. But if the run may slice micro-batches, the audit must do so too.
   const bool takes_pairs = batch.prefers_pairs && batch.multiple % 2 == 1 && batch.grain != 2 &&
-                           std::min(size / 2, most) > batch.least &&
-                           std::min(size / 2, most) >= 2 * batch.multiple;
+                           std::min(size / 2, most) >= batch.least + batch.multiple;
   const std::uint64_t unit = batch.multiple * (takes_pairs ? 2 : 1);
   const std::uint64_t units = size / unit;
   const std::uint64_t least = (batch.least + unit - 1) / unit;

@@ -85,7 +85,7 @@ std::vector<protocol::Finding> Audits::follow(Ruling ruling) {
   run_.progress.set_rule(rule);
   if (ruling.verdict > Undecided) stats_.shared.reset();
   if (ruling.verdict == Mean || ruling.verdict == Sum) ++stats_.passed;
-  if (ruling.verdict == Close || ruling.verdict == Differs) ++stats_.failed;
+  if (ruling.verdict == Close || ruling.verdict >= Differs) ++stats_.failed;
   return std::move(ruling.findings);
 }
 
@@ -93,7 +93,7 @@ std::vector<protocol::Finding> Audits::follow(Ruling ruling) {
 
 bool Audits::can_compare() const {
   return job_.script.auditing.is_possible &&
-         run_.progress.rule().verdict != protocol::Verdict::Differs;
+         run_.progress.rule().verdict < protocol::Verdict::Differs;
 }
 
 bool Audits::is_due(const Plan& plan, std::uint64_t step) const {

@@ -87,6 +87,7 @@ class GradientStrategy : public Strategy {
     }
     closed.verdict = parts_.drift.compare(evidence);
     if (round.trained.empty()) return;
+    if (round.whole && !parts_.recovery.catch_up().needs_means()) round.witness.reset();
     if (!round.witness) return parts_.recovery.journal.move_to({});
     parts_.recovery.journal.append({round.assign, std::move(round.recorded)});
   }
