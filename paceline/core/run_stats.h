@@ -186,13 +186,27 @@ struct Difference {
   bool operator==(const Difference&) const = default;
 };
 
+// The seconds behind a speed-up.
+struct RunTimes {
+  double run = 0;      // From the main script's request for its first batch until its loop returns.
+  double joining = 0;  // The part of `run` before the first step.
+  std::uint64_t steps = 0;  // Steps that the other fields cover, without those of a checkpoint.
+  double alone = 0;         // Time of the fastest worker alone.
+  double ideal = 0;         // `alone`, divided among the workers by their speeds.
+  // Estimates of why `run` exceeds `ideal`. The rest is waiting.
+  double start = 0;
+  double exchange = 0;
+  double script = 0;  // The script's own work that does not divide.
+  bool operator==(const RunTimes&) const = default;
+};
+
 // How a run with split batches trains, and what that gains.
 struct SplitStats {
   protocol::Mode mode = protocol::Mode::Alone;
   std::string reason = {};  // One sentence on what the run has chosen, and why.
   std::string code = {};    // The gradient code in use.
-  // Speed-up since the first step over the fastest worker alone. It is an upper bound for the
-  // speed-up of learning if there are `differences`.
+  // Speed-up over the fastest worker alone, or null without a timed whole step. It is an upper
+  // bound for the speed-up of learning if there are `differences`.
   std::optional<double> speedup = {};
   std::uint64_t units = 0;           // Positions in a batch.
   std::uint64_t samples = 0;         // Samples in a batch, or 0 if the script does not say.
@@ -202,8 +216,7 @@ struct SplitStats {
   std::vector<Difference> differences = {};
   std::vector<Difference> unchecked = {};  // Possible differences that no check has decided.
   std::string advice = {};                 // A gradient code that would suit the stalls so far.
-  double seconds_alone = 0;         // Time that the fastest worker would need for `timed_batches`.
-  std::uint64_t timed_batches = 0;  // Without those of a resumed checkpoint.
+  RunTimes times = {};
   protocol::PartRule rule = {};
   std::string doubt = {};   // Why slicing may change the result, or empty.
   bool has_sliced = false;  // A worker has had less than one of the script's batches.

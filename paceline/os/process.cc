@@ -165,10 +165,10 @@ Result<Child> Child::start(const ProcessSpec& command) {
     return cat("\"/proc/", getpid(), "/fd/", fd.get(), "\"");
   };
   std::string embedded = command.embedded;
-  embedded.replace(
-      0, 1,
-      cat(R"(PACELINE_WORKER={"from_agent":)", in_read.get(), R"(,"to_agent":)", out_write.get(),
-          R"(,"pipes":[)", path_of(in_write), ",", path_of(out_read), "],"));
+  embedded.replace(0, 1,
+                   cat(R"(PACELINE_WORKER={"from_agent":)", in_read.get(), R"(,"to_agent":)",
+                       out_write.get(), R"(,"pipes":[)", path_of(in_write), ",", path_of(out_read),
+                       R"(],"agent":)", getpid(), ","));
   std::vector<char*> environment;
   std::string gpu = cat("CUDA_VISIBLE_DEVICES=", command.gpu);
   for (char** each = environ; *each != nullptr; ++each) {

@@ -942,11 +942,16 @@ struct Report {
   // Norm of a gradient beyond Assign::limit, for which the worker has abandoned its rounds.
   std::optional<double> refused_norm = {};
   std::uint64_t round_nanoseconds = 0;  // Duration of all steps of the round, without waiting.
-  // Times of the script's own code. A step takes the fixed time, and its share of the batch's.
+  // The worker's stopwatch (core/lockstep/worker/stopwatch.h). Totals cover the script's phase.
   struct ScriptTimes {
-    std::uint64_t fixed_nanoseconds = 0;
-    std::uint64_t batch_nanoseconds = 0;  // 0: unknown
-    std::uint64_t side_nanoseconds = 0;   // Total of this process's other work, such as validation.
+    std::uint64_t whole_steps = 0;          // Number of timed whole steps.
+    std::uint64_t whole_nanoseconds = 0;    // Median of the newest ones.
+    std::uint64_t warm_up_nanoseconds = 0;  // Excess of the first step, if that was whole.
+    std::uint64_t side_nanoseconds = 0;     // Total of other work, such as validation.
+    std::uint64_t fixed_nanoseconds = 0;    // Total excess of parts over their share of a step.
+    // Time since the script has first asked for a batch, and since it has last waited for one.
+    std::uint64_t since_first_nanoseconds = 0;
+    std::uint64_t since_last_nanoseconds = 0;
     bool operator==(const ScriptTimes&) const = default;
   } alone = {};
   // Time in which the script has copied and encoded for the round. It is no part of a step.

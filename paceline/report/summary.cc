@@ -145,7 +145,7 @@ std::string verdict_text(const Assessment& found) {
   return cat("similar to the result of one machine, except for ", join(causes, " and "));
 }
 
-// Returns a line such as "2 workers trained 1200 batches in 45.2 s (shares: 60 %, 40 %)".
+// Returns a line such as "2 workers trained 1200 steps in 45.2 s (shares of the work: 60 %, 40 %)".
 std::string work_text(const core::RunStats& stats) {
   constexpr std::size_t kMostShares = 8;
   const std::size_t workers = stats.workers.size();
@@ -156,21 +156,50 @@ std::string work_text(const core::RunStats& stats) {
     if (worker.steps > 0) ++active;
   }
   const core::SampleCounts& counts = stats.samples;
+  const double seconds =
+      std::max(seconds_of(stats).value_or(0), stats.split ? stats.split->times.run : 0);
   // A worker's steps count when its round ends, so a short run may know none.
   std::string line = cat(active > 0 && active < workers ? cat(active, " of ") : "", workers,
                          workers == 1 ? " worker" : " workers", " trained ",
-                         counts.applied - std::min(counts.before, counts.applied), " batches in ",
-                         fixed(seconds_of(stats).value_or(0), 1), " s");
+                         counts.applied - std::min(counts.before, counts.applied),
+                         stats.split ? " steps in " : " batches in ", fixed(seconds, 1), " s");
   if (active > 1 && workers <= kMostShares && all > 0) {
     std::vector<std::string> shares;
     for (const core::WorkerStats& worker : stats.workers)
       shares.push_back(
           cat(fixed(100 * static_cast<double>(worker.applied.samples) / all, 0), " %"));
-    line += cat(" (shares: ", join(shares), ")");
+    line += cat(" (shares of the work: ", join(shares), ")");
   }
   if (counts.again.all() > 0) line += cat(", and ", counts.again.all(), " again");
   if (counts.skipped > 0) line += cat(", and skipped ", counts.skipped);
   return line;
+}
+
+// The causes are estimates, so each one gets at most the time that is still unexplained.
+Json time_json(const core::RunTimes& times) {
+  constexpr double kGoodShare = 0.8;
+  double left = std::max(0.0, times.run - times.ideal);
+  Json lost;
+  std::vector<std::string> causes;
+  const auto add = [&](const char* name, double estimate, const char* words) {
+    const double seconds = std::clamp(estimate, 0.0, left);
+    left -= seconds;
+    lost[name] = seconds;
+    if (seconds >= 0.01 * times.run) causes.push_back(cat(fixed(seconds, 1), " s ", words));
+  };
+  add("start", times.start, "at the start");
+  add("exchange", times.exchange, "in exchanges");
+  add("script", times.script, "in script work that does not divide");
+  add("waiting", left, "waiting");
+  const double possible = times.alone / times.ideal;
+  const std::string line =
+      cat("a speed-up of ", fixed(possible, 2), " was possible, but the run lost ", join(causes));
+  const bool is_poor = possible > 1.005 && times.ideal < kGoodShare * times.run;
+  return {{"run_seconds", times.run},
+          {"alone_seconds", times.alone},
+          {"possible_speedup", possible},
+          {"lost_seconds", lost},
+          {"text", is_poor ? Json(line) : Json()}};
 }
 
 Json difference_json(const core::Difference& difference) {
@@ -193,6 +222,8 @@ Json training_json(const store::RunSpec& config, const core::RunStats& stats,
   const std::optional<core::SplitStats>& split = stats.split;
   Json out;
   out["speedup"] = or_null(speedup_of(config, stats));
+  const bool is_timed = split && split->speedup && split->times.ideal > 0;
+  out["time"] = is_timed ? time_json(split->times) : Json();
   const Assessment found = core::lockstep::assess(stats);
   out["exact"] = found.verdict ? Json(found.verdict == Assessment::Verdict::Same) : Json();
   out["verdict"] = found.verdict ? Json(to_string(*found.verdict)) : Json();
@@ -228,7 +259,8 @@ std::string speedup_text(const Json& training) {
 
 std::vector<std::string> remark_lines(const Json& training) {
   if (field(training, "mode").is_null()) return {};
-  std::vector<std::string> lines{stalls_text(training), printable(text(training, "code_advice"))};
+  std::vector<std::string> lines{stalls_text(training), printable(text(training, "code_advice")),
+                                 printable(text(field(training, "time"), "text"))};
   for (const Json& difference : list(training, "differences")) {
     const core::Difference reason{text(difference, "kind"), text(difference, "text")};
     if (!core::lockstep::is_statistical(reason))
@@ -269,6 +301,7 @@ std::vector<std::string> outcome_lines(const store::RunSpec& config, const core:
   const Assessment found = core::lockstep::assess(stats);
   add("training:", found.verdict ? work_text(stats) : "the run has completed no step");
   if (found.verdict && stats.workers.size() > 1) add("speed-up:", speedup_text(training));
+  add("time:", text(field(training, "time"), "text"));
   add("stalls:", stalls_text(training));
   if (!stats.alerts.empty()) add("alerts:", cat("`paceline status` lists ", stats.alerts.size()));
   if (found.verdict && stats.split) {

@@ -225,7 +225,7 @@ TEST(SummaryTest, ListsAlertsAndThenNoLongerCallsTheRunExact) {
                    {.machine = "laptop"}};
   stats.alerts = {{core::AlertKind::Difference, {1}, "other data", 2s}};
   EXPECT_THAT(outcome_lines(script, stats, "m"),
-              testing::ElementsAre("training: 1 of 2 workers trained 640 batches in 10.0 s",
+              testing::ElementsAre("training: 1 of 2 workers trained 640 steps in 10.0 s",
                                    "alerts:   `paceline status` lists 1",
                                    "verdict:  same result as on one machine", "model:    m"));
   stats.workers[1].applied.samples = 1;
@@ -275,10 +275,24 @@ TEST(SummaryTest, EndsWithLabelledLinesAndRepeatsNoAdvice) {
   EXPECT_EQ(training_json(demo(), stats)["unchecked"][1]["kind"], "slicing");
   EXPECT_THAT(outcome_lines(demo(), stats, "m"),
               testing::ElementsAre(
-                  "training: 2 workers trained 8 batches in 0.0 s (shares: 75 %, 25 %)",
+                  "training: 2 workers trained 8 steps in 0.0 s (shares of the work: 75 %, 25 %)",
                   "speed-up: at most 1.50 times as fast as the fastest machine alone",
                   "verdict:  different from the result of one machine", "reason:   it differs",
                   "doubt:    it may count. Do that", "doubt:    why", "model:    m"));
+}
+
+TEST(SummaryTest, SaysWhereTheTimeWentOnlyIfMuchIsLost) {
+  core::RunStats stats;
+  stats.samples.applied = 8;
+  stats.split = {.speedup = 1,
+                 .times = {.run = 20, .alone = 20, .ideal = 10, .start = 5, .exchange = 3}};
+  EXPECT_THAT(outcome_lines(demo(), stats, "m"),
+              testing::Contains("time:     a speed-up of 2.00 was possible, but the run lost 5.0 s "
+                                "at the start, 3.0 s in exchanges, 2.0 s waiting"));
+  stats.split->times.run = 12;
+  const Json time = training_json(demo(), stats)["time"];
+  EXPECT_TRUE(time["text"].is_null());
+  EXPECT_EQ(time["lost_seconds"]["start"], 2);
 }
 
 TEST(SummaryTest, IsReadOrItsLackIsExplained) {

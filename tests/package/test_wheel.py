@@ -70,5 +70,5 @@ def test_scripts_and_the_laboratory_work_with_the_wheel_alone(tmp_path):
     (packages / "torch.pth").write_text(str(pathlib.Path(torch.__file__).parents[1]))
     (tmp_path / "train.py").write_text(SCRIPT)
     said = run(paceline, "run", "-np", 2, "--local-steps", 1, "train.py", cwd=tmp_path, env=bare)
-    assert "2 workers trained 80 batches" in said
+    assert "2 workers trained 80 steps" in said
     assert list(tmp_path.glob("runs/latest/checkpoints/final.safetensors"))

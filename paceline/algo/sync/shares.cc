@@ -143,6 +143,9 @@ void StepTimer::observe(std::uint64_t samples, double seconds) {
     const double change = time / known->second;
     for (auto& [size, then] : times_) then *= change;
   }
+  if (!calibrations_.contains(samples)) {
+    for (const auto& [size, then] : std::exchange(calibrations_, {})) times_[size] = then;
+  }
   times_[trusted_size_ = samples] = time;
   const std::uint64_t smallest = times_.begin()->first;
   const std::uint64_t largest = times_.rbegin()->first;

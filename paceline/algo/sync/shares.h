@@ -37,6 +37,8 @@ class MovingMedian {
 class StepTimer {
  public:
   void observe(std::uint64_t samples, double seconds);
+  // Takes a time that needs no further steps. It counts once steps of another size are trusted.
+  void calibrate(std::uint64_t samples, double seconds) { calibrations_[samples] = seconds; }
   // Null until the steps so far can be trusted. With one size, the fixed part is 0.
   std::optional<StepTime> model() const;
 
@@ -49,6 +51,7 @@ class StepTimer {
   double noise_ = 0;                       // Usual relative deviation from the median.
   std::uint64_t trusted_size_ = 0;         // The newest size in `times_`.
   std::map<std::uint64_t, double> times_;  // The smallest, largest and newest size.
+  std::map<std::uint64_t, double> calibrations_;
 };
 
 inline constexpr std::size_t kSizesRemembered = 64;

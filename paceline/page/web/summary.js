@@ -52,7 +52,7 @@ function speedFigure(run) {
   const samples = run.summary ? meanRate(run.summary, "samples") : run.status.samples_per_second;
   if (isNumber(samples)) return figure("Speed", numberText(samples, 3), "samples per second");
   const batches = run.summary ? meanRate(run.summary, "batches") : run.status.steps_per_second;
-  return figure("Speed", numberText(batches, 3), "batches per second");
+  return figure("Speed", numberText(batches, 3), run.field("mode") ? "steps per second" : "batches per second");
 }
 
 function runSummary(run, page) {
@@ -62,6 +62,7 @@ function runSummary(run, page) {
   const isCurrent = !hasEnded && tone !== "warn";
   const speedup = run.field("speedup");
   const seconds = run.summary?.seconds ?? run.seconds;
+  const time = run.field("time");
   const reason = run.field("reason");
   // The reason describes the lasting plan, and the mode may differ from it during a stall.
   const behind = run.workers.filter(isBehind).length;
@@ -82,11 +83,12 @@ function runSummary(run, page) {
         : figure("Waiting", percentText(waiting), "of all workers' time"),
       isNumber(progress) ? figure("Progress", percentText(Math.floor(100 * progress + 1e-9) / 100), steps)
         : figure("Steps", countText(step), !hasEnded && step > 0 && sentence("`paceline.epochs(n)` tells the total")),
-      hasEnded ? figure("Training time", durationText(seconds), isNumber(run.summary?.seconds_to_target) && `target after ${durationText(run.summary.seconds_to_target)}`)
+      hasEnded ? figure("Training time", durationText(time?.run_seconds ?? seconds), isNumber(run.summary?.seconds_to_target) && `target after ${durationText(run.summary.seconds_to_target)}`)
         : figure("Time left", isCurrent && isNumber(left) ? durationText(Math.ceil(left)) : MISSING, seconds > 0 && `${durationText(Math.round(seconds))} so far`),
       hasEnded || isCurrent ? speedFigure(run) : figure("Speed", MISSING)),
     isNumber(progress) && el("div.progress", { role: "progressbar", "aria-label": "Progress", "aria-valuenow": Math.floor(100 * progress) }, meter(progress)),
     reason && el("p.choice", chips, el("span", sentence(reason))),
+    Boolean(time?.text) && el("p.choice", el("span.chip", "Time"), el("span", sentence(time.text))),
     Boolean(verdict) && el("p.choice", el(learnsAsAlone ? "span.chip" : "span.chip.warn", verdict),
       ["differences", "unchecked"].flatMap((name) => listOf(run.field(name))).map(({ text }) => [sentence(text), " "])));
 }

@@ -95,7 +95,7 @@ TEST_F(Planning, AScriptThatCompilesGetsThreeSizesAtMost) {
   setup.program.steps = 80;
   setup.program.resize = seconds(3);
   setup.cluster.speeds = {{.step = seconds(1)}, {.step = seconds(2)}};
-  EXPECT_THAT(train(0.001).stats.split->reason, ::testing::HasSubstr("compiling"));
+  EXPECT_THAT(train(0.001).stats.split->reason, ::testing::HasSubstr("new share took 3.0 s"));
   std::set<std::uint64_t> sizes;
   for (const auto& [time, round] : rounds) sizes.insert(round.parts.at(0).range.count);
   EXPECT_LE(sizes.size(), 3U);

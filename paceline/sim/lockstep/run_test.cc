@@ -31,7 +31,8 @@ Outcome run_well(const lockstep::Setup& setup, double least_speedup) {
   EXPECT_EQ(outcome.failure, "");
   const double speedup = static_cast<double>(setup.program.steps) * kBatch / outcome.seconds;
   EXPECT_GE(speedup, least_speedup) << outcome.stats.split->reason;
-  const double claimed = outcome.stats.split->speedup.value_or(0);
+  if (!outcome.stats.split->speedup) return outcome;
+  const double claimed = outcome.stats.split->times.alone / outcome.seconds;
   EXPECT_LT(claimed, 1.05 * speedup);
   EXPECT_GT(claimed, (0.95 - setup.cluster.speeds[0].jitter / 2) * speedup);
   return outcome;
@@ -234,6 +235,7 @@ TEST(Lockstep, PaysForFewSizesIfEachOneIsCompiled) {
 
 TEST(Lockstep, CountsValidationStallsAndDeathsInItsSpeedup) {
   lockstep::Setup setup = with_slowdowns({1, 1, 1});
+  setup.program.multiple = 1;  // The run checks the slicing, and so makes whole steps.
   setup.program.validation = seconds(4);
   setup.cluster.speeds[1].stalls = {seconds(3), seconds(2)};
   setup.cluster.faults = {{.node = worker_node({2}), .at = seconds(3)},

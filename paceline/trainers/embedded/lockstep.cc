@@ -176,8 +176,9 @@ class SharedWorker {
   }
 
   // A step floor imitates a slow script, so the waits for it count as the script's time.
-  void end_lap(double seconds) PACELINE_EXCLUDES(mutex_) {
-    if (step_floor_ == Duration{}) use([&](Worker& worker) { worker.loop().end_lap(seconds); });
+  void end_lap(double seconds, double age) PACELINE_EXCLUDES(mutex_) {
+    if (step_floor_ != Duration{}) seconds = HUGE_VAL;
+    use([&](Worker& worker) { worker.loop().end_lap(seconds, from_seconds(age)); });
   }
 
   void abort_step() PACELINE_EXCLUDES(mutex_) {
@@ -422,7 +423,7 @@ void paceline_lockstep_count_overhead(double seconds) {
       [&](Worker& worker) { worker.rounds().count_overhead(paceline::from_seconds(seconds)); });
 }
 
-void paceline_lockstep_end_lap(double seconds) { shared->end_lap(seconds); }
+void paceline_lockstep_end_lap(double seconds, double age) { shared->end_lap(seconds, age); }
 
 int paceline_lockstep_next(std::uint64_t epoch, std::uint64_t until, std::uint64_t sync_step) {
   const Watchdog::Scope waiting(Watchdog::Kind::Waiting);

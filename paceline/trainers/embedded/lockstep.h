@@ -63,7 +63,7 @@ void paceline_lockstep_end_step(const float* sample, std::size_t count);
 void paceline_lockstep_abort_step();
 void paceline_lockstep_pin_step();
 void paceline_lockstep_count_overhead(double seconds);
-void paceline_lockstep_end_lap(double seconds);
+void paceline_lockstep_end_lap(double seconds, double age);
 // `effect` is a protocol::Finding::Effect.
 void paceline_lockstep_finding(int effect, const char* kind, const char* text,
                                std::uint64_t number);

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import time
 from collections.abc import Callable
 from typing import ParamSpec, TypeVar
+
+from paceline._base.contention import Contention
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -18,12 +21,30 @@ class ScriptClock:
         self.is_device_busy: Callable[[], bool] = lambda: False
         self._now, self._since, self._seconds = now, now(), 0.0
         self._is_overhead = self._is_stopped = False
+        self.contention: Contention | None = None
+        self._began = self._since
+        self._waited = self._waited_before = 0.0  # Seconds without a core: within `_seconds`, and in total at `_since`.
+
+    def begin_training(self, agent: int) -> None:
+        """The script asks for its first batch, on the thread that trains. `agent` is a process id, or 0 without a run."""
+        self._began = self._now()
+        if agent and not self.contention:
+            with contextlib.suppress(OSError):
+                self.contention = Contention(agent)
+                self._waited_before = self.contention.waited()
+
+    def age(self) -> float:
+        """Returns all seconds since `begin_training`."""
+        return self._now() - self._began
 
     def switch(self, is_overhead: bool) -> bool:
         """Says whose code runs from now on, and returns the earlier value."""
         now, before = self._now(), self._is_overhead
+        waited = self.contention.waited() if self.contention and not (self._is_stopped and is_overhead) else self._waited_before
         if not self._is_stopped:
             self._seconds += now - self._since
+            self._waited += 0.0 if before else waited - self._waited_before
+        self._waited_before = waited
         self._since, self._is_overhead, self._is_stopped = now, is_overhead, is_overhead and not self.is_device_busy()
         return before
 
@@ -34,8 +55,9 @@ class ScriptClock:
     def take(self) -> float:
         """Returns the script's seconds since the last call."""
         self.refresh()
-        seconds, self._seconds = self._seconds, 0.0
-        return seconds
+        seconds = self._seconds - (self.contention.caused_by_run(self._waited) if self.contention else 0.0)
+        self._seconds = self._waited = 0.0
+        return max(seconds, 0.0)
 
     def overhead(self, function: Callable[P, T]) -> Callable[P, T]:
         """Marks a function that the script alone would not call."""

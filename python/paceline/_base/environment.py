@@ -30,6 +30,7 @@ class Settings:
 
     from_agent: int = -1  # With `to_agent`, the descriptors of two pipes.
     to_agent: int = -1
+    agent: int = 0  # Its process id.
     rank: int = 0
     size: int = 1
     seed: int = 1

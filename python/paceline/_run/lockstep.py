@@ -33,7 +33,7 @@ _SIGNATURES: Signatures = {
     "vector": (c_void_p, []),
     "discard_vector": (None, []),
     "next": (c_int, [c_uint64, c_uint64, c_uint64]),
-    "end_lap": (None, [c_double]),
+    "end_lap": (None, [c_double, c_double]),
     "flush": (c_int, []),
     "linger": (c_int, [c_int]),
     "finish": (c_int, [c_int, c_int]),
@@ -125,7 +125,7 @@ class LockstepBackend:
         self._uses_vector = False
 
     def next(self, epoch: int, until: int, sync_step: int) -> Assignment | Pause:
-        self._library.paceline_lockstep_end_lap(clock.take())
+        self._library.paceline_lockstep_end_lap(clock.take(), clock.age())
         action = self._ask(lambda: self._library.paceline_lockstep_next(epoch, until, sync_step))
         if action != _Action.TRAIN:
             return self._pause(action)
@@ -190,7 +190,7 @@ class LockstepBackend:
         self._library.paceline_lockstep_share_decisions(state.pack(vars(self._replica.decisions), self._create_parcel))
 
     def flush(self) -> Pause:
-        self._library.paceline_lockstep_end_lap(clock.take())
+        self._library.paceline_lockstep_end_lap(clock.take(), clock.age())
         return self._pause(self._ask(self._library.paceline_lockstep_flush))
 
     def linger(self) -> None:

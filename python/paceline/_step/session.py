@@ -481,6 +481,7 @@ class Session:
     def _join(self) -> tuple[Backend, Replica, GradientAverager]:
         if self._joined:
             return self._joined
+        clock.begin_training(self.settings.agent)
         components = self.components
         components.complete()
         self.configure(origin=origin.describe(components))

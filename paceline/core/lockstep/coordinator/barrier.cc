@@ -194,7 +194,7 @@ void Barrier::begin(const BarrierAction& action, const BarrierView& view) {
   for (const Candidate& worker : proposal.candidates)
     run_.roster.apply(worker.id, StandingEvent::Rejoin);
   if (!run_.progress.has_begun()) {
-    scheduler_.speedometer().begin();
+    scheduler_.speedometer().begin(run_.out.now());
     run_.progress.begin(run_.out.now());
     run_.out.log(Level::Info, cat("training begins at step ", view.lead->position.step));
   }

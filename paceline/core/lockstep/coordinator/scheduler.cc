@@ -90,7 +90,7 @@ void Scheduler::learn(const ClosedRound& closed) {
   for (const WorkerId worker : run_.roster.present()) {
     if (auto found = run_.candidate(worker, situation_.batch)) all.push_back(std::move(*found));
   }
-  speedometer_.update(situation_, all, run_.roster.main(), plan_.is_trial);
+  speedometer_.update(situation_, all, closed, plan_.is_trial);
   const std::vector<Candidate> workers = trainers();
   if (closed.exchange_seconds && workers.size() > 1 && closed.is_collective) {
     situation_.corrections.observe_collective(situation_, workers, *closed.exchange_seconds);

@@ -1,5 +1,6 @@
 #pragma once
 
+#include <algorithm>
 #include <cstdint>
 #include <map>
 #include <optional>
@@ -10,33 +11,77 @@
 
 namespace paceline::core::lockstep {
 
-// Compares the run's whole time since its first step with the time that the fastest worker would
-// need alone, for the same batches and the script's side work (stopwatch.h). It copies its totals
-// to the statistics, and a new coordinator goes on from them.
+struct ClosedRound;
+
+// Compares the time of the main script's loop with the time that the fastest worker would need
+// alone, for as many whole steps and the script's side work (stopwatch.h). It copies its totals to
+// the statistics. A new phase and a new coordinator go on from them.
 class Speedometer {
  public:
   Speedometer(const Progress& progress, SplitStats& stats) : progress_(progress), stats_(stats) {}
 
+  // The Fallback compares differences of these. A lone worker's step is that of the planner, which
+  // follows a change of speed between two whole steps.
   double seconds() const { return progress_.seconds(); }
-  double seconds_of_lone_worker() const { return alone_ + overhead_; }
-  std::uint64_t batches() const { return batches_; }
+  double seconds_of_lone_worker() const { return sums_.lone + sums_.side(); }
+  std::uint64_t batches() const { return progress_.new_batches(); }
 
-  void begin();  // This coordinator assigns its first round.
-  void take(WorkerId worker, const protocol::Report& before, const protocol::Report& report);
-  // `workers` include those that are late or sit out. A trial's times count only until it ends.
-  void update(const Situation& situation, std::span<const Candidate> workers, WorkerId main,
-              bool is_trial);
+  void begin(Time now);  // This coordinator assigns its first round.
+  void take(WorkerId worker, WorkerId main, const std::optional<protocol::Report>& before,
+            const protocol::Report& report, Time now);
+  // `workers` include those that are late or sit out. A trial's speeds count only until it ends.
+  void update(const Situation& situation, std::span<const Candidate> workers,
+              const ClosedRound& closed, bool is_trial);
 
  private:
+  // All times are in seconds.
+  struct Script {
+    std::uint64_t whole_steps = 0;
+    double whole = 0;
+    double warm_up = 0;
+    double fixed = 0;
+    double new_side = 0;  // Side work that `sums_` lacks.
+    double round = 0;     // Steps of its last round.
+    double overhead = 0;  // Copying and encoding in that round.
+    double speed = 1;     // Relative to the fastest worker.
+  };
+  // Totals that depend on the workers' speeds.
+  struct Sums {
+    double steps = 0;
+    double ideal_steps = 0;  // Each step, divided by the sum of the speeds.
+    double lone = 0;
+    double main_side = 0;  // At the fastest worker's speed.
+    double fastest_side = 0;
+    double side() const { return std::max(main_side, fastest_side); }
+  };
+  struct Span {
+    double steps = 0;
+    double seconds = 0;
+  };
+
+  void compare_speeds(std::uint64_t units, std::span<const Candidate> workers);
+  void choose_whole(std::uint64_t units, std::span<const Candidate> workers);
+  double steps() const;  // since `earlier_`
+  double whole_seconds() const { return settled_.seconds + whole_ * (steps() - settled_.steps); }
+  Sums sums();
+  void publish();
+
   const Progress& progress_;
   SplitStats& stats_;
-  double alone_ = stats_.seconds_alone;
-  std::uint64_t batches_ = stats_.timed_batches;
-  double overhead_ = 0;  // Seconds by which a lone worker would be slower than the script alone.
-  std::map<WorkerId, protocol::Report::ScriptTimes> scripts_;
-  std::map<WorkerId, double> new_side_;  // Seconds of side work that are not counted yet.
-  double main_side_ = 0;                 // The main worker's side work, at the fastest one's speed.
-  double fastest_side_ = 0;
+  RunTimes earlier_ = stats_.times;
+  std::map<WorkerId, Script> scripts_;
+  WorkerId main_{};
+  WorkerId fastest_{};
+  std::optional<WorkerId> timed_;  // The source of `whole_`.
+  double whole_ = 0;               // 0: no whole step is timed
+  double lone_step_ = 0;
+  double possible_ = 1;  // Sum of the speeds.
+  Span settled_;         // Steps whose time alone no later measurement changes.
+  Sums sums_;
+  std::optional<Span> start_;  // The run until the end of its first shared or regular round.
+  double exchange_ = 0;
+  std::optional<Time> asked_;  // Both ends of the main script's loop.
+  Time returned_{};
 };
 
 // Estimates miss some costs, such as stalls for which the run must wait. If the workers keep losing

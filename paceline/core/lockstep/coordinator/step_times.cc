@@ -23,6 +23,12 @@ void StepTimes::enroll(WorkerId worker) {
   records_[worker].keeps_pace = false;
 }
 
+void StepTimes::calibrate(WorkerId member, std::uint64_t units, double seconds) {
+  Trial& trial = records_.at(member).trial;
+  trial.timer.calibrate(units, std::max(seconds, 1e-6));
+  trial.largest_part = units;
+}
+
 void StepTimes::observe(WorkerId member, const protocol::Report& report, std::uint64_t steps,
                         Traffic traffic) {
   Record& record = records_.at(member);

@@ -20,6 +20,8 @@ class StepTimes {
   void enroll(WorkerId worker);  // A new process may have to compile again.
   void forget(WorkerId worker) { records_[worker] = {.steps = records_[worker].steps}; }
   void clear() { records_.clear(); }
+  // Records the script's own time for a whole step, from the worker's stopwatch.
+  void calibrate(WorkerId member, std::uint64_t units, double seconds);
   // Records `steps` steps like the one that the worker reports.
   void observe(WorkerId member, const protocol::Report& report, std::uint64_t steps,
                Traffic traffic);

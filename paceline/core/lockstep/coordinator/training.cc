@@ -58,7 +58,11 @@ bool Training::take(WorkerId worker, const protocol::Chunk& chunk, const Payload
 void Training::take(WorkerId worker, const protocol::Report& report) {
   Roster& roster = run_.roster;
   const Presence& presence = roster.at(worker);
-  if (presence.report) scheduler_.speedometer().take(worker, *presence.report, report);
+  scheduler_.speedometer().take(worker, roster.main(), presence.report, report, run_.out.now());
+  if (report.alone.whole_steps > (presence.report ? presence.report->alone.whole_steps : 0)) {
+    run_.step_times.calibrate(worker, job_.script.units,
+                              to_seconds(duration_of(report.alone.whole_nanoseconds)));
+  }
   roster.take(worker, report);
   recovery_.merge_log.take(worker, report);
   stragglers_.reported(worker);

@@ -36,9 +36,13 @@ std::string time_text(double seconds) {
   return cat(fixed(1e3 * seconds, seconds < 0.01 ? 1 : 0), " ms");
 }
 
+// Counts of samples would look like a larger batch to a script that accumulates gradients.
 std::string shares_text(const Plan& plan) {
+  double all = 0;
+  for (const auto& [id, share] : plan.shares) all += real(share);
   std::vector<std::string> shares;
-  for (const auto& [id, share] : plan.shares) shares.push_back(cat(share));
+  for (const auto& [id, share] : plan.shares)
+    shares.push_back(cat(fixed(100 * real(share) / all, 0), " %"));
   return join(shares, " + ");
 }
 
@@ -58,7 +62,7 @@ std::string resizing_text(const Candidates& all) {
   double seconds = 0;
   for (const Candidate& worker : all) seconds = std::max(seconds, worker.resizes.seconds());
   if (seconds < 1) return "";
-  return cat("; each new share costs ", time_text(seconds), ", probably for compiling");
+  return cat("; the first step with a new share took ", time_text(seconds), " longer");
 }
 
 std::string split_text(const Estimator& estimator, const Plan& plan, double step,
@@ -352,8 +356,8 @@ class WholeBatchModel final : public MergeModel {
   std::string explain(const Plan& plan) const override {
     const char* const why = situation_.is_indivisible() ? "a batch must stay whole"
                                                         : "a smaller batch is hardly faster";
-    return cat(plan.shares.size(), " workers train whole batches (", shares_text(plan),
-               " between two merges", bits_text(plan), "), because ", why,
+    return cat(plan.shares.size(), " workers train whole batches (", shares_text(plan), " of the ",
+               plan.steps, " between two merges", bits_text(plan), "), because ", why,
                sitting_out_text(estimator_.all, plan));
   }
 

@@ -21,7 +21,7 @@ void ScriptLoop::report() {
   report.epoch = loop_->epoch;
   report.until = loop_->until;
   report.sync_step = loop_->sync_step;
-  report.alone = stopwatch_.times(script_.units);
+  report.alone = stopwatch_.times(now());
   report.has_ended = loop_->has_ended && rounds_.empty();
   report.is_sound = loop_->is_sound;
   const auto news = [](const protocol::Report& r) {
@@ -91,8 +91,7 @@ Action ScriptLoop::answer(Action action) {
   report();
   const bool needs_done = action == Action::Merge || action == Action::Snapshot ||
                           action == Action::BriefSnapshot || action == Action::Restore;
-  if (action == Action::Train)
-    stopwatch_.begin_step(script_.turn.step, count_of(script_.turn.parts));
+  if (action == Action::Train) stopwatch_.begin_step(script_.turn.step, script_.turn.parts);
   if (action == Action::Train || action == Action::Return) stopwatch_.start(now());
   if (needs_done && std::exchange(doing_, action) != action) doing_since_ = now();
   script_.is_behind = action == Action::Behind || (script_.is_behind && action != Action::Restore);
@@ -189,6 +188,7 @@ Outcome ScriptLoop::await_mean() {
 }
 
 void ScriptLoop::end_step(std::vector<float> sample) {
+  stopwatch_.end_step();
   rounds_.end_step(std::move(sample));
   report();
 }

@@ -43,8 +43,9 @@ class ScriptLoop {
   Action next(std::uint64_t epoch, std::uint64_t until, std::uint64_t sync_step = 0);
   // The script has left its loop early. This merges its local steps.
   Action flush();
-  // Before these two, the script may say how long its own code has run since the last answer.
-  void end_lap(double seconds) { stopwatch_.end_lap(now(), seconds); }
+  // Before these two, the script may say how long its own code has run since the last answer,
+  // and how long ago it has asked for its first batch.
+  void end_lap(double seconds, Duration age) { stopwatch_.end_lap(now(), seconds, age); }
   // The script has ended. Its replica stays available until Over.
   Action finish(bool is_sound);
   // Like finish(), but it answers Return if the main script begins another training.
@@ -94,7 +95,7 @@ class ScriptLoop {
   ScriptState& script_;
   RoundQueue& rounds_;
   StateTransfer& transfer_;
-  Stopwatch stopwatch_;
+  Stopwatch stopwatch_{options_.script};
   Orders orders_;
   std::optional<protocol::Report> reported_;  // Null on a new link.
   std::optional<Loop> loop_;                  // Null until the script asks, also after Restore.

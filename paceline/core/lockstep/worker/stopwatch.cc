@@ -1,6 +1,7 @@
 #include "paceline/core/lockstep/worker/stopwatch.h"
 
 #include <algorithm>
+#include <utility>
 
 namespace paceline::core::lockstep {
 
@@ -16,37 +17,85 @@ void Stopwatch::stop(Time now) {
   since_.reset();
 }
 
-// The first step of a size has no excess, because the script alone would not have that size.
-void Stopwatch::end_lap(Time now, double seconds) {
+void Stopwatch::begin_step(std::uint64_t step, std::span<const protocol::Range> parts) {
+  lap_ = {.step = step};
+  for (const protocol::Range& part : parts) lap_.units += part.count;
+  lap_.is_whole = parts.size() == 1 && lap_.units == units_ && parts[0].begin % units_ == 0;
+}
+
+void Stopwatch::end_lap(Time now, double seconds, Duration age) {
   stop(now);
   Lap lap = std::exchange(lap_, {});
-  lap.seconds = std::min(lap.seconds, seconds);
-  if (!lap.step) {
-    side_seconds_ += lap.seconds;
+  const bool is_between_phases = !first_asked_ && !is_first_phase_ && std::isfinite(seconds);
+  lap.seconds = is_between_phases ? seconds : std::min(lap.seconds, seconds);
+  first_asked_ = first_asked_.value_or(now - age);
+  last_asked_ = now;
+  if (!lap.step) side_seconds_ += lap.seconds;
+  if (lap.units > 0) count_step(lap);
+}
+
+void Stopwatch::count_step(Lap lap) {
+  constexpr std::uint64_t kEarlySteps = 16;  // Later steps say little about the first one.
+  if (++steps_ == 1) {
+    first_ = lap;
     return;
   }
-  const auto [step, units] = *lap.step;
-  timer_.observe(units, lap.seconds);
-  if (usual_.size() > sync::kSizesRemembered) usual_.clear();
-  usual_[units].add(lap.seconds);
-  lap.excess = lap.seconds - usual_[units].value();
-  if (++steps_ == 2 && units >= last_.step->second) {  // The first step has warmed up.
-    side_seconds_ += std::max(0.0, last_.seconds - lap.seconds);
-  } else if (last_.step && last_.step->first == step) {  // A repeated step counts once.
+  lap.usual = lap.is_whole ? time_whole(lap) : time_part(lap);
+  if (lap.usual == 0) return;
+  lap.excess = lap.seconds - lap.usual;
+  if (!lap.is_complete) lap.excess = std::max(lap.excess, 0.0);
+  if (last_.step == lap.step) {  // A repeated step counts once.
     side_seconds_ -= last_.excess;
     lap.excess = std::max(lap.excess, last_.excess);
   }
   side_seconds_ += lap.excess;
   last_ = lap;
+  if (first_.is_whole && steps_ <= kEarlySteps)
+    first_.excess =
+        first_.seconds - (whole_steps_ > 0 ? whole_.value() : lap.usual / share_of(lap));
 }
 
-protocol::Report::ScriptTimes Stopwatch::times(std::uint64_t batch_units) const {
+// A run may have only one whole step. If that takes far longer than all its parts together, the
+// script has also validated, compiled or stalled in it, and the step is not timed.
+double Stopwatch::time_whole(const Lap& lap) {
+  constexpr double kMostOverParts = 1.5;
+  const double parts = last_.step && !last_.is_whole ? last_.usual / share_of(last_) : HUGE_VAL;
+  if (lap.seconds > kMostOverParts * parts) return parts;
+  if (lap.is_complete) {
+    whole_.add(lap.seconds);
+    ++whole_steps_;
+  }
+  return whole_.value();
+}
+
+// The first step of a size has no excess, because the script alone would not have that size.
+double Stopwatch::time_part(const Lap& lap) {
+  if (parts_.size() > sync::kSizesRemembered) parts_.clear();
+  sync::MovingMedian& usual = parts_[lap.units];
+  if (lap.is_complete) {
+    usual.add(lap.seconds);
+    part_seconds_ += usual.value();
+    part_shares_ += share_of(lap);
+  }
+  return usual.value();
+}
+
+double Stopwatch::share_of(const Lap& lap) const {
+  return static_cast<double>(lap.units) / static_cast<double>(units_);
+}
+
+protocol::Report::ScriptTimes Stopwatch::times(Time now) const {
   const auto nanoseconds = [](double seconds) {
     return static_cast<std::uint64_t>(from_seconds(std::clamp(seconds, 0.0, 1e9)).count());
   };
-  const sync::StepTime step = timer_.model().value_or(sync::StepTime{});
-  return {nanoseconds(step.fixed), nanoseconds(step.of(batch_units) - step.fixed),
-          nanoseconds(side_seconds_)};
+  const double fixed = whole_steps_ > 0 ? part_seconds_ - part_shares_ * whole_.value() : 0;
+  return {.whole_steps = whole_steps_,
+          .whole_nanoseconds = nanoseconds(whole_.value()),
+          .warm_up_nanoseconds = nanoseconds(first_.excess),
+          .side_nanoseconds = nanoseconds(side_seconds_),
+          .fixed_nanoseconds = nanoseconds(fixed),
+          .since_first_nanoseconds = nanoseconds(to_seconds(now - first_asked_.value_or(now))),
+          .since_last_nanoseconds = nanoseconds(to_seconds(now - last_asked_))};
 }
 
 }  // namespace paceline::core::lockstep
