@@ -539,6 +539,56 @@ def evaluate_and_save(trainer: Any) -> None:
     trainer.lr_scheduler = scheduler
 
 
+def wrap_requests(trainer: Any, wrapper: Callable[[Callable[[], None]], None]) -> None:
+    """Calls `wrapper` where a `Trainer` logs, evaluates and saves. Its argument does what the control asks for."""
+
+    def call(usual: Callable[..., None], *args: Any, **kwargs: Any) -> None:
+        wrapper(functools.partial(usual, *args, **kwargs))
+
+    _patches.TRAINER.wrap(trainer, "_maybe_log_save_evaluate", call)
+
+
+@contextlib.contextmanager
+def without_checkpoints(trainer: Any) -> Iterator[None]:
+    """A `Trainer` saves no checkpoint in the block, although a callback or a best metric may ask for one."""
+    with contextlib.ExitStack() as stack:
+        stack.callback(_patches.TRAINER.replace(trainer, "_save_checkpoint", lambda *_, **__: None))
+        stack.callback(_patches.TRAINER.replace(trainer.callback_handler, "on_save", lambda *_: trainer.control))
+        yield
+    trainer.control.should_save = False
+
+
+def note_best_metric(trainer: Any, metrics: dict[str, Any]) -> None:
+    with contextlib.suppress(KeyError, TypeError):  # The evaluation of another data set has that metric.
+        trainer._determine_best_metric(metrics, trainer._trial)
+
+
+def load_best_model(trainer: Any) -> None:
+    trainer._load_best_model()
+
+
+def trial_of(trainer: Any) -> Any:
+    return trainer._trial
+
+
+def trl_tokens(trainer: Any) -> int | None:
+    """Returns TRL's `num_tokens`, or None for a trainer without that count."""
+    return getattr(trainer, "_total_train_tokens", None)
+
+
+def set_trl_tokens(trainer: Any, count: int) -> None:
+    if trl_tokens(trainer) is not None:
+        trainer._total_train_tokens = count
+        if "num_tokens" in (metrics := trl_metrics(trainer)):
+            metrics["num_tokens"] = [count]
+
+
+def trl_metrics(trainer: Any) -> dict[str, list[float]]:
+    """Returns the values that a trainer of TRL has collected for its next training log."""
+    is_trl = any(kind.__module__.startswith("trl.") for kind in type(trainer).__mro__)
+    return getattr(trainer, "_metrics", {}).get("train", {}) if is_trl else {}
+
+
 def avoid_data_parallel(trainer: Any) -> None:
     """A `Trainer` that sees several GPUs would multiply its batch by their number, which may differ between workers."""
     if trainer.args.n_gpu > 1:

@@ -107,8 +107,9 @@ TRAINER = Patch(
     "transformers",
     "Trainer and its parts",
     "__init__ main_process_first distributed_state train set_initial_training_values create_optimizer get_batch_samples training_step "
-    "log on_train_begin on_step_end on_epoch_end backward _n_gpu _train_batch_size",
-    "A callback can neither choose the batches nor weight the loss.",
+    "log on_train_begin on_step_end on_epoch_end call_event backward hyperparameter_search save_model _maybe_log_save_evaluate "
+    "_save_checkpoint on_save _n_gpu _train_batch_size",
+    "A callback can neither choose the batches, nor weight the loss, nor bring another worker's evaluation.",
 )
 ACCELERATE = Patch(
     "accelerate",
@@ -127,6 +128,6 @@ LIGHTNING = Patch(
     "lightning",
     "Lightning's Trainer and its loops",
     "__init__ rank run on_advance_start _should_accumulate _num_ready_batches_reached _should_check_val_fx _make_zero_grad_fn "
-    "resume_start",
+    "resume_start callbacks log on_train_batch_end",
     "A strategy cannot choose the batches, or say when a step ends.",
 )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import inspect
 import math
 import pathlib
@@ -20,10 +21,12 @@ from paceline._adapters.decisions import Decider
 from paceline._adapters.feeder import LATE_VALIDATION, Feeder, Work, next_multiple, start_lazily
 from paceline._base import environment, versions
 from paceline._base.backend import ENDLESS, Effect
+from paceline._data.division import Pass
 from paceline._data.order import can_share
 from paceline._data.stream import is_stream
 from paceline._run import rates, saving
 from paceline._step import telemetry
+from paceline._step.cursor import Turn
 from paceline._step.session import Session, current
 from paceline._step.step import Step
 from paceline.errors import InvalidArgument
@@ -161,6 +164,12 @@ class Strategy(SingleDeviceStrategy):  # type: ignore[misc, unused-ignore]
 def is_tuning() -> bool:
     tuner = Trainer.__module__.partition(".trainer")[0] + ".tuner."
     return any(frame.f_globals.get("__name__", "").startswith(tuner) for frame, _ in traceback.walk_stack(None))
+
+
+def _declare(metrics: dict[str, Any], name: str, value: Any, *_: Any, **__: Any) -> None:
+    """Stands in for `LightningModule.log`. It only adds a new name, because a callback may look that name up."""
+    if isinstance(value, (int, float, torch.Tensor)):
+        metrics.setdefault(name, torch.as_tensor(value).detach())
 
 
 class _Callback(Decider):
@@ -355,10 +364,27 @@ class _Fit:
             if one.exchanges and self._is_automatic:
                 step.require_exchange()  # The others wait for this worker even if training_step returns None.
             self._pass = work, number, step
-            if not self._loop.train(batch, zeroes=number == 0, accumulates=not one.exchanges):
-                return False
+            with self._hiding(work.turn, one):
+                if not self._loop.train(batch, zeroes=number == 0, accumulates=not one.exchanges):
+                    return False
         self._pass = None
         return True
+
+    @contextlib.contextmanager
+    def _hiding(self, turn: Turn, one: Pass) -> Iterator[None]:
+        """Hides a check from the callbacks, and keeps checks and dummies out of the logged values.
+
+        The module keeps the hooks that may take part in its gradient. A turn that stands for missed steps stays visible, so that
+        callbacks can save there.
+        """
+        trainer, module = self._trainer, self._trainer.lightning_module
+        with contextlib.ExitStack() as stack:
+            if turn.is_check or (turn.assignment and not one.weight):
+                stack.callback(_patches.LIGHTNING.replace(module, "log", functools.partial(_declare, trainer.callback_metrics)))
+            if turn.is_check:
+                stack.callback(_patches.LIGHTNING.replace(trainer, "callbacks", []))
+                stack.callback(_patches.LIGHTNING.replace(module, "on_train_batch_end", lambda *_: None))
+            yield
 
     def _end_step(self, end: int, is_last: bool) -> None:
         """Validates if Lightning would have done so after any batch up to `end`, whoever has trained that batch."""

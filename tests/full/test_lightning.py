@@ -12,7 +12,7 @@ import paceline.script
 import pytest
 import torch
 from lightning.pytorch import LightningModule, Trainer
-from lightning.pytorch.callbacks import EarlyStopping, ModelCheckpoint, WeightAveraging
+from lightning.pytorch.callbacks import EarlyStopping, LambdaCallback, ModelCheckpoint, WeightAveraging
 from lightning.pytorch.loggers.logger import DummyLogger
 from lightning.pytorch.tuner import Tuner
 from paceline._base import environment
@@ -167,6 +167,25 @@ def test_the_check_lets_lightning_slice(fit_in, kind, options, shares):
     for module in run.train(lambda session: fit_in(session, kind(), **options), 2):
         assert distance(module.state_dict(), alone.state_dict()) < 1e-5
     assert run.rule.verdict.name == "MEAN" and not run.findings
+
+
+def test_checks_reach_no_callback_and_dummies_no_metric(fit_in):
+    from fake_run import FakeRun
+
+    class Counting(Module):
+        def training_step(self, batch, number):
+            self.log("samples", float(len(batch)), on_step=False, on_epoch=True, reduce_fx="sum")
+            return super().training_step(batch, number)
+
+        def on_train_epoch_end(self):
+            self.samples = self.trainer.callback_metrics["samples"]
+
+    def script(session):
+        numbers = []
+        callback = LambdaCallback(on_train_batch_end=lambda *arguments: numbers.append(arguments[-1]))
+        return fit_in(session, Counting(), max_epochs=1, limit_train_batches=3, callbacks=[callback]).samples, numbers
+
+    assert FakeRun(lambda _: [2, 2], replays={1: 1}, checks=True).train(script, 2) == [(8, [0, 1, 2]), (4, [0, 1, 2])]
 
 
 def test_a_run_notices_a_callback_that_averages_weights(fit_in):

@@ -1,5 +1,6 @@
 """A second train() or fit() is a phase of the run. The test runs this file as its script."""
 
+import copy
 import json
 import os
 import sys
@@ -12,14 +13,32 @@ pytestmark = pytest.mark.full
 
 
 def with_transformers():
+    """A search prunes its second trial. Then an early model is the best one, and the last training freezes a part of it."""
+    import optuna
     from test_trainer import make_trainer
 
-    for repeats in (2, 1):
-        trainer = paceline.prepare(make_trainer("out", samples=48, num_train_epochs=2, save_strategy="no", eval_strategy="no"))
-        for _ in range(repeats):
-            trainer.train()
-            trainer.model.save_pretrained(f"saved-{paceline.rank()}")
-        yield from trainer.model.parameters()
+    class Pruner(optuna.pruners.BasePruner):
+        def prune(self, study, trial):
+            return trial.number == 1
+
+    def space(trial):
+        return {"learning_rate": trial.suggest_float("learning_rate", 1e-3, 1e-2)}
+
+    options = dict(samples=48, num_train_epochs=2, save_strategy="epoch", eval_strategy="epoch")
+    trainer = make_trainer("search", **options)
+    model = trainer.model
+    trainer.model_init = lambda: copy.deepcopy(model)
+    sampler = optuna.samplers.RandomSampler(paceline.rank())
+    best = trainer.hyperparameter_search(space, n_trials=2, backend="optuna", sampler=sampler, pruner=Pruner())
+    yield torch.tensor(best.objective)
+    trainer = paceline.prepare(make_trainer("out", load_best_model_at_end=True, greater_is_better=True, **options, **best.hyperparameters))
+    for number in range(2):
+        loss = trainer.train().training_loss
+        assert number or trainer.state.best_global_step == 4
+        trainer.model.save_pretrained(f"saved-{paceline.rank()}")
+        next(parameter for parameter in trainer.model.parameters() if parameter.requires_grad).requires_grad_(False)
+        trainer.optimizer = None
+    yield from (torch.tensor(loss), *trainer.model.parameters())
 
 
 def with_lightning():
@@ -40,14 +59,16 @@ def with_lightning():
     module, loader = Module(), torch.utils.data.DataLoader(torch.randn(96, 4), 12)
     module.net = torch.nn.Sequential(torch.nn.Linear(4, 4).requires_grad_(False), torch.nn.Linear(4, 4))
     for limits in ([2, 3], [1]):
-        trainer = lightning.Trainer(strategy=Strategy(), max_epochs=1, barebones=True, accelerator="cpu")
+        logger = lightning.pytorch.loggers.CSVLogger(".", version=paceline.rank())
+        trainer = lightning.Trainer(strategy=Strategy(), max_epochs=1, logger=logger, enable_progress_bar=False, accelerator="cpu")
         for trainer.fit_loop.max_epochs in limits:
             trainer.fit(module, loader)
+        module.load_state_dict(torch.load(trainer.checkpoint_callback.best_model_path)["state_dict"])
     yield from module.parameters()
 
 
-@pytest.mark.parametrize("train, steps", [(with_transformers, 24), (with_lightning, 32)])
-def test_both_workers_train_three_times_and_one_saves(tmp_path, monkeypatch, train, steps):
+@pytest.mark.parametrize("train, steps", [(with_transformers, 28), (with_lightning, 32)])
+def test_both_workers_train_each_time_and_one_saves(tmp_path, monkeypatch, train, steps):
     from conftest import run_script
 
     monkeypatch.chdir(tmp_path)
@@ -56,7 +77,7 @@ def test_both_workers_train_three_times_and_one_saves(tmp_path, monkeypatch, tra
     assert done.returncode == 0, done.stderr
     summary = json.loads((tmp_path / "runs/latest/summary.json").read_text())
     assert summary["batches"] == steps and min(summary["steps"]) >= steps / 2 and not summary["failures"]
-    assert not os.path.exists("saved-1") and "stays out" not in done.stderr
+    assert not os.path.exists("saved-1") and "stays out" not in done.stderr and "refused" not in done.stderr
     torch.testing.assert_close(torch.load("weights.pt"), list(train()), rtol=1e-3, atol=1e-5)
 
 

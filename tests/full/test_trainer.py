@@ -81,13 +81,13 @@ def test_a_worker_with_several_gpus_keeps_the_batch_size(tmp_path):
     assert (trainer.args.n_gpu, trainer.get_train_dataloader().batch_sampler.batch_size) == (1, 4)
 
 
-@pytest.mark.parametrize("takes_count, order", [(True, "group_by_length"), (False, "random")])
-def test_a_trainer_gives_the_weights_and_the_log_of_one_machine(tmp_path, takes_count, order):
+@pytest.mark.parametrize("takes_count, order, tokens", [(True, "group_by_length", "non_padding"), (False, "random", "all")])
+def test_a_trainer_gives_the_weights_and_the_log_of_one_machine(tmp_path, takes_count, order, tokens):
     """The shares cut micro-batches, the last window is short, a worker joins in the second epoch, and workers are late."""
     from fake_run import Heard, Partitions
 
     def make(folder):
-        trainer = make_trainer(tmp_path / folder, train_sampling_strategy=order)
+        trainer = make_trainer(tmp_path / folder, train_sampling_strategy=order, include_num_input_tokens_seen=tokens)
         trainer.model_accepts_loss_kwargs = takes_count
         return trainer
 
@@ -107,17 +107,18 @@ def test_a_trainer_gives_the_weights_and_the_log_of_one_machine(tmp_path, takes_
     for trainer in (main, *others):
         assert distance(trainer.model.state_dict(), alone.model.state_dict()) < 1e-5
         assert (trainer.state.global_step, trainer.state.epoch) == (12, 3)
-    for name in ("step", "epoch", "loss", "grad_norm", "learning_rate", "eval_loss", "train_loss"):
-        assert column(main.state.log_history, name) == pytest.approx(column(alone.state.log_history, name), rel=1e-4), name
+    for name in ("step", "epoch", "loss", "grad_norm", "learning_rate", "eval_loss", "train_loss", "num_input_tokens_seen", "total_flos"):
+        for trainer in (main, *others):
+            assert column(trainer.state.log_history, name) == pytest.approx(column(alone.state.log_history, name), rel=1e-4), name
     assert {path.name for path in tmp_path.glob("worker*/*")} == {"checkpoint-5", "checkpoint-10", "checkpoint-12"}
     for name in ("checkpoint-5", "checkpoint-10"):
         saved = (safetensors.torch.load_file(tmp_path / folder / name / "adapter_model.safetensors") for folder in ("worker0", "alone"))
         assert distance(*saved) < 1e-5
-    assert not list(tmp_path.glob("worker[12]/*")) and not column(others[0].state.log_history, "eval_loss")
+    assert not list(tmp_path.glob("worker[12]/*"))
 
     coded = train(make("coded"), Partitions([(0, 3), (3, 6), (6, 12)], aborts=[0, 2, 3]).session())
     assert distance(coded.model.state_dict(), alone.model.state_dict()) < 1e-5
-    for name in ("step", "epoch", "loss", "grad_norm", "learning_rate", "eval_loss"):
+    for name in ("step", "epoch", "loss", "grad_norm", "learning_rate", "eval_loss", "num_input_tokens_seen"):
         assert column(coded.state.log_history, name) == pytest.approx(column(alone.state.log_history, name), rel=1e-4), name
 
     if order == "random":
@@ -129,6 +130,52 @@ def test_a_trainer_gives_the_weights_and_the_log_of_one_machine(tmp_path, takes_
 
         for resumed in fake_run(lambda _: [5, 4, 3]).train(resume, 3):
             assert distance(resumed.model.state_dict(), alone.model.state_dict()) < 1e-5
+
+
+class Adapt(transformers.TrainerCallback):
+    """Notes its events, changes the sampler and the optimizer after each evaluation, and stops at a budget of tokens."""
+
+    def __init__(self):
+        self.sampler = torch.utils.data.WeightedRandomSampler(torch.ones(41), 41, generator=torch.Generator().manual_seed(1))
+        self.events, self.predictions = [], 0
+        for name in ("epoch_begin", "step_begin", "substep_end", "pre_optimizer_step", "optimizer_step", "log", "epoch_end", "train_end"):
+            setattr(self, f"on_{name}", lambda _, state, *__, name=name, **___: self.events.append((name, len(state.log_history))))
+
+    def on_prediction_step(self, *_, **__):
+        self.predictions += 1
+
+    def on_step_end(self, args, state, control, **_):
+        control.should_training_stop |= state.num_input_tokens_seen > 1200
+
+    def on_evaluate(self, args, state, control, metrics, optimizer, eval_dataloader, **_):
+        self.events.append(("evaluate", state.global_step, len(eval_dataloader)))
+        self.sampler.weights[state.global_step :] *= round(metrics["eval_loss"])
+        optimizer.param_groups[0]["eps"] *= 2
+
+
+@pytest.mark.parametrize("strategy, has_records", [("epoch", True), ("steps", True), ("epoch", False)])
+def test_the_callbacks_of_all_workers_get_the_events_of_one_machine(tmp_path, monkeypatch, strategy, has_records):
+    """Worker 1 checks first, steps abort, and worker 2 joins after an evaluation. Without a record, a worker evaluates by itself."""
+
+    def script(session=None):
+        options = dict(eval_strategy=strategy, eval_steps=4, num_train_epochs=5, include_num_input_tokens_seen="non_padding")
+        trainer = make_trainer(tmp_path, callbacks=[adapt := Adapt()], save_strategy="no", **options)
+        trainer._get_train_sampler = lambda *_: adapt.sampler
+        trainer._total_train_tokens = 0  # TRL's count.
+        train(trainer, session) if session else trainer.train()
+        return trainer, adapt
+
+    if not has_records:
+        monkeypatch.setattr("paceline._adapters.trainer._Training._recorded", lambda _: ())
+    (alone, expected), run = script(), fake_run(lambda step: [7, 5] if step < 6 else [1, 9, 2], aborts={2: 0, 7: 0}, checks=True)
+    trainers, (main, other, late) = zip(*run.train(script, 3))
+    for trainer in trainers:
+        assert distance(trainer.model.state_dict(), alone.model.state_dict()) < 1e-5
+        assert trainer.state.global_step == alone.state.global_step < 20
+        assert trainer._total_train_tokens == alone.state.num_input_tokens_seen
+    assert main.events == expected.events and not run.findings
+    assert (other.predictions == late.predictions == 0) == has_records
+    assert other.events[1 - len(expected.events) :] == expected.events[1:] or not has_records  # A restore repeats on_step_begin.
 
 
 @pytest.mark.parametrize("takes_count", [False, True])

@@ -8,10 +8,11 @@ import threading
 
 import conftest
 import torch
-from paceline._base.backend import Assignment, Effect, Part, PartRule, Pause, Reason, Tally, Verdict, Vote
+from paceline._base.backend import Assignment, Decided, Effect, Part, PartRule, Pause, Reason, Tally, Verdict, Vote
 from paceline._run.batching import Batching
 from paceline._base.environment import Settings
 from paceline._data.generators import Generators
+from paceline._state import state as states
 from paceline._step.session import Session
 from paceline._step.setup import Setup
 
@@ -37,6 +38,7 @@ class FakeRun:
         self.checks, self.rule = checks, PartRule()
         self.shares, self.aborts, self.replays, self.repeated = shares, dict(aborts), dict(replays), set()
         self.findings, self.votes = {}, {}
+        self.decisions, self.main_step = None, -1  # The main worker's last record, and the last step that it has got.
         self.baton = threading.Condition()
         self.snapshots, self.vectors, self.offsets, self.errors = {}, {}, [], []
 
@@ -115,6 +117,10 @@ class FakeBackend:
             return Pause(Reason.RESTORED, self.step)
         if self.step >= until:
             return self.flush()
+        if self.rank == 0:
+            run.main_step = self.step
+        elif self.replica.framework:
+            self.await_main(self.step)
         if self.rank == 0 and not self.tries and (self.step == 0 or len(run.shares(self.step)) > len(run.shares(self.step - 1))):
             run.snapshots[self.step] = epoch, self.replica.snapshot(self.step), self.replica.weights()
         if run.checks and len(run.shares(self.step)) > 1:
@@ -149,14 +155,24 @@ class FakeBackend:
     def pin_step(self):
         self.is_pinned = True
 
+    def await_main(self, step):
+        run = self.run
+        run.wait(lambda: run.main_step >= step or (run.decisions and run.decisions.ending is not None))
+        if run.decisions:
+            self.replica.take_decisions(states.pack(vars(run.decisions)))
+        if self.replica.has_news():
+            raise Decided
+
     def linger(self):
+        if self.replica.framework:
+            self.await_main(float("inf"))
         raise SystemExit(0)
 
     def finish(self, is_sound, has_failed):
         pass
 
     def share_decisions(self):
-        pass
+        self.run.decisions = self.replica.decisions
 
     def report(self, effect, kind, text, number=0):
         if effect is Effect.CHECKED and number:

@@ -1,18 +1,21 @@
 """Carries what a framework has decided from one main worker to the next: its best model, its patience and the state of its callbacks.
 
 The main worker makes a record after each evaluation or save, and every replica keeps the newest one. A record never goes back with
-the weights, because the files on disk do not. The evaluation that ends a training has no record, so a successor repeats it and stops too.
+the weights, because the files on disk do not. The evaluation that ends a training leaves the entries of the last record as they are.
+So a successor repeats that evaluation, and stops too.
 """
 
 from __future__ import annotations
 
 import contextlib
+import dataclasses
 import io
 import os
 import pathlib
 import re
 import socket
 import zlib
+from collections.abc import Callable
 from typing import Any
 
 from paceline._base.backend import Effect
@@ -53,6 +56,7 @@ class Decisions:
         self.deciders: dict[str, Decider] = {}
         self.leads = session.settings.is_main_now  # Whether this is the main worker, and no predecessor has decided at this step.
         self.has_changed = False
+        self.events: Callable[[], list[str]] = list  # Source of `Record.events`.
         self._own: Record | None = None  # Last record that this process has made.
         self._applied: object = None
         self._lost: dict[str, dict[str, Any]] = {}  # Best models that this machine lacks, by decider.
@@ -67,6 +71,11 @@ class Decisions:
         """Whether this worker leads, and has not made the last record."""
         return self.leads and (self._own is None or self.record is not self._own)
 
+    @property
+    def is_foreign(self) -> bool:
+        """Whether another process has made the last record."""
+        return self.record is not None and self.record is not self._own
+
     def add(self, name: str, decider: Decider) -> None:
         self.deciders[f"{name} {len(self.deciders)}" if name in self.deciders else name] = decider
 
@@ -77,8 +86,7 @@ class Decisions:
     def publish(self, step: int, epochs: int) -> Record:
         """The framework has evaluated and saved all that is due after this number of steps and of complete epochs."""
         session = self._session
-        entries = {name: self._entry(name, decider) for name, decider in self.deciders.items()}
-        self._own = Record(session.setup.phase.training, step, epochs, entries)
+        self._own = Record(session.setup.phase.training, step, epochs, self._entries(), self.events())
         session.share_decisions(self._own)
         self.has_changed = False
         return self._own
@@ -96,23 +104,36 @@ class Decisions:
         self._applied = key
         for name, decider in self.deciders.items():
             try:
-                self._apply(name, decider, record.entries[name])
+                self._apply(name, decider, record.entries[name], keeps_best=self.leads)
             except Exception as problem:  # Foreign values can make a callback raise anything.
                 if is_main:
                     text = f"the new main worker lacks the state of {name:.200}: {problem!s:.300}"
                     self._session.backend.report(Effect.UNCHECKED, "decisions", text)
 
     def finish(self) -> None:
-        """The training is over, and this is the main worker. It names each best model that it lacks."""
+        """The training is over, and this is the main worker. It names each best model that it lacks, and tells the other workers."""
         is_late, self.leads = not self.leads, True
         for name, decider in self.deciders.items():
             with contextlib.suppress(LookupError, TypeError, ValueError):  # There is no such model.
                 best: Any = self.record.entries[name]["best"] if is_late and self.record else self._still_lost(name, decider)
                 text = f"the best model is {best['path']:.1000} on {best['machine']:.100}, and the main worker does not have it"
                 self._session.backend.report(Effect.DIFFERENCE, "best_model", f"{text}. Copy it from there")
+        record = self.record or Record(self._session.setup.phase.training, 0, 0, {})
+        self._own = dataclasses.replace(record, events=self.events(), ending=self._entries())
+        self._session.share_decisions(self._own)
+
+    def follow_ending(self) -> None:
+        """The main script trains again. This script learns its best model, if this machine has the file."""
+        if self.record and self.record.ending:
+            for name, decider in self.deciders.items():
+                with contextlib.suppress(Exception):  # Foreign values can make a callback raise anything.
+                    self._apply(name, decider, self.record.ending[name], keeps_best=True)
 
     def _still_lost(self, name: str, decider: Decider) -> dict[str, Any] | None:
         return best if (best := self._lost.get(name)) and best.get("metric") == decider.best()[0] else None
+
+    def _entries(self) -> dict[str, Any]:
+        return {name: self._entry(name, decider) for name, decider in self.deciders.items()}
 
     def _entry(self, name: str, decider: Decider) -> dict[str, Any]:
         best, (metric, path) = self._still_lost(name, decider), decider.best()
@@ -121,7 +142,7 @@ class Decisions:
         packed = _pack(decider.state_dict())
         return {"state": packed and state.load(state.unpack(io.BytesIO(packed))), "folder": decider.folder, "best": best}
 
-    def _apply(self, name: str, decider: Decider, entry: dict[str, Any]) -> None:
+    def _apply(self, name: str, decider: Decider, entry: dict[str, Any], keeps_best: bool) -> None:
         if entry["state"] is None:
             raise ValueError(f"it has more than {_MAX_STATE_BYTES} bytes")
         own, values = decider.state_dict(), state.fill_in(entry["state"], None, "the state", takes_texts=True)
@@ -130,7 +151,7 @@ class Decisions:
         if self._lost.pop(name, None) or changed:
             decider.load_state_dict(state.fill_in(values, own, "the state", takes_texts=True))  # `_relocate` has checked them.
         # An earlier run may have left a file of the same name.
-        if (best := entry["best"]) and not (self.leads and _checksum(decider.best()[1] or "") == best["checksum"]):
+        if (best := entry["best"]) and not (keeps_best and _checksum(decider.best()[1] or "") == best["checksum"]):
             self._lost[name] = dict(best)
             decider.hide_best()
 

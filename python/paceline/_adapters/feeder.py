@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import itertools
 from collections.abc import Callable, Iterable, Iterator
@@ -14,10 +15,11 @@ from paceline import _patches
 from paceline._adapters import hub
 from paceline._adapters.decisions import Decisions
 from paceline._base import watchdog
-from paceline._base.backend import ENDLESS, TRAINING_OVER, Effect
+from paceline._base.backend import ENDLESS, TRAINING_OVER, Decided, Effect
 from paceline._base.process import logger
 from paceline._data.division import Pass
 from paceline._data.generators import seed_apart
+from paceline._data.order import Order
 from paceline._step.cursor import Turn
 from paceline._step.session import Session
 from paceline.errors import InvalidArgument
@@ -69,6 +71,9 @@ class Feeder:
         self._shown = 0  # The run's step at the end of the last work.
         self.decisions = Decisions(session)
         self._steps_after: Callable[[int], Iterable[int]] = lambda _: ()
+        self._synced = -1  # Last step inside an epoch at which the run has waited for the main worker.
+        self._is_ahead = False  # Whether the session has begun an epoch that the framework has not.
+        self.before_turn: Callable[[], None] = lambda: None  # Called after each wait for a turn, before a record applies.
         self._start: tuple[int, int] | None = None  # Step and epoch with which this script has begun.
         session.configure(phase=session.setup.phase._replace(lingers=True))
         if loader is not None:
@@ -112,6 +117,7 @@ class Feeder:
         if is_due := session.cursor.is_at_sync_step:
             session.cursor.flush()
             self.decisions.note_change()
+            self._synced = progress.step
         self._shown = max(self._shown, progress.step)
         return not self._is_after_last_step() and (is_due or (turn.counts and progress.step > turn.step))
 
@@ -133,12 +139,37 @@ class Feeder:
             if session.cursor.epoch < 0:
                 session.begin_epoch()
             return
-        while True:
-            run_epoch = 0 if session.cursor.run_epoch == TRAINING_OVER else session.cursor.run_epoch
-            session.begin_epoch(max(session.cursor.epoch + 1, session.progress.epoch, run_epoch))
-            if session.await_turn() or not session.cursor.is_behind:
-                break
+        if not self._is_ahead:
+            self._enter_epoch()
+        self._is_ahead = False
+        if isinstance(session.setup.order, Order) and session.progress.step == session.progress.epoch_start:
+            session.setup.order.forget(session.progress.epoch)
+        while not session.await_turn() and session.cursor.is_behind:
+            self._enter_epoch()
+        self.before_turn()
         self.decisions.follow()
+
+    def await_main(self, has_news: Callable[[], bool], ends_epoch: bool, ends_training: bool) -> None:
+        """Waits for a record where the run waits for the main worker anyway.
+
+        The worker asks for its next turn meanwhile. So it serves the run as usual, and the wait ends if the run goes on without a record.
+        """
+        session, progress, replica = self.session, self.session.progress, self.session.replica
+        is_sync_point = ends_training or (self.is_shared and (ends_epoch or self._synced == progress.step))
+        if has_news() or not is_sync_point or not session.backend.replicates:
+            return
+        if ends_training:
+            session.leave_epoch()
+            session.recorder.flush()
+        elif ends_epoch and not self._is_ahead:
+            self._enter_epoch()
+            self._is_ahead = True
+        replica.has_news = has_news
+        try:
+            with contextlib.suppress(Decided):
+                session.backend.linger() if ends_training else session.await_turn()
+        finally:
+            replica.has_news = lambda: False
 
     def end_training(self) -> None:
         """Other workers go on only if the main script trains again. Then its files are written. Otherwise this raises SystemExit."""
@@ -148,7 +179,8 @@ class Feeder:
             session.recorder.flush()
             session.backend.linger()
             torch.manual_seed(self._seed)  # The next training's sampler may take its order from this seed.
-            hub.restrict_to_main(session.settings)
+            hub.restrict_to_main()
+            self.decisions.follow_ending()
         if session.settings.is_main_now and session.has_joined:
             self.decisions.finish()
 
@@ -163,6 +195,7 @@ class Feeder:
             decisions.publish(session.progress.step, session.cursor.epoch)
         batches = [] if self.is_shared else list(itertools.islice(watchdog.watched(own_data), self.accumulation))
         turn = session.next_turn(or_dummy=True) if self.is_shared or batches else None
+        self.before_turn()
         decisions.follow()
         if decisions.is_inherited and self.is_main and not (turn and turn.is_check) and not self._take_over(make_up):
             return None
@@ -173,6 +206,11 @@ class Feeder:
             return Work(turn, turn.passes, [session.read(pass_) for pass_ in turn.passes], window, [pass_.weight for pass_ in turn.passes])
         passes = [Pass(None, turn.weight, number == len(batches), turn.passes[-1].updates) for number in range(1, len(batches) + 1)]
         return Work(turn, passes, batches, len(batches), [1.0] * len(batches))
+
+    def _enter_epoch(self) -> None:
+        cursor = self.session.cursor
+        run_epoch = 0 if cursor.run_epoch == TRAINING_OVER else cursor.run_epoch
+        self.session.begin_epoch(max(cursor.epoch + 1, cursor.progress.epoch, run_epoch))
 
     def _is_after_last_step(self) -> bool:
         progress, setup = self.session.progress, self.session.setup

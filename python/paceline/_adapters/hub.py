@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import contextlib
+import contextvars
 import inspect
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any
 
 from paceline import _patches
-from paceline._base.environment import Settings
+from paceline._base import environment
 
 _BASES = [
     ("transformers.utils.hub", "PushToHubMixin"),  # Models, PEFT's adapters, configurations, tokenizers and processors.
@@ -17,13 +19,26 @@ _BASES = [
     *(("sentence_transformers", name) for name in ("SentenceTransformer", "CrossEncoder", "SparseEncoder")),
 ]
 _restricted: set[type] = set()
+_is_muted = contextvars.ContextVar("is_muted", default=False)
 
 
-def restrict_to_main(settings: Settings) -> None:
+@contextlib.contextmanager
+def muted() -> Iterator[None]:
+    """In the block, `save_pretrained` and `push_to_hub` do nothing on the main worker either."""
+    restrict_to_main()
+    token = _is_muted.set(True)
+    try:
+        yield
+    finally:
+        _is_muted.reset(token)
+
+
+def restrict_to_main() -> None:
     """Makes `save_pretrained` and `push_to_hub` do nothing on other workers, in the imported `_BASES` and their subclasses."""
 
     def on_main(usual: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
-        return usual(*args, **kwargs) if settings.is_main_now else None
+        is_main = not environment.settings or environment.settings.is_main_now
+        return usual(*args, **kwargs) if is_main and not _is_muted.get() else None
 
     kinds = [base for module, name in _BASES if (base := getattr(sys.modules.get(module), name, None))]
     for kind in kinds:

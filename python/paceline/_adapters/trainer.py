@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import functools
 import os
 import sys
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, SupportsFloat
 
 import torch
@@ -18,10 +19,13 @@ from transformers.trainer_callback import ExportableState
 from transformers.trainer_utils import TrainOutput, get_last_checkpoint
 
 from paceline import _compat, _patches
+from paceline._adapters import hub, trainer_search
 from paceline._adapters.decisions import Decider, inside
 from paceline._adapters.feeder import LATE_VALIDATION, Feeder, Work, next_multiple, start_lazily
+from paceline._adapters.trainer_counters import Counters
+from paceline._adapters.trainer_events import ARGUMENTS, Events
 from paceline._base import environment, refusals, transfers, versions
-from paceline._base.backend import Effect
+from paceline._base.backend import ENDLESS, TRAINING_OVER, Effect
 from paceline._base.environment import Settings
 from paceline._data.order import can_share, length_of
 from paceline._step import telemetry
@@ -37,16 +41,18 @@ class TrainerCallback(transformers.TrainerCallback):  # type: ignore[misc, unuse
 
     The workers divide the micro-batches of each optimizer step, and weight their gradients by tokens. Only the parameters that train
     travel, which are some megabytes for LoRA adapters. Steps and epochs in the state, the log and the checkpoints are those of the run.
-    With exact steps the logged loss is that of the whole batch. Otherwise it is that of the main worker's parts. `total_flos`,
-    `num_input_tokens_seen` and the training metrics that a subclass adds count only the main worker's parts.
+    With exact steps the logged loss is that of the whole batch. Otherwise it is that of the worker's own parts, as are metrics such
+    as TRL's `entropy`. Counts of tokens cover the whole batch. Without `include_num_input_tokens_seen`, they and `total_flos` may be
+    estimates.
 
     The run's page gets `loss`, which is the mean over all workers, and `learning_rate` in each step, and the metrics of each evaluation.
 
     Trainers that generate their own samples, such as TRL's `GRPOTrainer`, train whole steps. With `resume_from_checkpoint`, only the
     first machine needs the checkpoint.
 
-    The main worker logs, evaluates and saves. The other workers wait at the end of `train()`. They go on only if the main
-    script trains again, and then their `save_pretrained()` and `push_to_hub()` do nothing.
+    The callbacks of all workers get each log and evaluation. Only the main worker evaluates, reports and saves: on the others,
+    `save_pretrained()` and `push_to_hub()` do nothing. They wait at the end of `train()`, and go on only if the main script trains again.
+    All workers evaluate at the start, for a scheduler that follows a metric, and where a callback asks for it.
 
     Raises
     ------
@@ -115,7 +121,8 @@ class _Loss:
         self.reset()
 
     def reset(self) -> None:
-        self._means = {"loss": _Mean(), "train_loss": _Mean()}
+        self.means = {"loss": _Mean(), "train_loss": _Mean()}
+        self._kept: dict[str, int] = {}  # Lengths of TRL's lists of metrics before the open turn.
         self._factor = 1.0
         self._own: float | torch.Tensor = 0.0  # This worker's loss in the open step, on the device.
         self._sum: SupportsFloat = 0.0  # The same on its way to the host, and then the mean of all workers.
@@ -132,6 +139,8 @@ class _Loss:
         """
         trainer, session, assignment = self._trainer, self._session, work.turn.assignment
         self._factor, self._own = work.factor(number), self._own if number else 0.0
+        if number == 0:
+            self._kept = {name: len(values) for name, values in _compat.trl_metrics(trainer).items()}
         self._is_shared = work.passes[number].exchanges and bool(assignment and assignment.exchange)
         self._rate = session.components.optimizers[0].param_groups[0].get("lr")
         session.begin_pass(work.passes[number])
@@ -159,6 +168,12 @@ class _Loss:
 
     def end_step(self, work: Work) -> None:
         """Records the loss of a step, unless this worker has had only a dummy. Under a code the last partition brings it."""
+        if not (work.turn.assignment and work.turn.weight) or self._session.gradients.is_void:
+            metrics = _compat.trl_metrics(self._trainer)
+            for name in metrics.keys() - {"num_tokens"}:
+                del metrics[name][self._kept.get(name, 0) :]
+                if not metrics[name]:
+                    del metrics[name]
         if not work.turn.counts or not (self._is_shared or any(work.shares)):
             return
         recorder, loss = self._session.recorder, float(self._sum)
@@ -167,14 +182,14 @@ class _Loss:
         if self._session.gradients.is_void:
             return
         if abs(loss) < float("inf") or not self._trainer.args.logging_nan_inf_filter:
-            for mean in self._means.values():
+            for mean in self.means.values():
                 mean.total += loss
                 mean.count += 1
 
     def log(self, usual: Callable[..., None], logs: dict[str, float], *args: Any, **kwargs: Any) -> None:
         """The `Trainer` would divide this worker's losses by the steps of all workers."""
-        for name in self._means.keys() & logs.keys():
-            mean, self._means[name] = self._means[name], _Mean()
+        for name in self.means.keys() & logs.keys():
+            mean, self.means[name] = self.means[name], _Mean()
             logs[name] = mean.total / mean.count if mean.count else float("nan")
             if name == "loss" and not mean.count:  # This worker has sat out.
                 del logs[name]
@@ -228,23 +243,25 @@ class _Training:
 
     _feeder: Feeder
     _loader: DataLoader[Any]
+    _events: Events
+    _counters: Counters
 
     def __init__(self, trainer: Trainer, session: Session) -> None:
         self._trainer, self._session = trainer, session
         self.options: dict[str, Any] = {}
         self._loss = _Loss(trainer, session)
-        self._work: Work | None = None
         self._calls = 0  # Calls of training_step for this work.
-        self._is_in_epoch = False
         self._steps_in_epoch = 1
         self._shown = 0  # Last step that the callbacks have seen.
-        self._deferred = TrainerControl()  # Requests of the callbacks that wait for a step, or for the end of the epoch.
+        self._reset()
+        handler = trainer.callback_handler
         overrides: list[tuple[object, Callable[..., Any]]] = [
             *((trainer, override) for override in (self.train, self.set_initial_training_values, self.create_optimizer)),
             *((trainer, override) for override in (self.get_batch_samples, self.training_step, self._loss.log)),
-            *((trainer.callback_handler, override) for override in (self.on_train_begin, self.on_step_end, self.on_epoch_end)),
-            (trainer.accelerator, self._loss.backward),
+            *((handler, override) for override in (self.on_train_begin, self.on_step_end, self.on_epoch_end)),
         ]
+        _patches.TRAINER.wrap(trainer, "hyperparameter_search", functools.partial(trainer_search.search, trainer, session))
+        _compat.wrap_requests(trainer, self._on_requests)
         for owner, method in overrides:
             _patches.TRAINER.replace(owner, method.__name__, functools.partial(method, getattr(owner, method.__name__)))
         _compat.avoid_data_parallel(trainer)
@@ -253,17 +270,31 @@ class _Training:
             _patches.TRAINER.replace(trainer.args, "distributed_state", _OtherProcess(trainer.args.distributed_state, session.settings))
             trainer.state.is_world_process_zero = trainer.state.is_local_process_zero = False
 
+    def _reset(self) -> None:
+        self._loss.reset()
+        self._work: Work | None = None
+        self._is_in_epoch = False
+        self._begun: object = None  # Step and number of restores at the last `on_step_begin`.
+        self._substeps = 0  # Calls of `on_substep_end` since then.
+        self._deferred = TrainerControl()  # Requests of the callbacks that wait for a step, or for the end of the epoch.
+        self._serve: Callable[[], None] = lambda: None  # Logs, evaluates and saves the last step, as the control asks.
+        self._undo = contextlib.ExitStack()  # Patches of one training.
+
     # ---- methods of the Trainer ----
 
     def train(self, usual: Callable[..., TrainOutput], *args: Any, **kwargs: Any) -> TrainOutput:
         self._session.begin_training()
         self._session.configure(**self.options)
-        self._loss.reset()
+        self._reset()
         checkpoint = args[0] if args else kwargs.get("resume_from_checkpoint")
         if _is_missing(checkpoint, self._trainer.args.output_dir) and self._session.skips_checkpoint():
             args, kwargs = ((None, *args[1:]), kwargs) if args else (args, kwargs | {"resume_from_checkpoint": None})
-        output = usual(*args, **kwargs)
+        with self._undo:
+            output = usual(*args, **kwargs)
         self._feeder.end_training()
+        trainer = self._trainer
+        if not self._session.settings.is_main_now and trainer.args.load_best_model_at_end and trainer.state.best_model_checkpoint:
+            _compat.load_best_model(trainer)  # The next training sends only the weights that train.
         return TrainOutput(output.global_step, output.metrics["train_loss"], output.metrics)
 
     def set_initial_training_values(
@@ -276,6 +307,10 @@ class _Training:
         epochs, self._steps_in_epoch, *unchanged, _, max_steps = usual(args, loader, *batch_size)
         session, inner = self._session, getattr(loader, "base_dataloader", loader)  # Accelerate wraps PyTorch's loader.
         self._loader = loader
+        accelerator = self._trainer.accelerator  # Each trial of a search has a new one.
+        accelerator.belongs_to_trainer = True
+        self._undo.callback(_patches.TRAINER.wrap(accelerator, "backward", self._loss.backward))
+        trainer_search.announce(_compat.trial_of(self._trainer), session)
         self._feeder = Feeder(session, inner if can_share(inner) else None, args.gradient_accumulation_steps)
         if self._feeder.is_shared:
             start_lazily(inner)
@@ -313,6 +348,7 @@ class _Training:
             text = "the run steps at the end of the stream. Alone, Transformers before 5.27 may carry those gradients into the next epoch"
             self._session.backend.report(Effect.DIFFERENCE, "stream_end", text)
         work.batches, items = usual(iter(work.batches), len(work.batches), device)
+        self._counters.begin_turn(work)
         if items is None and type(trainer).compute_loss is Trainer.compute_loss and not (self._session.step and self._session.step.is_sum):
             self._share_by_tokens(work)
         # The Trainer steps after a fixed number of micro-batches. So it gets empty ones instead of those of other workers.
@@ -345,6 +381,9 @@ class _Training:
         periods = [int(steps) for strategy, steps in intervals if strategy == "steps" and steps > 0]
         self._feeder.sync_at(lambda step: (next_multiple(step, period) for period in periods))
         decisions, folder = self._feeder.decisions, str(args.output_dir)
+        self._events, self._counters = Events(trainer, session), Counters(trainer, session, self._read)
+        decisions.events, self._feeder.before_turn = lambda: self._events.texts, self._catch_up
+        self._undo.callback(_patches.TRAINER.wrap(trainer.callback_handler, "call_event", self._call_event))
         if args.metric_for_best_model:
             decisions.add("TrainerState", _BestModel(state, folder))
         for callback in trainer.callback_handler.callbacks:
@@ -356,6 +395,7 @@ class _Training:
         assert self._work
         work = self._work
         self._loss.end_step(work)
+        self._counters.end_turn(work)
         may_evaluate = self._feeder.end_work(work.turn)
         control = self._show_step(control)
         _add_requests(control, self._deferred)
@@ -363,17 +403,109 @@ class _Training:
         if not may_evaluate:
             _add_requests(self._deferred, control)
             control.should_log = control.should_evaluate = control.should_save = control.should_training_stop = False
-        return self._hold_back(control)
+        return control
 
     def on_epoch_end(self, usual: _Event, args: TrainingArguments, state: TrainerState, control: TrainerControl) -> TrainerControl:
-        session, cursor = self._session, self._session.cursor
+        trainer, session, cursor = self._trainer, self._session, self._session.cursor
         _add_requests(control, self._deferred)
         self._deferred, self._is_in_epoch = TrainerControl(), False
         if self._feeder.is_shared or control.should_training_stop:
             session.leave_epoch()
-        control = usual(args, state, self._show_step(control))
-        control.should_training_stop |= cursor.is_done or (self._feeder.is_shared and cursor.epoch + 1 >= state.num_train_epochs)
-        return self._hold_back(control)
+        is_last = cursor.is_done or (self._feeder.is_shared and cursor.epoch + 1 >= state.num_train_epochs)
+        trainer.control = self._show_step(control)
+        trainer.control.should_training_stop |= is_last
+        self._on_requests(self._serve)  # Those of the epoch's last step.
+        control = usual(args, state, trainer.control)
+        control.should_training_stop |= is_last
+        return control
+
+    def _call_event(self, usual: Callable[..., Any], name: str, args: Any, state: Any, control: TrainerControl, **values: Any) -> Any:
+        """The callbacks see each step once, however many turns it takes.
+
+        A check gets its step's `on_step_begin` early, because a callback may set up the loss there.
+        """
+        step, is_visible = self._session.step, True
+        if name in ARGUMENTS:
+            self._events.add(name, values[ARGUMENTS[name]])
+        elif step and name == "on_step_begin":
+            key = step.turn.step, self._session.cursor.restores
+            if is_visible := key != self._begun and (step.turn.counts or step.turn.is_partial or step.turn.is_check):
+                self._begun, self._substeps = key, 0
+        elif step and self._work and name == "on_substep_end":
+            is_visible = step.turn.counts and self._substeps < self._work.window - 1
+            self._substeps += is_visible
+        elif step and name in ("on_pre_optimizer_step", "on_optimizer_step"):
+            is_visible = step.may_commit
+        return usual(name, args, state, control, **values) if is_visible else control
+
+    # ---- the replica calls these (replica.Framework) ----
+
+    def state_dict(self) -> dict[str, Any]:
+        recorded = set(map(str, self._recorded()))
+        events = [text for text in self._events.texts if text not in recorded]
+        means = {name: [mean.total, mean.count] for name, mean in self._loss.means.items()}
+        return {"events": events, "counters": self._counters.state_dict(), "means": means}
+
+    def load_state_dict(self, values: dict[str, Any], step: int, load_weights: Callable[[], None]) -> None:
+        events, is_main = self._events, self._session.settings.is_main_now
+        # The main worker makes the evaluation of this step by itself.
+        newer = [event for event in events.new_in(values["events"], step) if event.step < step or event.is_training_log or not is_main]
+        if missed := sorted(events.new_in(self._recorded(), step) + newer, key=lambda event: event.step):
+            if events.own_callbacks:
+                load_weights()
+            events.replay_past(missed, reports=not self._feeder.decisions.is_foreign)
+            if is_main:
+                events.report_delay(missed)
+        self._counters.load_state_dict(values["counters"])
+        self._loss.means = {name: _Mean(float(values["means"][name][0]), int(values["means"][name][1])) for name in self._loss.means}
+
+    # ---- logs and evaluations ----
+
+    def _on_requests(self, serve: Callable[[], None]) -> None:
+        trainer, control, self._serve = self._trainer, self._trainer.control, serve
+        control.should_log &= trainer.state.global_step > self._events.logged
+        if self._feeder.is_main:
+            if control.should_evaluate or control.should_save:
+                self._feeder.decisions.note_change()
+            serve()
+        elif control.should_log or control.should_evaluate or control.should_save:
+            evaluates, control.should_evaluate = control.should_evaluate, False
+            with _compat.without_checkpoints(trainer):
+                serve()
+                if evaluates and self._events.evaluated < trainer.state.global_step and (self._follows_metric() or self._await_metrics()):
+                    trainer.control.should_evaluate = True
+                    serve()
+
+    def _await_metrics(self) -> bool:
+        """Gives the callbacks the main worker's evaluation of this step. Returns True if they need one, and the run goes on without."""
+        session, events, step = self._session, self._events, self._trainer.state.global_step
+
+        def has_news() -> bool:
+            return any(event.name == "on_evaluate" and event.step >= step for event in events.new_in(self._recorded(), ENDLESS))
+
+        if not session.settings.is_main_now and not session.cursor.is_behind:
+            self._feeder.await_main(has_news, not self._is_in_epoch, self._trainer.control.should_training_stop)
+        if session.settings.is_main_now or session.progress.step != step:  # `_catch_up` and `_make_up` follow.
+            return False
+        events.replay(events.new_in(self._recorded(), step))
+        return events.evaluated < step and bool(events.own_callbacks) and not (session.cursor.is_behind or self._is_cut_short())
+
+    def _is_cut_short(self) -> bool:
+        """Whether the run has ended the training, while this worker waited for a step."""
+        return self._session.cursor.run_epoch == TRAINING_OVER
+
+    def _catch_up(self) -> None:
+        """Gives the callbacks the main worker's events that this worker has not waited for."""
+        cursor = self._session.cursor
+        is_open = cursor.is_at_sync_step or not cursor.is_in_epoch  # The requests of the last step are still to come.
+        last = ENDLESS if cursor.is_behind or self._is_cut_short() else cursor.progress.step - is_open
+        if missed := self._events.new_in(self._recorded(), last):
+            self._events.replay_past(missed)
+            if self._work and self._work.turn.counts:
+                self._events.report_delay([event for event in missed if event.step <= self._work.turn.step])
+
+    def _recorded(self) -> Sequence[Any]:
+        return record.events if (record := self._feeder.decisions.record) else ()
 
     # ---- private ----
 
@@ -384,9 +516,11 @@ class _Training:
             if set_epoch:  # The Trainer counts its epochs from 0, also after a checkpoint.
                 set_epoch(session.progress.epoch)
             self._feeder.expect(self._trainer.lr_scheduler, "epoch" if self._follows_metric() else "step")
+            session.replica.framework = self
+            hub.restrict_to_main()
         self._feeder.begin_epoch()
         if is_first and session.cursor.restores:  # An earlier process has evaluated and saved up to here.
-            self._shown = session.progress.step - 1
+            self._shown = max(self._shown, session.progress.step - 1)
         if set_epoch:
             set_epoch(session.cursor.epoch)
 
@@ -396,7 +530,9 @@ class _Training:
         flow.on_step_end(trainer.args, trainer.state, trainer.control)
         if ends_epoch:
             flow.on_epoch_end(trainer.args, trainer.state, trainer.control)
+        serve = self._serve
         _compat.evaluate_and_save(trainer)
+        self._serve = serve
         return not trainer.control.should_training_stop
 
     def _share_by_tokens(self, work: Work) -> None:
@@ -416,8 +552,11 @@ class _Training:
         args, state, progress, feeder = self._trainer.args, self._trainer.state, self._session.progress, self._feeder
         missed = TrainerControl()
         decided = feeder.decisions.record.step if feeder.decisions.record else 0
-        for state.global_step in range(max(self._shown, decided) + 1, progress.step) if feeder.is_main else ():  # noqa: B020
+        for state.global_step in range(max(self._shown, decided) + 1, progress.step):  # noqa: B020
             transformers.DefaultFlowCallback().on_step_end(args, state, missed)
+            missed.should_log &= state.global_step > self._events.logged
+        missed = missed if feeder.is_main else TrainerControl(should_log=missed.should_log)
+        self._counters.advance(progress.step)
         _add_requests(control, missed)
         if missed.should_evaluate or missed.should_save:
             decides = missed.should_evaluate and args.metric_for_best_model  # Early stopping and the best model need that metric.
@@ -428,14 +567,6 @@ class _Training:
             state.epoch = progress.epoch + min(1.0, (progress.step - progress.epoch_start) * feeder.accumulation / length)
         is_new, self._shown = progress.step > self._shown, progress.step
         return self._trainer.callback_handler.call_event("on_step_end", args, state, control) if is_new else control
-
-    def _hold_back(self, control: TrainerControl) -> TrainerControl:
-        if not self._feeder.is_main:
-            control.should_log = control.should_save = False
-            control.should_evaluate &= self._follows_metric()
-        elif control.should_evaluate or control.should_save:
-            self._feeder.decisions.note_change()
-        return control
 
     def _follows_metric(self) -> bool:
         """The scheduler steps after each evaluation. Then all workers must evaluate, to keep the same learning rate."""

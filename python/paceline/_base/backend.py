@@ -107,6 +107,10 @@ class Rerouted(Exception):
     """A collective has failed, and the run wants the same gradient through `Assignment.exchange`."""
 
 
+class Decided(Exception):
+    """`Replica.has_news` has ended a wait of `Backend.next` or `Backend.linger`. The caller asks again later."""
+
+
 class Exchange(Protocol):
     """Averages one vector over the workers of a step."""
 

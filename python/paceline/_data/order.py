@@ -305,6 +305,11 @@ class Order(Seeds):
         if 0 in states and self._generator is torch.default_generator:
             self._mark = self._generator.get_state()
 
+    def forget(self, epoch: int) -> None:
+        """Drops an early draw of this epoch, such as that of a snapshot. A callback may have changed the sampler since."""
+        if self._drawn and self._drawn.key[0] == epoch:
+            self._drawn = None
+
     def any_batch(self, epoch: int) -> Any:
         """Returns a batch for a dummy step, without drawing an order if there is one."""
         return (self._drawn.batches if self._drawn else self.batches(epoch))[0]

@@ -37,6 +37,8 @@ class Batching:
         What `rates.describe` has returned. It is None if that was too long to travel.
     origin
         What `origin.describe` has returned.
+    search
+        `Session.search` as JSON. It is None if that was too long to travel.
     """
 
     batch_size: int = 0
@@ -45,6 +47,7 @@ class Batching:
     last_step: int = 0
     schedule: Any = None
     origin: Any = None
+    search: str | None = None
 
     @property
     def samples(self) -> int:
@@ -63,7 +66,10 @@ class Batching:
 
     def to_json(self) -> dict[str, Any]:
         values = dataclasses.asdict(self)
-        return values if len(json.dumps(values)) <= _MAX_TEXT else values | {"schedule": None}
+        for name in ("schedule", "search"):
+            if len(json.dumps(values)) > _MAX_TEXT:
+                values[name] = None
+        return values
 
     @classmethod
     def from_json(cls, values: Any) -> Batching | None:

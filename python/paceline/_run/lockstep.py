@@ -16,7 +16,7 @@ from typing import Any
 import torch
 
 from paceline._base import process
-from paceline._base.backend import Assignment, Effect, Enrollment, Part, PartRule, Pause, Reason, Rerouted, Tally, Vote
+from paceline._base.backend import Assignment, Decided, Effect, Enrollment, Part, PartRule, Pause, Reason, Rerouted, Tally, Vote
 from paceline._base.clock import clock
 from paceline._base.environment import Settings, Signatures, declare
 from paceline._run import saving
@@ -284,6 +284,8 @@ class LockstepBackend:
             action = question()
             if handle := self._library.paceline_lockstep_take_decisions():
                 self._replica.take_decisions(Parcel(handle))
+            if action in (_Action.WAIT, _Action.SNAPSHOT, _Action.BRIEF_SNAPSHOT) and self._replica.has_news():
+                raise Decided  # The news may change the replica, so a snapshot must follow them.
             if action == _Action.WAIT:
                 saving.show_wait()
             elif action == _Action.MERGE:

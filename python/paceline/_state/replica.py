@@ -8,7 +8,7 @@ import enum
 import io
 import math
 from collections.abc import Callable, Iterator
-from typing import Any
+from typing import Any, Protocol
 
 import torch
 from torch.optim import Optimizer
@@ -75,10 +75,21 @@ class Record:
     step: int
     epochs: int
     entries: dict[str, Any]
+    events: list[Any] = dataclasses.field(default_factory=list)  # The newest logs and evaluations.
+    ending: dict[str, Any] | None = None  # The entries after the training.
 
     @property
-    def position(self) -> tuple[int, int, int]:
-        return self.training, self.step, self.epochs
+    def position(self) -> tuple[int, int, int, bool]:
+        return self.training, self.step, self.epochs, self.ending is not None
+
+
+class Framework(Protocol):
+    """The counters and events of a framework's loop."""
+
+    def state_dict(self) -> dict[str, Any]: ...
+
+    def load_state_dict(self, values: dict[str, Any], step: int, load_weights: Callable[[], None]) -> None:
+        """This comes before the rest of a replica of that step. It calls `load_weights` before it runs any code of the script."""
 
 
 @dataclasses.dataclass
@@ -94,6 +105,8 @@ class Replica:
     after_refresh: Callable[[], object] | None = None
     registered_averages: list[Any] = dataclasses.field(default_factory=list)
     decisions: Record | None = None
+    framework: Framework | None = None
+    has_news: Callable[[], bool] = lambda: False  # Whether the decisions that the script waits for have arrived.
     _is_spoiled: bool = False  # Whether garbage has gone through the optimizers. They begin afresh with the next merged model.
     _fingerprint: tuple[int, list[torch.Tensor]] | None = None
 
@@ -186,6 +199,7 @@ class Replica:
                 "gradients": [parameter.grad for parameter in self.model.parameters] if self.progress.open_steps else None,
                 "averages": self.averages.state_dict(),
                 "decisions": self.decisions and vars(self.decisions),
+                "framework": self.framework and self.framework.state_dict(),
                 **({} if is_brief else own),
             },
             create,
@@ -251,12 +265,15 @@ class Replica:
         progress = Progress(**{name: type(own)(received["progress"][name]) for name, own in vars(Progress()).items()})
         if not 0 <= progress.epoch_start <= progress.step < 2**62 or not 0 <= progress.epoch < 2**62:
             raise ValueError(f"its position is {progress}")
+        if received["decisions"]:
+            self._keep_newer(received["decisions"])
+        if self.framework and received.get("framework"):
+            self.framework.load_state_dict(received["framework"], progress.step, lambda: self._load_weights(weights, role))
         if self.order:
             self.order.load_state_dict(received["order"], progress.epoch)
         for schedule, values in zip(self.schedules, received["schedules"]):
             schedule.load_state_dict(values)
-        with self._copies.following():  # This comes first, because it is for the copies that no state_dict() replaces.
-            self._load_weights(weights, role)
+        self._load_weights(weights, role)  # This comes first, because it also moves the copies that no state_dict() replaces.
         for optimizer, values, attributes in zip(self.optimizers, received["optimizers"], received["attributes"], strict=True):
             state.load_optimizer(optimizer, state.load(values, optimizer.state_dict()))
             own = state.own_attributes(optimizer)
@@ -266,8 +283,6 @@ class Replica:
         vars(self.progress).update(vars(progress))
         self.averages.load_state_dict(received["averages"])
         self._copies.load_state_dict(received["copies"])
-        if received["decisions"]:
-            self._keep_newer(received["decisions"])
         for name, tensor in self.model.inexact_tensors().items():
             tensor.copy_(received["tensors"].get(name, tensor))
         for parameter, gradient in zip(self.model.parameters, received["gradients"] or [None] * len(self.model.parameters)):
@@ -282,14 +297,16 @@ class Replica:
         weights.seek(0)
         if role is BaseRole.TARGET:
             self.base.adopt(take)
-        if role is BaseRole.NONE:
-            for chunk in chunks_of(self.model.tensors(), self.model.offsets):
-                chunk.unpack(take(chunk.stop - chunk.start).to(chunk.dtype).to(chunk.device))
-        else:
-            self.base.load()
+        with self._copies.following():
+            if role is BaseRole.NONE:
+                for chunk in chunks_of(self.model.tensors(), self.model.offsets):
+                    chunk.unpack(take(chunk.stop - chunk.start).to(chunk.dtype).to(chunk.device))
+            else:
+                self.base.load()
 
     def _keep_newer(self, values: dict[str, Any]) -> None:
-        record = Record(int(values["training"]), int(values["step"]), int(values["epochs"]), dict(values["entries"]))
+        events, ending = list(values.get("events", ())), None if values.get("ending") is None else dict(values["ending"])
+        record = Record(int(values["training"]), int(values["step"]), int(values["epochs"]), dict(values["entries"]), events, ending)
         if self.decisions is None or record.position > self.decisions.position:
             self.decisions = record
 

@@ -73,6 +73,14 @@ class Turn:
         count = setup.division.accumulation
         return count if self.assignment is None or self.assignment.is_extra else min(count, setup.epoch_batches - self.index * count)
 
+    def batches(self, setup: Setup) -> Sequence[Any]:
+        """Returns the indices of the batches that the script has in this step alone. The turn must count, and share a loader."""
+        assert setup.order
+        if isinstance(setup.order, Stream):
+            return setup.order.window(self.index)
+        count = setup.division.accumulation
+        return setup.order.batches(self.epoch)[self.index * count : (self.index + 1) * count]
+
     def scale(self, one: Pass) -> float:
         """Returns the factor for a pass's mean loss with which the accumulated gradient is the mean over this turn."""
         return one.weight / self.weight if self.weight else 1.0

@@ -22,6 +22,7 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import functools
+import json
 import weakref
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -90,6 +91,7 @@ class Session:
         self.setup = Setup(settings)
         self.recorder = telemetry.Recorder(self)
         self.cleanup = contextlib.ExitStack()  # Undoes the changes to the script's objects before the next training.
+        self.search: dict[str, Any] = {}  # State of a search for hyperparameters. Other workers read it before they join a training.
         self._connect = connect
         self._guarded: weakref.WeakSet[Optimizer] = weakref.WeakSet()
         self._enrolled: tuple[Backend, Replica] | None = None  # The run has this replica until the next phase begins.
@@ -483,7 +485,7 @@ class Session:
             return self._joined
         components = self.components
         components.complete()
-        self.configure(origin=origin.describe(components))
+        self.configure(origin=origin.describe(components), search=json.dumps(self.search, default=str))
         doubt = origin.compare(self.setup.origin, self.setup.run_origin, bool(self.setup.order) and not self.setup.lacks_checkpoint)
         self.progress.lacks_checkpoint = self.setup.lacks_checkpoint
         self.progress.run_start -= self.setup.phase.first_step

@@ -50,6 +50,7 @@ class Setup:
     run_batching: Batching | None = None  # The run's batches, if the script trains them instead of its own.
     origin: Any = None  # Result of `origin.describe` before the first step.
     run_origin: Any = None  # That of the run's first script. It is None if the run tells the loop its epochs.
+    search: str | None = None  # As in `Batching`.
     lacks_checkpoint: bool = False  # Whether the script has gone on without a checkpoint that only the first machine has.
     division: Division = Division()  # Division of the run's batches.
     cutter: Cutter = Cutter()
@@ -197,7 +198,8 @@ class Setup:
     def _batching(self, components: Components) -> Batching:
         division = self.division
         schedule = rates.describe(components.optimizers, components.schedulers) if division.batch_size else None
-        return Batching(division.batch_size, division.accumulation, self.own_batching.length, self.last_step, schedule, self.origin)
+        length = self.own_batching.length
+        return Batching(division.batch_size, division.accumulation, length, self.last_step, schedule, self.origin, self.search)
 
     def _capacity(self) -> int:
         """Returns how many positions of a step the script computes without further runs of its loop."""

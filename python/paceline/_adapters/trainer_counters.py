@@ -1,0 +1,89 @@
+"""Makes a `Trainer`'s counts of tokens and operations cover whole steps, on every worker."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any
+
+import torch
+from transformers import PreTrainedTokenizerBase, Trainer
+
+from paceline import _compat
+from paceline._adapters.feeder import Work
+from paceline._base import watchdog
+from paceline._data.generators import Generators
+from paceline._data.reader import are_equal
+from paceline._step.session import Session
+
+
+class Counters:
+    """Replaces what the `Trainer` counts in a turn: `total_flos`, `num_input_tokens_seen` and TRL's `num_tokens`, in this order.
+
+    A part has less padding than its batch, so the workers' counts would not add up. If the script counts tokens, each worker reads
+    the whole step. Otherwise it scales the counts of its own samples. A step that it skips counts as much as its last one.
+    """
+
+    def __init__(self, trainer: Trainer, session: Session, read: Callable[[Any], Any]) -> None:
+        self._trainer, self._session, self._read = trainer, session, read
+        self._step = trainer.state.global_step  # Steps that the counts cover.
+        self._before = self._totals()  # Counts before the open turn.
+        self._of_step = [0.0, 0.0, 0.0]
+        self._mode = trainer.args.include_num_input_tokens_seen
+        has_cheap_data = isinstance(trainer.processing_class, PreTrainedTokenizerBase) and not trainer.args.dataloader_num_workers
+        self._reads_all = self._mode not in ("no", False) or (has_cheap_data and _compat.trl_tokens(trainer) is not None)
+        self._is_divided = bool(session.setup.order and session.setup.division.batch_size and not session.settings.policy)
+
+    def begin_turn(self, work: Work) -> None:
+        self._before = self._totals()
+        if not (self._is_divided and work.turn.counts):
+            return
+        window = work.turn.batches(self._session.setup)
+        if self._reads_all:
+            with Generators().preserved():  # A collator may draw random masks.
+                self._of_step = self._count([self._whole(work, indices) for indices in window])
+        else:
+            scale = sum(map(len, window)) / sum(len(one.indices) for one in work.passes)
+            self._of_step = [count * scale for count in self._count(work.batches)]
+
+    def end_turn(self, work: Work) -> None:
+        if not self._is_divided and work.turn.counts and work.turn.weight:
+            self._of_step = [now - before for now, before in zip(self._totals(), self._before)]
+        self._set(self._before)
+
+    def advance(self, step: int) -> None:
+        self._set([total + count * (step - self._step) for total, count in zip(self._totals(), self._of_step)])
+        self._step = step
+
+    def state_dict(self) -> dict[str, Any]:
+        return {"step": self._step, "totals": self._totals(), "of_step": self._of_step}
+
+    def load_state_dict(self, values: dict[str, Any]) -> None:
+        self._set(values["totals"])
+        self._step, self._of_step = int(values["step"]), [int(values["of_step"][index]) for index in range(3)]
+
+    def _totals(self) -> list[float]:
+        trainer = self._trainer
+        return [trainer.state.total_flos + trainer.current_flos, trainer.state.num_input_tokens_seen, _compat.trl_tokens(trainer) or 0]
+
+    def _set(self, totals: Sequence[float]) -> None:
+        trainer = self._trainer
+        trainer.state.total_flos, trainer.current_flos, trainer.state.num_input_tokens_seen = float(totals[0]), 0, round(totals[1])
+        _compat.set_trl_tokens(trainer, round(totals[2]))
+
+    def _whole(self, work: Work, indices: Any) -> Any:
+        own = [batch for one, batch in zip(work.passes, work.batches) if are_equal(one.indices, indices)]
+        return own[0] if own else watchdog.load(self._read, indices)
+
+    def _count(self, batches: list[Any]) -> list[float]:
+        trainer, name = self._trainer, getattr(self._trainer.model, "main_input_name", "input_ids")
+        batches = [batch for batch in batches if isinstance(batch, Mapping) and torch.is_tensor(batch.get(name))]
+        if not batches:
+            return [0, 0, 0]
+        size, padding = sum(batch[name].numel() for batch in batches), getattr(trainer.processing_class, "pad_token_id", None)
+        masks = [batch["attention_mask"] for batch in batches if torch.is_tensor(batch.get("attention_mask"))]
+        attended = sum(int(mask.sum()) for mask in masks) if masks else size
+        tokens = 0 if self._mode in ("no", False) else size
+        if self._mode == "non_padding":
+            tokens = attended if masks or padding is None else sum(int(batch[name].ne(padding).sum()) for batch in batches)
+        # One call is enough, and each call walks through the whole model.
+        return [trainer.floating_point_ops(batches[0]) * size / max(1, batches[0][name].numel()), tokens, attended]
