@@ -178,6 +178,22 @@ def test_the_callbacks_of_all_workers_get_the_events_of_one_machine(tmp_path, mo
     assert other.events[1 - len(expected.events) :] == expected.events[1:] or not has_records  # A restore repeats on_step_begin.
 
 
+def test_the_metrics_of_trl_leave_out_checks_dummies_and_aborted_steps(tmp_path):
+    class Collecting(transformers.Trainer):
+        __module__ = "trl.trainer"
+
+        def compute_loss(self, model, inputs, **options):
+            self._metrics["train"].setdefault("steps", []).append(self.state.global_step)
+            return super().compute_loss(model, inputs, **options)
+
+    def script(session):
+        trainer = make_trainer(tmp_path, gradient_accumulation_steps=1, max_steps=3, eval_strategy="no", save_strategy="no")
+        trainer.__class__, trainer._metrics = Collecting, {"train": {}}
+        return train(trainer, session)._metrics["train"]["steps"]
+
+    assert fake_run(lambda _: [2, 2], aborts={2: 0}, replays={1: 1}, checks=True).train(script, 2) == [[0, 1, 2], [0, 2]]
+
+
 @pytest.mark.parametrize("takes_count", [False, True])
 @pytest.mark.parametrize("window, shares", [(1, [3, 1]), (3, [8, 4])])
 def test_a_subclass_may_take_its_own_cross_entropy(tmp_path, takes_count, window, shares):
