@@ -53,7 +53,7 @@ class Turn:
     audit: Audit = Audit()
     task: int | None = None  # Index of the audit's task that this turn answers.
     is_reading: bool = False  # Whether its passes have samples of an audit. They have weights, but the run does not train on them.
-    batches: int = 0  # Batches in the window of a rehearsal.
+    audited_batches: int = 0  # Batches in the window of a rehearsal.
 
     @property
     def is_rehearsal(self) -> bool:
@@ -83,8 +83,16 @@ class Turn:
 
     def window(self, setup: Setup) -> int:
         """Returns the number of batches that the script has in this step alone. A dummy or an extra turn stands for a whole window."""
-        count = self.batches or setup.division.accumulation
+        count = self.audited_batches or setup.division.accumulation
         return count if self.assignment is None or self.assignment.is_extra else min(count, setup.epoch_batches - self.index * count)
+
+    def batches(self, setup: Setup) -> Sequence[Any]:
+        """Returns the indices of the batches that the script has in this step alone. The turn must count, and share a loader."""
+        assert setup.order
+        if isinstance(setup.order, Stream):
+            return setup.order.window(self.index)
+        count = setup.division.accumulation
+        return setup.order.batches(self.epoch)[self.index * count : (self.index + 1) * count]
 
     def scale(self, one: Pass) -> float:
         """Returns the factor for a pass's mean loss with which the accumulated gradient is the mean over this turn."""
@@ -335,7 +343,7 @@ class Cursor:
         return turn if assignment.parts else dataclasses.replace(turn, passes=self._filled(turn.passes, len(window)))
 
     def _rehearse(self, audit: Audit) -> None:
-        like = Turn(0, 0, 0, [], None, rule=self.rule, audit=audit, is_reading=True, batches=len(self._audited.window))
+        like = Turn(0, 0, 0, [], None, rule=self.rule, audit=audit, is_reading=True, audited_batches=len(self._audited.window))
         for task in audit.tasks:
             if passes := [dataclasses.replace(one, updates=False) for one in self._reading_passes(task, self._audited.window)]:
                 self._audited.rehearsals.append(dataclasses.replace(like, passes=passes, task=task[0]))
