@@ -793,6 +793,7 @@ struct Assign {
   std::uint32_t replayed_exchanges = 0;
   PartRule rule = {};
   Audit audit = {};
+  std::uint64_t merge_weight = 0;  // With 0, the worker's change weighs as much as its parts.
   bool operator==(const Assign&) const = default;
 };
 

@@ -48,7 +48,7 @@ template <typename T, typename Visit>
 void for_each_field(T& object, Visit visit) {
   static_assert(std::is_aggregate_v<T>, "a message holds only the types that codec.h lists");
   constexpr std::size_t kCount = detail::count_fields<std::remove_const_t<T>>();
-  static_assert(kCount <= 21, "group some fields of this struct into a struct of their own");
+  static_assert(kCount <= 22, "group some fields of this struct into a struct of their own");
   [[maybe_unused]] const auto visit_all = [&](auto&... fields) { (visit(fields), ...); };
 #define PACELINE_FIELDS(count, ...) \
   if constexpr (kCount == count) {  \
@@ -76,6 +76,7 @@ void for_each_field(T& object, Visit visit) {
   PACELINE_FIELDS(19, a, b, c, d, e, f, g, h, i, j, k, l, m, n, o, p, q, r, s)
   PACELINE_FIELDS(20, a, b, c, d, e, f, g, h, i, j, k, l, m, n, o, p, q, r, s, t)
   PACELINE_FIELDS(21, a, b, c, d, e, f, g, h, i, j, k, l, m, n, o, p, q, r, s, t, u)
+  PACELINE_FIELDS(22, a, b, c, d, e, f, g, h, i, j, k, l, m, n, o, p, q, r, s, t, u, v)
 #undef PACELINE_FIELDS
 }
 

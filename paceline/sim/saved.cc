@@ -78,7 +78,7 @@ PACELINE_STRUCT(lockstep::Hang, worker, step, is_busy, gives_replica)
 PACELINE_STRUCT(lockstep::Program, units, least, grain, steps, epoch_steps, names_last_step,
                 breaks_after, breaks_in_step, exchanges, skips_every, skips_alone, fails, error,
                 garbage, spike_every, spike, hang, slow_load, is_slow_load_busy, validation, copy,
-                padding, multiple, sets_seed, validates_every, main_stops_at)
+                padding, multiple, sets_seed, validates_every, main_stops_at, rehearses, is_noisy)
 PACELINE_STRUCT(lockstep::SecondPhase, epoch, is_new_training)
 PACELINE_STRUCT(lockstep::Setup, cluster, run, program, capacities, second_phase, collective_faults)
 PACELINE_STRUCT(SavedRun, about, ps, lockstep)

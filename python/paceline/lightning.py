@@ -35,12 +35,12 @@ from paceline.errors import InvalidArgument
 if TYPE_CHECKING or "lightning.pytorch" in sys.modules or "pytorch_lightning" not in sys.modules:
     from lightning.fabric.utilities.rank_zero import rank_zero_only
     from lightning.pytorch import Trainer
-    from lightning.pytorch.callbacks import Callback, ModelCheckpoint, Timer
+    from lightning.pytorch.callbacks import Callback, LambdaCallback, ModelCheckpoint, Timer
     from lightning.pytorch.strategies import SingleDeviceStrategy
 else:
     from lightning_fabric.utilities.rank_zero import rank_zero_only
     from pytorch_lightning import Trainer
-    from pytorch_lightning.callbacks import Callback, ModelCheckpoint, Timer
+    from pytorch_lightning.callbacks import Callback, LambdaCallback, ModelCheckpoint, Timer
     from pytorch_lightning.strategies import SingleDeviceStrategy
 
 __all__ = ["Strategy"]
@@ -372,9 +372,9 @@ class _Fit:
 
     @contextlib.contextmanager
     def _hiding(self, turn: Turn, one: Pass) -> Iterator[None]:
-        """Hides a check from the callbacks, and keeps checks and dummies out of the logged values.
+        """Hides a rehearsal from the callbacks, and keeps rehearsals and dummies out of the logged values.
 
-        The module keeps the hooks that may take part in its gradient. A turn that stands for missed steps stays visible, so that
+        The hooks that may take part in the gradient still run. A turn that stands for missed steps stays visible, so that
         callbacks can save there.
         """
         trainer, module = self._trainer, self._trainer.lightning_module
@@ -382,7 +382,8 @@ class _Fit:
             if turn.is_rehearsal or (turn.assignment and not one.weight):
                 stack.callback(_patches.LIGHTNING.replace(module, "log", functools.partial(_declare, trainer.callback_metrics)))
             if turn.is_rehearsal:
-                stack.callback(_patches.LIGHTNING.replace(trainer, "callbacks", []))
+                starts = [LambdaCallback(on_train_batch_start=own.on_train_batch_start) for own in trainer.callbacks]  # type: ignore[attr-defined, unused-ignore]
+                stack.callback(_patches.LIGHTNING.replace(trainer, "callbacks", starts))
                 stack.callback(_patches.LIGHTNING.replace(module, "on_train_batch_end", lambda *_: None))
             yield
 

@@ -33,7 +33,7 @@ TEST(CodedLockstep, WaitsNeitherForALateWorkerNorForADeadOne) {
                                     .length = milliseconds(450)}});
   EXPECT_LT(paused.seconds, seconds + 0.1);  // The late worker itself may end one pass later.
   EXPECT_THAT(paused.steps, ::testing::Each(20));
-  const Outcome killed = run_four({kill(1, 3900)});
+  const Outcome killed = run_four({kill(1, static_cast<int>(1000 * seconds) - 100)});
   EXPECT_NEAR(killed.seconds, seconds, 0.01);
   EXPECT_EQ(killed.steps[1], 19U);
   EXPECT_TRUE(paused.saved->is_exact && killed.saved->is_exact);

@@ -112,6 +112,8 @@ struct Modes : ::testing::TestWithParam<std::uint32_t> {
         step = round->step + round->steps;
         // One worker bridges the time in which the others get its weights.
         if (round->route.workers == 1 && round->mode != Mode::Alone) continue;
+        const bool is_whole = round->parts.empty() || round->parts[0].range.count == kUnits;
+        if (is_whole && round->mode == Mode::Exact) continue;  // A whole step has no code.
         const Setting setting{round->mode, round->encoding.compression};
         if (settings.empty() || settings.back() != setting) settings.push_back(setting);
         has_spread_merges |= setting == kSparse && core::lockstep::is_spread(round->route);

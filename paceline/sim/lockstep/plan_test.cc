@@ -79,11 +79,12 @@ TEST_F(Planning, OneBadMomentDoesNotCostTheExactness) {
        {SlowPhase{50, {}, milliseconds(700)}, SlowPhase{10, seconds(10), seconds(15)}}) {
     const Outcome outcome = train(0.02, moment);
     EXPECT_TRUE(outcome.saved->is_exact);
-    EXPECT_EQ(outcome.steps[1], 57U);
+    EXPECT_EQ(outcome.steps[1], moment.factor == 50 ? 57U : 60U)
+        << "a slow link gets an audit apart";
   }
 }
 
-TEST_F(Planning, SixteenHostsHaveTheirFullPartsRightAfterTheCheck) {
+TEST_F(Planning, SixteenHostsHaveTheirFullPartsRightAfterTheAudit) {
   setup.program.steps = 6;
   setup.program.names_last_step = false;
   const Outcome outcome = train(0.1, {}, 16);
@@ -97,7 +98,9 @@ TEST_F(Planning, AScriptThatCompilesGetsThreeSizesAtMost) {
   setup.cluster.speeds = {{.step = seconds(1)}, {.step = seconds(2)}};
   EXPECT_THAT(train(0.001).stats.split->reason, ::testing::HasSubstr("new share took 3.0 s"));
   std::set<std::uint64_t> sizes;
-  for (const auto& [time, round] : rounds) sizes.insert(round.parts.at(0).range.count);
+  for (const auto& [time, round] : rounds) {
+    if (!round.parts.empty()) sizes.insert(round.parts[0].range.count);
+  }
   EXPECT_LE(sizes.size(), 3U);
 }
 

@@ -31,7 +31,6 @@ Outcome run_well(const lockstep::Setup& setup, double least_speedup) {
   EXPECT_EQ(outcome.failure, "");
   const double speedup = static_cast<double>(setup.program.steps) * kBatch / outcome.seconds;
   EXPECT_GE(speedup, least_speedup) << outcome.stats.split->reason;
-  if (!outcome.stats.split->speedup) return outcome;
   const double claimed = outcome.stats.split->times.alone / outcome.seconds;
   EXPECT_LT(claimed, 1.05 * speedup);
   EXPECT_GT(claimed, (0.95 - setup.cluster.speeds[0].jitter / 2) * speedup);
@@ -166,9 +165,10 @@ TEST(Lockstep, NobodyAuditsABatchThatFitsNoWorker) {
   EXPECT_EQ(stats.split->speedup, std::nullopt);
 }
 
+// A very slow first worker trains the two steps of the first audit, because nothing is known yet.
 TEST(Lockstep, AnAuditWaitsForNoVerySlowWorker) {
   for (const auto& [slowdowns, most] :
-       {std::pair(std::vector<double>{1, 50}, 1.1), {{50, 1}, 1.25}}) {
+       {std::pair(std::vector<double>{1, 50}, 1.1), {{50, 1}, 1.35}}) {
     lockstep::Setup setup = with_slowdowns(slowdowns);
     setup.program.multiple = 1;
     EXPECT_LT(run(setup).seconds, most * 300 * kBatch);
@@ -266,7 +266,7 @@ TEST(Lockstep, PaysForFewSizesIfEachOneIsCompiled) {
 
 TEST(Lockstep, CountsValidationStallsAndDeathsInItsSpeedup) {
   lockstep::Setup setup = with_slowdowns({1, 1, 1});
-  setup.program.multiple = 1;  // The run checks the slicing, and so makes whole steps.
+  setup.program.multiple = 1;
   setup.program.validation = seconds(4);
   setup.cluster.speeds[1].stalls = {seconds(3), seconds(2)};
   setup.cluster.faults = {{.node = worker_node({2}), .at = seconds(3)},

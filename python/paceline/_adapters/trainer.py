@@ -422,7 +422,7 @@ class _Training:
     def _call_event(self, usual: Callable[..., Any], name: str, args: Any, state: Any, control: TrainerControl, **values: Any) -> Any:
         """The callbacks see each step once, however many turns it takes.
 
-        A check gets its step's `on_step_begin` early, because a callback may set up the loss there.
+        A rehearsal gets its step's `on_step_begin` early, because a callback may set up the loss there.
         """
         step, is_visible = self._session.step, True
         if name in ARGUMENTS:

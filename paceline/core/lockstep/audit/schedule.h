@@ -8,12 +8,12 @@
 namespace paceline::core::lockstep {
 
 // Says when the next audit is due. Some faults are zero at the start, and some begin with a
-// callback. So audits come 10 and 100 steps after the first one, and after the first evaluation.
-// Later ones take at most 1 % of the time.
+// callback. So audits come 10 and 100 steps after the first shared one, and after the first
+// evaluation. Later ones take at most 1 % of the time.
 class AuditSchedule {
  public:
   bool is_due(std::uint64_t step, Time now) const {
-    if (!first_ || has_evaluated_) return true;
+    if (!first_ || has_evaluated_) return has_evaluated_;
     for (const std::uint64_t milestone : {*first_ + 10, *first_ + 100}) {
       if (end_ <= milestone) return step >= milestone;
     }
@@ -21,9 +21,10 @@ class AuditSchedule {
   }
 
   void note_evaluation() { has_evaluated_ = true; }
-  // An attempt begins with this step.
-  void begin(std::uint64_t step, Time now) {
+  void start_at(std::uint64_t step) {
     first_ = first_.value_or(step);
+  }                       // Only the first call counts.
+  void begin(Time now) {  // of an attempt
     began_ = began_.value_or(now);
     has_evaluated_ = false;
   }

@@ -11,6 +11,7 @@ constexpr Duration kWarmUp = std::chrono::seconds(1);  // Usual spread of the sc
 constexpr Duration kWaitIfForced = std::chrono::seconds(10);
 constexpr double kMainBonus = 1.25;  // The main script prints its losses, so it wins a close race.
 constexpr std::uint64_t kStepsBesideRehearsals = 2;  // The planner needs them to measure a step.
+constexpr double kVerySlow = 10;
 constexpr const char* kTooLarge = "no worker can compute a whole batch at once";
 
 bool holds_batch(const protocol::Enroll& script) {
@@ -98,13 +99,26 @@ bool Audits::can_compare() const {
 
 bool Audits::is_due(const Plan& plan, std::uint64_t step) const {
   if (!shares_steps(plan) || !exchanges_gradients(plan.mode)) return false;
-  if (!fastest(plan) || !can_compare()) return fastest(plan) && is_timing_due(step);
-  return is_owed_ || schedule_.is_due(step, run_.out.now());
+  if (!(can_compare() && is_owed_) && !is_scheduled(plan, step)) return false;
+  return fastest(plan).has_value();
 }
 
-// The first step of a script warms up, so it is not worth timing.
-bool Audits::is_timing_due(std::uint64_t step) const {
-  return step > job_.script.phase.step && schedule_.is_due(step, run_.out.now());
+bool Audits::is_scheduled(const Plan& plan, std::uint64_t step) const {
+  const protocol::Enroll& script = job_.script;
+  // A short batch would spoil the time of a whole step, and a code would lose its late workers.
+  const bool may_be_short =
+      script.samples == 0 && script.epoch_steps > 1 && step + 1 == run_.progress.loop().until;
+  if (may_be_short || plan.slots.size() > plan.shares.size()) return false;
+  if (!schedule_.is_due(step, run_.out.now())) return false;
+  // A worker on trial may be so slow that it will sit out.
+  const std::optional<WorkerId> trainer = fastest(plan);
+  const auto is_measured = [&](const auto& share) {
+    return run_.step_times.of(share.first).has_value();
+  };
+  const auto keeps_up = [](const auto& auditor) { return auditor.slowdown < kVerySlow; };
+  return !plan.is_trial || !run_.options.code.empty() ||
+         (trainer && std::ranges::all_of(plan.shares, is_measured) &&
+          std::ranges::all_of(team_of(plan, *trainer).auditors, keeps_up));
 }
 
 bool Audits::needs_barrier(std::uint64_t step) const {
@@ -147,7 +161,7 @@ AuditTeam Audits::team_of(const Plan& plan, WorkerId trainer) const {
                  .has_private_samples = job_.script.auditing.has_private_samples};
   const std::optional<sync::StepTime> best = run_.step_times.of(trainer);
   for (const auto& [worker, share] : plan.shares) {
-    if (worker == trainer) continue;
+    if (worker == trainer || run_.roster.find(worker) == nullptr) continue;
     const std::optional<sync::StepTime> time = run_.step_times.of(worker);
     team.auditors.push_back({worker, run_.roster.at(worker).script.capacity,
                              time && best ? time->of(share) / best->of(share) : 1});
@@ -170,22 +184,25 @@ void Audits::begin(AuditTeam team, std::uint64_t step) {
   attempt_.emplace(run_.roster.next_round(), std::move(team), judge_.is_noisy());
   steps_ = {step, 0};
   is_owed_ = true;
-  schedule_.begin(step, run_.out.now());
+  schedule_.start_at(step);
+  schedule_.begin(run_.out.now());
 }
 
 std::optional<WholeStep> Audits::next_round(std::uint64_t step, bool is_at_barrier) {
   const Plan& plan = job_.plan;
   const Time now = run_.out.now();
-  if (!shares_steps(plan) || plan.mode == protocol::Mode::Coded) return std::nullopt;
+  if (!shares_steps(plan)) return std::nullopt;
+  schedule_.start_at(step);
   const std::optional<WorkerId> trainer = fastest(plan);
   if (!trainer) {
     if (can_compare() && is_owed_) stats_.doubt = judge_.give_up(kTooLarge).doubt;
     return std::nullopt;
   }
+  if (plan.mode == protocol::Mode::Coded) return std::nullopt;
   if (merges(plan.mode) || !can_compare()) {
-    if (!is_timing_due(step)) return std::nullopt;
+    if (!is_scheduled(plan, step)) return std::nullopt;
     const auto workers = static_cast<double>(plan.shares.size());
-    schedule_.begin(step, now);
+    schedule_.begin(now);
     schedule_.end(step + 1, now + from_seconds(workers * plan.step_seconds));
     return WholeStep{*trainer};
   }
@@ -202,6 +219,7 @@ std::optional<WholeStep> Audits::next_round(std::uint64_t step, bool is_at_barri
 
 void Audits::note_shared(std::uint64_t begin, std::uint64_t end) {
   if (!shares_steps(job_.plan) || end <= begin) return;
+  has_shared_ = true;
   if (stats_.shared) begin = std::min(begin, stats_.shared->begin);
   stats_.shared = {begin, end - begin};
 }

@@ -45,6 +45,7 @@ class Audits {
   // Call it for each round of the plan. Null: the workers get their shares.
   std::optional<WholeStep> next_round(std::uint64_t step, bool is_at_barrier);
   void note_shared(std::uint64_t begin, std::uint64_t end);  // The plan has got these steps.
+  bool has_shared() const { return has_shared_; }
 
   // ---- apart, at a barrier
   bool is_due_apart(const Plan& plan) const;
@@ -69,7 +70,7 @@ class Audits {
   };
 
   bool can_compare() const;
-  bool is_timing_due(std::uint64_t step) const;
+  bool is_scheduled(const Plan& plan, std::uint64_t step) const;
   AuditTeam team_of(const Plan& plan, WorkerId trainer) const;
   std::optional<WorkerId> fastest(const Plan& plan) const;
   bool is_intact(std::uint64_t step) const;
@@ -84,6 +85,7 @@ class Audits {
   std::optional<AuditAttempt> attempt_;
   protocol::Range steps_;  // The attempt's steps so far.
   Apart apart_;
+  bool has_shared_ = false;
   bool is_owed_ = true;  // No step with gradients may be shared before the next audit.
 };
 

@@ -35,8 +35,7 @@ void Dealer::take_steps(Round& round, std::uint64_t until, bool is_owed_first) {
   }
   assign.is_extra = step_ >= until || ((is_owed_first || run_.guard.suspect()) && !owed_.empty());
   if (assign.is_extra) return round.whole.reset();
-  assign.steps =
-      std::min({round.whole ? 1 : job_.plan.steps, until - step_, protocol::kMaxRoundSteps});
+  assign.steps = std::min({job_.plan.steps, until - step_, protocol::kMaxRoundSteps});
   step_ += assign.steps;
   const std::uint64_t since = std::max(epoch_start_, closed_ < until ? closed_ : 0);
   const double seconds =
@@ -54,11 +53,12 @@ void Dealer::take_steps(Round& round, std::uint64_t until, bool is_owed_first) {
 void Dealer::split_batches(Round& round, std::uint64_t until) {
   take_steps(round, until);
   if (round.assign.is_extra) return deal_owed(round);
+  std::uint64_t step = round.assign.step;
   if (round.whole) {
-    const std::uint64_t step = round.assign.step;
-    return round.shares[round.whole->trainer].parts.push_back({step, {step * units_, units_}});
+    round.shares[round.whole->trainer].parts.push_back({step, {step * units_, units_}});
+    ++step;
   }
-  for (std::uint64_t step = round.assign.step; step < step_; ++step) {
+  for (; step < step_; ++step) {
     std::uint64_t begin = step * units_;
     for (const auto& [worker, count] : job_.plan.shares) {
       Round::Share& share = round.shares[worker];

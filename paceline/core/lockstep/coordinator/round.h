@@ -54,8 +54,8 @@ struct Round {
   }
   void tell_all(Outbox& out, const protocol::Message& message, const Payload& payload = {}) const;
 
-  protocol::Assign assign;  // Without parts.
-  std::optional<WholeStep> whole = {};
+  protocol::Assign assign;              // Without parts.
+  std::optional<WholeStep> whole = {};  // Replaces the first step.
   Layout layout = {};
   Duration patience{};  // Time limit of a spread attempt after its last Offer.
   std::map<WorkerId, Share> shares = {};

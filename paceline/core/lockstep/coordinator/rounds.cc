@@ -60,6 +60,9 @@ void Rounds::send(Round& round) {
     own.forwards_means = AllReduce::needs_forwarding(round) && worker == round.witness;
     own.parts = share.parts;
     if (round.whole) own.audit = round.whole->orders[worker];
+    // A sparse message also carries changes of earlier steps, which need their usual weight.
+    if (round.whole && own.encoding.compression == Compression::Sparse)
+      own.merge_weight = parts_.job.plan.shares.at(worker);
     own.overflow.is_allowed |= !run_.guard.suspect() && run_.roster.at(worker).script.scales_loss;
     run_.roster.assign(worker, own.round);
     run_.out.send(worker_node(worker), std::move(own));

@@ -278,7 +278,10 @@ std::optional<Plan> Scheduler::next_plan(std::span<const Candidate> candidates) 
   const double waited = to_seconds(run_.out.now() - provisional_since_.value_or(run_.out.now()));
   situation_.needs_evidence = !run_.findings.has_lost_bits() &&
                               waited < kEvidenceSeconds * std::max(1.0, plan_.step_seconds);
-  Plan current = plan_;
+  // The first audit is no trial of its plan, so the planner need not go on with that plan.
+  const bool is_untried =
+      plan_.mode == protocol::Mode::Exact && plan_.shares.size() > 1 && !audits_.has_shared();
+  Plan current = is_untried ? Plan{} : plan_;
   recovery_.catch_up().expect_stragglers(candidates, situation_, current);
   std::optional<Plan> plan = audits_.plan(candidates);
   if (!plan) plan = retries_.plan(candidates);
@@ -295,11 +298,12 @@ std::optional<Plan> Scheduler::next_plan(std::span<const Candidate> candidates) 
 
 // Before the first step, nobody knows whether a step is long enough to justify a slow link.
 bool Scheduler::can_send_gradients(const Plan& plan) const {
-  const double most = situation_.user.is_exact ? 5 : 0.25;  // seconds
-  return exchanges_gradients(plan.mode) && std::ranges::all_of(plan.shares, [&](const auto& share) {
-           return !run_.roster.is_remote(share.first) ||
-                  run_.links.of(share.first).seconds(situation_.float32_bytes) < most;
-         });
+  double seconds = 0;
+  for (const auto& [worker, share] : plan.shares) {
+    if (run_.roster.is_remote(worker))
+      seconds += run_.links.of(worker).seconds(situation_.float32_bytes);
+  }
+  return exchanges_gradients(plan.mode) && seconds < (situation_.user.is_exact ? 1 : 0.25);
 }
 
 std::optional<Proposal> Scheduler::propose(const Lead& lead) {

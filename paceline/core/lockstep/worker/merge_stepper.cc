@@ -52,6 +52,7 @@ void MergeStepper::encode() {
   // The message stands for earlier steps too, so a cut must not change its weight.
   for (const protocol::Part& part : assign().parts)
     head_.weight += static_cast<double>(part.range.count);
+  if (assign().merge_weight > 0) head_.weight = static_cast<double>(assign().merge_weight);
   if (passed_ == 0) head_.weight = std::max(head_.weight, 1.0);
   if (script_.merger.return_unsent()) script_.position.weights = script_.ids.next();
   change_ = script_.merger.encode(exchange_->layout(), encoding);
