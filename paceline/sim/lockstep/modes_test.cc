@@ -182,7 +182,7 @@ TEST_P(Modes, TheSavedModelHasTheUnsentChangesAfterAnySuddenEnd) {
         saved, {.tensors = learner.tensors(), .units = kUnits, .epoch_steps = kSteps});
     EXPECT_GT(std::exchange(learner.distance, 0), 3) << end;
     learner.check(floats(replica.value().model), replica->position);
-    EXPECT_LT(learner.distance, 1.5) << end;
+    EXPECT_LT(learner.distance, 2) << end;  // The timed whole step counts only by its share.
   }
 }
 

@@ -346,19 +346,20 @@ bool Script::begin_step() {
     hung_since_ = now_;
     return go(&Script::rest);
   }
-  const Duration readings = begin_readings();
-  worker_.rounds().count_overhead(readings);
   if (!program_.skips(turn.step, id_.value, workers)) {
     const bool is_slow = turn.step % 7 == 6 && turn.step / 7 % workers == id_.value;
-    return go(&Script::load, readings + (is_slow ? program_.slow_load : Duration{}));
+    return go(&Script::load, is_slow ? program_.slow_load : Duration{});
   }
   learner_.skipped(turn.parts);
+  begin_readings();
   return go(&Script::end_step, std::chrono::milliseconds(1));
 }
 
 bool Script::load() {
   longest_load_ = std::max({longest_load_, busy_until_ - busy_since_, Duration{1}});
-  return go(&Script::begin_pass);
+  const Duration readings = begin_readings();
+  worker_.rounds().count_overhead(readings);
+  return go(&Script::begin_pass, readings);
 }
 
 core::lockstep::Ranges Script::parts_of_pass() const {

@@ -11,6 +11,7 @@ constexpr Duration kWarmUp = std::chrono::seconds(1);  // Usual spread of the sc
 constexpr Duration kWaitIfForced = std::chrono::seconds(10);
 constexpr double kMainBonus = 1.25;  // The main script prints its losses, so it wins a close race.
 constexpr std::uint64_t kStepsBesideRehearsals = 2;  // The planner needs them to measure a step.
+constexpr std::uint64_t kShortRun = 100;  // steps
 constexpr double kVerySlow = 10;
 constexpr const char* kTooLarge = "no worker can compute a whole batch at once";
 
@@ -200,7 +201,9 @@ std::optional<WholeStep> Audits::next_round(std::uint64_t step, bool is_at_barri
   }
   if (plan.mode == protocol::Mode::Coded) return std::nullopt;
   if (merges(plan.mode) || !can_compare()) {
-    if (!is_scheduled(plan, step)) return std::nullopt;
+    // Such a step only serves the stopwatch, and a short run would feel more than one.
+    const bool is_timed = run_.stats.split->speedup && step < job_.script.phase.step + kShortRun;
+    if ((is_timed && merges(plan.mode)) || !is_scheduled(plan, step)) return std::nullopt;
     const auto workers = static_cast<double>(plan.shares.size());
     schedule_.begin(now);
     schedule_.end(step + 1, now + from_seconds(workers * plan.step_seconds));
