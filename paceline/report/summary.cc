@@ -136,9 +136,11 @@ using core::lockstep::Assessment;
 std::string audits_text(const core::RunStats& stats) {
   const core::AuditStats audits = stats.split ? stats.split->audits : core::AuditStats{};
   if (audits.passed + audits.failed == 0) return "";
-  const std::string failed = audits.failed > 0 ? cat(", ", audits.failed, " failed") : "";
-  return cat(" (", audits.passed, audits.passed == 1 ? " audit" : " audits", " passed", failed,
-             ")");
+  if (audits.passed == 0 && !audits.shared) return " (an audit has kept the steps whole)";
+  std::string text = cat(" (", audits.passed, audits.passed == 1 ? " audit" : " audits", " passed");
+  if (audits.failed > 0) text += cat(", ", audits.failed, " failed");
+  if (audits.failed == 0 && audits.shared) text += cat(", up to step ", audits.shared->begin);
+  return text + ")";
 }
 
 std::string verdict_text(const Assessment& found) {

@@ -83,7 +83,7 @@ EXCEPTHOOK = Patch("python", "sys", "excepthook", "The host shows Paceline's own
 
 # ---- during an audit ----
 
-BATCH_NORM = Patch("torch", "torch", "batch_norm", "An audit needs fixed statistics, and a dispatch mode cannot change the derivative.")
+BATCH_NORM = Patch("torch", "torch", "batch_norm", "An audit needs other statistics, and a dispatch mode cannot change the derivative.")
 
 # ---- on the objects that train ----
 

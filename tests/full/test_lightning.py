@@ -169,7 +169,21 @@ def test_the_check_lets_lightning_slice(fit_in, kind, options, shares):
     assert run.rule.verdict.name == "MEAN" and not run.findings
 
 
-def test_checks_reach_no_callback_and_dummies_no_metric(fit_in):
+def test_rehearsals_shift_no_counter_of_the_module(fit_in):
+    from fake_run import FakeRun
+
+    class Counting(Module):
+        calls = 0
+
+        def training_step(self, batch, number):
+            self.calls += 1
+            return super().training_step(batch, number)
+
+    run = FakeRun(lambda _: [2, 2], audit="controlled")
+    assert run.train(lambda session: fit_in(session, Counting(), max_epochs=1, limit_train_batches=3).calls, 2) == [3, 3]
+
+
+def test_rehearsals_reach_no_callback_and_dummies_no_metric(fit_in):
     from fake_run import FakeRun
 
     class Counting(Module):

@@ -6,6 +6,8 @@ import torch
 from fake_run import FakeRun
 from paceline._adapters.loops import HiddenLoop, LoaderLoop
 from paceline._base.backend import Effect, Verdict
+from paceline._state.stash import WeightStash
+from paceline._state.tensors import FlatModel
 from paceline._step.sketch import sketch
 from torch import nn
 from torch.nn import functional as F
@@ -14,6 +16,7 @@ from torch.utils.data import DataLoader, TensorDataset
 
 X = torch.randn(96, 8, generator=torch.Generator().manual_seed(0))
 OWN = torch.Generator()
+torch.rand((), generator=OWN)  # The generator is in use.
 
 
 class Augmented(TensorDataset):
@@ -194,6 +197,25 @@ def test_an_audited_run_trains_as_alone_and_shifts_no_counter(kind, script):
 )
 def test_a_reading_says_whether_it_needs_control(script, is_noisy):
     assert audit("direct", **script)[0].sketches[1].is_noisy == is_noisy
+
+
+def test_an_own_generator_is_admitted_but_a_fresh_seed_keeps_its_numbers():
+    def loss(model, x):
+        kept.append(torch.randn(8, generator=torch.Generator().manual_seed(5)))
+        return mean(model, x + kept[-1])
+
+    kept, draws = [], (Effect.DIFFERENCE, "random_draws")
+    assert draws not in audit(loss=loss)[0].findings and all(torch.equal(numbers, kept[0]) for numbers in kept)
+    assert draws in audit(loss=lambda model, x: mean(model, x + torch.rand((), generator=OWN)))[0].findings
+
+
+def test_the_stash_notices_a_forward_pass_that_changes_weights():
+    stash = WeightStash(FlatModel([model := nn.Linear(8, 8)]))
+    for limit, is_changed in (9, False), (0.1, True):
+        with stash.in_forward_passes():
+            model(X)
+            model.weight.data = model.weight.data.renorm(2, 0, limit)
+        assert stash.has_caught_write == is_changed
 
 
 def test_outside_its_passes_an_auditor_sees_the_true_weights():

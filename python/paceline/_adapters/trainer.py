@@ -29,6 +29,7 @@ from paceline._base.backend import ENDLESS, TRAINING_OVER, Effect
 from paceline._base.environment import Settings
 from paceline._data.order import can_share, length_of
 from paceline._step import telemetry
+from paceline._step.audit import keeping_counters
 from paceline._step.session import Session, current
 from paceline.errors import InvalidArgument
 
@@ -366,8 +367,9 @@ class _Training:
             first : None if self._calls == self._trainer.args.gradient_accumulation_steps else self._calls
         ]
         total = torch.zeros((), device=self._trainer.args.device)
-        for number in numbers:
-            total += self._loss.train(self._work, number, items, functools.partial(usual, model))
+        with keeping_counters([self._trainer] if self._work.turn.is_rehearsal else []):
+            for number in numbers:
+                total += self._loss.train(self._work, number, items, functools.partial(usual, model))
         return total
 
     # ---- events of the Trainer's callbacks ----

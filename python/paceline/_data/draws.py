@@ -29,30 +29,49 @@ _VALUES: dict[str, Callable[..., Any]] = {
 
 
 class Draws(_compat.OperatorMode):
-    """Counts or fixes the draws of this thread, also those that checkpointing repeats in the backward pass."""
+    """Counts or fixes the draws of this thread, also those that checkpointing repeats in the backward pass.
 
-    def __init__(self, are_fixed: bool) -> None:
+    Numbers from a seed that the script has just set are the same on all workers, and the script may keep them. So they stay as they are.
+    """
+
+    def __init__(self, are_fixed: bool, is_paused: Callable[[], bool] = lambda: False) -> None:
         super().__init__()
-        self._are_fixed = are_fixed
         self.count = 0
+        self.has_own_generator = False  # Whether the script has drawn from a generator that it uses again and again.
+        self._are_fixed, self._is_paused = are_fixed, is_paused
+        self._seed = torch.initial_seed()
+        self._new_seeds: set[int] = set()
         self._process = os.getpid()  # A loader's processes inherit the mode.
 
     def call(self, name: str, arguments: dict[str, Any], run: Callable[..., Any]) -> Any:
-        if os.getpid() != self._process:
+        value, generator = _VALUES.get(name.removesuffix("_").removesuffix("_like")), arguments.get("generator")
+        is_fused = name == "native_dropout" or arguments.get("dropout_p") or arguments.get("dropout")
+        if not (value or is_fused) or os.getpid() != self._process or self._is_paused():
             return run()
-        value = _VALUES.get(name.removesuffix("_").removesuffix("_like"))
-        self.count += value is not None or name == "native_dropout" or bool(arguments.get("dropout_p"))
-        if not self._are_fixed:
+        if value and name != "bernoulli_" and self._is_seeded(generator):  # Dropout calls that operator.
             return run()
-        if value is None or self.count >= _MAX_DRAWS:
-            return run(p=0.0) if name == "native_dropout" else run(dropout=0.0, dropout_p=0.0)  # Fused kernels have these rates.
+        self.count += 1
+        self.has_own_generator |= generator is not None
+        if not self._are_fixed or self.count > _MAX_DRAWS:
+            return run()
+        if value is None:
+            return run(p=0.0, dropout=0.0, dropout_p=0.0)
         with torch.random.fork_rng([]):
-            return run(generator=None).copy_(torch.as_tensor(value(**arguments)))
+            return run().copy_(torch.as_tensor(value(**arguments)))
+
+    def _is_seeded(self, generator: torch.Generator | None) -> bool:
+        if generator is None:
+            return torch.initial_seed() != self._seed
+        seed = generator.initial_seed()
+        if torch.equal(generator.get_state(), torch.Generator(generator.device).manual_seed(seed).get_state()):
+            self._new_seeds.add(seed)
+        return seed in self._new_seeds
 
 
 @contextlib.contextmanager
 def fixed_draws() -> Iterator[None]:
     """Fixes the draws in the block."""
-    with torch.random.fork_rng([]), Draws(are_fixed=True):
+    with torch.random.fork_rng([]):
         torch.default_generator.manual_seed(SEED)
-        yield
+        with Draws(are_fixed=True):
+            yield

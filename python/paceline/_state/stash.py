@@ -10,6 +10,7 @@ import torch
 from torch.overrides import TorchFunctionMode
 
 from paceline import _compat
+from paceline._base import transfers
 from paceline._state.tensors import FlatModel
 
 
@@ -25,10 +26,12 @@ class WeightStash(TorchFunctionMode):
         self._weights = [parameter.detach().to("cpu", copy=True) for parameter in model.parameters]
         self.buffers = self._moved_buffers = [buffer.clone() for buffer in model.buffers()]
         self._true: tuple[list[torch.Tensor], list[torch.Tensor]] | None = None
+        self._sums: list[float] = []  # Sums of the stashed weights when they went into the model.
+        self.has_caught_write = False  # Whether a forward pass has changed the stashed weights in place of the true ones.
 
     def rewind(self) -> None:
         """Forgets what forward passes have done to the stashed buffers."""
-        self._moved_buffers = self.buffers
+        self._moved_buffers, self.has_caught_write = self.buffers, False
 
     @contextlib.contextmanager
     def in_forward_passes(self) -> Iterator[None]:
@@ -40,6 +43,7 @@ class WeightStash(TorchFunctionMode):
 
     def swap_out(self) -> None:
         if self._true:
+            self.has_caught_write |= self._measure() != self._sums
             (weights, buffers), self._true = self._true, None
             self._moved_buffers = self._swap(weights, buffers)[1]
 
@@ -58,6 +62,11 @@ class WeightStash(TorchFunctionMode):
         if not self._true and torch.is_grad_enabled():
             weights = [old.to(parameter) for old, parameter in zip(self._weights, self._model.parameters)]
             self._true = self._swap(weights, self._moved_buffers)
+            self._sums = self._measure()
+
+    def _measure(self) -> list[float]:
+        sums = [parameter.data.sum(dtype=torch.float32).reshape(1) for parameter in self._model.parameters]
+        return torch.cat(transfers.gather(sums)).tolist()
 
     def _swap(self, weights: list[torch.Tensor], buffers: list[torch.Tensor]) -> tuple[list[torch.Tensor], list[torch.Tensor]]:
         model = self._model

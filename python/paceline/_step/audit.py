@@ -8,7 +8,7 @@ import math
 import random
 import time
 import weakref
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any
 
 import numpy
@@ -26,6 +26,7 @@ from paceline._state.stash import WeightStash
 from paceline._step.cursor import Cursor
 from paceline._step.gradients import GradientAverager
 from paceline._step.graphs import reached
+from paceline._step.noise import NoiseWatch
 from paceline._step.setup import Setup
 from paceline._step.sketch import sketch
 from paceline._step.step import Step
@@ -51,6 +52,8 @@ class _Reading:
         self._buffers = [*(stash.buffers if stash else map(torch.clone, model.buffers())), *map(torch.clone, self._counters())]
         self._earlier: torch.Tensor | None = None  # Sketch of the gradients before the open entry's first backward pass.
         self._closed = 0  # Entries that are final.
+        self.is_updating = False
+        self.updated: set[torch.optim.Optimizer] = set()
         self._exchanges = 0  # in this pass
         if any(weight.dtype.itemsize < 4 for module in model.modules for weight in module.parameters()):
             self.result.tolerance = _HALF
@@ -80,6 +83,7 @@ class _Reading:
             self.stash.swap_out()
 
     def on_forward(self, layer: torch.nn.Module, _: object) -> None:
+        self.is_updating = False  # The optimizer calls its closure.
         if any(not weight.is_meta and torch.is_autocast_enabled(weight.device.type) for weight in layer.parameters(recurse=False)):
             self.result.tolerance = _HALF
 
@@ -88,10 +92,7 @@ class _Reading:
         self.result.is_noisy |= self._states is not None and global_states(model.accelerators()) != self._states
         if self._closed < _MAX_ENTRIES and math.isfinite(weight):
             gradient = self._sketch_gradients() * factor - (0 if self._earlier is None else self._earlier)
-            pairs = zip([*model.buffers(), *self._counters()], self._buffers)
-            changes = (
-                (new.float() - old.float() * (1 - _BUFFER_SHARE * old.is_floating_point())).nan_to_num(0, 0, 0) for new, old in pairs
-            )
+            changes = map(_change, self._buffers, [*model.buffers(), *self._counters()])
             self.result.entries[self._closed :] = [(weight, _listed(gradient), _listed(sketch(changes)) if self._buffers else [])]
 
     def _sketch_gradients(self) -> torch.Tensor:
@@ -106,14 +107,14 @@ class Auditor(Watcher):
     """Sends a `Sketch` for each turn that has a task. A turn that trains is only observed.
 
     A reading runs the loop's body without compiling, so that its size costs no compilation. It has the weights with which the audit
-    began. In a controlled audit, its random draws and the statistics of its batch norms have fixed values.
+    began. In a controlled audit, its random draws have fixed values, and its batch norms treat each sample by itself.
     """
 
     def __init__(
-        self, setup: Setup, backend: Backend, replica: Replica, gradients: GradientAverager, cursor: Cursor, on_norm: Callable[[], None]
+        self, setup: Setup, backend: Backend, replica: Replica, gradients: GradientAverager, cursor: Cursor, noise: NoiseWatch
     ) -> None:
         self._setup, self._backend, self._replica, self._gradients = setup, backend, replica, gradients
-        self._cursor, self._on_norm = cursor, on_norm
+        self._cursor, self._noise = cursor, noise
         self._audit = self._step = 0  # The audit's number, and its first step.
         self._stash: WeightStash | None = None
         self._reader: Reader | None = None
@@ -154,10 +155,12 @@ class Auditor(Watcher):
         self._begin_reading(step)
         if turn.is_reading or (turn.assignment and not turn.assignment.parts and not turn.assignment.is_replay):
             stack.enter_context(_compat.without_compiling())
+        if turn.is_rehearsal and not self._setup.has_own_loop:
+            stack.enter_context(keeping_counters(layer for model in self._replica.model.modules for layer in model.modules()))
         if reading := self._reading:
             reading.begin_pass()
         if reading and turn.is_reading:
-            stack.enter_context(self._watching_noise(reading.result, turn.audit.is_controlled, one))
+            stack.enter_context(self._watching_noise(reading, turn.audit.is_controlled, one))
             stack.enter_context(torch.nn.modules.module.register_module_forward_pre_hook(reading.on_forward))
             if reading.stash:
                 stack.enter_context(reading.stash.in_forward_passes())
@@ -169,11 +172,15 @@ class Auditor(Watcher):
     def before_update(self, step: Step) -> None:
         if self._reading:
             self._reading.before_update()
+            self._reading.is_updating = step.turn.assignment is not None and step.has_trained
 
-    def after_update(self, step: Step) -> None:
-        """The script may validate after its update, with its own random numbers."""
-        if len(self._replica.optimizers) == 1 and step.ends_window and self._reading:
-            self._send(step)
+    def count_update(self, step: Step, optimizer: torch.optim.Optimizer) -> None:
+        """The reading ends with the last update, because the script may then validate or sample."""
+        if reading := self._reading:
+            reading.is_updating = False
+            reading.updated.add(optimizer)
+            if step.ends_window and reading.updated.issuperset(self._replica.optimizers):
+                self._send(step)
 
     def end_pass(self, step: Step) -> None:
         self._pass.close()
@@ -213,6 +220,7 @@ class Auditor(Watcher):
         if reading is None or turn.task is None:
             return
         result, seconds = reading.result, time.perf_counter() - reading.began
+        step.has_strayed = bool(reading.stash and reading.stash.has_caught_write)
         result.is_noisy |= self._setup.is_augmented
         result.audit, result.task, result.nanoseconds = turn.audit.number, turn.task, round(1e9 * seconds)
         self._backend.send_sketch(result)
@@ -221,27 +229,32 @@ class Auditor(Watcher):
             clock.take()  # The script alone would not have made this turn.
 
     @contextlib.contextmanager
-    def _watching_noise(self, result: Sketch, is_controlled: bool, one: Pass) -> Iterator[None]:
+    def _watching_noise(self, reading: _Reading, is_controlled: bool, one: Pass) -> Iterator[None]:
+        result, trained = reading.result, [model for model in self._replica.model.modules if model.training]
+
+        def is_paused() -> bool:
+            """A real update and an evaluation get real random numbers."""
+            return reading.is_updating or not (torch.is_grad_enabled() or all(model.training for model in trained))
+
         def batch_norm(usual: Callable[..., Any], inputs: torch.Tensor, weight: Any, bias: Any, *args: Any) -> Any:
-            mean, variance, is_training, *rest = args
+            _, _, is_training, _, epsilon, _ = args
             if is_training and len(inputs) > 1:  # Weight standardisation has a batch of one.
                 result.is_noisy = True
-                self._on_norm()
-            if not is_controlled:
-                return usual(inputs, weight, bias, *args)
-            if mean is None:
-                mean = (inputs if weight is None else weight).new_zeros(inputs.shape[1])
-                variance = mean + 1
-            return usual(inputs, weight, bias, mean, variance, False, *rest)
+                self._noise.note_batch_norm()
+                if is_controlled:  # Each sample's own statistics keep the scale of the activations.
+                    return torch.group_norm(inputs.to(inputs if weight is None else weight), 1, weight, bias, epsilon).to(inputs)
+            return usual(inputs, weight, bias, *args)
 
         with contextlib.ExitStack() as stack:
             stack.callback(_patches.BATCH_NORM.wrap(torch, "batch_norm", batch_norm))
             if is_controlled:
                 stack.enter_context(Generators().preserved())
                 Generators().seed(SEED)
-            with Draws(are_fixed=is_controlled) as draws:
+            with Draws(is_controlled, is_paused) as draws:
                 yield
             result.is_noisy |= draws.count > 0
+            if draws.has_own_generator:
+                self._noise.report_draws()
             if is_controlled and one.weight:  # The next numbers show how many the script has drawn.
                 result.draws = mix_seed(
                     random.getrandbits(32), int(numpy.random.randint(2**31)), int(torch.randint(2**31, (), device="cpu"))
@@ -275,6 +288,22 @@ class EvaluationWatch:
             return usual(module)
 
         _patches.EVAL.wrap(torch.nn.Module, "eval", evaluate)
+
+
+@contextlib.contextmanager
+def keeping_counters(owners: Iterable[object]) -> Iterator[None]:
+    """Puts back the attributes that are plain numbers. A module may count its calls, and alone it would have had no rehearsal."""
+    before = [(owner, dict(vars(owner))) for owner in owners]
+    yield
+    for owner, attributes in before:
+        for name in vars(owner):
+            if type(value := attributes.get(name, getattr(type(owner), name, None))) in (int, float):
+                vars(owner)[name] = value
+
+
+def _change(old: torch.Tensor, new: torch.Tensor) -> torch.Tensor:
+    change = new.float() - old.float() * (1 - _BUFFER_SHARE * old.is_floating_point())
+    return change.nan_to_num(0, 0, 0) * (new != old).any()
 
 
 def _listed(numbers: torch.Tensor) -> list[float | None]:

@@ -126,16 +126,16 @@ class NoiseWatch(Watcher):
             self._states = global_states(self._devices)
             self._first_states = self._first_states or self._states
             if self._has_drawn_between_passes():
-                self._report_draws()
+                self.report_draws()
             if self._setup.is_augmented and (not self._is_lone or getattr(self._setup.loader, "num_workers", 0) > 0):
-                self._report_draws()
+                self.report_draws()
 
     def _compare(self) -> None:
         """A lone worker draws what the script draws alone, unless the loader's order would have moved the same generator."""
         before, self._states, order = self._states, [], self._setup.order
         if before and (moved := {number for number, state in enumerate(global_states(self._devices)) if state != before[number]}):
             if not self._is_lone or (moved & order.used_generators if isinstance(order, Order) else order):
-                self._report_draws()
+                self.report_draws()
 
     def _has_drawn_between_passes(self) -> bool:
         """A script may draw new data for each epoch. Loaders move PyTorch's generator too, and only the order tells their seeds apart."""
@@ -144,7 +144,7 @@ class NoiseWatch(Watcher):
             return False
         return order.has_other_draws or self._states[1:] != self._first_states[1:]
 
-    def _report_draws(self) -> None:
+    def report_draws(self) -> None:
         self._watches_draws = False
         text = "the workers have drawn other random numbers than the script alone, for example for dropout or augmentation"
         self._report(Effect.DIFFERENCE, "random_draws", text)

@@ -460,6 +460,7 @@ class Session:
             self.step.count_update(was_allowed)
             for watcher in self._watchers:
                 watcher.after_update(self.step)
+            self._auditor.count_update(self.step, optimizer)
         elif progress.open_steps:  # After its loop, the script applies the gradients of the last batches. All workers have the same.
             if optimizer is self.components.optimizers[-1]:
                 progress.updates, progress.open_steps = progress.updates + 1, 0
@@ -572,7 +573,7 @@ class Session:
         scales |= setup.has_own_loop and not setup.division.keeps_passes
         self._joined = backend, replica, GradientAverager(replica.model, components.scalers, scales, overlaps=not is_coded)
         noise = NoiseWatch(setup, backend, replica)
-        self._auditor = Auditor(setup, *self._joined, self.cursor, noise.note_batch_norm)
+        self._auditor = Auditor(setup, *self._joined, self.cursor, noise)
         self._evaluations = EvaluationWatch(backend, replica)
         self.losses = LossWeigher(setup, backend, replica, self._auditor)
         self._watchers = [self._failures, self.counters, SkipWatch(backend), self.losses, noise, self._auditor]

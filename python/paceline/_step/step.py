@@ -42,6 +42,7 @@ class Step:
         self.has_updated = False  # Whether the script has called an optimizer in this turn.
         self.has_stepped = False  # Whether it has called an optimizer or a scaler in this pass, even in vain.
         self.has_skipped = False  # Whether the script has left out a backward pass in the exact step that has ended.
+        self.has_strayed = False  # Whether this replica lacks a change that the others have made in the step.
         self.is_call_dropped = False  # Whether another worker's GradScaler has left out the present call of an optimizer.
         self._setup, self._backend, self._replica, self._gradients = setup, backend, replica, gradients
         self._pass: Pass | None = None
@@ -298,7 +299,8 @@ class Step:
         replica.model.keep_pace_with_device()
         if self.needs_whole_repeat:
             return None
-        if self._vote.is_outvoted and not self.is_aborted:  # A worker that aborts a pinned step gets another worker's replica.
+        # A worker that aborts a pinned step gets another worker's replica.
+        if (self._vote.is_outvoted or self.has_strayed) and not self.is_aborted:
             self.pin()
             return self._backend.abort_step()
         if self.is_aborted:

@@ -119,8 +119,9 @@ void AuditAttempt::extend() {
     turns_ = std::max(turns_, readings_.back().turn + 1);
   };
   const std::vector<Reading> before = readings_;
-  for (const Reading& reading : before) {
-    if (reading.role == Part) add(Repeat, reading.worker, reading.range);
+  // In reverse order the repeats have different distances, so no period of the loss hides from all.
+  for (auto part = before.rbegin(); part != before.rend(); ++part) {
+    if (part->role == Part) add(Repeat, part->worker, part->range);
   }
   const Reading& reference = before.front();
   for (const AuditTeam::Auditor& auditor : team_.auditors) {

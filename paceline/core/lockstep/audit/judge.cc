@@ -47,10 +47,13 @@ std::optional<Ruling> AuditJudge::judge(const AuditAttempt& attempt, std::uint64
 
 Ruling AuditJudge::judge_stray_update() {
   if (++failures_ == 1) return {Ruling::Next::Retry};
-  return refuse("own_gradients",
-                "the script changes its weights, or its gradients after backward(), by its part of "
-                "the batch or at random",
-                "If it scales its gradients, scale the loss instead");
+  Ruling ruling =
+      refuse("own_gradients",
+             "the script changes its weights, or its gradients after backward(), by its part of "
+             "the batch or at random",
+             "If it scales its gradients, scale the loss instead");
+  ruling.verdict = protocol::Verdict::Varies;
+  return ruling;
 }
 
 Ruling AuditJudge::retry(const std::string& why) {
@@ -77,10 +80,12 @@ Ruling AuditJudge::fail(const Comparison& found, const AuditTeam& team) {
   if (found.result == Comparison::Result::PartsDiffer) return fail_parts(found.error, team);
   const std::string moves = "the same samples give another gradient in another iteration";
   if (found.result == Comparison::Result::Moves) {
-    if (!script_.auditing.may_count) return give_up(moves);
-    return keep_to_one_worker("loop_position", moves,
-                              "The loop may pick its data by its own position, as from a cache, or "
-                              "draw from a generator of its own outside PyTorch");
+    // A loop that picks its data by its position would have failed the first audit.
+    if (!script_.auditing.may_count || stats_.audits.shared) return give_up(moves);
+    return keep_to_one_worker(
+        "loop_position", moves,
+        "The loop may pick its data by its own position, as from a cache. Other causes are a "
+        "periodic term, a fast teacher, and a NumPy generator");
   }
   const std::string text = cat("workers ", team.trainer, " and ", found.deviant,
                                " get different gradients from the same batch");

@@ -11,7 +11,7 @@ constexpr Duration kWarmUp = std::chrono::seconds(1);  // Usual spread of the sc
 constexpr Duration kWaitIfForced = std::chrono::seconds(10);
 constexpr double kMainBonus = 1.25;  // The main script prints its losses, so it wins a close race.
 constexpr std::uint64_t kStepsBesideRehearsals = 2;  // The planner needs them to measure a step.
-constexpr std::uint64_t kShortRun = 100;  // steps
+constexpr std::uint64_t kShortRun = 100;             // steps
 constexpr double kVerySlow = 10;
 constexpr const char* kTooLarge = "no worker can compute a whole batch at once";
 

@@ -80,7 +80,7 @@ class Audits {
   RunState& run_;
   const Job& job_;
   AuditStats& stats_ = run_.stats.split->audits;
-  AuditSchedule schedule_;
+  AuditSchedule schedule_{job_.script.last_step};
   AuditJudge judge_;
   std::optional<AuditAttempt> attempt_;
   protocol::Range steps_;  // The attempt's steps so far.
