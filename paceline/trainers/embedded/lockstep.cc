@@ -336,7 +336,8 @@ Status join(const char* text) {
   return {};
 }
 
-protocol::Sketch sketch_of(const json& fields) {
+protocol::Sketch sketch_of(const char* text) {
+  const json fields = parse_json<json>(text, kLocalJson).value();
   const auto floats = [](const json& numbers) {
     std::vector<float> found;
     for (const json& number : numbers)
@@ -544,7 +545,7 @@ void paceline_lockstep_finding(int effect, const char* kind, const char* text,
 }
 
 void paceline_lockstep_sketch(const char* fields) {
-  const auto sketch = paceline::script::sketch_of(nlohmann::json::parse(fields));
+  const auto sketch = paceline::script::sketch_of(fields);
   shared->use([&](Worker& worker) { worker.link().send(sketch); });
 }
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import dataclasses
 import itertools
 from collections.abc import Callable, Iterable, Iterator
@@ -15,7 +14,7 @@ from paceline import _patches
 from paceline._adapters import hub
 from paceline._adapters.decisions import Decisions
 from paceline._base import advice, watchdog
-from paceline._base.backend import ENDLESS, TRAINING_OVER, Decided, Effect
+from paceline._base.backend import ENDLESS, TRAINING_OVER, Effect
 from paceline._base.process import logger
 from paceline._data.division import Pass
 from paceline._data.generators import seed_apart
@@ -155,7 +154,7 @@ class Feeder:
 
         The worker asks for its next turn meanwhile. So it serves the run as usual, and the wait ends if the run goes on without a record.
         """
-        session, progress, replica = self.session, self.session.progress, self.session.replica
+        session, progress = self.session, self.session.progress
         is_sync_point = ends_training or (self.is_shared and (ends_epoch or self._synced == progress.step))
         if has_news() or not is_sync_point or not session.backend.replicates:
             return
@@ -165,12 +164,8 @@ class Feeder:
         elif ends_epoch and not self._is_ahead:
             self._enter_epoch()
             self._is_ahead = True
-        replica.has_news = has_news
-        try:
-            with contextlib.suppress(Decided):
-                session.backend.linger() if ends_training else session.await_turn()
-        finally:
-            replica.has_news = lambda: False
+        with session.expecting(has_news):
+            session.backend.linger() if ends_training else session.await_turn()
 
     def end_training(self) -> None:
         """Other workers go on only if the main script trains again. Then its files are written. Otherwise this raises SystemExit."""

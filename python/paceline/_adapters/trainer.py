@@ -518,7 +518,7 @@ class _Training:
             if set_epoch:  # The Trainer counts its epochs from 0, also after a checkpoint.
                 set_epoch(session.progress.epoch)
             self._feeder.expect(self._trainer.lr_scheduler, "epoch" if self._follows_metric() else "step")
-            session.replica.framework = self
+            session.share_framework(self)
             hub.restrict_to_main()
         self._feeder.begin_epoch()
         if is_first and session.cursor.restores:  # An earlier process has evaluated and saved up to here.

@@ -25,7 +25,7 @@ _PATIENCE = 10.0  # Seconds that a new phase waits for a worker. The start of th
 
 def announce(trial: Any, session: Session) -> None:
     """Call it once the trial has all its parameters, and before the training joins the run."""
-    session.search["trial"] = [trial.params, trial.number] if hasattr(trial, "params") else None
+    session.share_search(trial=[trial.params, trial.number] if hasattr(trial, "params") else None)
 
 
 def search(trainer: Trainer, session: Session, usual: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
@@ -36,7 +36,7 @@ def search(trainer: Trainer, session: Session, usual: Callable[..., Any], *args:
             logger.warning("paceline: this search takes only the main worker. With backend='optuna', all workers train each trial")
         best = usual(*args, **kwargs)
         runs = [[run.run_id, run.objective] for run in (best if isinstance(best, list) else [best])]
-        session.search = {"ended_before": _next_training(session), "best": runs}
+        session.share_search(trial=None, ended_before=_next_training(session), best=runs)
         return best
     if backend != HPSearchBackend.OPTUNA:
         _stay_out()

@@ -33,7 +33,7 @@ from torch.utils.data import DataLoader
 
 from paceline._base import advice, environment, process, transfers, watchdog
 from paceline import _compat
-from paceline._base.backend import ENDLESS, Backend, Effect, Enrollment, Phase
+from paceline._base.backend import ENDLESS, Backend, Decided, Effect, Enrollment, Phase
 from paceline._base.clock import clock
 from paceline._base.environment import Settings
 from paceline._base.process import logger
@@ -42,7 +42,7 @@ from paceline._data.generators import seed_apart
 from paceline._run import facts, files, origin, rates, saving, torchrun
 from paceline._run.samples import AUGMENTED
 from paceline._state.components import Components
-from paceline._state.replica import Progress, Record, Replica
+from paceline._state.replica import Framework, Progress, Record, Replica
 from paceline._state.schedules import Schedule, Scheduler
 from paceline._state.tensors import FlatModel
 from paceline._step import telemetry, updates
@@ -341,6 +341,25 @@ class Session:
             self.follow_windows()
             self.counters.on_should_step()
         return self.step.should_step() if self.step and (self.setup.order or self.has_trained) else self._has_committed
+
+    def share_framework(self, framework: Framework) -> None:
+        """Makes a framework's events and counters a part of the replica."""
+        self.replica.framework = framework
+
+    def share_search(self, **news: Any) -> None:
+        """Tells the workers that join the next training how a search for hyperparameters stands."""
+        self.search |= news
+
+    @contextlib.contextmanager
+    def expecting(self, has_news: Callable[[], bool]) -> Iterator[None]:
+        """Ends a wait in the block as soon as `has_news` finds the main worker's decisions."""
+        replica = self.replica
+        replica.has_news = has_news
+        try:
+            with contextlib.suppress(Decided):
+                yield
+        finally:
+            replica.has_news = lambda: False
 
     def share_decisions(self, record: Record) -> None:
         """Makes a framework's decisions a part of every replica."""

@@ -152,7 +152,7 @@ class Step:
         gradients.deferred = 0 if one.exchanges or not self._replica.progress.is_aligned else sys.maxsize
         gradients.factor = one.factor
         if 0 < one.weight < 1 and self.turn.trains:
-            self._backend.report(Effect.SLICED, "slicing", "")
+            self._backend.report(Effect.SLICED, "slicing", "", self.turn.rule.verdict)
         if self._is_refused and self.turn.trains and one.whole is not None and self._setup.cutter.limit:
             text = "a batch does not fit into memory, and its pieces give another result than the whole batch"
             self._backend.report(Effect.DIFFERENCE, "sliced_loss", text)

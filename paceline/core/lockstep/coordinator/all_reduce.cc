@@ -298,6 +298,7 @@ std::optional<AllReduce::Result> AllReduce::advance(Round& round) {
   // The coordinator's own means go before the Commit, on the same links.
   if (is_unseen ? !have_gathered : exchange.averaged < round.layout.pieces()) return std::nullopt;
   if (is_unseen && route.group != 0) groups_.committed();
+  if (result.weight == 0) return result;  // A mere vote has no vector.
   // Only the means show the true size of a sparse message.
   std::uint64_t bytes = 0;
   for (const auto& [index, mean] : exchange.means) {

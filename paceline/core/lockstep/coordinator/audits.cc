@@ -33,8 +33,19 @@ Audits::Audits(RunState& run, const Job& job)
 
 // ---- what the run learns ----
 
-void Audits::take(const protocol::Finding& finding) {
-  if (finding.effect == protocol::Finding::Effect::Evaluated) schedule_.note_evaluation();
+void Audits::take(WorkerId worker, const protocol::Finding& finding) {
+  if (!run_.roster.is_trusted(worker)) return;
+  if (finding.effect == protocol::Finding::Effect::Evaluated && worker == run_.roster.main())
+    schedule_.note_evaluation();
+  // The statistics of a lost coordinator may be older than its last audit.
+  protocol::PartRule rule = run_.progress.rule();
+  if (finding.effect != protocol::Finding::Effect::Sliced ||
+      rule.verdict != protocol::Verdict::None)
+    return;
+  for (const protocol::Verdict passed : {protocol::Verdict::Mean, protocol::Verdict::Sum}) {
+    if (finding.number == static_cast<std::uint64_t>(passed)) rule.verdict = passed;
+  }
+  run_.progress.set_rule(rule);
 }
 
 void Audits::take(WorkerId worker, const protocol::Sketch& sketch) {

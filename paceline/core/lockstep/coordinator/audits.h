@@ -27,7 +27,7 @@ class Audits {
   Audits(RunState& run, const Job& job);
 
   // ---- what the run learns
-  void take(const protocol::Finding& finding);
+  void take(WorkerId worker, const protocol::Finding& finding);
   void take(WorkerId worker, const protocol::Sketch& sketch);
   void forget(WorkerId worker);
   void restart();  // The rule for parts has changed.

@@ -46,8 +46,8 @@ void Scheduler::take(WorkerId worker, const protocol::Finding& finding) {
   const protocol::PartRule before = run_.progress.rule();
   retries_.take(worker, finding);
   run_.findings.take(finding);
-  if (worker == run_.roster.main()) audits_.take(finding);
-  run_.progress.set_rule(tightened(before, finding, job_.script.units));
+  audits_.take(worker, finding);
+  run_.progress.set_rule(tightened(run_.progress.rule(), finding, job_.script.units));
   if (run_.progress.rule() != before) follow_rule();
 }
 
