@@ -324,7 +324,7 @@ class Cursor:
             self._audited = _Audited(audit.number, [setup.order.any_batch(self.progress.epoch)] * count)
         self._rehearse(audit)
 
-    def _with_audit(self, turn: Turn, assignment: Assignment) -> Turn:
+    def _with_audit(self, turn: Turn, assignment: Assignment) -> Turn | None:
         """Under a framework, the readings come before the step. In a script's own loop, one reading replaces the step's dummies."""
         if not (audit := assignment.audit).number:
             return turn
