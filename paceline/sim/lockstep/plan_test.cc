@@ -92,6 +92,13 @@ TEST_F(Planning, SixteenHostsHaveTheirFullPartsRightAfterTheAudit) {
   EXPECT_LT(outcome.seconds, 3.6);
 }
 
+TEST_F(Planning, TheTrainerOfAShortAuditKeepsItsFullPart) {
+  setup.program.steps = 5;
+  setup.program.rehearses = true;
+  train(0.001);
+  EXPECT_EQ(std::next(rounds.begin())->second.parts.at(0).range.count, 32U);
+}
+
 TEST_F(Planning, AScriptThatCompilesGetsThreeSizesAtMost) {
   setup.program.steps = 80;
   setup.program.resize = seconds(3);

@@ -62,7 +62,8 @@ void StepTimes::observe_reading(WorkerId member, std::uint64_t positions, Durati
 void StepTimes::compare_readings(WorkerId trainer) {
   constexpr double kKeepsPace = 3;
   constexpr double kFarOff = 10;
-  const Record& best = records_[trainer];
+  Record& best = records_[trainer];
+  best.keeps_pace = true;
   for (auto& [worker, record] : records_) {
     Trial& trial = record.trial;
     if (trial.readings == 0 || trial.steps > 0 || best.last_units == 0) continue;
