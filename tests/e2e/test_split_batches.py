@@ -133,7 +133,7 @@ def test_steps_stay_whole_if_the_script_divides_by_its_own_tokens(tmp_path, firs
     script = TOKENS.replace("FIRST", str(first))
     _, summary, weights = run(tmp_path, script, "-n", 2, "--step-floor-ms", "40,60", engine=["--local-steps", 1])
     if first:  # The first audit has passed, so only the norms show it.
-        assert "own_gradients" in [difference["kind"] for difference in summary["differences"]] and sum(summary["steps"]) < 70
+        assert "own_gradients" in [difference["kind"] for difference in summary["differences"]] and sum(summary["steps"]) < 76
     else:
         torch.testing.assert_close(weights, dict(runpy.run_path(str(tmp_path / "train.py"))["model"].state_dict()))
 

@@ -70,7 +70,7 @@ LOOPS = ["plain", "trainer"]
 
 def run(folder, *words):
     (folder / "train.py").write_text(SCRIPT)
-    done = run_script("train.py", *words, options=["-n", 2, "--local-steps", 1, "--step-floor-ms", 40, *NO_TAKEOVER], cwd=folder)
+    done = run_script("train.py", *words, options=["-n", 2, "--local-steps", 1, "--step-floor-ms", 100, *NO_TAKEOVER], cwd=folder)
     assert done.returncode == 0, done.stderr
     return json.loads((folder / "runs/latest/summary.json").read_text()), done.stderr
 

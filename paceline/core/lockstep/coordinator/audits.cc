@@ -13,6 +13,7 @@ constexpr double kMainBonus = 1.25;  // The main script prints its losses, so it
 constexpr std::uint64_t kStepsBesideRehearsals = 2;  // The planner needs them to measure a step.
 constexpr std::uint64_t kShortRun = 100;             // steps
 constexpr double kVerySlow = 10;
+constexpr const char* kOutOfSight = "it lacks the script's DataLoader or optimizer";
 constexpr const char* kTooLarge = "no worker can compute a whole batch at once";
 
 bool holds_batch(const protocol::Enroll& script) {
@@ -206,11 +207,9 @@ std::optional<WholeStep> Audits::next_round(std::uint64_t step, bool is_at_barri
   if (!shares_steps(plan)) return std::nullopt;
   schedule_.start_at(step);
   const std::optional<WorkerId> trainer = fastest(plan);
-  if (!trainer) {
-    if (can_compare() && is_owed_) stats_.doubt = judge_.give_up(kTooLarge).doubt;
-    return std::nullopt;
-  }
-  if (plan.mode == protocol::Mode::Coded) return std::nullopt;
+  if (!job_.script.auditing.is_possible) stats_.doubt = judge_.give_up(kOutOfSight).doubt;
+  if (!trainer && can_compare() && is_owed_) stats_.doubt = judge_.give_up(kTooLarge).doubt;
+  if (!trainer || plan.mode == protocol::Mode::Coded) return std::nullopt;
   if (merges(plan.mode) || !can_compare()) {
     // Such a step only serves the stopwatch, and a short run would feel more than one.
     const bool is_timed = run_.stats.split->speedup && step < job_.script.phase.step + kShortRun;
