@@ -172,7 +172,7 @@ int main(int argc, char** argv) {
   run_options.insert(
       run_options.begin() + 1,
       {{"--split-batches auto|on|off",
-        "The workers divide each batch; off: whole batches with merges (auto)", &run.split_batches},
+        "The workers divide each batch; off: they train whole batches (auto)", &run.split_batches},
        {"--exact", "Keeps the result of one machine: no merges, no lossy compression", &run.exact},
        {"--exchange auto|collective|tls",
         "Exact gradients take NCCL or Gloo, or encrypted links (auto)", &run.exchange},

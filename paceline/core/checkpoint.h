@@ -10,6 +10,7 @@
 #include "paceline/base/bytes.h"
 #include "paceline/base/result.h"
 #include "paceline/base/tensor.h"
+#include "paceline/core/batch_split.h"
 #include "paceline/protocol/messages.h"
 
 namespace paceline::core {
@@ -50,6 +51,10 @@ struct Checkpoint {
   // Passes `count` values of a vector to `take`, in slices. So shards in files stay out of memory.
   void read(std::size_t vector, std::uint64_t begin, std::uint64_t count,
             const std::function<void(std::span<const float>)>& take) const;
+  // Converts positions to what people count: samples, or a script's batches.
+  std::uint64_t in_units(std::uint64_t positions) const {
+    return positions / BatchSplit::of(start).positions;
+  }
   protocol::RunProgress progress() const {
     return {samples, samples_skipped, settled, policy_state};
   }

@@ -13,6 +13,10 @@
 
 namespace paceline::core {
 
+// Hears that a flat gradient is final from this float on, so that a push can overlap the backward
+// pass. A higher offset than before withdraws the earlier calls.
+using OnFinal = std::function<void(std::uint64_t offset)>;
+
 // A task asks for one gradient. It names the samples and the parameters, and where the result goes.
 struct GradientTask {
   // Indices into the training set, in order.
@@ -27,6 +31,7 @@ struct GradientTask {
   // Becomes true when nobody needs the gradient. The source checks it between two layers, and then
   // returns an error. It may be null.
   const std::atomic<bool>* cancelled = nullptr;
+  OnFinal on_final = {};  // May be empty.
 
   bool is_cancelled() const { return cancelled != nullptr && *cancelled; }
 };

@@ -1,6 +1,7 @@
 #pragma once
 
 #include <cstdint>
+#include <functional>
 #include <memory>
 #include <optional>
 #include <string>
@@ -76,6 +77,8 @@ struct GradientComputed {
   Duration took{};                // With 0 the worker takes the time since its Compute.
   std::vector<float> rates = {};  // Factor on the learning rate of each parameter group.
   double norm = 0;                // See protocol::Push::norm.
+  protocol::Reduction reduction = {};
+  std::vector<protocol::Finding> findings = {};  // All of the trainer's, oldest first.
 };
 // A worker gets this answer to ComputeMore.
 struct MoreComputed {
@@ -187,6 +190,8 @@ struct Compute {
   std::vector<Payload> parameters;          // [shards]
   std::vector<protocol::Parameters> heads;  // The messages that brought `parameters`.
   std::shared_ptr<ps::PushMaker> maker;
+  // A driver may set this. The maker calls it when a shard's payload is final from that byte on.
+  std::function<void(std::uint32_t shard, Payload, std::size_t offset)> send_ahead = {};
 };
 // A server wants more of the last push, so the worker asks the compute thread to call
 // maker->more(). The answer is MoreComputed. A worker never asks while a gradient is being

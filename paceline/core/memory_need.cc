@@ -36,7 +36,8 @@ Copies policy_copies(const HostLoad& load) {
   const double workers = load.workers;
   const Copies worker{4, 12};
   const double state = 4 + 4.0 * load.server_vectors;
-  // The servers also hold a snapshot and a push of each worker, and their backups do the same.
+  // The servers also hold a snapshot and a push of each worker. Backups, or the shards of a slow
+  // host, double that.
   const double servers =
       (state + 4 + 4.0 * load.all_workers) * std::min(load.hosts, 2U) / load.hosts;
   const double checkpoint = state / load.hosts;  // The leader collects these copies in files.

@@ -1,5 +1,7 @@
 #include "paceline/core/run_stats.h"
 
+#include <algorithm>
+
 namespace paceline::core {
 
 std::string_view to_string(Phase phase) {
@@ -65,6 +67,19 @@ std::uint64_t quantile(const std::map<std::uint64_t, std::uint64_t>& histogram, 
     if (static_cast<double>(seen) >= share * static_cast<double>(total)) return value;
   }
   return 0;
+}
+
+bool is_statistical(const Difference& difference) {
+  return difference.kind == "random_draws" || difference.kind == "batch_norm" ||
+         difference.kind == "rounding" || difference.kind == "overflow";
+}
+
+bool add_reason(std::vector<Difference>& reasons, Difference reason) {
+  constexpr std::size_t kMaxReasons = 100;
+  const bool is_known = std::ranges::count(reasons, reason.kind, &Difference::kind) > 0;
+  if (is_known || reasons.size() >= kMaxReasons) return false;
+  reasons.push_back(std::move(reason));
+  return true;
 }
 
 }  // namespace paceline::core

@@ -136,6 +136,19 @@ struct SampleCounts {
   bool operator==(const SampleCounts&) const = default;
 };
 
+// A reason why the result is not that of the script alone.
+struct Difference {
+  std::string kind;
+  std::string text;
+  bool operator==(const Difference&) const = default;
+};
+
+// Returns true for random draws, batch norm, rounding and overflows, which differ in all
+// data-parallel training.
+bool is_statistical(const Difference& difference);
+// A list of reasons is bounded, and keeps the first reason of each kind. Returns true for that one.
+bool add_reason(std::vector<Difference>& reasons, Difference reason);
+
 struct PushStats {
   std::uint64_t applied = 0;
   std::uint64_t dropped = 0;
@@ -146,6 +159,7 @@ struct PushStats {
   std::map<std::uint64_t, std::uint64_t> staleness = {};  // versions -> pushes
   // Largest lead of a worker over the slowest one right after a push, in steps.
   std::uint64_t clock_gap_max = 0;
+  std::vector<Difference> differences = {};  // Why the updates are not the steps of one machine.
   bool operator==(const PushStats&) const = default;
 };
 
@@ -177,13 +191,6 @@ struct Stall {
   Duration cost{};                         // Their wait, and their aborted step.
   std::optional<Duration> away = {};       // Time from `at` until its script was back.
   bool operator==(const Stall&) const = default;
-};
-
-// A reason why the result is not that of the script alone.
-struct Difference {
-  std::string kind;
-  std::string text;
-  bool operator==(const Difference&) const = default;
 };
 
 struct AuditStats {
@@ -246,7 +253,7 @@ struct RunStats {
   Time now{};
   Version version = 0;
   SampleCounts samples;
-  std::optional<SplitStats> split;  // Null with whole batches under a policy.
+  std::optional<SplitStats> split;  // Null under a policy.
   PushStats pushes;
   ByteCounts bytes;
   CheckpointStats checkpoints;

@@ -20,6 +20,7 @@
 #include "paceline/base/ids.h"
 #include "paceline/base/result.h"
 #include "paceline/base/time.h"
+#include "paceline/net/buckets.h"
 #include "paceline/net/stream.h"
 #include "paceline/protocol/frame.h"
 #include "paceline/protocol/handshake.h"
@@ -76,6 +77,9 @@ class Connection : public std::enable_shared_from_this<Connection> {
   void send(std::string head, Payload payload);
   // Returns true if the peer will read the payload from shared memory. The next frame must say so.
   bool share(const Payload& payload);
+  bool is_local() const { return stream_.carries_handles(); }
+  BucketSender& buckets_out() { return buckets_out_; }
+  BucketReceiver& buckets_in() { return buckets_in_; }
   std::size_t queued_messages() const { return outbox_.size(); }
   std::size_t queued_bytes() const { return queued_bytes_; }
   // Leaves out the message that is being written, which may have any size.
@@ -130,6 +134,9 @@ class Connection : public std::enable_shared_from_this<Connection> {
   // Buffer for the handshake, and the bytes that arrive while the connection closes.
   std::array<std::byte, 128> small_;
   std::optional<protocol::FrameReader> reader_;  // Null until the connection is up.
+  BucketSender buckets_out_;
+  BucketReceiver buckets_in_;
+
   std::deque<Outgoing> outbox_;
   std::size_t queued_bytes_ = 0;
   std::size_t front_written_ = 0;  // Bytes of outbox_.front() already written.

@@ -34,6 +34,7 @@ class Stream {
   void write_some(std::span<const asio::const_buffer> buffers, IoDone done);
   Socket& socket() { return socket_; }
 
+  bool carries_handles() const { return carries_handles_; }
   // Returns true if a handle to the buffer's shared memory goes to the peer with the next write.
   bool share(const Buffer& buffer);
   // Returns the oldest handle that the peer has sent, or a closed one if there is none.

@@ -72,6 +72,7 @@ class Transport::Impl final : public Connection::Owner, public std::enable_share
   Status connect(NodeId peer, const std::string& text);
   void disconnect(NodeId peer);
   void send(NodeId to, const protocol::Message& message, Payload payload);
+  void send_ahead(NodeId to, const Payload& payload, std::size_t offset);
   bool linked(NodeId peer) const;
   void flush(Duration deadline, std::function<void()> done);
   const AtomicCounters& counters() const { return counters_; }
@@ -353,6 +354,15 @@ void Transport::Impl::on_frame(Connection& connection, protocol::Frame frame) {
   auto message = protocol::decode(frame.type, frame.head);
   if (!message) return connection.refuse(message.error().what);
   model_.note_received(peer, *message);
+  if (const auto* bucket = std::get_if<protocol::Bucket>(&*message)) {
+    const std::uint64_t most = protocol::max_payload_bytes(protocol::type_of(protocol::Push{}),
+                                                           options_.limits, model_.floats());
+    const Status added = connection.buckets_in().add(*bucket, frame.payload, most, setup_.pool);
+    if (!added) connection.refuse(added.error().what);
+    return;
+  }
+  if (std::holds_alternative<protocol::Push>(*message) && !frame.payload)
+    frame.payload = connection.buckets_in().take();
   if (handlers_.on_message) {
     handlers_.on_message(peer, std::move(*message), std::move(frame.payload));
   }
@@ -405,6 +415,10 @@ void Transport::Impl::send(NodeId to, const protocol::Message& message, Payload 
   model_.note_sent(to, message);
   if (!linked(to)) return;
   Connection& link = *peers_.at(to).link;
+  if (const BucketSender::Buckets rest = link.buckets_out().finish(payload); !rest.empty()) {
+    for (const auto& [bucket, bytes] : rest) send(to, bucket, bytes);
+    return send(to, message, nullptr);
+  }
   const std::size_t payload_bytes = size_of(payload);
   std::string head = protocol::encode_frame(message, payload_bytes);
   if (head.size() - protocol::kFrameHeaderBytes > options_.limits.head_bytes ||
@@ -427,6 +441,15 @@ void Transport::Impl::send(NodeId to, const protocol::Message& message, Payload 
   if (link.share(payload))
     return link.send(protocol::encode_frame(message, payload_bytes, true), nullptr);
   link.send(std::move(head), payload_bytes > 0 ? std::move(payload) : nullptr);
+}
+
+// The queue's limit spares only one message, so a huge payload must travel in one piece.
+void Transport::Impl::send_ahead(NodeId to, const Payload& payload, std::size_t offset) {
+  if (!linked(to) || size_of(payload) > options_.max_queued_bytes / 3) return;
+  Connection& link = *peers_.at(to).link;
+  if (link.is_local()) return;
+  for (const auto& [bucket, bytes] : link.buckets_out().advance(payload, offset))
+    send(to, bucket, bytes);
 }
 
 // ---- the rest ----
@@ -506,6 +529,9 @@ Status Transport::connect(NodeId peer, const std::string& address) {
 void Transport::disconnect(NodeId peer) { impl_->disconnect(peer); }
 void Transport::send(NodeId peer, const protocol::Message& message, Payload payload) {
   impl_->send(peer, message, std::move(payload));
+}
+void Transport::send_ahead(NodeId peer, const Payload& payload, std::size_t offset) {
+  impl_->send_ahead(peer, payload, offset);
 }
 bool Transport::linked(NodeId peer) const { return impl_->linked(peer); }
 void Transport::flush(Duration deadline, std::function<void()> done) {

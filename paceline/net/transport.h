@@ -90,6 +90,9 @@ class Transport {
   // Sends in order if there is a link, and drops the message otherwise. It does not copy the
   // payload.
   void send(NodeId peer, const protocol::Message& message, Payload payload = nullptr);
+  // The payload of a later Push is final from byte `offset` on, so those bytes may leave now
+  // (buckets.h). A peer on this host gets shared memory instead.
+  void send_ahead(NodeId peer, const Payload& payload, std::size_t offset);
 
   bool linked(NodeId peer) const;
 

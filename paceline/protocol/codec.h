@@ -22,7 +22,7 @@ inline constexpr std::uint32_t kTypes =
     static_cast<std::uint32_t>(std::variant_size_v<MessageVariant>);
 
 // Limits on what a peer may send, far above what a run needs.
-inline constexpr std::size_t kMaxText = 4096;              // bytes; encode() cuts a longer text
+inline constexpr std::size_t kMaxText = 16384;             // bytes; encode() cuts a longer text
 inline constexpr std::size_t kMaxList = 1U << 22U;         // entries of a vector
 inline constexpr std::uint32_t kMaxIndex = 1U << 20U;      // workers or servers
 inline constexpr std::uint64_t kMaxFloats = 1ULL << 40U;   // floats in the parameter vector

@@ -187,7 +187,7 @@ TEST(Codec, CutsALongTextAndRefusesOneThatWasNotCut) {
   const auto decoded = again(Expelled{.why = std::string(kMaxText + 9, 'x')});
   ASSERT_TRUE(decoded);
   EXPECT_EQ(std::get<Expelled>(*decoded).why.size(), kMaxText);
-  EXPECT_EQ(problem_with(Expelled{}, "\x01\x81\x20" + std::string(kMaxText + 1, 'x')),
+  EXPECT_EQ(problem_with(Expelled{}, "\x01\x81\x80\x01" + std::string(kMaxText + 1, 'x')),
             "a message of type Expelled with a text that is too long");
 }
 

@@ -20,7 +20,7 @@
 namespace paceline::protocol {
 
 // Raise this number when a message changes. The handshake refuses a peer with another version.
-inline constexpr std::uint32_t kProtocolVersion = 30;
+inline constexpr std::uint32_t kProtocolVersion = 31;
 
 // ---- joining a run ----
 
@@ -191,7 +191,7 @@ struct Join {
   // The servers' optimizer for each group of parameters. If empty, they use the run's optimizer.
   std::vector<OptimizerConfig> optimizer_configs;
   // Where the worker's program began, as JSON: `epoch`, `step`, the steps of each scheduler
-  // (`schedules`), and its `batch_size` in samples or null.
+  // (`schedules`), its `batch_size` in samples or null, and the fields of core::BatchSplit.
   std::string start;
   // Step at which the program ends, counted like `step` in `start`. All workers meet there, as at
   // the end of an epoch. With 0 the program does not say.
@@ -296,6 +296,14 @@ struct Pull {
   bool operator==(const Pull&) const = default;
 };
 
+// What a script wants done with the mean of the gradients of one batch.
+struct Reduction {
+  std::optional<double> weight = {};  // Such as tokens. By default a push counts by its samples.
+  float max_norm = 0;                 // With 0 the norm is not clipped.
+  float max_value = 0;                // With 0 the values are not clipped.
+  bool operator==(const Reduction&) const = default;
+};
+
 // A worker sends a server its part of a step's result as the payload.
 struct Push {
   PushId push;
@@ -307,6 +315,7 @@ struct Push {
   std::vector<float> rates;
   std::uint64_t failed = 0;  // Further samples that were used and gave no result.
   double norm = 0;           // Over all shards, without buffers. 0 under a code.
+  Reduction reduction = {};
   bool operator==(const Push&) const = default;
 };
 // A server answers PushQuery: it holds the push or has finished with it. Without a query, the
@@ -339,8 +348,15 @@ struct Dropped {
   bool operator==(const Dropped&) const = default;
 };
 
-// A server tells the coordinator that it holds a push. `samples`, `failed` and `norm` come from the
-// Push. `decided` and `repeated` save a separate Decided.
+// The inner product with another push, over the trained parameters of one shard.
+struct InnerProduct {
+  PushId other;
+  double value = 0;
+  bool operator==(const InnerProduct&) const = default;
+};
+
+// A server tells the coordinator that it holds a push. Fields with the names of Push come from
+// there. `decided` and `repeated` save a separate Decided.
 struct Held {
   PushId push;
   std::uint64_t samples = 0;
@@ -348,6 +364,8 @@ struct Held {
   std::uint64_t repeated = 0;
   std::uint64_t failed = 0;
   double norm = 0;
+  Reduction reduction = {};
+  std::vector<InnerProduct> products = {};  // With each held push, if both have a `max_norm`.
   bool operator==(const Held&) const = default;
 };
 
@@ -374,6 +392,9 @@ struct Update {
   float share = 0;                   // The update's share of its superstep's planned samples.
   std::optional<Momentum> momentum;  // Without it, the configured momentum applies.
   std::vector<std::uint64_t> weights = {};  // [pushes] Empty under a code.
+  float gradient_scale = 1;                 // With the next two, the fields of optim::Adjustments.
+  float max_value = 0;
+  float adam_gain = 1;
   bool operator==(const Update&) const = default;
 };
 // The coordinator sends each decision to all servers, numbered from 1. Servers carry decisions out
@@ -1065,6 +1086,13 @@ struct ChunksTaken {
   bool operator==(const ChunksTaken&) const = default;
 };
 
+// The payload has these bytes of a later message's payload. No role sees a bucket (net/buckets.h).
+struct Bucket {
+  std::uint64_t offset = 0;
+  std::uint64_t total = 0;
+  bool operator==(const Bucket&) const = default;
+};
+
 // A message's position in this list, from 1, is its type number on the wire.
 using MessageVariant =
     std::variant<Register, Join, Welcome, Expelled, Configure, Initialise, Initialised, Ready,
@@ -1074,7 +1102,7 @@ using MessageVariant =
                  Assign, Piece, Mean, Commit, Abandon, Report, EpochOver, FetchReplica,
                  ReplicaOffer, Notice, Interrupt, Telemetry, Offer, Gathered, Unreachable, Reroute,
                  Lead, Spare, Chunk, ChunksTaken, ShardState, Flush, RollCall, Finding, Audit,
-                 Merged, Decisions, Rebase, Group, Sketch>;
+                 Merged, Decisions, Rebase, Group, Sketch, Bucket>;
 
 // Returns the position of T in a variant, or the variant's size if T is not in it.
 template <typename T, typename... Types>

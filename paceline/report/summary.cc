@@ -8,6 +8,7 @@
 #include "paceline/base/json.h"
 #include "paceline/base/printable.h"
 #include "paceline/base/text.h"
+#include "paceline/core/batch_split.h"
 #include "paceline/core/lockstep/verdict.h"
 #include "paceline/report/json_field.h"
 #include "paceline/report/stalls.h"
@@ -81,17 +82,23 @@ Json list_of(const Items& items, Make make) {
   return out;
 }
 
-// With whole batches, this compares the samples a second of the run with those of its fastest
-// worker. The model makes fewer steps one after the other, so that is only an upper bound.
+// Under a policy, this compares the samples a second of the run with those of its fastest worker.
+// Parts, stale gradients and fewer steps all have a price, so that is only an upper bound.
 std::optional<double> speedup_of(const store::RunSpec& config, const core::RunStats& stats) {
   if (stats.split) return stats.split->speedup;
   const double seconds = seconds_of(stats).value_or(0);
+  const core::BatchSplit split = core::BatchSplit::of(stats.start);
   double fastest = 0;
   for (const core::WorkerStats& worker : stats.workers) {
-    const std::uint64_t samples = worker.steps * config.train.batch_size;
+    const double step_size = split.is_split() && worker.applied.pushes > 0
+                                 ? static_cast<double>(worker.applied.samples) /
+                                       static_cast<double>(worker.applied.pushes)
+                                 : static_cast<double>(config.train.batch_size);
+    const double samples =
+        static_cast<double>(worker.steps) * step_size / static_cast<double>(split.positions);
     // `busy` also counts steps that the run has not applied.
     const double busy = std::min(to_seconds(worker.busy), seconds);
-    if (busy > 0) fastest = std::max(fastest, static_cast<double>(samples) / busy);
+    if (busy > 0) fastest = std::max(fastest, samples / busy);
   }
   const double alone = fastest * seconds;
   // Under a code a step has several batches, so a worker's steps do not show its speed.
@@ -275,8 +282,7 @@ std::vector<std::string> remark_lines(const Json& training) {
                                  printable(text(field(training, "time"), "text"))};
   for (const Json& difference : list(training, "differences")) {
     const core::Difference reason{text(difference, "kind"), text(difference, "text")};
-    if (!core::lockstep::is_statistical(reason))
-      lines.push_back(cat("not exact: ", printable(reason.text)));
+    if (!core::is_statistical(reason)) lines.push_back(cat("not exact: ", printable(reason.text)));
   }
   for (const Json& reason : list(training, "unchecked"))
     lines.push_back(cat("unchecked: ", printable(text(reason, "text"))));
@@ -316,11 +322,11 @@ std::vector<std::string> outcome_lines(const store::RunSpec& config, const core:
   add("time:", text(field(training, "time"), "text"));
   add("stalls:", stalls_text(training));
   if (!stats.alerts.empty()) add("alerts:", cat("`paceline status` lists ", stats.alerts.size()));
-  if (found.verdict && stats.split) {
+  if (found.verdict && config.is_script()) {
     add("verdict:", verdict_text(found) + audits_text(stats));
     // Advice follows the first sentence, and the run has shown it in a warning.
     for (const core::Difference& reason : found.differences) {
-      if (!core::lockstep::is_statistical(reason))
+      if (!core::is_statistical(reason))
         add("reason:", printable(reason.text.substr(0, reason.text.find(". "))));
     }
     for (const core::Difference& reason : found.unchecked) add("doubt:", printable(reason.text));

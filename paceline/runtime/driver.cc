@@ -153,6 +153,9 @@ void Driver::carry_out(core::SetTimer&& timer) {
 
 void Driver::carry_out(core::Compute&& compute) {
   computing_ = compute.step;
+  compute.send_ahead = [this](std::uint32_t shard, Payload payload, std::size_t offset) {
+    (void)loop_.post([=, this] { transport_.send_ahead(server_node(shard), payload, offset); });
+  };
   cancelled_ = std::make_shared<std::atomic<bool>>(false);
   compute_->submit([this, job = std::move(compute), cancelled = cancelled_] {
     post(core::ps::carry_out(job, *effects_.trainer, *cancelled));

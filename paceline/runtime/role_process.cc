@@ -72,7 +72,8 @@ Result<std::shared_ptr<const core::Checkpoint>> find_checkpoint(RunProcess& proc
                 cat("the run ", config.run.resume, " began with run.seed = ", checkpoint.seed),
                 "leave run.seed out", "run.seed");
   }
-  if (budget > 0 && checkpoint.samples + checkpoint.samples_skipped >= budget) {
+  if (budget > 0 &&
+      checkpoint.in_units(checkpoint.samples + checkpoint.samples_skipped) >= budget) {
     return fail(
         Code::InvalidArgument,
         cat("the run ", config.run.resume, " has trained all its ", budget, " ", config.unit()),

@@ -164,6 +164,10 @@ Scenario draw_hosts(std::uint64_t seed) {
   ScriptOptions script{.reads_ahead = rng.below(4), .epochs = 1 + rng.below(3)};
   scenario.dataset_size = steps * run.workers / script.epochs;
   run.checkpoints.every_samples /= run.batch_size;
+  if (rng.chance(1, 2)) {
+    script.positions = 2 + rng.below(10);
+    scenario.dataset_size = steps * script.positions / script.epochs;
+  }
   run_as_script(scenario, std::move(script));
   return scenario;
 }

@@ -136,10 +136,12 @@ struct ScriptOptions {
   std::vector<std::optional<std::uint64_t>> breaks_after = {};
   optim::OptimizerConfig optimizer = {};
   float lr = 0.1F;
+  std::uint64_t positions = 1;  // Of a batch, as in core::BatchSplit. An epoch has a multiple.
 
   // Returns the first position that no script trains.
   std::uint64_t end(std::uint64_t epoch_size) const {
-    return max_steps > 0 ? std::min(max_steps, epochs * epoch_size) : epochs * epoch_size;
+    return max_steps > 0 ? std::min(max_steps * positions, epochs * epoch_size)
+                         : epochs * epoch_size;
   }
 };
 

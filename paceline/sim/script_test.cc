@@ -47,6 +47,16 @@ TEST(Script, TheOthersTrainTheBatchesOfAScriptThatEndsEarly) {
   EXPECT_LE(steps_of(result, 1), 3U);
 }
 
+// The checker compares each update with the script's next batch.
+TEST(Script, BspMakesOneUpdateOfEachBatchWhoeverLeavesOrSendsGarbage) {
+  Scenario scenario = scripts("bsp", {.breaks_after = {{}, 1}, .positions = 5});
+  scenario.bad_worker = {.worker = {2}, .from = 7, .steps = 1};
+  const SimResult result = run_well(scenario);
+  EXPECT_EQ(result.stats.version, 10U);
+  EXPECT_EQ(result.stats.alerts.size(), 1U);
+  EXPECT_TRUE(result.stats.pushes.differences.empty());
+}
+
 // The first seeds of the scenario file. CI runs more of them.
 TEST(Script, KeepsEveryPromiseUnderFaults) {
   std::ifstream file(std::filesystem::path(PACELINE_SCENARIOS) / "fast" / "script_gradients.json");

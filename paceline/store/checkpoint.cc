@@ -468,7 +468,7 @@ Result<fs::path> write_checkpoint(const fs::path& folder, const core::Save& save
   if (!entries) return fail(entries.error());
   metadata["inputs"] = checkpoint.inputs;
   metadata["version"] = cat(checkpoint.version);
-  metadata[std::string(unit)] = cat(checkpoint.samples);
+  metadata[std::string(unit)] = cat(checkpoint.in_units(checkpoint.samples));
   std::string number = cat(checkpoint.version);
   number.insert(0, kDigits - std::min(number.size(), kDigits), '0');
   const std::string name = save.when == core::Save::When::Complete  ? "final"

@@ -114,8 +114,8 @@ void each_key(C& config, const Visit& visit) {
             "One of `paceline list policies`. It picks the parameter server. Empty: lockstep."},
         sync.policy);
   visit(Key{"sync.split_batches",
-            "Lockstep. `on`: the workers divide each batch. `off`: they train whole batches and "
-            "merge their models. `auto`: the run chooses."},
+            "Scripts. `on`: the workers divide each batch. `off`: they train whole batches. "
+            "`auto`: the run chooses."},
         sync.split_batches);
   visit(Key{"sync.local_steps",
             "Lockstep: steps between two merges. 1: exact steps. `auto`: the run chooses.",
@@ -138,8 +138,8 @@ void each_key(C& config, const Visit& visit) {
   visit(Key{"cluster.servers", "Processes that hold the parameters, a shard each.", {1, 1'000}},
         cluster.servers);
   visit(Key{"cluster.backups",
-            "1: each server has a backup, so its death loses nothing. `auto`: 1 as soon as another "
-            "machine joins.",
+            "1: each server has a backup, so its death loses nothing, and each push travels twice. "
+            "`auto`: 1 once another machine joins.",
             {0, 1}},
         cluster.backups);
   visit(Key{"cluster.step_floor_ms",

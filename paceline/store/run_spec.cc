@@ -441,7 +441,8 @@ Status Reader::check_parameter_server() const {
                  key);
   };
   if (given.local_steps.count > 1) return lacks("local steps", "sync.local_steps");
-  if (given.split_batches == SplitBatches::On) return lacks("split batches", "sync.split_batches");
+  if (given.split_batches == SplitBatches::On && !config_.is_script())
+    return lacks("split batches", "sync.split_batches");
   if (!given.take_over) return lacks("takeovers", "sync.take_over");
   if (given.exchange == core::Transport::Collective) return lacks("all-reduce", "sync.exchange");
   if (given.exact) return lacks("exact steps", "sync.exact");

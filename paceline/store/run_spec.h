@@ -119,7 +119,7 @@ struct RunSpec {
   struct Cluster {
     std::uint32_t workers = 4;
     std::uint32_t servers = 2;
-    BackupCount backups{.is_auto = true};
+    BackupCount backups;
     std::vector<double> step_floor_ms;  // [workers]
     std::uint32_t min_machines = 1;
     std::string accept_difference;  // Topics, separated by commas.

@@ -58,7 +58,7 @@ import torch, paceline
 
 torch.manual_seed(0)
 x = torch.randn(330, 96)
-loader = torch.utils.data.DataLoader(x, batch_size=11)  # An epoch's last superstep has only two batches.
+loader = torch.utils.data.DataLoader(x, batch_size=44)  # An epoch's last batch fills only two partitions.
 model = torch.nn.Sequential(torch.nn.Linear(96, 128), torch.nn.BatchNorm1d(128), torch.nn.Tanh(), torch.nn.Linear(128, 4))
 optimizer = torch.optim.SGD(model.parameters(), lr=0.1, momentum=0.9)
 scheduler = torch.optim.lr_scheduler.ExponentialLR(optimizer, 0.97)
@@ -77,5 +77,5 @@ def test_the_servers_decode_the_gradients_of_plain_bsp(tmp_path):
     *_, plain = run(tmp_path, ON_SERVERS, "-n", 4, engine=["--sync", "bsp"])
     for code in ["frc:s=1", "ye_abbe:s=1,d=3", "lowrank(grouped:s=1,d=2),rank=auto"]:
         _, summary, coded = run(tmp_path, ON_SERVERS, "-n", 4, "--code", code, "--step-floor-ms", "100,0,0,0", engine=["--sync", "bsp"])
-        assert summary["batches"] == 60 and summary["servers"] == 2 and summary["code"]
+        assert summary["batches"] == 16 and summary["servers"] == 2 and summary["code"]
         torch.testing.assert_close(coded, plain, rtol=0, atol=1e-3)

@@ -415,7 +415,7 @@ def test_pushed_gradients_give_the_loss_curve_of_one_process(tmp_path, monkeypat
     assert list(map(float, done.stdout.split())) == pytest.approx(expected, abs=1e-4)
     assert "optimizer.state_dict() has no momentum" in done.stderr
     summary = json.loads((tmp_path / "runs/latest/summary.json").read_text())
-    assert summary["policy"] == "bsp"
+    assert (summary["policy"], summary["verdict"]) == ("bsp", "different") and "fewer steps than one machine" in done.stderr
 
 
 SCALED = '''

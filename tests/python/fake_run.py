@@ -186,9 +186,6 @@ class FakeBackend:
     def upcoming(self, after):
         return (self.assignment(step, after.step) for step in itertools.count(after.step + 1))
 
-    def takes_update(self, optimizer):
-        return False
-
     def end_step(self, sample):
         assert self.is_pinned or not self.is_void
         self.step, self.exchanges, self.tries, self.is_pinned, self.is_void = self.step + 1, 0, 0, False, False
@@ -282,9 +279,6 @@ class SparseBackend:
     def upcoming(self, after):
         return iter(())
 
-    def takes_update(self, optimizer):
-        return False
-
     def end_step(self, sample):
         self.steps = [step for step in self.steps if step != self.step or self.is_extra]
 
@@ -376,9 +370,6 @@ class Partitions:
 
     def pin_step(self):
         pass
-
-    def takes_update(self, optimizer):
-        return False
 
     def flush(self):
         return Pause(Reason.COMPLETE, self.step)

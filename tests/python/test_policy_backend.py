@@ -1,5 +1,6 @@
 """The back end of the parameter server, with a stand-in for the worker's library. tests/e2e/test_scripts.py runs the real one."""
 
+import ctypes
 import functools
 import json
 import types
@@ -16,24 +17,50 @@ from paceline._step.updates import warn_of_step_outside_loop
 
 
 class Library:
-    """Hands out these positions, one after the other. The run has begun at `start`."""
+    """Hands out these positions, one after the other. The run has begun at `start`. It keeps what each push has had."""
 
     def __init__(self, positions, start):
         self.positions = list(positions)
-        calls = {"next": self.next, "upcoming": self.upcoming, "end_step": lambda: self.positions.pop(0)}
+        self.vector, self.offsets, self.pushes, self.differences = torch.ones(100), [], [], []
+        calls = {"next": self.next, "upcoming": self.upcoming, "end_step": self.end_step, "write": self.write}
+        calls |= {"announce": self.offsets.append, "report": lambda kind, _: self.differences.append(kind)}
         calls["start"] = lambda text, _: setattr(text, "value", json.dumps(start).encode())
         self.functions = types.SimpleNamespace()
         for name in policy._SIGNATURES:
             setattr(self.functions, f"paceline_policy_{name}", functools.partial(calls.get(name, lambda *_: 0)))
 
-    def next(self, until, position):
-        position.value = self.positions[0]
-        return policy._Answer.TRAIN if position.value < until else policy._Answer.RETURN
+    def next(self, until, batch):
+        batch[:] = self.positions[0], 1
+        return policy._Answer.TRAIN if batch[0] < until else policy._Answer.RETURN
 
     def upcoming(self, into, most):
         later = self.positions[1 : 1 + most]
-        into[: len(later)] = later
+        into[: 2 * len(later)] = [number for position in later for number in (position, 1)]
         return len(later)
+
+    def write(self, offset, address, count):
+        self.vector[offset : offset + count] = torch.tensor((ctypes.c_float * count).from_address(address)[:]) if address else 0
+
+    def end_step(self, rates, _, *reduction):
+        self.positions.pop(0)
+        self.pushes.append((list(rates), *reduction))
+
+
+@pytest.fixture(autouse=True)
+def usual_clipping(monkeypatch):
+    for name in ("clip_grad_norm_", "clip_grad_value_"):
+        monkeypatch.setattr(torch.nn.utils, name, getattr(torch.nn.utils, name))
+
+
+def connect(monkeypatch, positions, *objects, batch_size=1):
+    library = Library(positions, {"step": 0, "epoch": 0})
+    monkeypatch.setattr(policy, "declare", lambda *_: library.functions)
+    monkeypatch.setattr("paceline._compat.find_instances", lambda *_: [])
+    session = Session(Settings(rank=1, policy="asp"))
+    session.add(*objects)
+    session.use_loader(torch.utils.data.DataLoader(range(10 * batch_size), batch_size))
+    session.begin_epoch()
+    return session, library
 
 
 def join(monkeypatch, positions, run_epoch=0, rank=1, code=""):
@@ -115,7 +142,6 @@ def test_under_a_code_a_batch_has_the_same_random_numbers_on_all_workers(monkeyp
 
 @pytest.mark.parametrize("run, options, way_out", [
     ({"policy": "bsp"}, {"local_steps": 4}, "leave out local_steps or --sync"),
-    ({"policy": "bsp"}, {"split_batches": True}, "leave out split_batches or --sync"),
     ({"code": "frc:s=1"}, {"split_batches": False}, "add --sync bsp"),
     ({"split_batches": "off"}, {"local_steps": 1}, "add --sync bsp"),
 ])
@@ -126,22 +152,42 @@ def test_prepare_refuses_what_the_engine_cannot_do(monkeypatch, run, options, wa
         script.prepare(torch.nn.Linear(1, 1), **options)
 
 
-def test_a_gradient_travels_by_groups_and_buffers_by_their_change():
-    model = torch.nn.Sequential(torch.nn.Linear(2, 3), torch.nn.BatchNorm1d(3))
+def test_each_part_has_the_rate_of_its_step_also_on_a_late_worker(monkeypatch):
+    model = torch.nn.Linear(1, 1)
+    optimizer = torch.optim.SGD(model.parameters(), lr=1)
+    scheduler = torch.optim.lr_scheduler.ExponentialLR(optimizer, 0.5)
+    session, library = connect(monkeypatch, [4, 5, 6, 11, 20], model, optimizer, scheduler, batch_size=2)
+    while turn := session.next_turn():
+        session.begin_pass(turn.passes[0])
+        optimizer.step()
+        scheduler.step()
+    assert library.pushes == [([0.5**step], 0.5, 0, 0) for step in (2, 2, 3, 5)]
+
+
+@pytest.mark.parametrize("change", [None, "clip", "negate", "again", "overflow"])
+def test_a_push_overlaps_the_backward_pass_and_has_the_gradient_that_the_step_sees(monkeypatch, change):
+    monkeypatch.setattr("paceline._state.tensors._BUCKET", 3)
+    model = torch.nn.Sequential(torch.nn.Linear(2, 3), torch.nn.BatchNorm1d(3), torch.nn.Linear(3, 3))
     model.register_buffer("mask", torch.tensor([0, -torch.inf]))
-    groups = [{"params": model[1].parameters(), "lr": 0.25}, {"params": model[0].parameters()}]
-    servers = ServerOptimizer([model], [torch.optim.SGD(groups, lr=0.5)])
-    assert [entry["group"] for entry in servers.describe() if not entry["is_buffer"]] == [0, 0, 1, 1]
-    servers.note_buffers()
-    model(torch.randn(8, 2)).pow(3).sum().backward()
-    flat = servers.model.view(torch.ones(servers.model.size))
-    assert servers.read_gradient(flat, is_skipped=False) == [0.25, 0.5]
+    groups = [{"params": model[::2].parameters()}, {"params": model[1].parameters(), "lr": 0.25}]
+    session, library = connect(monkeypatch, [0, 1], model, optimizer := torch.optim.SGD(groups, lr=0.5))
+    session.begin_pass(session.next_turn().passes[0])
+    session.backend._push.note_buffers()
+    flat, early = session.replica.model, []
+    model[0].weight.register_hook(lambda _: early.extend(library.offsets))
+    for _ in range(1 + (change == "again")):
+        model(torch.randn(8, 2)).pow(3).sum().backward()
+    assert flat.offsets[flat.names.index("2.weight")] in early
+    if change == "clip":
+        torch.nn.utils.clip_grad_norm_(model.parameters(), 0.125)
+    model[2].bias.grad.data *= {"negate": -1, "overflow": torch.inf}.get(change, 1)  # No version counter sees this.
+    optimizer.step()
     expected = {name: parameter.grad for name, parameter in model.named_parameters()}
     expected |= {"mask": torch.zeros(2), "1.running_mean": -model[1].running_mean, "1.running_var": 1 - model[1].running_var}
-    torch.testing.assert_close(dict(zip(servers.model.names, flat.views)), expected)
-    model[0].bias.grad[0] = torch.inf
-    assert servers.read_gradient(flat, is_skipped=False) == []
-    assert servers.read_gradient(flat, is_skipped=True) == [0, 0] and not flat.vector.any()
+    torch.testing.assert_close(dict(zip(flat.names, flat.view(library.vector).views)), expected)
+    assert (library.offsets[-1] == flat.size) == (change not in (None, "clip")), "it has withdrawn the buckets"
+    assert library.pushes == [([] if change == "overflow" else [0.5, 0.25], 1, 0.125 * (change == "clip"), 0)]
+    assert library.differences == [b"changed_gradients"] * (change == "negate")
 
 
 @pytest.mark.parametrize("make, sentence", [

@@ -482,7 +482,7 @@ def test_the_time_alone_has_the_loader_and_the_loop_and_our_time_only_while_a_de
     spent = []
     monkeypatch.setattr(clock, "_now", lambda: sum(spent))
     monkeypatch.setattr("paceline._base.transfers.is_busy", lambda _: is_busy)
-    monkeypatch.setattr(SparseBackend, "takes_update", lambda *_: spent.append(100))
+    monkeypatch.setattr("paceline._step.step.Step.pin", lambda *_: spent.append(100))
     session, model = sparse_session(range(2)), nn.Linear(1, 1)
     loader = DataLoader(torch.ones(4, 1), 2, collate_fn=lambda samples: spent.append(session.has_joined) or torch.stack(samples))
     session.add(model, optimizer := torch.optim.SGD(model.parameters(), 0.1))

@@ -36,12 +36,12 @@ Adam::Adam(const OptimizerConfig& config, std::size_t size)
       mean_square_(size),
       scalars_(2) {}
 
-void Adam::begin(float lr, const Momentum*) {
+void Adam::begin(float lr, const Momentum*, float adam_gain) {
   float& steps = scalars_[0];
   float& owed = scalars_[1];
   steps += 1;
   const double t = steps;
-  factors_.step_size = static_cast<float>(lr / (1 - std::pow(beta1_, t)));
+  factors_.step_size = static_cast<float>(lr * adam_gain / (1 - std::pow(beta1_, t)));
   factors_.root_factor = static_cast<float>(1 / std::sqrt(1 - std::pow(beta2_, t)));
   factors_.shrink = 1;
   if (!decoupled_) return;

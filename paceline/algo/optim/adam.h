@@ -31,7 +31,7 @@ class Adam final : public Optimizer {
   // 128 times the relative value of a weight's last bit.
   static constexpr double kLeastDecay = 0x1p-16;
 
-  void begin(float lr, const Momentum* momentum = nullptr) override;
+  void begin(float lr, const Momentum* momentum = nullptr, float adam_gain = 1) override;
   void move(std::size_t first, std::span<float> parameters,
             std::span<const float> gradient) override;
   std::size_t size() const override { return size_; }

@@ -46,8 +46,8 @@ class Optimizer {
 
   // Applies the same update in pieces, for a gradient that is decoded in blocks that stay in the
   // cache. Call begin(), then move() each element once, in ranges of any order. The result has the
-  // same bits as that of step().
-  virtual void begin(float lr, const Momentum* momentum = nullptr) = 0;
+  // same bits as that of step(). `adam_gain` multiplies Adam's step, but not its weight decay.
+  virtual void begin(float lr, const Momentum* momentum = nullptr, float adam_gain = 1) = 0;
   // Both spans start at element `first` of the shard. They must end at or before size().
   virtual void move(std::size_t first, std::span<float> parameters,
                     std::span<const float> gradient) = 0;

@@ -60,7 +60,7 @@ SGD::SGD(const OptimizerConfig& config, std::size_t size)
       nesterov_(config.nesterov),
       velocity_(config.momentum > 0 ? size : 0) {}
 
-void SGD::begin(float lr, const Momentum* momentum) {
+void SGD::begin(float lr, const Momentum* momentum, float) {
   lr_ = lr;
   scaled_ = momentum != nullptr ? std::optional(*momentum) : std::nullopt;
 }

@@ -26,7 +26,7 @@ class SGD final : public Optimizer {
   // `config` must have passed check().
   SGD(const OptimizerConfig& config, std::size_t size);
 
-  void begin(float lr, const Momentum* momentum = nullptr) override;
+  void begin(float lr, const Momentum* momentum = nullptr, float adam_gain = 1) override;
   void move(std::size_t first, std::span<float> parameters,
             std::span<const float> gradient) override;
   std::size_t size() const override { return size_; }

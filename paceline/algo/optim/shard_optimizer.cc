@@ -1,6 +1,7 @@
 #include "paceline/algo/optim/shard_optimizer.h"
 
 #include <algorithm>
+#include <limits>
 #include <utility>
 
 #include "paceline/base/check.h"
@@ -46,11 +47,25 @@ Result<ShardOptimizer> ShardOptimizer::make(std::span<const OptimizerConfig> con
 }
 
 void ShardOptimizer::begin(float lr, float share, const Momentum* momentum,
-                           std::span<const float> rates) {
+                           std::span<const float> rates, const Adjustments& adjustments) {
   for (std::size_t g = 0; g < groups_.size(); ++g) {
-    groups_[g].optimizer->begin(g < rates.size() ? lr * rates[g] : lr, momentum);
+    groups_[g].optimizer->begin(g < rates.size() ? lr * rates[g] : lr, momentum,
+                                adjustments.adam_gain);
   }
   share_ = share;
+  adjustments_ = adjustments;
+}
+
+std::span<const float> ShardOptimizer::clip(std::span<const float> gradient) {
+  const float scale = adjustments_.gradient_scale;
+  const bool has_limit = adjustments_.max_value > 0;
+  if (scale == 1 && !has_limit) return gradient;
+  const float limit = has_limit ? adjustments_.max_value : std::numeric_limits<float>::infinity();
+  clipped_.resize(gradient.size());
+  std::ranges::transform(gradient, clipped_.begin(), [=](float value) {
+    return std::min(std::max(value * scale, -limit), limit);
+  });
+  return clipped_;
 }
 
 void ShardOptimizer::move(std::size_t first, std::span<float> parameters,
@@ -62,7 +77,7 @@ void ShardOptimizer::move(std::size_t first, std::span<float> parameters,
     const std::size_t count = std::min(parameters.size(), part->end - first);
     if (part->kind == TensorKind::Trained) {
       const Group& group = groups_[part->group];
-      group.optimizer->move(first - group.first, parameters.first(count), mean.first(count));
+      group.optimizer->move(first - group.first, parameters.first(count), clip(mean.first(count)));
     } else if (part->kind == TensorKind::Buffer) {
       for (std::size_t i = 0; i < count; ++i) parameters[i] -= share_ * mean[i];
     }

@@ -10,6 +10,13 @@
 
 namespace paceline::optim {
 
+// These affect only the trained parameters of one update.
+struct Adjustments {
+  float gradient_scale = 1;
+  float max_value = 0;  // Limit for the magnitude of each number of the gradient, unless it is 0.
+  float adam_gain = 1;  // See Optimizer::begin().
+};
+
 // Updates one shard of a model. The rule for each part depends on its kind:
 //   trained: the optimizer of its group updates it;
 //   buffer (running statistics): w <- w - share mean, because workers push old - new values;
@@ -27,7 +34,7 @@ class ShardOptimizer {
   // the share of its planned samples that the update has. `momentum` goes to Optimizer::begin().
   // rates[g] multiplies lr for group g, and a missing rate counts as 1.
   void begin(float lr, float share, const Momentum* momentum = nullptr,
-             std::span<const float> rates = {});
+             std::span<const float> rates = {}, const Adjustments& adjustments = {});
   // Both spans start at element `first` of the shard.
   void move(std::size_t first, std::span<float> parameters, std::span<const float> mean);
 
@@ -44,6 +51,8 @@ class ShardOptimizer {
   bool write_state(std::span<const float> vectors, std::span<const float> scalars);
 
  private:
+  std::span<const float> clip(std::span<const float> gradient);  // Valid until the next call.
+
   // Calls visit(vector, first, numbers) for each state vector of each trained part.
   template <typename Visit>
   void each_run(const Visit& visit);
@@ -61,6 +70,8 @@ class ShardOptimizer {
   std::vector<Part> parts_;  // Neighbouring parts differ in kind or group.
   std::vector<Group> groups_;
   float share_ = 1;
+  Adjustments adjustments_;
+  std::vector<float> clipped_;
 };
 
 }  // namespace paceline::optim

@@ -45,6 +45,7 @@ struct Host {
   bool is_trusted = false;  // It may vote. With an address it may also lead, and hold shards.
   bool votes = false;       // Changed only by Consensus.
   bool is_unfit = false;    // Its servers keep failing, so it gets no more shards.
+  std::optional<bool> is_slow = {};  // See rate_hosts(). Null until the run has measured it.
   bool operator==(const Host&) const = default;
 };
 

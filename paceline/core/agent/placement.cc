@@ -8,7 +8,8 @@
 namespace paceline::core::agent {
 namespace {
 
-constexpr double kMuchSlower = 4;
+constexpr double kMuchSlower = 4;                 // For links.
+constexpr std::uint64_t kLargeModel = 1U << 22U;  // Parameters that need 0.13 s at 1 Gbit/s.
 // A host keeps a shard and a backup. Each has the parameter, a push, and AdamW's two moments.
 constexpr double kBytesOfAParameter = 32;
 
@@ -36,6 +37,26 @@ bool has_room(const ClusterMap& map, const Offer& offer, double share_of_the_mod
          bytes * share_of_the_model <= static_cast<double>(offer.memory_bytes);
 }
 
+std::optional<bool> is_slow(const ClusterMap& map, HostId id) {
+  const Host* const host = map.find(id);
+  return host == nullptr ? std::nullopt : host->is_slow;
+}
+
+// Returns the samples a second of the host's fastest worker, or 0 if none has made enough steps.
+double compute_rate(const Host& host, const RunStats& stats) {
+  double rate = 0;
+  const std::size_t end =
+      std::min<std::size_t>(host.first_worker + host.offer.workers, stats.workers.size());
+  for (std::size_t rank = host.first_worker; rank < end; ++rank) {
+    const WorkerStats& worker = stats.workers[rank];
+    if (worker.applied.pushes < 2 || worker.busy <= Duration{}) continue;
+    const double step_size =
+        static_cast<double>(worker.applied.samples) / static_cast<double>(worker.applied.pushes);
+    rate = std::max(rate, step_size * static_cast<double>(worker.steps) / to_seconds(worker.busy));
+  }
+  return rate;
+}
+
 // Loads counts the shards of each suitable host.
 class Loads {
  public:
@@ -45,7 +66,10 @@ class Loads {
     for (const HostId id : hosts) loads_[id] = 0;
   }
 
-  bool spreads() const { return loads_.size() >= kHostsToSpread; }
+  bool spreads() const {
+    const auto is_fast = [&](const auto& each) { return is_slow(map_, each.first) == false; };
+    return loads_.size() >= kHostsToSpread || std::ranges::count_if(loads_, is_fast) == 2;
+  }
   bool has(HostId id) const { return loads_.contains(id); }
   HostId add(HostId id) {
     if (has(id)) ++loads_[id];
@@ -90,6 +114,25 @@ class Loads {
 
 }  // namespace
 
+void rate_hosts(ClusterMap& map, const RunStats& stats) {
+  constexpr double kSlow = 2;  // The gap between the two keeps a shard from moving back and forth.
+  constexpr double kFast = 1.5;
+  if (map.parameter_count < kLargeModel) return;
+  std::vector<double> rates;
+  for (const Host& host : map.hosts) {
+    if (may_hold_shards(map, host.id)) rates.push_back(compute_rate(host, stats));
+  }
+  std::erase(rates, 0);
+  if (rates.empty()) return;
+  std::ranges::sort(rates);
+  const double median = rates[rates.size() / 2];
+  for (Host& host : map.hosts) {
+    const double rate = compute_rate(host, stats);
+    if (rate > 0 && rate * kSlow < median) host.is_slow = true;
+    if (rate * kFast > median) host.is_slow = false;
+  }
+}
+
 bool may_hold_shards(const ClusterMap& map, HostId id) {
   const Host* const host = map.find(id);
   return host != nullptr && host->presence == Presence::Active && host->is_trusted &&
@@ -106,7 +149,8 @@ std::vector<HostId> suitable_hosts(const ClusterMap& map) {
   const double share = 1 / static_cast<double>(std::max<std::size_t>(hosts.size(), 1));
   std::erase_if(hosts, [&](HostId id) {
     const Offer& offer = map.find(id)->offer;
-    return speed_of(offer, median) * kMuchSlower < 1 || !has_room(map, offer, share);
+    return speed_of(offer, median) * kMuchSlower < 1 || is_slow(map, id) == true ||
+           !has_room(map, offer, share);
   });
   if (hosts.empty()) hosts.push_back(map.leader);
   return hosts;
@@ -129,9 +173,10 @@ std::vector<Shard> place_shards(const ClusterMap& map, std::uint32_t count) {
 
 std::vector<HostId> place_again(const ClusterMap& map, bool balances) {
   Loads loads(map, map.shards.size());
-  balances = balances && loads.spreads();
+  const bool spreads = balances && loads.spreads();
   const auto stays = [&](const Shard& shard) {
-    return loads.has(shard.primary) || (!balances && may_hold_shards(map, shard.primary));
+    const bool is_relieved = spreads || (balances && is_slow(map, shard.primary) == true);
+    return loads.has(shard.primary) || (!is_relieved && may_hold_shards(map, shard.primary));
   };
   for (const Shard& shard : map.shards) {
     if (stays(shard)) loads.add(shard.primary);
@@ -142,7 +187,7 @@ std::vector<HostId> place_again(const ClusterMap& map, bool balances) {
     hosts.push_back(stays(shard) ? shard.primary
                                  : loads.add(has_heir ? *shard.backup : loads.idlest()));
   }
-  while (const auto move = balances ? loads.move_one() : std::nullopt) {
+  while (const auto move = spreads ? loads.move_one() : std::nullopt) {
     // A shard moves fastest to the host of its backup.
     std::optional<std::size_t> chosen;
     for (std::size_t index = 0; index < hosts.size(); ++index) {

@@ -5,12 +5,18 @@
 #include <vector>
 
 #include "paceline/core/agent/cluster_map.h"
+#include "paceline/core/run_stats.h"
 
 // These pure functions say where shards, backups and aggregators belong.
 namespace paceline::core::agent {
 
-// With fewer hosts, all bytes cross the same link wherever the shards are.
+// With fewer hosts, all bytes cross the same link wherever the shards are. But two hosts that both
+// have shards use both directions of that link at once. This pays for a large model.
 inline constexpr std::size_t kHostsToSpread = 3;
+
+// Marks the hosts that compute much more slowly than the median one, if the model is large. Their
+// servers would delay each step of the fast workers, which also push most often.
+void rate_hosts(ClusterMap& map, const RunStats& stats);
 
 // Returns true if the host is active and trusted, and others can reach it.
 bool may_hold_shards(const ClusterMap& map, HostId host);

@@ -45,6 +45,27 @@ TEST(PlacementTest, FurtherShardsGoByBandwidthAndThenStay) {
   EXPECT_EQ(place_again(map, true), hosts);
 }
 
+TEST(PlacementTest, ALargeModelGoesToTheHostsThatProveFast) {
+  ClusterMap map = map_of({100, 100});
+  map.shards.resize(2);
+  map.hosts[0].offer.workers = map.hosts[1].offer.workers = map.hosts[1].first_worker = 1;
+  const auto after = [&](int first_seconds, int second_seconds) {
+    RunStats stats;
+    for (const int seconds : {first_seconds, second_seconds})
+      stats.workers.push_back(
+          {.steps = 4, .busy = std::chrono::seconds(seconds), .applied = {4, 128}});
+    rate_hosts(map, stats);
+    return place_again(map, true);
+  };
+  EXPECT_THAT(after(10, 10), ElementsAre(0, 0)) << "the model is small";
+  map.parameter_count = 25'000'000;
+  EXPECT_THAT(after(10, 0), ElementsAre(0, 0));
+  EXPECT_THAT(after(10, 30), ElementsAre(0, 0));
+  EXPECT_THAT(after(10, 18), ElementsAre(0, 0)) << "it is not clearly fast again";
+  EXPECT_THAT(after(10, 12), UnorderedElementsAre(0, 1));
+  EXPECT_THAT(after(30, 10), ElementsAre(1, 1));
+}
+
 TEST(PlacementTest, OtherAggregatorsKeepTheirPlaceWhenAHostIsLost) {
   ClusterMap map = map_of({0, 0, 0, 0});
   map.shards = place_aggregators(map);

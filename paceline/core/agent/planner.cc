@@ -157,6 +157,8 @@ void Planner::plan_shards(ClusterMap& map) {
   }
   if (loss || map.stopping) return;
   if (stats() != nullptr && stats()->phase > Phase::Training) return;
+  // Under a code the applied samples do not show how fast a worker is.
+  if (stats() != nullptr && !parts_.options.has_code) rate_hosts(map, *stats());
   plan_move(map);
   shards_.improve(map);
 }

@@ -12,11 +12,8 @@
 namespace paceline::core::lockstep {
 namespace {
 
-constexpr std::size_t kMaxReasons = 100;
-
 std::vector<Difference> differences_of(const RunStats& stats) {
-  if (!stats.split) return {{"policy", "the workers train whole batches under a policy"}};
-  std::vector<Difference> all = stats.split->differences;
+  std::vector<Difference> all = stats.split ? stats.split->differences : stats.pushes.differences;
   if (stats.samples.skipped > 0) add_reason(all, {"skipped", "the run has skipped batches"});
   // The roles compare positions in the data. They do not see a machine that has trained with other
   // data or code, or with weights that had drifted.
@@ -66,7 +63,12 @@ bool read_reasons(const nlohmann::json& start, const char* key, std::vector<Diff
 Assessment assess(const RunStats& stats) {
   using enum Assessment::Verdict;
   Assessment found{.differences = differences_of(stats)};
-  if (stats.split) found.unchecked = unchecked_of(*stats.split);
+  if (stats.split) {
+    found.unchecked = unchecked_of(*stats.split);
+  } else if (std::ranges::all_of(found.differences, is_statistical)) {
+    found.unchecked = {
+        {"policy", "--sync makes no audits, and takes the loss for a mean over samples or tokens"}};
+  }
   if (stats.samples.applied <= stats.samples.before) {
     found.verdict.reset();
   } else if (!std::ranges::all_of(found.differences, is_statistical)) {
@@ -80,16 +82,6 @@ Assessment assess(const RunStats& stats) {
 std::string_view to_string(Assessment::Verdict verdict) {
   constexpr std::string_view kNames[] = {"unchecked", "same", "similar", "different"};
   return kNames[static_cast<std::size_t>(verdict)];
-}
-
-bool is_statistical(const Difference& difference) {
-  return difference.kind == "random_draws" || difference.kind == "batch_norm" ||
-         difference.kind == "rounding" || difference.kind == "overflow";
-}
-
-void add_reason(std::vector<Difference>& reasons, Difference reason) {
-  const bool is_new = std::ranges::count(reasons, reason.kind, &Difference::kind) == 0;
-  if (is_new && reasons.size() < kMaxReasons) reasons.push_back(std::move(reason));
 }
 
 void record_reasons(const RunStats& stats, Checkpoint& checkpoint) {

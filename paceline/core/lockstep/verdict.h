@@ -24,13 +24,6 @@ Assessment assess(const RunStats& stats);
 
 std::string_view to_string(Assessment::Verdict verdict);  // "same"
 
-// Returns true for random draws, batch norm, rounding and overflows, which differ in all
-// data-parallel training.
-bool is_statistical(const Difference& difference);
-
-// A list of reasons is bounded, and keeps the first reason of each kind.
-void add_reason(std::vector<Difference>& reasons, Difference reason);
-
 // A checkpoint carries the reasons of its run, so that a resume cannot improve the verdict.
 void record_reasons(const RunStats& stats, Checkpoint& checkpoint);
 void inherit_reasons(const Checkpoint& checkpoint, SplitStats& split);

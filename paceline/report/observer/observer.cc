@@ -8,6 +8,7 @@
 #include "paceline/base/json.h"
 #include "paceline/base/text.h"
 #include "paceline/core/alerts.h"
+#include "paceline/core/batch_split.h"
 #include "paceline/core/lockstep/planner/choice.h"
 #include "paceline/report/summary.h"
 
@@ -350,10 +351,10 @@ Json Observer::workers_json(Time now, const core::RunStats& stats, double batch_
   constexpr const char* kStates[] = {"out",      "waiting", "computing",  "done",
                                      "sits_out", "late",    "catching_up"};
   const double units = stats.split ? real(stats.split->units) : 0;
-  // A position of a script is a batch under a policy, and a part of one with split batches.
+  const double batch_positions =
+      stats.split ? units : real(core::BatchSplit::of(stats.start).positions);
   const double position_samples = !options_.config.is_script() ? 1
-                                  : !stats.split               ? batch_samples
-                                  : units > 0                  ? batch_samples / units
+                                  : batch_positions > 0        ? batch_samples / batch_positions
                                                                : 0;
   const auto host_of = [&](std::size_t rank) -> const std::string& {
     const std::string& former = workers_[rank].former_host();

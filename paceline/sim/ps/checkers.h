@@ -172,6 +172,8 @@ class UpdateChecker {
   void go_back_to(std::uint64_t decisions);
   void go_back_to(const Moment& then);
   std::string let_go_on(WorkerId worker, const protocol::InFlight& in_flight);
+  std::uint64_t unit() const { return scenario_.script ? scenario_.script->positions : 1; }
+  std::string check_part(const protocol::Update& update) const;
   std::string check_rate(const protocol::Update& update) const;
   std::string decode(const protocol::Update& update, std::vector<float>& mean);
   std::string check_sum(const protocol::Update& update, std::vector<float>& mean);

@@ -106,6 +106,8 @@ void add_script(const Json& of, std::uint64_t seed, Scenario& scenario) {
     script.breaks_after.push_back(rng.chance(1, 5) ? std::optional(batches) : std::nullopt);
   }
   scenario.run.timeouts.hang = std::chrono::seconds(2);
+  if (rng.chance(1, 2)) script.positions = 2 + rng.below(10);
+  scenario.dataset_size *= script.positions;
   run_as_script(scenario, std::move(script));
 }
 

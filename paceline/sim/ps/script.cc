@@ -3,6 +3,7 @@
 #include <utility>
 
 #include "paceline/base/check.h"
+#include "paceline/base/text.h"
 #include "paceline/core/ps/push/push.h"
 
 namespace paceline::sim {
@@ -11,6 +12,8 @@ void run_as_script(Scenario& scenario, ScriptOptions script) {
   core::ps::CoordinatorOptions& run = scenario.run;
   script.lr = static_cast<float>(run.lr);
   script.optimizer = std::exchange(run.optimizer, {});
+  scenario.dataset_size =
+      (scenario.dataset_size + script.positions - 1) / script.positions * script.positions;
   scenario.script = std::move(script);
   run.stream_unit = core::ps::StreamUnit::Batches;
   run.samples = 0;
@@ -28,12 +31,14 @@ Script::Script(const Scenario& scenario, std::uint32_t rank, core::GradientSourc
   if (rank < options_.breaks_after.size()) breaks_after_ = options_.breaks_after[rank];
   info_.reads_ahead = options_.reads_ahead;
   info_.optimizer_configs = {core::ps::to_protocol(options_.optimizer)};
-  info_.start = R"({"epoch": 0, "step": 0, "schedules": [], "batch_size": null})";
+  info_.start = cat(R"({"epoch": 0, "step": 0, "batch_size": null, "batch_positions": )",
+                    options_.positions, "}");
   info_.max_steps = options_.max_steps;
 }
 
 // The loader stops at the end of the epoch. It waits for more batches as long as some are free.
 bool Script::can_begin(std::uint64_t position, const protocol::Lease& lease) const {
+  if (options_.positions > 1) return true;  // The loader guesses its next parts.
   std::optional<std::uint64_t> ahead;
   for (const protocol::Range& range : lease.samples.ranges) {
     for (std::uint64_t each = range.begin; each < range.begin + range.count; ++each) {
@@ -58,7 +63,8 @@ void Script::initial_parameters(std::span<float> parameters) {
 Result<core::ps::BatchResult> Script::compute_gradient(const core::ps::BatchRequest& batch,
                                                        core::ps::ConstShards parameters,
                                                        core::ps::Shards gradient) {
-  PACELINE_CHECK(batch.count == 1, "a script trains one batch at a time");
+  PACELINE_CHECK(batch.begin % options_.positions + batch.count <= options_.positions,
+                 "a script trains one batch at a time");
   ++trained_;
   auto result = trainer_.compute_gradient(batch, parameters, gradient);
   if (result) result->rates = {options_.lr};

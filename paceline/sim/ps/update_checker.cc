@@ -484,6 +484,7 @@ std::string UpdateChecker::check_rate(const protocol::Update& update) const {
                       static_cast<double>(std::max<std::uint64_t>(scenario_.run.samples, 1));
   const double base = optim::lr_at(scenario_.run.schedule, scenario_.run.lr, std::min(done, 1.0));
   const auto share = static_cast<double>(update.share);
+  if (unit() > 1) return check_part(update);
   const bool may_be_rest = code_ && is_recoded_ && had_takeover_;
   const std::uint64_t whole =
       scenario_.run.batch_size *
@@ -499,6 +500,20 @@ std::string UpdateChecker::check_rate(const protocol::Update& update) const {
   if (is_near(static_cast<double>(update.lr), per_update ? base : base * share)) return {};
   return cat("promise 2: an update with the learning rate ", update.lr, ", base ", base, ", share ",
              share);
+}
+
+// Under bsp, each update is the script's next batch, whoever comes and goes.
+std::string UpdateChecker::check_part(const protocol::Update& update) const {
+  if (update.weight == 0) return {};
+  const auto applied = std::span(sample_states_).first(samples_ + update.weight);
+  const bool is_next = update.weight == unit() &&
+                       std::ranges::count(applied, SampleState::Applied) == std::ssize(applied);
+  if (scenario_.policy == "bsp" && !is_next && decides_.back().progress.samples_skipped == 0)
+    return cat("promise 4: version ", version_ + 1, " is not a step of one machine");
+  const bool per_update = scenario_.run.lr_scale == optim::LrScale::PerUpdate;
+  const double rate = per_update ? 1 : std::min(1.0F, ratio(update.weight, unit()));
+  if (is_near(update.lr, rate) && is_near(update.lr * update.adam_gain, std::sqrt(rate))) return {};
+  return cat("promise 2: an update of ", update.weight, " samples has the rate ", update.lr);
 }
 
 // Repeats the server's arithmetic, one number at a time.
@@ -567,7 +582,10 @@ std::string UpdateChecker::check_sum(const protocol::Update& update, std::vector
 
 void UpdateChecker::move(const std::vector<float>& mean, const protocol::Update& update) {
   const float lr = scenario_.script ? update.lr * scenario_.script->lr : update.lr;
-  if (adam_) return adam_->step(parameters_, mean, lr);
+  if (adam_) {
+    adam_->begin(lr, nullptr, update.adam_gain);
+    return adam_->move(0, parameters_, mean);
+  }
   const optim::OptimizerConfig& config = optimizer();
   const auto momentum = static_cast<float>(config.momentum);
   const auto decay = static_cast<float>(config.weight_decay);
@@ -668,7 +686,7 @@ std::string UpdateChecker::at_end(const core::RunStats& stats,
   if (stats.version != version_) return "promise 2: the version at the end is another";
   const auto applied =
       static_cast<std::uint64_t>(std::ranges::count(sample_states_, SampleState::Applied));
-  if (stats.samples.applied != samples_ || applied != samples_) {
+  if (stats.samples.applied != samples_ / unit() || applied != samples_) {
     return "promise 6: the samples are miscounted";
   }
   std::uint64_t stale = 0;

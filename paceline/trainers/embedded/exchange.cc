@@ -9,6 +9,7 @@ namespace paceline::script {
 namespace {
 
 constexpr auto kLongestWait = std::chrono::milliseconds(100);
+constexpr std::size_t kMaxUpcoming = 1U << 16U;
 
 }  // namespace
 
@@ -22,11 +23,10 @@ std::optional<Exchange::Answer> Exchange::urgent() {
   is_copying_ = task_ != Task::None && task_ != Task::Step;
   if (task_ == Task::Read) return Answer::Read;
   if (task_ == Task::Write) return Answer::Write;
-  if (task_ == Task::Gradient) return Answer::Gradient;
   return std::nullopt;
 }
 
-Exchange::Answer Exchange::next(std::uint64_t until, std::uint64_t& position) {
+Exchange::Answer Exchange::next(std::uint64_t until, protocol::Range& positions) {
   const MutexLock lock(mutex_);
   if (!waits_since_) waits_since_ = Clock::now();
   while (true) {
@@ -37,8 +37,8 @@ Exchange::Answer Exchange::next(std::uint64_t until, std::uint64_t& position) {
   const auto now = Clock::now();
   waited_ += now - waits_since_.value_or(now);
   waits_since_.reset();
-  position = position_;
-  if (position_ >= until) {  // What the script does between two epochs is no part of a step.
+  positions = positions_;
+  if (positions_.begin >= until) {  // What the script does between two epochs is no part of a step.
     began_.reset();
     return Answer::Return;
   }
@@ -49,24 +49,51 @@ Exchange::Answer Exchange::next(std::uint64_t until, std::uint64_t& position) {
   return Answer::Train;
 }
 
-std::vector<std::uint64_t> Exchange::upcoming(std::size_t most) {
+std::vector<protocol::Range> Exchange::upcoming(std::size_t most) {
   const MutexLock lock(mutex_);
-  const auto has_position = [at = position_](const protocol::Range& range) {
-    return at >= range.begin && at - range.begin < range.count;
-  };
-  // The lease may still name the current batch, and batches before it.
-  const auto current = std::ranges::find_if(leased_, has_position);
-  std::vector<std::uint64_t> positions;
-  for (auto range = current == leased_.end() ? leased_.begin() : current; range != leased_.end();
-       ++range) {
-    std::uint64_t at = range == current ? position_ + 1 : range->begin;
-    while (at - range->begin < range->count && positions.size() < most) positions.push_back(at++);
+  std::vector<protocol::Range> batches;
+  for (const protocol::Range& range : leased_) {
+    for (std::uint64_t at = 0; at < range.count && batches.size() < kMaxUpcoming;
+         at += split_.positions) {
+      batches.push_back({range.begin + at, std::min(split_.positions, range.count - at)});
+      // The lease may still name the current batch, and batches before it.
+      if (batches.back() == positions_) batches.clear();
+    }
   }
-  return positions;
+  batches.resize(std::min(most, batches.size()));
+  return batches;
 }
 
-void Exchange::end_step() {
+void Exchange::write(std::uint64_t offset, const float* values, std::uint64_t count) {
   const MutexLock lock(mutex_);
+  for (const std::span<float> shard : gradient_) {
+    const std::size_t begin = std::min(offset, shard.size());
+    const std::span<float> piece = shard.subspan(begin, std::min(count, shard.size() - begin));
+    if (values == nullptr) {
+      std::ranges::fill(piece, 0.0F);
+    } else {
+      std::copy_n(std::exchange(values, values + piece.size()), piece.size(), piece.data());
+    }
+    offset -= begin;
+    count -= piece.size();
+  }
+}
+
+void Exchange::announce(std::uint64_t offset) {
+  const MutexLock lock(mutex_);
+  if (on_final_) on_final_(offset);
+}
+
+void Exchange::report(protocol::Finding finding) {
+  const MutexLock lock(mutex_);
+  if (std::ranges::count(last_.findings, finding.kind, &protocol::Finding::kind) == 0)
+    last_.findings.push_back(std::move(finding));
+}
+
+void Exchange::end_step(std::vector<float> rates, const protocol::Reduction& reduction) {
+  const MutexLock lock(mutex_);
+  last_.rates = std::move(rates);
+  last_.reduction = reduction;
   const auto now = Clock::now();
   last_.took = std::max<Duration>(now - began_.value_or(now) - waited_, Duration{1});
   waited_ = {};
@@ -93,10 +120,9 @@ std::vector<std::span<float>> Exchange::views() {
   return views_;
 }
 
-void Exchange::done(std::vector<float> rates) {
+void Exchange::done() {
   const MutexLock lock(mutex_);
   if (!std::exchange(is_copying_, false)) return;
-  rates_ = std::move(rates);
   finish(task_);
   changed_.notify_all();
 }
@@ -149,36 +175,25 @@ void Exchange::ask(Task task) {
   while ((!over_ && task_ != Task::None) || is_copying_) wait_on(changed_, mutex_);
 }
 
-Result<core::ps::BatchResult> Exchange::step(const core::ps::BatchRequest& batch) {
-  const MutexLock lock(mutex_);
-  position_ = batch.begin;
-  ask(Task::Step);
-  if (over_) return fail(Code::Cancelled, "the script has ended");
-  return last_;
-}
-
-void Exchange::copy(Task task, core::ps::Shards views) {
-  const MutexLock lock(mutex_);
-  views_.assign(views.begin(), views.end());
-  ask(task);
-}
-
 // A step that the script skips has a gradient of zeros.
 Result<core::ps::BatchResult> Exchange::compute_gradient(const core::ps::BatchRequest& batch,
                                                          core::ps::ConstShards parameters,
                                                          core::ps::Shards gradient) {
-  std::vector<std::span<float>> model;
-  for (const std::span<const float> shard : parameters) {
-    model.emplace_back(const_cast<float*>(shard.data()), shard.size());  // The script only reads.
-  }
-  copy(Task::Write, model);
-  auto result = step(batch);
-  if (!result) return result;
-  if (batch.cancelled) return fail(Code::Cancelled, "nobody wants this gradient any more");
-  copy(Task::Gradient, gradient);
   const MutexLock lock(mutex_);
-  result->rates = rates_;
-  if (!rates_.empty()) return result;
+  views_.clear();
+  for (const std::span<const float> shard : parameters) {
+    views_.emplace_back(const_cast<float*>(shard.data()), shard.size());  // The script only reads.
+  }
+  ask(Task::Write);
+  positions_ = {batch.begin, batch.count};
+  gradient_ = gradient;
+  on_final_ = batch.on_final;
+  ask(Task::Step);
+  gradient_ = {};
+  on_final_ = {};
+  if (over_) return fail(Code::Cancelled, "the script has ended");
+  if (batch.cancelled) return fail(Code::Cancelled, "nobody wants this gradient any more");
+  if (!last_.rates.empty()) return last_;
   return fail(Code::InvalidArgument, "the gradient is not finite",
               "a smaller learning rate may help");
 }

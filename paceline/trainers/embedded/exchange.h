@@ -9,6 +9,7 @@
 #include <vector>
 
 #include "paceline/base/mutex.h"
+#include "paceline/core/batch_split.h"
 #include "paceline/core/io.h"
 #include "paceline/core/ps/push/trainer.h"
 #include "paceline/protocol/messages.h"
@@ -19,7 +20,7 @@ namespace paceline::script {
 // trains it. The worker's compute thread knows which batches to train, and brings the
 // parameters. The two threads meet between two batches, when the script asks what comes next.
 //
-// Each position of the run's stream is one batch of the script's loader, whatever its size.
+// core::BatchSplit says what a position of the run's stream is.
 //
 // Invariants:
 //   (1) the model is read and written only while the script's thread is inside a call here;
@@ -27,32 +28,39 @@ namespace paceline::script {
 //   (3) the worker's memory stays valid while the script copies.
 class Exchange final : public core::ps::Trainer {
  public:
-  // info.dataset_size counts the batches of an epoch. `start` is the state of the script's
+  // info.dataset_size counts the positions of an epoch. `start` is the state of the script's
   // optimizer.
   explicit Exchange(core::ps::TrainerInfo info, core::ps::OptimizerStart start = {});
 
   // ---- for the script's thread ----
 
-  // After Read or Gradient, the script copies its model or gradient to views(). After Write, it
+  // After Read, the script copies its model to views(). After Write, it
   // copies the model from there. Then it calls done(), and asks again. After Wait it just asks
   // again.
-  enum class Answer : std::uint8_t { Wait, Train, Return, Read, Write, Gradient, Over };
+  enum class Answer : std::uint8_t { Wait, Train, Return, Read, Write, Over };
 
-  // Waits until the script may train a batch, and gives its position. The model then has the
-  // servers' parameters. The answer is Return if the position is `until` or later. The batch then
+  // Waits until the script may train a batch, and gives its positions. The model then has the
+  // servers' parameters. The answer is Return if they begin at `until` or later. The batch then
   // waits for the script's next loop.
-  Answer next(std::uint64_t until, std::uint64_t& position) PACELINE_EXCLUDES(mutex_);
-  // Returns at most `most` positions that probably come after that of next(). It does not wait.
-  std::vector<std::uint64_t> upcoming(std::size_t most) PACELINE_EXCLUDES(mutex_);
-  // The script has trained the batch of next().
-  void end_step() PACELINE_EXCLUDES(mutex_);
+  Answer next(std::uint64_t until, protocol::Range& positions) PACELINE_EXCLUDES(mutex_);
+  // Returns at most `most` batches that probably come after that of next(). It does not wait.
+  std::vector<protocol::Range> upcoming(std::size_t most) PACELINE_EXCLUDES(mutex_);
+  // Writes `count` floats of the open step's gradient, or zeros for null. Any thread may call this,
+  // and announce(), which works like core::OnFinal.
+  void write(std::uint64_t offset, const float* values, std::uint64_t count)
+      PACELINE_EXCLUDES(mutex_);
+  void announce(std::uint64_t offset) PACELINE_EXCLUDES(mutex_);
+  // The script has trained the batch of next(), and has written its whole gradient. It gives the
+  // learning rate of each parameter group, or none if the gradient is not finite.
+  void end_step(std::vector<float> rates, const protocol::Reduction& reduction)
+      PACELINE_EXCLUDES(mutex_);
+  void report(protocol::Finding finding)
+      PACELINE_EXCLUDES(mutex_);  // It leaves with the next push.
   // The script makes no more steps and waits for the run's end.
   Answer await_end() PACELINE_EXCLUDES(mutex_);
   // Returns the worker's memory for the flat float32 vector, in shards. It is valid until done().
   std::vector<std::span<float>> views() PACELINE_EXCLUDES(mutex_);
-  // A gradient comes with the learning rate of each parameter group, or with none if it is not
-  // finite.
-  void done(std::vector<float> rates = {}) PACELINE_EXCLUDES(mutex_);
+  void done() PACELINE_EXCLUDES(mutex_);
   // Returns where the run's first script began (protocol::Welcome::start).
   std::string start() PACELINE_EXCLUDES(mutex_);
   // Returns why the run has ended, after the answer Over.
@@ -77,17 +85,16 @@ class Exchange final : public core::ps::Trainer {
 
  private:
   using Clock = std::chrono::steady_clock;
-  enum class Task : std::uint8_t { None, Step, Read, Write, Gradient };
+  enum class Task : std::uint8_t { None, Step, Read, Write };
 
   // Returns what the script must do before anything else.
   std::optional<Answer> urgent() PACELINE_REQUIRES(mutex_);
   // Waits until the script has done the task.
   void ask(Task task) PACELINE_REQUIRES(mutex_);
-  Result<core::ps::BatchResult> step(const core::ps::BatchRequest& batch) PACELINE_EXCLUDES(mutex_);
-  void copy(Task task, core::ps::Shards views) PACELINE_EXCLUDES(mutex_);
   void finish(Task task) PACELINE_REQUIRES(mutex_);
 
   const core::ps::TrainerInfo info_;
+  const core::BatchSplit split_ = core::BatchSplit::of(info_.start);
   core::ps::OptimizerStart optimizer_start_;
 
   Mutex mutex_;
@@ -97,8 +104,9 @@ class Exchange final : public core::ps::Trainer {
   bool is_copying_ PACELINE_GUARDED_BY(mutex_) = false;  // The script uses views_.
   bool has_begun_ PACELINE_GUARDED_BY(mutex_) = false;   // The worker has the initial parameters.
   std::vector<std::span<float>> views_ PACELINE_GUARDED_BY(mutex_);
-  std::vector<float> rates_ PACELINE_GUARDED_BY(mutex_);
-  std::uint64_t position_ PACELINE_GUARDED_BY(mutex_) = 0;  // Batch of the last step.
+  core::ps::Shards gradient_ PACELINE_GUARDED_BY(mutex_);  // Empty outside a step, like on_final_.
+  core::OnFinal on_final_ PACELINE_GUARDED_BY(mutex_);
+  protocol::Range positions_ PACELINE_GUARDED_BY(mutex_);  // Those of the last step.
   std::vector<protocol::Range> leased_ PACELINE_GUARDED_BY(mutex_);
   std::string start_ PACELINE_GUARDED_BY(mutex_);
   // The step began at this time. Between two of the script's loops no step is under way.

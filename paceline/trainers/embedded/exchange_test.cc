@@ -30,14 +30,12 @@ class ExchangeTest : public testing::Test {
         for (const std::span<float> place : exchange_.views()) {
           to = std::ranges::copy(place, to).out;
         }
-      } else if (answer == Answer::Gradient) {
-        for (const std::span<float> place : exchange_.views()) std::ranges::fill(place, 0.5F);
       } else if (answer == Answer::Wait) {
         continue;
       } else {
         return answer;
       }
-      exchange_.done({0.25F});
+      exchange_.done();
     }
   }
 
@@ -47,8 +45,14 @@ class ExchangeTest : public testing::Test {
     return exchange_.compute_gradient({0, position, 1, cancelled_}, shards, {});
   }
 
+  std::vector<std::uint64_t> upcoming(std::size_t most) {
+    std::vector<std::uint64_t> begins;
+    for (const protocol::Range& batch : exchange_.upcoming(most)) begins.push_back(batch.begin);
+    return begins;
+  }
+
   std::vector<float> model_ = {1, 2, 3};
-  std::uint64_t position_ = 0;
+  protocol::Range position_;
   std::atomic<bool> cancelled_ = false;
   Exchange exchange_{{.tensors = {{.name = "w", .shape = {3}}}, .dataset_size = kBatches}};
 };
@@ -60,44 +64,46 @@ TEST_F(ExchangeTest, TheWorkerWaitsForTheScriptAndTheScriptForTheWorker) {
   });
   EXPECT_EQ(next(kBatches), Answer::Return) << "the batch is of the next epoch";
   EXPECT_EQ(next(), Answer::Train);
-  EXPECT_EQ(position_, 13U);
+  EXPECT_EQ(position_.begin, 13U);
   EXPECT_THAT(model_, ElementsAre(10, 20, 30));
-  exchange_.end_step();
+  exchange_.end_step({0.25F}, {});
   EXPECT_EQ(next(), Answer::Over);
   worker.join();
   EXPECT_EQ(exchange_.ending().why, "enough");
 }
 
 TEST_F(ExchangeTest, AGradientComesWithItsLearningRates) {
-  std::vector<float> first(3), gradient(3);
+  std::vector<float> first(3), gradient(3, 9);
   std::thread worker([&] {
     exchange_.initial_parameters(first);
     const std::span<const float> from(first);
-    const std::span<float> into(gradient);
-    const auto result = exchange_.compute_gradient({0, 0, 1, cancelled_}, {&from, 1}, {&into, 1});
+    const std::vector into{std::span(gradient).first(2), std::span(gradient).last(1)};
+    const auto result = exchange_.compute_gradient({0, 0, 1, cancelled_}, {&from, 1}, into);
     EXPECT_THAT(result.value().rates, ElementsAre(0.25F));
     exchange_.end({ExitCode::Ok, "enough"});
   });
   EXPECT_EQ(next(), Answer::Train);
   EXPECT_THAT(first, ElementsAre(1, 2, 3));
-  exchange_.end_step();
+  exchange_.write(1, model_.data(), 2);
+  exchange_.write(0, nullptr, 1);
+  exchange_.end_step({0.25F}, {});
   EXPECT_EQ(next(), Answer::Over);
   worker.join();
-  EXPECT_THAT(gradient, ElementsAre(0.5F, 0.5F, 0.5F));
+  EXPECT_THAT(gradient, ElementsAre(0, 1, 2));
 }
 
 TEST_F(ExchangeTest, TheLoaderLearnsWhichBatchesComeAfterTheCurrentOne) {
   exchange_.leased({.incarnation = 1, .samples = {0, {{8, 1}, {2, 3}, {11, 2}}}});
   std::thread worker([&] { EXPECT_FALSE(step(3)); });
   EXPECT_EQ(next(), Answer::Train);
-  EXPECT_THAT(exchange_.upcoming(9), ElementsAre(4, 11, 12));
-  EXPECT_THAT(exchange_.upcoming(2), ElementsAre(4, 11));
+  EXPECT_THAT(upcoming(9), ElementsAre(4, 11, 12));
+  EXPECT_THAT(upcoming(2), ElementsAre(4, 11));
   exchange_.leased({.incarnation = 1, .samples = {3, {{4, 1}, {11, 1}}}});
-  EXPECT_THAT(exchange_.upcoming(9), ElementsAre(4, 11)) << "the lease has dropped the current one";
+  EXPECT_THAT(upcoming(9), ElementsAre(4, 11)) << "the lease has dropped the current one";
   exchange_.leased({});
-  EXPECT_THAT(exchange_.upcoming(9), ElementsAre()) << "the coordinator is gone";
+  EXPECT_THAT(upcoming(9), ElementsAre()) << "the coordinator is gone";
   cancelled_ = true;
-  exchange_.end_step();
+  exchange_.end_step({0.25F}, {});
   worker.join();
 }
 

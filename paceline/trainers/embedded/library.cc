@@ -37,7 +37,7 @@ using script::put;
 // Throws if the description is wrong.
 core::ps::TrainerInfo info_of(const nlohmann::json& description) {
   core::ps::TrainerInfo info{.tensors = script::tensors_of(description),
-                             .dataset_size = description.at("epoch_steps"),
+                             .dataset_size = description.at("epoch_positions"),
                              .reads_ahead = description.at("reads_ahead"),
                              .untrained = description.at("untrained"),
                              .start = description.at("start").dump(),
@@ -135,18 +135,40 @@ int paceline_policy_join(const char* description, const float* vectors, std::siz
   }
 }
 
-int paceline_policy_next(std::uint64_t until, std::uint64_t* position) {
+int paceline_policy_next(std::uint64_t until, std::uint64_t* batch) {
   const Watchdog::Scope waiting(Watchdog::Kind::Waiting);
-  return static_cast<int>(member->exchange().next(until, *position));
+  protocol::Range positions{batch[0], batch[1]};
+  const script::Exchange::Answer answer = member->exchange().next(until, positions);
+  batch[0] = positions.begin;
+  batch[1] = positions.count;
+  return static_cast<int>(answer);
 }
 
-std::size_t paceline_policy_upcoming(std::uint64_t* positions, std::size_t most) {
-  const std::vector<std::uint64_t> found = member->exchange().upcoming(most);
-  copy_to(found, positions);
+std::size_t paceline_policy_upcoming(std::uint64_t* batches, std::size_t most) {
+  const std::vector<protocol::Range> found = member->exchange().upcoming(most);
+  for (const protocol::Range& positions : found) {
+    *batches++ = positions.begin;
+    *batches++ = positions.count;
+  }
   return found.size();
 }
 
-void paceline_policy_end_step() { member->exchange().end_step(); }
+void paceline_policy_write(std::uint64_t offset, const float* values, std::uint64_t count) {
+  if (member) member->exchange().write(offset, values, count);
+}
+
+void paceline_policy_announce(std::uint64_t offset) {
+  if (member) member->exchange().announce(offset);
+}
+
+void paceline_policy_end_step(const float* rates, std::size_t count, double weight, float max_norm,
+                              float max_value) {
+  member->exchange().end_step({rates, rates + count}, {weight, max_norm, max_value});
+}
+
+void paceline_policy_report(const char* kind, const char* text) {
+  if (member) member->exchange().report({protocol::Finding::Effect::Difference, kind, text});
+}
 
 int paceline_policy_finish(int has_failed) {
   const Watchdog::Scope alive(Watchdog::Kind::Computing);  // Nobody keeps this script waiting.
@@ -162,9 +184,7 @@ std::size_t paceline_policy_views(float** addresses, std::uint64_t* counts, std:
   return views.size();
 }
 
-void paceline_policy_done(const float* rates, std::size_t count) {
-  member->exchange().done({rates, rates + count});
-}
+void paceline_policy_done() { member->exchange().done(); }
 
 void paceline_policy_start(char* text, std::size_t size) {
   put(member->exchange().start(), text, size);

@@ -3,7 +3,7 @@
 #include <cstddef>
 #include <cstdint>
 
-// The Python package reaches a core::ps::Worker through these functions, for whole batches under a
+// The Python package reaches a core::ps::Worker through these functions, under a
 // policy. exchange.h explains them, and Exchange::Answer gives the numbers. One thread calls them
 // at a time. A call that may answer Wait blocks for up to 100 ms first, so that Python can look for
 // signals in between.
@@ -13,7 +13,7 @@ extern "C" {
 //
 //   {"folder": "...", "rank": 0, "local": 0, "from_agent": 5, "to_agent": 6,
 //    "tensors": [{"name": "w", "shape": [3, 3], "is_buffer": false, "aliases": [], "group": 0}],
-//    "untrained": "", "epoch_steps": 100, "last_step": 0, "reads_ahead": 0,
+//    "untrained": "", "epoch_positions": 100, "last_step": 0, "reads_ahead": 0,
 //    "start": {"step": 0, "batch_size": 32},
 //    "optimizers": [{"name": "sgd", "momentum": 0.9}], "scalars": []}
 //
@@ -22,17 +22,23 @@ extern "C" {
 int paceline_policy_join(const char* description, const float* vectors, std::size_t count,
                          char* error, std::size_t size);
 
-int paceline_policy_next(std::uint64_t until, std::uint64_t* position);
-// Writes at most `most` positions, and returns how many it wrote.
-std::size_t paceline_policy_upcoming(std::uint64_t* positions, std::size_t most);
-void paceline_policy_end_step();
+// A batch has two numbers: its first position and their count.
+int paceline_policy_next(std::uint64_t until, std::uint64_t* batch);
+// Writes at most `most` batches, and returns how many it wrote.
+std::size_t paceline_policy_upcoming(std::uint64_t* batches, std::size_t most);
+void paceline_policy_write(std::uint64_t offset, const float* values, std::uint64_t count);
+void paceline_policy_announce(std::uint64_t offset);
+// The last three arguments are the fields of protocol::Reduction.
+void paceline_policy_end_step(const float* rates, std::size_t count, double weight, float max_norm,
+                              float max_value);
+void paceline_policy_report(const char* kind, const char* text);  // A difference from one machine.
 // The script has ended. `has_failed` says that the script has raised an exception.
 // Returns Return if the script need not wait for the run.
 int paceline_policy_finish(int has_failed);
 
 // Writes the addresses and sizes of at most `most` shards. Returns how many exist.
 std::size_t paceline_policy_views(float** addresses, std::uint64_t* counts, std::size_t most);
-void paceline_policy_done(const float* rates, std::size_t count);
+void paceline_policy_done();
 // Writes the `start` of the run's first script. It is known once next() has given a position.
 void paceline_policy_start(char* text, std::size_t size);
 

@@ -108,6 +108,7 @@ class FlatModel {
     for (Part& part : parts_) {
       part.begin = size_;
       size_ += part.what.size();
+      part.in_buffers = buffers;
       if (part.what.kind == TensorKind::Buffer) buffers += part.what.size();
     }
     buffers_.resize(buffers);
@@ -134,7 +135,6 @@ class FlatModel {
   void set(std::span<const std::span<const float>> shards) {
     PACELINE_CHECK(total(shards) == size_, "the vector is the model's");
     const at::NoGradGuard no_grad;
-    std::span<float> buffers(buffers_);
     for (const Part& part : parts_) {
       const std::size_t size = part.what.size();
       if (part.what.kind == TensorKind::Trained) part.value.mutable_grad() = at::Tensor();
@@ -158,21 +158,26 @@ class FlatModel {
       // We do not write unchanged values, so that float32 does not round them.
       if (!holds(part.value, values)) write(values, part.value);
       if (part.what.kind == TensorKind::Frozen) continue;
-      read(part.value, buffers.first(size));
-      buffers = buffers.subspan(size);
+      read(part.value, std::span(buffers_).subspan(part.in_buffers, size));
     }
   }
 
-  // Call this after a backward pass. The gradient of a buffer is its value at set() minus its value
-  // now. Returns whether all numbers are finite.
-  bool get_gradient(std::span<const std::span<float>> shards) {
+  // Floats at the start of the gradient that get_gradient() has yet to copy.
+  std::uint64_t unread() const { return unread_ < parts_.size() ? parts_[unread_].begin : size_; }
+  void begin_gradient() { unread_ = parts_.size(); }
+
+  // Copies the gradient from its end. During the backward pass it stops at a tensor without one.
+  // The gradient of a buffer is its value at set() minus its value now. Returns whether all numbers
+  // are finite.
+  bool get_gradient(std::span<const std::span<float>> shards, bool is_complete) {
     PACELINE_CHECK(total(shards) == size_, "the vector is the model's");
     const at::NoGradGuard no_grad;
     bool finite = true;
-    std::span<const float> buffers(buffers_);
-    for (const Part& part : parts_) {
+    for (; unread_ > 0; --unread_) {
+      const Part& part = parts_[unread_ - 1];
       const std::size_t size = part.what.size();
       const at::Tensor& gradient = part.value.grad();
+      if (part.what.kind == TensorKind::Trained && !gradient.defined() && !is_complete) break;
       if (part.what.kind == TensorKind::Trained && gradient.defined() && is_plain(gradient)) {
         const float* from = gradient.const_data_ptr<float>();
         for_each_piece(shards, part.begin, size, [&](std::span<float> piece) {
@@ -190,11 +195,11 @@ class FlatModel {
       }
       if (part.what.kind == TensorKind::Buffer) {
         read(part.value, values);
+        const auto buffers = std::span(buffers_).subspan(part.in_buffers);
         for (std::size_t i = 0; i < size;
              ++i) {  // An infinity that stays infinite has not changed.
           values[i] = buffers[i] == values[i] ? 0 : buffers[i] - values[i];
         }
-        buffers = buffers.subspan(size);
         finite &= is_finite(values);
       } else if (part.what.kind == TensorKind::Trained && gradient.defined()) {
         finite &= read_finite(gradient, values);
@@ -215,6 +220,7 @@ class FlatModel {
     Tensor what;
     at::Tensor value;
     std::uint64_t begin = 0;  // in the flat vector
+    std::uint64_t in_buffers = 0;
   };
 
   void add(const NamedTensor& tensor, std::map<const void*, std::size_t>& places) {
@@ -243,6 +249,7 @@ class FlatModel {
   }
 
   std::vector<Part> parts_;
+  std::size_t unread_ = 0;  // parts
   std::uint64_t size_ = 0;
   std::vector<float> buffers_;  // values of all buffers at the last set()
   std::vector<float> copy_;     // scratch space for a tensor that spans shards
@@ -295,9 +302,8 @@ class TorchTask final : public core::GradientSource, public core::Evaluation {
     // backward pass.
     for (const NamedTensor& tensor : task_.tensors) {
       if (!tensor.value.defined() || !tensor.value.requires_grad()) continue;
-      hooks_.emplace_back(tensor.value, tensor.value.register_hook([this](const at::TensorBase&) {
-        stop_if_cancelled();
-      }));
+      const auto hook = [this, &tensor](const at::TensorBase&) { before_gradient(tensor.value); };
+      hooks_.emplace_back(tensor.value, tensor.value.register_hook(hook));
     }
   }
   ~TorchTask() override {
@@ -325,10 +331,13 @@ class TorchTask final : public core::GradientSource, public core::Evaluation {
       const at::Tensor loss = task_.loss(at::from_blob(samples.data(), {count}, at::kLong).clone());
       TORCH_CHECK(loss.defined() && loss.numel() == 1, "the loss must be one number, the mean");
       stop_if_cancelled();
+      model_.begin_gradient();
+      backward_ = {.task = what.on_final ? &what : nullptr, .announced = model_.size()};
       loss.backward();
-      const bool is_finite = model_.get_gradient(what.gradient);
+      const bool is_finite = model_.get_gradient(what.gradient, true) && backward_.is_finite;
       return {.loss = loss.item<float>(), .is_finite = is_finite};
     });
+    backward_ = {};
     cancelled_ = nullptr;
     return result;
   }
@@ -344,11 +353,34 @@ class TorchTask final : public core::GradientSource, public core::Evaluation {
   }
 
  private:
+  // Lets the gradients of the later layers leave. If a tensor gets a second gradient, as in a
+  // nested backward pass, those may change too, and the push begins anew after the pass.
+  void before_gradient(const at::Tensor& tensor) {
+    constexpr std::uint64_t kBucket = 1U << 18U;  // floats
+    stop_if_cancelled();
+    if (backward_.task == nullptr) return;
+    if (tensor.grad().defined()) {
+      model_.begin_gradient();
+      return std::exchange(backward_, {}).task->on_final(model_.size());
+    }
+    backward_.is_finite &= model_.get_gradient(backward_.task->gradient, false);
+    if (backward_.announced - model_.unread() < kBucket) return;
+    backward_.announced = model_.unread();
+    backward_.task->on_final(backward_.announced);
+  }
+
   void stop_if_cancelled() const {
     TORCH_CHECK(cancelled_ == nullptr || !*cancelled_, "nobody wants this gradient any more");
   }
 
+  struct Backward {
+    const core::GradientTask* task = nullptr;  // Null unless a push overlaps the running pass.
+    std::uint64_t announced = 0;               // Last offset that on_final has got.
+    bool is_finite = true;
+  };
+
   Task task_;
+  Backward backward_;
   FlatModel model_;
   std::vector<float> initial_;
   std::vector<std::pair<at::Tensor, unsigned>> hooks_;

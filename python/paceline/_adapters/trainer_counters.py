@@ -31,7 +31,7 @@ class Counters:
         self._mode = trainer.args.include_num_input_tokens_seen
         has_cheap_data = isinstance(trainer.processing_class, PreTrainedTokenizerBase) and not trainer.args.dataloader_num_workers
         self._reads_all = self._mode not in ("no", False) or (has_cheap_data and _compat.trl_tokens(trainer) is not None)
-        self._is_divided = bool(session.setup.order and session.setup.division.batch_size and not session.settings.policy)
+        self._is_divided = bool(session.setup.order and session.setup.division.batch_size)
 
     def begin_turn(self, work: Work) -> None:
         self._before = self._totals()

@@ -194,6 +194,10 @@ class Assignment:
     share: float = 1.0  # With whole batches, this worker's share of the steps between two merges.
     collective: Callable[[], Exchange | None] | None = None  # Begins an all-reduce in place of `exchange`, if that is still possible.
     audit: Audit = Audit()
+    # With these two, servers apply the gradient, and the script's optimizer must not. The first gets the index of each tensor that
+    # the turn's last backward pass completes. The second gets the weight of the final gradient, and waits for the new parameters.
+    on_gradient: Callable[[int], None] | None = None
+    push: Callable[[float], None] | None = None
 
 
 class Reason(enum.Enum):
@@ -247,9 +251,6 @@ class Backend(Protocol):
 
     def upcoming(self, after: Assignment) -> Iterator[Assignment]:
         """Yields the likely steps that follow, for a loader that reads ahead. It does not wait. A wrong guess only costs time."""
-
-    def takes_update(self, optimizer: torch.optim.Optimizer) -> bool:
-        """The gradients are final. Returns True if the run applies them, so that the script's optimizer must not."""
 
     def end_step(self, sample: Sequence[float]) -> None:
         """The script has trained the assignment. `sample` is empty, or shows whether replicas drift apart."""

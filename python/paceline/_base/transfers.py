@@ -34,6 +34,11 @@ def _side_stream(device: torch.device) -> Any:
     return _streams(device).Stream(device)
 
 
+def is_plain(tensor: torch.Tensor) -> bool:
+    """Says whether the tensor is an array of float32 in the host's memory."""
+    return tensor.is_cpu and tensor.dtype is torch.float32 and not tensor.is_sparse and tensor.is_contiguous()
+
+
 def spare_bytes(device: torch.device) -> int:
     """Returns the device's free memory. It is 0 if the device does not say, or if its copies block."""
     try:

@@ -114,17 +114,14 @@ class Division:
         """Returns the passes of a code's partition. All workers that compute it have the same `seed`."""
         passes = self.passes(Assignment(part.step, "coded", [part]), window, dummy)
         if self.keeps_passes:
-            passes = self._as_one_gradient(passes, len(window(part.step)))
+            missing = self.accumulation - len(passes)  # Dummies fill a short window, because the script counts its batches.
+            passes = self.as_one_gradient(passes + [Pass(passes[0].indices[: max(2, self.least)], 0.0)] * missing, len(window(part.step)))
         seeds = [mix_seed(seed, number) for number in range(len(passes))]
         return [dataclasses.replace(one, indices=SeededBatch(one.indices, mix_seed(seed)), seed=seed) for one, seed in zip(passes, seeds)]
 
-    def _as_one_gradient(self, slices: list[Pass], batches: int) -> list[Pass]:
-        """A code has one exchange for a partition. So factors must make up for a partition's unequal shares of the window's batches.
-
-        Dummies fill a short window, because the script counts its batches.
-        """
+    def as_one_gradient(self, slices: list[Pass], batches: int) -> list[Pass]:
+        """A push or a code's partition travels once. So factors must make up for its unequal shares of the window's batches."""
         total = sum(pass_.weight for pass_ in slices) or 1.0
-        slices = slices + [Pass(slices[0].indices[: max(2, self.least)], 0.0)] * (self.accumulation - len(slices))
         return [
             dataclasses.replace(pass_, exchanges=number == len(slices), factor=batches * pass_.weight / total)
             for number, pass_ in enumerate(slices, 1)

@@ -168,6 +168,7 @@ class Order(Seeds):
         self._samplers: list[Any] = [self._sampler, inner, getattr(inner, "sampler", None) if is_endless else None]
         self._attributes: dict[tuple[int, str], Any] = {}  # Sampler attributes before the current epoch.
         self._drawn: _Draw | None = None
+        self._shared: dict[int, dict[int, Any]] = {}  # With `run_seed`, the `shuffling_states` before the first and the newest epochs.
         self._is_endless = is_endless
         self._at_start: list[object] = []  # Digest of the global generators when the script's loop began. Empty between loops.
         self._lent: dict[int, tuple[Any, Any]] = {}  # For a global generator: this worker's own state, and the script's.
@@ -213,10 +214,33 @@ class Order(Seeds):
         self._epoch_shift = next((int(getattr(sampler, "epoch", 0) or epoch) - epoch for sampler in self._epoch_samplers()), 0)
         self._drawn = None
 
+    def shuffling_states(self) -> dict[int, Any]:
+        """Returns the first states of the generators from which the sampler draws, by their places."""
+        with self._generators.preserved(), SamplerAttributes(self._samplers).preserved():
+            self._generators.load(self._states)
+            before = self._generators.digest()
+            next(iter(self._sampler), None)
+            return {place: self._states[place] for place, after in enumerate(self._generators.digest()) if after != before[place]}
+
+    def share(self, epoch: int, states: dict[int, Any]) -> None:
+        """Another worker's generators have these states before this epoch. They take the place of `run_seed`.
+
+        So workers without a common replica all have the order of that script alone, apart from foreign seeds.
+        """
+        with self._generators.preserved():
+            self._load_some(states)  # This checks them.
+        self._shared, self._drawn = {epoch: states} if states else {}, None
+
+    def _load_some(self, states: dict[int, Any]) -> None:
+        self._generators.load([states.get(place, own) for place, own in enumerate(self._generators.states())])
+
     def batches(self, epoch: int) -> list[Any]:
         """Returns the indices of each batch. Without `run_seed`, only the current epoch can be asked for."""
         key = (epoch, self.foreign_seeds)
         if self._drawn is None or self._drawn.key != key:
+            for missed in range(max((known for known in self._shared if known <= epoch), default=epoch), epoch):
+                self.batches(missed)
+            first = min(self._shared, default=epoch)
             own = SamplerAttributes(self._samplers)
             own.write(self._attributes)
             script_epochs = self._script_epochs
@@ -229,11 +253,12 @@ class Order(Seeds):
                     self._generators.load(self._states)
                 else:
                     self._generators.seed(self.run_seed * 1_000_003 + epoch)
+                    self._load_some(self._shared.get(epoch, {}))
                 self.skip_seeds(self.foreign_seeds)
                 unused = Generators().digest()
                 unshuffled = torch.Generator(self._generator.device).set_state(self._generator.get_state())
                 iterator = iter(self._sampler)
-                if self._draws_seed or self.run_seed is not None:
+                if self._draws_seed if epoch <= first else self._draws_seed_again or not self._draws_seed:
                     _draw_seed(self._generator)
                     _draw_seed(unshuffled)
                 batches, states = self._read(iterator), self._generators.states()
@@ -244,6 +269,9 @@ class Order(Seeds):
             self._attributes |= {name: before[name] for name in changed if self.run_seed is None or isinstance(before[name], list)}
             self._drawn = _Draw(key, batches, states, changed)
             self._fit(batches)
+            if epoch in self._shared:
+                following = {place: after for place, after in enumerate(states) if place in self._shared[epoch]}
+                self._shared = {first: self._shared[first], epoch: self._shared[epoch], epoch + 1: following}
         return self._drawn.batches
 
     def _read(self, iterator: Iterator[Any]) -> list[Any]:

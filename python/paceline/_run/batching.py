@@ -15,7 +15,7 @@ from paceline._base import environment
 from paceline._base.environment import Settings
 from paceline.errors import Unavailable
 
-_MAX_TEXT = 3500  # bytes. A text in a message has 4096 at most.
+_MAX_TEXT = 3500  # bytes. It shares a text of a message, which has 16384 at most.
 _PATIENCE = 10.0  # seconds. A new coordinator answers within this time.
 
 

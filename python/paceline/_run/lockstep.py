@@ -183,9 +183,6 @@ class LockstepBackend:
         for step in itertools.count(after.step + self._stride, self._stride):
             yield dataclasses.replace(after, step=step, parts=[part._replace(step=step) for part in own])
 
-    def takes_update(self, optimizer: torch.optim.Optimizer) -> bool:
-        return False
-
     def end_step(self, sample: Sequence[float]) -> None:
         if self._may_merge and self._replica.has_own_weights:
             self._may_merge = False

@@ -1,25 +1,34 @@
 """The back end of the parameter server. It calls the functions of paceline/trainers/embedded/policy.h.
 
-The run hands out the positions of one stream. Position p is the script's step p since the run's start, whoever trains it.
+The run hands out the positions of one stream. Each step of the script has the same number of them, which is 1 for whole batches.
 """
 
 from __future__ import annotations
 
+import base64
 import contextlib
 import ctypes
 import dataclasses
 import enum
+import functools
+import io
+import itertools
 import json
+import math
+import zlib
 from collections.abc import Callable, Iterator, Sequence
-from ctypes import POINTER, c_char_p, c_float, c_int, c_size_t, c_uint64, c_void_p
+from ctypes import POINTER, c_char_p, c_double, c_float, c_int, c_size_t, c_uint64, c_void_p
 
 import torch
 
 from paceline._base import advice, process
 from paceline._base.backend import ENDLESS, Assignment, Effect, Enrollment, Part, Pause, Reason
 from paceline._base.environment import Settings, Signatures, declare
+from paceline._data.order import Order
 from paceline._run import saving
+from paceline._run.push import Push
 from paceline._run.server_optimizer import ServerOptimizer
+from paceline._state import state
 from paceline._state.replica import Replica
 from paceline._state.tensors import FlatModel, FlatView
 from paceline.errors import InvalidArgument
@@ -28,10 +37,13 @@ _SIGNATURES: Signatures = {
     "join": (c_int, [c_char_p, c_void_p, c_size_t, c_char_p, c_size_t]),
     "next": (c_int, [c_uint64, POINTER(c_uint64)]),
     "upcoming": (c_size_t, [POINTER(c_uint64), c_size_t]),
-    "end_step": (None, []),
+    "write": (None, [c_uint64, c_void_p, c_uint64]),
+    "announce": (None, [c_uint64]),
+    "end_step": (None, [POINTER(c_float), c_size_t, c_double, c_float, c_float]),
+    "report": (None, [c_char_p, c_char_p]),
     "finish": (c_int, [c_int]),
     "views": (c_size_t, [POINTER(c_void_p), POINTER(c_uint64), c_size_t]),
-    "done": (None, [POINTER(c_float), c_size_t]),
+    "done": (None, []),
     "start": (None, [c_char_p, c_size_t]),
     "drain": (None, []),
     "ending": (c_int, [c_char_p, c_size_t, POINTER(c_int)]),
@@ -39,10 +51,13 @@ _SIGNATURES: Signatures = {
 }
 _MAX_SHARDS = 1000  # cluster.servers has the same limit.
 _MAX_CACHED_VIEWS = 16  # The worker reuses its buffers.
+_MAX_POSITIONS = 2**24  # core::BatchSplit has the same limit.
+_MAX_START = 16384  # Bytes of a text in a message.
+_MAX_SHUFFLING = 12000  # Bytes for the states of two generators.
 _ENDLESS_EPOCH = 2**40  # Length of the run's epochs if the workers share no loader, or one of unknown length.
 
 # Values of paceline/trainers/embedded/exchange.h.
-_Answer = enum.IntEnum("_Answer", "WAIT TRAIN RETURN READ WRITE GRADIENT OVER", start=0)
+_Answer = enum.IntEnum("_Answer", "WAIT TRAIN RETURN READ WRITE OVER", start=0)
 
 
 class _Memory:
@@ -86,11 +101,21 @@ def _check_repeatable(replica: Replica) -> None:
         raise InvalidArgument("--sync with --code cannot use a GradScaler, because the workers' scales differ", "leave out --sync")
 
 
+def _shuffling_text(order: object) -> str:
+    """Returns the states from which the script shuffles. Without them, the run's seed decides the order."""
+    if not isinstance(order, Order) or not (states := order.shuffling_states()):
+        return ""
+    file = state.pack(states)
+    file.seek(0)
+    text = base64.b64encode(zlib.compress(file.read())).decode()
+    return text if len(text) <= _MAX_SHUFFLING else ""
+
+
 class PolicyBackend:
     """Joins the run when it is made. It is a `Backend`.
 
-    The worker pushes each gradient, and the servers apply it. Under a gradient code a batch is a partition, and several workers
-    compute it with the same random numbers.
+    The worker pushes the gradient of each part, and the servers apply it. A fast worker may get several parts of one step, and then
+    only the first one moves its schedulers. Under a gradient code, several workers compute a part with the same random numbers.
 
     Raises
     ------
@@ -107,7 +132,10 @@ class PolicyBackend:
         self._settings = settings
         self._enrollment = enrollment
         self._replica = replica
-        self._position = c_uint64()  # Batch that the run gives this worker now.
+        self._step_positions = enrollment.units if 2 * enrollment.least <= enrollment.units <= _MAX_POSITIONS else 1
+        self._batch = (c_uint64 * 2)()  # First position and count of what the run gives this worker now.
+        self._rates: list[float] = []  # Learning rates of the last step that this worker has counted.
+        self._turns = 0
         self._has_position = False
         self._is_restored = False  # Whether the run has replaced some state, and the session does not know it yet.
         self._trained_epoch: int | None = None  # Epoch of this worker's last batch.
@@ -117,6 +145,9 @@ class PolicyBackend:
         self._servers = ServerOptimizer(replica.model.modules, replica.optimizers)
         replica.set_model(self._servers.model)
         self._memory = _Memory(self._library, replica.model)
+        self._push = Push(self._library, replica, functools.partial(self.report, Effect.DIFFERENCE), overlaps=not settings.code)
+        if not settings.code:  # The servers cannot tell the norm of a gradient from its code words.
+            self._push.take_over_clipping()
         self._own_weights = replica.model.sample(2)
         progress = replica.progress
         if enrollment.epoch_steps:
@@ -126,18 +157,17 @@ class PolicyBackend:
 
     def next(self, epoch: int, until: int, sync_step: int) -> Assignment | Pause:
         answer = self._await_position(until)
-        progress, position = self._replica.progress, self._position.value
+        progress, part = self._replica.progress, self._part(*self._batch)
         if not self._has_position:
             self._has_position = True
             self._adopt_start()
-        reached = min(position, self._last_step - progress.run_start) if self._last_step else position
+        reached = min(part.step, self._last_step - progress.run_start) if self._last_step else part.step
         if self._is_restored:
             self._is_restored = False
             return Pause(Reason.RESTORED, reached)
         if answer == _Answer.TRAIN:
-            step = progress.step - progress.run_start
-            # An earlier position is the batch of a lost worker. The schedulers have counted it already.
-            return dataclasses.replace(self._whole(position), step=max(step, position), is_extra=position < step)
+            self._push.begin()
+            return self._assignment(part, progress.step - progress.run_start)
         # At an epoch's first position the main worker has the model of the epoch before, and may save it as that.
         is_at_end = self._settings.is_main_now or progress.run_start + reached == self._last_step
         if steps := self._enrollment.epoch_steps:
@@ -151,23 +181,20 @@ class PolicyBackend:
     def upcoming(self, after: Assignment) -> Iterator[Assignment]:
         if self._settings.code:  # The lease also has the partitions of other workers.
             return
-        last, positions = after.parts[0].step, (c_uint64 * (self._enrollment.reads_ahead + 2))()
+        last, most = after.parts[0], self._enrollment.reads_ahead + 2
+        if self._settings.policy == "bsp" and self._step_positions > 1:  # It leases one step at a time, in the order of the ranks.
+            yield from (self._assignment(last._replace(step=step)) for step in itertools.count(last.step + 1))
+        batches = (c_uint64 * (2 * most))()
         while True:  # The run leases more batches while the loader reads.
-            count = self._library.paceline_policy_upcoming(positions, len(positions))
-            known = [self._position.value, *positions[:count]]
+            numbers = [*self._batch, *batches[: 2 * self._library.paceline_policy_upcoming(batches, most)]]
+            known = list(map(self._part, numbers[::2], numbers[1::2]))
             if last not in known[:-1]:
                 return
             last = known[known.index(last) + 1]
-            yield self._whole(last)
-
-    def takes_update(self, optimizer: torch.optim.Optimizer) -> bool:
-        self._servers.check_update(is_first=not self._is_pushed)
-        self._is_pushed = True
-        self._library.paceline_policy_end_step()
-        self._await_position(ENDLESS, has_gradient=True)  # The script finds the new weights after its step, as it does alone.
-        return True
+            yield self._assignment(last)
 
     def end_step(self, sample: Sequence[float]) -> None:
+        self._turns += 1
         self._trained_epoch = self._replica.progress.epoch
         if not self._is_pushed:
             if self._replica.progress.open_steps:
@@ -182,7 +209,8 @@ class PolicyBackend:
         """No step can abort."""
 
     def report(self, effect: Effect, kind: str, text: str, number: int = 0) -> None:
-        """A run with a policy repeats no step, and does not claim to be exact."""
+        if effect is Effect.DIFFERENCE:  # A run with a policy repeats no step, and is unchecked anyway.
+            self._library.paceline_policy_report(kind.encode(), text.encode())
 
     def send_sketch(self, sketch: object) -> None:
         """The parameter server makes no audits."""
@@ -207,6 +235,8 @@ class PolicyBackend:
         self._library.paceline_policy_drain()
 
     def finish(self, is_sound: bool, has_failed: bool) -> None:
+        if not (has_failed or self._is_over):
+            self._warn_of_own_count()
         try:
             if not self._is_over:
                 self._ask(lambda: self._library.paceline_policy_finish(has_failed))
@@ -216,19 +246,32 @@ class PolicyBackend:
     def abandon(self) -> None:
         self._library.paceline_policy_leave()
 
+    def _warn_of_own_count(self) -> None:
+        """The run ends with the main script, so a count of its own turns may end the training too early."""
+        steps = self._part(*self._batch).step
+        is_inside_epoch = steps % (self._enrollment.epoch_steps or ENDLESS) > 0
+        if self._turns > steps + 1 and is_inside_epoch and self._enrollment.auditing.may_count and self._settings.is_main_now:
+            text = (
+                "paceline: this worker has trained %d parts of only %d batches. If the script ends by its own count, use paceline.steps()"
+            )
+            process.logger.warning(text, self._turns, steps)
+
     def _join(self, settings: Settings) -> None:
         model, progress, servers = self._replica.model, self._replica.progress, self._servers
         vectors, scalars = servers.hand_over()
         description = dataclasses.asdict(settings) | {
             "tensors": servers.describe(),
             "untrained": model.frozen_hash(),
-            "epoch_steps": self._enrollment.epoch_steps or _ENDLESS_EPOCH,
+            "epoch_positions": self._step_positions * (self._enrollment.epoch_steps or _ENDLESS_EPOCH // self._step_positions),
             "last_step": self._last_step,
             "reads_ahead": 0 if settings.code else self._enrollment.reads_ahead,
             "start": {
                 "step": progress.run_start,
                 "epoch": progress.epoch,
                 "batch_size": self._enrollment.samples or None,
+                "batch_positions": self._step_positions,
+                "least_part": self._enrollment.least,
+                "shuffling": _shuffling_text(self._replica.order),
                 "batching": self._enrollment.batching,
             },
             "optimizers": servers.configs,
@@ -242,13 +285,17 @@ class PolicyBackend:
 
     def _adopt_start(self) -> None:
         """The stream begins where the run's first script began. This script may have begun elsewhere, from a file of its own."""
-        text = ctypes.create_string_buffer(5000)
+        text = ctypes.create_string_buffer(_MAX_START + 1)
         self._library.paceline_policy_start(text, len(text))
         try:
             start = json.loads(text.value)
             step, epoch = int(start["step"]), int(start["epoch"])
-        except (ValueError, KeyError, TypeError, OverflowError):
-            raise InvalidArgument(f"the run has begun at {text.value!r:.80}", "use the same version of Paceline on all machines") from None
+            if isinstance(order := self._replica.order, Order) and start.get("shuffling"):
+                order.share(epoch, state.load(state.unpack(io.BytesIO(zlib.decompress(base64.b64decode(start["shuffling"]))))))
+        except Exception:  # Foreign bytes can make the parsers raise anything.
+            raise InvalidArgument(
+                f"the run has begun at {text.value!r:.80}", "use the same script and version of Paceline on all machines"
+            ) from None
         progress = self._replica.progress
         if not self._enrollment.epoch_steps:
             self._is_restored |= step != progress.run_start or (not progress.epoch_start and epoch != progress.epoch)
@@ -260,35 +307,60 @@ class PolicyBackend:
                 progress.step = progress.updates = epoch_start
             progress.run_start, progress.epoch_start, self._is_restored = step, epoch_start, True
 
-    def _whole(self, position: int) -> Assignment:
-        return Assignment(position, "whole", [Part(position, 0, self._enrollment.units)])
+    def _part(self, position: int, count: int) -> Part:
+        step, begin = divmod(position, self._step_positions)
+        return Part(step, begin, begin + count if self._step_positions > 1 else self._enrollment.units)
 
-    def _await_position(self, until: int, has_gradient: bool = False) -> int:
-        answer = self._ask(lambda: self._library.paceline_policy_next(until, self._position), has_gradient)
+    def _assignment(self, part: Part, next_step: int = 0) -> Assignment:
+        """The schedulers have counted the steps before `next_step` already."""
+        is_extra = part.step < next_step
+        push = functools.partial(self._send, is_extra)
+        return Assignment(max(next_step, part.step), "whole", [part], is_extra, on_gradient=self._push.add, push=push)
+
+    def _send(self, is_extra: bool, weight: float) -> None:
+        self._servers.check_update(is_first=not self._is_pushed)
+        self._is_pushed = True
+        if not (is_extra and self._rates):
+            self._rates = self._servers.rates()
+        if (factor := self._servers.unscaling()) is None:
+            self._skip()
+        else:
+            if self._settings.code:  # A code weights a part by its positions, but a short batch has other shares.
+                factor *= round(weight * self._step_positions / self._batch[1], 9)
+            self._end_step(self._rates if self._push.complete(factor) and math.isfinite(weight) else [], weight)
+        self._await_position(ENDLESS)  # The script finds the new weights after its step, as it does alone.
+
+    def _skip(self) -> None:
+        self._push.skip()
+        self._end_step([0.0] * len(self._servers.configs), weight=0)
+
+    def _end_step(self, rates: list[float], weight: float) -> None:
+        self._library.paceline_policy_end_step(
+            (c_float * len(rates))(*rates), len(rates), weight, self._push.max_norm, self._push.max_value
+        )
+
+    def _await_position(self, until: int) -> int:
+        answer = self._ask(lambda: self._library.paceline_policy_next(until * self._step_positions, self._batch))
         if answer == _Answer.OVER:
             self._is_over = True
             raise process.ending(self._settings.is_main_now, self._library.paceline_policy_ending)
         return answer
 
-    def _ask(self, question: Callable[[], int], has_gradient: bool = False) -> int:
+    def _ask(self, question: Callable[[], int]) -> int:
         """Repeats the question, and serves the requests for the replica, until the session has something to do."""
         if self._owes_end:
             self._owes_end = False
-            self._library.paceline_policy_end_step()
+            self._skip()
         while (answer := question()) not in (_Answer.TRAIN, _Answer.RETURN, _Answer.OVER):
             if answer == _Answer.WAIT:
                 saving.show_wait()
                 continue
-            rates = []
             if answer == _Answer.READ:
                 with self._memory.open(fills=True) as flat:
                     self._replica.read_model(flat)
             elif answer == _Answer.WRITE:
                 self._write_model()
-            elif answer == _Answer.GRADIENT:
-                with self._memory.open(fills=True) as flat:
-                    rates = self._servers.read_gradient(flat, is_skipped=not has_gradient)
-            self._library.paceline_policy_done((c_float * len(rates))(*rates), len(rates))
+            self._library.paceline_policy_done()
         return answer
 
     def _write_model(self) -> None:
@@ -296,4 +368,4 @@ class PolicyBackend:
             self._replica.write_model(flat)
         if not self._has_position:  # A script without a loader has computed a gradient of its own weights by now.
             self._is_restored |= not self._replica.model.still_has(self._own_weights)
-        self._servers.note_buffers()
+        self._push.note_buffers()

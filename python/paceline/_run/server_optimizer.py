@@ -10,7 +10,7 @@ from torch.optim import Optimizer
 
 from paceline._base import advice
 from paceline._base.process import logger
-from paceline._state.tensors import FlatModel, FlatView
+from paceline._state.tensors import FlatModel, has_values
 from paceline.errors import InvalidArgument
 
 _WAY_OUT = "leave out --sync: the workers then run the script's own optimizer"
@@ -18,12 +18,13 @@ _NAMES = {torch.optim.SGD: "sgd", torch.optim.Adam: "adam", torch.optim.AdamW: "
 
 
 class ServerOptimizer:
-    """Describes an optimizer to the servers, and reads the gradients that they apply.
+    """Describes an optimizer to the servers, and checks that they can do what the script asks of it.
 
     Attributes
     ----------
     model
-        Its parameters are sorted by their groups, because the servers keep each group in one piece.
+        Its parameters are sorted by their groups, because the servers keep each group in one piece. The largest group comes
+        last, so that a backward pass completes the vector from its end.
     configs
         Each group's options, with the keys of `[optimizer]`.
 
@@ -38,13 +39,14 @@ class ServerOptimizer:
             raise InvalidArgument(f"under --sync the servers apply one optimizer, not {len(optimizers)}", _WAY_OUT)
         (self._optimizer,) = optimizers
         self._groups = {parameter: number for number, group in enumerate(self._optimizer.param_groups) for parameter in group["params"]}
-        self.model = model = FlatModel(models, optimizers, key=lambda parameter: self._groups.get(parameter, 0))
+        sizes = [sum(map(torch.numel, filter(has_values, group["params"]))) for group in self._optimizer.param_groups]
+        places = {number: place for place, number in enumerate(sorted(range(len(sizes)), key=sizes.__getitem__))}
+        self.model = model = FlatModel(models, optimizers, key=lambda parameter: places[self._groups.get(parameter, 0)])
         if untrained := [
             name for name, parameter in zip(model.names[model.buffer_count :], model.parameters) if parameter not in self._groups
         ]:
             raise InvalidArgument(f"the optimizer does not train {', '.join(untrained[:5])}", f"set requires_grad = False, or {_WAY_OUT}")
         self.configs = self._read_configs()
-        self._buffers: list[torch.Tensor] = []  # The servers' values.
         self._has_warned = False
 
     def describe(self) -> list[dict[str, Any]]:
@@ -72,28 +74,13 @@ class ServerOptimizer:
             optimizer.register_load_state_dict_post_hook(self._warn_of_state)
         return vectors, scalars
 
-    def note_buffers(self) -> None:
-        """The model has just got the servers' values."""
-        self._buffers = [buffer.clone() for buffer in self.model.buffers()]
+    def rates(self) -> list[float]:
+        return [float(group["lr"]) for group in self._optimizer.param_groups]
 
-    @torch.no_grad()
-    def read_gradient(self, flat: FlatView, is_skipped: bool) -> list[float]:
-        """Fills the vector, and returns the learning rate of each group. The list is empty if the gradient is not finite.
-
-        A step that the script skips has zeros. Buffers travel as their change, which the servers subtract.
-        """
-        optimizer, model = self._optimizer, self.model
-        # GradScaler leaves it to a fused optimizer to unscale the gradients, and to skip the step.
-        if is_skipped or getattr(optimizer, "found_inf", False):
-            flat.vector.zero_()
-            return [0.0] * len(self.configs)
-        changes = [(old - new).masked_fill_(old == new, 0) for old, new in zip(self._buffers, model.buffers())]  # A mask may hold -inf.
-        tensors = [*changes, *(parameter.grad.to_dense() if parameter.grad is not None else None for parameter in model.parameters)]
-        model.copier.run(lambda: flat.load(range(len(tensors)), tensors), tensors)
-        if (scale := getattr(optimizer, "grad_scale", None)) is not None:
-            flat.span(range(model.buffer_count, len(tensors))).div_(float(scale))
-        is_finite = flat.vector.sum().isfinite() or flat.vector.isfinite().all()  # The sum is faster, but it can overflow.
-        return [float(group["lr"]) for group in optimizer.param_groups] if is_finite else []
+    def unscaling(self) -> float | None:
+        """GradScaler leaves it to a fused optimizer to unscale the gradients. Returns the factor, or None to skip the step."""
+        scale = getattr(self._optimizer, "grad_scale", None)
+        return None if getattr(self._optimizer, "found_inf", False) else 1.0 if scale is None else 1 / float(scale)
 
     def check_update(self, is_first: bool) -> None:
         """Raises InvalidArgument if the servers cannot make the step that the script asks for. `is_first`: of its batch."""

@@ -41,6 +41,7 @@ class Schedule:
         self._missed = 0  # Steps of other workers that the scheduler has not made.
         self._interval = ""  # One of "step", "epoch" and "other", once the script has shown it.
         self._follows_dummy = False
+        self._is_probed = False
         self._in_step = 0  # Calls that the open step has made or used up.
         self._ahead = 0  # Calls of a step that has aborted after them. They stand in for the first calls of its repeat.
         self._is_repeatable = not isinstance(scheduler, ReduceLROnPlateau)  # Whether its step takes no arguments.
@@ -49,6 +50,15 @@ class Schedule:
     def expect(self, interval: str) -> None:
         """A framework will call the scheduler after each "step" or "epoch". So it can catch up before its first call."""
         self._interval = interval
+
+    def begin_probe(self) -> bool:
+        """Returns True once if the learning rate is unknown, because this worker has joined late and has got no replica.
+
+        A dummy turn then shows whether the script calls the scheduler in each step.
+        """
+        is_due = self._missed > 0 and not (self._interval or self._updates or self._is_probed)
+        self._is_probed |= is_due
+        return is_due
 
     def note_update(self, counts: bool) -> None:
         """The script has called its optimizer. If that step does not count, neither does the scheduler's step that belongs to it."""
@@ -109,6 +119,9 @@ class Schedule:
         self._is_repeatable &= not args and not kwargs
         follows_dummy, self._follows_dummy = self._follows_dummy, False
         if self._is_held() or (follows_dummy and (self._is_in_step() or self._interval == "step")):
+            if self._is_probed and not (self._interval or self._updates) and self._is_in_step():
+                self._interval = "step"
+                self.skip_steps(0)
             return None
         self._in_step += self._is_in_step()
         if self._ahead and self._is_in_step():

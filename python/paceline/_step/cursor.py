@@ -84,6 +84,8 @@ class Turn:
     def window(self, setup: Setup) -> int:
         """Returns the number of batches that the script has in this step alone. A dummy or an extra turn stands for a whole window."""
         count = self.audited_batches or setup.division.accumulation
+        if (own := self.assignment) and own.is_extra and own.push and setup.order:  # A push belongs to one step, which may be short.
+            return min(count, setup.epoch_batches - (self.index - own.step + own.parts[0].step) % setup.epoch_steps * count)
         return count if self.assignment is None or self.assignment.is_extra else min(count, setup.epoch_batches - self.index * count)
 
     def batches(self, setup: Setup) -> Sequence[Any]:
@@ -209,7 +211,12 @@ class Cursor:
     def next_turn(self) -> Turn | None:
         """Returns the first turn of the next step."""
         if self._setup.order and not self.has_had_turn:
-            self._vote.begin_epoch(self._setup.order.count_foreign_seeds(), self._setup.settings.is_main_now and not self.is_behind)
+            seeds = self._setup.order.count_foreign_seeds()
+            self._vote.begin_epoch(seeds, self._setup.settings.is_main_now and not self.is_behind)
+            if seeds > self._setup.is_hidden and self._setup.order.shuffles and not self._backend.replicates:
+                self._backend.report(
+                    Effect.DIFFERENCE, "random_draws", "another loader has drawn seeds, so the shuffle differs from that alone"
+                )
         while assignment := self._ask(may_read=True):
             if assignment is _REHEARSAL:
                 return self._next_of_audit()
@@ -476,11 +483,14 @@ class Cursor:
         return [Pass(None, (part.end - part.begin) / setup.division.units, seed=seed)]
 
     def _passes(self, assignment: Assignment) -> list[Pass]:
-        if self._setup.settings.code and not self._backend.replicates:  # On the parameter server, a whole window is one partition.
+        if self._setup.settings.code and not self._backend.replicates:  # On the parameter server, each turn is one partition.
             return self._partition_passes(assignment.parts[0])
         division = self._division()
         if self._setup.order:
-            return self._cut(division.passes(assignment, self._window, self._setup.order.any_batch(self.progress.epoch)))
+            passes = division.passes(assignment, self._window, self._setup.order.any_batch(self.progress.epoch))
+            if assignment.push and division.keeps_passes and division.accumulation > 1:
+                passes = division.as_one_gradient(passes, len(self._window(assignment.parts[0].step)))
+            return self._cut(passes)
         weight = sum(part.end - part.begin for part in assignment.parts) / division.units
         return [Pass(None, weight)]
 

@@ -7,6 +7,7 @@ import traceback
 from types import CodeType
 
 from paceline._base.backend import Backend, Effect, PartRule
+from paceline._base.process import logger
 from paceline._data.division import Pass
 from paceline._step.setup import Setup
 from paceline._step.step import Step
@@ -56,7 +57,11 @@ class FailureWatch(Watcher):
         is_new = size not in self._good_sizes
         if not is_part or (not is_new and (self._is_reading or step.has_updated)):
             return False
-        text = f"the script has raised {type(error).__name__} on {size} of a batch's {whole} samples, and starts again to try a whole batch"
+        text = f"the script has raised {type(error).__name__} on {size} of a batch's {whole} samples"
+        if self._setup.settings.policy:  # Whole batches would change the training, so the user must choose them.
+            logger.warning("paceline: %s. If it needs whole batches, add --split-batches off", text)
+            return False
+        text += ", and starts again to try a whole batch"
         backend.report(Effect.FAILED_PART, "new_size" if is_new else "known_size", text, step.turn.step - run_start)
         if is_new and size % 2 and rule.multiple % 2 and whole % 2 == 0:
             backend.report(Effect.MULTIPLE, "failed_part_2", "", 2)

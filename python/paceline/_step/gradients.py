@@ -25,10 +25,6 @@ _SMALL = 1 << 14  # Numbers in a tensor for which a call costs more than a copy.
 _HUGE_SCALE = 2.0**32  # Without float16 a GradScaler grows beyond this, until the squares of sound gradients overflow.
 
 
-def _is_plain(tensor: torch.Tensor) -> bool:
-    return tensor.is_cpu and tensor.dtype is torch.float32 and not tensor.is_sparse and tensor.is_contiguous()
-
-
 def _squares(tensors: list[torch.Tensor]) -> float:
     values = _compat.flatten(tensors)
     return values.dot(values).item()  # This is several times as fast as `vector_norm`.
@@ -39,7 +35,7 @@ def _norm(tensors: Sequence[torch.Tensor], scale: SupportsFloat = 1.0) -> float:
     squares, small, elsewhere = 0.0, [], collections.defaultdict(list)
     dense = [tensor.coalesce().values() if tensor.is_sparse else tensor for tensor in tensors]
     for tensor in dense:
-        if not _is_plain(tensor):
+        if not transfers.is_plain(tensor):
             elsewhere[tensor.device].append(tensor)
         elif tensor.numel() <= _SMALL:
             small.append(tensor)
@@ -104,6 +100,8 @@ class GradientAverager:
         Whether this worker sends its gradients without weight, because they only serve an audit.
     on_backward
         Gets each gradient before it leaves, and learns whether an exchange follows.
+    on_gradient
+        As in `Assignment`.
     backward_passes
         Number of backward passes since `begin`.
     is_pending
@@ -132,6 +130,7 @@ class GradientAverager:
         self.vote: SkipVote | None = None
         self.is_muted = False
         self.on_backward: Callable[[bool], None] | None = None
+        self.on_gradient: Callable[[int], None] | None = None
         self.loss: SupportsFloat = 0.0
         self.deferred = self.backward_passes = 0
         self.is_pending = self.is_void = self._has_had_backward = False
@@ -200,7 +199,7 @@ class GradientAverager:
         self._was_kept.clear()
         self._unsent = len(self._model.buckets)
         self.factor, self.accumulator, self.vote, self.loss = 1.0, None, None, 0.0
-        self.is_muted, self.on_backward = False, None
+        self.is_muted, self.on_backward, self.on_gradient = False, None, None
         self.deferred = self.backward_passes = 0
         self.is_pending, self.is_void, self._pending_writes = False, is_void, math.inf
 
@@ -326,12 +325,14 @@ class GradientAverager:
             norms.append(transfers.number(_compat.total_norm(found)) if would_wait else _norm(found) if found else 0)
 
     def _on_gradient(self, index: int, _: torch.Tensor) -> None:
-        if self._complete and not (self._overlaps and self._route):
+        if self._complete and not (self._overlaps and self._route) and not self.on_gradient:
             return
         with self._lock:
             if not self._complete:
                 _compat.after_backward(self._on_backward_end)
             self._complete.add(index)
+            if self.on_gradient and not (self.deferred or self.accumulator):
+                self.on_gradient(index)
             if self._overlaps and self._route and not (self.deferred or self.is_void or self.accumulator):
                 self._send_complete_buckets(index)
 
@@ -351,6 +352,9 @@ class GradientAverager:
             self._end_batch()
         elif (weight := self.accumulator.add(self.weight)) is not None:
             self.weight = self._pending_weight = weight + (self._pending_weight if self.is_pending else 0)
+            for index in range(self._model.buffer_count, len(self._model.names)):
+                if self.on_gradient and not self.deferred:
+                    self.on_gradient(index)
             self._end_batch()
             self.accumulator.keep()
 

@@ -143,11 +143,11 @@ class LossWeigher(Watcher):
     def _weigh(self, terms: list[_Mean]) -> bool:
         """Returns False if the pass still counts by its samples."""
         step, one, division = self._step, self._pass, self._setup.division
-        if any(term.is_compiled for term in terms):
+        if any(term.is_compiled for term in terms) or (self._setup.settings.policy and self._setup.settings.code):
             return False
         if division.accumulation > 1:  # Each batch has its own mean, and so needs its own exchange.
             is_needed = step.turn.rule.exchanges_each_batch or any(term.has_class_weights for term in terms)
-            if not is_needed or not division.keeps_passes or self._setup.settings.code:
+            if not is_needed or not division.keeps_passes or self._setup.has_one_exchange:
                 return False
             step.defer_exchange(0)
         mean = torch.stack([term.denominator.to(terms[0].denominator.device, torch.float32) for term in terms]).mean()
@@ -165,14 +165,16 @@ class LossWeigher(Watcher):
         is_sliced = turn.trains and one.weight < 1 and not step.is_aborted
         # If each worker can get a micro-batch, whole ones leave nobody idle.
         prefers_slices = not setup.settings.exact and (division.keeps_passes or division.accumulation < max(2, setup.settings.size))
-        if is_weighed and prefers_slices and setup.order:  # The audits measure the error, and refuse a large one.
+        if (
+            is_weighed and prefers_slices and setup.order and not setup.settings.policy
+        ):  # The audits measure the error, and refuse a large one.
             if is_sliced:
                 text = "the terms of the loss are means over different labels, so slicing has changed the gradient"
                 self._report(Effect.DIFFERENCE, "small_error", f"{text}. With --exact, such batches stay whole")
             return
         if not division.keeps_passes:  # The workers still share the micro-batches.
             self._report(Effect.MULTIPLE, "sliced_loss", "", division.batch_size)
-        elif division.accumulation > 1 and not (is_weighed or turn.rule.exchanges_each_batch or setup.settings.code):
+        elif division.accumulation > 1 and not (is_weighed or turn.rule.exchanges_each_batch or setup.has_one_exchange):
             self._report(Effect.EACH_BATCH, "sliced_loss", "")
         elif one.weight < 1:
             if not (setup.split_batches or setup.settings.split_batches == "on"):

@@ -271,7 +271,9 @@ class Session:
         except process.Preempted:  # The loop gets one more turn, in which it can see its handler's flag and save.
             return self.dummy_turn()
         if turn:
-            return self._open(Step(turn, self.setup, *self._join()))
+            self._open(Step(turn, self.setup, *self._join()))
+            may_probe = self.settings.policy and self.setup.checked_batch and self.setup.order and not self.setup.is_hidden
+            return self.dummy_turn() if may_probe and any([schedule.begin_probe() for schedule in self.replica.schedules]) else turn
         if last and last.is_aborted and last.turn.step == self.progress.step and not (self.cursor.is_behind or self.cursor.is_done):
             report_disagreement(self.backend, "only some workers have left their loop, and that has ended the epoch for all")
         if or_dummy and not self.cursor.has_had_turn:
@@ -588,7 +590,7 @@ class Session:
 
     def _begin_phase(self, backend: Backend, replica: Replica) -> tuple[Backend, Replica, GradientAverager]:
         setup, components, is_coded = self.setup, self.components, bool(self.settings.code)
-        scales = setup.loss_reduction == "sum" or (is_coded and setup.division.accumulation > 1)
+        scales = setup.loss_reduction == "sum" or (setup.has_one_exchange and setup.division.accumulation > 1)
         scales |= setup.has_own_loop and not setup.division.keeps_passes
         self._joined = backend, replica, GradientAverager(replica.model, components.scalers, scales, overlaps=not is_coded)
         noise = NoiseWatch(setup, backend, replica)

@@ -61,11 +61,9 @@ class Setup:
 
     def __post_init__(self) -> None:
         run = self.settings
-        if run.policy and (self.split_batches or (self.local_steps or 1) > 1):
-            name = "split_batches" if self.split_batches else "local_steps"
+        if run.policy and (self.local_steps or 1) > 1:
             raise InvalidArgument(
-                f"paceline.prepare() got {name}, but under --sync each worker pushes the gradient of each whole batch",
-                f"leave out {name} or --sync",
+                "paceline.prepare() got local_steps, but under --sync each worker pushes each gradient", "leave out local_steps or --sync"
             )
         local_steps = run.local_steps if self.local_steps is None else self.local_steps
         if self.is_indivisible and (run.code or local_steps == 1):
@@ -75,16 +73,25 @@ class Setup:
             )
 
     @property
+    def keeps_batches_whole(self) -> bool:
+        """Whether the user forbids the workers to divide a batch among them."""
+        return self.settings.split_batches == "off" if self.split_batches is None else not self.split_batches
+
+    @property
+    def has_one_exchange(self) -> bool:
+        """Whether a turn's gradient travels only once, however many batches it has."""
+        return bool(self.settings.code or self.settings.policy)
+
+    @property
     def is_indivisible(self) -> bool:
         """Whether the user forbids the lockstep engine to divide a batch. The least part is then the whole batch."""
-        is_off = self.settings.split_batches == "off" if self.split_batches is None else not self.split_batches
-        return is_off and not self.settings.policy
+        return self.keeps_batches_whole and not self.settings.policy
 
     @property
     def checked_batch(self) -> int:
         """Samples of a batch that the run may slice, or 0."""
         size = self.division.batch_size
-        return size if size >= 2 * self.division.least and not self.settings.policy else 0
+        return size if size >= 2 * self.division.least and not self.keeps_batches_whole else 0
 
     @property
     def seed_offset(self) -> int:
@@ -162,7 +169,7 @@ class Setup:
         is_even = self.order is None or self.order.has_even_windows(division.accumulation)
         return Enrollment(
             units=division.units,
-            least=division.units if self.is_indivisible else division.least,
+            least=division.units if self.keeps_batches_whole else division.least,
             grain=1 if division.keeps_passes or division.accumulation == 1 else max(1, division.batch_size),
             capacity=self._capacity(),
             has_passes=self.can_cut,

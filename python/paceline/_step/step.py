@@ -46,6 +46,7 @@ class Step:
         self.is_call_dropped = False  # Whether another worker's GradScaler has left out the present call of an optimizer.
         self._setup, self._backend, self._replica, self._gradients = setup, backend, replica, gradients
         self._pass: Pass | None = None
+        self._is_weighed = False  # Whether a pass counts by something else than its samples.
         self._held_updates = 0  # Optimizer calls in passes that must not update.
         self._is_pinned = not turn.is_repeatable
         self._was_void: bool | None = None  # Outcome of a step that has ended.
@@ -105,6 +106,7 @@ class Step:
         screen = turn.assignment.screen if turn.assignment and self._has_gradient else None
         self._gradients.begin(self._code or self._exchange, turn.is_void, screen, turn.assignment.collective if turn.assignment else None)
         self._gradients.is_muted = turn.is_reading
+        self._gradients.on_gradient = turn.assignment.on_gradient if turn.assignment and self._has_gradient else None
         if self._exchange and not self._code:
             lacks_update = self._replica.progress.open_steps > 0
             self._gradients.vote = self._vote = SkipVote(self._backend, lacks_update, turn.counts and not self._is_pinned)
@@ -165,6 +167,7 @@ class Step:
     def weigh(self, weight: float | torch.Tensor) -> None:
         if self._pass and not self.is_sum:
             self._gradients.weight = weight if self._pass.weight else 0.0
+            self._is_weighed = True
 
     def accumulate(self, factor: float) -> None:
         """Multiplies the gradient of this pass. Each exchange of the turn has the weight of all its passes."""
@@ -207,7 +210,10 @@ class Step:
         if not self.may_commit:
             return False
         self._replica.progress.is_aligned = self._pass is None or self._pass is self.turn.passes[-1]
-        if not self._has_gradient or gradients.is_void or self._backend.takes_update(optimizer):
+        if not self._has_gradient or gradients.is_void:
+            return False
+        if push := self.turn.assignment.push:
+            push(self._pushed_weight())
             return False
         if self.turn.assignment.has_scaler and not self._replica.scales_loss and gradients.has_overflow(optimizer):
             self.is_call_dropped = not _compat.skips_overflow_itself(optimizer)
@@ -279,6 +285,16 @@ class Step:
             return max(len(pass_.indices) for pass_ in self.turn.passes)
         samples = round(self.turn.weight * self._setup.division.batch_size)
         return min(samples, self._setup.cutter.limit or samples)
+
+    def _pushed_weight(self) -> float:
+        """One weight must serve all passes of a push. A code fixes the weights in advance, so it gets the share of the samples."""
+        setup, division = self._setup, self._setup.division
+        if not setup.settings.code and not (division.keeps_passes and division.accumulation > 1):
+            return self._gradients.weight
+        if self._is_weighed and setup.checked_batch and not setup.settings.code:
+            text = "the run has weighted the slices of a step's batches by samples, and not by tokens. Leave out --sync"
+            self._backend.report(Effect.DIFFERENCE, "sliced_loss", text)
+        return self.turn.weight / (self.turn.window(setup) if setup.order else 1)
 
     def _move_position(self, is_void: bool) -> None:
         progress, order = self._replica.progress, self._setup.order

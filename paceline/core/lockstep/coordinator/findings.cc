@@ -19,8 +19,10 @@ void Findings::take(const protocol::Finding& finding) {
   if (finding.effect == Sliced) stats_.has_sliced = true;
   if (finding.effect == NoMerges) return;
   // The summary shows these reasons. They are too common for a warning.
-  if (finding.effect == Unchecked)
-    return add_reason(stats_.unchecked, {finding.kind, finding.text});
+  if (finding.effect == Unchecked) {
+    add_reason(stats_.unchecked, {finding.kind, finding.text});
+    return;
+  }
   if (finding.effect == Difference) add({finding.kind, finding.text});
   if (seen_.size() >= kMaxFindings || !seen_.emplace(finding.effect, finding.kind).second) return;
   if (finding.effect == Waits) {

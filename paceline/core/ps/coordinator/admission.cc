@@ -63,6 +63,8 @@ void Admission::refuse(NodeId node, const std::string& why) {
 
 Status Admission::check(WorkerId worker, const protocol::Join& join) {
   if (options_.history.resume) {
+    const BatchSplit saved = BatchSplit::of(options_.history.resume->start);
+    if (auto ok = BatchSplit::of(join.start).fits(saved); !ok) return ok;
     if (auto ok = fits(*options_.history.resume, join.tensors, join.dataset_size); !ok) return ok;
   }
   return roster_.fits(worker_node(worker), join);

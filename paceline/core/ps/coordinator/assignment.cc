@@ -1,6 +1,7 @@
 #include "paceline/core/ps/coordinator/assignment.h"
 
 #include <algorithm>
+#include <limits>
 #include <utility>
 
 #include "paceline/core/ps/coordinator/leased_samples.h"
@@ -12,24 +13,51 @@ double ratio(std::uint64_t part, std::uint64_t whole) {
   return static_cast<double>(part) / static_cast<double>(std::max<std::uint64_t>(whole, 1));
 }
 
-class DisjointBatches final : public Assignment {
+// Each sample goes to one worker.
+class Disjoint : public Assignment {
  public:
-  DisjointBatches(std::uint64_t batch_size, const Roster& roster, const WorkerSlots& slots,
-                  Ledger& ledger)
-      : batch_size_(batch_size), roster_(roster), slots_(slots), ledger_(ledger) {}
+  Disjoint(const Roster& roster, Ledger& ledger) : roster_(roster), ledger_(ledger) {}
 
-  std::uint64_t step_size() const override { return batch_size_; }
-
-  std::uint64_t superstep_size() const override {
-    return (roster_.ready_count() + slots_.away().size()) * batch_size_;
-  }
-
-  std::optional<Batch> lease(WorkerId worker) override {
-    return ledger_.lease(worker, step_size(), superstep_size(), roster_.ready_count() > 1);
+  bool has_more_for(WorkerId worker) const override {
+    return ledger_.has_free_for(worker, has_others());
   }
 
   void give_back(std::span<const Batch> batches) override {
     for (const Batch& batch : batches) ledger_.give_back(batch);
+  }
+
+  Settlement settle(std::span<const PendingPush> pushes) override {
+    Settlement settlement;
+    for (const PendingPush& push : pushes) {
+      const WorkerId worker = push.id.worker;
+      for (const Batch& batch : push.trained) ledger_.applied(batch);
+      settlement.applied.push_back({worker, count_of(push.trained)});
+      for (const Batch& batch : push.failed) {
+        if (ledger_.failed(batch, worker)) settlement.skipped.push_back({push.id, batch});
+      }
+    }
+    return settlement;
+  }
+
+ protected:
+  bool has_others() const { return roster_.ready_count() > 1; }
+
+  const Roster& roster_;
+  Ledger& ledger_;
+};
+
+// Each worker takes a whole batch, as in the papers. So a superstep grows with the workers.
+class WholeBatches final : public Disjoint {
+ public:
+  WholeBatches(std::uint64_t batch_size, const Roster& roster, const WorkerSlots& slots,
+               Ledger& ledger)
+      : Disjoint(roster, ledger), batch_size_(batch_size), slots_(slots) {}
+
+  std::uint64_t step_size() const override { return batch_size_; }
+
+  std::optional<Batch> lease(WorkerId worker) override {
+    const std::uint64_t workers = roster_.ready_count() + slots_.away().size();
+    return ledger_.lease(worker, batch_size_, workers * batch_size_, has_others());
   }
 
   // A gradient weighs as much as its samples.
@@ -48,38 +76,96 @@ class DisjointBatches final : public Assignment {
     return weights;
   }
 
-  Settlement settle(std::span<const PendingPush> pushes) override {
-    Settlement settlement;
+ private:
+  std::uint64_t batch_size_;
+  const WorkerSlots& slots_;
+};
+
+// Each worker takes an equal part of a script's batch. So a superstep is one step of the script.
+class EqualParts : public Disjoint {
+ public:
+  using Disjoint::Disjoint;
+
+  std::uint64_t step_size() const override { return roster_.split().positions; }
+  std::uint64_t ahead(std::uint64_t reads_ahead) const override {
+    return reads_ahead * step_size() / roster_.split().parts(roster_.ready_count());
+  }
+
+  std::optional<Batch> lease(WorkerId worker) override {
+    if (!has_more_for(worker)) return std::nullopt;
+    const protocol::Range free = ledger_.peek(worker, has_others());
+    const std::uint64_t size =
+        roster_.split().part_size(free.begin, free.count, roster_.ready_count());
+    return ledger_.lease(worker, size, step_size(), has_others());
+  }
+
+  // Only the script knows its tokens, and the samples of an epoch's short last batch.
+  Weights weigh(std::span<const PendingPush> pushes) const override {
+    constexpr double kResolution = 0x1p32;
+    double largest = std::numeric_limits<double>::min();
+    std::uint64_t positions = 0;
     for (const PendingPush& push : pushes) {
-      const WorkerId worker = push.id.worker;
-      for (const Batch& batch : push.trained) ledger_.applied(batch);
-      settlement.applied.push_back({worker, count_of(push.trained)});
-      for (const Batch& batch : push.failed) {
-        if (ledger_.failed(batch, worker)) settlement.skipped.push_back({push.id, batch});
-      }
+      largest = std::max(largest, push.reduction.weight.value_or(0));
+      positions += count_of(push.trained);
     }
-    return settlement;
+    Weights weights{.share = ratio(positions, step_size())};
+    for (const PendingPush& push : pushes) {
+      const std::optional<double>& own = push.reduction.weight;
+      weights.add(own ? static_cast<std::uint64_t>(std::max(*own, 0.0) / largest * kResolution)
+                      : count_of(push.trained));
+    }
+    return weights;
+  }
+};
+
+// BSP makes the steps of one machine only if each update has exactly one batch. But its barrier
+// may come before that, when a worker leaves, fails or sends garbage. The other pushes then wait
+// here, and the next superstep computes the missing parts from the same parameters.
+class OneBatchAtATime final : public EqualParts {
+ public:
+  using EqualParts::EqualParts;
+
+  std::uint64_t ahead(std::uint64_t) const override { return 0; }
+  bool has_more_for(WorkerId worker) const override {
+    const protocol::Range free = ledger_.peek(worker, has_others());
+    return free.count > 0 && free.begin < batch_end();
+  }
+
+  void hold_back(std::vector<PendingPush>& pushes) override {
+    for (PendingPush& push : std::exchange(pushes, {}))
+      (push.trained.empty() || !push.failed.empty() ? pushes : held_).push_back(std::move(push));
+  }
+
+  std::vector<PendingPush> take_complete() override {
+    std::uint64_t positions = 0;
+    for (const PendingPush& push : held_) positions += count_of(push.trained);
+    if (positions < ledger_.open_before(batch_end())) return {};
+    return std::exchange(held_, {});
   }
 
  private:
-  std::uint64_t batch_size_;
-  const Roster& roster_;
-  const WorkerSlots& slots_;
-  Ledger& ledger_;
+  std::uint64_t batch_end() const { return (ledger_.first_open() / step_size() + 1) * step_size(); }
+
+  std::vector<PendingPush> held_;
 };
 
 // The samples of a superstep are leased together, to all workers, and are applied together.
 class SharedSuperstep final : public Assignment {
  public:
-  SharedSuperstep(std::uint64_t batch_size, std::uint32_t partitions, Ledger& ledger,
-                  std::optional<Batch> superstep)
-      : batch_size_(batch_size), partitions_(partitions), ledger_(ledger), superstep_(superstep) {}
+  SharedSuperstep(std::uint64_t batch_size, std::uint32_t partitions, std::uint64_t size,
+                  Ledger& ledger, std::optional<Batch> superstep)
+      : batch_size_(batch_size),
+        partitions_(partitions),
+        size_(size),
+        ledger_(ledger),
+        superstep_(superstep) {}
 
-  std::uint64_t step_size() const override { return superstep_size(); }
-  std::uint64_t superstep_size() const override { return partitions_ * batch_size_; }
+  std::uint64_t step_size() const override { return partitions_ * batch_size_; }
+  bool has_more_for(WorkerId) const override { return ledger_.has_free(); }
 
   std::optional<Batch> lease(WorkerId worker) override {
-    if (!superstep_) superstep_ = ledger_.lease(worker, superstep_size(), superstep_size(), false);
+    const std::uint64_t size = size_ - ledger_.peek(worker, false).begin % ledger_.unit();
+    if (!superstep_) superstep_ = ledger_.lease(worker, size, size_, false);
     return superstep_;
   }
 
@@ -104,6 +190,8 @@ class SharedSuperstep final : public Assignment {
  private:
   std::uint64_t batch_size_;
   std::uint32_t partitions_;
+  std::uint64_t
+      size_;  // Samples of a whole superstep. It never reaches into a script's next batch.
   Ledger& ledger_;
   std::optional<Batch> superstep_;  // null: none is leased
 };
@@ -114,10 +202,17 @@ std::unique_ptr<Assignment> make_assignment(const CoordinatorOptions& options,
                                             const Strategy& strategy, const Roster& roster,
                                             const WorkerSlots& slots, Ledger& ledger,
                                             std::optional<Batch> superstep) {
-  if (!strategy.code())
-    return std::make_unique<DisjointBatches>(options.batch_size, roster, slots, ledger);
-  return std::make_unique<SharedSuperstep>(options.batch_size, strategy.code()->partitions(),
-                                           ledger, superstep);
+  const BatchSplit& split = roster.split();
+  if (const GradientCode* const code = strategy.code()) {
+    const std::uint64_t size =
+        split.is_split() ? split.partition_size(code->partitions()) : options.batch_size;
+    return std::make_unique<SharedSuperstep>(size, code->partitions(),
+                                             strategy.superstep_size(roster), ledger, superstep);
+  }
+  if (!split.is_split())
+    return std::make_unique<WholeBatches>(options.batch_size, roster, slots, ledger);
+  if (strategy.policy().spec() == "bsp") return std::make_unique<OneBatchAtATime>(roster, ledger);
+  return std::make_unique<EqualParts>(roster, ledger);
 }
 
 }  // namespace paceline::core::ps

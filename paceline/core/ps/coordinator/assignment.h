@@ -42,19 +42,26 @@ struct Settlement {
 };
 
 // Which worker computes which samples of the ledger. Without a gradient code each sample goes to
-// one worker. With a code all workers get the same superstep, and the code picks their partitions.
+// one worker, in a batch of its own or in a part of a script's batch. With a code all workers get
+// the same superstep, and the code picks their partitions.
 class Assignment {
  public:
   virtual ~Assignment() = default;
 
-  virtual std::uint64_t step_size() const = 0;  // samples
-  // The samples of one step of every worker that takes part.
-  virtual std::uint64_t superstep_size() const = 0;
+  virtual std::uint64_t step_size() const = 0;  // Most samples in a worker's step.
+  // Samples to lease in advance, for a worker with this protocol::Join::reads_ahead.
+  virtual std::uint64_t ahead(std::uint64_t reads_ahead) const { return reads_ahead; }
+  virtual bool has_more_for(WorkerId worker) const = 0;
 
   // The samples of one step, or fewer. Null: the ledger has none for this worker.
   virtual std::optional<Batch> lease(WorkerId worker) = 0;
   // No push of the worker that had these samples will be applied.
   virtual void give_back(std::span<const Batch> batches) = 0;
+
+  // The policy applies these pushes. hold_back() takes out those that must wait for the rest of
+  // their batch, and take_complete() returns them when nothing is missing any more.
+  virtual void hold_back(std::vector<PendingPush>&) {}
+  virtual std::vector<PendingPush> take_complete() { return {}; }
 
   // Both take the complete pushes of one update, in the update's order.
   virtual Weights weigh(std::span<const PendingPush> pushes) const = 0;

@@ -92,7 +92,7 @@ std::optional<std::uint32_t> Checkpointer::missing_server() const {
 }
 
 void Checkpointer::write(Save::When when, Checkpoint checkpoint) {
-  last_ = {out_.now(), checkpoint.samples, last_.collecting, last_.took};
+  last_ = {out_.now(), checkpoint.in_units(checkpoint.samples), last_.collecting, last_.took};
   ++writing_;
   out_.emit(Save{when, std::move(checkpoint)});
 }

@@ -67,7 +67,8 @@ Outputs Coordinator::step(Time now, const Input& input, Outputs outputs) {
     if (!moves_since_) advance();
   }
   metrics_.stats().now = now;
-  if (training_) metrics_.stats().samples.leased = training_->ledger().leased_count();
+  if (const Ledger* const ledger = training_ ? &training_->ledger() : nullptr)
+    metrics_.stats().samples.leased = ledger->in_units(ledger->leased_count());
   return outputs;
 }
 
@@ -580,6 +581,10 @@ void Coordinator::from_worker(WorkerId worker, const protocol::Progress& progres
   if (!progress.problem.empty()) return;
   WorkerLease* const lease = training_ ? &training_->lease_of(worker) : recovery()->adopted(worker);
   if (lease != nullptr && lease->note_report(progress.step)) metrics_.stepped(worker, progress);
+}
+
+void Coordinator::from_worker(WorkerId, const protocol::Finding& finding) {
+  metrics_.differs({finding.kind, finding.text});
 }
 
 void Coordinator::from_worker(WorkerId worker, const protocol::Goodbye& goodbye) {

@@ -62,6 +62,7 @@ class Coordinator {
   void from_server(std::uint32_t server, const protocol::ShardState& head, const Payload& payload);
   // Messages from a worker that has a slot.
   void from_worker(WorkerId worker, const protocol::Join& join);
+  void from_worker(WorkerId worker, const protocol::Finding& finding);
   void from_worker(WorkerId worker, const protocol::Ready& ready);
   void from_worker(WorkerId worker, const protocol::Ask& ask);
   void from_worker(WorkerId worker, const protocol::Progress& progress);

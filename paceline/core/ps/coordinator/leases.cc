@@ -7,14 +7,9 @@ namespace paceline::core::ps {
 Leases::Leases(Parts parts, std::map<WorkerId, WorkerLease> workers)
     : strategy_(parts.strategy),
       roster_(parts.roster),
-      ledger_(parts.ledger),
       assignment_(parts.assignment),
       workers_(parts.roster.slots()) {
   for (auto& [worker, lease] : workers) workers_[worker.value] = std::move(lease);
-}
-
-bool Leases::has_more_for(WorkerId id) const {
-  return ledger_.has_free_for(id, roster_.ready_count() > 1);
 }
 
 protocol::Lease Leases::message_for(WorkerId id) const {
@@ -25,13 +20,13 @@ protocol::Lease Leases::message_for(WorkerId id) const {
           .batch = assignment_.step_size() / partitions,
           .partitions = partitions,
           .samples = worker.samples.stream(),
-          .more = has_more_for(id)};
+          .more = assignment_.has_more_for(id)};
 }
 
 // One sample is enough for a step.
 bool Leases::supply(WorkerId id) {
   LeasedSamples& samples = (*this)[id].samples;
-  while (samples.size() <= roster_.reads_ahead(id)) {
+  while (samples.size() <= assignment_.ahead(roster_.reads_ahead(id))) {
     const std::optional<Batch> batch = assignment_.lease(id);
     if (!batch) break;
     samples.append(*batch, assignment_.step_size());
@@ -43,6 +38,7 @@ void Leases::take_pushed(PendingPush& push, const protocol::Held& held) {
   WorkerLease& worker = (*this)[push.id.worker];
   ++worker.next_step;
   push.norm = held.norm;
+  push.reduction = held.reduction;
   push.trained = worker.samples.take(held.samples);
   // Under a code nothing of a superstep may stay for the next one, whatever the push says.
   push.failed = worker.samples.take(strategy_.code() ? worker.samples.size() : held.failed);

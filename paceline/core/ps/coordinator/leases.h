@@ -17,14 +17,12 @@ class Leases {
   struct Parts {
     const Strategy& strategy;
     const Roster& roster;
-    const Ledger& ledger;
     Assignment& assignment;
   };
   Leases(Parts parts, std::map<WorkerId, WorkerLease> workers);
   void resize(std::uint32_t workers) { workers_.resize(workers); }
 
   WorkerLease& operator[](WorkerId worker) { return workers_[worker.value]; }
-  bool has_more_for(WorkerId worker) const;  // The ledger has samples that it may get.
   protocol::Lease message_for(WorkerId worker) const;
 
   // Leases the samples that the worker lacks. False: it has none.
@@ -37,7 +35,6 @@ class Leases {
  private:
   const Strategy& strategy_;
   const Roster& roster_;
-  const Ledger& ledger_;
   Assignment& assignment_;
   std::vector<WorkerLease> workers_;
 };

@@ -16,6 +16,12 @@ bool Ledger::has_free_for(WorkerId worker, bool others) const {
   return next_ < samples_ || returned_for(worker, others) != returned_.end();
 }
 
+protocol::Range Ledger::peek(WorkerId worker, bool others) const {
+  const auto found = returned_for(worker, others);
+  if (found == returned_.end()) return {next_, samples_ - next_};
+  return {found->second.begin, found->second.count};
+}
+
 std::optional<Batch> Ledger::lease(WorkerId worker, std::uint64_t size, std::uint64_t whole,
                                    bool others) {
   if (!has_free_for(worker, others)) return std::nullopt;
@@ -80,6 +86,18 @@ bool Ledger::failed(const Batch& batch, WorkerId worker) {
   return false;
 }
 
+std::uint64_t Ledger::first_open() const {
+  return settled_.empty() || settled_.front().begin > 0 ? 0 : settled_.front().count;
+}
+
+std::uint64_t Ledger::open_before(std::uint64_t end) const {
+  std::uint64_t open = std::min(end, samples_);
+  for (const protocol::Range& range : settled_) {
+    if (range.begin < end) open -= std::min(range.count, end - range.begin);
+  }
+  return open;
+}
+
 bool Ledger::is_settled(const Batch& batch) const {
   const auto next = std::ranges::upper_bound(settled_, batch.begin, {}, &protocol::Range::begin);
   return next != settled_.begin() && next[-1].begin + next[-1].count >= batch.begin + batch.count;
@@ -112,8 +130,11 @@ protocol::RunProgress Ledger::progress(const protocol::PolicyState& policy) cons
   return {.samples = applied_, .samples_skipped = skipped_, .settled = settled_, .policy = policy};
 }
 
-void Ledger::restore(const protocol::RunProgress& progress, const Epochs& epochs) {
+void Ledger::restore(const protocol::RunProgress& progress, const Epochs& epochs,
+                     std::uint64_t unit) {
   PACELINE_CHECK(next_ == 0, "nothing is leased yet");
+  unit_ = unit;
+  samples_ *= unit;
   for (const protocol::Range& range : progress.settled) {
     settle(range.begin, range.count);
     put_back({.begin = next_, .count = range.begin - next_});

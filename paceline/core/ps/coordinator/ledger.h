@@ -46,6 +46,8 @@ class Ledger {
   // Leases at most `size` consecutive samples. All workers together take `whole` samples at once.
   // `others` says whether another worker could take a batch on which `worker` has failed.
   std::optional<Batch> lease(WorkerId worker, std::uint64_t size, std::uint64_t whole, bool others);
+  // Returns the consecutive samples from which lease() would take. The count may be 0.
+  protocol::Range peek(WorkerId worker, bool others) const;
   std::uint64_t free_count() const { return samples_ - next_ + returned_count_; }
   bool has_free() const { return next_ < samples_ || !returned_.empty(); }
   bool has_free_for(WorkerId worker, bool others) const;
@@ -64,8 +66,8 @@ class Ledger {
 
   // Returns what is applied or skipped. A run that goes on from there trains all other samples.
   protocol::RunProgress progress(const protocol::PolicyState& policy) const;
-  // The ledger must be new.
-  void restore(const protocol::RunProgress& progress, const Epochs& epochs);
+  // The ledger must be new. Its budget has counted units of `unit` positions so far.
+  void restore(const protocol::RunProgress& progress, const Epochs& epochs, std::uint64_t unit = 1);
   // Leases the samples that a worker got from an earlier coordinator. If some are not free, it
   // returns false and changes nothing.
   bool lease_these(const std::vector<protocol::Range>& ranges);
@@ -76,7 +78,15 @@ class Ledger {
   std::uint64_t applied_count() const { return applied_; }
   std::uint64_t leased_count() const { return leased_; }
   std::uint64_t skipped_count() const { return skipped_; }
-  bool is_settled(const Batch& batch) const;  // All its samples are applied or skipped.
+  // People count samples or a script's batches. Only applied_units() rounds down.
+  std::uint64_t unit() const { return unit_; }
+  std::uint64_t in_units(std::uint64_t count) const { return (count + unit_ - 1) / unit_; }
+  std::uint64_t applied_units() const { return applied_ / unit_; }
+
+  // A sample is open until it is applied or skipped.
+  std::uint64_t first_open() const;
+  std::uint64_t open_before(std::uint64_t end) const;
+  bool is_settled(const Batch& batch) const;  // None of its samples is open.
   bool is_done() const { return applied_ + skipped_ == samples_; }
 
  private:
@@ -88,6 +98,7 @@ class Ledger {
   void settle(std::uint64_t begin, std::uint64_t count);
 
   std::uint64_t samples_;
+  std::uint64_t unit_ = 1;
   std::uint64_t next_ = 0;  // First sample that was never leased.
   Returned returned_;
   std::uint64_t returned_count_ = 0;  // samples

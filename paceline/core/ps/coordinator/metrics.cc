@@ -28,8 +28,8 @@ Metrics::Metrics(const CoordinatorOptions& options, Outbox& out)
   resize(options.machines.empty() ? options.workers : 0);
   const Checkpoint* const checkpoint = options.history.resume.get();
   stats_.version = checkpoint ? checkpoint->version : 0;
-  stats_.samples.applied = checkpoint ? checkpoint->samples : 0;
-  stats_.samples.skipped = checkpoint ? checkpoint->samples_skipped : 0;
+  stats_.samples.applied = checkpoint ? checkpoint->in_units(checkpoint->samples) : 0;
+  stats_.samples.skipped = checkpoint ? checkpoint->in_units(checkpoint->samples_skipped) : 0;
   if (options.history.term == 0) stats_.samples.before = stats_.samples.applied;
 }
 
@@ -49,8 +49,8 @@ RunStats Metrics::stats_at(Time now) const {
 
 void Metrics::set_progress(Version version, const Ledger& ledger) {
   stats_.version = version;
-  stats_.samples.applied = ledger.applied_count();
-  stats_.samples.skipped = ledger.skipped_count();
+  stats_.samples.applied = ledger.applied_units();
+  stats_.samples.skipped = ledger.in_units(ledger.skipped_count());
   if (stats_.training) log_epoch();
 }
 
@@ -59,11 +59,11 @@ void Metrics::training_began(const Ledger& ledger, std::uint64_t epoch) {
   stats_.training = true;
   if (options_.history.term == 0 || stats_.last_applied == Time{}) {
     stats_.started = stats_.last_applied = out_.now();
-    stats_.samples.before = ledger.applied_count();
+    stats_.samples.before = ledger.applied_units();
   }
   recorded_ = out_.now();
-  epoch_ = std::max<std::uint64_t>(epoch, 1);
-  epochs_ = ledger.applied_count() / epoch_;
+  epoch_ = std::max<std::uint64_t>(ledger.in_units(epoch), 1);
+  epochs_ = ledger.applied_units() / epoch_;
 }
 
 void Metrics::log_epoch() {
@@ -148,12 +148,19 @@ void Metrics::applied(std::span<const PendingPush> pushes, const Settlement& set
     stats_.workers[applied.worker.value].applied.samples += applied.samples;
   }
   for (const auto& [push, batch] : settlement.skipped) {
+    const bool is_part = BatchSplit::of(stats_.start).is_split();
     out_.log(Level::Warning, cat("no worker could compute ", batch.count, " of the ",
-                                 options_.unit(), ", which the run skips"));
+                                 is_part ? "samples" : options_.unit(), ", which the run skips"));
     if (stats_.skipped.size() == kMaxListedSkips) continue;
     stats_.skipped.push_back(
         {batch.begin, batch.count, push.worker, push.step, last_problem(push.worker)});
   }
+}
+
+void Metrics::differs(const Difference& reason) {
+  const bool is_new = add_reason(stats_.pushes.differences, reason);
+  if (is_new && options_.stream_unit == StreamUnit::Batches && !is_statistical(reason))
+    out_.log(Level::Warning, reason.text);
 }
 
 void Metrics::contributed(WorkerId id, bool is_supplied) {

@@ -23,6 +23,8 @@ struct PendingPush {
   std::vector<Batch> failed = {};   // Samples that gave no gradient.
   Batch first = {};                 // Orders the pushes of an update, and names the superstep.
   double norm = 0;                  // See protocol::Push.
+  protocol::Reduction reduction = {};
+  std::map<PushId, std::map<std::uint32_t, double>> products = {};  // By other push and server.
 
   bool is_complete() const { return holders.has_all(); }
   // The server holds the push. True: this report completes it, which happens once.

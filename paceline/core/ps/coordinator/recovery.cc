@@ -109,7 +109,8 @@ void Recovery::read_servers() {
 // with_policy: the run has the same policy as it had then.
 void Recovery::restore(Version version, const protocol::RunProgress& progress, bool with_policy) {
   state_.version = version;
-  state_.ledger.restore(progress, options_.samples == 0 ? roster_.epochs() : Epochs{});
+  state_.ledger.restore(progress, options_.samples == 0 ? roster_.epochs() : Epochs{},
+                        roster_.split().positions);
   metrics_.set_progress(version, state_.ledger);
   if (with_policy) state_.policy = progress.policy;
 }
@@ -199,7 +200,7 @@ bool Recovery::complete_decisions() {
   for (std::uint32_t s = 0; s < options_.servers; ++s) log_.send_missing(s, out_);
   read_servers();
   out_.log(Level::Info,
-           cat("took the run over after ", state_.ledger.applied_count(), " ", options_.unit()));
+           cat("took the run over after ", state_.ledger.applied_units(), " ", options_.unit()));
   publish_first(state_.pushes.orphans().name_all(decided));
   return true;
 }
@@ -234,13 +235,24 @@ void Recovery::count_lost_samples(bool are_servers_new) {
   };
   TrainedAgain& again = metrics_.stats().samples.again;
   (are_servers_new ? again.server : again.coordinator) +=
-      lost(options_.history.before->samples.leased, state_.ledger.leased_count()) +
-      lost(options_.history.before->samples.applied, state_.ledger.applied_count());
+      lost(options_.history.before->samples.leased,
+           state_.ledger.in_units(state_.ledger.leased_count())) +
+      lost(options_.history.before->samples.applied, state_.ledger.applied_units());
   // Servers also become new before the first step, when they spread over the first machines.
   if (!are_servers_new || options_.history.before->samples.applied == 0) return;
   out_.log(Level::Warning,
-           cat("the run goes on after ", state_.ledger.applied_count(), " ", options_.unit(), ". ",
+           cat("the run goes on after ", state_.ledger.applied_units(), " ", options_.unit(), ". ",
                again.server, " are trained again since the servers are new"));
+  const auto is_server = [](const Failure& failure) { return failure.node.role == Role::Server; };
+  const auto has_state = [](const auto& config) {
+    return config.name != "sgd" || config.momentum > 0;
+  };
+  if (std::ranges::any_of(metrics_.stats().failures, is_server) &&
+      std::ranges::any_of(roster_.optimizer_configs(), has_state)) {
+    metrics_.differs({"optimizer_state",
+                      "a lost server has taken the optimizer's newest state with it. --set "
+                      "cluster.backups=1 prevents that"});
+  }
 }
 
 std::optional<RunState> Recovery::finish() {
@@ -256,7 +268,8 @@ std::optional<RunState> Recovery::finish() {
       const std::string& policy = checkpoint->policy;
       restore(checkpoint->version, checkpoint->progress(),
               policy.empty() || policy == strategy_.policy().spec());
-      out_.log(Level::Info, cat("it goes on after ", checkpoint->samples, " ", options_.unit()));
+      out_.log(Level::Info,
+               cat("it goes on after ", state_.ledger.applied_units(), " ", options_.unit()));
     } else {
       restore(0, {}, false);
     }

@@ -148,6 +148,8 @@ Status Roster::fits(NodeId from, const protocol::Join& join) {
                       join.parameter_count));
   }
   if (auto ok = has_model() ? check_agreement(join, first_) : fits(join.tensors); !ok) return ok;
+  const BatchSplit split = BatchSplit::of(join.start);
+  if (auto ok = split.fits(has_model() ? split_ : split); !ok) return ok;
   if (join.dataset_size == 0 || join.dataset_size > kMaxDatasetSize ||
       (first_.dataset_size != 0 && join.dataset_size != first_.dataset_size)) {
     return misfit(
@@ -164,7 +166,9 @@ Status Roster::fits(NodeId from, const protocol::Join& join) {
   if (has_model()) return {};
   first_ = join;
   start_ = options_.start.empty() ? join.start : options_.start;
-  last_position_ = join.max_steps - std::min(join.max_steps, first_step(start_));
+  split_ = split;
+  last_position_ =
+      split.positions * (join.max_steps - std::min(join.max_steps, first_step(start_)));
   parameter_count_ = join.parameter_count;
   return {};
 }

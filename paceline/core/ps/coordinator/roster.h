@@ -7,6 +7,7 @@
 #include <vector>
 
 #include "paceline/algo/optim/optimizer.h"
+#include "paceline/core/batch_split.h"
 #include "paceline/core/machines.h"
 #include "paceline/core/ps/coordinator/ledger.h"
 #include "paceline/core/ps/coordinator/membership.h"
@@ -80,6 +81,7 @@ class Roster {
   bool has_workers_optimizers() const {
     return !first_.optimizer_configs.empty();
   }  // For the servers.
+  const BatchSplit& split() const { return split_; }
   Epochs epochs() const { return {first_.dataset_size, last_position_}; }
   std::uint64_t parameter_count() const { return parameter_count_; }
   std::uint64_t dataset_size() const { return first_.dataset_size; }
@@ -177,6 +179,7 @@ class Roster {
   std::uint64_t last_position_ = 0;    // See Epochs::last.
   protocol::Join first_;               // The first worker's request. Empty until it comes.
   std::string start_;
+  BatchSplit split_;
 };
 
 }  // namespace paceline::core::ps

@@ -21,6 +21,7 @@ void Strategy::regroup(CodeGroup group) {
 }
 
 std::uint64_t Strategy::superstep_size(const Roster& roster) const {
+  if (roster.split().is_split()) return roster.split().positions;
   return (code() ? code()->partitions() : roster.ready_count()) * options_.batch_size;
 }
 

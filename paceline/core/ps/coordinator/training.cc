@@ -1,10 +1,12 @@
 #include "paceline/core/ps/coordinator/training.h"
 
 #include <algorithm>
+#include <cmath>
 #include <utility>
 
 #include "paceline/base/check.h"
 #include "paceline/base/text.h"
+#include "paceline/core/ps/coordinator/clipping.h"
 #include "paceline/core/ps/decision_json.h"
 
 namespace paceline::core::ps {
@@ -27,16 +29,17 @@ Training::Training(Parts parts, RunState state)
       ledger_(std::move(state.ledger)),
       slots_(roster_.slots()),
       assignment_(make_assignment(options_, strategy_, roster_, slots_, ledger_, state.superstep)),
-      leases_({strategy_, roster_, ledger_, *assignment_}, std::move(state.workers)),
+      leases_({strategy_, roster_, *assignment_}, std::move(state.workers)),
       pushes_(std::move(state.pushes)),
       quarantine_({out_, metrics_.stats(), roster_, ledger_}, options_.samples == 0),
       staffed_at_(out_.now()) {
   metrics_.stats().model.parameter_count = roster_.parameter_count();
   metrics_.training_began(ledger_, roster_.dataset_size());
-  checkpointer_.start(ledger_.applied_count());
-  out_.log(Level::Info, cat("training begins: ", roster_.ready_count(), " workers, ",
-                            options_.servers, " servers, ", roster_.parameter_count(),
-                            " parameters, ", ledger_.samples(), " ", options_.unit()));
+  checkpointer_.start(ledger_.applied_units());
+  out_.log(Level::Info,
+           cat("training begins: ", roster_.ready_count(), " workers, ", options_.servers,
+               " servers, ", roster_.parameter_count(), " parameters, ",
+               ledger_.in_units(ledger_.samples()), " ", options_.unit()));
   if (const auto& policy = state.policy) {
     behind_ = {policy->behind, version_};
     feed(sync::Resumed{policy->superstep});
@@ -92,7 +95,7 @@ void Training::carry_out(const sync::Event& event, const sync::Decision& decisio
       !evaluations_.is_full()) {
     ask_evaluation(decide, false);
   }
-  if (has_updates && checkpointer_.is_due(ledger_.applied_count())) {
+  if (has_updates && checkpointer_.is_due(ledger_.applied_units())) {
     checkpointer_.begin(decide, version_, progress());
   }
   if (options_.recording.decisions) {
@@ -118,16 +121,35 @@ void Training::apply(const sync::Apply& update, protocol::Decide& decide) {
     PACELINE_CHECK(push && push->is_complete(), "a policy applies a push that is complete, once");
     pushes.push_back(std::move(*push));
   }
+  if (!strategy_.code()) leave_out_outliers(pushes, decide);
+  assignment_->hold_back(pushes);
+  apply(std::move(pushes), decide);
+  apply(assignment_->take_complete(), decide);
+}
+
+void Training::apply(std::vector<PendingPush> pushes, protocol::Decide& decide) {
+  if (pushes.empty()) return;
   // The servers sum in the order of the batches, so the result does not depend on who computed
   // which.
   std::ranges::sort(pushes, {},
                     [](const PendingPush& push) { return std::pair(push.first.begin, push.id); });
-  if (!strategy_.code()) leave_out_outliers(pushes, decide);
-  if (pushes.empty()) return;
   decide.updates.push_back(make_update(pushes));
+  compare_with_one_machine(decide.updates.back());
   metrics_.applied(pushes, assignment_->settle(pushes), version_);
   metrics_.set_progress(++version_, ledger_);
   quarantine_.settled(pushes);
+}
+
+void Training::compare_with_one_machine(const protocol::Update& update) {
+  if (update.weight == 0) return;
+  if (!roster_.split().is_split() && (update.share < 1 || update.largest < update.weight)) {
+    metrics_.differs({"whole_batches",
+                      "each worker trains whole batches, so the run makes fewer steps than one "
+                      "machine. More epochs or a higher learning rate may make up for that"});
+  } else if (update.share < 1 && strategy_.policy().spec() != "bsp") {
+    add_reason(metrics_.stats().pushes.differences,
+               {"policy", "the policy has applied parts of a batch one by one"});
+  }
 }
 
 // If an update has m samples of a superstep that was planned to have M, it moves the model by m/M
@@ -145,6 +167,12 @@ protocol::Update Training::make_update(std::span<const PendingPush> pushes) {
                           .lr = static_cast<float>(lr * rate),
                           .share = static_cast<float>(share),
                           .weights = weights.each};
+  // A part's gradient is noisier than that of its batch, so Adam divides it by more. Adam's rate
+  // therefore falls only with the root of the share (Malladi et al., "On the SDEs and Scaling Rules
+  // for Adaptive Gradient Algorithms", 2022).
+  if (roster_.split().is_split() && rate > 0)
+    update.adam_gain = static_cast<float>(1 / std::sqrt(rate));
+  add_clipping(update, pushes);
   for (const PendingPush& push : pushes) {
     update.pushes.push_back(push.id);
     behind_.note(static_cast<double>(ledger_.applied_count() - push.samples_applied) /
@@ -275,6 +303,7 @@ bool Training::take(std::uint32_t server, const protocol::Held& held) {
     pushes_.postpone(server, held);
     return false;
   }
+  for (const auto& [other, value] : held.products) push->products[other][server] = value;
   if (!push->hold(server)) return false;
   slots_.apply(id, SlotEvent::Push, out_.now());
   leases_.take_pushed(*push, held);
@@ -355,7 +384,8 @@ void Training::recall_drained() {
   if (slots_.count(SlotState::Drained) == 0 || !ledger_.has_free()) return;
   for (WorkerId id{0}; id.value < slots_.size() && slots_.count(SlotState::Drained) > 0;
        ++id.value) {
-    if (!ending_ && slots_[id] == SlotState::Drained && leases_.has_more_for(id)) enter_policy(id);
+    if (!ending_ && slots_[id] == SlotState::Drained && assignment_->has_more_for(id))
+      enter_policy(id);
   }
 }
 
@@ -376,8 +406,10 @@ void Training::leave(WorkerId id, Departure departure) {
   WorkerLease& worker = leases_[id];
   const bool is_in_batch = departure == Departure::Lost && state == SlotState::Computing;
   const bool is_in_policy = state == SlotState::Computing || state == SlotState::Waiting;
-  const bool keeps_slot = is_in_policy && departure == Departure::Lost &&
-                          strategy_.policy().reserves_slots() && roster_.machines().is_present(id);
+  // A split batch keeps its size without a reserved slot, because the other parts grow.
+  const bool keeps_slot = is_in_policy && !roster_.split().is_split() &&
+                          departure == Departure::Lost && strategy_.policy().reserves_slots() &&
+                          roster_.machines().is_present(id);
   slots_.apply(id, keeps_slot ? SlotEvent::Lose : SlotEvent::Leave, out_.now());
   metrics_.left(id, roster_.count() > 0);
   if (ending_) return;
@@ -391,7 +423,7 @@ void Training::leave(WorkerId id, Departure departure) {
   ++push.step;  // Dropping the next push tells the servers that it has lost the samples read ahead.
   if (leases_.take_back(id) && state != SlotState::Computing) decide.drop.push_back(push);
   if (const std::uint64_t freed = leased - ledger_.leased_count(); has_begun && freed > 0) {
-    metrics_.stats().samples.again.worker += std::min(freed, begun);
+    metrics_.stats().samples.again.worker += ledger_.in_units(std::min(freed, begun));
     if (owes_push) ++metrics_.stats().samples.leases_lost;
   }
   publish(std::move(decide));

@@ -93,6 +93,8 @@ class Training {
   void feed(Event event);
   void carry_out(const sync::Event& event, const sync::Decision& decision);
   void apply(const sync::Apply& apply, protocol::Decide& decide);
+  void apply(std::vector<PendingPush> pushes, protocol::Decide& decide);
+  void compare_with_one_machine(const protocol::Update& update);
   protocol::Update make_update(std::span<const PendingPush> pushes);
   void leave_out_outliers(std::vector<PendingPush>& pushes, protocol::Decide& decide);
   void note_contributions(const sync::Decision& decision);

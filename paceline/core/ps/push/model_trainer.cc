@@ -27,7 +27,8 @@ Result<BatchResult> ModelTrainer::compute_gradient(const BatchRequest& batch,
                     .parameters = {parameters.begin(), parameters.end()},
                     .gradient = {gradient.begin(), gradient.end()},
                     .seed = Rng(batch.seed).stream("batch", batch.begin).next(),
-                    .cancelled = &batch.cancelled};
+                    .cancelled = &batch.cancelled,
+                    .on_final = batch.on_final};
   const SampleOrder order(batch.seed, info_.dataset_size);
   for (std::uint64_t i = 0; i < batch.count; ++i)
     task.samples[i] = order.sample_at(batch.begin + i);

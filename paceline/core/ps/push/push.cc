@@ -38,8 +38,16 @@ class PlainMaker final : public PushMaker {
       gradient.push_back(floats(payload));
       computed.parts.push_back({payload});
     }
-    auto result = trainer.compute_gradient({seed_, compute.begin, compute.count, cancelled},
-                                           views_of(compute.parameters), gradient);
+    const auto on_final = [&](std::uint64_t offset) {
+      for (std::uint32_t s = 0; compute.send_ahead && s < gradient.size(); ++s) {
+        const std::size_t open = std::min(offset, gradient[s].size());
+        compute.send_ahead(s, computed.parts[s].payload, open * sizeof(float));
+        offset -= open;
+      }
+    };
+    auto result =
+        trainer.compute_gradient({seed_, compute.begin, compute.count, cancelled, on_final},
+                                 views_of(compute.parameters), gradient);
     if (!result) {
       computed.problem = to_string(result.error());
       for (PushPart& part : computed.parts) part = {};
@@ -51,6 +59,8 @@ class PlainMaker final : public PushMaker {
         norm_of(std::vector<std::span<const float>>(gradient.begin(), gradient.end()), tensors_);
     computed.took = result->took;
     computed.rates = std::move(result->rates);
+    computed.reduction = result->reduction;
+    computed.findings = std::move(result->findings);
     return computed;
   }
 

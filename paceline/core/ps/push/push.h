@@ -84,8 +84,10 @@ struct HeldPush {
   std::uint64_t failed = 0;
   double norm = 0;
   Version version = 0;  // Version from which its worker started.
-  Time reported{};      // Time of the last report to the coordinator.
-  Duration wait{};      // Delay until the next report. 0 before the first.
+  protocol::Reduction reduction = {};
+  std::vector<protocol::InnerProduct> products = {};
+  Time reported{};  // Time of the last report to the coordinator.
+  Duration wait{};  // Delay until the next report. 0 before the first.
 };
 
 // Names the push that a worker makes from these parameters.

@@ -10,6 +10,7 @@
 #include "paceline/base/result.h"
 #include "paceline/base/tensor.h"
 #include "paceline/base/time.h"
+#include "paceline/core/gradient_source.h"
 #include "paceline/core/memory_need.h"
 #include "paceline/protocol/messages.h"
 
@@ -49,6 +50,7 @@ struct BatchRequest {
   std::uint64_t count = 0;
   // Becomes true when nobody needs the result. The trainer may then stop with an error.
   const std::atomic<bool>& cancelled;
+  OnFinal on_final = {};  // May be empty.
 };
 
 struct BatchResult {
@@ -57,6 +59,8 @@ struct BatchResult {
   // A trainer with its own schedule gives the learning rate of each parameter group with a
   // gradient.
   std::vector<float> rates = {};
+  protocol::Reduction reduction = {};
+  std::vector<protocol::Finding> findings = {};  // All so far, oldest first.
 };
 
 // Views of the flat float32 parameter vector, with one span for each shard.

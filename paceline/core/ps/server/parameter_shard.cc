@@ -54,7 +54,8 @@ Status ParameterShard::apply(const protocol::Update& update,
   if (const auto& given = update.momentum) {
     momentum = {given->carried, given->displaced, given->kept, given->entered};
   }
-  optimizer_->begin(update.lr, update.share, momentum ? &*momentum : nullptr, rates_of(pushes));
+  optimizer_->begin(update.lr, update.share, momentum ? &*momentum : nullptr, rates_of(pushes),
+                    {update.gradient_scale, update.max_value, update.adam_gain});
   const MutablePayload copy =
       will_be_sent ? pool_->take(parameters_.size() * sizeof(float)) : MutablePayload();
   Status merged = merger.merge(update, pushes, [&](std::size_t first, std::span<const float> mean) {

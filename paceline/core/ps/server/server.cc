@@ -1,8 +1,10 @@
 #include "paceline/core/ps/server/server.h"
 
 #include <algorithm>
+#include <cmath>
 #include <utility>
 
+#include "paceline/base/finite.h"
 #include "paceline/base/text.h"
 
 namespace paceline::core::ps {
@@ -170,10 +172,36 @@ void Server::take(NodeId from, const protocol::Push& message, const Payload& pay
     return send(from, protocol::PushRefused{push, to_string(fits.error())});
   }
   worker->held.push_back({push, message.samples, payload, message.rates, message.failed,
-                          message.norm, worker->version});
+                          message.norm, worker->version, message.reduction});
   ++held_count_;
+  multiply(worker->held.back());
   unreported_.push_back(push);
   follow();
+}
+
+// The coordinator needs these products to clip a mean (coordinator/clipping.h). Both pushes keep
+// theirs, because a backup may have received the two in the other order.
+void Server::multiply(HeldPush& push) {
+  const auto is_clipped = [&](const HeldPush& held) {
+    return held.reduction.max_norm > 0 && floats(held.payload).size() == configure_.count;
+  };
+  if (!is_clipped(push)) return;
+  for (HeldPush* const other : held_in_order()) {
+    if (other == &push || !is_clipped(*other)) continue;
+    double sum = 0;
+    std::size_t begin = 0;
+    for (const ShardPart& part : configure_.parts) {
+      if (part.kind == TensorKind::Trained) {
+        sum += dot(floats(push.payload).subspan(begin, part.count),
+                   floats(other->payload).subspan(begin, part.count));
+      }
+      begin += part.count;
+    }
+    if (!std::isfinite(sum)) continue;
+    std::erase_if(other->products, [&](const auto& old) { return find(old.other) == nullptr; });
+    other->products.push_back({push.push, sum});
+    push.products.push_back({other->push, sum});
+  }
 }
 
 // Lets the merger act, and reports the new pushes unless the merger holds them back.
@@ -194,8 +222,8 @@ void Server::report(HeldPush& held) {
       held.wait == Duration::zero() ? options_.retry : std::min(2 * held.wait, kMaxReportWait);
   report_due_ = std::min(report_due_, now_ + held.wait);
   told_ = decided_;
-  send(kCoordinator,
-       protocol::Held{held.push, held.samples, decided_, repeated_, held.failed, held.norm});
+  send(kCoordinator, protocol::Held{held.push, held.samples, decided_, repeated_, held.failed,
+                                    held.norm, held.reduction, held.products});
 }
 
 void Server::report_again() {
@@ -375,7 +403,8 @@ std::vector<std::pair<protocol::Push, Payload>> Server::held_pushes() {
                     .samples = held->samples,
                     .rates = held->rates,
                     .failed = held->failed,
-                    .norm = held->norm},
+                    .norm = held->norm,
+                    .reduction = held->reduction},
                    held->payload});
   }
   return all;

@@ -84,6 +84,7 @@ class Server {
 
   HeldPush* find(const PushId& push);
   std::vector<HeldPush*> held_in_order();
+  void multiply(HeldPush& push);
   void forget(const PushId& push);
   bool carry_out(const protocol::Decide& decide);
   bool recode(const protocol::Coding& coding);

@@ -8,7 +8,9 @@ namespace paceline::core::ps {
 void ComputeSlot::begin_batch(const Compute& compute, Time now) {
   state_ = State::Busy;
   began_ = now;
-  floor_ = now + step_floor_ * compute.gradients;
+  const std::uint64_t part = std::min({compute.count, compute.batch, split_.positions});
+  const double share = static_cast<double>(part) / static_cast<double>(split_.positions);
+  floor_ = now + std::chrono::round<Duration>(step_floor_ * compute.gradients * share);
 }
 
 bool ComputeSlot::end_task() {

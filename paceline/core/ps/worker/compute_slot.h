@@ -3,6 +3,7 @@
 #include <cstdint>
 #include <optional>
 
+#include "paceline/core/batch_split.h"
 #include "paceline/core/io.h"
 
 namespace paceline::core::ps {
@@ -13,8 +14,9 @@ namespace paceline::core::ps {
 // Invariant: the result of a task that was disowned never comes out.
 class ComputeSlot {
  public:
-  // step_floor: no gradient takes less time. This imitates a slow machine.
-  explicit ComputeSlot(Duration step_floor) : step_floor_(step_floor) {}
+  // step_floor: no whole batch takes less time. This imitates a slow machine.
+  explicit ComputeSlot(Duration step_floor, BatchSplit split = {})
+      : step_floor_(step_floor), split_(split) {}
 
   bool is_free() const { return state_ == State::Free; }
   bool is_busy() const { return state_ == State::Busy; }  // with a task that is still wanted
@@ -35,6 +37,7 @@ class ComputeSlot {
   enum class State : std::uint8_t { Free, Busy, Disowned, Holding };
 
   Duration step_floor_;
+  BatchSplit split_;
   State state_ = State::Free;
   GradientComputed finished_;
   Time began_{};

@@ -15,7 +15,7 @@ constexpr Duration kDrainDeadline = std::chrono::seconds(60);
 
 Worker::Worker(WorkerOptions options, BufferPool& pool)
     : backoff_(options.retry, options.retry_max),
-      slot_(options.step_floor),
+      slot_(options.step_floor, BatchSplit::of(options.trainer.start)),
       options_(std::move(options)),
       pool_(pool) {}
 
@@ -220,12 +220,15 @@ void Worker::finish_batch() {
   GradientComputed& computed = *finished;
   const bool has_failed = !computed.problem.empty();
   backoff_.reset(out_.now());
+  while (stay_->sent_findings < computed.findings.size())
+    out_.send(kCoordinator, computed.findings[stay_->sent_findings++]);
   const std::uint64_t used = stay_->steps.last_count();
   stay_->shards.push({.push = {options_.id, stay_->incarnation, computed.step},
                       .samples = computed.samples,
                       .rates = std::move(computed.rates),
                       .failed = used - std::min(used, computed.samples),
-                      .norm = computed.norm},
+                      .norm = computed.norm,
+                      .reduction = computed.reduction},
                      std::move(computed.parts));
   if (has_failed) {
     out_.log(Level::Warning, cat("step ", computed.step, " has no gradient: ", computed.problem));

@@ -63,6 +63,7 @@ class Worker {
     std::shared_ptr<PushMaker> maker;
     StepRunner steps;
     ShardClient shards;
+    std::size_t sent_findings = 0;
   };
   struct Leaving {
     StopRequested stop;

@@ -61,6 +61,7 @@ GradientComputed Partitions::compute(Trainer& trainer, const Compute& compute,
       computed.error = to_string(error);
       return computed;
     }
+    computed.findings = result->findings;
     // The servers take the highest rate too, so the result does not depend on who is late.
     computed.rates.resize(result->rates.size());
     std::ranges::transform(result->rates, computed.rates, computed.rates.begin(), std::ranges::max);

@@ -1,0 +1,159 @@
+"""Writes a script's gradient into its push, while the backward pass goes on."""
+
+from __future__ import annotations
+
+import ctypes
+import itertools
+import math
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any
+
+import torch
+
+from paceline import _compat, _patches
+from paceline._base import transfers
+from paceline._state.replica import Replica
+from paceline._state.tensors import chunks_of
+
+_CHANGED = "the script changes its gradients after the backward pass, where a worker has only those of its own samples"
+
+
+class Push:
+    """The gradient of one turn, on its way to the servers.
+
+    A bucket leaves as soon as the backward pass has completed it. But the script may change its gradients until its step, and no
+    hook shows that. So the push compares each tensor's sum at the step. After a change it writes all again, and no longer overlaps.
+
+    Attributes
+    ----------
+    max_norm, max_value
+        The clipping that the script has asked for in this turn, or 0. The servers apply it to the mean of the pushes.
+    """
+
+    def __init__(self, library: ctypes.CDLL, replica: Replica, report: Callable[[str, str], None], overlaps: bool) -> None:
+        self._library, self._replica, self._model, self._report = library, replica, replica.model, report
+        self._overlaps = overlaps
+        self._sums: dict[int, torch.Tensor] = {}  # By the tensors' indices, after the turn's last backward pass.
+        self._unsent = len(self._model.buckets)
+        self._buffers: list[torch.Tensor] = []  # The servers' values.
+        self.max_norm = self.max_value = 0.0
+
+    def take_over_clipping(self) -> None:
+        """All frameworks clip through these two functions."""
+        _patches.CLIPPING.wrap(torch.nn.utils, "clip_grad_norm_", self._clip_norm)
+        _patches.CLIPPING.wrap(torch.nn.utils, "clip_grad_value_", self._clip_value)
+
+    def note_buffers(self) -> None:
+        """The model has just got the servers' values."""
+        self._buffers = [buffer.clone() for buffer in self._model.buffers()]
+
+    def begin(self) -> None:
+        self._withdraw()
+        self._sums, self.max_norm, self.max_value = {}, 0.0, 0.0
+
+    def add(self, index: int) -> None:
+        """A backward pass that seems to be the turn's last has completed the gradient of this tensor."""
+        model = self._model
+        if self.max_norm or self.max_value:
+            self._report("changed_gradients", "the script clips its gradients before its last backward pass, and the servers clip after it")
+        if index in self._sums or self._replica.scales_loss:
+            self._overlaps = False
+            self._withdraw()
+        self._sums[index] = _sum(model.parameters[index - model.buffer_count].grad)
+        while self._overlaps and self._unsent > 1 and all(member in self._sums for member in model.buckets[self._unsent - 1]):
+            self._unsent -= 1
+            bucket = model.buckets[self._unsent]
+            self._write(bucket.start, [model.parameters[member - model.buffer_count].grad for member in bucket], is_early=True)
+
+    @torch.no_grad()
+    def complete(self, factor: float = 1.0) -> bool:
+        """Writes the rest, with the gradients times `factor`. Returns False if they are not finite.
+
+        Buffers travel as their change, which the servers subtract.
+        """
+        model, earlier, self._sums = self._model, self._sums, {}
+        changes = [(old - new).masked_fill_(old == new, 0) for old, new in zip(self._buffers, model.buffers())]  # A mask may hold -inf.
+        tensors = [*changes, *(parameter.grad for parameter in model.parameters)]
+        sums = torch.cat(transfers.gather([*map(_sum, tensors), *earlier.values()])).tolist()
+        if any(sums[index] != before for index, before in zip(earlier, sums[len(tensors) :])):
+            self._withdraw()
+            if math.isfinite(sum(sums[: len(tensors)])) and not self._replica.scales_loss:  # A GradScaler only unscales.
+                self._overlaps = False
+                self._report("changed_gradients", f"{_CHANGED}. Without --sync it would see those of the whole batch")
+        if factor != 1:
+            self._withdraw()
+        self._write(model.buffer_count, tensors[model.buffer_count : model.buckets[self._unsent - 1].stop], factor)
+        self._write(0, changes)
+        model.copier.wait()
+        self._unsent = len(model.buckets)
+        # A sum of finite numbers can overflow.
+        return all(tensor is None or math.isfinite(total) or tensor.to_dense().isfinite().all() for tensor, total in zip(tensors, sums))
+
+    def skip(self) -> None:
+        """A step that the script skips has zeros."""
+        self.begin()
+        self._library.paceline_policy_write(0, None, self._model.size)
+
+    def _withdraw(self) -> None:
+        if self._unsent < len(self._model.buckets):
+            self._model.copier.wait()
+            self._library.paceline_policy_announce(self._model.size)
+            self._unsent = len(self._model.buckets)
+
+    def _write(self, first: int, tensors: Sequence[torch.Tensor | None], factor: float = 1.0, is_early: bool = False) -> None:
+        write, offsets = self._library.paceline_policy_write, self._model.offsets[first:]
+
+        def job() -> None:
+            staged: list[torch.Tensor | None] = []
+            for tensor, begin, end in zip(tensors, offsets, offsets[1:]):
+                if tensor is None or (factor == 1 and transfers.is_plain(tensor)):
+                    write(begin, None if tensor is None else tensor.data_ptr(), end - begin)
+                    staged.append(None)
+                else:
+                    staged.append(tensor.to_dense())
+            chunks = chunks_of(staged, offsets)
+            for chunk, values in zip(chunks, transfers.download(chunk.pack() for chunk in chunks)):
+                floats = values.float() * factor
+                write(chunk.start, floats.data_ptr(), len(floats))
+            if is_early:
+                self._library.paceline_policy_announce(offsets[0])
+
+        self._model.copier.start(job, tensors)
+
+    def _clip_norm(
+        self, usual: Callable[..., Any], parameters: Any, max_norm: float, norm_type: float = 2.0, *args: Any, **kwargs: Any
+    ) -> Any:
+        """The result is the norm of this worker's own gradient."""
+        parameters = [parameters] if torch.is_tensor(parameters) else list(parameters)
+        if float(norm_type) != 2 or not self._can_clip(parameters, max_norm):
+            return usual(parameters, max_norm, norm_type, *args, **kwargs)
+        gradients = [parameter.grad for parameter in parameters if parameter.grad is not None]
+        norms = [_compat.total_norm(list(group)) for _, group in itertools.groupby(gradients, lambda gradient: gradient.device)]
+        norm = _compat.total_norm([part.to(norms[0].device) for part in norms])
+        if (args[0] if args else kwargs.get("error_if_nonfinite")) and not norm.isfinite():
+            return usual(parameters, max_norm, norm_type, *args, **kwargs)
+        self.max_norm = _limit(max_norm)
+        return norm
+
+    def _clip_value(self, usual: Callable[..., None], parameters: Any, clip_value: float, *args: Any, **kwargs: Any) -> None:
+        parameters = [parameters] if torch.is_tensor(parameters) else list(parameters)
+        if self._can_clip(parameters, clip_value):
+            self.max_value = _limit(clip_value)
+        else:
+            usual(parameters, clip_value, *args, **kwargs)
+
+    def _can_clip(self, parameters: Iterable[torch.Tensor], limit: float) -> bool:
+        """The servers clip once, and all gradients together."""
+        if not self._sums or self.max_norm or self.max_value or not limit > 0:
+            return False
+        given, own = ({tensor for tensor in tensors if tensor.grad is not None} for tensors in (parameters, self._model.parameters))
+        return bool(own) and given == own
+
+
+def _sum(tensor: torch.Tensor | None) -> torch.Tensor:
+    return torch.zeros(1) if tensor is None else tensor.detach().to_dense().sum(dtype=torch.float32).view(1)
+
+
+def _limit(value: float) -> float:
+    """`Trainer` clips at infinity to learn the norm."""
+    return float(value) if value < torch.finfo(torch.float32).max else 0.0
