@@ -57,6 +57,13 @@ TEST(Script, BspMakesOneUpdateOfEachBatchWhoeverLeavesOrSendsGarbage) {
   EXPECT_TRUE(result.stats.pushes.differences.empty());
 }
 
+TEST(Script, AStragglerGetsNoPartForWhichTheOthersWouldWaitAtTheEnd) {
+  Scenario scenario = scripts("asp", {.positions = 2});
+  scenario.run.workers = 2;
+  scenario.speeds = {{.step = std::chrono::milliseconds(100)}, {.step = std::chrono::seconds(2)}};
+  EXPECT_EQ(steps_of(run_well(scenario), 1), 2U) << "one in each epoch of 26 parts";
+}
+
 // The first seeds of the scenario file. CI runs more of them.
 TEST(Script, KeepsEveryPromiseUnderFaults) {
   std::ifstream file(std::filesystem::path(PACELINE_SCENARIOS) / "fast" / "script_gradients.json");

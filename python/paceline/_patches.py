@@ -77,7 +77,12 @@ LOSSES = Patch(
     "torch", "torch._C._nn", "cross_entropy_loss nll_loss_nd", "A part weighs as much as its labels. A mode would slow each operator."
 )
 BACKWARD = Patch("torch", "torch.autograd", "backward", "No hook shows the loss before its backward pass, or that a script trains at all.")
-CLIPPING = Patch("torch", "torch.nn.utils", "clip_grad_norm_ clip_grad_value_", "Under --sync only the servers have a batch's gradient.")
+CLIPPING = Patch(
+    "torch",
+    "torch.nn.utils",
+    "clip_grad_norm_ clip_grads_with_norm_ clip_grad_value_",
+    "Under --sync only the servers have a batch's gradient.",
+)
 EVAL = Patch("torch", "torch.nn.Module", "eval", "An audit follows the first evaluation, and no hook shows that.")
 HUB = Patch("transformers", "Hugging Face's base classes", "save_pretrained push_to_hub", "Only the main worker writes and publishes.")
 EXCEPTHOOK = Patch("python", "sys", "excepthook", "The host shows Paceline's own errors once, and without a traceback.")

@@ -33,6 +33,14 @@ for epoch in paceline.epochs(3):
 """
 
 
+def error_of(weights, folder):
+    """Returns the distance from the weights alone, over the change that the training makes."""
+    alone = runpy.run_path(str(folder / "train.py"))
+    named = dict(alone["model"].named_parameters())
+    shared, own = (torch.cat([tensors[name].flatten() for name in named]) for tensors in (weights, named))
+    return (shared - own).norm() / (own - alone["start"]).norm()
+
+
 @pytest.mark.parametrize("masks, accumulation, keeps_count, clip", [
     pytest.param(True, 1, True, "clip_grad_norm_", id="tokens"),
     pytest.param(False, 5, True, "clip_grad_value_", id="slices", marks=pytest.mark.full),
@@ -41,9 +49,26 @@ for epoch in paceline.epochs(3):
 def test_bsp_has_the_weights_of_one_machine_although_a_worker_is_killed(tmp_path, masks, accumulation, keeps_count, clip):
     script = SCRIPT.format(masks=masks, accumulation=accumulation, keeps_count=keeps_count, clip=clip)
     _, summary, weights = run(tmp_path, script, "-n", 3, "--step-floor-ms", 200, engine=["--sync", "bsp"])
-    alone = runpy.run_path(str(tmp_path / "train.py"))
-    state = alone["model"].state_dict()
-    shared, own = (torch.cat([tensors[name].flatten() for name in state]) for tensors in (weights, state))
-    assert (shared - own).norm() < 1e-4 * (own - alone["start"]).norm()
+    assert error_of(weights, tmp_path) < 1e-4
     assert (summary["verdict"], summary["batches"]) == ("unchecked", 3 * -(-13 // accumulation))
     assert [failure["rank"] for failure in summary["failures"]] == [2]
+
+
+TRAINER = """
+import tempfile, torch
+from transformers import LlamaConfig, LlamaForCausalLM, Trainer, TrainingArguments
+
+torch.manual_seed(1)
+model = LlamaForCausalLM(LlamaConfig(vocab_size=32, hidden_size=16, intermediate_size=16, num_hidden_layers=1, num_attention_heads=2))
+start = torch.nn.utils.parameters_to_vector(model.parameters()).detach()
+rows = [{"input_ids": row, "labels": row.masked_fill(torch.arange(8) > 1 + row[0] % 7, -100)} for row in torch.randint(32, (62, 8))]
+arguments = TrainingArguments(tempfile.mkdtemp(), per_device_train_batch_size=4, gradient_accumulation_steps=3, num_train_epochs=2,
+                              learning_rate=3e-3, max_grad_norm=0.1, save_strategy="no", report_to=[], use_cpu=True)
+assert Trainer(model, arguments, train_dataset=rows).train().global_step == 12
+"""
+
+
+@pytest.mark.full
+def test_a_trainer_counts_the_tokens_and_clips_the_gradient_of_the_whole_batch(tmp_path):
+    _, summary, weights = run(tmp_path, TRAINER, "-n", 2, engine=["--sync", "bsp"])
+    assert error_of(weights, tmp_path) < 1e-4 and summary["differences"] == []

@@ -1,4 +1,4 @@
-"""PyTorch scripts under `paceline run`: how they start and end, and whole batches under a policy.
+"""PyTorch scripts under `paceline run`: how they start and end, and what they train under a policy.
 
 test_split_batches.py tests what the lockstep engine trains.
 """

@@ -48,8 +48,9 @@ class Library:
 
 @pytest.fixture(autouse=True)
 def usual_clipping(monkeypatch):
-    for name in ("clip_grad_norm_", "clip_grad_value_"):
-        monkeypatch.setattr(torch.nn.utils, name, getattr(torch.nn.utils, name))
+    for name in ("clip_grad_norm_", "clip_grads_with_norm_", "clip_grad_value_"):
+        if hasattr(torch.nn.utils, name):
+            monkeypatch.setattr(torch.nn.utils, name, getattr(torch.nn.utils, name))
 
 
 def connect(monkeypatch, positions, *objects, batch_size=1):

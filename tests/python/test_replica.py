@@ -9,6 +9,7 @@ import conftest  # noqa: F401, it finds the package
 import numpy
 import pytest
 import torch
+from paceline._run import policy
 from paceline._state import state, tensors
 from paceline._data.generators import Generators
 from paceline._run import rates
@@ -30,7 +31,7 @@ def test_a_model_travels_and_comes_back(monkeypatch, dtype):
     monkeypatch.setattr(tensors, "_CHUNK", 7)
     module = nn.Sequential(nn.Conv2d(2, 3, 3), nn.BatchNorm2d(3), nn.Linear(12, 5)).to(dtype, memory_format=torch.channels_last)
     model = FlatModel([module])
-    flat, replica = model.view(torch.zeros(model.size)), Replica(model, [], [], [], None, Progress())
+    flat = model.view(torch.zeros(model.size))
 
     def values():
         return torch.cat([module.state_dict()[name].float().cpu().reshape(-1) for name in model.names])
@@ -38,10 +39,8 @@ def test_a_model_travels_and_comes_back(monkeypatch, dtype):
     model.read(flat)
     assert flat.vector.equal(values())
     merged = flat.vector.add_(0.001).clone()
-    replica.write_model(flat)
+    policy._store(merged.split(31), model)
     assert values().equal(merged.to(dtype).float())
-    replica.read_model(flat)  # It also gets what bfloat16 has no bits for.
-    torch.testing.assert_close(flat.vector, merged, rtol=1e-6, atol=1e-8)
     assert model.least_part() == 2
     assert FlatModel([nn.Sequential(*(nn.BatchNorm2d(1) for _ in range(4)))]).least_part() == 8
 

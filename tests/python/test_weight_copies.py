@@ -50,18 +50,19 @@ class Script:
         components.add(self.optimizer)
         self.replica = Replica(FlatModel([module]), components.optimizers, [], [], None, Progress())
 
-    def train(self, steps, gradient=1.0):
+    def train(self, steps):
         for _ in range(steps):
             for parameter in self.replica.model.parameters:
-                parameter.grad = torch.full_like(parameter, gradient)
+                parameter.grad = torch.full_like(parameter, 1.0)
             self.optimizer.step()
             self.replica.mark_trained()
         flat = self.replica.model.view(torch.empty(self.replica.model.size))
-        self.replica.read_model(flat)
+        self.replica.model.read(flat)
         return flat.vector
 
     def merge(self, vector):
-        self.replica.write_model(self.replica.model.view(vector))
+        with self.replica.merging():
+            self.replica.model.write(self.replica.model.view(vector))
 
 
 @pytest.mark.parametrize("kind", [Lookahead, DualAveraging, lambda parameters: torch.optim.SGD(parameters, lr=0.1, momentum=0.9)])
@@ -85,14 +86,6 @@ def test_a_joiner_gets_the_bits_of_the_base_that_bfloat16_cannot_hold():
     worker.replica.base.adopt(lambda _: base)
     joiner.replica.restore(worker.replica.weights(role=BaseRole.SOURCE), worker.replica.snapshot(0), BaseRole.TARGET)
     assert next(joiner.replica.base.values()).equal(base) and joiner.train(0).equal(base.bfloat16().float())
-
-
-@pytest.mark.parametrize("kind", [Lookahead, DualAveraging, torch.optim.Adagrad])
-def test_a_spoiled_optimizer_begins_afresh(kind):
-    alone, worker = Script(kind), Script(kind)
-    worker.train(6, gradient=float("nan"))
-    worker.merge(alone.train(0))
-    torch.testing.assert_close(worker.train(6), alone.train(6))
 
 
 class MasterWeights(torch.optim.SGD):

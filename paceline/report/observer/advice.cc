@@ -69,7 +69,7 @@ std::string policy_reason(std::string_view policy, bool is_coded) {
       {"elastic_bsp", "fast workers make more steps than slow ones before all meet"},
       {"k_sync", "each update takes the first gradients that arrive"},
       {"backup", "nobody waits for the slowest workers"}};
-  std::string reason = cat("the workers train whole batches under the policy ", policy);
+  std::string reason = cat("the workers push their gradients under the policy ", policy);
   for (const auto& [family, rule] : kRules) {
     if (family != family_of(policy)) continue;
     reason += cat(": ", is_coded ? "a gradient code replaces the slowest workers" : rule);

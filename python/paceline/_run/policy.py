@@ -6,7 +6,6 @@ The run hands out the positions of one stream. Each step of the script has the s
 from __future__ import annotations
 
 import base64
-import contextlib
 import ctypes
 import dataclasses
 import enum
@@ -21,7 +20,7 @@ from ctypes import POINTER, c_char_p, c_double, c_float, c_int, c_size_t, c_uint
 
 import torch
 
-from paceline._base import advice, process
+from paceline._base import advice, process, transfers
 from paceline._base.backend import ENDLESS, Assignment, Effect, Enrollment, Part, Pause, Reason
 from paceline._base.environment import Settings, Signatures, declare
 from paceline._data.order import Order
@@ -30,7 +29,7 @@ from paceline._run.push import Push
 from paceline._run.server_optimizer import ServerOptimizer
 from paceline._state import state
 from paceline._state.replica import Replica
-from paceline._state.tensors import FlatModel, FlatView
+from paceline._state.tensors import FlatModel, chunks_of
 from paceline.errors import InvalidArgument
 
 _SIGNATURES: Signatures = {
@@ -50,7 +49,6 @@ _SIGNATURES: Signatures = {
     "leave": (None, []),
 }
 _MAX_SHARDS = 1000  # cluster.servers has the same limit.
-_MAX_CACHED_VIEWS = 16  # The worker reuses its buffers.
 _MAX_POSITIONS = 2**24  # core::BatchSplit has the same limit.
 _MAX_START = 16384  # Bytes of a text in a message.
 _MAX_SHUFFLING = 12000  # Bytes for the states of two generators.
@@ -60,36 +58,19 @@ _ENDLESS_EPOCH = 2**40  # Length of the run's epochs if the workers share no loa
 _Answer = enum.IntEnum("_Answer", "WAIT TRAIN RETURN READ WRITE OVER", start=0)
 
 
-class _Memory:
-    """Shows the worker's memory as one vector. That vector is a copy, unless the shards lie side by side."""
+def _store(shards: Sequence[torch.Tensor], model: FlatModel) -> None:
+    """Copies the flat vector into the model. Only a chunk that spans two shards needs a second copy."""
+    tensors, starts = model.tensors(), [0, *itertools.accumulate(map(len, shards))]
 
-    def __init__(self, worker: ctypes.CDLL, model: FlatModel) -> None:
-        self._library = worker
-        self._model = model
-        self._addresses, self._counts = (c_void_p * _MAX_SHARDS)(), (c_uint64 * _MAX_SHARDS)()
-        self._views: dict[int, FlatView] = {}  # The key is a shard's address, or 0 for the copy.
+    def job() -> None:
+        for chunk in chunks_of(tensors, model.offsets):
+            slices = (shard[max(0, chunk.start - start) : max(0, chunk.stop - start)] for shard, start in zip(shards, starts))
+            first, *others = filter(len, slices)
+            chunk.unpack(
+                transfers.upload(torch.cat([first, *others]) if others else first, chunk.device, chunk.crossing_type(1, "float32"))
+            )
 
-    @contextlib.contextmanager
-    def open(self, fills: bool) -> Iterator[FlatView]:
-        """Gives the memory that the worker offers now. The caller either fills it or reads it."""
-        count = self._library.paceline_policy_views(self._addresses, self._counts, _MAX_SHARDS)
-        offered = [(address, size) for address, size in zip(self._addresses[:count], self._counts[:count]) if address and size]
-        if all(address + size * ctypes.sizeof(c_float) == after for (address, size), (after, _) in zip(offered, offered[1:])):
-            offered = [(offered[0][0], sum(size for _, size in offered))]
-        memory = [(c_float * size).from_address(address) for address, size in offered]
-        shards = [torch.frombuffer(buffer, dtype=torch.float32) for buffer in memory]
-        key = shards[0].data_ptr() if len(shards) == 1 else 0
-        if key not in self._views:
-            if len(self._views) == _MAX_CACHED_VIEWS:
-                self._views.clear()
-            self._views[key] = self._model.view(shards[0] if key else shards[0].new_empty(self._model.size))
-        flat = self._views[key]
-        if not key and not fills:
-            torch.cat(shards, out=flat.vector)
-        yield flat
-        if not key and fills:
-            for shard, piece in zip(shards, flat.vector.split([len(view) for view in shards])):
-                shard.copy_(piece)
+    model.copier.run(job, tensors)
 
 
 def _check_repeatable(replica: Replica) -> None:
@@ -144,7 +125,6 @@ class PolicyBackend:
         self._is_over = False
         self._servers = ServerOptimizer(replica.model.modules, replica.optimizers)
         replica.set_model(self._servers.model)
-        self._memory = _Memory(self._library, replica.model)
         self._push = Push(self._library, replica, functools.partial(self.report, Effect.DIFFERENCE), overlaps=not settings.code)
         if not settings.code:  # The servers cannot tell the norm of a gradient from its code words.
             self._push.take_over_clipping()
@@ -356,16 +336,25 @@ class PolicyBackend:
                 saving.show_wait()
                 continue
             if answer == _Answer.READ:
-                with self._memory.open(fills=True) as flat:
-                    self._replica.read_model(flat)
+                self._replica.model.read(self._replica.model.view(*self._shards()))
             elif answer == _Answer.WRITE:
                 self._write_model()
             self._library.paceline_policy_done()
         return answer
 
+    def _shards(self) -> list[torch.Tensor]:
+        """Returns views of the memory that the worker offers now. The first parameters have one shard."""
+        addresses, counts = (c_void_p * _MAX_SHARDS)(), (c_uint64 * _MAX_SHARDS)()
+        offered = range(self._library.paceline_policy_views(addresses, counts, _MAX_SHARDS))
+        return [
+            torch.frombuffer((c_float * counts[index]).from_address(addresses[index]), dtype=torch.float32)
+            for index in offered
+            if counts[index]
+        ]
+
     def _write_model(self) -> None:
-        with self._memory.open(fills=False) as flat:
-            self._replica.write_model(flat)
+        with self._replica.merging():
+            _store(self._shards(), self._replica.model)
         if not self._has_position:  # A script without a loader has computed a gradient of its own weights by now.
             self._is_restored |= not self._replica.model.still_has(self._own_weights)
         self._push.note_buffers()

@@ -15,6 +15,7 @@ from paceline._base import transfers
 from paceline._state.replica import Replica
 from paceline._state.tensors import chunks_of
 
+_ROUNDING = 0.01  # Relative error of a norm in bfloat16.
 _CHANGED = "the script changes its gradients after the backward pass, where a worker has only those of its own samples"
 
 
@@ -36,12 +37,15 @@ class Push:
         self._sums: dict[int, torch.Tensor] = {}  # By the tensors' indices, after the turn's last backward pass.
         self._unsent = len(self._model.buckets)
         self._buffers: list[torch.Tensor] = []  # The servers' values.
+        self._is_euclidean = False  # Whether a norm that the script has computed has proved to be the servers' kind.
         self.max_norm = self.max_value = 0.0
 
     def take_over_clipping(self) -> None:
-        """All frameworks clip through these two functions."""
+        """All frameworks clip through these functions."""
         _patches.CLIPPING.wrap(torch.nn.utils, "clip_grad_norm_", self._clip_norm)
         _patches.CLIPPING.wrap(torch.nn.utils, "clip_grad_value_", self._clip_value)
+        if hasattr(torch.nn.utils, "clip_grads_with_norm_"):  # since PyTorch 2.6
+            _patches.CLIPPING.wrap(torch.nn.utils, "clip_grads_with_norm_", self._clip_with_norm)
 
     def note_buffers(self) -> None:
         """The model has just got the servers' values."""
@@ -127,13 +131,23 @@ class Push:
         parameters = [parameters] if torch.is_tensor(parameters) else list(parameters)
         if float(norm_type) != 2 or not self._can_clip(parameters, max_norm):
             return usual(parameters, max_norm, norm_type, *args, **kwargs)
-        gradients = [parameter.grad for parameter in parameters if parameter.grad is not None]
-        norms = [_compat.total_norm(list(group)) for _, group in itertools.groupby(gradients, lambda gradient: gradient.device)]
-        norm = _compat.total_norm([part.to(norms[0].device) for part in norms])
+        norm = _norm(parameters)
         if (args[0] if args else kwargs.get("error_if_nonfinite")) and not norm.isfinite():
             return usual(parameters, max_norm, norm_type, *args, **kwargs)
         self.max_norm = _limit(max_norm)
         return norm
+
+    def _clip_with_norm(
+        self, usual: Callable[..., None], parameters: Any, max_norm: float, total_norm: Any, *args: Any, **kwargs: Any
+    ) -> None:
+        parameters = [parameters] if torch.is_tensor(parameters) else list(parameters)
+        can_clip = self._can_clip(parameters, max_norm)
+        if can_clip and not self._is_euclidean:
+            self._is_euclidean = bool((total_norm / _norm(parameters).item() - 1).abs() < _ROUNDING)
+        if can_clip and self._is_euclidean:
+            self.max_norm = _limit(max_norm)
+        else:
+            usual(parameters, max_norm, total_norm, *args, **kwargs)
 
     def _clip_value(self, usual: Callable[..., None], parameters: Any, clip_value: float, *args: Any, **kwargs: Any) -> None:
         parameters = [parameters] if torch.is_tensor(parameters) else list(parameters)
@@ -152,6 +166,12 @@ class Push:
 
 def _sum(tensor: torch.Tensor | None) -> torch.Tensor:
     return torch.zeros(1) if tensor is None else tensor.detach().to_dense().sum(dtype=torch.float32).view(1)
+
+
+def _norm(parameters: Iterable[torch.Tensor]) -> torch.Tensor:
+    gradients = [parameter.grad for parameter in parameters if parameter.grad is not None]
+    norms = [_compat.total_norm(list(group)) for _, group in itertools.groupby(gradients, lambda gradient: gradient.device)]
+    return _compat.total_norm([norm.to(norms[0].device) for norm in norms])
 
 
 def _limit(value: float) -> float:

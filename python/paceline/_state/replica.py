@@ -21,7 +21,7 @@ from paceline._state import state
 from paceline._state.averages import Averages
 from paceline._state.base import Base
 from paceline._state.schedules import Schedule
-from paceline._state.tensors import FlatModel, FlatView, chunks_of
+from paceline._state.tensors import FlatModel, chunks_of
 from paceline._state.weight_copies import WeightCopies
 from paceline.errors import InvalidArgument
 
@@ -107,7 +107,6 @@ class Replica:
     has_other_texts: bool = False  # Whether a restore has kept a text of this script that differs from the run's.
     framework: Framework | None = None
     has_news: Callable[[], bool] = lambda: False  # Whether the decisions that the script waits for have arrived.
-    _is_spoiled: bool = False  # Whether garbage has gone through the optimizers. They begin afresh with the next merged model.
     _fingerprint: tuple[int, list[torch.Tensor]] | None = None
 
     @property
@@ -126,7 +125,6 @@ class Replica:
 
     def set_model(self, model: FlatModel) -> None:
         self.model, self.base = model, Base(model)
-        self._rounding: dict[int, torch.Tensor] = {}  # What 16-bit tensors lack of the servers' model, by their indices.
 
     def grow(self, model: FlatModel) -> None:
         """Further parameters train from now on, perhaps with further optimizers."""
@@ -138,28 +136,9 @@ class Replica:
             self.averages = Averages(self.registered_averages, self.optimizers, self._copies)
         self.mark_trained()
 
-    def read_model(self, flat: FlatView) -> None:
-        """Copies the model out for the servers."""
-        self.model.read(flat)
-        for index, lost in self._rounding.items():
-            flat.views[index].add_(lost)
-        self._is_spoiled |= bool(flat.vector[self.model.offsets[self.model.buffer_count] :].sum().isnan())
-
-    def write_model(self, flat: FlatView) -> None:
-        """Takes the servers' model. Afterwards `read_model` gives this vector."""
-        with self._copies.following():
-            self.model.write(flat)
-        for index, (values, tensor) in enumerate(zip(flat.views, self.model.tensors())):
-            if tensor.dtype.itemsize < 4:
-                self._rounding[index] = (values - values.to(tensor.dtype)).nan_to_num_(0, 0, 0)
-        if self._is_spoiled:
-            self._copies.reset_optimizers()
-        self._is_spoiled = False
-        self._refreshed()
-
     @contextlib.contextmanager
     def merging(self) -> Iterator[None]:
-        """The block changes the weights through their base."""
+        """The block changes the weights through their base, or gives them the servers' values."""
         with self._copies.following():
             yield
         self._refreshed()

@@ -35,7 +35,6 @@ class WeightCopies:
     def __init__(self, optimizers: Sequence[Optimizer]) -> None:
         self._optimizers = optimizers
         self._holders: list[Any] = [*optimizers, *_wrappers_of(optimizers)]
-        self._begins_empty = [not any(optimizer.state.values()) for optimizer in optimizers]
         self._places: set[_Place] = set()
         self._calls: collections.Counter[str] = collections.Counter()
         self._heads: dict[torch.Tensor, torch.Tensor] = {}
@@ -87,19 +86,6 @@ class WeightCopies:
         finally:
             for copy, parameter in copies:
                 copy.data.add_(parameter.detach().to(copy.device).reshape(copy.shape))
-
-    @torch.no_grad()
-    def reset_optimizers(self) -> None:
-        """Makes the optimizers begin afresh from the present weights."""
-        for optimizer, begins_empty in zip(self._optimizers, self._begins_empty):
-            if begins_empty:
-                optimizer.state.clear()
-            for values in optimizer.state.values():  # Some optimizers, such as Adagrad, never make their state again.
-                for key, value in values.items() if isinstance(values, dict) else ():
-                    if torch.is_tensor(value) or key == "step":
-                        values[key] = value.zero_() if torch.is_tensor(value) else 0
-        for copy, parameter in self._copies():
-            copy.copy_(parameter.reshape(copy.shape))
 
     def tensors(self) -> list[torch.Tensor]:
         """Returns all tensors of the optimizers that could be copies."""

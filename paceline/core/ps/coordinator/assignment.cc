@@ -1,7 +1,9 @@
 #include "paceline/core/ps/coordinator/assignment.h"
 
 #include <algorithm>
+#include <cmath>
 #include <limits>
+#include <map>
 #include <utility>
 
 #include "paceline/core/ps/coordinator/leased_samples.h"
@@ -87,13 +89,10 @@ class EqualParts : public Disjoint {
   using Disjoint::Disjoint;
 
   std::uint64_t step_size() const override { return roster_.split().positions; }
-  std::uint64_t ahead(std::uint64_t reads_ahead) const override {
-    return reads_ahead * step_size() / roster_.split().parts(roster_.ready_count());
-  }
 
   std::optional<Batch> lease(WorkerId worker) override {
     if (!has_more_for(worker)) return std::nullopt;
-    const protocol::Range free = ledger_.peek(worker, has_others());
+    const Batch free = ledger_.peek(worker, has_others());
     const std::uint64_t size =
         roster_.split().part_size(free.begin, free.count, roster_.ready_count());
     return ledger_.lease(worker, size, step_size(), has_others());
@@ -118,6 +117,55 @@ class EqualParts : public Disjoint {
   }
 };
 
+// Under the other policies a worker takes the next part whenever it is released. But all meet at
+// the end of an epoch, so a straggler gets no part that would keep the others waiting there.
+class PartsOnDemand final : public EqualParts {
+ public:
+  PartsOnDemand(const Roster& roster, const RunStats& stats, Ledger& ledger)
+      : EqualParts(roster, ledger), stats_(stats) {}
+
+  std::uint64_t ahead(std::uint64_t reads_ahead) const override {
+    return reads_ahead * usual_size();
+  }
+
+  // Each worker gets its first part of an epoch, so that its speed is measured anew.
+  bool has_more_for(WorkerId worker) const override {
+    const Batch free = ledger_.peek(worker, has_others());
+    const auto last = epoch_ends_.find(worker);
+    const bool is_first = last == epoch_ends_.end() || last->second != ledger_.samples();
+    return free.count > 0 && (is_first || ledger_.has_returned() || !would_finish_last(worker));
+  }
+
+  std::optional<Batch> lease(WorkerId worker) override {
+    const std::optional<Batch> part = EqualParts::lease(worker);
+    if (part) epoch_ends_[worker] = ledger_.samples();
+    return part;
+  }
+
+ private:
+  std::uint64_t usual_size() const {
+    return step_size() / roster_.split().parts(roster_.ready_count());
+  }
+
+  // Can faster workers finish their own parts and all free ones, before this one finishes another?
+  bool would_finish_last(WorkerId worker) const {
+    const auto seconds = [&](WorkerId id) { return to_seconds(stats_.workers[id.value].compute); };
+    const auto queued = [&](WorkerId id) {
+      return static_cast<double>(1 + roster_.reads_ahead(id));
+    };
+    double parts = 0;
+    for (const WorkerId other : roster_.ready_workers()) {
+      if (seconds(other) == 0 || seconds(other) >= seconds(worker)) continue;
+      parts += std::max(
+          0.0, std::floor(queued(worker) * seconds(worker) / seconds(other) - queued(other)));
+    }
+    return parts >= ratio(ledger_.free_count(), usual_size());
+  }
+
+  const RunStats& stats_;
+  std::map<WorkerId, std::uint64_t> epoch_ends_;  // End of the epoch of each worker's last part.
+};
+
 // BSP makes the steps of one machine only if each update has exactly one batch. But its barrier
 // may come before that, when a worker leaves, fails or sends garbage. The other pushes then wait
 // here, and the next superstep computes the missing parts from the same parameters.
@@ -127,7 +175,7 @@ class OneBatchAtATime final : public EqualParts {
 
   std::uint64_t ahead(std::uint64_t) const override { return 0; }
   bool has_more_for(WorkerId worker) const override {
-    const protocol::Range free = ledger_.peek(worker, has_others());
+    const Batch free = ledger_.peek(worker, has_others());
     return free.count > 0 && free.begin < batch_end();
   }
 
@@ -200,8 +248,8 @@ class SharedSuperstep final : public Assignment {
 
 std::unique_ptr<Assignment> make_assignment(const CoordinatorOptions& options,
                                             const Strategy& strategy, const Roster& roster,
-                                            const WorkerSlots& slots, Ledger& ledger,
-                                            std::optional<Batch> superstep) {
+                                            const WorkerSlots& slots, const RunStats& stats,
+                                            Ledger& ledger, std::optional<Batch> superstep) {
   const BatchSplit& split = roster.split();
   if (const GradientCode* const code = strategy.code()) {
     const std::uint64_t size =
@@ -212,7 +260,7 @@ std::unique_ptr<Assignment> make_assignment(const CoordinatorOptions& options,
   if (!split.is_split())
     return std::make_unique<WholeBatches>(options.batch_size, roster, slots, ledger);
   if (strategy.policy().spec() == "bsp") return std::make_unique<OneBatchAtATime>(roster, ledger);
-  return std::make_unique<EqualParts>(roster, ledger);
+  return std::make_unique<PartsOnDemand>(roster, stats, ledger);
 }
 
 }  // namespace paceline::core::ps

@@ -10,6 +10,7 @@
 #include "paceline/core/ps/coordinator/push_tracker.h"
 #include "paceline/core/ps/coordinator/strategy.h"
 #include "paceline/core/ps/coordinator/worker_slots.h"
+#include "paceline/core/run_stats.h"
 
 namespace paceline::core::ps {
 
@@ -71,7 +72,7 @@ class Assignment {
 // All references must outlive the result. superstep: under a code, the samples that are leased.
 std::unique_ptr<Assignment> make_assignment(const CoordinatorOptions& options,
                                             const Strategy& strategy, const Roster& roster,
-                                            const WorkerSlots& slots, Ledger& ledger,
-                                            std::optional<Batch> superstep);
+                                            const WorkerSlots& slots, const RunStats& stats,
+                                            Ledger& ledger, std::optional<Batch> superstep);
 
 }  // namespace paceline::core::ps

@@ -252,8 +252,9 @@ void Coordinator::on(const PeerDown& down) {
   } else if (down.node == kEvaluator) {
     if (roster_.evaluator().in) remove_evaluator(failure, true);
   } else if (roster_.servers()[down.node.index].process_id != 0) {
-    out_.log(Level::Warning, cat("lost ", to_string(down.node), ": ", down.why, "; waiting up to ",
-                                 seconds_text(options_.timeouts.server), " for it"));
+    // The shard may only have moved. The agent tells the user of a real loss.
+    out_.log(Level::Info, cat("lost ", to_string(down.node), ": ", down.why, "; waiting up to ",
+                              seconds_text(options_.timeouts.server), " for it"));
   }
 }
 

@@ -16,10 +16,9 @@ bool Ledger::has_free_for(WorkerId worker, bool others) const {
   return next_ < samples_ || returned_for(worker, others) != returned_.end();
 }
 
-protocol::Range Ledger::peek(WorkerId worker, bool others) const {
+Batch Ledger::peek(WorkerId worker, bool others) const {
   const auto found = returned_for(worker, others);
-  if (found == returned_.end()) return {next_, samples_ - next_};
-  return {found->second.begin, found->second.count};
+  return found == returned_.end() ? Batch{next_, samples_ - next_} : found->second;
 }
 
 std::optional<Batch> Ledger::lease(WorkerId worker, std::uint64_t size, std::uint64_t whole,

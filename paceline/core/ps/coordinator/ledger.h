@@ -47,9 +47,10 @@ class Ledger {
   // `others` says whether another worker could take a batch on which `worker` has failed.
   std::optional<Batch> lease(WorkerId worker, std::uint64_t size, std::uint64_t whole, bool others);
   // Returns the consecutive samples from which lease() would take. The count may be 0.
-  protocol::Range peek(WorkerId worker, bool others) const;
+  Batch peek(WorkerId worker, bool others) const;
   std::uint64_t free_count() const { return samples_ - next_ + returned_count_; }
   bool has_free() const { return next_ < samples_ || !returned_.empty(); }
+  bool has_returned() const { return !returned_.empty(); }
   bool has_free_for(WorkerId worker, bool others) const;
   void begin_superstep() { plan_left_ = 0, ++superstep_; }
 
