@@ -14,7 +14,6 @@ from paceline._state import state, tensors
 from paceline._data.generators import Generators
 from paceline._run import rates
 from paceline._data.order import Order
-from paceline._state.replica import Progress, Replica
 from paceline._state.schedules import Schedule
 from paceline._state.tensors import FlatModel
 from paceline.errors import InvalidArgument

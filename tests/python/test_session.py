@@ -9,7 +9,7 @@ import random
 
 import pytest
 import torch
-from fake_run import FakeRun, SparseBackend, sparse_session
+from fake_run import FakeRun, sparse_session
 from paceline._state import tensors
 from paceline._base.backend import Assignment, Effect, Part
 from paceline._base.clock import clock
