@@ -49,7 +49,8 @@ Made make_counted(std::string_view name, std::string_view what, std::string_view
 }
 
 Made make_dssp(std::string_view name, DSSP::Form form, std::string_view options) {
-  const std::string spec = options.empty() ? std::string(name) : cat(name, ":", options);
+  if (options.empty()) options = "3-15";  // The paper's range.
+  const std::string spec = cat(name, ":", options);
   const std::string fix = cat("write '", name, ":3-15' (lower and upper bound in steps)");
   const std::size_t dash = options.find('-');
   if (dash == std::string_view::npos) {
@@ -119,14 +120,13 @@ std::vector<PolicyEntry> make_entries() {
                                   "write for example 'ssp:3' (steps that a worker may be ahead of "
                                   "the slowest); 'asp' has no bound");
        }},
-      {"dssp", "dssp:L-U", "dssp:3-15",
-       cat("Like ssp:L, but the fastest worker may get up to U steps ahead when waiting later "
-           "costs "
-           "less time than waiting now. 0 <= L <= U <= ",
-           kMaxAhead, "."),
+      {"dssp", "dssp[:L-U]", "dssp:3-15",
+       cat("DynamicSSP. Like ssp:L, but the fastest worker may get up to U steps ahead when "
+           "waiting later costs less time than waiting now. 0 <= L <= U <= ",
+           kMaxAhead, ", default 3-15."),
        "Zhao et al. 2019 (ICDCS), bounded as its theorem asks", "paceline/algo/sync/dssp.cc",
        [](std::string_view options) { return make_dssp("dssp", DSSP::Form::Bounded, options); }},
-      {"dssp_literal", "dssp_literal:L-U", "dssp_literal:3-15",
+      {"dssp_literal", "dssp_literal[:L-U]", "dssp_literal:3-15",
        "DSSP exactly as its paper prints it, to reproduce the paper's results. Nothing limits how "
        "far ahead a worker gets.",
        "Zhao et al. 2019 (ICDCS), Algorithms 1 and 2", "paceline/algo/sync/dssp.cc",

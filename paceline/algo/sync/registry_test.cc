@@ -64,7 +64,7 @@ TEST(RegistryTest, MistakesAreNamed) {
                                     HasSubstr("not a whole number from 0 to 1000000")));
   }
   for (const std::string name : {"dssp", "dssp_literal"}) {
-    EXPECT_THAT(spec_of(name), HasSubstr("needs a range"));
+    EXPECT_EQ(spec_of(name), name + ":3-15");
     EXPECT_THAT(spec_of(name + ":3"), AllOf(HasSubstr("needs a range"), HasSubstr(name + ":3-15")));
     EXPECT_THAT(spec_of(name + ":5-3"), AllOf(HasSubstr("lower bound 5 is above the upper bound 3"),
                                               HasSubstr(name + ":3-5")));
