@@ -92,6 +92,13 @@ def test_a_report(paceline, tmp_path):
     assert bsp["status"]["time"]["waiting"] > 0.1 > asp["status"]["time"]["waiting"]
 
 
+def test_a_report_shows_each_step(paceline, tmp_path):
+    paceline("sim", "--cluster", "uneven4", "--steps", 40, "--compare", "bsp,asp,elastic_bsp", "--report", "r.html")
+    for run in data_of(tmp_path / "r.html")["runs"]:
+        computing = [rank for rank, occupation, *_ in run["timeline"]["spans"] if occupation == 0]
+        assert [computing.count(rank) for rank in range(4)] == [worker["steps"] for worker in run["status"]["workers"]]
+
+
 def test_the_report_of_a_training_has_its_curves(paceline, tmp_path):
     (tmp_path / "c.toml").write_text(CONFIG)
     paceline("sim", "--train", "c.toml", "--compare", "bsp,asp", "--seeds", 2, "--report", "r.html")

@@ -69,8 +69,7 @@ class Run {
       while (lane.length && lane.at(-1).begin >= begin) lane.pop();
       const last = lane.at(-1);
       if (last?.end > begin) last.end = begin;
-      if (last?.occupation === occupation && last.end === begin) last.end = end;
-      else lane.push({ occupation, begin, end });
+      lane.push({ occupation, begin, end });
     }
     const most = Math.ceil(MOST_SPANS / this.spans.size);
     for (const lane of this.spans.values()) lane.splice(0, lane.length - most);

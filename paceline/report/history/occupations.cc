@@ -58,12 +58,14 @@ void RecentSpans::add(Span span) {
   std::deque<Span>& lane = lanes_[span.worker];
   span.begin = std::max(round_seconds(span.begin), lane.empty() ? 0 : lane.back().end);
   span.end = round_seconds(span.end);
+  if (!lane.empty() && lane.back().occupation != span.occupation) is_closed_.set(span.worker);
   if (span.end <= std::max(span.begin, dropped_until_)) return;
-  if (!lane.empty() && lane.back().occupation == span.occupation && lane.back().end == span.begin) {
+  if (!lane.empty() && !is_closed_[span.worker] && lane.back().end == span.begin) {
     lane.back().end = span.end;
     return;
   }
   lane.push_back(span);
+  is_closed_.reset(span.worker);
   if (++count_ > kMaxSpans) drop_oldest();
 }
 
@@ -115,6 +117,7 @@ RecentSpans RecentSpans::from_json(const Json& timeline, double now) {
     const auto begin = number_up_to(span[2], now);
     const auto end = number_up_to(span[3], now);
     if (!lane || !occupation || !begin || !end) continue;
+    recent.is_closed_.set(*lane);
     recent.add({static_cast<std::uint32_t>(*lane),
                 static_cast<Occupation>(static_cast<int>(*occupation)), *begin, *end});
   }

@@ -1,6 +1,7 @@
 #pragma once
 
 #include <array>
+#include <bitset>
 #include <deque>
 #include <optional>
 #include <vector>
@@ -24,6 +25,7 @@ class RecentSpans {
   static constexpr std::size_t kMaxBarriers = 8'000;
 
   // Cuts off what overlaps the worker's last span, and extends that span if `span` continues it.
+  // An empty span is not kept, but it separates its neighbours if its occupation differs.
   void add(Span span);
   void add_barrier(double at);
 
@@ -35,6 +37,7 @@ class RecentSpans {
   void drop_oldest();
 
   std::vector<std::deque<Span>> lanes_;
+  std::bitset<kMaxLanes> is_closed_;  // Whether the last span of a lane can no longer grow.
   std::size_t count_ = 0;
   double dropped_until_ = 0;
   std::deque<double> barriers_;

@@ -44,6 +44,7 @@ class Lane {
   void begin(Occupation occupation, Time at) {
     timeline_.begin(worker_, occupation, to_seconds(at));
   }
+  void end_step(Time at) { timeline_.end_step(worker_, to_seconds(at)); }
   void add_abort(Time from, Time to) {
     timeline_.add_abort({.worker = worker_, .begin = to_seconds(from), .end = to_seconds(to)});
   }

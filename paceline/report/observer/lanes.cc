@@ -91,9 +91,10 @@ void Lanes::drain_into(Frame& frame, const core::RunStats& stats) {
                       std::max(frame.seconds, 0.0));
   };
   for (Span span : drained.spans) {
+    const bool separates_steps = span.begin == span.end;
     span.begin = in_frame(span.begin);
     span.end = in_frame(span.end);
-    if (span.end > span.begin) frame.spans.push_back(span);
+    if (span.end > span.begin || separates_steps) frame.spans.push_back(span);
   }
   for (const double at : drained.barriers) frame.barriers.push_back(in_frame(at));
 }

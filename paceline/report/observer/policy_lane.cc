@@ -92,6 +92,7 @@ class PolicyLane final : public Lane {
       if (change.at <= end) after = change.occupation;
     }
     begin(Occupation::Computing, std::max(from, changes_.empty() ? from : changes_.front().at));
+    end_step(end);
     std::erase_if(changes_, [&](const Change& change) { return change.at <= end; });
     if (!released_ && end == now)
       after = Occupation::Sending;  // It began under another coordinator.

@@ -10,11 +10,22 @@ void Timeline::begin(std::uint32_t worker, Occupation occupation, double at) {
   lane.next = occupation;
 }
 
+void Timeline::end_step(std::uint32_t worker, double at) {
+  begin(worker, Occupation::Computing, at);
+  lanes_[worker].ends_step = lanes_[worker].open->end == at;
+}
+
 // A change that lasts no time does not cut a span in two.
 void Timeline::advance(Lane& lane, double to) {
   Span& span = *lane.open;
   if (!(to > span.end)) return;
-  if (span.occupation != lane.next) close(lane);
+  if (span.occupation != lane.next) {
+    close(lane);
+  } else if (lane.ends_step && lane.next == Occupation::Computing) {
+    close(lane);
+    spans_.push_back({span.worker, Occupation::Sending, span.end, span.end});
+  }
+  lane.ends_step = false;
   lane.counted[static_cast<std::size_t>(lane.next)] += to - span.end;
   span.occupation = lane.next;
   span.end = to;
@@ -22,7 +33,7 @@ void Timeline::advance(Lane& lane, double to) {
 
 void Timeline::close(Lane& lane) {
   if (lane.open->end > lane.open->begin) spans_.push_back(*lane.open);
-  if (spans_.size() > kMaxFrameSpans) spans_.pop_front();
+  while (spans_.size() > kMaxFrameSpans) spans_.pop_front();
   lane.open->begin = lane.open->end;
 }
 

@@ -19,6 +19,8 @@ class Timeline {
   // The worker does this from `at` on. A time before its last change, or before the last
   // drain_into(), counts as that time. The first change of a worker may have any time.
   void begin(std::uint32_t worker, Occupation occupation, double at);
+  // If the worker's next step follows without a pause, an empty span separates the two steps.
+  void end_step(std::uint32_t worker, double at);
   void add_barrier(double at);
   // Notes that a worker's step was aborted. Earlier frames may have its spans, so those stay.
   void add_abort(const Span& step);
@@ -34,6 +36,7 @@ class Timeline {
   struct Lane {
     std::optional<Span> open;            // Ends at the last change.
     Occupation next = Occupation::Away;  // Occupation since the last change.
+    bool ends_step = false;              // Whether a step ends where `open` ends.
     Totals counted = {};
     Totals drained = {};
   };
