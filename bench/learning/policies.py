@@ -34,7 +34,7 @@ def serial(args, seed):
 def live(args, policy, seed):
     command = [
         BIN / "paceline", "train", ROOT / "examples" / "demo.toml", "--sync", policy, "--json",
-        "--set", f"run.seed={seed}", "--set", f"optimizer.lr={args.lr}",
+        "--set", "model.name=cnn", "--set", f"run.seed={seed}", "--set", f"optimizer.lr={args.lr}",
         "--set", f"optimizer.momentum={args.momentum}",
         "--set", f"optimizer.momentum_scale={args.momentum_scale}", "--set", f"train.samples={args.samples}",
     ]

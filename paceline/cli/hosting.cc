@@ -25,6 +25,8 @@
 #include "paceline/runtime/port.h"
 #include "paceline/runtime/run_process.h"
 #include "paceline/store/checkpoint.h"
+#include "paceline/trainers/catalog/catalog.h"
+#include "paceline/trainers/catalog/data.h"
 
 namespace paceline::cli {
 namespace {
@@ -419,10 +421,15 @@ Status check_worker_program(const store::RunSpec& config) {
                 "build it, or fix the path", "model.program");
   }
   if (os::can_execute(os::program_folder() + "/paceline-worker")) return {};
-  return fail(
-      Code::Refused, cat("there is no program paceline-worker in ", os::program_folder()),
-      "it needs LibTorch, so the wheel does not have it; run `make build` in a clone of Paceline, "
-      "or train a PyTorch script with `paceline run`");
+  if (!os::can_execute(os::program_folder() + "/paceline-eigen-worker")) {
+    return fail(Code::Refused, cat("there is no worker program in ", os::program_folder()),
+                "run `make build`, and use build/release/bin/paceline");
+  }
+  const auto data = train::find_data(config.data.name);
+  if (!data) return fail(data.error());
+  if (train::is_native(config.model.name, (*data)->shape, (*data)->classes)) return {};
+  return fail(Code::Refused, cat(config.model.name, " needs LibTorch, which this build lacks"),
+              train::kWithoutLibTorch, "model.name");
 }
 
 }  // namespace paceline::cli

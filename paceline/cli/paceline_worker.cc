@@ -2,9 +2,9 @@
 
 #include <utility>
 
+#include "paceline/runtime/worker_program.h"
 #include "paceline/trainers/catalog/data.h"
 #include "paceline/trainers/libtorch/builtin.h"
-#include "paceline/trainers/libtorch/worker_program.h"
 
 namespace {
 
@@ -33,5 +33,5 @@ Result<std::unique_ptr<core::Evaluation>> make_evaluation(const store::RunSpec& 
 }  // namespace
 
 int main(int argc, char** argv) {
-  return train::run_worker_program(argc, argv, {make_worker, make_evaluation});
+  return runtime::run_worker_program(argc, argv, {make_worker, make_evaluation});
 }

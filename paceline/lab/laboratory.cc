@@ -116,10 +116,9 @@ Error hand_over(const Laboratory& laboratory) {
   words.insert(words.end(), laboratory.words.begin(), laboratory.words.end());
   os::replace_process(std::move(words));
   return {.code = Code::Refused,
-          .what = cat(program, " cannot be started: ", std::strerror(errno)),
-          .fix =
-              "this model needs LibTorch: build the target paceline-lab-torch, or take a model of "
-              "dense layers alone (mlp, softmax)",
+          .what = cat("this model needs LibTorch, and ", program,
+                      " cannot be started: ", std::strerror(errno)),
+          .fix = train::kWithoutLibTorch,
           .where = "model.name"};
 }
 

@@ -3,6 +3,7 @@
 #include <nlohmann/json.hpp>
 
 #include "paceline/base/text.h"
+#include "paceline/os/file.h"
 
 namespace paceline::runtime {
 namespace {
@@ -30,6 +31,11 @@ std::string settings_of(const core::agent::Spawn& spawn, const store::RunSpec& s
   return worker.dump(-1, ' ', false, nlohmann::json::error_handler_t::replace);
 }
 
+std::string builtin_worker(const Programs& programs) {
+  const std::string with_libtorch = programs.paceline + "-worker";
+  return os::can_execute(with_libtorch) ? with_libtorch : programs.paceline + "-eigen-worker";
+}
+
 }  // namespace
 
 os::ProcessSpec command_of(const core::agent::Spawn& spawn, const store::RunSpec& spec,
@@ -42,7 +48,7 @@ os::ProcessSpec command_of(const core::agent::Spawn& spawn, const store::RunSpec
   if (node.role == Role::Server || node.role == Role::Backup)
     return {programs.paceline, {to_string(node.role), path, "--index", index}, log};
   const std::string program =
-      spec.model.program.empty() ? programs.paceline + "-worker" : spec.model.program;
+      spec.model.program.empty() ? builtin_worker(programs) : spec.model.program;
   if (node == kEvaluator) return {program, {path, "--evaluate"}, log};
   if (!spec.is_script()) return {program, {path, "--index", index}, log};
   return {.program = program,

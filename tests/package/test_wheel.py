@@ -45,10 +45,15 @@ def test_scripts_and_the_laboratory_work_with_the_wheel_alone(tmp_path):
     bare = {name: os.environ[name] for name in ("HOME", "TMPDIR") if name in os.environ} | {"PATH": "/usr/bin:/bin"}
     paceline = tmp_path / "venv/bin/paceline"
 
-    # The laboratory needs no PyTorch.
+    # The laboratory and dense C++ models need no PyTorch.
+    demo = [ROOT / "examples/demo.toml", "--set", "train.samples=640"]
+    refused = subprocess.run([paceline, "train", *demo, "--set", "model.name=cnn"], capture_output=True, text=True, cwd=tmp_path, env=bare)
+    assert refused.returncode == 5 and "make build" in refused.stderr
     for words, expected in [
         (["sim", "--workers", 8, "--compare", "bsp,elastic_bsp", "--steps", 50], "elastic_bsp"),
         (["code", "--scheme", "ye_abbe", "-n", 6, "-s", 1, "-d", 3, "--size", 1000], "ye_abbe"),
+        (["sim", "--train", *demo, "--compare", "dssp"], "accuracy"),
+        (["train", *demo], "accuracy"),
     ]:
         assert expected in run(paceline, *words, cwd=tmp_path, env=bare)
     assert run(tmp_path / "venv/bin/python", "-c", LABORATORY, cwd=tmp_path, env=bare) == "['bsp', 'asp'] True\n"

@@ -16,9 +16,9 @@
 #include "paceline/base/hash.h"
 #include "paceline/base/text.h"
 #include "paceline/core/sample_order.h"
+#include "paceline/os/self.h"
 #include "paceline/trainers/catalog/data.h"
 #include "paceline/trainers/libtorch/builtin.h"
-#include "paceline/trainers/libtorch/worker_program.h"
 
 namespace {
 
@@ -124,7 +124,7 @@ Status run(const Setting& setting) {
 }  // namespace
 
 int main(int argc, char** argv) {
-  train::prepare_process();
+  os::keep_freed_memory();
   std::vector<double> numbers{1, 0.4, 0, 150000, 4, 32, 0.05};
   for (int i = 2; i < argc && i < 9; ++i) {
     numbers[static_cast<std::size_t>(i - 2)] = parse_double(argv[i]).value_or(-1);

@@ -202,7 +202,7 @@ std::span<const Model> models() {
        "conv 6 and conv 16 (5x5, max pooling), dense 120, dense 84, dense; LeNet-5 with ReLU and "
        "max pooling in place of tanh and trained pooling",
        "LeCun et al. 1998, section II.B", "mnist", lenet},
-      {"cnn", "conv 16 and conv 32 (3x3, max pooling), dense 64, dense: the demo's", "Paceline",
+      {"cnn", "conv 16 and conv 32 (3x3, max pooling), dense 64, dense", "Paceline",
        "fashion_mnist", cnn},
       {"alexnet_small",
        "the downsized AlexNet of the DSSP and ElasticBSP papers, three convolutions and two dense "
@@ -281,6 +281,14 @@ std::vector<float> initial_values(std::span<const Tensor> tensors, std::uint64_t
     }
   }
   return flat;
+}
+
+bool is_native(std::string_view model, const Shape& image, std::int64_t classes) {
+  const auto layers =
+      find_model(model).and_then([&](const Model* found) { return found->layers(image, classes); });
+  return layers && std::ranges::all_of(*layers, [](const Layer& layer) {
+           return layer.op == Op::Flatten || layer.op == Op::Dense || layer.op == Op::Relu;
+         });
 }
 
 }  // namespace paceline::train

@@ -99,4 +99,10 @@ Result<std::uint64_t> parameter_count(std::string_view model, const Shape& image
 // variances are 1, and all else is 0. Each tensor has a random stream of its own, named after it.
 std::vector<float> initial_values(std::span<const Tensor> tensors, std::uint64_t seed);
 
+// Returns whether the model has only Flatten, Dense and Relu, and so trains without LibTorch.
+bool is_native(std::string_view model, const Shape& image, std::int64_t classes);
+inline constexpr const char* kWithoutLibTorch =
+    "add `--set model.name=mlp`, or run `make build` in a clone of Paceline and use "
+    "build/release/bin/paceline";
+
 }  // namespace paceline::train

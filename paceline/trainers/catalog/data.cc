@@ -108,6 +108,17 @@ DataSource cifar10() {
   };
 }
 
+// Copies of CIFAR-10 as image files have another order, and JPEG changes their pixels.
+DataSource cifar10_copy() {
+  DataSource source = cifar10();
+  source.name = "cifar10_copy";
+  source.doc = "files in the format of cifar10, whose checksums are not checked";
+  source.fix = "`make reproduce DATA=FOLDER` writes these files from folders of images";
+  for (DataFile& file : source.train) file.sha256.clear();
+  for (DataFile& file : source.test) file.sha256.clear();
+  return source;
+}
+
 DataSource cifar100() {
   constexpr std::uint64_t kRecord = 2 + kCifarBytes;
   return {
@@ -380,8 +391,8 @@ Status load_cifar(const DataSource& source, const std::string& folder,
 }  // namespace
 
 std::span<const DataSource> data_sources() {
-  static const std::array<DataSource, 5> sources{mnist(), fashion_mnist(), cifar10(), cifar100(),
-                                                 synthetic()};
+  static const std::array<DataSource, 6> sources{mnist(),        fashion_mnist(), cifar10(),
+                                                 cifar10_copy(), cifar100(),      synthetic()};
   return sources;
 }
 

@@ -289,10 +289,6 @@ class DenseNetwork final : public core::GradientSource, public core::Evaluation 
 
 }  // namespace
 
-bool is_native(std::string_view model, const Shape& image, std::int64_t classes) {
-  return native_layers(model, image, classes).has_value();
-}
-
 Result<core::Sources> make_native(std::string_view model, std::shared_ptr<const Dataset> train,
                                   std::shared_ptr<const Dataset> test, std::uint64_t seed) {
   const auto layers = native_layers(model, train->shape, train->classes);

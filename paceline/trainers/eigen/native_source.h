@@ -10,15 +10,12 @@
 #include "paceline/trainers/catalog/catalog.h"
 #include "paceline/trainers/catalog/data.h"
 
-// Real gradients without LibTorch, for the laboratory: those of the catalogue's models that are
-// dense layers alone, by Eigen. Parameters, initial values, images and loss are those of the
-// LibTorch models.
+// Real gradients without LibTorch, for the laboratory and the wheel: those of the catalogue's
+// models that are dense layers alone, by Eigen. Parameters, initial values, images and loss are
+// those of the LibTorch models.
 //
 // Numbers that are not finite go through: a run that diverges has a loss of NaN and goes on.
 namespace paceline::train {
-
-// Whether the model, for such images, is made of Flatten, Dense and Relu alone.
-bool is_native(std::string_view model, const Shape& image, std::int64_t classes);
 
 // The seed decides the initial parameters. A model with other than dense layers is an error.
 Result<core::Sources> make_native(std::string_view model, std::shared_ptr<const Dataset> train,

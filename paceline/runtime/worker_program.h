@@ -6,14 +6,10 @@
 #include "paceline/base/result.h"
 #include "paceline/runtime/role_process.h"
 
-namespace paceline::train {
-
-// A program that trains calls this first. LibTorch asks for the same large blocks in each step, and
-// fresh pages are slow. So this tells malloc to keep freed memory.
-void prepare_process();
+namespace paceline::runtime {
 
 struct WorkerProgram {
-  std::function<Result<runtime::WorkerParts>(const store::RunSpec&)> make_worker;
+  std::function<Result<WorkerParts>(const store::RunSpec&)> make_worker;
   std::function<Result<std::unique_ptr<core::Evaluation>>(const store::RunSpec&)> make_evaluation;
 };
 
@@ -21,4 +17,4 @@ struct WorkerProgram {
 // line, runs the role and returns the exit code.
 int run_worker_program(int argc, char** argv, const WorkerProgram& program);
 
-}  // namespace paceline::train
+}  // namespace paceline::runtime

@@ -1,18 +1,16 @@
-#include "paceline/trainers/libtorch/worker_program.h"
+#include "paceline/runtime/worker_program.h"
 
 #include <cstdint>
 #include <iostream>
 #include <optional>
 #include <string>
 #include <string_view>
-#include <utility>
 #include <vector>
 
 #include "paceline/base/text.h"
 #include "paceline/os/self.h"
-#include "paceline/trainers/libtorch/task.h"
 
-namespace paceline::train {
+namespace paceline::runtime {
 namespace {
 
 constexpr int kNicer = 7;  // The evaluator runs at a lower priority than the workers.
@@ -23,14 +21,14 @@ constexpr std::string_view kHelp =
     "\n"
     "Started by `paceline train`, which hands it the job on standard input.\n";
 
-struct Arguments {
+struct WorkerArguments {
   std::string folder;
   std::optional<std::uint64_t> index;
   bool evaluate = false;
 };
 
-std::optional<Arguments> parse(const std::vector<std::string>& words) {
-  Arguments arguments;
+std::optional<WorkerArguments> parse_worker_arguments(const std::vector<std::string>& words) {
+  WorkerArguments arguments;
   for (std::size_t i = 0; i < words.size(); ++i) {
     if (words[i] == "--evaluate") {
       arguments.evaluate = true;
@@ -50,11 +48,9 @@ std::optional<Arguments> parse(const std::vector<std::string>& words) {
 
 }  // namespace
 
-void prepare_process() { os::keep_freed_memory(); }
-
 int run_worker_program(int argc, char** argv, const WorkerProgram& program) {
-  prepare_process();
-  const auto arguments = parse({argv + 1, argv + argc});
+  os::keep_freed_memory();  // Each step asks for the same large blocks, and fresh pages are slow.
+  const auto arguments = parse_worker_arguments({argv + 1, argv + argc});
   if (!arguments) {
     const bool asked = argc == 2 && std::string_view(argv[1]) == "--help";
     (asked ? std::cout : std::cerr) << kHelp;
@@ -62,29 +58,10 @@ int run_worker_program(int argc, char** argv, const WorkerProgram& program) {
   }
   if (arguments->evaluate) {
     (void)!nice(kNicer);
-    return runtime::run_evaluator(arguments->folder, program.make_evaluation);
+    return run_evaluator(arguments->folder, program.make_evaluation);
   }
-  return runtime::run_worker(arguments->folder, static_cast<std::uint32_t>(*arguments->index),
-                             program.make_worker);
+  return run_worker(arguments->folder, static_cast<std::uint32_t>(*arguments->index),
+                    program.make_worker);
 }
 
-int worker_main(int argc, char** argv, const std::function<Task(const RunInfo&)>& make) {
-  const auto make_worker = [&make](const store::RunSpec& config) -> Result<runtime::WorkerParts> {
-    auto task = try_make([&] { return make({config.run.seed, false}); });
-    if (!task) return fail(task.error());
-    runtime::WorkerParts parts{.dataset_size = task->samples, .inputs = task->inputs};
-    auto source = make_source(std::move(*task));
-    if (!source) return fail(source.error());
-    parts.source = std::move(*source);
-    return parts;
-  };
-  const auto make_evaluator =
-      [&make](const store::RunSpec& config) -> Result<std::unique_ptr<core::Evaluation>> {
-    auto task = try_make([&] { return make({config.run.seed, true}); });
-    if (!task) return fail(task.error());
-    return make_evaluation(std::move(*task));
-  };
-  return run_worker_program(argc, argv, {make_worker, make_evaluator});
-}
-
-}  // namespace paceline::train
+}  // namespace paceline::runtime

@@ -1,0 +1,27 @@
+#include <utility>
+
+#include "paceline/runtime/worker_program.h"
+#include "paceline/trainers/libtorch/task.h"
+
+namespace paceline::train {
+
+int worker_main(int argc, char** argv, const std::function<Task(const RunInfo&)>& make) {
+  const auto make_worker = [&make](const store::RunSpec& config) -> Result<runtime::WorkerParts> {
+    auto task = try_make([&] { return make({config.run.seed, false}); });
+    if (!task) return fail(task.error());
+    runtime::WorkerParts parts{.dataset_size = task->samples, .inputs = task->inputs};
+    auto source = make_source(std::move(*task));
+    if (!source) return fail(source.error());
+    parts.source = std::move(*source);
+    return parts;
+  };
+  const auto make_evaluator =
+      [&make](const store::RunSpec& config) -> Result<std::unique_ptr<core::Evaluation>> {
+    auto task = try_make([&] { return make({config.run.seed, true}); });
+    if (!task) return fail(task.error());
+    return make_evaluation(std::move(*task));
+  };
+  return runtime::run_worker_program(argc, argv, {make_worker, make_evaluator});
+}
+
+}  // namespace paceline::train
