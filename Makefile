@@ -17,6 +17,7 @@ compile_early = sh -ec '[ -f build/quick/build.ninja ] || cmake --preset demo --
 help:
 	@echo "make demo       train one script alone and on four unequal workers, and compare: five minutes"
 	@echo "make build      build all programs, optimised: build/release/bin/paceline"
+	@echo "make reproduce  test the claims of both theses on Fashion-MNIST, or with DATA=FOLDER on CIFAR-10; EPOCHS=N trains longer"
 	@echo "make wheel      build one file in dist/, which pip installs on other machines"
 	@echo "make docs       build the documentation site in build/docs"
 	@echo "make pictures   make the pictures of README.md again, from real runs"
@@ -32,6 +33,10 @@ help:
 demo:
 	@tools/setup demo -- $(call compile_early,paceline paceline_worker_library)
 	@.venv/bin/python tools/demo
+
+reproduce: build
+	@tools/setup reproduce
+	@.venv/bin/python bench/reproduce --jobs $(JOBS) $(if $(DATA),--data "$(DATA)") $(if $(EPOCHS),--epochs $(EPOCHS))
 
 pictures: build
 	@tools/setup pictures
@@ -84,4 +89,4 @@ fuzz:
 	@tools/setup clang
 	@tools/fuzz $(SECONDS)
 
-.PHONY: help demo pictures docs build wheel test test-full lint format tidy fuzz
+.PHONY: help demo reproduce pictures docs build wheel test test-full lint format tidy fuzz

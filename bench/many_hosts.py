@@ -1,12 +1,11 @@
 #!/usr/bin/env python3
 """Trains on several hosts, which are network namespaces of this machine. It needs root.
 
-    bench/many_hosts.py theses    compares policies and codes on six hosts: one is slow, and one is killed
     bench/many_hosts.py failover  switches off the first of three hosts, and measures how long the other scripts stand still
     bench/many_hosts.py flood     measures how long a machine needs to join while another one floods the run's port
     bench/many_hosts.py soak      kills processes and hosts of a run of five, and cuts its network, for 30 minutes
 
-`theses` and `failover` take about five minutes, and `flood` one. All but `failover` train a C++ model.
+`failover` takes about five minutes, and `flood` one. All but `failover` train a C++ model.
 """
 
 import argparse
@@ -29,21 +28,6 @@ import live
 sys.path.append(str(live.ROOT / "tests"))
 from hosts import Hosts  # noqa: E402
 
-THESES = {
-    "BSP": ["--sync", "bsp"],
-    "SSP": ["--sync", "ssp:3"],
-    "DSSP": ["--sync", "dssp:3-15"],
-    "ElasticBSP": ["--sync", "elastic_bsp:15"],
-    "gradient code": ["--sync", "bsp", "--code", "grouped:s=1,d=2"],
-    "low-rank code": ["--sync", "bsp", "--code", "lowrank(grouped:s=1,d=2),rank=auto"],
-}
-# The batches are small, so that the gradients have a low rank. No run has backups, because a low-rank code can have none.
-THESES_RUN = """
-model.name = "mlp"
-train = { samples = 7200, batch_size = 8, target_accuracy = 0.78, stop_at_target = true, eval_every_samples = 240 }
-optimizer = { lr = 0.15, schedule = { name = "cosine" } }
-cluster = { workers = 1, step_floor_ms = [100], backups = 0, lost_after = 5 }
-"""
 FAILOVERS = {"split batches": [], "`--sync bsp`": ["--sync", "bsp"]}
 FAILOVER_SCRIPT = """
 import os, time, torch, paceline
@@ -128,25 +112,6 @@ class Run:
         live.wait_until(lambda: all(agent.poll() is not None for agent in self.agents.values()), "the run's end")
         paths = [path for folder in self.folders.values() for path in folder.glob("runs/latest/summary.json")]
         return json.loads(max(paths, key=os.path.getmtime).read_text())
-
-
-def theses(base, args):
-    rows = []
-    for name, options in THESES.items():
-        (base / name).mkdir()
-        with Hosts(6) as hosts:
-            for i in range(6):
-                hosts.limit(i, args.megabits)
-            run = Run(hosts, base / name, THESES_RUN, [*options, "--set", f"run.seed={args.seed}"], floors=[100] * 5 + [400])
-            run.await_status(lambda status: (status.get("samples") or 0) >= 2400, "the kill")
-            hosts.kill(3)
-            summary = run.summary()
-            sent = [round(hosts.traffic(i)[0] / 1e6) for i in range(6)]
-        seconds, samples = summary["seconds_to_target"], summary["samples"]
-        rows.append([name, f"{seconds:.1f}" if seconds else "not reached", f"{samples:,}", round(samples / summary["seconds"]),
-                     sum(sent), max(sent)])
-        print(rows[-1], summary["exit"], file=sys.stderr, flush=True)
-    print(live.table(["", "seconds to the target", "samples", "samples a second", "MB sent", "MB of the busiest host"], rows))
 
 
 def pause_after_power_off(base, options):
@@ -270,9 +235,8 @@ def soak(base, args):
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    benchmarks = {benchmark.__name__: benchmark for benchmark in (theses, failover, flood, soak)}
+    benchmarks = {benchmark.__name__: benchmark for benchmark in (failover, flood, soak)}
     parser.add_argument("what", choices=benchmarks)
-    parser.add_argument("--megabits", type=float, default=100, help="theses: of each link, in a second (default: 100)")
     parser.add_argument("--minutes", type=float, default=30, help="soak: (default: 30)")
     parser.add_argument("--every", type=float, default=60, help="soak: seconds of training between two faults (default: 60)")
     parser.add_argument("--seed", type=int, default=1)
