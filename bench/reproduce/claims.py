@@ -11,7 +11,7 @@ import live
 import numpy
 from paceline.codes import Code
 from paceline.errors import InvalidArgument
-from trainings import EQUAL, GUESSING, ONE_SLOW, PAPER_RATE, TWO_GPUS, Curve, Results, best_rate
+from trainings import EQUAL, GUESSING, ONE_SLOW, PAPER_RATE, STEADY_GPUS, TWO_GPUS, Curve, Results, best_rate
 
 FASTER = 1.1  # Least speed-up that counts.
 HIGHER = 0.5  # Least gain that counts, in points.
@@ -76,6 +76,9 @@ def gain(ours: Curve, rival: Curve) -> float:
 def of_policies(results: Results) -> list[Claim]:
     ssp, printed, bounded = (results[TWO_GPUS, policy][PAPER_RATE] for policy in TWO_GPUS.policies)
     dynamic = [Contest("as printed", printed, ssp), Contest("bounded", bounded, ssp)]
+    if (STEADY_GPUS, "ssp:15") in results:
+        ssp, printed = (results[STEADY_GPUS, policy][PAPER_RATE] for policy in STEADY_GPUS.policies)
+        dynamic.append(Contest("as printed, steady workers", printed, ssp))
     elastic = []
     for cluster in (EQUAL, ONE_SLOW):
         bsp, ours = (results[cluster, policy] for policy in cluster.policies)
@@ -94,7 +97,8 @@ def try_code(stragglers: int, load: int, gradients: numpy.ndarray) -> tuple[int,
     code = Code(f"grouped:s={stragglers},d={load}", WORKERS)
     exact = gradients.sum(axis=0)
     survivor_sets = list(itertools.combinations(range(WORKERS), WORKERS - stragglers))
-    for rank in (load * SAMPLES, WORKERS * SAMPLES):  # The rank of one group's sum may be enough.
+    # This begins at the rank of one group's sum. As in a run, the rank grows if the decoder refuses its result.
+    for rank in range(load * SAMPLES, 2 * WORKERS * SAMPLES, 8):
         sketch = code.sketch((ROWS, COLUMNS), rank)
         payloads = [sketch.encode(worker, gradients) for worker in range(WORKERS)]
         try:
@@ -133,7 +137,8 @@ def of_codes() -> list[Claim]:
     shorter = []
     for name, theirs, load in rivals:
         sent, error = try_code(1, load, gradients)
-        shorter.append(Case(f"against {name}", f"{sent / theirs:.2f} times the numbers", [sent < theirs and error <= EXACT]))
+        measured = f"{sent / theirs:.2f} times the numbers" if error <= EXACT else "no exact result"
+        shorter.append(Case(f"against {name}", measured, [sent < theirs and error <= EXACT]))
     return [
         Claim("The code gives the gradient without some stragglers", tolerated),
         Claim("It sends less than the state of the art", shorter),

@@ -6,11 +6,11 @@ from pathlib import Path
 import live
 from claims import COLUMNS, FASTER, HIGHER, ROWS, SAMPLES, WORKERS, Claim
 from matplotlib.figure import Figure
-from trainings import CLUSTERS, PAPER_RATE, Results, Task, best_rate
+from trainings import PAPER_RATE, Results, Task, best_rate
 
 COLOURS = ["#d97706", "#2563eb", "#0d9488"]  # The rival comes first.
 HEAD = ["claim", "verdict", "measured, by seed"]
-CURVES = "Test accuracy over virtual time on three clusters"
+CURVES = "Test accuracy over virtual time, by cluster"
 METHOD = f"""Speed compares the times to the lower of the two final accuracies.
 Accuracy is compared after the same epochs. "Faster" needs {FASTER}×, and "higher" needs {HIGHER} points.
 The paper's learning rate is {PAPER_RATE}. The first seed raises it until the accuracy falls, and so finds each policy's best rate.
@@ -19,6 +19,7 @@ STYLE = """
 body { font: 15px/1.5 system-ui, sans-serif; color: #1f2328; max-width: 1100px; margin: 2em auto; padding: 0 1em }
 table { border-collapse: collapse; width: 100% }
 th, td { text-align: left; vertical-align: top; padding: .5em 1em .5em 0; border-bottom: 1px solid #e4e7eb }
+td:first-child { width: 25% }
 img { width: 100% }
 """
 
@@ -35,9 +36,10 @@ def rows_of(claims: list[Claim]) -> list[list[str]]:
     return rows
 
 
-def draw(results: Results, file: Path) -> None:
+def draw(task: Task, results: Results, file: Path) -> None:
+    clusters = task.clusters()
     figure = Figure(figsize=(11, 3.8), dpi=160, layout="constrained")
-    for axes, cluster in zip(figure.subplots(1, len(CLUSTERS), sharey=True), CLUSTERS):
+    for axes, cluster in zip(figure.subplots(1, len(clusters), sharey=True), clusters):
         for policy, colour in zip(cluster.policies, COLOURS):
             series = results[cluster, policy]
             for rate in sorted({PAPER_RATE, best_rate(series)}):
@@ -45,11 +47,14 @@ def draw(results: Results, file: Path) -> None:
                 for curve in series[rate]:
                     (line,) = axes.plot(curve.seconds[1:], curve.accuracy[1:], style, color=colour, linewidth=1.2)
                 line.set_label(f"{policy}, rate {rate:g}")
-        axes.set(title=f"{cluster.name}\nsteps of {', '.join(map(str, cluster.steps))} s", xlabel="virtual seconds", xlim=0)
+        steps = f"{', '.join(map(str, cluster.steps))} s ± {100 * cluster.jitter:g} %"
+        axes.set(title=f"{cluster.name}\nsteps of {steps}", xlabel="virtual seconds", xlim=0)
         axes.spines[["top", "right"]].set_visible(False)
         axes.grid(axis="y", color="#e4e7eb")
-        axes.legend(frameon=False, loc="lower right", fontsize=9)
+        axes.legend(frameon=False, loc="lower right", fontsize=8)
     figure.axes[0].set_ylabel("test accuracy in %, a line for each seed")
+    starts = [curve.accuracy[1] for series in results.values() for curve in series[PAPER_RATE]]
+    figure.axes[0].set_ylim(bottom=min(starts) - 2)
     figure.savefig(file, pil_kwargs={"lossless": True})
 
 
@@ -62,13 +67,13 @@ def rates_table(results: Results) -> str:
     rates = sorted({rate for series in results.values() for rate in series})
     rows = []
     for (cluster, policy), series in results.items():
-        cells = ["<br>".join(f"{curve.accuracy[-1]:.1f}" for curve in series.get(rate, [])) for rate in rates]
+        cells = [", ".join(f"{curve.accuracy[-1]:.1f}" for curve in series.get(rate, [])) for rate in rates]
         rows.append([cluster.name, policy, *cells])
     return html_table(["cluster", "policy", *(f"{rate:g}" for rate in rates)], rows)
 
 
 def write(task: Task, claims: list[Claim], results: Results, folder: Path) -> None:
-    draw(results, folder / "curves.webp")
+    draw(task, results, folder / "curves.webp")
     page = f"""<!doctype html>
 <html lang="en"><meta charset="utf-8"><meta name="viewport" content="width=device-width">
 <title>The claims of the two theses</title><style>{STYLE}</style>

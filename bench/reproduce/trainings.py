@@ -21,12 +21,14 @@ class Cluster(NamedTuple):
     steps: tuple[float, ...]  # seconds
     policies: tuple[str, ...]
     searches_rates: bool
+    jitter: float = 0.05
 
 
 TWO_GPUS = Cluster("two unequal workers", (1, 1.9), ("ssp:15", "dssp_literal:3-15", "dssp:3-15"), False)
+# With more jitter, the printed DSSP sooner or later stops its fast worker until the whole lead is gone. Long trainings show this.
+STEADY_GPUS = Cluster("two unequal, steady workers", (1, 1.9), ("ssp:15", "dssp_literal:3-15"), False, jitter=0.01)
 EQUAL = Cluster("four equal workers", (1, 1, 1, 1), ("bsp", "elastic_bsp:15"), True)
 ONE_SLOW = Cluster("one slow worker of four", (1, 1, 1, 3), ("bsp", "elastic_bsp:15"), True)
-CLUSTERS = (TWO_GPUS, EQUAL, ONE_SLOW)
 
 
 class Curve(NamedTuple):
@@ -55,6 +57,9 @@ class Task:
     rate_factor: int  # between two rates of the search
     path: str = ""
 
+    def clusters(self) -> list[Cluster]:
+        return [TWO_GPUS, *([STEADY_GPUS] if self.epochs >= 2 else []), EQUAL, ONE_SLOW]
+
 
 class Laboratory:
     def __init__(self, task: Task, folder: Path) -> None:
@@ -62,8 +67,8 @@ class Laboratory:
         self.folder = folder
         self.locks: dict[Path, threading.Lock] = {}
         folder.mkdir(parents=True, exist_ok=True)
-        for cluster in CLUSTERS:
-            workers = [{"step": step, "jitter": 0.05} for step in cluster.steps]
+        for cluster in self.task.clusters():
+            workers = [{"step": step, "jitter": cluster.jitter} for step in cluster.steps]
             (folder / f"{cluster.name}.json").write_text(json.dumps({"workers": workers}))
 
     def simulate(self, cluster: Cluster, policy: str, seed: int, settings: dict[str, Any]) -> Any:
@@ -113,7 +118,7 @@ class Laboratory:
         return series
 
     def run(self, jobs: int) -> Results:
-        pairs = [(cluster, policy) for cluster in CLUSTERS for policy in cluster.policies]
+        pairs = [(cluster, policy) for cluster in self.task.clusters() for policy in cluster.policies]
         results = {}
         with ThreadPool(jobs) as pool:  # Unlike an executor, it does not wait for its threads after Ctrl+C.
             for pair, series in zip(pairs, pool.imap(lambda pair: self.series(*pair), pairs)):
