@@ -18,7 +18,7 @@ from torch import nn
 from torch.nn.utils import parameters_to_vector
 
 HOSTS, MEGABITS, STEPS, BATCH = 4, 200, 30, 16
-CODES = ["grouped:s=1,d=2", "lowrank(grouped:s=1,d=2),rank=auto"]
+CODES = ["grouped:s=1,d=2", "lowrank(grouped:s=1,d=2)", "lowrank"]
 
 
 def train(prepare=lambda *objects: objects) -> tuple[torch.Tensor, float]:

@@ -35,7 +35,7 @@ THESES = {
     "DSSP": ["--sync", "dssp:3-15"],
     "ElasticBSP": ["--sync", "elastic_bsp:15"],
     "gradient code": ["--sync", "bsp", "--code", "grouped:s=1,d=2"],
-    "low-rank code": ["--sync", "bsp", "--code", "lowrank(grouped:s=1,d=2),rank=auto"],
+    "low-rank code": ["--sync", "bsp", "--code", "lowrank(grouped:s=1,d=2)"],
 }
 # The batches are small, so that the gradients have a low rank. No run has backups, because a low-rank code can have none.
 THESES_RUN = """

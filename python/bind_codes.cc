@@ -10,7 +10,6 @@
 #include <nanobind/stl/vector.h>
 
 #include "paceline/algo/coding/layered.h"
-#include "paceline/algo/coding/low_rank_options.h"
 #include "paceline/algo/coding/registry.h"
 #include "paceline/base/text.h"
 #include "python/errors.h"
@@ -35,26 +34,19 @@ nb::bytes bytes_of(const std::vector<float>& values) {
   return nb::bytes(values.data(), values.size() * sizeof(float));
 }
 
-// Sketches of one layer's gradient [rows, columns], as a run sends them in the first round.
+// Sketches of one layer's gradient [rows, columns], as a run sends them.
 class LayerSketch {
  public:
   LayerSketch(GradientCode& code, std::uint32_t rows, std::uint32_t columns, std::uint32_t rank,
               std::uint64_t seed)
       : code_(code),
-        options_{.inner = code.spec(), .rank = rank},
-        shard_{.tensors = {{rows, columns}}, .seed = seed},
-        sketcher_(shard_) {
-    if (const Status ok = coding::check_rank(options_, shard_.tensors); !ok) raise(ok.error());
-    const coding::LayeredDecoder decoder(options_, shard_, code_);
-    round_ = {.from = {Ranks{}}, .to = decoder.ranks()};
-    floats_ = decoder.first_payload_floats();
-    sketcher_.begin(0, round_.to);
-  }
+        shape_{rows, columns},
+        rank_(rank),
+        word_({&shape_, 1}, {&rank_, 1}, coding::SketchKind::Oversampled, seed) {}
 
   nb::bytes encode(std::uint32_t worker, const std::vector<Array>& gradients) {
     std::vector<float> payload(floats_);
-    sketcher_.encode(round_, views_of(gradients), code_.encoding_of(worker),
-                     code_.shape().components, payload);
+    word_.encode(code_.encoding_of(worker), code_.shape().components, views_of(gradients), payload);
     return bytes_of(payload);
   }
 
@@ -66,28 +58,21 @@ class LayerSketch {
              .what = cat("a payload of ", payload.size(), " numbers; encode() gives ", floats_),
              .fix = "give what encode() returned"});
     }
-    coding::LayeredDecoder decoder(options_, shard_, code_);
-    const Status taken = decoder.take(0, survivors, views_of(payloads));
-    if (!taken) raise(taken.error());
-    if (!decoder.has_sum()) {
+    std::vector<float> sum(shape_.size());
+    if (!value_of(word_.decode(code_, survivors, views_of(payloads), sum)).empty()) {
       raise({.code = Code::InvalidArgument,
-             .what = cat("the sum of these gradients has a higher rank than ", *options_.rank),
-             .fix = "take a higher rank; a run would ask the workers for more numbers"});
+             .what = cat("the sum of these gradients has a higher rank than ", rank_),
+             .fix = "take a higher rank; a run would send this layer plainly"});
     }
-    std::vector<float> sum(shard_.tensors.front().size());
-    decoder.finish([&](std::size_t first, std::span<float> values) {
-      std::ranges::copy(values, sum.begin() + static_cast<std::ptrdiff_t>(first));
-    });
     return bytes_of(sum);
   }
 
  private:
   GradientCode& code_;
-  coding::LowRankOptions options_;
-  coding::LayeredShard shard_;
-  coding::Sketcher sketcher_;
-  coding::Round round_;
-  std::size_t floats_ = 0;
+  TensorShape shape_;
+  std::uint32_t rank_;
+  coding::LayeredWord word_;
+  std::size_t floats_ = word_.floats(code_.shape().components);
 };
 
 }  // namespace

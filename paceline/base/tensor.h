@@ -14,13 +14,6 @@ struct TensorShape {
   bool operator==(const TensorShape&) const = default;
 };
 
-// Number of mixtures of a matrix's columns and rows in a sketch (algo/coding/ranks.h).
-struct Ranks {
-  std::uint32_t columns = 0;
-  std::uint32_t rows = 0;
-  bool operator==(const Ranks&) const = default;
-};
-
 // How the servers treat a tensor.
 enum class TensorKind : std::uint8_t {
   Trained,  // The optimizer updates it.

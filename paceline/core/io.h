@@ -1,6 +1,7 @@
 #pragma once
 
 #include <cstdint>
+#include <functional>
 #include <memory>
 #include <optional>
 #include <string>
@@ -196,6 +197,10 @@ struct ComputeMore {
   protocol::Extend question;
   std::shared_ptr<ps::PushMaker> maker;
 };
+// A server asks its compute thread to call this. TimerId::Wake fires afterwards.
+struct Decode {
+  std::function<void()> run;
+};
 // A worker stops this step between two layers, because nobody wants its push any more.
 // GradientComputed still comes.
 struct Cancel {
@@ -259,7 +264,7 @@ struct Stop {
 };
 
 using Output = std::variant<Send, Connect, Disconnect, SetTimer, Compute, ComputeMore, Cancel,
-                            Measure, MakeInitial, Log, Record, Save, Stop, Replicated>;
+                            Measure, MakeInitial, Log, Record, Save, Stop, Replicated, Decode>;
 using Outputs = std::vector<Output>;
 
 }  // namespace paceline::core

@@ -56,6 +56,20 @@ std::string_view to_string(FailureCause cause) {
   return "unknown";
 }
 
+std::vector<LayerStats> largest_layers(std::span<const Tensor> tensors,
+                                       std::span<const std::uint32_t> ranks) {
+  constexpr std::size_t kShown = 12;
+  std::vector<LayerStats> layers;
+  for (std::size_t i = 0; i < std::min(tensors.size(), ranks.size()); ++i) {
+    const TensorShape shape = tensors[i].matrix();
+    if (shape.columns > 1) layers.push_back({tensors[i].name, shape, ranks[i]});
+  }
+  std::ranges::stable_sort(layers, std::greater(),
+                           [](const LayerStats& layer) { return layer.shape.size(); });
+  layers.resize(std::min(layers.size(), kShown));
+  return layers;
+}
+
 std::uint64_t quantile(const std::map<std::uint64_t, std::uint64_t>& histogram, double share) {
   std::uint64_t total = 0;
   for (const auto& [value, count] : histogram) total += count;

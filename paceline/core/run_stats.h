@@ -4,6 +4,7 @@
 #include <cstdint>
 #include <map>
 #include <optional>
+#include <span>
 #include <string>
 #include <string_view>
 #include <vector>
@@ -92,6 +93,7 @@ struct WorkerStats {
   std::string machine = {};  // Name of its host. Empty until the worker joins.
   std::uint64_t limit = 0;   // Most samples that fit into its memory at once. 0 means unknown.
   Lateness late = {};
+  std::uint64_t pushed_bytes = 0;  // Its part of ByteCounts::pushed.
   bool operator==(const WorkerStats&) const = default;
 };
 
@@ -152,6 +154,7 @@ struct PushStats {
 struct ByteCounts {
   std::uint64_t pushed = 0;
   std::uint64_t pulled = 0;
+  std::uint64_t plain = 0;  // Size of the pushed vectors in float32, without a code.
   bool operator==(const ByteCounts&) const = default;
 };
 
@@ -161,10 +164,22 @@ struct CheckpointStats {
   bool operator==(const CheckpointStats&) const = default;
 };
 
+struct LayerStats {
+  std::string name;
+  TensorShape shape;
+  std::uint32_t rank = 0;  // 0: the layer travels plainly.
+  bool operator==(const LayerStats&) const = default;
+};
+
+// Returns the largest matrices among the tensors that have an entry in `ranks`.
+std::vector<LayerStats> largest_layers(std::span<const Tensor> tensors,
+                                       std::span<const std::uint32_t> ranks);
+
 struct ModelStats {
-  std::uint64_t parameter_count = 0;  // floats
-  std::optional<Version> saved = {};  // Version of the saved model.
-  std::string sha256 = {};            // Hash of the saved parameters. Empty until they are saved.
+  std::uint64_t parameter_count = 0;    // floats
+  std::optional<Version> saved = {};    // Version of the saved model.
+  std::string sha256 = {};              // Hash of the saved parameters. Empty until they are saved.
+  std::vector<LayerStats> layers = {};  // Empty without a low-rank code.
   bool operator==(const ModelStats&) const = default;
 };
 
@@ -223,7 +238,7 @@ struct SplitStats {
   std::vector<Stall> stalls = {};    // The newest 64. WorkerStats::late counts all.
   std::vector<Difference> differences = {};
   std::vector<Difference> unchecked = {};  // Possible differences that no check has decided.
-  std::string advice = {};                 // A gradient code that would suit the stalls so far.
+  std::string advice = {};  // A gradient code that would suit the stalls or the links.
   RunTimes times = {};
   protocol::PartRule rule = {};
   AuditStats audits = {};

@@ -61,19 +61,15 @@ std::optional<std::uint64_t> lower_bound(const CodeQuestion& question) {
       numbers, fewest_holders(*question.code) - question.code->shape().stragglers);
 }
 
-// Counts what a worker sends of one gradient, without probes.
+// Counts what a worker sends of one gradient.
 std::uint64_t numbers_sent(const CodeQuestion& question) {
-  std::uint64_t numbers = question.size;
-  if (question.ranks) {
-    const auto [p, q] = std::minmax(question.layer->rows, question.layer->columns);
-    numbers = coding::sketch_size(q, p, *question.ranks);
-  }
+  const std::uint64_t numbers = question.sketch ? question.sketch->size() : question.size;
   return coding::component_length(numbers, question.code->shape().components);
 }
 
 // A dump needs vectors of the full size. Shorter vectors are enough to find the worst error.
 std::optional<coding::Trial> try_out(const CodeQuestion& question, const CodeArgs& args) {
-  if (question.ranks) {
+  if (question.sketch) {
     return coding::try_low_rank(*question.code, *question.layer, question.low_rank, kSets,
                                 args.seed);
   }
@@ -170,7 +166,6 @@ Json code_json(const CodeQuestion& question, const std::optional<coding::Trial>&
           {"load", std::move(load)},
           {"rank", report::or_null(question.rank)},
           {"numbers_sent", numbers_sent(question)},
-          {"probes", trial ? trial->probes_sent : 0},
           {"numbers_full", question.size},
           {"lower_bound", report::or_null(lower_bound(question))},
           {"survivor_sets", trial ? Json(trial->survivor_sets.size()) : Json()},
@@ -227,7 +222,6 @@ std::string text_of(const CodeQuestion& question, const std::optional<coding::Tr
   table.add(
       {"of the whole batch that is", cat(fixed(100.0 * shape.load / shape.partitions, 1), " %")});
   table.add({"numbers a worker sends", cat(sent)});
-  if (trial && question.ranks) table.add({"and probes", cat(trial->probes_sent)});
   table.add({"numbers of the gradient", cat(question.size)});
   table.add({"of which it sends", cat(fixed(100 * share, 2), " %")});
   if (const auto least = lower_bound(question)) {
@@ -238,7 +232,7 @@ std::string text_of(const CodeQuestion& question, const std::optional<coding::Tr
     table.add({cat("worst error, float32, of ", trial->survivor_sets.size(),
                    trial->exhaustive ? " survivor sets (all)" : " survivor sets"),
                error_text(trial->error_float)});
-    if (!question.ranks) table.add({"worst error, float64", error_text(trial->error_double)});
+    if (!question.sketch) table.add({"worst error, float64", error_text(trial->error_double)});
     table.add({"worst magnification of rounding", fixed(trial->amplification, 1)});
   } else {
     table.add({"worst error", "not tried: the layer is too large"});
@@ -246,7 +240,7 @@ std::string text_of(const CodeQuestion& question, const std::optional<coding::Tr
   table.add({"encode, of memcpy's bytes a second", cat(fixed(speed.encode / speed.copy, 2), " x")});
   table.add({"decode, of memcpy's bytes a second", cat(fixed(speed.decode / speed.copy, 2), " x")});
   out += cat("\n", table.text());
-  if (question.rank && !question.ranks) {
+  if (question.rank && !question.sketch) {
     out += "\nAt that rank a sketch would not be smaller: the layer is sent in full.\n";
   }
   return out;

@@ -4,7 +4,6 @@
 #include <utility>
 #include <vector>
 
-#include "paceline/algo/coding/low_rank.h"
 #include "paceline/algo/coding/registry.h"
 #include "paceline/base/text.h"
 
@@ -12,6 +11,7 @@ namespace paceline::lab {
 namespace {
 
 constexpr std::uint64_t kMaxNumbers = std::uint64_t{1} << 32U;  // of a gradient
+constexpr std::uint32_t kDefaultRank = 8;
 
 auto wrong_option(const char* option, std::string what, std::string fix) {
   return fail(Code::InvalidArgument, std::move(what), std::move(fix), option);
@@ -64,7 +64,7 @@ Status read_scheme(const CodeArgs& args, CodeQuestion& question) {
   }
   if (args.rank) question.low_rank.rank = args.rank;
   question.rank = question.low_rank.rank;
-  if (is_low_rank && !question.rank) question.rank = coding::kFirstRank;
+  if (is_low_rank && !question.rank) question.rank = kDefaultRank;
   return {};
 }
 
@@ -89,8 +89,6 @@ Result<CodeQuestion> read_question(const CodeArgs& args) {
     return wrong_option("--shape", "a rank is of a matrix, and there is no shape",
                         "add --shape P,Q");
   }
-  const auto p =
-      static_cast<std::uint32_t>(std::max(question.layer->rows, question.layer->columns));
   const auto q =
       static_cast<std::uint32_t>(std::min(question.layer->rows, question.layer->columns));
   if (!question.low_rank.rank) question.rank = std::min(*question.rank, q);
@@ -99,7 +97,7 @@ Result<CodeQuestion> read_question(const CodeArgs& args) {
                         cat("take one from 1 to ", q));
   }
   question.low_rank.rank = question.rank;
-  question.ranks = coding::ranks_for(*question.rank, p, q, question.low_rank.sketch);
+  question.sketch = coding::sketch_shape(*question.layer, *question.rank, question.low_rank.sketch);
   return question;
 }
 

@@ -345,6 +345,7 @@ Result<std::vector<std::string>> split_candidates(std::string_view list) {
     const std::string around = cat(coding::low_rank_code().name, "(", entry.name);
     codes.insert(codes.end(), {around, around + ")"});  // A code may have options or none.
   }
+  codes.push_back(coding::low_rank_code().name);
   return sync::split_policies(list, codes);
 }
 

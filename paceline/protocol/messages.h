@@ -240,10 +240,9 @@ struct Configure {
   std::vector<OptimizerConfig> optimizer_configs;  // One for each group of parameters.
   std::vector<ShardPart> parts;                    // The shard's parts, in order.
   Coding coding;
-  // The shard's tensors under a low-rank code, which cuts shards between tensors. `first_tensor` is
-  // the index of the first one in the model.
+  // The shard's tensors under a low-rank code, which cuts shards between tensors.
   std::vector<TensorShape> tensors;
-  std::uint64_t first_tensor = 0;
+  std::uint64_t batch = 1;                   // Samples in a partition, under a low-rank code.
   std::optional<WorkerId> initialiser = {};  // The only worker that may send Initialise.
   bool operator==(const Configure&) const = default;
 };
@@ -277,7 +276,7 @@ struct Parameters {
   Step step = 0;
   Version version = 0;
   // Ranks for pushing each tensor of the shard, under a low-rank code.
-  std::vector<Ranks> ranks;
+  std::vector<std::uint32_t> ranks;
   bool operator==(const Parameters&) const = default;
 };
 
@@ -302,7 +301,7 @@ struct Push {
   // Number of samples in the result, from the front of the worker's stream. With 0 there is no
   // payload, and Progress says why.
   std::uint64_t samples = 0;
-  std::uint64_t mixing = 0;  // Hash of a sketch's coding::Sketcher. 0 for other pushes.
+  std::uint64_t mixing = 0;  // Hash of the ranks of its sketches. 0 for other pushes.
   // Factor on the update's learning rate for each group of parameters. May be empty.
   std::vector<float> rates;
   std::uint64_t failed = 0;  // Further samples that were used and gave no result.
@@ -407,7 +406,8 @@ struct Progress {
   // Payload bytes since the last report, with repetitions.
   std::uint64_t pushed_bytes = 0;
   std::uint64_t pulled_bytes = 0;
-  std::string problem;  // Why the batch gave no result, or empty.
+  std::string problem;                    // Why the batch gave no result, or empty.
+  std::vector<std::uint32_t> ranks = {};  // The Parameters::ranks of all shards.
   bool operator==(const Progress&) const = default;
 };
 
@@ -520,14 +520,11 @@ struct Finish {
 
 // ---- low-rank codes: when a step's ranks were not enough ----
 
-// A server asks a worker for more of a push's sketch: for each tensor of the shard, the ranks
-// `from` to `to`. The push itself may still be travelling. The server repeats the request until it
-// can decode the sum.
+// A server asks a worker for the tensors whose sketches have failed their check. The push itself
+// may still be travelling. The server repeats the request until it can decode the sum.
 struct Extend {
   PushId push;
-  std::uint32_t round = 0;  // The push itself was round 0.
-  std::vector<Ranks> from;
-  std::vector<Ranks> to;
+  std::vector<std::uint32_t> tensors;  // Indices in the shard.
   // Version whose gradients the server decodes. A worker that pulled late has another one.
   Version version = 0;
   bool operator==(const Extend&) const = default;
@@ -535,7 +532,6 @@ struct Extend {
 // A worker answers Extend. The payload holds the requested numbers.
 struct Extension {
   PushId push;
-  std::uint32_t round = 0;
   bool operator==(const Extension&) const = default;
 };
 
@@ -758,6 +754,7 @@ struct Sketch {
   bool is_noisy = false;            // Only a controlled audit can compare this script's gradients.
   std::uint64_t draws = 0;          // Hash of the random generators after a controlled pass.
   std::uint64_t nanoseconds = 0;
+  bool has_low_rank = false;  // Most weights are in layers that get one row for each sample.
   bool operator==(const Sketch&) const = default;
 };
 
@@ -779,8 +776,8 @@ struct Assign {
   std::vector<Range> covers;  // Positions that all workers together compute.
   Encoding encoding = {};
   Coding coding = {};
-  std::uint32_t slot = 0;  // The worker's number in the code.
-  std::vector<Ranks> ranks = {};
+  std::uint32_t slot = 0;                 // The worker's number in the code.
+  std::vector<std::uint32_t> ranks = {};  // [tensors] Under a low-rank code. 0 means no sketch.
   std::uint64_t epoch = 0;  // Only a script whose loop is in this epoch may train the round.
   // Largest norm of a gradient that the worker applies in a step without an exchange.
   std::optional<double> limit = {};
@@ -821,7 +818,7 @@ enum class Certainty : std::uint8_t { None, Counted, Known };
 struct Vote {
   Skips skips = {};
   bool vetoes_repeat = false;             // The script cannot repeat the step if the skips differ.
-  bool needs_resend = false;              // A gradient has changed after its piece had left.
+  bool needs_resend = false;              // The gradient needs one more exchange than usual.
   Certainty certainty = Certainty::None;  // Of `seeds`.
   double seeds = 0;  // Number of seeds that other loaders have drawn. It decides the next shuffle.
   bool operator==(const Vote&) const = default;
@@ -1005,6 +1002,7 @@ struct Report {
   std::uint64_t overhead_nanoseconds = 0;
   std::uint64_t base = 0;       // Id of the worker's base for merges, or 0.
   std::uint64_t sync_step = 0;  // Next step before which the script validates or saves, or 0.
+  std::vector<std::uint32_t> high_ranks = {};  // Tensors whose sketches have failed their check.
   bool operator==(const Report&) const = default;
 };
 

@@ -5,6 +5,7 @@
 
 #include <nlohmann/json.hpp>
 
+#include "paceline/algo/coding/ranks.h"
 #include "paceline/base/json.h"
 #include "paceline/base/printable.h"
 #include "paceline/base/text.h"
@@ -39,6 +40,14 @@ Json failure_json(const core::Failure& failure) {
           {"at_seconds", to_seconds(failure.at)},
           {"at_step", is_worker ? Json(failure.at_step) : Json(nullptr)},
           {"text", or_null(failure.text)}};
+}
+
+Json layer_json(const core::LayerStats& layer) {
+  const auto sketch = coding::sketch_shape(layer.shape, layer.rank);
+  return {{"name", printable(layer.name)},
+          {"shape", {layer.shape.rows, layer.shape.columns}},
+          {"rank", sketch ? Json(layer.rank) : Json()},
+          {"bytes", sizeof(float) * (sketch ? sketch->size() : layer.shape.size())}};
 }
 
 Json skipped_json(const core::Skipped& batch) {
@@ -242,6 +251,12 @@ Json training_json(const store::RunSpec& config, const core::RunStats& stats,
   out["mode"] = split ? Json(to_string(split->mode)) : Json();
   out["reason"] = split ? or_null(std::string_view(split->reason)) : Json();
   out["code"] = split && !split->code.empty() ? split->code : config.code.scheme;
+  const auto [pushed, pulled, plain] = stats.bytes;
+  const Json saved = static_cast<std::int64_t>(plain - pushed);
+  out["bytes"] = {{"pushed", pushed},
+                  {"pulled", pulled},
+                  {"saved", config.code.scheme == "none" ? Json() : saved}};
+  out["layers"] = list_of(stats.model.layers, layer_json);
   out["batches"] = batches_of(config, stats);
   out["samples"] = or_null(samples_of(config, stats));
   out["samples_owed"] = or_null(samples_owed(stats));
@@ -314,6 +329,9 @@ std::vector<std::string> outcome_lines(const store::RunSpec& config, const core:
   add("training:", found.verdict ? work_text(stats) : "the run has completed no step");
   if (found.verdict && stats.workers.size() > 1) add("speed-up:", speedup_text(training));
   add("time:", text(field(training, "time"), "text"));
+  if (const auto [pushed, pulled, plain] = stats.bytes; !stats.model.layers.empty() && plain > 0)
+    add("code:", cat("the workers have pushed ", bytes_text(static_cast<double>(pushed)),
+                     " in place of ", bytes_text(static_cast<double>(plain))));
   add("stalls:", stalls_text(training));
   if (!stats.alerts.empty()) add("alerts:", cat("`paceline status` lists ", stats.alerts.size()));
   if (found.verdict && stats.split) {
@@ -403,7 +421,6 @@ Json summary_json(const store::RunSpec& config, const core::RunStats& stats,
                    {"repeated", stats.pushes.repeated},
                    {"failed", stats.pushes.failed},
                    {"cancelled", stats.pushes.cancelled}};
-  out["bytes"] = {{"pushed", stats.bytes.pushed}, {"pulled", stats.bytes.pulled}};
   out["versions"] = stats.version;
   out["barriers"] = stats.pushes.barriers;
   out["clock_gap_max"] = stats.pushes.clock_gap_max;

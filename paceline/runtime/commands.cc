@@ -2,6 +2,7 @@
 
 #include <nlohmann/json.hpp>
 
+#include "paceline/algo/coding/low_rank_options.h"
 #include "paceline/base/text.h"
 
 namespace paceline::runtime {
@@ -10,15 +11,17 @@ namespace {
 // A script finds this in PACELINE_WORKER.
 std::string settings_of(const core::agent::Spawn& spawn, const store::RunSpec& spec,
                         const store::RunFolder& folder, const Programs& programs) {
+  const std::string code = spec.code.scheme == "none" ? "" : spec.code.scheme;
+  const bool has_sketches = spec.is_lockstep() && coding::is_low_rank(code);
   const nlohmann::json worker = {{"rank", spawn.node.index},
                                  {"size", programs.size},
                                  {"seed", spec.run.seed},
                                  {"local", spawn.local},
                                  {"is_main", spawn.is_main},
                                  {"policy", spec.sync.policy},
-                                 {"local_steps", spec.sync.local_steps.count},
+                                 {"local_steps", has_sketches ? 1 : spec.sync.local_steps.count},
                                  {"split_batches", to_string(spec.sync.split_batches)},
-                                 {"code", spec.code.scheme == "none" ? "" : spec.code.scheme},
+                                 {"code", has_sketches ? coding::without_sketches(code) : code},
                                  {"accept_difference", spec.cluster.accept_difference},
                                  {"exact", spec.sync.exact},
                                  {"attach_timeout", spec.cluster.attach_timeout},

@@ -163,6 +163,14 @@ void Driver::carry_out(core::ComputeMore&& more) {
   compute_->submit([this, job = std::move(more)] { post(core::ps::carry_out(job)); });
 }
 
+void Driver::carry_out(core::Decode&& decode) {
+  if (!compute_) compute_.emplace();
+  compute_->submit([this, job = std::move(decode)] {
+    job.run();
+    post(core::TimerFired{core::TimerId::Wake});
+  });
+}
+
 void Driver::carry_out(core::Cancel&& cancel) {
   if (cancelled_ && computing_ == cancel.step) *cancelled_ = true;
 }

@@ -80,6 +80,7 @@ class Driver {
   void carry_out(core::SetTimer&& timer);
   void carry_out(core::Compute&& compute);
   void carry_out(core::ComputeMore&& more);
+  void carry_out(core::Decode&& decode);
   void carry_out(core::Cancel&& cancel);
   void carry_out(core::Measure&& measure);
   void carry_out(core::MakeInitial&& initial);

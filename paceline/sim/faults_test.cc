@@ -261,7 +261,7 @@ TEST(Stop, AsksAllToEndAndTheyDo) {
   EXPECT_LT(result.ended, seconds(1));
 }
 
-// Every step's ranks are too small here, so servers ask for more of each. A stopped worker comes
+// The rank is sometimes too small here, so a server asks for the layer. A stopped worker comes
 // back just as the next one stops: never is more than one missing, and nobody is waited for.
 TEST(Sketches, AreNeverWaitedForWhileOneWorkerIsStopped) {
   for (std::int64_t i = 0; i < 40; ++i) {

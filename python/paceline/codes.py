@@ -180,7 +180,7 @@ def _by_worker(payloads: Any, workers: int) -> dict[int, Any]:
 class Sketch:
     """Encodes and decodes low-rank sketches of one layer's gradients. `Code.sketch` makes it.
 
-    Sketches are float32, as in a run. They contain probes that reveal a wrong sum (docs/explanation/low-rank.md).
+    Sketches are float32, as in a run. Their spare rows reveal a wrong sum (docs/explanation/low-rank.md).
     """
 
     def __init__(self, code: Code, shape: tuple[int, int], rank: int, seed: int) -> None:

@@ -10,7 +10,7 @@ CODES = [("uncoded:d=2", 4), ("grouped:s=1,d=3", 7), ("grouped:s=2", 6), ("frc:s
          ("crc:s=2", 7), ("cyclic_mds:s=1", 6), ("ye_abbe:s=1,d=3", 6), ("ye_abbe:s=2,d=4", 9),
          ("heterogeneous:s=1,speeds=1/1/2/4", 4)]
 FIELDS = ["scheme", "spec", "n", "k", "s", "d", "m", "exact", "assignment", "load", "rank",
-          "numbers_sent", "probes", "numbers_full", "lower_bound", "survivor_sets", "exhaustive",
+          "numbers_sent", "numbers_full", "lower_bound", "survivor_sets", "exhaustive",
           "worst_relative_error", "worst_condition", "encode_bytes_per_second",
           "decode_bytes_per_second", "memcpy_bytes_per_second"]
 
@@ -62,9 +62,9 @@ def test_a_worker_may_hold_nothing(paceline):
 def test_sketches_send_few_numbers(paceline):
     code = paceline("code", "--scheme", "grouped:s=1,d=3", "-n", 6, "--shape", "64,48", "--rank", 4, "--json").json
     columns, rows = 4 + 2, 4 + 6
-    assert code["numbers_sent"] == (columns * 64 + rows * (48 - columns)) // 2
+    assert code["numbers_sent"] == (columns * 64 + rows * 48) // 2
     assert code["lower_bound"] == 4 * (64 + 48 - 4) // 2
-    assert code["numbers_full"] == 64 * 48 and code["probes"] == 8 // code["m"]
+    assert code["numbers_full"] == 64 * 48
     assert code["worst_relative_error"]["float32"] < 1e-4 and code["worst_relative_error"]["float64"] is None
 
 
@@ -184,11 +184,11 @@ def test_a_low_rank_code_is_taken_at_its_word(paceline):
     code = shown("lowrank(grouped:s=1,d=3),rank=8")
     assert (code["scheme"], code["rank"]) == ("lowrank", 8)
     assert code["spec"] == "lowrank(grouped:s=1,d=3),rank=8"
-    assert code["numbers_sent"] == (10 * 1568 + 14 * (64 - 10)) // 2
+    assert code["numbers_sent"] == (10 * 1568 + 14 * 64) // 2
     # A wide layer is turned, as in runs.
     assert shown("lowrank(grouped:s=1,d=3),rank=8", shape="64,1568")["numbers_sent"] == code[
         "numbers_sent"]
-    assert shown("lowrank(grouped:s=1,d=3)")["rank"] == 8, "rank=auto begins there"
+    assert shown("lowrank(grouped:s=1,d=3)")["rank"] == 8, "the default without a batch"
 
 
 # Codes that magnify rounding, and layers that are much work.

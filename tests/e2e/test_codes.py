@@ -50,7 +50,7 @@ def of_each_update(run):
             [numpy.fromfile(partition, "<f4", offset=8).astype(float) for partition in partitions], axis=0)
 
 
-@pytest.mark.parametrize("code", ["ye_abbe:s=1,d=3", pytest.param("lowrank(grouped:s=1,d=3),rank=auto", marks=pytest.mark.full)])
+@pytest.mark.parametrize("code", ["ye_abbe:s=1,d=3", pytest.param("lowrank(grouped:s=1,d=3)", marks=pytest.mark.full)])
 def test_every_decoded_gradient_is_the_plain_sum(train, tmp_path, code):
     """Whoever is stopped meanwhile."""
     (tmp_path / "0").mkdir()

@@ -41,7 +41,7 @@ if paceline.is_main():
 @pytest.mark.parametrize("code", [
     pytest.param("frc:s=1", marks=pytest.mark.full),
     "ye_abbe:s=1,d=3",
-    pytest.param("lowrank(grouped:s=1,d=2),rank=auto", marks=pytest.mark.full),
+    pytest.param("lowrank(grouped:s=1,d=2)", marks=pytest.mark.full),
 ])
 def test_four_workers_reach_the_weights_of_one_process_although_one_is_killed(tmp_path, code):
     printed, summary, weights = run(tmp_path, SCRIPT, "-n", 4, "--code", code, "--set", "cluster.restarts=0", *NO_TAKEOVER)
@@ -51,6 +51,31 @@ def test_four_workers_reach_the_weights_of_one_process_although_one_is_killed(tm
     print(f"{code}: error {error:.1e}, bytes {summary['bytes']}")  # pytest -s shows it
     assert error < 1e-3 and printed == ["56", "56"] and summary["exact"] and summary["mode"] == "coded"
     assert [failure["rank"] for failure in summary["failures"]] == [2]
+
+
+HIGH_RANK = """
+import torch, paceline
+
+torch.manual_seed(0)
+model = torch.nn.Sequential(torch.nn.Linear(100, 200), torch.nn.Linear(200, 150), torch.nn.Tanh(), torch.nn.Linear(150, 120))
+loader = torch.utils.data.DataLoader(torch.randn(12 * 24, 100), batch_size=12)
+optimizer = torch.optim.SGD(model.parameters(), lr=0.5)
+paceline.prepare(model, optimizer, loader, keeps_count=False)
+for inputs in loader:
+    optimizer.zero_grad()
+    penalty = 1e-3 * (paceline.steps() >= 5) * model[1].weight.square().sum()  # Its gradient has full rank.
+    (model(inputs).square().mean() + penalty).backward()
+    optimizer.step()
+"""
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("code", ["lowrank", "lowrank(frc:s=1)"])
+def test_a_layer_whose_rank_grows_travels_plainly_and_the_result_stays_exact(tmp_path, code):
+    _, summary, weights = run(tmp_path, HIGH_RANK, "-n", 2, "--code", code, *NO_TAKEOVER)
+    torch.testing.assert_close(weights, runpy.run_path(str(tmp_path / "train.py"))["model"].state_dict(), rtol=0, atol=1e-6)
+    assert {layer["name"]: layer["rank"] for layer in summary["layers"]} == {"0.weight": 12, "1.weight": None, "3.weight": 12}
+    assert summary["exact"] and summary["bytes"]["saved"] > 0
 
 
 ON_SERVERS = """
@@ -75,7 +100,7 @@ for epoch in range(2):
 @pytest.mark.full
 def test_the_servers_decode_the_gradients_of_plain_bsp(tmp_path):
     *_, plain = run(tmp_path, ON_SERVERS, "-n", 4, engine=["--sync", "bsp"])
-    for code in ["frc:s=1", "ye_abbe:s=1,d=3", "lowrank(grouped:s=1,d=2),rank=auto"]:
+    for code in ["frc:s=1", "ye_abbe:s=1,d=3", "lowrank(grouped:s=1,d=2)"]:
         _, summary, coded = run(tmp_path, ON_SERVERS, "-n", 4, "--code", code, "--step-floor-ms", "100,0,0,0", engine=["--sync", "bsp"])
         assert summary["batches"] == 60 and summary["servers"] == 2 and summary["code"]
         torch.testing.assert_close(coded, plain, rtol=0, atol=1e-3)

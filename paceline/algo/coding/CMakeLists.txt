@@ -1,5 +1,5 @@
-set_source_files_properties(weighted_sum.cc PROPERTIES COMPILE_OPTIONS "-O3;-fno-math-errno")
-set(without_eigen code.cc encode.cc low_rank_options.cc no_codes.cc options.cc products.cc weighted_sum.cc)
+set_source_files_properties(products.cc weighted_sum.cc PROPERTIES COMPILE_OPTIONS "-O3;-fno-math-errno")
+set(without_eigen code.cc encode.cc layered.cc low_rank_options.cc no_codes.cc options.cc weighted_sum.cc)
 if(PACELINE_CODES)
   # No public header includes Eigen, so users do not need it.
   paceline_module(coding DEPS base EXCEPT no_codes.cc LINK $<BUILD_INTERFACE:Eigen3::Eigen>)

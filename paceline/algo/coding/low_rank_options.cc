@@ -10,7 +10,7 @@ namespace paceline::coding {
 namespace {
 
 constexpr std::string_view kPrefix = "lowrank(";
-constexpr std::string_view kExample = "lowrank(grouped:s=1,d=3),rank=auto";
+constexpr std::string_view kExample = "lowrank(grouped:s=1,d=3)";
 // Returns the position of the parenthesis that closes the one in kPrefix, or npos.
 std::size_t closing(std::string_view spec) {
   int depth = 0;
@@ -25,13 +25,18 @@ std::size_t closing(std::string_view spec) {
 
 std::string LowRankOptions::spec() const {
   return cat(kPrefix, inner, "),rank=", rank ? cat(*rank) : "auto",
-             tolerance ? cat(",tolerance=", *tolerance) : "",
              sketch == SketchKind::Square ? ",sketch=square" : "");
 }
 
 bool is_low_rank(std::string_view spec) {
   spec = trim(spec);
-  return spec.starts_with(kPrefix) || spec == kPrefix.substr(0, kPrefix.size() - 1);
+  return spec.substr(0, spec.find_first_of("(,")) == "lowrank";
+}
+
+std::string without_sketches(std::string_view spec) {
+  const auto options = parse_low_rank(spec);
+  if (!options) return std::string(spec);
+  return options->inner.starts_with("uncoded") ? "" : options->inner;
 }
 
 Result<LowRankOptions> parse_low_rank(std::string_view spec) {
@@ -41,7 +46,8 @@ Result<LowRankOptions> parse_low_rank(std::string_view spec) {
   };
   const std::string example = cat("write for example '", kExample, "'");
   if (!is_low_rank(spec)) return wrong("it is no low-rank code", example);
-  if (!spec.starts_with(kPrefix)) return wrong("it goes around a linear code", example);
+  if (!spec.starts_with(kPrefix))
+    return parse_low_rank(cat(kPrefix, "uncoded)", spec.substr(kPrefix.size() - 1)));
   const std::size_t close = closing(spec);
   if (close == std::string_view::npos) return wrong("the parenthesis is not closed", example);
   LowRankOptions out;
@@ -56,7 +62,6 @@ Result<LowRankOptions> parse_low_rank(std::string_view spec) {
 
   Options options(spec, rest, kExample);
   const auto rank = options.word("rank");
-  const auto tolerance = options.word("tolerance");
   const auto sketch = options.word("sketch");
   if (auto status = options.finish(); !status) return fail(status.error());
   if (rank && *rank != "auto") {
@@ -67,20 +72,11 @@ Result<LowRankOptions> parse_low_rank(std::string_view spec) {
     }
     out.rank = static_cast<std::uint32_t>(*value);
   }
-  if (tolerance) {
-    out.tolerance = parse_double(*tolerance);
-    if (!out.tolerance || !(*out.tolerance > 0 && *out.tolerance < 1)) {
-      return wrong(cat("tolerance is '", *tolerance, "', no number between 0 and 1"),
-                   "write tolerance=0.2 for sums that are right to a fifth, or leave it out");
-    }
-    out.sketch = SketchKind::Double;
-  }
   if (sketch) {
     if (*sketch != "square") {
       return wrong(cat("sketch '", *sketch, "' is unknown"),
                    "write sketch=square, or leave it out");
     }
-    if (tolerance) return wrong("a square sketch needs an exact rank", "leave out the tolerance");
     out.sketch = SketchKind::Square;
   }
   return out;

@@ -1,70 +1,82 @@
 #include "paceline/algo/coding/products.h"
 
-#include <array>
-#include <bit>
-#include <cstdint>
+#include <algorithm>
+#include <cstring>
+#include <vector>
 
-#include "paceline/algo/coding/weighted_sum.h"
+#include "paceline/base/vector_clones.h"
 
+// The blocking follows Goto and van de Geijn 2008. A tile of the result stays in the registers, and
+// a block of the right factor stays in the cache.
 namespace paceline::coding {
 namespace {
 
-using ProductHead = std::array<std::size_t, 3>;  // rows, columns, rank
+using Lanes = float __attribute__((vector_size(32), aligned(4), may_alias));
+constexpr std::size_t kTileRows = 4;
+constexpr std::size_t kTileColumns = 16;
+constexpr std::size_t kBlockFloats = 1U << 16U;
 
-ProductHead take_head(std::span<const float>& packed) {
-  ProductHead head{};
-  for (std::size_t i = 0; i < head.size(); ++i) head[i] = std::bit_cast<std::uint32_t>(packed[i]);
-  packed = packed.subspan(head.size());
-  return head;
+// `panel` is [left.columns, kTileColumns], and `out` is at most one tile.
+PACELINE_VECTOR_CLONES void add_tile(const MatrixView<const float>& left, const float* panel,
+                                     const MatrixView<float>& out) {
+  Lanes sums[kTileRows][2] = {};
+  const auto* right = reinterpret_cast<const Lanes*>(panel);
+  for (std::size_t k = 0; k < left.columns; ++k) {
+    for (std::size_t i = 0; i < kTileRows; ++i) {
+      const float factor = left.at(std::min(i, left.rows - 1), k);
+      sums[i][0] += factor * right[2 * k];
+      sums[i][1] += factor * right[2 * k + 1];
+    }
+  }
+  for (std::size_t i = 0; i < out.rows; ++i) {
+    if (out.columns == kTileColumns && out.column_stride == 1) {
+      for (std::size_t j = 0; j < 2; ++j) reinterpret_cast<Lanes*>(&out.at(i, 0))[j] += sums[i][j];
+    } else {
+      for (std::size_t j = 0; j < out.columns; ++j) out.at(i, j) += sums[i][j / 8][j % 8];
+    }
+  }
+}
+
+template <typename T>
+MatrixView<T> block_of(const MatrixView<T>& matrix, std::size_t row, std::size_t column,
+                       std::size_t rows, std::size_t columns) {
+  return {&matrix.at(row, column), std::min(rows, matrix.rows - row),
+          std::min(columns, matrix.columns - column), matrix.row_stride, matrix.column_stride};
+}
+
+void pack_panels(const MatrixView<const float>& block, std::vector<float>& panels) {
+  panels.resize(block.rows * (block.columns + kTileColumns));
+  for (std::size_t k = 0; k < block.rows; ++k) {
+    for (std::size_t j = 0; j < block.columns; j += kTileColumns) {
+      float* const to = &panels[j * block.rows + k * kTileColumns];
+      const std::size_t count = std::min(kTileColumns, block.columns - j);
+      if (count == kTileColumns && block.column_stride == 1) {
+        std::memcpy(to, &block.at(k, j), sizeof(float) * kTileColumns);
+      } else {
+        for (std::size_t c = 0; c < count; ++c) to[c] = block.at(k, j + c);
+      }
+    }
+  }
 }
 
 }  // namespace
 
-std::vector<float> pack_products(std::span<const float> vector, std::span<const Product> products) {
-  std::vector<float> packed;
-  std::size_t at = 0;
-  const auto add = [&](std::size_t rows, std::size_t columns, std::span<const float> left,
-                       std::span<const float> right) {
-    if (columns == 0) return;
-    for (const std::size_t each : {rows, columns, left.size() / rows})
-      packed.push_back(std::bit_cast<float>(static_cast<std::uint32_t>(each)));
-    packed.insert(packed.end(), left.begin(), left.end());
-    packed.insert(packed.end(), right.begin(), right.end());
-    at += rows * columns;
-  };
-  const float one[] = {1};
-  for (const Product& each : products) {
-    add(1, each.begin - at, one, vector.subspan(at, each.begin - at));
-    add(each.rows, each.columns, each.left, each.right);
-  }
-  add(1, vector.size() - at, one, vector.subspan(at));
-  return packed;
-}
-
-bool are_products(std::span<const float> packed, std::size_t size) {
-  while (packed.size() >= ProductHead().size()) {
-    const auto [rows, columns, rank] = take_head(packed);
-    if (rows == 0 || columns == 0 || rows * columns > size ||
-        rank > packed.size() / (rows + columns))
-      return false;
-    size -= rows * columns;
-    packed = packed.subspan(rank * (rows + columns));
-  }
-  return packed.empty() && size == 0;
-}
-
-void multiply_out(std::span<const float> packed, std::span<float> vector) {
-  while (!packed.empty()) {
-    const auto [rows, columns, rank] = take_head(packed);
-    std::vector<Term<float>> terms(rank);
-    for (std::size_t row = 0; row < rows; ++row) {
-      for (std::size_t k = 0; k < rank; ++k)
-        terms[k] = {static_cast<double>(packed[k * rows + row]),
-                    packed.subspan(rank * rows + k * columns, columns)};
-      weighted_sum(vector.subspan(row * columns, columns), terms);
+void add_product(MatrixView<const float> left, MatrixView<const float> right,
+                 MatrixView<float> out) {
+  const std::size_t depth = right.columns < left.rows / 8 ? 512 : 96;
+  const std::size_t width = kBlockFloats / depth / kTileColumns * kTileColumns;
+  std::vector<float> panels;
+  for (std::size_t k = 0; k < right.rows; k += depth) {
+    for (std::size_t first = 0; first < right.columns; first += width) {
+      const auto block = block_of(right, k, first, depth, width);
+      pack_panels(block, panels);
+      for (std::size_t i = 0; i < left.rows; i += kTileRows) {
+        for (std::size_t j = 0; j < block.columns; j += kTileColumns) {
+          add_tile(block_of(left, i, k, kTileRows, depth), &panels[j * block.rows],
+                   block_of(out, i, first + j, kTileRows, kTileColumns));
+        }
+      }
     }
-    vector = vector.subspan(rows * columns);
-    packed = packed.subspan(rank * (rows + columns));
   }
 }
 

@@ -55,15 +55,13 @@ std::span<const CodeEntry> codes() {
 const CodeEntry& low_rank_code() {
   static const CodeEntry entry{
       "lowrank",
-      "lowrank(CODE)[,rank=auto|R][,tolerance=T]",
-      "lowrank(grouped:s=1,d=3),rank=auto",
-      "Codes sketches of the gradients of dense layers instead of the gradients, with any of the "
-      "others as CODE: (R + 2) columns and (R + 6) rows of each, mixed afresh each step. A server "
-      "that finds a rank too small asks for more until the sum is exact; with tolerance=0.2 until "
-      "it is right to a fifth. `paceline code` also takes sketch=square: R columns and R rows, the "
-      "least that is possible.",
+      "lowrank[(CODE)][,rank=auto|R]",
+      "lowrank",
+      "Sends short sketches of the gradients of dense layers, with any of the others as CODE. The "
+      "first rank is R, or the samples of a step. The run checks each sum, and a layer of a higher "
+      "rank travels plainly. `paceline code` also takes sketch=square, the least that is possible.",
       "Paceline; after Tropp et al. 2017",
-      "paceline/algo/coding/layered.cc",
+      "paceline/algo/coding/sketch.cc",
       nullptr};
   return entry;
 }

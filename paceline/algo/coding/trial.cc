@@ -138,33 +138,20 @@ std::optional<Trial> try_low_rank(GradientCode& code, const TensorShape& layer,
   }
   const std::vector<std::vector<float>> gradients = as<float>(trial.gradients);
 
-  const LayeredShard shard{.tensors = {layer}, .seed = seed};
-  LayeredDecoder decoder(options, shard, code);
-  const Round round{.from = {Ranks{}}, .to = decoder.ranks()};
-  Sketcher sketcher(shard);
-  sketcher.begin(0, round.to);
+  LayeredWord word({&layer, 1}, {&rank, 1}, options.sketch, seed);
   std::vector<std::vector<float>> payloads;
   for (std::uint32_t w = 0; w < shape.workers; ++w) {
-    payloads.emplace_back(decoder.first_payload_floats());
-    sketcher.encode(round, spans_of(gradients, code.partitions_of(w)), code.encoding_of(w),
-                    shape.components, payloads.back());
+    payloads.emplace_back(word.floats(shape.components));
+    word.encode(code.encoding_of(w), shape.components, spans_of(gradients, code.partitions_of(w)),
+                payloads.back());
   }
   std::vector<float> sum(layer.size());
   double worst = 0;
   for (const auto& survivors : trial.survivor_sets) {
-    const Status taken = decoder.take(0, survivors, spans_of(payloads, survivors));
-    if (!taken || !decoder.has_sum()) {
-      worst = INFINITY;
-      break;
-    }
-    decoder.finish([&](std::size_t first, std::span<float> values) {
-      std::ranges::copy(values, sum.begin() + static_cast<std::ptrdiff_t>(first));
-    });
-    worst = std::max(worst, error_of(sum, gradients));
+    const auto failed = word.decode(code, survivors, spans_of(payloads, survivors), sum);
+    worst = std::max(worst, failed && failed->empty() ? error_of(sum, gradients) : HUGE_VAL);
   }
   if (std::isfinite(worst)) trial.error_float = worst;
-  trial.probes_sent = component_length(Probes<float>::kCount, shape.components);
-  for (auto& payload : payloads) payload.resize(payload.size() - trial.probes_sent);
   trial.payloads = as<double>(payloads);
   note_amplification(code, trial);
   return trial;

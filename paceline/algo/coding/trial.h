@@ -21,8 +21,7 @@ struct Trial {
   std::optional<double> error_double;
   double amplification = 0;                    // as GradientCode::worst_amplification()
   std::vector<std::vector<double>> gradients;  // [partitions]
-  std::vector<std::vector<double>> payloads;   // [workers] what each sent, without probes
-  std::size_t probes_sent = 0;                 // by each worker
+  std::vector<std::vector<double>> payloads;   // [workers] what each sent
 };
 
 // Tries the code on gradients of `size` numbers in [-1, 1). `limit` bounds the number of sets.

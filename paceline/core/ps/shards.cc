@@ -49,17 +49,17 @@ std::vector<ShardPart> parts_in(std::span<const Tensor> tensors, std::uint64_t b
   return parts;
 }
 
-TensorRange tensors_in(std::span<const Tensor> tensors, std::uint64_t begin, std::uint64_t end) {
-  TensorRange range;
+std::vector<TensorShape> tensors_in(std::span<const Tensor> tensors, std::uint64_t begin,
+                                    std::uint64_t end) {
+  std::vector<TensorShape> range;
   std::uint64_t at = 0;
   for (const Tensor& tensor : tensors) {
     const std::uint64_t next = at + tensor.size();
     if (at < begin) {
       if (next > begin) return {};
-      ++range.first;
     } else if (at < end) {
       if (next > end) return {};
-      range.tensors.push_back(tensor.matrix());
+      range.push_back(tensor.matrix());
     }
     at = next;
   }

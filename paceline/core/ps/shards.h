@@ -20,12 +20,8 @@ std::vector<std::uint64_t> cut_between(std::span<const Tensor> tensors, std::uin
 std::vector<ShardPart> parts_in(std::span<const Tensor> tensors, std::uint64_t begin,
                                 std::uint64_t end);
 
-// A TensorRange holds consecutive tensors as matrices. `first` tensors come before them.
-struct TensorRange {
-  std::vector<TensorShape> tensors;
-  std::uint64_t first = 0;
-};
 // The result is empty unless the range begins and ends between tensors.
-TensorRange tensors_in(std::span<const Tensor> tensors, std::uint64_t begin, std::uint64_t end);
+std::vector<TensorShape> tensors_in(std::span<const Tensor> tensors, std::uint64_t begin,
+                                    std::uint64_t end);
 
 }  // namespace paceline::core::ps

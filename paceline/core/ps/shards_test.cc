@@ -46,10 +46,9 @@ TEST(Shards, OfAnyTensorsCoverThemAllWithoutAnEmptyOne) {
     ASSERT_EQ(cuts.size(), servers + 1);
     std::vector<TensorShape> all;
     for (std::uint32_t s = 0; s < servers; ++s) {
-      const TensorRange range = tensors_in(tensors, cuts[s], cuts[s + 1]);
-      ASSERT_FALSE(range.tensors.empty());
-      ASSERT_EQ(range.first, all.size());
-      all.insert(all.end(), range.tensors.begin(), range.tensors.end());
+      const auto range = tensors_in(tensors, cuts[s], cuts[s + 1]);
+      ASSERT_FALSE(range.empty());
+      all.insert(all.end(), range.begin(), range.end());
     }
     ASSERT_EQ(all, matrices);
   }
@@ -57,9 +56,9 @@ TEST(Shards, OfAnyTensorsCoverThemAllWithoutAnEmptyOne) {
 
 TEST(Shards, ThatCutATensorHaveNone) {
   const std::vector<Tensor> tensors{vector(3), matrix(2, 2), vector(5)};
-  EXPECT_TRUE(tensors_in(tensors, 0, 4).tensors.empty());
-  EXPECT_TRUE(tensors_in(tensors, 2, 7).tensors.empty());
-  EXPECT_EQ(tensors_in(tensors, 3, 12).first, 1U);
+  EXPECT_TRUE(tensors_in(tensors, 0, 4).empty());
+  EXPECT_TRUE(tensors_in(tensors, 2, 7).empty());
+  EXPECT_EQ(tensors_in(tensors, 3, 12).size(), 2U);
 }
 
 TEST(Shards, KnowTheirPartsWhereverTheyAreCut) {

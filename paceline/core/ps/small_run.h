@@ -105,9 +105,7 @@ class SmallRun {
       configure.parts = parts_in(tensors, cuts[s], cuts[s + 1]);
       configure.coding = coding;
       configure.initialiser = WorkerId{0};
-      const TensorRange range = tensors_in(tensors, cuts[s], cuts[s + 1]);
-      configure.tensors = range.tensors;
-      configure.first_tensor = range.first;
+      configure.tensors = tensors_in(tensors, cuts[s], cuts[s + 1]);
       welcome.shards.push_back({s, std::to_string(s), configure.begin, configure.count});
       feed(server_node(s), Started{});
       feed(server_node(s), PeerUp{kCoordinator});
@@ -229,6 +227,9 @@ class SmallRun {
         feed(node, carry_out(*compute, trainer_, std::atomic<bool>(false)));
       } else if (const auto* more = std::get_if<ComputeMore>(&output)) {
         feed(node, carry_out(*more));
+      } else if (const auto* decode = std::get_if<Decode>(&output)) {
+        decode->run();
+        feed(node, TimerFired{TimerId::Wake});
       } else if (const auto* initial = std::get_if<MakeInitial>(&output)) {
         for (const auto& shard : initial->parameters) source_.initial_parameters(floats(shard));
       } else if (const auto* stop = std::get_if<Stop>(&output)) {

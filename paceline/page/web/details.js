@@ -1,4 +1,4 @@
-// This file shows the end of the page: the stalls, where the time goes, the events, the results and the configuration.
+// This file shows the end of the page: the code, the stalls, where the time goes, the events, the results and the configuration.
 
 const EVENTS_SHOWN = 200;
 const STALLS_SHOWN = 5;
@@ -33,6 +33,10 @@ function stalenessCharts(runs) {
   return bars > 1 && [el("h3", "Staleness of the pushes"), el("div.histograms", runs.map((run, i) => all[i].length > 0 && chart(run, all[i])))];
 }
 
+const tableOf = (columns, rows) => el("div.scroll", { tabindex: 0 }, el("table",
+  el("thead", el("tr", columns.map(([name]) => el("th", { scope: "col" }, name)))),
+  el("tbody", rows.map((row) => el("tr", columns.map(([, cell]) => el("td", cell(row))))))));
+
 function stallsOf(run, isCompared) {
   const total = (name) => sum(listOf(run.field("lateness")).map((worker) => worker[name]));
   const names = (ranks) => ranks.slice(0, SUBSTITUTES_NAMED).map((rank) => run.workerName(rank)).join(", ") + (ranks.length > SUBSTITUTES_NAMED ? " and others" : "");
@@ -51,11 +55,30 @@ function stallsOf(run, isCompared) {
     el("p", `A worker was late ${total("stalls") === 1 ? "once" : plural(total("stalls"), "time")}, and the others went on without it. `,
       `Waiting and repeating steps held up the run for ${durationText(total("cost_seconds"))}. `,
       run.field("exact") === true && "The result is the same as without stalls."),
-    el("div.scroll", { tabindex: 0 }, el("table",
-      el("thead", el("tr", columns.map(([name]) => el("th", { scope: "col" }, name)))),
-      el("tbody", run.stalls.slice(-STALLS_SHOWN).reverse().map((stall) => el("tr", columns.map(([, cell]) => el("td", cell(stall)))))))),
-    run.field("code_advice") && el("p.advice", sentence(run.field("code_advice"))),
+    tableOf(columns, run.stalls.slice(-STALLS_SHOWN).reverse()),
   ];
+}
+
+function codeOf(run, isCompared) {
+  const { pushed, saved } = run.field("bytes") ?? {};
+  const layers = listOf(run.field("layers"));
+  const columns = [
+    ["Largest layers", (layer) => String(layer.name)],
+    ["Shape", (layer) => layer.shape.join(" × ")],
+    ["Rank", (layer) => (isNumber(layer.rank) ? countText(layer.rank) : "travels plainly")],
+    ["Gradient", (layer) => bytesText(4 * layer.shape[0] * layer.shape[1])],
+    ["Travels as", (layer) => bytesText(layer.bytes)],
+  ];
+  if (run.field("code_advice")) return el("p.advice", sentence(run.field("code_advice")));
+  return isNumber(saved) && pushed > 0 && [
+    isCompared && el("h3", runName(run)),
+    el("p", `The workers have pushed ${bytesText(pushed)} for ${bytesText(pushed + saved)} of gradients. The code has saved ${saved > 0 ? bytesText(saved) : "nothing"}.`),
+    layers.length > 0 && tableOf(columns, layers),
+  ];
+}
+
+function showCode({ runs }) {
+  section("code", "Gradient code", null, runs.map((run) => codeOf(run, runs.length > 1)));
 }
 
 function showStalls({ runs }) {

@@ -391,12 +391,16 @@ Json Observer::workers_json(Time now, const core::RunStats& stats, double batch_
     worker["limit"] = its.limit > 0 ? Json(its.limit) : Json();
     worker["sits_out"] = its.state == WorkerState::SitsOut;
     worker["steps"] = its.steps;
+    worker["pushed_bytes"] = its.pushed_bytes;
     worker["steps_per_second"] = or_null(steps);
     worker["steps_per_second_alone"] =
         !stats.split && steps > 0 && busy > 0 ? Json(*steps / *busy) : Json();
     worker["samples_per_second"] = or_null(times(trained, position_samples));
     worker["samples_share"] = positions > 0 ? Json(real(its.applied.samples) / positions) : Json();
     worker.update(watch.to_json(to_seconds(now)));
+    // Telemetry comes only once a second, and the end of a run does not wait for it.
+    if (real(its.pushed_bytes) > number(worker, "sent_bytes").value_or(0))
+      worker["sent_bytes"] = its.pushed_bytes;
     worker["seconds"] = occupations_json(totals_of(rank));
     all.push_back(std::move(worker));
   }

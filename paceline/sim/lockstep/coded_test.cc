@@ -7,8 +7,8 @@ namespace lockstep_coded_test {
 
 using std::chrono::milliseconds;
 
-constexpr const char* kCodes[] = {"frc:s=1", "ye_abbe:s=1,d=3", "grouped:s=2",
-                                  "lowrank(crc:s=1),rank=auto"};
+constexpr const char* kCodes[] = {"frc:s=1", "ye_abbe:s=1,d=3", "grouped:s=2", "lowrank(crc:s=1)",
+                                  "lowrank"};
 
 // Under "frc:s=1" the four workers make 20 steps of 200 ms.
 Outcome run_four(const std::vector<Fault>& faults) {

@@ -5,6 +5,7 @@
 #include <cstring>
 #include <utility>
 
+#include "paceline/algo/coding/sketch.h"
 #include "paceline/base/copy.h"
 #include "paceline/base/finite.h"
 #include "paceline/base/hash.h"
@@ -373,11 +374,44 @@ bool Script::begin_pass() {
   learner_.gradient(model_, parts, exchanges_ + 1 == program_.exchanges, is_shared(),
                     worker_.script().model());
   spoil(false);
+  sketch_gradient();
   const std::uint64_t size = worker_.script().turn.is_replay ? program_.least : count_of(parts);
   const double part = static_cast<double>(size) / static_cast<double>(program_.units);
   half_ = clock_.next(now_, part) / (2 * program_.exchanges);
   if (sizes_.insert(size).second) half_ += program_.resize / 2;
   return go(&Script::send_half, half_);
+}
+
+void Script::sketch_gradient() {
+  std::span<float> rest = worker_.script().model();
+  const core::lockstep::SketchShapes& shapes = worker_.script().turn.sketches;
+  for (std::uint32_t i = 0; i < script_.tensors.size(); ++i) {
+    const TensorShape tensor = script_.tensors[i].matrix();
+    if (shapes.contains(i)) {
+      const std::vector<float> sketch = coding::LayerSketch(tensor, shapes.at(i)).of(rest);
+      std::ranges::copy(rest.subspan(tensor.size()), std::ranges::copy(sketch, rest.begin()).out);
+    }
+    rest = rest.subspan(shapes.contains(i) ? shapes.at(i).size() : tensor.size());
+  }
+}
+
+// A failed check makes the step void, as it does for a real script under a code.
+bool Script::rebuild_gradient() {
+  core::lockstep::ScriptState& state = worker_.script();
+  std::span<float> rest = state.model();
+  for (std::uint32_t i = 0; i < script_.tensors.size(); ++i) {
+    const TensorShape tensor = script_.tensors[i].matrix();
+    if (state.turn.sketches.contains(i)) {
+      coding::LayerSketch layer(tensor, state.turn.sketches.at(i));
+      std::vector<float> mean(tensor.size());
+      if (!layer.rebuild(rest, coding::kTolerance, mean)) state.high_ranks.insert(i);
+      std::shift_right(rest.begin(), rest.end(),
+                       static_cast<std::ptrdiff_t>(mean.size() - layer.size()));
+      std::ranges::copy(mean, rest.begin());
+    }
+    rest = rest.subspan(tensor.size());
+  }
+  return state.high_ranks.empty();
 }
 
 bool Script::send_half() {
@@ -438,7 +472,7 @@ bool Script::await_mean() {
   if (outcome == core::lockstep::Outcome::Wait) return false;
   const auto sum = std::exchange(sum_, nullptr);
   if (outcome == core::lockstep::Outcome::Resend) return go(&Script::end_pass);
-  is_void_ = outcome == core::lockstep::Outcome::Void;
+  is_void_ = outcome == core::lockstep::Outcome::Void || !rebuild_gradient();
   if (is_void_) return go(&Script::end_exchange);
   const protocol::Commit& commit = worker_.script().commit;
   if (sum && sum->empty()) check("promise 2: an all-reduce is committed before its end");

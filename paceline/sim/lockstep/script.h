@@ -86,6 +86,8 @@ class Script {
   core::lockstep::Ranges parts_of_pass() const;
   protocol::Vote vote() const;
   void start_collective(double weight);
+  void sketch_gradient();
+  bool rebuild_gradient();
   void spoil(bool is_after_exchange);
   void update(double weight);
   void check(std::string wrong);

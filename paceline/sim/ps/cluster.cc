@@ -220,6 +220,12 @@ void Cluster::on_output(Pid pid, core::Output& output) {
     carry_out(pid, *compute);
   } else if (const auto* more = std::get_if<core::ComputeMore>(&output)) {
     carry_out(pid, *more);
+  } else if (const auto* decode = std::get_if<core::Decode>(&output)) {
+    world_.plan(world_.now() + std::chrono::milliseconds(1), [this, pid, job = *decode] {
+      job.run();
+      core::Input input = core::TimerFired{core::TimerId::Wake};
+      take_in(pid, input);
+    });
   } else if (const auto* cancel = std::get_if<core::Cancel>(&output)) {
     carry_out(pid, *cancel);
   } else if (auto* measure = std::get_if<core::Measure>(&output)) {

@@ -130,7 +130,7 @@ class Drawer {
     const std::uint64_t layers = run.servers + rng_.below(3);
     for (std::uint64_t i = 0; i < layers; ++i) {
       const bool is_vector = rng_.chance(1, 4);
-      scenario_.tensors.push_back({1 + rng_.below(24), is_vector ? 1 : 1 + rng_.below(24)});
+      scenario_.tensors.push_back({1 + rng_.below(40), is_vector ? 1 : 1 + rng_.below(40)});
       scenario_.parameter_count += scenario_.tensors.back().size();
     }
     // Use only SGD here. Adam amplifies tiny errors: a gradient of 1e-9 instead of 0 moves a weight

@@ -349,7 +349,8 @@ protocol::Sketch sketch_of(const char* text) {
                           .tolerance = fields.at("tolerance"),
                           .is_noisy = fields.at("is_noisy"),
                           .draws = fields.at("draws"),
-                          .nanoseconds = fields.at("nanoseconds")};
+                          .nanoseconds = fields.at("nanoseconds"),
+                          .has_low_rank = fields.at("has_low_rank")};
   for (const json& entry : fields.at("entries"))
     sketch.entries.push_back({entry.at(0), floats(entry.at(1)), floats(entry.at(2))});
   return sketch;
@@ -362,7 +363,12 @@ std::string turn_json(Worker& worker) {
   json tasks = json::array();
   for (const auto& [index, range] : turn.audit.tasks)
     tasks.push_back({index, range.begin, range.begin + range.count});
+  json sketches = json::array();
+  for (const auto& [tensor, shape] : turn.sketches)
+    sketches.push_back({tensor, shape.columns, shape.rows});
   return json{{"step", turn.step},
+              {"sketches", std::move(sketches)},
+              {"floats", worker.script().vector.size()},
               {"mode", report::to_string(turn.mode)},
               {"is_extra", turn.is_extra},
               {"is_screened", turn.is_screened},
@@ -547,6 +553,10 @@ void paceline_lockstep_finding(int effect, const char* kind, const char* text,
 void paceline_lockstep_sketch(const char* fields) {
   const auto sketch = paceline::script::sketch_of(fields);
   shared->use([&](Worker& worker) { worker.link().send(sketch); });
+}
+
+void paceline_lockstep_high_rank(std::uint32_t tensor) {
+  shared->use([&](Worker& worker) { worker.script().high_ranks.insert(tensor); });
 }
 
 int paceline_lockstep_may_apply(double norm) {

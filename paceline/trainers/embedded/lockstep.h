@@ -72,6 +72,7 @@ void paceline_lockstep_sketch(const char* fields);
 // Both pointers lead to the bytes of a protocol::Vote. The second call returns Tally::skips_differ.
 void paceline_lockstep_vote(const void* vote);
 int paceline_lockstep_tally(void* result);
+void paceline_lockstep_high_rank(std::uint32_t tensor);
 int paceline_lockstep_may_apply(double norm);
 int paceline_lockstep_has_outcome();  // Any thread may call it.
 int paceline_lockstep_await_mean(double* weight, double seconds);

@@ -13,6 +13,7 @@ ENDLESS = 2**36  # Length of the only epoch of a script without a loader.
 TRAINING_OVER = 2**63  # The run's epoch after its last step.
 
 Mode = Literal["alone", "exact", "coded", "local", "whole"]
+Sketches = Sequence[tuple[int, int, int]]  # Each has the index of a tensor, and the columns and rows of its `coding::SketchShape`.
 
 
 class Phase(NamedTuple):
@@ -108,6 +109,7 @@ class Sketch:
     is_noisy: bool = False
     draws: int = 0
     nanoseconds: int = 0
+    has_low_rank: bool = False
 
 
 class Certainty(enum.IntEnum):
@@ -171,6 +173,9 @@ class Exchange(Protocol):
         Under a code, the vector's length as the offset makes an exchange without the code.
         """
 
+    def refuse_sketches(self, tensors: Sequence[int]) -> bool:
+        """The ranks of these tensors are too high. Returns whether the step may send them in further exchanges."""
+
     def has_outcome(self) -> bool:
         """Says whether `await_mean` would return at once."""
 
@@ -194,6 +199,7 @@ class Assignment:
     share: float = 1.0  # With whole batches, this worker's share of the steps between two merges.
     collective: Callable[[], Exchange | None] | None = None  # Begins an all-reduce in place of `exchange`, if that is still possible.
     audit: Audit = Audit()
+    sketches: Sketches = ()  # They replace their gradients in the vector of `exchange`.
 
 
 class Reason(enum.Enum):

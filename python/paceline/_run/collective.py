@@ -34,6 +34,7 @@ class CollectiveExchange:
     def __init__(self, engine: Engine, group: Group, model: FlatModel, device: torch.device) -> None:
         self.vector = torch.empty(len(engine.vector), dtype=torch.float32, device=device)
         self.vote, self.tally, self.has_outcome, self.count_overhead = engine.vote, engine.tally, engine.has_outcome, engine.count_overhead
+        self.refuse_sketches = engine.refuse_sketches
         self._engine, self._group = engine, group
         group.has_outcome = engine.has_outcome
         self._trained = len(self.vector) - model.size + model.offsets[model.buffer_count]  # Offset of the first gradient.

@@ -70,6 +70,7 @@ _SIGNATURES: Signatures = {
     "pin_step": (None, []),
     "finding": (None, [c_int, c_char_p, c_char_p, c_uint64]),
     "sketch": (None, [c_char_p]),
+    "high_rank": (None, [ctypes.c_uint32]),
     "may_apply": (c_int, [c_double]),
     "has_outcome": (c_int, []),
     "await_mean": (c_int, [POINTER(c_double), c_double]),
@@ -151,6 +152,8 @@ class LockstepBackend:
         if turn["mode"] == "coded":  # Each part is a partition, even if it is empty.
             parts = [Part(first // self._units, first % self._units, first % self._units + count) for first, count in turn["parts"]]
         exchange = self if turn["mode"] in ("exact", "coded") else None
+        if turn["floats"] != len(self.vector):
+            self.vector = _floats_at(self.vector.data_ptr(), turn["floats"])
         if exchange:
             self._replica.base.drop()
         elif turn["mode"] == "alone":
@@ -176,6 +179,7 @@ class LockstepBackend:
             share=turn["share"],
             collective=self._begin_collective if self._collective else None,
             audit=Audit(*turn["audit"]),
+            sketches=turn["sketches"],
         )
 
     def upcoming(self, after: Assignment) -> Iterator[Assignment]:
@@ -245,6 +249,11 @@ class LockstepBackend:
 
     def count_overhead(self, seconds: float) -> None:
         self._library.paceline_lockstep_count_overhead(seconds)
+
+    def refuse_sketches(self, tensors: Sequence[int]) -> bool:
+        for tensor in tensors:
+            self._library.paceline_lockstep_high_rank(tensor)
+        return True
 
     def has_outcome(self) -> bool:
         return bool(self._library.paceline_lockstep_has_outcome())

@@ -90,14 +90,17 @@ class FlatView:
     Jobs of its copier call `load` and `store`.
     """
 
-    def __init__(self, model: FlatModel, vector: torch.Tensor) -> None:
+    def __init__(self, shapes: Sequence[torch.Size], vector: torch.Tensor) -> None:
         self.vector = vector
-        self._offsets = model.offsets
-        self.views = [vector[begin:end].view(shape) for begin, end, shape in zip(model.offsets, model.offsets[1:], model.shapes)]
+        self.offsets = [0, *itertools.accumulate(shape.numel() for shape in shapes)]
+        self.views = [vector[begin:end].view(shape) for begin, end, shape in zip(self.offsets, self.offsets[1:], shapes)]
+
+    def values(self, index: int) -> torch.Tensor:
+        return self.views[index]
 
     def span(self, bucket: range) -> torch.Tensor:
         """Returns the floats of these consecutive tensors."""
-        return self.vector[self._offsets[bucket.start] : self._offsets[bucket.stop]]
+        return self.vector[self.offsets[bucket.start] : self.offsets[bucket.stop]]
 
     def load(self, bucket: range, tensors: Sequence[torch.Tensor | None], scale: float = 1.0, compression: str = "float32") -> None:
         """Copies the tensors of a bucket into the vector, divided by `scale`. None stands for zeros."""
@@ -133,7 +136,7 @@ class FlatView:
         if len(direct) == len(bucket):
             return self.views[bucket.start : bucket.stop], list(direct.values()), []
         others = [None if index in direct else tensor for index, tensor in zip(bucket, tensors)]
-        return [self.views[index] for index in direct], list(direct.values()), chunks_of(others, self._offsets[bucket.start :])
+        return [self.views[index] for index in direct], list(direct.values()), chunks_of(others, self.offsets[bucket.start :])
 
 
 class FlatModel:
@@ -211,7 +214,7 @@ class FlatModel:
 
     def view(self, vector: torch.Tensor) -> FlatView:
         """Maps a float32 vector of `size` floats. Keep the result, because making it takes time."""
-        return FlatView(self, vector)
+        return FlatView(self.shapes, vector)
 
     def all_buffers(self) -> dict[str, torch.Tensor]:
         """Returns the buffers of all types. Autograd does not notice writes to them, so a pending backward pass still works."""

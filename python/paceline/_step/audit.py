@@ -55,6 +55,7 @@ class _Reading:
         self.is_updating = False
         self.updated: set[torch.optim.Optimizer] = set()
         self._exchanges = 0  # in this pass
+        self._dense: dict[torch.nn.Linear, bool] = {}  # Whether the layer has had one row for each sample.
         if any(weight.dtype.itemsize < 4 for module in model.modules for weight in module.parameters()):
             self.result.tolerance = _HALF
 
@@ -82,14 +83,18 @@ class _Reading:
         if self.stash:
             self.stash.swap_out()
 
-    def on_forward(self, layer: torch.nn.Module, _: object) -> None:
+    def on_forward(self, layer: torch.nn.Module, inputs: tuple[Any, ...]) -> None:
         self.is_updating = False  # The optimizer calls its closure.
+        if isinstance(layer, torch.nn.Linear):
+            self._dense[layer] = layer not in self._dense and [getattr(value, "ndim", 0) for value in inputs] == [2]
         if any(not weight.is_meta and torch.is_autocast_enabled(weight.device.type) for weight in layer.parameters(recurse=False)):
             self.result.tolerance = _HALF
 
     def _record(self, factor: float) -> None:
         model, weight = self._model, self._gradients.weight
         self.result.is_noisy |= self._states is not None and global_states(model.accelerators()) != self._states
+        dense = [one for layer, has_rows in self._dense.items() if has_rows for one in layer.parameters() if one.requires_grad]
+        self.result.has_low_rank |= 2 * sum(map(torch.numel, dense)) > model.size and self.result.tolerance != _HALF
         if self._closed < _MAX_ENTRIES and math.isfinite(weight):
             gradient = self._sketch_gradients() * factor - (0 if self._earlier is None else self._earlier)
             changes = map(_change, self._buffers, [*model.buffers(), *self._counters()])

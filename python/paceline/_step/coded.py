@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 import torch
 
@@ -54,6 +54,10 @@ class CodedExchange:
     def count_overhead(self, seconds: float) -> None:
         self._run.count_overhead(seconds)
 
+    def refuse_sketches(self, tensors: Sequence[int]) -> bool:
+        self._run.refuse_sketches(tensors)
+        return False  # The gradients of the earlier partitions are gone.
+
     def has_outcome(self) -> bool:
         return self._turn.is_partial or self._run.has_outcome()
 
@@ -89,6 +93,6 @@ class CodedExchange:
 
     def _buffer_views(self) -> Iterator[tuple[torch.Tensor, torch.Tensor]]:
         model = self._model
-        flat = self.vector[-model.size :]
+        flat = self.vector[len(model.names) + 1 :]
         for index, before in enumerate(self._buffers):
             yield flat[model.offsets[index] : model.offsets[index + 1]], before.result().reshape(-1).to(flat)

@@ -8,6 +8,7 @@ import contextlib
 import functools
 import math
 import threading
+import time
 from collections.abc import Callable, Sequence
 from typing import Any, SupportsFloat
 
@@ -15,9 +16,10 @@ import torch
 
 from paceline import _compat
 from paceline._base import transfers
-from paceline._base.backend import Exchange, Rerouted, Vote
+from paceline._base.backend import Assignment, Exchange, Rerouted, Vote
 from paceline._base.clock import clock
 from paceline._state.tensors import FlatModel, FlatView
+from paceline._step.low_rank import Factors, SketchedView
 from paceline._step.memory import Accumulator
 from paceline._step.skips import SkipVote
 
@@ -58,15 +60,17 @@ class _Route:
     Invariant: all buckets of a gradient take one route. `exchange` and `flat` are those of the last gradient.
     """
 
-    def __init__(self, model: FlatModel, own: Exchange, collective: Callable[[], Exchange | None] | None) -> None:
-        self._model, self._collective = model, collective
+    def __init__(
+        self, model: FlatModel, own: Exchange, collective: Callable[[], Exchange | None] | None, sketched: SketchedView | None
+    ) -> None:
+        self._model, self._collective, self._sketched = model, collective, sketched
         self.own = self.exchange = own
         self.flat: FlatView | None = None
 
     def load(self, bucket: range, weight: SupportsFloat, scale: SupportsFloat, sends: bool) -> None:
         if not self.flat or bucket == self._model.buckets[-1]:  # A gradient begins with its last bucket.
             self.exchange = (self._collective() if self._collective else None) or self.own
-            self.flat = self._model.cached_view(self.exchange.vector)
+            self.flat = self._sketched or self._model.cached_view(self.exchange.vector)
         model, flat, exchange = self._model, self.flat, self.exchange
         gradients = [model.parameters[index - model.buffer_count].grad for index in bucket]
         is_collective = exchange is not self.own
@@ -76,7 +80,7 @@ class _Route:
                 dense = [gradient.to_dense() if gradient is not None and gradient.is_sparse else gradient for gradient in gradients]
                 flat.load(bucket, dense, float(scale) / (float(weight) if is_collective else 1), exchange.compression)
             if sends:
-                exchange.ready(len(model.names) + 1 + model.offsets[bucket.start], float(weight))
+                exchange.ready(len(model.names) + 1 + flat.offsets[bucket.start], float(weight))
 
         # A bucket without gradients writes zeros to the vector, so it needs that device's side stream too.
         model.copier.start(job, [*gradients, flat.vector], in_thread=is_collective and sends)
@@ -116,6 +120,8 @@ class GradientAverager:
         self._model = model
         self._scalers = scalers
         self._route: _Route | None = None  # None unless the step exchanges gradients.
+        self._sketched: SketchedView | None = None
+        self._norms: dict[tuple[int, int], float] = {}  # Norms of the rebuilt gradients, by their ids and counts of writes.
         self._screen: Callable[[float], object] | None = None
         self._screened: int | None = None  # Count of writes when the gradients passed the screen.
         self._lock = threading.Lock()  # Each device has its own thread for the backward pass.
@@ -190,11 +196,15 @@ class GradientAverager:
         exchange: Exchange | None,
         is_void: bool = False,
         screen: Callable[[float], object] | None = None,
-        collective: Callable[[], Exchange | None] | None = None,
+        assignment: Assignment | None = None,
     ) -> None:
         """Begins a step. With None, backward passes are only counted."""
         self._model.copier.wait()
-        self._route = _Route(self._model, exchange, collective) if exchange else None
+        self._route, self._norms = None, {}
+        if exchange and assignment:
+            if not self._sketched or self._sketched.sketches != assignment.sketches:
+                self._sketched = SketchedView(self._model, exchange.vector, assignment.sketches) if assignment.sketches else None
+            self._route = _Route(self._model, exchange, assignment.collective, self._sketched)
         self._screen, self._screened = screen, None
         self._complete.clear()  # An exception may have ended the last backward pass.
         self._was_kept.clear()
@@ -223,7 +233,9 @@ class GradientAverager:
             return
         self._screened = writes
         scale = self._fetch_scale() if is_scaled else 1.0
-        if self._screen(_norm(gradients, scale)):
+        known = [self._norms.get((id(gradient), _compat.count_writes([gradient]))) for gradient in gradients]
+        rest = _norm([gradient for gradient, norm in zip(gradients, known) if norm is None], scale)
+        if self._screen(math.hypot(rest, *(norm / float(scale) for norm in known if norm))):
             return
         self.is_void = True
         for gradient in gradients:  # The script may accumulate on top of them, and the replica may go to other workers.
@@ -294,6 +306,9 @@ class GradientAverager:
             self._overlaps = False
             self._receive(self._send(), is_resent=True)
             return
+        if self._sketched and not self._rebuild(self._sketched, exchange):
+            self.is_void = True
+            return
         *flags, self.loss = exchange.vector[: len(model.names) + 1].tolist()
         if self.vote:
             self.vote.follow(tally, self.backward_passes)
@@ -304,6 +319,36 @@ class GradientAverager:
             self._store_buffers(flat, own_buffers)
         store = functools.partial(flat.store, trained, targets, float(self._scale), exchange.compression)
         exchange.count_overhead(model.copier.run(store, targets))
+        for index, mean in self._sketched.means.items() if self._sketched else ():
+            if isinstance(mean, Factors) and (target := targets[index - trained.start]) is not None:
+                self._norms[id(target), _compat.count_writes([target])] = mean.norm() * float(self._scale)
+
+    def _rebuild(self, flat: SketchedView, exchange: Exchange) -> bool:
+        """Finds the means of the sketched gradients. Returns False if the step is void."""
+        began = time.monotonic()
+        failed = flat.rebuild()
+        exchange.count_overhead(time.monotonic() - began)
+        return not failed or (exchange.refuse_sketches(failed) and self._send_plainly(failed, flat, exchange))
+
+    def _send_plainly(self, tensors: list[int], flat: SketchedView, exchange: Exchange) -> bool:
+        """The vector has no room for these gradients, so they pass through it piece by piece."""
+        model, kept = self._model, exchange.vector.clone()
+        sizes = [model.shapes[index].numel() for index in tensors]
+        values = kept.new_zeros(sum(sizes))
+        for index, part in zip(tensors, values.split(sizes)):
+            flat.means[index] = mean = part.view(model.shapes[index])
+            if (gradient := model.parameters[index - model.buffer_count].grad) is not None:
+                mean.copy_(gradient.to_dense()).div_(float(self._scale))
+        room = flat.span(range(model.buffer_count, len(model.names)))
+        for piece in values.split(len(room)):
+            room[: len(piece)] = piece
+            exchange.vote(Vote(needs_resend=True))
+            exchange.ready(0, float(self._sent_weight))
+            if exchange.await_mean() is None:
+                return False
+            piece.copy_(room[: len(piece)])
+        exchange.vector.copy_(kept)
+        return True
 
     def _times_factor(self, gradient: torch.Tensor) -> torch.Tensor:
         if self.factor == 0:  # A dummy may give NaN.
@@ -387,7 +432,7 @@ class GradientAverager:
         if not has_mean:
             parameter.grad = None
         elif parameter in self._sparse if gradient is None else gradient.is_sparse:
-            parameter.grad = (flat.views[index].to_sparse(1) * float(self._scale)).to(parameter.device, parameter.dtype)
+            parameter.grad = (flat.values(index).to_sparse(1) * float(self._scale)).to(parameter.device, parameter.dtype)
         else:
             if gradient is None:
                 gradient = parameter.grad = torch.empty_like(parameter)

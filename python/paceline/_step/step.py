@@ -103,7 +103,7 @@ class Step:
         turn = self.turn
         self.has_updated, self._pass = False, None
         screen = turn.assignment.screen if turn.assignment and self._has_gradient else None
-        self._gradients.begin(self._code or self._exchange, turn.is_void, screen, turn.assignment.collective if turn.assignment else None)
+        self._gradients.begin(self._code or self._exchange, turn.is_void, screen, turn.assignment)
         self._gradients.is_muted = turn.is_reading
         if self._exchange and not self._code:
             lacks_update = self._replica.progress.open_steps > 0

@@ -47,7 +47,9 @@ void AllReduce::route(Round& round, std::span<const Candidate> workers, bool nee
     round.assign.route.owners = slices->owners;
     round.patience = aggregators_.patience(slices->seconds);
   }
-  round.layout = layout_.sliced(round.assign.slicing).value();
+  if (exchanges_gradients(plan.mode)) round.assign.ranks = job_.situation.ranks;
+  round.layout =
+      Layout(job_.script.tensors, round.assign.ranks).sliced(round.assign.slicing).value();
 }
 
 // choose_code() has made this code before, so it exists.
@@ -57,13 +59,13 @@ const ScriptCode& AllReduce::use_code(Round& round) {
     PACELINE_CHECK(open_.all.empty(), "the code changes only at a barrier");
     code_ = ScriptCode::make(coding, job_.script.tensors).value();
   }
-  round.assign.ranks = code_->ranks();
   return *code_;
 }
 
 // ---- what the workers send ----
 
 bool AllReduce::take(WorkerId worker, const protocol::Piece& piece, const Payload& payload) {
+  if (piece.index == kCodeWord) count_push(worker, piece.vote, size_of(payload));
   Round* const round = open_.find(worker, piece.exchange);
   if (round == nullptr) return true;
   const protocol::Assign& assign = round->assign;
@@ -125,12 +127,11 @@ bool AllReduce::take_word(WorkerId worker, Round& round, const protocol::Piece& 
                           const Payload& word) {
   Round::Exchange& exchange = round.exchange;
   if (round.assign.coding.spec.empty()) return false;
-  run_.stats.bytes.pushed += size_of(word);
   if (!exchange.reducer) {
     if (!exchange.vectors.empty()) return false;
     std::vector<WorkerId> workers;
     for (const auto& [member, share] : round.shares) workers.push_back(member);
-    exchange.reducer = code_->reducer(round.assign.round, workers, round.assign.ranks, run_.pool);
+    exchange.reducer = code_->reducer(round.assign, workers, run_.pool);
     for (const auto& [member, share] : round.shares) {
       if (share.state != Round::State::Working) exchange.reducer->drop(member);
     }
@@ -138,13 +139,10 @@ bool AllReduce::take_word(WorkerId worker, Round& round, const protocol::Piece& 
   return add_vector(worker, round, offer_of(piece), word);
 }
 
-bool AllReduce::take(WorkerId worker, const protocol::Extension& extension,
-                     const Payload& payload) {
-  run_.stats.bytes.pushed += size_of(payload);
-  const auto round = std::ranges::find(open_.all, extension.push.step,
-                                       [](const Round& other) { return other.assign.round; });
-  return round == open_.all.end() || !round->exchange.reducer ||
-         round->exchange.reducer->take(worker, extension, payload);
+void AllReduce::count_push(WorkerId worker, const protocol::Vote& vote, std::uint64_t bytes) {
+  run_.stats.bytes.pushed += bytes;
+  run_.stats_of(worker).pushed_bytes += bytes;
+  if (!vote.needs_resend) run_.stats.bytes.plain += layout_.size() * sizeof(float);
 }
 
 void AllReduce::take(WorkerId worker, const protocol::Gathered& gathered) {
@@ -305,8 +303,11 @@ std::optional<AllReduce::Result> AllReduce::advance(Round& round) {
     const PieceFormat format = round.layout.format(index, round.assign.encoding.compression);
     bytes += size_of(mean) / summands_of(format, mean).size();
   }
+  if (!round.assign.ranks.empty()) bytes = round.layout.size() * sizeof(float);
   if (bytes == 0) bytes = static_cast<std::uint64_t>(job_.situation.bytes(round.assign.encoding));
-  run_.stats.bytes.pushed += route.workers * bytes;
+  for (const auto& [worker, vector] : exchange.vectors) {
+    if (vector.offer.weight > 0) count_push(worker, vector.offer.vote, bytes);
+  }
   run_.stats.bytes.pulled += route.workers * bytes;
   return result;
 }

@@ -36,7 +36,6 @@ class AllReduce {
 
   // False: the message does not fit, so its sender is broken.
   bool take(WorkerId worker, const protocol::Piece& piece, const Payload& payload);
-  bool take(WorkerId worker, const protocol::Extension& extension, const Payload& payload);
   bool take(WorkerId worker, const protocol::Mean& mean, const Payload& payload);
   bool take(WorkerId worker, const protocol::Offer& offer, const Payload& = {});
   void take(WorkerId worker, const protocol::Gathered& gathered);
@@ -56,6 +55,7 @@ class AllReduce {
   bool take_word(WorkerId worker, Round& round, const protocol::Piece& piece, const Payload& word);
   bool add_vector(WorkerId worker, Round& round, const protocol::Offer& offer, Payload word);
   std::optional<Result> decode(Round& round);
+  void count_push(WorkerId worker, const protocol::Vote& vote, std::uint64_t bytes);
   void reroute(Round& round);
   void take_slices_from(const std::function<bool(NodeId)>& is_lost);
 

@@ -65,7 +65,7 @@ void CodeAdvisor::advise() {
     records.push_back(record);
   }
   std::string& advice = run_.stats.split->advice;
-  advice.clear();
+  if (has_logged_) advice.clear();
   if (stalls < kLeastStalls || records.size() < 2 * kCodeGroup) return;
   const double gain = seconds / static_cast<double>(steps_) / coded_seconds(records);
   if (!(gain > kClearGain)) return;

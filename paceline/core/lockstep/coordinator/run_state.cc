@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <utility>
 
+#include "paceline/algo/coding/low_rank_options.h"
 #include "paceline/base/text.h"
 
 namespace paceline::core::lockstep {
@@ -28,7 +29,9 @@ RunStats first_stats(const RunHistory& history) {
 Situation situation_of(const Options& options, const protocol::Enroll& script,
                        const protocol::PartRule& rule) {
   const Layout layout(script.tensors);
-  const std::uint64_t local_steps = script.local_steps.value_or(options.local_steps);
+  const bool has_sketches = coding::is_low_rank(options.code);
+  const std::uint64_t local_steps =
+      has_sketches ? 1 : script.local_steps.value_or(options.local_steps);
   return {
       .batch = batching_of(script, rule),
       .float32_bytes = static_cast<double>(layout.size() * sizeof(float)),
@@ -41,8 +44,9 @@ Situation situation_of(const Options& options, const protocol::Enroll& script,
           .must_split = script.must_split || options.must_split,
           .is_exact = options.is_exact,
           .compression = options.compression,
-          .code = options.code,
-          .seed = options.seed}};
+          .code = coding::without_sketches(options.code),
+          .seed = options.seed,
+          .has_sketches = has_sketches}};
 }
 
 }  // namespace

@@ -108,6 +108,7 @@ void Scheduler::learn(const ClosedRound& closed) {
     if (auto found = run_.candidate(worker, situation_.batch)) all.push_back(std::move(*found));
   }
   speedometer_.update(situation_, all, closed, plan_.is_trial);
+  low_rank_.end_round(closed.gradient_exchanges > 0, all);
   const std::vector<Candidate> workers = trainers();
   if (closed.exchange_seconds && workers.size() > 1 && closed.is_collective) {
     situation_.corrections.observe_collective(situation_, workers, *closed.exchange_seconds);
@@ -285,6 +286,7 @@ std::optional<Plan> Scheduler::next_plan(std::span<const Candidate> candidates) 
   recovery_.catch_up().expect_stragglers(candidates, situation_, current);
   std::optional<Plan> plan = audits_.plan(candidates);
   if (!plan) plan = retries_.plan(candidates);
+  if (!plan) plan = low_rank_.trial(candidates);
   if (!plan) plan = run_.options.choose(situation_, candidates, current);
   if (plan) recovery_.joiners.leave_room(*plan);
   // Even a lone worker sends its gradients if a straggler will replay them.
@@ -386,7 +388,7 @@ void Scheduler::adopt(Plan plan, std::span<const Candidate> candidates) {
   if (!plan_.is_provisional && !plan_.is_lossy()) provisional_since_.reset();
   const bool is_anybody_behind = !run_.roster.behind().empty();
   if (plan_.shares.size() > 1 || !is_anybody_behind) run_.progress.set_mode(plan_.mode);
-  run_.stats.split->code = plan_.code.coding.spec;
+  run_.stats.split->code = low_rank_.around(plan_.code.coding.spec);
   for (const Candidate& worker : candidates) {
     const bool is_in = plan_.shares.contains(worker.id);
     WorkerStats& stats = run_.stats_of(worker.id);
@@ -400,7 +402,7 @@ void Scheduler::adopt(Plan plan, std::span<const Candidate> candidates) {
 
 void Scheduler::explain_plan(std::span<const Candidate> candidates) {
   const bool is_measured = std::ranges::all_of(candidates, [&](const Candidate& worker) {
-    return worker.time || !run_.options.code.empty() || !plan_.shares.contains(worker.id);
+    return worker.time || !situation_.user.code.empty() || !plan_.shares.contains(worker.id);
   });
   const bool has_new_route = plan_.suits_collective() && situation_.backend != explained_.backend;
   const bool is_news =

@@ -8,6 +8,7 @@
 #include "paceline/core/lockstep/coordinator/audits.h"
 #include "paceline/core/lockstep/coordinator/code_advisor.h"
 #include "paceline/core/lockstep/coordinator/decide.h"
+#include "paceline/core/lockstep/coordinator/low_rank.h"
 #include "paceline/core/lockstep/coordinator/retries.h"
 #include "paceline/core/lockstep/coordinator/rounds.h"
 #include "paceline/core/lockstep/coordinator/speedometer.h"
@@ -25,11 +26,15 @@ class Scheduler {
       : run_(run), job_(job), recovery_(recovery), rounds_(rounds), stragglers_(stragglers) {}
 
   const Audits& audits() const { return audits_; }
+  LowRank& low_rank() { return low_rank_; }
   Speedometer& speedometer() { return speedometer_; }
 
   void take(WorkerId worker, const protocol::Finding& finding);
   void take(WorkerId worker, const protocol::Probe& answer);
-  void take(WorkerId worker, const protocol::Sketch& sketch) { audits_.take(worker, sketch); }
+  void take(WorkerId worker, const protocol::Sketch& sketch) {
+    audits_.take(worker, sketch);
+    low_rank_.take(sketch);
+  }
   void take_stray_update() { follow(audits_.take_stray_update()); }
   void review_audit() { follow(audits_.review()); }
   void learn(const ClosedRound& closed);
@@ -78,6 +83,7 @@ class Scheduler {
   Audits audits_{run_, job_};
   Retries retries_{run_, job_};
   CodeAdvisor advisor_{run_, job_};
+  LowRank low_rank_{run_, job_};
   Speedometer speedometer_{run_.progress, *run_.stats.split};
   Fallback fallback_;
   Time chosen_at_{};

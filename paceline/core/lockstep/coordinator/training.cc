@@ -66,6 +66,7 @@ void Training::take(WorkerId worker, const protocol::Report& report) {
   roster.take(worker, report);
   recovery_.merge_log.take(worker, report);
   stragglers_.reported(worker);
+  scheduler_.low_rank().take(report);
   barrier_.take(worker, report);
   if (!presence.is_willing()) rounds_.drain();
   if (worker == roster.main() && roster.has_main_ended()) rounds_.strategy().main_ends();

@@ -17,15 +17,8 @@
 // first words that suffice give the mean (docs/explanation/gradient-codes.md).
 namespace paceline::core::lockstep {
 
-// Index of the one Piece that carries a code word, and of a Mean that consists of products
-// (algo/coding/products.h).
+// Index of the one Piece that carries a code word.
 inline constexpr std::uint32_t kCodeWord = 0xFFFFFFFF;
-
-// These take any Mean of gradients, with or without a code. It goes to its place in the vector.
-bool fits_mean(const Layout& layout, std::uint32_t index, Compression compression,
-               const Payload& mean);
-void unpack_mean(const Layout& layout, std::uint32_t index, Compression compression,
-                 const Payload& mean, std::span<float> vector);
 
 // Fails if scripts cannot train with `spec`, whatever the number of workers. If the code exists for
 // no number, the error is the one for `workers`.
@@ -58,16 +51,13 @@ class Reducer {
   virtual ~Reducer() = default;
   // False: the piece does not fit, so its sender is broken.
   virtual bool take(WorkerId worker, const protocol::Piece& piece, const Payload& payload) = 0;
-  // The same for more numbers of a low-rank sketch.
-  virtual bool take(WorkerId worker, const protocol::Extension& more, const Payload& payload) = 0;
   // The worker sends nothing more.
   virtual void drop(WorkerId worker) = 0;
   // Adds the pieces that are new or have changed to `means`. It returns null until all are final.
   virtual std::optional<Result> advance(Means& means, Outbox& out) = 0;
 };
 
-// One code for one script's vector. On the coordinator it also tracks the ranks of a low-rank code
-// from step to step. Its encoders and reducers may outlive it.
+// One code for one script's vector. Its encoders and reducers may outlive it.
 class ScriptCode {
  public:
   static Result<ScriptCode> make(const protocol::Coding& coding, std::span<const Tensor> tensors);
@@ -76,18 +66,16 @@ class ScriptCode {
   std::uint32_t partitions() const;
   // Returns the partitions of a slot (< coding().workers), in the order of the worker's passes.
   std::span<const std::uint32_t> partitions_of(std::uint32_t slot) const;
-  // Returns Assign::ranks for a new round.
-  std::vector<Ranks> ranks() const;
 
-  bool fits(const protocol::Assign& round) const;  // Its slot, parts and ranks are this code's.
+  bool fits(const protocol::Assign& round) const;  // Its slot and parts are this code's.
 
   // The round must fit. The pool must outlive the results.
   std::unique_ptr<Encoder> encoder(const protocol::Assign& round, std::uint32_t exchange,
                                    BufferPool& pool) const;
   // `workers` has the worker of each slot. In the mean, a tensor's float in the header is 1 if it
   // was not 0 in some partition with a weight. Otherwise it is 0.
-  std::unique_ptr<Reducer> reducer(std::uint64_t round, std::span<const WorkerId> workers,
-                                   std::vector<Ranks> ranks, BufferPool& pool) const;
+  std::unique_ptr<Reducer> reducer(const protocol::Assign& round, std::span<const WorkerId> workers,
+                                   BufferPool& pool) const;
 
   struct State;
 

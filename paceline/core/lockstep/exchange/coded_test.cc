@@ -50,14 +50,14 @@ class CodedExchange {
     std::ranges::fill(vectors[2], std::numeric_limits<float>::quiet_NaN());  // It has no weight.
   }
 
-  // The workers in `dead` send nothing. `leaves` sends its word, and answers no question.
-  Reducer::Result run(const std::set<std::uint32_t>& dead, std::uint32_t leaves = 4) {
+  // The workers in `dead` send nothing.
+  Reducer::Result run(const std::set<std::uint32_t>& dead) {
     ++round_;
     const std::vector<WorkerId> workers{{10}, {11}, {12}, {13}};
-    const auto reducer = code_.reducer(round_, workers, code_.ranks(), pool_);
+    const auto reducer = code_.reducer({.round = round_}, workers, pool_);
     std::vector<std::unique_ptr<Encoder>> encoders;
     for (std::uint32_t slot = 0; slot < 4; ++slot) {
-      protocol::Assign assign{.round = round_, .slot = slot, .ranks = code_.ranks()};
+      protocol::Assign assign{.round = round_, .slot = slot};
       assign.parts.resize(code_.partitions_of(slot).size());
       encoders.push_back(code_.encoder(assign, 0, pool_));
     }
@@ -69,12 +69,9 @@ class CodedExchange {
     const auto deliver = [&](std::uint32_t slot) {
       const Send send = std::get<Send>(sent.back());
       sent.pop_back();
-      const auto* const piece = std::get_if<protocol::Piece>(&send.message);
-      EXPECT_FALSE(piece && reducer->take(workers[slot], *piece, pool_.take(4)));
-      EXPECT_TRUE(piece ? reducer->take(workers[slot], *piece, send.payload)
-                        : reducer->take(workers[slot], std::get<protocol::Extension>(send.message),
-                                        send.payload));
-      if (piece) word_bytes = size_of(send.payload);
+      const auto& piece = std::get<protocol::Piece>(send.message);
+      EXPECT_FALSE(reducer->take(workers[slot], piece, pool_.take(4)));
+      EXPECT_TRUE(reducer->take(workers[slot], piece, send.payload));
     };
     for (std::uint32_t slot = 0; slot < 4; ++slot) {
       if (!dead.contains(slot)) {
@@ -83,22 +80,12 @@ class CodedExchange {
         }
         deliver(slot);
       }
-      if (dead.contains(slot) || slot == leaves) reducer->drop(workers[slot]);
-      result = reducer->advance(means, out);
-    }
-    for (extensions = 0; !sent.empty(); ++extensions) {
-      const auto extend = std::get<protocol::Extend>(std::get<Send>(sent.back()).message);
-      sent.pop_back();
-      encoders[extend.push.worker.value - 10]->take(extend, out);
-      deliver(extend.push.worker.value - 10);
+      if (dead.contains(slot)) reducer->drop(workers[slot]);
       result = reducer->advance(means, out);
     }
     mean.assign(layout_.size(), 0);
     for (const auto& [index, payload] : means) {
-      mean_bytes = size_of(payload);
-      EXPECT_TRUE(fits_mean(layout_, index, {}, payload));
-      EXPECT_FALSE(fits_mean(layout_, index, {}, slice(payload, 0, mean_bytes - sizeof(float))));
-      unpack_mean(layout_, index, {}, payload, mean);
+      unpack(layout_.format(index), payload, std::span(mean).subspan(layout_.piece(index).begin));
     }
     return result.value();
   }
@@ -122,9 +109,6 @@ class CodedExchange {
   static constexpr double kWeight = 5e6 + 1;
   std::vector<std::vector<float>> vectors;  // [partitions]
   std::vector<float> mean;
-  std::size_t word_bytes = 0;
-  std::size_t mean_bytes = 0;
-  int extensions = 0;
 
  private:
   std::vector<Tensor> tensors_{{.name = "bias", .shape = {5}},
@@ -138,7 +122,7 @@ class CodedExchange {
 };
 
 TEST(ScriptCode, GivesTheWeightedMeanWithoutAnyOneWorker) {
-  for (const char* spec : {"frc:s=1", "ye_abbe:s=1,d=3", "lowrank(ye_abbe:s=1,d=3),rank=auto"}) {
+  for (const char* spec : {"frc:s=1", "ye_abbe:s=1,d=3"}) {
     SCOPED_TRACE(spec);
     CodedExchange exchange(spec);
     exchange.draw(1);
@@ -149,28 +133,13 @@ TEST(ScriptCode, GivesTheWeightedMeanWithoutAnyOneWorker) {
       EXPECT_LT(exchange.error(exchange.kHeader, exchange.kMatrix), 1e-5);
       EXPECT_LT(exchange.error(exchange.kMatrix, exchange.kBuffer), 1e-4);
     }
-    EXPECT_EQ(exchange.mean_bytes < exchange.mean.size() * sizeof(float) / 3,
-              std::string_view(spec).starts_with("lowrank"));
     EXPECT_TRUE(exchange.run({0, 1}).is_failed);
 
     exchange.vectors[3][exchange.kMatrix + 9] = std::numeric_limits<float>::infinity();
     EXPECT_FALSE(exchange.run({0}).is_failed);
-    EXPECT_EQ(exchange.extensions, 0);
     EXPECT_FALSE(std::isfinite(exchange.mean[exchange.kMatrix + 9]));
     EXPECT_LT(exchange.error(exchange.kBuffer, exchange.kBuffer + 1), 1e-4);
   }
-}
-
-TEST(ScriptCode, ExtendsSketchesWithOtherWorkersAndKeepsTheRank) {
-  CodedExchange exchange("lowrank(ye_abbe:s=1,d=3),rank=auto");
-  exchange.draw(6);
-  EXPECT_FALSE(exchange.run({}, 1).is_failed);
-  EXPECT_EQ(exchange.extensions, 3);
-  EXPECT_LT(exchange.error(exchange.kMatrix, exchange.kBuffer), 1e-4);
-  EXPECT_FALSE(exchange.run({2}).is_failed);
-  EXPECT_EQ(exchange.extensions, 0);
-  EXPECT_LT(exchange.error(exchange.kMatrix, exchange.kBuffer), 1e-4);
-  EXPECT_LT(exchange.word_bytes, exchange.kBuffer * sizeof(float) / 3);
 }
 
 TEST(ScriptCode, WarnsOnceIfTwoWorkersComputeDifferentGradients) {
@@ -182,7 +151,7 @@ TEST(ScriptCode, WarnsOnceIfTwoWorkersComputeDifferentGradients) {
     Outputs outputs;
     Outbox out;
     out.begin({}, outputs);
-    const auto reducer = code.reducer(1, workers, {}, pool);
+    const auto reducer = code.reducer({.round = 1}, workers, pool);
     for (std::uint32_t slot = 0; slot < 2; ++slot) {
       const auto encoder = code.encoder({.round = 1, .parts = {{}, {}}, .slot = slot}, 0, pool);
       for (const float value : {5.0F, slot == 0 ? 1 : other})
@@ -206,7 +175,7 @@ TEST(ScriptCode, IsTheUsersOrTheNearestExactOne) {
   };
   EXPECT_EQ(chosen("frc:s=1", 4, 32), "frc:s=1 of 4");
   EXPECT_EQ(chosen("frc:s=1", 3, 32), "ye_abbe:s=1,d=2 of 3");
-  EXPECT_EQ(chosen("lowrank(ye_abbe:s=1,d=3)", 2, 32), "lowrank(grouped:s=1,d=2),rank=auto of 2");
+  EXPECT_EQ(chosen("ye_abbe:s=1,d=3", 2, 32), "grouped:s=1,d=2 of 2");
   EXPECT_EQ(chosen("heterogeneous:s=1,speeds=1/1/2", 4, 32), "grouped:s=1,d=2 of 4");
   EXPECT_EQ(chosen("frc:s=1", 6, 4), "grouped:s=1,d=2 of 5");
   EXPECT_EQ(chosen("frc:s=1", 4, 1), " of 1");

@@ -17,11 +17,15 @@ constexpr Duration kDialDeadline = std::chrono::seconds(5);
 
 }  // namespace
 
-Layout::Layout(std::span<const Tensor> tensors) : header_(tensors.size() + 1), size_(header_) {
+Layout::Layout(std::span<const Tensor> tensors, std::span<const std::uint32_t> ranks)
+    : header_(tensors.size() + 1), size_(header_) {
   trained_ = header_;
-  for (const Tensor& tensor : tensors) {
+  for (std::uint32_t i = 0; i < tensors.size(); ++i) {
+    const Tensor& tensor = tensors[i];
     if (trained_ == size_ && tensor.kind != TensorKind::Trained) trained_ += tensor.size();
-    size_ += tensor.size();
+    const auto sketch = coding::sketch_shape(tensor.matrix(), i < ranks.size() ? ranks[i] : 0);
+    if (sketch) sketches_[i] = *sketch;
+    size_ += sketch ? sketch->size() : tensor.size();
   }
   const std::size_t piece =
       std::clamp(size_ / kWantedPieces + 1, kMinPieceFloats, kMaxWantedFloats);

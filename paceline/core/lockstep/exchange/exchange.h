@@ -7,6 +7,7 @@
 #include <span>
 #include <vector>
 
+#include "paceline/algo/coding/ranks.h"
 #include "paceline/core/lockstep/exchange/packing.h"
 #include "paceline/core/outbox.h"
 
@@ -20,17 +21,21 @@
 // run the coordinator owns all pieces. It then sees the exchange, and needs no Offer or Gathered.
 namespace paceline::core::lockstep {
 
+using SketchShapes = std::map<std::uint32_t, coding::SketchShape>;  // by the index of the tensor
+
 // The vector begins with a header, which belongs to the script: one float for each tensor, and one
 // more. The flat model follows. Piece i belongs to slice i % slices() of stripe i / slices().
 class Layout {
  public:
   Layout() = default;
-  explicit Layout(std::span<const Tensor> tensors);
+  // With Assign::ranks, the scripts put sketches in the place of some tensors.
+  explicit Layout(std::span<const Tensor> tensors, std::span<const std::uint32_t> ranks = {});
   // Returns this vector in the pieces of a round, or null if a piece would be empty or too large.
   std::optional<Layout> sliced(const protocol::Slicing& slicing) const;
 
   std::size_t header() const { return header_; }
   std::size_t size() const { return size_; }  // floats, with the header
+  const SketchShapes& sketches() const { return sketches_; }
   std::uint32_t slices() const { return static_cast<std::uint32_t>(cuts_.size() - 1); }
   std::uint32_t pieces() const { return stripes_ * slices(); }
   protocol::Range piece(std::uint32_t index) const;
@@ -45,6 +50,7 @@ class Layout {
   std::size_t header_ = 0;
   std::size_t size_ = 0;
   std::size_t trained_ = 0;  // Offset of the first trained tensor.
+  SketchShapes sketches_;
   std::uint32_t stripes_ = 1;
   std::vector<std::uint32_t> cuts_{0, 1};  // Prefix sums of the slices.
 };
@@ -83,8 +89,6 @@ class Encoder {
   // completes the vector of one pass. `weight` is the same in all calls of a pass.
   virtual void ready(std::span<const float> vector, std::size_t offset, double weight,
                      Outbox& out) = 0;
-  // A reducer wants more numbers of a low-rank sketch.
-  virtual void take(const protocol::Extend&, Outbox&) {}
 
   double norm = 0;  // Sent with the pieces. The owner sets it before it completes the last pass.
   bool is_pinned = false;  // Sent with the pieces, like the vote.

@@ -107,7 +107,7 @@ std::optional<double> seconds_alone(const Situation& situation,
 double Situation::bytes(Encoding encoding) const {
   constexpr double kRoundBytes = 400;  // The other messages of a round, with their headers.
   const double bits[] = {32, 32 - 16 * bf16_share, 8.25, 4.25, encoding.bits};
-  const double trained = float32_bytes - lossless_bytes;
+  const double trained = float32_bytes - saved_bytes - lossless_bytes;
   const bool is_sparse = encoding.compression == Compression::Sparse;
   return trained * bits[static_cast<int>(encoding.compression)] / 32 +
          (is_sparse ? kRoundBytes + std::min(lossless_bytes, trained / 320) : lossless_bytes);

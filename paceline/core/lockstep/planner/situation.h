@@ -81,8 +81,9 @@ struct UserChoices {
   bool must_split = false;
   bool is_exact = false;  // The user allows no plan that changes the result.
   std::optional<Compression> compression = {};
-  std::string code = {};   // The gradient code.
+  std::string code = {};   // The gradient code, without its sketches.
   std::uint64_t seed = 1;  // Seed of the code's coefficients.
+  bool has_sketches = false;
 };
 
 struct Situation {
@@ -104,6 +105,8 @@ struct Situation {
   bool needs_evidence = false;  // The run is exact, and has not wanted another plan for long.
   // The measured speed-up of the workers together, while one trains alone because of it.
   std::optional<double> failed_speedup = {};
+  std::vector<std::uint32_t> ranks = {};  // Assign::ranks of the next round.
+  double saved_bytes = 0;                 // The part of `float32_bytes` that these ranks save.
 
   double bytes(Encoding encoding) const;  // of an exchange
   Encoding lossless() const;              // The smallest such encoding of the gradients.
@@ -111,7 +114,7 @@ struct Situation {
   bool asks_for_rounding() const { return user.compression > Compression::BFloat16; }
   bool asks_for_merges() const {
     return user.local_steps > 1 || user.compression == Compression::Sparse ||
-           (is_forced() && is_indivisible());
+           (is_forced() && is_indivisible() && !user.has_sketches);
   }
   bool is_forced() const { return user.must_split || user.local_steps > 0 || asks_for_rounding(); }
 };

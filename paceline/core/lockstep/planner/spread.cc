@@ -132,7 +132,7 @@ std::optional<Spread> spread(const Situation& situation, std::span<const Candida
   if (kSpreadGain * result.seconds > central) return std::nullopt;
 
   const double largest = std::ranges::max(sites, {}, &Site::share).share;
-  const double floats = situation.float32_bytes / sizeof(float);
+  const double floats = (situation.float32_bytes - situation.saved_bytes) / sizeof(float);
   double sum = 0;
   for (const Site& site : sites) {
     const auto slice = static_cast<std::uint32_t>(site.share / largest * protocol::kMaxSlice + 0.5);

@@ -28,9 +28,7 @@ std::shared_ptr<Encoder> RoundExchange::send_gradient(std::uint32_t index) {
 }
 
 std::shared_ptr<Encoder> RoundExchange::send_code_word(std::uint32_t index) {
-  std::shared_ptr<Encoder> encoder = exchanger_.code_->encoder(assign_, index, exchanger_.pool_);
-  exchanger_.code_word_ = encoder;
-  return encoder;
+  return exchanger_.code_->encoder(assign_, index, exchanger_.pool_);
 }
 
 void RoundExchange::send_change(protocol::Piece head, std::vector<Payload> pieces) {
@@ -41,7 +39,8 @@ void RoundExchange::send_change(protocol::Piece head, std::vector<Payload> piece
 
 void RoundExchange::unpack_means(std::uint32_t index, std::span<float> vector) {
   for (const auto& [piece, mean] : std::exchange(inbound_[index].means, {})) {
-    unpack_mean(layout_, piece, assign_.encoding.compression, mean, vector);
+    const PieceFormat format = layout_.format(piece, assign_.encoding.compression);
+    unpack(format, mean, vector.subspan(format.begin, format.floats));
   }
 }
 
@@ -70,7 +69,7 @@ bool Exchanger::prepare_code(const protocol::Assign& assign) {
 }
 
 std::shared_ptr<RoundExchange> Exchanger::open(const protocol::Assign& assign) {
-  std::optional<Layout> layout = layout_.sliced(assign.slicing);
+  std::optional<Layout> layout = Layout(tensors_, assign.ranks).sliced(assign.slicing);
   if (!layout) return nullptr;
   rounds_[assign.round] = std::make_shared<RoundExchange>(*this, assign, std::move(*layout));
   links_.keep(owners());
@@ -107,7 +106,8 @@ bool Exchanger::take(NodeId owner, const protocol::Mean& mean, const Payload& pa
                                       payload, round.encoder_->piece(mean.index));
     if (summands.empty()) return false;
     if (owner != kCoordinator) whole = pack_summands(summands, pool_);
-  } else if (!fits_mean(round.layout_, mean.index, assign.encoding.compression, payload)) {
+  } else if (mean.index >= round.layout_.pieces() ||
+             !fits(round.layout_.format(mean.index, assign.encoding.compression), payload)) {
     return false;
   }
   round.inbound_[mean.exchange.index].means[mean.index] = payload;
@@ -122,10 +122,6 @@ void Exchanger::take(const protocol::Commit& commit) {
   RoundExchange& round = *rounds_[commit.exchange.round];
   round.inbound_[commit.exchange.index].committed = RoundExchange::Committed{commit, out_.now()};
   committed_ = ErrorFeedback::id_of(commit.exchange, round.assign_.route.attempt);
-}
-
-void Exchanger::take(const protocol::Extend& question) {
-  if (const auto encoder = code_word_.lock()) encoder->take(question, out_);
 }
 
 void Exchanger::link_up(NodeId aggregator) {

@@ -62,7 +62,7 @@ class RoundExchange {
 class Exchanger {
  public:
   Exchanger(std::vector<Tensor> tensors, Outbox& out, BufferPool& pool)
-      : out_(out), pool_(pool), tensors_(std::move(tensors)), layout_(tensors_) {}
+      : out_(out), pool_(pool), tensors_(std::move(tensors)) {}
 
   // False or null: the message does not fit.
   bool prepare_code(const protocol::Assign& assign);  // before open()
@@ -71,7 +71,6 @@ class Exchanger {
   bool take(const protocol::Reroute& reroute);
   bool take(NodeId owner, const protocol::Mean& mean, const Payload& payload);
   void take(const protocol::Commit& commit);
-  void take(const protocol::Extend& question);
   // The next exchange does not follow the last one, so nobody may feed the old errors back.
   void forget_rounding_errors() { committed_ = 0; }
 
@@ -88,13 +87,11 @@ class Exchanger {
   Outbox& out_;
   BufferPool& pool_;
   std::vector<Tensor> tensors_;
-  Layout layout_;
   AggregatorLinks links_{out_};
   std::map<std::uint64_t, std::shared_ptr<RoundExchange>> rounds_;
   std::optional<ScriptCode> code_;  // The code of the open rounds, if any.
-  std::weak_ptr<Encoder> code_word_;
-  ErrorFeedback feedback_;       // for gradients
-  std::uint64_t committed_ = 0;  // Id of the last committed attempt.
+  ErrorFeedback feedback_;          // for gradients
+  std::uint64_t committed_ = 0;     // Id of the last committed attempt.
 };
 
 }  // namespace paceline::core::lockstep

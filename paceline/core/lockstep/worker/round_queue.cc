@@ -35,6 +35,7 @@ bool RoundQueue::take(const protocol::Assign& assign) {
   if (assign.round <= assigned_ || rounds_.size() >= kMaxQueuedRounds) return false;
   const bool follows_another_mode = !empty() && rounds_.back()->assign().mode != assign.mode;
   if (assign.replays > 0 ? !exchanges_gradients(assign.mode) : follows_another_mode) return false;
+  if (!assign.ranks.empty() && !exchanges_gradients(assign.mode)) return false;
   std::shared_ptr<Stepper> round = make_stepper(assign);
   if (!round) return false;
   assigned_ = assign.round;
@@ -152,6 +153,7 @@ protocol::Report RoundQueue::report() const {
   report.released = released();
   report.position = script_.position;
   report.base = script_.merger.id();
+  report.high_ranks.assign(script_.high_ranks.begin(), script_.high_ranks.end());
   const auto& refusal = script_.screen.refusal;
   if (refusal && refusal->round <= report.released) report.refused_norm = refusal->norm;
   return report;

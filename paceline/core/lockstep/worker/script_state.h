@@ -4,6 +4,7 @@
 #include <cstdlib>
 #include <memory>
 #include <new>
+#include <set>
 #include <span>
 
 #include "paceline/base/random.h"
@@ -48,10 +49,12 @@ struct Turn {
   double share = 1;         // With whole batches, the worker's share of the round's steps.
   std::uint64_t group = 0;  // The script leaves any other group.
   protocol::Audit audit = {};
+  SketchShapes sketches = {};
 };
 
 // What a script shares with its worker, and what one round leaves to the next. Drivers write only
-// the vector. Between two steps the script's state is a replica, and `position` describes it.
+// the vector and `high_ranks`. Between two steps the script's state is a replica, and `position`
+// describes it.
 struct ScriptState {
   ScriptState(const protocol::Enroll& script, BufferPool& pool)
       : units(script.units),
@@ -64,7 +67,9 @@ struct ScriptState {
     make_private();
   }
 
-  std::span<float> model() { return vector.subspan(layout.header()); }
+  std::span<float> model() {
+    return std::span(vector.data(), layout.size()).subspan(layout.header());
+  }
   // Gives the replica ids that no other worker has.
   void make_private() { position.weights = position.optimizer = ids.next(); }
   void add_trained(const Ranges& covers, const Ranges& missing) {
@@ -80,7 +85,8 @@ struct ScriptState {
   // calloc() touches no page of a large vector, and only exact steps use it.
   const std::unique_ptr<void, void (*)(void*)> memory{std::calloc(layout.size(), sizeof(float)),
                                                       std::free};
-  std::span<float> vector;  // The header, and then a gradient.
+  std::span<float> vector;             // The header, and then a gradient in the round's layout.
+  std::set<std::uint32_t> high_ranks;  // For the Report, until a round sends them plainly.
   Rng ids;
   protocol::Position position;
   bool is_behind = false;  // The script passes epochs, and its position stays where it was.

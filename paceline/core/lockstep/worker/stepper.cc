@@ -24,7 +24,11 @@ Action Stepper::begin_step() {
           .rule = round.rule,
           .compression = round.encoding.compression,
           .group = round.route.group,
-          .audit = round.audit};
+          .audit = round.audit,
+          .sketches = exchange_->layout().sketches()};
+  script_.vector = {script_.vector.data(), exchange_->layout().size()};
+  std::erase_if(script_.high_ranks,
+                [&](std::uint32_t tensor) { return !turn.sketches.contains(tensor); });
   auto part = std::ranges::lower_bound(round.parts, turn.step, {}, &protocol::Part::step);
   for (; part != round.parts.end() && part->step == turn.step; ++part) {
     turn.parts.push_back(part->range);

@@ -96,7 +96,6 @@ void Worker::take(const protocol::Message& message, const Payload& payload) {
         require(exchanger.take(kCoordinator, mean, payload), "a mean does not fit this model");
       },
       [&](const protocol::Group& group) { script().group = group; },
-      [&](const protocol::Extend& question) { exchanger.take(question); },
       [&](const protocol::Merged& merged) {
         require(script().merger.take(merged, payload), "a merge does not fit this model");
       },

@@ -27,7 +27,8 @@ RosterOptions roster_options(const CoordinatorOptions& options, const Strategy& 
                    : options.history.resume ? options.history.resume->start
                                             : "",
           .coding = strategy.group() ? strategy.group()->coding() : protocol::Coding{},
-          .machines = options.machines};
+          .machines = options.machines,
+          .batch_size = options.batch_size};
 }
 
 // Empty: the run is complete, or somebody has stopped it.
@@ -577,6 +578,7 @@ void Coordinator::from_worker(WorkerId worker, const protocol::Ask& ask) {
 void Coordinator::from_worker(WorkerId worker, const protocol::Progress& progress) {
   if (!roster_.is_current(worker, progress.incarnation)) return;
   metrics_.reported(worker, progress);
+  metrics_.stats().model.layers = largest_layers(roster_.tensors(), progress.ranks);
   if (!progress.problem.empty()) return;
   WorkerLease* const lease = training_ ? &training_->lease_of(worker) : recovery()->adopted(worker);
   if (lease != nullptr && lease->note_report(progress.step)) metrics_.stepped(worker, progress);

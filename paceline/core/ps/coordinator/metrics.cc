@@ -82,6 +82,8 @@ void Metrics::log_epoch() {
 void Metrics::reported(WorkerId id, const protocol::Progress& progress) {
   if (!progress.problem.empty()) problems_[id] = progress.problem.substr(0, kMaxProblem);
   stats_.bytes.pushed += progress.pushed_bytes;
+  stats_.workers[id.value].pushed_bytes += progress.pushed_bytes;
+  if (progress.pushed_bytes > 0) stats_.bytes.plain += sizeof(float) * stats_.model.parameter_count;
   stats_.bytes.pulled += progress.pulled_bytes;
 }
 

@@ -4,6 +4,8 @@
 #include <limits>
 #include <utility>
 
+#include <nlohmann/json.hpp>
+
 #include "paceline/base/json.h"
 #include "paceline/base/text.h"
 #include "paceline/core/agreement.h"
@@ -226,9 +228,11 @@ std::optional<protocol::Configure> Roster::configure(std::uint32_t index) const 
   if (!options_.code) return configure;
   configure.coding = options_.coding;
   if (options_.code->needs_whole_tensors()) {
-    TensorRange range = tensors_in(first_.tensors, begin, end);
-    configure.tensors = std::move(range.tensors);
-    configure.first_tensor = range.first;
+    configure.tensors = tensors_in(first_.tensors, begin, end);
+    // A script's stream counts whole batches.
+    auto start = parse_json_or_null(first_.start, kPeerJson);
+    const bool has_size = start.is_object() && start["batch_size"].is_number_unsigned();
+    configure.batch = has_size ? start["batch_size"].get<std::uint64_t>() : options_.batch_size;
   }
   return configure;
 }

@@ -26,6 +26,7 @@ struct RosterOptions {
   std::string start = {};   // The run's Join::start. If empty, the first worker sets it.
   protocol::Coding coding = {};
   std::vector<Machine> machines = {};
+  std::uint64_t batch_size = 1;
 };
 
 // The roster tracks the link, the process id and the silence of every process of the run. It also

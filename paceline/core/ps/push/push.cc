@@ -163,7 +163,7 @@ GradientComputed carry_out(const Compute& compute, Trainer& trainer,
 }
 
 MoreComputed carry_out(const ComputeMore& more) {
-  MoreComputed computed{.server = more.server, .answer = {more.question.push, more.question.round}};
+  MoreComputed computed{.server = more.server, .answer = {more.question.push}};
   try {
     const auto payload = more.maker->more(more.server, more.question);
     if (payload) {

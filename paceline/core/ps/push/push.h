@@ -140,7 +140,7 @@ class PushMerger {
   // ---- Some kinds may have to ask workers for more than their pushes (sketches) ----
 
   // Workers sketch the next version with these ranks. The server sends them with the parameters.
-  virtual std::vector<Ranks> ranks() const { return {}; }
+  virtual std::vector<std::uint32_t> ranks() const { return {}; }
   // Takes a worker's answer. The server logs an error.
   virtual Status take(const ServerView&, const protocol::Extension&, const Payload&) { return {}; }
   // The server calls this after each push, answer and decision, and on each tick. The merger looks

@@ -439,6 +439,7 @@ void Server::take(NodeId from, const protocol::Pull& pull) {
 // ---- liveness and the end ----
 
 void Server::on(const TimerFired& fired) {
+  if (fired.id == TimerId::Wake && initialised_) follow();
   if (fired.id != TimerId::Tick) return;
   out_.emplace_back(SetTimer{TimerId::Tick, now_ + kServerTick});
   if (initialised_) follow();

@@ -105,7 +105,7 @@ void ShardClient::move_parameters_to(Compute& compute) {
   compute.heads.reserve(shards_.size());
   for (Shard& shard : shards_) {
     compute.parameters.push_back(std::exchange(shard.parameters, nullptr));
-    compute.heads.push_back(std::move(shard.head));
+    compute.heads.push_back(shard.head);
   }
 }
 
@@ -192,6 +192,8 @@ void ShardClient::send_lost(std::uint32_t server, std::optional<Step> awaited) {
 void ShardClient::report_traffic(protocol::Progress& progress) {
   progress.pushed_bytes = std::exchange(pushed_bytes_, 0);
   progress.pulled_bytes = std::exchange(pulled_bytes_, 0);
+  for (const Shard& shard : shards_)
+    progress.ranks.insert(progress.ranks.end(), shard.head.ranks.begin(), shard.head.ranks.end());
 }
 
 }  // namespace paceline::core::ps

@@ -326,7 +326,7 @@ class AskedWorkerTest : public WorkerTest {
     servers_up();
   }
   Outputs ask(std::uint32_t server, Step s) {
-    return step(from(server_node(server), protocol::Extend{.push = {{0}, 1, s}, .round = 1}));
+    return step(from(server_node(server), protocol::Extend{.push = {{0}, 1, s}}));
   }
   Outputs told(std::uint32_t server, Step s, std::string error = {}) {
     return step(MoreComputed{server, {{{0}, 1, s}, 1}, payload_of({1}), std::move(error)});

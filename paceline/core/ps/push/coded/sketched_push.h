@@ -8,10 +8,9 @@
 namespace paceline::core::ps::coded {
 
 // Unlike a code word (code_word.h), this push encodes sketches of the layers' gradients: the
-// servers rebuild a layer of low rank from few numbers. If the numbers were too few, a server asks
-// the workers for more of the same gradients, round after round. It tells the coordinator of the
-// last pushes only when it has the sum. So the superstep stays open meanwhile, and a worker that
-// comes back can answer too.
+// servers rebuild a layer of low rank from few numbers. If a layer's rank was too high, a server
+// asks the workers for that layer itself. It tells the coordinator of the last pushes only when it
+// has the sum. So the superstep stays open meanwhile, and a worker that comes back can answer too.
 Result<std::shared_ptr<PushMaker>> make_sketch_maker(const MakerOptions& options,
                                                      const coding::GradientCode& code);
 // The code must have low-rank options.

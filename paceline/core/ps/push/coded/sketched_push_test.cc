@@ -1,7 +1,6 @@
 // Sketches that turn out to be too small, between one server and two workers who both must answer.
 #include "paceline/core/ps/push/coded/sketched_push.h"
 
-#include "paceline/algo/coding/layered.h"
 #include "paceline/base/random.h"
 #include "paceline/core/ps/push/coded/library.h"
 #include "paceline/core/ps/push/model_trainer.h"
@@ -67,7 +66,15 @@ class SketchedPushTest : public ::testing::Test {
                           .maker = makers_[worker]};
     return carry_out(compute, trainer_, std::atomic<bool>(false));
   }
-  Outputs step(const Input& input) { return server_.step(now_, input); }
+  Outputs step(const Input& input) {
+    Outputs outputs = server_.step(now_, input);
+    for (const Decode& decode : all_of<Decode>(outputs)) {
+      EXPECT_THAT(sent<protocol::Held>(outputs), IsEmpty());
+      decode.run();
+      outputs = step(TimerFired{TimerId::Wake});
+    }
+    return outputs;
+  }
   static PushId id(std::uint32_t worker) { return {{worker}, worker + 1, 0}; }
   Outputs give(std::uint32_t worker, std::optional<PushId> as = {}) {
     const PushPart& part = computed_[worker].parts.at(0);
@@ -103,14 +110,10 @@ TEST_F(SketchedPushTest, TheCoordinatorHearsOfTheLastPushOnceTheSumIsThere) {
   EXPECT_THAT(sent<protocol::Held>(give(0)), SizeIs(1));
   Outputs outputs = give(1);
   EXPECT_THAT(sent<protocol::Held>(step(PeerUp{kCoordinator})), SizeIs(1)) << "the first one";
-  for (std::uint32_t round = 1; sent<protocol::Held>(outputs).empty(); ++round) {
-    ASSERT_LT(round, coding::LayeredDecoder::kRounds);
-    const auto asked = sent<protocol::Extend>(outputs);
-    ASSERT_THAT(asked, SizeIs(2));
-    EXPECT_EQ(asked[0].round, round);
-    EXPECT_THAT(extend(asked[0]), IsEmpty());
-    outputs = extend(asked[1]);
-  }
+  const auto asked = sent<protocol::Extend>(outputs);
+  ASSERT_THAT(asked, SizeIs(2));
+  EXPECT_THAT(extend(asked[0]), IsEmpty());
+  outputs = extend(asked[1]);
   EXPECT_EQ(sent<protocol::Held>(outputs)[0].push, id(1));
   const auto next = decide({.updates = {{{id(0), id(1)}, 2, 1, 0.5F, 1, std::nullopt}},
                             .recipients = {{worker_node({0}), 1, 1}}});
@@ -118,8 +121,7 @@ TEST_F(SketchedPushTest, TheCoordinatorHearsOfTheLastPushOnceTheSumIsThere) {
     EXPECT_NEAR(server_.parameters()[i], -0.25F * source_.sum[i], 1e-4F);
   }
   ASSERT_THAT(sent<protocol::Parameters>(next), SizeIs(1));
-  EXPECT_THAT(sent<protocol::Parameters>(next)[0].ranks, ElementsAre(Ranks{3, 7}, Ranks{}))
-      << "rank=1: from 1 each step";
+  EXPECT_THAT(sent<protocol::Parameters>(next)[0].ranks, ElementsAre(0, 0));
 }
 
 // A worker that is lost between two rounds is made good by itself: the superstep is still open.
@@ -132,12 +134,7 @@ TEST_F(SketchedPushTest, WhoeverComesBackBetweenTwoRoundsAnswersToo) {
   asked = sent<protocol::Extend>(back);
   ASSERT_THAT(asked, SizeIs(1));
   EXPECT_EQ(asked[0].push, again);
-  while (!asked.empty()) {
-    const Outputs outputs = extend(asked.back());
-    EXPECT_THAT(sent<protocol::Held>(outputs), IsEmpty()) << "what it pushed is dropped";
-    asked = sent<protocol::Extend>(outputs);
-    if (!asked.empty()) extend(asked[0]);
-  }
+  EXPECT_THAT(sent<protocol::Held>(extend(asked[0])), IsEmpty()) << "its push is dropped";
   EXPECT_THAT(sent<protocol::Held>(give(1, again)), SizeIs(1));
 }
 
@@ -148,14 +145,13 @@ TEST_F(SketchedPushTest, AsksAgainThoseWhoDoNotAnswerAndGivesUpOnceNobodyCompute
   const Outputs tick = step(TimerFired{TimerId::Tick});
   EXPECT_THAT(receivers<protocol::Extend>(tick), ElementsAre(worker_node({1})));
   EXPECT_THAT(sent<protocol::Held>(tick), SizeIs(1)) << "the first push again, not the second";
-  // Rounds and incarnations that are not asked for, and the wrong size, change nothing.
-  step(from(worker_node({1}), protocol::Extension{asked[1].push, 2}, payload_of({1})));
-  step(from(worker_node({1}), protocol::Extension{{{1}, 9, 0}, 1}, payload_of({1})));
-  step(from(worker_node({0}), protocol::Extension{asked[1].push, 1}, payload_of({1})));
+  // Incarnations that are not asked for, and the wrong size, change nothing.
+  step(from(worker_node({1}), protocol::Extension{{{1}, 9, 0}}, payload_of({1})));
+  step(from(worker_node({0}), protocol::Extension{asked[1].push}, payload_of({1})));
   const auto logs = all_of<Log>(
-      step(from(worker_node({1}), protocol::Extension{asked[1].push, 1}, payload_of({1}))));
+      step(from(worker_node({1}), protocol::Extension{asked[1].push}, payload_of({1}))));
   ASSERT_THAT(logs, SizeIs(1));
-  EXPECT_THAT(logs[0].text, HasSubstr("more of a sketch has 4 bytes"));
+  EXPECT_THAT(logs[0].text, HasSubstr("has 4 bytes"));
 
   const auto stops_within = [&](Duration time) {
     for (const Time end = now_ + time; now_ < end; now_ += milliseconds(500)) {
@@ -181,13 +177,11 @@ TEST_F(SketchedPushTest, WhatWasComputedAtAnotherVersionIsNoAnswer) {
   EXPECT_EQ(more.error, "");
 }
 
-TEST_F(SketchedPushTest, RefusesWhatIsMixedOtherwiseOrNoSketch) {
-  computed_[1] = compute(1, {.version = 9, .ranks = {{3, 7}, {}}});
+TEST_F(SketchedPushTest, RefusesSketchesOfAnotherVersion) {
+  computed_[1] = compute(1, {.version = 9, .ranks = {1, 0}});
   const auto refused = sent<protocol::PushRefused>(give(1));
   ASSERT_THAT(refused, SizeIs(1));
-  EXPECT_THAT(refused[0].why, HasSubstr("mixed otherwise"));
-  EXPECT_THAT(compute(1, {.ranks = {{30, 40}, {}}}).error,
-              HasSubstr("server 0 asks for a round of sketches of tensor 0"));
+  EXPECT_THAT(refused[0].why, HasSubstr("another version"));
   EXPECT_FALSE(library().merger({.count = 10, .coding = kCoding, .tensors = {{3, 3}}}));
 }
 
