@@ -79,7 +79,7 @@ TEST(SummaryTest, HasTheFieldsOfTheContract) {
     "evaluated_version": 19, "saved_version": 19, "model_file": "checkpoints/final.safetensors",
     "model_problem": null, "samples_skipped": 64, "left_out": {"metrics.jsonl": 3},
     "skipped": [{"begin": 96, "count": 1, "worker": 1, "step": 2, "why": "one sample"}],
-    "bytes": {"pushed": 8000000000, "pulled": 9000000000}, "param_sha256": "ab12"})");
+    "bytes": {"pushed": 8000000000, "pulled": 9000000000, "saved": null}, "param_sha256": "ab12"})");
   for (const auto& [name, value] : contract.items()) {
     EXPECT_EQ(summary.value(name, Json("left out")), value) << name;
   }

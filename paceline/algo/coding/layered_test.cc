@@ -51,8 +51,8 @@ std::vector<std::vector<float>> draw(std::uint32_t partitions, std::uint32_t ran
 
 // Six workers send sketches of rank 3, and worker 1 is late. Returns the tensors that had to travel
 // plainly afterwards.
-std::vector<std::uint32_t> exchange(const char* spec,
-                                    const std::vector<std::vector<float>>& partitions) {
+std::vector<std::uint32_t> plain_ones(const char* spec,
+                                      const std::vector<std::vector<float>>& partitions) {
   const auto code = *make_code(spec, 6, kSeed);
   const std::uint32_t survivors[] = {0, 2, 3, 4, 5};
   std::vector<float> sum(partitions[0].size(), NAN);
@@ -86,20 +86,20 @@ std::vector<std::uint32_t> exchange(const char* spec,
 TEST(LayeredWord, GivesThePlainSumWhateverTheRankIs) {
   for (const char* spec : {"grouped:s=1,d=3", "ye_abbe:s=1,d=3", "frc:s=1", "crc:s=2"}) {
     for (const std::uint32_t rank : {0U, 1U, 3U})
-      EXPECT_THAT(exchange(spec, draw(6, rank, true, Rng(rank))), IsEmpty()) << spec;
-    EXPECT_THAT(exchange(spec, draw(6, 6, true, Rng(1))), ElementsAre(1, 2)) << spec;
+      EXPECT_THAT(plain_ones(spec, draw(6, rank, true, Rng(rank))), IsEmpty()) << spec;
+    EXPECT_THAT(plain_ones(spec, draw(6, 6, true, Rng(1))), ElementsAre(1, 2)) << spec;
   }
 }
 
 TEST(LayeredWord, NeedsOnlyTheRankOfEachGroup) {
-  EXPECT_THAT(exchange("grouped:s=1,d=3", draw(6, 1, false, Rng(1))), IsEmpty());
-  EXPECT_THAT(exchange("ye_abbe:s=1,d=3", draw(6, 1, false, Rng(1))), ElementsAre(1, 2));
+  EXPECT_THAT(plain_ones("grouped:s=1,d=3", draw(6, 1, false, Rng(1))), IsEmpty());
+  EXPECT_THAT(plain_ones("ye_abbe:s=1,d=3", draw(6, 1, false, Rng(1))), ElementsAre(1, 2));
 }
 
 TEST(LayeredWord, FindsAFewSmallEntriesBeyondTheRank) {
   auto partitions = draw(6, 3, true, Rng(1));
   for (std::size_t i = 0; i < 8; ++i) partitions[0][7 + 36 * i] += 0.01F;
-  EXPECT_THAT(exchange("frc:s=1", partitions), ElementsAre(1));
+  EXPECT_THAT(plain_ones("frc:s=1", partitions), ElementsAre(1));
 }
 
 TEST(RankTracker, SendsAFailedTensorPlainlyAndLaterDoublesItsRank) {

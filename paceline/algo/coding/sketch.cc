@@ -76,6 +76,7 @@ bool LayerSketch::rebuild(std::span<const float> sketch, double tolerance, std::
   }
   Eigen::ColPivHouseholderQR<MatrixXd> qr(core);
   const Eigen::Index rank = qr.setThreshold(1e-10).rank();
+  if (rank == 0) return w.isZero(0);
   MatrixXd left = MatrixXd(y * qr.colsPermutation()).leftCols(rank);
   qr.matrixR()
       .topLeftCorner(rank, rank)

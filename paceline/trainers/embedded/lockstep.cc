@@ -88,11 +88,10 @@ class SharedWorker {
     process_.make_driver({.save = process_.model_cache()});
     const MutexLock lock(mutex_);
     worker_ = std::make_unique<Worker>(
-        core::lockstep::WorkerOptions{
-            .coordinator = process_.address_of(kCoordinator),
-            .script = std::move(script),
-            .seed = process_.config().run.seed,
-            .keeps_origin = process_.job().is_open && process_.config().code.scheme == "none"},
+        core::lockstep::WorkerOptions{.coordinator = process_.address_of(kCoordinator),
+                                      .script = std::move(script),
+                                      .seed = process_.config().run.seed,
+                                      .keeps_origin = process_.job().is_open},
         process_.pool());
     thread_ = std::thread([this] { drive(); });
     return {};

@@ -19,9 +19,10 @@ std::size_t room_for(const Journal::Step& step) {
 
 }  // namespace
 
-Journal::Journal(double vector_bytes)
-    : capacity_(static_cast<std::size_t>(
-          std::clamp(kJournalBytes / vector_bytes, kLeastJournalVectors, kMostJournalVectors))) {}
+void Journal::fit(double vector_bytes) {
+  capacity_ = static_cast<std::size_t>(
+      std::clamp(kJournalBytes / vector_bytes, kLeastJournalVectors, kMostJournalVectors));
+}
 
 void Journal::move_to(ReplicaId replica) {
   if (replica == replicas_.back()) return;

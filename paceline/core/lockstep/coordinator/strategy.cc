@@ -44,7 +44,8 @@ class GradientStrategy : public Strategy {
 
   void prepare(Round& round) override {
     if (compression::is_lossy(round.assign.encoding.compression)) run_.findings.note_rounding();
-    const Recovery& recovery = parts_.recovery;
+    Recovery& recovery = parts_.recovery;
+    recovery.journal.fit(static_cast<double>(round.layout.size() * sizeof(float)));
     // A step goes on without a late auditor, which then replays it.
     if (round.whole || recovery.catch_up().needs_means())
       round.witness = recovery.transfers.nearest();

@@ -112,6 +112,9 @@ class OpenRun {
         timers_[{node, timer->id}] = timer->at;
       } else if (const auto* compute = std::get_if<Compute>(&output)) {
         post(node, carry_out(*compute, trainer_, std::atomic<bool>(false)));
+      } else if (const auto* decode = std::get_if<Decode>(&output)) {
+        decode->run();
+        post(node, TimerFired{TimerId::Wake});
       } else if (const auto* more = std::get_if<ComputeMore>(&output)) {
         post(node, carry_out(*more));
       } else if (const auto* initial = std::get_if<MakeInitial>(&output)) {
