@@ -11,7 +11,8 @@
 namespace paceline::coding {
 namespace {
 
-using Lanes = float __attribute__((vector_size(32), aligned(4), may_alias));
+// Clang lowers the alignment only in a typedef. NOLINTNEXTLINE(modernize-use-using)
+typedef float Lanes __attribute__((vector_size(32), aligned(4), may_alias));
 constexpr std::size_t kTileRows = 4;
 constexpr std::size_t kTileColumns = 16;
 constexpr std::size_t kBlockFloats = 1U << 16U;
@@ -20,7 +21,7 @@ constexpr std::size_t kBlockFloats = 1U << 16U;
 PACELINE_VECTOR_CLONES void add_tile(const MatrixView<const float>& left, const float* panel,
                                      const MatrixView<float>& out) {
   Lanes sums[kTileRows][2] = {};
-  const auto* right = reinterpret_cast<const Lanes*>(panel);
+  const Lanes* const right = reinterpret_cast<const Lanes*>(panel);
   for (std::size_t k = 0; k < left.columns; ++k) {
     for (std::size_t i = 0; i < kTileRows; ++i) {
       const float factor = left.at(std::min(i, left.rows - 1), k);
