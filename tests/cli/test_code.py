@@ -134,34 +134,26 @@ def test_codes_of_many_workers_decode_from_every_set_tried(paceline, tmp_path, s
         assert numpy.allclose(decoded, total, rtol=0, atol=1e-9)
 
 
-def rebuilt(numbers, p, q, columns, rows):
-    """The mixed matrix from a sketch: its first columns, then the rest of its first rows."""
-    left = numbers[:p * columns].reshape(columns, p).T
-    top = numbers[p * columns:].reshape(q - columns, rows).T
-    solved = numpy.linalg.lstsq(left[:rows], numpy.hstack([left[:rows], top]), rcond=1e-5)[0]
-    return left @ solved
-
-
 @pytest.mark.parametrize("spec,workers,rank,rows,columns", [
     ("grouped:s=1,d=3", 6, 4, 48, 32), ("grouped:s=1,d=3", 6, 4, 32, 48), ("frc:s=1", 6, 3, 20, 20),
-    ("ye_abbe:s=1,d=4", 8, 5, 33, 21), ("grouped:s=2,d=5", 20, 2, 24, 16)])
+    ("ye_abbe:s=1,d=4", 8, 5, 33, 31), ("grouped:s=2,d=5", 20, 2, 24, 16)])
 def test_dumped_sketches_are_those_of_the_gradients(paceline, tmp_path, spec, workers, rank, rows,
                                                     columns):
     code = paceline("code", "--scheme", spec, "-n", workers, "--shape", f"{rows},{columns}", "--rank",
                     rank, "--dump", "dump", "--json").json
     folder = tmp_path / "dump"
     p, q = max(rows, columns), min(rows, columns)
-    size = (rank + 2) * p + (rank + 6) * (q - rank - 2)
+    size = (rank + 2) * p + (rank + 6) * q
     payloads = numpy.stack([matrix(folder / f"payload_{w}.csv")[0] for w in range(workers)])
     assert payloads.shape[1] == -(-size // (code["d"] - code["s"])) == code["numbers_sent"]
     gradients = [matrix(folder / f"gradient_{p}.csv").reshape(rows, columns)
                  for p in range(code["k"])]
-    # Mixing is orthogonal: it changes no singular value.
-    expected = numpy.linalg.svd(sum(gradients), compute_uv=False)
+    total = sum(gradients) if rows >= columns else sum(gradients).T
     for i, there in enumerate(survivors_in(folder)[:10]):
         numbers = (matrix(folder / f"decode_{i}.csv") @ payloads[there]).reshape(-1)[:size]
-        found = numpy.linalg.svd(rebuilt(numbers, p, q, rank + 2, rank + 6), compute_uv=False)
-        assert numpy.allclose(found, expected, rtol=0, atol=1e-4 * expected[0])
+        y, w = numbers[:(rank + 2) * p].reshape(-1, p), numbers[(rank + 2) * p:].reshape(-1, q)
+        projected = numpy.linalg.pinv(y) @ y @ total @ numpy.linalg.pinv(w) @ w
+        assert numpy.linalg.norm(projected - total) < 1e-4 * numpy.linalg.norm(total), "they span its columns and rows"
 
 
 def test_a_dump_wants_a_folder_of_its_own(paceline, refused, tmp_path):
