@@ -33,8 +33,8 @@ function machineColumns(run, isLive) {
       cell: (share, worker) => el("div.with-bar", el("span", percentText(share)), timeBar(sharesOf(worker.seconds))) },
     run.stalls.length > 0 && { name: "Stalls", value: (worker) => run.field("lateness")?.[worker.rank]?.stalls, cell: countText },
     { name: "Memory", value: (worker) => worker.memory_bytes, cell: (_, worker) => memoryCell(worker) },
-    isNumber(run.field("bytes")?.saved) && { name: "Pushed", value: (worker) => worker.pushed_bytes, cell: bytesText },
-    { name: "Sent", value: (worker) => worker.sent_bytes, cell: bytesText },
+    isNumber(run.field("bytes")?.saved) ? { name: "Pushed", value: (worker) => worker.pushed_bytes, cell: bytesText }
+      : { name: "Sent", value: (worker) => worker.sent_bytes, cell: bytesText },
     { name: "Received", value: (worker) => worker.received_bytes, cell: bytesText },
     isLive && { name: "Last heard", value: (worker) => worker.heard_seconds,
       cell: (seconds) => (seconds + run.staleSeconds < 2 ? "just now" : `${durationText(Math.round(seconds + run.staleSeconds))} ago`) },
