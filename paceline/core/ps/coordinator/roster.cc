@@ -233,10 +233,14 @@ std::optional<protocol::Configure> Roster::configure(std::uint32_t index) const 
   configure.coding = options_.coding;
   if (options_.code->needs_whole_tensors()) {
     configure.tensors = tensors_in(first_.tensors, begin, end);
-    // A script's stream counts whole batches.
+    // A position of a script may be a whole batch.
     auto start = parse_json_or_null(first_.start, kPeerJson);
     const bool has_size = start.is_object() && start["batch_size"].is_number_unsigned();
     configure.batch = has_size ? start["batch_size"].get<std::uint64_t>() : options_.batch_size;
+    if (split_.is_split()) {
+      configure.batch = split_.partition_size(options_.code->partitions()) *
+                        std::max<std::uint64_t>(configure.batch / split_.positions, 1);
+    }
   }
   return configure;
 }
