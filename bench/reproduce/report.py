@@ -95,7 +95,7 @@ def findings(task: Task, claims: list[Claim]) -> str:
     return f"""- With one slow worker, ElasticBSP converges {common} as fast as BSP at the paper's learning rate,
   and {best} at each policy's best rate ({task.title}, only {task.epochs:g} epochs, {task.seeds} seeds).
 - DynamicSSP as printed converges {printed} as fast as SSP.
-- Our low-rank code sends {shorter.cases[0].measured} of a code that ignores the rank."""
+- Our low-rank code sends {shorter.cases[0].measured} of a code that ignores the rank, but {shorter.cases[1].measured} of plain factors."""
 
 
 def publish(task: Task, claims: list[Claim], folder: Path) -> None:

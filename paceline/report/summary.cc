@@ -340,7 +340,7 @@ std::vector<std::string> outcome_lines(const store::RunSpec& config, const core:
                      " in place of ", bytes_text(static_cast<double>(plain))));
   add("stalls:", stalls_text(training));
   if (!stats.alerts.empty()) add("alerts:", cat("`paceline status` lists ", stats.alerts.size()));
-  if (found.verdict && config.is_script()) {
+  if (found.verdict && (stats.split || config.is_script())) {
     add("verdict:", verdict_text(found) + audits_text(stats));
     // Advice follows the first sentence, and the run has shown it in a warning.
     for (const core::Difference& reason : found.differences) {

@@ -120,7 +120,7 @@ class LossWeigher(Watcher):
         seen, self._seen, self._weights, _thread.weigher = self._seen, [], [], None
         self._turns += bool(seen)
         assignment = step.turn.assignment
-        if self._setup.checked_batch and (self._turns <= _FIRST_TURNS or assignment is None or assignment.exchange):
+        if self._setup.checked_batch and (self._turns <= _FIRST_TURNS or assignment is None or assignment.exchange or assignment.push):
             for one, samples, terms, is_weighed in seen:
                 is_simple = not self._is_mixed and all(float(term.on_host) == float(terms[0].on_host) for term in terms[1:])
                 if not (is_weighed and is_simple) and not all(term.is_even(samples if self._setup.order else 1) for term in terms):

@@ -7,7 +7,7 @@ namespace compute_slot_test {
 
 TEST(ComputeSlot, HoldsAResultForTheFloorOfEachGradient) {
   ComputeSlot slot(Duration{100});
-  slot.begin_batch({.gradients = 3}, Time{1000});
+  slot.begin_batch({.count = 3, .gradients = 3}, Time{1000});
   ASSERT_TRUE(slot.end_task());
   EXPECT_EQ(slot.hold({.took = Duration{40}}), Time{1300});
   EXPECT_FALSE(slot.release(Time{1299}));

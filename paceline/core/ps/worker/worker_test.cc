@@ -329,7 +329,7 @@ class AskedWorkerTest : public WorkerTest {
     return step(from(server_node(server), protocol::Extend{.push = {{0}, 1, s}}));
   }
   Outputs told(std::uint32_t server, Step s, std::string error = {}) {
-    return step(MoreComputed{server, {{{0}, 1, s}, 1}, payload_of({1}), std::move(error)});
+    return step(MoreComputed{server, {{{0}, 1, s}}, payload_of({1}), std::move(error)});
   }
 
   AskedCodes codes_;
