@@ -49,7 +49,8 @@ def test_four_workers_reach_the_weights_of_one_process_although_one_is_killed(tm
     shared, own = (torch.cat([state[name].flatten() for name in alone]) for state in (weights, alone))
     error = ((shared - own).norm() / own.norm()).item()
     print(f"{code}: error {error:.1e}, bytes {summary['bytes']}")  # pytest -s shows it
-    assert error < 1e-3 and printed == ["56", "56"] and summary["exact"] and summary["mode"] == "coded"
+    assert error < 1e-3 and printed == ["56", "56"] and summary["mode"] == "coded"
+    assert summary["verdict"] == ("similar" if "lowrank" in code else "same")
     assert [failure["rank"] for failure in summary["failures"]] == [2]
 
 

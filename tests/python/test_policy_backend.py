@@ -157,12 +157,14 @@ def test_each_part_has_the_rate_of_its_step_also_on_a_late_worker(monkeypatch):
     model = torch.nn.Linear(1, 1)
     optimizer = torch.optim.SGD(model.parameters(), lr=1)
     scheduler = torch.optim.lr_scheduler.ExponentialLR(optimizer, 0.5)
-    session, library = connect(monkeypatch, [4, 5, 6, 11, 20], model, optimizer, scheduler, batch_size=2)
+    session, library = connect(monkeypatch, [4, 5, 6, 11, 14, 20], model, optimizer, scheduler, batch_size=2)
     while turn := session.next_turn():
         session.begin_pass(turn.passes[0])
-        optimizer.step()
-        scheduler.step()
-    assert library.pushes == [([0.5**step], 0.5, 0, 0) for step in (2, 2, 3, 5)]
+        if turn.step != 7 and session.should_step():
+            optimizer.step()
+            scheduler.step()
+    assert library.pushes == [*(([0.5**step], 0.5, 0, 0) for step in (2, 2, 3, 5)), ([0], 0, 0, 0)]
+    assert library.differences == [b"skipped_part"]
 
 
 @pytest.mark.parametrize("change", [None, "clip", "negate", "again", "overflow"])

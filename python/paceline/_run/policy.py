@@ -53,6 +53,7 @@ _MAX_POSITIONS = 2**24  # core::BatchSplit has the same limit.
 _MAX_START = 16384  # Bytes of a text in a message.
 _MAX_SHUFFLING = 12000  # Bytes for the states of two generators.
 _ENDLESS_EPOCH = 2**40  # Length of the run's epochs if the workers share no loader, or one of unknown length.
+_OWN_COUNT = "this worker's loop does not run once for each step. If the script counts its steps, it must use paceline.steps()"
 
 # Values of paceline/trainers/embedded/exchange.h.
 _Answer = enum.IntEnum("_Answer", "WAIT TRAIN RETURN READ WRITE OVER", start=0)
@@ -116,7 +117,7 @@ class PolicyBackend:
         self._step_positions = enrollment.units if 2 * enrollment.least <= enrollment.units <= _MAX_POSITIONS else 1
         self._batch = (c_uint64 * 2)()  # First position and count of what the run gives this worker now.
         self._rates: list[float] = []  # Learning rates of the last step that this worker has counted.
-        self._turns = 0
+        self._warn = functools.cache(functools.partial(process.logger.warning, "paceline: %s"))
         self._has_position = False
         self._is_restored = False  # Whether the run has replaced some state, and the session does not know it yet.
         self._trained_epoch: int | None = None  # Epoch of this worker's last batch.
@@ -146,6 +147,9 @@ class PolicyBackend:
             self._is_restored = False
             return Pause(Reason.RESTORED, reached)
         if answer == _Answer.TRAIN:
+            is_uneven = self._trained_epoch is not None and part.step != progress.step - progress.run_start
+            if is_uneven and self._step_positions > 1 and self._enrollment.auditing.may_count:
+                self._warn(_OWN_COUNT)
             self._push.begin()
             return self._assignment(part, progress.step - progress.run_start)
         # At an epoch's first position the main worker has the model of the epoch before, and may save it as that.
@@ -174,7 +178,6 @@ class PolicyBackend:
             yield self._assignment(last)
 
     def end_step(self, sample: Sequence[float]) -> None:
-        self._turns += 1
         self._trained_epoch = self._replica.progress.epoch
         if not self._is_pushed:
             if self._replica.progress.open_steps:
@@ -191,6 +194,8 @@ class PolicyBackend:
     def report(self, effect: Effect, kind: str, text: str, number: int = 0) -> None:
         if effect is Effect.DIFFERENCE:  # A run with a policy repeats no step, and is unchecked anyway.
             self._library.paceline_policy_report(kind.encode(), text.encode())
+        elif effect in (Effect.NOTE, Effect.UNCHECKED):
+            self._warn(text)
 
     def send_sketch(self, sketch: object) -> None:
         """The parameter server makes no audits."""
@@ -215,8 +220,6 @@ class PolicyBackend:
         self._library.paceline_policy_drain()
 
     def finish(self, is_sound: bool, has_failed: bool) -> None:
-        if not (has_failed or self._is_over):
-            self._warn_of_own_count()
         try:
             if not self._is_over:
                 self._ask(lambda: self._library.paceline_policy_finish(has_failed))
@@ -225,16 +228,6 @@ class PolicyBackend:
 
     def abandon(self) -> None:
         self._library.paceline_policy_leave()
-
-    def _warn_of_own_count(self) -> None:
-        """The run ends with the main script, so a count of its own turns may end the training too early."""
-        steps = self._part(*self._batch).step
-        is_inside_epoch = steps % (self._enrollment.epoch_steps or ENDLESS) > 0
-        if self._turns > steps + 1 and is_inside_epoch and self._enrollment.auditing.may_count and self._settings.is_main_now:
-            text = (
-                "paceline: this worker has trained %d parts of only %d batches. If the script ends by its own count, use paceline.steps()"
-            )
-            process.logger.warning(text, self._turns, steps)
 
     def _join(self, settings: Settings) -> None:
         model, progress, servers = self._replica.model, self._replica.progress, self._servers

@@ -83,7 +83,7 @@ class Push:
             self._withdraw()
             if math.isfinite(sum(sums[: len(tensors)])) and not self._replica.scales_loss:  # A GradScaler only unscales.
                 self._overlaps = False
-                self._report("changed_gradients", f"{_CHANGED}. Without --sync it would see those of the whole batch")
+                self._report("changed_gradients", f"{_CHANGED}. To clip, call torch.nn.utils.clip_grad_norm_ by that full name")
         if factor != 1:
             self._withdraw()
         self._write(model.buffer_count, tensors[model.buffer_count : model.buckets[self._unsent - 1].stop], factor)

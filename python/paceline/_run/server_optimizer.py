@@ -98,7 +98,7 @@ class ServerOptimizer:
         if any(gradient.any() for gradient in gradients) and all(gradient.isfinite().all() for gradient in gradients):
             raise InvalidArgument(
                 "under --sync each batch needs an optimizer.step(), and this script accumulates gradients",
-                f"{advice.accumulation()}, or {_WAY_OUT}",
+                f"{advice.accumulation()} and step after each epoch's last batch too, or {_WAY_OUT}",
             )
 
     def _read_configs(self) -> list[dict[str, Any]]:

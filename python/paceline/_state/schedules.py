@@ -51,14 +51,14 @@ class Schedule:
         """A framework will call the scheduler after each "step" or "epoch". So it can catch up before its first call."""
         self._interval = interval
 
-    def begin_probe(self) -> bool:
-        """Returns True once if the learning rate is unknown, because this worker has joined late and has got no replica.
+    @property
+    def may_lag(self) -> bool:
+        """Whether the learning rate is unknown, because this worker has joined late and has got no replica."""
+        return self._missed > 0 and not (self._interval or self._updates or self._is_probed)
 
-        A dummy turn then shows whether the script calls the scheduler in each step.
-        """
-        is_due = self._missed > 0 and not (self._interval or self._updates or self._is_probed)
-        self._is_probed |= is_due
-        return is_due
+    def begin_probe(self) -> None:
+        """A dummy turn shows now whether the script calls the scheduler in each step."""
+        self._is_probed = True
 
     def note_update(self, counts: bool) -> None:
         """The script has called its optimizer. If that step does not count, neither does the scheduler's step that belongs to it."""

@@ -53,6 +53,7 @@ class Turn:
     audit: Audit = Audit()
     task: int | None = None  # Index of the audit's task that this turn answers.
     is_reading: bool = False  # Whether its passes have samples of an audit. They have weights, but the run does not train on them.
+    is_probe: bool = False  # Whether it is a dummy in which the script is to call its optimizer and schedulers, which are held.
     audited_batches: int = 0  # Batches in the window of a rehearsal.
 
     @property

@@ -185,7 +185,7 @@ class LossWeigher(Watcher):
             self._report(Effect.DIFFERENCE, "sliced_loss", f"{_UNEVEN}, but it has sliced some batches")
 
     def _advise(self) -> None:
-        if self._can_advise:
+        if self._can_advise and not self._setup.settings.policy:
             self._report(Effect.NOTE, "weight", "if the whole loss is a mean over n labels, call paceline.weight(n) before backward()")
 
 

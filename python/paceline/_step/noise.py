@@ -5,6 +5,8 @@ from __future__ import annotations
 import functools
 from typing import SupportsFloat
 
+import torch
+
 from paceline import _compat
 from paceline._base import transfers
 from paceline._base.backend import Backend, Effect
@@ -45,6 +47,9 @@ class NoiseWatch(Watcher):
         self._scales = self._fetch_scales()
         if isinstance(setup.order, Stream) and setup.order.has_lost_samples:
             self._report(Effect.DIFFERENCE, "lost_samples", "the run has not trained some samples of the stream")
+        if turn.assignment and turn.assignment.sketches and any(type(own) is not torch.optim.SGD for own in self._replica.optimizers):
+            text = "a rebuilt gradient has rounding errors in its tiny entries too, and an optimizer such as Adam scales them up"
+            self._report(Effect.DIFFERENCE, "rounding", text)
         if self._replica.has_other_texts:
             self._report(Effect.UNCHECKED, "other_texts", "a worker's optimizer or scheduler holds another text than the run's")
 

@@ -261,6 +261,10 @@ class Session:
         """
         self._join()
         last = self.step
+        if last and last.turn.trains and not (last.has_stepped or last.has_updated) and self.settings.policy and self.setup.checked_batch:
+            self.backend.report(
+                Effect.DIFFERENCE, "skipped_part", "a worker has skipped its part, and under --sync the other parts still count"
+            )
         self.end_turn()
         if step := self._paused:
             self._paused = None
@@ -271,9 +275,9 @@ class Session:
         except process.Preempted:  # The loop gets one more turn, in which it can see its handler's flag and save.
             return self.dummy_turn()
         if turn:
-            self._open(Step(turn, self.setup, *self._join()))
-            may_probe = self.settings.policy and self.setup.checked_batch and self.setup.order and not self.setup.is_hidden
-            return self.dummy_turn() if may_probe and any([schedule.begin_probe() for schedule in self.replica.schedules]) else turn
+            step = Step(turn, self.setup, *self._join())
+            self._open(step)
+            return self._probe_schedulers(step) or turn
         if last and last.is_aborted and last.turn.step == self.progress.step and not (self.cursor.is_behind or self.cursor.is_done):
             report_disagreement(self.backend, "only some workers have left their loop, and that has ended the epoch for all")
         if or_dummy and not self.cursor.has_had_turn:
@@ -610,6 +614,20 @@ class Session:
             watcher.begin_turn(step)
         saving.show(*self.moment)
         return step.turn
+
+    def _probe_schedulers(self, step: Step) -> Turn | None:
+        """Under a policy no replica brings the learning rate. Returns a dummy turn that comes before the step, if that finds the rate."""
+        setup, schedules = self.setup, self.replica.schedules
+        if not (self.settings.policy and setup.checked_batch and any(schedule.may_lag for schedule in schedules)):
+            return None
+        if not setup.order or setup.is_hidden:
+            text = "a worker that has joined or resumed has made its first step with the scheduler's first rate"
+            self.backend.report(Effect.DIFFERENCE, "first_rate", text)
+            return None
+        for schedule in schedules:
+            schedule.begin_probe()
+        self._pause(step, step.turn)
+        return self._open(Step(dataclasses.replace(self.cursor.dummy_turn(0), is_probe=True), setup, *self._join()))
 
     def _pause(self, step: Step, following: Turn) -> None:
         for watcher in self._watchers:

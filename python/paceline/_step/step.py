@@ -186,7 +186,7 @@ class Step:
         """Says whether an update would count now. A script that leaves out a held update has done as well as one that calls it."""
         if not self.may_commit and not self.has_stepped and (self.ends_window or not self.allows_update):
             self.count_update(self.allows_update)
-        return self.ends_window and (self.may_commit or self.turn.is_rehearsal)  # A rehearsal stands for a step of the run.
+        return self.ends_window and (self.may_commit or self.turn.is_rehearsal or self.turn.is_probe)  # These stand for steps.
 
     def defer_exchange(self, backward_passes: int) -> None:
         """Lets the next `backward_passes` only accumulate their gradients."""
