@@ -37,7 +37,7 @@ for epoch in paceline.epochs(3):
 """
 BACK_ENDS = {
     "split": ["--split-batches", "on", "--local-steps", 1],
-    "whole": ["--sync", "asp", "--set", "optimizer.lr_scale=per_update"],
+    "whole": ["--sync", "asp", "--split-batches", "off", "--set", "optimizer.lr_scale=per_update"],
 }
 
 

@@ -295,12 +295,12 @@ class PolicyBackend:
         self._is_pushed = True
         if not (is_extra and self._rates):
             self._rates = self._servers.rates()
-        if (factor := self._servers.unscaling()) is None:
+        if (unscaling := self._servers.unscaling()) is None:
             self._skip()
         else:
-            if self._settings.code:  # A code weights a part by its positions, but a short batch has other shares.
-                factor *= round(weight * self._step_positions / self._batch[1], 9)
-            self._end_step(self._rates if self._push.complete(factor) and math.isfinite(weight) else [], weight)
+            # A code weights a part by its positions, but a short batch has other shares.
+            correction = round(weight * self._step_positions / self._batch[1], 9) if self._settings.code else 1
+            self._end_step(self._rates if self._push.complete(unscaling, correction) and math.isfinite(weight) else [], weight)
         self._await_position(ENDLESS)  # The script finds the new weights after its step, as it does alone.
 
     def _skip(self) -> None:

@@ -70,8 +70,8 @@ class Push:
             self._write(bucket.start, [model.parameters[member - model.buffer_count].grad for member in bucket], is_early=True)
 
     @torch.no_grad()
-    def complete(self, factor: float = 1.0) -> bool:
-        """Writes the rest, with the gradients times `factor`. Returns False if they are not finite.
+    def complete(self, unscaling: float, weight: float) -> bool:
+        """Writes the rest, times `weight`. Returns False if it is not finite.
 
         Buffers travel as their change, which the servers subtract.
         """
@@ -84,10 +84,10 @@ class Push:
             if math.isfinite(sum(sums[: len(tensors)])) and not self._replica.scales_loss:  # A GradScaler only unscales.
                 self._overlaps = False
                 self._report("changed_gradients", f"{_CHANGED}. To clip, call torch.nn.utils.clip_grad_norm_ by that full name")
-        if factor != 1:
+        if (factor := unscaling * weight) != 1:
             self._withdraw()
         self._write(model.buffer_count, tensors[model.buffer_count : model.buckets[self._unsent - 1].stop], factor)
-        self._write(0, changes)
+        self._write(0, changes, weight)
         model.copier.wait()
         self._unsent = len(model.buckets)
         # A sum of finite numbers can overflow.
