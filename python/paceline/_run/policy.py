@@ -150,6 +150,9 @@ class PolicyBackend:
             is_uneven = self._trained_epoch is not None and part.step != progress.step - progress.run_start
             if is_uneven and self._step_positions > 1 and self._enrollment.auditing.may_count:
                 self._warn(_OWN_COUNT)
+            if part.step >= progress.step - progress.run_start:  # A part without samples moves the schedulers too, and pushes no rate.
+                self._replica.skip_to(progress.run_start + part.step)
+                self._rates = self._servers.rates()
             self._push.begin()
             return self._assignment(part, progress.step - progress.run_start)
         # At an epoch's first position the main worker has the model of the epoch before, and may save it as that.
