@@ -17,9 +17,9 @@ def test_a_sketch_gives_its_gradient_back_or_refuses_it(shape):
         with torch.autocast("cpu"):
             factors = layer.rebuild(layer.of(gradient))
             factors.write(rebuilt, 1.0)
-        assert (rebuilt - gradient).norm() <= 1e-5 * gradient.norm() and factors.norm() == pytest.approx(gradient.norm().item(), 1e-4)
+        assert (rebuilt - gradient).norm() <= 1e-5 * gradient.norm()
         assert not rebuilt[3].any() and not rebuilt[:, 5].any(), "Adam would magnify the noise of a dead unit"
-    assert layer.of(gradient).norm().item() == pytest.approx(factors.norm(), 0.3)
+    assert layer.of(gradient).norm().item() == pytest.approx(gradient.norm().item(), 0.3)
     assert layer.rebuild(layer.of(gradient + 1e-4 * torch.randn(shape))) is None
     gradient[0, 0] = math.inf
-    assert math.isnan(layer.rebuild(layer.of(gradient)).norm())
+    assert torch.mm(*layer.rebuild(layer.of(gradient))).isnan().any()

@@ -19,7 +19,7 @@ from paceline._base import transfers
 from paceline._base.backend import Assignment, Exchange, Rerouted, Vote
 from paceline._base.clock import clock
 from paceline._state.tensors import FlatModel, FlatView
-from paceline._step.low_rank import Factors, SketchedView
+from paceline._step.low_rank import SketchedView
 from paceline._step.memory import Accumulator
 from paceline._step.skips import SkipVote
 
@@ -119,7 +119,6 @@ class GradientAverager:
         self._scalers = scalers
         self._route: _Route | None = None  # None unless the step exchanges gradients.
         self._sketched: SketchedView | None = None
-        self._norms: dict[tuple[int, int], float] = {}  # Norms of the rebuilt gradients, by their ids and counts of writes.
         self._screen: Callable[[float], object] | None = None
         self._screened: int | None = None  # Count of writes when the gradients passed the screen.
         self._lock = threading.Lock()  # Each device has its own thread for the backward pass.
@@ -199,7 +198,7 @@ class GradientAverager:
     ) -> None:
         """Begins a step. With None, backward passes are only counted."""
         self._model.copier.wait()
-        self._route, self._norms = None, {}
+        self._route = None
         if exchange and assignment:
             if not self._sketched or self._sketched.sketches != assignment.sketches:
                 self._sketched = SketchedView(self._model, exchange.vector, assignment.sketches) if assignment.sketches else None
@@ -232,9 +231,7 @@ class GradientAverager:
             return
         self._screened = writes
         scale = self._fetch_scale() if is_scaled else 1.0
-        known = [self._norms.get((id(gradient), _compat.count_writes([gradient]))) for gradient in gradients]
-        rest = _norm([gradient for gradient, norm in zip(gradients, known) if norm is None], scale)
-        if self._screen(math.hypot(rest, *(norm / float(scale) for norm in known if norm))):
+        if self._screen(_norm(gradients, scale)):
             return
         self.is_void = True
         for gradient in gradients:  # The script may accumulate on top of them, and the replica may go to other workers.
@@ -318,9 +315,6 @@ class GradientAverager:
             self._store_buffers(flat, own_buffers)
         store = functools.partial(flat.store, trained, targets, float(self._scale), exchange.compression)
         exchange.count_overhead(model.copier.run(store, targets))
-        for index, mean in self._sketched.means.items() if self._sketched else ():
-            if isinstance(mean, Factors) and (target := targets[index - trained.start]) is not None:
-                self._norms[id(target), _compat.count_writes([target])] = mean.norm() * float(self._scale)
 
     def _rebuild(self, flat: SketchedView, exchange: Exchange) -> bool:
         """Finds the means of the sketched gradients. Returns False if the step is void."""

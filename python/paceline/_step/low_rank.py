@@ -32,9 +32,6 @@ class Factors(NamedTuple):
     left: torch.Tensor
     right: torch.Tensor
 
-    def norm(self) -> float:
-        return float(((self.left.T @ self.left) * (self.right @ self.right.T)).sum().sqrt())
-
     def write(self, target: torch.Tensor, scale: float) -> None:
         dtype, rows = _exact_type(target.device), _BLOCK // target.shape[1] + 1
         left, right = (transfers.upload(factor, target.device, dtype) for factor in (self.left * scale, self.right))
