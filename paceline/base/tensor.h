@@ -55,6 +55,6 @@ struct ShardPart {
 };
 
 // Encoding of the vectors that lockstep workers exchange (algo/compression).
-enum class Compression : std::uint8_t { Float32, BFloat16, Int8, Int4, Sparse };
+enum class Compression : std::uint8_t { Float32, BFloat16, Sparse };
 
 }  // namespace paceline

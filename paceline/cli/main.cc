@@ -173,7 +173,7 @@ int main(int argc, char** argv) {
       run_options.begin() + 1,
       {{"--split-batches auto|on|off",
         "The workers divide each batch; off: they train whole batches (auto)", &run.split_batches},
-       {"--exact", "Keeps the result of one machine: no merges, no lossy compression", &run.exact},
+       {"--exact", "Keeps the result of one machine: no merges", &run.exact},
        {"--exchange auto|collective|tls",
         "Exact gradients take NCCL or Gloo, or encrypted links (auto)", &run.exchange},
        {"--local-steps H", "Steps between two merges; 1: exact steps (auto)", &run.local_steps},

@@ -642,7 +642,7 @@ struct Enroll {
   std::string batching = {};
   // Positions in a batch of the script that the run may slice, or 0.
   std::uint64_t checked_batch = 0;
-  double bf16_share = 0;  // Share of the trained weights that are bfloat16.
+  double bf16_share = 0;  // Share of the trained weights that have 16 bits.
   ScriptPhase phase = {};
   Auditing auditing = {};
   bool operator==(const Enroll&) const = default;

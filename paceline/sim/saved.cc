@@ -25,7 +25,7 @@ namespace {
 #define PACELINE_ENUM(...) PACELINE_NAMES(PACELINE_VALUE, __VA_ARGS__)
 
 PACELINE_ENUM(Role, Coordinator, Server, Worker, Evaluator, Backup)
-PACELINE_ENUM(Compression, Float32, BFloat16, Int8, Int4, Sparse)
+PACELINE_ENUM(Compression, Float32, BFloat16, Sparse)
 PACELINE_ENUM(optim::LrScale, PerSample, PerUpdate)
 PACELINE_ENUM(optim::MomentumScale, None, Backdated)
 PACELINE_ENUM(optim::ScheduleName, Constant, Cosine)

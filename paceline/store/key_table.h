@@ -122,13 +122,13 @@ void each_key(C& config, const Visit& visit) {
             {1, 1e6}},
         sync.local_steps);
   visit(Key{"sync.compression",
-            "Lockstep. `float32` and `bf16` lose nothing. `int8` and `int4` round the gradients. "
+            "Lockstep. `float32` and `bf16` lose nothing. "
             "`sparse` merges in as few bits as the link needs. Not set: the run chooses."},
         sync.compression);
   visit(Key{"sync.take_over",
             "Lockstep: other workers take the part of a late one. `false`: they wait for it."},
         sync.take_over);
-  visit(Key{"sync.exact", "Lockstep: no merges and no lossy compression."}, sync.exact);
+  visit(Key{"sync.exact", "Lockstep: no merges."}, sync.exact);
   visit(Key{"sync.exchange",
             "Lockstep: the route of exact gradients. `collective`: NCCL or Gloo, without "
             "encryption. `tls`: Paceline's own links. `auto`: the first where DDP would use it."},

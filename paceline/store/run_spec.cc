@@ -462,8 +462,8 @@ Status Reader::check_lockstep() const {
         "sync.split_batches");
   }
   const bool merges = given.local_steps.count > 1 || given.split_batches == SplitBatches::Off;
-  if (given.exact && (merges || (compresses(given) && compression::is_lossy(*given.compression)))) {
-    return wrong(cat("--exact allows no ", merges ? "merges" : "lossy compression"),
+  if (given.exact && (merges || given.compression == Compression::Sparse)) {
+    return wrong("--exact allows no merges",
                  cat("leave out --exact, or ",
                      merges ? "--local-steps and --split-batches off" : "sync.compression"),
                  "sync.exact");
@@ -474,7 +474,7 @@ Status Reader::check_lockstep() const {
   }
   if (given.compression == Compression::Sparse && given.local_steps.count == 1) {
     return wrong("only merges are sparse, and --local-steps 1 asks for exact steps",
-                 "use int8 or int4", "sync.compression");
+                 "leave out one of them", "sync.compression");
   }
   if (has_code && compresses(given)) {
     return wrong("a gradient code sends float32", "set sync.compression = \"float32\"",

@@ -218,7 +218,8 @@ TEST(RunSpecTest, OnlyAPolicyGivesAScriptTheParameterServer) {
   EXPECT_EQ(engine({code}), "lockstep");
   EXPECT_EQ(engine({set("sync.policy=elastic_bsp:15")}), "servers");
   EXPECT_EQ(engine({code, bsp}), "servers");
-  for (const char* each : {"sync.local_steps=8", "sync.compression=int8", "sync.take_over=false"}) {
+  for (const char* each :
+       {"sync.local_steps=8", "sync.compression=sparse", "sync.take_over=false"}) {
     EXPECT_EQ(engine({set(each)}), "lockstep");
     EXPECT_THAT(engine({set(each), bsp}), HasSubstr("leave out --sync"));
   }

@@ -69,7 +69,7 @@ def _slow_matrix(place: torch.device) -> torch.Tensor:
 
 
 @torch.no_grad()
-def _cross(place: torch.device, compression: str) -> torch.Tensor:
+def _cross(place: torch.device, traffic: str) -> torch.Tensor:
     """Copies tensors of mixed types as a run does, and returns all that has arrived. No device may round these numbers differently."""
     torch.manual_seed(0)
     kinds = [(1100, torch.float32), (300, torch.bfloat16), (1, torch.float32), (2, torch.float32), (100, torch.float16)]
@@ -88,26 +88,26 @@ def _cross(place: torch.device, compression: str) -> torch.Tensor:
     base.adopt()
     for scale in (1.0, 4.0, 1.0):
         change_late()
-        if compression == "sparse":
+        if traffic == "merges":
             messages: list[torch.Tensor] = []
             task = MergeTask(MAX_DEPTH, [], 4, lambda _, room: room.copy_(messages[0]), messages.append)
             base.merge(task)
             base.merge(dataclasses.replace(task, terms=[(4, 0.3, -1)]))
             arrived += [values.reshape(-1).to(torch.float32, copy=True) for values in (*messages, *base.values())]
         else:
-            model.copier.run(lambda: flat.load(everything, tensors, scale, compression), tensors)
+            model.copier.run(lambda: flat.load(everything, tensors, scale), tensors)
             arrived.append(flat.vector.neg_().clone())
-            model.copier.start(lambda: flat.store(everything, tensors, scale, compression), tensors)
+            model.copier.start(lambda: flat.store(everything, tensors, scale), tensors)
             model.copier.run(change_late, tensors)
         arrived += [tensor.cpu().reshape(-1).to(torch.float32, copy=True) for tensor in tensors]
     return torch.cat(arrived)
 
 
-def compare_copies(compression: str, blocks: bool) -> str:
+def compare_copies(traffic: str, blocks: bool) -> str:
     """Returns "right" if the device gives the bits that the CPU gives. Otherwise it says what is wrong."""
     try:
         with mock.patch.dict(os.environ, {transfers.BLOCKING: str(int(blocks))}):
-            wrong = int((_cross(device(), compression) != _cross(torch.device("cpu"), compression)).sum())
+            wrong = int((_cross(device(), traffic) != _cross(torch.device("cpu"), traffic)).sum())
     except Exception as error:  # The report must show it, whatever it is.
         return f"fail with {error!r:.200}"
     return f"give {wrong} wrong values" if wrong else "right"
@@ -126,9 +126,9 @@ def examine(program: str) -> dict[str, object]:
         collective = _compare_training(program, "collective")
         lines.append(f"{collective['what']}")
         finding |= {} if collective["good"] else {"good": False, "fix": "report this, and use --exchange tls until it is fixed"}
-    for compression in ("float32", "bf16", "int8", "int4", "sparse"):
-        usual, blocking = compare_copies(compression, False), compare_copies(compression, True)
-        lines.append(f"{compression}, mixed dtypes: usual copies {usual}, blocking copies {blocking}")
+    for traffic in ("gradients", "merges"):
+        usual, blocking = compare_copies(traffic, False), compare_copies(traffic, True)
+        lines.append(f"{traffic}, mixed dtypes: usual copies {usual}, blocking copies {blocking}")
         if (usual, blocking) != ("right", "right"):
             way_out = f", and set {transfers.BLOCKING}=1 on this machine" if blocking == "right" else ""
             finding |= {"good": False, "fix": f"paste this output into a bug report{way_out}"}

@@ -22,7 +22,7 @@ SETTINGS = {
     "cluster.join_timeout": 32, "cluster.accept_difference": "data", "run.id": "mine",
     "cluster.election_timeout": 4, "cluster.trust": "owner", "cluster.two_hosts": "first", "cluster.token_lifetime": 3600,
 }  # fmt: skip
-LOCKSTEP = {"sync.split_batches": "on", "sync.local_steps": 4, "sync.compression": "int8", "sync.take_over": False}
+LOCKSTEP = {"sync.split_batches": "on", "sync.local_steps": 4, "sync.compression": "sparse", "sync.take_over": False}
 LOCKSTEP |= {"sync.exchange": "tls"}
 SGD = {"optimizer.momentum": 0.5, "optimizer.nesterov": True}
 ADAM = {"optimizer.name": "adamw", "optimizer.beta1": 0.5, "optimizer.beta2": 0.75, "optimizer.eps": 0.125}
@@ -85,7 +85,7 @@ def test_a_worker_program_finds_the_run_and_its_data_from_any_folder(paceline, t
     assert tomli.loads((tmp_path / "seen.toml").read_text())["data"]["path"] == str(tmp_path.resolve() / "data")
 
 
-@pytest.mark.parametrize("option", ["--local-steps=4", "--split-batches=off", "--set=sync.compression=int4"])
+@pytest.mark.parametrize("option", ["--local-steps=4", "--split-batches=off", "--set=sync.compression=sparse"])
 def test_exact_refuses_a_way_that_changes_the_result(paceline, tmp_path, option):
     (tmp_path / "train.sh").touch()
     done = paceline("run", "--exact", option, "train.sh", env=SHELL)

@@ -32,9 +32,8 @@ MODEL_BYTES = 4 * 37_382
 
 @pytest.mark.parametrize("dtype, options, bits, kinds", [
     ("float32", ["--set", "sync.compression=sparse"], 10, {"local_steps"}),
-    pytest.param("float32", ["--set", "sync.compression=int4"], 6, {"compression"}, marks=pytest.mark.full),
     pytest.param("bfloat16", ["--exact", "--local-steps", 1], 17, set(), marks=pytest.mark.full),
-], ids=["merges", "int4", "bf16"])
+], ids=["merges", "bf16"])
 def test_both_hosts_end_with_one_good_model(tmp_path, dtype, options, bits, kinds):
     first, second = tmp_path / "first", tmp_path / "second"
     for folder in (first, second):

@@ -99,13 +99,12 @@ def test_a_code_with_blocking_copies_beside_a_cpu(tmp_path, monkeypatch):
     assert_trained_as_alone(weights)
 
 
-@pytest.mark.parametrize("compression", ["int8", "int4"])
-def test_a_device_and_a_cpu_keep_the_same_bits_with_mixed_dtypes_and_a_scaler(tmp_path, compression):
-    *_, first, second = train(tmp_path, "--local-steps", 1, "--set", f"sync.compression={compression}", on_cpu=[1], is_mixed=True)
+def test_a_device_and_a_cpu_keep_the_same_bits_with_mixed_dtypes_and_a_scaler(tmp_path):
+    *_, first, second = train(tmp_path, "--local-steps", 1, on_cpu=[1], is_mixed=True)
     steps = shared_steps(first, second)
     assert all(step["sum"] == second[step["step"]]["sum"] for step in steps)
     assert last_loss(first, second) < 0.8
-    assert 4 <= statistics.median(step["bytes"] for step in steps) < 4.2
+    assert statistics.median(step["bytes"] for step in steps) < 8.2
     assert_few_waits(steps)
 
 
@@ -171,9 +170,9 @@ except ZeroDivisionError:
     later.append("error")
 assert later == ["error"]
 
-assert doctor.compare_copies("sparse", False) == "right"
+assert doctor.compare_copies("merges", False) == "right"
 transfers.Mark.wait = lambda _: None
-assert "wrong values" in doctor.compare_copies("int8", False) and doctor.compare_copies("int8", True) == "right"
+assert "wrong values" in doctor.compare_copies("gradients", False) and doctor.compare_copies("gradients", True) == "right"
 """
 
 
@@ -187,7 +186,7 @@ def test_doctor_reports_on_the_device(paceline, tmp_path, monkeypatch):
     monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=":")
     done = paceline("doctor", env={"PACELINE_PYTHON": sys.executable})
     print(done.out)
-    assert done.code == 0 and "steps on sim" in done.out and done.out.count("usual copies right, blocking copies right") == 5, done
+    assert done.code == 0 and "steps on sim" in done.out and done.out.count("usual copies right, blocking copies right") == 2, done
 
 
 TRAINER = """

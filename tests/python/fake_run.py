@@ -226,7 +226,6 @@ class FakeBackend:
     def flush(self):
         return Pause(Reason.COMPLETE, self.step)
 
-    compression = "float32"
 
     def count_overhead(self, seconds):
         pass

@@ -10,7 +10,7 @@
 namespace paceline::compression {
 namespace {
 
-constexpr std::string_view kNames[] = {"float32", "bf16", "int8", "int4", "sparse"};
+constexpr std::string_view kNames[] = {"float32", "bf16", "sparse"};
 
 using Bytes = std::span<const std::byte>;
 
@@ -69,54 +69,15 @@ void add_shortened(Bytes& bytes, std::uint8_t width, float factor, std::span<flo
   }
 }
 
-// Levels go from 0 to twice `top`. With 4 bits, the second half of a block has the upper nibbles.
-PACELINE_VECTOR_CLONES
-void quantize(bool has_nibbles, std::span<const float> block, std::vector<std::byte>& bytes) {
-  const float top = has_nibbles ? 7 : 127;
-  const float largest = largest_magnitude(block);
-  const float scale = !std::isfinite(largest) ? NAN : largest > 1e-30F ? largest / top : 0;
-  std::array<std::uint8_t, kBlock> levels{};
-  if (scale > 0) {
-    const float inverse = 1 / scale;
-    for (std::size_t i = 0; i < block.size(); ++i)
-      levels[i] = static_cast<std::uint8_t>(block[i] * inverse + (top + 0.5F));
-  }
-  if (has_nibbles) {
-    for (std::size_t i = 0; i < kBlock / 2; ++i)
-      levels[i] = static_cast<std::uint8_t>(levels[i] + 16 * levels[kBlock / 2 + i]);
-  }
-  append(bytes, &scale, 1);
-  append(bytes, levels.data(), std::min(block.size(), has_nibbles ? kBlock / 2 : kBlock));
-}
-
-PACELINE_VECTOR_CLONES
-void add_quantized(bool has_nibbles, Bytes& bytes, float factor, std::span<float> sums) {
-  const float top = has_nibbles ? 7 : 127;
-  float stored = 0;
-  std::array<std::uint8_t, kBlock> levels{};
-  consume(bytes, &stored, 1);
-  consume(bytes, levels.data(), std::min(sums.size(), has_nibbles ? kBlock / 2 : kBlock));
-  if (has_nibbles) {
-    for (std::size_t i = 0; i < kBlock / 2; ++i) {
-      levels[kBlock / 2 + i] = levels[i] / 16;
-      levels[i] %= 16;
-    }
-  }
-  const float scale = stored;
-  for (std::size_t i = 0; i < sums.size(); ++i)
-    sums[i] += factor * nearest_bfloat16(scale * (static_cast<float>(levels[i]) - top));
-}
-
 }  // namespace
 
 void compress(Compression compression, std::span<const float> values,
               std::vector<std::byte>& bytes) {
   if (compression == Compression::Float32) return append(bytes, values.data(), values.size());
-  bytes.reserve(bytes.size() + values.size() * (is_lossy(compression) ? 9 : 17) / 8);
+  bytes.reserve(bytes.size() + values.size() * 17 / 8);
   for (std::size_t at = 0; at < values.size(); at += kBlock) {
     const auto block = values.subspan(at, std::min(kBlock, values.size() - at));
-    is_lossy(compression) ? quantize(compression == Compression::Int4, block, bytes)
-                          : shorten(block, bytes);
+    shorten(block, bytes);
   }
 }
 
@@ -125,8 +86,7 @@ Bytes add_decompressed(Compression compression, Bytes bytes, float factor, std::
     const auto block = sums.subspan(at, std::min(kBlock, sums.size() - at));
     std::uint8_t width = 4;
     if (compression == Compression::BFloat16) consume(bytes, &width, 1);
-    is_lossy(compression) ? add_quantized(compression == Compression::Int4, bytes, factor, block)
-                          : add_shortened(bytes, width, factor, block);
+    add_shortened(bytes, width, factor, block);
   }
   return bytes;
 }
@@ -154,7 +114,7 @@ Result<Compression> parse_compression(std::string_view name) {
   const auto found = std::ranges::find(kNames, name);
   if (found != std::end(kNames)) return static_cast<Compression>(found - std::begin(kNames));
   return fail(Code::InvalidArgument, cat("\"", name, "\" is not a known compression"),
-              "use float32, bf16, int8, int4 or sparse");
+              "use float32, bf16 or sparse");
 }
 
 std::string_view to_string(Compression compression) {

@@ -11,15 +11,12 @@
 // BFloat16 loses nothing. A block of bfloat16 values takes 16 bits for each, and a block of zeros
 // takes none. Any other block stays in float32.
 //
-// Int8 and Int4 have a scale for each block, and integers up to 127 or 7. They decompress to
-// bfloat16 values. One value that is not finite turns its block into NaN.
-//
 // Sparse has functions of its own, in sparse.h.
 namespace paceline::compression {
 
 inline constexpr std::size_t kBlock = 128;  // values
 
-constexpr bool is_lossy(Compression compression) { return compression > Compression::BFloat16; }
+constexpr bool is_lossy(Compression compression) { return compression == Compression::Sparse; }
 // No compression of `count` values needs more bytes.
 constexpr std::size_t max_size(std::size_t count) { return 5 * count + 32; }
 
@@ -38,7 +35,7 @@ float max_norm(std::span<const float> values);  // A NaN counts as infinite.
 bool is_bfloat16(std::span<const float> values);
 void round_to_bfloat16(std::span<float> values);
 
-// The names are "float32", "bf16", "int8", "int4" and "sparse".
+// The names are "float32", "bf16" and "sparse".
 Result<Compression> parse_compression(std::string_view name);
 std::string_view to_string(Compression compression);
 

@@ -33,29 +33,6 @@ std::vector<float> laplacian(std::size_t count) {
   return values;
 }
 
-TEST(Compressor, IntegersRoundToTheNearestAndKeepAnOverflow) {
-  for (const auto& [compression, top] :
-       {std::pair(Compression::Int8, 127.0F), {Compression::Int4, 7.0F}}) {
-    for (const std::size_t count : {2U, 65U, 128U, 129U, 1000U}) {
-      std::vector<float> values = laplacian(count);
-      const std::vector<float> got = sent_by(compression, values).values;
-      EXPECT_TRUE(is_bfloat16(got));
-      for (std::size_t i = 0; i < count; ++i) {
-        float largest = 0;
-        for (std::size_t k = i / kBlock * kBlock; k < std::min(count, (i / kBlock + 1) * kBlock);
-             ++k)
-          largest = std::max(largest, std::abs(values[k]));
-        ASSERT_LE(std::abs(got[i] - values[i]), largest / top * 0.501F + std::abs(got[i]) / 256)
-            << i;
-      }
-      for (const float bad : {INFINITY, -NAN}) {
-        values.back() = bad;
-        EXPECT_TRUE(std::isnan(sent_by(compression, values).values.back()));
-      }
-    }
-  }
-}
-
 TEST(Compressor, BFloat16LosesNothingOfMixedTypes) {
   std::vector<float> values = laplacian(4 * kBlock);
   round_to_bfloat16(std::span(values).first(3 * kBlock));
@@ -73,7 +50,7 @@ TEST(Compressor, AcceptsAnyBytes) {
     for (std::byte& each : bytes)
       each = static_cast<std::byte>(rng.chance(1, 1 + i % 7) ? rng.next() : 0);
     std::vector<float> sums(rng.below(5000));
-    EXPECT_LE(add_decompressed(static_cast<Compression>(i % 4), bytes, 1, sums).size(),
+    EXPECT_LE(add_decompressed(static_cast<Compression>(i % 2), bytes, 1, sums).size(),
               bytes.size());
   }
 }

@@ -152,8 +152,8 @@ class SetupDrawer {
     run.must_split = one_in(4);
     setup_.program.sets_seed = setup_.cluster.seed % 5 < 3;
     if (!one_in(4)) run.compression = Compression::Float32;
-    if (!run.compression && one_in(2))
-      run.compression = run.local_steps == 1 || one_in(3) ? Compression::Int4 : Compression::Sparse;
+    if (!run.compression && one_in(2) && run.local_steps != 1 && !one_in(3))
+      run.compression = Compression::Sparse;
     if (one_in(2)) run.checkpoints.every_samples = 1 + rng_.below(setup_.program.steps);
     if (!one_in(5)) return;
     constexpr const char* kCodes[] = {"frc:s=1", "ye_abbe:s=1,d=3", "cyclic_mds:s=2",

@@ -62,7 +62,6 @@ using Setting = std::pair<Mode, Compression>;
 constexpr Setting kSparse{Mode::Local, Compression::Sparse};
 constexpr Setting kSettings[] = {
     {Mode::Alone, Compression::Float32}, {Mode::Exact, Compression::Float32},
-    {Mode::Exact, Compression::Int8},    {Mode::Exact, Compression::Int4},
     {Mode::Coded, Compression::Float32}, {Mode::Local, Compression::Float32},
     {Mode::Whole, Compression::Sparse},  kSparse};
 

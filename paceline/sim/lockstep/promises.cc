@@ -23,8 +23,7 @@ bool Promises::loses_nobody() const {
 
 std::string Promises::see(const protocol::Assign& assign) {
   judge_.see(assign);
-  is_lossy_ |=
-      core::lockstep::merges(assign.mode) || compression::is_lossy(assign.encoding.compression);
+  is_lossy_ |= core::lockstep::merges(assign.mode);
   has_whole_batches_ = has_whole_batches_ || assign.mode == protocol::Mode::Whole;
   const std::uint64_t units = setup_.program.units;
   core::lockstep::Ranges left_out{{assign.step * units, assign.steps * units}};

@@ -377,7 +377,6 @@ std::string turn_json(Worker& worker) {
                {turn.rule.least, turn.rule.multiple, static_cast<int>(turn.rule.verdict),
                 turn.rule.exchanges_each_batch}},
               {"audit", {turn.audit.number, turn.audit.is_controlled, std::move(tasks)}},
-              {"compression", compression::to_string(turn.compression)},
               {"share", turn.share},
               {"group", turn.group},
               {"parts", std::move(parts)},

@@ -154,10 +154,6 @@ class Exchange(Protocol):
     def vector(self) -> torch.Tensor:
         """float32 [tensors + 1 + model]: a 1 for each tensor that has values, the loss, and then the layout of `FlatModel`."""
 
-    @property
-    def compression(self) -> str:
-        """How this step's gradients travel: "float32", "bf16", "int8" or "int4". The last two give a mean of bfloat16 values."""
-
     def count_overhead(self, seconds: float) -> None:
         """The open step has spent this time on copies, which the script alone would not make."""
 

@@ -29,8 +29,6 @@ class CollectiveExchange:
     Invariant: the backend writes only to that copy, and nobody reads it without a commit. Any other outcome ends the group.
     """
 
-    compression = "float32"
-
     def __init__(self, engine: Engine, group: Group, model: FlatModel, device: torch.device) -> None:
         self.vector = torch.empty(len(engine.vector), dtype=torch.float32, device=device)
         self.vote, self.tally, self.has_outcome, self.count_overhead = engine.vote, engine.tally, engine.has_outcome, engine.count_overhead

@@ -108,7 +108,6 @@ class LockstepBackend:
     """
 
     replicates = True
-    compression = "float32"
     _group_id: int
     _collective: CollectiveExchange | None
 
@@ -147,7 +146,7 @@ class LockstepBackend:
             return self._pause(action)
         turn = json.loads(self._library.paceline_lockstep_turn())
         self._stride = max(1, turn["step"] - self._last_step) if turn["mode"] == "whole" else 1
-        self._last_step, self.compression = turn["step"], turn["compression"]
+        self._last_step = turn["step"]
         parts = [part for first, count in turn["parts"] for part in self._by_step(first, first + count)]
         if turn["mode"] == "coded":  # Each part is a partition, even if it is empty.
             parts = [Part(first // self._units, first % self._units, first % self._units + count) for first, count in turn["parts"]]

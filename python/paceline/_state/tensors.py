@@ -54,11 +54,9 @@ class Chunk:
     def unpack(self, values: torch.Tensor) -> None:
         _compat.copy_all(self.pieces, self.split(values.to(self.dtype)))
 
-    def crossing_type(self, scale: float, compression: str) -> torch.dtype:
-        """Returns the narrowest type that loses nothing of a mean. Of an own gradient it loses far less than the compression."""
-        if self.dtype.itemsize == 2 and scale == 1:
-            return self.dtype
-        return torch.bfloat16 if compression in ("int8", "int4") else torch.float32
+    def crossing_type(self, scale: float) -> torch.dtype:
+        """Returns the narrowest type that loses nothing."""
+        return self.dtype if self.dtype.itemsize == 2 and scale == 1 else torch.float32
 
 
 def chunks_of(tensors: Sequence[torch.Tensor | None], offsets: Sequence[int]) -> list[Chunk]:
@@ -102,29 +100,26 @@ class FlatView:
         """Returns the floats of these consecutive tensors."""
         return self.vector[self.offsets[bucket.start] : self.offsets[bucket.stop]]
 
-    def load(self, bucket: range, tensors: Sequence[torch.Tensor | None], scale: float = 1.0, compression: str = "float32") -> None:
+    def load(self, bucket: range, tensors: Sequence[torch.Tensor | None], scale: float = 1.0) -> None:
         """Copies the tensors of a bucket into the vector, divided by `scale`. None stands for zeros."""
         views, direct, chunks = self._by_place(bucket, tensors)
         if scale == 1:
             _compat.copy_all(views, direct)
         for view, source in zip(views, direct) if scale != 1 else ():
             torch.div(source if source.dtype == view.dtype and source.device == view.device else view.copy_(source), scale, out=view)
-        packed = (
-            (source.pack() if scale == 1 else source.pack().float() / scale).to(source.crossing_type(scale, compression))
-            for source in chunks
-        )
+        packed = ((source.pack() if scale == 1 else source.pack().float() / scale).to(source.crossing_type(scale)) for source in chunks)
         for chunk, values in zip(chunks, transfers.download(packed)):
             self.vector[chunk.span].copy_(values)
         for index, tensor in zip(bucket, tensors):
             if tensor is None:
                 self.views[index].zero_()
 
-    def store(self, bucket: range, tensors: Sequence[torch.Tensor | None], scale: float = 1.0, compression: str = "float32") -> None:
+    def store(self, bucket: range, tensors: Sequence[torch.Tensor | None], scale: float = 1.0) -> None:
         """Copies the vector into the tensors of a bucket, and skips each None. Multiplying by `scale` may change the vector."""
         views, direct, chunks = self._by_place(bucket, tensors)
         _compat.copy_all(direct, views if scale == 1 else [view.mul_(scale) for view in views])
         for chunk in chunks:
-            values = transfers.upload(self.vector[chunk.span], chunk.device, chunk.crossing_type(scale, compression))
+            values = transfers.upload(self.vector[chunk.span], chunk.device, chunk.crossing_type(scale))
             chunk.unpack(values if scale == 1 else values.float() * scale)
 
     def _by_place(

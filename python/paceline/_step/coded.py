@@ -18,7 +18,6 @@ class CodedExchange:
     """The `Exchange` of all turns of a coded step. The last turn gets the decoded gradient, and the others get zeros."""
 
     _turn: Turn
-    compression = "float32"
 
     def __init__(self, run: Exchange, model: FlatModel, savepoint: Savepoint) -> None:
         self.vector = run.vector

@@ -74,7 +74,7 @@ class _Route:
         def job() -> None:
             if float(weight) != 0:
                 dense = [gradient.to_dense() if gradient is not None and gradient.is_sparse else gradient for gradient in gradients]
-                flat.load(bucket, dense, float(scale) / (float(weight) if is_collective else 1), exchange.compression)
+                flat.load(bucket, dense, float(scale) / (float(weight) if is_collective else 1))
             if sends:
                 exchange.ready(len(model.names) + 1 + flat.offsets[bucket.start], float(weight))
 
@@ -313,7 +313,7 @@ class GradientAverager:
         targets = [self._target(flat, index, flags[index] > 0) for index in trained]
         if own_buffers is not None:
             self._store_buffers(flat, own_buffers)
-        store = functools.partial(flat.store, trained, targets, float(self._scale), exchange.compression)
+        store = functools.partial(flat.store, trained, targets, float(self._scale))
         exchange.count_overhead(model.copier.run(store, targets))
 
     def _rebuild(self, flat: SketchedView, exchange: Exchange) -> bool:

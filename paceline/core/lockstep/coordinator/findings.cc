@@ -7,7 +7,6 @@ namespace {
 
 // The position shows these kinds. So they end if the run goes back to an exact replica.
 constexpr const char* kMerged = "local_steps";
-constexpr const char* kRounded = "compression";
 constexpr const char* kLostChange = "lost_change";
 constexpr const char* kIncomplete = "incomplete_step";
 
@@ -36,7 +35,7 @@ void Findings::take(const protocol::Finding& finding) {
 void Findings::begin_phase(const Assessment& so_far) {
   stats_.unchecked = so_far.unchecked;
   stats_.audits = {stats_.audits.passed, stats_.audits.failed};
-  stats_.has_sliced = has_merged_ = has_rounded_ = false;
+  stats_.has_sliced = has_merged_ = false;
   waits_.reset();
   harm_of_merges_.reset();
   std::erase_if(seen_,
@@ -64,13 +63,11 @@ void Findings::note_lost_change() {
 void Findings::judge(const protocol::Position& position) {
   if (position.is_exact) {
     std::erase_if(stats_.differences, [](const Difference& reason) {
-      return reason.kind == kMerged || reason.kind == kRounded || reason.kind == kLostChange ||
-             reason.kind == kIncomplete;
+      return reason.kind == kMerged || reason.kind == kLostChange || reason.kind == kIncomplete;
     });
   } else {
     if (has_merged_)
       add({kMerged, "the workers have made steps of their own, and merged their models"});
-    if (has_rounded_) add({kRounded, "gradients have travelled in 8 or 4 bits"});
     if (std::ranges::all_of(stats_.differences, is_statistical))
       add({kIncomplete, "a step lacked the part of a worker, and could not be repeated"});
   }

@@ -20,10 +20,9 @@ class Findings {
   bool allow_taking_over();
   bool must_wait() const { return waits_.has_value(); }
   bool forbids_merges() const { return harm_of_merges_.has_value(); }
-  void note_rounding() { has_rounded_ = true; }
   void note_merge();
   void note_lost_change();
-  bool has_lost_bits() const { return has_merged_ || has_rounded_; }
+  bool has_merged() const { return has_merged_; }
   void judge(const protocol::Position& position);  // The run has this replica now.
   void add(Difference difference);
   void begin_phase(const Assessment& so_far);
@@ -35,7 +34,6 @@ class Findings {
   std::optional<std::string> waits_;  // Why the run waits. Empty once the user knows.
   std::optional<protocol::Finding> harm_of_merges_;
   bool has_merged_ = false;
-  bool has_rounded_ = false;
 };
 
 }  // namespace paceline::core::lockstep

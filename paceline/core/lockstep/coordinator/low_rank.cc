@@ -74,8 +74,7 @@ void LowRank::advise(std::span<const Candidate> workers) {
   const double gain = situation_.float32_bytes / (situation_.float32_bytes - saved_bytes());
   const std::optional<double> step = seconds_alone(situation_, workers);
   if (gain < 2 || !step) return;
-  const double exchange =
-      situation_.corrections.gradient_seconds(situation_, workers, situation_.lossless());
+  const double exchange = situation_.corrections.gradient_seconds(situation_, workers);
   if (exchange < *step / static_cast<double>(workers.size())) return;
   advice =
       cat("the network limits this run, and wide dense layers have most of the weights. With "

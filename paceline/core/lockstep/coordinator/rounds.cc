@@ -126,9 +126,8 @@ void Rounds::finish(WorkerId worker, Round& round, const protocol::Report& repor
   round.trained = report.position.trained;
   const std::uint64_t steps = strategy_->finished(worker, round, report);
   // The overhead of a whole step includes the audit's work.
-  run_.step_times.observe(
-      worker, report, steps,
-      round.whole ? Traffic::Nothing : traffic_of(round.assign.mode, round.assign.encoding));
+  run_.step_times.observe(worker, report, steps,
+                          round.whole ? Traffic::Nothing : traffic_of(round.assign.mode));
   const double seconds = step_seconds_of(report);
   WorkerStats& stats = run_.stats_of(worker);
   stats.steps += steps;

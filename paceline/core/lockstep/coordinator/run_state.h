@@ -26,7 +26,7 @@ struct Options {
   std::uint64_t local_steps = 0;  // With 0 the run chooses, and with 1 every step is exact.
   bool must_split = false;        // The run splits batches even if one worker alone is faster.
   bool takes_over = true;         // Otherwise the run waits for late workers.
-  bool is_exact = false;          // No merges and no lossy compression.
+  bool is_exact = false;          // No merges.
   std::optional<Compression> compression = {};  // If null, the run chooses.
   std::string code = {};
   Transport transport = Transport::Auto;

@@ -274,11 +274,11 @@ std::vector<Candidate> Scheduler::trainers() {
 
 std::optional<Plan> Scheduler::next_plan(std::span<const Candidate> candidates) {
   situation_.late = stragglers_.late();
-  situation_.keeps_exact = !run_.findings.has_lost_bits() && !run_.roster.behind().empty();
+  situation_.keeps_exact = !run_.findings.has_merged() && !run_.roster.behind().empty();
   situation_.avoids_merges = run_.findings.forbids_merges();
   const double waited = to_seconds(run_.out.now() - provisional_since_.value_or(run_.out.now()));
-  situation_.needs_evidence = !run_.findings.has_lost_bits() &&
-                              waited < kEvidenceSeconds * std::max(1.0, plan_.step_seconds);
+  situation_.needs_evidence =
+      !run_.findings.has_merged() && waited < kEvidenceSeconds * std::max(1.0, plan_.step_seconds);
   // The first audit is no trial of its plan, so the planner need not go on with that plan.
   const bool is_untried =
       plan_.mode == protocol::Mode::Exact && plan_.shares.size() > 1 && !audits_.has_shared();

@@ -43,7 +43,6 @@ class GradientStrategy : public Strategy {
   bool has_room() const override { return open_.all.back().committed > 0; }
 
   void prepare(Round& round) override {
-    if (compression::is_lossy(round.assign.encoding.compression)) run_.findings.note_rounding();
     Recovery& recovery = parts_.recovery;
     recovery.journal.fit(static_cast<double>(round.layout.size() * sizeof(float)));
     // A step goes on without a late auditor, which then replays it.

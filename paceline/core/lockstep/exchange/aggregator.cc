@@ -108,7 +108,7 @@ Payload Averager::average(const Terms& terms, const PieceFormat& format) {
       groups = std::max(groups, summands_of(format, term.values).front().groups);
       largest = std::max(largest, magnitude_of(format, term.values).largest);
     }
-    return feedback_.pack(format, mean, 1, pool_, groups, 4 * largest);  // See MergeGuard.
+    return feedback_.pack(format, mean, pool_, groups, 4 * largest);  // See MergeGuard.
   }
   std::vector<optim::Weighted> weighted;
   for (Term& term : sent) {

@@ -98,9 +98,8 @@ TEST(Window, AWorkerSendsAQuarterOfItsVectorAndThenWaitsForTheOldestMean) {
   for (const NodeId owner : four.owners) links.on_up(owner);
   outputs.clear();
   HeapPool pool;
-  ErrorFeedback feedback;
   PlainEncoder encoder({.slicing = four.slicing, .route = {0, 4, four.owners}}, layout,
-                       {.steps = 1}, feedback, links, pool);
+                       {.steps = 1}, links, pool);
   encoder.ready(std::vector<float>(layout.size()), 0, 1, out);
   EXPECT_EQ(std::exchange(outputs, {}).size(), 1 + layout.pieces() / 4);  // The first is the Offer.
   encoder.note({.index = layout.pieces() - 2}, out);

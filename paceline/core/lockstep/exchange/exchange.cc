@@ -114,7 +114,7 @@ std::vector<NodeId> AggregatorLinks::overdue() const {
 // ---- sending ----
 
 PlainEncoder::PlainEncoder(const protocol::Assign& round, Layout layout, protocol::Piece head,
-                           ErrorFeedback& feedback, const AggregatorLinks& links, BufferPool& pool)
+                           const AggregatorLinks& links, BufferPool& pool)
     : layout_(std::move(layout)),
       route_(round.route),
       window_(is_spread(route_)
@@ -122,7 +122,6 @@ PlainEncoder::PlainEncoder(const protocol::Assign& round, Layout layout, protoco
                   : layout_.pieces()),
       head_(head),
       encoding_(round.encoding),
-      feedback_(feedback),
       links_(links),
       pool_(pool),
       pieces_(layout_.pieces()),
@@ -138,16 +137,9 @@ void PlainEncoder::ready(std::span<const float> vector, std::size_t offset, doub
   head_.norm = norm;
   head_.is_pinned = is_pinned;
   head_.vote = vote;
-  std::vector<float> copy;
   while (packed_ > 0 && layout_.piece(packed_ - 1).begin >= offset) {
     const PieceFormat format = layout_.format(--packed_, encoding_.compression);
-    const std::span<const float> values = vector.subspan(format.begin, format.floats);
-    if (weight > 0 && compression::is_lossy(format.compression)) {
-      copy.assign(values.begin(), values.end());
-      pieces_[packed_] = feedback_.pack(format, copy, weight, pool_);
-    } else {
-      pieces_[packed_] = pack(format, values, pool_);
-    }
+    pieces_[packed_] = pack(format, vector.subspan(format.begin, format.floats), pool_);
   }
   if (packed_ == 0 && is_spread(route_)) out.send(kCoordinator, protocol::offer_of(head_));
   send(out);

@@ -102,9 +102,9 @@ class Encoder {
 class PlainEncoder final : public Encoder {
  public:
   // `layout` is sliced for the round. `head` has the fields that the round does not give. The last
-  // three must outlive the encoder.
+  // two must outlive the encoder.
   PlainEncoder(const protocol::Assign& round, Layout layout, protocol::Piece head,
-               ErrorFeedback& feedback, const AggregatorLinks& links, BufferPool& pool);
+               const AggregatorLinks& links, BufferPool& pool);
 
   void ready(std::span<const float> vector, std::size_t offset, double weight,
              Outbox& out) override;
@@ -124,7 +124,6 @@ class PlainEncoder final : public Encoder {
   std::uint32_t window_;  // pieces
   protocol::Piece head_;
   Encoding encoding_;
-  ErrorFeedback& feedback_;
   const AggregatorLinks& links_;
   BufferPool& pool_;
   std::vector<Payload> pieces_;

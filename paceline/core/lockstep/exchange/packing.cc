@@ -155,20 +155,18 @@ void ErrorFeedback::begin(std::uint64_t id, std::uint64_t committed) {
   floats_ = 0;
 }
 
-Payload ErrorFeedback::pack(const PieceFormat& format, std::span<float> values, double weight,
-                            BufferPool& pool, std::uint32_t groups, float limit) {
+Payload ErrorFeedback::pack(const PieceFormat& format, std::span<float> values, BufferPool& pool,
+                            std::uint32_t groups, float limit) {
   const std::span<float> lossy = values.subspan(format.lossless);
   if (const auto last = last_.extract(format)) {
-    compression::add_decompressed(Compression::BFloat16, last.mapped().bytes,
-                                  static_cast<float>(last.mapped().weight / weight), lossy);
+    compression::add_decompressed(Compression::BFloat16, last.mapped(), 1, lossy);
   }
   Payload payload = lockstep::pack(format, values, pool, groups, limit);
   add_unpacked(format, payload, -1, values);
   compression::round_to_bfloat16(lossy);
   if (is_finite(lossy) && (floats_ += lossy.size()) <= kMaxErrorFloats &&
       next_.size() < kMaxErrors) {
-    Error& error = next_[format] = {{}, weight};
-    compression::compress(Compression::BFloat16, lossy, error.bytes);
+    compression::compress(Compression::BFloat16, lossy, next_[format] = {});
   }
   return payload;
 }

@@ -44,12 +44,12 @@ Payload pack_blocks(std::uint32_t groups, std::span<const std::byte> blocks,
                     std::span<const float> lossless, BufferPool& pool);
 std::size_t block_bytes(const PieceFormat& format, std::uint32_t groups);
 
-// Keeps what a lossy compression has dropped from each piece, for the next exchange (Seide et al.
+// Keeps what compression has dropped from each mean of a merge, for the next exchange (Seide et al.
 // 2014). It takes 2 bytes for each float.
 //
 // Invariants: (1) the errors are finite; (2) only the error of a committed attempt is fed back, so
 // garbage that the guard has refused does not return; (3) an error returns only to a piece of the
-// same format. Only merges use Compression::Sparse, so gradients and weights never share an error.
+// same format.
 class ErrorFeedback {
  public:
   static std::uint64_t id_of(const protocol::ExchangeId& exchange, std::uint32_t attempt);
@@ -57,16 +57,12 @@ class ErrorFeedback {
   // Begins the attempt `id`, unless it has begun. `committed` is the id of the last commit.
   void begin(std::uint64_t id, std::uint64_t committed);
   // Adds the last error to the values, packs them, and keeps the new error. This overwrites the
-  // values. They count `weight` times, which is not 0.
-  Payload pack(const PieceFormat& format, std::span<float> values, double weight, BufferPool& pool,
+  // values.
+  Payload pack(const PieceFormat& format, std::span<float> values, BufferPool& pool,
                std::uint32_t groups = 1, float limit = HUGE_VALF);
 
  private:
-  struct Error {
-    std::vector<std::byte> bytes;
-    double weight = 0;
-  };
-  using Errors = std::map<PieceFormat, Error>;
+  using Errors = std::map<PieceFormat, std::vector<std::byte>>;
 
   std::uint64_t id_ = 0;
   Errors last_;

@@ -53,8 +53,8 @@ std::vector<Plan> joint_plans(const Estimator& estimator, const Plan& current) {
 // a while. Without them, a second measurement must have found a link as slow.
 bool lacks_evidence(const Estimator& estimator, const Plan& plan, const Plan& current) {
   const Situation& situation = estimator.situation;
-  const bool is_asked_for = situation.asks_for_merges() || situation.asks_for_rounding();
-  if (!situation.needs_evidence || !plan.is_lossy() || current.is_lossy() || is_asked_for)
+  if (!situation.needs_evidence || !plan.is_lossy() || current.is_lossy() ||
+      situation.asks_for_merges())
     return false;
   const auto is_confirmed = [](const Candidate& worker) {
     return worker.is_remote && worker.link.evidence == Link::Evidence::Measurements;
@@ -82,7 +82,7 @@ std::optional<Plan> best_plan(const Estimator& estimator, const Plan& current) {
       has_newcomer(current) &&
       std::ranges::any_of(plans, [&](const Plan& plan) { return plan.continues(current); });
   if (is_measuring)
-    std::erase_if(plans, [&](const Plan& plan) { return !plan.trains_like(current); });
+    std::erase_if(plans, [&](const Plan& plan) { return plan.mode != current.mode; });
   const bool has_published = current.steps == 0;  // The run has paid for merges with its exactness.
   if (has_published) std::erase_if(plans, [](const Plan& plan) { return !merges(plan.mode); });
   if (alone && (plans.empty() || !(is_forced || is_measuring || has_published)))

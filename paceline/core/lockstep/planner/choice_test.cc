@@ -79,13 +79,10 @@ TEST_F(Choice, MergesFollowAPublicationEvenIfTheyNoLongerPay) {
   EXPECT_TRUE(merges(chosen({.mode = Mode::Local, .shares = {{{0}, 16}}, .steps = 0}).mode));
 }
 
-TEST_F(Choice, AScriptThatCannotMergeRoundsItsGradientsUnlessItMustBeExact) {
+TEST_F(Choice, AScriptThatCannotMergeTrainsAloneUnlessItsGradientsAreNarrow) {
   add(1);
   add(1, 0, 200);
   situation.avoids_merges = true;
-  EXPECT_THAT(reason(), HasSubstr("send gradients in 4 bits"));
-  situation.avoids_merges = false;
-  situation.user.is_exact = true;
   EXPECT_EQ(chosen().mode, Mode::Alone);
   situation.bf16_share = 1;
   workers[1].link.seconds_per_byte /= 2;

@@ -13,7 +13,7 @@ constexpr double kInexact = 0.9;     // Discount on the speed-up of an inexact p
 constexpr double kFirstGuess = 0.1;  // seconds of a batch, before anybody is measured
 constexpr double kFarFaster = 3;
 // Seconds of copying and encoding for each float, by Traffic, until a worker has measured them.
-constexpr double kFirstOverhead[] = {0, 0, 3e-9, 2e-9};
+constexpr double kFirstOverhead[] = {0, 0, 2e-9};
 
 // Returns the seconds in which whole replicas come from other hosts. One may be needed now, and a
 // main worker that sits out needs one after each epoch.
@@ -98,7 +98,7 @@ double Estimator::exact_exchange(const Plan& plan) const {
   double copies = 0;
   for (const Candidate& worker : workers)
     copies = std::max(copies, overhead(worker, Traffic::Gradients));
-  return copies + situation.corrections.gradient_seconds(situation, workers, situation.lossless());
+  return copies + situation.corrections.gradient_seconds(situation, workers);
 }
 
 double CostModel::compute(const Plan& plan, std::optional<Traffic> traffic) const {

@@ -68,7 +68,7 @@ std::string resizing_text(const Candidates& all) {
 std::string split_text(const Estimator& estimator, const Plan& plan, double step,
                        const std::string& action) {
   const std::string why =
-      estimator.situation.user.local_steps > 0 || estimator.situation.asks_for_rounding()
+      estimator.situation.user.local_steps > 0 || estimator.situation.asks_for_sparse()
           ? "as you have asked"
           : cat("because an exchange takes ", time_text(estimator.exact_exchange(plan)),
                 " beside a step of ", time_text(step));
@@ -76,7 +76,7 @@ std::string split_text(const Estimator& estimator, const Plan& plan, double step
              ", ", why, sitting_out_text(estimator.all, plan), resizing_text(estimator.all));
 }
 
-// The workers all-reduce their gradients in each step, exactly or rounded.
+// The workers all-reduce their gradients in each step.
 class GradientModel final : public CostModel {
  public:
   using CostModel::CostModel;
@@ -90,16 +90,7 @@ class GradientModel final : public CostModel {
   std::vector<Plan> plans(std::span<const Candidate> workers) const override {
     auto plan =
         situation_.asks_for_merges() ? std::nullopt : exact(workers, situation_.is_forced());
-    if (!plan) return {};
-    std::vector<Plan> found;
-    if (!situation_.asks_for_rounding()) found.push_back(*plan);
-    const bool may_round =
-        may_be_inexact(situation_, estimator_.all) && estimator_.is_remote(*plan);
-    for (const Compression rounding : {Compression::Int8, Compression::Int4}) {
-      if (situation_.user.compression ? situation_.user.compression == rounding : may_round)
-        found.emplace_back(*plan).encoding = {rounding};
-    }
-    return found;
+    return plan ? std::vector{*plan} : std::vector<Plan>();
   }
 
   std::optional<Plan> renew(Plan current) const override {
@@ -107,9 +98,9 @@ class GradientModel final : public CostModel {
   }
 
   double step_seconds(const Plan& plan) const override {
-    const double network = situation_.corrections.gradient_seconds(
-        situation_, estimator_.members(plan), plan.encoding);
-    return compute(plan, traffic_of(plan.mode, plan.encoding)) + network / real(plan.steps);
+    const double network =
+        situation_.corrections.gradient_seconds(situation_, estimator_.members(plan));
+    return compute(plan, Traffic::Gradients) + network / real(plan.steps);
   }
 
   std::string explain(const Plan& plan) const override {
@@ -119,14 +110,7 @@ class GradientModel final : public CostModel {
     } else if (estimator_.is_remote(plan)) {
       action += " over TLS";
     }
-    if (plan.encoding.compression == Compression::Int8) action = "send gradients in 8 bits";
-    if (plan.encoding.compression == Compression::Int4) action = "send gradients in 4 bits";
     return split_text(estimator_, plan, compute(plan), action);
-  }
-
- private:
-  double learning_speedup(const Plan& plan, double speedup) const override {
-    return speedup * (plan.encoding.compression == Compression::Int4 ? 0.95 : 1);
   }
 };
 
@@ -210,8 +194,7 @@ class MergeModel : public CostModel {
   bool is_allowed() const {
     if (situation_.asks_for_merges())
       return !situation_.user.is_exact && situation_.user.local_steps != 1;
-    return may_be_inexact(situation_, estimator_.all) && !situation_.avoids_merges &&
-           !situation_.asks_for_rounding();
+    return may_be_inexact(situation_, estimator_.all) && !situation_.avoids_merges;
   }
 
   // Returns the best of the plans that `make` gives for some steps between two messages. It stops
@@ -269,8 +252,6 @@ class MergeModel : public CostModel {
     const Compression wanted = situation_.user.compression.value_or(
         estimator_.is_remote(plan) ? Compression::Sparse : Compression::Float32);
     if (!compression::is_lossy(wanted)) return {};
-    if (wanted != Compression::Sparse)
-      return {Compression::Sparse, wanted == Compression::Int8 ? 8.0 : 4.0};
     const double seconds = kLinkShare * compute(plan, Traffic::Merges) * real(plan.steps);
     const double latency = exchange(plan, {wanted, 0});
     // Further bits would cost more time than they gain in learning.

@@ -14,13 +14,12 @@ namespace paceline::core::lockstep {
 inline constexpr double kClosingBits = 8.25;
 inline constexpr double kLeastBits = 8.25 / 120;  // The codec has the multiples of this.
 
-// The kind of data that a round exchanges. The last two change the result of the training.
-enum class Traffic : std::uint8_t { Nothing, Gradients, RoundedGradients, Merges };
+// The kind of data that a round exchanges.
+enum class Traffic : std::uint8_t { Nothing, Gradients, Merges };
 
-inline Traffic traffic_of(protocol::Mode mode, Encoding encoding) {
-  if (!exchanges_gradients(mode)) return merges(mode) ? Traffic::Merges : Traffic::Nothing;
-  return compression::is_lossy(encoding.compression) ? Traffic::RoundedGradients
-                                                     : Traffic::Gradients;
+inline Traffic traffic_of(protocol::Mode mode) {
+  if (exchanges_gradients(mode)) return Traffic::Gradients;
+  return merges(mode) ? Traffic::Merges : Traffic::Nothing;
 }
 
 struct Plan {
@@ -36,18 +35,15 @@ struct Plan {
   double seconds_per_bit = 0;        // Time of a merge, for each bit a weight.
   bool is_provisional = false;       // An inexact plan seems better, but that needs more evidence.
 
-  bool is_lossy() const { return traffic_of(mode, encoding) > Traffic::Gradients; }
-  bool suits_collective() const { return mode == protocol::Mode::Exact && !is_lossy(); }
+  bool is_lossy() const { return merges(mode); }
+  bool suits_collective() const { return mode == protocol::Mode::Exact; }
   // Returns the positions that a worker of the plan computes in one of its steps.
   std::uint64_t part_of(WorkerId worker, std::uint64_t units) const {
     return mode == protocol::Mode::Whole ? units : shares.at(worker);
   }
-  bool trains_like(const Plan& other) const {
-    return mode == other.mode && traffic_of(mode, encoding) == traffic_of(mode, other.encoding);
-  }
   // The same workers can go from one plan to the other without a barrier.
   bool continues(const Plan& other) const {
-    return trains_like(other) && code.coding == other.code.coding &&
+    return mode == other.mode && code.coding == other.code.coding &&
            std::ranges::equal(shares, other.shares,
                               [](const auto& a, const auto& b) { return a.first == b.first; });
   }

@@ -45,8 +45,6 @@ void Corrections::observe(const Situation& situation, std::span<const Candidate>
   short_exchanges_ = is_short ? short_exchanges_ + 1 : 0;
   std::vector<double>& recent = gradients_[is_remote];
   if (!merges(mode)) {
-    if (ratio > 1)
-      ratio = 1 + (seconds - expected) / exchange_seconds(situation, workers, situation.lossless());
     remember(recent, is_remote ? std::max(ratio, kLeastCorrection) : ratio);
   } else if (is_remote) {
     merges_ = std::max(0.7, merges_ * (1 + 0.2 * std::clamp(ratio / merges_ - 1, -0.1, 3.0)));
@@ -66,15 +64,11 @@ double Corrections::gradient_ratio(bool is_remote) const {
   return median_or(gradients_[is_remote], is_remote ? std::max(merges_, 1.0) : 1);
 }
 
-// Fewer bits do not shorten a delay that the links cannot explain.
-double Corrections::gradient_seconds(const Situation& situation, std::span<const Candidate> workers,
-                                     Encoding encoding) const {
-  const double expected = exchange_seconds(situation, workers, encoding);
-  if (!situation.backend.empty() && encoding == situation.lossless())
-    return median_or(collectives_, kFirstCollectiveRatio) * expected;
-  const double ratio = gradient_ratio(std::ranges::any_of(workers, &Candidate::is_remote));
-  if (ratio <= 1 || encoding == situation.lossless()) return ratio * expected;
-  return expected + (ratio - 1) * exchange_seconds(situation, workers, situation.lossless());
+double Corrections::gradient_seconds(const Situation& situation,
+                                     std::span<const Candidate> workers) const {
+  const double expected = exchange_seconds(situation, workers, situation.lossless());
+  if (!situation.backend.empty()) return median_or(collectives_, kFirstCollectiveRatio) * expected;
+  return gradient_ratio(std::ranges::any_of(workers, &Candidate::is_remote)) * expected;
 }
 
 double Corrections::merge_seconds(const Situation& situation, std::span<const Candidate> workers,
@@ -82,8 +76,10 @@ double Corrections::merge_seconds(const Situation& situation, std::span<const Ca
   const double expected = exchange_seconds(situation, workers, encoding);
   if (std::ranges::any_of(workers, &Candidate::is_remote))
     return (slowdown_ > 1 ? slowdown_ : merges_) * expected;
-  return situation.backend.empty() ? gradient_seconds(situation, workers, encoding)
-                                   : gradient_ratio(false) * expected;
+  const double ratio = gradient_ratio(false);
+  if (ratio <= 1 || !situation.backend.empty()) return ratio * expected;
+  // Fewer bits do not shorten a delay that the links cannot explain.
+  return expected + (ratio - 1) * exchange_seconds(situation, workers, situation.lossless());
 }
 
 // Small parts say little about a whole batch. So the worker with the largest parts gives the time
@@ -106,11 +102,11 @@ std::optional<double> seconds_alone(const Situation& situation,
 // Large buffers are mostly constant, so a merge sends little of them.
 double Situation::bytes(Encoding encoding) const {
   constexpr double kRoundBytes = 400;  // The other messages of a round, with their headers.
-  const double bits[] = {32, 32 - 16 * bf16_share, 8.25, 4.25, encoding.bits};
   const double trained = float32_bytes - saved_bytes - lossless_bytes;
-  const bool is_sparse = encoding.compression == Compression::Sparse;
-  return trained * bits[static_cast<int>(encoding.compression)] / 32 +
-         (is_sparse ? kRoundBytes + std::min(lossless_bytes, trained / 320) : lossless_bytes);
+  if (encoding.compression == Compression::Sparse)
+    return trained * encoding.bits / 32 + kRoundBytes + std::min(lossless_bytes, trained / 320);
+  const double halved = encoding.compression == Compression::BFloat16 ? bf16_share : 0;
+  return trained * (1 - halved / 2) + lossless_bytes;
 }
 
 Encoding Situation::lossless() const {

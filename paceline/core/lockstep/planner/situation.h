@@ -57,8 +57,7 @@ class Corrections {
                Encoding encoding, double seconds);
   void observe_collective(const Situation& situation, std::span<const Candidate> workers,
                           double seconds);
-  double gradient_seconds(const Situation& situation, std::span<const Candidate> workers,
-                          Encoding encoding) const;
+  double gradient_seconds(const Situation& situation, std::span<const Candidate> workers) const;
   double merge_seconds(const Situation& situation, std::span<const Candidate> workers,
                        Encoding encoding) const;
   // Returns 1, unless the last exchanges took so long that the links must have changed.
@@ -111,12 +110,12 @@ struct Situation {
   double bytes(Encoding encoding) const;  // of an exchange
   Encoding lossless() const;              // The smallest such encoding of the gradients.
   bool is_indivisible() const { return batch.samples < 2 * batch.least; }
-  bool asks_for_rounding() const { return user.compression > Compression::BFloat16; }
+  bool asks_for_sparse() const { return user.compression == Compression::Sparse; }
   bool asks_for_merges() const {
-    return user.local_steps > 1 || user.compression == Compression::Sparse ||
+    return user.local_steps > 1 || asks_for_sparse() ||
            (is_forced() && is_indivisible() && !user.has_sketches);
   }
-  bool is_forced() const { return user.must_split || user.local_steps > 0 || asks_for_rounding(); }
+  bool is_forced() const { return user.must_split || user.local_steps > 0 || asks_for_sparse(); }
 };
 
 // Returns the parts that both the script and the rule allow.

@@ -14,7 +14,7 @@ TEST(Corrections, GradientsFollowTheMedianAndMergesRiseFasterThanTheyFall) {
   EXPECT_DOUBLE_EQ(corrections.merge_seconds(situation, workers, {}), 1.2);
   corrections.observe(situation, workers, protocol::Mode::Local, {}, 0);
   EXPECT_DOUBLE_EQ(corrections.merge_seconds(situation, workers, {}), 1.2 * 0.98);
-  EXPECT_DOUBLE_EQ(corrections.gradient_seconds(situation, workers, {}), 3);
+  EXPECT_DOUBLE_EQ(corrections.gradient_seconds(situation, workers), 3);
 }
 
 }  // namespace paceline::core::lockstep::situation_test

@@ -16,15 +16,12 @@ std::shared_ptr<PlainEncoder> RoundExchange::send(protocol::Piece head) {
   PACELINE_CHECK(!encoder_, "one exchange is open at most");
   PACELINE_CHECK(exchanger_.rounds_.contains(assign_.round), "a closed round sends nothing");
   head.committed = exchanger_.committed_;
-  return encoder_ = std::make_shared<PlainEncoder>(assign_, layout_, head, exchanger_.feedback_,
-                                                   exchanger_.links_, exchanger_.pool_);
+  return encoder_ = std::make_shared<PlainEncoder>(assign_, layout_, head, exchanger_.links_,
+                                                   exchanger_.pool_);
 }
 
 std::shared_ptr<Encoder> RoundExchange::send_gradient(std::uint32_t index) {
-  const protocol::ExchangeId id{assign_.round, index};
-  exchanger_.feedback_.begin(ErrorFeedback::id_of(id, assign_.route.attempt),
-                             exchanger_.committed_);
-  return send({.exchange = id, .steps = 1});
+  return send({.exchange = {assign_.round, index}, .steps = 1});
 }
 
 std::shared_ptr<Encoder> RoundExchange::send_code_word(std::uint32_t index) {
@@ -32,7 +29,6 @@ std::shared_ptr<Encoder> RoundExchange::send_code_word(std::uint32_t index) {
 }
 
 void RoundExchange::send_change(protocol::Piece head, std::vector<Payload> pieces) {
-  exchanger_.feedback_ = {};
   head.exchange = {assign_.round};
   send(head)->ready(std::move(pieces), exchanger_.out_);
 }

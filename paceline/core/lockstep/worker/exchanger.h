@@ -90,7 +90,6 @@ class Exchanger {
   AggregatorLinks links_{out_};
   std::map<std::uint64_t, std::shared_ptr<RoundExchange>> rounds_;
   std::optional<ScriptCode> code_;  // The code of the open rounds, if any.
-  ErrorFeedback feedback_;          // for gradients
   std::uint64_t committed_ = 0;     // Id of the last committed attempt.
 };
 

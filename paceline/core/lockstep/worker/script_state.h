@@ -45,7 +45,6 @@ struct Turn {
   bool has_scaler = false;   // As in protocol::Overflow.
   bool is_replay = false;    // Other workers have made the step. It has their means, and no parts.
   protocol::PartRule rule = {};
-  Compression compression = Compression::Float32;
   double share = 1;         // With whole batches, the worker's share of the round's steps.
   std::uint64_t group = 0;  // The script leaves any other group.
   protocol::Audit audit = {};

@@ -22,7 +22,6 @@ Action Stepper::begin_step() {
           .has_scaler = round.overflow.has_scaler,
           .is_replay = round.replays > 0,
           .rule = round.rule,
-          .compression = round.encoding.compression,
           .group = round.route.group,
           .audit = round.audit,
           .sketches = exchange_->layout().sketches()};
@@ -88,7 +87,7 @@ bool Stepper::end_step(std::vector<float> sample) {
   if (!turn.is_extra) script_.position.step = turn.step + 1;
   script_.make_private();
   const bool is_exact = !step.is_void && record_step({{turn.step * script_.units, script_.units}});
-  script_.position.is_exact &= is_exact && !compression::is_lossy(turn.compression);
+  script_.position.is_exact &= is_exact;
   if (step.is_void || is_abandoned_) return false;
   ++passed_;
   overhead_ += step.overhead;
