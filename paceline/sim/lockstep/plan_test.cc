@@ -17,13 +17,20 @@ struct Planning : ::testing::Test {
     const auto rate = static_cast<std::uint64_t>(4 * kFloats / transfer);
     setup.cluster.speeds.resize(hosts, {.step = seconds(1), .jitter = 0.02});
     setup.cluster.hosts.assign(hosts, {.link = LinkOptions{milliseconds(1), rate, 0, 0, slow}});
-    setup.run.quorum.machines = hosts;
+    setup.run.quorum.machines = hosts - (joins > Time{} ? 1 : 0);
+    setup.cluster.hosts.back().joins = joins;
     const auto watch = [&](Time now, const core::Input&, const core::Outputs& outputs,
                            const core::RunStats&) {
       for (const core::Output& output : outputs) {
         const auto* send = std::get_if<core::Send>(&output);
         if (send == nullptr) continue;
-        if (const auto* round = std::get_if<protocol::Assign>(&send->message)) rounds[now] = *round;
+        if (const auto* round = std::get_if<protocol::Assign>(&send->message)) {
+          rounds[now] = *round;
+          if (send->to.index > 0 && !round->parts.empty())
+            first_shared = std::min(first_shared, round->step + 1);
+        }
+        if (std::holds_alternative<protocol::Chunk>(send->message))
+          transferred += size_of(send->payload);
         if (std::holds_alternative<protocol::Probe>(send->message))
           probing += 2 * static_cast<double>(size_of(send->payload)) / static_cast<double>(rate);
       }
@@ -43,7 +50,10 @@ struct Planning : ::testing::Test {
                                     .multiple = 1,
                                     .sets_seed = true}};
   std::map<Time, protocol::Assign> rounds;
-  double probing = 0;  // seconds
+  Time joins{};                             // of the last host
+  std::size_t transferred = 0;              // Bytes of replicas that workers have got.
+  std::uint64_t first_shared = UINT64_MAX;  // counted from 1
+  double probing = 0;                       // seconds
 };
 
 TEST_F(Planning, ExactStepsGiveWayToMergesWhileTheLinkIsSlow) {
@@ -109,6 +119,52 @@ TEST_F(Planning, AScriptThatCompilesGetsThreeSizesAtMost) {
     if (!round.parts.empty()) sizes.insert(round.parts[0].range.count);
   }
   EXPECT_LE(sizes.size(), 3U);
+}
+
+// A framework makes steps of 4 s.
+struct Joining : Planning {
+  Joining() {
+    setup.program.steps = setup.program.epoch_steps = 40;
+    setup.program.rehearses = true;
+    setup.cluster.speeds.assign(2, {.step = seconds(4), .jitter = 0.02});
+  }
+  static double longest_step(const Outcome& outcome, Time since) {
+    Duration longest{};
+    for (const auto& [site, ended] : outcome.steps_ended) {
+      if (site == 0 && ended > since)
+        longest = std::max(longest, ended - std::exchange(since, ended));
+    }
+    return to_seconds(longest);
+  }
+};
+
+TEST_F(Joining, EqualMachinesShareTheSecondStepWithoutAStateTransfer) {
+  for (const auto& [transfer, mode] : {std::pair(0.3, Mode::Exact), {3.0, Mode::Local}}) {
+    first_shared = UINT64_MAX;
+    EXPECT_EQ(train(transfer).stats.split->mode, mode);
+    EXPECT_EQ(first_shared, 2U);
+    EXPECT_LT(transferred, 1000U);
+  }
+}
+
+TEST_F(Joining, ANewcomerThatCompilesIsNotLateAndStopsNobody) {
+  setup.program.steps = setup.program.epoch_steps = 120;
+  setup.program.resize = seconds(40);
+  setup.program.static_sizes = 1;
+  joins = seconds(70);
+  for (const double transfer : {0.3, 3.0, 30.0}) {
+    const Outcome outcome = train(transfer);
+    EXPECT_THAT(outcome.stats.split->stalls, ::testing::IsEmpty());
+    EXPECT_LT(longest_step(outcome, joins), 8) << transfer;
+    EXPECT_GT(outcome.steps[1], 80U) << transfer;
+  }
+}
+
+TEST_F(Joining, AnAuditorMayCompileForAsLongAsTheTrainerDid) {
+  setup.program.resize = seconds(90);
+  setup.program.static_sizes = 1;
+  setup.program.is_noisy = true;
+  EXPECT_THAT(train(0.1).stats.split->stalls, ::testing::IsEmpty());
 }
 
 }  // namespace paceline::sim::lockstep::plan_test

@@ -56,11 +56,12 @@ struct Program {
   // Pause of one worker's loader before every seventh step. That is no hang.
   Duration slow_load{};
   bool is_slow_load_busy = false;
-  Duration validation{};      // Time that the main script takes after each epoch.
-  Duration copy{};            // Time for a copy of the model.
-  Duration resize{};          // Extra time of the first pass of each size.
-  bool counts = true;         // The model counts how often it has seen each position.
-  std::uint64_t padding = 0;  // Further floats in the model.
+  Duration validation{};                // Time that the main script takes after each epoch.
+  Duration copy{};                      // Time for a copy of the model.
+  Duration resize{};                    // Extra time of the first pass of each size.
+  std::size_t static_sizes = SIZE_MAX;  // Sizes after which new ones take no extra time.
+  bool counts = true;                   // The model counts how often it has seen each position.
+  std::uint64_t padding = 0;            // Further floats in the model.
   // The script can be audited, and finds that parts must be multiples of this. 0: no audit.
   std::uint64_t multiple = 0;
   bool sets_seed = false;             // All workers begin with the same weights.

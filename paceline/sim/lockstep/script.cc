@@ -212,7 +212,7 @@ Duration Script::begin_readings() {
     const bool is_real = !turn.parts.empty() && !audit.is_controlled;
     const Duration took =
         is_real ? Duration{} : clock_.next(now_, size / static_cast<double>(program_.units));
-    total += took;
+    total += took + (audit.number == 0 ? compile(range.count) : Duration{});
     sketches_.push_back({.audit = audit.number,
                          .task = index,
                          .entries = {{size, {audited_.second / (differs ? size : 1)}}},
@@ -299,14 +299,15 @@ bool Script::merge() {
   using Kind = core::lockstep::MergeTask::Kind;
   const core::lockstep::Merger& merger = worker_.script().merger;
   const Kind kind = merger.task().kind;
-  std::uint64_t hash = 0;
   if (kind <= Kind::Adopt) base_ = model_.values;
   if (kind == Kind::LoadBase) model_.values = base_;
   if (kind == Kind::Merge || kind == Kind::MoveBase)
     carry_out(merger.task(), worker_.script().layout, model_.values, base_);
-  if (kind == Kind::AdoptOrigin)
-    hash = std::stoull(sha256_hex(std::as_bytes(std::span(base_))).substr(0, 16), nullptr, 16);
-  worker_.loop().end_task(std::sqrt(sum_of_squares(base_)), hash);
+  const auto hash = [&](std::span<const float> values) -> std::uint64_t {
+    if (kind != Kind::AdoptOrigin) return 0;
+    return std::stoull(sha256_hex(std::as_bytes(values)).substr(0, 16), nullptr, 16);
+  };
+  worker_.loop().end_task(std::sqrt(sum_of_squares(base_)), hash(base_), hash(model_.optimizer));
   if (worker_.link().ending()) return go(&Script::rest);
   if ((kind == Kind::Merge || kind == Kind::LoadBase) && !merger.has_tasks())
     check(learner_.check(model_.values, worker_.script().position));
@@ -378,8 +379,13 @@ bool Script::begin_pass() {
   const std::uint64_t size = worker_.script().turn.is_replay ? program_.least : count_of(parts);
   const double part = static_cast<double>(size) / static_cast<double>(program_.units);
   half_ = clock_.next(now_, part) / (2 * program_.exchanges);
-  if (sizes_.insert(size).second) half_ += program_.resize / 2;
+  if (size > 0) half_ += compile(size) / 2;
   return go(&Script::send_half, half_);
+}
+
+Duration Script::compile(std::uint64_t size) {
+  const bool is_new = sizes_.insert(size).second;
+  return is_new && sizes_.size() <= program_.static_sizes ? program_.resize : Duration{};
 }
 
 void Script::sketch_gradient() {

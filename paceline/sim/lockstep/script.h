@@ -77,6 +77,7 @@ class Script {
   bool serve(core::lockstep::Action action);
   void begin_phase();
   Duration begin_readings();
+  Duration compile(std::uint64_t size);
   void send_sketches();
   std::uint64_t sync_step() const;
   bool after_validation(State next);

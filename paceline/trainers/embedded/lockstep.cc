@@ -438,8 +438,9 @@ int paceline_lockstep_write_change(const std::byte* bytes, std::size_t size) {
   }
 }
 
-void paceline_lockstep_end_task(double base_norm, std::uint64_t hash) {
-  shared->use([&](Worker& worker) { worker.loop().end_task(base_norm, hash); });
+void paceline_lockstep_end_task(double base_norm, std::uint64_t hash,
+                                std::uint64_t optimizer_hash) {
+  shared->use([&](Worker& worker) { worker.loop().end_task(base_norm, hash, optimizer_hash); });
   open_task = {};
 }
 

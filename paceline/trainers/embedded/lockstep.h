@@ -41,7 +41,7 @@ void paceline_lockstep_done(const paceline::script::Parcel* model,
 const char* paceline_lockstep_begin_task();
 void paceline_lockstep_read_term(std::size_t term, std::byte* bytes, std::size_t size);
 int paceline_lockstep_write_change(const std::byte* bytes, std::size_t size);  // 1: no memory
-void paceline_lockstep_end_task(double base_norm, std::uint64_t hash);
+void paceline_lockstep_end_task(double base_norm, std::uint64_t hash, std::uint64_t optimizer_hash);
 int paceline_lockstep_base_role();
 // Returns JSON that is valid until the next call:
 //

@@ -55,7 +55,7 @@ _SIGNATURES: Signatures = {
     "begin_task": (c_char_p, []),
     "read_term": (None, [c_size_t, c_void_p, c_size_t]),
     "write_change": (c_int, [c_void_p, c_size_t]),
-    "end_task": (None, [c_double, c_uint64]),
+    "end_task": (None, [c_double, c_uint64, c_uint64]),
     "base_role": (c_int, []),
     "count_overhead": (None, [c_double]),
     "turn": (c_char_p, []),
@@ -153,9 +153,10 @@ class LockstepBackend:
         exchange = self if turn["mode"] in ("exact", "coded") else None
         if turn["floats"] != len(self.vector):
             self.vector = _floats_at(self.vector.data_ptr(), turn["floats"])
-        if exchange:
+        audit = Audit(*turn["audit"])
+        if exchange and not audit.number:
             self._replica.base.drop()
-        elif turn["mode"] == "alone":
+        elif exchange or turn["mode"] == "alone":
             self._replica.base.rest()
         if turn["group"] != self._group_id:
             self._leave_group()
@@ -177,7 +178,7 @@ class LockstepBackend:
             turn["has_scaler"],
             share=turn["share"],
             collective=self._begin_collective if self._collective else None,
-            audit=Audit(*turn["audit"]),
+            audit=audit,
             sketches=turn["sketches"],
         )
 
@@ -350,7 +351,8 @@ class LockstepBackend:
         else:
             with self._replica.merging():
                 base.load() if kind == _Task.LOAD_BASE else base.merge(task)
-        self._library.paceline_lockstep_end_task(base.norm, base.hash() if kind == _Task.ADOPT_ORIGIN else 0)
+        hashes = (base.hash(), self._replica.optimizer_hash()) if kind == _Task.ADOPT_ORIGIN else (0, 0)
+        self._library.paceline_lockstep_end_task(base.norm, *hashes)
 
     def _position(self) -> dict[str, Any]:
         return dict(json.loads(self._library.paceline_lockstep_turn()))

@@ -202,6 +202,10 @@ class Replica:
             ) from problem
         self._refreshed()
 
+    def optimizer_hash(self) -> int:
+        """Returns a checksum of what a brief snapshot lacks."""
+        return state.checksum([[state.own_attributes(one), one.state_dict() | {"param_groups": None}] for one in self.optimizers])
+
     def take_decisions(self, packed: state.File) -> None:
         """Keeps the main worker's `Record`, unless it is old or damaged."""
         with contextlib.suppress(Exception):  # Foreign bytes can make the parsers raise anything.

@@ -12,9 +12,11 @@ from __future__ import annotations
 import collections
 import copy
 import dataclasses
+import hashlib
 import io
 import json
 import math
+import zlib
 from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Any, Protocol
 
@@ -216,6 +218,16 @@ def fill_in(received: Any, own: Any, path: str, takes_texts: bool = False) -> An
         owns = own if isinstance(own, (list, tuple)) and len(own) == len(received) else [None] * len(received)
         return type(received)(fill_in(child, owns[index], f"{path}/{index}", takes_texts) for index, child in enumerate(received))
     return received.to(own.device) if isinstance(received, torch.Tensor) and isinstance(own, torch.Tensor) else received
+
+
+def checksum(tree: Any) -> int:
+    """Returns 64 bits that are not all 0."""
+    if isinstance(tree, torch.Tensor):
+        pieces = tree.detach().to_dense().reshape(-1).split(1 << 20) if tree.numel() else ()
+        tree = tree.dtype, tree.shape, [zlib.crc32(piece.cpu().contiguous().view(torch.uint8).numpy().data) for piece in pieces]
+    elif isinstance(tree, (dict, list, tuple)):
+        tree = list(map(checksum, tree.items() if isinstance(tree, dict) else tree))
+    return int.from_bytes(hashlib.sha256(repr(tree).encode()).digest()[:8], "little") | 1
 
 
 def differs_in_text(received: Any, own: Any) -> bool:

@@ -158,7 +158,7 @@ class Auditor(Watcher):
     def begin_pass(self, step: Step, one: Pass) -> None:
         turn, stack = step.turn, self._pass
         self._begin_reading(step)
-        if turn.is_reading or (turn.assignment and not turn.assignment.parts and not turn.assignment.is_replay):
+        if (turn.is_reading and not turn.is_warm_up) or (turn.assignment and not turn.assignment.parts and not turn.assignment.is_replay):
             stack.enter_context(_compat.without_compiling())
         if turn.is_rehearsal and not self._setup.has_own_loop:
             stack.enter_context(keeping_counters(layer for model in self._replica.model.modules for layer in model.modules()))
@@ -198,6 +198,10 @@ class Auditor(Watcher):
 
     def end_turn(self, step: Step) -> None:
         self._send(step)
+        if step.turn.is_warm_up:
+            self._backend.send_sketch(Sketch(0, step.turn.task or 0))
+            self._cursor.end_rehearsal(0.0, is_last=False)
+            clock.take()
 
     def _begin_reading(self, step: Step) -> None:
         turn = step.turn

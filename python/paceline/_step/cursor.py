@@ -62,6 +62,11 @@ class Turn:
         return self.is_reading and self.assignment is None
 
     @property
+    def is_warm_up(self) -> bool:
+        """Whether it is a newcomer's rehearsal, which runs like a real pass and measures nothing."""
+        return self.is_rehearsal and not self.audit.number
+
+    @property
     def trains(self) -> bool:
         """Whether its samples go into the model."""
         return self.assignment is not None and self.weight > 0 and not self.is_reading
@@ -327,7 +332,7 @@ class Cursor:
         """This worker may not know the run's order of the data, so any batch serves."""
         setup = self._setup
         assert setup.order
-        if audit.number != self._audited.number:
+        if audit.number != self._audited.number or not audit.number:
             count = min(setup.division.accumulation, setup.epoch_batches)
             self._audited = _Audited(audit.number, [setup.order.any_batch(self.progress.epoch)] * count)
         self._rehearse(audit)

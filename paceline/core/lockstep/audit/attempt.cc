@@ -59,7 +59,7 @@ std::uint64_t AuditAttempt::choose_size() const {
   if (!is_controlled_ || substitute_) return batch.samples;
   std::uint64_t size = batch.samples;
   if (team_.rehearses) {
-    const double share = std::min(0.5, 1.5 / joint_slowdown(team_));
+    const double share = std::min(0.25, 1 / joint_slowdown(team_));
     size = static_cast<std::uint64_t>(share * static_cast<double>(size));
     size = std::max({size - size % (2 * batch.grain), 2 * batch.grain, std::uint64_t{4}});
   }

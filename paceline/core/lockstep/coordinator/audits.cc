@@ -10,8 +10,7 @@ namespace {
 constexpr Duration kWarmUp = std::chrono::seconds(1);  // Usual spread of the scripts' first steps.
 constexpr Duration kWaitIfForced = std::chrono::seconds(10);
 constexpr double kMainBonus = 1.25;  // The main script prints its losses, so it wins a close race.
-constexpr std::uint64_t kStepsBesideRehearsals = 2;  // The planner needs them to measure a step.
-constexpr std::uint64_t kShortRun = 100;             // steps
+constexpr std::uint64_t kShortRun = 100;  // steps
 constexpr double kVerySlow = 10;
 constexpr const char* kOutOfSight = "it lacks the script's DataLoader or optimizer";
 constexpr const char* kTooLarge = "no worker can compute a whole batch at once";
@@ -57,6 +56,7 @@ void Audits::take(WorkerId worker, const protocol::Sketch& sketch) {
 
 void Audits::forget(WorkerId worker) {
   apart_.level.erase(worker);
+  if (apart_.trainer == worker) apart_.trainer.reset();
   if (attempt_ && (attempt_->awaits(worker) || attempt_->team().trainer == worker)) restart();
 }
 
@@ -69,7 +69,16 @@ std::vector<protocol::Finding> Audits::review() {
   if (!attempt_ || (is_apart() && !apart_.is_over)) return {};
   const bool may_overflow = std::ranges::any_of(
       run_.roster.all(), [](const auto& member) { return member.second.script.scales_loss; });
-  run_.step_times.compare_readings(attempt_->team().trainer);
+  const AuditTeam& team = attempt_->team();
+  run_.step_times.compare_readings(team.trainer);
+  // A GPU's cold step may take as long as a CPU's warm one.
+  const auto device = [&](WorkerId id) {
+    return run_.roster.at(id).script.profile.placement.backend;
+  };
+  for (const WorkerId worker : apart_.level) {
+    if (team.is_apart && device(worker) == device(team.trainer))
+      run_.step_times.confirm_first_step(team.trainer, worker);
+  }
   const std::optional<Ruling> ruling = judge_.judge(*attempt_, steps_.begin, may_overflow);
   return ruling ? follow(*ruling) : std::vector<protocol::Finding>();
 }
@@ -136,22 +145,26 @@ bool Audits::is_scheduled(const Plan& plan, std::uint64_t step) const {
 
 bool Audits::needs_barrier(std::uint64_t step) const {
   if (is_apart()) return apart_.is_over ? !attempt_->complete().empty() : step >= apart_.end;
-  return is_due(job_.plan, step);
+  return lone_plan() || is_due(job_.plan, step);
+}
+
+// A first step includes the warm-up. Unless a reading confirms its time, the planner needs another.
+std::optional<Plan> Audits::lone_plan() const {
+  if (!apart_.trainer) return std::nullopt;
+  const std::optional<sync::StepTime> time = run_.step_times.of(*apart_.trainer);
+  const bool is_cold = !time && run_.step_times.steps(*apart_.trainer) == 1;
+  if (!is_cold && (!is_apart() || apart_.is_over)) return std::nullopt;
+  return Plan{.shares = {{*apart_.trainer, job_.script.units}},
+              .is_trial = true,
+              .step_seconds = time.value_or(sync::StepTime{}).of(job_.script.units)};
 }
 
 std::optional<Plan> Audits::plan(std::span<const Candidate> candidates) const {
-  if (!attempt_ || (is_apart() && apart_.is_over)) return std::nullopt;
-  const WorkerId trainer = attempt_->team().trainer;
-  const sync::StepTime time = run_.step_times.of(trainer).value_or(sync::StepTime{});
-  const Plan plan = is_apart() ? Plan{.shares = {{trainer, job_.script.units}},
-                                      .is_trial = true,
-                                      .step_seconds = time.of(job_.script.units)}
-                               : job_.plan;
-  const bool are_all_there = std::ranges::all_of(plan.shares, [&](const auto& share) {
+  const auto plan = attempt_ && is_intact(run_.progress.step()) ? job_.plan : lone_plan();
+  const auto is_there = [&](const auto& share) {
     return std::ranges::count(candidates, share.first, &Candidate::id) > 0;
-  });
-  const bool goes_on = is_apart() || is_intact(run_.progress.step());
-  return are_all_there && goes_on ? std::optional(plan) : std::nullopt;
+  };
+  return plan && std::ranges::all_of(plan->shares, is_there) ? plan : std::nullopt;
 }
 
 std::optional<WorkerId> Audits::fastest(const Plan& plan) const {
@@ -264,7 +277,7 @@ void Audits::begin_apart(const Plan& plan, std::span<const Candidate> candidates
   team.is_apart = true;
   begin(std::move(team), step);
   if (!holds(trainer)) return void(follow(judge_.give_up(kTooLarge)));
-  apart_ = {};
+  apart_ = {trainer.id};
   for (const Candidate& worker : candidates) {
     if (worker.id != trainer.id && plan.shares.contains(worker.id) && is_current(worker))
       apart_.level.insert(worker.id);
@@ -275,9 +288,12 @@ void Audits::begin_apart(const Plan& plan, std::span<const Candidate> candidates
 // The trainer makes as many steps as the auditors have turns, so that all loops count alike.
 void Audits::order_apart(std::uint64_t step) {
   if (!is_apart() || attempt_->turns_left() == 0) return;
-  const std::uint64_t steps =
-      attempt_->team().rehearses ? kStepsBesideRehearsals : attempt_->turns_left();
-  apart_ = {.level = apart_.level, .began = run_.out.now(), .end = step + steps, .is_over = false};
+  const std::uint64_t steps = attempt_->team().rehearses ? 1 : attempt_->turns_left();
+  apart_ = {.trainer = apart_.trainer,
+            .level = apart_.level,
+            .began = run_.out.now(),
+            .end = step + steps,
+            .is_over = false};
   for (auto& [worker, order] : attempt_->next_step().orders) {
     order.rule = run_.progress.rule();
     if (run_.roster.find(worker) != nullptr) run_.out.send(worker_node(worker), std::move(order));
@@ -291,7 +307,9 @@ bool Audits::holds_barrier(std::uint64_t step) {
   const Duration patience = must_wait                    ? kLongestStall
                             : job_.situation.is_forced() ? kWaitIfForced
                                                          : kWarmUp;
-  if (!apart_.deadline) apart_.deadline = now + (now - apart_.began) + patience;
+  // A framework's loop can join at any later step, so it is worth less waiting.
+  const Duration spread = (now - apart_.began) / (attempt_->team().rehearses ? 4 : 1);
+  if (!apart_.deadline) apart_.deadline = now + spread + patience;
   const auto is_awaited = [&](WorkerId worker) {
     const Presence& presence = run_.roster.at(worker);
     return presence.is_willing() &&

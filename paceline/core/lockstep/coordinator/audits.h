@@ -52,9 +52,9 @@ class Audits {
   void begin_apart(const Plan& plan, std::span<const Candidate> candidates, std::uint64_t step);
   void order_apart(std::uint64_t step);  // Sends the readings that review() has added.
   bool holds_barrier(std::uint64_t step);
-  // Whether the worker's loop has had exactly the iterations of the steps before `step`.
+  // Whether the worker's own loop has had exactly the iterations of the steps before `step`.
   bool is_level(WorkerId worker, std::uint64_t step) const {
-    return step == apart_.end && apart_.level.contains(worker);
+    return !job_.script.auditing.rehearses && step == apart_.end && apart_.level.contains(worker);
   }
   bool is_busy(WorkerId worker) const { return is_apart() && attempt_->awaits(worker); }
   bool is_apart() const { return attempt_ && attempt_->team().is_apart; }
@@ -62,6 +62,7 @@ class Audits {
 
  private:
   struct Apart {
+    std::optional<WorkerId> trainer = {};
     std::set<WorkerId> level = {};  // Auditors that had missed no step before.
     Time began{};
     std::uint64_t end = 0;  // First step after those that the trainer makes meanwhile.
@@ -69,6 +70,7 @@ class Audits {
     bool is_over = true;  // Nobody waits for the auditors.
   };
 
+  std::optional<Plan> lone_plan() const;
   bool can_compare() const;
   bool is_scheduled(const Plan& plan, std::uint64_t step) const;
   AuditTeam team_of(const Plan& plan, WorkerId trainer) const;

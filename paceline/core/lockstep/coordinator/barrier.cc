@@ -41,9 +41,10 @@ void Barrier::update(BarrierView& view) const {
     if (!presence.report) continue;
     if (presence.standing == Standing::Follows) {
       if (recovery_.replay.is_near(worker)) followers.near.insert(worker);
-    } else if (!scheduler_.audits().is_level(worker, lead->position.step)) {
+    } else {
       if (recovery_.catch_up().can_follow(worker)) followers.possible.insert(worker);
-      if (lead->worker && recovery_.joiners.can_join(worker, *lead->worker))
+      if (lead->worker && !scheduler_.audits().is_level(worker, lead->position.step) &&
+          recovery_.joiners.can_join(worker, *lead->worker))
         followers.joiners.insert(worker);
     }
     if (worker == run_.roster.main())
@@ -224,9 +225,10 @@ const Replica* Barrier::fetch_for(const BarrierAction& begin, const Lead& lead) 
   const bool has_brief = brief && brief->position == lead.position;
   const std::uint64_t base = has_brief ? brief->base : lead.worker ? log.base_of(*lead.worker) : 0;
   const auto needs_more = [&](WorkerId id) {
-    return log.base_of(id) != base || !recovery_.transfers.keeps_optimizer(id);
+    return log.base_of(id) != base ||
+           !recovery_.transfers.keeps_optimizer(id, lead.position, begin.needs_optimizer);
   };
-  if (base == 0 || begin.needs_optimizer || std::ranges::any_of(begin.workers, needs_more))
+  if (base == 0 || std::ranges::any_of(begin.workers, needs_more))
     return fetch(lead) ? &*snapshots_.replica() : nullptr;
   if (has_brief) return &*brief;
   return fetch(lead, Snapshots::Kind::Brief) ? &*snapshots_.replica() : nullptr;

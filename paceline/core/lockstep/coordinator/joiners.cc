@@ -7,17 +7,29 @@ namespace paceline::core::lockstep {
 namespace {
 
 constexpr double kShortCopy = 0.1;      // Seconds that are not worth a second barrier.
+constexpr double kShortBacklog = 1.5;   // The same for missed merges.
 constexpr double kShareOfMerges = 0.4;  // of a joiner's link
 constexpr double kLeastBitsBesideCopy = 0.05;
 
 }  // namespace
 
+// While a large publication travels, a lone worker trains the steps of the next one. As in the live
+// migration of a virtual machine, this repeats only while the backlog shrinks.
 bool Joiners::can_join(WorkerId worker, WorkerId source) const {
+  if (worker == run_.roster.main()) return false;
+  if (log_.leads(log_.base_of(worker), log_.base_of(source))) {
+    return is_far_behind(worker) && (!backlogs_.contains(worker) ||
+                                     3 * log_.missed_bytes(worker) < 2 * backlogs_.at(worker));
+  }
   const double copy =
       to_seconds(snapshots_.cost()) + run_.links.of(worker).seconds(job_.situation.float32_bytes);
-  return !stages_.contains(worker) && worker != run_.roster.main() &&
-         copy > std::max(kShortCopy, job_.plan.step_seconds) &&
-         !log_.leads(log_.base_of(worker), log_.base_of(source));
+  return !stages_.contains(worker) && copy > std::max(kShortCopy, job_.plan.step_seconds);
+}
+
+bool Joiners::is_far_behind(WorkerId worker) const {
+  const auto bytes = static_cast<double>(log_.missed_bytes(worker));
+  const double round = job_.plan.step_seconds * std::max(1.0, static_cast<double>(job_.plan.steps));
+  return bytes * run_.links.of(worker).seconds_per_byte > std::max(kShortBacklog, round);
 }
 
 bool Joiners::is_busy() const {
@@ -28,6 +40,13 @@ bool Joiners::is_busy() const {
 
 // The scripts obey these messages before they begin their next round.
 void Joiners::join(WorkerId worker, WorkerId source) {
+  run_.roster.apply(worker, StandingEvent::Join);
+  run_.stats_of(worker).state = WorkerStats::State::CatchingUp;
+  if (log_.leads(log_.base_of(worker), log_.base_of(source))) {
+    backlogs_[worker] = log_.missed_bytes(worker);
+    stages_[worker] = next_stage(worker, Stage::Follows);
+    return;
+  }
   const protocol::Position& lead = run_.roster.at(source).report->position;
   if (!is_busy()) {
     weights_ = lead.weights;
@@ -39,8 +58,6 @@ void Joiners::join(WorkerId worker, WorkerId source) {
     snapshots_.fetch(source);
   }
   stages_[worker] = weights_ == lead.weights ? Stage::AwaitsCopy : Stage::Queued;
-  run_.roster.apply(worker, StandingEvent::Join);
-  run_.stats_of(worker).state = WorkerStats::State::CatchingUp;
 }
 
 void Joiners::advance() {
@@ -77,7 +94,9 @@ Joiners::Stage Joiners::next_stage(WorkerId worker, Stage stage) {
     transfers_.restore(worker, *copy, false);
     return Stage::Follows;
   }
-  if (log_.feed(worker, run_.out, 2 * run_.links.window_bytes(worker))) return Stage::Done;
+  const bool is_long = is_far_behind(worker);
+  if (log_.feed(worker, run_.out, 2 * run_.links.window_bytes(worker)) && !is_long)
+    return Stage::Done;
   run_.out.send(worker_node(worker),
                 protocol::RollCall{run_.roster.assign(worker, run_.roster.next_round())});
   return Stage::Follows;

@@ -9,7 +9,7 @@ namespace paceline::core::lockstep {
 
 // Brings the base of merges to workers that lack it, while the others train. A joiner loads the
 // snapshot of a barrier, makes these weights its base, and gets the merges since from the log. The
-// barrier that then takes it in moves no model.
+// barrier that then takes it in moves no model. A worker that has a base gets only the merges.
 //
 // Invariants: (1) nobody waits for a joiner; (2) a worker for which this fails gets a copy at a
 // barrier; (3) all joiners load the same snapshot, and later ones wait for their turn.
@@ -23,13 +23,17 @@ class Joiners {
   bool can_join(WorkerId worker, WorkerId source) const;
   void join(WorkerId worker, WorkerId source);
   void advance();
-  void forget(WorkerId worker) { stages_.erase(worker); }
+  void forget(WorkerId worker) {
+    stages_.erase(worker);
+    backlogs_.erase(worker);
+  }
   void leave_room(Plan& plan) const;  // Shortens the merges, so that the joiners can catch up.
 
  private:
   enum class Stage : std::uint8_t { Queued, AwaitsCopy, Follows, Done };
 
   bool is_busy() const;
+  bool is_far_behind(WorkerId worker) const;
   Stage next_stage(WorkerId worker, Stage stage);  // Takes an idle worker.
 
   RunState& run_;
@@ -37,8 +41,9 @@ class Joiners {
   Snapshots& snapshots_;
   StateTransfers& transfers_;
   MergeLog& log_;
-  std::map<WorkerId, Stage> stages_;  // A worker stays here until it trains.
-  std::uint64_t weights_ = 0;         // Id of the snapshot's weights.
+  std::map<WorkerId, Stage> stages_;          // A worker stays here until it trains.
+  std::map<WorkerId, std::size_t> backlogs_;  // Missed bytes when the worker last began to join.
+  std::uint64_t weights_ = 0;                 // Id of the snapshot's weights.
 };
 
 }  // namespace paceline::core::lockstep

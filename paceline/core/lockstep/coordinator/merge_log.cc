@@ -60,6 +60,13 @@ void MergeLog::take(WorkerId worker, const protocol::Report& report) {
   if (!leads(report.base, base_of(worker))) set_base(worker, report.base);
 }
 
+std::size_t MergeLog::missed_bytes(WorkerId worker) const {
+  std::size_t bytes = 0;
+  for (auto entry = find(base_of(worker)); entry != entries_.end(); ++entry)
+    bytes += size_of(entry->mean);
+  return bytes;
+}
+
 bool MergeLog::feed(WorkerId worker, Outbox& out, std::size_t bytes) {
   std::uint64_t& base = bases_[worker];
   for (auto entry = find(base); entry != entries_.end(); ++entry) {

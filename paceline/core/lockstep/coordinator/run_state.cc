@@ -32,11 +32,14 @@ Situation situation_of(const Options& options, const protocol::Enroll& script,
   const bool has_sketches = coding::is_low_rank(options.code);
   const std::uint64_t local_steps =
       has_sketches ? 1 : script.local_steps.value_or(options.local_steps);
+  const auto first = std::ranges::find(script.tensors, TensorKind::Trained, &Tensor::kind);
+  const auto first_size = static_cast<double>(first == script.tensors.end() ? 0 : first->size());
   return {
       .batch = batching_of(script, rule),
       .float32_bytes = static_cast<double>(layout.size() * sizeof(float)),
       .lossless_bytes = static_cast<double>((layout.lossless() - layout.header()) * sizeof(float)),
       .bf16_share = script.bf16_share,
+      .first_share = first_size / static_cast<double>(layout.size()),
       .pieces = static_cast<double>(layout.pieces()),
       .epoch_steps = script.epoch_steps,
       .user = {

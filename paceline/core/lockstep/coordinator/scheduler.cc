@@ -149,6 +149,7 @@ void Scheduler::drop(WorkerId worker) {
 void Scheduler::remove(WorkerId member, std::optional<Failure> failure) {
   run_.remove(member, std::move(failure));
   audits_.forget(member);
+  warm_ups_.forget(member);
   recovery_.transfers.forget(member);
   recovery_.joiners.forget(member);
   recovery_.merge_log.set_base(member, 0);
@@ -201,6 +202,10 @@ bool Scheduler::can_continue() {
   const std::uint64_t step = rounds_.next_step();
   const Duration age = run_.out.now() - chosen_at_;
   if (audits_.needs_barrier(step)) return false;
+  // A barrier costs a lone worker next to nothing, and a newcomer would wait for a round in
+  // reserve.
+  if (plan_.mode == protocol::Mode::Alone && plan_.step_seconds > to_seconds(kPatience))
+    return false;
   if (!plan_.is_trial && age < kChooseEvery) return true;
   const std::vector<Candidate> all = candidates();
   // A new worker's first step may show that the next one needs quite other shares. The run also
@@ -248,8 +253,8 @@ std::vector<Candidate> Scheduler::candidates(const Lead* lead) {
   std::vector<Candidate> found;
   for (const auto& [worker, presence] : run_.roster.all()) {
     std::optional<Candidate> candidate = run_.candidate(worker, situation_.batch);
-    if (!candidate || !presence.is_willing() || presence.is_benched || audits_.is_busy(worker))
-      continue;
+    if (!candidate || !presence.is_willing() || presence.is_benched) continue;
+    if (audits_.is_busy(worker) || warm_ups_.is_busy(worker)) continue;
     candidate->has_base = source && log.leads(log.base_of(worker), log.base_of(*source));
     if (lead != nullptr) {
       candidate->has_weights = presence.has_weights(lead->position);
@@ -298,14 +303,18 @@ std::optional<Plan> Scheduler::next_plan(std::span<const Candidate> candidates) 
   return plan;
 }
 
-// Before the first step, nobody knows whether a step is long enough to justify a slow link.
-bool Scheduler::can_send_gradients(const Plan& plan) const {
-  double seconds = 0;
-  for (const auto& [worker, share] : plan.shares) {
-    if (run_.roster.is_remote(worker))
-      seconds += run_.links.of(worker).seconds(situation_.float32_bytes);
-  }
-  return exchanges_gradients(plan.mode) && seconds < (situation_.user.is_exact ? 1 : 0.25);
+// Before the first step, nobody knows whether a step is long enough to justify a slow link. The run
+// risks a few seconds, because exact steps after an audit apart would need a state transfer.
+bool Scheduler::can_send_gradients(const Plan& plan, std::vector<Candidate> workers) const {
+  const double risked_seconds = situation_.user.is_exact ? 16 : 4;
+  const double audited_steps = job_.script.auditing.rehearses ? 2 : 4;  // with dropout
+  std::erase_if(workers, [&](const Candidate& worker) { return !plan.shares.contains(worker.id); });
+  double seconds = 0;  // A wrong guess may cost each remote worker a transfer.
+  for (const Candidate& worker : workers)
+    seconds += worker.is_remote ? worker.link.seconds(situation_.bytes(situation_.lossless())) : 0;
+  if (!situation_.backend.empty())
+    seconds = std::min(seconds, situation_.corrections.gradient_seconds(situation_, workers));
+  return exchanges_gradients(plan.mode) && audited_steps * seconds < risked_seconds;
 }
 
 std::optional<Proposal> Scheduler::propose(const Lead& lead) {
@@ -317,6 +326,7 @@ std::optional<Proposal> Scheduler::propose(const Lead& lead) {
   const std::vector<Candidate> all = candidates(&lead);
   if (!audits_.plan(all) && retries_.holds_barrier(all)) return std::nullopt;
   std::optional<Plan> plan = next_plan(all);
+  if (plan && !retries_.plan(all) && warm_ups_.begin(*plan, all, step)) return propose(lead);
   // Only measured steps can justify a large model's exchange. The audit's steps may as well be
   // those.
   std::optional<Plan> likely = plan;
@@ -324,7 +334,7 @@ std::optional<Proposal> Scheduler::propose(const Lead& lead) {
     Situation together = situation_;
     together.user.must_split = true;
     likely = choose(together, all, {});
-    if (likely && audits_.is_due(*likely, step) && can_send_gradients(*likely)) plan = likely;
+    if (likely && audits_.is_due(*likely, step) && can_send_gradients(*likely, all)) plan = likely;
   }
   if (plan && audits_.is_due(*plan, step)) {
     plan->is_trial |= plan->mode == protocol::Mode::Coded;
@@ -339,7 +349,7 @@ std::optional<Proposal> Scheduler::propose(const Lead& lead) {
     audits_.begin_apart(*likely, all, step);
     plan = next_plan(all);
   }
-  if (!plan) return audits_.cancel_apart() ? propose(lead) : Proposal{};
+  if (!plan) return warm_ups_.cancel() || audits_.cancel_apart() ? propose(lead) : Proposal{};
   return Proposal{plan, all, publication(*plan, lead, all)};
 }
 

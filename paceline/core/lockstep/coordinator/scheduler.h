@@ -12,6 +12,7 @@
 #include "paceline/core/lockstep/coordinator/retries.h"
 #include "paceline/core/lockstep/coordinator/rounds.h"
 #include "paceline/core/lockstep/coordinator/speedometer.h"
+#include "paceline/core/lockstep/coordinator/warm_ups.h"
 
 namespace paceline::core::lockstep {
 
@@ -33,6 +34,7 @@ class Scheduler {
   void take(WorkerId worker, const protocol::Probe& answer);
   void take(WorkerId worker, const protocol::Sketch& sketch) {
     audits_.take(worker, sketch);
+    warm_ups_.take(worker, sketch);
     low_rank_.take(sketch);
   }
   void take_stray_update() { follow(audits_.take_stray_update()); }
@@ -59,7 +61,7 @@ class Scheduler {
  private:
   void follow(const std::vector<protocol::Finding>& findings);
   void follow_rule();
-  bool can_send_gradients(const Plan& plan) const;
+  bool can_send_gradients(const Plan& plan, std::vector<Candidate> workers) const;
   void blame_links(const Plan& plan);
   void review_busy_links(std::span<const Candidate> workers);
   void review_idle_links();
@@ -81,6 +83,7 @@ class Scheduler {
   Rounds& rounds_;
   const Stragglers& stragglers_;
   Audits audits_{run_, job_};
+  WarmUps warm_ups_{run_, job_};
   Retries retries_{run_, job_};
   CodeAdvisor advisor_{run_, job_};
   LowRank low_rank_{run_, job_};

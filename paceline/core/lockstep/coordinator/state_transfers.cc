@@ -11,8 +11,12 @@ constexpr int kIntervalOverSpare = 10;
 
 }  // namespace
 
-bool StateTransfers::keeps_optimizer(WorkerId worker) const {
-  return run_.roster.at(worker).health < Health::Spoiled && run_.roster.is_remote(worker) &&
+bool StateTransfers::keeps_optimizer(WorkerId worker, const protocol::Position& replica,
+                                     bool must_equal) const {
+  const Presence& presence = run_.roster.at(worker);
+  if (presence.has_sound_replica() && presence.report->position.optimizer == replica.optimizer)
+    return true;
+  return !must_equal && presence.health < Health::Spoiled && run_.roster.is_remote(worker) &&
          worker != run_.roster.main();
 }
 
@@ -23,11 +27,12 @@ std::uint64_t StateTransfers::restore(WorkerId worker) {
 
 std::uint64_t StateTransfers::restore(WorkerId worker, Replica replica, bool needs_optimizer) {
   const Presence& presence = run_.roster.at(worker);
+  const bool is_equal = keeps_optimizer(worker, replica.position, true);
+  const bool keeps = keeps_optimizer(worker, replica.position, needs_optimizer);
   const std::uint64_t round = run_.roster.assign(worker, run_.roster.next_round());
-  if (!needs_optimizer && keeps_optimizer(worker) &&
-      (!replica.model || replica.essential_bytes < size_of(replica.state))) {
+  if (keeps && (!replica.model || replica.essential_bytes < size_of(replica.state))) {
     replica.state = replica.essential_state();
-    replica.position.optimizer = common_id(round, 0);
+    if (!is_equal) replica.position.optimizer = common_id(round, 0);
   }
   const bool has_weights = replica.base != 0 && replica.base == merge_log_.base_of(worker);
   if (has_weights && presence.health < Health::Spoiled) replica.model = nullptr;

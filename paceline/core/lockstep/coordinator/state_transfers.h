@@ -23,7 +23,9 @@ class StateTransfers {
       : run_(run), job_(job), snapshots_(snapshots), merge_log_(merge_log) {}
 
   bool is_sending(WorkerId worker) const { return deliveries_.contains(worker); }
-  bool keeps_optimizer(WorkerId worker) const;  // For merges it gets only the essential state.
+  // Whether the worker gets only the essential state, because its optimizer equals that of the
+  // replica, or need not.
+  bool keeps_optimizer(WorkerId worker, const protocol::Position& replica, bool must_equal) const;
   // Returns the worker of the plan whose replica costs least to fetch. The plan must have one.
   WorkerId nearest() const;
   // Returns the keeper of the spare that is being fetched, or else of the best one that has seen

@@ -11,6 +11,8 @@ constexpr std::uint64_t kStepsOnTrial = 10;
 constexpr double kLeastPause = 20;      // seconds between two trials of a worker
 constexpr double kPauseOverTrial = 50;  // So trials take a fiftieth of the time at most.
 constexpr std::uint32_t kMaxDoublings = 4;
+constexpr double kLongReading = 0.25;  // seconds. A shorter one is mostly the audit's own work.
+constexpr double kSamePace = 2;        // Largest ratio of a reading and a step on equal machines.
 
 }  // namespace
 
@@ -36,6 +38,10 @@ void StepTimes::observe(WorkerId member, const protocol::Report& report, std::ui
   const double seconds = step_seconds_of(report);
   record.steps += steps;
   if (report.units == 0) return;
+  if (record.first_units == 0) {
+    record.first_units = report.units;
+    record.first_seconds = seconds;
+  }
   record.last_step = from_seconds(seconds);
   trial.overheads[traffic].add(to_seconds(duration_of(report.overhead_nanoseconds)));
   for (std::uint64_t i = 0; i < std::min<std::uint64_t>(steps, 3); ++i)
@@ -69,12 +75,33 @@ void StepTimes::compare_readings(WorkerId trainer) {
     if (trial.readings == 0 || trial.steps > 0 || best.last_units == 0) continue;
     const double expected = to_seconds(best.last_step) * static_cast<double>(trial.read_positions) /
                             static_cast<double>(best.last_units);
-    record.keeps_pace = trial.read_seconds < kKeepsPace * expected;
+    trial.read_slowdown = trial.read_seconds / std::max(expected, 1e-9);
+    record.keeps_pace =
+        trial.read_slowdown < (trial.read_seconds < kLongReading ? kKeepsPace : kSamePace);
     const auto [less, more] = std::minmax(expected, trial.read_seconds);
     if (trial.readings < 2 || more < kFarOff * less + 1) continue;
     for (int i = 0; i < 3; ++i) trial.timer.observe(trial.read_positions, trial.read_seconds);
     trial.steps = kStepsOnTrial;
   }
+}
+
+void StepTimes::confirm_first_step(WorkerId trainer, WorkerId auditor) {
+  Record& record = records_.at(trainer);
+  const Trial& other = records_.at(auditor).trial;
+  const bool agrees = other.read_slowdown < kSamePace && 1 < kSamePace * other.read_slowdown;
+  if (record.trial.steps != 1 || other.readings < 2 || other.read_seconds < kLongReading || !agrees)
+    return;
+  ++record.trial.steps;
+  record.trial.timer.observe(record.last_units, to_seconds(record.last_step) * other.read_slowdown);
+}
+
+double StepTimes::warm_up_seconds() const {
+  double seconds = 0;
+  for (const auto& [worker, record] : records_) {
+    const std::optional<sync::StepTime> time = of(worker);
+    seconds = std::max(seconds, record.first_seconds - (time ? time->of(record.first_units) : 0));
+  }
+  return seconds;
 }
 
 Candidate StepTimes::describe(WorkerId member, const sync::Batching& batch) const {
@@ -87,6 +114,8 @@ Candidate StepTimes::describe(WorkerId member, const sync::Batching& batch) cons
                       .keeps_pace = record.keeps_pace && record.failed_trials == 0,
                       .largest_part = trial.largest_part,
                       .resizes = record.resizes};
+  if (trial.read_seconds >= kLongReading && trial.read_slowdown >= kSamePace)
+    candidate.slowdown = trial.read_slowdown;
   for (const auto& [traffic, cost] : trial.overheads) candidate.overheads[traffic] = cost.value();
   if (trial.steps > 0 && units > 0)
     candidate.last_per_sample = to_seconds(record.last_step) / static_cast<double>(units);

@@ -28,6 +28,9 @@ class StepTimes {
   // An audit's readings give a first idea of a new worker's speed, relative to the trainer's.
   void observe_reading(WorkerId member, std::uint64_t positions, Duration took);
   void compare_readings(WorkerId trainer);
+  // A long first step counts as measured if the auditor's warm readings have about its pace.
+  void confirm_first_step(WorkerId trainer, WorkerId auditor);
+  double warm_up_seconds() const;  // Returns the largest excess of a worker's first step.
 
   // Call one of these on each tick. True: the worker's times are forgotten, for a new trial.
   bool sits_out(WorkerId member, Time now, const Situation& situation, Link link);
@@ -42,12 +45,15 @@ class StepTimes {
     std::uint32_t readings = 0;
     std::uint64_t read_positions = 0;  // Of the fastest reading, like the next field.
     double read_seconds = 0;
+    double read_slowdown = 1;  // relative to the trainer's last step
   };
   struct Record {
     Trial trial;
     sync::ResizeTimer resizes;
     bool keeps_pace = false;
     std::uint64_t steps = 0;
+    std::uint64_t first_units = 0;  // Positions in the first step.
+    double first_seconds = 0;
     std::uint64_t last_units = 0;  // Positions in the last step.
     Duration last_step{};
     std::optional<Time> out_since;

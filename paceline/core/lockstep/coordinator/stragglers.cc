@@ -14,6 +14,7 @@ namespace {
 // An operating system may keep any process from its core for that long.
 constexpr Duration kLeastJitter = std::chrono::milliseconds(50);
 constexpr double kWarmUpSeconds = 5;          // Allowance for the first steps of a worker.
+constexpr double kSlowerCompiler = 3;         // Allowance relative to the longest warm-up so far.
 constexpr double kUnknownSlowdown = 10;       // Allowance for a worker that is not measured yet.
 constexpr std::uint64_t kStepsToMeasure = 4;  // sync::StepTimer has noticed a new speed by then.
 constexpr double kLongStall = 3;              // relative to the wait at the full price
@@ -88,17 +89,22 @@ double Stragglers::expected(WorkerId worker, const Wait& wait, double stretch) c
   }
   if (wait.trainer) return expected_in_whole_step(worker, wait);
   const double worked = longest_work(wait);
-  if (!run_.step_times.of(worker)) return kWarmUpSeconds + kUnknownSlowdown * worked;
+  const double compiling = kSlowerCompiler * run_.step_times.warm_up_seconds();
+  if (!run_.step_times.of(worker)) return kWarmUpSeconds + compiling + kUnknownSlowdown * worked;
   if (presence.standing == Standing::Follows) return recovery_.replay.seconds_left(worker);
+  const auto share = job_.plan.shares.find(worker);
+  const Candidate own = run_.step_times.describe(worker, job_.situation.batch);
+  double resize = 0;
+  if (share != job_.plan.shares.end()) {  // Only a worker's second size shows what a new one costs.
+    const std::uint64_t size = job_.plan.part_of(worker, job_.script.units);
+    const bool is_second = own.resizes.sizes().size() == 1 && own.resizes.sizes().front() != size;
+    resize = is_second ? compiling : own.seconds_to_take(size);
+  }
   // The others have a round of work left while they wait for a merge.
   const double round = static_cast<double>(job_.plan.steps) * job_.plan.step_seconds;
-  if (wait.merge_bytes > 0) return round + run_.links.of(worker).seconds(wait.merge_bytes);
+  if (wait.merge_bytes > 0) return round + resize + run_.links.of(worker).seconds(wait.merge_bytes);
   const double step = std::max(predicted(worker).value_or(0), job_.plan.step_seconds);
   if (!wait.is_in_step) return std::max({step, round, recovery_.catch_up().copy_seconds(worker)});
-  const std::optional<Candidate> own = run_.candidate(worker, job_.situation.batch);
-  const auto share = job_.plan.shares.find(worker);
-  const double resize =
-      own && share != job_.plan.shares.end() ? own->seconds_to_take(share->second) : 0;
   return std::max(0.0, stretch * step + resize - worked);
 }
 

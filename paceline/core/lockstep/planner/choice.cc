@@ -12,6 +12,9 @@ namespace {
 using protocol::Mode;
 
 constexpr double kNewShares = 1.03;  // Least speed-up for changing the shares.
+// Least speed of merging, relative to exact steps that beat one worker, and else to one worker.
+constexpr double kMergingOverExact = 1.4;
+constexpr double kMergingOverAlone = 1.2;
 constexpr std::size_t kTriedCounts = 32;
 
 bool includes_trusted(const Plan& plan, std::span<const Candidate> workers) {
@@ -47,6 +50,23 @@ std::vector<Plan> joint_plans(const Estimator& estimator, const Plan& current) {
     }
   }
   return plans;
+}
+
+// Merging has a price in learning that the run cannot see, so it must promise much more speed.
+void drop_needless_merges(const Estimator& estimator, const Plan& current,
+                          std::vector<Plan>& plans) {
+  if (estimator.situation.asks_for_merges()) return;
+  const auto speed = [&](const Plan& plan) {
+    return CostModel::of(plan.mode, estimator)->speed(plan);
+  };
+  double least = 0;
+  for (const Plan& plan : plans) {
+    if (plan.is_lossy()) continue;
+    const bool beats_one = plan.shares.size() > 1 && speed(plan) > 1;
+    least = std::max(least, (beats_one ? kMergingOverExact : kMergingOverAlone) * speed(plan));
+  }
+  if (current.is_lossy()) least /= kNewWorkers;
+  std::erase_if(plans, [&](const Plan& plan) { return plan.is_lossy() && speed(plan) < least; });
 }
 
 // Giving up exactness cannot be undone, so one bad moment must not cause it. Exact steps go on for
@@ -88,6 +108,7 @@ std::optional<Plan> best_plan(const Estimator& estimator, const Plan& current) {
   if (alone && (plans.empty() || !(is_forced || is_measuring || has_published)))
     plans.insert(plans.begin(), *alone);
   if (plans.empty()) return std::nullopt;
+  drop_needless_merges(estimator, current, plans);
 
   const auto merit = [&](const Plan& plan) {
     const double score = CostModel::of(plan.mode, estimator)->score(plan);

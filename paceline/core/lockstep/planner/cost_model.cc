@@ -98,7 +98,21 @@ double Estimator::exact_exchange(const Plan& plan) const {
   double copies = 0;
   for (const Candidate& worker : workers)
     copies = std::max(copies, overhead(worker, Traffic::Gradients));
-  return copies + situation.corrections.gradient_seconds(situation, workers);
+  return copies + gradient_wait(plan);
+}
+
+// A gradient travels during the backward pass of the step's last micro-batch.
+double Estimator::gradient_wait(const Plan& plan) const {
+  constexpr double kBackwardShare = 2.0 / 3;
+  const Candidates workers = members(plan);
+  const sync::Batching& batch = situation.batch;
+  double backward = HUGE_VAL;
+  for (const Candidate& worker : workers) {
+    const std::uint64_t pass =
+        std::min(plan.shares.at(worker.id), batch.grain > 1 ? batch.grain : batch.samples);
+    backward = std::min(backward, kBackwardShare * time_of(worker).per_sample * real(pass));
+  }
+  return situation.corrections.gradient_seconds(situation, workers, backward);
 }
 
 double CostModel::compute(const Plan& plan, std::optional<Traffic> traffic) const {
@@ -112,6 +126,14 @@ double CostModel::compute(const Plan& plan, std::optional<Traffic> traffic) cons
 
 double CostModel::score(const Plan& plan) const {
   const double speedup = learning_speedup(plan, estimator_.alone / step_seconds(plan));
+  return after_changes(plan, speedup) * (plan.is_lossy() ? kInexact : 1);
+}
+
+double CostModel::speed(const Plan& plan) const {
+  return after_changes(plan, estimator_.alone / step_seconds(plan));
+}
+
+double CostModel::after_changes(const Plan& plan, double speedup) const {
   double copies = 0;
   double publication = 0;
   double resizing = 0;
@@ -127,7 +149,7 @@ double CostModel::score(const Plan& plan) const {
   copies += fetch_seconds(estimator_, plan, copies > 0);
   copies += std::min(publication, situation_.unmerged_steps * estimator_.alone / speedup);
   const double left = estimator_.alone * std::max(situation_.steps_left, 1.0);
-  return left / (left / speedup + copies + resizing) * (plan.is_lossy() ? kInexact : 1);
+  return left / (left / speedup + copies + resizing);
 }
 
 double CostModel::busy_seconds(const Plan& plan, const Candidate& worker) const {
@@ -217,14 +239,21 @@ void CostModel::begin_trial(Plan& plan) const {
     return std::ranges::count(newcomers, worker.id, &Candidate::id) > 0;
   });
   const std::uint64_t least = small_part(situation_.batch, estimator_.all);
+  std::map<WorkerId, std::uint64_t> shares;
+  std::uint64_t left = units_;
+  for (const Candidate& worker : newcomers) {
+    const double fair =
+        real(units_) / (worker.slowdown * real(known.size()) + real(newcomers.size()));
+    const auto part = std::min(static_cast<std::uint64_t>(fair), plan.shares.at(worker.id));
+    left -= shares[worker.id] = std::max(least, worker.slowdown > 1 ? part - part % least : 0);
+  }
   std::vector<sync::Capability> abilities;
   for (const Candidate& worker : known)
     abilities.push_back({estimator_.time_of(worker), worker.capacity});
-  const auto rest = sync::divide({units_ - least * newcomers.size(), least, 1,
-                                  situation_.batch.multiple, situation_.batch.prefers_pairs},
-                                 abilities);
+  const auto rest = sync::divide(
+      {left, least, 1, situation_.batch.multiple, situation_.batch.prefers_pairs}, abilities);
   if (!rest || std::ranges::count(rest->samples, 0) > 0) return;
-  for (auto& [id, share] : plan.shares) share = least;
+  plan.shares = shares;
   for (std::size_t w = 0; w < known.size(); ++w) plan.shares[known[w].id] = rest->samples[w];
 }
 

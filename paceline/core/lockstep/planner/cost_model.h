@@ -26,6 +26,7 @@ struct Estimator {
   double overhead(const Candidate& worker, Traffic traffic) const;
   // Returns the seconds by which an exact exchange would lengthen a step of these workers.
   double exact_exchange(const Plan& plan) const;
+  double gradient_wait(const Plan& plan) const;  // The same without the scripts' copies.
 
   const Situation& situation;
   double alone;    // Seconds of a whole batch on the fastest worker.
@@ -49,6 +50,7 @@ class CostModel {
   double compute(const Plan& plan, std::optional<Traffic> traffic = {}) const;
   // Returns the expected speed-up of learning, less the time for state transfers and new sizes.
   double score(const Plan& plan) const;
+  double speed(const Plan& plan) const;  // The same for the steps, whatever they learn.
   // A new worker may be very slow, so a trial gives it little work.
   virtual void begin_trial(Plan& plan) const;
   virtual std::optional<Plan> continue_trial(Plan plan) const;  // Null if the trial is over.
@@ -64,6 +66,7 @@ class CostModel {
   // A plan that has lost a worker has lost its share too. A new rule may forbid a share.
   virtual bool covers_its_steps(const Plan& plan) const;
 
+  double after_changes(const Plan& plan, double speedup) const;
   // Gives out the shares of an empty plan. It fails unless at least two workers get a part.
   bool split(Plan& plan, std::span<const Candidate> workers, bool keeps_all,
              std::optional<Traffic> traffic = {}) const;

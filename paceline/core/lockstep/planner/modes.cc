@@ -98,9 +98,7 @@ class GradientModel final : public CostModel {
   }
 
   double step_seconds(const Plan& plan) const override {
-    const double network =
-        situation_.corrections.gradient_seconds(situation_, estimator_.members(plan));
-    return compute(plan, Traffic::Gradients) + network / real(plan.steps);
+    return compute(plan, Traffic::Gradients) + estimator_.gradient_wait(plan) / real(plan.steps);
   }
 
   std::string explain(const Plan& plan) const override {

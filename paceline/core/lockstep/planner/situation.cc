@@ -11,6 +11,8 @@ namespace {
 
 // A probe passes two gateways, so it says little about NCCL or Gloo. They deserve a trial.
 constexpr double kFirstCollectiveRatio = 0.1;
+constexpr double kLeastCorrection = 0.1;
+constexpr double kBucketBytes = 4U << 20U;  // A script sends its gradient in such buckets.
 
 void remember(std::vector<double>& recent, double ratio) {
   if (recent.size() == 9) recent.erase(recent.begin());
@@ -35,7 +37,6 @@ sync::Batching batching_of(const protocol::Enroll& script, const protocol::PartR
 // proves little, and its correction falls only slowly, like the window of TCP grows.
 void Corrections::observe(const Situation& situation, std::span<const Candidate> workers,
                           protocol::Mode mode, Encoding encoding, double seconds) {
-  constexpr double kLeastCorrection = 0.25;
   constexpr double kLeastSlowdown = 3;
   constexpr double kBusyHost = 0.05;  // Seconds that say nothing about a link.
   const bool is_remote = std::ranges::any_of(workers, &Candidate::is_remote);
@@ -64,11 +65,17 @@ double Corrections::gradient_ratio(bool is_remote) const {
   return median_or(gradients_[is_remote], is_remote ? std::max(merges_, 1.0) : 1);
 }
 
-double Corrections::gradient_seconds(const Situation& situation,
-                                     std::span<const Candidate> workers) const {
+double Corrections::gradient_seconds(const Situation& situation, std::span<const Candidate> workers,
+                                     double backward) const {
   const double expected = exchange_seconds(situation, workers, situation.lossless());
   if (!situation.backend.empty()) return median_or(collectives_, kFirstCollectiveRatio) * expected;
-  return gradient_ratio(std::ranges::any_of(workers, &Candidate::is_remote)) * expected;
+  // Within one host the same cores do the exchange, so nothing hides it.
+  if (std::ranges::none_of(workers, &Candidate::is_remote)) return gradient_ratio(false) * expected;
+  const double last_bucket =
+      std::max(situation.first_share, kBucketBytes / situation.float32_bytes);
+  const double hidden =
+      std::min(backward / expected, 1 - std::clamp(last_bucket, kLeastCorrection, 1.0));
+  return median_or(gradients_[1], std::max(merges_, 1.0) - hidden) * expected;
 }
 
 double Corrections::merge_seconds(const Situation& situation, std::span<const Candidate> workers,

@@ -36,7 +36,8 @@ struct Candidate {
   bool has_weights = false;  // It has the run's weights, and needs no copy.
   bool has_optimizer = false;
   bool has_base = false;    // Merges can bring it the run's weights.
-  bool keeps_pace = false;  // It is not much slower than the others, though not measured yet.
+  bool keeps_pace = false;  // It is not far slower than the others, though not measured yet.
+  double slowdown = 1;      // An audit's estimate until then, relative to the fastest worker.
   std::uint64_t largest_part = 0;              // Most positions on which it has made a few steps.
   std::optional<double> last_per_sample = {};  // seconds in its last step, with the fixed part
   sync::ResizeTimer resizes = {};
@@ -57,7 +58,9 @@ class Corrections {
                Encoding encoding, double seconds);
   void observe_collective(const Situation& situation, std::span<const Candidate> workers,
                           double seconds);
-  double gradient_seconds(const Situation& situation, std::span<const Candidate> workers) const;
+  // Returns the wait after a backward pass that takes `backward` seconds.
+  double gradient_seconds(const Situation& situation, std::span<const Candidate> workers,
+                          double backward = 0) const;
   double merge_seconds(const Situation& situation, std::span<const Candidate> workers,
                        Encoding encoding) const;
   // Returns 1, unless the last exchanges took so long that the links must have changed.
@@ -90,6 +93,7 @@ struct Situation {
   double float32_bytes = 0;   // Size of an exchange without compression.
   double lossless_bytes = 0;  // Size of the buffers in it.
   double bf16_share = 0;
+  double first_share = 0;  // Share of the first trained tensor, whose gradient comes last.
   double pieces = 1;
   std::uint64_t epoch_steps = 0;  // 0: the script has no epochs
   double steps_left = 0;          // A guess, unless the script names its last step.

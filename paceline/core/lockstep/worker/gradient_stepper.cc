@@ -10,7 +10,8 @@ namespace paceline::core::lockstep {
 Action GradientStepper::begin_step() {
   PACELINE_CHECK(!open_.has_begun(), "no exchange outlives its step");
   Stepper::begin_step();
-  script_.merger.reset();
+  // The first audit may show that the run should merge.
+  script_.merger.reset(assign().audit.number != 0 ? script_.merger.id() : 0);
   if (exchange_->has_peers()) out_.send(kCoordinator, protocol::RollCall{assign().round});
   // A worker that waits for a core is busy, not idle.
   step_->began = std::max(script_.step_ended, assigned_);

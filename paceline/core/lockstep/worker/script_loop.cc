@@ -157,11 +157,12 @@ void ScriptLoop::done(Replica snapshot) {
 }
 
 // Only the tasks of a round are its overhead. Those of a barrier are rare.
-void ScriptLoop::end_task(double base_norm, std::uint64_t hash) {
+void ScriptLoop::end_task(double base_norm, std::uint64_t hash, std::uint64_t optimizer_hash) {
   if (std::exchange(doing_, Action::Wait) != Action::Merge || link_.ending()) return;
   if (rounds_.has_unmerged_steps()) rounds_.count_overhead(now() - doing_since_);
   script_.merger.base_norm = base_norm;
   script_.merger.end_task(hash);
+  if (optimizer_hash != 0) script_.position.optimizer = optimizer_hash;
   report();
 }
 

@@ -53,7 +53,8 @@ class ScriptLoop {
   // Only a snapshot has an argument.
   // `base` is 1 if the model equals the script's base.
   void done(Replica snapshot = {});
-  void end_task(double base_norm, std::uint64_t hash = 0);
+  // Only MergeTask::Kind::AdoptOrigin gives the checksums of the base and the optimizers' state.
+  void end_task(double base_norm, std::uint64_t hash = 0, std::uint64_t optimizer_hash = 0);
   const Replica& restoring() const { return restoring_; }
   std::uint64_t run_epoch() const {
     return orders_.over ? orders_.over->run_epoch : script_.position.epoch;
