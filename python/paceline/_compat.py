@@ -147,6 +147,10 @@ class OperatorMode(TorchDispatchMode):
         return self.call(operator._schema.name.removeprefix("aten::"), defaults | dict(zip(defaults, args)) | kwargs, run)
 
 
+def without_operator_modes() -> contextlib.AbstractContextManager[object]:
+    return torch.utils._python_dispatch._disable_current_modes()
+
+
 def is_in_backward() -> bool:
     return bool(torch._C._current_graph_task_id() != -1)
 

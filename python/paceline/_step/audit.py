@@ -96,9 +96,10 @@ class _Reading:
         dense = [one for layer, has_rows in self._dense.items() if has_rows for one in layer.parameters() if one.requires_grad]
         self.result.has_low_rank |= 2 * sum(map(torch.numel, dense)) > model.size and self.result.tolerance != _HALF
         if self._closed < _MAX_ENTRIES and math.isfinite(weight):
-            gradient = self._sketch_gradients() * factor - (0 if self._earlier is None else self._earlier)
-            changes = map(_change, self._buffers, [*model.buffers(), *self._counters()])
-            self.result.entries[self._closed :] = [(weight, _listed(gradient), _listed(sketch(changes)) if self._buffers else [])]
+            with _compat.without_operator_modes():  # They would make the sketch as slow as the pass.
+                gradient = self._sketch_gradients() * factor - (0 if self._earlier is None else self._earlier)
+                changes = map(_change, self._buffers, [*model.buffers(), *self._counters()])
+                self.result.entries[self._closed :] = [(weight, _listed(gradient), _listed(sketch(changes)) if self._buffers else [])]
 
     def _sketch_gradients(self) -> torch.Tensor:
         return sketch(parameter.grad for parameter in self._model.parameters) / self._gradients.loss_scale()
@@ -207,7 +208,8 @@ class Auditor(Watcher):
         turn = step.turn
         if not turn.audit.number or step.has_trained or self._reading:
             return
-        if not self._stash and (not self._cursor.is_trainer or (turn.audit.is_controlled and self._setup.has_own_loop)):
+        may_read_later = not self._cursor.is_trainer or (turn.audit.is_controlled and self._setup.has_own_loop)
+        if not self._stash and may_read_later and not self._cursor.is_apart:
             self._stash = WeightStash(self._replica.model)
         if turn.task is not None:
             may_move = turn.step != self._step or (turn.audit.is_controlled and turn.assignment is not None)

@@ -114,6 +114,7 @@ class _Audited:
     number: int = 0
     window: Sequence[Any] = ()
     is_trainer: bool = False  # Whether this worker has trained these batches.
+    is_apart: bool = False
     rehearsals: list[Turn] = dataclasses.field(default_factory=list)
     waiting: Turn | None = None  # The step's own turn, which follows the rehearsals.
 
@@ -169,6 +170,11 @@ class Cursor:
     def is_trainer(self) -> bool:
         """Whether this worker trains the batch of the open audit."""
         return self._audited.is_trainer
+
+    @property
+    def is_apart(self) -> bool:
+        """Whether this worker makes no step during the open audit, so its weights stay."""
+        return self._audited.is_apart
 
     def begin_epoch(self, epoch: int) -> None:
         if not self._is_attached:
@@ -334,7 +340,7 @@ class Cursor:
         assert setup.order
         if audit.number != self._audited.number or not audit.number:
             count = min(setup.division.accumulation, setup.epoch_batches)
-            self._audited = _Audited(audit.number, [setup.order.any_batch(self.progress.epoch)] * count)
+            self._audited = _Audited(audit.number, [setup.order.any_batch(self.progress.epoch)] * count, is_apart=True)
         self._rehearse(audit)
 
     def _with_audit(self, turn: Turn, assignment: Assignment) -> Turn | None:

@@ -27,7 +27,11 @@ def sketch(tensors: Iterable[torch.Tensor | None]) -> torch.Tensor:
         for index, chunk in enumerate(tensor.detach().to_dense().reshape(-1).split(_CHUNK)):
             rows, rest = divmod(len(chunk), _WIDTH)
             own = signs[(number + 263 * index) % (len(signs) - rows) :][: rows + 1]
-            total += (chunk[: rows * _WIDTH].view(rows, _WIDTH).float() * own[:rows, None]).sum(0)
+            matrix = chunk[: rows * _WIDTH].view(rows, _WIDTH).float()
+            if matrix.is_cpu:
+                total.addmv_(matrix.T, own[:rows])
+            else:  # A GPU's products may round to TF32.
+                total += (matrix * own[:rows, None]).sum(0)
             total[:rest] += chunk[rows * _WIDTH :].float() * own[rows]
     folded = sum(transfers.gather(list(sums.values())), torch.zeros(_GROUPS, _WIDTH, dtype=torch.float64, device="cpu"))
     return (folded @ _signs(torch.device("cpu")).double().view(_WIDTH, _COLUMNS)).flatten()

@@ -44,7 +44,12 @@ AuditAttempt::AuditAttempt(std::uint64_t number, AuditTeam team, bool is_noisy)
   }
   const double slowdown = team_.rehearses ? 1 : std::round(auditors.back().slowdown);
   const auto count = static_cast<std::size_t>(std::clamp(slowdown, 2.0, kMostPartsForSpeed));
-  const auto parts = cut_for_audit(size, std::max(count, auditors.size()), most, team_.batch);
+  auto parts = cut_for_audit(size, std::max(count, auditors.size()), most, team_.batch);
+  // An auditor stops after its first part if that shows noise, so this part is small.
+  if (team_.rehearses && !is_controlled_ && auditors.size() == 1 && parts.size() == 2 && most >= size) {
+    const std::uint64_t first = cut_for_audit(size, 4, most, team_.batch).front().count;
+    parts = {{0, first}, {first, size - first}};
+  }
   readings_.push_back({Reference, team_.trainer, {0, size}});
   for (std::size_t p = 0; p < parts.size(); ++p) {
     turns_ = static_cast<std::uint32_t>(p / auditors.size() + 1);

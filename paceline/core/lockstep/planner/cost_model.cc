@@ -13,7 +13,7 @@ constexpr double kInexact = 0.9;     // Discount on the speed-up of an inexact p
 constexpr double kFirstGuess = 0.1;  // seconds of a batch, before anybody is measured
 constexpr double kFarFaster = 3;
 // Seconds of copying and encoding for each float, by Traffic, until a worker has measured them.
-constexpr double kFirstOverhead[] = {0, 0, 2e-9};
+constexpr double kFirstOverhead[] = {0, 3e-9, 2e-9};
 
 // Returns the seconds in which whole replicas come from other hosts. One may be needed now, and a
 // main worker that sits out needs one after each epoch.
@@ -88,6 +88,9 @@ double Estimator::overhead(const Candidate& worker, Traffic traffic) const {
   const auto measured_or = [&](Traffic kind, double guess) {
     return worker.overheads.contains(kind) ? worker.overheads.at(kind) : guess;
   };
+  // A guess must not keep the workers of one machine or cluster from trying exact steps.
+  const bool is_near = !worker.is_remote || !situation.backend.empty();
+  if (traffic == Traffic::Gradients && is_near) return measured_or(traffic, 0);
   const double encoding =
       kFirstOverhead[static_cast<int>(traffic)] * situation.float32_bytes / sizeof(float);
   return measured_or(traffic, measured_or(Traffic::Gradients, 0) + encoding);
