@@ -20,7 +20,7 @@
 namespace paceline::protocol {
 
 // Raise this number when a message changes. The handshake refuses a peer with another version.
-inline constexpr std::uint32_t kProtocolVersion = 31;
+inline constexpr std::uint32_t kProtocolVersion = 32;
 
 // ---- joining a run ----
 
@@ -749,7 +749,7 @@ struct Audit {
     Range range;  // Positions in the window.
     bool operator==(const Task&) const = default;
   };
-  std::uint64_t number = 0;    // 0: no audit
+  std::uint64_t number = 0;    // 0: no audit. Tasks then only warm a newcomer up.
   bool is_controlled = false;  // Random draws and batch norm are switched off.
   // Without control, the task of the worker that trains the round is its real step.
   std::vector<Task> tasks = {};

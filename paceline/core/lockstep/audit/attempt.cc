@@ -46,7 +46,8 @@ AuditAttempt::AuditAttempt(std::uint64_t number, AuditTeam team, bool is_noisy)
   const auto count = static_cast<std::size_t>(std::clamp(slowdown, 2.0, kMostPartsForSpeed));
   auto parts = cut_for_audit(size, std::max(count, auditors.size()), most, team_.batch);
   // An auditor stops after its first part if that shows noise, so this part is small.
-  if (team_.rehearses && !is_controlled_ && auditors.size() == 1 && parts.size() == 2 && most >= size) {
+  if (team_.rehearses && !is_controlled_ && auditors.size() == 1 && parts.size() == 2 &&
+      most >= size) {
     const std::uint64_t first = cut_for_audit(size, 4, most, team_.batch).front().count;
     parts = {{0, first}, {first, size - first}};
   }
