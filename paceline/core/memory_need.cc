@@ -40,7 +40,7 @@ Copies policy_copies(const HostLoad& load) {
   // host, double that.
   const double servers =
       (state + 4 + 4.0 * load.all_workers) * std::min(load.hosts, 2U) / load.hosts;
-  const double checkpoint = state / load.hosts;  // The leader collects these copies in files.
+  const double checkpoint = state / load.hosts;  // The leader can collect these in files.
   return {workers * worker.least + (load.hosts == 1 ? state : 0),
           workers * worker.peak + servers + checkpoint};
 }

@@ -153,9 +153,7 @@ MutablePayload Pool::take(std::size_t size) {
   return std::make_shared<Block>(std::move(memory), size, core_);
 }
 
-std::unique_ptr<Draft> Pool::draft(std::size_t size) {
-  return os::make_spilling_draft(folder_, size);
-}
+std::unique_ptr<Draft> Pool::draft(std::size_t size) { return os::make_large_draft(folder_, size); }
 
 void Pool::trim() { core_->take_idle(); }
 

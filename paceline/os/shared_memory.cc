@@ -1,5 +1,7 @@
 #include "paceline/os/shared_memory.h"
 
+#include <exception>
+#include <thread>
 #include <utility>
 
 #include <fcntl.h>
@@ -30,7 +32,23 @@ class Mapping final : public Buffer {
   ~Mapping() override { munmap(bytes().data(), bytes().size()); }
 };
 
+class PrivateMemory final : public Buffer {
+ public:
+  using Buffer::Buffer;
+  ~PrivateMemory() override { unmap(bytes()); }
+};
+
 }  // namespace
+
+void unmap(std::span<std::byte> bytes) {
+  constexpr std::size_t kSlowToFree = std::size_t{64} << 20U;  // bytes
+  try {
+    if (bytes.size() >= kSlowToFree)
+      return std::thread(munmap, bytes.data(), bytes.size()).detach();
+  } catch (const std::exception&) {  // The system has refused a thread.
+  }
+  munmap(bytes.data(), bytes.size());
+}
 
 std::unique_ptr<SharedMemory> SharedMemory::make(std::size_t size) {
   rlimit files{};
@@ -73,7 +91,7 @@ MutablePayload map_private(std::size_t size) {
   const std::span<std::byte> bytes = map_memory(Fd(), size, MAP_PRIVATE | MAP_ANONYMOUS);
   if (bytes.empty()) return nullptr;
   static_cast<void>(madvise(bytes.data(), size, MADV_HUGEPAGE));
-  return std::make_shared<Mapping>(bytes);
+  return std::make_shared<PrivateMemory>(bytes);
 }
 
 Result<Payload> map_shared(const Fd& handle, std::size_t size) {

@@ -35,6 +35,10 @@ class SharedMemory final : public Buffer {
 // It has huge pages where the system offers them.
 MutablePayload map_private(std::size_t size);
 
+// The system frees each page of a mapping. No event loop should wait for that, so a thread unmaps
+// a large one.
+void unmap(std::span<std::byte> bytes);
+
 // Maps the first `size` bytes of a peer's memory. It returns Corruption if the handle is not shared
 // memory, is too small or could shrink. It returns Refused if the system cannot map it.
 Result<Payload> map_shared(const Fd& handle, std::size_t size);

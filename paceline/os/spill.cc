@@ -5,7 +5,6 @@
 #include <cstdint>
 #include <cstdlib>
 #include <new>
-#include <thread>
 #include <utility>
 
 #include <fcntl.h>
@@ -14,7 +13,9 @@
 #include <unistd.h>
 
 #include "paceline/base/check.h"
+#include "paceline/base/copy.h"
 #include "paceline/os/fd.h"
+#include "paceline/os/shared_memory.h"
 
 namespace paceline::os {
 namespace {
@@ -23,22 +24,12 @@ namespace {
 constexpr std::uint64_t kRoomOverSize = 3;
 // Most bytes of a file that one page fault maps around its address.
 constexpr std::size_t kFaultAround = std::size_t{2} << 20U;
-constexpr std::size_t kSlowToFree = std::size_t{64} << 20U;  // bytes
+constexpr std::size_t kMeasureEvery = std::size_t{32} << 20U;  // bytes
 
 class FileMapping final : public Buffer {
  public:
   explicit FileMapping(std::span<std::byte> bytes) : Buffer(bytes), begin_(bytes.data()) {}
-  // The system then frees each cached page of the file. No event loop should wait for that.
-  ~FileMapping() override {
-    try {
-      if (bytes().size() >= kSlowToFree) {
-        std::thread(munmap, begin_, bytes().size()).detach();
-        return;
-      }
-    } catch (const std::exception&) {  // The system has refused a thread.
-    }
-    munmap(begin_, bytes().size());
-  }
+  ~FileMapping() override { unmap(bytes()); }
 
   void evict(std::span<const std::byte> part) const override {
     const auto offset = static_cast<std::size_t>(part.data() - begin_);
@@ -113,7 +104,50 @@ class FileDraft final : public Draft {
   std::unique_ptr<Draft> memory_;  // Replaces the file after a failure.
 };
 
+// Several processes may fill their drafts at once, so one measurement at the start is not enough.
+class LargeDraft final : public Draft {
+ public:
+  LargeDraft(std::string folder, MutablePayload memory, std::function<Memory()> measure)
+      : folder_(std::move(folder)), memory_(std::move(memory)), measure_(std::move(measure)) {}
+
+  void append(std::span<const std::byte> bytes) override {
+    if (!spilled_ && written_ + bytes.size() > measured_until_) spill_if_short();
+    if (spilled_) return spilled_->append(bytes);
+    PACELINE_CHECK(bytes.size() <= size_of(memory_) - written_, "the bytes fit the draft");
+    copy_to(bytes, memory_->bytes().subspan(written_).begin());
+    written_ += bytes.size();
+  }
+
+  Payload finish() override { return spilled_ ? spilled_->finish() : std::move(memory_); }
+
+ private:
+  void spill_if_short() {
+    measured_until_ = written_ + kMeasureEvery;
+    const std::size_t size = size_of(memory_);
+    const auto [free, total] = measure_();
+    if (free + written_ >= total / 4 + 4 * size) return;
+    Fd file = open_unnamed(folder_, size);
+    if (!file.is_open()) return;
+    spilled_ = std::make_unique<FileDraft>(std::move(file), size);
+    spilled_->append(std::exchange(memory_, nullptr)->bytes().first(written_));
+  }
+
+  std::string folder_;
+  MutablePayload memory_;
+  std::function<Memory()> measure_;
+  std::size_t written_ = 0;
+  std::size_t measured_until_ = 0;
+  std::unique_ptr<Draft> spilled_;
+};
+
 }  // namespace
+
+std::unique_ptr<Draft> make_large_draft(const std::string& folder, std::size_t size,
+                                        std::function<Memory()> measure) {
+  MutablePayload memory = size < kLeastSpilled ? nullptr : map_private(size);
+  if (!memory) return make_spilling_draft(folder, size);
+  return std::make_unique<LargeDraft>(folder, std::move(memory), std::move(measure));
+}
 
 std::unique_ptr<Draft> make_spilling_draft(const std::string& folder, std::size_t size) {
   Fd file = size < kLeastSpilled ? Fd() : open_unnamed(folder, size);

@@ -3,6 +3,7 @@
 #include <csignal>
 #include <cstring>
 #include <fstream>
+#include <utility>
 #include <vector>
 
 #include <gtest/gtest.h>
@@ -21,8 +22,7 @@ std::size_t resident_bytes() {
   return pages * static_cast<std::size_t>(sysconf(_SC_PAGESIZE));
 }
 
-Payload numbered_pieces() {
-  const auto draft = make_spilling_draft(".", kPieces * kPiece);
+Payload numbered_pieces(std::unique_ptr<Draft> draft = make_spilling_draft(".", kPieces* kPiece)) {
   std::vector<std::byte> piece(kPiece);
   for (std::size_t i = 0; i < kPieces; ++i) {
     std::memset(piece.data(), static_cast<int>(i), kPiece);
@@ -60,6 +60,17 @@ TEST(Spill, AWriteThatFailsLosesNothing) {
   setrlimit(RLIMIT_FSIZE, &usual);
   std::signal(SIGXFSZ, handler);
   check_pieces(payload);
+}
+
+TEST(Spill, ADraftLeavesTheMemoryOnlyWhenThatRunsShort) {
+  const std::size_t size = kPieces * kPiece;
+  const std::size_t half = resident_bytes() + size / 2;
+  std::uint64_t free = 8 * size;
+  const auto plenty = [free] { return Memory{free, free}; };
+  const auto shrinking = [&] { return Memory{std::exchange(free, size), 8 * size}; };
+  const Payload spilled = numbered_pieces(make_large_draft(".", size, shrinking));
+  EXPECT_LT(check_pieces(spilled), half);
+  EXPECT_GT(check_pieces(numbered_pieces(make_large_draft(".", size, plenty))), half);
 }
 
 }  // namespace

@@ -10,7 +10,7 @@ using paceline::script::Parcel;
 
 Parcel* paceline_parcel_create(const char* folder, std::size_t size) {
   try {
-    return new Parcel{nullptr, paceline::os::make_spilling_draft(folder, size), size};
+    return new Parcel{nullptr, paceline::os::make_large_draft(folder, size), size};
   } catch (const std::bad_alloc&) {
     return nullptr;
   }

@@ -6,8 +6,8 @@
 
 #include "paceline/base/bytes.h"
 
-// A script's state passes between Python and its worker as a parcel, a few bytes at a time. A large
-// parcel is a file (net/spill.h). Python frees each parcel that it creates or gets.
+// A script's state passes between Python and its worker as a parcel, which is a large draft
+// (os/spill.h). Python frees each parcel that it creates or gets.
 namespace paceline::script {
 
 struct Parcel {

@@ -27,7 +27,7 @@ def _library() -> ctypes.CDLL:
 
 
 class Parcel:
-    """It is a `state.File`. A large parcel lies on the disk. The object owns its handle."""
+    """It is a `state.File`. It lies on the disk only if memory is short. The object owns its handle."""
 
     def __init__(self, handle: int) -> None:
         self._as_parameter_ = c_void_p(handle)  # Value that ctypes passes to a function.

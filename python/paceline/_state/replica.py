@@ -156,9 +156,10 @@ class Replica:
                 schedule.skip_steps(updates)
 
     def weights(self, create: Callable[[int], state.File] = state.in_memory, role: BaseRole = BaseRole.NONE) -> state.File:
-        """Returns the flat model in float32. It passes through the host's memory in small pieces."""
+        """Returns the flat model in float32."""
         file, chunks = create(4 * self.model.size), chunks_of(self.model.tensors(), self.model.offsets)
-        state.write(file, self.base.values() if role is BaseRole.SOURCE else (chunk.pack().cpu().float() for chunk in chunks))
+        pieces = (piece for chunk in chunks for piece in (chunk.pieces if chunk.device.type == "cpu" else [chunk.pack().cpu()]))
+        state.write(file, self.base.values() if role is BaseRole.SOURCE else (piece.float() for piece in pieces))
         return file
 
     def snapshot(self, run_step: int, create: Callable[[int], state.File] = state.in_memory, is_brief: bool = False) -> state.File:
@@ -275,9 +276,7 @@ class Replica:
 
     def _load_weights(self, weights: state.File, role: BaseRole) -> None:
         def take(count: int) -> torch.Tensor:
-            if weights.readinto(data := memoryview(bytearray(4 * count))) < len(data):
-                raise ValueError("it has too few weights")
-            return torch.frombuffer(data, dtype=torch.float32)
+            return state.read(weights, torch.empty(count, dtype=torch.float32, device="cpu"))
 
         weights.seek(0)
         if role is BaseRole.TARGET:

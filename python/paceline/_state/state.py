@@ -1,7 +1,7 @@
 """Serializes a script's state for other workers and for checkpoints.
 
-The format is an 8-byte length, a JSON text and the bytes of the tensors, so loading it runs no code. Tensors are copied in small
-pieces, so the state is never in memory twice.
+The format is an 8-byte length, a JSON text and the bytes of the tensors, so loading it runs no code. Tensors on the host are
+copied once, and others pass through a small buffer.
 
 The bytes come from another machine, and fused optimizers do not check the shapes of their state: a short tensor makes them write
 past its end. So `load_optimizer` checks first.
@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import collections
 import copy
+import ctypes
 import dataclasses
 import io
 import json
@@ -25,7 +26,7 @@ from torch.optim import Optimizer
 from paceline._base.process import logger
 from paceline.errors import printable
 
-_PIECE = 1 << 20  # bytes
+_PIECE = 1 << 22  # bytes
 _MAX_TEXT = 1 << 28  # bytes
 _DTYPES = {
     str(dtype): dtype
@@ -67,13 +68,16 @@ class _Stored:
 
 
 def _pieces(tensor: torch.Tensor) -> Iterator[tuple[torch.Tensor, torch.Tensor, memoryview]]:
-    """Yields each piece of the tensor with a buffer on the CPU, once as a tensor and once as bytes."""
+    """Yields each piece of the tensor with a buffer on the host, once as a tensor and once as bytes.
+
+    A plain piece on the host is its own buffer, and copying a tensor to itself costs nothing.
+    """
     if tensor.numel() == 0:
         return
-    data = memoryview(bytearray(min(_PIECE, tensor.nbytes)))
-    buffer = torch.frombuffer(data, dtype=tensor.dtype)
-    for piece in tensor.detach().reshape(-1).split(len(buffer)):
-        yield piece, buffer[: len(piece)], data[: piece.nbytes]
+    for piece in tensor.detach().reshape(-1).split(_PIECE // tensor.element_size()):
+        is_plain = type(piece) is torch.Tensor and piece.is_cpu and piece.is_contiguous() and not piece.is_neg()
+        buffer = piece if is_plain else torch.empty(len(piece), dtype=piece.dtype, device="cpu")
+        yield piece, buffer, memoryview((ctypes.c_char * buffer.nbytes).from_address(buffer.data_ptr()))
 
 
 def write(file: File, tensors: Iterable[torch.Tensor]) -> None:
@@ -81,6 +85,15 @@ def write(file: File, tensors: Iterable[torch.Tensor]) -> None:
         for piece, buffer, data in _pieces(tensor.to_dense() if tensor.is_sparse else tensor):
             buffer.copy_(piece)
             file.write(data)
+
+
+def read(file: File, tensor: torch.Tensor) -> torch.Tensor:
+    """Fills a contiguous tensor with the next bytes, and returns it."""
+    for piece, buffer, data in _pieces(tensor):
+        if file.readinto(data) < len(data):
+            raise ValueError("it has too few weights")
+        piece.copy_(buffer)
+    return tensor
 
 
 def _dense_bytes(tensor: torch.Tensor) -> int:
@@ -180,9 +193,7 @@ def load(tree: Any, replaced: Any = None, _reused: set[int] | None = None) -> An
     else:
         tensor = torch.empty(tree.like.shape, dtype=tree.like.dtype, device="cpu")  # `empty_like` would import SymPy.
     tree.file.seek(tree.offset)
-    for piece, buffer, data in _pieces(tensor):
-        tree.file.readinto(data)
-        piece.copy_(buffer)
+    read(tree.file, tensor)
     return tensor if tree.sparse_dim is None else tensor.to_sparse(tree.sparse_dim)
 
 
