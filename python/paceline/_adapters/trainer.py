@@ -323,7 +323,7 @@ class _Training:
             if not session.setup.stream:
                 self._steps_in_epoch, epochs = session.setup.epoch_steps, -(-max_steps // session.setup.epoch_steps)
         settings = {name: getattr(args, name) for name in ("max_grad_norm", "label_smoothing_factor")}
-        session.configure(last_step=max_steps, optimizer_settings=settings)
+        session.configure(last_step=max_steps, optimizer_settings=settings, has_all_components=True)
         if batch_size:
             _compat.hide_length_from_trainer(loader)
         return epochs, sys.maxsize, *unchanged, sys.maxsize, max_steps

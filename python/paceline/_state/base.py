@@ -4,17 +4,20 @@ from __future__ import annotations
 
 import bisect
 import collections
+import contextlib
 import ctypes
 import dataclasses
 import hashlib
 import itertools
 import math
+import mmap
 import zlib
 from collections.abc import Callable, Iterator, Sequence
 
 import torch
 from torch import Tensor
 
+from paceline import _compat
 from paceline._base import transfers
 from paceline._state import sparse
 from paceline._state.tensors import Chunk, FlatModel, chunks_of
@@ -65,10 +68,13 @@ class Base:
             if not self._segments:
                 self._share = _IDLE_SHARE
                 spans = zip(itertools.pairwise(self._cuts), self._homes())
-                # The search for averaged weights skips views.
-                self._segments = [torch.empty(1, end - begin, dtype=torch.float32, device=home)[0] for (begin, end), home in spans]
-            for chunk, values in self._pairs():  # The sum has no -0.0, which only one form of the codec would keep.
-                values.copy_(_moved(take(len(values)) if take else chunk.pack(), values.device)).add_(0.0)
+                self._segments = [_new_segment(end - begin, home) for (begin, end), home in spans]
+            for chunk, values in self._pairs():
+                if not take and values.device == chunk.device == _HOST:
+                    _compat.copy_all(chunk.split(values), chunk.pieces)
+                else:
+                    values.copy_(_moved(take(len(values)) if take else chunk.pack(), values.device))
+                values.add_(0.0)  # The sum has no -0.0, which only one form of the codec would keep.
             trained = self._segments[self._cuts.index(self._trained) :]
             self.norm = math.sqrt(sum(float(segment.dot(segment).nan_to_num(0, 0)) for segment in trained))
 
@@ -157,6 +163,16 @@ class Base:
 
     def _pairs(self) -> Iterator[tuple[Chunk, Tensor]]:
         return ((chunk, segment[chunk.span]) for segment, chunks in zip(self._segments, self._chunks()) for chunk in chunks)
+
+
+def _new_segment(size: int, home: torch.device) -> Tensor:
+    """Returns a view, which the search for averaged weights skips. On the host, huge pages save most of the time of the first write."""
+    if home != _HOST:
+        return torch.empty(1, size, dtype=torch.float32, device=home)[0]
+    memory = mmap.mmap(-1, 4 * size, mmap.MAP_PRIVATE)
+    with contextlib.suppress(OSError, AttributeError):  # The kernel or this build of Python has none.
+        memory.madvise(mmap.MADV_HUGEPAGE)
+    return torch.frombuffer(memory, dtype=torch.float32).view(size)
 
 
 def _views(tensor: Tensor, begin: int, end: int) -> list[Tensor]:

@@ -516,7 +516,8 @@ class Session:
             return self._joined
         clock.begin_training(self.settings.agent)
         components = self.components
-        components.complete()
+        if not self.setup.has_all_components:
+            components.complete()
         self.configure(origin=origin.describe(components), search=json.dumps(self.search, default=str))
         doubt = origin.compare(self.setup.origin, self.setup.run_origin, bool(self.setup.order) and not self.setup.lacks_checkpoint)
         self.progress.lacks_checkpoint = self.setup.lacks_checkpoint

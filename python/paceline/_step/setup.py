@@ -42,6 +42,7 @@ class Setup:
     sync_step: Callable[[], int | None] = lambda: None  # Next step before which a framework validates or saves.
     optimizer_settings: Mapping[str, object] = dataclasses.field(default_factory=dict)  # A framework's clipping must agree too.
     has_own_loop: bool = False  # False under a framework, whose counters its adapter keeps true.
+    has_all_components: bool = False  # Whether a framework has named all optimizers, schedulers and scalers.
     keeps_count: bool = True  # Whether the script's own loop may count its iterations.
     loader: DataLoader[Any] | None = None
     is_hidden: bool = False  # Whether the script reads the loader by itself, and gets only the indices from the session.
