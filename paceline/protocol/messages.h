@@ -1037,10 +1037,15 @@ struct EpochOver {
 
 // The coordinator asks a worker for its replica, at the end of the step that it is in.
 struct FetchReplica {
+  enum class Kind : std::uint8_t {
+    Whole,
+    Spare,   // The spare instead, at once.
+    Brief,   // Only the essential bytes of the state.
+    Result,  // The model and the essential bytes.
+  };
   std::uint64_t number = 0;
-  bool is_spare = false;           // It wants the spare instead, at once.
+  Kind kind = Kind::Whole;
   std::uint64_t window_bytes = 0;  // Window of the transfer.
-  bool is_brief = false;           // It wants no model, and only the essential bytes of the state.
   bool operator==(const FetchReplica&) const = default;
 };
 // A replica follows in chunks with this number: the flat model, and then the script's state in its

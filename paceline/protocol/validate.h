@@ -61,6 +61,9 @@ inline std::string_view validate(Activity::Kind kind) {
 inline std::string_view validate(Finding::Effect effect) {
   return require(effect <= Finding::Effect::EachBatch, "an unknown effect");
 }
+inline std::string_view validate(FetchReplica::Kind kind) {
+  return require(kind <= FetchReplica::Kind::Result, "an unknown kind of replica");
+}
 inline std::string_view validate(Verdict verdict) {
   return require(verdict <= Verdict::Varies, "an unknown verdict");
 }

@@ -108,6 +108,7 @@ Checkpoint to_checkpoint(const Replica& replica, const protocol::Enroll& script,
   start.update({{"epoch", position.epoch},
                 {"units", script.units},
                 {"owed", std::move(owed)},
+                {"has_optimizer", replica.has_optimizer},
                 {"is_exact", position.is_exact}});
   Ranges steps;
   add(steps, {0, position.step});
@@ -155,7 +156,8 @@ Result<Replica> from_checkpoint(const Checkpoint& checkpoint, const protocol::En
                                .is_exact = start["is_exact"] == true,
                                .weights = 1,
                                .optimizer = 1},
-                  .state = checkpoint.optimizer};
+                  .state = checkpoint.optimizer,
+                  .has_optimizer = !has("has_optimizer") || start["has_optimizer"] == true};
   add(replica.position.trained, {0, checkpoint.version * script.units});
   for (const auto& owed : start["owed"]) {
     const auto is_position = [](const auto& value) {

@@ -43,7 +43,8 @@ struct Replica {
   Payload state;  // Optimizers, schedulers and epochs, in the script's own format.
   // Size of the state's beginning, which is enough for a worker that keeps its own optimizer.
   std::uint64_t essential_bytes = ~std::uint64_t{0};
-  std::uint64_t base = 0;  // Id of a base for merges that equals the model, or 0.
+  std::uint64_t base = 0;     // Id of a base for merges that equals the model, or 0.
+  bool has_optimizer = true;  // False for the result of a completed script.
 
   Payload essential_state() const {
     return slice(state, 0, std::min<std::uint64_t>(essential_bytes, size_of(state)));

@@ -270,7 +270,7 @@ bool Script::copy() {
   MutablePayload state;
   if (copying_ != Action::Restore) {
     const std::span values(role == BaseRole::Source ? base_ : model_.values);
-    if (copying_ == Action::Snapshot) model = copy_of(std::as_bytes(values), pool_);
+    if (copying_ != Action::BriefSnapshot) model = copy_of(std::as_bytes(values), pool_);
     loop_.momentum = model_.momentum;
     state = pool_.take(sizeof loop_ + optimizer.size());
     copy_to(optimizer, state->bytes().subspan(sizeof loop_).begin());

@@ -85,10 +85,11 @@ _SIGNATURES: Signatures = {
 }
 
 # Values of Action, MergeTask::Kind and Outcome in paceline/core/lockstep/worker.
-_Action = enum.IntEnum("_Action", "WAIT TRAIN RETURN BEHIND MERGE SNAPSHOT RESTORE OVER AUDIT BRIEF_SNAPSHOT", start=0)
+_Action = enum.IntEnum("_Action", "WAIT TRAIN RETURN BEHIND MERGE SNAPSHOT RESTORE OVER AUDIT BRIEF_SNAPSHOT RESULT_SNAPSHOT", start=0)
 _Task = enum.IntEnum("_Task", "ADOPT_ORIGIN ADOPT MERGE MOVE_BASE LOAD_BASE", start=0)
 _Outcome = enum.IntEnum("_Outcome", "WAIT MEAN VOID RESEND", start=0)
 
+_SNAPSHOTS = (_Action.SNAPSHOT, _Action.BRIEF_SNAPSHOT, _Action.RESULT_SNAPSHOT)
 _VOTE = struct.Struct("??B??Bd")  # Layout of `protocol::Vote` in memory.
 _WAIT_SECONDS = 0.1  # Python looks for signals between two waits.
 _POLL_SECONDS = 0.0003  # For each open all-reduce. No backend can wait for those and for the run at once.
@@ -309,14 +310,14 @@ class LockstepBackend:
             action = question()
             if handle := self._library.paceline_lockstep_take_decisions():
                 self._replica.take_decisions(Parcel(handle))
-            if action in (_Action.WAIT, _Action.SNAPSHOT, _Action.BRIEF_SNAPSHOT) and self._replica.has_news():
+            if action in (_Action.WAIT, *_SNAPSHOTS) and self._replica.has_news():
                 raise Decided  # The news may change the replica, so a snapshot must follow them.
             if action == _Action.WAIT:
                 saving.show_wait()
             elif action == _Action.MERGE:
                 self._merge()
-            elif action in (_Action.SNAPSHOT, _Action.BRIEF_SNAPSHOT):
-                self._snapshot(action == _Action.BRIEF_SNAPSHOT)
+            elif action in _SNAPSHOTS:
+                self._snapshot(action)
             elif action == _Action.RESTORE:
                 handles = map(self._library.paceline_lockstep_restoring, (True, False))
                 weights, packed = (Parcel(handle) if handle else state.in_memory(0) for handle in handles)
@@ -326,10 +327,10 @@ class LockstepBackend:
             else:
                 return action
 
-    def _snapshot(self, is_brief: bool) -> None:
+    def _snapshot(self, action: int) -> None:
         role = BaseRole(self._library.paceline_lockstep_base_role())
-        weights = None if is_brief else self._replica.weights(self._create_parcel, role)
-        packed = self._replica.snapshot(self._position()["next_step"], self._create_parcel, is_brief)
+        weights = None if action == _Action.BRIEF_SNAPSHOT else self._replica.weights(self._create_parcel, role)
+        packed = self._replica.snapshot(self._position()["next_step"], self._create_parcel, is_brief=action != _Action.SNAPSHOT)
         is_base = role is BaseRole.SOURCE or self._replica.base.equals_model()
         self._library.paceline_lockstep_done(weights, packed, essential_bytes(packed), is_base)
 

@@ -56,7 +56,8 @@ bool Barrier::perform(const BarrierAction& action, BarrierView& view) {
   using Stage = BarrierView::Stage;
   const auto worker = [&] { return *action.workers.begin(); };
   // The script must give its snapshot before it leaves its loop.
-  if (action.kind == Kind::EndEpoch && !action.workers.empty() && snapshots_.is_cheap())
+  if (action.kind == Kind::EndEpoch && !action.workers.empty() && snapshots_.is_cheap() &&
+      !outlasts_main_script(*view.lead))
     snapshots_.fetch(worker());
   run_.roster.tell(action.epoch_ends);
   switch (action.kind) {
@@ -151,6 +152,17 @@ void Barrier::accept(BarrierView& view) {
   recovery_.journal.move_to(id_of(lead.position));
   view.loop = find_loop(view);
   view.stage = BarrierView::Stage::Departures;
+}
+
+// After its training the main script may change its model, or crash. True: another script stays
+// with the last replica, and could give it well within the time that a shutdown allows.
+bool Barrier::outlasts_main_script(const Lead& lead) const {
+  if (!job_.script.phase.lingers || lead.position.step != job_.script.last_step) return false;
+  const double bytes = kReplicaOverModel * static_cast<double>(snapshots_.model_bytes());
+  return std::ranges::any_of(run_.roster.trusted(), [&](WorkerId id) {
+    return id != run_.roster.main() && run_.roster.at(id).has_weights(lead.position) &&
+           run_.links.of(id).seconds(bytes) < to_seconds(run_.options.timeouts.save) / 4;
+  });
 }
 
 // The scripts that trained have ended. Their processes stay until the model is saved, so the run
@@ -248,7 +260,7 @@ std::optional<Wait> Barrier::wait() const {
 // ---- the end of the run ----
 
 // A worker that hangs never settles, so an impatient run fetches the best of the others meanwhile.
-bool Barrier::secure(bool is_patient) {
+bool Barrier::secure(bool is_patient, bool is_ok) {
   const bool is_settled = rounds_.is_empty() && unsettled(run_.roster).empty();
   if (!is_settled && (is_patient || snapshots_.is_fetching())) return false;
   run_.guard.abandon_doubt();
@@ -257,7 +269,14 @@ bool Barrier::secure(bool is_patient) {
   const BarrierAction action = decide(view);
   if (is_patient && action.kind == BarrierAction::Kind::Recall) return perform(action, view);
   recovery_.transfers.recover(view.copies.spare);
-  if (view.copies.spare || (view.lead && !view.copies.has_lead && !fetch(*view.lead))) return false;
+  if (view.copies.spare) return false;
+  if (view.lead && !view.copies.has_lead) {
+    using Kind = Snapshots::Kind;
+    const Lead source =
+        is_ok && is_patient ? *view.lead : find_prompt_source(run_.roster, *view.lead);
+    const bool is_complete = is_ok && is_result(run_.roster, source.position);
+    if (!fetch(source, is_complete ? Kind::Result : Kind::Whole)) return false;
+  }
   if (snapshots_.replica()) {
     run_.move_to(snapshots_.replica()->position);
     run_.progress.count_owed(snapshots_.replica()->position);

@@ -32,13 +32,15 @@ class Barrier {
   void take(WorkerId worker, const protocol::Report& report);
   void advance();
   // Fetches the best replica at the run's end. True: the coordinator has it, or there is none.
-  bool secure(bool is_patient);
+  // Unless the run ends with Ok, the replica has all that a resume needs.
+  bool secure(bool is_patient, bool is_ok);
 
  private:
   void update(BarrierView& view) const;
   bool perform(const BarrierAction& action, BarrierView& view);  // False: the pass is over.
   void conclude(const BarrierAction& action, const BarrierView& view);
   void accept(BarrierView& view);
+  bool outlasts_main_script(const Lead& lead) const;
   void complete(const Lead& lead);
   void restart(const std::set<WorkerId>& workers);
   void begin(const BarrierAction& action, const BarrierView& view);

@@ -17,4 +17,21 @@ TEST_F(BarrierTest, AWorkerThatReportsRoundsAheadCannotHoldTheRun) {
   EXPECT_EQ(sent_to<protocol::Expelled>(kThird).size(), 1U);
 }
 
+TEST_F(BarrierTest, TheLastStepHasASnapshotOnlyIfNoOtherScriptStays) {
+  protocol::Enroll script = job.script;
+  script.last_step = 10;
+  for (const bool lingers : {true, false}) {
+    script.phase.lingers = lingers;
+    Training training(run, script, std::nullopt);
+    wait(std::chrono::seconds(1));
+    for (const WorkerId worker : {kMain, kSecond, kThird}) {
+      run.remove(worker, std::nullopt);
+      run.enroll(worker, script);
+      run.roster.take(worker, at_step(10));
+    }
+    training.advance();
+    EXPECT_EQ(sent_to<protocol::FetchReplica>(kMain).empty(), lingers);
+  }
+}
+
 }  // namespace paceline::core::lockstep::barrier_test

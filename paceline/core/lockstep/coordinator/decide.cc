@@ -30,16 +30,17 @@ BarrierAction choose_replica(const BarrierView& view) {
   return {Next::Restart, {trusted.begin(), trusted.end()}};
 }
 
+bool has_ended_with(const Roster& roster, WorkerId worker, const Lead& lead) {
+  const Presence& presence = roster.at(worker);
+  return worker != roster.main() && roster.is_trusted(worker) && presence.has_ended() &&
+         presence.report->is_sound && !presence.is_leaving && presence.has_sound_replica() &&
+         lead.position.step > 0 && count_of(presence.report->position.trained) >= trained_by(lead);
+}
+
 // The coordinator's copy dies with the coordinator. So the scripts that have ended with the last
 // model stay until it is saved. Another machine stays only if nobody else does.
 bool keeps_the_result(const Roster& roster, WorkerId worker, const Lead& lead) {
-  const auto has_it = [&](WorkerId id) {
-    const Presence& presence = roster.at(id);
-    return id != roster.main() && roster.is_trusted(id) && presence.has_ended() &&
-           presence.report->is_sound && !presence.is_leaving && presence.has_sound_replica() &&
-           lead.position.step > 0 &&
-           count_of(presence.report->position.trained) >= trained_by(lead);
-  };
+  const auto has_it = [&](WorkerId id) { return has_ended_with(roster, id, lead); };
   return has_it(worker) &&
          (!roster.is_remote(worker) || std::ranges::count_if(roster.present(), has_it) == 1);
 }
@@ -52,6 +53,12 @@ BarrierAction release_departing(const BarrierView& view) {
   const bool is_trained = trained_by(lead) > 0 && (view.ends.trained >= trained_by(lead) ||
                                                    view.ends.step == lead.position.step);
   if (!view.ends.is_complete && !view.loop && is_trained) return {Next::Complete};
+  // While the main worker and another one stay with the lead, the shutdown fetches it, once.
+  const Presence* const main = roster.find(roster.main());
+  const bool is_kept = main != nullptr && main->has_weights(lead.position) && !main->is_leaving &&
+                       std::ranges::any_of(roster.present(), [&](WorkerId id) {
+                         return has_ended_with(roster, id, lead);
+                       });
   std::set<WorkerId> staying;
   for (const auto& [worker, presence] : roster.all()) {
     // A worker that comes back may have the last model, so its report comes first.
@@ -61,13 +68,13 @@ BarrierAction release_departing(const BarrierView& view) {
     if (!presence.is_leaving && !is_done) continue;
     const bool may_be_last = roster.is_trusted(worker) && presence.has_weights(lead.position) &&
                              (!view.loop || has_ended);
-    if (may_be_last && !view.copies.has_lead) {
+    if (may_be_last && !is_kept && !view.copies.has_lead) {
       if (!view.copies.is_fetching) return {Next::Fetch, {worker}};
       if (view.loop) continue;
       return {Next::Wait};
     }
     const bool lingers = has_ended && !presence.is_leaving && presence.report->is_sound &&
-                         roster.find(roster.main()) != nullptr && view.job.script.phase.lingers;
+                         main != nullptr && view.job.script.phase.lingers;
     if (!lingers && !keeps_the_result(roster, worker, lead)) return {Next::Release, {worker}};
     staying.insert(worker);
   }
@@ -249,6 +256,21 @@ std::optional<Lead> find_lead(const Roster& roster, const Plan& plan,
   if (snapshot && 1 + count_of(snapshot->position.trained) > (lead ? std::get<0>(best) : 1))
     return Lead{snapshot->position};
   return lead;
+}
+
+Lead find_prompt_source(const Roster& roster, const Lead& lead) {
+  if (!lead.worker || roster.at(*lead.worker).has_ended()) return lead;
+  for (const auto& [worker, presence] : roster.all()) {
+    if (has_ended_with(roster, worker, lead)) return {presence.report->position, worker};
+  }
+  return lead;
+}
+
+bool is_result(const Roster& roster, const protocol::Position& position) {
+  if (!roster.has_main_ended()) return false;
+  const Presence& main = roster.at(roster.main());
+  const std::uint64_t end = std::max(main.script.last_step, main.report->until);
+  return end > 0 && count_of(position.trained) / main.script.units >= end;
 }
 
 std::optional<Loop> find_loop(const BarrierView& view) {

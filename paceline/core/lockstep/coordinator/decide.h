@@ -100,6 +100,10 @@ std::set<WorkerId> unsettled(const Roster& roster);
 std::set<WorkerId> away(const Roster& roster);
 std::optional<Lead> find_lead(const Roster& roster, const Plan& plan,
                               const std::optional<Replica>& snapshot);
+// Returns a worker that has ended with the lead, because a script that runs may not answer.
+Lead find_prompt_source(const Roster& roster, const Lead& lead);
+// Whether the main script has ended, and this replica has all the steps that it has announced.
+bool is_result(const Roster& roster, const protocol::Position& position);
 // These two need the view's lead.
 std::optional<Loop> find_loop(const BarrierView& view);
 bool is_epoch_over(const BarrierView& view);

@@ -65,4 +65,12 @@ TEST_F(DecideTest, OnlyExactStepsNeedEqualOptimizers) {
   EXPECT_EQ(at(Stage::Start), (BarrierAction{.kind = Kind::Begin, .needs_optimizer = false}));
 }
 
+TEST_F(DecideTest, AnEndedScriptThatStaysGivesItsReplicaOnlyIfTheRunStops) {
+  protocol::Report report = at_step(5);
+  report.has_ended = true;
+  run.roster.take(kThird, report);
+  EXPECT_EQ(at(Stage::Departures), (BarrierAction{Kind::Enter, {kThird}}));
+  EXPECT_EQ(find_prompt_source(run.roster, *view.lead).worker, kThird);
+}
+
 }  // namespace paceline::core::lockstep::decide_test

@@ -25,6 +25,8 @@ std::optional<Stop> Shutdown::advance(Training& training) {
   if (!is_saving_) {
     if (!secure(training)) return std::nullopt;
     if (!snapshots.replica()) return reason_;
+    if (needs_result() && is_result(run_.roster, snapshots.replica()->position))
+      snapshots.drop_optimizer();
     snapshots.write(needs_result() ? Save::When::Complete : Save::When::Stopped);
     is_saving_ = true;
   }
@@ -51,8 +53,11 @@ bool Shutdown::secure(Training& training) {
   if (waited > patience + (merges(run_.progress.mode()) ? last_merges : kLastRounds))
     training.wind_down(Training::StopMode::Cancel);
   if (passed < patience && awaits_main_worker(training)) return false;
-  const bool is_secure = training.secure();
-  if (!is_secure && waited <= limit) return false;
+  const bool is_secure = training.secure(needs_result());
+  // A replica may need long on a slow link. The other half of the time is for writing it.
+  const bool is_arriving =
+      training.recovery().snapshots.is_receiving() && waited <= run_.options.timeouts.save / 2;
+  if (!is_secure && (waited <= limit || is_arriving)) return false;
   // After an error or an interruption, the checkpoint is the result.
   if (is_secure && needs_result() && run_.roster.has_main_ended()) note_early_end(training);
   if (run_.progress.failure()) {

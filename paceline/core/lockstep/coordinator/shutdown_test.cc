@@ -19,4 +19,20 @@ TEST_F(ShutdownTest, ARunThatSavesAnOldReplicaHasFailed) {
   EXPECT_EQ(shutdown.reason().exit_code, ExitCode::Failed);
 }
 
+TEST_F(ShutdownTest, OnlyACompletedScriptGivesNoOptimizer) {
+  using Kind = Snapshots::Kind;
+  const auto fetched = [&](ExitCode exit_code, std::uint64_t step) {
+    protocol::Report report = at_step(step);
+    report.has_ended = true;
+    run.roster.take(kMain, report);
+    Training training(run, job.script, std::nullopt);
+    outputs.clear();
+    Shutdown(run, {exit_code, ""}).advance(training);
+    return sent_to<protocol::FetchReplica>(kMain).at(0).kind;
+  };
+  EXPECT_EQ(fetched(ExitCode::Ok, 9), Kind::Whole);
+  EXPECT_EQ(fetched(ExitCode::Interrupted, 10), Kind::Whole);
+  EXPECT_EQ(fetched(ExitCode::Ok, 10), Kind::Result);
+}
+
 }  // namespace paceline::core::lockstep::shutdown_test

@@ -30,13 +30,12 @@ bool Snapshots::covers(const protocol::Position& position) const {
 
 void Snapshots::fetch(WorkerId worker, Kind kind) {
   if (fetch_ && fetch_->worker == worker &&
-      (fetch_->kind == kind || (fetch_->kind == Kind::Whole && kind == Kind::Brief)))
+      (fetch_->kind == kind || (fetch_->kind == Kind::Whole && kind != Kind::Spare)))
     return;
   if (fetch_) forget(fetch_->worker);
   fetch_ = {worker, ++fetches_, kind};
   run_.out.send(worker_node(worker),
-                protocol::FetchReplica{fetches_, kind == Kind::Spare,
-                                       run_.links.window_bytes(worker), kind == Kind::Brief});
+                protocol::FetchReplica{fetches_, kind, run_.links.window_bytes(worker)});
 }
 
 bool Snapshots::take(WorkerId worker, const protocol::ReplicaOffer& offer) {
@@ -75,12 +74,13 @@ Snapshots::Taken Snapshots::take(WorkerId worker, const protocol::Chunk& chunk,
   took_ = std::max(3 * (fetched_ - fetch.offered),
                    kCostOfAByte * static_cast<std::int64_t>(model_bytes_));
   Replica replica = fetch.incoming->replica();
+  replica.has_optimizer = fetch.kind != Kind::Result;
   if (!fetch.finite) return {.finite = fetch.finite};
   if (!replica_ || count_of(replica.position.trained) >= count_of(replica_->position.trained)) {
     replica_ = std::move(replica);
     source_ = fetch.kind == Kind::Spare ? std::nullopt : std::optional(worker);
   }
-  write_if_wanted();
+  if (!run_.roster.has_main_ended()) write_if_wanted();  // Otherwise the last write follows.
   return {};
 }
 
@@ -101,7 +101,7 @@ bool Snapshots::distrust(WorkerId worker) {
 
 bool Snapshots::is_due(std::uint64_t step) const {
   if (is_writing() || is_wanted_) return is_wanted_ && !is_writing();
-  if (step <= written_.step) return false;
+  if (step <= written_.step || is_near_end(step)) return false;
   const auto [every, every_samples] = run_.options.checkpoints;
   if (every_samples > 0 && step - written_.step >= every_samples) return true;
   return every > Duration{} &&
@@ -109,7 +109,13 @@ bool Snapshots::is_due(std::uint64_t step) const {
 }
 
 void Snapshots::write_if_wanted() {
-  if (is_wanted_ && replica_ && !is_writing()) write(Save::When::Running);
+  if (is_wanted_ && replica_ && replica_->has_optimizer && !is_writing())
+    write(Save::When::Running);
+}
+
+void Snapshots::drop_optimizer() {
+  replica_->state = replica_->essential_state();
+  replica_->has_optimizer = false;
 }
 
 void Snapshots::write(Save::When when) {

@@ -9,13 +9,13 @@
 namespace paceline::core::lockstep {
 
 // Keeps the coordinator's copy of a replica. It fetches the copy from a worker, and writes it as a
-// checkpoint. A large copy lies in a file (BufferPool::draft).
+// checkpoint.
 //
 // Invariants: (1) the copy is never replaced by one that has seen less training, unless it is
 // wrong; (2) its weights are finite.
 class Snapshots {
  public:
-  enum class Kind : std::uint8_t { Whole, Spare, Brief };  // As in protocol::FetchReplica.
+  using Kind = protocol::FetchReplica::Kind;
   struct Taken {
     bool fits = true;    // False if the sender is broken.
     Status finite = {};  // Result of check_finite() after the last chunk.
@@ -32,6 +32,7 @@ class Snapshots {
   // Asks the worker for its replica or its spare, unless it is asked already.
   void fetch(WorkerId worker, Kind kind = Kind::Whole);
   bool is_fetching() const { return fetch_.has_value(); }
+  bool is_receiving() const { return fetch_ && fetch_->incoming; }
   // False: the message does not fit, so its sender is broken.
   bool take(WorkerId worker, const protocol::ReplicaOffer& offer);
   Taken take(WorkerId worker, const protocol::Chunk& chunk, const Payload& payload);
@@ -44,9 +45,14 @@ class Snapshots {
   Duration cost() const { return took_; }
   Duration age() const { return run_.out.now() - fetched_; }
   bool is_due(std::uint64_t step) const;  // A checkpoint is due.
+  // The script's last step has begun, so its result will soon replace any copy.
+  bool is_near_end(std::uint64_t step) const {
+    return script_.last_step > 0 && step + 1 >= script_.last_step;
+  }
   void want_checkpoint() { is_wanted_ = true; }
   // Writes the copy if a checkpoint is wanted, and none is being written.
   void write_if_wanted();
+  void drop_optimizer();  // Nobody trains on from the copy.
   void write(Save::When when);
   void written(const Saved& saved);
   void inherit_write() { ++writing_; }  // The last phase has begun it.

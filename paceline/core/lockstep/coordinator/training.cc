@@ -19,6 +19,12 @@ Training::Training(RunState& run, const protocol::Enroll& script, std::optional<
   const std::optional<Replica>& resumed = recovery_.snapshots.replica();
   if (run.options.history.term == 0 && resumed && !resumed->position.is_exact)
     run.findings.add({"checkpoint", "the run has resumed from a checkpoint that was not exact"});
+  if (run.options.history.term == 0 && resumed && !resumed->has_optimizer &&
+      resumed->position.step != script.last_step) {
+    run.findings.take({protocol::Finding::Effect::Difference, "new_optimizer",
+                       "the result of a completed script has no optimizer state, so any further "
+                       "steps begin with a new optimizer"});
+  }
 }
 
 bool Training::receive(WorkerId member, const protocol::Message& message, const Payload& payload) {
@@ -161,7 +167,8 @@ void Training::checkpoint_if_due() {
     if (job_.plan.shares.empty()) return snapshots.write_if_wanted();
     return snapshots.fetch(recovery_.transfers.nearest());
   }
-  if (!rounds_.is_empty()) recovery_.transfers.renew();
+  if (!rounds_.is_empty() && !snapshots.is_near_end(run_.progress.step()))
+    recovery_.transfers.renew();
 }
 
 }  // namespace paceline::core::lockstep

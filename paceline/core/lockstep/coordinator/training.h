@@ -30,7 +30,7 @@ class Training {
   void advance();  // Call it after each input, once the first workers are there.
   void tick();
   void wind_down(StopMode stop_mode);  // No round is assigned any more.
-  bool secure() { return barrier_.secure(stop_mode_ < StopMode::Cancel); }
+  bool secure(bool is_ok) { return barrier_.secure(stop_mode_ < StopMode::Cancel, is_ok); }
 
  private:
   bool take(WorkerId worker, const protocol::Chunk& chunk, const Payload& payload);

@@ -71,7 +71,8 @@ bool MergeStepper::push() {
   return true;
 }
 
-// A message with all weights leaves nothing that is worth keeping.
+// A message with all weights leaves nothing that is worth keeping. After the last step, only
+// another closing message could use the unsent change.
 void MergeStepper::finish() {
   const auto& [commit, arrived] = *exchange_->committed(0);
   protocol::Position& position = script_.position;
@@ -82,9 +83,11 @@ void MergeStepper::finish() {
   }
   const bool takes_base = position.weights == pushed_weights_ && script_.merger.id() == merged_id();
   const std::uint32_t groups = change_->delta().groups;
-  if (takes_base)
-    script_.merger.load_base(groups > 0 &&
-                             (groups < script_.layout.shape().depth || head_.weight == 0));
+  const bool has_unsent =
+      groups > 0 && (groups < script_.layout.shape().depth || head_.weight == 0);
+  const bool is_last = script_.last_step > 0 && script_.merger.closure == Merger::Closure::Closed &&
+                       count_of(position.trained) / script_.units >= script_.last_step;
+  if (takes_base) script_.merger.load_base(has_unsent && !is_last);
   position.weights = takes_base ? merged_id() : script_.ids.next();
   position.is_exact = false;
   exchange_time_ = arrived - pushed_;

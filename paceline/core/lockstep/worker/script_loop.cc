@@ -53,8 +53,8 @@ std::optional<Action> ScriptLoop::duty() {
   if (const auto action = merge()) return action;
   const bool is_base = script_.position.weights == script_.merger.id();
   script_.base_role = is_base ? BaseRole::Source : BaseRole::None;
-  if (transfer_.wants_brief()) return Action::BriefSnapshot;
-  if (transfer_.wants_snapshot() || link_.wants_save()) return Action::Snapshot;
+  if (link_.wants_save()) return Action::Snapshot;
+  if (const auto snapshot = transfer_.wanted_snapshot()) return snapshot;
   if (!transfer_.has_delivery() || loop_->has_ended) return std::nullopt;
   const std::optional<StateTransfer::Delivery> delivery = transfer_.hand_over();
   return delivery ? restore(delivery->replica, delivery->round) : Action::Wait;
@@ -89,8 +89,8 @@ std::optional<Action> ScriptLoop::wind_down() {
 Action ScriptLoop::answer(Action action) {
   if (action == Action::Restore) loop_.reset();  // The old loop does not fit the new position.
   report();
-  const bool needs_done = action == Action::Merge || action == Action::Snapshot ||
-                          action == Action::BriefSnapshot || action == Action::Restore;
+  const bool needs_done =
+      action == Action::Merge || is_snapshot(action) || action == Action::Restore;
   if (action == Action::Train) stopwatch_.begin_step(script_.turn.step, script_.turn.parts);
   if (action == Action::Train || action == Action::Return) stopwatch_.start(now());
   if (needs_done && std::exchange(doing_, action) != action) doing_since_ = now();
@@ -151,8 +151,7 @@ void ScriptLoop::done(Replica snapshot) {
   const Action action = std::exchange(doing_, Action::Wait);
   restoring_ = {};
   if (link_.ending()) return;
-  if (action == Action::Snapshot || action == Action::BriefSnapshot)
-    give_replica(std::move(snapshot));
+  if (is_snapshot(action)) give_replica(action, std::move(snapshot));
   report();
 }
 
@@ -165,7 +164,7 @@ void ScriptLoop::end_task(double base_norm, std::uint64_t hash) {
   report();
 }
 
-void ScriptLoop::give_replica(Replica replica) {
+void ScriptLoop::give_replica(Action snapshot, Replica replica) {
   PACELINE_CHECK(rounds_.is_settled(), "a replica is the state between two steps");
   replica.position = script_.position;
   if (script_.base_role == BaseRole::Source) {
@@ -173,8 +172,8 @@ void ScriptLoop::give_replica(Replica replica) {
   } else if (replica.base != 0) {
     replica.base = script_.merger.has_tasks() ? 0 : script_.merger.id();
   }
-  transfer_.give(replica);
-  if (!link_.wants_save() || !replica.model) return;
+  transfer_.give(snapshot, replica);
+  if (!link_.wants_save() || snapshot != Action::Snapshot) return;
   const std::optional<Replica>& spare = transfer_.spare();
   if (spare && count_of(spare->position.trained) > count_of(replica.position.trained))
     replica = *spare;

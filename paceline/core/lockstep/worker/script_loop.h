@@ -88,7 +88,7 @@ class ScriptLoop {
   std::optional<Action> wind_down();
   Action answer(Action action);
   Action restore(const Replica& replica, std::uint64_t round);
-  void give_replica(Replica replica);
+  void give_replica(Action snapshot, Replica replica);
 
   const WorkerOptions& options_;
   WorkerLink& link_;

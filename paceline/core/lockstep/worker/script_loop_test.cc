@@ -17,4 +17,12 @@ TEST_F(ScriptLoopTest, ReportsAndGivesItsReplicaOnlyBetweenTwoSteps) {
   EXPECT_EQ(sent<protocol::ReplicaOffer>().at(0).position.step, 1U);
 }
 
+TEST_F(ScriptLoopTest, AResultDoesNotAnswerALaterRequestForAll) {
+  receive(protocol::FetchReplica{1, protocol::FetchReplica::Kind::Result});
+  ASSERT_EQ(next(), Action::ResultSnapshot);
+  receive(protocol::FetchReplica{2});
+  worker.loop().done({.model = mean_of(0), .state = mean_of(0)});
+  EXPECT_EQ(next(), Action::Snapshot);
+}
+
 }  // namespace paceline::core::lockstep::script_loop_test

@@ -16,17 +16,23 @@ namespace paceline::core::lockstep {
 
 // What the script does next.
 enum class Action : std::uint8_t {
-  Wait,           // It asks again when something has happened.
-  Train,          // It trains its Turn, and calls end_step().
-  Return,         // Its epoch is complete, or flush() is. The model has the steps of all workers.
-  Behind,         // The others have trained this epoch. They are in run_epoch().
-  Merge,          // It carries out the Merger's task(), and calls end_task().
-  Snapshot,       // It calls done() with its model and its state.
-  Restore,        // It loads restoring(), goes on at `position`, and calls done().
-  Over,           // The run has ended for this worker.
-  Audit,          // It computes the tasks of Turn::audit in turns that change nothing.
-  BriefSnapshot,  // It calls done() with the essential part of its state.
+  Wait,            // It asks again when something has happened.
+  Train,           // It trains its Turn, and calls end_step().
+  Return,          // Its epoch is complete, or flush() is. The model has the steps of all workers.
+  Behind,          // The others have trained this epoch. They are in run_epoch().
+  Merge,           // It carries out the Merger's task(), and calls end_task().
+  Snapshot,        // It calls done() with its model and its state.
+  Restore,         // It loads restoring(), goes on at `position`, and calls done().
+  Over,            // The run has ended for this worker.
+  Audit,           // It computes the tasks of Turn::audit in turns that change nothing.
+  BriefSnapshot,   // It calls done() with the essential part of its state.
+  ResultSnapshot,  // The same with its model.
 };
+
+constexpr bool is_snapshot(Action action) {
+  return action == Action::Snapshot || action == Action::BriefSnapshot ||
+         action == Action::ResultSnapshot;
+}
 
 // What the script's base has to do with a Snapshot or a Restore.
 enum class BaseRole : std::uint8_t {
@@ -58,6 +64,7 @@ struct Turn {
 struct ScriptState {
   ScriptState(const protocol::Enroll& script, BufferPool& pool)
       : units(script.units),
+        last_step(script.last_step),
         is_open_ended(script.epoch_steps == 0),
         layout(script.tensors),
         ids(script.process_id),
@@ -80,7 +87,8 @@ struct ScriptState {
   }
 
   const std::uint64_t units;
-  const bool is_open_ended;  // The script finds the end of an epoch only when it gets there.
+  const std::uint64_t last_step;  // As in protocol::Enroll.
+  const bool is_open_ended;       // The script finds the end of an epoch only when it gets there.
   const Layout layout;
   // calloc() touches no page of a large vector, and only exact steps use it.
   const std::unique_ptr<void, void (*)(void*)> memory{std::calloc(layout.size(), sizeof(float)),

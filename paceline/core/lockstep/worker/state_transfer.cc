@@ -34,8 +34,9 @@ void StateTransfer::take(const protocol::ChunksTaken& taken) {
 
 // If the spare is gone, the message that says so is on its way.
 void StateTransfer::take(const protocol::FetchReplica& fetch) {
-  fetch_ = fetch.is_spare ? std::nullopt : std::optional(fetch);
-  if (fetch.is_spare && spare_) {
+  const bool is_spare = fetch.kind == protocol::FetchReplica::Kind::Spare;
+  fetch_ = is_spare ? std::nullopt : std::optional(fetch);
+  if (is_spare && spare_) {
     outgoing_ = send_replica(kCoordinator, fetch.number, 0, *spare_, fetch.window_bytes, out_);
   }
 }
@@ -46,17 +47,21 @@ void StateTransfer::take(const protocol::Spare&) {
   out_.send(kCoordinator, protocol::Spare{});
 }
 
-// The request may have changed while the script made a brief snapshot.
-void StateTransfer::give(Replica replica) {
-  if (wants_brief()) {
-    replica.model = nullptr;
-    replica.state = replica.essential_state();
-  } else if (!replica.model) {
-    return;
-  }
-  if (const auto fetch = std::exchange(fetch_, std::nullopt)) {
-    outgoing_ = send_replica(kCoordinator, fetch->number, 0, replica, fetch->window_bytes, out_);
-  }
+std::optional<Action> StateTransfer::wanted_snapshot() const {
+  using Kind = protocol::FetchReplica::Kind;
+  if (!fetch_) return std::nullopt;
+  if (fetch_->kind == Kind::Brief) return Action::BriefSnapshot;
+  return fetch_->kind == Kind::Result ? Action::ResultSnapshot : Action::Snapshot;
+}
+
+// The request may have changed while the script made the snapshot.
+void StateTransfer::give(Action snapshot, Replica replica) {
+  const std::optional<Action> wanted = wanted_snapshot();
+  if (!wanted || (snapshot != wanted && snapshot != Action::Snapshot)) return;
+  if (wanted == Action::BriefSnapshot) replica.model = nullptr;
+  if (wanted != Action::Snapshot) replica.state = replica.essential_state();
+  outgoing_ = send_replica(kCoordinator, fetch_->number, 0, replica, fetch_->window_bytes, out_);
+  fetch_.reset();
 }
 
 std::optional<StateTransfer::Delivery> StateTransfer::hand_over() {

@@ -4,6 +4,7 @@
 #include <optional>
 
 #include "paceline/core/lockstep/replica.h"
+#include "paceline/core/lockstep/worker/script_state.h"
 
 namespace paceline::core::lockstep {
 
@@ -26,9 +27,8 @@ class StateTransfer {
   void take(const protocol::FetchReplica& fetch);
   void take(const protocol::Spare& spare);
 
-  bool wants_snapshot() const { return fetch_.has_value(); }
-  bool wants_brief() const { return fetch_ && fetch_->is_brief; }
-  void give(Replica replica);  // Sends the snapshot, if one is wanted.
+  std::optional<Action> wanted_snapshot() const;
+  void give(Action snapshot, Replica replica);  // Sends the replica if it has all that is wanted.
 
   struct Delivery {
     Replica replica;
