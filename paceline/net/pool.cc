@@ -18,6 +18,7 @@ namespace {
 // Smallest buffer that comes straight from the system, because malloc may keep what the pool frees.
 constexpr std::size_t kMinMapped = std::size_t{128} << 10U;
 constexpr std::size_t kMinShared = std::size_t{2} << 20U;  // Smaller buffers are cheap to copy.
+constexpr std::uint64_t kLongestPeriod = 32;
 constexpr std::size_t kSmallest = 256;
 constexpr std::size_t kLargest = std::size_t{1} << 46U;
 
@@ -43,14 +44,17 @@ struct Pool::Core {
   // Returns cached memory of that size class, or null.
   Memory reuse(std::size_t size) PACELINE_EXCLUDES(mutex) {
     const MutexLock lock(mutex);
-    auto& [cached, idle, first_take, last_take] = free[size];
+    auto& [cached, idle, first_take, last_take, period, has_shrunk] = free[size];
     last_take = ++statistics.taken;
     if (first_take == 0) first_take = last_take;
     const auto found = std::find_if(cached.rbegin(), cached.rend(), [](const Memory& memory) {
       const os::SharedMemory* const shared = as_shared(memory);
       return shared == nullptr || !shared->has_readers();
     });
-    if (found == cached.rend()) return nullptr;
+    if (found == cached.rend()) {
+      if (std::exchange(has_shrunk, false)) period = std::min(4 * period, kLongestPeriod);
+      return nullptr;
+    }
     Memory memory = std::move(*found);
     if (static_cast<std::size_t>(cached.rend() - found) <= idle) --idle;
     cached.erase(std::next(found).base());
@@ -85,7 +89,10 @@ struct Pool::Core {
   std::vector<Memory> take_idle() PACELINE_EXCLUDES(mutex) {
     const MutexLock lock(mutex);
     std::vector<Memory> taken;
+    ++trims;
     for (auto& [size, each] : free) {
+      if (trims % each.period != 0) continue;
+      each.has_shrunk |= each.idle > 0;
       const auto end = each.cached.begin() + static_cast<std::ptrdiff_t>(each.idle);
       std::move(each.cached.begin(), end, std::back_inserter(taken));
       each.cached.erase(each.cached.begin(), end);
@@ -121,12 +128,17 @@ struct Pool::Core {
     // Values of Statistics::taken. A pause from one trim to the next resets the first.
     std::uint64_t first_take = 0;
     std::uint64_t last_take = 0;
+    // Calls of trim() for each one that counts. It grows when freed buffers are needed again, so
+    // that they outlast a long step.
+    std::uint64_t period = 1;
+    bool has_shrunk = false;
   };
 
   const std::size_t max_cached_bytes;
   Mutex mutex;
   std::map<std::size_t, SizeClass> free PACELINE_GUARDED_BY(mutex);
   Statistics statistics PACELINE_GUARDED_BY(mutex);
+  std::uint64_t trims PACELINE_GUARDED_BY(mutex) = 0;
   std::uint64_t trimmed PACELINE_GUARDED_BY(mutex) = 0;  // Value of `taken` at the last trim.
 };
 

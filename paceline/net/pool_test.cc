@@ -53,6 +53,16 @@ TEST(Pool, GivesBackWhatNobodyHasTakenBetweenTwoTrims) {
   EXPECT_EQ(pool.statistics().cached_bytes, 1024U);
 }
 
+TEST(Pool, LearnsToKeepItsBuffersThroughLongSteps) {
+  Pool pool;
+  for (int trims = 0; trims < 200; ++trims) {
+    if (trims < 100 && trims % 10 == 0) static_cast<void>(pool.take(1024));
+    pool.trim();
+  }
+  EXPECT_EQ(pool.statistics().reused, 7U);
+  EXPECT_EQ(pool.statistics().cached_bytes, 0U);
+}
+
 TEST(Pool, ANewSizeReplacesAnOldOneButSizesThatTakeTurnsStay) {
   constexpr std::size_t kOld = 1U << 18U;
   constexpr std::size_t kNew = 2 * kOld;

@@ -48,6 +48,12 @@ def copy_all(targets: Sequence[torch.Tensor], sources: Sequence[torch.Tensor]) -
         torch._foreach_copy_(group_targets, group_sources)
 
 
+def scale_all(tensors: Sequence[torch.Tensor], factor: float) -> None:
+    """Multiplies the tensors in place, in few calls."""
+    for (group,) in _by_type(tensors) if factor != 1 else ():
+        torch._foreach_mul_(group, factor)
+
+
 def flatten(tensors: list[torch.Tensor]) -> torch.Tensor:
     """Returns the values of dense tensors as one vector. It does not copy a single contiguous tensor."""
     return torch._C._nn.flatten_dense_tensors(tensors)  # type: ignore[attr-defined, no-any-return, unused-ignore]

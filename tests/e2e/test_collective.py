@@ -3,9 +3,10 @@
 import runpy
 
 import pytest
+from conftest import NO_TAKEOVER
 from test_split_batches import run
 
-# The gradient has two buckets and three all-reduces. Each fault waits until a group has committed two steps since the last fault.
+# The gradient has two buckets and several all-reduces. Each fault waits until a group has committed two steps since the last fault.
 SCRIPT = """
 import os, pathlib, signal, subprocess
 import torch
@@ -21,7 +22,7 @@ def await_mean(self):
     if fault == "listen":
         os.system(f"ss -Htlnp | grep -e pid={os.getpid()}, -e pid=$(cat main), > listeners")
     if fault == "fail":
-        self.vector.fill_(1e3)
+        self.flat.views[-1].fill_(1e3)
         self._group.fail(RuntimeError("a broken cable"))
     if fault == "freeze":
         frozen.symlink_to(str(os.getpid()))
@@ -66,3 +67,29 @@ def test_a_worker_that_fails_freezes_and_dies_in_the_all_reduce_changes_no_weigh
     assert summary["exact"] and summary["collective_exchanges"] >= 6
     listeners = (tmp_path / "listeners").read_text().splitlines()
     assert listeners and all(line.split()[3].startswith("127.0.0.1:") for line in listeners)
+
+
+# The mean of 1 and 2 ** -12 fits only float32. The weight would overflow float16.
+TYPES = """
+import torch, paceline
+
+model = torch.nn.ParameterList(torch.zeros(40_000, dtype=getattr(torch, name)) for name in ("float16", "float32", "bfloat16", "float16"))
+optimizer, loader = torch.optim.SGD(model.parameters(), lr=1e-3), torch.utils.data.DataLoader(torch.tensor([1, 2**-12] * 8), 2)
+paceline.prepare(model, optimizer, loader, keeps_count=False)
+for batch in loader:
+    optimizer.zero_grad()
+    paceline.weight(10**6 * len(batch))
+    sum(weights.float().sum() * batch.mean() for weights in model).backward()
+    optimizer.step()
+    if paceline.is_main() and paceline.steps() > 4:
+        assert all((weights.grad == torch.tensor(0.5 + 2**-13).to(weights)).all() for weights in model)
+"""
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("route", ["collective", "tls"])
+def test_each_gradient_travels_in_the_type_of_its_weights(tmp_path, route):
+    _, summary, _ = run(tmp_path, TYPES, "-n", 2, "--exchange", route, "--local-steps", 1, "--step-floor-ms", 150, *NO_TAKEOVER)
+    assert summary["exact"] and not summary["failures"] and min(summary["steps"]) > 3
+    assert (summary["collective_exchanges"] > 3) == (route == "collective")
+    assert summary["bytes"]["pulled"] < 2 * 8 * 40_000 * 10.2

@@ -104,7 +104,7 @@ def test_a_device_and_a_cpu_keep_the_same_bits_with_mixed_dtypes_and_a_scaler(tm
     steps = shared_steps(first, second)
     assert all(step["sum"] == second[step["step"]]["sum"] for step in steps)
     assert last_loss(first, second) < 0.8
-    assert statistics.median(step["bytes"] for step in steps) < 8.2
+    assert statistics.median(step["bytes"] for step in steps) < 7
     assert_few_waits(steps)
 
 
@@ -174,6 +174,45 @@ assert doctor.compare_copies("merges", False) == "right"
 transfers.Mark.wait = lambda _: None
 assert "wrong values" in doctor.compare_copies("gradients", False) and doctor.compare_copies("gradients", True) == "right"
 """
+
+
+# The backend stands in for NCCL, with a second worker that has the same gradient.
+ALL_REDUCE = """
+import collections
+from unittest import mock
+import sim_device, torch
+from paceline._base.backend import Assignment, Tally
+from paceline._run import collective
+from paceline._state import tensors
+from paceline._step.gradients import GradientAverager
+
+tensors._BUCKET = collective._SEGMENT = 1000
+weights = torch.nn.ParameterList(torch.zeros(1000, dtype=dtype, device="sim") for dtype in [torch.bfloat16, torch.float32] * 10)
+model, sent, norms = tensors.FlatModel([weights]), collections.Counter(), []
+engine, group = mock.Mock(tally=Tally, await_sum=lambda count_open: None if count_open() else 6.0), mock.Mock(calls=[])
+group.backend.allreduce = lambda values: sent.update({values[0].mul_(2).dtype: values[0].nbytes})
+exchange, gradients = collective.CollectiveExchange(engine, group, model, weights[0].device, False), GradientAverager(model, [], False)
+turn = Assignment(0, "exact", [], collective=lambda: (exchange, exchange.flat), flat=mock.Mock(), is_compared=True)
+gradients.begin(engine, screen=norms.append, assignment=turn)
+gradients.weight = 3
+loss = sum(own.float().sum() for own in weights)
+sim_device.waits.clear()
+loss.backward()
+gradients.screen(is_scaled=False)
+assert sim_device.waits.total() == 2, f"one for the backward pass, and one for the header of the mean: {sim_device.waits}"
+gradients.report_norms()
+assert (sent[torch.bfloat16], sent[torch.float32]) == (20_000, 40_000) and all((own.grad.cpu() == 1).all() for own in weights)
+assert round(norms[0] ** 2) == round(engine.offer.call_args.args[1] ** 2) == 20_000
+
+group.backend.allreduce = lambda values: values[0].add_(1)
+exchange.ready(0, 1)
+assert "different types" in str(group.fail.call_args)
+"""
+
+
+def test_an_all_reduce_keeps_16_bits_and_waits_for_no_segment(monkeypatch):
+    monkeypatch.setenv("PYTHONPATH", str(BUILD / "python"), prepend=":")
+    subprocess.run([sys.executable, "-c", ALL_REDUCE], check=True)
 
 
 def test_only_messages_cross_and_doctor_finds_a_missing_wait(monkeypatch):

@@ -226,7 +226,6 @@ class FakeBackend:
     def flush(self):
         return Pause(Reason.COMPLETE, self.step)
 
-
     def count_overhead(self, seconds):
         pass
 

@@ -6,7 +6,7 @@ import pytest
 import torch
 from fake_run import FakeBackend, FakeRun
 from paceline._adapters.loops import LoaderLoop, OwnDataLoop
-from paceline._base.backend import Effect
+from paceline._base.backend import Assignment, Effect
 from paceline._data.reader import Reader
 from paceline._state.tensors import FlatModel
 from paceline._step.gradients import GradientAverager
@@ -90,7 +90,7 @@ def test_a_huge_loss_scale_does_not_make_a_gradient_look_infinite(dtype):
     model, scaler, norms = nn.Linear(3, 1, dtype=dtype), torch.amp.GradScaler("cpu", 2.0**80), []
     GradientAverager(FlatModel([model]), [scaler], False).begin(None, screen=norms.append)
     scaler.scale(model(torch.ones(3, dtype=dtype)).sum()).backward()
-    assert norms == [2]
+    assert norms == [pytest.approx(2)]
 
 
 @pytest.mark.parametrize("factor", [1, 3])
@@ -101,6 +101,17 @@ def test_the_screen_sees_large_and_small_gradients_after_the_hooks_of_the_script
         parameter.register_post_accumulate_grad_hook(lambda own: setattr(own, "grad", own.grad.mul_(factor)))
     model(torch.ones(399)).sum().backward()
     assert norms == [200 * factor]
+
+
+@pytest.mark.parametrize("is_sparse", [False, True])
+def test_the_screen_of_merges_reads_each_row_once_in_16_steps(is_sparse):
+    model, norms = nn.Embedding(999, 300, sparse=is_sparse), []
+    gradients = GradientAverager(FlatModel([model]), [], False)
+    for step in range(16):
+        gradients.begin(None, screen=norms.append, assignment=Assignment(step, "local", []))
+        model.zero_grad()
+        (model(torch.arange(999)).sum(1) @ torch.arange(999.0).sqrt()).backward()
+    assert sum(norm**2 for norm in norms) == pytest.approx(300 * sum(range(999)), 1e-4)
 
 
 @pytest.mark.full

@@ -1,6 +1,7 @@
 #pragma once
 
 #include <cstddef>
+#include <cstdint>
 #include <span>
 #include <string_view>
 #include <vector>
@@ -8,7 +9,7 @@
 #include "paceline/base/result.h"
 #include "paceline/base/tensor.h"
 
-// BFloat16 loses nothing. A block of bfloat16 values takes 16 bits for each, and a block of zeros
+// BFloat16 loses nothing. A block of 16-bit values takes 16 bits for each, and a block of zeros
 // takes none. Any other block stays in float32.
 //
 // Sparse has functions of its own, in sparse.h.
@@ -16,13 +17,19 @@ namespace paceline::compression {
 
 inline constexpr std::size_t kBlock = 128;  // values
 
+// The type of a block's values. It is the block's first byte.
+enum class Precision : std::uint8_t { Zero, Float16, BFloat16, Float32 };
+
 constexpr bool is_lossy(Compression compression) { return compression == Compression::Sparse; }
 // No compression of `count` values needs more bytes.
 constexpr std::size_t max_size(std::size_t count) { return 5 * count + 32; }
 
-// Appends to `bytes`.
-void compress(Compression compression, std::span<const float> values,
-              std::vector<std::byte>& bytes);
+// Appends to `bytes`. Each block gets its `wanted` type, or else bfloat16, if that loses nothing.
+void compress(Compression compression, std::span<const float> values, std::vector<std::byte>& bytes,
+              std::span<const Precision> wanted = {});
+// Widens each of the `types`, so that it also holds that block. Returns the bytes after the blocks.
+std::span<const std::byte> widen(std::span<const std::byte> bytes, std::size_t count,
+                                 std::vector<Precision>& types);
 // Adds the values times `factor` to `sums`, and returns the bytes that follow them. It accepts any
 // bytes, and all machines get the same result.
 std::span<const std::byte> add_decompressed(Compression compression,
@@ -32,8 +39,7 @@ std::span<const std::byte> add_decompressed(Compression compression,
 // Subtracts `base` from the values. A mask may be infinite, so equal numbers always give 0.
 void subtract(std::span<const float> base, std::span<float> values);
 float max_norm(std::span<const float> values);  // A NaN counts as infinite.
-bool is_bfloat16(std::span<const float> values);
-void round_to_bfloat16(std::span<float> values);
+void round_to(Precision type, std::span<float> values);
 
 // The names are "float32", "bf16" and "sparse".
 Result<Compression> parse_compression(std::string_view name);

@@ -371,6 +371,7 @@ std::string turn_json(Worker& worker) {
               {"mode", report::to_string(turn.mode)},
               {"is_extra", turn.is_extra},
               {"is_screened", turn.is_screened},
+              {"is_compared", turn.is_compared},
               {"has_scaler", turn.has_scaler},
               {"is_replay", turn.is_replay},
               {"rule",
@@ -522,6 +523,22 @@ int paceline_lockstep_tally(void* result) {
   shared->use([&](Worker& worker) { tally = worker.script().commit.tally; });
   std::memcpy(result, &tally.result, sizeof tally.result);
   return tally.skips_differ ? 1 : 0;
+}
+
+void paceline_lockstep_set_precision(std::size_t offset, int precision) {
+  shared->use([&](Worker& worker) {
+    worker.script().precisions[offset] = static_cast<paceline::compression::Precision>(precision);
+  });
+}
+
+int paceline_lockstep_lend(std::size_t offset, const float* tensor, std::size_t count) {
+  bool is_lent = false;
+  shared->use([&](Worker& worker) { is_lent = worker.open_step().lend(offset, {tensor, count}); });
+  return is_lent ? 1 : 0;
+}
+
+void paceline_lockstep_read_mean(std::size_t offset, float* tensor, std::size_t count) {
+  shared->use([&](Worker& worker) { worker.open_step().read_mean(offset, {tensor, count}); });
 }
 
 void paceline_lockstep_ready(std::size_t offset, double weight) {

@@ -59,6 +59,9 @@ paceline::script::Parcel* paceline_lockstep_take_decisions();
 
 // These two sleep for the step floor, as OpenStep::floor() says.
 void paceline_lockstep_ready(std::size_t offset, double weight);
+void paceline_lockstep_set_precision(std::size_t offset, int precision);
+int paceline_lockstep_lend(std::size_t offset, const float* tensor, std::size_t count);
+void paceline_lockstep_read_mean(std::size_t offset, float* tensor, std::size_t count);
 void paceline_lockstep_end_step(const float* sample, std::size_t count);
 void paceline_lockstep_abort_step();
 void paceline_lockstep_pin_step();

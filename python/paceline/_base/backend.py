@@ -193,7 +193,10 @@ class Assignment:
     rule: PartRule = PartRule()
     has_scaler: bool = False  # Whether any worker of the step has a GradScaler.
     share: float = 1.0  # With whole batches, this worker's share of the steps between two merges.
-    collective: Callable[[], Exchange | None] | None = None  # Begins an all-reduce in place of `exchange`, if that is still possible.
+    # Begins an all-reduce in place of `exchange`, if that is still possible. It also returns the `FlatView` that takes the gradient.
+    collective: Callable[[], tuple[Exchange, Any] | None] | None = None
+    flat: Any = None  # A `FlatView` of the exchange's vector that saves copies, if the step allows one.
+    is_compared: bool = False  # Whether the norm for `screen` is only compared with those of the other workers, after the step.
     audit: Audit = Audit()
     # With these two, servers apply the gradient, and the script's optimizer must not. The first gets the index of each tensor that
     # the turn's last backward pass completes. The second gets the weight of the final gradient, and waits for the new parameters.

@@ -34,8 +34,9 @@ from paceline._base.backend import (
 from paceline._base.clock import clock
 from paceline._base.environment import Settings, Signatures, declare
 from paceline._run import saving
-from paceline._run.collective import CollectiveExchange
+from paceline._run.collective import CollectiveExchange, TypedView
 from paceline._run.group import Group, Invitation, Placement
+from paceline._run.lending import LendingView
 from paceline._run.parcel import Parcel
 from paceline._state import state
 from paceline._state.base import MergeTask
@@ -64,6 +65,9 @@ _SIGNATURES: Signatures = {
     "take_decisions": (c_void_p, []),
     "vote": (None, [c_char_p]),
     "tally": (c_int, [c_char_p]),
+    "set_precision": (None, [c_size_t, c_int]),
+    "lend": (c_int, [c_size_t, c_void_p, c_size_t]),
+    "read_mean": (None, [c_size_t, c_void_p, c_size_t]),
     "ready": (None, [c_size_t, c_double]),
     "end_step": (None, [POINTER(c_float), c_size_t]),
     "abort_step": (None, []),
@@ -89,6 +93,7 @@ _Action = enum.IntEnum("_Action", "WAIT TRAIN RETURN BEHIND MERGE SNAPSHOT RESTO
 _Task = enum.IntEnum("_Task", "ADOPT_ORIGIN ADOPT MERGE MOVE_BASE LOAD_BASE", start=0)
 _Outcome = enum.IntEnum("_Outcome", "WAIT MEAN VOID RESEND", start=0)
 
+_PRECISIONS = {torch.float16: 1, torch.bfloat16: 2, torch.float32: 3}  # Values of `compression::Precision`.
 _VOTE = struct.Struct("??B??Bd")  # Layout of `protocol::Vote` in memory.
 _WAIT_SECONDS = 0.1  # Python looks for signals between two waits.
 _POLL_SECONDS = 0.0003  # For each open all-reduce. No backend can wait for those and for the run at once.
@@ -128,8 +133,10 @@ class LockstepBackend:
         description = dataclasses.asdict(self._settings) | dataclasses.asdict(enrollment)
         description |= {"tensors": model.describe(), "untrained": model.frozen_hash(), "scales_loss": bool(replica.scalers)}
         description["placement"] = Placement.of(model.devices())
+        self._is_scaled = any(scaler.is_enabled() for scaler in replica.scalers)
+        types = model.gradient_types(self._is_scaled)
         description["bf16_share"] = (
-            sum(parameter.numel() for parameter in model.parameters if parameter.dtype == torch.bfloat16) / model.size
+            sum(weight.numel() for weight, dtype in zip(model.parameters, types) if dtype.itemsize == 2) / model.size
         )
         problem = ctypes.create_string_buffer(1000)
         if self._library.paceline_lockstep_join(json.dumps(description).encode(), problem, len(problem)):
@@ -138,6 +145,10 @@ class LockstepBackend:
         header = len(model.names) + 1
         self.vector = _floats_at(self._library.paceline_lockstep_vector(), header + model.size)
         self._uses_vector = False
+        self._flat = LendingView(self._library, model, self.vector)
+        for offset, earlier, dtype in zip(model.offsets[model.buffer_count :], [torch.float32, *types], types):
+            if dtype != earlier:
+                self._library.paceline_lockstep_set_precision(header + offset, _PRECISIONS[dtype])
 
     def next(self, epoch: int, until: int, sync_step: int) -> Assignment | Pause:
         self._library.paceline_lockstep_end_lap(clock.take(), clock.age())
@@ -163,6 +174,7 @@ class LockstepBackend:
         used_vector, self._uses_vector = self._uses_vector, bool(exchange) and not self._collective
         if used_vector and not self._uses_vector:
             self._library.paceline_lockstep_discard_vector()
+        self._flat.end_exchange()  # An exception may have ended the last backward pass.
         screen = self._library.paceline_lockstep_may_apply if turn["is_screened"] else None
         rule = PartRule(*turn["rule"])
         return Assignment(
@@ -179,6 +191,8 @@ class LockstepBackend:
             collective=self._begin_collective if self._collective else None,
             audit=Audit(*turn["audit"]),
             sketches=turn["sketches"],
+            flat=None if turn["has_scaler"] else self._flat,  # The search for an overflow reads the vector.
+            is_compared=turn["is_compared"],
         )
 
     def upcoming(self, after: Assignment) -> Iterator[Assignment]:
@@ -266,6 +280,7 @@ class LockstepBackend:
             if count_open and left and not (left := count_open()):
                 self._library.paceline_lockstep_gathered()
             saving.show_wait()
+        self._flat.end_exchange()
         if outcome == _Outcome.RESEND:
             raise Rerouted
         return weight.value if outcome == _Outcome.MEAN else None
@@ -282,7 +297,7 @@ class LockstepBackend:
             device = torch.device("cpu") if first.backend == "Gloo" else model.devices()[0]
             self._group_id, self._group = number, Group(first, device, invitation, answer)
             try:
-                self._collective = CollectiveExchange(self, self._group, model, device)
+                self._collective = CollectiveExchange(self, self._group, model, device, self._is_scaled)
             except RuntimeError as error:  # The device has no room for the scratch copy.
                 self._group.fail(error)
 
@@ -291,8 +306,10 @@ class LockstepBackend:
             self._group.close()
         self._group_id, self._group, self._collective = 0, None, None
 
-    def _begin_collective(self) -> CollectiveExchange | None:
-        return self._collective if self._collective and self._library.paceline_lockstep_begin_collective() else None
+    def _begin_collective(self) -> tuple[CollectiveExchange, TypedView] | None:
+        return (
+            (self._collective, self._collective.flat) if self._collective and self._library.paceline_lockstep_begin_collective() else None
+        )
 
     def _by_step(self, begin: int, end: int) -> Iterator[Part]:
         for step in range(begin // self._units, -(-end // self._units)):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import itertools
+import math
 import weakref
 from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import Any
@@ -16,7 +17,8 @@ from paceline import _compat
 from paceline._base import transfers
 from paceline.errors import InvalidArgument
 
-_BUCKET = 1 << 20  # Minimum number of floats in a bucket, except the last.
+SMALL = 1 << 14  # Numbers in a tensor for which a call costs more than a copy.
+_BUCKET, _LEAST_BUCKET = 1 << 20, 1 << 17  # Minimum number of floats in a bucket, except the last: of a large and of a small model.
 _CHUNK = 1 << 20  # Maximum number of floats in one transfer.
 _HASHED = 1 << 24  # Numbers that the hash adds at a time.
 _SAMPLED_TENSORS, _SAMPLED_VALUES = 16, 16
@@ -56,7 +58,8 @@ class Chunk:
 
     def crossing_type(self, scale: float) -> torch.dtype:
         """Returns the narrowest type that loses nothing."""
-        return self.dtype if self.dtype.itemsize == 2 and scale == 1 else torch.float32
+        keeps_digits = scale == 1 or (self.dtype == torch.bfloat16 and math.frexp(scale)[0] == 0.5)
+        return self.dtype if self.dtype.itemsize == 2 and keeps_digits else torch.float32
 
 
 def chunks_of(tensors: Sequence[torch.Tensor | None], offsets: Sequence[int]) -> list[Chunk]:
@@ -83,7 +86,7 @@ def _slices(tensor: torch.Tensor) -> Iterator[torch.Tensor]:
 
 
 class FlatView:
-    """A float32 vector on the CPU or on the model's only device, with a view for each tensor of a `FlatModel`.
+    """A vector on the CPU or on the model's only device, with a view for each tensor of a `FlatModel`.
 
     Jobs of its copier call `load` and `store`.
     """
@@ -100,38 +103,37 @@ class FlatView:
         """Returns the floats of these consecutive tensors."""
         return self.vector[self.offsets[bucket.start] : self.offsets[bucket.stop]]
 
-    def load(self, bucket: range, tensors: Sequence[torch.Tensor | None], scale: float = 1.0) -> None:
+    def load(self, bucket: Sequence[int], tensors: Sequence[torch.Tensor | None], scale: float = 1.0) -> None:
         """Copies the tensors of a bucket into the vector, divided by `scale`. None stands for zeros."""
         views, direct, chunks = self._by_place(bucket, tensors)
-        if scale == 1:
-            _compat.copy_all(views, direct)
-        for view, source in zip(views, direct) if scale != 1 else ():
-            torch.div(source if source.dtype == view.dtype and source.device == view.device else view.copy_(source), scale, out=view)
-        packed = ((source.pack() if scale == 1 else source.pack().float() / scale).to(source.crossing_type(scale)) for source in chunks)
+        _compat.copy_all(views, direct)
+        _compat.scale_all(views, 1 / scale)
+        packed = (
+            (source.pack() if scale == 1 else source.pack().float() * (1 / scale)).to(source.crossing_type(scale)) for source in chunks
+        )
         for chunk, values in zip(chunks, transfers.download(packed)):
             self.vector[chunk.span].copy_(values)
         for index, tensor in zip(bucket, tensors):
             if tensor is None:
                 self.views[index].zero_()
 
-    def store(self, bucket: range, tensors: Sequence[torch.Tensor | None], scale: float = 1.0) -> None:
+    def store(self, bucket: Sequence[int], tensors: Sequence[torch.Tensor | None], scale: float = 1.0) -> None:
         """Copies the vector into the tensors of a bucket, and skips each None. Multiplying by `scale` may change the vector."""
         views, direct, chunks = self._by_place(bucket, tensors)
-        _compat.copy_all(direct, views if scale == 1 else [view.mul_(scale) for view in views])
+        _compat.scale_all(views, scale)
+        _compat.copy_all(direct, views)
         for chunk in chunks:
             values = transfers.upload(self.vector[chunk.span], chunk.device, chunk.crossing_type(scale))
             chunk.unpack(values if scale == 1 else values.float() * scale)
 
     def _by_place(
-        self, bucket: range, tensors: Sequence[torch.Tensor | None]
+        self, bucket: Sequence[int], tensors: Sequence[torch.Tensor | None]
     ) -> tuple[list[torch.Tensor], list[torch.Tensor], list[Chunk]]:
         """Returns the views for the tensors that need no staging, those tensors, and the chunks of the others."""
         takes_all = not self.vector.is_cpu
         direct = {index: tensor for index, tensor in zip(bucket, tensors) if tensor is not None and (tensor.is_cpu or takes_all)}
-        if len(direct) == len(bucket):
-            return self.views[bucket.start : bucket.stop], list(direct.values()), []
         others = [None if index in direct else tensor for index, tensor in zip(bucket, tensors)]
-        return [self.views[index] for index in direct], list(direct.values()), chunks_of(others, self.offsets[bucket.start :])
+        return [self.views[index] for index in direct], list(direct.values()), chunks_of(others, [self.offsets[index] for index in bucket])
 
 
 class FlatModel:
@@ -198,9 +200,9 @@ class FlatModel:
         self.offsets = [0, *itertools.accumulate(shape.numel() for shape in self.shapes)]
         self.size = self.offsets[-1]
         self.buckets: list[range] = []  # Ranges of the parameters' indices in `names`.
-        begin = self.buffer_count
+        begin, floats = self.buffer_count, min(_BUCKET, max(_LEAST_BUCKET, self.size // 8))
         for end in range(begin + 1, len(self.names) + 1):
-            if self.offsets[end] - self.offsets[begin] >= _BUCKET or end == len(self.names):
+            if self.offsets[end] - self.offsets[begin] >= floats or end == len(self.names):
                 self.buckets.append(range(begin, end))
                 begin = end
         self._one_per_device = {weight.device: weight for weight in self._aliases if not weight.is_meta}.values()
@@ -228,6 +230,12 @@ class FlatModel:
             self._views[id(vector)] = self.view(vector.data[-self.size :])
             weakref.finalize(vector, self._views.pop, id(vector))
         return self._views[id(vector)]
+
+    def gradient_types(self, is_scaled: bool) -> list[torch.dtype]:
+        """Returns the type in which each parameter's gradient travels. Without its loss scale, float16 would lose small values."""
+        narrow = (torch.bfloat16,) if is_scaled else (torch.bfloat16, torch.float16)
+        types = (getattr(parameter, "grad_dtype", parameter.dtype) for parameter in self.parameters)
+        return [dtype if dtype in narrow else torch.float32 for dtype in types]
 
     def devices(self) -> list[torch.device]:
         """Returns the devices of all parameters. A model may lie on several, and its first layer may stay on the CPU."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import array
-import collections
 import contextlib
 import functools
 import math
@@ -18,36 +17,21 @@ from paceline import _compat
 from paceline._base import transfers
 from paceline._base.backend import Assignment, Exchange, Rerouted, Vote
 from paceline._base.clock import clock
+from paceline._state.norms import Norm, sample_rows
 from paceline._state.tensors import FlatModel, FlatView
 from paceline._step.low_rank import SketchedView
 from paceline._step.memory import Accumulator
 from paceline._step.skips import SkipVote
 
-_SMALL = 1 << 14  # Numbers in a tensor for which a call costs more than a copy.
 _HUGE_SCALE = 2.0**32  # Without float16 a GradScaler grows beyond this, until the squares of sound gradients overflow.
-
-
-def _squares(tensors: list[torch.Tensor]) -> float:
-    values = _compat.flatten(tensors)
-    return values.dot(values).item()  # This is several times as fast as `vector_norm`.
 
 
 def _norm(tensors: Sequence[torch.Tensor], scale: SupportsFloat = 1.0) -> float:
     """Returns the Euclidean norm of all numbers, divided by `scale`. It waits once for each device other than the CPU."""
-    squares, small, elsewhere = 0.0, [], collections.defaultdict(list)
-    dense = [tensor.coalesce().values() if tensor.is_sparse else tensor for tensor in tensors]
-    for tensor in dense:
-        if not transfers.is_plain(tensor):
-            elsewhere[tensor.device].append(tensor)
-        elif tensor.numel() <= _SMALL:
-            small.append(tensor)
-        else:
-            squares += _squares([tensor])
-    squares += _squares(small) if small else 0.0
-    squares += sum(_compat.total_norm(on_device).item() ** 2 for on_device in elsewhere.values())
-    if math.isinf(squares) and float(scale) > _HUGE_SCALE:
-        return _norm([_compat.total_norm([tensor / float(scale)]) for tensor in dense])
-    return math.sqrt(squares) / float(scale)
+    norm = float(Norm(tensors))
+    if math.isinf(norm) and float(scale) > _HUGE_SCALE:
+        return math.hypot(*(float(Norm([tensor / float(scale)])) for tensor in tensors))
+    return norm / float(scale)
 
 
 class _Route:
@@ -56,17 +40,16 @@ class _Route:
     Invariant: all buckets of a gradient take one route. `exchange` and `flat` are those of the last gradient.
     """
 
-    def __init__(
-        self, model: FlatModel, own: Exchange, collective: Callable[[], Exchange | None] | None, sketched: SketchedView | None
-    ) -> None:
-        self._model, self._collective, self._sketched = model, collective, sketched
+    def __init__(self, model: FlatModel, own: Exchange, assignment: Assignment, sketched: SketchedView | None) -> None:
+        self._model, self._collective = model, assignment.collective
+        self._own_flat = sketched or assignment.flat or model.cached_view(own.vector)
+        self.overlaps = assignment.mode != "coded"
         self.own = self.exchange = own
         self.flat: FlatView | None = None
 
     def load(self, bucket: range, weight: SupportsFloat, scale: SupportsFloat, sends: bool) -> None:
         if not self.flat or bucket == self._model.buckets[-1]:  # A gradient begins with its last bucket.
-            self.exchange = (self._collective() if self._collective else None) or self.own
-            self.flat = self._sketched or self._model.cached_view(self.exchange.vector)
+            self.exchange, self.flat = (self._collective() if self._collective else None) or (self.own, self._own_flat)
         model, flat, exchange = self._model, self.flat, self.exchange
         gradients = [model.parameters[index - model.buffer_count].grad for index in bucket]
         is_collective = exchange is not self.own
@@ -74,8 +57,8 @@ class _Route:
         def job() -> None:
             if float(weight) != 0:
                 dense = [gradient.to_dense() if gradient is not None and gradient.is_sparse else gradient for gradient in gradients]
-                flat.load(bucket, dense, float(scale) / (float(weight) if is_collective else 1))
-            if sends:
+                flat.load(bucket, dense, float(scale))
+            if sends or is_collective:
                 exchange.ready(len(model.names) + 1 + flat.offsets[bucket.start], float(weight))
 
         # A bucket without gradients writes zeros to the vector, so it needs that device's side stream too.
@@ -114,17 +97,19 @@ class GradientAverager:
         Whether an exchange of this step has failed, so no optimizer may update.
     """
 
-    def __init__(self, model: FlatModel, scalers: Sequence[torch.amp.GradScaler], scales: bool, overlaps: bool = True) -> None:
+    def __init__(self, model: FlatModel, scalers: Sequence[torch.amp.GradScaler], scales: bool) -> None:
         self._model = model
         self._scalers = scalers
         self._route: _Route | None = None  # None unless the step exchanges gradients.
         self._sketched: SketchedView | None = None
         self._screen: Callable[[float], object] | None = None
         self._screened: int | None = None  # Count of writes when the gradients passed the screen.
+        self._assignment: Assignment | None = None
+        self._compared: list[Norm] = []  # Norms that the run gets at the end of the turn.
         self._lock = threading.Lock()  # Each device has its own thread for the backward pass.
         self._complete: set[int] = set()  # Tensors that have their gradients from the running backward pass.
         self._unsent = len(model.buckets)
-        self._overlaps = overlaps and len(model.buckets) > 1
+        self._overlaps = len(model.buckets) > 1
         self._needs_resend = False
         layers = (layer for module in model.modules for layer in module.modules())
         self._sparse = {layer.weight for layer in layers if isinstance(layer, (torch.nn.Embedding, torch.nn.EmbeddingBag)) and layer.sparse}
@@ -202,8 +187,9 @@ class GradientAverager:
         if exchange and assignment:
             if not self._sketched or self._sketched.sketches != assignment.sketches:
                 self._sketched = SketchedView(self._model, exchange.vector, assignment.sketches) if assignment.sketches else None
-            self._route = _Route(self._model, exchange, assignment.collective, self._sketched)
+            self._route = _Route(self._model, exchange, assignment, self._sketched)
         self._screen, self._screened = screen, None
+        self._assignment, self._compared = assignment, []
         self._complete.clear()  # An exception may have ended the last backward pass.
         self._was_kept.clear()
         self._unsent = len(self._model.buckets)
@@ -230,18 +216,31 @@ class GradientAverager:
         if not gradients or (writes == self._screened and not is_scaled):
             return
         self._screened = writes
+        # The guard measures all that travels. A sample shows what the script or a bad machine has done to its own gradients.
+        if (assignment := self._assignment) and (assignment.is_compared or assignment.mode in ("local", "whole")):
+            measured = sample_rows(gradients, assignment.step)
+        else:
+            measured = gradients
+        if assignment and assignment.is_compared:
+            self._compared.append(Norm(measured))
+            return
         scale = self._fetch_scale() if is_scaled else 1.0
-        if self._screen(_norm(gradients, scale)):
+        if self._screen(_norm(measured, scale)):
             return
         self.is_void = True
         for gradient in gradients:  # The script may accumulate on top of them, and the replica may go to other workers.
             gradient.detach().zero_()
         self._model.reset_broken_statistics()
 
+    def report_norms(self) -> None:
+        """The device has the optimizer's work by now, so this wait does not leave it idle."""
+        while self._screen and self._compared:
+            self._screen(float(self._compared.pop()))
+
     def has_overflow(self, optimizer: torch.optim.Optimizer) -> bool:
         """Reads the last mean, in which clipping cannot hide the overflow."""
         model, flat = self._model, self._route.flat if self._route else None
-        if not flat or flat.span(range(model.buffer_count, len(model.names))).sum().isfinite():
+        if not flat or math.isfinite(_norm(flat.views[model.buffer_count :])):
             return False
         own = {parameter for group in optimizer.param_groups for parameter in group["params"]}
         return any(tensor in own and not view.isfinite().all() for tensor, view in zip(model.tensors(), flat.views))
@@ -273,7 +272,8 @@ class GradientAverager:
         exchange.count_overhead(model.copier.wait())
         own_buffers = flat.span(range(model.buffer_count)).clone() if buffers else None
         flags = [True] * model.buffer_count + [parameter.grad is not None for parameter in model.parameters]
-        exchange.vector[: len(flags) + 1].copy_(torch.frombuffer(array.array("f", [*flags, float(self.loss)]), dtype=torch.float32))
+        header = torch.frombuffer(array.array("f", [*flags, float(self.loss)]), dtype=torch.float32)
+        exchange.vector[: len(header)].copy_(header, non_blocking=True)
         vote = self.vote.cast(self.backward_passes) if self.vote else Vote()
         exchange.vote(vote._replace(needs_resend=self._needs_resend))
         exchange.ready(0, float(self._sent_weight))
@@ -311,10 +311,16 @@ class GradientAverager:
             self.is_void = self.vote.must_repeat
         trained = range(model.buffer_count, len(model.names))
         targets = [self._target(flat, index, flags[index] > 0) for index in trained]
-        if own_buffers is not None:
-            self._store_buffers(flat, own_buffers)
-        store = functools.partial(flat.store, trained, targets, float(self._scale))
-        exchange.count_overhead(model.copier.run(store, targets))
+        buffers = [] if own_buffers is None else self._buffer_targets(flat, own_buffers)
+
+        def store() -> None:
+            flat.store(range(len(buffers)), buffers)
+            flat.store(trained, targets, float(self._scale))
+
+        if flat.vector.is_cpu:
+            exchange.count_overhead(model.copier.run(store, [*buffers, *targets]))
+        else:  # Nothing crosses, so the script's own stream copies.
+            store()
 
     def _rebuild(self, flat: SketchedView, exchange: Exchange) -> bool:
         """Finds the means of the sketched gradients. Returns False if the step is void."""
@@ -372,7 +378,7 @@ class GradientAverager:
             self._complete.add(index)
             if self.on_gradient and not (self.deferred or self.accumulator):
                 self.on_gradient(index)
-            if self._overlaps and self._route and not (self.deferred or self.is_void or self.accumulator):
+            if self._overlaps and self._route and self._route.overlaps and not (self.deferred or self.is_void or self.accumulator):
                 self._send_complete_buckets(index)
 
     def _send_complete_buckets(self, index: int) -> None:
@@ -437,12 +443,11 @@ class GradientAverager:
             return gradient
         return None
 
-    def _store_buffers(self, flat: FlatView, own: torch.Tensor) -> None:
+    def _buffer_targets(self, flat: FlatView, own: torch.Tensor) -> list[torch.Tensor | None]:
         """A mean of equal numbers has a rounding error. It must not change a constant, such as a mask."""
         bucket, buffers = range(self._model.buffer_count), self._model.buffers()
         mean, offsets = flat.span(bucket), self._model.offsets
         is_same = torch.isclose(mean, own, rtol=1e-6, atol=0)
         torch.where(is_same, own, mean, out=mean)
         spans = zip(buffers, offsets, offsets[1:])
-        targets = [None if tensor.dtype == torch.float64 and is_same[begin:end].all() else tensor for tensor, begin, end in spans]
-        self._model.copier.start(lambda: flat.store(bucket, targets), targets)
+        return [None if tensor.dtype == torch.float64 and is_same[begin:end].all() else tensor for tensor, begin, end in spans]

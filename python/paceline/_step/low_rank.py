@@ -95,7 +95,7 @@ class SketchedView(FlatView):
         shapes = [torch.Size([self._layers[index].size]) if index in self._layers else shape for index, shape in enumerate(model.shapes)]
         super().__init__(shapes, vector[len(shapes) + 1 :])
 
-    def load(self, bucket: range, tensors: Sequence[torch.Tensor | None], scale: float = 1.0) -> None:
+    def load(self, bucket: Sequence[int], tensors: Sequence[torch.Tensor | None], scale: float = 1.0) -> None:
         layers = map(self._layers.get, bucket)
         sent = [layer.of(tensor) if layer and tensor is not None else tensor for layer, tensor in zip(layers, tensors)]
         super().load(bucket, sent, scale)
@@ -109,7 +109,7 @@ class SketchedView(FlatView):
         mean = self.means.get(index, self.views[index])
         return mean.left @ mean.right if isinstance(mean, Factors) else mean
 
-    def store(self, bucket: range, tensors: Sequence[torch.Tensor | None], scale: float = 1.0) -> None:
+    def store(self, bucket: Sequence[int], tensors: Sequence[torch.Tensor | None], scale: float = 1.0) -> None:
         super().store(bucket, [None if index in self._layers else tensor for index, tensor in zip(bucket, tensors)], scale)
         for index, tensor in zip(bucket, tensors):
             if tensor is None or index not in self._layers:

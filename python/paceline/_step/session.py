@@ -593,10 +593,10 @@ class Session:
         self.gradients.hooks.close()
 
     def _begin_phase(self, backend: Backend, replica: Replica) -> tuple[Backend, Replica, GradientAverager]:
-        setup, components, is_coded = self.setup, self.components, bool(self.settings.code)
+        setup, components = self.setup, self.components
         scales = setup.loss_reduction == "sum" or (setup.has_one_exchange and setup.division.accumulation > 1)
         scales |= setup.has_own_loop and not setup.division.keeps_passes
-        self._joined = backend, replica, GradientAverager(replica.model, components.scalers, scales, overlaps=not is_coded)
+        self._joined = backend, replica, GradientAverager(replica.model, components.scalers, scales)
         noise = NoiseWatch(setup, backend, replica)
         self._auditor = Auditor(setup, *self._joined, self.cursor, noise)
         self._evaluations = EvaluationWatch(backend, replica)

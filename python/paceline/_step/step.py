@@ -258,6 +258,7 @@ class Step:
                 gradients.weight = 1.0
         if gradients.is_pending:
             gradients.average()
+        gradients.report_norms()
         self.has_skipped = gradients.vote is not None and self._vote.has_skipped(gradients.backward_passes)
         is_void = gradients.is_void or (self._code is not None and not self._code.end_turn(self.has_updated))
         self._pass, self._was_void = None, None if turn.is_partial else is_void

@@ -9,22 +9,6 @@
 #include "paceline/base/text.h"
 
 namespace paceline::core::lockstep {
-namespace {
-
-// A block that all workers have sent in bfloat16 goes back in bfloat16.
-void round_like(std::span<const optim::Weighted> terms, std::size_t begin, std::span<float> mean) {
-  for (std::size_t at = begin; at < mean.size(); at += compression::kBlock) {
-    const std::size_t size = std::min(compression::kBlock, mean.size() - at);
-    const auto is_short = [&](const optim::Weighted& term) {
-      const auto& [values, weight] = term;
-      return compression::is_bfloat16(values.subspan(at, size));
-    };
-    if (std::ranges::all_of(terms, is_short))
-      compression::round_to_bfloat16(mean.subspan(at, size));
-  }
-}
-
-}  // namespace
 
 Averager::Taken Averager::take(WorkerId worker, const protocol::Piece& piece,
                                const Payload& payload, Payload* sent) {
@@ -111,8 +95,12 @@ Payload Averager::average(const Terms& terms, const PieceFormat& format) {
     return feedback_.pack(format, mean, pool_, groups, 4 * largest);  // See MergeGuard.
   }
   std::vector<optim::Weighted> weighted;
+  std::vector<Precision> types;  // A block that all workers have sent in one type goes back in it.
   for (Term& term : sent) {
     if (format.compression == Compression::BFloat16) {
+      std::vector<Precision> skipped;
+      const auto trained = compression::widen(term.values->bytes(), format.lossless, skipped);
+      compression::widen(trained, format.floats - format.lossless, types);
       const MutablePayload unpacked = pool_.take(size_of(payload));
       unpack(format, std::exchange(term.values, unpacked), floats(unpacked));
     }
@@ -120,8 +108,11 @@ Payload Averager::average(const Terms& terms, const PieceFormat& format) {
   }
   optim::mean_into(mean, weighted, 1);
   if (format.compression == Compression::Float32) return payload;
-  round_like(weighted, format.lossless, mean);
-  return pack(format, mean, pool_);
+  for (std::size_t block = 0; block < types.size(); ++block) {
+    const std::span<float> rest = mean.subspan(format.lossless + block * compression::kBlock);
+    compression::round_to(types[block], rest.first(std::min(compression::kBlock, rest.size())));
+  }
+  return pack_narrow(format, mean, types, pool_);
 }
 
 Outputs Aggregator::step(Time now, const Input& input) {

@@ -100,7 +100,8 @@ TEST(Window, AWorkerSendsAQuarterOfItsVectorAndThenWaitsForTheOldestMean) {
   HeapPool pool;
   PlainEncoder encoder({.slicing = four.slicing, .route = {0, 4, four.owners}}, layout,
                        {.steps = 1}, links, pool);
-  encoder.ready(std::vector<float>(layout.size()), 0, 1, out);
+  std::vector<float> vector(layout.size());
+  encoder.ready(Gradient(vector), 0, 1, out);
   EXPECT_EQ(std::exchange(outputs, {}).size(), 1 + layout.pieces() / 4);  // The first is the Offer.
   encoder.note({.index = layout.pieces() - 2}, out);
   EXPECT_THAT(outputs, IsEmpty());

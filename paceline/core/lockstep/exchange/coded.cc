@@ -76,8 +76,8 @@ class CodedEncoder final : public Encoder {
     std::ranges::fill(floats(word_), 0.0F);
   }
 
-  void ready(std::span<const float> vector, std::size_t offset, double weight,
-             Outbox& out) override {
+  void ready(const Gradient& gradient, std::size_t offset, double weight, Outbox& out) override {
+    const std::span<const float> vector = gradient.vector();
     if (offset > 0 || is_sent()) return;
     const std::size_t pass = done_++;
     // Without a weight the vector may hold anything, even NaN.

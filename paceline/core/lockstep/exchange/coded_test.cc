@@ -76,7 +76,8 @@ class CodedExchange {
     for (std::uint32_t slot = 0; slot < 4; ++slot) {
       if (!dead.contains(slot)) {
         for (const std::uint32_t partition : code_.partitions_of(slot)) {
-          encoders[slot]->ready(vectors[partition], 0, kWeights[partition], out);
+          std::vector<float> vector = vectors[partition];
+          encoders[slot]->ready(Gradient(vector), 0, kWeights[partition], out);
         }
         deliver(slot);
       }
@@ -154,8 +155,10 @@ TEST(ScriptCode, WarnsOnceIfTwoWorkersComputeDifferentGradients) {
     const auto reducer = code.reducer({.round = 1}, workers, pool);
     for (std::uint32_t slot = 0; slot < 2; ++slot) {
       const auto encoder = code.encoder({.round = 1, .parts = {{}, {}}, .slot = slot}, 0, pool);
-      for (const float value : {5.0F, slot == 0 ? 1 : other})
-        encoder->ready(std::vector<float>{1, 0, value}, 0, 1, out);
+      for (const float value : {5.0F, slot == 0 ? 1 : other}) {
+        std::vector<float> vector{1, 0, value};
+        encoder->ready(Gradient(vector), 0, 1, out);
+      }
       const Send& send = std::get<Send>(outputs.back());
       reducer->take(workers[slot], std::get<protocol::Piece>(send.message), send.payload);
     }

@@ -3,7 +3,6 @@
 #include <algorithm>
 #include <utility>
 
-#include "paceline/base/finite.h"
 #include "paceline/protocol/validate.h"
 
 namespace paceline::core::lockstep {
@@ -72,11 +71,6 @@ PieceFormat Layout::format(std::uint32_t index, Compression compression) const {
   return format;
 }
 
-double Layout::squares(std::span<const float> vector, std::size_t begin, std::size_t end) const {
-  begin = std::max(begin, trained_);
-  return begin < end ? sum_of_squares(vector.subspan(begin, end - begin)) : 0;
-}
-
 // ---- links ----
 
 void AggregatorLinks::keep(const std::set<NodeId>& owners) {
@@ -130,8 +124,7 @@ PlainEncoder::PlainEncoder(const protocol::Assign& round, Layout layout, protoco
       sent_(packed_),
       gathered_(packed_) {}
 
-void PlainEncoder::ready(std::span<const float> vector, std::size_t offset, double weight,
-                         Outbox& out) {
+void PlainEncoder::ready(const Gradient& gradient, std::size_t offset, double weight, Outbox& out) {
   if (packed_ == 0) return;
   head_.weight = weight;
   head_.norm = norm;
@@ -139,7 +132,7 @@ void PlainEncoder::ready(std::span<const float> vector, std::size_t offset, doub
   head_.vote = vote;
   while (packed_ > 0 && layout_.piece(packed_ - 1).begin >= offset) {
     const PieceFormat format = layout_.format(--packed_, encoding_.compression);
-    pieces_[packed_] = pack(format, vector.subspan(format.begin, format.floats), pool_);
+    pieces_[packed_] = gradient.pack(format, pool_);
   }
   if (packed_ == 0 && is_spread(route_)) out.send(kCoordinator, protocol::offer_of(head_));
   send(out);

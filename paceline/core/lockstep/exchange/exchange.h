@@ -8,7 +8,7 @@
 #include <vector>
 
 #include "paceline/algo/coding/ranks.h"
-#include "paceline/core/lockstep/exchange/packing.h"
+#include "paceline/core/lockstep/exchange/gradient.h"
 #include "paceline/core/outbox.h"
 
 // An exchange averages one float32 vector over the workers of a round (ADR 15):
@@ -42,9 +42,6 @@ class Layout {
   PieceFormat format(std::uint32_t piece, Compression compression = Compression::Float32) const;
   std::size_t lossless() const { return trained_; }  // floats of the header and the buffers
   sparse::Shape shape(double bits = 0) const { return sparse::Shape::of(size_ - trained_, bits); }
-
-  // Adds up the squares from `begin` to `end`, without the header and the buffers before the model.
-  double squares(std::span<const float> vector, std::size_t begin, std::size_t end) const;
 
  private:
   std::size_t header_ = 0;
@@ -85,10 +82,9 @@ class AggregatorLinks {
 class Encoder {
  public:
   virtual ~Encoder() = default;
-  // The floats of `vector` from `offset` on are final. The offset falls from call to call, and 0
+  // The floats from `offset` on are final. The offset falls from call to call, and 0
   // completes the vector of one pass. `weight` is the same in all calls of a pass.
-  virtual void ready(std::span<const float> vector, std::size_t offset, double weight,
-                     Outbox& out) = 0;
+  virtual void ready(const Gradient& gradient, std::size_t offset, double weight, Outbox& out) = 0;
 
   double norm = 0;  // Sent with the pieces. The owner sets it before it completes the last pass.
   bool is_pinned = false;  // Sent with the pieces, like the vote.
@@ -106,8 +102,7 @@ class PlainEncoder final : public Encoder {
   PlainEncoder(const protocol::Assign& round, Layout layout, protocol::Piece head,
                const AggregatorLinks& links, BufferPool& pool);
 
-  void ready(std::span<const float> vector, std::size_t offset, double weight,
-             Outbox& out) override;
+  void ready(const Gradient& gradient, std::size_t offset, double weight, Outbox& out) override;
   void ready(std::vector<Payload> pieces, Outbox& out);  // They are packed, and the head is whole.
   void send(Outbox& out);                                // Call it when a link has come up.
   void reroute(const protocol::Route& route, Outbox& out);

@@ -83,14 +83,17 @@ Payload pack_blocks(std::uint32_t groups, std::span<const std::byte> blocks,
 Payload pack(const PieceFormat& format, std::span<const float> values, BufferPool& pool,
              std::uint32_t groups, float limit) {
   if (format.compression == Compression::Float32) return payload_with(std::as_bytes(values), pool);
+  if (format.compression == Compression::BFloat16) return pack_narrow(format, values, {}, pool);
+  std::vector<std::byte> bytes(block_bytes(format, groups));
+  sparse::compress({format.depth, groups}, values.subspan(format.lossless), limit, bytes.data());
+  return pack_blocks(groups, bytes, values.first(format.lossless), pool);
+}
+
+Payload pack_narrow(const PieceFormat& format, std::span<const float> values,
+                    std::span<const Precision> types, BufferPool& pool) {
   std::vector<std::byte> bytes;
-  if (format.compression == Compression::Sparse) {
-    bytes.resize(block_bytes(format, groups));
-    sparse::compress({format.depth, groups}, values.subspan(format.lossless), limit, bytes.data());
-    return pack_blocks(groups, bytes, values.first(format.lossless), pool);
-  }
   compression::compress(Compression::BFloat16, values.first(format.lossless), bytes);
-  compression::compress(format.compression, values.subspan(format.lossless), bytes);
+  compression::compress(format.compression, values.subspan(format.lossless), bytes, types);
   return payload_with(bytes, pool);
 }
 
@@ -163,7 +166,7 @@ Payload ErrorFeedback::pack(const PieceFormat& format, std::span<float> values, 
   }
   Payload payload = lockstep::pack(format, values, pool, groups, limit);
   add_unpacked(format, payload, -1, values);
-  compression::round_to_bfloat16(lossy);
+  compression::round_to(Precision::BFloat16, lossy);
   if (is_finite(lossy) && (floats_ += lossy.size()) <= kMaxErrorFloats &&
       next_.size() < kMaxErrors) {
     compression::compress(Compression::BFloat16, lossy, next_[format] = {});

@@ -15,12 +15,16 @@
 namespace paceline::core::lockstep {
 
 namespace sparse = compression::sparse;
+using compression::Precision;
 using protocol::Encoding;
 using protocol::PieceFormat;
 
 // Only Sparse uses `groups` and `limit`, as in sparse::compress().
 Payload pack(const PieceFormat& format, std::span<const float> values, BufferPool& pool,
              std::uint32_t groups = 1, float limit = HUGE_VALF);
+// Packs with Compression::BFloat16. `types` has one for each block of trained weights.
+Payload pack_narrow(const PieceFormat& format, std::span<const float> values,
+                    std::span<const Precision> types, BufferPool& pool);
 bool fits(const PieceFormat& format, const Payload& payload);
 // The payload must fit.
 void unpack(const PieceFormat& format, const Payload& payload, std::span<float> values);

@@ -33,10 +33,9 @@ void RoundExchange::send_change(protocol::Piece head, std::vector<Payload> piece
   send(head)->ready(std::move(pieces), exchanger_.out_);
 }
 
-void RoundExchange::unpack_means(std::uint32_t index, std::span<float> vector) {
+void RoundExchange::unpack_means(std::uint32_t index, Gradient& gradient) {
   for (const auto& [piece, mean] : std::exchange(inbound_[index].means, {})) {
-    const PieceFormat format = layout_.format(piece, assign_.encoding.compression);
-    unpack(format, mean, vector.subspan(format.begin, format.floats));
+    gradient.take_mean(layout_.format(piece, assign_.encoding.compression), mean);
   }
 }
 

@@ -37,8 +37,8 @@ class RoundExchange {
   std::shared_ptr<Encoder> send_code_word(std::uint32_t index);
   void send_change(protocol::Piece head, std::vector<Payload> pieces);
 
-  void unpack_means(std::uint32_t index, std::span<float> vector);  // Only the new ones.
-  std::vector<MergePiece> merge_pieces();                           // After send_change().
+  void unpack_means(std::uint32_t index, Gradient& gradient);  // Only the new ones.
+  std::vector<MergePiece> merge_pieces();                      // After send_change().
   std::optional<Committed> end(std::uint32_t index);
 
  private:

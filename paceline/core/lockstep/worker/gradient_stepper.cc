@@ -15,14 +15,29 @@ Action GradientStepper::begin_step() {
   // A worker that waits for a core is busy, not idle.
   step_->began = std::max(script_.step_ended, assigned_);
   open_ = {};
+  gradient_ = new_gradient();
+  script_.turn.is_compared = assign().mode == protocol::Mode::Exact && exchange_->has_peers();
   means_ = 0;
   pass_began_ = out_.now();
   return Action::Train;
 }
 
+Gradient GradientStepper::new_gradient() const {
+  return Gradient(script_.vector,
+                  script_.turn.sketches.empty() ? script_.precisions : Precisions{});
+}
+
+bool GradientStepper::lend(std::size_t offset, std::span<const float> tensor) {
+  const bool can_borrow = assign().mode == protocol::Mode::Exact &&
+                          assign().encoding.compression == Compression::Float32;
+  if (can_borrow) gradient_.lend(offset, tensor);
+  return can_borrow;
+}
+
 void GradientStepper::ready(std::size_t offset, double weight) {
   if (script_.turn.is_replay) return;
   open_.is_collective = false;
+  mean_ = Gradient();
   if (!has_outcome()) {
     if (!open_.encoder) open_.encoder = exchange_->send_gradient(means_);
     measure(offset, weight);
@@ -31,10 +46,11 @@ void GradientStepper::ready(std::size_t offset, double weight) {
   if (offset == 0) open_.waits_since = pass_began_ = out_.now();
 }
 
-// The numbers are still in the cache, because the script has just copied them.
+// The numbers stay in the cache for send().
 void GradientStepper::measure(std::size_t offset, double weight) {
   const std::size_t end = script_.vector.size() - open_.measured;
-  if (weight > 0) open_.squares += script_.layout.squares(script_.vector, offset, end);
+  if (weight > 0)
+    open_.squares += gradient_.squares(std::max(offset, script_.layout.lossless()), end);
   open_.measured = offset == 0 ? 0 : script_.vector.size() - std::min(offset, end);
   if (offset > 0) return;
   const double norm = script_.screen.excuse_overflow(std::sqrt(std::exchange(open_.squares, 0)),
@@ -45,7 +61,7 @@ void GradientStepper::measure(std::size_t offset, double weight) {
 void GradientStepper::send(std::size_t offset, double weight) {
   open_.encoder->is_pinned = step_->is_pinned;
   open_.encoder->vote = open_.vote;
-  open_.encoder->ready(script_.vector, offset, weight, out_);
+  open_.encoder->ready(gradient_, offset, weight, out_);
 }
 
 bool GradientStepper::begin_collective() {
@@ -81,7 +97,7 @@ bool GradientStepper::has_outcome() const {
 Outcome GradientStepper::await_mean() {
   if (step_->is_void) return Outcome::Void;
   if (!open_.waits_since) open_.waits_since = out_.now();
-  exchange_->unpack_means(means_, script_.vector);
+  exchange_->unpack_means(means_, gradient_);
   if (!has_outcome()) {
     if (assign().route.group != 0 || !std::exchange(open_.is_collective, false))
       return Outcome::Wait;
@@ -90,6 +106,7 @@ Outcome GradientStepper::await_mean() {
     return Outcome::Resend;
   }
   if (open_.is_collective && exchange_->committed(means_) != nullptr) script_.busy_group = 0;
+  mean_ = std::exchange(gradient_, new_gradient());
   const Time since = *std::exchange(open_, {}).waits_since;
   std::optional<RoundExchange::Committed> committed = exchange_->end(means_);
   step_->is_void = !committed;
@@ -122,6 +139,7 @@ bool GradientStepper::end_step(std::vector<float> sample) {
   // Under a code the others may have a mean that this script has skipped.
   step_->is_void |= open_.has_begun() || means_ < assign().replayed_exchanges ||
                     exchange_->committed(means_) != nullptr;
+  mean_ = Gradient();
   const bool goes_on = Stepper::end_step(std::move(sample));
   if (means_ > 0) script_.after_exchange = out_.now() - pass_began_;
   return goes_on;

@@ -15,6 +15,10 @@ class GradientStepper : public Stepper {
 
   Action begin_step() override;
   void ready(std::size_t offset, double weight) override;
+  bool lend(std::size_t offset, std::span<const float> tensor) override;
+  void read_mean(std::size_t offset, std::span<float> tensor) const override {
+    mean_.read_mean(offset, tensor);
+  }
   void vote(const protocol::Vote& vote) override { open_.vote = vote; }
   bool has_outcome() const override;
   Outcome await_mean() override;
@@ -37,12 +41,15 @@ class GradientStepper : public Stepper {
     bool has_begun() const { return encoder || is_collective; }
   };
 
+  Gradient new_gradient() const;
   void measure(std::size_t offset, double weight);
   void send(std::size_t offset, double weight);
   bool record_step(const Ranges& window) override;
 
   const Time assigned_ = out_.now();
   OpenExchange open_;
+  Gradient gradient_;        // of the open exchange
+  Gradient mean_;            // of the last exchange, until the next one begins
   std::uint32_t means_ = 0;  // Means that the step has taken. It is the open exchange's index.
   Time pass_began_{};
 };

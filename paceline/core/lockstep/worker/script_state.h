@@ -49,11 +49,12 @@ struct Turn {
   std::uint64_t group = 0;  // The script leaves any other group.
   protocol::Audit audit = {};
   SketchShapes sketches = {};
+  bool is_compared = false;  // The norm for may_apply() is only compared with those of the others.
 };
 
 // What a script shares with its worker, and what one round leaves to the next. Drivers write only
-// the vector and `high_ranks`. Between two steps the script's state is a replica, and `position`
-// describes it.
+// the vector, `precisions` and `high_ranks`. Between two steps the script's state is a replica, and
+// `position` describes it.
 struct ScriptState {
   ScriptState(const protocol::Enroll& script, BufferPool& pool)
       : units(script.units),
@@ -86,6 +87,7 @@ struct ScriptState {
                                                       std::free};
   std::span<float> vector;             // The header, and then a gradient in the round's layout.
   std::set<std::uint32_t> high_ranks;  // For the Report, until a round sends them plainly.
+  Precisions precisions;               // Without sketches.
   Rng ids;
   protocol::Position position;
   bool is_behind = false;  // The script passes epochs, and its position stays where it was.

@@ -30,6 +30,9 @@ class OpenStep {
   // or after any pass if has_outcome(). Before its first pass, it may exchange a vote without
   // the code: it gives the vector's size as `offset`.
   virtual void ready(std::size_t /*offset*/, double /*weight*/) {}
+  // As in Gradient. False: the script must copy the tensor into the vector.
+  virtual bool lend(std::size_t /*offset*/, std::span<const float>) { return false; }
+  virtual void read_mean(std::size_t /*offset*/, std::span<float>) const {}
   virtual void vote(const protocol::Vote&) {}  // Before the ready() that completes the vector.
   virtual bool has_outcome() const { return true; }
   virtual Outcome await_mean() { return Outcome::Void; }  // Drivers call it through ScriptLoop.

@@ -1,0 +1,61 @@
+"""Lends large gradients on the CPU to the worker. paceline/core/lockstep/exchange/gradient.h says what it does with them."""
+
+from __future__ import annotations
+
+import ctypes
+from collections.abc import Sequence
+
+import torch
+
+from paceline._base import transfers
+from paceline._state.tensors import SMALL, FlatModel, FlatView
+
+
+class LendingView(FlatView):
+    """The worker's vector. It holds neither a lent gradient nor its mean, so read a mean with `values` or `store`."""
+
+    def __init__(self, library: ctypes.CDLL, model: FlatModel, vector: torch.Tensor) -> None:
+        self._library, self._header = library, len(model.names) + 1
+        super().__init__(model.shapes, vector[self._header :])
+        self._large = {index for index in range(model.buffer_count, len(model.names)) if model.shapes[index].numel() > SMALL}
+        self._lent: dict[int, torch.Tensor] = {}  # The worker has pointers to these.
+        self._means: set[int] = set()
+
+    def end_exchange(self) -> None:
+        self._means, self._lent = set(self._lent), {}
+
+    def load(self, bucket: Sequence[int], tensors: Sequence[torch.Tensor | None], scale: float = 1.0) -> None:
+        others = {}
+        for index, tensor in zip(bucket, tensors):
+            if (
+                tensor is not None
+                and self._suits(index, tensor, scale)
+                and self._library.paceline_lockstep_lend(*self._place(index, tensor))
+            ):
+                self._lent[index] = tensor.detach()
+            else:
+                others[index] = tensor
+        super().load(list(others), list(others.values()), scale)
+
+    def store(self, bucket: Sequence[int], tensors: Sequence[torch.Tensor | None], scale: float = 1.0) -> None:
+        others = dict(zip(bucket, tensors))
+        for index in self._means.intersection(bucket):
+            if (tensor := others[index]) is not None and self._suits(index, tensor, scale):
+                self._library.paceline_lockstep_read_mean(*self._place(index, tensor))
+                torch.autograd.graph.increment_version(tensor)
+                del others[index]
+            elif tensor is not None:
+                self.values(index)
+        super().store(list(others), list(others.values()), scale)
+
+    def values(self, index: int) -> torch.Tensor:
+        if index in self._means:
+            self._library.paceline_lockstep_read_mean(*self._place(index, self.views[index]))
+        return self.views[index]
+
+    def _suits(self, index: int, tensor: torch.Tensor, scale: float) -> bool:
+        is_plain = index in self._large and type(tensor) is torch.Tensor and transfers.is_plain(tensor)
+        return is_plain and scale == 1 and tensor.shape == self.views[index].shape
+
+    def _place(self, index: int, tensor: torch.Tensor) -> tuple[int, int, int]:
+        return self._header + self.offsets[index], tensor.data_ptr(), tensor.numel()
