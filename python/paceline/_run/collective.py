@@ -73,7 +73,7 @@ class CollectiveExchange:
         self.refuse_sketches = engine.refuse_sketches
         self._engine, self._group = engine, group
         group.has_outcome = engine.has_outcome
-        self._has_same_types = lambda: model.gradient_types(is_scaled) == self._types
+        self._has_same_types: Callable[[], bool] = lambda: model.gradient_types(is_scaled) == self._types
         self._checksum = zlib.crc32(repr(self._types).encode())
         self._segments = sorted(self._cut(model), key=lambda segment: segment[0])
         self._reset()

@@ -67,9 +67,7 @@ def _store(shards: Sequence[torch.Tensor], model: FlatModel) -> None:
         for chunk in chunks_of(tensors, model.offsets):
             slices = (shard[max(0, chunk.start - start) : max(0, chunk.stop - start)] for shard, start in zip(shards, starts))
             first, *others = filter(len, slices)
-            chunk.unpack(
-                transfers.upload(torch.cat([first, *others]) if others else first, chunk.device, chunk.crossing_type(1, "float32"))
-            )
+            chunk.unpack(transfers.upload(torch.cat([first, *others]) if others else first, chunk.device, chunk.crossing_type(1)))
 
     model.copier.run(job, tensors)
 
