@@ -160,7 +160,7 @@ def measure_cluster(tool: str, name: str, slowdown: int, folder: pathlib.Path) -
 
 
 def cluster_row(name: str, slowdown: int) -> dict:
-    row = {"job": JOBS[name].title, "weights": f"{JOBS[name].millions:.0f} M", "Mbit/s": "unlimited"}
+    row = {"job": JOBS[name].title}
     row["second machine"] = "equal" if slowdown == 1 else f"{slowdown}× slower"
     paths = [path_of(tool, name, f"cluster-{slowdown}") for tool in SECONDS]
     if all(path.exists() for path in paths):
@@ -177,8 +177,7 @@ def row_of(name: str, megabits: int) -> dict:
     """Returns the cells for which the cache has a result."""
     job, paths = JOBS[name], [path_of(tool, name, megabits) for tool in SECONDS]
     alone, ours, ddp = (path.exists() and json.loads(path.read_text()) for path in paths)
-    row = {"job": job.title, "weights": f"{job.millions:.0f} M", "step": f"{job.step_seconds} s", "Mbit/s": megabits}
-    row["second machine"] = "equal"
+    row = {"job": job.title, "step": f"{job.step_seconds} s", "Mbit/s": megabits}
     if alone and ddp:
         row["DDP"] = alone["steady"] / ddp["steady"]
     if alone and ours:
@@ -198,7 +197,7 @@ def main() -> None:
     parser.add_argument("--starts", type=int, default=0, help=f"runs of {START_STEPS} steps that start beside two spinning processes")
     parser.add_argument("--cluster", action="store_true", help="compare with DDP on an unlimited link, also with a slow host")
     parser.add_argument("--keep", type=pathlib.Path, metavar="FOLDER", help="keep the runs' folders there")
-    parser.add_argument("--write", action="store_true", help="write the tables of the README and of docs/explanation/speedup.md")
+    parser.add_argument("--write", action="store_true", help="write the tables of docs/explanation/speedup.md")
     parser.add_argument("--work", nargs=2, type=int, help=argparse.SUPPRESS)
     args = parser.parse_args()
     torch.set_num_threads(1)
@@ -221,14 +220,13 @@ def main() -> None:
     speedups = ["DDP", "Paceline, steady"]
     details = ["with its start", "claimed", "steps a merge", "bits a weight", "both train by step"]
     limited, unlimited = [row_of(*case) for case in cases], [cluster_row(*case) for case in CLUSTER_CASES]
-    for page, marker, head, rows in (
-        ("README.md", "life_size", ["job", "weights", "Mbit/s", "second machine", *speedups], unlimited + limited),
-        ("docs/explanation/speedup.md", "life_size", ["job", "step", "Mbit/s", *speedups, *details], limited),
-        ("docs/explanation/speedup.md", "cluster", ["job", "second machine", *speedups, "our step over DDP's"], unlimited),
+    for marker, head, rows in (
+        ("life_size", ["job", "step", "Mbit/s", *speedups, *details], limited),
+        ("cluster", ["job", "second machine", *speedups, "our step over DDP's"], unlimited),
     ):
         print(table := live.table(head, [[row.get(key, "not run") for key in head] for row in rows]), end="\n\n")
         if args.write:
-            live.publish(page, marker, table)
+            live.publish("docs/explanation/speedup.md", marker, table)
 
 
 if __name__ == "__main__":

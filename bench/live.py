@@ -45,21 +45,15 @@ def limit(space: str, device: str, megabits: float, queue: str) -> None:
     call("tc", "-n", space, "qdisc", "add", "dev", device, "root", "tbf", "rate", f"{megabits}mbit", "burst", burst, "latency", queue)
 
 
-def connect(names: Sequence[str], megabits: float, queue: str = "200ms", plug: Callable[[str, str, str], None] | None = None) -> None:
-    """Creates hosts from 10.78.0.1 on. The first name is their switch, which buffers `queue` for a full link.
-
-    `plug(switch, port, host)` may make the cable of the last host.
-    """
+def connect(names: Sequence[str], megabits: float, queue: str = "200ms") -> None:
+    """Creates hosts from 10.78.0.1 on. The first name is their switch, which buffers `queue` for a full link."""
     switch = names[0]
     call("ip", "netns", "add", switch)
     call("ip", "-n", switch, "link", "add", "switch", "up", "type", "bridge")
     for number, name in enumerate(names[1:], 1):
         port = f"port{number}"
         call("ip", "netns", "add", name)
-        if plug and name == names[-1]:
-            plug(switch, port, name)
-        else:
-            call("ip", "link", "add", "eth0", "netns", name, "type", "veth", "peer", port, "netns", switch)
+        call("ip", "link", "add", "eth0", "netns", name, "type", "veth", "peer", port, "netns", switch)
         call("ip", "-n", switch, "link", "set", port, "master", "switch", "up")
         call("ip", "-n", name, "address", "add", f"10.78.0.{number}/24", "dev", "eth0")
         call("ip", "-n", name, "link", "set", "lo", "up")
@@ -85,25 +79,14 @@ def process(*words: object, **options: object) -> Iterator[subprocess.Popen]:
 
 
 @contextlib.contextmanager
-def hosts(count: int, megabits: float, delay_ms: int = 0) -> Iterator[list[list[str]]]:
-    """Gives, for each host, the words that start a program on it. This needs root. With 0 megabits the links have no limit.
-
-    The last host's packets take `delay_ms` longer in each direction. That needs vde-switch and vde-wirefilter.
-    """
+def hosts(count: int, megabits: float) -> Iterator[list[list[str]]]:
+    """Gives, for each host, the words that start a program on it. This needs root. With 0 megabits the links have no limit."""
     with contextlib.ExitStack() as stack:
         folder = pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="paceline-")))
         names = [f"{folder.name}-{number}" for number in range(count + 1)]
         for name in names:
             stack.callback(subprocess.run, ["ip", "netns", "delete", name], check=False)
-
-        def plug(switch: str, port: str, host: str) -> None:
-            quiet = {"stdin": subprocess.PIPE, "stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
-            for space, device in ((switch, port), (host, "eth0")):
-                stack.enter_context(process("ip", "netns", "exec", space, "vde_switch", "-s", folder / device, "-t", device, **quiet))
-                wait_until(lambda: not subprocess.run(["ip", "-n", space, "link", "show", device], capture_output=True).returncode, device)
-            stack.enter_context(process("wirefilter", "-v", f"{folder / port}:{folder / 'eth0'}", "-d", delay_ms, **quiet))
-
-        connect(names, megabits, plug=plug if delay_ms else None)
+        connect(names, megabits)
         yield [["ip", "netns", "exec", name] for name in names[1:]]
 
 

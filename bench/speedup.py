@@ -14,7 +14,7 @@ floor, and their time is the steps times the floor. Their losses are cached in ~
     bench/speedup.py two --jobs 4  default settings, speeds 1 and 1/3
     bench/speedup.py harm          a second machine that is 50 times slower; needs root
 
-bench/links.py measures slow links. --write puts the tables into docs/explanation/speedup.md.
+bench/life_size.py measures slow links. --write puts the tables into docs/explanation/speedup.md.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ import torch
 from torch.utils.data import DataLoader, Subset
 
 FILE = pathlib.Path(__file__).resolve()
-HEAD = ["task", "speeds", "possible", "measured", "claimed", "seconds", "loss", "loss alone", "the run's choice"]
+HEAD = ["task", "speeds", "possible", "measured", "seconds", "loss", "loss alone", "the run's choice"]
 
 
 def train_small(name: str, steps: int, seed: int) -> None:
@@ -61,7 +61,7 @@ def train_small(name: str, steps: int, seed: int) -> None:
 def row_of(name: str, speeds: str, possible: float, result: dict, seconds_alone: float, loss_alone: float) -> dict:
     """`seconds_alone` is the time that one machine needs for the result's loss."""
     summary = result["summary"]
-    row = [name, speeds, possible, seconds_alone / result["seconds"], summary["speedup"], result["seconds"],
+    row = [name, speeds, possible, seconds_alone / result["seconds"], result["seconds"],
            result["loss"], loss_alone, summary["reason"].partition(", because")[0]]
     print(*row, file=sys.stderr, flush=True)
     return dict(zip(HEAD, row))
