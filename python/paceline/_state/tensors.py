@@ -19,12 +19,29 @@ from paceline.errors import InvalidArgument
 _BUCKET = 1 << 20  # Minimum number of floats in a bucket, except the last.
 _CHUNK = 1 << 20  # Maximum number of floats in one transfer.
 _HASHED = 1 << 24  # Numbers that the hash adds at a time.
+_QUANTIZED = {"qweight", "qzeros", "scales", "g_idx", "weight", "weight_scale", "bias"}  # Buffers in the formats of GPTQ, AWQ and int8.
 _SAMPLED_TENSORS, _SAMPLED_VALUES = 16, 16
 
 
 def has_values(tensor: torch.Tensor) -> bool:
     """A lazy tensor has no values yet. An offloaded one gets a fresh copy for each forward pass, so it never changes."""
     return not is_lazy(tensor) and not tensor.is_meta
+
+
+def _is_frozen(layer: torch.nn.Module, name: str) -> bool:
+    """Says whether a buffer belongs to quantized weights. Other buffers of such a layer may still collect statistics."""
+    buffers = dict(layer.named_buffers(recurse=False))
+    weight = buffers.get("qweight", buffers.get("weight"))
+    if name not in _QUANTIZED or weight is None or weight.ndim < 2 or weight.is_floating_point():
+        return False
+    return not any(own.requires_grad and own.ndim > 1 for own in layer.parameters(recurse=False))  # It may quantize these anew.
+
+
+def _bit_sums(tensor: torch.Tensor) -> list[int]:
+    """Returns a checksum. Sums are as fast as memory."""
+    words = {1: torch.int8, 2: torch.int16, 4: torch.int32, 8: torch.int64}
+    bits = tensor.detach().contiguous().view(-1).view(words.get(tensor.element_size(), torch.int64))
+    return [sum(int(piece.sum(dtype=torch.int64)) for piece in part.split(_HASHED)) for part in (bits, bits[::7], bits[::11])]
 
 
 def sample_of(tensor: torch.Tensor) -> torch.Tensor:
@@ -180,6 +197,8 @@ class FlatModel:
         for number, weight in enumerate(listed):
             self._aliases.setdefault(weight, [f"optimizer.{number}"])
         # A module may replace a buffer, so this keeps its owner.
+        self._frozen_owners = {name: (module, attribute) for name, module, attribute in buffers.values() if _is_frozen(module, attribute)}
+        buffers = {buffer: place for buffer, place in buffers.items() if place[0] not in self._frozen_owners}
         self._owners = {name: (module, attribute) for name, module, attribute in buffers.values()}
         known = [weight for weight in self._aliases if has_values(weight) and weight.numel() > 0]
         self.parameters = [weight for weight in known if weight.requires_grad or weight in trained]
@@ -217,7 +236,7 @@ class FlatModel:
         return FlatView(self.shapes, vector)
 
     def all_buffers(self) -> dict[str, torch.Tensor]:
-        """Returns the buffers of all types. Autograd does not notice writes to them, so a pending backward pass still works."""
+        """Returns all buffers but the frozen ones. Autograd does not notice writes to them, so a pending backward pass still works."""
         return {name: getattr(*owner).data for name, owner in self._owners.items()}
 
     def buffers(self) -> list[torch.Tensor]:
@@ -315,17 +334,16 @@ class FlatModel:
                 layer.reset_running_stats()  # type: ignore[operator]
 
     def frozen_hash(self) -> str:
-        """Returns a hash of the frozen parameters, which all machines must share. It is empty if there are none.
-
-        It hashes sums over their bits, because sums are as fast as memory.
-        """
-        words = {1: torch.int8, 2: torch.int16, 4: torch.int32, 8: torch.int64}
-        facts = []
+        """Returns a hash of the frozen parameters and buffers, which all machines must share. It is empty if there are none."""
+        facts: list[Any] = [(name, (), sums) for name, sums in self.frozen_buffer_sums().items()]
         for names, weight in itertools.chain(((self._aliases[parameter], parameter) for parameter in self._frozen), self._offloaded()):
-            bits = weight.detach().contiguous().view(-1).view(words.get(weight.element_size(), torch.int64))
-            sums = [sum(int(piece.sum(dtype=torch.int64)) for piece in part.split(_HASHED)) for part in (bits, bits[::7], bits[::11])]
+            sums = _bit_sums(weight)
             facts += [(name, tuple(weight.shape), sums) for name in names]  # Offloading unties weights.
         return hashlib.sha256(repr(sorted(facts)).encode()).hexdigest() if facts else ""
+
+    def frozen_buffer_sums(self) -> dict[str, list[int]]:
+        found = {name: getattr(module, attribute, None) for name, (module, attribute) in self._frozen_owners.items()}
+        return {name: _bit_sums(buffer) for name, buffer in found.items() if buffer is not None and has_values(buffer)}
 
     def _offloaded(self) -> Iterator[tuple[list[str], torch.Tensor]]:
         """Loads one weight at a time. Another machine may hold the same weights on its GPU."""

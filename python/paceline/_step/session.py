@@ -50,6 +50,7 @@ from paceline._step.audit import Auditor, EvaluationWatch
 from paceline._step.counters import CounterWatch, SkipWatch
 from paceline._step.cursor import Cursor, Turn
 from paceline._step.failures import FailureWatch
+from paceline._step.frozen import FrozenWatch
 from paceline._step.gradients import GradientAverager
 from paceline._step.losses import LossWeigher
 from paceline._step.memory import is_out_of_memory, report_out_of_memory
@@ -602,6 +603,7 @@ class Session:
         self._evaluations = EvaluationWatch(backend, replica)
         self.losses = LossWeigher(setup, backend, replica, self._auditor)
         self._watchers = [self._failures, self.counters, SkipWatch(backend), self.losses, noise, self._auditor]
+        self._watchers.append(FrozenWatch(setup, backend, replica.model))
         clock.is_device_busy = functools.partial(transfers.is_busy, replica.model.accelerators())
         self.cursor.attach(setup, backend, replica)
         return self._joined
