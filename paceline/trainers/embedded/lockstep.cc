@@ -105,6 +105,11 @@ class SharedWorker {
     post(core::TimerFired{core::TimerId::Wake});
   }
 
+  // Whether a machine that joins later may take part in a group, without being in a cluster.
+  bool may_spread() const {
+    return process_.job().is_open && process_.config().sync.exchange == core::Transport::Collective;
+  }
+
   // Counts the time since the present call of the worker began.
   void count_overhead(Worker& worker) const {
     worker.rounds().count_overhead(process_.now() - worker.link().out().now());
@@ -601,8 +606,9 @@ const char* paceline_lockstep_group() {
   thread_local std::string text;
   shared->use([](Worker& worker) {
     const auto& [id, rank, size, backend, is_local, hosts, port, problem] = worker.script().group;
-    text = nlohmann::json{id, rank, size, backend, is_local, hosts, port}.dump(
-        -1, ' ', true, nlohmann::json::error_handler_t::replace);
+    text =
+        nlohmann::json{id, rank, size, backend, is_local, hosts, port, shared->may_spread()}.dump(
+            -1, ' ', true, nlohmann::json::error_handler_t::replace);
   });
   return text.c_str();
 }

@@ -26,7 +26,7 @@ _LOOPBACK = "127.0.0.1"
 
 
 class Invitation(NamedTuple):
-    """The fields of `protocol::Group`, in their order."""
+    """The fields of `protocol::Group`, in their order, and one setting of the run."""
 
     id: int
     rank: int
@@ -35,6 +35,7 @@ class Invitation(NamedTuple):
     is_local: bool
     hosts: Sequence[str] = ()
     port: int = 0
+    may_spread: bool = False  # Whether the user has asked for groups in a run that other machines may join.
 
 
 class Placement(NamedTuple):
@@ -57,8 +58,19 @@ class Placement(NamedTuple):
         return place._replace(backend=_BACKENDS[device.type], device=f"{machine} {uuid}")
 
 
+def _configure_nccl(own: Invitation) -> None:
+    os.environ["TORCH_NCCL_BLOCKING_WAIT"] = "1"  # `wait` then raises each error, and no watchdog stalls or ends the process.
+    os.environ["NCCL_RUNTIME_CONNECT"] = "0"  # Otherwise the first large call waits until all peers have connected.
+    # Nothing can abort a blocking communicator while it forms. PyTorch may also hold a lock then, which only the timeout frees.
+    os.environ.setdefault("TORCH_NCCL_USE_COMM_NONBLOCKING", "1")
+    os.environ.setdefault("TORCH_NCCL_NONBLOCKING_TIMEOUT", str(_ABORT_SECONDS))
+    # NCCL chooses its interface once for the whole process. So it gets loopback only if no later group can have another machine.
+    if own.is_local and not own.may_spread and not os.environ.get("PACELINE_CLUSTER"):
+        os.environ.setdefault("NCCL_SOCKET_IFNAME", "lo")
+
+
 class Group:
-    """A thread forms the group, proves it with a small all-reduce, and frees it after `close`.
+    """One thread forms the group, and proves it with a small all-reduce. Another one aborts and frees it after `close`.
 
     `invitation` returns the newest invitation. `answer` tells the run the store's port, or else a problem. `backend` is None until
     the group is proven. Its user sets `has_outcome`, which says whether the run has ended the open exchange.
@@ -91,22 +103,35 @@ class Group:
         self._closed.set()
 
     def _live(self) -> None:
-        try:
-            self._form()
-        except Exception as error:  # The run has another route, whatever has happened.
-            self.fail(error)
-        if self._own.backend != "Gloo" and self._formed:
+        former = threading.Thread(target=self._try_to_form, name="paceline-group-form", daemon=True)
+        former.start()
+        if self._own.backend != "Gloo":
             # A kernel that waits for a lost peer can block the script inside CUDA, so that it never calls `close`.
             while not self._closed.wait(100 * _POLL_SECONDS):
-                if any(self.has_outcome() and not call.is_completed() for call in self.calls[-1:]):
+                if any(self.has_outcome() and not call.is_completed() for call in self.calls[-1:] if self.backend):
                     break
-            _compat.abort_group(self._formed)
+            while former.is_alive():  # An abort misses a communicator that does not exist yet.
+                self._abort()
+                former.join(100 * _POLL_SECONDS)
+            self._abort()
+        former.join()
         self._closed.wait()
         # Gloo cannot abort. The member with the fewest calls ends first, and its closed sockets end the calls of the others.
         while not all(call.is_completed() for call in self.calls):
             threading.Event().wait(10 * _POLL_SECONDS)
         self.backend, self._formed, self.calls = None, None, []
         atexit.unregister(self._leave)
+
+    def _abort(self) -> None:
+        if self._formed:
+            with contextlib.suppress(RuntimeError):  # The backend may report the error that has ended the group.
+                _compat.abort_group(self._formed)
+
+    def _try_to_form(self) -> None:
+        try:
+            self._form()
+        except Exception as error:  # The run has another route, whatever has happened.
+            self.fail(error)
 
     def _leave(self) -> None:
         self.close()
@@ -130,9 +155,7 @@ class Group:
             self._formed = _compat.gloo_group(store, own.rank, own.size, None if is_named else address, _TIMEOUT)
         else:  # This has never run.
             getattr(torch, self._device.type).set_device(self._device)
-            os.environ["TORCH_NCCL_BLOCKING_WAIT"] = "1"  # `wait` then raises each error, and no watchdog stalls or ends the process.
-            os.environ["NCCL_RUNTIME_CONNECT"] = "0"  # Otherwise the first large call waits until all peers have connected.
-            os.environ.update({"NCCL_SOCKET_IFNAME": "lo"} if own.is_local else {})
+            _configure_nccl(own)
             self._formed = getattr(_distributed, f"ProcessGroup{own.backend}")(store, own.rank, own.size)
         proof = torch.full([own.size], own.rank + 1.0, dtype=torch.float32, device=self._device)
         self.calls.append(self._formed.allreduce([proof]))
@@ -154,7 +177,8 @@ class Group:
     def _dial_store(self) -> tuple[Any, str]:
         """Also returns this machine's address on the way there. Members on the store's machine learn theirs from the others."""
         self._await(lambda: (new := self._invitation()).id == self._own.id and new.port)
-        *_, hosts, port = self._invitation()
+        newest = self._invitation()
+        hosts, port = newest.hosts, newest.port
         for host in [_LOOPBACK] if self._own.is_local else hosts:
             with contextlib.suppress(OSError), socket.create_connection((host, port), _DIAL_SECONDS) as probe:
                 store, address = _distributed.TCPStore(host, port), probe.getsockname()[0]

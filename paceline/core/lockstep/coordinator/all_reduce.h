@@ -27,7 +27,7 @@ class AllReduce {
 
   // Returns the run's machines, with only the aggregators that a new round may use.
   std::vector<Machine> machines() const;
-  std::string backend() const { return groups_.backend(); }
+  Backends backends() const { return groups_.backends(); }
   // With `needs_means`, the coordinator must be able to see the means.
   void route(Round& round, std::span<const Candidate> workers, bool needs_means);
   const ScriptCode& use_code(Round& round);  // The vectors travel under the plan's code.

@@ -16,34 +16,23 @@ constexpr std::uint64_t kCommitsToForgive = 100;
 
 }  // namespace
 
-std::string Groups::backend() const {
+Backends Groups::backends() const {
   const Transport wanted = run_.options.code.empty() ? run_.options.transport : Transport::Tls;
-  const auto& all = run_.roster.all();
-  if (wanted == Transport::Tls || all.size() < 2 || run_.out.now() < pauses_until_) return "";
-  const protocol::Placement& first = all.begin()->second.script.profile.placement;
-  bool is_one_job = !first.cluster.empty();
-  bool is_one_machine = true;
-  std::set<std::string_view> devices;
-  for (const auto& [worker, presence] : all) {
-    const protocol::Placement& own = presence.script.profile.placement;
-    is_one_job &= own.cluster == first.cluster;
-    is_one_machine &= own.machine == first.machine;
-    if (!own.backend.empty() && own.backend == first.backend) devices.insert(own.device);
-  }
-  const bool has_own_devices = devices.size() == all.size();
-  if (wanted == Transport::Auto && !is_one_job && !(is_one_machine && has_own_devices)) return "";
-  return has_own_devices ? first.backend : "Gloo";
+  if (wanted == Transport::Tls || run_.out.now() < pauses_until_) return {};
+  Backends found{.is_asked_for = wanted == Transport::Collective};
+  for (const auto& [worker, presence] : run_.roster.all())
+    found.placements.emplace(worker, presence.script.profile.placement);
+  return found;
 }
 
 std::uint64_t Groups::form(const std::vector<WorkerId>& members, std::uint64_t round) {
-  const std::string name = members.size() > 1 ? backend() : "";
+  const Backends allowed = backends();
+  const std::string name = allowed.of(members);
   if (name == group_.backend && members == members_) return group_.id;
   group_ = {};
   if (name.empty()) return 0;
-  // Workers that sit out count too, because NCCL keeps the interface of a process's first group.
   std::set<std::string_view> machines;
-  for (const auto& [worker, presence] : run_.roster.all())
-    machines.insert(presence.script.profile.placement.machine);
+  for (const WorkerId worker : members) machines.insert(allowed.placements.at(worker).machine);
   group_ = {.id = round,
             .size = static_cast<std::uint32_t>(members.size()),
             .backend = name,

@@ -5,19 +5,17 @@
 #include <vector>
 
 #include "paceline/core/lockstep/coordinator/run_state.h"
+#include "paceline/core/lockstep/planner/backends.h"
 
 namespace paceline::core::lockstep {
 
 // Keeps the process group of torch.distributed in which the scripts all-reduce their gradients.
 // A group is never repaired. Other members or a failure end it, and the next one has a new id.
-//
-// Invariant: unless the user asks for it, no group exists beside a machine from outside the job.
 class Groups {
  public:
   explicit Groups(RunState& run) : run_(run) {}
 
-  // Returns the backend that the present workers may use, or "".
-  std::string backend() const;
+  Backends backends() const;
   std::uint64_t id() const { return group_.id; }  // 0 without a group.
   bool is_proven() const { return commits_ > 0; }
 

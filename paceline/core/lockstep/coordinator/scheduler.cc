@@ -240,7 +240,7 @@ std::vector<Candidate> Scheduler::candidates(const Lead* lead) {
   const std::uint64_t step = lead != nullptr ? lead->position.step : rounds_.next_step();
   situation_.steps_left = steps_left(job_.script, step, until);
   situation_.machines = rounds_.all_reduce().machines();
-  situation_.backend = rounds_.all_reduce().backend();
+  situation_.backends = rounds_.all_reduce().backends();
   std::optional<WorkerId> source = lead != nullptr ? lead->worker : std::nullopt;
   if (lead == nullptr && !plan_.shares.empty()) source = recovery_.transfers.nearest();
   const MergeLog& log = recovery_.merge_log;
@@ -404,7 +404,8 @@ void Scheduler::explain_plan(std::span<const Candidate> candidates) {
   const bool is_measured = std::ranges::all_of(candidates, [&](const Candidate& worker) {
     return worker.time || !situation_.user.code.empty() || !plan_.shares.contains(worker.id);
   });
-  const bool has_new_route = plan_.suits_collective() && situation_.backend != explained_.backend;
+  const bool has_new_route =
+      plan_.suits_collective() && situation_.backend(plan_) != explained_.backend;
   const bool is_news =
       !plan_.continues(explained_.plan) || has_new_route || candidates.size() > explained_.among;
   const auto has_moved = [&](const auto& share) {
@@ -412,7 +413,7 @@ void Scheduler::explain_plan(std::span<const Candidate> candidates) {
     return more - less > 1 + more / 10;
   };
   if (!is_measured || !(is_news || std::ranges::any_of(plan_.shares, has_moved))) return;
-  explained_ = {plan_, std::max(explained_.among, candidates.size()), situation_.backend};
+  explained_ = {plan_, std::max(explained_.among, candidates.size()), situation_.backend(plan_)};
   run_.stats.split->reason = explain(situation_, candidates, plan_);
   if (is_news) run_.out.log(Level::Info, run_.stats.split->reason);
 }

@@ -114,8 +114,8 @@ class GradientModel final : public CostModel {
 
   std::string explain(const Plan& plan) const override {
     std::string action = "make exact steps";
-    if (!situation_.backend.empty()) {
-      action += cat(" over ", situation_.backend, " (not encrypted)");
+    if (const std::string backend = situation_.backend(plan); !backend.empty()) {
+      action += cat(" over ", backend, " (not encrypted)");
     } else if (estimator_.is_remote(plan)) {
       action += " over TLS";
     }

@@ -70,7 +70,7 @@ double Corrections::gradient_ratio(bool is_remote) const {
 double Corrections::gradient_seconds(const Situation& situation, std::span<const Candidate> workers,
                                      Encoding encoding) const {
   const double expected = exchange_seconds(situation, workers, encoding);
-  if (!situation.backend.empty() && encoding == situation.lossless())
+  if (!situation.backend(workers).empty() && encoding == situation.lossless())
     return median_or(collectives_, kFirstCollectiveRatio) * expected;
   const double ratio = gradient_ratio(std::ranges::any_of(workers, &Candidate::is_remote));
   if (ratio <= 1 || encoding == situation.lossless()) return ratio * expected;
@@ -82,8 +82,20 @@ double Corrections::merge_seconds(const Situation& situation, std::span<const Ca
   const double expected = exchange_seconds(situation, workers, encoding);
   if (std::ranges::any_of(workers, &Candidate::is_remote))
     return (slowdown_ > 1 ? slowdown_ : merges_) * expected;
-  return situation.backend.empty() ? gradient_seconds(situation, workers, encoding)
-                                   : gradient_ratio(false) * expected;
+  return situation.backend(workers).empty() ? gradient_seconds(situation, workers, encoding)
+                                            : gradient_ratio(false) * expected;
+}
+
+std::string Situation::backend(std::span<const Candidate> workers) const {
+  std::vector<WorkerId> members;
+  for (const Candidate& worker : workers) members.push_back(worker.id);
+  return backends.of(members);
+}
+
+std::string Situation::backend(const Plan& plan) const {
+  std::vector<WorkerId> members;
+  for (const auto& [worker, share] : plan.shares) members.push_back(worker);
+  return backends.of(members);
 }
 
 // Small parts say little about a whole batch. So the worker with the largest parts gives the time

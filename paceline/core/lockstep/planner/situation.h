@@ -6,6 +6,7 @@
 #include <string>
 
 #include "paceline/algo/sync/shares.h"
+#include "paceline/core/lockstep/planner/backends.h"
 #include "paceline/core/lockstep/planner/plan.h"
 #include "paceline/core/machine.h"
 
@@ -98,7 +99,7 @@ struct Situation {
   UserChoices user = {};
   Corrections corrections = {};
   std::vector<Machine> machines = {};  // With only the aggregators that the run may use now.
-  std::string backend = {};            // Of torch.distributed, if exact steps may use it.
+  Backends backends = {};              // Of torch.distributed, for exact steps.
   std::set<WorkerId> late = {};        // Workers that are expected back.
   bool keeps_exact = false;     // Somebody is behind, which is no reason to give up exactness.
   bool avoids_merges = false;   // It merges only if the user asks for that.
@@ -107,6 +108,9 @@ struct Situation {
   std::optional<double> failed_speedup = {};
   std::vector<std::uint32_t> ranks = {};  // Assign::ranks of the next round.
   double saved_bytes = 0;                 // The part of `float32_bytes` that these ranks save.
+
+  std::string backend(std::span<const Candidate> workers) const;
+  std::string backend(const Plan& plan) const;
 
   double bytes(Encoding encoding) const;  // of an exchange
   Encoding lossless() const;              // The smallest such encoding of the gradients.

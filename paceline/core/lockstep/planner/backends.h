@@ -1,0 +1,23 @@
+#pragma once
+
+#include <map>
+#include <string>
+#include <vector>
+
+#include "paceline/protocol/messages.h"
+
+namespace paceline::core::lockstep {
+
+// Decides which workers may all-reduce through torch.distributed, which has no encryption.
+//
+// Invariant: unless the user asks for it, no group listens on the network beside a machine from
+// outside the job. The groups of a job may do so, and all others listen on loopback.
+struct Backends {
+  std::map<WorkerId, protocol::Placement> placements = {};  // Of all workers, or empty for TLS.
+  bool is_asked_for = false;
+
+  // Returns the backend of a group of these workers, or "".
+  std::string of(const std::vector<WorkerId>& members) const;
+};
+
+}  // namespace paceline::core::lockstep
