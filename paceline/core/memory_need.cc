@@ -28,7 +28,9 @@ Copies lockstep_copies(const HostLoad& load) {
   // An aggregator holds a window of pieces. With two hosts the coordinator averages, and may hold
   // the other host's vectors whole.
   const double averaging = load.hosts == 2 ? 4 * (load.all_workers - workers) : 2 * workers;
-  return {workers * least, workers * (peak + kAllocator) + averaging};
+  // The leader's journal keeps six exact means for a late worker. Any host may come to lead.
+  const double journal = load.local_steps <= 1 ? 6 * 4 : 0;
+  return {workers * least, workers * (peak + kAllocator) + averaging + journal};
 }
 
 // A worker may read the parameters in its server's memory, so they are not certain to count twice.
@@ -48,7 +50,7 @@ Copies policy_copies(const HostLoad& load) {
 std::string way_out(const HostLoad& load) {
   std::string ways = load.workers > 1 ? "start fewer workers on this machine, " : "";
   if (!load.is_lockstep) ways += "add machines, which share the servers' work, ";
-  if (load.is_lockstep && load.all_workers > 1 && load.local_steps != 1)
+  if (load.is_lockstep && load.all_workers > 1 && load.local_steps == 0)
     ways += "pass --local-steps 1, ";
   return ways + "freeze the parameters that need no training, or use a machine with more memory";
 }

@@ -47,6 +47,12 @@ TEST(MemoryNeed, CoversTheMeasuredPeaksAndStaysBelow28BytesAParameter) {
   }
 }
 
+TEST(MemoryNeed, WarnsIfOnlyTheJournalOfExactStepsDoesNotFit) {
+  const MemoryRoom room{.free = 70 * kBillion, .total = 70 * kBillion};
+  EXPECT_NE(judge_memory(adamw(1), room).value(), "");
+  EXPECT_EQ(memory_need(adamw(0)).peak - memory_need(adamw(8)).peak, 24 * kBillion);
+}
+
 TEST(MemoryNeed, MoreHostsShareTheServers) {
   HostLoad load{.is_lockstep = false, .parameters = kBillion, .all_workers = 4, .hosts = 2};
   const std::uint64_t with_two = memory_need(load).peak;
