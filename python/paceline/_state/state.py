@@ -254,7 +254,10 @@ def load_optimizer(optimizer: Optimizer, received: dict[str, Any]) -> None:
             (parameter, key, values[key], template.dtype) for key, template in layouts[kind].items() if values and torch.is_tensor(template)
         ]
     groups = optimizer.param_groups
-    optimizer.load_state_dict(received)
+    if getattr(optimizer, "is_paged", False) and hasattr(optimizer, "init_state"):
+        _load_paged(optimizer, received)
+    else:
+        optimizer.load_state_dict(received)
     for group, loaded_group in zip(groups, optimizer.param_groups):  # The script may have kept a group, to set its learning rate.
         group.update(loaded_group)
     optimizer.param_groups = groups
@@ -262,7 +265,27 @@ def load_optimizer(optimizer: Optimizer, received: dict[str, Any]) -> None:
         if (loaded := optimizer.state[parameter][key]).dtype != dtype:
             optimizer.state[parameter][key] = value.to(loaded.device, dtype)
     for parameter, values in optimizer.state.items():
-        values.update({key: laid_out_as(parameter, value) for key, value in values.items()})
+        values.update({key: laid_out_as(parameter, value) for key, value in values.items() if not getattr(value, "is_paged", False)})
+
+
+def _load_paged(optimizer: Any, received: dict[str, Any]) -> None:
+    """Fills the tensors that an optimizer of bitsandbytes allocates. Its `load_state_dict` would move them out of paged memory."""
+    optimizer.check_overrides()
+    groups = enumerate(optimizer.param_groups)
+    places = [(group, parameter, row, column) for row, group in groups for column, parameter in enumerate(group["params"])]
+    checked = {}
+    for number, (group, parameter, row, column) in enumerate(places):
+        values = {}
+        for key, value in received["state"].get(number, {}).items():  # Newer versions wrap the tensors in a further dict.
+            values.update(value if isinstance(value, dict) else {key: value})
+        if values:
+            if not optimizer.state[parameter]:  # The library never frees paged memory, so existing tensors serve again.
+                optimizer.init_state(group, parameter, row, column)
+            _check(number, values, optimizer.state[parameter], None)
+            checked[parameter] = optimizer.state[parameter], values
+    optimizer.load_state_dict(received | {"state": {}})
+    for parameter, (own, values) in checked.items():
+        optimizer.state[parameter] = {key: old.copy_(values[key]) if torch.is_tensor(old) else values[key] for key, old in own.items()}
 
 
 def own_attributes(optimizer: Optimizer) -> dict[str, float]:

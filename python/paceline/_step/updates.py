@@ -42,7 +42,9 @@ def local_rate_factor(optimizer: Optimizer, share: float) -> float:
     step shrinks with the root of the share. Without noise it does not shrink. The factor is the geometric mean of the two
     corrections. docs/explanation/local-steps.md has the measurements.
     """
-    return min(2.0, share**-0.25) if isinstance(optimizer, (torch.optim.Adam, torch.optim.AdamW)) else 1.0
+    is_adam = isinstance(optimizer, (torch.optim.Adam, torch.optim.AdamW))
+    is_adam |= getattr(optimizer, "optimizer_name", None) == "adam"  # All kinds of Adam and AdamW in bitsandbytes.
+    return min(2.0, share**-0.25) if is_adam else 1.0
 
 
 def whole_rate_factor(optimizer: Optimizer, share: float) -> float:

@@ -1,0 +1,43 @@
+"""The optimizers of bitsandbytes run on a CPU. Only their paged memory needs a stand-in."""
+
+import bitsandbytes
+import conftest  # noqa: F401, it finds the package
+import pytest
+import torch
+from paceline._state import state
+from paceline._step.updates import local_rate_factor
+
+
+def train(optimizer, steps):
+    [weight] = optimizer.param_groups[0]["params"]
+    weight.data.zero_()
+    for step in range(steps):
+        weight.grad = (torch.arange(weight.numel()) + step).sin().view_as(weight)
+        optimizer.step()
+    return weight
+
+
+@pytest.mark.parametrize("kind", [bitsandbytes.optim.PagedAdamW8bit, bitsandbytes.optim.PagedAdamW32bit])
+def test_a_restored_state_stays_in_paged_memory(kind):
+    source, joiner, other = (kind([torch.nn.Parameter(torch.zeros(rows, 64))]) for rows in (64, 64, 65))
+    pages = []
+
+    def allocate(parameter, dtype):
+        pages.append(torch.zeros_like(parameter, dtype=dtype))
+        return pages[-1]
+
+    joiner.get_state_buffer = allocate
+    for _ in range(2):
+        train(source, 3)
+        stored = state.unpack(state.pack(source.state_dict()))
+        state.load_optimizer(joiner, state.load(stored, joiner.state_dict()))
+        assert train(joiner, 2).equal(train(source, 2))
+        [own] = joiner.state.values()
+        assert [id(own["state1"]), id(own["state2"])] == list(map(id, pages))
+    with pytest.raises(ValueError, match="shape"):
+        state.load_optimizer(other, state.load(stored))
+
+
+def test_only_adam_gets_a_larger_rate_in_merges():
+    kinds = bitsandbytes.optim.AdamW, bitsandbytes.optim.PagedAdamW8bit, bitsandbytes.optim.Lion
+    assert [local_rate_factor(kind([torch.nn.Parameter(torch.zeros(1))]), 1 / 16) for kind in kinds] == [2, 2, 1]
