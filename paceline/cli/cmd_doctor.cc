@@ -43,6 +43,7 @@ struct Finding {
   bool is_good = true;
   std::string what;
   std::string fix = {};
+  Json trainings = {};  // The rows of the table in `what`.
 };
 
 // Runs Python with these arguments, and returns the JSON object in the last line of its output.
@@ -75,11 +76,14 @@ Finding look_at_python() {
 }
 
 // Trains some steps on this machine's device, with and without Paceline.
-Finding look_at_training() {
+Finding look_at_training(bool has_all_cases) {
+  if (has_all_cases) std::fputs("The trainings take some minutes.\n", stderr);
   const auto found = ask_python(cat("-c ", cli::quoted(isolated_module("paceline.doctor")), " ",
-                                    quoted(cat(os::program_folder(), "/paceline"))));
+                                    quoted(cat(os::program_folder(), "/paceline")),
+                                    has_all_cases ? " --train" : ""));
   if (!found) return {false, found.error().what, found.error().fix};
-  return {found->value("good", false), found->value("what", ""), found->value("fix", "")};
+  return {found->value("good", false), found->value("what", ""), found->value("fix", ""),
+          found->value("trainings", Json())};
 }
 
 // Returns the registry of python/paceline/_patches.py. It is empty if Python fails.
@@ -123,7 +127,8 @@ int cmd_doctor(const DoctorArgs& args) {
   set_package_path();
   std::vector<Finding> findings{look_at_python()};
   const bool has_run = !args.key.empty() || !variable(kJoinVariable).empty();
-  if (!has_run && findings.front().is_good) findings.push_back(look_at_training());
+  if ((args.train || !has_run) && findings.front().is_good)
+    findings.push_back(look_at_training(args.train));
   if (has_run) {
     const auto key = read_token(args.key);
     if (!key) return report_error(key.error(), args.json);
@@ -133,12 +138,14 @@ int cmd_doctor(const DoctorArgs& args) {
   if (args.json) {
     Json list = Json::array();
     for (const Finding& each : findings) {
-      list.push_back(
-          {{"good", each.is_good}, {"what", each.what}, {"fix", report::or_null(each.fix)}});
+      list.push_back({{"good", each.is_good},
+                      {"what", each.what},
+                      {"fix", report::or_null(each.fix)},
+                      {"trainings", each.trainings}});
     }
     print_json({{"good", is_good}, {"findings", list}, {"patches", list_patches()}});
   } else {
-    if (!has_run) print_patches(list_patches());
+    if (!has_run && !args.train) print_patches(list_patches());
     for (const Finding& each : findings) {
       print(cat(each.is_good ? "good   " : "wrong  ", each.what,
                 each.fix.empty() ? "" : cat("\n       ", each.fix), "\n"));

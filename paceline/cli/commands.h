@@ -87,6 +87,7 @@ struct RemoveArgs : OwnerArgs {
 };
 struct DoctorArgs {
   std::string key;  // Without "ADDRESS:PORT/TOKEN", only this machine is checked.
+  bool train = false;
   bool json = false;
 };
 struct ReportArgs : RunsArgs {

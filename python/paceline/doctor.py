@@ -6,56 +6,23 @@ import dataclasses
 import functools
 import json
 import os
-import pathlib
 import platform
-import re
 import subprocess
 import sys
-import tempfile
 import timeit
 from unittest import mock
 
-import safetensors.torch
 import torch
 
-import paceline
+from paceline import _trial
 from paceline._base import transfers
 from paceline._run.group import Placement
 from paceline._state.base import Base, MergeTask
 from paceline._state.sparse import MAX_DEPTH
 from paceline._state.tensors import FlatModel
+from paceline._trial import device
 
-_STEPS, _BATCH = 20, 32
-_TOLERANCE = 1e-4  # Limit for the norm of the difference, over the norm of the weights.
-_SECONDS = 300
 _DELAY = 0.005  # Least seconds for which the device lags behind the host, so that a missing wait shows.
-
-
-def device() -> torch.device:
-    """Returns the accelerator that a script would use, or the CPU."""
-    if hasattr(torch, "accelerator"):  # It is new in PyTorch 2.6.
-        return (torch.accelerator.is_available() and torch.accelerator.current_accelerator()) or torch.device("cpu")
-    return torch.device("cuda" if torch.cuda.is_available() else "mps" if torch.backends.mps.is_available() else "cpu")
-
-
-def train() -> dict[str, torch.Tensor]:
-    """Returns the trained weights. The model is large enough for its gradient to travel during the backward pass."""
-    torch.manual_seed(0)
-    inputs = torch.randn(_STEPS * _BATCH // 2, 16)
-    loader = torch.utils.data.DataLoader(torch.utils.data.TensorDataset(inputs, inputs[:, :4].argmax(1)), _BATCH, shuffle=True)
-    layers = [torch.nn.Linear(16, 1024), torch.nn.Tanh(), torch.nn.Linear(1024, 1024), torch.nn.Tanh(), torch.nn.Linear(1024, 4)]
-    model = torch.nn.Sequential(*layers).to(device())
-    optimizer = torch.optim.SGD(model.parameters(), lr=0.05, momentum=0.9)
-    scheduler = torch.optim.lr_scheduler.CosineAnnealingLR(optimizer, _STEPS)
-    paceline.prepare(model, optimizer, loader, scheduler, local_steps=1, split_batches=True, keeps_count=False)
-    for _ in range(2):
-        for batch, labels in loader:
-            optimizer.zero_grad()
-            torch.autograd.backward(torch.nn.functional.cross_entropy(model(batch.to(device())), labels.to(device())))
-            torch.nn.utils.clip_grad_norm_(model.parameters(), 1.0)
-            optimizer.step()
-            scheduler.step()
-    return {name: tensor.cpu() for name, tensor in model.state_dict().items()}
 
 
 @functools.cache
@@ -113,19 +80,24 @@ def compare_copies(compression: str, blocks: bool) -> str:
     return f"give {wrong} wrong values" if wrong else "right"
 
 
-def examine(program: str) -> dict[str, object]:
+def examine(program: str, has_all_cases: bool) -> dict[str, object]:
     """Returns a finding, as `paceline doctor --json` prints it. `program` is the path of `paceline`."""
-    finding = _compare_training(program, "tls")
-    if device().type == "cpu":
-        return finding
+    usual_cases = [_trial.OVER_TLS, _trial.IN_COLLECTIVE] if Placement.of([device()]).backend else [_trial.OVER_TLS]
+    rows = [row for case in (_trial.CASES if has_all_cases else usual_cases) for row in _trial.compare(case, program, has_all_cases)]
+    is_good = all(row.good for row in rows)
+    finding: dict[str, object] = {"good": is_good, "trainings": list(map(dataclasses.asdict, rows))}
+    finding["fix"] = "" if is_good else "paste this output into a bug report. If only NCCL or Gloo fails, use --exchange tls"
     name = getattr(getattr(torch, device().type), "get_device_name", lambda: device().type)()
     version = subprocess.check_output([program, "--version"], text=True).partition("\n")[0]
     toolkit = torch.version.cuda or torch.version.hip or "unknown"
-    lines = [f"{finding['what']}", f"{version}, device {name}, toolkit {toolkit}, {platform.platform()}"]
-    if Placement.of([device()]).backend:  # Two workers that share a GPU use Gloo, and the line says so.
-        collective = _compare_training(program, "collective")
-        lines.append(f"{collective['what']}")
-        finding |= {} if collective["good"] else {"good": False, "fix": "report this, and use --exchange tls until it is fixed"}
+    lines = [
+        f"{_trial.STEPS} steps on {device().type} with two workers {'give the weights of one process' if is_good else 'go wrong'}",
+        f"{version}, device {name}, toolkit {toolkit}, {platform.platform()}",
+        *_trial.table(rows),
+        "The error is the distance from one worker's weights, over the distance that they have moved.",
+    ]
+    if device().type == "cpu":
+        return finding | {"what": "\n       ".join(lines)}
     for compression in ("float32", "bf16", "int8", "int4", "sparse"):
         usual, blocking = compare_copies(compression, False), compare_copies(compression, True)
         lines.append(f"{compression}, mixed dtypes: usual copies {usual}, blocking copies {blocking}")
@@ -135,34 +107,5 @@ def examine(program: str) -> dict[str, object]:
     return finding | {"what": "\n       ".join(lines)}
 
 
-def _compare_training(program: str, exchange: str) -> dict[str, object]:
-    what = f"{_STEPS} steps on {device().type} with two workers"
-    with tempfile.TemporaryDirectory(prefix="paceline-doctor-") as folder:
-        pathlib.Path(folder, "train.py").write_text("import paceline.doctor\n\npaceline.doctor.train()\n")
-        environment = os.environ | {"PACELINE_PYTHON": sys.executable}
-        command = [program, "run", "-n", "2", "--page", "off", "--exchange", exchange, "train.py"]
-        with subprocess.Popen(command, cwd=folder, env=environment, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True) as run:
-            try:
-                alone = train()
-                errors = run.communicate(timeout=_SECONDS)[1]
-            except subprocess.TimeoutExpired:
-                errors = f"they take more than {_SECONDS} s"
-            finally:
-                run.kill()
-        latest = pathlib.Path(folder, "runs/latest")
-        summary = {} if run.returncode else json.loads((latest / "summary.json").read_text())
-        if exchange == "collective":
-            what += "".join(re.findall(r" over \w+", summary.get("reason", ""))) or " in a collective"
-        # One worker alone would pass, and so would the run's own route.
-        if not summary or summary["failures"] or (exchange == "collective" and not summary["collective_exchanges"]):
-            return {"good": False, "what": f"{what} fail: {errors.strip()[-600:]}", "fix": "report this, with your versions"}
-        shared = safetensors.torch.load_file(latest / "checkpoints/final.safetensors")
-    difference = torch.cat([(shared[name] - weights).flatten() for name, weights in alone.items()])
-    distance = float(torch.linalg.norm(difference) / torch.linalg.norm(torch.cat([weights.flatten() for weights in alone.values()])))
-    is_good = distance <= _TOLERANCE
-    what += f" give {'the' if is_good else 'other'} weights {'of' if is_good else 'than'} one process (they differ by {distance:.0e})"
-    return {"good": is_good, "what": what, "fix": "" if is_good else "report this, and use --split-batches off until it is fixed"}
-
-
 if __name__ == "__main__":
-    print(json.dumps(examine(sys.argv[1])))
+    print(json.dumps(examine(sys.argv[1], "--train" in sys.argv)))
