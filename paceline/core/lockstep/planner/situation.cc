@@ -68,7 +68,8 @@ double Corrections::gradient_ratio(bool is_remote) const {
 double Corrections::gradient_seconds(const Situation& situation, std::span<const Candidate> workers,
                                      double backward) const {
   const double expected = exchange_seconds(situation, workers, situation.lossless());
-  if (!situation.backend.empty()) return median_or(collectives_, kFirstCollectiveRatio) * expected;
+  if (!situation.backend(workers).empty())
+    return median_or(collectives_, kFirstCollectiveRatio) * expected;
   // Within one host the same cores do the exchange, so nothing hides it.
   if (std::ranges::none_of(workers, &Candidate::is_remote)) return gradient_ratio(false) * expected;
   const double last_bucket =
@@ -84,9 +85,21 @@ double Corrections::merge_seconds(const Situation& situation, std::span<const Ca
   if (std::ranges::any_of(workers, &Candidate::is_remote))
     return (slowdown_ > 1 ? slowdown_ : merges_) * expected;
   const double ratio = gradient_ratio(false);
-  if (ratio <= 1 || !situation.backend.empty()) return ratio * expected;
+  if (ratio <= 1 || !situation.backend(workers).empty()) return ratio * expected;
   // Fewer bits do not shorten a delay that the links cannot explain.
   return expected + (ratio - 1) * exchange_seconds(situation, workers, situation.lossless());
+}
+
+std::string Situation::backend(std::span<const Candidate> workers) const {
+  std::vector<WorkerId> members;
+  for (const Candidate& worker : workers) members.push_back(worker.id);
+  return backends.of(members);
+}
+
+std::string Situation::backend(const Plan& plan) const {
+  std::vector<WorkerId> members;
+  for (const auto& [worker, share] : plan.shares) members.push_back(worker);
+  return backends.of(members);
 }
 
 // Small parts say little about a whole batch. So the worker with the largest parts gives the time
