@@ -89,7 +89,8 @@ double Estimator::overhead(const Candidate& worker, Traffic traffic) const {
     return worker.overheads.contains(kind) ? worker.overheads.at(kind) : guess;
   };
   // A guess must not keep the workers of one machine or cluster from trying exact steps.
-  const bool is_near = !worker.is_remote || !situation.backend(all).empty();
+  const bool is_near =
+      !worker.is_remote || !situation.backends.of({all.front().id, worker.id}).empty();
   if (traffic == Traffic::Gradients && is_near) return measured_or(traffic, 0);
   const double encoding =
       kFirstOverhead[static_cast<int>(traffic)] * situation.float32_bytes / sizeof(float);
