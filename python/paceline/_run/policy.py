@@ -85,9 +85,9 @@ def _shuffling_text(order: object) -> str:
     """Returns the states from which the script shuffles. Without them, the run's seed decides the order."""
     if not isinstance(order, Order) or not (states := order.shuffling_states()):
         return ""
-    file = state.pack(states)
-    file.seek(0)
-    text = base64.b64encode(zlib.compress(file.read())).decode()
+    file = io.BytesIO()
+    state.pack(states, lambda _: file)
+    text = base64.b64encode(zlib.compress(file.getvalue())).decode()
     return text if len(text) <= _MAX_SHUFFLING else ""
 
 
@@ -341,7 +341,7 @@ class PolicyBackend:
         addresses, counts = (c_void_p * _MAX_SHARDS)(), (c_uint64 * _MAX_SHARDS)()
         offered = range(self._library.paceline_policy_views(addresses, counts, _MAX_SHARDS))
         return [
-            torch.frombuffer((c_float * counts[index]).from_address(addresses[index]), dtype=torch.float32)
+            torch.frombuffer((c_float * counts[index]).from_address(addresses[index] or 0), dtype=torch.float32)
             for index in offered
             if counts[index]
         ]
