@@ -91,6 +91,8 @@ MutablePayload map_private(std::size_t size) {
   const std::span<std::byte> bytes = map_memory(Fd(), size, MAP_PRIVATE | MAP_ANONYMOUS);
   if (bytes.empty()) return nullptr;
   static_cast<void>(madvise(bytes.data(), size, MADV_HUGEPAGE));
+  // After a DataLoader's fork, each write would copy a page.
+  static_cast<void>(madvise(bytes.data(), size, MADV_DONTFORK));
   return std::make_shared<PrivateMemory>(bytes);
 }
 

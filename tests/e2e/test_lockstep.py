@@ -56,7 +56,7 @@ def test_each_sample_counts_once_after_a_lost_coordinator_a_stop_and_a_resume(tm
     assert counts.flatten().tolist() == [epochs] * 80
     again = run_script("train.py", epochs, options=["--resume", "latest"], cwd=tmp_path)
     assert again.returncode == 0 and "no steps were left" in again.stderr, again.stderr
-    assert "new optimizer" in again.stderr and "new optimizer" not in resumed.stderr
+    assert "new optimizer" not in again.stderr + resumed.stderr
 
 
 # From step 15 on, the loss is a mean of nothing. The model has a mask, which is no sign of divergence.

@@ -171,6 +171,7 @@ def _new_segment(size: int, home: torch.device) -> Tensor:
         return torch.empty(1, size, dtype=torch.float32, device=home)[0]
     memory = mmap.mmap(-1, 4 * size, mmap.MAP_PRIVATE)
     with contextlib.suppress(OSError, AttributeError):  # The kernel or this build of Python has none.
+        memory.madvise(mmap.MADV_DONTFORK)  # After a DataLoader's fork, each write would copy a page.
         memory.madvise(mmap.MADV_HUGEPAGE)
     return torch.frombuffer(memory, dtype=torch.float32).view(size)
 

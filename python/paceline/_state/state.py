@@ -72,7 +72,7 @@ class _Stored:
 def _pieces(tensor: torch.Tensor) -> Iterator[tuple[torch.Tensor, torch.Tensor, memoryview]]:
     """Yields each piece of the tensor with a buffer on the host, once as a tensor and once as bytes.
 
-    A plain piece on the host is its own buffer, and copying a tensor to itself costs nothing.
+    A plain piece on the host is its own buffer. Copying it to itself costs nothing, but PyTorch counts that as a change.
     """
     if tensor.numel() == 0:
         return
@@ -85,7 +85,8 @@ def _pieces(tensor: torch.Tensor) -> Iterator[tuple[torch.Tensor, torch.Tensor, 
 def write(file: File, tensors: Iterable[torch.Tensor]) -> None:
     for tensor in tensors:
         for piece, buffer, data in _pieces(tensor.to_dense() if tensor.is_sparse else tensor):
-            buffer.copy_(piece)
+            if buffer is not piece:
+                buffer.copy_(piece)
             file.write(data)
 
 
@@ -93,7 +94,7 @@ def read(file: File, tensor: torch.Tensor) -> torch.Tensor:
     """Fills a contiguous tensor with the next bytes, and returns it."""
     for piece, buffer, data in _pieces(tensor):
         if file.readinto(data) < len(data):
-            raise ValueError("it has too few weights")
+            raise ValueError("it ends too early")
         piece.copy_(buffer)
     return tensor
 

@@ -124,9 +124,10 @@ class FlatView:
         """Copies the tensors of a bucket into the vector, divided by `scale`. None stands for zeros."""
         views, direct, chunks = self._by_place(bucket, tensors)
         _compat.copy_all(views, direct)
-        _compat.scale_all(views, 1 / scale)
+        factor = 1 / scale if scale else math.inf  # A GradScaler reaches 0 after many overflows.
+        _compat.scale_all(views, factor)
         packed = (
-            (source.pack() if scale == 1 else source.pack().float() * (1 / scale)).to(source.crossing_type(scale)) for source in chunks
+            (source.pack() if scale == 1 else source.pack().float() * factor).to(source.crossing_type(scale)) for source in chunks
         )
         for chunk, values in zip(chunks, transfers.download(packed)):
             self.vector[chunk.span].copy_(values)

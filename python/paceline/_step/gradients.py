@@ -31,7 +31,7 @@ def _norm(tensors: Sequence[torch.Tensor], scale: SupportsFloat = 1.0) -> float:
     norm = float(Norm(tensors))
     if math.isinf(norm) and float(scale) > _HUGE_SCALE:
         return math.hypot(*(float(Norm([tensor / float(scale)])) for tensor in tensors))
-    return norm / float(scale)
+    return norm / float(scale) if float(scale) else math.inf
 
 
 class _Route:

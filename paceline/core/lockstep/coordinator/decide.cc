@@ -269,8 +269,9 @@ Lead find_prompt_source(const Roster& roster, const Lead& lead) {
 bool is_result(const Roster& roster, const protocol::Position& position) {
   if (!roster.has_main_ended()) return false;
   const Presence& main = roster.at(roster.main());
+  if (main.script.last_step == 0) return false;  // A plain loop may have stopped early.
   const std::uint64_t end = std::max(main.script.last_step, main.report->until);
-  return end > 0 && count_of(position.trained) / main.script.units >= end;
+  return count_of(position.trained) / main.script.units >= end;
 }
 
 std::optional<Loop> find_loop(const BarrierView& view) {

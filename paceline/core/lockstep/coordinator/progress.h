@@ -36,6 +36,7 @@ class Progress {
   const protocol::PartRule& rule() const { return rule_; }
   protocol::Mode mode() const { return mode_; }  // The mode when all stragglers are back.
   Time started() const { return started_; }
+  Time advanced() const { return advanced_; }                             // End of the latest step.
   double seconds() const { return to_seconds(advanced_ - started_); }     // of new_batches()
   const std::optional<std::string>& failure() const { return failure_; }  // Why the run must end.
 

@@ -30,6 +30,11 @@ TEST_F(ShutdownTest, OnlyACompletedScriptGivesNoOptimizer) {
     Shutdown(run, {exit_code, ""}).advance(training);
     return sent_to<protocol::FetchReplica>(kMain).at(0).kind;
   };
+  EXPECT_EQ(fetched(ExitCode::Ok, 10), Kind::Whole) << "more epochs may be left";
+  protocol::Enroll script = job.script;
+  script.last_step = 10;
+  run.roster.remove(kMain);
+  run.enroll(kMain, script);
   EXPECT_EQ(fetched(ExitCode::Ok, 9), Kind::Whole);
   EXPECT_EQ(fetched(ExitCode::Interrupted, 10), Kind::Whole);
   EXPECT_EQ(fetched(ExitCode::Ok, 10), Kind::Result);

@@ -99,6 +99,12 @@ bool Snapshots::distrust(WorkerId worker) {
   return true;
 }
 
+bool Snapshots::is_near_end(std::uint64_t step) const {
+  constexpr Duration kPromptEnd = std::chrono::seconds(30);  // A script may evaluate for hours.
+  if (script_.last_step == 0 || step + 1 < script_.last_step) return false;
+  return step < script_.last_step || run_.out.now() - run_.progress.advanced() < kPromptEnd;
+}
+
 bool Snapshots::is_due(std::uint64_t step) const {
   if (is_writing() || is_wanted_) return is_wanted_ && !is_writing();
   if (step <= written_.step || is_near_end(step)) return false;

@@ -46,9 +46,7 @@ class Snapshots {
   Duration age() const { return run_.out.now() - fetched_; }
   bool is_due(std::uint64_t step) const;  // A checkpoint is due.
   // The script's last step has begun, so its result will soon replace any copy.
-  bool is_near_end(std::uint64_t step) const {
-    return script_.last_step > 0 && step + 1 >= script_.last_step;
-  }
+  bool is_near_end(std::uint64_t step) const;
   void want_checkpoint() { is_wanted_ = true; }
   // Writes the copy if a checkpoint is wanted, and none is being written.
   void write_if_wanted();

@@ -32,4 +32,14 @@ TEST_F(SnapshotsTest, ALargeModelsFirstCheckpointCountsTheTimeToWriteIt) {
   EXPECT_TRUE(of_large.is_due(1));
 }
 
+TEST_F(SnapshotsTest, AScriptThatLingersAfterItsLastStepGetsCheckpointsAgain) {
+  protocol::Enroll script = job.script;
+  script.last_step = 5;
+  const Snapshots snapshots(run, script, {});
+  EXPECT_TRUE(snapshots.is_near_end(5));
+  wait(std::chrono::minutes(1));
+  EXPECT_TRUE(snapshots.is_near_end(4));
+  EXPECT_FALSE(snapshots.is_near_end(5));
+}
+
 }  // namespace paceline::core::lockstep::snapshots_test

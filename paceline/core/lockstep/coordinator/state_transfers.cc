@@ -34,6 +34,8 @@ std::uint64_t StateTransfers::restore(WorkerId worker, Replica replica, bool nee
     replica.state = replica.essential_state();
     if (!is_equal) replica.position.optimizer = common_id(round, 0);
   }
+  if (!replica.has_optimizer)
+    replica.position.optimizer = common_id(round, 0);  // It keeps its own.
   const bool has_weights = replica.base != 0 && replica.base == merge_log_.base_of(worker);
   if (has_weights && presence.health < Health::Spoiled) replica.model = nullptr;
   run_.roster.restore(worker);

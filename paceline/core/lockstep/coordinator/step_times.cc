@@ -96,12 +96,13 @@ void StepTimes::confirm_first_step(WorkerId trainer, WorkerId auditor) {
 }
 
 double StepTimes::warm_up_seconds() const {
+  constexpr double kLongest = 600;  // A worker's report must not make the run wait for ever.
   double seconds = 0;
   for (const auto& [worker, record] : records_) {
     const std::optional<sync::StepTime> time = of(worker);
     seconds = std::max(seconds, record.first_seconds - (time ? time->of(record.first_units) : 0));
   }
-  return seconds;
+  return std::min(seconds, kLongest);
 }
 
 Candidate StepTimes::describe(WorkerId member, const sync::Batching& batch) const {

@@ -165,7 +165,10 @@ void Training::checkpoint_if_due() {
   if (snapshots.is_due(run_.progress.step())) {
     snapshots.want_checkpoint();
     if (job_.plan.shares.empty()) return snapshots.write_if_wanted();
-    return snapshots.fetch(recovery_.transfers.nearest());
+    const std::optional<Lead> lead = find_lead(run_.roster, job_.plan, std::nullopt);
+    const auto source = lead ? find_prompt_source(run_.roster, *lead).worker : std::nullopt;
+    const bool has_time = source && run_.roster.at(*source).has_ended();
+    return snapshots.fetch(has_time ? *source : recovery_.transfers.nearest());
   }
   if (!rounds_.is_empty() && !snapshots.is_near_end(run_.progress.step()))
     recovery_.transfers.renew();

@@ -74,10 +74,10 @@ TEST_F(Choice, ModelsOfRealSizeMergeAtEveryStep) {
 
 TEST_F(Choice, MergingMustBeMuchFasterThanExactStepsWithTheirOverlap) {
   add(0.04);
-  add(0.04, 0, 400);  // A gradient takes 2.1 s, beside half a step of 2 s.
+  add(0.04, 0, 500);  // A gradient takes 1.7 s, beside half a step of 2 s.
   situation.float32_bytes = 100e6;
   EXPECT_EQ(chosen().mode, Mode::Exact);
-  situation.first_share = 0.5;  // An embedding's gradient cannot overlap.
+  situation.first_share = 0.8;  // An embedding's gradient cannot overlap.
   EXPECT_EQ(chosen().mode, Mode::Local);
 }
 
