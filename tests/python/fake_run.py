@@ -52,10 +52,11 @@ class FakeRun:
 
     `aborts` maps a step to the exchange that fails in its first try. `replays` maps a step to the worker that only replays it.
     With `audits_apart`, the other workers make an audit before they join. `audit` is "direct" or "controlled" for one in the first steps.
+    With `warms_up`, they make two turns that measure nothing.
     """
 
-    def __init__(self, shares, aborts=(), replays=(), audits_apart=False, audit=None, exact=False):
-        self.exact = exact
+    def __init__(self, shares, aborts=(), replays=(), audits_apart=False, audit=None, exact=False, warms_up=False):
+        self.exact, self.warms_up = exact, warms_up
         self.audits_apart, self.audit, self.rule, self.sketches = audits_apart, audit, PartRule(), {}
         self.shares, self.aborts, self.replays, self.repeated = shares, dict(aborts), dict(replays), set()
         self.findings, self.votes = {}, {}
@@ -136,6 +137,9 @@ class FakeBackend:
         if run.audits_apart and self.rank and not self.has_audited:
             self.has_audited = True
             return Pause(Reason.AUDIT, 0, rule=run.rule, audit=Audit(1, True, self.tasks))
+        if run.warms_up and self.rank and not self.has_audited:
+            self.has_audited = True
+            return Pause(Reason.AUDIT, 0, rule=run.rule, audit=Audit(0, False, [(0, 0, 2), (1, 0, 4)]))
         if not self.is_in:
             run.wait(lambda: self.step in run.snapshots)
             run_epoch, state, weights = run.snapshots[self.step]

@@ -125,6 +125,13 @@ def audit(kind="controlled", **script):
     return run, run.train(lambda session: train(session, **script), 2)
 
 
+def test_a_newcomers_warm_up_changes_nothing():
+    run = FakeRun(lambda step: [16] if step < 2 else [10, 6], warms_up=True)
+    for weights in run.train(train, 2):
+        torch.testing.assert_close(weights, train(None))
+    assert sorted(run.sketches) == [0, 1]
+
+
 def noisy():
     return nn.Sequential(nn.BatchNorm1d(16), nn.Dropout())
 

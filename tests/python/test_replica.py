@@ -14,6 +14,7 @@ from paceline._state import state, tensors
 from paceline._data.generators import Generators
 from paceline._run import rates
 from paceline._data.order import Order
+from paceline._state.replica import Progress, Replica
 from paceline._state.schedules import Schedule
 from paceline._state.tensors import FlatModel
 from paceline.errors import InvalidArgument
@@ -53,6 +54,28 @@ def test_a_frozen_parameter_is_hashed_and_noticed_when_it_trains():
     assert not model.has_grown()
     module.requires_grad_(True)
     assert model.has_grown() and model.added == set(module[1].parameters())
+
+
+def stepped_replica(steps):
+    module = nn.Linear(3, 2)
+    optimizer = torch.optim.Adam(module.parameters())
+    for _ in range(steps):
+        module(torch.ones(3)).sum().backward()
+        optimizer.step()
+    return Replica(FlatModel([module]), [optimizer], [], [], None, Progress())
+
+
+def test_only_equal_optimizers_have_one_checksum():
+    new, one, same, other = map(stepped_replica, (0, 1, 1, 1))
+    next(iter(other.optimizers[0].state.values()))["exp_avg"][1, 2] += 1e-6
+    assert new.optimizer_hash() != one.optimizer_hash() == same.optimizer_hash() != other.optimizer_hash()
+
+
+def test_a_snapshot_does_not_look_like_a_change_of_the_weights():
+    replica = stepped_replica(1)
+    replica.mark_trained()
+    replica.weights()
+    assert replica.is_as_trained()
 
 
 class NeedsAClosure(torch.optim.AdamW):

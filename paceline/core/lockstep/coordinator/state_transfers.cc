@@ -111,8 +111,8 @@ void StateTransfers::renew() {
   const double bytes = kReplicaOverModel * static_cast<double>(snapshots_.model_bytes());
   const Duration transfer = from_seconds(run_.links.of(keeper.value_or(source)).seconds(bytes));
   if (run_.out.now() - spread_at_ < kIntervalOverSpare * transfer) return;
-  const bool is_cheap = keeper || is_remote ? snapshots_.is_cheap(kIntervalOverSpare)
-                                            : holders == 1 && snapshots_.is_cheap();
+  const bool is_cheap = is_remote ? snapshots_.is_cheap(kIntervalOverSpare)
+                                  : (keeper || holders == 1) && snapshots_.is_cheap();
   if (is_cheap && snapshots_.age() >= kLeastCopyInterval) return snapshots_.fetch(source);
   const std::optional<Replica>& copy = snapshots_.replica();
   const std::uint64_t kept = keeper && spares_.contains(*keeper) ? spares_.at(*keeper) : 0;

@@ -67,7 +67,8 @@ void StepTimes::observe_reading(WorkerId member, std::uint64_t positions, Durati
 // is so much slower or faster than the trainer that a trial would be costly.
 void StepTimes::compare_readings(WorkerId trainer) {
   constexpr double kKeepsPace = 3;
-  constexpr double kFarOff = 10;
+  constexpr double kFarOff = 4;
+  constexpr double kCostlyTrial = 1;  // seconds
   Record& best = records_[trainer];
   best.keeps_pace = true;
   for (auto& [worker, record] : records_) {
@@ -79,7 +80,7 @@ void StepTimes::compare_readings(WorkerId trainer) {
     record.keeps_pace =
         trial.read_slowdown < (trial.read_seconds < kLongReading ? kKeepsPace : kSamePace);
     const auto [less, more] = std::minmax(expected, trial.read_seconds);
-    if (trial.readings < 2 || more < kFarOff * less + 1) continue;
+    if (trial.readings < 2 || more < kFarOff * less + kCostlyTrial) continue;
     for (int i = 0; i < 3; ++i) trial.timer.observe(trial.read_positions, trial.read_seconds);
     trial.steps = kStepsOnTrial;
   }
