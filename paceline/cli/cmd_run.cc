@@ -59,6 +59,10 @@ Result<runtime::NewRun> port_of(const RunArgs& args, const store::RunSpec& confi
       run->listen = net::to_string(net::Address{.host = os::any_host()});
     return run;
   }
+  if (config.cluster.workers == 0) {
+    return fail(Code::InvalidArgument, "nobody trains with 0 workers",
+                "add --on HOSTS or --open, or take 1 or more", "-np");
+  }
   if (auto ok = check_closed(args, config, scheduler.size); !ok) return fail(ok.error());
   if (scheduler.size > 1) {
     auto run = open_run(args);

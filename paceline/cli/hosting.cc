@@ -72,7 +72,8 @@ void set_environment_of_children(const store::RunSpec& config) {
   unsetenv(kOwnerKeyVariable);
   if (!config.is_script()) return;
   // The workers divide the cores among them. Otherwise each would take them all.
-  const auto threads = std::max(1U, std::thread::hardware_concurrency() / config.cluster.workers);
+  const auto threads =
+      std::max(1U, std::thread::hardware_concurrency() / std::max(1U, config.cluster.workers));
   setenv("OMP_NUM_THREADS", cat(threads).c_str(), 0);
   setenv("PYTHONHASHSEED", "0", 0);  // All workers then iterate sets of strings in the same order.
   set_package_path();

@@ -69,7 +69,8 @@ std::vector<Option> owner_options(OwnerArgs& args, std::vector<Option> own = {})
 
 std::vector<Option> script_options(ScriptArgs& args) {
   const std::vector<std::string> topics(core::kTopics.begin(), core::kTopics.end());
-  return {{"-n, -np, --workers N", "Workers on this machine (one per GPU, or 1)", &args.workers},
+  return {{"-n, -np, --workers N", "Workers on this machine (one per GPU, or 1). 0: it only leads",
+           &args.workers},
           {"--step-floor-ms T,...", "Imitates slow machines: a whole batch takes at least T ms",
            &args.step_floor_ms},
           {.name = "--accept-difference NAME,...",

@@ -117,10 +117,7 @@ Result<Script> find_script(const ScriptArgs& args) {
 }
 
 Result<Script> no_script(const ScriptArgs& args) {
-  if (args.workers == 0U) {
-    return fail(Code::InvalidArgument, "nobody trains with 0 workers", "take 1 or more", "-np");
-  }
-  if (args.workers != 1U) list_gpus();
+  if (args.workers.value_or(2) > 1) list_gpus();
   const auto gpus = static_cast<std::uint32_t>(os::visible_gpus().size());
   return Script{.workers = args.workers.value_or(std::max(1U, gpus))};
 }

@@ -19,7 +19,7 @@ struct Machine {
   HostId id = 0;                            // A new host may get the ranks of an old one.
   // The worker whose script prints and saves, set on one machine. If none has it, it is worker 0.
   std::optional<std::uint32_t> main_worker = {};
-  bool is_trusted = true;  // Otherwise the run takes only gradients from its workers.
+  bool is_trusted = true;  // Otherwise it never leads, and holds no shards.
   bool operator==(const Machine&) const = default;
 };
 

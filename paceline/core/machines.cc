@@ -48,6 +48,11 @@ bool Machines::is_trusted(WorkerId worker) const {
   return machine != nullptr && machine->is_trusted;
 }
 
+bool Machines::begins_the_run(WorkerId worker) const {
+  const auto here = std::ranges::find_if(all_, &Machine::is_local);
+  return here != all_.end() && here->workers == 0 ? share_a_host(worker, main_) : is_local(worker);
+}
+
 bool Machines::share_a_host(WorkerId one, WorkerId other) const {
   return of(one) != nullptr && of(one) == of(other);
 }

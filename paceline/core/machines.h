@@ -30,6 +30,9 @@ class Machines {
   bool is_present(WorkerId worker) const;
   bool is_local(WorkerId worker) const;
   bool is_trusted(WorkerId worker) const;
+  // Whether the first step waits for this worker, whose script defines the run. These are the
+  // workers of this host. If it has none, they are those of the main worker's host.
+  bool begins_the_run(WorkerId worker) const;
   bool share_a_host(WorkerId one, WorkerId other) const;
   std::vector<WorkerId> present_workers() const;
   bool has_other_hosts() const;  // Another host is present.

@@ -13,7 +13,20 @@ constexpr Duration kRepeatQuorumNotice = std::chrono::minutes(1);
 }  // namespace
 
 void Quorum::postpone(Duration time) {
+  if (empty_since_) *empty_since_ += time;
   if (since_) *since_ += time;
+}
+
+std::optional<Stop> Quorum::await_workers(Outbox& out) {
+  const std::string limit = cat(fixed(to_seconds(options_.timeout), 0), " s");
+  if (!empty_since_) {
+    empty_since_ = out.now();
+    out.log(Level::Warning,
+            cat("this machine runs no script, and waits up to ", limit, " for another"));
+  }
+  if (out.now() - *empty_since_ < options_.timeout) return std::nullopt;
+  return Stop{ExitCode::Failed, cat("no machine has joined within ", limit,
+                                    ". Wait longer with --set cluster.join_timeout=SECONDS")};
 }
 
 Quorum::Count Quorum::count(const std::function<bool(WorkerId)>& is_ready) const {

@@ -28,6 +28,8 @@ class Quorum {
   void expect(WorkerId worker) { ended_.erase(worker); }  // A new host has its rank.
   void postpone(Duration time);                           // The coordinator was frozen for `time`.
 
+  // Call it while no machine has a worker. Returns why the run must end, once the wait is too long.
+  std::optional<Stop> await_workers(Outbox& out);
   // Returns true if training may begin. Otherwise it tells the user what the run waits for.
   bool is_met(Outbox& out, const std::function<bool(WorkerId)>& is_ready);
   // Set once too few machines have come in time.
@@ -44,6 +46,7 @@ class Quorum {
   QuorumOptions options_;
   const Machines& machines_;
   std::set<WorkerId> ended_;
+  std::optional<Time> empty_since_;
   std::optional<Time> since_;
   std::optional<Count> told_;
   Time told_at_{};

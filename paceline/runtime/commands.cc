@@ -14,23 +14,25 @@ std::string settings_of(const core::agent::Spawn& spawn, const store::RunSpec& s
                         const store::RunFolder& folder, const Programs& programs) {
   const std::string code = spec.code.scheme == "none" ? "" : spec.code.scheme;
   const bool has_sketches = spec.is_lockstep() && coding::is_low_rank(code);
-  const nlohmann::json worker = {{"rank", spawn.node.index},
-                                 {"size", programs.size},
-                                 {"seed", spec.run.seed},
-                                 {"local", spawn.local},
-                                 {"is_main", spawn.is_main},
-                                 {"policy", spec.sync.policy},
-                                 {"local_steps", has_sketches ? 1 : spec.sync.local_steps.count},
-                                 {"split_batches", to_string(spec.sync.split_batches)},
-                                 {"code", has_sketches ? coding::without_sketches(code) : code},
-                                 {"accept_difference", spec.cluster.accept_difference},
-                                 {"exact", spec.sync.exact},
-                                 {"attach_timeout", spec.cluster.attach_timeout},
-                                 {"is_resumed", !spec.run.resume.empty()},
-                                 {"run_id", spec.run.id},
-                                 {"folder", store::absolute_path(folder.path)},
-                                 {"link", folder.link.string()},
-                                 {"status", programs.status_file}};
+  const nlohmann::json worker = {
+      {"rank", spawn.node.index},
+      {"size", std::max(programs.size, spec.cluster.workers)},
+      {"seed", spec.run.seed},
+      {"local", spawn.local},
+      {"is_main", spawn.is_main},
+      {"policy", spec.sync.policy},
+      {"local_steps", has_sketches ? 1 : spec.sync.local_steps.count},
+      {"split_batches", to_string(spec.sync.split_batches)},
+      {"code", has_sketches ? coding::without_sketches(code) : code},
+      {"accept_difference", spec.cluster.accept_difference},
+      {"takes_paths", spec.cluster.trust == store::Trust::All || !programs.is_first_host},
+      {"exact", spec.sync.exact},
+      {"attach_timeout", spec.cluster.attach_timeout},
+      {"is_resumed", !spec.run.resume.empty()},
+      {"run_id", spec.run.id},
+      {"folder", store::absolute_path(folder.path)},
+      {"link", folder.link.string()},
+      {"status", programs.status_file}};
   return worker.dump(-1, ' ', false, nlohmann::json::error_handler_t::replace);
 }
 

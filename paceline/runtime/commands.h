@@ -15,6 +15,7 @@ struct Programs {
   std::string paceline;     // See HostOptions::paceline.
   std::uint32_t size = 0;   // Number of workers with which the run began.
   std::string status_file;  // File from which a script reads the run's status.
+  bool is_first_host = false;
 };
 
 // The process may change its working directory, so it gets the run's folder as an absolute path.

@@ -134,7 +134,10 @@ void each_key(C& config, const Visit& visit) {
             "encryption. `tls`: Paceline's own links. `auto`: the first where DDP would use it."},
         sync.exchange);
   visit(Key{"code.scheme", "Gradient code: `none`, or one of `paceline list codes`."}, code.scheme);
-  visit(Key{"cluster.workers", "Processes that compute gradients.", {1, 10'000}}, cluster.workers);
+  visit(Key{"cluster.workers",
+            "Processes that compute gradients. The first machine of a script's run may have 0.",
+            {0, 10'000}},
+        cluster.workers);
   visit(Key{"cluster.servers", "Processes that hold the parameters, a shard each.", {1, 1'000}},
         cluster.servers);
   visit(Key{"cluster.backups",

@@ -489,6 +489,10 @@ Status Reader::check_lockstep() const {
 
 Status Reader::check_cluster() const {
   const RunSpec::Cluster& cluster = config_.cluster;
+  if (cluster.workers == 0 && !config_.is_script()) {
+    return wrong("cluster.workers = 0 is not possible", "give a whole number from 1",
+                 "cluster.workers");
+  }
   if (cluster.backups.count > 0 && !can_have_backups(config_)) {
     return wrong("a low-rank code does not go with backups",
                  "set cluster.backups = 0, or use its inner code alone", "cluster.backups");

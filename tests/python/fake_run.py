@@ -320,8 +320,8 @@ class Partitions:
         self.bounds, self.overtaken, self.step, self.sent = bounds, overtaken, 0, {}
         self.findings = {}
 
-    def session(self, rank=0):
-        return Session(Settings(rank=rank, code="frc:s=1"), self.connect)
+    def session(self, rank=0, **settings):
+        return Session(Settings(rank=rank, code="frc:s=1", **settings), self.connect)
 
     def connect(self, setup, enrollment, replica):
         self.vector = torch.zeros(len(replica.model.names) + 1 + replica.model.size)

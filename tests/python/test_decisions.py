@@ -22,9 +22,9 @@ def frozen_heap():
 class Worker(Decider):
     path_keys = ("path", "scores")
 
-    def __init__(self, folder, **values):
+    def __init__(self, folder, takes_paths=True, **values):
         self.folder, self.values, self.run = str(folder), values, Partitions([])
-        self.session = self.run.session()
+        self.session = self.run.session(takes_paths=takes_paths)
         self.session.add(torch.nn.Linear(1, 1))
         self.session.start_at(10)
         self.session.begin_epoch()
@@ -61,6 +61,18 @@ def test_no_path_from_a_peer_leaves_the_output_folder(tmp_path, monkeypatch):
         assert not worker.values and list(worker.run.findings) == [(Effect.UNCHECKED, "decisions")], values
     worker = Worker("out").succeed(Worker("/peer", scores={"/peer/a/b": 1.0}, monitor="val/loss"))
     assert worker.values == {"scores": {"out/a/b": 1.0}, "monitor": "val/loss"} and not worker.run.findings
+
+
+def test_an_owner_who_trusts_nobody_takes_only_the_records_of_its_own_machine(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    values = {"scores": {"out/a": torch.tensor(1.0)}}
+    assert Worker("out", False).succeed(Worker("out", False, **values)).values == values
+    host = Worker("out", False, **values)
+    entry = host.decisions.publish(10, 0).entries["callback"]
+    host.decisions._entries = lambda: {"callback": entry | {"state": {"scores": {"out/b": 1.0}}}}
+    for liar in (host, Worker("out", **values)):
+        owner = Worker("out", False).succeed(liar)
+        assert not owner.values and list(owner.run.findings) == [(Effect.UNCHECKED, "decisions")]
 
 
 def test_a_record_applies_after_its_step_and_outlasts_an_older_replica():

@@ -139,7 +139,7 @@ void judge_hosts(ClusterMap& map, Reports& reports, const Options& options) {
 void choose_main_worker(ClusterMap& map, const Reports& reports) {
   const auto is_usable = [&](const Host& host, std::uint32_t rank) {
     const WorkerReport* const report = reports.of_worker(host.id, worker_node({rank}));
-    return host.presence == Presence::Active && host.is_trusted &&
+    return host.presence == Presence::Active &&
            (report == nullptr || report->state != WorkerReport::State::Gone);
   };
   const auto choose_on = [&](const Host& host) {
@@ -192,7 +192,8 @@ void announce(const ClusterMap& before, const ClusterMap& map, HostId self, Turn
   }
   if (map.leader != before.leader) turn.notify(name(map.leader) + " leads the run from now on");
   const std::optional<HostId> main = map.host_of(worker_node({map.main_worker}));
-  if (map.main_worker != before.main_worker && main && (is_watched || main == self)) {
+  const bool is_new = map.main_worker != before.main_worker || (main && !before.find(*main));
+  if (is_new && main && (is_watched || main == self)) {
     turn.notify(cat("worker ", map.main_worker, " on ", name(*main),
                     " is the main worker from now on: its script prints and saves"));
   }

@@ -9,17 +9,17 @@ namespace paceline::core::lockstep {
 protocol::Tally tally(std::span<const Ballot> ballots) {
   protocol::Vote result;
   std::set<protocol::Skips> skips;
-  // Trust decides first, then certainty. The larger count wins a tie, as workers only miss seeds.
-  std::tuple best(false, protocol::Certainty::None, 0.0);
-  for (const auto& [vote, weight, is_trusted] : ballots) {
+  // Certainty decides first. The larger count wins a tie, as workers only miss seeds.
+  std::tuple best(protocol::Certainty::None, 0.0);
+  for (const auto& [vote, weight] : ballots) {
     if (vote.certainty != protocol::Certainty::None)
-      best = std::max(best, std::tuple(is_trusted, vote.certainty, vote.seeds));
+      best = std::max(best, std::tuple(vote.certainty, vote.seeds));
     if (weight == 0) continue;
     skips.insert(vote.skips);
     result.vetoes_repeat |= vote.vetoes_repeat;
     result.needs_resend |= vote.needs_resend;
   }
-  std::tie(std::ignore, result.certainty, result.seeds) = best;
+  std::tie(result.certainty, result.seeds) = best;
   if (skips.size() == 1) result.skips = *skips.begin();
   return {result, skips.size() > 1};
 }

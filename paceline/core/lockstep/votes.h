@@ -10,7 +10,6 @@ namespace paceline::core::lockstep {
 struct Ballot {
   protocol::Vote vote;
   double weight = 0;  // From the worker's Offer.
-  bool is_trusted = true;
 };
 
 // Returns the tally for a Commit. It does not depend on the order of the ballots, and it is valid

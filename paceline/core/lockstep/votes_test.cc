@@ -29,15 +29,13 @@ TEST(Votes, OneWorkerWithAnyWeightSplitsVetoesOrAsksForAResend) {
   EXPECT_EQ(in_both_orders({}), Tally{});
 }
 
-TEST(Votes, SeedsGoByTrustThenCertaintyThenCount) {
+TEST(Votes, SeedsGoByCertaintyThenCount) {
   const Vote known{.certainty = Known, .seeds = 1};
   const Vote few{.certainty = Counted, .seeds = 2};
   const Vote many{.certainty = Counted, .seeds = 4};
   const Vote abstains{.seeds = 9};
   EXPECT_EQ(in_both_orders({{few}, {many}, {abstains}}), Tally{many});
   EXPECT_EQ(in_both_orders({{known}, {many}}), Tally{known});
-  EXPECT_EQ(in_both_orders({{.vote = known, .is_trusted = false}, {few}}), Tally{few});
-  EXPECT_EQ(in_both_orders({{.vote = few, .is_trusted = false}, {abstains}}), Tally{few});
 }
 
 }  // namespace votes_test

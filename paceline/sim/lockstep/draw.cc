@@ -28,9 +28,7 @@ class SetupDrawer {
     draw_pauses();
     draw_agents();
     if (one_in(4)) draw_stalls(setup_);
-    // Only a second trusted worker could check a spike.
-    setup_.cluster.agent.trusts_all =
-        !one_in(4) || setup_.program.spike_every > 0 || setup_.program.garbage;
+    setup_.cluster.agent.trusts_all = !one_in(4);
     draw_audits();
     return std::move(setup_);
   }
@@ -44,6 +42,8 @@ class SetupDrawer {
     length_ = seconds(5) + up_to(seconds(60));
     Scenario& cluster = setup_.cluster;
     add_hosts(cluster, length_ / 3);
+    if (cluster.seed % 5 == 0)
+      cluster.run.workers -= std::exchange(cluster.hosts.front().workers, 0);
     setup_.run.workers = cluster.hosts.front().workers;
     setup_.run.timeouts = cluster.run.timeouts;
     setup_.run.quorum = cluster.run.quorum;

@@ -99,8 +99,8 @@ void Judge::skipped(const Ranges& parts) {
   }
 }
 
-// A script that skips an exact step takes it that all others skip it too. If they are lost or
-// not trusted, nobody can know better.
+// A script that skips an exact step takes it that all others skip it too. If they are lost,
+// nobody can know better.
 void Judge::see(const protocol::Assign& assign) {
   is_rounded_ = is_rounded_ || compression::is_lossy(assign.encoding.compression);
   const bool is_skipped =

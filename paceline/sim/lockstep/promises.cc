@@ -8,7 +8,7 @@ namespace paceline::sim::lockstep {
 
 Promises::Promises(const Setup& setup)
     : setup_(setup),
-      judge_(setup.program, may_drop_pushes() || has_faults() || !setup.cluster.agent.trusts_all),
+      judge_(setup.program, may_drop_pushes() || has_faults()),
       may_fail_(setup.cluster.may_fail) {}
 
 bool Promises::has_faults() const { return !setup_.cluster.faults.empty() || !loses_nobody(); }

@@ -126,17 +126,13 @@ class Run final : Driver, Script::Listener {
     if (outcome_.events > kEndless) fail("promise 5: the run does not end");
   }
 
-  bool is_trusted(const Process& script) const {
-    return scenario_.agent.trusts_all || script.node.index < setup_.run.workers;
-  }
-
   // Returns the positions of a last model that only killed scripts had, or 0.
   std::uint64_t killed_result() const {
     std::uint64_t killed = 0;
     std::uint64_t spared = 0;
     bool has_main_ended = false;
     for (const Process& each : processes_) {
-      if (!each.script || !is_trusted(each)) continue;
+      if (!each.script) continue;
       has_main_ended |= each.is_main && each.script->has_ended();
       if (each.is_told_to_leave && !each.is_killed) continue;  // The run cannot keep it.
       std::uint64_t& most = each.is_killed ? killed : spared;
@@ -341,7 +337,7 @@ class Run final : Driver, Script::Listener {
     if (has_trained) outcome_.steps_ended.emplace_back(topology_.site_of(running_), progressed_);
     first_step_ = std::min(first_step_, began);
     outcome_.seconds = to_seconds(progressed_ - first_step_);
-    if (is_trusted(processes_[running_])) fail(promises_->see_step(position));
+    fail(promises_->see_step(position));
   }
 
   void restored(const protocol::Position& before, const protocol::Position& now) override {
@@ -352,7 +348,6 @@ class Run final : Driver, Script::Listener {
                             processes_[running_].paused_until == Time{} && scenario_.cuts.empty();
     const bool is_sound = !program.garbage && program.spike_every == 0 && !program.skips_alone;
     if (!is_healthy || !is_sound || checker.is_forked() || !before.is_exact) return;
-    if (!is_trusted(processes_[running_])) return;
     if (count_of(now.trained) >= count_of(before.trained)) return;
     fail(cat("promise 9: a healthy script goes back from step ", before.step, " to ", now.step));
   }

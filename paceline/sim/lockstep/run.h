@@ -120,7 +120,7 @@ std::string describe(const Setup& setup);
 //   (6) a complete run saves every step, and a stopped one saves all that was trained;
 //   (7) while a healthy worker is there, no garbage is saved, and no healthy worker is blamed;
 //   (8) the run restarts a script that hangs, and suspects no other one;
-//   (9) no exact step is lost while a healthy, trusted script has it;
+//   (9) no exact step is lost while a healthy script has it;
 //  (10) only a merge, or a step that cannot be repeated, makes a replica inexact;
 //  (11) a worker that only stalls causes no failure and no alert;
 //  (12) without a fault, the main script validates the run's replica at each sync point;

@@ -186,19 +186,34 @@ TEST(Lockstep, AWorkerJoinsAlthoughOneRoundCoversAnEpoch) {
   EXPECT_GT(outcome.steps[1], 300U);
 }
 
-TEST(Lockstep, ASlowOwnerThatTrustsNobodyGetsHelpAndSurvivesARestart) {
-  lockstep::Setup setup = with_slowdowns({40, 1, 1});
-  setup.run.workers = 1;
-  setup.run.local_steps = 1;
-  setup.cluster.hosts.resize(3);
-  setup.cluster.agent.trusts_all = false;
-  setup.cluster.faults = {{.node = worker_node({0}), .at = seconds(70)}};
-  const Outcome outcome = run(setup);
-  EXPECT_EQ(outcome.failure, "");
-  EXPECT_EQ(outcome.stats.failures.size(), 1U);
-  EXPECT_GE(outcome.steps[0], 300U);
-  EXPECT_LT(outcome.steps[0], 320U);
-  EXPECT_GT(outcome.steps[1], 280U);
+TEST(Lockstep, ASlowFirstMachineCostsAFastOneLittleWhomeverItTrusts) {
+  for (const bool trusts_all : {true, false}) {
+    lockstep::Setup setup = with_slowdowns({30, 1});
+    setup.run.workers = 1;
+    setup.cluster.speeds[0].fixed = setup.cluster.speeds[0].step;
+    setup.cluster.hosts.resize(2);
+    setup.cluster.agent.trusts_all = trusts_all;
+    const Outcome outcome = run(setup, {.keep_log = true});
+    EXPECT_EQ(outcome.failure, "");
+    EXPECT_LT(outcome.steps[0], 10U);
+    const auto says_so = [](const std::string& line) {
+      return line.find("they decide the weights") != std::string::npos;
+    };
+    EXPECT_EQ(std::ranges::any_of(outcome.log, says_so), !trusts_all);
+  }
+}
+
+TEST(Lockstep, AFirstMachineWithoutWorkersAwaitsAnotherUntilItsDeadline) {
+  for (const int patience : {30, 10}) {
+    lockstep::Setup setup = with_slowdowns({1, 1});
+    setup.run.workers = 0;
+    setup.run.timeouts.start = seconds(5);
+    setup.run.quorum.timeout = seconds(patience);
+    setup.cluster.hosts = {{.workers = 0}, {.joins = seconds(20)}, {.joins = seconds(20)}};
+    setup.cluster.agent.trusts_all = false;
+    const Outcome outcome = run(setup);
+    EXPECT_EQ(outcome.saved && outcome.saved->step == 300, patience > 20) << outcome.failure;
+  }
 }
 
 // Promise 7 says that no garbage is saved. This test says who is named and removed.

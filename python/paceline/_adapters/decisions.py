@@ -9,15 +9,18 @@ from __future__ import annotations
 
 import contextlib
 import dataclasses
+import hmac
 import io
 import os
 import pathlib
 import re
+import secrets
 import socket
 import zlib
 from collections.abc import Callable
 from typing import Any
 
+from paceline._base import environment
 from paceline._base.backend import Effect
 from paceline._state import state
 from paceline._state.replica import Record
@@ -140,11 +143,27 @@ class Decisions:
         if path and not best:
             best = {"metric": metric, "machine": socket.gethostname(), "path": os.path.abspath(path), "checksum": _checksum(path)}
         packed = _pack(decider.state_dict())
-        return {"state": packed and state.load(state.unpack(io.BytesIO(packed))), "folder": decider.folder, "best": best}
+        entry = {"state": packed and state.load(state.unpack(io.BytesIO(packed))), "folder": decider.folder, "best": best}
+        if not self._session.settings.takes_paths:
+            with contextlib.suppress(OSError):  # A successor then says that it lacks this state.
+                entry["signature"] = self._signature(name, entry)
+        return entry
+
+    def _signature(self, name: str, entry: dict[str, Any]) -> str:
+        """Proves that this machine has made the entry. The key outlasts the run, for a resume."""
+        path = environment.state_folder() / "decisions.key"
+        path.parent.mkdir(parents=True, exist_ok=True)
+        with open(path, "a+b", opener=lambda file, flags: os.open(file, flags, 0o600)) as key:
+            if not key.tell():
+                key.write(secrets.token_bytes(32))
+            key.seek(0)
+            return hmac.new(key.read(32), repr((name, entry["folder"])).encode() + (_pack(entry["state"]) or b""), "sha256").hexdigest()
 
     def _apply(self, name: str, decider: Decider, entry: dict[str, Any], keeps_best: bool) -> None:
         if entry["state"] is None:
             raise ValueError(f"it has more than {_MAX_STATE_BYTES} bytes")
+        if not self._session.settings.takes_paths and entry.get("signature") != self._signature(name, entry):
+            raise ValueError("under --trust owner, this machine takes no checkpoint's name from another one")
         own, values = decider.state_dict(), state.fill_in(entry["state"], None, "the state", takes_texts=True)
         changed = [key for key, value in values.items() if _pack(value) != _pack(own.get(key))]
         values |= {key: _relocate(values[key], entry["folder"], decider.folder, key in decider.path_keys) for key in changed}

@@ -38,6 +38,7 @@ class Settings:
     local_steps: int = 0  # With 0 the run chooses.
     split_batches: str = "auto"
     exact: bool = False
+    takes_paths: bool = True  # False on the first machine under `--trust owner`, where no other machine may name a file.
     policy: str = ""  # Policy of the parameter server. Empty in lockstep.
     code: str = ""
     accept_difference: str = ""  # Topics, separated by commas.
@@ -120,6 +121,11 @@ def program() -> str:
     if path is None:
         raise NotFound(f"the package in {package} has no program `paceline`", "install Paceline's wheel")
     return path
+
+
+def state_folder() -> pathlib.Path:
+    """Returns the user's folder for what Paceline remembers between runs. It may not exist yet."""
+    return pathlib.Path(os.environ.get("XDG_STATE_HOME") or pathlib.Path.home() / ".local/state", "paceline")
 
 
 def variables(**more: str) -> dict[str, str]:

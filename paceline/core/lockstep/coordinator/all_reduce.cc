@@ -111,7 +111,6 @@ bool AllReduce::add_vector(WorkerId worker, Round& round, const protocol::Offer&
 
 // The witness passes the means on before it says that it has gathered them.
 bool AllReduce::take(WorkerId worker, const protocol::Mean& mean, const Payload& payload) {
-  if (!run_.roster.is_trusted(worker)) return false;
   Round* const round = open_.find(worker, mean.exchange);
   if (round == nullptr || round->witness != worker || mean.attempt != round->assign.route.attempt)
     return true;

@@ -34,7 +34,6 @@ Audits::Audits(RunState& run, const Job& job)
 // ---- what the run learns ----
 
 void Audits::take(WorkerId worker, const protocol::Finding& finding) {
-  if (!run_.roster.is_trusted(worker)) return;
   if (finding.effect == protocol::Finding::Effect::Evaluated && worker == run_.roster.main())
     schedule_.note_evaluation();
   // The statistics of a lost coordinator may be older than its last audit.
@@ -270,8 +269,7 @@ void Audits::begin_apart(const Plan& plan, std::span<const Candidate> candidates
   };
   const Candidate& trainer =
       *std::ranges::max_element(candidates, {}, [&](const Candidate& worker) {
-        return std::tuple(worker.is_trusted, holds(worker), is_current(worker),
-                          worker.id == run_.roster.main());
+        return std::tuple(holds(worker), is_current(worker), worker.id == run_.roster.main());
       });
   AuditTeam team = team_of(plan, trainer.id);
   team.is_apart = true;

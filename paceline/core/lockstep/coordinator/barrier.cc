@@ -10,7 +10,7 @@ namespace paceline::core::lockstep {
 
 void Barrier::take(WorkerId worker, const protocol::Report& report) {
   if (worker == run_.roster.main()) sync_points_.take(report);
-  if (!report.has_ended || !run_.roster.is_trusted(worker)) return;
+  if (!report.has_ended) return;
   const std::uint64_t trained = report.is_sound ? count_of(report.position.trained) : 0;
   ends_.trained = std::max(ends_.trained.value_or(0), trained);
   if (report.is_sound) ends_.step = std::max(ends_.step, report.position.step);
@@ -160,7 +160,7 @@ void Barrier::accept(BarrierView& view) {
 bool Barrier::outlasts_main_script(const Lead& lead) const {
   if (!job_.script.phase.lingers || lead.position.step != job_.script.last_step) return false;
   const double bytes = kReplicaOverModel * static_cast<double>(snapshots_.model_bytes());
-  return std::ranges::any_of(run_.roster.trusted(), [&](WorkerId id) {
+  return std::ranges::any_of(run_.roster.present(), [&](WorkerId id) {
     return id != run_.roster.main() && run_.roster.at(id).has_weights(lead.position) &&
            run_.links.of(id).seconds(bytes) < to_seconds(run_.options.timeouts.save) / 4;
   });
@@ -224,7 +224,6 @@ void Barrier::begin_rounds(const protocol::Position& position) {
 bool Barrier::fetch(const Lead& lead, Snapshots::Kind kind) {
   if (!lead.worker || (snapshots_.replica() && snapshots_.replica()->position == lead.position))
     return true;
-  PACELINE_CHECK(run_.roster.is_trusted(*lead.worker), "a copy comes from a trusted worker");
   snapshots_.fetch(*lead.worker, kind);
   awaited_ = {*lead.worker};
   return false;

@@ -11,8 +11,8 @@ namespace paceline::core::lockstep {
 // Holds the barrier while no round is open: it shows the run to decide(), and carries out the
 // actions. Each input begins a new pass, from the reports of the workers.
 //
-// Invariants: (1) all workers of the plan have the same weights when they begin a round after a
-// barrier; (2) each copy comes from a trusted worker.
+// Invariant: all workers of the plan have the same weights when they begin a round after a
+// barrier.
 class Barrier {
  public:
   Barrier(RunState& run, const Job& job, Recovery& recovery, Rounds& rounds, Stragglers& stragglers,

@@ -131,10 +131,9 @@ void Coordinator::from_member(WorkerId worker, const protocol::Message& message,
   }
 }
 
-// A new coordinator takes the decisions from any trusted worker, because the main one may be lost.
+// A new coordinator takes the decisions from any worker, because the main one may be lost.
 void Coordinator::relay_decisions(WorkerId from, const Payload& decisions) {
-  if (!decisions || !run_.roster.is_trusted(from) || (decisions_ && from != run_.roster.main()))
-    return;
+  if (!decisions || (decisions_ && from != run_.roster.main())) return;
   decisions_ = decisions;
   for (const WorkerId worker : run_.roster.present()) {
     if (worker != from) run_.out.send(worker_node(worker), protocol::Decisions{}, decisions_);
@@ -295,7 +294,7 @@ void Coordinator::end_if_stalled() {
   const Duration stalled = run_.out.now() - run_.liveness.deserted_since();
   if (stalled <= run_.options.timeouts.workers) return;
   if (training_->ends().is_complete) return end({ExitCode::Ok, "the scripts have ended"});
-  const std::vector<WorkerId> left = run_.roster.trusted();
+  const std::vector<WorkerId> left = run_.roster.present();
   const bool are_benched =
       std::ranges::all_of(left, [&](WorkerId id) { return run_.roster.at(id).is_benched; });
   const std::string problem =
@@ -342,7 +341,7 @@ void Coordinator::advance() {
   if (progress.has_begun() && run_.options.budget > 0 && progress.batches() >= run_.options.budget)
     end({ExitCode::Ok, "the budget is trained"});
   if (progress.failure()) end({ExitCode::Failed, *progress.failure()});
-  if (run_.liveness.is_deserted()) {
+  if (run_.liveness.is_deserted() && !startup_.awaits_a_machine()) {
     const bool is_complete = training_ && training_->ends().is_complete;
     // The agent of a machine that is back may report its script's end before the worker has a link.
     const bool needs_a_worker = !is_complete && (!shutdown_ || shutdown_->needs_result());

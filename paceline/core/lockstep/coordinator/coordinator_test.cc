@@ -15,9 +15,8 @@ class TakeoverTest : public ::testing::Test {
             {.first_worker = 1, .workers = 1, .id = 1},
             {.first_worker = 2, .workers = 1, .is_local = true, .id = 2}};
   }
-  void take_over(bool is_first_present, bool trusts_all = true) {
+  void take_over(bool is_first_present) {
     Options options{.machines = machines(is_first_present), .history = {.term = 1}};
-    for (Machine& machine : options.machines) machine.is_trusted = trusts_all || machine.is_local;
     coordinator_.emplace(std::move(options), pool_);
     step(Started{});
   }
@@ -66,8 +65,8 @@ TEST_F(TakeoverTest, WaitsForNoAbsentMachineAndLetsNoStrangerDefineTheRun) {
   EXPECT_EQ(first_step_or_end(), Time{});
 }
 
-TEST_F(TakeoverTest, PassesOnNoDecisionsOfAnUntrustedWorker) {
-  take_over(false, false);
+TEST_F(TakeoverTest, TakesOnlyTheFirstDecisionsFromAnotherWorkerThanTheMainOne) {
+  take_over(false);
   enroll(2);
   enroll(1);
   const auto copies_sent = [&](std::uint32_t rank) {
@@ -76,8 +75,8 @@ TEST_F(TakeoverTest, PassesOnNoDecisionsOfAnUntrustedWorker) {
         coordinator_->step(now_, from(worker_node({rank}), protocol::Decisions{}, record));
     return std::ranges::count(all_of<Send>(outputs), record, &Send::payload);
   };
-  EXPECT_EQ(copies_sent(1), 0);
-  EXPECT_EQ(copies_sent(2), 1);
+  EXPECT_EQ(copies_sent(1), 1);
+  EXPECT_EQ(copies_sent(2), 0);
 }
 
 TEST_F(TakeoverTest, IgnoresAWorkerOfTheParameterServer) {
@@ -141,31 +140,6 @@ TEST_F(TakeoverTest, DoesNotTellAWorkerThatLeavesThatTheRunIsOver) {
   first_step_or_end();
   EXPECT_EQ(coordinator_->stats().workers[2].state, WorkerStats::State::Out);
   EXPECT_EQ(finished_, 0);
-}
-
-TEST_F(TakeoverTest, TakesNoReplicaFromAWorkerThatItDoesNotTrust) {
-  const protocol::Position same{.step = 5, .trained = {{0, 20}}};
-  const protocol::Position better{.step = 50, .trained = {{0, 200}}};
-  for (const protocol::Message& lie : std::vector<protocol::Message>{
-           protocol::Report{.position = better, .until = 100},
-           protocol::Report{.position = same, .until = 100, .has_ended = true},
-           protocol::Spare{better}}) {
-    for (const bool trusts_all : {true, false}) {
-      fetched_.reset();
-      take_over(false, trusts_all);
-      enroll(2);
-      enroll(1);
-      step(from(worker_node({1}), lie));
-      step(PeerDown{worker_node({2})});
-      step(StopRequested{});
-      for (int i = 0; i < 30; ++i, now_ += milliseconds(250)) {
-        step(TimerFired{TimerId::Tick});
-      }
-      step(from(worker_node({1}), protocol::Report{.released = ~0ULL, .position = better}));
-      EXPECT_EQ(fetched_ == worker_node({1}), trusts_all);
-      EXPECT_TRUE(trusts_all || coordinator_->stats().version == 5);
-    }
-  }
 }
 
 // Returns something that a broken worker could say after this round.

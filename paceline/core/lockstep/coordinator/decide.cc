@@ -24,17 +24,17 @@ BarrierAction choose_replica(const BarrierView& view) {
   if ((!is_current || is_spoiled) && !stragglers.empty()) return {Next::Recall, stragglers};
   if (view.copies.spare) return {Next::FetchSpare};
   if (lead) return {Next::Accept};
-  const std::vector<WorkerId> trusted = view.roster.trusted();
+  const std::vector<WorkerId> all = view.roster.present();
   const auto is_idle = [&](WorkerId id) { return view.roster.at(id).is_idle(); };
-  if (trusted.empty() || !std::ranges::all_of(trusted, is_idle)) return {Next::Wait};
-  return {Next::Restart, {trusted.begin(), trusted.end()}};
+  if (all.empty() || !std::ranges::all_of(all, is_idle)) return {Next::Wait};
+  return {Next::Restart, {all.begin(), all.end()}};
 }
 
 bool has_ended_with(const Roster& roster, WorkerId worker, const Lead& lead) {
   const Presence& presence = roster.at(worker);
-  return worker != roster.main() && roster.is_trusted(worker) && presence.has_ended() &&
-         presence.report->is_sound && !presence.is_leaving && presence.has_sound_replica() &&
-         lead.position.step > 0 && count_of(presence.report->position.trained) >= trained_by(lead);
+  return worker != roster.main() && presence.has_ended() && presence.report->is_sound &&
+         !presence.is_leaving && presence.has_sound_replica() && lead.position.step > 0 &&
+         count_of(presence.report->position.trained) >= trained_by(lead);
 }
 
 // The coordinator's copy dies with the coordinator. So the scripts that have ended with the last
@@ -66,8 +66,7 @@ BarrierAction release_departing(const BarrierView& view) {
     const bool has_ended = presence.has_ended();
     const bool is_done = worker != roster.main() && (has_ended || view.ends.is_complete);
     if (!presence.is_leaving && !is_done) continue;
-    const bool may_be_last = roster.is_trusted(worker) && presence.has_weights(lead.position) &&
-                             (!view.loop || has_ended);
+    const bool may_be_last = presence.has_weights(lead.position) && (!view.loop || has_ended);
     if (may_be_last && !is_kept && !view.copies.has_lead) {
       if (!view.copies.is_fetching) return {Next::Fetch, {worker}};
       if (view.loop) continue;
@@ -100,7 +99,7 @@ std::optional<BarrierAction> await_late_main(const BarrierView& view) {
 BarrierAction revive(const BarrierView& view) {
   const std::uint64_t epoch = view.progress.loop().epoch;
   const EpochEnds ends = skipped_epochs(view.roster, {}, epoch);
-  for (const WorkerId worker : view.roster.trusted()) {
+  for (const WorkerId worker : view.roster.present()) {
     const Presence& presence = view.roster.at(worker);
     if (presence.is_willing() && presence.is_idle() && presence.report->epoch >= epoch)
       return {Next::Revive, {worker}, ends};
@@ -127,7 +126,6 @@ BarrierAction end_epoch(const BarrierView& view) {
   for (const auto& [worker, presence] : view.roster.all()) {
     if (!presence.is_willing() || !presence.has_weights(lead.position)) continue;
     const std::uint64_t own = presence.report->epoch;
-    if (own > epoch) continue;  // It is ahead of all trusted workers.
     const bool is_waiting = presence.told != protocol::EpochOver{epoch, until, run_epoch};
     if (is_waiting && lead.worker && !view.copies.is_fetching && !view.copies.has_lead)
       action.workers = {*lead.worker};
@@ -240,7 +238,7 @@ std::optional<Lead> find_lead(const Roster& roster, const Plan& plan,
                               const std::optional<Replica>& snapshot) {
   std::optional<Lead> lead;
   std::tuple<std::uint64_t, bool, std::uint64_t, bool, std::uint64_t, bool> best;
-  for (const WorkerId worker : roster.trusted()) {
+  for (const WorkerId worker : roster.present()) {
     const Presence& presence = roster.at(worker);
     if (!presence.has_replica()) continue;
     const protocol::Position& position = presence.report->position;
@@ -276,7 +274,7 @@ bool is_result(const Roster& roster, const protocol::Position& position) {
 
 std::optional<Loop> find_loop(const BarrierView& view) {
   std::optional<Loop> loop;
-  for (const WorkerId worker : view.roster.trusted()) {
+  for (const WorkerId worker : view.roster.present()) {
     const Presence& presence = view.roster.at(worker);
     if (!presence.is_willing() || !presence.has_weights(view.lead->position)) continue;
     const Loop own{presence.report->epoch, std::min(presence.report->until, protocol::kMaxSteps)};

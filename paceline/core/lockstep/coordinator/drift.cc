@@ -38,14 +38,13 @@ double relative_distance(const std::vector<float>& sample, const std::vector<flo
   return difference == 0 ? 0 : std::sqrt(difference / std::max(norm, 1e-30));
 }
 
-// Returns the worker whose value is above `least` and far above those of all other trusted workers,
+// Returns the worker whose value is above `least` and far above those of all other workers,
 // if there are any.
-std::optional<WorkerId> far_above(const std::map<WorkerId, double>& values, double least,
-                                  const std::map<WorkerId, DriftCheck::Evidence>& workers) {
+std::optional<WorkerId> far_above(const std::map<WorkerId, double>& values, double least) {
   for (const auto& [worker, value] : values) {
     bool is_far = false;
     for (const auto& [other, usual] : values) {
-      if (other == worker || !workers.at(other).is_trusted) continue;
+      if (other == worker) continue;
       is_far = value > std::max(least, kFarMore * usual);
       if (!is_far) break;
     }
@@ -58,7 +57,7 @@ bool have_unequal_norms(const std::map<WorkerId, DriftCheck::Evidence>& workers)
   double least = HUGE_VAL;
   double most = 0;
   for (const auto& [worker, evidence] : workers) {
-    if (!evidence.is_trusted || !std::isnormal(evidence.norm)) continue;
+    if (!std::isnormal(evidence.norm)) continue;
     least = std::min(least, evidence.norm);
     most = std::max(most, evidence.norm);
   }
@@ -80,8 +79,8 @@ DriftCheck::Verdict DriftCheck::compare(const std::map<WorkerId, Evidence>& work
     if (evidence.norm != 0) norms[worker] = std::isnan(evidence.norm) ? HUGE_VAL : evidence.norm;
     if (!evidence.sample.empty()) moves[worker] = relative_distance(evidence.sample, agreed_);
   }
-  Verdict verdict{.spoiled = far_above(norms, 0, workers)};
-  if (!verdict.spoiled) verdict.spoiled = far_above(moves, kFarMove, workers);
+  Verdict verdict{.spoiled = far_above(norms, 0)};
+  if (!verdict.spoiled) verdict.spoiled = far_above(moves, kFarMove);
   if (verdict.spoiled) moves.erase(*verdict.spoiled);
   verdict.has_unequal_norms = !verdict.spoiled && have_unequal_norms(workers);
   if (verdict.has_unequal_norms) verdict.has_own_gradients = ++unequal_steps_ >= kUnequalSteps;
@@ -90,12 +89,10 @@ DriftCheck::Verdict DriftCheck::compare(const std::map<WorkerId, Evidence>& work
   const std::vector<float>* reference = nullptr;
   std::size_t most = 0;
   for (const auto& entry : moves) {
-    if (!workers.at(entry.first).is_trusted) continue;
     const std::vector<float>& sample = workers.at(entry.first).sample;
     const auto close =
         static_cast<std::size_t>(std::ranges::count_if(moves, [&](const auto& other) {
-          return workers.at(other.first).is_trusted &&
-                 relative_distance(sample, workers.at(other.first).sample) < 1e-3;
+          return relative_distance(sample, workers.at(other.first).sample) < 1e-3;
         }));
     if (close <= most) continue;
     reference = &sample;

@@ -28,7 +28,6 @@ class DriftCheck {
   struct Evidence {
     double norm = 0;                 // Norm of the gradient that the optimizer got. 0: unknown.
     std::vector<float> sample = {};  // A few weights. Most steps have none.
-    bool is_trusted = true;          // Otherwise the evidence counts only against its own worker.
   };
   struct Verdict {
     // The worker whose weights are garbage. Of two workers, it is the one that has moved far more.

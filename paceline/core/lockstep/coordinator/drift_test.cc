@@ -24,14 +24,6 @@ TEST(DriftCheck, CopiesOnlyIfThePrecisionAndThePriceJustifyIt) {
   for (const float gross : {1.06F, 1.5F}) EXPECT_TRUE(drift_to(gross).needs_copy(10, 0));
 }
 
-TEST(DriftCheck, UntrustedWorkersCannotOutvoteATrustedOne) {
-  const DriftCheck::Evidence lie{.norm = 1e-6, .sample = {7}, .is_trusted = false};
-  const auto verdict =
-      DriftCheck().compare({{{0}, {.norm = 1, .sample = {1}}}, {{1}, lie}, {{2}, lie}});
-  EXPECT_FALSE(verdict.spoiled);
-  EXPECT_EQ(verdict.drift.size(), 2U);
-}
-
 TEST(DriftCheck, FindsScriptsThatScaleTheMeanDifferently) {
   DriftCheck check;
   const auto differs = [&](double norm) {

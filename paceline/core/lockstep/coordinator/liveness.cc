@@ -21,8 +21,7 @@ Liveness::Liveness(RunState& run) : run_(run) {
   update({});
   for (const WorkerId worker : run.machines.present_workers()) {
     Slot& slot = slots_[worker.value];
-    slot.is_awaited = run.machines.is_local(worker) ||
-                      (run.options.history.term > 0 && run.roster.is_trusted(worker));
+    slot.is_awaited = run.machines.begins_the_run(worker) || run.options.history.term > 0;
     slot.is_gone = !slot.is_awaited;
   }
   if (!std::ranges::all_of(run.machines.all(), &Machine::is_present))
@@ -44,6 +43,8 @@ void Liveness::update(const Machines::Change& change) {
     give_up(worker);
     slots_[worker.value] = {};
     run_.stats_of(worker).limit = 0;
+    if (!run_.progress.has_begun() && run_.machines.begins_the_run(worker))
+      slots_[worker.value] = {.is_awaited = true, .is_gone = false};
   }
 }
 
@@ -150,7 +151,7 @@ std::vector<WorkerId> Liveness::awaited() const {
 
 bool Liveness::is_deserted() const {
   for (WorkerId id{0}; id.value < ranks(); ++id.value) {
-    if (run_.roster.is_trusted(id) && (!is_gone(id) || run_.roster.find(id))) return false;
+    if (!is_gone(id) || run_.roster.find(id)) return false;
   }
   return true;
 }

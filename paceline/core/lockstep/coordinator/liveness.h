@@ -18,7 +18,8 @@ inline constexpr Duration kLongestStall = std::chrono::minutes(10);
 // Invariant: time in which the coordinator itself was frozen counts as nobody's silence.
 class Liveness {
  public:
-  // After the first term the workers of all present machines are awaited, otherwise the local ones.
+  // After the first term the workers of all present machines are awaited, otherwise those that
+  // begin the run.
   explicit Liveness(RunState& run);
 
   std::uint32_t ranks() const { return static_cast<std::uint32_t>(slots_.size()); }
@@ -27,7 +28,7 @@ class Liveness {
   // The first step waits for these workers, which have not reported yet.
   std::vector<WorkerId> awaited() const;
   bool is_gone(WorkerId id) const { return id.value >= ranks() || slots_[id.value].is_gone; }
-  bool is_deserted() const;  // No trusted worker is there, and none comes back.
+  bool is_deserted() const;  // No worker is there, and none comes back.
   // Returns the last time at which the workers could train, or the main script was busy.
   Time deserted_since() const { return last_present_; }
 
@@ -52,7 +53,7 @@ class Liveness {
     std::uint64_t process_id = 0;
   };
   struct Slot {
-    std::optional<Absence> absence;
+    std::optional<Absence> absence = {};
     bool is_awaited = false;
     bool is_gone = true;  // No process will take the slot.
     Time heard{};

@@ -76,16 +76,16 @@ Presence* Phases::find(WorkerId worker) {
   return found == outsiders_.end() ? nullptr : &found->second.presence;
 }
 
-// The main script decides. Without it, the run goes on when the last trusted worker has done so.
+// The main script decides. Without it, the run goes on when the last worker has done so.
 std::optional<WorkerId> Phases::first_in_next() const {
   const WorkerId main = run_.roster.main();
   std::optional<WorkerId> best;
   for (const auto& [worker, outsider] : outsiders_) {
-    if (outsider.phase.order() <= current_.order() || !run_.roster.is_trusted(worker)) continue;
+    if (outsider.phase.order() <= current_.order()) continue;
     if (worker == main) return main;
     if (!best || outsider.phase.step > outsiders_.at(*best).phase.step) best = worker;
   }
-  if (!best || !run_.roster.trusted().empty()) return std::nullopt;
+  if (!best || !run_.roster.present().empty()) return std::nullopt;
   // A main script that comes back can still reach further parameters.
   const bool is_same_training = outsiders_.at(*best).phase.training == current_.training;
   if (is_same_training && run_.out.now() - run_.liveness.deserted_since() >= kGather) return best;

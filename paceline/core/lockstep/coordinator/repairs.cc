@@ -40,8 +40,8 @@ bool Repairs::undo_stray_update(const ClosedRound& closed) {
   const DriftCheck::Verdict& verdict = closed.verdict;
   const auto is_stray = [](const auto& entry) { return !entry.second.is_rounding(); };
   if (!verdict.has_unequal_norms && std::ranges::none_of(verdict.drift, is_stray)) return false;
-  if (!closed.trainer || !run_.roster.is_trusted(*closed.trainer) || verdict.spoiled ||
-      !closed.parts.contains(*closed.trainer) || !scheduler_.audits().explains_drift())
+  if (!closed.trainer || verdict.spoiled || !closed.parts.contains(*closed.trainer) ||
+      !scheduler_.audits().explains_drift())
     return false;
   for (const auto& [worker, positions] : closed.parts) {
     if (worker != closed.trainer && run_.roster.find(worker)) condemn(worker, Health::Drifted);
@@ -61,7 +61,7 @@ void Repairs::discard_replica(WorkerId worker, const Error& why) {
   run_.out.log(Level::Info, cat("the weights of worker ", worker, " are not finite"));
   run_.roster.worsen(worker, Health::Diverged);
   rounds_.drain();
-  const bool is_another_left = std::ranges::any_of(run_.roster.trusted(), [&](WorkerId other) {
+  const bool is_another_left = std::ranges::any_of(run_.roster.present(), [&](WorkerId other) {
     const Presence& presence = run_.roster.at(other);
     if (job_.plan.shares.contains(other)) return presence.health != Health::Diverged;
     return presence.has_replica() && presence.report->position.step >= run_.progress.step();

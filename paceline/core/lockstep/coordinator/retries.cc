@@ -20,7 +20,7 @@ void Retries::take(WorkerId worker, const protocol::Finding& finding) {
   using enum protocol::Finding::Effect;
   if ((finding.effect == Least || finding.effect == Multiple) && !open_.contains(worker))
     old_rule_.reset();
-  if (finding.effect != FailedPart || !run_.roster.is_trusted(worker)) return;
+  if (finding.effect != FailedPart) return;
   if (open_.empty()) old_rule_ = run_.progress.rule();
   const Duration patience =
       worker == run_.roster.main() ? run_.options.timeouts.start : kRetryPatience;

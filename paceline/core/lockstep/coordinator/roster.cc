@@ -59,12 +59,6 @@ std::vector<WorkerId> Roster::present() const {
   return found;
 }
 
-std::vector<WorkerId> Roster::trusted() const {
-  std::vector<WorkerId> found = present();
-  std::erase_if(found, [&](WorkerId id) { return !is_trusted(id); });
-  return found;
-}
-
 std::vector<WorkerId> Roster::behind() const {
   std::vector<WorkerId> found;
   for (const auto& [worker, presence] : members_) {
@@ -87,7 +81,6 @@ bool Roster::covers_a_batch(const protocol::PartRule& rule) const {
     if (presence.is_benched || presence.is_leaving || presence.has_ended()) continue;
     const protocol::Enroll& script = presence.script;
     batch = batching_of(script, rule);
-    if (!is_trusted(worker) && script.units < 2 * batch.least) continue;
     if (script.capacity >= script.units) return true;
     workers.push_back({{0, 1}, script.capacity});
   }
@@ -97,8 +90,7 @@ bool Roster::covers_a_batch(const protocol::PartRule& rule) const {
 bool Roster::can_train(const protocol::PartRule& rule) const {
   const auto is_able = [&](WorkerId id) { return !at(id).is_benched && !at(id).has_ended(); };
   const auto has_passes = [&](WorkerId id) { return is_able(id) && at(id).script.has_passes; };
-  return std::ranges::any_of(trusted(), is_able) &&
-         (covers_a_batch(rule) || std::ranges::any_of(present(), has_passes));
+  return covers_a_batch(rule) || std::ranges::any_of(present(), has_passes);
 }
 
 void Roster::take(WorkerId member, const protocol::Report& report) {

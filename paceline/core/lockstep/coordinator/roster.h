@@ -84,15 +84,12 @@ class Roster {
       : machines_(machines), out_(out), round_(first_incarnation(term)) {}
 
   bool is_remote(WorkerId worker) const { return !machines_.is_local(worker); }
-  // Otherwise the run takes only its gradients: no replica, no position and no end of a loop.
-  bool is_trusted(WorkerId worker) const { return machines_.is_trusted(worker); }
   WorkerId main() const { return machines_.main(); }  // Its script prints, validates and saves.
   const Presence* find(WorkerId worker) const;        // Null if the worker is no member.
   const Presence& at(WorkerId member) const;
   const std::map<WorkerId, Presence>& all() const { return members_; }
   std::vector<WorkerId> present() const;
-  std::vector<WorkerId> trusted() const;  // Those of present() that are trusted.
-  std::vector<WorkerId> behind() const;   // The workers whose standing is not Current or Joins.
+  std::vector<WorkerId> behind() const;  // The workers whose standing is not Current or Joins.
   bool has_main_ended() const;
   bool covers_a_batch(const protocol::PartRule& rule) const;  // with one pass of each worker
   bool can_train(const protocol::PartRule& rule) const;

@@ -122,7 +122,7 @@ void Rounds::take(WorkerId worker, const protocol::Report& report) {
 void Rounds::finish(WorkerId worker, Round& round, const protocol::Report& report) {
   Round::Share& share = round.shares[worker];
   share.exchange_nanoseconds = report.exchange_nanoseconds;
-  share.evidence = {report.norm, report.sample, run_.roster.is_trusted(worker)};
+  share.evidence = {report.norm, report.sample};
   round.trained = report.position.trained;
   const std::uint64_t steps = strategy_->finished(worker, round, report);
   // The overhead of a whole step includes the audit's work.
@@ -207,7 +207,7 @@ void Rounds::commit(Round& round, double weight) {
   for (const auto& [worker, vector] : exchange.vectors) {
     if (vector.offer.is_closing) ++message.closing;
     if (vector.is_screened && round.is_working(worker))
-      ballots.push_back({vector.offer.vote, vector.offer.weight, run_.roster.is_trusted(worker)});
+      ballots.push_back({vector.offer.vote, vector.offer.weight});
   }
   message.tally = tally(ballots);
   run_.stats.pushes.applied += round.count(Round::State::Working);

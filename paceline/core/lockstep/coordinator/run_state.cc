@@ -94,7 +94,7 @@ std::optional<Candidate> RunState::candidate(WorkerId member, const sync::Batchi
   Candidate found = step_times.describe(member, batch);
   found.link = links.of(member);
   found.is_remote = roster.is_remote(member);
-  found.is_trusted = roster.is_trusted(member);
+  found.is_main = member == roster.main();
   // Several passes run the script's loop more often than alone, so they are the last resort.
   const bool needs_passes = script.has_passes && !roster.covers_a_batch(progress.rule());
   found.capacity = needs_passes ? batch.samples : script.capacity;

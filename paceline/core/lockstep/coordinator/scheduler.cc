@@ -166,10 +166,6 @@ void Scheduler::remove_dropouts() {
     if (plan_.shares.erase(worker) > 0) rounds_.drain();
     run_.stats_of(worker).share = 0;
   }
-  const auto is_trusted = [&](const auto& share) { return run_.roster.is_trusted(share.first); };
-  if (plan_.shares.empty() || std::ranges::any_of(plan_.shares, is_trusted)) return;
-  rounds_.cancel();
-  plan_.shares.clear();
 }
 
 // ---- round after round ----
@@ -408,6 +404,11 @@ void Scheduler::adopt(Plan plan, std::span<const Candidate> candidates) {
   const bool will_last = !plan_.is_trial && !is_anybody_behind && !run_.guard.suspect();
   if (will_last && (plan_.shares.size() > 1 || !audits_.is_apart())) explain_plan(candidates);
   if (!exchanges_gradients(plan_.mode)) blame_links(before);
+  const auto is_trusted = [&](const auto& share) { return run_.machines.is_trusted(share.first); };
+  if (std::ranges::any_of(plan_.shares, is_trusted)) return;
+  run_.findings.take({protocol::Finding::Effect::Note, "foreign_weights",
+                      "only other machines train now, so they decide the weights. Under --trust "
+                      "owner, this machine still leads the run and keeps the checkpoints"});
 }
 
 void Scheduler::explain_plan(std::span<const Candidate> candidates) {

@@ -25,13 +25,16 @@ void Startup::postpone(Duration frozen) {
 }
 
 bool Startup::is_early(WorkerId worker) const {
-  if (!run_.roster.is_remote(worker)) return false;
-  if (!run_.roster.is_trusted(worker)) return true;
-  const auto is_local = [&](WorkerId id) { return run_.machines.is_local(id); };
+  const auto begins = [&](WorkerId id) { return run_.machines.begins_the_run(id); };
+  if (begins(worker)) return false;
   if (run_.options.history.term == 0)
-    return std::ranges::any_of(run_.machines.present_workers(), is_local);
+    return std::ranges::any_of(run_.machines.present_workers(), begins);
   return run_.out.now() - began_ < kRegather &&
-         std::ranges::any_of(run_.liveness.awaited(), is_local);
+         std::ranges::any_of(run_.liveness.awaited(), begins);
+}
+
+bool Startup::awaits_a_machine() const {
+  return !is_over_ && run_.options.history.term == 0 && run_.machines.present_workers().empty();
 }
 
 // After a takeover the run waits briefly for the workers of other hosts and the probes of their
@@ -53,12 +56,16 @@ bool Startup::has_regathered(bool is_ending) const {
            presence.report->position.step >= std::max<Version>(run_.progress.step(), 1);
   };
   return awaited.empty() || (!is_ending && std::ranges::none_of(awaited, is_running) &&
-                             std::ranges::any_of(run_.roster.trusted(), is_recent));
+                             std::ranges::any_of(run_.roster.present(), is_recent));
 }
 
 // After another coordinator the workers are running already, so the wait is short.
 std::optional<Stop> Startup::advance(bool has_script, bool is_ending) {
   if (is_over_) return std::nullopt;
+  if (awaits_a_machine()) {
+    begin();
+    return quorum_.await_workers(run_.out);
+  }
   const Timeouts& timeouts = run_.options.timeouts;
   const std::vector<WorkerId> awaited = run_.liveness.awaited();
   const Duration waited = run_.out.now() - began_;

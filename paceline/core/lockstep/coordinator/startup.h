@@ -15,7 +15,8 @@ class Startup {
   explicit Startup(RunState& run) : run_(run) {}
 
   bool is_over() const { return is_over_; }
-  // The script of this host defines the run, so this worker must wait for it.
+  bool awaits_a_machine() const;  // The first machine has no worker, and no other one has joined.
+  // The script of another host defines the run, so this worker must wait for it.
   bool is_early(WorkerId worker) const;
   Quorum& quorum() { return quorum_; }
 

@@ -82,7 +82,7 @@ WorkerId StateTransfers::nearest() const {
 
 // Returns null if no worker of another host can keep a spare.
 std::optional<WorkerId> StateTransfers::find_keeper() const {
-  for (const WorkerId worker : run_.roster.trusted()) {
+  for (const WorkerId worker : run_.roster.present()) {
     const Presence& presence = run_.roster.at(worker);
     const bool is_fit = presence.is_willing() && presence.is_idle() && !presence.is_benched &&
                         presence.standing != Standing::Joins;
@@ -95,14 +95,11 @@ void StateTransfers::renew() {
   if (!due_) due_ = run_.out.now() + kLeastCopyInterval;
   if (run_.out.now() < *due_ || job_.plan.shares.empty()) return;
   const WorkerId source = nearest();
-  std::size_t holders = 0;
   for (const auto& [worker, share] : job_.plan.shares) {
-    if (!run_.roster.is_trusted(worker)) continue;
     if (!run_.machines.share_a_host(worker, source)) {
       spread_at_ = run_.out.now();
       return;
     }
-    ++holders;
   }
   const bool is_remote = run_.roster.is_remote(source);
   const std::optional<WorkerId> keeper = is_remote ? std::nullopt : find_keeper();
@@ -111,8 +108,9 @@ void StateTransfers::renew() {
   const double bytes = kReplicaOverModel * static_cast<double>(snapshots_.model_bytes());
   const Duration transfer = from_seconds(run_.links.of(keeper.value_or(source)).seconds(bytes));
   if (run_.out.now() - spread_at_ < kIntervalOverSpare * transfer) return;
-  const bool is_cheap = is_remote ? snapshots_.is_cheap(kIntervalOverSpare)
-                                  : (keeper || holders == 1) && snapshots_.is_cheap();
+  const bool is_cheap = is_remote
+                            ? snapshots_.is_cheap(kIntervalOverSpare)
+                            : (keeper || job_.plan.shares.size() == 1) && snapshots_.is_cheap();
   if (is_cheap && snapshots_.age() >= kLeastCopyInterval) return snapshots_.fetch(source);
   const std::optional<Replica>& copy = snapshots_.replica();
   const std::uint64_t kept = keeper && spares_.contains(*keeper) ? spares_.at(*keeper) : 0;
@@ -127,7 +125,7 @@ std::optional<WorkerId> StateTransfers::find_spare(std::uint64_t trained) const 
   if (asked_ && snapshots_.is_fetching()) return asked_;
   std::optional<WorkerId> best;
   for (const auto& [worker, seen] : spares_) {
-    if (worker == asked_ || seen <= trained || !run_.roster.is_trusted(worker)) continue;
+    if (worker == asked_ || seen <= trained) continue;
     trained = seen;
     best = worker;
   }

@@ -97,12 +97,15 @@ void SyncPoints::count_delay(Duration waited) {
   delay_ += to_seconds(waited) * (1 - batch_seconds(fastest) / batch_seconds(main));
   const double elapsed = to_seconds(run_.out.now() - run_.progress.started());
   if (delay_ < std::max(kNotableDelay, kNotableDelayShare * elapsed)) return;
-  run_.findings.take({protocol::Finding::Effect::Note, "slow_main",
-                      cat("the run has lost ", fixed(delay_, 0), " of ", fixed(elapsed, 0),
-                          " s, because the main worker validates and saves slowly. ",
-                          run_.machines.share_a_host(main, fastest) ? "Make the device of "
-                                                                    : "Make the machine of ",
-                          name_of(run_.stats, fastest), " the first one")});
+  run_.findings.take(
+      {protocol::Finding::Effect::Note, "slow_main",
+       cat("the run has lost ", fixed(delay_, 0), " of ", fixed(elapsed, 0),
+           " s, because the main worker validates and saves slowly. ",
+           run_.machines.share_a_host(main, fastest) ? "Make the device of "
+                                                     : "Make the machine of ",
+           name_of(run_.stats, fastest), " the first one",
+           run_.roster.is_remote(fastest) && !run_.roster.is_remote(main) ? ", or add -np 0"
+                                                                          : "")});
 }
 
 }  // namespace paceline::core::lockstep

@@ -37,7 +37,7 @@ bool Training::receive(WorkerId member, const protocol::Message& message, const 
     } else if constexpr (requires { recovery_.transfers.take(member, what); }) {
       recovery_.transfers.take(member, what);
     } else if constexpr (std::same_as<Message, protocol::ReplicaOffer>) {
-      return run_.roster.is_trusted(member) && recovery_.snapshots.take(member, what);
+      return recovery_.snapshots.take(member, what);
     } else if constexpr (std::same_as<Message, protocol::Chunk>) {
       return take(member, what, payload);
     } else if constexpr (std::same_as<Message, protocol::Report> ||
@@ -78,8 +78,7 @@ void Training::take(WorkerId worker, const protocol::Report& report) {
   if (worker == roster.main() && roster.has_main_ended()) rounds_.strategy().main_ends();
   rounds_.take(worker, report);
   if (report.has_ended) rounds_.drop(worker);
-  if (!roster.is_trusted(worker) || !job_.plan.shares.contains(worker) || rounds_.is_empty())
-    return;
+  if (!job_.plan.shares.contains(worker) || rounds_.is_empty()) return;
   if (report.epoch > run_.progress.loop().epoch) rounds_.drain();
   if (count_of(report.position.trained) / job_.script.units <= run_.progress.batches()) return;
   run_.move_to(report.position);
@@ -147,9 +146,7 @@ bool Training::excuse_stragglers() {
     wait = rounds_.is_empty() ? barrier_.wait() : rounds_.wait();
     if (!stragglers_.is_overdue(wait)) return false;
   }
-  const auto is_trusted = [&](const auto& entry) { return run_.roster.is_trusted(entry.first); };
-  if (std::ranges::none_of(wait->ready, is_trusted) || !run_.findings.allow_taking_over())
-    return false;
+  if (wait->ready.empty() || !run_.findings.allow_taking_over()) return false;
   rounds_.strategy().lose_work();
   stragglers_.excuse(*wait);
   for (const WorkerId worker : wait->awaited) {

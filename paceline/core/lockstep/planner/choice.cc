@@ -17,12 +17,6 @@ constexpr double kMergingOverExact = 1.4;
 constexpr double kMergingOverAlone = 1.2;
 constexpr std::size_t kTriedCounts = 32;
 
-bool includes_trusted(const Plan& plan, std::span<const Candidate> workers) {
-  return std::ranges::any_of(workers, [&](const Candidate& worker) {
-    return worker.is_trusted && plan.shares.contains(worker.id);
-  });
-}
-
 Plan timed(const Estimator& estimator, Plan plan) {
   plan.step_seconds = CostModel::of(plan.mode, estimator)->step_seconds(plan);
   return plan;
@@ -45,7 +39,7 @@ std::vector<Plan> joint_plans(const Estimator& estimator, const Plan& current) {
     if (!is_tried) continue;
     for (const Mode mode : {Mode::Exact, Mode::Local, Mode::Whole}) {
       for (Plan& plan : CostModel::of(mode, estimator)->plans(std::span(all).first(count))) {
-        if (includes_trusted(plan, all)) plans.push_back(std::move(plan));
+        plans.push_back(std::move(plan));
       }
     }
   }
@@ -156,7 +150,7 @@ std::optional<Plan> coded_plan(const Situation& situation, Candidates workers,
                                const Plan& current) {
   const std::uint64_t units = situation.batch.samples;
   std::ranges::sort(workers, {}, [&](const Candidate& worker) {
-    return std::tuple(!worker.is_trusted, !current.shares.contains(worker.id), worker.id);
+    return std::tuple(!current.shares.contains(worker.id), worker.id);
   });
   CodeChoice code = current.code;
   const auto is_too_small = [&](const Candidate& worker) {
@@ -203,8 +197,7 @@ std::optional<Plan> choose(const Situation& situation, std::span<const Candidate
   } else {
     plan = with_vacancies(situation, candidates, current);
     if (!plan) plan = coded_plan(situation, {candidates.begin(), candidates.end()}, current);
-    if (!plan || !includes_trusted(*plan, candidates))
-      plan = uncoded_plan(situation, candidates, current);
+    if (!plan) plan = uncoded_plan(situation, candidates, current);
   }
   if (!plan) return std::nullopt;
   const auto trains = [&](const Candidate& worker) { return plan->shares.contains(worker.id); };

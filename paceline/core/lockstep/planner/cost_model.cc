@@ -55,8 +55,8 @@ Estimator::Estimator(const Situation& given, std::span<const Candidate> candidat
       alone(seconds_alone(given, candidates).value_or(first_guess(given, candidates))),
       all(candidates.begin(), candidates.end()) {
   std::ranges::sort(all, {}, [&](const Candidate& worker) {
-    return std::tuple(!worker.is_trusted, worker.link.seconds_per_byte,
-                      time_of(worker).of(situation.batch.samples), worker.id);
+    return std::tuple(worker.link.seconds_per_byte, time_of(worker).of(situation.batch.samples),
+                      worker.id);
   });
 }
 
@@ -175,22 +175,13 @@ bool CostModel::covers_its_steps(const Plan& plan) const {
 
 bool CostModel::split(Plan& plan, std::span<const Candidate> workers, bool keeps_all,
                       std::optional<Traffic> traffic) const {
-  PACELINE_CHECK(std::ranges::is_partitioned(workers, &Candidate::is_trusted),
-                 "trusted workers come first");
   std::vector<sync::Capability> abilities;
   for (const Candidate& worker : workers) {
     sync::StepTime time = estimator_.time_of(worker);
     if (traffic) time.fixed += estimator_.overhead(worker, *traffic);
     abilities.push_back({time, worker.capacity});
   }
-  std::optional<sync::Shares> shares = sync::divide(situation_.batch, abilities);
-  // One trusted worker gets the least part, however slow it is.
-  const auto trusted = std::ranges::count_if(workers, &Candidate::is_trusted);
-  if (shares &&
-      std::count(shares->samples.begin(), shares->samples.begin() + trusted, 0U) == trusted) {
-    abilities.front() = {{0, 1e-9}, situation_.batch.least};
-    shares = sync::divide(situation_.batch, abilities);
-  }
+  const std::optional<sync::Shares> shares = sync::divide(situation_.batch, abilities);
   if (!shares) return false;
   for (std::size_t w = 0; w < workers.size(); ++w) {
     if (shares->samples[w] > 0) plan.shares[workers[w].id] = shares->samples[w];

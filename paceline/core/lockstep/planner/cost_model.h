@@ -30,7 +30,7 @@ struct Estimator {
 
   const Situation& situation;
   double alone;    // Seconds of a whole batch on the fastest worker.
-  Candidates all;  // The trusted workers come first, and then those with the best links.
+  Candidates all;  // The workers with the best links come first.
 };
 
 // Makes and rates the plans of one mode. modes.cc has the implementations. The defaults suit a mode

@@ -120,12 +120,12 @@ class AloneModel final : public CostModel {
   std::vector<Plan> plans(std::span<const Candidate> workers) const override {
     std::optional<std::pair<double, Plan>> best;
     for (const Candidate& worker : workers) {
-      if (worker.capacity < units_ || !worker.is_trusted) continue;
+      if (worker.capacity < units_) continue;
       Plan plan{.mode = Mode::Alone, .shares = {{worker.id, units_}}};
       const double steps = std::clamp(kAloneRound / compute(plan), 1.0, 1000.0);
       // An unknown step may be long, and a machine that joins waits for the open rounds.
       plan.steps = worker.time ? static_cast<std::uint64_t>(steps) : 1;
-      const double merit = score(plan) * (worker.id.value == 0 ? 1.1 : 1) * (worker.time ? 1 : 0.5);
+      const double merit = score(plan) * (worker.is_main ? 1.1 : 1) * (worker.time ? 1 : 0.5);
       if (!best || merit > best->first) best = {merit, std::move(plan)};
     }
     return best ? std::vector{best->second} : std::vector<Plan>();

@@ -33,7 +33,7 @@ struct Candidate {
   std::uint64_t capacity = 1;
   Link link = {};
   bool is_remote = false;
-  bool is_trusted = true;    // Each plan needs one such worker, whose replica is the run's.
+  bool is_main = false;
   bool has_weights = false;  // It has the run's weights, and needs no copy.
   bool has_optimizer = false;
   bool has_base = false;    // Merges can bring it the run's weights.

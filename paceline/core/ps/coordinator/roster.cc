@@ -349,7 +349,9 @@ std::optional<WorkerId> Roster::choose_initialiser() {
   if (all_initialised() || options_.is_resumed) return {};
   if (initialiser_ && members_.is_in(*initialiser_)) return initialiser_;
   auto members = members_.members();
-  std::erase_if(members, [&](WorkerId id) { return !machines_.is_trusted(id); });
+  std::erase_if(members, [&](WorkerId id) {
+    return !machines_.is_trusted(id) && !machines_.begins_the_run(id);
+  });
   std::stable_partition(members.begin(), members.end(),
                         [&](WorkerId id) { return !is_remote(id); });
   initialiser_ = members.empty() ? std::nullopt : std::optional(members.front());

@@ -45,11 +45,11 @@ void Startup::postpone(Duration time) {
 bool Startup::defers(WorkerId worker) const {
   const bool is_takeover = options_.history.term > 0;
   if (is_takeover && !has_examined_servers_) return true;
-  if (roster_.has_model() || !roster_.is_remote(worker)) return false;
+  if (roster_.has_model() || roster_.machines().begins_the_run(worker)) return false;
   if (!roster_.machines().is_trusted(worker)) return true;
   if (is_takeover && out_.now() - waits_since_ >= kRejoin) return false;
   return std::ranges::any_of(roster_.machines().present_workers(), [&](WorkerId id) {
-    return !roster_.is_remote(id) && !(is_takeover && roster_.has_ended(id));
+    return roster_.machines().begins_the_run(id) && !(is_takeover && roster_.has_ended(id));
   });
 }
 
@@ -150,6 +150,10 @@ Stop Startup::give_up() const {
 }
 
 Startup::Outcome Startup::tick(bool is_stopping) {
+  if (options_.history.term == 0 && roster_.machines().present_workers().empty()) {
+    start();
+    if (std::optional<Stop> stop = quorum_.await_workers(out_)) return *stop;
+  }
   admission_.welcome_initialiser();
   stop_awaiting_other_hosts();
   if (Outcome outcome = advance(); !std::holds_alternative<Waiting>(outcome)) {
