@@ -1,4 +1,4 @@
-// `paceline run --on` and `paceline fetch` replace this process with python/paceline/_remote.py.
+// `run --on`, `doctor --on` and `fetch` replace this process with python/paceline/_remote.py.
 
 #include <set>
 #include <string>
@@ -10,6 +10,7 @@
 #include "paceline/cli/output.h"
 #include "paceline/cli/python.h"
 #include "paceline/cli/script_command.h"
+#include "paceline/os/interfaces.h"
 #include "paceline/os/self.h"
 #include "paceline/report/json_field.h"
 #include "paceline/store/run_folder.h"
@@ -32,7 +33,8 @@ int hand_to_python(const std::string& name, const report::Json& request,
 
 // Returns the script with its flags as one text, followed by the options for the run itself.
 std::vector<std::string> words_of_run(const RunArgs& args, const std::vector<std::string>& words) {
-  const std::set<std::string> options{"--on", "--remote-python", "--remote-wheel", "--env"};
+  const std::set<std::string> options{"--on", "--remote-python", "--remote-wheel", "--env",
+                                      "--hf-cache"};
   const std::set<std::string> flags{"--yes", "-m", "--module", "--no-python", "--no-attach", "--"};
   std::vector<std::string> kept{script_words(args)};
   for (std::size_t i = 0; i + args.script.size() < words.size(); ++i) {
@@ -49,7 +51,8 @@ int cmd_run_on(const RunArgs& args, const std::vector<std::string>& words) {
   const SshArgs& ssh = args.ssh;
   if ((args.on.empty() || args.on == "ray") && ssh != SshArgs{}) {
     return report_error(
-        {Code::InvalidArgument, "--remote-python, --remote-wheel, --env and --yes are only for SSH",
+        {Code::InvalidArgument,
+         "--remote-python, --remote-wheel, --env, --hf-cache and --yes are only for SSH",
          "leave them out, or write --on HOST"},
         false);
   }
@@ -60,21 +63,33 @@ int cmd_run_on(const RunArgs& args, const std::vector<std::string>& words) {
                                {"resume", args.resume}};
     return hand_to_python("ray", request, words_of_run(args, words));
   }
-  const report::Json request{
-      {"on", args.on},
-      {"runs", runs_folder(args)},
-      {"min_machines", args.open.is_given ? 1 : args.min_machines.value_or(1)},
-      {"remote_python", ssh.python},
-      {"remote_wheel", ssh.wheels},
-      {"env", ssh.variables},
-      {"yes", ssh.yes}};
+  const bool is_open = args.open.is_given && !args.open.value.starts_with("127.");
+  const report::Json request{{"on", args.on},
+                             {"runs", runs_folder(args)},
+                             {"min_machines", is_open ? 1 : args.min_machines.value_or(1)},
+                             {"remote_python", ssh.python},
+                             {"remote_wheel", ssh.wheels},
+                             {"env", ssh.variables},
+                             {"hf_cache", ssh.hf_cache},
+                             {"yes", ssh.yes}};
   return hand_to_python("ssh", request, words_of_run(args, words));
 }
 
-int cmd_fetch(const StatusArgs& args) {
+int cmd_doctor_on(const DoctorArgs& args) {
+  if (args.on.empty()) return cmd_doctor(args);
+  if (args.train || !args.key.empty()) {
+    return report_error({Code::InvalidArgument, "--on checks only hosts",
+                         "leave out --train and the run's address"},
+                        args.json);
+  }
+  return hand_to_python("doctor",
+                        {{"on", args.on}, {"addresses", os::own_hosts()}, {"as_json", args.json}});
+}
+
+int cmd_fetch(const FetchArgs& args) {
   const auto run = store::find_run(args.dir, args.run.empty() ? "latest" : args.run);
   if (!run) return report_error(run.error(), false);
-  return hand_to_python("fetch", {{"run", run->path.string()}});
+  return hand_to_python("fetch", {{"run", run->path.string()}, {"on", args.on}});
 }
 
 }  // namespace paceline::cli

@@ -48,6 +48,7 @@ struct SshArgs {
   std::string python;
   std::vector<std::string> wheels;
   std::vector<std::string> variables;
+  std::vector<std::string> hf_cache;
   bool yes = false;
   bool operator==(const SshArgs&) const = default;
 };
@@ -76,6 +77,9 @@ struct RunsArgs {
 struct StatusArgs : RunsArgs {
   std::string run;  // Empty for the latest run.
 };
+struct FetchArgs : StatusArgs {
+  std::string on;
+};
 struct WatchArgs : StatusArgs {
   std::optional<std::string> page;
 };
@@ -87,6 +91,7 @@ struct RemoveArgs : OwnerArgs {
 };
 struct DoctorArgs {
   std::string key;  // Without "ADDRESS:PORT/TOKEN", only this machine is checked.
+  std::string on;
   bool train = false;
   bool json = false;
 };
@@ -98,11 +103,12 @@ struct ReportArgs : RunsArgs {
 int cmd_train(const TrainArgs& args);
 int cmd_run(const RunArgs& args);
 int cmd_run_on(const RunArgs& args, const std::vector<std::string>& words);  // Words after "run".
-int cmd_fetch(const StatusArgs& args);
+int cmd_fetch(const FetchArgs& args);
 int cmd_join(const JoinArgs& args);
 int cmd_watch(const WatchArgs& args);
 int cmd_status(const StatusArgs& args);
 int cmd_doctor(const DoctorArgs& args);
+int cmd_doctor_on(const DoctorArgs& args);
 int cmd_stop(const OwnerArgs& args);
 int cmd_remove(const RemoveArgs& args);
 int cmd_revoke(const OwnerArgs& args);

@@ -150,7 +150,7 @@ int main(int argc, char** argv) {
   ListArgs list;
   RunsArgs runs;
   StatusArgs status;
-  StatusArgs fetch;
+  FetchArgs fetch;
   WatchArgs watch;
   OwnerArgs stop;
   RemoveArgs remove;
@@ -187,13 +187,17 @@ int main(int argc, char** argv) {
   run_options.insert(run_options.begin() + 1, opening.begin(), opening.end());
   run_options.insert(
       run_options.begin() + 1,
-      {{"--on HOST,...", "Also trains on each [USER@]HOST[:PORT], over SSH; ray: on a Ray cluster",
+      {{"--on HOST,...",
+        "Also trains on each [USER@]HOST[:PORT] or the hosts of FILE.toml, over SSH; ray: on a Ray "
+        "cluster",
         &run.on},
        {"--remote-python PATH", "A Python on these hosts (a copy of this environment)",
         &run.ssh.python},
        {"--remote-wheel FILE", "Paceline for another processor or an older system; repeatable",
         &run.ssh.wheels},
        {"--env NAME", "Passes a variable to these hosts; repeatable", &run.ssh.variables},
+       {"--hf-cache NAME", "Sends a model or data set from the Hugging Face cache; repeatable",
+        &run.ssh.hf_cache},
        {"--yes", "Sends large folders, and files that git ignores, without asking", &run.ssh.yes}});
 
   std::vector<Command> commands{
@@ -242,11 +246,13 @@ int main(int argc, char** argv) {
        "with and without Paceline.",
        {{"ADDRESS:PORT/TOKEN", "A run, as its first machine prints it; - reads standard input",
          &doctor.key},
+        {"--on HOST,...", "Tries the login, GPUs, disk, route and rate of the hosts of `run --on`",
+         &doctor.on},
         {"--train",
          "Compare one worker, DDP and Paceline in 16 bits, fused, compiled and with a stall",
          &doctor.train},
         json_option(doctor.json)},
-       [&] { return cmd_doctor(doctor); },
+       [&] { return cmd_doctor_on(doctor); },
        Group::Setup},
       {"completion",
        "source <(paceline completion bash)",
@@ -263,7 +269,9 @@ int main(int argc, char** argv) {
        "paceline fetch",
        "Brings home what a run with --on has left on other machines. Each machine's model and "
        "files go into a new folder beside the run's.",
-       {{"RUN", kRun, &fetch.run}, {"--dir DIR", kRuns, &fetch.dir}},
+       {{"RUN", kRun, &fetch.run},
+        {"--dir DIR", kRuns, &fetch.dir},
+        {"--on HOST,...", "New addresses of the hosts (those of the run)", &fetch.on}},
        [&] { return cmd_fetch(fetch); },
        Group::Past},
       {"report", "paceline report latest -o report.html",

@@ -1,4 +1,4 @@
-"""`paceline run --on` and `paceline fetch` hand their command line to this module, as JSON."""
+"""`paceline run --on`, `doctor --on` and `fetch` hand their command line to this module, as JSON."""
 
 import importlib.util
 import json
@@ -28,13 +28,15 @@ def on_ray(workers: int | None, runs: str, resume: str, script: list[str], optio
 def main(command: str, request: dict[str, Any], script: str = "", *options: str) -> int:
     if command == "ray":
         return on_ray(**request, script=shlex.split(script), options=list(options))
-    if not importlib.util.find_spec("pathspec"):
-        raise InvalidArgument(f"{sys.executable} lacks pathspec", "activate your environment, or type: pip install pathspec")
-    from paceline._ssh import fetch, launch
+    if not all(map(importlib.util.find_spec, ["pathspec", "tomli"])):
+        raise InvalidArgument(f"{sys.executable} lacks pathspec or tomli", "activate your environment, or type: pip install pathspec tomli")
+    from paceline._ssh import doctor, fetch, launch
 
     with tempfile.TemporaryDirectory(prefix="paceline-ssh-", ignore_cleanup_errors=True) as scratch:
         if command == "fetch":
-            return fetch.fetch(pathlib.Path(request["run"]), pathlib.Path(scratch))
+            return fetch.fetch(pathlib.Path(request["run"]), pathlib.Path(scratch), request["on"])
+        if command == "doctor":
+            return doctor.examine(**request, scratch=pathlib.Path(scratch))
         return launch.launch(launch.Request(**request, script=shlex.split(script), options=list(options)), pathlib.Path(scratch))
 
 

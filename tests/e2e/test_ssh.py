@@ -5,19 +5,24 @@ import json
 import os
 import pathlib
 import pty
+import re
 import shutil
 import signal
+import socket
 import subprocess
 import sys
+import tempfile
 import threading
 import types
 
 import pytest
 from conftest import PACELINE, ROOT, hear_ctrl_c, wait_for
 
+from paceline._ssh import probes
 from paceline._ssh.files import Files
-from paceline._ssh.host import Host
+from paceline._ssh.host import Host, HostError, Unreachable
 from paceline._ssh.member import Member, Run
+from paceline._ssh.settings import Settings
 from paceline._ssh.workspace import Workspace
 
 pytestmark = pytest.mark.full
@@ -28,6 +33,7 @@ import json, os, pathlib, sys, torch, paceline
 
 shared, name = pathlib.Path(sys.argv[1]), sys.argv[2]
 text = pathlib.Path(name).read_text()
+pathlib.Path("download").touch()
 model = torch.nn.Linear(4, 1)
 optimizer = torch.optim.SGD(model.parameters(), lr=0.001)
 model, optimizer, loader = paceline.prepare(model, optimizer, torch.utils.data.DataLoader(torch.ones(80, 4), batch_size=8))
@@ -118,6 +124,7 @@ def test_a_host_survives_a_cut_and_the_first_machine_and_fetch_brings_its_result
     (folder,) = project.glob("runs/*-box")
     assert json.loads((folder / "files/result").read_text()) == [ODD, "data", "top 'secret'"]
     assert (folder / "checkpoints/final.safetensors").exists() and (project / "result").read_text() == "mine"
+    assert {path.name for path in tmp_path.glob("the home/.cache/paceline/folders/*/work/*")} == {ODD, "train.py", "download"}
 
 
 def test_a_file_that_a_late_host_misses_is_named_and_ctrl_c_ends_everything(project, tmp_path):
@@ -223,3 +230,135 @@ def test_a_run_that_installs_keeps_another_run_out_of_its_copy(project, tmp_path
     for member in members:
         member.finish(True, False)
     assert seen.read_text() == "12"
+
+
+def append(path, text):
+    path.write_text(f"{path.read_text()}{text}\n")
+
+
+def run_shell(host, project, run, before, after=""):
+    """Runs a script that trains between two commands, and returns its workspace."""
+    workspace, folder = Workspace(host, "key", run), f"../results/{run}/runs/latest"
+    workspace.update(files := Files(project, project / "runs"))
+    train = f"mkdir -p {folder}; touch {folder}/training-began; until [ ../tick -nt {folder}/training-began ]; do touch ../tick; done"
+    workspace.join(["bash", "-ec", f"{before}; {train}; {after}"], [], "", {})
+    list(workspace.follow(0))
+    assert workspace.outcome()[:2] == ["0", ""]
+    workspace.keep_downloads(files)
+    workspace.results()
+    return workspace
+
+
+def test_downloads_stay_and_outputs_leave(project, tmp_path):
+    download = "[ -e data/a ] || { mkdir data; echo >>~/downloads; touch data/a; truncate -s 1G large; }"
+    (project / "data").mkdir()
+    (project / "data/a").touch()
+    (project / ".pacelineignore").write_text("data")
+    host, results = Host("box", tmp_path), []
+    with host.connected():
+        for run in "123":
+            workspace = run_shell(host, project, run, f"{download}; mkdir out; touch out/settings", "touch -d @1 out/model")
+            results.append({path.name for path in pathlib.Path(workspace.path).glob(f"results/{run}/files/**/*") if path.is_file()})
+        assert results == [{"a", "settings", "model"}, {"settings", "model"}, {"settings", "model"}]
+        assert (tmp_path / "the home/downloads").read_text() == "\n"
+        (project / "data/a").unlink()
+        run_shell(host, project, "4", "[ ! -e data -a -e large ]")
+
+
+def test_a_hosts_own_data_is_linked_and_never_overwritten(project, tmp_path):
+    for folder, text in {project / "data": "home", tmp_path / "the home/big": "host"}.items():
+        folder.mkdir()
+        (folder / "a").write_text(text)
+    host = Host("box", tmp_path)
+    with host.connected():
+        for run, text in enumerate(["home", "host", "host", "home"]):
+            host.settings = Settings(data={"data": "~/big"} if text == "host" else {})
+            run_shell(host, project, str(run), f"grep {text} data/a")
+        host.settings = Settings(data={"data": "/absent"})
+        with pytest.raises(HostError, match="cannot read /absent"):
+            run_shell(host, project, "5", "true")
+    assert (tmp_path / "the home/big/a").read_text() == "host"
+
+
+def test_fetch_finds_results_at_a_new_address(project, tmp_path):
+    host = Host("box", tmp_path, Settings(cache="~/volume"))
+    with host.connected():
+        run_shell(host, project, "1", "true", "touch model")
+    (run := project / "runs/1").mkdir(parents=True)
+    (run / "ssh.json").write_text(json.dumps({"run": "1", "key": "key", "hosts": ["box"], "caches": {"box": "~/volume"}}))
+    (run / "config.toml").touch()
+    subprocess.run([PACELINE, "fetch", "1", "--on", "guest@box"], cwd=project, check=True)
+    assert (project / "runs/1-guest@box/files/model").exists()
+
+
+def test_a_host_gets_its_settings_and_its_failure_ends_the_wait_for_it(project, tmp_path):
+    settings = "cache = '~/volume'\ngpus = []\narguments = ['more']\nenv = {SECRET = 'own'}"
+    (project / "lab.toml").write_text(f"[box]\n{settings}")
+    (project / "train.py").write_text("""import os, sys
+if "volume" in os.getcwd():
+    seen = sys.argv[-1], os.environ["SECRET"], os.environ["CUDA_VISIBLE_DEVICES"], os.path.exists("lab.toml")
+    raise OSError(f"We couldn't connect to 'https://huggingface.co' {seen}")
+""" + SCRIPT)
+    first, said = start(project, "lab.toml", ODD, "--min-machines", "2")
+    wait_for("the end of the run", lambda: first.poll() is not None)
+    assert first.returncode == 4 and "too few machines" in said()
+    assert "('more', 'own', '', False)" in said() and "--hf-cache" in said() and "Traceback" not in said()
+
+
+def test_the_users_control_master_is_used_and_left_as_it_was(project, tmp_path):
+    def is_open(port):
+        with socket.socket() as client:
+            return client.connect_ex(("127.0.0.1", port)) == 0
+
+    with tempfile.TemporaryDirectory() as short:
+        append(tmp_path / "config", f"ControlPath {short}/%C\nForwardAgent yes")
+        master = subprocess.Popen(["ssh-agent", "ssh", "-MN", "box"])
+        wait_for("the user's login", lambda: subprocess.run(["ssh", "-O", "check", "box"]).returncode == 0)
+        (tmp_path / "key").unlink()
+        host, port = Host("box", tmp_path), 0
+        for _ in range(2):
+            with host.connected():
+                assert host.run("echo $SSH_AUTH_SOCK") == "\n"
+                assert is_open(port := host.tunnel(port, "127.0.0.1:1"))
+                with pytest.raises(Unreachable), host.stream("echo $$; sleep infinity") as output:
+                    pid = int(output.readline())
+                    host.disconnect()
+                    output.read()
+            wait_for("the end of the command and the tunnel", lambda: not os.path.exists(f"/proc/{pid}/cwd") and not is_open(port))
+        assert master.poll() is None
+
+
+def test_failing_logins_stop(project, tmp_path, monkeypatch):
+    said, host = [], Host("box", tmp_path)
+    monkeypatch.setattr("paceline._ssh.terminal.say", said.append)
+    monkeypatch.setattr("paceline._ssh.member._RETRY_SECONDS", 0)
+
+    def install(*_):
+        (tmp_path / "key.pub").write_text("")
+        raise Unreachable("cut")
+
+    run = Run("1", ["127.0.0.1:1"], str, [], {}, Files(project, project / "runs"), types.SimpleNamespace(install=install), {"box": ""})
+    wait_for("the last login", Member(host, run).never_joins)
+    assert "Permission denied" in said[-1] and "stops trying" in said[-1]
+
+
+def test_a_private_address_counts_only_if_it_leads_to_this_machine(project, tmp_path, monkeypatch):
+    host = Host("box", tmp_path)  # As behind a jump host, it does not see our address.
+    with host.connected(), socket.create_server(("127.0.0.1", 0)) as server:
+        address = f"0.0.0.0:{server.getsockname()[1]}"  # Every machine has this private address.
+        assert probes.find_direct_address(host, [address]) == address
+        monkeypatch.setattr(probes, "Path", lambda _: tmp_path)  # Our kernel lists no connection.
+        assert probes.find_direct_address(host, [address]) is None
+        assert "/usr/lib/wsl/lib" in host.run("echo $PATH")
+
+
+@pytest.mark.parametrize("setting, line", [
+    ("", "good   box: .* free in .* Mbit/s.* GPU"),
+    ("MaxSessions 1", "wrong  box: .*raise MaxSessions"),
+    ("ForceCommand echo No PTY", 'wrong  box: .*"No PTY".*direct address'),
+    ("ForceCommand echo No PTY >&2; exit 1", 'wrong  box: .*"No PTY".*direct address'),
+])
+def test_doctor_prints_one_line_for_each_host(project, tmp_path, setting, line):
+    append(tmp_path / "sshd", setting)
+    done = subprocess.run([PACELINE, "doctor", "--on", "box,stranger"], capture_output=True, text=True)
+    assert done.returncode == 5 and re.fullmatch(f"{line}.*\nwrong  stranger: Host key.*\n", done.stdout), done

@@ -3,6 +3,7 @@
 import concurrent.futures
 import functools
 import importlib.metadata
+import os
 import pathlib
 import shutil
 import site
@@ -11,9 +12,10 @@ import sys
 import zipfile
 
 import pytest
-from paceline._ssh import packages
+from paceline._ssh import packages, probes
 from paceline._ssh.environment import Environment
 from paceline._ssh.host import HostError
+from paceline._ssh.settings import Settings
 from paceline.errors import InvalidArgument
 from uv import find_uv_bin
 
@@ -43,6 +45,7 @@ def wheel(folder, name, version, needs=()):
 class Host:
     def __init__(self, home):
         self.home, self.cache, self.said, self.sent = home, f"{home}/.cache/paceline", [], []
+        self.settings = Settings()
         write(home / ".config/uv/uv.toml", f'no-index = true\noffline = true\nfind-links = ["{home}/wheels"]')
         write(home / "bin/nvidia-smi", "exit 1")
         (home / "bin/python3").symlink_to(pathlib.Path(sys.executable).resolve())
@@ -61,8 +64,8 @@ class Host:
     def say(self, text):
         self.said.append(text)
 
-    def install(self, remote_python="", wheels=()):
-        return Environment(remote_python, wheels, self.home.parent).install(self, f"{self.home}/work")
+    def install(self, remote_python="", wheels=(), hf_cache=()):
+        return Environment(remote_python, wheels, self.home.parent, hf_cache).install(self, f"{self.home}/work")
 
 
 @pytest.fixture
@@ -92,11 +95,11 @@ def test_a_host_gets_the_same_versions_once_and_its_own_build_of_pytorch(tmp_pat
     for name, version in [("torch", "2.0+cu130"), ("nvidia_cublas", "1"), ("plain", "1"), ("of_conda", "1")]:
         wheel(tmp_path, name, version)
     write(pip("torch", "nvidia_cublas", "plain", "of_conda") / "of_conda-1.dist-info/INSTALLER", "conda")
-    wheel(host.home / "wheels", "torch", "2.0+cpu", needs=["plain>1"])
     wheel(host.home / "wheels", "plain", "2")
-    with pytest.raises(HostError, match=r"(?s)plain==1.*--remote-python"):
+    with pytest.raises(HostError, match=r"(?s)torch==2.0.*--remote-python"):
         host.install()
 
+    wheel(host.home / "wheels", "torch", "2.0+cpu", needs=["plain>1"])
     wheel(host.home / "wheels", "plain", "1", needs=["absent"])
     write(host.home / "bin/nvidia-smi", "exit 0")
     with pytest.raises(HostError, match="cannot use the GPU"):
@@ -108,11 +111,70 @@ def test_a_host_gets_the_same_versions_once_and_its_own_build_of_pytorch(tmp_pat
     with concurrent.futures.ThreadPoolExecutor() as pool:
         words, others = pool.map(host.install, ["", ""])
     assert words == others
-    assert sum("without of-conda==1" in line for line in host.said) == 1
+    assert sum("without of-conda==1" in line for line in host.said) == 2
     assert host.run('"$@" torch-version; "$@" plain-version', *words[:-1]).split() == ["2.0+cpu", "1"]
 
     host.said, host.sent = [], []
-    assert (host.install(), host.said, host.sent) == (words, [], [])
+    assert (host.install(), len(host.said), host.sent) == (words, 1, [])
+
+
+def test_a_package_builds_against_pytorch_or_is_left_out(tmp_path, host, pip):
+    names = ["torch", "torchao", "flash", "broken", "private"]
+    built = {name: wheel(tmp_path, name, "1") for name in names}
+    pip(*names)
+    wheel(host.home / "wheels", "torch", "1")
+    for name, needs in {"flash": "torch", "broken": "compiler"}.items():
+        write(tmp_path / f"{name}-1/pyproject.toml", '[build-system]\nrequires = []\nbuild-backend = "backend"\nbackend-path = ["."]')
+        build = f"def build_wheel(to, *_, **__): return os.path.basename(shutil.copy('{built[name]}', to))"
+        write(tmp_path / f"{name}-1/backend.py", f"import os, shutil, {needs}\n{build}")
+        shutil.make_archive(host.home / f"wheels/{name}-1", "gztar", tmp_path, f"{name}-1")
+    assert host.run('"$@" flash-version', *host.install()[:-1]) == "1\n"
+    assert [name for name in names if f" {name}==1" in host.said[-1]] == ["torchao", "broken", "private"]
+
+
+def test_gpus_of_other_users_are_left_out(host):
+    def choose(*pids, **settings):
+        processes = "".join(f"GPU-{gpu}, {pid}, 900\n" for gpu, pid in enumerate(pids))
+        write(host.home / "bin/nvidia-smi", f"case $1 in *apps*) printf '{processes}';; *) echo '0, GPU-0, A100\n1, GPU-1, T4';; esac")
+        host.settings = Settings(**settings)
+        variables, text = probes.choose_gpus(host, {})
+        return variables.get("CUDA_VISIBLE_DEVICES"), text
+
+    assert choose() == (None, "GPU 0 (A100), GPU 1 (T4)")
+    assert choose(0, os.getpid()) == ("1", "GPU 1 (T4), and not GPU 0, which others use")
+    assert choose(0, 0, gpus=[0]) == (None, "GPU 0 (A100)")
+    with pytest.raises(HostError, match="others use all"):
+        choose(0, 0)
+    with pytest.raises(HostError, match="no GPU 2"):
+        choose(gpus=[2])
+
+
+@pytest.mark.full
+def test_a_host_with_a_gpu_and_pytorch_for_the_cpu_is_named(host):
+    write(host.home / "bin/nvidia-smi", "exit 0")
+    if pytest.importorskip("torch").cuda.is_available():
+        pytest.skip("this PyTorch has a GPU")
+    host.settings = Settings(python=sys.executable)
+    host.install("/absent")
+    assert "uses only the CPU" in host.said[-1]
+
+
+def test_cached_models_and_data_sets_travel_once_and_without_the_token(tmp_path, host, monkeypatch):
+    monkeypatch.setenv("HF_HOME", str(tmp_path / "hf"))
+    for variable in packages.HF_VARIABLES.values():
+        monkeypatch.delenv(variable, raising=False)
+    for name in ("token", "hub/models--me--a/blobs/weights", "hub/models--me--b/snapshots/1/b", "datasets/me___tiny_stories/rows"):
+        write(tmp_path / "hf" / name, f"{os.path.basename(name)} ")
+    for revision in "12":
+        (snapshot := tmp_path / "hf/hub/models--me--a/snapshots" / revision).mkdir(parents=True)
+        (snapshot / "model").symlink_to("../../blobs/weights")
+    with pytest.raises(InvalidArgument, match="me/c is not in"):
+        host.install(sys.executable, hf_cache=["me/c"])
+    host.install(sys.executable, hf_cache=["me/a"])
+    words = host.install(sys.executable, hf_cache=["me/a", "me/TinyStories"])
+    read = 'cat "$HF_HUB_CACHE"/*/snapshots/*/* "$HF_DATASETS_CACHE"/*/*; echo $HF_HUB_OFFLINE'
+    assert host.run('"$@"', *words[:-1], "sh", "-c", read) == "weights weights rows 1\n"
+    assert [name for name in host.sent if not name.startswith(("paceline", ".done"))] == ["snapshots/2/model", "rows"]
 
 
 def test_packages_from_no_index_arrive_without_their_secrets(tmp_path, host, pip):
@@ -120,14 +182,19 @@ def test_packages_from_no_index_arrive_without_their_secrets(tmp_path, host, pip
         write(folder / "pyproject.toml", f'[project]\nname = "{name}"\nversion = "1"')
         write(folder / f"src/{name}/__init__.py", "version = 1")
     outside = tmp_path / "library/src/outside"
-    for name, text in {".env": "hunter2", "token": "hunter2", "key": "PRIVATE KEY-----hunter2", ".gitignore": "token"}.items():
+    for name in (".env", "token", "local_keys.py", "kaggle.json", "../../../elsewhere"):
+        write(outside / name, "hunter2")
+    for name, text in {"key.py": "-----BEGIN PRIVATE KEY-----\nhunter2", "_version.py": "", "generated.py": "", "runs/a.py": ""}.items():
         write(outside / name, text)
+    (outside / "link.py").symlink_to(tmp_path / "elsewhere")
+    write(tmp_path / "library/.gitignore", "token\nlocal_keys.py\n_version.py\ngenerated.py")
+    write(tmp_path / "library/.pacelineignore", "!generated.py")
     subprocess.run(["git", "init", "-q", tmp_path / "library"], check=True)
     folder = pip("-e", ".", "-e", "../library", wheel(tmp_path, "cloned", "3"))
     write(folder / "cloned-3.dist-info/direct_url.json", '{"url": "https://me:hunter2@example.org/x", "vcs_info": {"vcs": "git"}}')
     (host.home / "wheels").mkdir()
     for version in ["4", "56"]:
-        write(outside / "__init__.py", f"version = {version}")
+        write(outside / "__init__.py", f"from . import _version, generated, runs\nversion = {version}")
         write(host.home / "work/src/inside/__init__.py", f"version = {version}")
         script = '"$@" cloned-version; "$@" python -c "import inside, outside; print(inside.version, outside.version)"'
         assert host.run(script, *host.install()[:-1]).split() == ["3", version, version]

@@ -11,6 +11,7 @@ from paceline._ssh.fetch import unpack
 from paceline._ssh.files import Files
 from paceline._ssh.host import HostError
 from paceline._ssh.launch import token_for_hosts
+from paceline._ssh.settings import read_hosts
 from paceline.errors import InvalidArgument
 
 KEY = "-----BEGIN OPENSSH PRIVATE KEY-----\nabc"
@@ -49,7 +50,7 @@ def test_secrets_environments_and_outside_links_stay_unless_the_user_says_otherw
 
 def test_outputs_stay_but_inputs_that_were_edited_during_a_run_travel(root):
     write(root, "data.json")
-    chosen(root).confirm(["a"], False)
+    chosen(root).confirm({"a": []}, False)
     write(root, "runs/1/config.toml", time=100)
     write(root, "out/checkpoint-5/model.pt", "best.pt", "data.json", "new.py", time=150)
     write(root, "runs/1/summary.json", time=200)
@@ -68,14 +69,15 @@ def test_a_home_folder_is_refused(root, monkeypatch):
 def test_ignored_files_and_large_transfers_need_consent_for_each_host(root, capsys, has_repository):
     def asks(*hosts):
         with pytest.raises(InvalidArgument, match="--yes"):
-            chosen(root).confirm(hosts, False)
-        chosen(root).confirm(hosts, True)
-        chosen(root).confirm(hosts, False)
+            chosen(root).confirm(dict.fromkeys(hosts, []), False)
+        chosen(root).confirm(dict.fromkeys(hosts, []), True)
+        chosen(root).confirm(dict.fromkeys(hosts, []), False)
         return capsys.readouterr().err
 
     if has_repository:
         subprocess.run(["git", "init", "-q", root], check=True)
     write(root, ".gitignore", "data/a", text="data/\n")
+    chosen(root).confirm({"one": ["data"]}, False)  # The host has its own.
     assert "data/a" in asks("one")
     assert "data/a" in asks("one", "two")
     write(root, "data/passwords")
@@ -115,3 +117,21 @@ def test_a_hosts_error_cannot_stall_the_search_for_advice(root):
 def test_a_host_gets_the_new_token_only_after_an_expiry(tmp_path, newest, given):
     (tmp_path / "join-token").write_text(f"0.0.0.0:7077/{newest}\ndesk 10.0.0.1:7077\n")
     assert token_for_hosts(tmp_path, "12345678old") == given
+
+
+@pytest.mark.parametrize("text, error", [
+    ("", "must begin with a host"),
+    ("gpus = [0]", "must begin with a host"),
+    ("[a]\n[a]", "line 2"),
+    ("[lab.example.org]", "dots in quotes"),
+    ("[a]\ngpus = 2", "host a: gpus has a wrong value"),
+    ("[a]\ngpus = [true]", "gpus has a wrong value"),
+    ("[a]\ncache = 'relative'", "cache has a wrong value"),
+    ("[a]\nenv = {'A;B' = ''}", "no name of a variable"),
+    ("[a]\ndata = {'../up' = '/a'}", "cannot link"),
+    ("[a]\ndata = {a = '/a', 'a/b' = '/b'}", "cannot link 'a/b'"),
+])
+def test_a_wrong_file_of_hosts_is_refused(tmp_path, text, error):
+    write(tmp_path, "hosts.toml", text=text)
+    with pytest.raises(InvalidArgument, match=f"hosts.toml.*{error}"):
+        read_hosts(f"{tmp_path}/hosts.toml")

@@ -32,6 +32,7 @@ _PROBE = r"""
 mkdir -p "$1" && cd "$1"
 libc=$(getconf GNU_LIBC_VERSION) || { echo "Paceline needs Linux with glibc; use another system or image there" >&2; exit 1; }
 driver=$(cut -d. -f1 /sys/module/nvidia/version 2>/dev/null || ls /dev/kfd /dev/dxg 2>/dev/null || true)
+[ ! -e /dev/dxg ] || driver+=$(nvidia-smi --query-gpu=driver_version --format=csv,noheader | cut -d. -f1)  # WSL2
 printf '%s\0' "$(uname -m)" "${libc#* }" "$driver$UV_TORCH_BACKEND" "$PATH"
 for entry in *; do
   case $entry in python-*) [ -x "$entry/bin/python" ] || continue ;; esac
@@ -41,7 +42,7 @@ done
 
 _CHECK_PYTHON = r"""
 case $1 in "~/"*) set -- "$HOME/${1#??}" ;; esac
-command -v "$1" >/dev/null && [ ! -d "$1" ] || { echo "there is no program $1; give --remote-python the path of a Python" >&2; exit 1; }
+command -v "$1" >/dev/null && [ ! -d "$1" ] || { echo "there is no program $1; correct --remote-python or its setting python" >&2; exit 1; }
 exec "$1" -c 'import sys
 sys.path = [folder for folder in sys.path if folder]
 import importlib.util
@@ -53,6 +54,12 @@ if missing:
 print(sys.executable)'
 """
 
+_CHECK_GPU = r"""
+[ -n "${CUDA_VISIBLE_DEVICES-all}" ] && { [ -e /dev/kfd ] || nvidia-smi -L >/dev/null; } || exit 0
+cd /; "$1" -c 'import torch; torch.cuda.is_available() or print(torch.__version__)' || true
+"""
+_LINK = 'mkdir -p "$(dirname "$2")"; [ -e "$2" ] || ln -sT "$1" "$2" || [ -e "$2" ]'
+
 # Standard input has Packages.pins. Each line of the output is a note for the user.
 _BUILD = r"""
 entry=$1 uv=$2 version=$3 downloads=$4
@@ -62,6 +69,16 @@ fail() {
   exit 1
 }
 add() { "$uv" pip install --quiet --python "$entry/bin/python" "$@"; }
+# Returns 1 if the fault lies with the package.
+try() {
+  timeout "${seconds:-0}" "$uv" pip install --quiet --python "$entry/bin/python" "$@" 2>error &
+  wait $! && return
+  [ $? = 124 ] && return 1
+  grep -qE 'No solution found|Failed to (download and )?build' error && ! grep -qE 'No space left|quota exceeded' error && return 1
+  fail "$(cat error); check its disk and network"
+}
+leave_out() { echo "$1" >>left-out; cat error >>left-out.log; }
+trap 'kill $!; exit 1' TERM  # timeout has its own process group.
 mkdir -p "$entry" && cd "$entry"
 exec 9>.build-lock  # uv itself locks .lock.
 flock 9
@@ -77,29 +94,36 @@ if [ "$("$uv" cache dir)" = "${XDG_CACHE_HOME:-$HOME/.cache}/uv" ]; then
 fi
 "$uv" venv --quiet --no-project --allow-existing --python "$version" "$entry" || fail "uv cannot get Python $version; install it there"
 
-# The list is complete, so uv resolves nothing. Versions that contradict each other then work as they do on the first machine.
-add --no-deps -r index.txt || fail "a package cannot be installed; uninstall it here, set an index in uv.toml there"
-# Conda and Linux distributions have packages that are on no index, and that scripts rarely need.
-add --no-deps -r system.txt 2>/dev/null || for pin in $(cat system.txt); do
-  add --no-deps "$pin" 2>error && continue
-  grep -qE 'No solution found|Failed to build' error || fail "$(cat error); check its disk and network"
-  echo "goes on without $pin, which uv cannot install"
-done
-
-set -- -r torch.txt --excludes index.txt
+# PyTorch comes first, because other packages build against it.
+sed -n '/^torch==/p' torch.txt >first.txt
+set -- -r first.txt --excludes index.txt
 no_torch="PyTorch cannot be installed; set an index or torch-backend in uv.toml there"
 settings=$(cat "${UV_CONFIG_FILE:-${XDG_CONFIG_HOME:-$HOME/.config}/uv/uv.toml}" /etc/uv/uv.toml 2>/dev/null || true)
 if [ -n "$UV_TORCH_BACKEND" ] || echo "$settings" | grep -q '^ *torch-backend'; then
   add "$@" || fail "$no_torch"
 else
-  if ! add "$@" --torch-backend auto 2>/dev/null; then
+  if add "$@" --torch-backend auto 2>/dev/null; then
+    set -- "$@" --torch-backend auto
+  else
     add "$@" || fail "$no_torch"
     echo "got no PyTorch from pytorch.org, and has the build of its usual index"
   fi
-  if nvidia-smi -L >/dev/null 2>&1; then
-    bin/python -c 'import torch; torch.ones(1, device="cuda")' ||
-      fail "this version of PyTorch cannot use the GPU; update the driver, set torch-backend in uv.toml there"
-  fi
+  checks_gpu=${CUDA_VISIBLE_DEVICES-all}
+fi
+for pin in $(grep -v ^torch== torch.txt); do try "$@" "$pin" || leave_out "$pin"; done
+
+# The list is complete, so uv resolves nothing. Versions that contradict each other then work as they do on the first machine.
+# Conda and Linux distributions have many packages that are on no index, so they get a list of their own.
+failed=
+for list in index.txt system.txt; do
+  try --no-deps -r $list || for pin in $(cat $list); do try --no-deps "$pin" || failed+=" $pin"; done
+done
+# These builds now see PyTorch. A compilation of hours must not hold up the host.
+for pin in $failed; do seconds=900 try --no-deps --no-build-isolation "$pin" || leave_out "$pin"; done
+
+if [ -n "$checks_gpu" ] && nvidia-smi -L >/dev/null 2>&1; then  # Another user may have filled the GPU.
+  bin/python -c 'import torch; torch.ones(1, device="cuda")' 2>error || grep -qE 'out of memory|busy or unavailable' error ||
+    fail "this version of PyTorch cannot use the GPU ($(tail -n 1 error)); update the driver, set torch-backend in uv.toml there"
 fi
 sync -f .
 touch .done
@@ -109,7 +133,8 @@ touch .done
 class Environment:
     """What the hosts of one run need. The threads of all hosts share one object."""
 
-    def __init__(self, remote_python: str, wheels: Sequence[str], scratch: Path) -> None:
+    def __init__(self, remote_python: str, wheels: Sequence[str], scratch: Path, hf_cache: Sequence[str] = ()) -> None:
+        self._hub = {folder: files for name in hf_cache for folder, files in packages.from_hugging_face(name).items()}
         self._remote_python = remote_python
         self._scratch = scratch
         self._paceline = packages.paceline()
@@ -133,8 +158,8 @@ class Environment:
         host.run('touch "$1"; "$2" --version || { echo "$3" >&2; exit 1; }', entries[0], program, failure)
 
         paths = [Path(entry).resolve() for entry in os.environ.get("PYTHONPATH", "").split(":") if entry]
-        if self._remote_python:
-            python = host.run(_CHECK_PYTHON, self._remote_python).rstrip("\n")
+        if named := host.settings.python or self._remote_python:
+            python = host.run(_CHECK_PYTHON, named).rstrip("\n")
         else:
             with self._lock:
                 own = self._packages = self._packages or packages.Packages()
@@ -153,11 +178,33 @@ class Environment:
                 pins = "\n".join(own.pins).encode()
                 for note in host.run(_BUILD, venv, f"{uv}/uv", version, downloads, input=pins, seconds=_BUILD_SECONDS).splitlines():
                     host.say(note)
+            if left_out := host.run('cat "$1/left-out" || true', venv).split():
+                host.say(f"goes on without {', '.join(left_out[:100])}. {venv}/left-out.log says why. Delete that folder to try again")
             host.run('touch -c "$@"', venv, *entries)  # The cache keeps what was used last.
             python = f"{venv}/bin/python"
+        if build := host.run(_CHECK_GPU, python, seconds=600).strip():
+            way_out = "name another python, or set UV_TORCH_BACKEND in env, in --on hosts.toml"
+            host.say(f"has a GPU, but its PyTorch {build[-40:]} uses only the CPU; {way_out}")
         copies = [str(folder / source.relative_to(Path.cwd())) for source in paths if source.is_relative_to(Path.cwd())]
+        copies += filter(None, [host.settings.env.get("PYTHONPATH")])
         commands = [os.path.dirname(program), *(f"{entry}/bin" for entry in entries[1:]), os.path.dirname(python), path]
-        return ["env", f"PATH={':'.join(commands)}", f"PYTHONPATH={':'.join(entries + copies)}", f"PACELINE_PYTHON={python}", program]
+        variables = {"PATH": ":".join(commands), "PYTHONPATH": ":".join(entries + copies), "PACELINE_PYTHON": python}
+        variables |= self._place_hub(host, f"{os.path.dirname(folder)}/huggingface", present)
+        return ["env", *(f"{name}={value}" for name, value in variables.items()), program]
+
+    def _place_hub(self, host: Host, cache: str, present: set[str]) -> dict[str, str]:
+        """Returns the variables that make a script use only what --hf-cache names. The host then has this machine's revisions."""
+        variables = {}
+        host.run('[ ! -e "$1" ] || find "$1" -maxdepth 2 -type l -delete', cache)
+        for folder, files in self._hub.items():
+            kind, name = folder.split("/")
+            names = {path: file for file, path in files.items()}  # A file that several revisions share travels once.
+            entry = self._place(host, name, {file: path for path, file in names.items()}, present, is_data=True)
+            for file in files.keys() - names.values():
+                host.run(_LINK, f"{entry}/{names[files[file]]}", f"{entry}/{file}")
+            host.run(f'touch "$1"; {_LINK}', entry, f"{cache}/{folder}")
+            variables |= {"HF_HUB_OFFLINE": "1", packages.HF_VARIABLES[kind]: f"{cache}/{kind}"}
+        return variables
 
     def _read_wheel(self, wheel: str) -> Files:
         try:
@@ -170,7 +217,7 @@ class Environment:
                 raise InvalidArgument(f"{wheel} is not this Paceline: {name} differs", "build both from the same sources", "--remote-wheel")
         return files
 
-    def _place(self, host: Host, kind: str, files: Files, present: set[str]) -> str:
+    def _place(self, host: Host, kind: str, files: Files, present: set[str], is_data: bool = False) -> str:
         """Returns a folder on the host that has these files."""
         entry = f"{host.cache}/envs/{kind}-{_hash([(name, _stamp(files[name])) for name in sorted(files)])}"
         if entry not in present:
@@ -181,8 +228,11 @@ class Environment:
                 for name, source in files.items():
                     copy = Path(stage, name)
                     copy.parent.mkdir(parents=True, exist_ok=True)
-                    copy.write_bytes(_content(source))
-                    copy.chmod(0o700)
+                    if is_data and isinstance(source, Path):
+                        copy.symlink_to(source)
+                    else:
+                        copy.write_bytes(_content(source))
+                        copy.chmod(0o700)
                 host.send(Path(stage), list(files), part)
             # If another run was faster, its folder stays. A folder without .done is the rest of an interrupted deletion.
             publish = 'if [ -d "$2" ] && [ ! -e "$2/.done" ]; then rm -rf "$2"; fi; mv -T "$1" "$2" || [ -e "$2/.done" ]; rm -rf "$1"'

@@ -17,34 +17,51 @@ from pathlib import Path, PurePosixPath
 from typing import IO
 
 from paceline._ssh import terminal
-from paceline._ssh.host import Host, HostError, log_in
+from paceline._ssh.host import Host, HostError, Unreachable, log_in
+from paceline._ssh.settings import Settings, read_hosts
 from paceline._ssh.workspace import Workspace, plain
 from paceline.errors import InvalidArgument
 
 RECORD = "ssh.json"  # File in a run's folder that names its hosts.
 _NEVER_FETCHED = {RECORD, "join-token", "action-token", "owner.key"}  # Later commands would dial what these files name.
 _REPOSITORIES = {".git", ".hg", ".jj", ".sl"}
+_FIND = r"""
+key=$1 run=$2; shift 2
+for cache; do for path in "${cache/#\~/"$HOME"}/folders/$key"-*; do [ ! -e "$path/results/$run" ] || printf '%s\0' "$path"; done; done
+"""
 
 
-def fetch(run: Path, scratch: Path) -> int:
-    """Returns the exit code."""
+def fetch(run: Path, scratch: Path, on: str = "") -> int:
+    """Returns the exit code. `on` has the hosts' new addresses."""
     try:
         record = json.loads((run / RECORD).read_text())
-        hosts, key, name = [Host(name, scratch) for name in record["hosts"]], plain(record["key"]), record["run"]
+        caches, key, name = dict(record.get("caches", {})), plain(record["key"]), record["run"]
+        known = {name: Settings(cache=caches.get(name, "")) for name in record["hosts"]}
         if not name[:1].isdigit() or name != plain(name):
             raise ValueError(name)
     except (OSError, ValueError, LookupError, TypeError) as error:
         raise InvalidArgument(f"{run} did not begin with --on HOST", "name another run from `paceline runs`") from error
+    hosts = [Host(name, scratch, settings) for name, settings in (read_hosts(on) if on else known).items()]
     log_in(hosts)
     code = 0
     for host in hosts:
         try:
             with host.connected():
-                _fetch_from(host, Workspace(host, key, name), run.with_name(name))
+                for path in _find_copies(host, key, name, caches) or [""]:
+                    _fetch_from(host, Workspace(host, key, name, path), run.with_name(name))
         except (HostError, OSError, tarfile.TarError) as error:
             host.say(f"cannot fetch: {error}")
+            if isinstance(error, Unreachable):
+                host.say(f"if it has a new address, type `paceline fetch {name} --on USER@ADDRESS:PORT`")
             code = 4
     return code
+
+
+def _find_copies(host: Host, key: str, run: str, caches: dict[str, str]) -> list[str]:
+    """A copy has the name that its host had in the run. A host that still has its name leaves the others in a shared home alone."""
+    folders = {host.cache, *(f"{cache}/paceline" for cache in caches.values() if cache)}
+    paths = sorted(set(host.run(_FIND, key, run, *folders).split("\0")[:-1]))
+    return [path for path in paths[:100] if host.name not in caches or path.endswith(f"/{key}-{plain(host.name)}")]
 
 
 def _fetch_from(host: Host, workspace: Workspace, run: Path) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import copy
 import hashlib
 import itertools
 import json
@@ -12,7 +13,7 @@ import shutil
 import socket
 import subprocess
 import sys
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 
 import pathspec
@@ -22,19 +23,20 @@ from paceline._ssh.host import timestamp
 from paceline.errors import InvalidArgument
 
 _LARGE_BYTES = 2 * 10**9
-_SECRETS = ["owner.key", "join-token", "action-token", "*.p12", "*.pfx", "*.ppk"]
+_SECRETS = ["owner.key", "join-token", "action-token", "hosts.toml", "kaggle.json", "*.p12", "*.pfx", "*.ppk"]
 _DEFAULTS = pathspec.GitIgnoreSpec.from_lines([".*", "__pycache__/", "/runs/", *_SECRETS])
 _PRIVATE_KEY = re.compile(rb"-----BEGIN [A-Z0-9 ]*PRIVATE KEY[A-Z ]*-----(\s|\\n)+\w")
+_BUILT = re.compile(r"(\.so(\.\d+)*|/_?version\.py)$")
 _MAX_KEY_BYTES = 1 << 15
 SOURCES = (".py", ".sh", ".toml", ".yaml", ".yml")  # People write these while a run trains.
 
 
 class Files:
-    """All names are relative to `root`."""
+    """All names are relative to `root`. With `package`, only that file or folder counts."""
 
-    def __init__(self, root: Path, runs: Path) -> None:
+    def __init__(self, root: Path, runs: Path, package: str = "") -> None:
         self.root, self._runs = root.resolve(), runs.resolve()
-        if Path.home().resolve().is_relative_to(self.root) or self.root.parent == Path("/home"):
+        if not package and (Path.home().resolve().is_relative_to(self.root) or self.root.parent == Path("/home")):
             raise InvalidArgument(f"{root} is or holds a home folder", "move the project into a folder of its own", "--on")
         self.key = hashlib.sha256(os.fsencode(f"{socket.gethostname()}:{self.root}")).hexdigest()[:12]
         self.sizes: dict[str, int] = {}
@@ -53,17 +55,34 @@ class Files:
             self._rules = pathspec.GitIgnoreSpec.from_lines(rules.read_text().splitlines() if rules.exists() else [])
         except ValueError as error:
             raise InvalidArgument(str(error), "use the syntax of .gitignore", rules.name) from error
-        self._walk("", [str(self.root)])
+        parent, slash, name = package.rpartition("/")
+        self._walk(parent + slash, [str(self.root / parent)], only=name)
 
-    def confirm(self, hosts: Sequence[str], is_allowed: bool) -> None:
-        """Raises an error unless these hosts may have the files."""
+    def without(self, places: Iterable[str]) -> Files:
+        """Leaves out these names, and all below them."""
+        rest, prefixes = copy.copy(self), tuple(f"{place}/" for place in places)
+        rest.sizes = {name: size for name, size in self.sizes.items() if not f"{name}/".startswith(prefixes)}
+        rest.stamps = {name: self.stamps[name] for name in rest.sizes}
+        rest.folders = [name for name in self.folders if not f"{name}/".startswith(prefixes)]
+        return rest
+
+    def of_package(self) -> list[str]:
+        """Every editable package travels, used or not, so nobody is asked. What git ignores stays, except for the products of a build."""
+        unsure = [name for name in self.sizes if not _BUILT.search(name) and self._rules.check_file(name).include is None]
+        left = self._ignored(unsure) | {name for name, reason in self._left.items() if reason}
+        if left:
+            terminal.say(f"not sent (possible secrets); a line !/NAME in {self.root}/.pacelineignore sends one:\n  {terminal.some(left)}")
+        return [name for name in self.sizes if name not in left]
+
+    def confirm(self, hosts: Mapping[str, Iterable[str]], is_allowed: bool) -> None:
+        """Raises an error unless these hosts may have the files. `hosts` has the names of each host's own data."""
         for reason in sorted(set(self._left.values()) - {""}):
             left = [name for name, why in self._left.items() if why == reason]
             lines = [f"\n  {terminal.some(names, 3)}" for names in _by_folder(left)]
             terminal.say(f"not sent ({reason}); a line !/NAME in .pacelineignore sends one:{''.join(lines)}")
-        known = [self._allowed.setdefault(host, {}) for host in hosts]
-        ignored = self._ignored([name for name in self.sizes if any(name not in listed for listed in known)])
-        growth = max(sum(max(0, size - listed.get(name, 0)) for name, size in self.sizes.items()) for listed in known)
+        known = [(self._allowed.setdefault(host, {}), self.without(data).sizes) for host, data in hosts.items()]
+        ignored = self._ignored([name for listed, sizes in known for name in sizes if name not in listed])
+        growth = max(sum(max(0, size - listed.get(name, 0)) for name, size in sizes.items()) for listed, sizes in known)
         if ignored:
             lines = [f"\n  {terminal.some(part)} ({terminal.size(sum(self.sizes[name] for name in part))})" for part in _by_folder(ignored)]
             terminal.say(f"git ignores these files, so they may hold secrets:{''.join(lines)}")
@@ -73,16 +92,20 @@ class Files:
                 print(f"paceline: {question}? [y/N] ", end="", file=sys.stderr, flush=True)
             if not sys.stdin.isatty() or sys.stdin.readline().strip().lower() not in ("y", "yes"):
                 raise InvalidArgument(f"Paceline needs your consent to {question}", "add --yes, or list files in .pacelineignore", "--on")
-        for listed in known:
-            listed.update(self.sizes | dict.fromkeys(self.folders, 0))
+        for listed, sizes in known:
+            listed.update(sizes | dict.fromkeys(self.folders, 0))
         with contextlib.suppress(OSError):  # The next run then asks again.
             self._record.parent.mkdir(0o700, parents=True, exist_ok=True)
             self._record.write_text(json.dumps(self._allowed))
 
     def is_unchanged(self, name: str) -> bool:
+        return self.stamp_now(name) == self.stamps[name]
+
+    def stamp_now(self, name: str) -> str:
+        """Returns nothing for a missing file. A host may choose the name, and must learn nothing about other folders."""
         with contextlib.suppress(OSError):
-            return _stamp(os.stat(f"{self.root}/{name}")) == self.stamps[name]
-        return False
+            return "" if ".." in name.split("/") else _stamp(os.stat(f"{self.root}/{name}"))
+        return ""
 
     def is_ignored(self, name: str) -> bool:
         """Says whether .pacelineignore lists a name. On a host, a link may stand for a folder."""
@@ -104,9 +127,11 @@ class Files:
                 return f"The working folder has another path there. Write {name} in place of {word}"
         return ""
 
-    def _walk(self, folder: str, above: list[str]) -> None:
+    def _walk(self, folder: str, above: list[str], only: str = "") -> None:
         """`above` has the real paths of this folder and its parents. pathlib is too slow for a data set of small files."""
         for entry in sorted(os.scandir(above[-1]), key=lambda entry: entry.name):
+            if only not in ("", entry.name):
+                continue
             name, real = folder + entry.name, os.path.realpath(entry) if entry.is_symlink() else entry.path
             if real != f"{self.root}/{name}":
                 self._targets[name] = os.path.relpath(real, self.root)

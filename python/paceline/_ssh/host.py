@@ -4,6 +4,7 @@ Invariants:
   (1) Scripts and their arguments travel on standard input. So no command line shows them, and the login shell never parses them.
   (2) Commands and tunnels end with the connection, on both sides. The connection ends with this process, or after a silence.
   (3) `ssh` asks questions only in `log_in`. No option here changes its check of host keys.
+  (4) The user's own ControlMaster stays open. On it, "the connection" is the session that runs _HOLD.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ import io
 import os
 import re
 import secrets
+import select
 import shlex
 import shutil
 import signal
@@ -21,13 +23,14 @@ import subprocess
 import tarfile
 import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent import futures
 from os import fsdecode, fsencode
 from pathlib import Path
 from typing import IO, Any
 
 from paceline._ssh import terminal
+from paceline._ssh.settings import Settings
 from paceline.errors import InvalidArgument
 
 Feed = Callable[[IO[bytes]], object]  # Writes the standard input of a command.
@@ -42,23 +45,30 @@ _MAX_ANSWER_BYTES = 1 << 28
 _CHUNK_BYTES = 1 << 16
 
 # The null byte ends whatever the login has printed. Without a terminal, sshd sends no signal when the connection ends.
-# So a loop in the background ends the script's processes if the script has lost its parent.
+# So a loop in the background ends the script's processes if the script has lost its parent, or if _HOLD has ended.
+# Over SSH, WSL2 lacks nvidia-smi in PATH, and uv then chooses PyTorch for the CPU.
 _PROLOGUE = r"""
 printf '\0'
-(while grep -q "^PPid:.$PPID$" /proc/$$/status; do sleep 1; done; [ ! -e /proc/$$/cwd ] || kill 0) </dev/null &>/dev/null & disown
+PATH=$PATH:/usr/lib/wsl/lib
+(while grep -q "^PPid:.$PPID$" /proc/$$/status && [ -e /proc/${holder:-$$}/cwd ]; do sleep 1; done
+ [ ! -e /proc/$$/cwd ] || kill 0) </dev/null &>/dev/null & disown
 """
 # After a cut, the process of sshd that serves this connection would keep the tunnel's port for hours.
 _HOLD = r"""
-cache=${XDG_CACHE_HOME:-$HOME/.cache}/paceline
-mkdir -p -m 700 "$cache"
-printf '%s\n' "$cache" "$HOME" "${SSH_CONNECTION%% *}" "$(rsync --version &>/dev/null && echo yes)"
-while read -r -t 30; do :; done
-if grep -q ^sshd /proc/$PPID/comm; then kill $PPID; fi
+cache=${1:-${XDG_CACHE_HOME:-$HOME/.cache}}/paceline
+cache=${cache/#\~/"$HOME"}
+mkdir -p -m 700 "$cache" && [ -z "$1" -o -O "$cache" ] || { echo "$cache is not yours; name another cache in --on hosts.toml" >&2; exit 1; }
+printf '%s\n' "$cache" "$HOME" "${SSH_CONNECTION%% *}" "$(rsync --version &>/dev/null && echo yes)" $$
+while read -r -t 30; do echo; done
+if [ "$2" = own ] && grep -q ^sshd /proc/$PPID/comm; then kill $PPID; fi
 """
+_PROXY = "`{ssh} bash --version` must work. If that is a provider's proxy, name the machine's direct address and TCP port"
+UNKNOWN_NAME = "Could not resolve"  # A laptop without a network gets this too.
 _REFUSALS = {
-    "Could not resolve": "check the name, or add it to ~/.ssh/config",
+    UNKNOWN_NAME: "check the name, or add it to ~/.ssh/config",
     "Host key verification failed": "type `{ssh}` once, and check the key that it shows",
-    r"Permission denied \(\D|Too many authentication": "use ssh-copy-id or ssh-add, so that `{ssh}` works without a question",
+    r"Permission denied \(\D|Too many authentication": "use ssh-copy-id or ssh-add, or keep `{ssh}` open with ControlMaster",
+    "Session open refused": "Paceline needs three sessions at once, so raise MaxSessions in its sshd_config, or use `paceline join`",
     "listen port 0": "set AllowTcpForwarding in its sshd_config, or let it reach the run's port",  # Another port may just be busy.
 }
 
@@ -78,18 +88,23 @@ class Refused(Unreachable):
 class Host:
     """`scratch` is a private folder. `ssh` starts there, because the path of its control socket must be short."""
 
-    def __init__(self, name: str, scratch: Path) -> None:
+    def __init__(self, name: str, scratch: Path, settings: Settings | None = None) -> None:
         if not (parts := _NAME.fullmatch(name)):
             raise InvalidArgument(f"'{name}' is no [USER@]HOST[:PORT]", "write for example gpubox,me@203.0.113.5:40022", "--on")
         if not shutil.which("ssh"):
             raise InvalidArgument("there is no ssh in PATH", "install OpenSSH's client", "--on")
         self.name, self._scratch = name, scratch
+        self.settings = settings or Settings()
         self._target = [*(["-p", parts[4]] if parts[4] else []), (parts[1] or "") + (parts[2] or parts[3])]
         self.login = shlex.join(["ssh", *self._target])
         self.cache = self.home = self._socket = ""
         self.caller = ""  # This machine's IP address, as the host sees it.
         self._has_rsync = False
         self._master: subprocess.Popen[bytes] | None = None
+        self._holder = ""  # Process ID of _HOLD there.
+        self._is_borrowed = False  # Whether the connection is the user's ControlMaster.
+        self._commands: set[subprocess.Popen[bytes]] = set()
+        self._canceller: subprocess.Popen[bytes] | None = None  # Process that cancels the tunnel when its input ends.
 
     def say(self, text: str) -> None:
         terminal.say(f"{self.name}: {text}")
@@ -106,26 +121,36 @@ class Host:
 
     def connect(self, asks: bool = False) -> None:
         def beat(stream: IO[bytes]) -> None:
-            stream.write(_request(_HOLD, []))
+            stream.write(self._request(_HOLD, [self.settings.cache, "borrowed" if self._is_borrowed else "own"]))
             while stream.write(b"\n"):
                 stream.flush()
                 time.sleep(2)  # Interval of the heartbeat that _HOLD reads.
 
-        self._socket = secrets.token_hex(8)
-        words = self._ssh("ControlMaster=yes", *(_ASKING_OPTIONS if asks else []))
+        self.disconnect()
+        is_stale = self._is_borrowed and not self._holder  # The last try on the user's connection has failed.
+        borrowed = "" if is_stale else self._find_control_master()
+        self._socket, self._is_borrowed, self._holder = borrowed or secrets.token_hex(8), bool(borrowed), ""
+        words = self._shared() if borrowed else self._ssh("ControlMaster=yes", *(_ASKING_OPTIONS if asks else []))
         self._master, wait = self._start([*words, _SHELL], beat, keeps_terminal=asks)
         output = self._master.stdout
         assert output
-        with _deadline(self._master, 300 if asks else 60), terminal.lend(self._master.pid) if asks else contextlib.nullcontext():
-            is_quiet = not _skip_login(output)  # rsync fails if the login prints.
-            answer = [fsdecode(output.readline(_CHUNK_BYTES)).rstrip("\n") for _ in range(4)]
+        with _deadline(self._master.kill, 300 if asks else 60), terminal.lend(self._master.pid) if asks else contextlib.nullcontext():
+            printed, has_shell = _skip_login(output)
+            answer = [fsdecode(output.readline(_CHUNK_BYTES)).rstrip("\n") for _ in range(5)]
             if not answer[0]:
                 if self._master.wait() == -signal.SIGINT and asks:
                     raise KeyboardInterrupt
-                wait()
-                raise HostError(f"it runs no commands; check that `{self.login} bash --version` works")
-        self.cache, self.home, self.caller, rsync = answer
-        self._has_rsync = bool(rsync and is_quiet and shutil.which("rsync"))
+                try:
+                    errors = wait()
+                except HostError as error:
+                    if has_shell or (isinstance(error, Unreachable) and not printed and "exec request failed" not in str(error)):
+                        raise
+                    errors = str(error)
+                text = " ".join(f"{printed} {errors}".split())[-500:]
+                raise HostError(f'it runs no commands, and says "{text}"; {_PROXY.format(ssh=self.login)}')
+        self.cache, self.home, self.caller, rsync, self._holder = answer
+        self._has_rsync = bool(rsync and not printed and shutil.which("rsync"))  # rsync fails if the login prints.
+        threading.Thread(target=self._watch, args=[self._master, output], daemon=True).start()
 
     def is_connected(self) -> bool:
         return self._master is not None and self._master.poll() is None
@@ -136,11 +161,19 @@ class Host:
             with contextlib.suppress(ProcessLookupError):
                 os.killpg(self._master.pid, signal.SIGKILL)  # A jump host has an `ssh` of its own.
             self._master.wait()
+        for command in self._commands.copy():
+            command.terminate()
+        canceller, self._canceller = self._canceller, None
+        if canceller:
+            canceller.communicate()
 
     def tunnel(self, port: int, address: str) -> int:
         """Forwards a port of the host's loopback to `address`, and returns the port. 0 takes a free one."""
-        words = ["ssh", "-F", "/dev/null", "-S", self._socket, "-O", "forward", "-R", f"127.0.0.1:{port}:{address}", "host"]
-        with self._output(words, lambda _: None, 60) as output:
+        forward = ["-R", f"127.0.0.1:{port}:{address}"]
+        if self._is_borrowed:  # The tunnel must also end if this process is killed.
+            cancel = ["sh", "-c", 'cat; timeout 5 "$@" 2>/dev/null', "sh", *_control(self._socket, "cancel", *forward)]
+            self._canceller = subprocess.Popen(cancel, stdin=subprocess.PIPE, start_new_session=True)
+        with self._output(_control(self._socket, "forward", *forward), lambda _: None, 60) as output:
             answer = output.read()
         return port or int(answer)
 
@@ -152,9 +185,24 @@ class Host:
     @contextlib.contextmanager
     def stream(self, script: str, *args: str, feed: Feed = lambda _: None, seconds: float = threading.TIMEOUT_MAX) -> Iterator[IO[bytes]]:
         """Like `run`, for much input or output. By default the script may last as long as the connection."""
-        with self._output([*self._shared(), _SHELL], lambda to: (to.write(_request(script, args)), feed(to)), seconds) as output:
+        with self._output([*self._shared(), _SHELL], lambda to: (to.write(self._request(script, args)), feed(to)), seconds) as output:
             _skip_login(output)
             yield output
+
+    @contextlib.contextmanager
+    def holding(self, script: str, *args: str) -> Iterator[str]:
+        """Yields the script's first line. The script's input stays open until the block ends."""
+        released = threading.Event()
+
+        def hold(stream: IO[bytes]) -> None:
+            stream.flush()
+            released.wait()
+
+        with contextlib.ExitStack() as stack:
+            with _deadline(self.disconnect, 60):
+                line = stack.enter_context(self.stream(script, *args, feed=hold)).readline(1000)
+            stack.callback(released.set)
+            yield fsdecode(line)
 
     def send(self, folder: Path, names: Sequence[str], to: str) -> None:
         """Copies files with their modes and times. A link arrives as the file that it points to."""
@@ -172,6 +220,25 @@ class Host:
                 if done := re.match(r" *(\d{1,18}) ", line):
                     show(int(done[1]))
 
+    def _find_control_master(self) -> str:
+        """Returns the socket of a connection that the user has opened, or nothing."""
+        with contextlib.suppress(subprocess.SubprocessError):
+            config = subprocess.run(["ssh", "-G", *self._target], capture_output=True, timeout=15).stdout
+            if path := re.search(r"^controlpath (.+)", fsdecode(config), re.MULTILINE):
+                subprocess.run(_control(path[1], "check"), capture_output=True, timeout=15, check=True)
+                return os.path.abspath(path[1])
+        return ""
+
+    def _watch(self, master: subprocess.Popen[bytes], echo: IO[bytes]) -> None:
+        """The user's ControlMaster may never notice a cut. So _HOLD answers each heartbeat."""
+        while select.select([echo], [], [], 60)[0] and os.read(echo.fileno(), _CHUNK_BYTES):
+            pass
+        if master is self._master and self._is_borrowed and self.is_connected():
+            self.disconnect()
+
+    def _request(self, script: str, args: Sequence[str]) -> bytes:
+        return fsencode(f"holder={shlex.quote(self._holder)}{_PROLOGUE}{exports(self.settings.env)}set -- {shlex.join(args)}\n{script}\0")
+
     def _ssh(self, *options: str) -> list[str]:
         return ["ssh", "-S", self._socket, *(f"-o{option}" for option in [*options, *_OPTIONS]), *self._target]
 
@@ -181,15 +248,17 @@ class Host:
 
     @contextlib.contextmanager
     def _output(self, words: list[str], feed: Feed, seconds: float) -> Iterator[IO[bytes]]:
+        if not self.is_connected():
+            raise Unreachable("the connection has ended")
         process, wait = self._start(words, feed)
         assert process.stdout
-        assert self._master
-        with _deadline(self._master, seconds):  # The master holds the command's streams.
+        self._commands = {process, *(command for command in self._commands if command.returncode is None)}
+        with _deadline(self.disconnect, seconds):  # The master holds the command's streams.
             with process.stdout:
                 yield process.stdout
             wait()
 
-    def _start(self, words: list[str], feed: Feed, keeps_terminal: bool = False) -> tuple[subprocess.Popen[bytes], Callable[[], None]]:
+    def _start(self, words: list[str], feed: Feed, keeps_terminal: bool = False) -> tuple[subprocess.Popen[bytes], Callable[[], str]]:
         """Also returns a function that awaits the end, and raises the error. Ctrl+C spares the process, because a run needs it to save."""
         pipe = subprocess.PIPE
         group: dict[str, Any] = {"preexec_fn": os.setpgrp} if keeps_terminal else {"start_new_session": True}
@@ -211,13 +280,15 @@ class Host:
                     if terminal.belongs_to(process.pid):  # The line may explain a question.
                         self.say(errors[-1])
 
-        def wait() -> None:
+        def wait() -> str:
             code = process.wait()
             reader.join(5)
             if own_errors and not isinstance(own_errors[0], BrokenPipeError):
                 raise own_errors[0]
+            text = "\n  ".join(filter(None, errors.copy()))
             if code:
-                raise self._explain(code, "\n  ".join(filter(None, errors.copy())))
+                raise self._explain(code, text)
+            return text
 
         threading.Thread(target=write, args=[process.stdin], daemon=True).start()
         reader = threading.Thread(target=read, args=[process.stderr], daemon=True)
@@ -226,9 +297,9 @@ class Host:
 
     def _explain(self, code: int, text: str) -> HostError:
         if re.search("No space left|quota exceeded|Wrote only", text):
-            return HostError(f"its disk is full; make room for {self.cache or '~/.cache'}, or set XDG_CACHE_HOME there to a larger disk")
+            return HostError(f"its disk is full; make room for {self.cache or '~/.cache'}, or name another cache in --on hosts.toml")
         if code != 255 and (self.is_connected() or (code > 0 and not self.cache)):  # The first login may fail too, as without bash.
-            return HostError(text or f"a command has failed with exit code {code}; check that `{self.login} bash --version` works")
+            return HostError(text or f"a command has failed with exit code {code}")
         for pattern, fix in _REFUSALS.items():
             if line := re.search(f".*({pattern}).*", text):
                 return Refused(f"{line[0].strip(' .')}; {fix.format(ssh=self.login)}")
@@ -257,19 +328,27 @@ def timestamp(nanoseconds: int) -> str:
     return "{}.{:09}".format(*divmod(nanoseconds, 10**9))
 
 
-def _request(script: str, args: Sequence[str]) -> bytes:
-    return fsencode(f"{_PROLOGUE}set -- {shlex.join(args)}\n{script}\0")
+def exports(variables: Mapping[str, str]) -> str:
+    """Returns lines for bash. A PATH comes before the host's own, which has the tools that our scripts need."""
+    return "".join(f"export {name}={shlex.quote(value)}{':$PATH' if name == 'PATH' else ''}\n" for name, value in variables.items())
 
 
-def _skip_login(output: IO[bytes]) -> int:
-    """Reads up to the prologue's null byte, and returns the number of bytes before it."""
-    return next((count for count in range(_CHUNK_BYTES) if output.read(1) in (b"\0", b"")), _CHUNK_BYTES)
+def _control(socket: str, *words: str) -> list[str]:
+    return ["ssh", "-F", "/dev/null", "-S", socket, "-O", *words, "host"]
+
+
+def _skip_login(output: IO[bytes]) -> tuple[str, bool]:
+    """Returns what comes before the prologue's null byte, and whether that byte has come."""
+    printed = bytearray()
+    while (byte := output.read(1)) not in (b"\0", b"") and len(printed) < _CHUNK_BYTES:
+        printed += byte
+    return printed.decode(errors="replace"), byte == b"\0"
 
 
 @contextlib.contextmanager
-def _deadline(process: subprocess.Popen[bytes], seconds: float) -> Iterator[None]:
+def _deadline(stop: Callable[[], None], seconds: float) -> Iterator[None]:
     due = time.monotonic() + seconds
-    timer = threading.Timer(seconds, process.kill)
+    timer = threading.Timer(seconds, stop)
     timer.daemon = True
     timer.start()
     try:

@@ -20,6 +20,7 @@ from paceline._ssh.fetch import RECORD
 from paceline._ssh.files import Files
 from paceline._ssh.host import Host, log_in
 from paceline._ssh.member import Member, Run
+from paceline._ssh.settings import VARIABLE, read_hosts
 from paceline.errors import InvalidArgument
 
 _MINORITY_SECONDS = 300  # Hosts that cannot go on without the first machine then save and end.
@@ -35,25 +36,28 @@ class Request:
     runs: str
     script: list[str]  # With the options that say how to start it, such as -m.
     options: list[str]  # Options for the run on this machine.
-    min_machines: int  # It is 1 with --open, because other machines may join then.
+    min_machines: int  # It is 1 if --open lets other machines join.
     remote_python: str
     remote_wheel: list[str]
     env: list[str]
+    hf_cache: list[str]
     yes: bool
 
 
 def launch(request: Request, scratch: Path) -> int:
     """Returns the exit code."""
-    names = list(dict.fromkeys(request.on.split(",")))
-    hosts = [Host(name, scratch) for name in names]
+    hosts = [Host(name, scratch, settings) for name, settings in read_hosts(request.on).items()]
+    names = [host.name for host in hosts]
     if request.min_machines > len(hosts) + 1:
         raise InvalidArgument(f"the run has only {len(hosts) + 1} machines", "name more with --on, or add --open", "--min-machines")
     for name in request.env:
-        if not re.fullmatch(r"[A-Za-z_]\w*", name, re.ASCII) or name not in os.environ:
+        if not re.fullmatch(VARIABLE, name) or name not in os.environ:
             raise InvalidArgument(f"cannot pass on {name.partition('=')[0]}", "export the variable, and give only its name", "--env")
     files = Files(Path.cwd(), Path(request.runs))
-    packages = Environment(request.remote_python, request.remote_wheel, scratch)
-    files.confirm(names, request.yes)
+    if request.on.endswith(".toml"):  # It may hold one host's secrets.
+        files = files.without([os.path.relpath(request.on), os.path.relpath(os.path.realpath(request.on))])
+    packages = Environment(request.remote_python, request.remote_wheel, scratch, request.hf_cache)
+    files.confirm({host.name: host.settings.data for host in hosts}, request.yes)
     log_in(hosts)
 
     invitation = scratch / "invitation"
@@ -64,7 +68,8 @@ def launch(request: Request, scratch: Path) -> int:
     path, *keys = invitation.read_text().splitlines()
     invitation.unlink()
     folder = Path(path)
-    (folder / RECORD).write_text(json.dumps({"run": folder.name, "key": files.key, "hosts": names}))
+    caches = {host.name: host.settings.cache for host in hosts}
+    (folder / RECORD).write_text(json.dumps({"run": folder.name, "key": files.key, "hosts": names, "caches": caches}))
     run = Run(
         name=folder.name,
         addresses=[key.partition("/")[0] for key in keys],
@@ -77,12 +82,12 @@ def launch(request: Request, scratch: Path) -> int:
     )
     terminal.say(f"setting up {terminal.some(names)}. If this machine fails, `paceline fetch` brings the model home later")
     members = [Member(host, run) for host in hosts]
-    is_hopeless = False
+    is_hopeless = _waits_in_vain(first, folder, members, request.min_machines - 1)
+    if is_hopeless:
+        terminal.say("too few machines are left for --min-machines")
+        first.terminate()
     while not _has_ended(first, 0.2):
-        if not is_hopeless and 1 + sum(not member.never_joins() for member in members) < request.min_machines:
-            is_hopeless = True
-            terminal.say("too few machines are left for --min-machines")
-            first.terminate()
+        pass
     terminal.run_process = 0
     run.over.set()
     _finish(members, folder, first.returncode)
@@ -118,6 +123,19 @@ def _start(request: Request, invitation: Path) -> subprocess.Popen[bytes]:
             signal.signal(number, pass_on)
     terminal.run_process = first.pid
     return first
+
+
+def _waits_in_vain(first: subprocess.Popen[bytes], folder: Path, members: list[Member], needed: int) -> bool:
+    """Returns True as soon as fewer than `needed` hosts can come, and False once the run has begun to train."""
+    while needed > 0 and not _has_ended(first, 0.5):
+        are_too_few = sum(not member.never_joins() for member in members) < needed
+        with contextlib.suppress(subprocess.TimeoutExpired, ValueError, KeyError):
+            status = subprocess.run([environment.program(), "status", "--json", folder], capture_output=True, timeout=30).stdout
+            if json.loads(status)["phase"] not in ("starting", "waiting"):
+                return False
+        if are_too_few:
+            return True
+    return False
 
 
 def _finish(members: list[Member], folder: Path, code: int) -> None:

@@ -3,20 +3,20 @@
 from __future__ import annotations
 
 import dataclasses
-import ipaddress
 import os
 import re
 import threading
 from collections.abc import Callable
 import time
 
-from paceline._ssh import terminal
+from paceline._ssh import probes, terminal
 from paceline._ssh.environment import Environment
 from paceline._ssh.files import Files
-from paceline._ssh.host import Host, HostError, Refused, Unreachable
+from paceline._ssh.host import UNKNOWN_NAME, Host, HostError, Refused, Unreachable
 from paceline._ssh.workspace import Workspace
 
-_PROBE = """if timeout 2 bash --norc -c ': <"/dev/tcp/$0/$1"' "$@"; then echo open; fi"""
+_NO_HUB = re.compile(r"n't connect to 'http|n't reach .{1,200}Hub|gated (repo|dataset)|LocalEntryNotFound|RepositoryNotFound|OfflineMode")
+_MAX_DENIALS = 3  # fail2ban's default bans after five.
 _RETRY_SECONDS = 3
 _REFUSED = "5"  # Exit code.
 
@@ -46,6 +46,8 @@ class Member:
         self._port = 0  # Port of the tunnel there. It is 0 until the tunnel has first worked.
         self._shown = 0  # Bytes of the script's output.
         self._has_joined = False
+        self._has_failed = False  # Whether its last `paceline join` has failed.
+        self._denials = 0  # Failed logins in a row.
         self._outage: type[Exception] | None = None  # Kind of the last failure to connect, until the host is back.
         self._starting = threading.Lock()  # No host joins after `finish` has looked.
         self._finished = threading.Event()
@@ -53,7 +55,7 @@ class Member:
         self._thread.start()
 
     def never_joins(self) -> bool:
-        return not self._has_joined and not self._thread.is_alive()
+        return self._has_failed or (not (self._has_joined and self._direct) and not self._thread.is_alive())
 
     def finish(self, must_end: bool, has_model: bool) -> None:
         """Call it once the run is over on the first machine. Unless it `must_end`, the host may finish the run."""
@@ -90,7 +92,7 @@ class Member:
                 with self._host.connected():
                     pause = 0
                     if not self._has_route():
-                        self._direct = self._find_direct_address()
+                        self._direct = probes.find_direct_address(self._host, self._run.addresses)
                         routes[name] = routes[name] or ("direct" if self._direct else "tunnel")
                     self._take_part()
             except Exception as error:  # Whatever has happened, the user learns which host is missing.
@@ -100,27 +102,18 @@ class Member:
                 if not isinstance(error, Unreachable) or (isinstance(error, Refused) and not self._has_route()):
                     terminal.say(f"{name} does not train: {error}")
                     return
+                self._denials += isinstance(error, Refused) and UNKNOWN_NAME not in str(error)
+                if self._denials == _MAX_DENIALS:
+                    self._host.say(f"{error}. Paceline stops trying, so that the host does not ban you")
+                    return
                 if self._outage not in (type(error), Refused):
                     is_cut = self._has_route() and not isinstance(error, Refused)
-                    self._host.say(f"{'the SSH connection is lost' if is_cut else error}; trying again until the run ends")
+                    self._host.say(f"{'the SSH connection is lost' if is_cut else error}; trying again")
                     self._outage = type(error)
             pause = min(pause + _RETRY_SECONDS, 30)
 
     def _has_route(self) -> bool:
         return bool(self._direct or self._port)
-
-    def _find_direct_address(self) -> str | None:
-        """In the host's network, a private address may be another machine's. So it counts only if the host has seen us come from it."""
-        for address in self._run.addresses:
-            ip, _, port = re.sub(r"[][]", "", address).rpartition(":")
-            try:
-                parsed = ipaddress.ip_address(ip)
-                is_ours = parsed.is_global or (ip == self._host.caller and not parsed.is_loopback)
-            except ValueError:  # A name from --advertise.
-                is_ours = True
-            if is_ours and self._host.run(_PROBE, ip, port):
-                return address
-        return None
 
     def _take_part(self) -> None:
         """Lasts as long as one connection."""
@@ -134,6 +127,7 @@ class Member:
             self._outage = None
         if not is_running:
             self._set_up(workspace)
+        self._denials = 0
         for line in workspace.follow(self._shown):
             self._shown += len(line)
             host.say(line.decode(errors="replace").rstrip())
@@ -171,12 +165,18 @@ class Member:
         if listens and not self._direct:
             raise HostError("it needs a tunnel, and the others have begun with direct links; stop the run, and add --resume latest")
         address = self._direct or f"127.0.0.1:{self._port}"
+        free_gpus, choice = probes.choose_gpus(self._host, run.variables)
+        if free_gpus:
+            self._host.say(f"takes {choice}")
+        variables = run.variables | self._host.settings.env | free_gpus
+        script = [*run.script, *self._host.settings.arguments]
         with self._starting:
             if run.over.is_set():
                 raise HostError("the run has ended")
             self._host.say(f"starts, {'with a direct link' if self._direct else 'through the SSH tunnel'}")
             self._has_joined, self._shown, self._token = True, 0, run.token()
-            workspace.join(paceline, run.script if listens else ["--no-listen", *run.script], f"{address}/{self._token}", run.variables)
+            self._has_failed = False
+            workspace.join(paceline, script if listens else ["--no-listen", *script], f"{address}/{self._token}", variables)
 
     def _report_end(self, workspace: Workspace) -> None:
         code, last_line, log = workspace.outcome()
@@ -186,10 +186,13 @@ class Member:
         text = f"its script has failed:\n{tracebacks[-1]}" if tracebacks else last_line.removeprefix("paceline: ")
         error = text.rpartition("\n")[2].replace(f"{workspace.folder}/", "").replace(f"{workspace.path}/", "../")
         advice = ""
-        if re.search(r"(?i)not ?found|no such|no file|not exist|n't find|unable to find", error):
+        if tracebacks and _NO_HUB.search("".join(tracebacks[-2:])):
+            text = f"it cannot download from Hugging Face. Load each model and data set once here, and add --hf-cache NAME\n{error}"
+        elif re.search(r"(?i)not ?found|no such|no file|not exist|n't find|unable to find", error):
             files = self._run.files
             advice = files.advice(error) or files.advice(error.replace(os.path.join(self._host.home, ""), "~/"))
         terminal.say(f"{self._host.name} does not train: {text or 'it has ended without a word; is its disk full?'}\n{advice}".rstrip())
+        self._has_failed = True
 
     def _leave(self, must_end: bool, has_model: bool) -> None:
         workspace = self._workspace()
@@ -200,6 +203,7 @@ class Member:
             return
         if has_model:
             workspace.drop_spare_model()
+        workspace.keep_downloads(self._run.files)
         if results := workspace.results():
             what = f"{terminal.size(sum(results.values()))} of results in {workspace.path}/results"
             self._host.say(f"keeps {what} until you type `paceline fetch{'' if self._run.name in results else ' ' + max(results)}`")

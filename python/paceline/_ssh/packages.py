@@ -1,4 +1,4 @@
-"""Lists what this machine's Python has installed, in the form in which it goes to another machine.
+"""Lists what this machine's Python has installed or cached, in the form in which it goes to another machine.
 
 A package from an index travels as its name and version. Any other package travels as its installed files. So a host
 needs no git, no compiler and no credentials, and it never sees the address from which a package came.
@@ -12,10 +12,12 @@ import json
 import os
 import pkgutil
 import re
-import subprocess
 from pathlib import Path
+from urllib.parse import unquote, urlparse
 
 from paceline._base.environment import program
+from paceline._ssh.files import Files as Folder
+from paceline.errors import InvalidArgument
 
 Files = dict[str, Path | bytes]  # The content of a folder for PYTHONPATH, by relative path. Commands are in bin/.
 
@@ -23,6 +25,7 @@ Files = dict[str, Path | bytes]  # The content of a folder for PYTHONPATH, by re
 _TORCH = {"torch", "torchvision", "torchaudio", "torchcodec", "torchao", "xformers"}
 # The host's build of PyTorch brings its own choice of these packages.
 _GPU_LIBRARY = re.compile(r"nvidia-(cu|nv|nccl).*|cuda-(toolkit|bindings)|(pytorch-)?triton(-rocm|-xpu)?|rocm(-sdk.*)?")
+HF_VARIABLES = {"hub": "HF_HUB_CACHE", "datasets": "HF_DATASETS_CACHE"}  # Without a network, `datasets` reads only its own cache.
 
 
 class Packages:
@@ -62,9 +65,9 @@ class Packages:
                 elif not is_editable or file.parts[0].endswith(".dist-info"):
                     self.files[str(file)] = path
             if is_editable:
-                self._add_sources(name, package)
+                self._add_sources(name, package, Path(unquote(urlparse(json.loads(origin)["url"]).path)).resolve())
 
-    def _add_sources(self, name: str, package: importlib.metadata.Distribution) -> None:
+    def _add_sources(self, name: str, package: importlib.metadata.Distribution, project: Path) -> None:
         modules = (package.read_text("top_level.txt") or "").split()
         if not modules:  # Only setuptools writes that file.
             roots = [line for file in package.files or [] if file.suffix == ".pth" for line in file.read_text().splitlines()]
@@ -73,10 +76,8 @@ class Packages:
             for source in filter(Path.exists, map(Path, spec.submodule_search_locations or [str(spec.origin)])):
                 if source.parent.resolve().is_relative_to(Path.cwd()) and source.stem == spec.name:
                     self.paths.append(source.parent.resolve())
-                elif source.is_dir():
-                    self.files |= _without_private(_tree(source, spec.name), source)
                 else:
-                    self.files[source.name] = source
+                    self.files |= _without_secrets(source.resolve(), spec.name if source.is_dir() else source.name, project)
 
 
 def paceline() -> Files:
@@ -88,21 +89,34 @@ def paceline() -> Files:
     return files
 
 
+def from_hugging_face(name: str) -> dict[str, dict[str, Path]]:
+    """Returns the cached files of a model or data set, by folder, such as hub/models--gpt2."""
+    home = os.environ.get("HF_HOME") or f"{os.environ.get('XDG_CACHE_HOME') or '~/.cache'}/huggingface"
+    hub, datasets = (Path(os.environ.get(variable) or f"{home}/{cache}").expanduser() for cache, variable in HF_VARIABLES.items())
+    repositories = [f"{kind}--{name.replace('/', '--')}" for kind in ("models", "datasets")]
+    folders = {f"hub/{folder}": hub / folder for folder in repositories if (hub / folder / "snapshots").is_dir()}
+    key = re.sub("[_/]", "", name).lower()  # `datasets` keeps me/TinyStories in me___tiny_stories.
+    folders |= {f"datasets/{path.name}": path for path in datasets.glob("*") if path.name.replace("_", "").lower() == key}
+    if not folders:
+        raise InvalidArgument(f"{name} is not in {hub}", "load it once on this machine, and name it as the script does", "--hf-cache")
+    return {folder: _cached_files(path) for folder, path in folders.items()}
+
+
+def _cached_files(folder: Path) -> dict[str, Path]:
+    """Snapshots are links to blobs. A data set's locks and results of map() change with each run."""
+    files = {str(path.relative_to(folder)): path.resolve() for path in sorted(folder.rglob("*")) if path.is_file()}
+    return {name: path for name, path in files.items() if not re.search(r"^blobs/|\.lock$|/cache-\w+\.arrow$", name)}
+
+
 def _tree(folder: Path, to: str) -> dict[str, Path]:
     files = {f"{to}/{path.relative_to(folder)}": path for path in folder.rglob("*") if path.is_file()}
     return {name: path for name, path in files.items() if "/." not in name and "/__pycache__/" not in name}
 
 
-def _without_private(files: dict[str, Path], folder: Path) -> dict[str, Path]:
-    """Leaves out links that leave the folder, private keys and what git ignores, except modules that a build has written."""
-    listed = subprocess.run("git ls-files -z --others --ignored --exclude-standard", shell=True, cwd=folder, capture_output=True)
-    ignored = {folder / name for name in os.fsdecode(listed.stdout).split("\0")}
-    return {
-        name: path
-        for name, path in files.items()
-        if path.suffix in (".py", ".so")
-        or (path not in ignored and path.resolve().is_relative_to(folder.resolve()) and b"PRIVATE KEY-----" not in path.read_bytes())
-    }
+def _without_secrets(source: Path, to: str, project: Path) -> dict[str, Path]:
+    root = project if project in source.parents else source.parent
+    package = str(source.relative_to(root))
+    return {to + name.removeprefix(package): root / name for name in Folder(root, root / "runs", package).of_package()}
 
 
 def _command(path: Path) -> bytes:

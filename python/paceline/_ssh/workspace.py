@@ -4,30 +4,33 @@
     current        The name of the run that has used the copy last, until its files have moved to its results.
     inputs         The list of the copy's files before that run.
     sent           The names of the files that Paceline has put into the copy.
+    kept           The downloads in the copy, each with the stamp of the first machine's file of that name.
+    links          The names of the links to the host's own data.
     results/RUN/   The run's folder, and in files/ what its script has written.
 
 Invariants:
   (1) `paceline join` holds the file `lock`, and outlives the connection. So it can finish a run without the first machine.
-  (2) Before anything changes or deletes the copy, `settle` moves the script's files out.
+  (2) Before anything changes or deletes the copy, `settle` moves the script's files out. Only downloads stay (`keep_downloads`).
   (3) Only a complete fetch deletes a script's file, or a model that the first machine lacks.
   (4) The copy gets a file only as it was when the run began. Otherwise machines could train with different settings.
   (5) A run holds the file `reserved` from before its transfer until `paceline join` runs. So no other run changes its copy.
-  (6) A transfer and the cache's clean-up delete only the files in `sent`, bytecode and empty folders.
+  (6) A transfer and the cache's clean-up delete only what `sent` and `links` name, outdated downloads, bytecode and empty folders.
 """
 
 from __future__ import annotations
 
+import collections
 import contextlib
 import os
 import re
-import shlex
-import threading
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import IO
 
 from paceline._ssh import terminal
 from paceline._ssh.files import SOURCES, Files
-from paceline._ssh.host import Host, HostError
+from paceline._ssh.host import Host, HostError, exports
+
+_MAX_COPIED_BYTES = 10**8  # Larger downloads do not come home.
 
 # Descriptor 9 is the lock of this copy. Descriptor 8 is the lock of the cache, which runs share and _PRUNE needs alone.
 _COMMON = r"""
@@ -50,6 +53,11 @@ settle() {
   list | LC_ALL=C comm -z -13 inputs - | cut -z -d ' ' -f 4- | move_to "$PWD/results/$(<current)/files"
   rm current
 }
+unlink_data() {
+  touch links
+  while IFS= read -r -d '' name; do [ ! -L "work/$name" ] || rm "work/$name"; done <links
+  rm links
+}
 # Python takes bytecode as current if the source has the same size and second.
 delete() (
   cd work; xargs -0r rm -f --
@@ -60,10 +68,26 @@ delete() (
 _RESERVE = "exec 7>>reserved; if flock -n 7; then echo yes; else echo no; fi; cat"
 _STATE = "if is_current; then echo ours; fi; flock -n 9 || echo busy $(<pid)"
 _LIST = """
-flock -w 10 9; settle; touch .
+flock -w 10 9; settle; unlink_data; touch .
 for entry in results/*; do has_results "$entry" 2>/dev/null || rm -rf "$entry"; done
 list
 """
+_LINK = r"""
+[ -r "$2" ] || { echo "it cannot read $2; create that, or correct its setting data" >&2; exit 1; }
+[ ! -e "work/$1" -a ! -L "work/$1" ] || { echo "$PWD/work/$1 is in the way of the link to $2; move it there, or delete it" >&2; exit 1; }
+printf '%s\0' "$1" >>links
+mkdir -p "$(dirname "work/$1")"; ln -sT "$2" "work/$1"
+"""
+# Prints the run, its files, and the names that have changed since its training began. Archives set old times, but not ctime.
+_WRITTEN = r"""
+flock -n 9 && [ -e current ] || exit 0
+began=$(ls -tr "results/$(<current)"/{runs,earlier/*}/latest/training-began 2>/dev/null | head -n 1)
+[ -n "$began" ] || exit 0
+printf '%s\0/' "$(<current)"; list | LC_ALL=C comm -z -13 inputs -
+printf '\0/'; find work -name __pycache__ -prune -o ! -type d -cnewer "$began" -printf '%P\0'
+"""
+_IF_CURRENT = "flock -n 9 && is_current || exit 0\n"
+_COPY = _IF_CURRENT + 'mkdir -p "$result/files"; cd work; xargs -0 cp -P --remove-destination --parents -t "$result/files" --'
 _START = r"""
 flock -w 10 9; exec 8<>../../lock; flock -s 8
 mkdir -p "$result/earlier"
@@ -114,7 +138,7 @@ unused envs 12 | while read -r entry; do rm -rf deleted; [ ! -e "$entry" ] || mv
 rm -rf deleted
 unused folders 8 | while read -r entry; do
   [ ! -e "$entry/work" ] || (
-    cd "$entry"; settle; touch sent
+    cd "$entry"; settle; unlink_data; touch sent
     list | cut -z -d ' ' -f 4- | LC_ALL=C sort -z | LC_ALL=C comm -z -12 sent - | delete
     rm -f sent inputs out err; rmdir work || true; touch -d @0 .)
   if [ ! -e "$entry/work" ] && rmdir "$entry/results"; then rm -rf "$entry"; fi
@@ -125,9 +149,9 @@ done
 class Workspace:
     """Each name of a host has its own, because hosts may share a home folder."""
 
-    def __init__(self, host: Host, key: str, run: str) -> None:
+    def __init__(self, host: Host, key: str, run: str, path: str = "") -> None:
         self._host, self._run = host, run
-        self.path = f"{host.cache}/folders/{key}-{plain(host.name)}"
+        self.path = path or f"{host.cache}/folders/{key}-{plain(host.name)}"
         self.folder = f"{self.path}/work"
 
     def state(self) -> tuple[bool, str]:
@@ -139,23 +163,18 @@ class Workspace:
     @contextlib.contextmanager
     def reserve(self) -> Iterator[bool]:
         """Yields False if another run sets up the copy. The reservation ends with the connection at the latest."""
-        released = threading.Event()
-
-        def hold(stream: IO[bytes]) -> None:
-            stream.flush()
-            released.wait()
-
-        with self._host.stream(_COMMON + _RESERVE, self.path, self._run, feed=hold) as output:
-            try:
-                yield output.readline(10) == b"yes\n"
-            finally:
-                released.set()
+        with self._host.holding(_COMMON + _RESERVE, self.path, self._run) as answer:
+            yield answer == "yes\n"
 
     def update(self, files: Files) -> None:
         """Makes the copy equal to the working folder, except for ignored files and those that somebody else has put there."""
-        there = {line.split(" ", 3)[-1]: line for line in self._call(_LIST).split("\0") if line}
+        files = files.without(self._host.settings.data)
+        self.keep_downloads(files)
+        there = self._drop_outdated_downloads(files, _by_name(self._call(_LIST)))
         changed = [name for name, stamp in files.stamps.items() if there.get(name) != f"{stamp} {name}"]
-        self._make_room(files, set(there), changed)
+        self._make_room(files, there, changed)
+        for name, path in self._host.settings.data.items():
+            self._call(_LINK, name, self._host.home + path[1:] if path.startswith("~") else path)
         if files.folders:
             self._call("cd work; xargs -0 mkdir -p --", names=files.folders)
         if changed:
@@ -164,10 +183,30 @@ class Workspace:
             self._send(files, [name for name in changed if name.endswith(SOURCES)])  # The user may edit them while the data travels.
             self._send(files, [name for name in changed if not name.endswith(SOURCES)])
 
+    def keep_downloads(self, files: Files | None = None) -> None:
+        """A download is a new file or folder that the last run's script has completed before its training began."""
+        run, listing, late = (self._call(_WRITTEN) + "\0/\0/").split("\0/")[:3]
+        written, sent = _by_name(listing), self._read("sent")
+        known = {folder for name in sent for folder in _folders_of(name)}
+        tops = {name: next((folder for folder in _folders_of(name) if folder not in known), name) for name in written}
+        outputs = {*sent, *(tops.get(name) for name in late.split("\0"))}
+        kept = {name: line for name, line in written.items() if tops[name] not in outputs}
+        if not kept:
+            return
+        sizes: collections.Counter[str] = collections.Counter()
+        for name, line in kept.items():
+            sizes[tops[name]] += _size([line])
+        last = Workspace(self._host, "", run, self.path)
+        if small := [name for name in kept if sizes[tops[name]] <= _MAX_COPIED_BYTES]:  # They may be results too, such as settings.
+            last._call(_COPY, names=small)
+        twins = [f"{stamp}\t{line}" for name, line in kept.items() if files and (stamp := files.stamp_now(name))]
+        last._call(_IF_CURRENT + "sort -z >>kept", names=twins)
+        last._call(_IF_CURRENT + "LC_ALL=C sort -z inputs - >inputs.new; mv inputs.new inputs", names=kept.values())
+        self._host.say(f"keeps {terminal.some(sizes)} ({terminal.size(sizes.total())}) in {self.folder} for later runs")
+
     def join(self, paceline: Sequence[str], words: Sequence[str], token: str, variables: Mapping[str, str]) -> None:
-        exports = "".join(f"export {name}={shlex.quote(value)}\n" for name, value in variables.items())
         options = ["--page=off", f"--set=run.dir={self.path}/results/{self._run}/runs", "--set=cluster.join_timeout=60"]
-        self._call(_START, token, exports, *paceline, "join", "-", *options, *words)
+        self._call(_START, token, exports(variables), *paceline, "join", "-", *options, *words)
 
     def follow(self, offset: int) -> Iterator[bytes]:
         """Yields the lines that a main worker prints there, until `paceline join` ends."""
@@ -186,6 +225,7 @@ class Workspace:
 
     def results(self) -> dict[str, int]:
         """Returns the bytes of each run whose results nobody has fetched."""
+        self.keep_downloads()
         return {run: int(size) for size, run in _RESULT.findall(self._call(_RESULTS))}
 
     def pack(self) -> contextlib.AbstractContextManager[IO[bytes]]:
@@ -199,14 +239,24 @@ class Workspace:
         with contextlib.suppress(HostError):  # The next run tries again.
             self._call(_PRUNE)
 
-    def _make_room(self, files: Files, there: set[str], changed: list[str]) -> None:
-        sent = set(self._call("touch sent; cat sent").split("\0"))
-        if in_the_way := (there - sent) & {*changed, *files.folders}:
+    def _drop_outdated_downloads(self, files: Files, there: Mapping[str, str]) -> dict[str, str]:
+        """A user who deletes or renews a script's cache at home expects a new one on the hosts too. Returns the other files."""
+        twins = {line: stamp for stamp, _, line in (entry.partition("\t") for entry in self._read("kept"))}
+        if outdated := {name for name, line in there.items() if line in twins and twins[line] != files.stamp_now(name)}:
+            self._host.say(f"deletes the downloads that have changed or vanished on this machine: {terminal.some(outdated)}")
+            self._call("delete", names=outdated)
+            self._call("sort -z >kept", names=[f"{twins[line]}\t{line}" for line in there.values() if line in twins])
+        return {name: line for name, line in there.items() if name not in outdated}
+
+    def _make_room(self, files: Files, there: Mapping[str, str], changed: list[str]) -> None:
+        sent = set(self._read("sent"))
+        if in_the_way := (there.keys() - sent) & {*changed, *files.folders}:
             self._call('move_to "$result/files/replaced"', names=in_the_way)
             self._host.say(f"moves its own {terminal.some(in_the_way)} to this run's results, to make room for the folder's files")
-        surplus = {name for name in there - in_the_way - files.sizes.keys() if not files.is_ignored(name)}
+        surplus = {name for name in there.keys() - in_the_way - files.sizes.keys() if not files.is_ignored(name)}
         if own := surplus - sent:
-            self._host.say(f"keeps files that Paceline has not sent: {terminal.some(own)}")
+            size = terminal.size(_size(there[name] for name in own))
+            self._host.say(f"keeps {size} in {self.folder} that Paceline has not sent: {terminal.some(own)}")
         self._call("delete", names=surplus & sent)
         self._call("LC_ALL=C sort -z >sent.new; mv sent.new sent", names=files.sizes)
 
@@ -223,6 +273,9 @@ class Workspace:
             self._call("cd work; xargs -0 rm -f --", names=edited)
             self._host.say(f"does not get what has changed since the run began: {terminal.some(edited)}")
 
+    def _read(self, listing: str) -> list[str]:
+        return self._call('touch "$1"; cat "$1"', listing).split("\0")
+
     def _call(self, script: str, *args: str, names: Iterable[str] = ()) -> str:
         return self._host.run(_COMMON + script, self.path, self._run, *args, input=os.fsencode("\0".join(names)), seconds=600)
 
@@ -230,3 +283,16 @@ class Workspace:
 def plain(name: str) -> str:
     """Returns a host's name as a part of a path."""
     return re.sub(r"[^\w.@-]", "_", name)
+
+
+def _by_name(listing: str) -> dict[str, str]:
+    return {line.split(" ", 3)[-1]: line for line in listing.split("\0") if re.match(r"\d{1,18} ", line)}
+
+
+def _size(lines: Iterable[str]) -> int:
+    return sum(int(line.partition(" ")[0]) for line in lines)
+
+
+def _folders_of(name: str) -> Iterator[str]:
+    """Yields the outermost folder first. A host chooses the name, so its length needs a bound."""
+    return (name[: slash.start()] for slash in re.finditer("/", name[:1000]))

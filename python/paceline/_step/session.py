@@ -662,6 +662,8 @@ def current() -> Session:
     assert environment.settings
 
     def connect_process(setup: Setup, enrollment: Enrollment, replica: Replica) -> Backend:
+        with contextlib.suppress(OSError):  # `--on` tells a script's downloads from its results by this file's time.
+            open(f"{setup.settings.folder_now()}/training-began", "x").close()
         backend = connect(setup, enrollment, replica)
         environment.follow_main_worker()
         watchdog.start(setup.settings, lambda: backend.finish(False, False) if backend.replicates else None)
