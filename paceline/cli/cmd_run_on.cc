@@ -66,7 +66,7 @@ int cmd_run_on(const RunArgs& args, const std::vector<std::string>& words) {
   const bool is_open = args.open.is_given && !args.open.value.starts_with("127.");
   const report::Json request{{"on", args.on},
                              {"runs", runs_folder(args)},
-                             {"min_machines", is_open ? 1 : args.min_machines.value_or(1)},
+                             {"min_machines", is_open ? 0 : args.min_machines.value_or(1)},
                              {"remote_python", ssh.python},
                              {"remote_wheel", ssh.wheels},
                              {"env", ssh.variables},

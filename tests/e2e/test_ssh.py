@@ -21,7 +21,7 @@ from conftest import PACELINE, ROOT, hear_ctrl_c, wait_for
 from paceline._ssh import probes
 from paceline._ssh.files import Files
 from paceline._ssh.host import Host, HostError, Unreachable
-from paceline._ssh.member import Member, Run
+from paceline._ssh.member import Ending, Member, Run
 from paceline._ssh.settings import Settings
 from paceline._ssh.workspace import Workspace
 
@@ -127,6 +127,25 @@ def test_a_host_survives_a_cut_and_the_first_machine_and_fetch_brings_its_result
     assert {path.name for path in tmp_path.glob("the home/.cache/paceline/folders/*/work/*")} == {ODD, "train.py", "download"}
 
 
+@pytest.mark.parametrize(("trust", "sleeps"), [("owner", False), ("all", True)])
+def test_a_first_machine_without_a_worker_gets_the_output_the_files_and_the_exit_code(project, tmp_path, capfd, trust, sleeps):
+    append(project / "train.py", 'print("\\033[1mout"); print("error", file=sys.stderr)')
+    first, said = start(project, "box", ODD, "-np", "0", "--trust", trust)
+    wait_for("steps on the host", (tmp_path / "trains-0").exists)
+    home = [pid for pid in processes(tmp_path) if sleeps and os.path.realpath(f"/proc/{pid}/cwd") == str(project)]
+    for pid in home:
+        os.kill(pid, signal.SIGSTOP)
+    (tmp_path / "enough").touch()
+    wait_for("the end on the host", lambda: any(tmp_path.glob("the home/.cache/paceline/folders/*/code")))
+    for pid in home:
+        os.kill(pid, signal.SIGCONT)
+    assert first.wait(60) == 0, said()
+    assert capfd.readouterr().out == "out\n" and "\nerror\n" in said() and ("decide the weights" in said()) == (trust == "owner")
+    assert any(project.glob("runs/*-box/files/result")) and any(project.glob("runs/*/checkpoints/final.safetensors"))
+    assert not (project / "result").exists()
+    wait_for("the end of all processes", lambda: not processes(tmp_path))
+
+
 def test_a_file_that_a_late_host_misses_is_named_and_ctrl_c_ends_everything(project, tmp_path):
     (tmp_path / "outside").touch()
     config = (tmp_path / "config").read_text()
@@ -167,7 +186,7 @@ def test_only_changes_travel_and_results_outlast_transfers_and_the_bound_of_the_
             workspace = Workspace(host, "key", run)
             workspace.update(Files(project, project / "runs"))
             workspace.join(["sh", "-c", "ls; cat train.py >>model"], [], "", {})
-            assert list(workspace.follow(0)) == [f"{ODD}\n".encode(), b"train.py\n"]
+            assert b"".join(workspace.follow(0)).decode() == f"{ODD}\ntrain.py\n"
         assert "sending train.py (1 bytes)" in capsys.readouterr().err.splitlines()[-1]
 
         for name in ("edited", "deleted"):
@@ -228,7 +247,7 @@ def test_a_run_that_installs_keeps_another_run_out_of_its_copy(project, tmp_path
     wait_for("both scripts", lambda: len(seen.read_text()) == 2)
     over.set()
     for member in members:
-        member.finish(True, False)
+        member.finish(Ending(must_end=True))
     assert seen.read_text() == "12"
 
 

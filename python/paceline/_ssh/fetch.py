@@ -48,7 +48,7 @@ def fetch(run: Path, scratch: Path, on: str = "") -> int:
         try:
             with host.connected():
                 for path in _find_copies(host, key, name, caches) or [""]:
-                    _fetch_from(host, Workspace(host, key, name, path), run.with_name(name))
+                    fetch_from(host, Workspace(host, key, name, path), run.with_name(name))
         except (HostError, OSError, tarfile.TarError) as error:
             host.say(f"cannot fetch: {error}")
             if isinstance(error, Unreachable):
@@ -64,7 +64,7 @@ def _find_copies(host: Host, key: str, run: str, caches: dict[str, str]) -> list
     return [path for path in paths[:100] if host.name not in caches or path.endswith(f"/{key}-{plain(host.name)}")]
 
 
-def _fetch_from(host: Host, workspace: Workspace, run: Path) -> None:
+def fetch_from(host: Host, workspace: Workspace, run: Path) -> None:
     is_ours, stop = workspace.state()
     if is_ours and stop:
         raise HostError(f"the run has not ended there; try again later, or first let it save and end with `{stop}`")

@@ -18,6 +18,7 @@ from pathlib import Path
 
 import pathspec
 
+from paceline._base.environment import state_folder
 from paceline._ssh import terminal
 from paceline._ssh.host import timestamp
 from paceline.errors import InvalidArgument
@@ -44,7 +45,7 @@ class Files:
         self.folders: list[str] = []
         self._targets: dict[str, str] = {}  # The real name of each link, and of all below it.
         self._left: dict[str, str] = {}  # Names that stay at home, each with a reason if the user may not expect it.
-        self._record = Path(os.environ.get("XDG_STATE_HOME") or Path.home() / ".local/state", "paceline", f"{self.key}.json")
+        self._record = state_folder() / f"{self.key}.json"
         self._allowed: dict[str, dict[str, int]] = {}  # For each host, the names and sizes that it may have.
         with contextlib.suppress(OSError, ValueError):
             self._allowed = json.loads(self._record.read_text())

@@ -13,14 +13,17 @@ import subprocess
 import threading
 from pathlib import Path
 
+import tomli
+
 from paceline._base import environment
 from paceline._ssh import terminal
 from paceline._ssh.environment import Environment
 from paceline._ssh.fetch import RECORD
 from paceline._ssh.files import Files
 from paceline._ssh.host import Host, log_in
-from paceline._ssh.member import Member, Run
+from paceline._ssh.member import Ending, Member, Run
 from paceline._ssh.settings import VARIABLE, read_hosts
+from paceline._ssh.workspace import has_main_worker
 from paceline.errors import InvalidArgument
 
 _MINORITY_SECONDS = 300  # Hosts that cannot go on without the first machine then save and end.
@@ -36,7 +39,7 @@ class Request:
     runs: str
     script: list[str]  # With the options that say how to start it, such as -m.
     options: list[str]  # Options for the run on this machine.
-    min_machines: int  # It is 1 if --open lets other machines join.
+    min_machines: int  # It is 0 if --open lets other machines join.
     remote_python: str
     remote_wheel: list[str]
     env: list[str]
@@ -79,19 +82,19 @@ def launch(request: Request, scratch: Path) -> int:
         files=files,
         environment=packages,
         routes=dict.fromkeys(names, ""),
+        has_own_worker=tomli.loads((folder / "config.toml").read_text())["cluster"]["workers"] > 0,
     )
     terminal.say(f"setting up {terminal.some(names)}. If this machine fails, `paceline fetch` brings the model home later")
     members = [Member(host, run) for host in hosts]
-    is_hopeless = _waits_in_vain(first, folder, members, request.min_machines - 1)
-    if is_hopeless:
-        terminal.say("too few machines are left for --min-machines")
+    needed = max(request.min_machines - 1, int(request.min_machines > 0 and not run.has_own_worker))
+    if is_hopeless := _waits_in_vain(first, folder, members, needed):
+        terminal.say("too few machines are left for --min-machines" if request.min_machines > 1 else "no machine is left to train")
         first.terminate()
-    while not _has_ended(first, 0.2):
-        pass
+    code = _await_end(first, [] if run.has_own_worker else members)
     terminal.run_process = 0
     run.over.set()
-    _finish(members, folder, first.returncode)
-    return 4 if is_hopeless else _exit_code(first)
+    code = _finish(members, _ending(folder, code), code)
+    return 4 if is_hopeless else code
 
 
 def token_for_hosts(folder: Path, first: str) -> str:
@@ -138,18 +141,39 @@ def _waits_in_vain(first: subprocess.Popen[bytes], folder: Path, members: list[M
     return False
 
 
-def _finish(members: list[Member], folder: Path, code: int) -> None:
-    is_home = False  # Whether this machine has led to the end, with the main worker.
+def _await_end(first: subprocess.Popen[bytes], members: list[Member]) -> int:
+    """Returns the run's exit code. If the hosts have ended the run while this machine slept, nobody is left to tell its agent."""
+    while not _has_ended(first, 0.2):
+        codes = [member.run_code for member in members if member.run_code is not None]
+        if codes and not any(member.is_running for member in members) and not _has_ended(first, 3):
+            first.kill()
+            first.wait()
+            return min(codes)
+    return _exit_code(first)
+
+
+def _ending(folder: Path, code: int) -> Ending:
+    has_led = is_main = False
     with contextlib.suppress(OSError, ValueError, LookupError, TypeError):
-        last = json.loads((folder / "map.json").read_text())  # docs/reference/json.md describes it.
-        is_home = last["has_ended"] and last["leader"] == last["self"] and last["main_worker"] < last["hosts"][0]["workers"]
-    must_end = is_home or code > 128  # The user has stopped the run with a signal.
-    has_model = is_home and any((folder / f"checkpoints/{name}.safetensors").exists() for name in ("final", "last"))
-    threads = [threading.Thread(target=member.finish, args=(must_end, has_model), daemon=True) for member in members]
+        last = json.loads(text := (folder / "map.json").read_text())  # docs/reference/json.md describes it.
+        has_led, is_main = last["has_ended"] and last["leader"] == last["self"], has_main_worker(text)
+    is_home = has_led and is_main
+    has_model = (folder / "checkpoints/final.safetensors").exists() or (is_home and (folder / "checkpoints/last.safetensors").exists())
+    # Above 128, the user has stopped the run with a signal.
+    return Ending(is_home or code == 0 or code > 128, has_led and has_model, code == 0, None if is_home else folder, is_main)
+
+
+def _finish(members: list[Member], ending: Ending, code: int) -> int:
+    """Returns the exit code. It is 0 only if the main script has ended well, and its files are on this machine."""
+    threads = [threading.Thread(target=member.finish, args=(ending,), daemon=True) for member in members]
     for thread in threads:
         thread.start()
     for thread in threads:
         thread.join()
+    if code or ending.has_main_worker:
+        return code
+    codes = [member.script_code for member in members if member.script_code is not None]
+    return min(codes, default=4 if any(member.is_running for member in members) else 0)
 
 
 def _with_relative_script(words: list[str], root: Path) -> list[str]:

@@ -5,14 +5,18 @@ from __future__ import annotations
 import dataclasses
 import os
 import re
+import tarfile
 import threading
-from collections.abc import Callable
 import time
+from collections.abc import Callable
+from pathlib import Path
 
 from paceline._ssh import probes, terminal
 from paceline._ssh.environment import Environment
+from paceline._ssh.fetch import fetch_from
 from paceline._ssh.files import Files
 from paceline._ssh.host import UNKNOWN_NAME, Host, HostError, Refused, Unreachable
+from paceline._ssh.output import Output
 from paceline._ssh.workspace import Workspace
 
 _NO_HUB = re.compile(r"n't connect to 'http|n't reach .{1,200}Hub|gated (repo|dataset)|LocalEntryNotFound|RepositoryNotFound|OfflineMode")
@@ -34,6 +38,18 @@ class Run:
     environment: Environment
     routes: dict[str, str]  # What each host's first try has found: direct, tunnel or down. Only its Member writes it.
     over: threading.Event = dataclasses.field(default_factory=threading.Event)
+    has_own_worker: bool = True  # Whether the first machine runs the script too.
+
+
+@dataclasses.dataclass(frozen=True)
+class Ending:
+    """How the run has ended on the first machine."""
+
+    must_end: bool  # Otherwise a host may finish the run.
+    has_model: bool = False
+    is_complete: bool = False  # A main script on a host may still save or upload.
+    fetches_beside: Path | None = None  # The run's folder, if a host has the model or the main script's files.
+    has_main_worker: bool = True
 
 
 class Member:
@@ -44,12 +60,16 @@ class Member:
         self._token = ""  # Token of the last join.
         self._direct: str | None = None  # Address at which the host reaches the run without a tunnel.
         self._port = 0  # Port of the tunnel there. It is 0 until the tunnel has first worked.
-        self._shown = 0  # Bytes of the script's output.
+        self._output = Output(host.name, not run.has_own_worker)
+        self.is_running = False  # Whether `paceline join` ran there when the host was last reached.
+        self.run_code: int | None = None  # Its exit code, if it has led the run to the end.
+        self.script_code: int | None = None  # The same if it has had the main worker. It is 4 until the files are home.
         self._has_joined = False
         self._has_failed = False  # Whether its last `paceline join` has failed.
         self._denials = 0  # Failed logins in a row.
         self._outage: type[Exception] | None = None  # Kind of the last failure to connect, until the host is back.
         self._starting = threading.Lock()  # No host joins after `finish` has looked.
+        self._following = threading.Lock()
         self._finished = threading.Event()
         self._thread = threading.Thread(target=self._keep, daemon=True)
         self._thread.start()
@@ -57,28 +77,27 @@ class Member:
     def never_joins(self) -> bool:
         return self._has_failed or (not (self._has_joined and self._direct) and not self._thread.is_alive())
 
-    def finish(self, must_end: bool, has_model: bool) -> None:
-        """Call it once the run is over on the first machine. Unless it `must_end`, the host may finish the run."""
+    def finish(self, ending: Ending) -> None:
+        """Call it once the run is over on the first machine."""
         with self._starting:
             has_joined = self._has_joined
         try:
             if has_joined:
                 try:
-                    self._leave(must_end, has_model)
+                    self._leave(ending)
                 except Unreachable:  # The host may be back by now, and would train on alone.
                     self._stop_thread()
                     self._host.connect()
-                    self._leave(must_end, has_model)
-            elif self._thread.is_alive() and has_model:
+                    self._leave(ending)
+            elif self._thread.is_alive() and ending.has_model:
                 self._host.say("was not ready before the run ended; --min-machines waits for it")
-        except HostError as error:
+        except (HostError, OSError, tarfile.TarError) as error:
             self._host.say(f"{error}. If it still trains, it finishes alone, or saves and ends; `paceline fetch` brings its results")
         finally:
             self._stop_thread()
 
     def _stop_thread(self) -> None:
         self._finished.set()
-        self._thread.join(2 if self._has_joined else 0)  # It may be reporting the script's error.
         self._host.disconnect()
         self._thread.join(10 if self._has_joined else 0)
 
@@ -125,18 +144,26 @@ class Member:
         if self._outage:
             host.say("connected again")
             self._outage = None
-        if not is_running:
+        # The run may have ended there while this machine slept.
+        if not is_running and not (is_ours and (workspace.outcome()[0] == "0" or workspace.has_ended_the_run())):
             self._set_up(workspace)
         self._denials = 0
-        for line in workspace.follow(self._shown):
-            self._shown += len(line)
-            host.say(line.decode(errors="replace").rstrip())
-        if self._token != self._run.token() and workspace.outcome()[0] == _REFUSED:
+        if not self._follow(workspace):
             return  # The token has expired on its way. The next connection brings the new one.
-        self._report_end(workspace)
         # A machine that shuts down ends its processes before its connections.
         while host.is_connected() and not self._finished.wait(1):
             pass
+
+    def _follow(self, workspace: Workspace) -> bool:
+        """Shows the output and the end of `paceline join`, once. Returns False if it needs a new token."""
+        with self._following:
+            if self.is_running:
+                self._output.follow(workspace)
+                if self._token != self._run.token() and workspace.outcome()[0] == _REFUSED:
+                    return False
+                self._report_end(workspace)
+                self.is_running = False
+        return True
 
     def _set_up(self, workspace: Workspace) -> None:
         said = None
@@ -168,24 +195,31 @@ class Member:
         free_gpus, choice = probes.choose_gpus(self._host, run.variables)
         if free_gpus:
             self._host.say(f"takes {choice}")
-        variables = run.variables | self._host.settings.env | free_gpus
+        variables = {"PYTHONUNBUFFERED": "1"} | run.variables | self._host.settings.env | free_gpus
         script = [*run.script, *self._host.settings.arguments]
         with self._starting:
             if run.over.is_set():
                 raise HostError("the run has ended")
+            if not listens and not run.has_own_worker and len(run.routes) > 1:
+                self._host.say("reaches the other hosts only through this machine, so the run stops while this machine sleeps")
             self._host.say(f"starts, {'with a direct link' if self._direct else 'through the SSH tunnel'}")
-            self._has_joined, self._shown, self._token = True, 0, run.token()
-            self._has_failed = False
+            self._token, self._output = run.token(), Output(self._host.name, not run.has_own_worker)
+            self._has_joined, self.is_running, self._has_failed = True, True, False
             workspace.join(paceline, script if listens else ["--no-listen", *script], f"{address}/{self._token}", variables)
 
     def _report_end(self, workspace: Workspace) -> None:
         code, last_line, log = workspace.outcome()
-        if code in ("0", "130", "143") or re.search("the run has failed|stopped while|the run is ending", last_line):
+        if workspace.has_ended_the_run():
+            self.run_code = _exit_code(code)
+        is_shown = not self._run.has_own_worker and workspace.has_main_worker()
+        if code in ("0", "130", "143") or (re.search("the run has failed|stopped while|the run is ending", last_line) and not is_shown):
             return  # The first machine tells its own end.
+        if is_shown and "Traceback" not in log and "the run has failed" in last_line:
+            return
         tracebacks = re.findall(r"^Traceback .*\n(?: .*\n)+.*", log, re.MULTILINE)
         text = f"its script has failed:\n{tracebacks[-1]}" if tracebacks else last_line.removeprefix("paceline: ")
         error = text.rpartition("\n")[2].replace(f"{workspace.folder}/", "").replace(f"{workspace.path}/", "../")
-        advice = ""
+        text, advice = error if is_shown else text, ""
         if tracebacks and _NO_HUB.search("".join(tracebacks[-2:])):
             text = f"it cannot download from Hugging Face. Load each model and data set once here, and add --hf-cache NAME\n{error}"
         elif re.search(r"(?i)not ?found|no such|no file|not exist|n't find|unable to find", error):
@@ -194,17 +228,31 @@ class Member:
         terminal.say(f"{self._host.name} does not train: {text or 'it has ended without a word; is its disk full?'}\n{advice}".rstrip())
         self._has_failed = True
 
-    def _leave(self, must_end: bool, has_model: bool) -> None:
+    def _leave(self, ending: Ending) -> None:
         workspace = self._workspace()
-        workspace.await_end(must_end)
+        is_main = ending.fetches_beside is not None and workspace.has_main_worker()
+        self.script_code = 4 if is_main else None
+        if is_main and ending.is_complete:
+            self._follow(workspace)
+        workspace.await_end(ending.must_end)
         is_ours, stop = workspace.state()
         if is_ours and stop:
             self._host.say(f"goes on without this machine. `{stop}` ends that, and `paceline fetch` brings its results")
             return
-        if has_model:
+        if is_ours:
+            self._follow(workspace)
+        if ending.has_model:
             workspace.drop_spare_model()
         workspace.keep_downloads(self._run.files)
+        if ending.fetches_beside and self._run.name in workspace.results():
+            fetch_from(self._host, workspace, ending.fetches_beside)
+        if is_main:
+            self.script_code = _exit_code(workspace.outcome()[0])
         if results := workspace.results():
             what = f"{terminal.size(sum(results.values()))} of results in {workspace.path}/results"
             self._host.say(f"keeps {what} until you type `paceline fetch{'' if self._run.name in results else ' ' + max(results)}`")
         workspace.prune_cache()
+
+
+def _exit_code(text: str) -> int:
+    return int(text) if text in ("0", "130", "143") else 4

@@ -4,23 +4,30 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 import signal
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator
 
+_ESCAPE = re.compile(r"\033\[[\d;?]{0,20}[A-Za-z]")
+
 run_process = 0  # Process ID of the run on this machine, while it lives.
 
 
 def say(text: str) -> None:
-    """On a terminal the text takes the run's standard error, because the run draws its live block below that stream."""
-    line = "".join(letter if letter.isprintable() or letter == "\n" else " " for letter in f"paceline: {text}\n")
-    if run_process and os.isatty(2):
-        with contextlib.suppress(OSError), open(os.open(f"/proc/{run_process}/fd/2", os.O_WRONLY | os.O_NOCTTY), "w") as stream:
-            stream.write(f"\r\033[K{line}")  # The script may be drawing a progress bar.
+    write(2, f"paceline: {text}\n".replace("\r", " "), clear="\r\033[K")  # The script may be drawing a progress bar.
+
+
+def write(descriptor: int, text: str, clear: str = "") -> None:
+    """Drops escape sequences. On a terminal the text takes the run's stream, because the run draws its live block below that stream."""
+    text = "".join(letter if letter.isprintable() or letter in "\n\r\t" else " " for letter in _ESCAPE.sub("", text))
+    if run_process and os.isatty(descriptor):
+        with contextlib.suppress(OSError), open(os.open(f"/proc/{run_process}/fd/{descriptor}", os.O_WRONLY | os.O_NOCTTY), "w") as stream:
+            stream.write(clear + text)
             return
-    with contextlib.suppress(OSError):
-        sys.stderr.write(line)
+    with contextlib.suppress(OSError, UnicodeError):
+        print(text, end="", file=sys.stdout if descriptor == 1 else sys.stderr, flush=True)
 
 
 def belongs_to(group: int) -> bool:

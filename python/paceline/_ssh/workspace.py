@@ -21,10 +21,12 @@ from __future__ import annotations
 
 import collections
 import contextlib
+import io
+import json
 import os
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import IO
+from typing import IO, cast
 
 from paceline._ssh import terminal
 from paceline._ssh.files import SOURCES, Files
@@ -99,11 +101,13 @@ printf '%s\n' "$token" | (
   eval "$exports"
   setsid -f bash --norc -c '(echo $BASHPID >../pid; exec "$@"); echo $? >../code' paceline "$@" >../out 2>../err)
 """
-_FOLLOW = 'flock 9 & tail -c "+$1" -s 0.2 --pid $! -f out'
+_FOLLOW = 'flock 9 & tail -c "+$1" -s 0.2 --pid $! -f "$2"'
 _OUTCOME = r"""
 cat code || true; printf '\0'; tail -n 1 err; printf '\0'
-cat "$result"/runs/latest/logs/worker-*.log | tail -n 200
+cat "$result"/runs/latest/logs/worker-*.log | tail -n 200; tail -n 200 err
 """
+_MAP = 'head -c 1000000 "$result/runs/latest/map.json" || true'
+_HAS_LED = '[ ! -e "$result/runs/latest/summary.json" ] || echo yes'
 # A machine that the run has not admitted has nothing to save.
 _STOP = """
 is_current || exit 0
@@ -208,10 +212,16 @@ class Workspace:
         options = ["--page=off", f"--set=run.dir={self.path}/results/{self._run}/runs", "--set=cluster.join_timeout=60"]
         self._call(_START, token, exports(variables), *paceline, "join", "-", *options, *words)
 
-    def follow(self, offset: int) -> Iterator[bytes]:
-        """Yields the lines that a main worker prints there, until `paceline join` ends."""
-        with self._host.stream(_COMMON + _FOLLOW, self.path, self._run, str(offset + 1)) as output:
-            yield from iter(lambda: output.readline(10_000), b"")
+    def follow(self, offset: int, name: str = "out") -> Iterator[bytes]:
+        """Yields what a main worker prints to `out` or `err`, until `paceline join` ends."""
+        with self._host.stream(_COMMON + _FOLLOW, self.path, self._run, str(offset + 1), name) as output:
+            yield from iter(cast(io.BufferedReader, output).read1, b"")
+
+    def has_main_worker(self) -> bool:
+        return has_main_worker(self._call(_MAP))
+
+    def has_ended_the_run(self) -> bool:
+        return bool(self._call(_HAS_LED))
 
     def outcome(self) -> list[str]:
         """Returns the exit code of `paceline join`, its last line, and the end of its workers' logs."""
@@ -278,6 +288,14 @@ class Workspace:
 
     def _call(self, script: str, *args: str, names: Iterable[str] = ()) -> str:
         return self._host.run(_COMMON + script, self.path, self._run, *args, input=os.fsencode("\0".join(names)), seconds=600)
+
+
+def has_main_worker(map_json: str) -> bool:
+    """Takes a machine's own map.json, which docs/reference/json.md describes."""
+    with contextlib.suppress(ValueError, LookupError, TypeError, RecursionError):
+        last = json.loads(map_json)
+        return any(0 <= last["main_worker"] - host["first_worker"] < host["workers"] for host in last["hosts"] if host["id"] == last["self"])
+    return False
 
 
 def plain(name: str) -> str:
