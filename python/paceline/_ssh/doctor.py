@@ -61,7 +61,8 @@ def _finding(host: Host, addresses: list[str]) -> dict[str, Any]:
 
 def _measure_rate(host: Host) -> float:
     """Returns the bytes a second to the host. Random bytes defeat SSH's compression."""
-    chunk, sent = os.urandom(1 << 16), []
+    chunk = os.urandom(1 << 16)
+    sent: list[int] = []
 
     def feed(stream: IO[bytes]) -> None:
         while not sent or time.monotonic() < began + 2:

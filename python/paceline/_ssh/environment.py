@@ -194,7 +194,7 @@ class Environment:
 
     def _place_hub(self, host: Host, cache: str, present: set[str]) -> dict[str, str]:
         """Returns the variables that make a script use only what --hf-cache names. The host then has this machine's revisions."""
-        variables = {}
+        variables: dict[str, str] = {}
         host.run('[ ! -e "$1" ] || find "$1" -maxdepth 2 -type l -delete', cache)
         for folder, files in self._hub.items():
             kind, name = folder.split("/")
