@@ -245,6 +245,8 @@ bool lacks_shared_metrics(const HostResult& result) {
 // Standard output belongs to the script.
 void say_result_of_script(const store::RunSpec& config, const HostResult& result) {
   const bool has_ended_well = !result.error && result.exit_code == ExitCode::Ok;
+  if (result.setup_seconds && result.stats.phase < core::Phase::Finishing && has_ended_well)
+    return;  // Another machine has finished the run, and this one's statistics are old.
   if (result.setup_seconds) {
     if (lacks_shared_metrics(result))
       notify("a training loss that the script prints covers one worker. paceline.log() covers all");

@@ -187,15 +187,17 @@ TEST(Lockstep, AWorkerJoinsAlthoughOneRoundCoversAnEpoch) {
 }
 
 TEST(Lockstep, ASlowFirstMachineCostsAFastOneLittleWhomeverItTrusts) {
-  for (const bool trusts_all : {true, false}) {
-    lockstep::Setup setup = with_slowdowns({30, 1});
+  for (const auto& [slowdown, trusts_all] : {std::pair(30.0, false), {10.0, true}}) {
+    lockstep::Setup setup = with_slowdowns({slowdown, 1});
+    setup.program.units = 128;
+    setup.program.multiple = 1;
     setup.run.workers = 1;
-    setup.cluster.speeds[0].fixed = setup.cluster.speeds[0].step;
+    setup.cluster.speeds[0].fixed = from_seconds(0.99 * kBatch * slowdown);
     setup.cluster.hosts.resize(2);
     setup.cluster.agent.trusts_all = trusts_all;
     const Outcome outcome = run(setup, {.keep_log = true});
     EXPECT_EQ(outcome.failure, "");
-    EXPECT_LT(outcome.steps[0], 10U);
+    EXPECT_LT(outcome.steps[0], trusts_all ? 15U : 5U);
     const auto says_so = [](const std::string& line) {
       return line.find("they decide the weights") != std::string::npos;
     };

@@ -11,7 +11,8 @@ from paceline._ssh import terminal
 from paceline._ssh.host import HostError
 from paceline._ssh.workspace import Workspace
 
-_ROUTINE = re.compile(r"paceline: (joined the run |the run has (ended|failed)|the model is on ).*\n")  # The first machine says these.
+# The first machine prints these notices and the progress itself.
+_ROUTINE = re.compile(r"paceline: (joined the run |the run has (ended|failed)|the model is on |(.{1,40}, )?step \d+[ ,;]).{0,1000}\n")
 
 
 class Output:

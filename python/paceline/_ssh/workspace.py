@@ -294,7 +294,9 @@ def has_main_worker(map_json: str) -> bool:
     """Takes a machine's own map.json, which docs/reference/json.md describes."""
     with contextlib.suppress(ValueError, LookupError, TypeError, RecursionError):
         last = json.loads(map_json)
-        return any(0 <= last["main_worker"] - host["first_worker"] < host["workers"] for host in last["hosts"] if host["id"] == last["self"])
+        return any(
+            0 <= last["main_worker"] - host["first_worker"] < host["workers"] for host in last["hosts"] if host["id"] == last["self"]
+        )
     return False
 
 

@@ -63,7 +63,13 @@ bool ReplayCatchUp::prefers_replay(WorkerId worker, std::uint64_t steps) const {
          static_cast<double>(steps) * replay_seconds(worker) < copy_seconds(worker);
 }
 
+// The main worker replays every step. On a new, far smaller part it may be late only because most
+// of its time is fixed. Each step without it would then add a replay that is just as slow.
 double ReplayCatchUp::price(WorkerId worker) const {
+  const auto share = job_.plan.shares.find(worker);
+  if (worker == run_.roster.main() && share != job_.plan.shares.end() &&
+      !run_.step_times.has_tried(worker, 2 * share->second))
+    return HUGE_VAL;
   if (can_outrun(worker)) return std::min(copy_seconds(worker), 2 * replay_seconds(worker));
   return worker == run_.roster.main() ? HUGE_VAL : copy_seconds(worker);
 }

@@ -404,6 +404,11 @@ void Scheduler::adopt(Plan plan, std::span<const Candidate> candidates) {
   const bool will_last = !plan_.is_trial && !is_anybody_behind && !run_.guard.suspect();
   if (will_last && (plan_.shares.size() > 1 || !audits_.is_apart())) explain_plan(candidates);
   if (!exchanges_gradients(plan_.mode)) blame_links(before);
+  // The others wait for the dummy batches of a main script that sits out. The rule lets it cut
+  // them.
+  const WorkerId main = run_.roster.main();
+  if (before.shares.contains(main) && !plan_.shares.contains(main) && !audits_.is_apart())
+    run_.out.send(worker_node(main), protocol::Audit{.rule = run_.progress.rule()});
   const auto is_trusted = [&](const auto& share) { return run_.machines.is_trusted(share.first); };
   if (std::ranges::any_of(plan_.shares, is_trusted)) return;
   run_.findings.take({protocol::Finding::Effect::Note, "foreign_weights",

@@ -59,6 +59,8 @@ void Speedometer::take(WorkerId worker, WorkerId main,
 
 void Speedometer::update(const Situation& situation, std::span<const Candidate> workers,
                          const ClosedRound& closed, bool is_trial) {
+  if (const double kept = std::max(steps(), 0.0); kept < settled_.steps)  // The run has gone back.
+    settled_ = {kept, settled_.seconds * kept / settled_.steps};
   compare_speeds(situation.batch.samples, workers);
   choose_whole(situation.batch.samples, workers);
   const auto trainers =

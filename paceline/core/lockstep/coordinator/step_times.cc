@@ -20,6 +20,10 @@ std::optional<sync::StepTime> StepTimes::of(WorkerId worker) const {
   return records_.contains(worker) ? records_.at(worker).trial.timer.model() : std::nullopt;
 }
 
+bool StepTimes::has_tried(WorkerId member, std::uint64_t positions) const {
+  return records_.at(member).last_units <= 2 * positions;
+}
+
 void StepTimes::enroll(WorkerId worker) {
   records_[worker].resizes = {};
   records_[worker].keeps_pace = false;
@@ -149,7 +153,9 @@ bool StepTimes::sits_out(WorkerId member, Time now, const Situation& situation, 
   Record& record = records_.at(member);
   if (!record.out_since) record.out_since = now;
   if (of(member)) record.trial.steps = kStepsOnTrial;  // Its trial is over.
-  const double step = of(member).value_or(sync::StepTime{}).of(situation.batch.least);
+  const bool knows_parts = has_tried(member, situation.batch.samples / 8);
+  const std::uint64_t part = knows_parts ? situation.batch.least : record.last_units;
+  const double step = of(member).value_or(sync::StepTime{}).of(part);
   const double models = record.trial.overheads.contains(Traffic::Merges) ? 1 : 8;
   const double cost = 3 * step + models * link.seconds(situation.float32_bytes);
   const double pause = std::max(kLeastPause, kPauseOverTrial * cost) * (1U << record.failed_trials);

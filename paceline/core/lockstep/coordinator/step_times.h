@@ -14,6 +14,8 @@ class StepTimes {
  public:
   std::optional<sync::StepTime> of(WorkerId worker) const;
   std::uint64_t steps(WorkerId member) const { return records_.at(member).steps; }
+  // Whether the worker's last step had at most twice as many positions.
+  bool has_tried(WorkerId member, std::uint64_t positions) const;
   // Returns a candidate with only the measured fields.
   Candidate describe(WorkerId member, const sync::Batching& batch) const;
 

@@ -16,6 +16,7 @@ constexpr double kNewShares = 1.03;  // Least speed-up for changing the shares.
 constexpr double kMergingOverExact = 1.4;
 constexpr double kMergingOverAlone = 1.2;
 constexpr std::size_t kTriedCounts = 32;
+constexpr double kLeastHelp = 0.08;  // Speed relative to the fastest worker.
 
 Plan timed(const Estimator& estimator, Plan plan) {
   plan.step_seconds = CostModel::of(plan.mode, estimator)->step_seconds(plan);
@@ -27,9 +28,30 @@ std::optional<Plan> one_worker(const Estimator& estimator) {
   return plans.empty() ? std::nullopt : std::optional(plans.front());
 }
 
+// Leaves out the slowest workers if they add next to nothing together. Their trial and their audits
+// would cost more than that. A small part may be mostly fixed time, so only a large one counts.
+Candidates helpful_workers(const Estimator& estimator) {
+  const std::uint64_t units = estimator.situation.batch.samples;
+  const auto speed = [&](const Candidate& worker) {
+    const bool is_known = worker.time && 4 * worker.largest_part >= units;
+    return is_known ? estimator.alone / worker.time->of(units) : 1;
+  };
+  const auto is_slow = [&](const Candidate& worker) { return speed(worker) < kLeastHelp; };
+  Candidates workers = estimator.all;
+  double help = 0;
+  std::uint64_t capacity = 0;
+  for (const Candidate& worker : workers) {
+    help += is_slow(worker) ? speed(worker) : 0;
+    capacity = std::max(capacity, is_slow(worker) ? 0 : worker.capacity);
+  }
+  if (help < kLeastHelp && capacity >= units && !estimator.situation.is_forced())
+    std::erase_if(workers, is_slow);
+  return workers;
+}
+
 // Lists the plans for several workers. A user who names a mode gets all workers.
 std::vector<Plan> joint_plans(const Estimator& estimator, const Plan& current) {
-  const Candidates& all = estimator.all;
+  const Candidates all = helpful_workers(estimator);
   const std::size_t fewest = estimator.situation.is_forced() ? all.size() : 2;
   std::vector<Plan> plans;
   for (std::size_t count = fewest; count <= all.size(); ++count) {
