@@ -23,6 +23,7 @@ class ScriptClock:
         self._is_overhead = self._is_stopped = False
         self.contention: Contention | None = None
         self._began = self._since
+        self.total = 0.0  # All seconds of the script, up to the last switch.
         self._waited = self._waited_before = 0.0  # Seconds without a core: within `_seconds`, and in total at `_since`.
 
     def begin_training(self, agent: int) -> None:
@@ -43,6 +44,7 @@ class ScriptClock:
         waited = self.contention.waited() if self.contention and not (self._is_stopped and is_overhead) else self._waited_before
         if not self._is_stopped:
             self._seconds += now - self._since
+            self.total += now - self._since
             self._waited += 0.0 if before else waited - self._waited_before
         self._waited_before = waited
         self._since, self._is_overhead, self._is_stopped = now, is_overhead, is_overhead and not self.is_device_busy()

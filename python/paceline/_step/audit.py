@@ -46,7 +46,7 @@ class _Reading:
         model = self._model = replica.model
         self._gradients, self._has_all_passes = gradients, has_all_passes
         self.stash = stash
-        self.began = time.perf_counter()
+        self.began, self.script_began = time.perf_counter(), clock.total
         self.result = Sketch(tolerance=_TF32 if model.accelerators() else _FLOAT32)
         self._states = None if is_seeded else global_states(model.accelerators())
         self._buffers = [*(stash.buffers if stash else map(torch.clone, model.buffers())), *map(torch.clone, self._counters())]
@@ -231,6 +231,8 @@ class Auditor(Watcher):
         if reading is None or turn.task is None:
             return
         result, seconds = reading.result, time.perf_counter() - reading.began
+        if turn.assignment:  # A reading inside a step has also waited for the trainer.
+            seconds = clock.total - reading.script_began
         step.has_strayed = bool(reading.stash and reading.stash.has_caught_write)
         result.is_noisy |= self._setup.is_augmented
         result.audit, result.task, result.nanoseconds = turn.audit.number, turn.task, round(1e9 * seconds)
