@@ -159,6 +159,8 @@ class AloneModel final : public CostModel {
       return "the other workers are too slow even for the smallest part of a batch; a larger batch "
              "(which changes the training) or faster machines would help";
     }
+    const auto is_nearly_all = [&](const auto& share) { return 12 * share.second > 11 * units_; };
+    if (std::ranges::any_of(plan->shares, is_nearly_all)) return "the others are too slow to help";
     if (gradients.compute(*plan) * kNewWorkers > estimator_.alone)
       return "a part of a batch is hardly faster than the whole; a larger batch (which changes the "
              "training) would help";
