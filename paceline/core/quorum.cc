@@ -33,7 +33,7 @@ Quorum::Count Quorum::count(const std::function<bool(WorkerId)>& is_ready) const
   Count found;
   for (const Machine& machine : machines_.all()) {
     if (machine.is_local || !machine.is_present) continue;
-    bool has_ready = false;
+    bool has_ready = machine.workers == 0;
     bool has_starting = false;
     for (std::uint32_t w = 0; w < machine.workers; ++w) {
       const WorkerId id{machine.first_worker + w};

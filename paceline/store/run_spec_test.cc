@@ -113,7 +113,7 @@ TEST(RunSpecTest, ErrorsNameLineAndWayOut) {
   EXPECT_THAT(in_line_3("[cluster]\nxyzzyx = 3"), HasSubstr("paceline check --keys"));
   EXPECT_THAT(
       in_line_3("cluster.workers = \"four\""),
-      HasSubstr("demo.toml:3: cluster.workers is text; give a whole number from 1 to 10000"));
+      HasSubstr("demo.toml:3: cluster.workers is text; give a whole number from 0 to 10000"));
   EXPECT_THAT(in_line_3("cluster.workers = 2.5"), HasSubstr("is a number with a point"));
   EXPECT_THAT(
       in_line_3("cluster.workers = 0"),

@@ -5,6 +5,22 @@
 #include "paceline/base/text.h"
 
 namespace paceline::sim::lockstep {
+namespace {
+
+// The first host may have no worker, and outlive all others.
+bool loses_all_workers(const Scenario& cluster) {
+  for (Site site = 0; site < cluster.hosts.size(); ++site) {
+    const auto ends_it = [&](const HostFault& fault) {
+      using enum HostFault::Kind;
+      return fault.site == site && fault.kind != Pause && fault.kind != Save;
+    };
+    if (cluster.hosts[site].workers > 0 && std::ranges::none_of(cluster.host_faults, ends_it))
+      return false;
+  }
+  return !cluster.hosts.empty() && cluster.hosts.front().workers == 0;
+}
+
+}  // namespace
 
 Promises::Promises(const Setup& setup)
     : setup_(setup),
@@ -108,6 +124,7 @@ std::string Promises::check_end(const Outcome& outcome) const {
                                    : std::max(killed_result_, most_trained_);
     const bool has_no_copy = why.ends_with("lost before they gave it") && trained < lost;
     if (has_faults() && why.find("the script's current phase") != std::string::npos) return {};
+    if (why.starts_with("no worker is left") && loses_all_workers(setup_.cluster)) return {};
     const bool may_fail =
         may_fail_ || has_no_copy || (ends_early && has_whole_batches_ && !loses_nothing);
     return may_fail ? "" : cat("promise 5: the run fails: ", outcome.why);
