@@ -89,6 +89,10 @@ class PartRule(NamedTuple):
     verdict: int = Verdict.NONE
     exchanges_each_batch: bool = False
 
+    @property
+    def has_passed_audit(self) -> bool:
+        return self.verdict in (Verdict.MEAN, Verdict.CLOSE, Verdict.SUM)
+
 
 class Audit(NamedTuple):
     """As `protocol::Audit`. Each task has its index, and the begin and end of its positions."""

@@ -8,7 +8,7 @@ import itertools
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from paceline._base.backend import ENDLESS, TRAINING_OVER, Assignment, Audit, Backend, Effect, Part, PartRule, Pause, Reason, Sketch, Verdict
+from paceline._base.backend import ENDLESS, TRAINING_OVER, Assignment, Audit, Backend, Effect, Part, PartRule, Pause, Reason, Sketch
 from paceline._data.division import Division, Pass
 from paceline._data.generators import mix_seed, seed_apart
 from paceline._data.order import Order
@@ -263,7 +263,7 @@ class Cursor:
     def dummy_turn(self, passes: int) -> Turn:
         order, division, cutter = self._setup.order, self._setup.division, self._setup.cutter
         batch = order.any_batch(self.progress.epoch) if order else None
-        takes_parts = passes or self.rule.verdict in (Verdict.MEAN, Verdict.CLOSE, Verdict.SUM)
+        takes_parts = passes or self.rule.has_passed_audit
         if batch is not None and takes_parts and not self._setup.settings.policy:  # The others wait for these dummies.
             batch = division.shrink(batch)
         if batch is not None and cutter.limit and division.batch_size:
