@@ -152,9 +152,9 @@ def test_gpus_of_other_users_are_left_out(host):
 @pytest.mark.full
 def test_a_host_with_a_gpu_and_pytorch_for_the_cpu_is_named(host):
     write(host.home / "bin/nvidia-smi", "exit 0")
-    if pytest.importorskip("torch").cuda.is_available():
-        pytest.skip("this PyTorch has a GPU")
     host.settings = Settings(python=sys.executable)
+    run = host.run
+    host.run = lambda script, *args, **more: run(f"export CUDA_VISIBLE_DEVICES=99\n{script}", *args, **more)  # Hides a real GPU.
     host.install("/absent")
     assert "uses only the CPU" in host.said[-1]
 
