@@ -70,7 +70,9 @@ def test_an_owner_who_trusts_nobody_takes_only_the_records_of_its_own_machine(tm
     host = Worker("out", False, **values)
     entry = host.decisions.publish(10, 0).entries["callback"]
     host.decisions._entries = lambda: {"callback": entry | {"state": {"scores": {"out/b": 1.0}}}}
-    for liar in (host, Worker("out", **values)):
+    hider = Worker("out")
+    hider.decisions._entries = lambda: {"callback": entry | {"best": {"checksum": 1}}}
+    for liar in (host, hider, Worker("out", **values)):
         owner = Worker("out", False).succeed(liar)
         assert not owner.values and list(owner.run.findings) == [(Effect.UNCHECKED, "decisions")]
 

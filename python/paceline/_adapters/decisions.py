@@ -144,20 +144,21 @@ class Decisions:
             best = {"metric": metric, "machine": socket.gethostname(), "path": os.path.abspath(path), "checksum": _checksum(path)}
         packed = _pack(decider.state_dict())
         entry = {"state": packed and state.load(state.unpack(io.BytesIO(packed))), "folder": decider.folder, "best": best}
-        if not self._session.settings.takes_paths:
+        if packed and not self._session.settings.takes_paths:
             with contextlib.suppress(OSError):  # A successor then says that it lacks this state.
                 entry["signature"] = self._signature(name, entry)
         return entry
 
     def _signature(self, name: str, entry: dict[str, Any]) -> str:
         """Proves that this machine has made the entry. The key outlasts the run, for a resume."""
+        header = repr((name, entry["folder"], entry["best"] and [entry["best"]["checksum"]]))
         path = environment.state_folder() / "decisions.key"
         path.parent.mkdir(parents=True, exist_ok=True)
         with open(path, "a+b", opener=lambda file, flags: os.open(file, flags, 0o600)) as key:
             if not key.tell():
                 key.write(secrets.token_bytes(32))
             key.seek(0)
-            return hmac.new(key.read(32), repr((name, entry["folder"])).encode() + (_pack(entry["state"]) or b""), "sha256").hexdigest()
+            return hmac.new(key.read(32), header.encode() + (_pack(entry["state"]) or b""), "sha256").hexdigest()
 
     def _apply(self, name: str, decider: Decider, entry: dict[str, Any], keeps_best: bool) -> None:
         if entry["state"] is None:
