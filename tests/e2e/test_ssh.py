@@ -142,7 +142,7 @@ def test_a_first_machine_without_a_worker_gets_the_output_the_files_and_the_exit
     assert first.wait(60) == 0, said()
     assert capfd.readouterr().out == "out\n" and "\nerror\n" in said() and ("decide the weights" in said()) == (trust == "owner")
     assert any(project.glob("runs/*-box/files/result")) and any(project.glob("runs/*/checkpoints/final.safetensors"))
-    assert not (project / "result").exists()
+    assert not (project / "result").exists() and "may be old" not in said()
     wait_for("the end of all processes", lambda: not processes(tmp_path))
 
 
@@ -299,7 +299,7 @@ def test_a_hosts_own_data_is_linked_and_never_overwritten(project, tmp_path):
     assert (tmp_path / "the home/big/a").read_text() == "host"
 
 
-def test_fetch_finds_results_at_a_new_address(project, tmp_path):
+def test_fetch_finds_results_at_a_new_address(project, tmp_path, capfd):
     host = Host("box", tmp_path, Settings(cache="~/volume"))
     with host.connected():
         run_shell(host, project, "1", "true", "touch model")
@@ -307,7 +307,7 @@ def test_fetch_finds_results_at_a_new_address(project, tmp_path):
     (run / "ssh.json").write_text(json.dumps({"run": "1", "key": "key", "hosts": ["box"], "caches": {"box": "~/volume"}}))
     (run / "config.toml").touch()
     subprocess.run([PACELINE, "fetch", "1", "--on", "guest@box"], cwd=project, check=True)
-    assert (project / "runs/1-guest@box/files/model").exists()
+    assert (project / "runs/1-guest@box/files/model").exists() and "may be old" in capfd.readouterr().err
 
 
 def test_a_host_gets_its_settings_and_its_failure_ends_the_wait_for_it(project, tmp_path):

@@ -74,6 +74,7 @@ def fetch_from(host: Host, workspace: Workspace, run: Path) -> None:
     if run.name not in results:
         host.say("nothing to fetch from this run")
         return
+    is_main = workspace.has_main_worker()
     with tempfile.TemporaryDirectory(prefix=".fetch-", dir=run.parent) as hidden:
         part = Path(hidden, "part")
         with workspace.pack() as archive:
@@ -88,7 +89,8 @@ def fetch_from(host: Host, workspace: Workspace, run: Path) -> None:
     elif model.parent.exists():
         host.say(f"an unfinished model is in {model.parent}; --resume {run.name} goes on from the newest one")
     if (folder / "files").exists():
-        host.say(f"the script's files are in {folder / 'files'}")
+        warning = "" if is_main else ". This host has ended without the main worker, so a model there may be old"
+        host.say(f"the script's files are in {folder / 'files'}{warning}")
     if links:
         host.say(f"links are left out: {terminal.some(links, 20)}")
 
