@@ -212,6 +212,8 @@ class Member:
         if workspace.has_ended_the_run():
             self.run_code = _exit_code(code)
         is_shown = not self._run.has_own_worker and workspace.has_main_worker()
+        if is_shown:  # The host may vanish before `finish`.
+            self.script_code = 4
         if code in ("0", "130", "143") or (re.search("the run has failed|stopped while|the run is ending", last_line) and not is_shown):
             return  # The first machine tells its own end.
         if is_shown and "Traceback" not in log and "the run has failed" in last_line:
