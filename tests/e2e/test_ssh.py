@@ -361,6 +361,20 @@ def test_failing_logins_stop(project, tmp_path, monkeypatch):
     assert "Permission denied" in said[-1] and "stops trying" in said[-1]
 
 
+def test_a_main_script_whose_files_cannot_come_home_has_failed(project, tmp_path):
+    last = json.dumps({"main_worker": 0, "self": 1, "hosts": [{"id": 1, "first_worker": 0, "workers": 1}]})
+    join = ["sh", "-c", 'mkdir -p $0; echo "$1" >$0/map.json; touch ~/joined', "../results/1/runs/latest", last]
+    files, environment = Files(project, project / "runs"), types.SimpleNamespace(install=lambda *_: join)
+    run = Run("1", ["127.0.0.1:1"], str, [], {}, files, environment, {"box": ""}, has_own_worker=False)
+    member = Member(host := Host("box", tmp_path), run)
+    wait_for("the script's end", lambda: (tmp_path / "the home/joined").exists() and not member.is_running)
+    run.over.set()
+    (tmp_path / "key.pub").write_text("")
+    host.disconnect()
+    member.finish(Ending(must_end=True, fetches_beside=project / "runs/1"))
+    assert member.script_code == 4
+
+
 def test_a_private_address_counts_only_if_it_leads_to_this_machine(project, tmp_path, monkeypatch):
     host = Host("box", tmp_path)  # As behind a jump host, it does not see our address.
     with host.connected(), socket.create_server(("127.0.0.1", 0)) as server:
