@@ -119,7 +119,9 @@ Result<Hosting> plan_by_rank(RunArgs args, const JobScheduler& scheduler, const 
     return fail(Code::InvalidArgument, "only --resume auto uses a job's name", "add it", "--job");
   const auto saved = scheduler.rank == 0 ? saved_spec(args) : std::nullopt;
   if (!saved) return fail(saved.error());
-  if (*saved && !args.workers) args.workers = (*saved)->cluster.workers;
+  const bool has_hosts = args.open.is_given || !variable(kInvitationVariable).empty();
+  if (*saved && !args.workers && (has_hosts || (*saved)->cluster.workers > 0))
+    args.workers = (*saved)->cluster.workers;
   const auto script = find_script(args);
   if (!script) return fail(script.error());
   if (scheduler.size == 1) return plan_first(args, scheduler, *script, *saved);

@@ -195,7 +195,8 @@ void announce(const ClusterMap& before, const ClusterMap& map, HostId self, Turn
   const bool is_new = map.main_worker != before.main_worker || (main && !before.find(*main));
   if (is_new && main && (is_watched || main == self)) {
     turn.notify(cat("worker ", map.main_worker, " on ", name(*main),
-                    " is the main worker from now on: its script prints and saves"));
+                    " is the main worker from now on: its script prints and saves",
+                    map.find(*main)->is_trusted ? "" : ", and may decide the weights"));
   }
   if (!is_watched || !map.stopping || map.stopping == before.stopping) return;
   if (map.stopping->exit_code == ExitCode::Ok) return;

@@ -6,8 +6,8 @@
 
 // This file chooses how a script trains: with which workers, in which mode, and with which shares.
 //
-// Invariants: (1) a plan has a worker, and only candidates have shares; (2)
-// without a code, its shares add up to its steps' batches.
+// Invariants: (1) a plan has a worker, and only candidates have shares; (2) without a code, its
+// shares add up to its steps' batches.
 namespace paceline::core::lockstep {
 
 // Returns the plan that learns soonest. It keeps `current` unless another one is clearly better. It
