@@ -139,9 +139,7 @@ bool AllReduce::take_word(WorkerId worker, Round& round, const protocol::Piece& 
 }
 
 void AllReduce::count_push(WorkerId worker, const protocol::Vote& vote, std::uint64_t bytes) {
-  run_.stats.bytes.pushed += bytes;
-  run_.stats_of(worker).pushed_bytes += bytes;
-  if (!vote.needs_resend) run_.stats.bytes.plain += layout_.size() * sizeof(float);
+  run_.metrics.count_push(worker, bytes, vote.needs_resend ? 0 : layout_.size() * sizeof(float));
 }
 
 void AllReduce::take(WorkerId worker, const protocol::Gathered& gathered) {
@@ -261,7 +259,7 @@ std::optional<AllReduce::Result> AllReduce::decode(Round& round) {
   Reducer::Means means;
   const std::optional<Result> result = round.exchange.reducer->advance(means, run_.out);
   for (const auto& [index, payload] : means) {
-    run_.stats.bytes.pulled += round.count(Round::State::Working) * size_of(payload);
+    run_.metrics.count_pull(round.count(Round::State::Working) * size_of(payload));
     round.tell_all(run_.out, protocol::Mean{{round.assign.round, round.committed}, index}, payload);
     if (round.witness) round.exchange.means[index] = payload;
   }
@@ -307,7 +305,7 @@ std::optional<AllReduce::Result> AllReduce::advance(Round& round) {
   for (const auto& [worker, vector] : exchange.vectors) {
     if (vector.offer.weight > 0) count_push(worker, vector.offer.vote, bytes);
   }
-  run_.stats.bytes.pulled += route.workers * bytes;
+  run_.metrics.count_pull(route.workers * bytes);
   return result;
 }
 

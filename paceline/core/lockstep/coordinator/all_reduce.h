@@ -23,7 +23,8 @@ class AllReduce {
  public:
   using Result = Reducer::Result;
 
-  AllReduce(RunState& run, const Job& job, OpenRounds& open) : run_(run), job_(job), open_(open) {}
+  AllReduce(const RunState& run, const Job& job, OpenRounds& open)
+      : run_(run), job_(job), open_(open) {}
 
   // Returns the run's machines, with only the aggregators that a new round may use.
   std::vector<Machine> machines() const;
@@ -59,7 +60,7 @@ class AllReduce {
   void reroute(Round& round);
   void take_slices_from(const std::function<bool(NodeId)>& is_lost);
 
-  RunState& run_;
+  const RunState& run_;
   const Job& job_;
   OpenRounds& open_;
   Layout layout_{job_.script.tensors};

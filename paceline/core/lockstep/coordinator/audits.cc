@@ -267,10 +267,13 @@ void Audits::begin_apart(const Plan& plan, std::span<const Candidate> candidates
   const auto holds = [&](const Candidate& worker) {
     return holds_batch(run_.roster.at(worker.id).script);
   };
-  const Candidate& trainer =
-      *std::ranges::max_element(candidates, {}, [&](const Candidate& worker) {
-        return std::tuple(holds(worker), is_current(worker), worker.id == run_.roster.main());
-      });
+  struct Rank {
+    bool holds_batch, needs_no_transfer, is_main;
+    auto operator<=>(const Rank&) const = default;
+  };
+  const Candidate trainer = std::ranges::max(candidates, {}, [&](const Candidate& worker) {
+    return Rank{holds(worker), is_current(worker), worker.is_main};
+  });
   AuditTeam team = team_of(plan, trainer.id);
   team.is_apart = true;
   begin(std::move(team), step);

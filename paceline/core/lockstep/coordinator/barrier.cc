@@ -20,7 +20,7 @@ void Barrier::advance() {
   PACELINE_CHECK(rounds_.is_empty(), "a barrier has no open round");
   awaited_ = unsettled(run_.roster);
   if (!awaited_.empty()) return;
-  sync_points_.follow_main();
+  run_.findings.take_if_any(sync_points_.follow_main());
   BarrierView view{run_.roster, run_.progress, job_, ends_};
   do {
     update(view);
@@ -42,7 +42,7 @@ void Barrier::update(BarrierView& view) const {
     if (presence.standing == Standing::Follows) {
       if (recovery_.replay.is_near(worker)) followers.near.insert(worker);
     } else {
-      if (recovery_.catch_up().can_follow(worker)) followers.possible.insert(worker);
+      if (recovery_.replay.can_follow(worker)) followers.possible.insert(worker);
       if (lead->worker && !scheduler_.audits().is_level(worker, lead->position.step) &&
           recovery_.joiners.can_join(worker, *lead->worker))
         followers.joiners.insert(worker);
@@ -78,22 +78,22 @@ bool Barrier::perform(const BarrierAction& action, BarrierView& view) {
       return true;
     case Kind::Enter:
       // The main script may wait until the status shows all other workers as out.
-      for (const WorkerId id : action.workers) run_.stats_of(id).state = WorkerStats::State::Out;
+      for (const WorkerId id : action.workers) run_.metrics.set_state(id, Metrics::State::Out);
       view.stage = Stage::Replica;
       if (view.lead->worker && !run_.roster.find(*view.lead->worker)) return true;  // It has left.
       run_.progress.enter(view.loop.value_or(Loop{view.lead->position.epoch}));
       view.stage = Stage::Main;
       return true;
     case Kind::Follow:
-      recovery_.replay.follow(worker());
+      catch_up_.follow(worker());
       view.stage = std::min(view.stage, Stage::Plan);  // The others need a plan without it.
       return true;
     case Kind::Join:
-      recovery_.joiners.join(worker(), *view.lead->worker);
+      catch_up_.join(worker(), *view.lead->worker);
       view.stage = Stage::Plan;
       return true;
     case Kind::Proceed:
-      sync_points_.note(view.main_needs);
+      run_.findings.take_if_any(sync_points_.note(view.main_needs));
       view.stage = Stage::Plan;
       return true;
     case Kind::Propose:
@@ -114,24 +114,25 @@ void Barrier::conclude(const BarrierAction& action, const BarrierView& view) {
       awaited_ = action.workers;
       return;
     case Kind::Recall:
-      return stragglers_.recall(action.workers);
+      return catch_up_.recall(action.workers);
     case Kind::FetchSpare:
       return recovery_.transfers.recover(view.copies.spare);
     case Kind::Restart:
       return restart(action.workers);
     case Kind::Revive:
       scheduler_.restart_with(std::nullopt);
-      if (action.workers.empty()) return stragglers_.recall(away(run_.roster));
+      if (action.workers.empty()) return catch_up_.recall(away(run_.roster));
       if (!fetch(*view.lead)) return;
       scheduler_.restart_with(worker());
       run_.roster.apply(worker(), StandingEvent::Rejoin);
-      recovery_.transfers.restore(worker());
+      catch_up_.restore(worker(), *snapshots_.replica());
       return;
     case Kind::ServeMain:
-      sync_points_.note(view.main_needs);
+      run_.findings.take_if_any(sync_points_.note(view.main_needs));
       [[fallthrough]];
     case Kind::Restore:
-      if (!action.workers.empty() && fetch(*view.lead)) recovery_.transfers.restore(worker());
+      if (!action.workers.empty() && fetch(*view.lead))
+        catch_up_.restore(worker(), *snapshots_.replica());
       return;
     case Kind::Publish:
       scheduler_.adopt(*view.proposal->publication, view.proposal->candidates);
@@ -197,7 +198,7 @@ void Barrier::begin(const BarrierAction& action, const BarrierView& view) {
   if (!action.workers.empty() && copy == nullptr) return;
   scheduler_.adopt(*proposal.plan, proposal.candidates);
   for (const WorkerId worker : action.workers) {
-    recovery_.transfers.restore(worker, *copy, action.needs_optimizer);
+    catch_up_.restore(worker, *copy, action.needs_optimizer);
     if (run_.roster.at(worker).is_idle())
       scheduler_.expel(worker, FailureCause::Error,
                        {0, "it has reported rounds that it never got"});
@@ -217,7 +218,7 @@ void Barrier::begin(const BarrierAction& action, const BarrierView& view) {
 void Barrier::begin_rounds(const protocol::Position& position) {
   for (const auto& [worker, share] : job_.plan.shares)
     PACELINE_CHECK(run_.roster.at(worker).has_weights(position), "workers begin with the lead");
-  sync_points_.resume();
+  run_.findings.take_if_any(sync_points_.resume());
   scheduler_.begin_rounds(position, sync_step());
 }
 

@@ -15,14 +15,8 @@ namespace paceline::core::lockstep {
 // barrier.
 class Barrier {
  public:
-  Barrier(RunState& run, const Job& job, Recovery& recovery, Rounds& rounds, Stragglers& stragglers,
-          Scheduler& scheduler)
-      : run_(run),
-        job_(job),
-        recovery_(recovery),
-        rounds_(rounds),
-        stragglers_(stragglers),
-        scheduler_(scheduler) {}
+  Barrier(RunState& run, const Job& job, Recovery& recovery, Rounds& rounds, Scheduler& scheduler)
+      : run_(run), job_(job), recovery_(recovery), rounds_(rounds), scheduler_(scheduler) {}
 
   const ScriptEnds& ends() const { return ends_; }
   std::uint64_t sync_step() const { return sync_points_.limit(); }
@@ -54,7 +48,7 @@ class Barrier {
   Recovery& recovery_;
   Snapshots& snapshots_ = recovery_.snapshots;
   Rounds& rounds_;
-  Stragglers& stragglers_;
+  CatchUp catch_up_{run_, recovery_};
   Scheduler& scheduler_;
   SyncPoints sync_points_{run_, job_};
   ScriptEnds ends_;

@@ -6,7 +6,14 @@ namespace paceline::core::lockstep::barrier_test {
 
 using namespace testing;
 
-using BarrierTest = PartsTest;
+class BarrierTest : public PartsTest {
+ protected:
+  Recovery recovery{run, job, {run, job.script, std::nullopt}};
+  Rounds rounds{run, job, recovery};
+  Stragglers stragglers{run, job, recovery};
+  Scheduler scheduler{run, job, recovery, rounds, stragglers};
+  Barrier barrier{run, job, recovery, rounds, scheduler};
+};
 
 TEST_F(BarrierTest, AWorkerThatReportsRoundsAheadCannotHoldTheRun) {
   const Replica copy{lead, payload_of(std::vector<float>(10))};
@@ -32,6 +39,20 @@ TEST_F(BarrierTest, TheLastStepHasASnapshotOnlyIfNoOtherScriptStays) {
     training.advance();
     EXPECT_EQ(sent_to<protocol::FetchReplica>(kMain).empty(), lingers);
   }
+}
+
+TEST_F(BarrierTest, NoRoundBeginsUntilAllItsWorkersHaveTheSameWeights) {
+  run.options.choose = [&](auto&&...) { return job.plan; };
+  run.roster.take(kThird, at_step(4));
+  barrier.advance();
+  ASSERT_TRUE(recovery.snapshots.take(kMain, {1, lead}));
+  recovery.snapshots.take(kMain, {1}, payload_of(std::vector<float>(10)));
+  for (int i = 0; i < 2; ++i) barrier.advance();
+  EXPECT_TRUE(rounds.is_empty());
+  EXPECT_EQ(sent_to<protocol::ReplicaOffer>(kThird).size(), 1U);
+  run.roster.take(kThird, at_step(5, run.roster.last_round()));
+  barrier.advance();
+  EXPECT_EQ(sent_to<protocol::Assign>(kThird).at(0).step, 5U);
 }
 
 }  // namespace paceline::core::lockstep::barrier_test

@@ -23,49 +23,48 @@ double transfer_seconds(const Snapshots& snapshots, Link link, double bytes) {
 
 }  // namespace
 
-const CatchUp& Recovery::catch_up() const {
-  if (merges(run.progress.mode())) return merging;
-  return replay;
+// After merges, the MergeLog has moved a straggler's base already, so one closing message is
+// enough. But a transfer that has begun may carry a whole replica, and a deadline must allow for
+// that.
+double Recovery::copy_seconds(WorkerId worker) const {
+  if (!merges(run.progress.mode()) || !run.roster.find(worker) || transfers.is_sending(worker))
+    return replay.copy_seconds(worker);
+  return transfer_seconds(snapshots, run.links.of(worker),
+                          job.situation.bytes({Compression::Sparse, kClosingBits}));
 }
 
-// A replica that is on its way may be whole.
-double MergeCatchUp::copy_seconds(WorkerId worker) const {
-  const double bytes = run_.roster.find(worker) != nullptr && !transfers_.is_sending(worker)
-                           ? job_.situation.bytes({Compression::Sparse, kClosingBits})
-                           : kReplicaOverModel * job_.situation.float32_bytes;
-  return transfer_seconds(snapshots_, run_.links.of(worker), bytes);
-}
-
-double MergeCatchUp::price(WorkerId worker) const {
-  return worker == run_.roster.main() ? HUGE_VAL : copy_seconds(worker);
+// The main script must see every step, and nobody can replay the steps of a merge.
+double Recovery::price(WorkerId worker) const {
+  if (!merges(run.progress.mode())) return replay.price(worker);
+  return worker == run.roster.main() ? HUGE_VAL : copy_seconds(worker);
 }
 
 // ---- estimates of a replay ----
 
-double ReplayCatchUp::copy_seconds(WorkerId worker) const {
+double Replayer::copy_seconds(WorkerId worker) const {
   return transfer_seconds(snapshots_, run_.links.of(worker),
                           kReplicaOverModel * job_.situation.float32_bytes);
 }
 
 // The next mean travels while the script runs its loop's body on the least part.
-double ReplayCatchUp::replay_seconds(WorkerId worker) const {
+double Replayer::replay_seconds(WorkerId worker) const {
   const sync::StepTime time = run_.step_times.of(worker).value_or(sync::StepTime{});
   return std::max(time.of(job_.situation.batch.least),
                   run_.links.of(worker).seconds(job_.situation.bytes(job_.plan.encoding)));
 }
 
-bool ReplayCatchUp::can_outrun(WorkerId worker) const {
+bool Replayer::can_outrun(WorkerId worker) const {
   return replay_seconds(worker) < kSlowestReplay * job_.plan.step_seconds;
 }
 
-bool ReplayCatchUp::prefers_replay(WorkerId worker, std::uint64_t steps) const {
+bool Replayer::prefers_replay(WorkerId worker, std::uint64_t steps) const {
   return worker == run_.roster.main() ||
          static_cast<double>(steps) * replay_seconds(worker) < copy_seconds(worker);
 }
 
 // The main worker replays every step. On a new, far smaller part it may be late only because most
 // of its time is fixed. Each step without it would then add a replay that is just as slow.
-double ReplayCatchUp::price(WorkerId worker) const {
+double Replayer::price(WorkerId worker) const {
   const auto share = job_.plan.shares.find(worker);
   if (worker == run_.roster.main() && share != job_.plan.shares.end() &&
       !run_.step_times.has_tried(worker, 2 * share->second))
@@ -74,41 +73,42 @@ double ReplayCatchUp::price(WorkerId worker) const {
   return worker == run_.roster.main() ? HUGE_VAL : copy_seconds(worker);
 }
 
-std::uint64_t ReplayCatchUp::missed_steps(WorkerId worker) const {
+std::uint64_t Replayer::missed_steps(WorkerId worker) const {
   return run_.progress.step() -
          std::min(run_.progress.step(), run_.roster.at(worker).report->position.step);
 }
 
-std::size_t ReplayCatchUp::lag(const Follower& follower) const {
+std::size_t Replayer::lag(const Follower& follower) const {
   return journal_.lag(follower.replica.value_or(ReplicaId{})).value_or(0) + follower.rounds.size();
 }
 
-double ReplayCatchUp::seconds_left(WorkerId follower) const {
+double Replayer::seconds_left(WorkerId follower) const {
   return static_cast<double>(lag(followers_.at(follower))) * replay_seconds(follower);
 }
 
-bool ReplayCatchUp::is_near(WorkerId follower) const {
+bool Replayer::is_near(WorkerId follower) const {
   const Follower& its = followers_.at(follower);
   const bool is_loading = its.replayed == 0 && !its.rounds.empty();
   if (!its.replica || is_loading) return false;
   return lag(its) <= 1 + its.replayed / kReplaysForAStep || !can_outrun(follower);
 }
 
-bool ReplayCatchUp::is_out_of_room(WorkerId worker) const {
+bool Replayer::is_out_of_room(WorkerId worker) const {
   return missed_steps(worker) + kReplayWindow >= journal_.capacity();
 }
 
-bool ReplayCatchUp::needs_means() const {
-  return std::ranges::any_of(run_.roster.behind(), [&](WorkerId worker) {
-    const std::uint64_t steps = missed_steps(worker) + 1;
-    return followers_.contains(worker) ||
-           (steps <= journal_.capacity() && prefers_replay(worker, steps));
-  });
+bool Replayer::needs_means() const {
+  return is_possible() && std::ranges::any_of(run_.roster.behind(), [&](WorkerId worker) {
+           const std::uint64_t steps = missed_steps(worker) + 1;
+           return followers_.contains(worker) ||
+                  (steps <= journal_.capacity() && prefers_replay(worker, steps));
+         });
 }
 
 // A worker that comes back counts as a part of the current plan, so it need not prove a clear gain.
-void ReplayCatchUp::expect_stragglers(std::span<const Candidate> candidates, Situation& situation,
-                                      Plan& current) const {
+void Replayer::expect_stragglers(std::span<const Candidate> candidates, Situation& situation,
+                                 Plan& current) const {
+  if (!is_possible()) return;
   situation.avoids_merges |= !run_.roster.behind().empty();
   for (const Candidate& candidate : candidates) {
     if (!situation.late.contains(candidate.id)) continue;
@@ -119,75 +119,138 @@ void ReplayCatchUp::expect_stragglers(std::span<const Candidate> candidates, Sit
 
 // ---- followers ----
 
-std::optional<ReplicaId> ReplayCatchUp::replay_start(WorkerId worker) const {
+std::optional<ReplicaId> Replayer::replay_start(WorkerId worker) const {
   const Presence& presence = run_.roster.at(worker);
   const ReplicaId own = id_of(presence.report->position);
   const auto steps = presence.has_sound_replica() ? journal_.lag(own) : std::nullopt;
   return steps && prefers_replay(worker, *steps) ? std::optional(own) : std::nullopt;
 }
 
-bool ReplayCatchUp::can_follow(WorkerId worker) const {
-  if (run_.roster.at(worker).standing == Standing::NeedsCopy) return false;
+bool Replayer::can_follow(WorkerId worker) const {
+  if (!is_possible() || run_.roster.at(worker).standing == Standing::NeedsCopy) return false;
   return replay_start(worker) ||
          (can_outrun(worker) && copy_seconds(worker) >= kShortPause + price(worker));
 }
 
-void ReplayCatchUp::follow(WorkerId worker) {
+void Replayer::follow(WorkerId worker) {
   PACELINE_CHECK(can_follow(worker), "a worker that has failed to follow gets a copy");
   const Follower& follower = followers_[worker] = {replay_start(worker)};
-  run_.roster.apply(worker, StandingEvent::Follow);
-  run_.stats_of(worker).state = WorkerStats::State::CatchingUp;
+  run_.metrics.set_state(worker, Metrics::State::CatchingUp);
   run_.out.log(Level::Info, cat("worker ", worker, " catches up from ",
                                 follower.replica ? "the means that it has missed" : "a copy"));
-  advance();
 }
 
-void ReplayCatchUp::advance() {
-  for (auto entry = followers_.begin(); entry != followers_.end();) {
-    auto& [worker, follower] = *entry;
-    const Presence* const presence = run_.roster.find(worker);
-    const bool follows = presence != nullptr && presence->standing == Standing::Follows;
-    if (follows && presence->is_willing() &&
-        (follower.replica ? send_steps(worker, follower) : send_copy(worker, follower))) {
-      ++entry;
-      continue;
-    }
-    if (follows) run_.roster.apply(worker, StandingEvent::FailToFollow);
-    entry = followers_.erase(entry);
-  }
+CatchUpStep Replayer::next(WorkerId member) {
+  if (!followers_.contains(member)) return CatchUpStep::Wait;
+  const Presence& presence = run_.roster.at(member);
+  if (presence.standing != Standing::Follows || !presence.is_willing()) return CatchUpStep::Fail;
+  Follower& follower = followers_.at(member);
+  return follower.replica ? next_for_replay(member, follower) : next_for_copy(member, follower);
 }
 
-bool ReplayCatchUp::send_copy(WorkerId worker, Follower& follower) {
-  if (snapshots_.is_fetching()) return true;
+CatchUpStep Replayer::next_for_copy(WorkerId worker, Follower& follower) {
+  using enum CatchUpStep;
+  if (snapshots_.is_fetching()) return Wait;
   if (!std::exchange(follower.has_fetched, true)) {
     if (!job_.plan.shares.empty()) snapshots_.fetch(transfers_.nearest());
-    return snapshots_.is_fetching();
+    return snapshots_.is_fetching() ? Wait : Fail;
   }
   const std::optional<Replica>& copy = snapshots_.replica();
-  if (!copy || copy->position.epoch != run_.roster.at(worker).report->epoch) return false;
+  if (!copy || copy->position.epoch != run_.roster.at(worker).report->epoch) return Fail;
+  if (journal_.lag(id_of(copy->position))) return Copy;
   // The journal gets a step only when all workers have reported it.
-  if (!journal_.lag(id_of(copy->position)))
-    return copy->position.step == run_.progress.step() && !job_.plan.shares.empty();
-  follower.replica = id_of(copy->position);
-  follower.rounds = {transfers_.restore(worker)};
-  return true;
+  return copy->position.step == run_.progress.step() && !job_.plan.shares.empty() ? Wait : Fail;
 }
 
-bool ReplayCatchUp::send_steps(WorkerId worker, Follower& follower) {
-  const Presence& presence = run_.roster.at(worker);
-  const protocol::Report& report = *presence.report;
+CatchUpStep Replayer::next_for_replay(WorkerId worker, Follower& follower) {
+  using enum CatchUpStep;
+  const protocol::Report& report = *run_.roster.at(worker).report;
   std::erase_if(follower.rounds, [&](std::uint64_t round) { return round <= report.released; });
-  if (follower.replayed == 0 && !follower.rounds.empty()) return true;  // It loads its copy.
+  if (follower.replayed == 0 && !follower.rounds.empty()) return Wait;  // It loads its copy.
   const bool has_strayed = follower.rounds.empty() ? id_of(report.position) != follower.replica
                                                    : !journal_.lag(id_of(report.position));
-  if (has_strayed || !journal_.lag(*follower.replica)) return false;
-  while (follower.rounds.size() < kReplayWindow && journal_.lag(*follower.replica) > 0U) {
-    follower.rounds.push_back(run_.roster.assign(worker, run_.roster.next_round()));
-    follower.replica = journal_.replay(*follower.replica, worker, follower.rounds.back(), run_.out);
-    ++follower.replayed;
-    ++run_.stats_of(worker).late.replayed_steps;
+  const std::optional<std::size_t> steps = journal_.lag(*follower.replica);
+  if (has_strayed || !steps) return Fail;
+  return follower.rounds.size()<kReplayWindow&& * steps> 0 ? Replay : Wait;
+}
+
+void Replayer::await_copy(WorkerId follower, std::uint64_t round) {
+  followers_.at(follower) = {id_of(snapshots_.replica()->position), {round}};
+}
+
+void Replayer::send_step(WorkerId follower, std::uint64_t round) {
+  Follower& its = followers_.at(follower);
+  its.rounds.push_back(round);
+  its.replica = journal_.replay(*its.replica, follower, round, run_.out);
+  ++its.replayed;
+  run_.metrics.count_replayed_step(follower);
+}
+
+// ---- carrying it out ----
+
+void CatchUp::excuse(WorkerId straggler) {
+  run_.roster.apply(straggler, StandingEvent::Excuse);
+  run_.out.send(worker_node(straggler), protocol::RollCall{new_round(straggler)});
+  run_.out.log(Level::Info, cat("worker ", straggler, " is late at step ", run_.progress.step(),
+                                ", and the others go on without it"));
+}
+
+void CatchUp::recall(const std::set<WorkerId>& workers) {
+  for (const WorkerId worker : workers) {
+    if (run_.roster.at(worker).standing == Standing::Late)
+      run_.out.send(worker_node(worker), protocol::Abandon{0});
+    run_.roster.apply(worker, StandingEvent::Recall);
   }
-  return true;
+}
+
+void CatchUp::follow(WorkerId worker) {
+  recovery_.replay.follow(worker);
+  run_.roster.apply(worker, StandingEvent::Follow);
+  advance_followers();
+}
+
+void CatchUp::join(WorkerId worker, WorkerId source) {
+  run_.roster.apply(worker, StandingEvent::Join);
+  serve_joiner(worker, recovery_.joiners.join(worker, source));
+}
+
+// The transfer depends on what the worker has now, so the roster changes after it.
+std::uint64_t CatchUp::restore(WorkerId worker, const Replica& replica, bool needs_optimizer) {
+  const std::uint64_t round = run_.roster.next_round();
+  recovery_.transfers.send(worker, replica, needs_optimizer, round);
+  run_.roster.restore(worker);
+  return run_.roster.assign(worker, round);
+}
+
+void CatchUp::advance() {
+  // The means reach a straggler's process even while its script stalls.
+  for (const WorkerId worker : run_.roster.behind()) recovery_.merge_log.feed(worker, run_.out);
+  advance_followers();
+  for (const WorkerId id : run_.roster.present()) serve_joiner(id, recovery_.joiners.next(id));
+  recovery_.joiners.pin_merges();
+}
+
+void CatchUp::advance_followers() {
+  Replayer& replay = recovery_.replay;
+  for (const WorkerId id : run_.roster.present()) {
+    CatchUpStep step = replay.next(id);
+    for (; step == CatchUpStep::Replay; step = replay.next(id)) replay.send_step(id, new_round(id));
+    if (step == CatchUpStep::Copy)
+      replay.await_copy(id, restore(id, *recovery_.snapshots.replica()));
+    if (step != CatchUpStep::Fail) continue;
+    replay.forget(id);
+    run_.roster.apply(id, StandingEvent::FailToFollow);
+  }
+}
+
+void CatchUp::serve_joiner(WorkerId worker, CatchUpStep step) {
+  if (step == CatchUpStep::Copy) restore(worker, *recovery_.snapshots.replica(), false);
+  if (step == CatchUpStep::RollCall)
+    run_.out.send(worker_node(worker), protocol::RollCall{new_round(worker)});
+  if (step != CatchUpStep::Arrive) return;
+  // While somebody is behind, a run that does not merge yet would not begin to.
+  using enum StandingEvent;
+  run_.roster.apply(worker, merges(run_.progress.mode()) ? Arrive : Rejoin);
 }
 
 }  // namespace paceline::core::lockstep

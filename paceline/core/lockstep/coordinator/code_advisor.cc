@@ -64,14 +64,14 @@ void CodeAdvisor::advise() {
     stalls += record.stalls;
     records.push_back(record);
   }
-  std::string& advice = run_.stats.split->advice;
-  if (has_logged_) advice.clear();
+  if (has_logged_) run_.metrics.set_advice({});
   if (stalls < kLeastStalls || records.size() < 2 * kCodeGroup) return;
   const double gain = seconds / static_cast<double>(steps_) / coded_seconds(records);
   if (!(gain > kClearGain)) return;
-  advice = cat("workers are often late. With --code grouped:s=", kCodeGroup - 1,
-               " the steps would be about ", fixed(gain, 1),
-               " times as fast, unless slow samples cause the delays");
+  const std::string advice = cat("workers are often late. With --code grouped:s=", kCodeGroup - 1,
+                                 " the steps would be about ", fixed(gain, 1),
+                                 " times as fast, unless slow samples cause the delays");
+  run_.metrics.set_advice(advice);
   if (!std::exchange(has_logged_, true)) run_.out.log(Level::Warning, advice);
 }
 

@@ -12,7 +12,7 @@ namespace paceline::core::lockstep {
 // would be clearly faster. bench/straggler_map.py compares the advice with simulated codes.
 class CodeAdvisor {
  public:
-  CodeAdvisor(RunState& run, const Job& job) : run_(run), job_(job) {}
+  CodeAdvisor(const RunState& run, const Job& job) : run_(run), job_(job) {}
 
   // Call it after each exact step, with the positions that each worker has computed in it.
   void observe(std::span<const Candidate> workers, const std::map<WorkerId, std::uint64_t>& parts,
@@ -31,7 +31,7 @@ class CodeAdvisor {
   void advise();
   double coded_seconds(std::span<const Record> records) const;
 
-  RunState& run_;
+  const RunState& run_;
   const Job& job_;
   std::map<WorkerId, Record> records_;
   std::uint64_t steps_ = 0;

@@ -6,8 +6,6 @@
 #include <string>
 #include <vector>
 
-#include <nlohmann/json.hpp>
-
 #include "paceline/base/check.h"
 #include "paceline/base/text.h"
 #include "paceline/core/agreement.h"
@@ -157,6 +155,8 @@ void Coordinator::follow_phases() {
     std::map<WorkerId, Presence> arrived = phases_.follow(*first, [&](WorkerId member) {
       return training_->recovery().transfers.is_sending(member);
     });
+    for (const WorkerId member : run_.roster.present()) run_.remove(member, std::nullopt);
+    run_.step_times.clear();
     run_.findings.begin_phase(assess(run_.stats));
     run_.progress.begin_phase(phases_.current().step, arrived.at(*first).script.units);
     run_.out.log(Level::Info, cat("the script begins a new phase at step ", run_.progress.step()));
@@ -169,6 +169,7 @@ void Coordinator::follow_phases() {
   const bool is_first_term = run_.options.history.term == 0;
   phases_.guide(run_.progress.loop().epoch,
                 training_ ? training_->ends().is_complete : is_first_term);
+  stop_awaiting_outsiders();
   if (!phases_.failure()) return;
   const Stop stop{ExitCode::Failed, *phases_.failure()};
   training_ || !is_first_term ? end(stop) : finish(stop);
@@ -179,7 +180,7 @@ void Coordinator::enroll(WorkerId worker, const protocol::Enroll& script) {
   const Presence* const old = run_.roster.find(worker);
   const std::uint64_t weights = old != nullptr && old->report ? old->report->position.weights : 0;
   remove(worker, std::nullopt);
-  if (phases_.keeps_out(worker, script, weights)) return;
+  if (phases_.keeps_out(worker, script, weights)) return stop_awaiting_outsiders();
   if (const Status admitted = admit(script); !admitted) {
     const std::string why = to_string(admitted.error());
     // The worker's own host shows the reason too.
@@ -190,6 +191,10 @@ void Coordinator::enroll(WorkerId worker, const protocol::Enroll& script) {
   note_profile(run_.stats, run_.out, worker, script.profile, script_->profile);
   run_.enroll(worker, script);
   if (decisions_) run_.out.send(node, protocol::Decisions{}, decisions_);
+}
+
+void Coordinator::stop_awaiting_outsiders() {
+  for (const WorkerId worker : phases_.take_unawaited()) run_.liveness.stop_awaiting(worker);
 }
 
 Status Coordinator::admit(const protocol::Enroll& script) {
@@ -286,8 +291,10 @@ void Coordinator::on(const TimerFired& fired) {
   training_->tick();
   end_if_stalled();
   if (run_.progress.has_begun() &&
-      run_.out.now() - recorded_ >= run_.options.recording.metrics_every)
-    record();
+      run_.out.now() - recorded_ >= run_.options.recording.metrics_every) {
+    recorded_ = run_.out.now();
+    run_.metrics.write_line();
+  }
 }
 
 void Coordinator::end_if_stalled() {
@@ -305,25 +312,6 @@ void Coordinator::end_if_stalled() {
                               "and this script cannot compute a batch in several passes",
                 ". Add a machine, and resume");
   end({ExitCode::Failed, cat(problem, ". The run has waited for ", seconds_text(stalled))});
-}
-
-void Coordinator::record() {
-  recorded_ = run_.out.now();
-  const double seconds = to_seconds(recorded_ - run_.progress.started());
-  const SplitStats& split = *run_.stats.split;
-  nlohmann::ordered_json line{{"seconds", seconds},
-                              {"version", run_.progress.step()},
-                              {"samples", nullptr},
-                              {"batches", run_.stats.samples.applied},
-                              {"speedup", nullptr}};
-  if (split.samples > 0) line["samples"] = run_.stats.samples.applied * split.samples;
-  if (split.speedup) line["speedup"] = *split.speedup;
-  for (const WorkerStats& worker : run_.stats.workers) {
-    line["steps"].push_back(worker.steps);
-    line["shares"].push_back(worker.share);
-    line["wait_share"].push_back(seconds > 0 ? to_seconds(worker.waited) / seconds : 0);
-  }
-  run_.out.emit(Record{Record::File::Metrics, line.dump()});
 }
 
 // ---- from the start to the end ----
@@ -374,15 +362,14 @@ void Coordinator::end(Stop reason) {
   if (shutdown_) return;
   run_.out.log(Level::Info, cat("training ends: ", reason.why));
   shutdown_.emplace(run_, std::move(reason));
-  run_.stats.phase = Phase::Finishing;
+  run_.metrics.set_phase(Phase::Finishing);
   if (training_) training_->wind_down(Training::StopMode::Drain);
 }
 
 void Coordinator::finish(const Stop& stop) {
   if (std::exchange(is_finished_, true)) return;
-  if (run_.progress.has_begun()) record();
-  run_.stats.phase = Phase::Done;
-  run_.stats.failure = is_on_purpose(stop) ? "" : stop.why;
+  if (run_.progress.has_begun()) run_.metrics.write_line();
+  run_.metrics.set_phase(Phase::Done, is_on_purpose(stop) ? "" : stop.why);
   for (WorkerId worker{0}; worker.value < run_.liveness.ranks(); ++worker.value) {
     run_.liveness.give_up(worker);
     run_.out.send(worker_node(worker), protocol::Finish{stop.exit_code, stop.why});

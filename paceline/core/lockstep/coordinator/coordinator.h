@@ -42,13 +42,13 @@ class Coordinator {
   void enroll(WorkerId worker, const protocol::Enroll& script);
   void enroll(WorkerId worker, const Presence& held);
   void follow_phases();
+  void stop_awaiting_outsiders();
   Status admit(const protocol::Enroll& script);
   void remove(WorkerId worker, std::optional<Failure> failure);
   void advance();
   void end(Stop reason);
   void finish(const Stop& stop);
   void end_if_stalled();
-  void record();
 
   RunState run_;
   Startup startup_{run_};

@@ -1,7 +1,6 @@
 #include "paceline/core/lockstep/coordinator/decide.h"
 
 #include <algorithm>
-#include <tuple>
 
 #include "paceline/base/check.h"
 #include "paceline/protocol/validate.h"
@@ -10,6 +9,18 @@ namespace paceline::core::lockstep {
 namespace {
 
 using Next = BarrierAction::Kind;
+
+// Decides which replica survives. A later field counts only if all earlier ones are equal.
+struct ReplicaRank {
+  bool is_usable = false;          // Its weights are not garbage.
+  std::uint64_t trained = 0;       // positions
+  bool is_sound = false;           // It has neither drifted, nor has its script changed it.
+  std::uint64_t unused_steps = 0;  // With equal positions, the other replica has made a void step.
+  bool is_in_plan = false;         // The plan can then go on without a transfer.
+  std::uint64_t epoch = 0;
+  bool is_local = false;  // It costs least to fetch.
+  auto operator<=>(const ReplicaRank&) const = default;
+};
 
 std::uint64_t trained_by(const Lead& lead) { return count_of(lead.position.trained); }
 
@@ -232,26 +243,30 @@ std::set<WorkerId> away(const Roster& roster) {
   return found;
 }
 
-// Of two replicas that have seen as much, the one that has made no void step is better. One on
-// this host costs least to fetch.
 std::optional<Lead> find_lead(const Roster& roster, const Plan& plan,
                               const std::optional<Replica>& snapshot) {
   std::optional<Lead> lead;
-  std::tuple<std::uint64_t, bool, std::uint64_t, bool, std::uint64_t, bool> best;
+  ReplicaRank best;
   for (const WorkerId worker : roster.present()) {
     const Presence& presence = roster.at(worker);
     if (!presence.has_replica()) continue;
     const protocol::Position& position = presence.report->position;
-    const std::tuple merit(presence.health == Health::Spoiled ? 0 : 1 + count_of(position.trained),
-                           presence.report->is_sound && presence.health == Health::Sound,
-                           ~position.step, plan.shares.contains(worker), position.epoch,
-                           !roster.is_remote(worker));
-    if (lead && merit <= best) continue;
+    const bool is_usable = presence.health != Health::Spoiled;
+    const ReplicaRank rank{
+        .is_usable = is_usable,
+        .trained = is_usable ? count_of(position.trained) : 0,
+        .is_sound = presence.report->is_sound && presence.health == Health::Sound,
+        .unused_steps = UINT64_MAX - position.step,
+        .is_in_plan = plan.shares.contains(worker),
+        .epoch = position.epoch,
+        .is_local = !roster.is_remote(worker)};
+    if (lead && rank <= best) continue;
     lead = {position, worker};
-    best = merit;
+    best = rank;
   }
   // An untrained copy cannot help a script that has passed its first epoch.
-  if (snapshot && 1 + count_of(snapshot->position.trained) > (lead ? std::get<0>(best) : 1))
+  if (snapshot &&
+      (count_of(snapshot->position.trained) > best.trained || (lead && !best.is_usable)))
     return Lead{snapshot->position};
   return lead;
 }

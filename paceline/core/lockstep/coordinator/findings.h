@@ -16,6 +16,9 @@ class Findings {
   Findings(Outbox& out, SplitStats& stats) : out_(out), stats_(stats) {}
 
   void take(const protocol::Finding& finding);
+  void take_if_any(const std::optional<protocol::Finding>& finding) {
+    if (finding) take(*finding);
+  }
   // Call it when the run would go on without a late worker. The first refusal says why.
   bool allow_taking_over();
   bool must_wait() const { return waits_.has_value(); }

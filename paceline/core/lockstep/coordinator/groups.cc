@@ -59,7 +59,7 @@ void Groups::take(WorkerId worker, const protocol::Group& news) {
 }
 
 void Groups::committed() {
-  ++run_.stats.split->collective_exchanges;
+  run_.metrics.count_collective();
   is_doubted_ = false;
   if (++commits_ == kCommitsToForgive) failures_ = 0;
 }

@@ -13,7 +13,7 @@ namespace paceline::core::lockstep {
 // A group is never repaired. Other members or a failure end it, and the next one has a new id.
 class Groups {
  public:
-  explicit Groups(RunState& run) : run_(run) {}
+  explicit Groups(const RunState& run) : run_(run) {}
 
   Backends backends() const;
   std::uint64_t id() const { return group_.id; }  // 0 without a group.
@@ -29,7 +29,7 @@ class Groups {
  private:
   void invite(std::uint32_t rank);
 
-  RunState& run_;
+  const RunState& run_;
   protocol::Group group_;
   std::vector<WorkerId> members_;
   std::uint64_t commits_ = 0;   // of this group

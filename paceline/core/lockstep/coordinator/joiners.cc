@@ -39,13 +39,11 @@ bool Joiners::is_busy() const {
 }
 
 // The scripts obey these messages before they begin their next round.
-void Joiners::join(WorkerId worker, WorkerId source) {
-  run_.roster.apply(worker, StandingEvent::Join);
-  run_.stats_of(worker).state = WorkerStats::State::CatchingUp;
+CatchUpStep Joiners::join(WorkerId worker, WorkerId source) {
+  run_.metrics.set_state(worker, Metrics::State::CatchingUp);
   if (log_.leads(log_.base_of(worker), log_.base_of(source))) {
     backlogs_[worker] = log_.missed_bytes(worker);
-    stages_[worker] = next_stage(worker, Stage::Follows);
-    return;
+    return advance(worker, stages_[worker] = Stage::Follows);
   }
   const protocol::Position& lead = run_.roster.at(source).report->position;
   if (!is_busy()) {
@@ -58,48 +56,49 @@ void Joiners::join(WorkerId worker, WorkerId source) {
     snapshots_.fetch(source);
   }
   stages_[worker] = weights_ == lead.weights ? Stage::AwaitsCopy : Stage::Queued;
+  return CatchUpStep::Wait;
 }
 
-void Joiners::advance() {
-  std::set<std::uint64_t> needed;
-  for (const auto& [worker, stage] : std::map(stages_)) {
-    const Presence& presence = run_.roster.at(worker);
-    Stage& next = stages_[worker];
-    const bool joins = presence.standing == Standing::Joins;
-    if (!joins || !presence.is_willing() || worker == run_.roster.main()) next = Stage::Done;
-    if (next != Stage::Done && presence.is_idle()) next = next_stage(worker, stage);
-    if (next != Stage::Done) {
-      const std::uint64_t base = presence.report->base;
-      needed.insert({base, log_.leads(weights_, base) ? base : weights_});
-    } else if (joins) {
-      // While somebody is behind, a run that does not merge yet would not begin to.
-      using enum StandingEvent;
-      run_.roster.apply(worker, merges(run_.progress.mode()) ? Arrive : Rejoin);
-      if (stage == Stage::Queued) forget(worker);
-    } else if (job_.plan.shares.contains(worker)) {
-      forget(worker);
-    }
-  }
-  log_.pin(std::move(needed));
+CatchUpStep Joiners::next(WorkerId member) {
+  if (!stages_.contains(member)) return CatchUpStep::Wait;
+  const Presence& presence = run_.roster.at(member);
+  Stage& stage = stages_[member];
+  const bool was_queued = stage == Stage::Queued;
+  const bool joins = presence.standing == Standing::Joins;
+  if (!joins || !presence.is_willing() || member == run_.roster.main()) stage = Stage::Done;
+  const CatchUpStep step = presence.is_idle() ? advance(member, stage) : CatchUpStep::Wait;
+  if (stage != Stage::Done) return step;
+  if (joins ? was_queued : job_.plan.shares.contains(member)) forget(member);
+  return joins ? CatchUpStep::Arrive : CatchUpStep::Wait;
 }
 
 // The worker answers each roll call when it has all that came before.
-Joiners::Stage Joiners::next_stage(WorkerId worker, Stage stage) {
-  if (stage == Stage::Queued) return is_busy() ? stage : Stage::Done;
+CatchUpStep Joiners::advance(WorkerId worker, Stage& stage) {
+  if (stage == Stage::Queued && !is_busy()) stage = Stage::Done;
   if (stage == Stage::AwaitsCopy) {
     const std::optional<Replica>& copy = snapshots_.replica();
-    if (!copy || copy->base != weights_ ||
-        copy->position.epoch != run_.roster.at(worker).report->epoch)
-      return snapshots_.is_fetching() ? stage : Stage::Done;
-    transfers_.restore(worker, *copy, false);
-    return Stage::Follows;
+    if (copy && copy->base == weights_ &&
+        copy->position.epoch == run_.roster.at(worker).report->epoch) {
+      stage = Stage::Follows;
+      return CatchUpStep::Copy;
+    }
+    if (!snapshots_.is_fetching()) stage = Stage::Done;
+  } else if (stage == Stage::Follows) {
+    const bool is_long = is_far_behind(worker);
+    if (!log_.feed(worker, run_.out, 2 * run_.links.window_bytes(worker)) || is_long)
+      return CatchUpStep::RollCall;
+    stage = Stage::Done;
   }
-  const bool is_long = is_far_behind(worker);
-  if (log_.feed(worker, run_.out, 2 * run_.links.window_bytes(worker)) && !is_long)
-    return Stage::Done;
-  run_.out.send(worker_node(worker),
-                protocol::RollCall{run_.roster.assign(worker, run_.roster.next_round())});
-  return Stage::Follows;
+  return CatchUpStep::Wait;
+}
+
+void Joiners::pin_merges() {
+  std::set<std::uint64_t> needed;
+  for (const auto& [worker, stage] : stages_) {
+    const std::uint64_t base = run_.roster.at(worker).report->base;
+    if (stage != Stage::Done) needed.insert({base, log_.leads(weights_, base) ? base : weights_});
+  }
+  log_.pin(std::move(needed));
 }
 
 void Joiners::leave_room(Plan& plan) const {

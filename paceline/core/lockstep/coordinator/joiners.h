@@ -15,14 +15,14 @@ namespace paceline::core::lockstep {
 // barrier; (3) all joiners load the same snapshot, and later ones wait for their turn.
 class Joiners {
  public:
-  Joiners(RunState& run, const Job& job, Snapshots& snapshots, StateTransfers& transfers,
-          MergeLog& log)
-      : run_(run), job_(job), snapshots_(snapshots), transfers_(transfers), log_(log) {}
+  Joiners(const RunState& run, const Job& job, Snapshots& snapshots, MergeLog& log)
+      : run_(run), job_(job), snapshots_(snapshots), log_(log) {}
 
   // Call these two at a barrier, where `source` has the lead.
   bool can_join(WorkerId worker, WorkerId source) const;
-  void join(WorkerId worker, WorkerId source);
-  void advance();
+  CatchUpStep join(WorkerId worker, WorkerId source);
+  CatchUpStep next(WorkerId member);
+  void pin_merges();  // Keeps the merges in the log that the joiners still need.
   void forget(WorkerId worker) {
     stages_.erase(worker);
     backlogs_.erase(worker);
@@ -34,12 +34,11 @@ class Joiners {
 
   bool is_busy() const;
   bool is_far_behind(WorkerId worker) const;
-  Stage next_stage(WorkerId worker, Stage stage);  // Takes an idle worker.
+  CatchUpStep advance(WorkerId worker, Stage& stage);  // Takes an idle worker.
 
-  RunState& run_;
+  const RunState& run_;
   const Job& job_;
   Snapshots& snapshots_;
-  StateTransfers& transfers_;
   MergeLog& log_;
   std::map<WorkerId, Stage> stages_;          // A worker stays here until it trains.
   std::map<WorkerId, std::size_t> backlogs_;  // Missed bytes when the worker last began to join.

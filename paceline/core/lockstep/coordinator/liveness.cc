@@ -7,7 +7,6 @@
 #include "paceline/base/text.h"
 #include "paceline/core/failures.h"
 #include "paceline/core/lockstep/coordinator/run_state.h"
-#include "paceline/core/memory_limit.h"
 
 namespace paceline::core::lockstep {
 namespace {
@@ -17,7 +16,7 @@ constexpr Duration kNameSilence = std::chrono::seconds(3);
 
 }  // namespace
 
-Liveness::Liveness(RunState& run) : run_(run) {
+Liveness::Liveness(const RunState& run) : run_(run) {
   update({});
   for (const WorkerId worker : run.machines.present_workers()) {
     Slot& slot = slots_[worker.value];
@@ -32,7 +31,7 @@ Time Liveness::now() const { return run_.out.now(); }
 
 void Liveness::update(const Machines::Change& change) {
   slots_.resize(std::max<std::size_t>(run_.machines.ranks(), run_.stats.workers.size()));
-  run_.stats.workers.resize(slots_.size());
+  run_.metrics.resize(slots_.size());
   for (const WorkerId worker : change.gone) {
     PACELINE_CHECK(!run_.roster.find(worker), "a worker of a lost machine is no member");
     if (!std::exchange(slots_[worker.value].is_gone, true))
@@ -42,7 +41,7 @@ void Liveness::update(const Machines::Change& change) {
   for (const WorkerId worker : change.fresh) {
     give_up(worker);
     slots_[worker.value] = {};
-    run_.stats_of(worker).limit = 0;
+    run_.metrics.clear_memory_limit(worker);
     if (!run_.progress.has_begun() && run_.machines.begins_the_run(worker))
       slots_[worker.value] = {.is_awaited = true, .is_gone = false};
   }
@@ -75,36 +74,20 @@ void Liveness::give_up(WorkerId worker) {
 // The agent tells the user of processes that end, but it does not see those of other hosts.
 void Liveness::note(Failure failure) {
   failure.at = run_.progress.has_begun() ? now() - run_.progress.started() : Time{};
-  failure.at_step = run_.stats.workers[failure.node.index].steps;
   const bool is_news =
       run_.roster.is_remote({failure.node.index}) || failure.cause == FailureCause::Silence;
   run_.out.log(is_news ? Level::Warning : Level::Info,
                cat(to_string(failure.node), " is out: ", failure.text));
-  add_failure(run_.stats, std::move(failure));
+  run_.metrics.count_failure(std::move(failure));
 }
 
-// A broken link and the death behind it are one failure.
 void Liveness::died(const ProcessDied& died) {
   give_up({died.node.index});
   Slot& slot = slots_[died.node.index];
   slot.is_gone = !died.returns;
   slot.is_awaited = slot.is_awaited && died.returns;
   if (died.signal == 0 && died.exit_code == 0) return;
-  lower_memory_limit(run_.stats, run_.out, died);
-  Failure failure = failure_of(died);
-  std::vector<Failure>& failures = run_.stats.failures;
-  const auto known = std::find_if(failures.rbegin(), failures.rend(),
-                                  [&](const Failure& other) { return other.node == died.node; });
-  if (known != failures.rend() && absorbs(*known, failure)) return;
-  if (known == failures.rend() || known->cause == FailureCause::Hang ||
-      known->cause == FailureCause::Signal || known->cause == FailureCause::Exit ||
-      known->cause == FailureCause::Memory) {
-    return note(std::move(failure));
-  }
-  failure.at = known->at;
-  failure.at_step = known->at_step;
-  if (known->cause == FailureCause::Error) failure.text = known->text;
-  *known = std::move(failure);
+  if (!run_.metrics.explain_failure(died)) note(failure_of(died));
 }
 
 std::vector<WorkerId> Liveness::tick(double bytes) {

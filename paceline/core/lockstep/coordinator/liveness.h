@@ -20,7 +20,7 @@ class Liveness {
  public:
   // After the first term the workers of all present machines are awaited, otherwise those that
   // begin the run.
-  explicit Liveness(RunState& run);
+  explicit Liveness(const RunState& run);
 
   std::uint32_t ranks() const { return static_cast<std::uint32_t>(slots_.size()); }
   bool is_quiet(WorkerId worker, std::size_t bytes) const;  // It has missed two heartbeats.
@@ -61,7 +61,7 @@ class Liveness {
   };
   Time now() const;
 
-  RunState& run_;
+  const RunState& run_;
   std::vector<Slot> slots_;  // [ranks]
   std::optional<Time> ticked_;
   Time last_present_{};

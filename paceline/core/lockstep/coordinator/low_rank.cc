@@ -17,7 +17,7 @@ coding::RankTracker first_ranks(const std::string& code, const protocol::Enroll&
 
 }  // namespace
 
-LowRank::LowRank(RunState& run, Job& job)
+LowRank::LowRank(const RunState& run, Job& job)
     : run_(run),
       script_(job.script),
       situation_(job.situation),
@@ -65,21 +65,21 @@ void LowRank::publish() {
   if (!situation_.user.has_sketches || situation_.ranks == tracker_.at(steps_)) return;
   situation_.ranks = tracker_.at(steps_);
   situation_.saved_bytes = saved_bytes();
-  run_.stats.model.layers = largest_layers(script_.tensors, situation_.ranks);
+  run_.metrics.set_layers(largest_layers(script_.tensors, situation_.ranks));
 }
 
 void LowRank::advise(std::span<const Candidate> workers) {
-  std::string& advice = run_.stats.split->advice;
+  const std::string& advice = run_.stats.split->advice;
   if (!advice.empty() || std::ranges::none_of(workers, &Candidate::is_remote)) return;
   const double gain = situation_.float32_bytes / (situation_.float32_bytes - saved_bytes());
   const std::optional<double> step = seconds_alone(situation_, workers);
   if (gain < 2 || !step) return;
   const double exchange = situation_.corrections.gradient_seconds(situation_, workers);
   if (exchange < *step / static_cast<double>(workers.size())) return;
-  advice =
+  run_.metrics.set_advice(
       cat("the network limits this run, and wide dense layers have most of the weights. With "
           "--code lowrank, exact steps would send about ",
-          fixed(gain, 0), " times fewer bytes");
+          fixed(gain, 0), " times fewer bytes"));
   run_.out.log(Level::Warning, advice);
 }
 

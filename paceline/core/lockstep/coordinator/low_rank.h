@@ -13,7 +13,7 @@ namespace paceline::core::lockstep {
 // scripts make, rebuild and check the sketches, so the engine only averages a shorter vector.
 class LowRank {
  public:
-  LowRank(RunState& run, Job& job);
+  LowRank(const RunState& run, Job& job);
 
   void take(const protocol::Report& report);
   void take(const protocol::Sketch& reading) { is_promising_ = reading.has_low_rank; }
@@ -28,7 +28,7 @@ class LowRank {
   void publish();
   void advise(std::span<const Candidate> workers);
 
-  RunState& run_;
+  const RunState& run_;
   const protocol::Enroll& script_;
   Situation& situation_;
   coding::RankTracker tracker_;

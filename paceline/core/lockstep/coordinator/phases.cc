@@ -50,7 +50,7 @@ bool has_whole_replica(const Presence& presence, std::uint64_t result) {
 
 ScriptPhase phase_of(const Checkpoint& checkpoint) { return phase_in_start(checkpoint.start); }
 
-Phases::Phases(RunState& run) : run_(run) {
+Phases::Phases(const RunState& run) : run_(run) {
   const RunHistory& history = run.options.history;
   if (history.term > 0 && history.before) current_ = phase_in_start(history.before->start);
   if (history.resume && phase_of(*history.resume).order() >= current_.order())
@@ -66,7 +66,7 @@ bool Phases::keeps_out(WorkerId worker, const protocol::Enroll& script, std::uin
     return true;
   }
   if (phase.order() == current_.order()) return false;
-  if (phase.order() > current_.order()) run_.liveness.stop_awaiting(worker);
+  if (phase.order() > current_.order()) unawaited_.push_back(worker);
   outsiders_.emplace(worker, Outsider{{script}, phase, weights});
   return true;
 }
@@ -103,9 +103,7 @@ std::map<WorkerId, Presence> Phases::follow(WorkerId first,
     } else {
       outsiders_.emplace(worker, Outsider{presence, presence.script.phase});
     }
-    run_.remove(worker, std::nullopt);
   }
-  run_.step_times.clear();
   current_ = outsiders_.at(first).phase;
   result_ = outsiders_.at(first).weights;
   began_ = run_.out.now();
@@ -181,7 +179,7 @@ void Phases::dismiss(WorkerId worker) {
                     " may depend on the earlier ones, and this process lacks their result")
               : "its script has not unfrozen or added the same parameters in the epochs it passed");
   forget(worker);
-  run_.liveness.stop_awaiting(worker);
+  unawaited_.push_back(worker);
   if (worker == run_.roster.main()) {
     failure_ = cat("the main worker ", why,
                    ". Start a new run, in which the script loads its results and skips the "

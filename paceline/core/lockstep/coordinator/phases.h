@@ -21,7 +21,7 @@ ScriptPhase phase_of(const Checkpoint& checkpoint);
 // Invariant: a worker is a member or an outsider, but never both.
 class Phases {
  public:
-  explicit Phases(RunState& run);
+  explicit Phases(const RunState& run);
 
   const ScriptPhase& current() const { return current_; }
   // False: the script is in the run's phase. The worker must be no member. `weights` is the id in
@@ -32,13 +32,16 @@ class Phases {
 
   // Returns the outsider into whose phase the run should go now.
   std::optional<WorkerId> first_in_next() const;
-  // Makes all members outsiders. Returns the outsiders that are in the phase of `first`.
+  // Makes all members outsiders, so the caller removes them. Returns the outsiders that are in the
+  // phase of `first`.
   std::map<WorkerId, Presence> follow(WorkerId first,
                                       const std::function<bool(WorkerId)>& is_receiving);
   bool is_gathering();  // The first step of the phase waits for a worker of the last one.
 
   // Answers those that are behind. The run is in `epoch`, and with `is_stuck` it stays there.
   void guide(std::uint64_t epoch, bool is_stuck);
+  // Returns the workers for which the first step need not wait any longer.
+  std::vector<WorkerId> take_unawaited() { return std::exchange(unawaited_, {}); }
   // Why the run must end: its main script cannot reach the phase.
   const std::optional<std::string>& failure() const { return failure_; }
 
@@ -52,11 +55,12 @@ class Phases {
 
   void dismiss(WorkerId worker);
 
-  RunState& run_;
+  const RunState& run_;
   ScriptPhase current_;
   std::uint64_t result_ = 0;  // Id of the weights that ended the last phase, or 0 if unknown.
   std::map<WorkerId, Outsider> outsiders_;
   std::set<WorkerId> expected_;
+  std::vector<WorkerId> unawaited_;
   Time began_{};
   std::optional<std::string> failure_;
 };

@@ -98,7 +98,7 @@ void Repairs::keep_steps_whole() {
 void Repairs::repair(const std::map<WorkerId, Drift>& drifts) {
   double price = 0;  // The slow link may be that of the source.
   for (const auto& [worker, share] : job_.plan.shares)
-    price = std::max(price, recovery_.catch_up().copy_seconds(worker));
+    price = std::max(price, recovery_.copy_seconds(worker));
   price *= static_cast<double>(drifts.size());
   const Duration elapsed = run_.out.now() - std::max(repaired_at_, run_.progress.started());
   for (const auto& [worker, drift] : drifts) {

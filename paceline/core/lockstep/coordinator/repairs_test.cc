@@ -6,7 +6,13 @@ namespace paceline::core::lockstep::repairs_test {
 
 using namespace testing;
 
-using RepairsTest = PartsTest;
+class RepairsTest : public PartsTest {
+ protected:
+  Recovery recovery{run, job, {run, job.script, std::nullopt}};
+  Rounds rounds{run, job, recovery};
+  Stragglers stragglers{run, job, recovery};
+  Scheduler scheduler{run, job, recovery, rounds, stragglers};
+};
 
 TEST_F(RepairsTest, TheRunFailsOnlyWhenItsLastReplicaHasDiverged) {
   Repairs repairs(run, job, recovery, rounds, scheduler);

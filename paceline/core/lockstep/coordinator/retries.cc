@@ -27,18 +27,18 @@ void Retries::take(WorkerId worker, const protocol::Finding& finding) {
   open_[worker] = {finding, run_.roster.at(worker).script.process_id, run_.out.now() + patience};
 }
 
-bool Retries::advance() {
-  std::erase_if(open_, [&](const auto& entry) { return is_over(entry.first, entry.second); });
-  if (!open_.empty() || !old_rule_) return false;
-  protocol::PartRule rule = run_.progress.rule();
-  rule.least = old_rule_->least;
-  rule.multiple = old_rule_->multiple;
-  run_.progress.set_rule(rule);
+Retries::Outcome Retries::advance() {
+  Outcome outcome;
+  std::erase_if(open_, [&](const auto& each) { return is_over(each.first, each.second, outcome); });
+  if (!open_.empty() || !old_rule_) return outcome;
+  outcome.rule = run_.progress.rule();
+  outcome.rule->least = old_rule_->least;
+  outcome.rule->multiple = old_rule_->multiple;
   old_rule_.reset();
-  return true;
+  return outcome;
 }
 
-bool Retries::is_over(WorkerId worker, const Retry& retry) {
+bool Retries::is_over(WorkerId worker, const Retry& retry, Outcome& outcome) {
   if (!run_.machines.is_present(worker)) return true;
   const Presence* const presence = run_.roster.find(worker);
   if (retry.end) {
@@ -59,22 +59,22 @@ bool Retries::is_over(WorkerId worker, const Retry& retry) {
     const bool is_too_late =
         run_.out.now() > retry.deadline || (is_main && run_.progress.step() > retry.error.number);
     if (!is_too_small && !is_too_late) return false;
-    if (is_main) leave_unexplained(retry.error);
+    if (is_main) leave_unexplained(retry.error, outcome);
   }
   old_rule_.reset();
   return true;
 }
 
 // A size that the script has never had is the only evidence left against slicing.
-void Retries::leave_unexplained(const protocol::Finding& error) {
+void Retries::leave_unexplained(const protocol::Finding& error, Outcome& outcome) {
   const std::string text = cat("the main script has failed on a part of a batch in step ",
                                error.number, ", and could not repeat it with the whole batch");
   if (error.kind == "new_size") {
-    run_.findings.take({protocol::Finding::Effect::Unchecked, "script_error", text});
+    outcome.finding = {protocol::Finding::Effect::Unchecked, "script_error", text};
   } else {
-    run_.progress.fail(cat(text,
-                           ". If it works alone, go on with --resume and --split-batches off, "
-                           "whose merges change the training"));
+    outcome.failure = cat(text,
+                          ". If it works alone, go on with --resume and --split-batches off, "
+                          "whose merges change the training");
   }
 }
 

@@ -18,10 +18,16 @@ namespace paceline::core::lockstep {
 // have shown that the step works. They cannot show that for the main script's own code.
 class Retries {
  public:
-  Retries(RunState& run, const Job& job) : run_(run), job_(job) {}
+  struct Outcome {
+    std::optional<protocol::PartRule> rule;  // The old rule, if it returns.
+    std::optional<protocol::Finding> finding;
+    std::optional<std::string> failure;
+  };
+
+  Retries(const RunState& run, const Job& job) : run_(run), job_(job) {}
 
   void take(WorkerId worker, const protocol::Finding& finding);  // before it changes the rule
-  bool advance();                                                // True: the rule has changed.
+  Outcome advance();
   bool holds_barrier(std::span<const Candidate> candidates) const;
   std::optional<Plan> plan(std::span<const Candidate> candidates) const;  // Null without a retry.
   void note(const Plan& plan, std::uint64_t step);  // The run assigns a round from this step on.
@@ -36,10 +42,10 @@ class Retries {
 
   std::optional<WorkerId> next() const;
   bool is_back(WorkerId worker) const;
-  bool is_over(WorkerId worker, const Retry& retry);
-  void leave_unexplained(const protocol::Finding& error);
+  bool is_over(WorkerId worker, const Retry& retry, Outcome& outcome);
+  static void leave_unexplained(const protocol::Finding& error, Outcome& outcome);
 
-  RunState& run_;
+  const RunState& run_;
   const Job& job_;
   std::map<WorkerId, Retry> open_;
   std::set<WorkerId> faulty_;  // Workers that have failed a retry. Nobody waits for them again.

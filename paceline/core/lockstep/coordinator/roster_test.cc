@@ -10,7 +10,7 @@ using RosterTest = PartsTest;
 
 TEST_F(RosterTest, AStragglerThatHasFailedToFollowNeedsACopy) {
   const Standing& standing = run.roster.at(kSecond).standing;
-  stragglers.excuse({.awaited = {kSecond}});
+  excuse(kSecond);
   run.roster.take(kSecond, at_step(5));
   EXPECT_EQ(standing, Standing::Late) << "that report is older than the roll call";
   run.roster.take(kSecond, at_step(5, run.roster.last_round()));

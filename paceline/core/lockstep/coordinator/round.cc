@@ -43,13 +43,6 @@ void OpenRounds::drop(WorkerId worker, std::uint64_t from_round) {
   dropouts.push_back(worker);
 }
 
-// The worker has ended its step without a mean that the others have. Its position does not say so.
-void OpenRounds::drop_skipper(WorkerId worker, Round& round) {
-  run.roster.worsen(worker, Health::Drifted);
-  round.shares[worker].evidence = {};
-  drop(worker, round.assign.round + 1);
-}
-
 void OpenRounds::flush() {
   if (!all.empty()) all.back().tell_all(run.out, protocol::Flush{all.back().assign.round});
 }

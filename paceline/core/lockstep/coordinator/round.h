@@ -77,11 +77,10 @@ struct OpenRounds {
   // Returns null if the worker's message comes too late.
   Round* find(WorkerId worker, const protocol::ExchangeId& exchange);
   void drop(WorkerId worker, std::uint64_t from_round);
-  void drop_skipper(WorkerId worker, Round& round);
   void flush();   // The rounds end after their present step.
   void cancel();  // All workers abandon all rounds.
 
-  RunState& run;
+  const RunState& run;
   std::deque<Round> all = {};
   std::vector<WorkerId> dropouts = {};  // Workers that have fallen out of step.
 };

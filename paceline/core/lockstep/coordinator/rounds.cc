@@ -14,8 +14,9 @@ namespace paceline::core::lockstep {
 void Rounds::begin_at(const protocol::Position& position) {
   PACELINE_CHECK(is_empty(), "a barrier has no open round");
   strategy_ = make_strategy(parts_.job.plan.mode, parts_);
+  traits_ = strategy_->traits();
   parts_.dealer.begin_at(position, run_.progress.loop().epoch);
-  run_.stats.local_steps = 1;
+  run_.metrics.set_local_steps(1);
   is_draining_ = false;
 }
 
@@ -41,7 +42,8 @@ void Rounds::assign(std::uint64_t until, std::span<const Candidate> workers,
     round.shares[worker] = {.began = run_.out.now()};
     round.assign.overflow.has_scaler |= run_.roster.at(worker).script.scales_loss;
   }
-  parts_.all_reduce.route(round, workers, parts_.recovery.catch_up().needs_means());
+  parts_.all_reduce.route(round, workers, parts_.recovery.replay.needs_means());
+  if (traits_.has_unsent_steps) run_.findings.note_merge();
   strategy_->prepare(round);
   strategy_->deal(round, until);
   send(round);
@@ -93,7 +95,39 @@ std::optional<Wait> Rounds::wait() const {
   return wait.awaited.contains(run_.roster.main()) ? std::nullopt : std::optional(wait);
 }
 
+// ---- early ends ----
+
+void Rounds::flush() {
+  if (!traits_.is_one_step) open_.flush();
+}
+
+// Workers that merge complete their rounds, because they do not need the one that leaves.
+void Rounds::worker_leaves() {
+  if (!traits_.has_unsent_steps) flush();
+}
+
+// The others must not make a step without the main script.
+void Rounds::main_ends() {
+  if (traits_.is_one_step) cancel();
+}
+
+void Rounds::lose_work() {
+  if (traits_.has_unsent_steps) run_.findings.note_lost_change();
+}
+
+// The worker has ended its step without a mean that the others have. Its position does not say so.
+void Rounds::drop_skipper(WorkerId worker, Round& round) {
+  run_.roster.worsen(worker, Health::Drifted);
+  round.shares[worker].evidence = {};
+  open_.drop(worker, round.assign.round + 1);
+}
+
 // ---- reports ----
+
+// While a merge travels, a replica lacks samples that the others have trained.
+void Rounds::count_owed(const protocol::Position& position) {
+  if (!traits_.has_unsent_steps) run_.progress.count_owed(position);
+}
 
 void Rounds::take(WorkerId worker, const protocol::RollCall& call) {
   if (Round* const round = open_.find(worker, {call.round})) {
@@ -124,17 +158,13 @@ void Rounds::finish(WorkerId worker, Round& round, const protocol::Report& repor
   share.exchange_nanoseconds = report.exchange_nanoseconds;
   share.evidence = {report.norm, report.sample};
   round.trained = report.position.trained;
+  const std::uint64_t expected = common_id(round.assign.round, round.committed);
+  if (traits_.is_one_step && report.position.weights != expected) drop_skipper(worker, round);
   const std::uint64_t steps = strategy_->finished(worker, round, report);
   // The overhead of a whole step includes the audit's work.
   run_.step_times.observe(worker, report, steps,
                           round.whole ? Traffic::Nothing : traffic_of(round.assign.mode));
-  const double seconds = step_seconds_of(report);
-  WorkerStats& stats = run_.stats_of(worker);
-  stats.steps += steps;
-  stats.compute = from_seconds(seconds);
-  stats.busy += from_seconds(seconds * static_cast<double>(std::min<std::uint64_t>(steps, 1000)));
-  ++stats.applied.pushes;
-  for (const protocol::Part& part : share.parts) stats.applied.samples += part.range.count;
+  run_.metrics.count_round(worker, steps, step_seconds_of(report), share.parts);
 }
 
 // ---- from the vectors to the Commit ----
@@ -157,11 +187,24 @@ void Rounds::advance_exchange(Round& round) {
   const std::optional<AllReduce::Result> result = parts_.all_reduce.advance(round);
   if (!result) return;
   if (result->is_failed) return abort(round);
-  if (strategy_->admits_mean(round)) commit(round, result->weight);
+  if (!round.measures_mean || admits_merge(round)) commit(round, result->weight);
+}
+
+// No base moves before the Commit. A new attempt has no fed back error.
+bool Rounds::admits_merge(Round& round) {
+  using Decision = MergeGuard::Decision;
+  float largest = 0;
+  for (const auto& [worker, vector] : round.exchange.vectors)
+    largest = std::max(largest, vector.offer.largest_change);
+  const Decision decision = merge_guard_.judge(round.assign, largest, round.exchange.largest_mean);
+  if (decision == Decision::Repeat) parts_.all_reduce.repeat(round, "a merge was too large");
+  if (decision == Decision::Stop) run_.progress.fail(*merge_guard_.failure());
+  return decision == Decision::Commit;
 }
 
 void Rounds::screen(Round& round) {
-  const Guard::Measure measure = strategy_->measure();
+  using enum Guard::Measure;
+  const Guard::Measure measure = traits_.has_unsent_steps ? Change : Gradient;
   const auto pushes = parts_.all_reduce.unscreened(round, run_.guard.has_history(measure));
   if (pushes.empty()) return;
   if (round.shares.size() == 1) {
@@ -171,7 +214,7 @@ void Rounds::screen(Round& round) {
     if (!is_refused && round.assign.steps > 0) run_.guard.learn(measure, pushes);
   } else if (const std::optional<WorkerId> outlier = run_.guard.screen(measure, pushes)) {
     doubt(*outlier, round);
-    strategy_->reject(*outlier);
+    if (traits_.has_unsent_steps) run_.roster.worsen(*outlier, Health::Spoiled);
     open_.drop(*outlier, round.assign.round);
   }
   parts_.all_reduce.accept(round, pushes);
@@ -192,11 +235,11 @@ void Rounds::commit(Round& round, double weight) {
       static_cast<std::uint64_t>((now - exchange.offered.value_or(now)).count());
   for (auto& [worker, share] : round.shares) {
     share.began = now;
-    if (share.state == Round::State::Finished) open_.drop_skipper(worker, round);
+    if (share.state == Round::State::Finished) drop_skipper(worker, round);
     if (share.state == Round::State::Finished || exchange.reducer) continue;
     const auto vector = exchange.vectors.find(worker);
-    const std::uint64_t steps =
-        vector == exchange.vectors.end() ? 0 : strategy_->steps_in(vector->second.offer);
+    std::uint64_t steps = vector == exchange.vectors.end() ? 0 : 1;
+    if (steps > 0 && traits_.has_unsent_steps) steps = vector->second.offer.steps;
     for (const protocol::Part& part : share.parts) {
       if (part.step >= round.assign.step + steps) add(message.missing, part.range);
     }
@@ -210,7 +253,7 @@ void Rounds::commit(Round& round, double weight) {
       ballots.push_back({vector.offer.vote, vector.offer.weight});
   }
   message.tally = tally(ballots);
-  run_.stats.pushes.applied += round.count(Round::State::Working);
+  run_.metrics.count_commit(round.count(Round::State::Working));
   round.tell_all(run_.out, message);
   strategy_->committed(round, exchange, message);
 }
@@ -233,16 +276,20 @@ void Rounds::abort(Round& first) {
 ClosedRound Rounds::close(Round& round) {
   ClosedRound closed{.mode = round.assign.mode, .encoding = round.assign.encoding};
   if (round.whole) closed.trainer = round.whole->trainer;
+  std::vector<Guard::Push> gradients;
   closed.is_collective = round.assign.route.group != 0;
   for (const auto& [worker, share] : round.shares) {
     if (share.state != Round::State::Finished) continue;
     std::uint64_t& positions = closed.parts[worker];
     for (const protocol::Part& part : share.parts) positions += part.range.count;
+    gradients.push_back({worker, share.evidence.norm});
     closed.is_finite &= std::isfinite(share.evidence.norm) && is_finite(share.evidence.sample);
     if (round.committed == 0 || round.whole) continue;
     closed.exchange_seconds = std::min(closed.exchange_seconds.value_or(HUGE_VAL),
                                        1e-9 * static_cast<double>(share.exchange_nanoseconds));
   }
+  // Without an exchange of gradients, the guard learns the usual norm only from the reports.
+  if (!traits_.is_one_step) run_.guard.learn(Guard::Measure::Gradient, gradients);
   strategy_->close(round, closed);
   review(round);
   // A straggler must not wait for an exchange that nobody has made.

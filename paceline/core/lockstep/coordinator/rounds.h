@@ -18,7 +18,8 @@ namespace paceline::core::lockstep {
 // the mean lacks.
 class Rounds {
  public:
-  Rounds(RunState& run, const Job& job, Recovery& recovery) : parts_{run, job, recovery} {}
+  Rounds(RunState& run, const Job& job, Recovery& recovery)
+      : run_(run), parts_{run, job, recovery} {}
 
   bool is_empty() const { return open_.all.empty(); }
   std::uint64_t next_step() const { return parts_.dealer.next_step(); }
@@ -34,6 +35,11 @@ class Rounds {
   void assign(std::uint64_t until, std::span<const Candidate> workers,
               std::optional<WholeStep> whole = {});
   void drain() { is_draining_ = true; }  // There is no room until the next barrier.
+  void flush();                          // The rounds end after their present step.
+  void worker_leaves();
+  void main_ends();
+  void lose_work();  // A worker's present round will never reach the others.
+  void count_owed(const protocol::Position& position);
   void cancel() { open_.cancel(); }
   void drop(WorkerId worker);  // Removes the worker from all open rounds.
 
@@ -49,6 +55,8 @@ class Rounds {
   void finish(WorkerId worker, Round& round, const protocol::Report& report);
   void advance_exchange(Round& round);
   void screen(Round& round);
+  bool admits_merge(Round& round);
+  void drop_skipper(WorkerId worker, Round& round);
   void doubt(WorkerId worker, const Round& round);
   void commit(Round& round, double weight);
   void abort(Round& first);
@@ -56,10 +64,12 @@ class Rounds {
   // Closes the guard's doubt once other workers have trained the samples in question.
   void review(const Round& closed);
 
+  RunState& run_;
   RoundParts parts_;
-  RunState& run_ = parts_.run;
+  MergeGuard merge_guard_{run_.out};
   OpenRounds& open_ = parts_.open;
   std::unique_ptr<Strategy> strategy_ = std::make_unique<Strategy>(parts_);
+  Strategy::Traits traits_;
   bool is_draining_ = false;
   std::uint64_t aborted_ = 0;  // The newest round that was aborted.
   std::uint64_t doubted_ = 0;  // End of the positions that the guard doubts.

@@ -10,7 +10,8 @@ class RoundsTest : public PartsTest {
  protected:
   void assign(protocol::Mode mode) {
     job.plan.mode = mode;
-    scheduler.begin_rounds(lead, 10);
+    rounds.begin_at(lead);
+    rounds.assign(10, {});
   }
   void send_vector(WorkerId worker, bool is_pinned = false) {
     const auto reroutes = sent_to<protocol::Reroute>(worker);
@@ -36,6 +37,9 @@ class RoundsTest : public PartsTest {
     for (const WorkerId worker : {kMain, kSecond}) send_vector(worker, is_pinned);
     return sent_to<protocol::Commit>(kMain);
   }
+
+  Recovery recovery{run, job, {run, job.script, std::nullopt}};
+  Rounds rounds{run, job, recovery};
 };
 
 TEST_F(RoundsTest, TheNextExactStepFollowsTheCommit) {

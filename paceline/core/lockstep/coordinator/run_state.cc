@@ -64,7 +64,7 @@ void RunState::enroll(WorkerId worker, const protocol::Enroll& script) {
   liveness.enroll(worker, script.process_id);
   roster.add(worker, script);
   step_times.enroll(worker);
-  stats_of(worker).state = WorkerStats::State::Waiting;
+  metrics.set_state(worker, Metrics::State::Waiting);
   out.log(Level::Info, cat("worker ", worker, " is in"));
   if (!roster.is_remote(worker)) return links.add_local(worker);
   // After a takeover the whole run stands still, so the awaited workers do not wait for their turn.
@@ -73,11 +73,11 @@ void RunState::enroll(WorkerId worker, const protocol::Enroll& script) {
 
 void RunState::remove(WorkerId member, std::optional<Failure> failure) {
   const Presence& presence = roster.at(member);
-  WorkerStats& own = stats_of(member);
   // The summary names the workers that sat out until the end.
   const bool has_stayed = !failure && presence.has_ended() && presence.report->is_sound;
-  if (!has_stayed || own.state != WorkerStats::State::SitsOut) own.state = WorkerStats::State::Out;
-  own.share = 0;
+  if (!has_stayed || stats_of(member).state != Metrics::State::SitsOut)
+    metrics.set_state(member, Metrics::State::Out);
+  metrics.clear_share(member);
   liveness.remove(member, std::move(failure));
   links.cancel(member);
   roster.remove(member);

@@ -11,6 +11,7 @@
 #include "paceline/core/lockstep/coordinator/findings.h"
 #include "paceline/core/lockstep/coordinator/links.h"
 #include "paceline/core/lockstep/coordinator/liveness.h"
+#include "paceline/core/lockstep/coordinator/metrics.h"
 #include "paceline/core/lockstep/coordinator/progress.h"
 #include "paceline/core/lockstep/coordinator/step_times.h"
 
@@ -40,6 +41,11 @@ struct Options {
 };
 
 // The parts of a coordinator that outlive a phase of the script.
+//
+// Most parts get a constant reference. They read the run, change only their own state, and return
+// what must happen to the run. They may still send messages and record metrics, since both are
+// outputs. Eight types apply the results, and README.md says which of them changes what. If any
+// part could change the run, a reader would have to know all parts to predict one of them.
 struct RunState {
   RunState(Options run_options, BufferPool& buffers);
   RunState(const RunState&) = delete;  // Its parts refer to each other.
@@ -49,12 +55,13 @@ struct RunState {
   void move_to(const protocol::Position& position);              // The run has this replica now.
   // Returns null until the worker's link is measured.
   std::optional<Candidate> candidate(WorkerId member, const sync::Batching& batch) const;
-  WorkerStats& stats_of(WorkerId worker) { return stats.workers[worker.value]; }
+  const WorkerStats& stats_of(WorkerId worker) const { return stats.workers[worker.value]; }
 
   Options options;
   BufferPool& pool;
-  Outbox out;
+  mutable Outbox out;
   RunStats stats;  // For people, the next coordinator, and the detectors of garbage and hangs.
+  mutable Metrics metrics{stats, out};
   Machines machines{options.machines, options.workers};
   Progress progress{stats, options.history};
   Roster roster{machines, options.history.term, out};

@@ -92,7 +92,12 @@ void Scheduler::review_idle_links() {
 }
 
 void Scheduler::review_retries() {
-  if (retries_.advance()) follow_rule();
+  const Retries::Outcome outcome = retries_.advance();
+  run_.findings.take_if_any(outcome.finding);
+  if (outcome.failure) run_.progress.fail(*outcome.failure);
+  if (!outcome.rule) return;
+  run_.progress.set_rule(*outcome.rule);
+  follow_rule();
 }
 
 void Scheduler::follow_rule() {
@@ -141,7 +146,7 @@ void Scheduler::renew_trials() {
 // ---- workers that go ----
 
 void Scheduler::drop(WorkerId worker) {
-  if (plan_.shares.contains(worker) && !rounds_.is_empty()) rounds_.strategy().lose_work();
+  if (plan_.shares.contains(worker) && !rounds_.is_empty()) rounds_.lose_work();
   rounds_.drop(worker);
   recovery_.snapshots.forget(worker);
 }
@@ -151,6 +156,7 @@ void Scheduler::remove(WorkerId member, std::optional<Failure> failure) {
   audits_.forget(member);
   warm_ups_.forget(member);
   recovery_.transfers.forget(member);
+  recovery_.replay.forget(member);
   recovery_.joiners.forget(member);
   recovery_.merge_log.set_base(member, 0);
   drop(member);
@@ -164,7 +170,7 @@ void Scheduler::expel(WorkerId member, FailureCause cause, const protocol::Expel
 void Scheduler::remove_dropouts() {
   for (const WorkerId worker : rounds_.take_dropouts()) {
     if (plan_.shares.erase(worker) > 0) rounds_.drain();
-    run_.stats_of(worker).share = 0;
+    run_.metrics.clear_share(worker);
   }
 }
 
@@ -284,14 +290,14 @@ std::optional<Plan> Scheduler::next_plan(std::span<const Candidate> candidates) 
   const bool is_untried =
       plan_.mode == protocol::Mode::Exact && plan_.shares.size() > 1 && !audits_.has_shared();
   Plan current = is_untried ? Plan{} : plan_;
-  recovery_.catch_up().expect_stragglers(candidates, situation_, current);
+  recovery_.replay.expect_stragglers(candidates, situation_, current);
   std::optional<Plan> plan = audits_.plan(candidates);
   if (!plan) plan = retries_.plan(candidates);
   if (!plan) plan = low_rank_.trial(candidates);
   if (!plan) plan = run_.options.choose(situation_, candidates, current);
   if (plan) recovery_.joiners.leave_room(*plan);
   // Even a lone worker sends its gradients if a straggler will replay them.
-  if (plan && plan->mode == protocol::Mode::Alone && recovery_.catch_up().needs_means()) {
+  if (plan && plan->mode == protocol::Mode::Alone && recovery_.replay.needs_means()) {
     plan->mode = protocol::Mode::Exact;
     plan->steps = 1;
     if (plan_.encoding.compression != Compression::Sparse) plan->encoding = plan_.encoding;
@@ -394,13 +400,7 @@ void Scheduler::adopt(Plan plan, std::span<const Candidate> candidates) {
   if (!plan_.is_provisional && !plan_.is_lossy()) provisional_since_.reset();
   const bool is_anybody_behind = !run_.roster.behind().empty();
   if (plan_.shares.size() > 1 || !is_anybody_behind) run_.progress.set_mode(plan_.mode);
-  run_.stats.split->code = low_rank_.around(plan_.code.coding.spec);
-  for (const Candidate& worker : candidates) {
-    const bool is_in = plan_.shares.contains(worker.id);
-    WorkerStats& stats = run_.stats_of(worker.id);
-    stats.state = is_in ? WorkerStats::State::Computing : WorkerStats::State::SitsOut;
-    stats.share = is_in ? plan_.part_of(worker.id, job_.script.units) : 0;
-  }
+  run_.metrics.set_plan(plan_, candidates, low_rank_.around(plan_.code.coding.spec));
   const bool will_last = !plan_.is_trial && !is_anybody_behind && !run_.guard.suspect();
   if (will_last && (plan_.shares.size() > 1 || !audits_.is_apart())) explain_plan(candidates);
   if (!exchanges_gradients(plan_.mode)) blame_links(before);
@@ -430,7 +430,7 @@ void Scheduler::explain_plan(std::span<const Candidate> candidates) {
   };
   if (!is_measured || !(is_news || std::ranges::any_of(plan_.shares, has_moved))) return;
   explained_ = {plan_, std::max(explained_.among, candidates.size()), situation_.backend(plan_)};
-  run_.stats.split->reason = explain(situation_, candidates, plan_);
+  run_.metrics.set_reason(explain(situation_, candidates, plan_));
   if (is_news) run_.out.log(Level::Info, run_.stats.split->reason);
 }
 

@@ -6,7 +6,13 @@ namespace paceline::core::lockstep::scheduler_test {
 
 using namespace testing;
 
-using SchedulerTest = PartsTest;
+class SchedulerTest : public PartsTest {
+ protected:
+  Recovery recovery{run, job, {run, job.script, std::nullopt}};
+  Rounds rounds{run, job, recovery};
+  Stragglers stragglers{run, job, recovery};
+  Scheduler scheduler{run, job, recovery, rounds, stragglers};
+};
 
 TEST_F(SchedulerTest, ANewRuleForPartsEndsTheRoundsAndShapesTheNextPlan) {
   for (const WorkerId worker : run.roster.present()) measure(worker);
@@ -19,6 +25,25 @@ TEST_F(SchedulerTest, ANewRuleForPartsEndsTheRoundsAndShapesTheNextPlan) {
   for (const WorkerId worker : run.roster.present()) run.roster.take(worker, at_step(5, 1));
   const Plan plan = scheduler.propose({lead, kMain}).value().plan.value();
   for (const auto& [worker, share] : plan.shares) EXPECT_EQ(share, 6U);
+}
+
+TEST_F(SchedulerTest, OpenRoundsTakeNewSharesButNoOtherModeAndNoFurtherWorker) {
+  using enum protocol::Mode;
+  const Plan first{.mode = Local, .shares = {{kMain, 6}, {kSecond, 6}}};
+  const Plan new_shares{.mode = Local, .shares = {{kMain, 8}, {kSecond, 4}}};
+  const Plan more{.mode = Local, .shares = job.plan.shares};
+  for (const Plan& next : {new_shares, more, Plan{.mode = Exact, .shares = first.shares}}) {
+    job.plan = first;
+    run.options.choose = [&](auto&&...) { return next; };
+    scheduler.begin_rounds(lead, 10);
+    wait(seconds(3));
+    scheduler.continue_rounds(10);
+    const bool continues = next.shares == new_shares.shares;
+    EXPECT_EQ(job.plan.mode, Local);
+    EXPECT_EQ(job.plan.shares, continues ? next.shares : first.shares);
+    EXPECT_EQ(rounds.next_step(), continues ? 7U : 6U);
+    rounds.cancel();
+  }
 }
 
 }  // namespace paceline::core::lockstep::scheduler_test

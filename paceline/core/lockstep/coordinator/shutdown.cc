@@ -59,7 +59,7 @@ bool Shutdown::secure(Training& training) {
       training.recovery().snapshots.is_receiving() && waited <= run_.options.timeouts.save / 2;
   if (!is_secure && (waited <= limit || is_arriving)) return false;
   // After an error or an interruption, the checkpoint is the result.
-  if (is_secure && needs_result() && run_.roster.has_main_ended()) note_early_end(training);
+  if (is_secure && needs_result() && run_.roster.has_main_ended()) training.note_early_end();
   if (run_.progress.failure()) {
     reason_ = {ExitCode::Failed, *run_.progress.failure()};
   } else if (!is_secure || lacks_the_result(training)) {
@@ -71,23 +71,6 @@ bool Shutdown::secure(Training& training) {
     run_.out.log(Level::Warning, problem);
   }
   return true;
-}
-
-// Under a code, or while the main worker catches up, the others are a few steps ahead of it.
-void Shutdown::note_early_end(const Training& training) {
-  const Presence& main = run_.roster.at(run_.roster.main());
-  const std::uint64_t step = main.report->position.step;
-  if (step >= run_.progress.step()) return;
-  if (main.has_left_loop() && main.told->run_epoch > main.told->epoch &&
-      !training.ends().is_complete) {
-    run_.progress.fail(
-        "the main script has ended while it passed through epochs that were trained already, in "
-        "which it sees old weights. Loop over paceline.epochs(n), and go on with --resume");
-  }
-  if (merges(training.job().plan.mode)) return;
-  run_.findings.take({protocol::Finding::Effect::Difference, "early_end",
-                      cat("the main script has ended with the weights of step ", step,
-                          ", and the run's checkpoint has those of step ", run_.progress.step())});
 }
 
 // The agent's news that the script has ended may overtake the worker's own report.

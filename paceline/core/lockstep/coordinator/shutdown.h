@@ -14,7 +14,7 @@ namespace paceline::core::lockstep {
 // the reason does not change once the last checkpoint is being written.
 class Shutdown {
  public:
-  Shutdown(RunState& run, Stop reason) : run_(run), reason_(std::move(reason)) {}
+  Shutdown(const RunState& run, Stop reason) : run_(run), reason_(std::move(reason)) {}
 
   const Stop& reason() const { return reason_; }
   bool is_saving() const { return is_saving_; }
@@ -29,12 +29,11 @@ class Shutdown {
 
  private:
   bool secure(Training& training);
-  void note_early_end(const Training& training);
   bool awaits_main_worker(const Training& training) const;
   bool has_missed_the_end() const;
   bool lacks_the_result(Training& training) const;
 
-  RunState& run_;
+  const RunState& run_;
   Stop reason_;
   Time since_ = run_.out.now();
   std::uint64_t batches_ = run_.progress.batches();  // The model of a complete run must have them.

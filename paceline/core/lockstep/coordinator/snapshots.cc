@@ -17,7 +17,8 @@ constexpr Duration kLongestFirstWrite = std::chrono::seconds(15);
 
 }  // namespace
 
-Snapshots::Snapshots(RunState& run, const protocol::Enroll& script, std::optional<Replica> first)
+Snapshots::Snapshots(const RunState& run, const protocol::Enroll& script,
+                     std::optional<Replica> first)
     : run_(run), script_(script), replica_(std::move(first)) {
   const auto bytes = static_cast<std::int64_t>(model_bytes_);
   took_ = kCostOfAByte * bytes;
@@ -131,7 +132,7 @@ void Snapshots::write(Save::When when) {
   written_.began = run_.out.now();
   written_.step = replica_->position.step;
   is_final_ |= when != Save::When::Running;
-  if (when != Save::When::Running) run_.stats.model.saved = written_.step;
+  if (when != Save::When::Running) run_.metrics.set_saved_step(written_.step);
   Checkpoint checkpoint = to_checkpoint(*replica_, script_, run_.options.seed);
   record_reasons(run_.stats, checkpoint);
   run_.out.emit(Save{when, std::move(checkpoint)});
@@ -139,15 +140,8 @@ void Snapshots::write(Save::When when) {
 
 void Snapshots::written(const Saved& saved) {
   if (writing_ > 0) --writing_;
-  if (!saved.sha256.empty()) run_.stats.model.sha256 = saved.sha256;
-  if (is_final_) return;
-  written_.took = run_.out.now() - written_.began;
-  run_.stats.checkpoints.problem = saved.problem;
-  if (saved.problem.empty()) {
-    ++run_.stats.checkpoints.written;
-  } else {
-    run_.out.log(Level::Warning, cat("training goes on without a new checkpoint: ", saved.problem));
-  }
+  run_.metrics.count_checkpoint(saved, is_final_);
+  if (!is_final_) written_.took = run_.out.now() - written_.began;
 }
 
 }  // namespace paceline::core::lockstep

@@ -21,7 +21,7 @@ class Snapshots {
     Status finite = {};  // Result of check_finite() after the last chunk.
   };
 
-  Snapshots(RunState& run, const protocol::Enroll& script, std::optional<Replica> first);
+  Snapshots(const RunState& run, const protocol::Enroll& script, std::optional<Replica> first);
 
   const std::optional<Replica>& replica() const { return replica_; }
   const std::optional<Replica>& brief() const { return brief_; }  // It has no model.
@@ -71,7 +71,7 @@ class Snapshots {
     Duration took{};
   };
 
-  RunState& run_;
+  const RunState& run_;
   const protocol::Enroll& script_;
   std::uint64_t model_bytes_ = model_bytes_of(script_);
   std::optional<Replica> replica_;

@@ -9,7 +9,7 @@ using namespace testing;
 using SnapshotsTest = PartsTest;
 
 TEST_F(SnapshotsTest, KeepsNoOlderReplicaAndNoneThatHasDiverged) {
-  Snapshots& snapshots = recovery.snapshots;
+  Snapshots snapshots(run, job.script, {});
   std::uint64_t number = 0;
   for (const auto& [step, weight] : {std::pair(5U, 1.F), {4U, 1.F}, {6U, HUGE_VALF}}) {
     snapshots.fetch(kMain);

@@ -12,7 +12,7 @@ namespace paceline::core::lockstep {
 // Invariant: time in which the coordinator was frozen counts for no deadline.
 class Startup {
  public:
-  explicit Startup(RunState& run) : run_(run) {}
+  explicit Startup(const RunState& run) : run_(run) {}
 
   bool is_over() const { return is_over_; }
   bool awaits_a_machine() const;  // The first machine has no worker, and no other one has joined.
@@ -28,7 +28,7 @@ class Startup {
  private:
   bool has_regathered(bool is_ending) const;
 
-  RunState& run_;
+  const RunState& run_;
   Quorum quorum_{run_.options.quorum, run_.machines};
   Time began_{};
   Reminder reminder_;

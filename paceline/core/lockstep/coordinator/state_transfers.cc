@@ -20,16 +20,11 @@ bool StateTransfers::keeps_optimizer(WorkerId worker, const protocol::Position& 
          worker != run_.roster.main();
 }
 
-std::uint64_t StateTransfers::restore(WorkerId worker) {
-  PACELINE_CHECK(snapshots_.replica(), "the coordinator has fetched a replica");
-  return restore(worker, *snapshots_.replica(), true);
-}
-
-std::uint64_t StateTransfers::restore(WorkerId worker, Replica replica, bool needs_optimizer) {
+void StateTransfers::send(WorkerId worker, Replica replica, bool needs_optimizer,
+                          std::uint64_t round) {
   const Presence& presence = run_.roster.at(worker);
   const bool is_equal = keeps_optimizer(worker, replica.position, true);
   const bool keeps = keeps_optimizer(worker, replica.position, needs_optimizer);
-  const std::uint64_t round = run_.roster.assign(worker, run_.roster.next_round());
   if (keeps && (!replica.model || replica.essential_bytes < size_of(replica.state))) {
     replica.state = replica.essential_state();
     if (!is_equal) replica.position.optimizer = common_id(round, 0);
@@ -38,13 +33,11 @@ std::uint64_t StateTransfers::restore(WorkerId worker, Replica replica, bool nee
     replica.position.optimizer = common_id(round, 0);  // It keeps its own.
   const bool has_weights = replica.base != 0 && replica.base == merge_log_.base_of(worker);
   if (has_weights && presence.health < Health::Spoiled) replica.model = nullptr;
-  run_.roster.restore(worker);
-  if (presence.standing != Standing::Current) ++run_.stats_of(worker).late.copies;
+  if (presence.standing != Standing::Current) run_.metrics.count_state_transfer(worker);
   deliver(worker, replica, round);
   run_.out.log(Level::Info,
                cat("worker ", worker, " gets the replica of step ", replica.position.step, " in ",
                    size_of(replica.model) + size_of(replica.state), " bytes"));
-  return round;
 }
 
 void StateTransfers::deliver(WorkerId worker, const Replica& replica, std::uint64_t round) {

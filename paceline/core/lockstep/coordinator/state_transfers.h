@@ -9,6 +9,10 @@
 
 namespace paceline::core::lockstep {
 
+// What a worker that is behind needs next. Replayer and Joiners decide it, and CatchUp carries it
+// out.
+enum class CatchUpStep : std::uint8_t { Wait, Copy, Replay, RollCall, Arrive, Fail };
+
 // Decides when the coordinator fetches a replica, and passes the snapshot on to workers.
 //
 // If all workers of the plan share a host, the loss of that host loses what they have trained since
@@ -19,7 +23,8 @@ namespace paceline::core::lockstep {
 // a spare to be delivered.
 class StateTransfers {
  public:
-  StateTransfers(RunState& run, const Job& job, Snapshots& snapshots, const MergeLog& merge_log)
+  StateTransfers(const RunState& run, const Job& job, Snapshots& snapshots,
+                 const MergeLog& merge_log)
       : run_(run), job_(job), snapshots_(snapshots), merge_log_(merge_log) {}
 
   bool is_sending(WorkerId worker) const { return deliveries_.contains(worker); }
@@ -32,10 +37,9 @@ class StateTransfers {
   // more than `trained` positions.
   std::optional<WorkerId> find_spare(std::uint64_t trained) const;
 
-  // The worker is to load the snapshot. Returns the round that this counts as. The weights do not
-  // travel if they are its base.
-  std::uint64_t restore(WorkerId worker);
-  std::uint64_t restore(WorkerId worker, Replica replica, bool needs_optimizer);
+  // The worker is to load the replica, which counts as this round. The weights do not travel if
+  // they are its base.
+  void send(WorkerId worker, Replica replica, bool needs_optimizer, std::uint64_t round);
   void take(WorkerId worker, const protocol::ChunksTaken& taken);
   void take(WorkerId worker, const protocol::Spare& spare);
   void forget(WorkerId worker);  // Its link is gone.
@@ -47,7 +51,7 @@ class StateTransfers {
   void deliver(WorkerId worker, const Replica& replica, std::uint64_t round);  // 0: a spare
   std::optional<WorkerId> find_keeper() const;
 
-  RunState& run_;
+  const RunState& run_;
   const Job& job_;
   Snapshots& snapshots_;
   const MergeLog& merge_log_;

@@ -6,16 +6,20 @@ namespace paceline::core::lockstep::state_transfers_test {
 
 using namespace testing;
 
-using StateTransfersTest = PartsTest;
+class StateTransfersTest : public PartsTest {
+ protected:
+  Snapshots snapshots{run, job.script, std::nullopt};
+  MergeLog log{40};
+  StateTransfers transfers{run, job, snapshots, log};
+};
 
 TEST_F(StateTransfersTest, AsksForTheBestSpareOnlyOnce) {
-  StateTransfers& transfers = recovery.transfers;
   transfers.take(kSecond, protocol::Spare{at_step(7).position});
   transfers.take(kThird, protocol::Spare{at_step(6).position});
   for (const WorkerId keeper : {kSecond, kThird}) {
     EXPECT_EQ(transfers.find_spare(60), keeper);
     transfers.recover(keeper);
-    recovery.snapshots.forget(keeper);
+    snapshots.forget(keeper);
   }
   EXPECT_FALSE(transfers.find_spare(60));
 }

@@ -20,7 +20,6 @@ constexpr std::uint64_t kStepsToMeasure = 4;  // sync::StepTimer has noticed a n
 constexpr double kLongStall = 3;              // relative to the wait at the full price
 constexpr double kLeastCaution = 0.25;
 constexpr double kForEver = 1e6;  // seconds
-constexpr std::size_t kMaxStalls = 64;
 constexpr std::size_t kMaxSubstitutes = 16;
 
 double longest_work(const Wait& wait) {
@@ -31,7 +30,7 @@ double longest_work(const Wait& wait) {
 
 }  // namespace
 
-Stragglers::Stragglers(RunState& run, const Job& job, const Recovery& recovery)
+Stragglers::Stragglers(const RunState& run, const Job& job, const Recovery& recovery)
     : run_(run), job_(job), recovery_(recovery), jitter_(kLeastJitter) {}
 
 // ---- the deadline ----
@@ -104,7 +103,7 @@ double Stragglers::expected(WorkerId worker, const Wait& wait, double stretch) c
   const double round = static_cast<double>(job_.plan.steps) * job_.plan.step_seconds;
   if (wait.merge_bytes > 0) return round + resize + run_.links.of(worker).seconds(wait.merge_bytes);
   const double step = std::max(predicted(worker).value_or(0), job_.plan.step_seconds);
-  if (!wait.is_in_step) return std::max({step, round, recovery_.catch_up().copy_seconds(worker)});
+  if (!wait.is_in_step) return std::max({step, round, recovery_.copy_seconds(worker)});
   return std::max(0.0, stretch * step + resize - worked);
 }
 
@@ -138,7 +137,7 @@ double Stragglers::patience(const Wait& wait) const {
   if (wait.is_in_step) price += attempts * stretch * job_.plan.step_seconds;
   for (const WorkerId worker : wait.awaited) {
     due = std::max(due, expected(worker, wait, stretch));
-    price += recovery_.catch_up().price(worker);
+    price += recovery_.price(worker);
   }
   // A second of waiting loses only what the substitutes could train in it.
   return due + caution_ * price * std::max(1.0, shares->seconds / job_.plan.step_seconds);
@@ -146,60 +145,36 @@ double Stragglers::patience(const Wait& wait) const {
 
 // ---- stragglers ----
 
-void Stragglers::excuse(const Wait& wait) {
+void Stragglers::begin_stall(const Wait& wait) {
   const Time now = run_.out.now();
   PACELINE_CHECK(!wait.awaited.empty(), "somebody is late");
   const Time since = timer_ && timer_->wait == wait ? timer_->since : now;
   Stall stall{.at = since - run_.progress.started(), .step = run_.progress.step()};
   stall.cost = (now - since + from_seconds(longest_work(wait))) / std::ssize(wait.awaited);
   for (const auto& [worker, worked] : wait.ready) {
-    run_.stats_of(worker).late.stood_in += wait.awaited.size();
-    run_.stats_of(worker).waited += now - since;
+    run_.metrics.count_wait(worker, now - since, wait.awaited.size());
     if (stall.substitutes.size() < kMaxSubstitutes) stall.substitutes.push_back(worker);
   }
-  std::vector<Stall>& stalls = run_.stats.split->stalls;
   for (const WorkerId worker : wait.awaited) {
     const std::uint64_t steps = run_.step_times.steps(worker);
-    WorkerStats& stats = run_.stats_of(worker);
     const bool is_relapse = records_.contains(worker) && records_[worker].steps == steps;
     records_[worker] = {since, now - since, steps, is_relapse};
-    run_.roster.apply(worker, StandingEvent::Excuse);
-    run_.out.send(worker_node(worker),
-                  protocol::RollCall{run_.roster.assign(worker, run_.roster.next_round())});
-    run_.out.log(Level::Info, cat("worker ", worker, " is late at step ", stall.step,
-                                  ", and the others go on without it"));
-    stats.state = WorkerStats::State::Late;
-    stats.share = 0;
-    ++stats.late.stalls;
-    stats.late.cost += stall.cost;
     stall.worker = worker;
-    if (stalls.size() >= kMaxStalls) stalls.erase(stalls.begin());
-    stalls.push_back(stall);
+    run_.metrics.begin_stall(stall);
   }
   timer_.reset();
-}
-
-void Stragglers::recall(const std::set<WorkerId>& workers) {
-  for (const WorkerId worker : workers) {
-    if (run_.roster.at(worker).standing == Standing::Late)
-      run_.out.send(worker_node(worker), protocol::Abandon{0});
-    run_.roster.apply(worker, StandingEvent::Recall);
-  }
 }
 
 void Stragglers::reported(WorkerId worker) {
   const Presence& presence = run_.roster.at(worker);
   if (!presence.is_idle()) return;
-  WorkerStats& stats = run_.stats_of(worker);
-  if (presence.standing == Standing::Back) stats.state = WorkerStats::State::CatchingUp;
+  if (presence.standing == Standing::Back)
+    run_.metrics.set_state(worker, Metrics::State::CatchingUp);
   const auto found = records_.find(worker);
   if (found == records_.end() || !found->second.away_since) return;
   Record& record = found->second;
   record.away = run_.out.now() - *std::exchange(record.away_since, std::nullopt);
-  stats.late.away += record.away;
-  for (Stall& stall : run_.stats.split->stalls) {
-    if (stall.worker == worker && !stall.away) stall.away = record.away;
-  }
+  run_.metrics.end_stall(worker, record.away);
   // Going on has paid only if the worker has stayed away for as long again.
   const Duration missed_by = record.away - record.waited;
   jitter_ = missed_by < record.waited ? jitter_ + missed_by : std::max(kLeastJitter, jitter_ / 2);

@@ -32,14 +32,11 @@ struct Wait {
 // Invariant: the deadline of a wait is computed once.
 class Stragglers {
  public:
-  Stragglers(RunState& run, const Job& job, const Recovery& recovery);
+  Stragglers(const RunState& run, const Job& job, const Recovery& recovery);
 
   // Call it after each input, with null if nobody waits. It sets a timer for the deadline.
   bool is_overdue(std::optional<Wait> wait);
-  // The run goes on without the awaited workers, and asks them to report when they are back.
-  void excuse(const Wait& wait);
-  // The run cannot go on without these workers, so it waits as for any other.
-  void recall(const std::set<WorkerId>& workers);
+  void begin_stall(const Wait& wait);  // The run goes on without the awaited workers.
   void reported(WorkerId worker);
 
   // Returns the workers that are behind, and those that were late when their link broke.
@@ -64,7 +61,7 @@ class Stragglers {
   double expected(WorkerId worker, const Wait& wait, double stretch) const;
   std::optional<double> predicted(WorkerId worker) const;
 
-  RunState& run_;
+  const RunState& run_;
   const Job& job_;
   const Recovery& recovery_;
   std::optional<Timer> timer_;

@@ -6,7 +6,11 @@ namespace paceline::core::lockstep::stragglers_test {
 
 using namespace testing;
 
-using StragglersTest = PartsTest;
+class StragglersTest : public PartsTest {
+ protected:
+  Recovery recovery{run, job, {run, job.script, std::nullopt}};
+  Stragglers stragglers{run, job, recovery};
+};
 
 TEST_F(StragglersTest, WaitsAboutAsLongAsGoingOnWouldCostUnlessItNeedsTheWorker) {
   for (const WorkerId worker : run.roster.present()) measure(worker);
@@ -19,8 +23,9 @@ TEST_F(StragglersTest, WaitsAboutAsLongAsGoingOnWouldCostUnlessItNeedsTheWorker)
     return waited;
   };
   EXPECT_NEAR(milliseconds_waited(), 50 + (40 + 10) * 1.5, 5);  // Jitter, a repeat and a copy.
-  stragglers.excuse(step);
-  stragglers.recall({kThird});
+  stragglers.begin_stall(step);
+  run.roster.apply(kThird, StandingEvent::Excuse);
+  run.roster.apply(kThird, StandingEvent::Recall);
   EXPECT_EQ(milliseconds_waited(), 1000);
 }
 

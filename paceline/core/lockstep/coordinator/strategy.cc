@@ -15,12 +15,8 @@ std::uint64_t Strategy::finished(WorkerId, Round& round, const protocol::Report&
   return round.assign.steps;
 }
 
-// The workers have screened their own gradients, and nobody can replay these steps.
-void Strategy::close(Round& round, ClosedRound& closed) {
-  std::vector<Guard::Push> gradients;
-  for (const auto& [worker, positions] : closed.parts)
-    gradients.push_back({worker, round.shares[worker].evidence.norm});
-  run_.guard.learn(Guard::Measure::Gradient, gradients);
+// Nobody can replay these steps, because no mean has passed the coordinator.
+void Strategy::close(Round& round, ClosedRound&) {
   if (!round.trained.empty()) parts_.recovery.journal.move_to({});
 }
 
@@ -38,6 +34,7 @@ namespace {
 class GradientStrategy : public Strategy {
  public:
   using Strategy::Strategy;
+  Traits traits() const override { return {.is_one_step = true}; }
 
   // The next step follows the first mean.
   bool has_room() const override { return open_.all.back().committed > 0; }
@@ -46,8 +43,7 @@ class GradientStrategy : public Strategy {
     Recovery& recovery = parts_.recovery;
     recovery.journal.fit(static_cast<double>(round.layout.size() * sizeof(float)));
     // A step goes on without a late auditor, which then replays it.
-    if (round.whole || recovery.catch_up().needs_means())
-      round.witness = recovery.transfers.nearest();
+    if (round.whole || recovery.replay.needs_means()) round.witness = recovery.transfers.nearest();
   }
 
   bool must_abort(Round& round) override {
@@ -72,10 +68,8 @@ class GradientStrategy : public Strategy {
   }
 
   std::uint64_t finished(WorkerId worker, Round& round, const protocol::Report& report) override {
-    if (report.position.weights != common_id(round.assign.round, round.committed))
-      open_.drop_skipper(worker, round);
-    run_.stats_of(worker).waited +=
-        Duration(std::min<std::uint64_t>(report.exchange_nanoseconds, 1ULL << 44U));
+    const auto waited = std::min<std::uint64_t>(report.exchange_nanoseconds, 1ULL << 44U);
+    run_.metrics.count_wait(worker, Duration(waited));
     return round.assign.steps;
   }
 
@@ -87,7 +81,7 @@ class GradientStrategy : public Strategy {
     }
     closed.verdict = parts_.drift.compare(evidence);
     if (round.trained.empty()) return;
-    if (round.whole && !parts_.recovery.catch_up().needs_means()) round.witness.reset();
+    if (round.whole && !parts_.recovery.replay.needs_means()) round.witness.reset();
     if (!round.witness) return parts_.recovery.journal.move_to({});
     parts_.recovery.journal.append({round.assign, std::move(round.recorded)});
   }
@@ -119,9 +113,6 @@ class GradientStrategy : public Strategy {
     }
     open_.dropouts.push_back(straggler);
   }
-
-  void flush() override {}                       // A round has only one step.
-  void main_ends() override { open_.cancel(); }  // The others must not make a step without it.
 
  protected:
   // A worker that has skipped the step has ended it for good.
@@ -179,32 +170,15 @@ class CodedStrategy final : public GradientStrategy {
 class MergeStrategy : public Strategy {
  public:
   using Strategy::Strategy;
+  Traits traits() const override { return {.has_unsent_steps = true}; }
 
   void prepare(Round& round) override {
-    run_.findings.note_merge();
-    run_.stats.local_steps = std::max<std::uint64_t>(parts_.job.plan.steps, 1);
+    run_.metrics.set_local_steps(std::max<std::uint64_t>(parts_.job.plan.steps, 1));
     round.measures_mean = true;
     const WorkerId nearest = parts_.recovery.transfers.nearest();
     // A remote witness would send the means over its link again.
     if (!AllReduce::needs_forwarding(round) || !run_.roster.is_remote(nearest))
       round.witness = nearest;
-  }
-
-  Guard::Measure measure() const override { return Guard::Measure::Change; }
-  void reject(WorkerId outlier) override { run_.roster.worsen(outlier, Health::Spoiled); }
-  std::uint64_t steps_in(const protocol::Offer& offer) const override { return offer.steps; }
-
-  // No base moves before the Commit. A new attempt has no fed back error.
-  bool admits_mean(Round& round) override {
-    using Decision = MergeGuard::Decision;
-    float largest = 0;
-    for (const auto& [worker, vector] : round.exchange.vectors)
-      largest = std::max(largest, vector.offer.largest_change);
-    const Decision decision =
-        parts_.merge_guard.judge(round.assign, largest, round.exchange.largest_mean);
-    if (decision == Decision::Repeat) parts_.all_reduce.repeat(round, "a merge was too large");
-    if (decision == Decision::Stop) run_.progress.fail(*parts_.merge_guard.failure());
-    return decision == Decision::Commit;
   }
 
   void committed(Round& round, const Round::Exchange& exchange, const protocol::Commit&) override {
@@ -225,9 +199,6 @@ class MergeStrategy : public Strategy {
     return steps.size();
   }
 
-  // While a merge travels, a replica lacks samples that are not owed.
-  void advanced(const protocol::Position&) override {}
-
   // Nobody can replay the steps of a merge for the main script, so the others wait for it.
   std::optional<Wait> wait_in(const Round& round) const override {
     const double bytes =
@@ -245,9 +216,6 @@ class MergeStrategy : public Strategy {
     }
     return wait.awaited.contains(run_.roster.main()) ? std::nullopt : std::optional(wait);
   }
-
-  void worker_leaves() override {}  // The others complete their rounds.
-  void lose_work() override { run_.findings.note_lost_change(); }
 };
 
 // Each step belongs to one worker.

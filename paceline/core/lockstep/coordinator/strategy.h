@@ -27,22 +27,29 @@ struct ClosedRound {
 
 // The parts that carry out rounds. They outlive a change of mode.
 struct RoundParts {
-  RunState& run;
+  const RunState& run;
   const Job& job;
   Recovery& recovery;
   OpenRounds open{run};
   Dealer dealer{run, job};
   AllReduce all_reduce{run, job, open};
   DriftCheck drift{};
-  MergeGuard merge_guard{run.out};
 };
 
 // All that differs between the rounds of two modes. A strategy has no state of its own. This base
 // class serves a worker that trains alone.
 class Strategy {
  public:
+  struct Traits {
+    // A round is one step that all workers make together. Otherwise it can end after any step.
+    bool is_one_step = false;
+    // A worker applies its steps before the others learn of them, so they can be lost or wrong.
+    bool has_unsent_steps = false;
+  };
+
   explicit Strategy(RoundParts& parts) : parts_(parts) {}
   virtual ~Strategy() = default;
+  virtual Traits traits() const { return {}; }
 
   // ---- assigning
   virtual bool has_room() const;   // Another round may follow the open ones now.
@@ -52,18 +59,13 @@ class Strategy {
   }
 
   // ---- an exchange
-  virtual Guard::Measure measure() const { return Guard::Measure::Gradient; }
-  virtual void reject(WorkerId /*outlier*/) {}
   // Called while an exchange needs all its workers.
   virtual bool must_abort(Round&) { return false; }
-  virtual bool admits_mean(Round&) { return true; }
-  virtual std::uint64_t steps_in(const protocol::Offer&) const { return 1; }
   virtual void committed(Round&, const Round::Exchange&, const protocol::Commit&) {}
 
   // ---- reports
   // Returns the steps that the worker has made in the round.
   virtual std::uint64_t finished(WorkerId worker, Round& round, const protocol::Report& report);
-  virtual void advanced(const protocol::Position& position) { run_.progress.count_owed(position); }
   virtual void close(Round& round, ClosedRound& closed);
 
   // ---- stragglers
@@ -73,15 +75,9 @@ class Strategy {
   virtual std::optional<Wait> outrun() const { return std::nullopt; }
   virtual void excuse(WorkerId straggler);  // Nobody waits for it.
 
-  // ---- early ends
-  virtual void flush() { open_.flush(); }
-  virtual void worker_leaves() { flush(); }
-  virtual void main_ends() {}
-  virtual void lose_work() {}  // A worker's present round will never reach the others.
-
  protected:
   RoundParts& parts_;
-  RunState& run_ = parts_.run;
+  const RunState& run_ = parts_.run;
   OpenRounds& open_ = parts_.open;
 };
 

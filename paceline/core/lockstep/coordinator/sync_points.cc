@@ -24,13 +24,14 @@ void SyncPoints::take(const protocol::Report& report_of_main) {
 }
 
 // The new main script may have passed the sync point already. It then waits, and reports no more.
-void SyncPoints::follow_main() {
-  if (std::exchange(main_, run_.roster.main()) == run_.roster.main()) return;
+SyncPoints::Remark SyncPoints::follow_main() {
+  if (std::exchange(main_, run_.roster.main()) == run_.roster.main()) return {};
   const Presence* const main = run_.roster.find(main_);
-  if (main == nullptr || !main->report) return;
+  if (main == nullptr || !main->report) return {};
   const std::uint64_t awaited = sync_step_;
   take(*main->report);
-  if (awaited > 0 && awaited <= run_.progress.step() && sync_step_ != awaited) note_absence();
+  const bool has_passed = awaited > 0 && awaited <= run_.progress.step() && sync_step_ != awaited;
+  return has_passed ? absence() : Remark{};
 }
 
 std::uint64_t SyncPoints::limit() const {
@@ -62,30 +63,30 @@ SyncPoints::Need SyncPoints::need(const protocol::Position& lead, bool is_epoch_
   return {is_at_sync_step ? Time : Nothing};
 }
 
-void SyncPoints::note(Need need) {
+SyncPoints::Remark SyncPoints::note(Need need) {
   const Presence* const main = run_.roster.find(run_.roster.main());
   const bool is_absent = main == nullptr || !main->is_willing();
   if (is_absent) waits_since_.reset();
   std::optional<Time>& since = is_absent ? absent_since_ : waits_since_;
   if (need.kind != Need::Kind::Nothing && !since) since = run_.out.now();
-  if (need.kind == Need::Kind::Skip) note_absence();
+  return need.kind == Need::Kind::Skip ? absence() : Remark{};
 }
 
-void SyncPoints::note_absence() {
-  run_.findings.take({protocol::Finding::Effect::Unchecked, "main_absent",
-                      cat("the main worker was away at step ", run_.progress.step(),
-                          ", so its script could not validate, save or stop there")});
+SyncPoints::Remark SyncPoints::absence() const {
+  return protocol::Finding{protocol::Finding::Effect::Unchecked, "main_absent",
+                           cat("the main worker was away at step ", run_.progress.step(),
+                               ", so its script could not validate, save or stop there")};
 }
 
-void SyncPoints::resume() {
+SyncPoints::Remark SyncPoints::resume() {
   trained_epoch_ = run_.progress.loop().epoch;
   if (sync_step_ <= run_.progress.step()) sync_step_ = 0;
-  if (const auto since = std::exchange(waits_since_, std::nullopt))
-    count_delay(run_.out.now() - *since);
+  const auto since = std::exchange(waits_since_, std::nullopt);
+  return since ? count_delay(run_.out.now() - *since) : Remark{};
 }
 
 // The fastest worker would have needed a part of that time too.
-void SyncPoints::count_delay(Duration waited) {
+SyncPoints::Remark SyncPoints::count_delay(Duration waited) {
   const auto batch_seconds = [&](WorkerId worker) {
     const std::optional<sync::StepTime> time = run_.step_times.of(worker);
     return time ? time->of(job_.script.units) : HUGE_VAL;
@@ -93,19 +94,18 @@ void SyncPoints::count_delay(Duration waited) {
   const WorkerId main = run_.roster.main();
   const WorkerId fastest = std::ranges::min(run_.roster.present(), {}, batch_seconds);
   const bool is_unmeasured = job_.plan.shares.contains(main) && !run_.step_times.of(main);
-  if (is_unmeasured || batch_seconds(fastest) >= batch_seconds(main)) return;
+  if (is_unmeasured || batch_seconds(fastest) >= batch_seconds(main)) return {};
   delay_ += to_seconds(waited) * (1 - batch_seconds(fastest) / batch_seconds(main));
   const double elapsed = to_seconds(run_.out.now() - run_.progress.started());
-  if (delay_ < std::max(kNotableDelay, kNotableDelayShare * elapsed)) return;
-  run_.findings.take(
-      {protocol::Finding::Effect::Note, "slow_main",
-       cat("the run has lost ", fixed(delay_, 0), " of ", fixed(elapsed, 0),
-           " s, because the main worker validates and saves slowly. ",
-           run_.machines.share_a_host(main, fastest) ? "Make the device of "
-                                                     : "Make the machine of ",
-           name_of(run_.stats, fastest), " the first one",
-           run_.roster.is_remote(fastest) && !run_.roster.is_remote(main) ? ", or add -np 0"
-                                                                          : "")});
+  if (delay_ < std::max(kNotableDelay, kNotableDelayShare * elapsed)) return {};
+  return protocol::Finding{
+      protocol::Finding::Effect::Note, "slow_main",
+      cat("the run has lost ", fixed(delay_, 0), " of ", fixed(elapsed, 0),
+          " s, because the main worker validates and saves slowly. ",
+          run_.machines.share_a_host(main, fastest) ? "Make the device of "
+                                                    : "Make the machine of ",
+          name_of(run_.stats, fastest), " the first one",
+          run_.roster.is_remote(fastest) && !run_.roster.is_remote(main) ? ", or add -np 0" : "")};
 }
 
 }  // namespace paceline::core::lockstep

@@ -16,6 +16,7 @@ namespace paceline::core::lockstep {
 // a sync point without a main script, a finding says so.
 class SyncPoints {
  public:
+  using Remark = std::optional<protocol::Finding>;
   struct Need {
     // Restart: the run waits for a main script that starts again. Skip: it has given up on that.
     enum class Kind : std::uint8_t { Nothing, Time, Replica, EpochOver, Restart, Skip };
@@ -23,20 +24,21 @@ class SyncPoints {
     std::uint64_t run_epoch = 0;  // For EpochOver.
   };
 
-  SyncPoints(RunState& run, const Job& job) : run_(run), job_(job) {}
+  SyncPoints(const RunState& run, const Job& job) : run_(run), job_(job) {}
 
   void take(const protocol::Report& report_of_main);
-  void follow_main();  // Call it at each barrier. Another worker may have become the main one.
+  // Call it at each barrier. Another worker may have become the main one.
+  Remark follow_main();
   std::uint64_t limit() const;  // The step before which the rounds must end.
   Need need(const protocol::Position& lead, bool is_epoch_over) const;
-  void note(Need need);  // The barrier acts on it.
-  void resume();         // The run assigns rounds again.
+  Remark note(Need need);  // The barrier acts on it.
+  Remark resume();         // The run assigns rounds again.
 
  private:
-  void note_absence();
-  void count_delay(Duration waited);
+  Remark absence() const;
+  Remark count_delay(Duration waited);
 
-  RunState& run_;
+  const RunState& run_;
   const Job& job_;
   WorkerId main_ = run_.roster.main();
   std::uint64_t sync_step_ = 0;                 // 0: none

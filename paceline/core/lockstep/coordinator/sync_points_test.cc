@@ -20,11 +20,9 @@ TEST_F(SyncPointsTest, TheMainScriptGetsTheReplicaAndTimeWhereItValidates) {
   run.roster.take(kMain, at_step(7));
   EXPECT_EQ(need_at(7).kind, Kind::Time);
   run.remove(kMain, std::nullopt);
-  points.note(need_at(7));
-  EXPECT_TRUE(run.stats.split->unchecked.empty());
+  EXPECT_FALSE(points.note(need_at(7)));
   wait(run.options.timeouts.start);
-  points.note(need_at(7));
-  EXPECT_EQ(run.stats.split->unchecked.at(0).kind, "main_absent");
+  EXPECT_EQ(points.note(need_at(7)).value().kind, "main_absent");
 }
 
 }  // namespace paceline::core::lockstep::sync_points_test

@@ -5,7 +5,8 @@
 
 namespace paceline::core::lockstep {
 
-// The parts of a coordinator. Three local workers wait at step 5, and share batches of 12 equally.
+// The run that a part reads. Each test builds its own part. Three local workers wait at step 5, and
+// share batches of 12 equally.
 class PartsTest : public ::testing::Test {
  protected:
   static constexpr WorkerId kMain{0}, kSecond{1}, kThird{2};
@@ -32,6 +33,10 @@ class PartsTest : public ::testing::Test {
         .until = 10};
   }
   void wait(Duration time) { run.out.begin(run.out.now() + time, outputs); }
+  void excuse(WorkerId worker) {
+    run.roster.apply(worker, StandingEvent::Excuse);
+    run.roster.assign(worker, run.roster.next_round());
+  }
   // Each position takes 10 ms.
   void measure(WorkerId worker) {
     for (int i = 0; i < 5; ++i)
@@ -53,10 +58,6 @@ class PartsTest : public ::testing::Test {
   Outputs outputs;
   RunState run{{.workers = 3}, pool};
   Job job{{.tensors = {{"w", {10}}}, .units = 12, .capacity = 12, .epoch_steps = 10}, run};
-  Recovery recovery{run, job, {run, job.script, std::nullopt}};
-  Rounds rounds{run, job, recovery};
-  Stragglers stragglers{run, job, recovery};
-  Scheduler scheduler{run, job, recovery, rounds, stragglers};
 };
 
 }  // namespace paceline::core::lockstep

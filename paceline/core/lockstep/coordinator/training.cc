@@ -10,12 +10,7 @@ namespace paceline::core::lockstep {
 Training::Training(RunState& run, const protocol::Enroll& script, std::optional<Replica> first)
     : run_(run), job_(script, run), recovery_{run, job_, {run, job_.script, std::move(first)}} {
   run.progress.set_units(script.units);
-  RunStats& stats = run.stats;
-  const bool is_uniform = script.phase.training == 0 || stats.split->samples == script.samples;
-  stats.split->samples = is_uniform ? script.samples : 0;
-  stats.model.parameter_count = model_bytes_of(script) / sizeof(float);
-  stats.samples.budget = script.last_step;
-  stats.start = start_of(script).dump();
+  run.metrics.begin_phase(script);
   const std::optional<Replica>& resumed = recovery_.snapshots.replica();
   if (run.options.history.term == 0 && resumed && !resumed->position.is_exact)
     run.findings.add({"checkpoint", "the run has resumed from a checkpoint that was not exact"});
@@ -61,6 +56,13 @@ bool Training::take(WorkerId worker, const protocol::Chunk& chunk, const Payload
   return taken.fits;
 }
 
+// A report reaches the parts in this order:
+//   1. the stopwatches, because they need the difference from the worker's last report;
+//   2. the roster, from which all later parts read the worker's state;
+//   3. the parts that only take notes, in any order;
+//   4. the rounds. If the main script has ended, they are cancelled before one of them can finish.
+//      A worker that has ended is dropped only after its last round has counted;
+//   5. the run's position. Without open rounds the barrier moves it, and compares all replicas.
 void Training::take(WorkerId worker, const protocol::Report& report) {
   Roster& roster = run_.roster;
   const Presence& presence = roster.at(worker);
@@ -75,14 +77,14 @@ void Training::take(WorkerId worker, const protocol::Report& report) {
   scheduler_.low_rank().take(report);
   barrier_.take(worker, report);
   if (!presence.is_willing()) rounds_.drain();
-  if (worker == roster.main() && roster.has_main_ended()) rounds_.strategy().main_ends();
+  if (worker == roster.main() && roster.has_main_ended()) rounds_.main_ends();
   rounds_.take(worker, report);
   if (report.has_ended) rounds_.drop(worker);
   if (!job_.plan.shares.contains(worker) || rounds_.is_empty()) return;
   if (report.epoch > run_.progress.loop().epoch) rounds_.drain();
   if (count_of(report.position.trained) / job_.script.units <= run_.progress.batches()) return;
   run_.move_to(report.position);
-  rounds_.strategy().advanced(report.position);
+  rounds_.count_owed(report.position);
   for (const auto& [id, other] : roster.all()) {
     if (id != roster.main() && other.has_ended()) rounds_.drain();  // The barrier lets it go.
   }
@@ -92,15 +94,31 @@ void Training::take(WorkerId worker, const protocol::Goodbye&) {
   run_.out.log(Level::Info, cat("worker ", worker, " leaves"));
   run_.roster.mark_leaving(worker);
   rounds_.drain();
-  if (job_.plan.shares.contains(worker)) rounds_.strategy().worker_leaves();
+  if (job_.plan.shares.contains(worker)) rounds_.worker_leaves();
 }
 
 void Training::wind_down(StopMode stop_mode) {
   if (stop_mode_ >= stop_mode) return;
-  if (stop_mode_ == StopMode::Flush && !rounds_.is_empty()) rounds_.strategy().lose_work();
+  if (stop_mode_ == StopMode::Flush && !rounds_.is_empty()) rounds_.lose_work();
   stop_mode_ = stop_mode;
-  if (stop_mode == StopMode::Flush) rounds_.strategy().flush();
+  if (stop_mode == StopMode::Flush) rounds_.flush();
   if (stop_mode == StopMode::Cancel) rounds_.cancel();
+}
+
+// Under a code, or while the main worker catches up, the others are a few steps ahead of it.
+void Training::note_early_end() {
+  const Presence& main = run_.roster.at(run_.roster.main());
+  const std::uint64_t step = main.report->position.step;
+  if (step >= run_.progress.step()) return;
+  if (main.has_left_loop() && main.told->run_epoch > main.told->epoch && !ends().is_complete) {
+    run_.progress.fail(
+        "the main script has ended while it passed through epochs that were trained already, in "
+        "which it sees old weights. Loop over paceline.epochs(n), and go on with --resume");
+  }
+  if (merges(job_.plan.mode)) return;
+  run_.findings.take({protocol::Finding::Effect::Difference, "early_end",
+                      cat("the main script has ended with the weights of step ", step,
+                          ", and the run's checkpoint has those of step ", run_.progress.step())});
 }
 
 void Training::tick() {
@@ -108,15 +126,16 @@ void Training::tick() {
   scheduler_.renew_trials();
 }
 
+// Rounds close first, because the journal must have a step before a straggler can replay it.
+// Workers that have caught up then count at the barrier. The barrier opens one round, and the
+// scheduler adds those in reserve. Excusing a straggler may end a round, so everything then runs
+// again.
 void Training::advance() {
   do {
     close_rounds();
     // The run ends with the main script, so the others must not make a step without it.
     if (stop_mode_ || run_.roster.has_main_ended()) return;
-    // The means reach a straggler's process even while its script stalls.
-    for (const WorkerId worker : run_.roster.behind()) recovery_.merge_log.feed(worker, run_.out);
-    recovery_.replay.advance();
-    recovery_.joiners.advance();
+    catch_up_.advance();
     if (rounds_.is_empty()) barrier_.advance();
     if (!rounds_.is_empty()) scheduler_.continue_rounds(barrier_.sync_step());
     checkpoint_if_due();
@@ -132,7 +151,7 @@ void Training::close_rounds() {
   }
   scheduler_.review_retries();
   if (!had_failed && run_.progress.failure()) {
-    rounds_.strategy().lose_work();
+    rounds_.lose_work();
     wind_down(StopMode::Cancel);
   }
   repairs_.bench_suspects();
@@ -147,8 +166,9 @@ bool Training::excuse_stragglers() {
     if (!stragglers_.is_overdue(wait)) return false;
   }
   if (wait->ready.empty() || !run_.findings.allow_taking_over()) return false;
-  rounds_.strategy().lose_work();
-  stragglers_.excuse(*wait);
+  rounds_.lose_work();
+  stragglers_.begin_stall(*wait);
+  for (const WorkerId worker : wait->awaited) catch_up_.excuse(worker);
   for (const WorkerId worker : wait->awaited) {
     rounds_.strategy().excuse(worker);
     recovery_.snapshots.forget(worker);

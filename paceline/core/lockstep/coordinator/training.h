@@ -30,6 +30,7 @@ class Training {
   void advance();  // Call it after each input, once the first workers are there.
   void tick();
   void wind_down(StopMode stop_mode);  // No round is assigned any more.
+  void note_early_end();  // The main script has ended, and the run has its last replica.
   bool secure(bool is_ok) { return barrier_.secure(stop_mode_ < StopMode::Cancel, is_ok); }
 
  private:
@@ -43,10 +44,11 @@ class Training {
   RunState& run_;
   Job job_;
   Recovery recovery_;
+  CatchUp catch_up_{run_, recovery_};
   Rounds rounds_{run_, job_, recovery_};
   Stragglers stragglers_{run_, job_, recovery_};
   Scheduler scheduler_{run_, job_, recovery_, rounds_, stragglers_};
-  Barrier barrier_{run_, job_, recovery_, rounds_, stragglers_, scheduler_};
+  Barrier barrier_{run_, job_, recovery_, rounds_, scheduler_};
   Repairs repairs_{run_, job_, recovery_, rounds_, scheduler_};
   std::optional<StopMode> stop_mode_;
 };

@@ -26,7 +26,7 @@ bool WarmUps::begin(const Plan& plan, std::span<const Candidate> candidates, std
     deadlines_[worker.id] = run_.out.now() + run_.options.timeouts.start;
     run_.out.send(worker_node(worker.id), order_for(worker.id));
     run_.out.log(Level::Info, cat("worker ", worker.id, " warms up while the others train"));
-    run_.stats_of(worker.id).state = WorkerStats::State::CatchingUp;
+    run_.metrics.set_state(worker.id, Metrics::State::CatchingUp);
     has_begun = true;
   }
   return has_begun;

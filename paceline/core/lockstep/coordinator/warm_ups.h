@@ -15,7 +15,7 @@ namespace paceline::core::lockstep {
 // Invariants: (1) nobody waits for a warm-up; (2) a worker gets at most one on each link.
 class WarmUps {
  public:
-  WarmUps(RunState& run, const Job& job) : run_(run), job_(job) {}
+  WarmUps(const RunState& run, const Job& job) : run_(run), job_(job) {}
 
   // Call it at a barrier. True: some workers of the plan are busy now.
   bool begin(const Plan& plan, std::span<const Candidate> candidates, std::uint64_t step);
@@ -27,7 +27,7 @@ class WarmUps {
  private:
   protocol::Audit order_for(WorkerId worker) const;
 
-  RunState& run_;
+  const RunState& run_;
   const Job& job_;
   std::map<WorkerId, Time> deadlines_;  // A warm worker's deadline has passed.
 };

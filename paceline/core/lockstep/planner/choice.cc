@@ -135,8 +135,13 @@ std::optional<Plan> best_plan(const Estimator& estimator, const Plan& current) {
   Plan best = *std::ranges::max_element(plans, {}, merit);
   const bool is_provisional = lacks_evidence(estimator, best, current);
   if (is_provisional) {
+    struct Rank {
+      bool is_exact, needs_no_barrier;
+      double merit;
+      auto operator<=>(const Rank&) const = default;
+    };
     best = std::ranges::max(plans, {}, [&](const Plan& plan) {
-      return std::tuple(!plan.is_lossy(), plan.continues(current), merit(plan));
+      return Rank{!plan.is_lossy(), plan.continues(current), merit(plan)};
     });
     if (best.mode == Mode::Alone) best.steps = 1;
   }

@@ -219,7 +219,8 @@ Candidates CostModel::newcomers(const Plan& plan) const {
   PACELINE_CHECK(!workers.empty(), "a trial has workers");
   // A worker that has made a step, but is not measured, was too slow to go on alone.
   workers.erase(std::ranges::min_element(workers, {}, [](const Candidate& worker) {
-    return std::tuple(!worker.time, !worker.time && worker.last_per_sample, worker.id);
+    enum Pace : std::uint8_t { Measured, Untried, Slow };
+    return std::pair(worker.time ? Measured : worker.last_per_sample ? Slow : Untried, worker.id);
   }));
   std::erase_if(workers, [](const Candidate& worker) { return worker.time || worker.keeps_pace; });
   return workers;

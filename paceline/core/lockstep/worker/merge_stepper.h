@@ -18,13 +18,17 @@ class MergeStepper : public Stepper {
   bool is_over() const override { return is_cut_ || Stepper::is_over(); }
   bool is_finished() const override { return stage_ == Stage::Finished; }
   bool abandon() override { return !is_committed() && Stepper::abandon(); }
-  bool needs_base() const override;
-  bool has_unmerged_steps() const override { return passed_ > 0 || is_cut_; }
-  bool is_pushed() const override { return stage_ >= Stage::Pushed; }
-  void cut() override { is_cut_ |= passed_ > 0; }
-  void close() override;
-  void on_commit() override;
-  bool advance() override;
+  bool needs_base() const;
+  bool has_unmerged_steps() const { return passed_ > 0 || is_cut_; }
+  bool is_pushed() const {
+    return stage_ >= Stage::Pushed;
+  }  // The script may train the next round.
+  void cut() {
+    is_cut_ |= passed_ > 0;
+  }              // Ends a round that has begun, so that its steps are merged.
+  void close();  // Ends the first round even before its steps, if changes are unsent.
+  void on_commit();
+  bool advance();  // False: the script's model is not finite.
   void count_overhead(Duration overhead) override {
     (step_ ? step_->overhead : overhead_) += overhead;
   }

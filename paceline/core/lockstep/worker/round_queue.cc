@@ -2,7 +2,6 @@
 
 #include "paceline/base/check.h"
 #include "paceline/core/lockstep/worker/gradient_stepper.h"
-#include "paceline/core/lockstep/worker/merge_stepper.h"
 
 namespace paceline::core::lockstep {
 
@@ -45,8 +44,8 @@ bool RoundQueue::take(const protocol::Assign& assign) {
 
 void RoundQueue::take(const protocol::Commit& commit) {
   exchanger_.take(commit);
-  if (!empty() && commit.exchange == protocol::ExchangeId{rounds_.front()->assign().round})
-    rounds_.front()->on_commit();
+  if (merging() && commit.exchange == protocol::ExchangeId{rounds_.front()->assign().round})
+    merging()->on_commit();
 }
 
 void RoundQueue::abandon(std::uint64_t from_round) {
@@ -63,8 +62,12 @@ void RoundQueue::restore(const protocol::Position& position, std::uint64_t round
 }
 
 std::shared_ptr<Stepper> RoundQueue::current() const {
-  const auto found = std::ranges::find_if_not(rounds_, &Stepper::is_pushed);
-  return found == rounds_.end() ? nullptr : *found;
+  const std::size_t index = merging() && merging()->is_pushed() ? 1 : 0;  // (2)
+  return index < rounds_.size() ? rounds_[index] : nullptr;
+}
+
+MergeStepper* RoundQueue::merging() const {
+  return empty() ? nullptr : dynamic_cast<MergeStepper*>(rounds_.front().get());
 }
 
 void RoundQueue::pop_if_finished(Stepper& round) {
@@ -78,7 +81,7 @@ void RoundQueue::pop_if_finished(Stepper& round) {
 bool RoundQueue::advance() {
   while (!empty()) {
     const std::shared_ptr<Stepper> round = rounds_.front();
-    if (!round->advance()) return false;
+    if (merging() && !merging()->advance()) return false;
     if (!round->is_finished()) break;
     pop_if_finished(*round);
   }
@@ -86,8 +89,8 @@ bool RoundQueue::advance() {
 }
 
 void RoundQueue::cut() {
-  if (const auto round = current()) round->cut();
-  if (!empty()) rounds_.front()->close();
+  if (const auto round = std::dynamic_pointer_cast<MergeStepper>(current())) round->cut();
+  if (merging()) merging()->close();
 }
 
 Action RoundQueue::begin_step(std::uint64_t until) {
@@ -103,7 +106,7 @@ Action RoundQueue::begin_step(std::uint64_t until) {
   }
   const bool is_first = round == rounds_.front();
   if (!is_first && assign.replays > 0) return Action::Wait;  // (1)
-  if (is_first && round->needs_base()) {
+  if (is_first && merging() && merging()->needs_base()) {
     script_.merger.adopt(position.weights);
     return Action::Merge;
   }

@@ -3,7 +3,7 @@
 #include <algorithm>
 #include <deque>
 
-#include "paceline/core/lockstep/worker/stepper.h"
+#include "paceline/core/lockstep/worker/merge_stepper.h"
 
 namespace paceline::core::lockstep {
 
@@ -41,7 +41,7 @@ class RoundQueue {
 
   bool empty() const { return rounds_.empty(); }
   bool is_settled() const { return !stepping_; }
-  bool has_unmerged_steps() const { return !empty() && rounds_.front()->has_unmerged_steps(); }
+  bool has_unmerged_steps() const { return merging() && merging()->has_unmerged_steps(); }
   std::uint64_t released() const { return empty() ? assigned_ : rounds_[0]->assign().round - 1; }
   protocol::Report report() const;  // ScriptLoop adds what it knows of the script.
 
@@ -50,6 +50,7 @@ class RoundQueue {
   std::shared_ptr<Stepper> open(const protocol::Assign& assign);
   std::shared_ptr<Stepper> make_stepper(const protocol::Assign& assign);
   std::shared_ptr<Stepper> current() const;  // The first round that is not pushed.
+  MergeStepper* merging() const;  // The first round if it ends with a merge, or else null.
   void pop_if_finished(Stepper& round);
 
   ScriptState& script_;

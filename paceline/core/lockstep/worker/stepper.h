@@ -69,13 +69,6 @@ class Stepper : public OpenStep {
   protocol::Report report();
 
   // ---- between two steps
-  virtual bool needs_base() const { return false; }
-  virtual bool has_unmerged_steps() const { return false; }
-  virtual bool is_pushed() const { return false; }  // The script may train the next round.
-  virtual void cut() {}  // Ends a round that has begun, so that its steps are merged.
-  virtual void on_commit() {}
-  virtual void close() {}  // Ends the first round even before its steps, if changes are unsent.
-  virtual bool advance() { return true; }  // False: the script's model is not finite.
   virtual void skip_steps_of_others(std::uint64_t /*until*/) {}
   virtual Action begin_step();  // Returns Train or Merge.
 
