@@ -10,9 +10,10 @@ namespace {
 constexpr double kFarMore = 10;
 constexpr double kFarMove = 0.1;  // relative to the weights
 constexpr double kBfloat16Rounding = 1.0 / 256;
-constexpr double kIntervalOverRepair = 50;  // Repairs take 2 % of the time.
-constexpr double kUnequalNorms = 1.02;      // Clipping in bfloat16 explains less.
-constexpr std::uint64_t kUnequalSteps = 3;  // One such step may be the fault of a machine.
+constexpr double kIntervalOverRepair = 50;      // Repairs take 2 % of the time.
+constexpr double kUnequalNorms = 1.02;          // Clipping in bfloat16 explains less.
+constexpr std::uint64_t kUnequalSteps = 3;      // One such step may be the fault of a machine.
+constexpr std::uint64_t kStepsToForget = 1000;  // Rare faults must not add up over days.
 
 // Both 16-bit types leave the last 13 bits of a float empty.
 bool differ_in_16_bits(const std::vector<float>& sample, const std::vector<float>& reference) {
@@ -83,6 +84,8 @@ DriftCheck::Verdict DriftCheck::compare(const std::map<WorkerId, Evidence>& work
   if (!verdict.spoiled) verdict.spoiled = far_above(moves, kFarMove);
   if (verdict.spoiled) moves.erase(*verdict.spoiled);
   verdict.has_unequal_norms = !verdict.spoiled && have_unequal_norms(workers);
+  equal_steps_ = verdict.has_unequal_norms ? 0 : equal_steps_ + 1;
+  if (equal_steps_ == kStepsToForget) unequal_steps_ = 0;
   if (verdict.has_unequal_norms) verdict.has_own_gradients = ++unequal_steps_ >= kUnequalSteps;
 
   // The reference is the sample that most others are close to. In a tie the lowest rank wins.

@@ -43,6 +43,7 @@ class DriftCheck {
  private:
   std::vector<float> agreed_;  // The majority's last sample.
   std::uint64_t unequal_steps_ = 0;
+  std::uint64_t equal_steps_ = 0;  // since the last unequal one
 };
 
 }  // namespace paceline::core::lockstep

@@ -31,6 +31,8 @@ TEST(DriftCheck, FindsScriptsThatScaleTheMeanDifferently) {
   };
   for (const double norm : {1.5, 0.9, 1.01, 0.0, 1e4}) EXPECT_FALSE(differs(norm)) << norm;
   EXPECT_TRUE(differs(1.1));
+  for (int step = 0; step < 1000; ++step) differs(1);
+  EXPECT_FALSE(differs(1.1)) << "those steps were long ago";
 }
 
 }  // namespace paceline::core::lockstep::drift_test

@@ -1,5 +1,7 @@
 #include "paceline/core/lockstep/coordinator/state_transfers.h"
 
+#include <algorithm>
+
 #include "paceline/base/check.h"
 #include "paceline/base/text.h"
 
@@ -67,10 +69,11 @@ void StateTransfers::forget(WorkerId worker) {
 
 WorkerId StateTransfers::nearest() const {
   PACELINE_CHECK(!job_.plan.shares.empty(), "the plan has a worker");
-  for (const auto& [worker, share] : job_.plan.shares) {
-    if (!run_.roster.is_remote(worker)) return worker;
-  }
-  return job_.plan.shares.begin()->first;
+  const auto bytes = static_cast<double>(snapshots_.model_bytes());
+  const auto seconds = [&](const auto& share) {
+    return run_.roster.is_remote(share.first) ? run_.links.of(share.first).seconds(bytes) : 0;
+  };
+  return std::ranges::min_element(job_.plan.shares, {}, seconds)->first;
 }
 
 // Returns null if no worker of another host can keep a spare.

@@ -24,4 +24,10 @@ TEST_F(StateTransfersTest, AsksForTheBestSpareOnlyOnce) {
   EXPECT_FALSE(transfers.find_spare(60));
 }
 
+TEST_F(StateTransfersTest, TheNearestWorkerHasTheFastestLink) {
+  run.machines.update({{.is_local = true}, {.workers = 3, .id = 1}});
+  for (const WorkerId worker : {kMain, kThird}) run.links.slow_down(worker, 100);
+  EXPECT_EQ(transfers.nearest(), kSecond);
+}
+
 }  // namespace paceline::core::lockstep::state_transfers_test
