@@ -132,6 +132,23 @@ bool Replayer::can_follow(WorkerId worker) const {
          (can_outrun(worker) && copy_seconds(worker) >= kShortPause + price(worker));
 }
 
+std::string Replayer::obstacle(WorkerId worker) const {
+  const Presence& presence = run_.roster.at(worker);
+  if (!is_possible()) return "the workers merge";
+  if (presence.standing == Standing::NeedsCopy) return "it has failed to catch up meanwhile";
+  if (presence.health != Health::Sound) return "its weights are wrong";
+  if (!presence.has_replica()) return "its script has passed an epoch without training it";
+  const std::optional<std::size_t> steps = journal_.lag(id_of(presence.report->position));
+  if (!steps) {
+    return cat("the journal does not lead from its replica of step ",
+               presence.report->position.step, " to the run's. It keeps up to ",
+               journal_.capacity(), " steps, while a replay seems cheaper");
+  }
+  if (prefers_replay(worker, *steps)) return "the others cannot train until it has the replica";
+  return cat("each of ", *steps, " steps would take ", fixed(replay_seconds(worker), 3),
+             " s, and the transfer ", fixed(copy_seconds(worker), 3), " s");
+}
+
 void Replayer::follow(WorkerId worker) {
   PACELINE_CHECK(can_follow(worker), "a worker that has failed to follow gets a copy");
   const Follower& follower = followers_[worker] = {replay_start(worker)};
@@ -216,6 +233,11 @@ void CatchUp::join(WorkerId worker, WorkerId source) {
 
 // The transfer depends on what the worker has now, so the roster changes after it.
 std::uint64_t CatchUp::restore(WorkerId worker, const Replica& replica, bool needs_optimizer) {
+  if (run_.progress.has_begun()) {
+    run_.out.log(Level::Info,
+                 cat("worker ", worker, " gets a state transfer and no replay, because ",
+                     recovery_.replay.obstacle(worker)));
+  }
   const std::uint64_t round = run_.roster.next_round();
   recovery_.transfers.send(worker, replica, needs_optimizer, round);
   run_.roster.restore(worker);

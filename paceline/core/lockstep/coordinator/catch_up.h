@@ -27,7 +27,8 @@ class Replayer {
   double price(WorkerId worker) const;
   // Takes an idle worker. False: it is better that the barrier waits for a copy.
   bool can_follow(WorkerId worker) const;
-  bool needs_means() const;  // The next round belongs into the journal.
+  std::string obstacle(WorkerId worker) const;  // Says why a replay alone does not serve it.
+  bool needs_means() const;                     // The next round belongs into the journal.
   // Changes the planner's inputs, so that stragglers can come back.
   void expect_stragglers(std::span<const Candidate> candidates, Situation& situation,
                          Plan& current) const;
