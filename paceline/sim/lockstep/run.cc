@@ -361,13 +361,6 @@ class Run final : Driver, Script::Listener {
       fail(cat("promise 12: the main script cannot validate ", what));
   }
 
-  void starts_again() override {
-    world_.plan(world_.now(), [this, pid = running_] {
-      hosts_.say(pid, core::agent::WorkerRefused{"its script has failed on a part", false});
-      perform(pid, core::StopRequested{.exit_code = ExitCode::Terminated, .drains = true});
-    });
-  }
-
   void ended(bool has_failed) override {
     log(running_, has_failed ? "the script has failed" : "the script has ended");
     if (promises_ && has_failed) promises_->see_exception();

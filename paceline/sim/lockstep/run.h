@@ -47,8 +47,6 @@ struct Program {
   bool skips_alone = false;       // Only one worker skips, instead of all.
   // A worker whose script raises an error, and the earliest step in which it does.
   std::optional<std::pair<std::uint32_t, std::uint64_t>> fails = {};
-  // With the last two, a script that fails on a part starts again, and tries a whole batch.
-  enum class Error : std::uint8_t { OfMachine, OnParts, OnAnyBatch } error = Error::OfMachine;
   std::optional<Garbage> garbage = {};
   std::uint64_t spike_every = 0;  // Period of the positions that add `spike` to the gradient.
   float spike = 1;

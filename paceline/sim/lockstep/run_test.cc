@@ -68,23 +68,6 @@ TEST(Lockstep, EndsAtTheStepAtWhichTheMainScriptStops) {
   }
 }
 
-TEST(Lockstep, BlamesSlicingOnlyIfTheSameWorkerTrainsTheWholeBatch) {
-  for (const Program::Error error : {Program::Error::OnParts, Program::Error::OnAnyBatch}) {
-    for (const std::uint32_t worker : {0U, 1U}) {
-      lockstep::Setup setup = with_slowdowns({1, 1, 1});
-      setup.run.is_exact = true;
-      setup.program.fails = {worker, 130};
-      setup.program.error = error;
-      const Outcome outcome = run(setup);
-      ASSERT_EQ(outcome.failure, "");
-      const bool is_slicing = error == Program::Error::OnParts;
-      EXPECT_EQ(outcome.saved->step, is_slicing || worker > 0 ? 300U : 130U) << outcome.why;
-      EXPECT_EQ(outcome.exit_code == 0, is_slicing || worker > 0);
-      EXPECT_EQ(outcome.stats.split->rule.multiple, is_slicing ? 32U : 1U) << worker;
-    }
-  }
-}
-
 TEST(Lockstep, KeepsAllWorkersAndItsStatisticsInASecondPhase) {
   for (const bool is_new_training : {false, true}) {
     lockstep::Setup setup = with_slowdowns({1, 2});

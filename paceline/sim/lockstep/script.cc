@@ -429,14 +429,6 @@ bool Script::send_half() {
     worker_.open_step().ready(worker_.script().vector.size() / 2, weight);
   const auto& fails = program_.fails;
   has_failed_ = fails && fails->first == id_.value && turn.step >= fails->second;
-  const bool is_part = count_of(turn.parts) < program_.units;
-  has_failed_ &= is_part || program_.error != Program::Error::OnParts;
-  if (has_failed_ && is_part && program_.error != Program::Error::OfMachine) {
-    using enum protocol::Finding::Effect;
-    worker_.link().add_finding({FailedPart, "known_size", "", turn.step});
-    worker_.link().add_finding({Multiple, "failed_part", "", program_.units});
-    listener_.starts_again();
-  }
   return go(has_failed_ ? &Script::finish : &Script::end_pass, half_);
 }
 

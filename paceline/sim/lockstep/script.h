@@ -25,7 +25,6 @@ class Script {
     virtual void restored(const protocol::Position& before, const protocol::Position& now) = 0;
     virtual void returned(std::uint64_t epoch, const Model& model) = 0;
     virtual void missed(const std::string& what) = 0;  // The first worker skips a validation.
-    virtual void starts_again() = 0;
     virtual void ended(bool has_failed) = 0;
     virtual bool may_hang() = 0;  // True once.
     virtual void all_reduce(const protocol::Group& group, double weight,

@@ -210,13 +210,6 @@ void paceline_out_of_memory(int to_agent, std::uint64_t samples) {
                  kTimeoutMs);
 }
 
-// Asks the agent for a new process once this one has ended. That end counts as no failure.
-void paceline_start_again(int to_agent) {
-  constexpr int kTimeoutMs = 5000;
-  const core::agent::WorkerRefused request{"its script has failed on a part of a batch", false};
-  os::write_line(to_agent, runtime::to_line(runtime::Event(request)), kTimeoutMs);
-}
-
 // Gives the agent an error of the package that has ended the script.
 void paceline_refuse(int to_agent, const char* why) {
   constexpr int kTimeoutMs = 5000;

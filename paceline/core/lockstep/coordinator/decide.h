@@ -58,7 +58,7 @@ struct BarrierView {
   Followers followers = {};
   std::uint64_t sync_step = 0;  // The next sync point.
   SyncPoints::Need main_needs = {};
-  std::optional<Proposal> proposal = {};  // Null while an audit or a retry holds the barrier.
+  std::optional<Proposal> proposal = {};  // Null while an audit holds the barrier.
 };
 
 struct BarrierAction {

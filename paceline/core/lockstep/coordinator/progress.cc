@@ -21,7 +21,7 @@ void Progress::begin(Time now) {
   if (!inherited_at_) stats_.samples.before = first_batch_ += new_batches();
 }
 
-// A script that fails on a part must start again, so the run keeps its limits for parts.
+// The same batches still have the same limits for parts, but the new loss needs a new audit.
 void Progress::begin_phase(std::uint64_t step, std::uint64_t units) {
   stats_.version = step_ = step;
   set_rule(units == units_ ? protocol::PartRule{rule_.least, rule_.multiple}

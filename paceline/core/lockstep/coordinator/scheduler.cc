@@ -44,7 +44,6 @@ protocol::PartRule tightened(protocol::PartRule rule, const protocol::Finding& f
 
 void Scheduler::take(WorkerId worker, const protocol::Finding& finding) {
   const protocol::PartRule before = run_.progress.rule();
-  retries_.take(worker, finding);
   run_.findings.take(finding);
   audits_.take(worker, finding);
   run_.progress.set_rule(tightened(run_.progress.rule(), finding, job_.script.units));
@@ -89,15 +88,6 @@ void Scheduler::review_idle_links() {
     if (sits_out && run_.roster.is_remote(worker) && plan_.steps > 0 && !rounds_.is_empty())
       run_.links.review(worker, recovery_.transfers.is_sending(worker));
   }
-}
-
-void Scheduler::review_retries() {
-  const Retries::Outcome outcome = retries_.advance();
-  run_.findings.take_if_any(outcome.finding);
-  if (outcome.failure) run_.progress.fail(*outcome.failure);
-  if (!outcome.rule) return;
-  run_.progress.set_rule(*outcome.rule);
-  follow_rule();
 }
 
 void Scheduler::follow_rule() {
@@ -231,7 +221,6 @@ bool Scheduler::can_continue() {
 
 void Scheduler::assign(std::uint64_t until) {
   const std::uint64_t step = rounds_.next_step();
-  retries_.note(plan_, step);
   const auto whole = step < until ? audits_.next_round(step, rounds_.is_empty()) : std::nullopt;
   rounds_.assign(until, run_.machines.has_other_hosts() ? trainers() : std::vector<Candidate>(),
                  whole);
@@ -292,7 +281,6 @@ std::optional<Plan> Scheduler::next_plan(std::span<const Candidate> candidates) 
   Plan current = is_untried ? Plan{} : plan_;
   recovery_.replay.expect_stragglers(candidates, situation_, current);
   std::optional<Plan> plan = audits_.plan(candidates);
-  if (!plan) plan = retries_.plan(candidates);
   if (!plan) plan = low_rank_.trial(candidates);
   if (!plan) plan = run_.options.choose(situation_, candidates, current);
   if (plan) recovery_.joiners.leave_room(*plan);
@@ -326,9 +314,8 @@ std::optional<Proposal> Scheduler::propose(const Lead& lead) {
   review_audit();
   audits_.order_apart(step);
   const std::vector<Candidate> all = candidates(&lead);
-  if (!audits_.plan(all) && retries_.holds_barrier(all)) return std::nullopt;
   std::optional<Plan> plan = next_plan(all);
-  if (plan && !retries_.plan(all) && warm_ups_.begin(*plan, all, step)) return propose(lead);
+  if (plan && warm_ups_.begin(*plan, all, step)) return propose(lead);
   // Only measured steps can justify a large model's exchange. The audit's steps may as well be
   // those.
   std::optional<Plan> likely = plan;

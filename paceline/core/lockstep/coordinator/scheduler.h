@@ -9,7 +9,6 @@
 #include "paceline/core/lockstep/coordinator/code_advisor.h"
 #include "paceline/core/lockstep/coordinator/decide.h"
 #include "paceline/core/lockstep/coordinator/low_rank.h"
-#include "paceline/core/lockstep/coordinator/retries.h"
 #include "paceline/core/lockstep/coordinator/rounds.h"
 #include "paceline/core/lockstep/coordinator/speedometer.h"
 #include "paceline/core/lockstep/coordinator/warm_ups.h"
@@ -40,7 +39,6 @@ class Scheduler {
   void take_stray_update() { follow(audits_.take_stray_update()); }
   void review_audit() { follow(audits_.review()); }
   void learn(const ClosedRound& closed);
-  void review_retries();
   void renew_trials();  // Call it on each tick.
 
   void drop(WorkerId worker);  // The worker loses its rounds.
@@ -52,7 +50,7 @@ class Scheduler {
   void continue_rounds(std::uint64_t until);
 
   // ---- at a barrier
-  // Returns null while an audit or a retry holds the barrier.
+  // Returns null while an audit holds the barrier.
   std::optional<Proposal> propose(const Lead& lead);
   void adopt(Plan plan, std::span<const Candidate> candidates);
   void restart_with(std::optional<WorkerId> worker);  // The plan has at most this worker.
@@ -84,7 +82,6 @@ class Scheduler {
   const Stragglers& stragglers_;
   Audits audits_{run_, job_};
   WarmUps warm_ups_{run_, job_};
-  Retries retries_{run_, job_};
   CodeAdvisor advisor_{run_, job_};
   LowRank low_rank_{run_, job_};
   Speedometer speedometer_{run_.progress, *run_.stats.split};

@@ -149,7 +149,6 @@ void Training::close_rounds() {
     repairs_.take(closed);
     if (closed.trainer) scheduler_.review_audit();
   }
-  scheduler_.review_retries();
   if (!had_failed && run_.progress.failure()) {
     rounds_.lose_work();
     wind_down(StopMode::Cancel);
