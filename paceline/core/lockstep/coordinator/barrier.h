@@ -8,8 +8,10 @@
 
 namespace paceline::core::lockstep {
 
-// Holds the barrier while no round is open: it shows the run to decide(), and carries out the
-// actions. Each input begins a new pass, from the reports of the workers.
+// A change of the workers or the mode needs a moment at which no replica moves. Otherwise a
+// newcomer would begin with weights that the others have left. The barrier is that moment: no round
+// is open. It shows the run to decide(), and carries out the actions. Each input begins a new pass
+// from the workers' reports, so a worker that dies halfway leaves nothing to undo.
 //
 // Invariant: all workers of the plan have the same weights when they begin a round after a
 // barrier.

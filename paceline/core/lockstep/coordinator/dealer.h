@@ -6,7 +6,10 @@
 
 namespace paceline::core::lockstep {
 
-// Deals the positions of the next steps, and the owed ones, to the workers of the plan.
+// Assigns the samples of the next steps to the workers of the plan. A position is a sample's place
+// in the order in which the script alone would train. A step that cannot be repeated may lose a
+// worker's positions. They go into a backlog, which later steps train. Without it, each failure
+// would silently drop samples from the epoch.
 //
 // Invariant: between two barriers, each position is in one round at most.
 class Dealer {

@@ -10,7 +10,10 @@
 
 namespace paceline::core::lockstep {
 
-// The functions of this file decide what a barrier does next. They change nothing.
+// The functions of this file decide what a barrier does next: which replica survives, who may go,
+// what the main script needs, and who gets a transfer. These are the rarest paths of a run, and a
+// fault in them loses training. So the functions change nothing, and a test can show them any
+// situation without a history that leads there.
 
 // The replica that has seen most. The coordinator has it if no worker does.
 struct Lead {

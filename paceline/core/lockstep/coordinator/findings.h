@@ -11,6 +11,8 @@
 namespace paceline::core::lockstep {
 
 // Keeps what the workers have found out about their script, and records the facts for the verdict.
+// Each worker reports the same findings, so the user would otherwise see each warning many times.
+// Some findings also limit the run: it must wait for stragglers, or must not merge.
 class Findings {
  public:
   Findings(Outbox& out, SplitStats& stats) : out_(out), stats_(stats) {}

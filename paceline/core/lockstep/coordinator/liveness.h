@@ -13,7 +13,10 @@ struct RunState;
 // Time after which a straggler that says nothing counts as lost.
 inline constexpr Duration kLongestStall = std::chrono::minutes(10);
 
-// Detects failures, and knows which absent workers may still come.
+// Detects failures, and knows which absent workers may still come. A frozen machine closes no link,
+// so only its silence shows the loss. A worker that restarts or sends a large replica is silent
+// too. Without these distinctions, a run would wait for ever, or end while its only model is on its
+// way back.
 //
 // Invariant: time in which the coordinator itself was frozen counts as nobody's silence.
 class Liveness {

@@ -15,7 +15,9 @@ using protocol::ScriptPhase;
 
 ScriptPhase phase_of(const Checkpoint& checkpoint);
 
-// Knows the run's phase, and keeps the workers whose scripts are in another one. Those that are
+// A script may unfreeze layers or train a second model, and its workers get there at different
+// times. Their vectors then have different layouts, and must not be averaged (ADR 21). This class
+// knows the run's phase, and keeps the workers whose scripts are in another one. Those that are
 // ahead wait. Those that are behind pass epochs until they arrive, or must leave.
 //
 // Invariant: a worker is a member or an outsider, but never both.

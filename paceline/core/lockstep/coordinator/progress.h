@@ -18,8 +18,10 @@ struct Loop {
   auto operator<=>(const Loop&) const = default;
 };
 
-// Knows how far the run has come. It copies each change to the statistics, and reads them only
-// once, to inherit from an earlier coordinator or a checkpoint.
+// Knows how far the run has come, and may also go back with it. Decisions read this class and not
+// the statistics, so that a change to what people see cannot change the training. It copies each
+// change to the statistics, and reads them only once, to inherit from an earlier coordinator or a
+// checkpoint.
 //
 // Invariants: (1) training begins once; (2) the first failure of a phase stays.
 class Progress {

@@ -6,8 +6,9 @@
 
 namespace paceline::core::lockstep {
 
-// Acts on evidence against a worker's weights or gradients (ADR 16). It marks such workers, and the
-// barrier then gives them a good replica.
+// Exact steps exchange only gradients, so a replica that has gone wrong would stay wrong for ever.
+// This class acts on evidence against a worker's weights or gradients (ADR 16). It marks such
+// workers, and the barrier then gives them a good replica.
 //
 // Invariant: no snapshot or spare of a replica outlives the finding that it is wrong.
 class Repairs {

@@ -12,7 +12,9 @@
 namespace paceline::core::lockstep {
 
 // Assigns rounds, commits or aborts their exchanges, and closes them when all workers have
-// reported.
+// reported. A worker may die when only some of its buckets are averaged. If the others applied
+// means as they came, their replicas would differ. So a worker applies nothing before the Commit,
+// which this class sends only when the whole mean exists and the guard has seen each vector.
 //
 // Invariants: (1) all open rounds have one mode; (2) a Commit lists each position of its round that
 // the mean lacks.

@@ -15,8 +15,10 @@
 
 namespace paceline::core::lockstep {
 
-// Keeps the plan. It tells the planner what the run knows, and assigns round after round until the
-// plan must change.
+// Keeps the plan. Speeds and links change during a run, so a plan from the start would soon make
+// fast workers wait. The scheduler tells the planner what the run has measured, and assigns round
+// after round. New shares apply from the next round. Another mode or a further worker needs equal
+// replicas, so the scheduler then lets the rounds run out for a barrier.
 //
 // Invariant: while rounds are open, the plan keeps its mode, and gains no worker.
 class Scheduler {

@@ -8,7 +8,9 @@
 
 namespace paceline::core::lockstep {
 
-// Ends a run: it winds the rounds down, and saves the best replica.
+// Ends a run: it winds the rounds down, and saves the best replica. The model lives in the scripts,
+// so a run that just exited would lose it. But a script may hang. So the rounds first run out, then
+// end after their present step, and at last are abandoned, each after a deadline.
 //
 // Invariants: (1) a run ends with Ok only if it has saved all that its scripts have trained; (2)
 // the reason does not change once the last checkpoint is being written.

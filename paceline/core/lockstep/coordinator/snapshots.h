@@ -8,8 +8,10 @@
 
 namespace paceline::core::lockstep {
 
-// Keeps the coordinator's copy of a replica. It fetches the copy from a worker, and writes it as a
-// checkpoint.
+// Keeps the coordinator's copy of a replica. Only the workers have the model, so without this copy
+// their loss would lose all training. It is also the source of checkpoints and state transfers. A
+// fetch holds up its worker, so the class measures that cost, and callers keep it to a small share
+// of the time.
 //
 // Invariants: (1) the copy is never replaced by one that has seen less training, unless it is
 // wrong; (2) its weights are finite.

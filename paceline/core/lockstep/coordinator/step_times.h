@@ -9,7 +9,9 @@
 
 namespace paceline::core::lockstep {
 
-// Measures the steps of each worker, and decides when a worker that sits out gets another trial.
+// Measures the steps of each worker, from which the planner derives the shares. A worker that sits
+// out makes no steps, so one bad measurement would keep it out for good. It therefore gets another
+// trial after a pause, which grows with the cost of that trial.
 class StepTimes {
  public:
   std::optional<sync::StepTime> of(WorkerId worker) const;
