@@ -146,8 +146,8 @@ endfunction()
 # paceline_module(sync DEPS base)
 #
 # Builds the files of this folder: the library paceline_sync (alias paceline::sync), the program
-# sync_test of all *_test.cc, and a fuzzer of each *_fuzz.cc and *_fuzz_target.h. A new file
-# needs no entry anywhere.
+# sync_test of all *_test.cc, and a fuzzer of each *_fuzz.cc and *_fuzz_target.h in the folder of
+# the same name below tests/fuzz. A new file needs no entry anywhere.
 #
 #   DEPS           modules that this one uses
 #   LINK           foreign libraries that the sources need; LINK_PUBLIC if the headers need them too
@@ -163,14 +163,12 @@ function(paceline_module name)
   paceline_glob(files ${ARG_ONLY})
   paceline_glob(excepted ${ARG_EXCEPT})
   list(REMOVE_ITEM files "" ${excepted})
-  foreach(kind headers tests fuzzers sources)
+  foreach(kind headers tests sources)
     set(${kind} ${files})
   endforeach()
   list(FILTER headers INCLUDE REGEX "\\.h$")
   list(FILTER tests INCLUDE REGEX "_test\\.cc$")
-  list(FILTER fuzzers INCLUDE REGEX "_fuzz(\\.cc|_target\\.h)$")
-  list(FILTER sources EXCLUDE REGEX "(\\.h|_test\\.cc|_fuzz\\.cc)$")
-  list(FILTER headers EXCLUDE REGEX "(testing|_fuzz_target)\\.h$")
+  list(FILTER sources EXCLUDE REGEX "(\\.h|_test\\.cc)$")
 
   add_library(paceline_${name} STATIC)
   add_library(paceline::${name} ALIAS paceline_${name})
@@ -209,11 +207,17 @@ function(paceline_module name)
     endif()
   endif()
   if(PACELINE_FUZZ)
+    file(RELATIVE_PATH folder ${PROJECT_SOURCE_DIR}/paceline ${CMAKE_CURRENT_SOURCE_DIR})
+    set(folder ${PROJECT_SOURCE_DIR}/tests/fuzz/${folder})
+    file(GLOB fuzzers CONFIGURE_DEPENDS ${folder}/*_fuzz.cc ${folder}/*_fuzz_target.h)
     foreach(fuzzer ${fuzzers})
       cmake_path(GET fuzzer STEM stem)
       if(stem MATCHES "^(.*)_fuzz_target$")
         set(stem ${CMAKE_MATCH_1}_fuzz)
         paceline_fuzz_main(fuzzer ${fuzzer} ${CMAKE_MATCH_1})
+      endif()
+      if(TARGET ${stem})  # The first module of a folder gets its fuzzers.
+        continue()
       endif()
       add_executable(${stem} ${fuzzer})
       target_link_libraries(${stem} PRIVATE paceline_${name} ${ARG_LINK} -fsanitize=fuzzer)

@@ -36,7 +36,10 @@ MAY_INCLUDE = {
     "lab": LIVE | {"page", "trainers", "cli", "sim", "core/lockstep"} | CODES,
 }
 TORCH = re.compile(r'#include\s*[<"](torch|ATen|c10)/')
-OURS = re.compile(r'#include\s*"paceline/([a-z_/]+)/')
+OURS = re.compile(r'#include\s*"((?:paceline|tests)/[a-z_/]+)/')
+# Test code has the layer of the folder that it serves: tests/fuzz/net has that of paceline/net.
+TREES = ("paceline", "tests/fixtures", "tests/fuzz", "tests/sim")
+TREE_PREFIX = re.compile(r"^(paceline|tests/fixtures|tests/fuzz|tests)/")
 # LibTorch's wheel carries its own protobuf and fmt: a file that sees it sees neither of Debian's.
 FORBIDDEN_IN_TRAIN = re.compile(r'#include\s*[<"](fmt|google/protobuf)/')
 # Only os/ and tests call the operating system, so that a port to another one changes only os/.
@@ -49,16 +52,18 @@ RAW_JSON_PARSER = re.compile(r"[jJ]son::(parse|sax_parse|accept)\(")
 
 def layer_of(folder):
     """The longest entry of the table that contains this folder."""
+    folder = TREE_PREFIX.sub("", folder)
     return max((name for name in MAY_INCLUDE if f"{folder}/".startswith(f"{name}/")), key=len, default=folder)
 
 
 def problems(root):
-    for path in sorted((root / "paceline").rglob("*")):
+    for path in sorted(path for tree in TREES for path in (root / tree).rglob("*")):
         if path.suffix not in {".h", ".cc"}:
             continue
-        folder = layer_of(path.parent.relative_to(root / "paceline").as_posix())
+        folder = layer_of(path.parent.relative_to(root).as_posix())
         sees_torch = path.parent.name == "libtorch"
         name = path.relative_to(root)
+        is_product = name.parts[0] == "paceline" and not path.stem.endswith("_test")
         may_parse_json = name.as_posix() == "paceline/base/json.cc" or path.name.endswith("_test.cc")
         if folder not in MAY_INCLUDE:
             yield f"{name}: folder {folder} is not in the table"
@@ -67,6 +72,8 @@ def problems(root):
             if folder != "os" and SYSTEM.search(line) and not TEST_SUPPORT.fullmatch(path.name):
                 yield f"{name}:{number}: only os/ may call the operating system"
             if ours := OURS.match(line):
+                if is_product and ours.group(1).startswith("tests/"):
+                    yield f"{name}:{number}: only tests may include tests/"
                 other = layer_of(ours.group(1))
                 if other != folder and other not in MAY_INCLUDE[folder]:
                     yield f"{name}:{number}: {folder} may not include {other}"

@@ -12,22 +12,32 @@ ROOT = pathlib.Path(__file__).resolve().parent.parent
 OFF = re.compile(r"\b(GTEST_SKIP|DISABLED_\w+)|pytest\.mark\.(skip|xfail)|pytest\.(skip|xfail|importorskip)")
 
 
+def is_built(root, path):
+    """The module in paceline/FOLDER builds the tests below it, and the fuzzers in tests/fuzz/FOLDER."""
+    if path.name.endswith("_test.cc"):
+        folders = [up for up in path.parents if up.is_relative_to(root)]
+    elif path.is_relative_to(root / "tests/fuzz"):
+        folders = [root / "paceline" / path.parent.relative_to(root / "tests/fuzz")]
+    else:
+        return False
+    lists = [folder / "CMakeLists.txt" for folder in folders if (folder / "CMakeLists.txt").exists()]
+    return bool(lists) and "paceline_module(" in lists[0].read_text()
+
+
 def problems(root):
-    for pattern in ("*_test.cc", "*_fuzz.cc", "*_fuzz_target.h"):
-        for path in sorted((root / "paceline").rglob(pattern)):
-            lists = [up / "CMakeLists.txt" for up in path.parents if up.is_relative_to(root) and (up / "CMakeLists.txt").exists()]
-            if not lists or "paceline_module(" not in lists[0].read_text():
-                yield f"{path.relative_to(root)}: no paceline_module() builds its folder"
+    sources = sorted(path for folder in ("paceline", "tests") for path in (root / folder).rglob("*"))
+    for path in sources:
+        if path.name.endswith(("_test.cc", "_fuzz.cc", "_fuzz_target.h")) and not is_built(root, path):
+            yield f"{path.relative_to(root)}: no paceline_module() builds it"
     for path in sorted((root / "tests").rglob("*.py")):
         if not path.name.startswith("test_") and re.search(r"^def test_", path.read_text(), re.M):
             yield f"{path.relative_to(root)}: pytest collects only files whose names begin with test_"
-    for folder in ("paceline", "tests"):
-        for path in sorted((root / folder).rglob("*")):
-            if path.suffix not in {".cc", ".py"}:
-                continue
-            for number, line in enumerate(path.read_text().splitlines(), 1):
-                if OFF.search(line):
-                    yield f"{path.relative_to(root)}:{number}: a test that is switched off"
+    for path in sources:
+        if path.suffix not in {".cc", ".py"}:
+            continue
+        for number, line in enumerate(path.read_text().splitlines(), 1):
+            if OFF.search(line):
+                yield f"{path.relative_to(root)}:{number}: a test that is switched off"
 
 
 def main():

@@ -7,7 +7,7 @@
 #include <gtest/gtest.h>
 #include <nlohmann/json.hpp>
 
-#include "paceline/base/json_fuzz_target.h"
+#include "tests/fuzz/base/json_fuzz_target.h"
 
 namespace paceline {
 namespace {

@@ -2,7 +2,7 @@
 
 #include <gtest/gtest.h>
 
-#include "paceline/core/testing.h"
+#include "tests/fixtures/core/testing.h"
 
 namespace paceline::core {
 namespace hang_detector_test {

@@ -2,7 +2,8 @@
 set(commands barrier_searches* cmd_* code_* commands.h laboratory.* program.cc run_counter.* training.*)
 
 # Cluster files and comparisons are as pure as the simulator.
-paceline_module(compare DEPS sim report EXCEPT ${commands} jemalloc_settings.cc *main.cc LINK nlohmann_json::nlohmann_json TEST_SOURCES cluster_fuzz.cc)
+paceline_module(compare DEPS sim report EXCEPT ${commands} jemalloc_settings.cc *main.cc LINK nlohmann_json::nlohmann_json
+  TEST_SOURCES ${PROJECT_SOURCE_DIR}/tests/fuzz/lab/cluster_fuzz.cc)
 if(TARGET compare_test)
   target_compile_definitions(compare_test PRIVATE PACELINE_CORPUS="${PROJECT_SOURCE_DIR}/tests/corpus")
 endif()

@@ -2,7 +2,7 @@
 
 #include "paceline/algo/sync/registry.h"
 #include "paceline/core/ps/decision_json.h"
-#include "paceline/sim/testing.h"
+#include "tests/sim/testing.h"
 
 namespace paceline::lab {
 namespace simulate_test {

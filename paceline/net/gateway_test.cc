@@ -11,8 +11,8 @@
 #include <gtest/gtest.h>
 
 #include "paceline/base/text.h"
-#include "paceline/net/raw_socket.h"
-#include "paceline/net/test_host.h"
+#include "tests/fixtures/net/raw_socket.h"
+#include "tests/fixtures/net/test_host.h"
 
 namespace paceline::net {
 namespace gateway_test {

@@ -3,9 +3,9 @@
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
 
-#include "paceline/base/corpus_testing.h"
-#include "paceline/net/address_fuzz_target.h"
-#include "paceline/net/packet_fuzz_target.h"
+#include "tests/fixtures/base/corpus_testing.h"
+#include "tests/fuzz/net/address_fuzz_target.h"
+#include "tests/fuzz/net/packet_fuzz_target.h"
 
 namespace paceline::net {
 namespace packet_test {

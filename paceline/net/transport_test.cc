@@ -12,9 +12,9 @@
 
 #include "paceline/base/random.h"
 #include "paceline/base/text.h"
-#include "paceline/net/raw_socket.h"
-#include "paceline/net/test_node.h"
 #include "paceline/protocol/frame.h"
+#include "tests/fixtures/net/raw_socket.h"
+#include "tests/fixtures/net/test_node.h"
 
 namespace paceline::net {
 namespace transport_test {

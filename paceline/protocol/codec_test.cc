@@ -9,8 +9,8 @@
 
 #include <gtest/gtest.h>
 
-#include "paceline/protocol/message_generator.h"
 #include "paceline/protocol/reflect.h"
+#include "tests/fixtures/protocol/message_generator.h"
 
 namespace paceline::protocol {
 namespace codec_test {

@@ -6,9 +6,9 @@
 
 #include <gtest/gtest.h>
 
-#include "paceline/protocol/codec_fuzz_target.h"
-#include "paceline/protocol/frame_fuzz_target.h"
-#include "paceline/protocol/handshake_fuzz_target.h"
+#include "tests/fuzz/protocol/codec_fuzz_target.h"
+#include "tests/fuzz/protocol/frame_fuzz_target.h"
+#include "tests/fuzz/protocol/handshake_fuzz_target.h"
 
 namespace paceline::protocol::testing {
 namespace corpus_test {

@@ -9,8 +9,8 @@
 
 #include "paceline/base/random.h"
 #include "paceline/protocol/codec.h"
-#include "paceline/protocol/message_generator.h"
 #include "paceline/protocol/payload_limit.h"
+#include "tests/fixtures/protocol/message_generator.h"
 
 namespace paceline::protocol {
 namespace frame_test {

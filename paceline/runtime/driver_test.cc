@@ -28,7 +28,7 @@
 #include "paceline/core/ps/worker/worker.h"
 #include "paceline/core/sample_order.h"
 #include "paceline/net/pool.h"
-#include "paceline/net/test_node.h"
+#include "tests/fixtures/net/test_node.h"
 
 // Whole runs in one process: each role on a loop and a thread of its own, over Unix sockets. What
 // they compute is a least-squares fit, so that no LibTorch is needed.

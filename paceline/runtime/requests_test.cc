@@ -1,7 +1,7 @@
 #include <gtest/gtest.h>
 
-#include "paceline/base/corpus_testing.h"
-#include "paceline/runtime/requests_fuzz_target.h"
+#include "tests/fixtures/base/corpus_testing.h"
+#include "tests/fuzz/runtime/requests_fuzz_target.h"
 
 namespace paceline::runtime {
 namespace requests_test {

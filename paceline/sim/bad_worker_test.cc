@@ -5,7 +5,7 @@
 #include "paceline/base/text.h"
 #include "paceline/sim/ps/script.h"
 #include "paceline/sim/quadratic.h"
-#include "paceline/sim/testing.h"
+#include "tests/sim/testing.h"
 
 namespace paceline::sim {
 namespace bad_worker_test {

@@ -1,5 +1,5 @@
 #include "paceline/algo/coding/registry.h"
-#include "paceline/sim/testing.h"
+#include "tests/sim/testing.h"
 
 // Policies and codes that do not wait for everybody, in simulated runs in which the checkers hold
 // all promises.

@@ -10,8 +10,8 @@
 #include "paceline/base/random.h"
 #include "paceline/base/text.h"
 #include "paceline/sim/network.h"
-#include "paceline/sim/testing.h"
 #include "paceline/sim/world.h"
+#include "tests/sim/testing.h"
 
 // The simulator as the laboratory's engine: without checkers, with what clusters are made of.
 namespace paceline::sim {

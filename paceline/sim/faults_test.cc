@@ -1,5 +1,5 @@
 #include "paceline/protocol/codec.h"
-#include "paceline/sim/testing.h"
+#include "tests/sim/testing.h"
 
 // One fault each, by name. The checkers hold all promises in every one of these runs.
 namespace paceline::sim {

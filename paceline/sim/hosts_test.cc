@@ -2,7 +2,7 @@
 
 #include "paceline/sim/lockstep/run.h"
 #include "paceline/sim/ps/script.h"
-#include "paceline/sim/testing.h"
+#include "tests/sim/testing.h"
 
 // The checkers hold all promises in each of these runs, so a test says only what else must happen.
 namespace paceline::sim {

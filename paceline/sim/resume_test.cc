@@ -1,7 +1,7 @@
 #include <algorithm>
 
 #include "paceline/sim/quadratic.h"
-#include "paceline/sim/testing.h"
+#include "tests/sim/testing.h"
 
 // Runs that go on from a checkpoint of another run, with other workers and servers.
 namespace paceline::sim {

@@ -4,7 +4,7 @@
 #include <fstream>
 #include <iterator>
 
-#include "paceline/sim/testing.h"
+#include "tests/sim/testing.h"
 
 namespace paceline::sim {
 namespace saved_test {

@@ -5,7 +5,7 @@
 #include <iterator>
 
 #include "paceline/sim/quadratic.h"
-#include "paceline/sim/testing.h"
+#include "tests/sim/testing.h"
 
 namespace paceline::sim {
 namespace script_test {

@@ -1,4 +1,4 @@
-#include "paceline/sim/testing.h"
+#include "tests/sim/testing.h"
 
 namespace paceline::sim {
 namespace swarm_test {

@@ -6,11 +6,11 @@
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
 
-#include "paceline/base/corpus_testing.h"
 #include "paceline/base/random.h"
 #include "paceline/base/text.h"
 #include "paceline/core/ps/coordinator/coordinator.h"
-#include "paceline/store/run_spec_fuzz_target.h"
+#include "tests/fixtures/base/corpus_testing.h"
+#include "tests/fuzz/store/run_spec_fuzz_target.h"
 
 namespace paceline::store {
 namespace run_spec_test {

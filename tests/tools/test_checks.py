@@ -37,6 +37,15 @@ def test_a_sibling_torch_and_an_upward_include_are_found(tmp_path):
     assert len(result.stdout.splitlines()) == 5, result.stdout
 
 
+def test_fixtures_keep_the_layers_and_stay_out_of_the_product(tmp_path):
+    for name in ["paceline/core/a.cc", "paceline/core/a_test.cc", "tests/fuzz/base/b_fuzz.cc"]:
+        plant(tmp_path, name, '#include "tests/fixtures/core/testing.h"\n')
+    assert run("check_layers.py", tmp_path).stdout.splitlines() == [
+        "paceline/core/a.cc:1: only tests may include tests/",
+        "tests/fuzz/base/b_fuzz.cc:1: base may not include core",
+    ]
+
+
 def test_a_json_parser_without_limits_is_found(tmp_path):
     plant(tmp_path, "paceline/runtime/a.cc", "const auto value = Json::parse(text);\n")
     result = run("check_layers.py", tmp_path)
@@ -71,6 +80,14 @@ def test_a_test_that_nothing_runs_is_found(tmp_path):
     result = run("check_tests.py", tmp_path)
     assert result.returncode == 1
     assert len(result.stdout.splitlines()) == 3, result.stdout
+
+
+def test_a_fuzzer_that_nothing_builds_is_found(tmp_path):
+    plant(tmp_path, "paceline/net/CMakeLists.txt", "paceline_module(net)\n")
+    misplaced = ["paceline/net/a_fuzz.cc", "tests/fuzz/b_fuzz_target.h"]
+    for name in [*misplaced, "tests/fuzz/net/c_fuzz.cc"]:
+        plant(tmp_path, name, "")
+    assert [line.split(":")[0] for line in run("check_tests.py", tmp_path).stdout.splitlines()] == misplaced
 
 
 def test_an_impure_symbol_is_found(tmp_path):

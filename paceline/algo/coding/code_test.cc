@@ -6,8 +6,8 @@
 
 #include "paceline/algo/coding/encode.h"
 #include "paceline/algo/coding/registry.h"
-#include "paceline/algo/coding/testing.h"
 #include "paceline/algo/coding/weighted_sum.h"
+#include "tests/fixtures/algo/coding/testing.h"
 
 namespace paceline::coding {
 namespace code_test {

@@ -8,8 +8,8 @@
 #include "paceline/algo/coding/frames.h"
 #include "paceline/algo/coding/linear_code.h"
 #include "paceline/algo/coding/survivor_sets.h"
-#include "paceline/algo/coding/testing.h"
 #include "paceline/base/text.h"
+#include "tests/fixtures/algo/coding/testing.h"
 
 namespace paceline::coding {
 namespace codes_test {

@@ -4,7 +4,7 @@
 
 #include <gtest/gtest.h>
 
-#include "paceline/algo/optim/rules_test.h"
+#include "tests/fixtures/algo/optim/rules_test.h"
 
 namespace paceline::optim {
 namespace adam_test {

@@ -6,7 +6,7 @@
 
 #include <gmock/gmock.h>
 
-#include "paceline/algo/optim/rules_test.h"
+#include "tests/fixtures/algo/optim/rules_test.h"
 
 namespace paceline::optim {
 namespace optimizer_test {

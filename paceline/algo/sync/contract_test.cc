@@ -11,9 +11,9 @@
 #include "paceline/algo/sync/asp.h"
 #include "paceline/algo/sync/policy_base.h"
 #include "paceline/algo/sync/registry.h"
-#include "paceline/algo/sync/testing.h"
 #include "paceline/algo/sync/transcript.h"
 #include "paceline/base/text.h"
+#include "tests/fixtures/algo/sync/testing.h"
 
 namespace paceline::sync {
 namespace contract_test {

@@ -5,8 +5,8 @@
 
 #include <gmock/gmock.h>
 
-#include "paceline/algo/sync/testing.h"
 #include "paceline/base/random.h"
+#include "tests/fixtures/algo/sync/testing.h"
 
 namespace paceline::sync {
 namespace elastic_bsp_test {

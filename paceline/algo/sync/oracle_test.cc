@@ -9,8 +9,8 @@
 
 #include "paceline/algo/sync/random_events.h"
 #include "paceline/algo/sync/registry.h"
-#include "paceline/algo/sync/testing.h"
 #include "paceline/base/text.h"
+#include "tests/fixtures/algo/sync/testing.h"
 
 namespace paceline::sync {
 namespace oracle_test {

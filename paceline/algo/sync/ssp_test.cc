@@ -3,8 +3,8 @@
 
 #include <gmock/gmock.h>
 
-#include "paceline/algo/sync/testing.h"
 #include "paceline/base/random.h"
+#include "tests/fixtures/algo/sync/testing.h"
 
 namespace paceline::sync {
 namespace ssp_test {

@@ -4,7 +4,7 @@
 #include <gtest/gtest.h>
 
 #include "paceline/base/random.h"
-#include "paceline/core/agent/testing.h"
+#include "tests/fixtures/core/agent/testing.h"
 
 namespace paceline::core::agent {
 namespace agent_test {

@@ -1,7 +1,7 @@
 #include <gtest/gtest.h>
 
 #include "paceline/base/random.h"
-#include "paceline/core/agent/messages_fuzz_target.h"
+#include "tests/fuzz/core/agent/messages_fuzz_target.h"
 
 namespace paceline::core::agent::messages_test {
 

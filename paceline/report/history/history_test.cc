@@ -10,13 +10,13 @@
 #include <sys/resource.h>
 #include <unistd.h>
 
-#include "paceline/base/corpus_testing.h"
 #include "paceline/base/json.h"
 #include "paceline/base/text.h"
-#include "paceline/report/history_fuzz_target.h"
 #include "paceline/report/observer/worker_watch.h"
 #include "paceline/report/prometheus.h"
 #include "paceline/report/tensorboard.h"
+#include "tests/fixtures/base/corpus_testing.h"
+#include "tests/fuzz/report/history_fuzz_target.h"
 
 namespace paceline::report {
 namespace history_test {

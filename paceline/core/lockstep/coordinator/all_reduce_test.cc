@@ -1,6 +1,6 @@
 #include "paceline/core/lockstep/coordinator/all_reduce.h"
 
-#include "paceline/core/lockstep/coordinator/testing.h"
+#include "tests/fixtures/core/lockstep/coordinator/testing.h"
 
 namespace paceline::core::lockstep::all_reduce_test {
 

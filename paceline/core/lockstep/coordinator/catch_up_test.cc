@@ -1,6 +1,6 @@
 #include "paceline/core/lockstep/coordinator/catch_up.h"
 
-#include "paceline/core/lockstep/coordinator/testing.h"
+#include "tests/fixtures/core/lockstep/coordinator/testing.h"
 
 namespace paceline::core::lockstep::catch_up_test {
 

@@ -1,7 +1,7 @@
 #include "paceline/core/lockstep/coordinator/coordinator.h"
 
 #include "paceline/base/random.h"
-#include "paceline/core/testing.h"
+#include "tests/fixtures/core/testing.h"
 
 namespace paceline::core::lockstep::coordinator_test {
 

@@ -1,6 +1,6 @@
 #include "paceline/core/lockstep/coordinator/decide.h"
 
-#include "paceline/core/lockstep/coordinator/testing.h"
+#include "tests/fixtures/core/lockstep/coordinator/testing.h"
 
 namespace paceline::core::lockstep::decide_test {
 

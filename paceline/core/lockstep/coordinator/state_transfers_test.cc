@@ -1,6 +1,6 @@
 #include "paceline/core/lockstep/coordinator/state_transfers.h"
 
-#include "paceline/core/lockstep/coordinator/testing.h"
+#include "tests/fixtures/core/lockstep/coordinator/testing.h"
 
 namespace paceline::core::lockstep::state_transfers_test {
 

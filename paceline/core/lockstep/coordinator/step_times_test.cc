@@ -1,6 +1,6 @@
 #include "paceline/core/lockstep/coordinator/step_times.h"
 
-#include "paceline/core/lockstep/coordinator/testing.h"
+#include "tests/fixtures/core/lockstep/coordinator/testing.h"
 
 namespace paceline::core::lockstep::step_times_test {
 

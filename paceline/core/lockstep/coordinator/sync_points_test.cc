@@ -1,6 +1,6 @@
 #include "paceline/core/lockstep/coordinator/sync_points.h"
 
-#include "paceline/core/lockstep/coordinator/testing.h"
+#include "tests/fixtures/core/lockstep/coordinator/testing.h"
 
 namespace paceline::core::lockstep::sync_points_test {
 

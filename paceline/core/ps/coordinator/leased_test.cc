@@ -2,7 +2,7 @@
 
 #include "paceline/algo/sync/registry.h"
 #include "paceline/core/ps/coordinator/coordinator.h"
-#include "paceline/core/testing.h"
+#include "tests/fixtures/core/testing.h"
 
 namespace paceline::core::ps::leased_test {
 

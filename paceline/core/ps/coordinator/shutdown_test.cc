@@ -1,6 +1,6 @@
 #include <cmath>
 
-#include "paceline/core/ps/coordinator/testing.h"
+#include "tests/fixtures/core/ps/coordinator/testing.h"
 
 namespace paceline::core::ps::coordinator_test {
 

@@ -1,4 +1,4 @@
-#include "paceline/core/ps/coordinator/testing.h"
+#include "tests/fixtures/core/ps/coordinator/testing.h"
 
 namespace paceline::core::ps::coordinator_test {
 

@@ -1,7 +1,7 @@
 #include "paceline/core/ps/push/push.h"
 
-#include "paceline/core/ps/small_run.h"
 #include "paceline/core/sample_order.h"
+#include "tests/fixtures/core/ps/small_run.h"
 
 namespace paceline::core::ps {
 namespace push_test {

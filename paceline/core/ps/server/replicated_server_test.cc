@@ -1,6 +1,6 @@
 #include "paceline/core/ps/server/replicated_server.h"
 
-#include "paceline/core/testing.h"
+#include "tests/fixtures/core/testing.h"
 
 namespace paceline::core::ps::replicated_server_test {
 

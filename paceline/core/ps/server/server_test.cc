@@ -1,6 +1,6 @@
 #include "paceline/core/ps/server/server.h"
 
-#include "paceline/core/testing.h"
+#include "tests/fixtures/core/testing.h"
 
 namespace paceline::core::ps {
 namespace server_test {

@@ -1,6 +1,6 @@
 #include "paceline/core/ps/worker/cached_model.h"
 
-#include "paceline/core/testing.h"
+#include "tests/fixtures/core/testing.h"
 
 namespace paceline::core::ps {
 namespace cached_model_test {

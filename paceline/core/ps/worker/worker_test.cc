@@ -1,7 +1,7 @@
 #include "paceline/core/ps/worker/worker.h"
 
 #include "paceline/core/ps/push/codes.h"
-#include "paceline/core/testing.h"
+#include "tests/fixtures/core/testing.h"
 
 namespace paceline::core::ps {
 namespace worker_test {

@@ -2,8 +2,8 @@
 
 #include <gmock/gmock.h>
 
-#include "paceline/algo/sync/testing.h"
 #include "paceline/core/ps/push/coded/library.h"
+#include "tests/fixtures/algo/sync/testing.h"
 
 namespace paceline::core::ps::coded {
 namespace coded_bsp_test {

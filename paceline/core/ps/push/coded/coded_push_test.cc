@@ -1,7 +1,7 @@
 #include "paceline/base/text.h"
 #include "paceline/core/ps/push/coded/library.h"
-#include "paceline/core/ps/small_run.h"
 #include "paceline/core/sample_order.h"
+#include "tests/fixtures/core/ps/small_run.h"
 
 namespace paceline::core::ps::coded {
 namespace coded_push_test {

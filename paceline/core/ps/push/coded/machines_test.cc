@@ -1,8 +1,8 @@
 #include "paceline/algo/sync/registry.h"
 #include "paceline/core/ps/coordinator/coordinator.h"
 #include "paceline/core/ps/push/coded/library.h"
-#include "paceline/core/ps/small_run.h"
-#include "paceline/protocol/message_generator.h"
+#include "tests/fixtures/core/ps/small_run.h"
+#include "tests/fixtures/protocol/message_generator.h"
 
 namespace paceline::core::ps::coded::machines_test {
 

@@ -5,7 +5,7 @@
 #include "paceline/core/ps/push/coded/library.h"
 #include "paceline/core/ps/push/model_trainer.h"
 #include "paceline/core/ps/server/server.h"
-#include "paceline/core/testing.h"
+#include "tests/fixtures/core/testing.h"
 
 namespace paceline::core::ps::coded {
 namespace sketched_push_test {
