@@ -1,3 +1,5 @@
+add_subdirectory(sim)
+
 # The Python tests of this folder call these programs. pytest runs those tests, and ctest runs the C++ tests.
 
 # This is the policy of docs/tutorial/write-a-policy.md.

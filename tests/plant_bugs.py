@@ -57,7 +57,7 @@ def main():
     arguments = parser.parse_args()
     name = arguments.file.resolve().relative_to(ROOT)
     lists = next(up / "CMakeLists.txt" for up in (ROOT / name).parents if (up / "CMakeLists.txt").exists())
-    folder = re.search(r"paceline_module\((\w+)", lists.read_text()).group(1)
+    folder = "sim" if name.is_relative_to("tests/sim") else re.search(r"paceline_module\((\w+)", lists.read_text()).group(1)
     with tempfile.TemporaryDirectory() as temporary:
         tree = pathlib.Path(temporary)
         subprocess.run(f"git ls-files -z --deduplicate | xargs -0 cp --parents -t '{tree}' 2>/dev/null", shell=True,

@@ -41,13 +41,14 @@ def undefined(archive):
 def main():
     build = pathlib.Path(sys.argv[1] if len(sys.argv) > 1 else "build/release")
     archives = [build / "paceline" / folder / f"libpaceline_{name}.a" for name, folder in PURE.items()]
+    archives.append(build / "tests/sim/libpaceline_checked_sim.a")
     found = [f"{archive}: {member} asks for {symbol}" for archive in archives if archive.exists()
              for member, symbol in undefined(archive) if IMPURE.search(symbol)]
     if found:
         print("\n".join(found))
         return 1
     if missing := [str(archive) for archive in archives if not archive.exists()]:
-        print(f"purity: {', '.join(missing)} not found; run `make build` first", file=sys.stderr)
+        print(f"purity: {', '.join(missing)} not found; run `make test PRESET=release` first", file=sys.stderr)
         return 2
     print("purity: kept")
     return 0

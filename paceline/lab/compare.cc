@@ -157,7 +157,7 @@ class Job {
 
   Result<sim::SimResult> simulate(const sim::Scenario& scenario,
                                   const sim::SimOptions& options) const {
-    if (!splits()) return sim::run(scenario, options);
+    if (!splits()) return sim::simulate(scenario, options);
     if (experiment_.decisions) {
       return fail(Code::InvalidArgument, "split has no policy, so it makes no decisions",
                   "leave out --decisions or split");
@@ -215,7 +215,6 @@ class Job {
   sim::SimOptions options_with(const Sources& sources, sim::Observer* observer, Sha256& hash) {
     sim::SimOptions options{.source = sources.gradients.get(),
                             .evaluation = sources.evaluation.get(),
-                            .check = false,
                             .policy = experiment_.candidates[candidate_].make,
                             .observer = observer};
     if (experiment_.progress) {

@@ -4,6 +4,7 @@
 
 #include "paceline/sim/lockstep/run.h"
 #include "paceline/sim/simulate.h"
+#include "tests/sim/checked_run.h"
 
 // The simulators know how long each worker has computed, so they can check the lanes.
 namespace paceline::lab {
@@ -108,7 +109,7 @@ TEST(PolicyLanes, HaveTheTimeThatWorkersReport) {
       scenario.speeds.push_back({.step = milliseconds(step), .jitter = 0.1});
     }
     Watch watch;
-    const core::RunStats stats = sim::run(scenario, {.check = false, .tap = watch.tap()}).stats;
+    const core::RunStats stats = sim::simulate(scenario, {.tap = watch.tap()}).stats;
     for (std::uint32_t w = 0; w < 3; ++w) {
       EXPECT_NEAR(watch.seconds(w, Computing), to_seconds(stats.workers[w].busy),
                   0.03 * to_seconds(stats.last_applied - stats.started))

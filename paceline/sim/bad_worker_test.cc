@@ -5,6 +5,7 @@
 #include "paceline/base/text.h"
 #include "paceline/sim/ps/script.h"
 #include "paceline/sim/quadratic.h"
+#include "tests/sim/draw.h"
 #include "tests/sim/testing.h"
 
 namespace paceline::sim {

@@ -17,13 +17,14 @@ constexpr Duration kStatsRarely = std::chrono::seconds(60);
 }  // namespace
 
 Driver::Driver(const Scenario& scenario, const core::agent::Options& agents,
-               const SimOptions& options, SimResult& result)
+               const SimOptions& options, bool is_checked, SimResult& result)
     : scenario_(scenario),
       options_(options),
+      is_checked_(is_checked),
       result_(result),
       rng_(Rng(scenario.seed).stream("cluster")),
       topology_(world_, scenario_),
-      network_(world_, *this, topology_, scenario_, options.check),
+      network_(world_, *this, topology_, scenario_, is_checked),
       hosts_(world_, scenario_, agents, topology_, network_, *this) {}
 
 bool Driver::run_events() {
@@ -64,7 +65,7 @@ void Driver::take_end() {
 }
 
 void Driver::give_up(const std::string& why) {
-  if (options_.check) return fail(cat("promise 5: ", why));
+  if (is_checked_) return fail(cat("promise 5: ", why));
   result_.endless = why;
 }
 
@@ -111,7 +112,7 @@ Pid Driver::start(ProcessState& process, NodeId node, Site site) {
 // A host that was cut off may start a coordinator that the run has replaced already.
 bool Driver::adopt_coordinator(Pid pid, std::uint64_t term, const core::RunStats& stats,
                                Duration every) {
-  hosts_.watch(pid, stats, options_.check ? every : kStatsRarely);
+  hosts_.watch(pid, stats, is_checked_ ? every : kStatsRarely);
   if (term < term_) return false;
   term_ = term;
   coordinator_pid_ = pid;
@@ -211,7 +212,7 @@ void Driver::carry_out_all(Pid pid, core::Outputs& outputs) {
     if (!is_alive(pid) || !result_.failure.empty()) return;
     on_output(pid, output);
     if (auto* send = std::get_if<core::Send>(&output)) {
-      if (options_.check) fail(hosts_.checker().see_send(pid, send->message));
+      if (is_checked_) fail(hosts_.checker().see_send(pid, send->message));
       network_.send(pid, *send);
     } else if (const auto* connect = std::get_if<core::Connect>(&output)) {
       network_.connect(pid, connect->node);

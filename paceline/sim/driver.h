@@ -33,7 +33,7 @@ class Driver : public Children {
  protected:
   // `options` and `result` outlive the driver.
   Driver(const Scenario& scenario, const core::agent::Options& agents, const SimOptions& options,
-         SimResult& result);
+         bool is_checked, SimResult& result);
 
   // ---- An engine implements these.
   virtual Pid start_child(Site site, const core::agent::Spawn& spawn) = 0;
@@ -77,6 +77,7 @@ class Driver : public Children {
 
   Scenario scenario_;
   const SimOptions& options_;
+  const bool is_checked_;
   SimResult& result_;
   HeapPool pool_;
   World world_;

@@ -36,11 +36,6 @@ Scenario ideal(const std::string& policy, std::vector<Duration> steps, std::uint
   return scenario;
 }
 
-SimResult run_unchecked(const Scenario& scenario, SimOptions options = {}) {
-  options.check = false;
-  return run(scenario, options);
-}
-
 class Recorder final : public Observer {
  public:
   void released(const PushId& push, Time at) override { note("released", push.worker, at); }
@@ -85,8 +80,8 @@ TEST_P(Unchecked, DecidesAsTheCheckedRunDoes) {
       {.kind = Kind::Kill, .node = worker_node({1}), .step = 4, .restart_after = seconds(1)}};
   const SimResult checked = run_well(scenario);
   std::vector<std::string> lines;
-  const SimResult result = run_unchecked(
-      scenario, {.decisions = [&](std::string_view line) { lines.emplace_back(line); }});
+  const SimResult result =
+      simulate(scenario, {.decisions = [&](std::string_view line) { lines.emplace_back(line); }});
   EXPECT_EQ(lines, checked.decisions);
   EXPECT_TRUE(result.decisions.empty());
   EXPECT_EQ(result.stats, checked.stats);
@@ -96,7 +91,7 @@ TEST_P(Unchecked, DecidesAsTheCheckedRunDoes) {
 }
 
 TEST_P(Unchecked, NothingToWaitForIsTheFirstReleaseAtZero) {
-  const SimResult result = run_unchecked(ideal(GetParam(), {seconds(1), seconds(1)}, 8));
+  const SimResult result = simulate(ideal(GetParam(), {seconds(1), seconds(1)}, 8));
   EXPECT_EQ(result.stats.started, Time{});
   EXPECT_EQ(result.stats.last_applied, seconds(4));
   EXPECT_EQ(result.stats.pushes.applied, 8U);
@@ -141,7 +136,7 @@ TEST(Engine, AGradientThatFailsIsAnErrorOfTheResult) {
   Failing failing;
   failing.fails_at = 3;
   const Scenario scenario = ideal("asp", {seconds(1), seconds(1)}, 8);
-  const SimResult result = run_unchecked(scenario, {.source = &failing});
+  const SimResult result = simulate(scenario, {.source = &failing});
   EXPECT_THAT(result.error, HasSubstr("the disk is full"));
   EXPECT_THAT(result.error, HasSubstr("worker 0, step 1, at 2.0 s of virtual time: no gradient"));
   EXPECT_LE(failing.gradients, 4U) << "it goes on for nothing";
@@ -153,7 +148,7 @@ TEST(Engine, AnEvaluationThatFailsIsAnErrorOfTheResult) {
   Scenario scenario = ideal("asp", {seconds(1), seconds(1)}, 8);
   scenario.run.evaluation.enabled = true;
   scenario.run.evaluation.every_samples = 2;
-  const SimResult result = run_unchecked(scenario, {.source = &failing, .evaluation = &failing});
+  const SimResult result = simulate(scenario, {.source = &failing, .evaluation = &failing});
   EXPECT_THAT(result.error, HasSubstr("evaluator, at 1.0 s of virtual time: no evaluation"));
   EXPECT_THAT(result.error, HasSubstr("no test set"));
   EXPECT_LT(failing.gradients, 8U);
@@ -162,13 +157,13 @@ TEST(Engine, AnEvaluationThatFailsIsAnErrorOfTheResult) {
 TEST(Engine, VirtualTimeHasABound) {
   Scenario scenario = ideal("bsp", {seconds(40), seconds(70)}, 8);
   scenario.limit = seconds(100);
-  const SimResult result = run_unchecked(scenario);
+  const SimResult result = simulate(scenario);
   EXPECT_THAT(result.endless, HasSubstr("the run has not ended after 100 s of virtual time: 2 "
                                         "pushes are applied, 2 of 2 workers compute"));
   EXPECT_EQ(result.failure, "");
   EXPECT_LE(result.ended, seconds(100));
   scenario.limit = seconds(300);
-  EXPECT_EQ(run_unchecked(scenario).endless, "");
+  EXPECT_EQ(simulate(scenario).endless, "");
 }
 
 // Releases each worker once.
@@ -186,7 +181,7 @@ TEST(Engine, APolicyThatReleasesNobodyIsSeenSoon) {
   Scenario scenario = ideal("bsp", {seconds(1), seconds(2)}, 8);
   scenario.limit = std::chrono::hours(24);
   const auto forgetful = [] { return std::make_unique<Forgetful>(); };
-  const SimResult result = run_unchecked(scenario, {.policy = forgetful});
+  const SimResult result = simulate(scenario, {.policy = forgetful});
   EXPECT_THAT(result.endless, HasSubstr("no worker has computed anything since 2.0 s of virtual "
                                         "time: 0 pushes are applied, 0 of 2 workers compute"));
   EXPECT_LT(result.ended, std::chrono::hours(2));
@@ -198,7 +193,7 @@ TEST(Engine, WhoIsPausedKeepsNoRunOpen) {
                       .node = worker_node({1}),
                       .at = milliseconds(1500),
                       .length = std::chrono::hours(24)}};
-  const SimResult result = run_unchecked(scenario);
+  const SimResult result = simulate(scenario);
   EXPECT_EQ(result.exit_code, 0) << result.why;
   EXPECT_LT(result.ended, std::chrono::hours(1));
 }
@@ -207,7 +202,7 @@ TEST(Engine, TheGapOfTheClocksIsThatOfThePolicy) {
   const auto gap = [](const std::string& policy) {
     Scenario scenario = ideal(policy, {seconds(1), seconds(2)}, 1000);
     scenario.stop_at = milliseconds(11'500);
-    return run_unchecked(scenario).stats.pushes.clock_gap_max;
+    return simulate(scenario).stats.pushes.clock_gap_max;
   };
   EXPECT_EQ(gap("bsp"), 1U);
   EXPECT_EQ(gap("ssp:3"), 4U);
@@ -248,7 +243,7 @@ TEST(Engine, AWorkersLinksAreItsOwn) {
   Scenario scenario = ideal("asp", {seconds(1), seconds(1)}, 1000);
   scenario.links = {std::nullopt, LinkOptions{.latency = milliseconds(250)}};
   scenario.stop_at = seconds(100);
-  const SimResult result = run_unchecked(scenario);
+  const SimResult result = simulate(scenario);
   EXPECT_EQ(steps_of(result, 0), 100U);
   // From one push to the next: the push, its notice and the release on their way, and the step.
   EXPECT_EQ(steps_of(result, 1), 66U);
@@ -259,7 +254,7 @@ TEST(Engine, PayloadsCountByTheirScale) {
   scenario.links = {LinkOptions{.bytes_per_second = 1000}};
   scenario.payload_scale = 250;  // each of two shards of one float takes a second, each way
   scenario.stop_at = seconds(301);
-  const SimResult result = run_unchecked(scenario);
+  const SimResult result = simulate(scenario);
   EXPECT_NEAR(static_cast<double>(result.stats.pushes.applied), 301 / 5.1, 3);
   EXPECT_EQ(result.stats.bytes.pushed % 2000, 0U);
   EXPECT_NEAR(static_cast<double>(result.stats.bytes.pushed),
@@ -274,7 +269,7 @@ double seconds_of(std::uint32_t workers, std::uint32_t servers, std::uint64_t up
   scenario.payload_scale = 1000;
   scenario.network.bytes_per_second = 32'000;
   scenario.links = {LinkOptions{.bytes_per_second = 32'000, .upload = upload}};
-  const SimResult result = run_unchecked(scenario);
+  const SimResult result = simulate(scenario);
   EXPECT_EQ(result.stats.pushes.applied, 10U * workers);
   return to_seconds(result.stats.last_applied - result.stats.started);
 }
@@ -297,7 +292,7 @@ TEST(Engine, ASlowWireHoldsUpNobodyElse) {
     scenario.payload_scale = 1000;
     scenario.links = {LinkOptions{.bytes_per_second = 4000}};
     scenario.stop_at = seconds(100);
-    EXPECT_EQ(steps_of(run_unchecked(scenario), 1), 100U) << servers;
+    EXPECT_EQ(steps_of(simulate(scenario), 1), 100U) << servers;
   }
 }
 
@@ -327,7 +322,7 @@ TEST(Engine, AQuestionWaitsBehindThePush) {
 TEST(Engine, ARunIsCutWithItsOpenWaits) {
   Scenario scenario = ideal("bsp", {seconds(1), seconds(10)}, 1000);
   scenario.stop_at = seconds(16);
-  const SimResult result = run_unchecked(scenario);
+  const SimResult result = simulate(scenario);
   EXPECT_EQ(result.failure, "");
   EXPECT_EQ(result.exit_code, -1);
   EXPECT_EQ(result.ended, seconds(16));
@@ -341,7 +336,7 @@ TEST(Engine, TheCutCountsFromTheFirstRelease) {
   scenario.network.latency = milliseconds(1);
   scenario.start_within = seconds(2);
   scenario.stop_at = milliseconds(5500);
-  const SimResult result = run_unchecked(scenario);
+  const SimResult result = simulate(scenario);
   EXPECT_GT(result.stats.started, Time{});
   EXPECT_EQ(result.ended, result.stats.started + milliseconds(5500));
   EXPECT_EQ(result.stats.pushes.applied, 5U);
@@ -350,7 +345,7 @@ TEST(Engine, TheCutCountsFromTheFirstRelease) {
 TEST(Engine, ABudgetThatEndsBeforeTheCutEndsTheRun) {
   Scenario scenario = ideal("asp", {seconds(1)}, 3);
   scenario.stop_at = seconds(10);
-  const SimResult result = run_unchecked(scenario);
+  const SimResult result = simulate(scenario);
   EXPECT_EQ(result.exit_code, 0);
   EXPECT_EQ(result.stats.last_applied, seconds(3));
 }
@@ -413,7 +408,7 @@ TEST(Engine, AJoinerWithASlowDownloadHoldsUpNobody) {
   scenario.links = {std::nullopt, std::nullopt, LinkOptions{.bytes_per_second = 6400}};
   scenario.start_at = {Duration{}, Duration{}, milliseconds(20'500)};
   scenario.stop_at = seconds(100);
-  const SimResult result = run_unchecked(scenario);
+  const SimResult result = simulate(scenario);
   EXPECT_EQ(steps_of(result, 0), 100U);
   EXPECT_EQ(steps_of(result, 1), 100U);
   EXPECT_NEAR(static_cast<double>(steps_of(result, 2)), 7, 1);

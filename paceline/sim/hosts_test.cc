@@ -2,6 +2,7 @@
 
 #include "paceline/sim/lockstep/run.h"
 #include "paceline/sim/ps/script.h"
+#include "tests/sim/draw.h"
 #include "tests/sim/testing.h"
 
 // The checkers hold all promises in each of these runs, so a test says only what else must happen.

@@ -21,7 +21,7 @@ std::vector<core::Save> checkpoints_of(Scenario scenario) {
 
 SimResult go_on(Scenario scenario, const core::Save& save) {
   scenario.run.history.resume = std::make_shared<const core::Checkpoint>(save.checkpoint);
-  return run(scenario, {.check = false});
+  return simulate(scenario);
 }
 
 TEST(Resume, UnderBspARunEndsWithTheSameBitsWhereverItIsTakenUp) {
@@ -68,8 +68,8 @@ TEST(Resume, ThePolicyGoesOnWhereItWas) {
   const auto saved_by = [&](const std::string& policy) {
     scenario.policy = policy;
     protocol::PolicyState state;
-    run(scenario, {.check = false,
-                   .saved = [&](const core::Save& save) { state = save.checkpoint.policy_state; }});
+    simulate(scenario,
+             {.saved = [&](const core::Save& save) { state = save.checkpoint.policy_state; }});
     return state;
   };
   EXPECT_EQ(saved_by("elastic_bsp:2"), then.policy_state);

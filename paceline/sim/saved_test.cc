@@ -1,9 +1,10 @@
-#include "paceline/sim/saved.h"
+#include "tests/sim/saved.h"
 
 #include <filesystem>
 #include <fstream>
 #include <iterator>
 
+#include "tests/sim/draw.h"
 #include "tests/sim/testing.h"
 
 namespace paceline::sim {

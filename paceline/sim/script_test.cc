@@ -5,6 +5,7 @@
 #include <iterator>
 
 #include "paceline/sim/quadratic.h"
+#include "tests/sim/draw.h"
 #include "tests/sim/testing.h"
 
 namespace paceline::sim {

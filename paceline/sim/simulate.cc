@@ -5,13 +5,15 @@
 
 namespace paceline::sim {
 
-SimResult run(const Scenario& scenario, const SimOptions& options) {
+SimResult simulate(const Scenario& scenario, const SimOptions& options,
+                   const MakeChecker& make_checker) {
   Quadratic quadratic(scenario.parameter_count);
   LayeredQuadratic layered(scenario.tensors);
   core::GradientSource& builtin =
       scenario.tensors.empty() ? static_cast<core::GradientSource&>(quadratic) : layered;
   SimResult result;
-  Cluster(scenario, options, options.source != nullptr ? *options.source : builtin, result).run();
+  core::GradientSource& source = options.source != nullptr ? *options.source : builtin;
+  Cluster(scenario, options, source, make_checker, result).run();
   return result;
 }
 

@@ -73,9 +73,6 @@ struct SimOptions {
   core::GradientSource* source = nullptr;  // The default is a Quadratic.
   core::Evaluation* evaluation = nullptr;  // The default is Quadratic::accuracy().
   bool keep_log = false;                   // The log then has every message too.
-  // An unchecked run has no checkers and no hash, and encodes no messages. Its memory does not grow
-  // with its length.
-  bool check = true;
   // Replaces Scenario::policy. The SyncChecker does not check it.
   std::function<std::unique_ptr<sync::SyncPolicy>()> policy;
   std::function<void(std::string_view)> decisions;  // Gets each line of decisions.jsonl.
@@ -85,8 +82,13 @@ struct SimOptions {
   std::function<void(double share)> progress;    // Gets the share of the run that is done.
 };
 
-// Runs the roles on virtual time. A checked run calls the checkers (checkers.h) after every event,
-// and stops at the first broken promise.
-SimResult run(const Scenario& scenario, const SimOptions& options = {});
+class ClusterChecker;
+struct ClusterView;
+using MakeChecker = std::function<std::unique_ptr<ClusterChecker>(const ClusterView&)>;
+
+// Runs the roles on virtual time. With a checker, the run stops at the first broken promise. An
+// unchecked run has no hash and encodes no messages, and its memory does not grow with its length.
+SimResult simulate(const Scenario& scenario, const SimOptions& options = {},
+                   const MakeChecker& make_checker = {});
 
 }  // namespace paceline::sim

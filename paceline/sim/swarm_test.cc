@@ -1,3 +1,4 @@
+#include "tests/sim/draw.h"
 #include "tests/sim/testing.h"
 
 namespace paceline::sim {

@@ -7,6 +7,7 @@
 
 #include "paceline/sim/scenario.h"
 #include "paceline/sim/simulate.h"
+#include "tests/sim/checked_run.h"
 
 // Tests start from this scenario, and change one thing.
 namespace paceline::sim::testing {

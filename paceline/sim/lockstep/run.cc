@@ -10,7 +10,7 @@
 #include "paceline/core/leased.h"
 #include "paceline/core/lockstep/exchange/aggregator.h"
 #include "paceline/sim/driver.h"
-#include "paceline/sim/lockstep/promises.h"
+#include "paceline/sim/lockstep/checker.h"
 #include "paceline/sim/lockstep/script.h"
 
 namespace paceline::sim::lockstep {
@@ -62,13 +62,13 @@ Scenario scenario_of(const Setup& setup) {
 // A Run gives the Driver the roles of one `paceline run`, their scripts and their checkers.
 class Run final : Driver, Script::Listener {
  public:
-  // The run adds to the outcome. All arguments outlive it. An unchecked run has no `promises`.
-  Run(const Setup& setup, const SimOptions& options, Learner& learner, Promises* promises,
+  // The run adds to the outcome. All arguments outlive it. An unchecked run has no `checker`.
+  Run(const Setup& setup, const SimOptions& options, Learner& learner, Checker* checker,
       Outcome& outcome)
-      : Driver(scenario_of(setup), options_of_agents(setup), options, outcome),
+      : Driver(scenario_of(setup), options_of_agents(setup), options, checker != nullptr, outcome),
         setup_(setup),
         learner_(learner),
-        promises_(promises),
+        checker_(checker),
         outcome_(outcome) {
     const Rng rng(scenario_.seed);
     for (const Speed& speed : scenario_.speeds) {
@@ -92,10 +92,10 @@ class Run final : Driver, Script::Listener {
     outcome_.exit_code = to_int(end.how.exit_code);
     outcome_.why = end.how.why;
     outcome_.saved = saved_[end.site];
-    if (promises_ == nullptr) return std::nullopt;
-    if (hosts_.checker().may_end_early()) promises_->allow_failure();
-    promises_->see_result_killed(killed_result());
-    fail(promises_->check_end(outcome_));
+    if (checker_ == nullptr) return std::nullopt;
+    if (hosts_.checker().may_end_early()) checker_->allow_failure();
+    checker_->see_result_killed(killed_result());
+    fail(checker_->check_end(outcome_));
     if (end.how.exit_code != ExitCode::Interrupted || !resumes_) return std::nullopt;
     return resumed(hosts_.disk(end.site).best());
   }
@@ -117,8 +117,8 @@ class Run final : Driver, Script::Listener {
 
   // A host that has missed the end, or has lost its majority, waits for the others.
   void after_event() override {
-    if (promises_ == nullptr) return;
-    Duration limit = promises_->has_hung() ? kStuck + kHung : kStuck;
+    if (checker_ == nullptr) return;
+    Duration limit = checker_->has_hung() ? kStuck + kHung : kStuck;
     if (hosts_.end() || hosts_.checker().has_lost_majority())
       limit += scenario_.agent.minority_timeout;
     if (world_.now() - std::max(progressed_, calm_from_) > limit)
@@ -248,7 +248,7 @@ class Run final : Driver, Script::Listener {
   void perform_script(Pid pid, const core::Input& input) {
     Process& process = processes_[pid];
     running_ = pid;
-    if (promises_ && hosts_.checker().is_forked()) promises_->judge().forget_ids();
+    if (checker_ && hosts_.checker().is_forked()) checker_->forget_ids();
     if (const auto* main = std::get_if<core::MainChanged>(&input)) {
       process.is_main = main->is_main;
       if (process.script->has_ended()) ended(false);
@@ -258,9 +258,9 @@ class Run final : Driver, Script::Listener {
       if (order != nullptr) interrupt(pid, *order);
       // The HostChecker allows a restart after an exception. It must not cost the best replica.
       const auto* expelled = std::get_if<protocol::Expelled>(&received->message);
-      if (promises_ && expelled != nullptr && expelled->incarnation > 0) {
+      if (checker_ && expelled != nullptr && expelled->incarnation > 0) {
         process.has_thrown |= count_of(process.script->worker().script().position.trained) <
-                              std::max<std::uint64_t>(promises_->most_trained(), 1);
+                              std::max<std::uint64_t>(checker_->most_trained(), 1);
       }
     }
     carry_out(pid, process.script->worker().step(world_.now(), input));
@@ -280,7 +280,7 @@ class Run final : Driver, Script::Listener {
     if (const auto* save = std::get_if<core::Save>(&output)) write(pid, *save);
     if (const auto* stop = std::get_if<core::Stop>(&output)) carry_out(pid, *stop);
     const auto* line = std::get_if<core::Log>(&output);
-    if (promises_ && line && line->text.starts_with(core::lockstep::MergeGuard::kRefusal))
+    if (checker_ && line && line->text.starts_with(core::lockstep::MergeGuard::kRefusal))
       fail(cat("promise 13: ", line->text));
   }
 
@@ -290,7 +290,7 @@ class Run final : Driver, Script::Listener {
     if (ping != nullptr && processes_[pid].script)
       ping->activity = processes_[pid].script->activity(world_.now());
     const auto* assign = std::get_if<protocol::Assign>(&send.message);
-    if (promises_ && assign) fail(promises_->see(*assign));
+    if (checker_ && assign) fail(checker_->see(*assign));
     if (options_.keep_log && ping == nullptr &&
         !std::holds_alternative<protocol::Pong>(send.message))
       log(pid, cat("-> ", to_string(send.to), " ", text_of(send.message)));
@@ -309,7 +309,7 @@ class Run final : Driver, Script::Listener {
     const auto checkpoint = std::make_shared<const core::Checkpoint>(save.checkpoint);
     const Site site = topology_.site_of(pid);
     protocol::Position position;
-    if (promises_) fail(promises_->see_save(save, Rng(outcome_.events).next(), position));
+    if (checker_) fail(checker_->see_save(save, Rng(outcome_.events).next(), position));
     if (processes_[pid].script) {
       hosts_.disk(site).cached = checkpoint;
       return hosts_.say(pid, core::agent::CacheSaved{});
@@ -328,7 +328,7 @@ class Run final : Driver, Script::Listener {
 
   void stepped(WorkerId worker, Time began, const protocol::Position& position,
                bool has_trained) override {
-    if (promises_ == nullptr) return;
+    if (checker_ == nullptr) return;
     ++outcome_.steps[worker.value % outcome_.steps.size()];
     outcome_.shares.clear();
     for (const core::WorkerStats& each : coordinator_->stats().workers)
@@ -337,11 +337,11 @@ class Run final : Driver, Script::Listener {
     if (has_trained) outcome_.steps_ended.emplace_back(topology_.site_of(running_), progressed_);
     first_step_ = std::min(first_step_, began);
     outcome_.seconds = to_seconds(progressed_ - first_step_);
-    fail(promises_->see_step(position));
+    fail(checker_->see_step(position));
   }
 
   void restored(const protocol::Position& before, const protocol::Position& now) override {
-    if (promises_ == nullptr) return;
+    if (checker_ == nullptr) return;
     const HostChecker& checker = hosts_.checker();
     const Program& program = setup_.program;
     const bool is_healthy = checker.is_healthy(topology_.site_of(running_)) &&
@@ -353,17 +353,17 @@ class Run final : Driver, Script::Listener {
   }
 
   void returned(std::uint64_t epoch, const Model& model) override {
-    if (promises_) fail(promises_->see_epoch(epoch, model));
+    if (checker_) fail(checker_->see_epoch(epoch, model));
   }
 
   void missed(const std::string& what) override {
-    if (promises_ && !promises_->has_faults() && !setup_.program.fails)
+    if (checker_ && !checker_->has_faults() && !setup_.program.fails)
       fail(cat("promise 12: the main script cannot validate ", what));
   }
 
   void ended(bool has_failed) override {
     log(running_, has_failed ? "the script has failed" : "the script has ended");
-    if (promises_ && has_failed) promises_->see_exception();
+    if (checker_ && has_failed) checker_->see_exception();
     processes_[running_].has_thrown |= has_failed;
     if (!has_failed && !processes_[running_].is_main) return;
     const core::agent::ScriptEnded event{has_failed ? ExitCode::Failed : ExitCode::Ok};
@@ -382,7 +382,7 @@ class Run final : Driver, Script::Listener {
                             end);
   }
 
-  bool may_hang() override { return promises_ && promises_->may_hang(); }
+  bool may_hang() override { return checker_ && checker_->may_hang(); }
 
   void fail(const std::string& what) override { Driver::fail(what); }
   using Driver::note;
@@ -390,7 +390,7 @@ class Run final : Driver, Script::Listener {
 
   const Setup& setup_;
   Learner& learner_;
-  Promises* promises_;
+  Checker* checker_;
   Outcome& outcome_;
   std::vector<StepClock> clocks_;
   Collectives collectives_{scenario_.seed, setup_.collective_faults};
@@ -406,19 +406,17 @@ class Run final : Driver, Script::Listener {
 
 }  // namespace
 
-Outcome run(const Setup& setup, const SimOptions& options) {
-  Promises promises(setup);
+Outcome run(const Setup& setup, Learner& learner, Checker& checker, const SimOptions& options) {
   Outcome outcome;
   for (std::optional<Setup> next = setup; next && outcome.failure.empty();) {
     const Setup current = std::move(*next);
-    promises.judge().forget_ids();
-    next = Run(current, options, promises.judge(), &promises, outcome).run();
+    checker.forget_ids();
+    next = Run(current, options, learner, &checker, outcome).run();
   }
   return outcome;
 }
 
-Outcome run(const Setup& setup, Learner& learner, SimOptions options) {
-  options.check = false;
+Outcome run(const Setup& setup, Learner& learner, const SimOptions& options) {
   Outcome outcome;
   Run(setup, options, learner, nullptr, outcome).run();
   return outcome;

@@ -99,35 +99,12 @@ struct Outcome : SimResult {
   std::vector<std::pair<Site, Time>> steps_ended;  // Place and time of each trained step.
 };
 
-Setup draw_setup(std::uint64_t seed);
-Setup draw_hosts(std::uint64_t seed);  // The run is small, and the faults hit whole hosts.
-// One of the two above, with merges or with exact steps that can be repeated, and with stalls on
-// all workers.
-Setup draw_rough(std::uint64_t seed);
-std::string describe(const Setup& setup);
-
-// The run stops at the first broken promise. These are the promises:
-//   (1) a replica has seen each position once at most, and its Position says which ones;
-//   (2) replicas with the same id have the same weights, and so have those that end an epoch.
-//       The workers of a step, and those that replay it, get the same tallies of its votes;
-//   (3) an exact replica has the weights of the script alone;
-//   (4) the parts cover each batch, fit the workers' capacities, and are not below the least one;
-//   (5) the run ends, and it fails only if Scenario::may_fail, or if the last model is lost with
-//       all its holders when the main script has ended, or if a fault keeps the main script from
-//       the second phase;
-//   (6) a complete run saves every step, and a stopped one saves all that was trained;
-//   (7) while a healthy worker is there, no garbage is saved, and no healthy worker is blamed;
-//   (8) the run restarts a script that hangs, and suspects no other one;
-//   (9) no exact step is lost while a healthy script has it;
-//  (10) only a merge, or a step that cannot be repeated, makes a replica inexact;
-//  (11) a worker that only stalls causes no failure and no alert;
-//  (12) without a fault, the main script validates the run's replica at each sync point;
-//  (13) no sound merge is refused.
-// The HostChecker adds the promises about leaders.
-Outcome run(const Setup& setup, const SimOptions& options = {});
-
 // Trains the learner's model, and checks no promise. The run is cut when the learner is done.
 class Learner;
-Outcome run(const Setup& setup, Learner& learner, SimOptions options);
+Outcome run(const Setup& setup, Learner& learner, const SimOptions& options);
+
+// Stops at the first promise that the checker finds broken. Only tests have a checker.
+class Checker;
+Outcome run(const Setup& setup, Learner& learner, Checker& checker, const SimOptions& options);
 
 }  // namespace paceline::sim::lockstep

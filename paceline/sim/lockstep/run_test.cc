@@ -5,6 +5,8 @@
 #include <gtest/gtest.h>
 
 #include "paceline/base/text.h"
+#include "tests/sim/checked_run.h"
+#include "tests/sim/draw.h"
 
 namespace paceline::sim::lockstep {
 namespace lockstep_test {

@@ -1,6 +1,8 @@
 #include <gmock/gmock.h>
 
 #include "paceline/sim/lockstep/run.h"
+#include "tests/sim/checked_run.h"
+#include "tests/sim/draw.h"
 
 namespace paceline::sim::lockstep {
 namespace stalls_test {

@@ -34,16 +34,17 @@ core::agent::Options agent_options(const Scenario& scenario) {
 }  // namespace
 
 Cluster::Cluster(const Scenario& scenario, const SimOptions& options, core::GradientSource& source,
-                 SimResult& result)
-    : Driver(scenario, agent_options(scenario), options, result), source_(source) {
+                 const MakeChecker& make_checker, SimResult& result)
+    : Driver(scenario, agent_options(scenario), options, make_checker != nullptr, result),
+      source_(source) {
   const std::uint32_t workers = scenario_.run.workers;
   scenario_.run.codes = &core::ps::coded::library();
   if (options_.policy) scenario_.policy.clear();
   if (options_.observer != nullptr) watch_.emplace(*options_.observer, workers);
-  if (options_.check) {
-    audit_.emplace(scenario_, source, world_, processes_, topology_, hosts_.checker());
+  if (is_checked_) {
+    checker_ = make_checker({scenario_, source, world_, processes_, topology_, hosts_.checker()});
     hosts_.checker().on_generation = [this](const auto& map, Site leader) {
-      audit_->see_generation(map, leader);
+      checker_->see_generation(map, leader);
     };
     expect_policy();
   } else {
@@ -71,9 +72,9 @@ std::unique_ptr<sync::SyncPolicy> Cluster::make_policy() const {
   return std::move(*policy);
 }
 
-// The audit cannot check a policy that the caller has brought.
+// The checker does not know a policy that the caller has brought.
 void Cluster::expect_policy() {
-  if (audit_ && !options_.policy) audit_->expect_policy(make_policy()->spec());
+  if (checker_ && !options_.policy) checker_->expect_policy(make_policy()->spec());
 }
 
 void Cluster::run() {
@@ -82,37 +83,37 @@ void Cluster::run() {
   plan_faults();
   if (run_events()) {
     const bool was_cut = !result_.error.empty() || !result_.endless.empty();
-    if (!ended_ && (options_.check || !was_cut))
+    if (!ended_ && (is_checked_ || !was_cut))
       fail("promise 5: nothing is left to happen, and no end");
     scenario_.may_fail = scenario_.may_fail || hosts_.checker().may_end_early();
-    if (audit_ && result_.failure.empty()) fail(audit_->check_end(coordinator(), result_));
+    if (checker_ && result_.failure.empty()) fail(checker_->check_end(coordinator(), result_));
   }
   sum_up(ended_ ? coordinator().stats() : coordinator().stats_at(world_.now()));
   sum_up_queues();
-  if (audit_) result_.hash = audit_->final_hash();
+  if (checker_) result_.hash = checker_->final_hash();
   if (result_.endless.empty()) return;
   result_.endless += cat(": ", result_.stats.pushes.applied, " pushes are applied, ",
                          activity_.computing, " of ", scenario_.run.workers, " workers compute");
 }
 
 void Cluster::after_event() {
-  if (!audit_ || !result_.failure.empty()) return;
+  if (!checker_ || !result_.failure.empty()) return;
   if (result_.events > kMaxEvents) fail("promise 5: it runs, and does not end");
-  fail(audit_->check_progress(coordinator(), coordinator_pid_, ended_));
+  fail(checker_->check_progress(coordinator(), coordinator_pid_, ended_));
 }
 
 // An unchecked run does not wait for a process that is still paused.
 bool Cluster::is_over() {
-  if (!options_.check && !result_.error.empty()) return true;
+  if (!is_checked_ && !result_.error.empty()) return true;
   if (!ended_) return false;
   for (; awaited_ < processes_.size(); ++awaited_) {
-    if (options_.check ? is_alive(awaited_) : answers(awaited_)) return false;
+    if (is_checked_ ? is_alive(awaited_) : answers(awaited_)) return false;
   }
-  return !options_.check || !hosts_.is_running();
+  return !is_checked_ || !hosts_.is_running();
 }
 
 void Cluster::give_up_if_stuck() {
-  if (options_.check || coordinator_ == nullptr || ended_) return;
+  if (is_checked_ || coordinator_ == nullptr || ended_) return;
   const core::RunStats& stats = coordinator().stats();
   if (stats.pushes.dropped / (stats.pushes.applied + 1) > kMaxDropped * scenario_.run.workers &&
       !scenario_.stop_at) {
@@ -182,7 +183,7 @@ void Cluster::perform(Pid pid, const core::Input& input) {
     if (process.is_main && process.thread.script != nullptr && process.thread.script->has_ended())
       hosts_.say(pid, core::agent::ScriptEnded{});
   }
-  if (audit_) audit_->see_input(pid, input);
+  if (checker_) checker_->see_input(pid, input);
   if (options_.keep_log) log_input(pid, input);
   const bool is_watched = watch_ && pid == coordinator_pid_;
   if (is_watched) watch_->before(input, coordinator().stats());
@@ -204,7 +205,7 @@ void Cluster::perform(Pid pid, const core::Input& input) {
     using Leased = std::unique_ptr<core::Leased<core::ps::Coordinator>>;
     hosts_.stepped(pid, std::get<Leased>(process.role)->inner().stats());
   }
-  if (audit_ && process.node.role == Role::Server) fail(audit_->see_step(pid));
+  if (checker_ && process.node.role == Role::Server) fail(checker_->see_step(pid));
   carry_out_all(pid, outputs_);
   // The input may have brought the lease that a script waits for.
   if (scenario_.script && is_alive(pid) && processes_[pid].thread.is_blocked && !script_blocks(pid))
@@ -250,7 +251,7 @@ void Cluster::on_send(Pid pid, core::Send& send) {
     const auto nanoseconds = static_cast<std::uint64_t>(lasted.count());
     pong->activity = {protocol::Activity::Kind::Loading, nanoseconds, nanoseconds, 1};
   }
-  if (audit_) fail(audit_->see_send(pid, send));
+  if (checker_) fail(checker_->see_send(pid, send));
   if (watch_ && pid == coordinator_pid_) watch_->sent(send, since_release());
 }
 
@@ -258,7 +259,7 @@ void Cluster::carry_out(Pid pid, core::Compute& compute) {
   ComputeThread& thread = processes_[pid].thread;
   if (thread.job) return fail("a worker computes two gradients at once");
   ++activity_.computing;
-  if (audit_) fail(audit_->see_compute(pid, compute, network_.lost() + network_.breaks() > 0));
+  if (checker_) fail(checker_->see_compute(pid, compute, network_.lost() + network_.breaks() > 0));
   thread.job = std::move(compute);
   thread.is_cancelled = false;
   ++thread.serial;
@@ -341,7 +342,7 @@ void Cluster::finish_compute(Pid pid, std::uint32_t serial) {
   if (!problem.empty() && !thread.is_cancelled) {
     source_failed(pid, cat("no gradient: ", problem));
   }
-  if (audit_ && !computed.parts.empty()) process.made = computed;
+  if (checker_ && !computed.parts.empty()) process.made = computed;
   core::Input input = std::move(computed);
   take_in(pid, input);
 }
@@ -387,9 +388,9 @@ void Cluster::carry_out(core::MakeInitial& initial) {
 void Cluster::carry_out(const core::Record& record) {
   if (record.file != core::Record::File::Decisions) return;
   if (options_.decisions) options_.decisions(record.line);
-  if (!options_.check) return;
+  if (!is_checked_) return;
   result_.decisions.push_back(record.line);
-  fail(audit_->see_decision(record.line));
+  fail(checker_->see_decision(record.line));
   if (options_.keep_log) log(coordinator_pid_, record.line);
 }
 

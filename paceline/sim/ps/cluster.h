@@ -7,7 +7,7 @@
 #include <string>
 #include <vector>
 
-#include "paceline/sim/ps/audit.h"
+#include "paceline/sim/ps/cluster_checker.h"
 #include "paceline/sim/ps/process.h"
 #include "paceline/sim/ps/step_watch.h"
 #include "paceline/sim/quadratic.h"
@@ -19,7 +19,7 @@ namespace paceline::sim {
 class Cluster final : Driver {
  public:
   Cluster(const Scenario& scenario, const SimOptions& options, core::GradientSource& source,
-          SimResult& result);
+          const MakeChecker& make_checker, SimResult& result);
   void run();
 
  private:
@@ -94,8 +94,8 @@ class Cluster final : Driver {
   std::deque<Slot> slots_;
   std::vector<Queue> queues_;
   Activity activity_;
-  std::optional<Audit> audit_;      // Only in a checked run.
-  std::optional<StepWatch> watch_;  // Only in a run with an observer.
+  std::unique_ptr<ClusterChecker> checker_;  // Only in a checked run.
+  std::optional<StepWatch> watch_;           // Only in a run with an observer.
 };
 
 }  // namespace paceline::sim

@@ -84,9 +84,9 @@ void Cluster::start_coordinator(Pid pid, const core::agent::Spawn& spawn) {
   coordinator_ = &inner;
   if (is_first) return;
   expect_policy();
-  if (!audit_) return;
+  if (!checker_) return;
   const auto& model = scenario_.run.history.resume;
-  fail(audit_->see_coordinator(has_new_servers, {model, model ? disk.checkpoint : nullptr}));
+  fail(checker_->see_coordinator(has_new_servers, {model, model ? disk.checkpoint : nullptr}));
 }
 
 void Cluster::start_worker(Pid pid, bool caches_model) {
@@ -133,7 +133,7 @@ void Cluster::end_script(Pid pid) {
 void Cluster::on_end(Pid pid) {
   if (processes_[pid].thread.job) --activity_.computing;
   activity_.last = world_.now();
-  if (audit_) audit_->see_end(pid);
+  if (checker_) checker_->see_end(pid);
 }
 
 // A backup has stopped, and its process begins again as the server.
@@ -148,7 +148,7 @@ void Cluster::promote(Pid backup) {
   server.takeovers = index < shards.size() ? shards[index].takeovers : 0;
   hosts_.becomes(backup, pid);
   end_process(backup, 0, "it goes on in its server's place");
-  if (audit_) fail(audit_->see_promotion(pid));
+  if (checker_) fail(checker_->see_promotion(pid));
 }
 
 void Cluster::await_first_workers() {

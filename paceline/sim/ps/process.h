@@ -37,7 +37,7 @@ struct Process : ProcessState {
   ComputeThread thread;
   std::unique_ptr<core::ps::CachedModel> cached;  // Only for the first worker of a host.
 
-  // Only the Audit uses these.
+  // Only the checker uses these.
   std::uint64_t generation = 0;  // Of a server or a backup.
   std::uint64_t takeovers = 0;   // Takeovers before a server became its shard's primary.
   Time progressed{};             // Start of the process, or of its last computation.

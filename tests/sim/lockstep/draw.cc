@@ -1,3 +1,5 @@
+#include "tests/sim/draw.h"
+
 #include <algorithm>
 #include <cmath>
 #include <numeric>

@@ -8,6 +8,7 @@
 #include "paceline/base/text.h"
 #include "paceline/sim/ps/script.h"
 #include "paceline/sim/scenario.h"
+#include "tests/sim/draw.h"
 
 // This file reads scenario files (tests/scenarios). The seed decides whatever a file leaves open.
 namespace paceline::sim {

@@ -11,49 +11,34 @@
 #include <utility>
 
 #include "paceline/sim/host_checker.h"
-#include "paceline/sim/ps/checkers.h"
-#include "paceline/sim/ps/process.h"
+#include "paceline/sim/ps/cluster_checker.h"
 #include "paceline/sim/simulate.h"
 #include "paceline/sim/world.h"
+#include "tests/sim/ps/checkers.h"
 
 namespace paceline::sim {
 
 // The Audit watches a checked run. It feeds the checkers, checks that the run makes progress
-// (promise 5), and hashes all events. A method that returns text returns the broken promise, or
-// nothing.
-class Audit {
+// (promise 5), and hashes all events.
+class Audit final : public ClusterChecker {
  public:
-  // All arguments outlive the audit.
-  Audit(const Scenario& scenario, core::GradientSource& source, const World& world,
-        std::deque<Process>& processes, const Topology& topology, const HostChecker& hosts);
+  explicit Audit(const ClusterView& cluster);
 
-  // Starts to check decisions against a new policy with this spec. Without this call, no policy is
-  // checked.
-  void expect_policy(const std::string& spec);
-
-  // Servers without parameters get `model`, with the optimizer's state of `whole`. Both may be
-  // null.
-  struct Fallback {
-    std::shared_ptr<const core::Checkpoint> model;
-    std::shared_ptr<const core::Checkpoint> whole;
-  };
-  std::string see_coordinator(bool has_new_servers, Fallback fallback);  // Another one leads.
-  std::string see_promotion(Pid server);
-  // The servers of `before` are given up, although they have not been killed yet.
-  void see_generation(const core::agent::ClusterMap& before, Site leader);
-  std::string see_step(Pid server);
-  void see_input(Pid pid, const core::Input& input);
-  std::string see_send(Pid pid, const core::Send& send);
-  // `had_losses` says whether the network has lost a message or broken a link so far.
-  std::string see_compute(Pid pid, const core::Compute& compute, bool had_losses);
-  std::string see_decision(const std::string& line);
-  void see_end(Pid pid) { told(processes_[pid], processes_[pid].incarnation); }
-
-  // `ended` is the time at which the run's last coordinator ended, if it has.
+  void expect_policy(const std::string& spec) override;
+  std::string see_coordinator(bool has_new_servers, Fallback fallback) override;
+  std::string see_promotion(Pid server) override;
+  void see_generation(const core::agent::ClusterMap& before, Site leader) override;
+  std::string see_step(Pid server) override;
+  void see_input(Pid pid, const core::Input& input) override;
+  std::string see_send(Pid pid, const core::Send& send) override;
+  std::string see_compute(Pid pid, const core::Compute& compute, bool had_losses) override;
+  std::string see_decision(const std::string& line) override;
+  void see_end(Pid pid) override { told(processes_[pid], processes_[pid].incarnation); }
   std::string check_progress(const core::ps::Coordinator& coordinator, Pid coordinator_pid,
-                             std::optional<Time> ended);
-  std::string check_end(const core::ps::Coordinator& coordinator, const SimResult& result) const;
-  std::uint64_t final_hash();
+                             std::optional<Time> ended) override;
+  std::string check_end(const core::ps::Coordinator& coordinator,
+                        const SimResult& result) const override;
+  std::uint64_t final_hash() override;
 
  private:
   bool is_current(const Process& server) const;

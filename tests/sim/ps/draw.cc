@@ -1,3 +1,5 @@
+#include "tests/sim/draw.h"
+
 #include <algorithm>
 #include <limits>
 #include <set>

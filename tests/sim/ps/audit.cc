@@ -1,4 +1,4 @@
-#include "paceline/sim/ps/audit.h"
+#include "tests/sim/ps/audit.h"
 
 #include <algorithm>
 #include <utility>
@@ -40,15 +40,14 @@ std::vector<std::uint32_t> CheckedCode::slots_of(const std::vector<PushId>& push
   return slots;
 }
 
-Audit::Audit(const Scenario& scenario, core::GradientSource& source, const World& world,
-             std::deque<Process>& processes, const Topology& topology, const HostChecker& hosts)
-    : scenario_(scenario),
-      world_(world),
-      processes_(processes),
-      topology_(topology),
-      hosts_(hosts),
-      coding_{scenario.run.code, scenario.run.workers, scenario.run.seed},
-      updates_(scenario, source, code_of(coding_)) {}
+Audit::Audit(const ClusterView& cluster)
+    : scenario_(cluster.scenario),
+      world_(cluster.world),
+      processes_(cluster.processes),
+      topology_(cluster.topology),
+      hosts_(cluster.hosts),
+      coding_{scenario_.run.code, scenario_.run.workers, scenario_.run.seed},
+      updates_(cluster.scenario, cluster.source, code_of(coding_)) {}
 
 void Audit::expect_policy(const std::string& spec) { sync_.emplace(spec, code_of(coding_)); }
 

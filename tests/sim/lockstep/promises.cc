@@ -1,4 +1,4 @@
-#include "paceline/sim/lockstep/promises.h"
+#include "tests/sim/lockstep/promises.h"
 
 #include <algorithm>
 

@@ -3,6 +3,7 @@
 #include "paceline/base/text.h"
 #include "paceline/sim/ps/script.h"
 #include "paceline/sim/scenario.h"
+#include "tests/sim/draw.h"
 
 // This file draws hosts, and the faults that hit them.
 namespace paceline::sim {

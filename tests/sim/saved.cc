@@ -1,4 +1,4 @@
-#include "paceline/sim/saved.h"
+#include "tests/sim/saved.h"
 
 #include <cmath>
 #include <stdexcept>
@@ -8,6 +8,7 @@
 #include "paceline/base/json.h"
 #include "paceline/base/text.h"
 #include "paceline/protocol/reflect.h"
+#include "tests/sim/checked_run.h"
 
 namespace paceline::sim {
 namespace {

@@ -22,8 +22,10 @@
 
 #include "paceline/base/hash.h"
 #include "paceline/base/text.h"
-#include "paceline/sim/saved.h"
 #include "paceline/sim/simulate.h"
+#include "tests/sim/checked_run.h"
+#include "tests/sim/draw.h"
+#include "tests/sim/saved.h"
 
 namespace paceline::sim {
 namespace {

@@ -9,7 +9,7 @@
 #include "paceline/core/ps/sample_stream.h"
 #include "paceline/core/ps/shards.h"
 #include "paceline/core/sample_order.h"
-#include "paceline/sim/ps/checkers.h"
+#include "tests/sim/ps/checkers.h"
 
 namespace paceline::sim {
 namespace {

@@ -2,7 +2,7 @@
 #include <utility>
 
 #include "paceline/base/text.h"
-#include "paceline/sim/ps/checkers.h"
+#include "tests/sim/ps/checkers.h"
 
 namespace paceline::sim {
 

@@ -1,0 +1,57 @@
+#pragma once
+
+#include <cstdint>
+#include <map>
+#include <span>
+#include <string>
+#include <utility>
+#include <vector>
+
+#include "paceline/sim/lockstep/model.h"
+
+namespace paceline::sim::lockstep {
+
+// The Judge trains a Model, and checks promises 1 to 3 of checked_run.h.
+class Judge final : public Learner {
+ public:
+  // `has_faults` is false if the run loses no worker and no link.
+  Judge(const Program& program, bool has_faults);
+
+  std::vector<Tensor> tensors() const override;
+  Model first_model(std::uint64_t seed) override;
+  void gradient(const Model& model, const core::lockstep::Ranges& parts, bool is_last,
+                bool is_shared, std::span<float> gradient) override;
+  void update(Model& model, std::span<const float> gradient, double weight,
+              std::uint64_t step) override;
+  void skipped(const core::lockstep::Ranges& parts) override;
+  void see(const protocol::Assign& assign);
+
+  // A resumed or forked run repeats its round numbers.
+  void forget_ids() {
+    sums_.clear();
+    tallies_.clear();
+  }
+
+  static bool is_garbage(std::span<const float> model);
+
+  // These return what is wrong, or nothing.
+  std::string check(std::span<const float> model, const protocol::Position& position) override;
+  std::string check_tallies(const Tallies& tallies, const protocol::Position& position) override;
+  std::string check_id(std::span<const float> model, const protocol::Position& position);
+
+ private:
+  std::string check_counters(std::span<const float> model,
+                             const protocol::Position& position) const;
+
+  const Program& program_;
+  bool has_faults_;
+  std::size_t counters_;
+  bool is_rounded_ = false;  // A vector was compressed, so the counters mean nothing.
+  std::vector<std::uint32_t> attempts_;
+  std::vector<bool> may_lack_;             // Positions that a script has skipped on purpose.
+  std::vector<std::vector<float>> alone_;  // [steps + 1] Weights of the script alone.
+  std::map<std::pair<std::uint64_t, std::uint64_t>, double> sums_;  // by the id and the step
+  std::map<std::pair<std::uint64_t, std::uint64_t>, Tallies> tallies_;
+};
+
+}  // namespace paceline::sim::lockstep
