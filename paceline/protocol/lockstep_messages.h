@@ -1,0 +1,523 @@
+#pragma once
+
+#include <compare>
+#include <cstdint>
+#include <optional>
+#include <string>
+#include <utility>
+#include <vector>
+
+#include "paceline/base/ids.h"
+#include "paceline/base/tensor.h"
+#include "paceline/protocol/common_messages.h"
+
+// These are the messages of lockstep (core/lockstep). Every worker holds the whole model and its
+// optimizer. The replicas stay equal only if all workers apply the same mean, even when one of them
+// dies during an exchange. So a mean counts only after the coordinator has committed it. A round
+// with one exact step takes these messages:
+//
+//   Assign  coordinator -> workers   each worker's samples
+//   Piece   workers -> aggregators   the gradient. The coordinator may be the only aggregator
+//   Mean    aggregators -> workers   the weighted mean
+//   Commit  coordinator -> workers   the mean is complete
+//   Report  workers -> coordinator   the replica's position, and the times for the next plan
+//
+// The other messages let workers join, audit the script, change a round that stalls, and bring a
+// late worker up to date. messages.h says how to add a message.
+namespace paceline::protocol {
+
+// The window of one optimizer step has `units` positions, usually one for each sample. So step s
+// has the positions from s * units on.
+
+// Which training a replica (weights and optimizer state) has seen.
+struct Position {
+  std::uint64_t step = 0;      // The script's next step.
+  std::uint64_t epoch = 0;     // Epoch of the script's loop.
+  std::vector<Range> trained;  // Sorted. Other positions before `step` are owed.
+  bool is_exact = true;        // Each step so far had its own window, and all of it.
+  // Two replicas with the same id have the same weights, or the same optimizer state.
+  std::uint64_t weights = 0;
+  std::uint64_t optimizer = 0;
+  bool operator==(const Position&) const = default;
+};
+
+// A phase is a part of a script in which the same tensors train (ADR 21). The run's steps go on
+// from phase to phase.
+struct ScriptPhase {
+  std::uint64_t training = 0;    // Number of the script's earlier trainings, such as folds.
+  std::uint64_t growth = 0;      // Tensors that this training has added since its start.
+  std::uint64_t first_step = 0;  // The run's step at the start of this training.
+  std::uint64_t step = 0;        // With `epoch`, the start of the phase.
+  std::uint64_t epoch = 0;
+  bool lingers = false;  // The script calls ScriptLoop::linger() after this training.
+
+  auto order() const { return std::pair(training, growth); }
+  bool is_first() const { return training == 0 && growth == 0; }
+  bool operator==(const ScriptPhase&) const = default;
+};
+
+// What an Audit can do with a script.
+struct Auditing {
+  bool is_possible = false;   // The run chooses the script's samples, and holds its optimizer.
+  bool rehearses = false;     // A framework's adapter can run further turns before a step.
+  bool may_count = false;     // The script's own loop may depend on its position.
+  bool cuts_batches = false;  // This worker cannot compute one of the script's batches at once.
+  bool has_private_samples = false;  // No seed gives two workers the same augmentation.
+  bool operator==(const Auditing&) const = default;
+};
+
+// A worker describes its script. This is its first message on each link.
+struct Enroll {
+  std::uint64_t process_id = 0;
+  std::vector<Tensor> tensors;
+  std::string untrained;  // As in Join.
+  std::uint64_t units = 1;
+  std::uint64_t least = 1;        // Fewest positions in a part.
+  std::uint64_t grain = 1;        // Positions in a micro-batch. Parts are multiples if possible.
+  std::uint64_t capacity = 1;     // Most positions that the worker computes in one step.
+  std::uint64_t epoch_steps = 0;  // 0 if the script draws its own data.
+  std::uint64_t last_step = 0;    // Step at which the script ends, or 0 if it does not say.
+  std::uint64_t samples = 0;      // Samples in a window, or 0 if unknown.
+  // Overrides of the run's configuration. With 0 local steps the run chooses.
+  std::optional<std::uint64_t> local_steps;
+  bool must_split = false;
+  bool scales_loss = false;  // The script has a GradScaler, so its gradients overflow at times.
+  Profile profile = {};
+  bool has_passes = false;  // It can compute more than `capacity`, in several passes.
+  // The script's batches as JSON, for workers that join later. Only scripts read it.
+  std::string batching = {};
+  // Positions in a batch of the script that the run may slice, or 0.
+  std::uint64_t checked_batch = 0;
+  double bf16_share = 0;  // Share of the trained weights that have 16 bits.
+  ScriptPhase phase = {};
+  Auditing auditing = {};
+  bool operator==(const Enroll&) const = default;
+};
+
+// The coordinator measures a link. The worker sends the message and its payload back.
+struct Probe {
+  std::uint64_t number = 0;
+  bool operator==(const Probe&) const = default;
+};
+
+// How the workers of a round train together.
+enum class Mode : std::uint8_t {
+  Alone,  // One worker trains whole batches, and nothing travels.
+  Exact,  // The workers add their gradients after each backward pass.
+  Coded,  // The same, with redundant partitions under a gradient code.
+  Local,  // Each worker makes every step on its part. A merge follows each round.
+  Whole,  // Each step belongs to one worker. A merge follows each round.
+};
+
+// A worker computes these positions in that step. Under a code each part is one partition.
+struct Part {
+  std::uint64_t step = 0;
+  Range range;
+  bool operator==(const Part&) const = default;
+};
+
+// A round spreads its vectors over aggregators like this. A vector consists of stripes, and each
+// stripe has one piece for each slice. Without slices the coordinator averages the whole vector.
+struct Slicing {
+  std::vector<std::uint32_t> slices = {};  // Relative sizes of a stripe's pieces.
+  std::uint32_t stripes = 1;
+  std::uint32_t window = 1;  // Most stripes whose means a worker awaits at once.
+  bool operator==(const Slicing&) const = default;
+};
+
+// How the vectors of a round travel, in both directions.
+struct Encoding {
+  Compression compression = Compression::Float32;
+  double bits = 0;          // Target of Compression::Sparse, for each float.
+  double closing_bits = 0;  // Replaces fewer bits if a script leaves its loop.
+  bool operator==(const Encoding&) const = default;
+};
+
+// Describes the payload of one piece of a vector.
+struct PieceFormat {
+  std::uint64_t begin = 0;
+  std::uint32_t floats = 0;
+  std::uint32_t lossless = 0;  // The first floats are header and buffers, which must stay exact.
+  Compression compression = Compression::Float32;
+  std::uint8_t depth = 1;  // With Sparse, the other floats are whole tiles (compression/sparse.h).
+  auto operator<=>(const PieceFormat&) const = default;
+};
+
+// A route says who takes part in the exchanges of a round. Each change is a new attempt.
+struct Route {
+  std::uint32_t attempt = 0;
+  std::uint32_t workers = 1;        // Number of workers that send their vectors.
+  std::vector<NodeId> owners = {};  // [slices] Each is an aggregator or the coordinator.
+  std::uint64_t group = 0;          // The Group that all-reduces the gradients, or 0.
+  bool operator==(const Route&) const = default;
+};
+
+// The coordinator invites a worker to a process group of torch.distributed, and again when it knows
+// the store's address. Rank 0 answers with that address. An answer without a port ends the group.
+struct Group {
+  std::uint64_t id = 0;
+  std::uint32_t rank = 0;
+  std::uint32_t size = 0;
+  std::string backend = {};
+  bool is_local = false;                // The members listen only on loopback.
+  std::vector<std::string> hosts = {};  // IP addresses of the store, the most likely one first.
+  std::uint32_t port = 0;
+  std::string problem = {};
+  bool operator==(const Group&) const = default;
+};
+
+// The result of an Audit. Of two verdicts, the later one in this list holds.
+enum class Verdict : std::uint8_t {
+  None,
+  Undecided,
+  Mean,     // The gradient of a batch is the weighted mean of those of its parts.
+  Close,    // It is that mean with a small error.
+  Sum,      // It is their sum.
+  Differs,  // It is neither.
+  Varies,   // A step depends on more than its samples, such as its worker or its loop's position.
+};
+
+// What the run has learned about the parts of the script's batches.
+struct PartRule {
+  std::uint64_t least = 1;     // Fewest positions in a part.
+  std::uint64_t multiple = 1;  // Each part is a multiple of this.
+  Verdict verdict = Verdict::None;
+  bool exchanges_each_batch = false;  // Each micro-batch of a window needs its own weights.
+  bool operator==(const PartRule&) const = default;
+};
+
+// A worker computes parts of the audited batch without training on them, and sends a Sketch for
+// each (core/lockstep/audit). The batch and the weights are those at the first order of a number.
+// The order comes with a round, or as a message for a worker that has none.
+struct Audit {
+  struct Task {
+    std::uint32_t index = 0;
+    Range range;  // Positions in the window.
+    bool operator==(const Task&) const = default;
+  };
+  std::uint64_t number = 0;    // 0: no audit. Tasks then only warm a newcomer up.
+  bool is_controlled = false;  // Random draws and batch norm are switched off.
+  // Without control, the task of the worker that trains the round is its real step.
+  std::vector<Task> tasks = {};
+  PartRule rule = {};  // Set only in a message.
+  bool operator==(const Audit&) const = default;
+};
+
+// A sketch has this number of floats for each group of tensors.
+inline constexpr std::size_t kSketchColumns = 8;
+
+// A worker has computed a task of an Audit.
+struct Sketch {
+  struct Entry {
+    double weight = 0;  // As in Piece.
+    std::vector<float> gradient;
+    std::vector<float> buffers = {};
+    bool operator==(const Entry&) const = default;
+  };
+  std::uint64_t audit = 0;
+  std::uint32_t task = 0;
+  std::vector<Entry> entries = {};  // One for each exchange that the turn would have had.
+  double tolerance = 0;             // Relative error that the worker's rounding explains.
+  bool is_noisy = false;            // Only a controlled audit can compare this script's gradients.
+  std::uint64_t draws = 0;          // Hash of the random generators after a controlled pass.
+  std::uint64_t nanoseconds = 0;
+  bool has_low_rank = false;  // Most weights are in layers that get one row for each sample.
+  bool operator==(const Sketch&) const = default;
+};
+
+// What a round does with gradients that are infinite or NaN.
+struct Overflow {
+  bool is_allowed = false;  // This worker may have a few of them in a row.
+  bool has_scaler = false;  // Some worker has a GradScaler, so all workers skip such a mean.
+  bool operator==(const Overflow&) const = default;
+};
+
+// The coordinator gives a worker its next round. Rounds are numbered upwards, over all terms.
+struct Assign {
+  std::uint64_t round = 0;
+  Mode mode = Mode::Alone;
+  std::uint64_t step = 0;  // First step of the round.
+  std::uint64_t steps = 1;
+  bool is_extra = false;      // Its one step trains owed positions, and does not count as a step.
+  std::vector<Part> parts;    // Sorted by step.
+  std::vector<Range> covers;  // Positions that all workers together compute.
+  Encoding encoding = {};
+  Coding coding = {};
+  std::uint32_t slot = 0;                 // The worker's number in the code.
+  std::vector<std::uint32_t> ranks = {};  // [tensors] Under a low-rank code. 0 means no sketch.
+  std::uint64_t epoch = 0;  // Only a script whose loop is in this epoch may train the round.
+  // Largest norm of a gradient that the worker applies in a step without an exchange.
+  std::optional<double> limit = {};
+  Overflow overflow = {};
+  Slicing slicing = {};
+  Route route = {};
+  bool forwards_means = false;  // The worker passes each mean on to the coordinator's journal.
+  // The earlier round that this one replays, or 0. Its means and commits follow at once.
+  std::uint64_t replays = 0;
+  std::uint32_t replayed_exchanges = 0;
+  PartRule rule = {};
+  Audit audit = {};
+  std::uint64_t merge_weight = 0;  // With 0, the worker's change weighs as much as its parts.
+  bool operator==(const Assign&) const = default;
+};
+
+// An exchange averages one vector over the workers of a round. A step with several backward passes
+// has several exchanges.
+struct ExchangeId {
+  std::uint64_t round = 0;
+  std::uint32_t index = 0;
+  auto operator<=>(const ExchangeId&) const = default;
+};
+
+// What a script has left out, although it sees only its part of the step.
+struct Skips {
+  bool backward = false;     // The present pass has had no backward pass.
+  bool update = false;       // The last step has had no update.
+  std::uint8_t earlier = 0;  // Hash of the step's earlier passes without one, below 128.
+  auto operator<=>(const Skips&) const = default;
+};
+
+// How well a worker knows the number that it votes for.
+enum class Certainty : std::uint8_t { None, Counted, Known };
+
+// A script sends a vote with each vector, so that all scripts of a step decide alike. All votes
+// have the same size on the wire.
+struct Vote {
+  Skips skips = {};
+  bool vetoes_repeat = false;             // The script cannot repeat the step if the skips differ.
+  bool needs_resend = false;              // The gradient needs one more exchange than usual.
+  Certainty certainty = Certainty::None;  // Of `seeds`.
+  double seeds = 0;  // Number of seeds that other loaders have drawn. It decides the next shuffle.
+  bool operator==(const Vote&) const = default;
+};
+
+// The outcome of the votes of an exchange (core/lockstep/votes.h).
+struct Tally {
+  Vote result = {};
+  bool skips_differ = false;  // The result has no skips then.
+  bool operator==(const Tally&) const = default;
+};
+
+// A worker sends one piece of its vector to the piece's owner, as the payload. With a weight of 0
+// there is no payload. The message says all that the owner must know.
+struct Piece {
+  ExchangeId exchange;
+  std::uint32_t index = 0;
+  double weight = 0;          // Samples or tokens that the vector stands for.
+  std::uint64_t steps = 0;    // The worker's steps in the round, including the current one.
+  double norm = 0;            // In the last piece, the vector's norm without header and buffers.
+  std::uint32_t attempt = 0;  // From the route, like the next field.
+  std::uint32_t workers = 1;
+  PieceFormat format = {};      // Not set for a code word.
+  bool is_pinned = false;       // The worker cannot abort its step.
+  std::uint64_t base = 0;       // In a merge, the id of the weights from which the change counts.
+  std::uint64_t committed = 0;  // Id of the worker's last committed attempt, for error feedback.
+  float largest_change = 0;     // In a merge, the largest magnitude among the trained weights.
+  Vote vote = {};               // Only that of the last piece counts.
+  bool is_closing = false;      // In a merge, the message has at least Encoding::closing_bits.
+  bool operator==(const Piece&) const = default;
+};
+
+// The owner of a piece sends its weighted mean as the payload.
+struct Mean {
+  ExchangeId exchange;
+  std::uint32_t index = 0;
+  std::uint32_t attempt = 0;
+  bool operator==(const Mean&) const = default;
+};
+
+// The coordinator does not see the last piece of a spread vector. So the worker sends it these
+// fields of that piece, as soon as the vector is complete.
+struct Offer {
+  ExchangeId exchange;
+  double weight = 0;
+  std::uint64_t steps = 0;
+  double norm = 0;
+  bool is_pinned = false;
+  std::uint64_t base = 0;
+  float largest_change = 0;
+  Vote vote = {};
+  bool is_closing = false;
+  bool operator==(const Offer&) const = default;
+};
+
+inline Offer offer_of(const Piece& last) {
+  return {last.exchange, last.weight,         last.steps, last.norm,      last.is_pinned,
+          last.base,     last.largest_change, last.vote,  last.is_closing};
+}
+
+// A worker tells the coordinator that it has all means of a spread exchange.
+struct Gathered {
+  ExchangeId exchange;
+  std::uint32_t attempt = 0;
+  float largest_mean = 0;  // In a merge, the largest magnitude among the trained weights.
+  bool operator==(const Gathered&) const = default;
+};
+
+// A worker tells the coordinator that its link to an aggregator has broken, or does not come up.
+struct Unreachable {
+  NodeId aggregator;
+  bool operator==(const Unreachable&) const = default;
+};
+
+// The coordinator changes the route of a round. The worker sends its open exchange again.
+struct Reroute {
+  std::uint64_t round = 0;
+  Route route;
+  bool operator==(const Reroute&) const = default;
+};
+
+// The coordinator says that the mean of the latest attempt is complete.
+struct Commit {
+  ExchangeId exchange;
+  double weight = 0;                     // The sum of the weights in the mean.
+  std::vector<Range> missing;            // Positions of the round that the mean lacks.
+  std::uint64_t spread_nanoseconds = 0;  // Time since the last Offer. No role reads it.
+  Tally tally = {};
+  std::uint32_t closing = 0;  // Number of workers with Piece::is_closing.
+  bool operator==(const Commit&) const = default;
+};
+
+// The coordinator sends one piece of the mean of a merge that the worker has missed, as the
+// payload. It leads from one base to the next (core/lockstep/worker/merger.h).
+struct Merged {
+  std::uint64_t from = 0;
+  std::uint64_t to = 0;  // 0 before the last piece.
+  PieceFormat format;
+  bool operator==(const Merged&) const = default;
+};
+
+// The coordinator tells an idle worker to make its weights the base, if they have this id.
+struct Rebase {
+  std::uint64_t weights = 0;
+  bool operator==(const Rebase&) const = default;
+};
+
+// The coordinator asks a worker to end this round after the step that it is in.
+struct Flush {
+  std::uint64_t round = 0;
+  bool operator==(const Flush&) const = default;
+};
+
+// The coordinator withdraws this round and all later ones from a worker.
+struct Abandon {
+  std::uint64_t round = 0;
+  bool operator==(const Abandon&) const = default;
+};
+
+// The coordinator has gone on without a late worker. This counts as an empty round, which the
+// worker releases when its script asks for work again. A worker sends it when its script begins a
+// round.
+struct RollCall {
+  std::uint64_t round = 0;
+  bool operator==(const RollCall&) const = default;
+};
+
+// A worker tells the coordinator what it has found out about its script, again on each new link.
+struct Finding {
+  enum class Effect : std::uint8_t {
+    Note,        // The run shows the text once.
+    Waits,       // No step may be repeated or missed, so the run waits for late workers.
+    Difference,  // The result is not that of the script alone.
+    Least,       // A part needs `number` positions or more. The run shows the text once.
+    Multiple,    // A part must be a multiple of `number` positions. The run shows the text once.
+    Evaluated,   // The script has evaluated its model, or has ended an epoch of its own loop.
+    NoMerges,    // Merges would harm the script. The text is the difference that they make.
+    Unchecked,   // The result may differ from that of the script alone, and no check can tell.
+    Sliced,      // The worker has trained less than one of the script's batches at once.
+    FailedPart,  // The script has failed on a part in step `number`, and starts again (retries.h).
+    EachBatch,   // The script needs PartRule::exchanges_each_batch.
+  };
+  Effect effect = Effect::Note;
+  std::string kind;  // A word for programs, such as "loop_counter".
+  std::string text;  // What has happened, and which line would help.
+  std::uint64_t number = 0;
+  bool operator==(const Finding&) const = default;
+};
+
+// A worker reports between two steps, when it is done with a round or its script has moved on.
+struct Report {
+  std::uint64_t finished = 0;  // Last round that it has completed.
+  std::uint64_t released = 0;  // Round up to which all are completed or abandoned.
+  Position position;
+  std::uint64_t epoch = 0;  // Epoch of the script's loop.
+  std::uint64_t until = 0;  // Step before which the loop ends.
+  bool has_ended = false;   // The script makes no more steps, but can still give its replica.
+  bool is_sound = true;     // The script has neither failed nor changed its model since.
+  // Positions and duration of a usual step of the finished round, without waiting.
+  std::uint64_t units = 0;
+  std::uint64_t step_nanoseconds = 0;
+  std::uint64_t exchange_nanoseconds = 0;  // From its last piece to the Commit.
+  std::vector<float> sample = {};  // A few weights, which show whether replicas drift apart.
+  double norm = 0;                 // The largest norm of a gradient in the finished round.
+  // Norm of a gradient beyond Assign::limit, for which the worker has abandoned its rounds.
+  std::optional<double> refused_norm = {};
+  std::uint64_t round_nanoseconds = 0;  // Duration of all steps of the round, without waiting.
+  // The worker's stopwatch (core/lockstep/worker/stopwatch.h). Totals cover the script's phase.
+  struct ScriptTimes {
+    std::uint64_t whole_steps = 0;          // Number of timed whole steps.
+    std::uint64_t whole_nanoseconds = 0;    // Median of the newest ones.
+    std::uint64_t warm_up_nanoseconds = 0;  // Excess of the first step, if that was whole.
+    std::uint64_t side_nanoseconds = 0;     // Total of other work, such as validation.
+    std::uint64_t fixed_nanoseconds = 0;    // Total excess of parts over their share of a step.
+    // Time since the script has first asked for a batch, and since it has last waited for one.
+    std::uint64_t since_first_nanoseconds = 0;
+    std::uint64_t since_last_nanoseconds = 0;
+    bool operator==(const ScriptTimes&) const = default;
+  } alone = {};
+  // Time in which the script has copied and encoded for the round. It is no part of a step.
+  std::uint64_t overhead_nanoseconds = 0;
+  std::uint64_t base = 0;       // Id of the worker's base for merges, or 0.
+  std::uint64_t sync_step = 0;  // Next step before which the script validates or saves, or 0.
+  std::vector<std::uint32_t> high_ranks = {};  // Tensors whose sketches have failed their check.
+  bool operator==(const Report&) const = default;
+};
+
+// The coordinator tells a waiting worker that it gets no more steps in its epoch.
+struct EpochOver {
+  std::uint64_t epoch = 0;      // Copy of Report::epoch.
+  std::uint64_t until = 0;      // Copy of Report::until.
+  std::uint64_t run_epoch = 0;  // If the run is in a later epoch, the worker's replica is old.
+  bool operator==(const EpochOver&) const = default;
+};
+
+// The coordinator asks a worker for its replica, at the end of the step that it is in.
+struct FetchReplica {
+  enum class Kind : std::uint8_t {
+    Whole,
+    Spare,   // The spare instead, at once.
+    Brief,   // Only the essential bytes of the state.
+    Result,  // The model and the essential bytes.
+  };
+  std::uint64_t number = 0;
+  Kind kind = Kind::Whole;
+  std::uint64_t window_bytes = 0;  // Window of the transfer.
+  bool operator==(const FetchReplica&) const = default;
+};
+// A replica follows in chunks with this number: the flat model, and then the script's state in its
+// own format.
+struct ReplicaOffer {
+  std::uint64_t number = 0;
+  Position position;
+  std::uint64_t state_bytes = 0;
+  // The round that loading the replica counts as. With 0 the worker keeps the replica as its spare.
+  std::uint64_t round = 0;
+  std::uint64_t essential_bytes = 0;  // As in core::lockstep::Replica, like the next field.
+  std::uint64_t base = 0;
+  bool has_model = true;  // Otherwise the worker has it already, as its base.
+  bool operator==(const ReplicaOffer&) const = default;
+};
+// A spare is a replica that a worker keeps without loading it, in case the hosts that train are
+// lost. The worker says which one it has. The coordinator sends null to make it drop the spare.
+struct Spare {
+  std::optional<Position> position;
+  bool operator==(const Spare&) const = default;
+};
+
+// The payload has what the main script's framework has decided, such as its best model. The
+// coordinator passes it on to all workers, which keep it in their replicas. Only scripts read it.
+struct Decisions {
+  bool operator==(const Decisions&) const = default;
+};
+
+}  // namespace paceline::protocol

@@ -1,0 +1,436 @@
+#pragma once
+
+#include <cstdint>
+#include <optional>
+#include <string>
+#include <vector>
+
+#include "paceline/base/ids.h"
+#include "paceline/base/tensor.h"
+#include "paceline/protocol/common_messages.h"
+
+// These are the messages of the parameter server (core/ps). Each server holds one shard of the
+// model. If a server applied each gradient on arrival, a worker that dies while it sends would
+// leave the shards at different versions. So a server only holds a gradient, and the coordinator
+// decides for all servers. One step takes these messages:
+//
+//   Lease       coordinator -> worker    the samples of the step
+//   Parameters  servers -> worker        the weights
+//   Push        worker -> servers        the gradient
+//   Held        servers -> coordinator   the gradient has arrived
+//   Decide      coordinator -> servers   which pushes to apply, and who gets weights next
+//
+// A link may break, so a message may come twice or late. Its incarnation, step or number lets the
+// receiver recognise that. messages.h says how to add a message.
+namespace paceline::protocol {
+
+// ---- joining a run ----
+
+// Each incarnation of a worker has its own stream of samples, which it uses in order. An index
+// counts these samples from 0, and always means the same sample. A SampleStream is a part of such a
+// stream. It names samples by their positions in the run's stream, so that no list travels.
+struct SampleStream {
+  std::uint64_t first = 0;  // Index at which the ranges begin.
+  std::vector<Range> ranges = {};
+  bool operator==(const SampleStream&) const = default;
+};
+
+// The coordinator gives a worker its next step, and names all samples that the worker has and has
+// not pushed. It may send the same step again, with more samples to read ahead.
+struct Lease {
+  Incarnation incarnation = 0;
+  Step step = 0;
+  std::uint64_t batch = 1;       // Largest number of samples in one gradient.
+  std::uint32_t partitions = 1;  // Batches in one step. Only a gradient code has several.
+  SampleStream samples = {};
+  bool more = false;  // Other samples are free, so a worker that reads ahead may wait for them.
+  bool operator==(const Lease&) const = default;
+};
+
+// The servers send the parameters to a recipient after they have applied a decision's updates.
+struct Recipient {
+  NodeId node;
+  Incarnation incarnation = 0;
+  Step step = 0;
+  bool operator==(const Recipient&) const = default;
+};
+
+// A grant records the last parameters that a server sent to a worker or the evaluator.
+struct Grant {
+  Recipient recipient;
+  Version version = 0;      // Version of the parameters.
+  bool is_decided = false;  // The coordinator has decided on the push of that step.
+  // A later push of the worker was dropped, so its incarnation has ended.
+  bool is_over = false;
+  bool operator==(const Grant&) const = default;
+};
+
+// A policy has learned this about a run. It does not depend on who the workers are.
+struct PolicyState {
+  std::uint64_t superstep = 1;  // See sync::Resumed.
+  double behind = 0;  // Mean staleness of recent pushes, in supersteps (optim::MeanStaleness).
+  bool operator==(const PolicyState&) const = default;
+};
+
+// The run's progress after a decision. The servers keep it for the next coordinator.
+struct RunProgress {
+  std::uint64_t samples = 0;  // Number of applied samples.
+  std::uint64_t samples_skipped = 0;
+  std::vector<Range> settled;  // Applied or skipped positions.
+  PolicyState policy = {};
+  bool operator==(const RunProgress&) const = default;
+};
+
+// A server tells the coordinator its address and its state, again after each reconnection. It then
+// sends its last decisions, because other servers may lack them. Each process draws its own
+// `process_id`, so the coordinator notices a server that has restarted and lost its shard.
+struct Register {
+  std::uint64_t process_id = 0;
+  std::string address;
+  // Last decision that the server has carried out. `version` and `progress` are the result.
+  std::uint64_t decided = 0;
+  Version version = 0;
+  RunProgress progress;
+  std::vector<Grant> grants = {};  // Sorted by node.
+  std::uint64_t generation = 0;    // The server's generation.
+  std::uint64_t term = 0;          // Term of the last Lead on this link, or 0 without one.
+  Coding coding = {};              // The code with which the server decodes pushes.
+  bool has_parameters = false;
+  bool operator==(const Register&) const = default;
+};
+
+// A coordinator answers a Register of an earlier term with this message. The server registers
+// again, and never again obeys a coordinator of an earlier term.
+struct Lead {
+  std::uint64_t generation = 0;
+  std::uint64_t term = 0;
+  bool operator==(const Lead&) const = default;
+};
+
+// The fields of optim::OptimizerConfig.
+struct OptimizerConfig {
+  std::string name;
+  double momentum = 0;
+  bool nesterov = false;
+  double weight_decay = 0;
+  double beta1 = 0;
+  double beta2 = 0;
+  double eps = 0;
+  bool operator==(const OptimizerConfig&) const = default;
+};
+
+// A worker was computing this when it lost its coordinator. The next one may let it go on.
+struct InFlight {
+  Incarnation incarnation = 0;
+  Step step = 0;
+  SampleStream samples = {};  // Samples from that step on. Empty if the worker was idle.
+  bool operator==(const InFlight&) const = default;
+};
+
+// A worker or the evaluator asks the coordinator to let it in. The evaluator fills in only the
+// first three fields.
+struct Join {
+  std::uint64_t process_id = 0;       // Random id of the process.
+  std::uint64_t attempt = 0;          // Grows each time that the process joins anew.
+  std::uint64_t parameter_count = 0;  // Floats in the flat parameter vector.
+  std::uint64_t dataset_size = 0;     // Positions in an epoch.
+  std::vector<Tensor> tensors;        // The parts of the flat vector, in order.
+  std::string inputs;                 // How to prepare the model's inputs, for its later users.
+  std::uint64_t reads_ahead = 0;      // Samples that the worker loads before it computes them.
+  // A hash of the parameters that nobody trains. They do not travel, and must be the same on every
+  // worker.
+  std::string untrained;
+  // The servers' optimizer for each group of parameters. If empty, they use the run's optimizer.
+  std::vector<OptimizerConfig> optimizer_configs;
+  // Where the worker's program began, as JSON: `epoch`, `step`, the steps of each scheduler
+  // (`schedules`), its `batch_size` in samples or null, and the fields of core::BatchSplit.
+  std::string start;
+  // Step at which the program ends, counted like `step` in `start`. All workers meet there, as at
+  // the end of an epoch. With 0 the program does not say.
+  std::uint64_t max_steps = 0;
+  bool caches_model = false;  // It wants a CommitMarker with each model.
+  InFlight in_flight = {};
+  Profile profile = {};
+  bool operator==(const Join&) const = default;
+};
+
+// A shard is the part of the flat parameter vector that one server holds. Its range counts floats.
+struct Shard {
+  std::uint32_t server = 0;
+  std::string address;
+  std::uint64_t begin = 0;
+  std::uint64_t count = 0;
+  bool operator==(const Shard&) const = default;
+};
+
+// The coordinator answers a Join. If the incarnation is that of Join::in_flight, the worker goes on
+// with its step.
+struct Welcome {
+  std::uint64_t attempt = 0;  // Copy of Join::attempt.
+  Incarnation incarnation = 0;
+  std::vector<Shard> shards;  // In the order of the flat vector.
+  bool initialise = false;    // The worker is to give the servers their first parameters.
+  std::uint64_t seed = 0;     // Seed of the samples' order and of all randomness in a batch.
+  Coding coding;
+  std::string start;  // Join::start of the run's first worker.
+  bool operator==(const Welcome&) const = default;
+};
+
+// The coordinator assigns a shard and its optimizers to a server.
+struct Configure {
+  std::uint64_t begin = 0;
+  std::uint64_t count = 0;
+  std::vector<OptimizerConfig> optimizer_configs;  // One for each group of parameters.
+  std::vector<ShardPart> parts;                    // The shard's parts, in order.
+  Coding coding;
+  // The shard's tensors under a low-rank code, which cuts shards between tensors.
+  std::vector<TensorShape> tensors;
+  std::uint64_t batch = 1;                   // Samples in a partition, under a low-rank code.
+  std::optional<WorkerId> initialiser = {};  // The only worker that may send Initialise.
+  bool operator==(const Configure&) const = default;
+};
+
+// A worker sends a server the shard's initial parameters as the payload. Only the first such
+// message counts. When a run resumes, the coordinator sends it, and the optimizer's vectors follow
+// the parameters.
+struct Initialise {
+  Version version = 0;
+  std::vector<float> scalars;  // The optimizer's scalars.
+  RunProgress progress = {};   // From the checkpoint.
+  bool operator==(const Initialise&) const = default;
+};
+// A server tells the sender of Initialise and the coordinator that its shard has parameters.
+struct Initialised {
+  bool operator==(const Initialised&) const = default;
+};
+
+// ---- training ----
+
+// A server sends its shard at `version` as the payload. A worker begins the step when it has all
+// shards.
+struct Parameters {
+  Incarnation incarnation = 0;
+  Step step = 0;
+  Version version = 0;
+  // Ranks for pushing each tensor of the shard, under a low-rank code.
+  std::vector<std::uint32_t> ranks;
+  bool operator==(const Parameters&) const = default;
+};
+
+// A server sends the coordinator its part of a checkpoint, with a payload as in Initialise.
+struct ShardState {
+  std::uint64_t number = 0;  // Number of the checkpoint.
+  Version version = 0;
+  std::vector<float> scalars = {};  // The optimizer's scalars.
+  bool operator==(const ShardState&) const = default;
+};
+
+// A worker or the evaluator asks a server to send the parameters of that step again.
+struct Pull {
+  Incarnation incarnation = 0;
+  Step step = 0;
+  bool operator==(const Pull&) const = default;
+};
+
+// What a script wants done with the mean of the gradients of one batch.
+struct Reduction {
+  std::optional<double> weight = {};  // Such as tokens. By default a push counts by its samples.
+  float max_norm = 0;                 // With 0 the norm is not clipped.
+  float max_value = 0;                // With 0 the values are not clipped.
+  bool operator==(const Reduction&) const = default;
+};
+
+// A worker sends a server its part of a step's result as the payload.
+struct Push {
+  PushId push;
+  // Number of samples in the result, from the front of the worker's stream. With 0 there is no
+  // payload, and Progress says why.
+  std::uint64_t samples = 0;
+  std::uint64_t mixing = 0;  // Hash of the ranks of its sketches. 0 for other pushes.
+  // Factor on the update's learning rate for each group of parameters. May be empty.
+  std::vector<float> rates;
+  std::uint64_t failed = 0;  // Further samples that were used and gave no result.
+  double norm = 0;           // Over all shards, without buffers. 0 under a code.
+  Reduction reduction = {};
+  bool operator==(const Push&) const = default;
+};
+// A server answers PushQuery: it holds the push or has finished with it. Without a query, the
+// parameters of the next step are the acknowledgement.
+struct PushAck {
+  PushId push;
+  bool operator==(const PushAck&) const = default;
+};
+// A worker asks whether a server has its push, and gets PushAck or PushMissing. A link keeps its
+// order, so a push that is still travelling arrives before the query and is never sent twice.
+struct PushQuery {
+  PushId push;
+  bool operator==(const PushQuery&) const = default;
+};
+struct PushMissing {
+  PushId push;
+  bool operator==(const PushMissing&) const = default;
+};
+// A server tells a worker that it will never accept this push, for example because of its size.
+struct PushRefused {
+  PushId push;
+  std::string why;
+  bool operator==(const PushRefused&) const = default;
+};
+// The coordinator tells a worker that this push will never be applied.
+struct Dropped {
+  PushId push;
+  // Nobody waits for the push. The worker asks for its next step.
+  bool cancelled = false;
+  bool operator==(const Dropped&) const = default;
+};
+
+// The inner product with another push, over the trained parameters of one shard.
+struct InnerProduct {
+  PushId other;
+  double value = 0;
+  bool operator==(const InnerProduct&) const = default;
+};
+
+// A server tells the coordinator that it holds a push. Fields with the names of Push come from
+// there. `decided` and `repeated` save a separate Decided.
+struct Held {
+  PushId push;
+  std::uint64_t samples = 0;
+  std::uint64_t decided = 0;
+  std::uint64_t repeated = 0;
+  std::uint64_t failed = 0;
+  double norm = 0;
+  Reduction reduction = {};
+  std::vector<InnerProduct> products = {};  // With each held push, if both have a `max_norm`.
+  bool operator==(const Held&) const = default;
+};
+
+// Coefficients that replace the configured momentum for one update (algo/optim/momentum.h). With
+// the gradient d: w <- w - lr (carried v + displaced d), and v <- kept v + entered d.
+struct Momentum {
+  float carried = 0;
+  float displaced = 1;
+  float kept = 0;
+  float entered = 1;
+  bool operator==(const Momentum&) const = default;
+};
+// An update moves the shard by the weighted mean of these pushes, summed in the given order. Under
+// a code, the server decodes the sum over all partitions from the pushes.
+//
+// The server multiplies each push by its weight / `largest`, so equal batches are simply added. It
+// divides the sum by `weight` / `largest`. This gives the same numbers with and without a code.
+struct Update {
+  std::vector<PushId> pushes;
+  // The total weight. An update of weight 0 changes nothing, but counts as a version.
+  std::uint64_t weight = 0;
+  std::uint64_t largest = 0;         // The largest weight of one push.
+  float lr = 0;                      // The learning rate of a whole superstep, times `share`.
+  float share = 0;                   // The update's share of its superstep's planned samples.
+  std::optional<Momentum> momentum;  // Without it, the configured momentum applies.
+  std::vector<std::uint64_t> weights = {};  // [pushes] Empty under a code.
+  float gradient_scale = 1;                 // With the next two, the fields of optim::Adjustments.
+  float max_value = 0;
+  float adam_gain = 1;
+  bool operator==(const Update&) const = default;
+};
+// The coordinator sends each decision to all servers, numbered from 1. Servers carry decisions out
+// strictly in order, so all shards have the same versions. They send their last decisions back to a
+// new coordinator.
+struct Decide {
+  std::uint64_t number = 0;
+  std::vector<Update> updates;
+  std::vector<PushId> drop;
+  std::vector<Recipient> recipients;
+  std::uint64_t done = 0;  // Last decision that every server has carried out.
+  RunProgress progress;    // The progress after the decision.
+  // After this decision the server forgets all pushes and grants, and decodes with this code.
+  std::optional<Coding> recode = {};
+  bool operator==(const Decide&) const = default;
+};
+// A server reports that it has carried out all decisions up to `number`, unless a Held says so
+// soon.
+struct Decided {
+  std::uint64_t number = 0;
+  std::uint64_t repeated = 0;  // Pushes that have arrived twice so far.
+  bool operator==(const Decided&) const = default;
+};
+
+// A worker reports to the coordinator after each step. It does not repeat a lost report.
+struct Progress {
+  Incarnation incarnation = 0;
+  Step step = 0;
+  float loss = 0;
+  std::uint64_t compute_nanoseconds = 0;
+  // Payload bytes since the last report, with repetitions.
+  std::uint64_t pushed_bytes = 0;
+  std::uint64_t pulled_bytes = 0;
+  std::string problem;                    // Why the batch gave no result, or empty.
+  std::vector<std::uint32_t> ranks = {};  // The Parameters::ranks of all shards.
+  bool operator==(const Progress&) const = default;
+};
+
+// An idle worker asks the coordinator for the lease of its next step.
+struct Ask {
+  Incarnation incarnation = 0;
+  Step step = 0;
+  bool operator==(const Ask&) const = default;
+};
+
+// ---- evaluation ----
+
+// The coordinator asks the evaluator to evaluate a version. The servers send that version as
+// Parameters whose step is `number`.
+struct Evaluate {
+  std::uint64_t number = 0;
+  Version version = 0;
+  bool skip_older = false;  // The evaluator drops earlier requests that it has not begun.
+  bool operator==(const Evaluate&) const = default;
+};
+struct Evaluated {
+  std::uint64_t number = 0;
+  Version version = 0;
+  double accuracy = 0;
+  double loss = 0;
+  bool operator==(const Evaluated&) const = default;
+};
+
+// ---- low-rank codes: when a step's ranks were not enough ----
+
+// A server asks a worker for the tensors whose sketches have failed their check. The push itself
+// may still be travelling. The server repeats the request until it can decode the sum.
+struct Extend {
+  PushId push;
+  std::vector<std::uint32_t> tensors;  // Indices in the shard.
+  // Version whose gradients the server decodes. A worker that pulled late has another one.
+  Version version = 0;
+  bool operator==(const Extend&) const = default;
+};
+// A worker answers Extend. The payload holds the requested numbers.
+struct Extension {
+  PushId push;
+  bool operator==(const Extension&) const = default;
+};
+
+// ---- a run whose first host is lost ----
+
+// The coordinator tells a worker that caches the model the run's progress at `version`. The servers
+// send that version to the worker now, so its host can resume the run from there.
+struct CommitMarker {
+  Version version = 0;
+  RunProgress progress;
+  bool operator==(const CommitMarker&) const = default;
+};
+
+// ---- backups ----
+
+// A server sends its whole state to its backup, with a payload as in Initialise. It then forwards
+// the pushes that it holds, and each later Push and Decide.
+struct Copy {
+  Register server;
+  Configure configure;
+  std::vector<float> scalars;  // The optimizer's scalars.
+  std::vector<Decide> last;    // Decisions that other servers may not have carried out yet.
+  bool operator==(const Copy&) const = default;
+};
+
+}  // namespace paceline::protocol
