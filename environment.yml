@@ -22,6 +22,7 @@ dependencies:
   - ninja
 
   - asio=1.22
+  - cli11
   - cpp-expected
   - eigen=3.4
   - jemalloc

@@ -1,6 +1,7 @@
 # The library has what `paceline` shares with the laboratory and the tests. All other files belong to the program.
 set(shared app.* completion.* environment.* load_config.* output.* python.* screen.*)
-paceline_module(cli DEPS runtime catalog ONLY ${shared} *.h *_test.cc)
+find_package(CLI11 REQUIRED)
+paceline_module(cli DEPS runtime catalog ONLY ${shared} *.h *_test.cc LINK $<BUILD_INTERFACE:CLI11::CLI11>)
 target_compile_definitions(paceline_cli PRIVATE PACELINE_VERSION="${PROJECT_VERSION}")
 
 paceline_glob(commands *.cc)

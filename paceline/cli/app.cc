@@ -7,6 +7,8 @@
 #include <new>
 #include <span>
 
+#include <CLI/CLI.hpp>
+
 #include "paceline/base/exit_code.h"
 #include "paceline/base/text.h"
 #include "paceline/cli/completion.h"
@@ -131,57 +133,106 @@ Error unknown_command(const std::vector<Command>& commands, const std::string& w
           .where = "command line"};
 }
 
+// CLI11 forgets whether a value followed "=", and lets "--dir=" take the next word. So such a value
+// gets this prefix, which no argument can contain.
+constexpr char kAttached = '\0';
+
+// CLI11 gets only long names, because it would read -np as "-n p".
+std::string spelled_for_cli11(const Command& command, const std::string& word) {
+  const Option* const option = is_option_name(word) ? option_for(command, word, {}) : nullptr;
+  if (option == nullptr) return word;
+  const std::string name = names_of(*option).back();
+  const std::size_t equals = word.find('=');
+  return equals == word.npos ? name : name + '=' + kAttached + word.substr(equals + 1);
+}
+
+// Returns null for a positional list, which takes the words that CLI11 leaves over. CLI11 itself
+// would split a script's argument "[1,2]" into two.
+const CLI::Option* declare(CLI::App& app, const Option& option) {
+  const std::vector<std::string> names = names_of(option);
+  if (!names.empty()) {
+    return (needs_value(option) ? app.add_option(names.back()) : app.add_flag(names.back()))
+        ->take_all();
+  }
+  if (!takes_many(option)) return app.add_option(cat("positional", app.get_options().size()));
+  app.prefix_command(option.takes_rest);
+  return nullptr;
+}
+
+Status misuse(const Command& command, std::string what, std::string where) {
+  return fail(Code::InvalidArgument, std::move(what),
+              cat("see: paceline ", command.name, " --help"), std::move(where));
+}
+
+Status unexpected_word(const Command& command, const std::string& word) {
+  if (!is_option_name(word)) return misuse(command, "nothing more is expected here", word);
+  std::vector<std::string> known;
+  for (const Option& option : command.options) {
+    for (std::string& name : names_of(option)) known.push_back(std::move(name));
+  }
+  const std::string name = word.substr(0, word.find('='));
+  const std::string meant = nearest(name, known);
+  if (meant.empty()) return misuse(command, "there is no such option", name);
+  return fail(Code::InvalidArgument, "there is no such option", cat("did you mean ", meant, "?"),
+              name);
+}
+
+// An error names the option as the user has typed it.
+std::string typed_name(const Option& option, std::span<const std::string> words) {
+  for (const std::string& word : words) {
+    std::string name = word.substr(0, word.find('='));
+    if (std::ranges::count(names_of(option), name) != 0) return name;
+  }
+  return option.name;
+}
+
+Status store_value(const Command& command, const Option& option, const std::string& name,
+                   std::string value) {
+  if (names_of(option).empty() && is_option_name(value)) return unexpected_word(command, value);
+  if (value.starts_with("--")) return misuse(command, "a value is missing", name);
+  if (value.starts_with(kAttached)) {
+    value.erase(0, 1);
+  } else if (!needs_value(option)) {
+    value.clear();
+  }
+  const std::string problem =
+      std::visit([&](auto* target) { return take(value, *target); }, option.target);
+  return problem.empty() ? Status{} : misuse(command, problem, name);
+}
+
 // Gives every option its value.
 Status read_options(const Command& command, std::span<const std::string> words) {
-  const auto wrong = [&](std::string what, std::string where) {
-    return fail(Code::InvalidArgument, std::move(what),
-                cat("see: paceline ", command.name, " --help"), std::move(where));
-  };
-  std::vector<const Option*> given;
-  for (std::size_t i = 0; i < words.size(); ++i) {
-    const std::string& word = words[i];
-    const bool is_name = is_option_name(word);
-    const std::size_t equals = is_name ? word.find('=') : word.npos;
-    const std::string name = word.substr(0, equals);
-    const Option* const option = option_for(command, word, given);
-    if (option == nullptr) {
-      if (!is_name) return wrong("nothing more is expected here", word);
-      std::vector<std::string> known;
-      for (const Option& one : command.options) {
-        for (std::string& its : names_of(one)) known.push_back(std::move(its));
-      }
-      const std::string meant = nearest(name, known);
-      if (meant.empty()) return wrong("there is no such option", name);
-      return fail(Code::InvalidArgument, "there is no such option",
-                  cat("did you mean ", meant, "?"), name);
-    }
-    given.push_back(option);
-    if (option->takes_rest) {
-      auto& rest = *std::get<std::vector<std::string>*>(option->target);
-      rest.assign(words.begin() + static_cast<std::ptrdiff_t>(i), words.end());
-      break;
-    }
-    std::string value = word;
-    if (is_name && equals != word.npos) {
-      value = word.substr(equals + 1);
-    } else if (is_name && !needs_value(*option)) {
-      value = "";
-    } else if (is_name) {
-      if (i + 1 == words.size() || words[i + 1].starts_with("--")) {
-        return wrong("a value is missing", name);
-      }
-      value = words[++i];
-    }
-    const std::string problem =
-        std::visit([&](auto* target) { return take(value, *target); }, option->target);
-    if (!problem.empty()) return wrong(problem, is_name ? name : option->name);
+  CLI::App app;
+  app.allow_extras()->set_help_flag();
+  std::vector<const CLI::Option*> parsed;
+  for (const Option& option : command.options) parsed.push_back(declare(app, option));
+  std::vector<std::string> reversed;
+  for (const std::string& word : words) reversed.push_back(spelled_for_cli11(command, word));
+  std::ranges::reverse(reversed);
+  try {
+    app.parse(reversed);
+  } catch (const CLI::ArgumentMismatch&) {
+    return misuse(command, "a value is missing", words.back());
   }
-  for (const Option& option : command.options) {
-    if (option.is_required && std::ranges::find(given, &option) == given.end()) {
-      return wrong(cat(option.name, " is required"), command.name);
+  const std::vector<std::string> left = app.remaining();
+  const bool has_list = std::ranges::count(parsed, nullptr) != 0;
+  if (!left.empty() && is_option_name(left.front())) return unexpected_word(command, left.front());
+  const Option* missing = nullptr;
+  for (std::size_t i = 0; i < parsed.size(); ++i) {
+    const Option& option = command.options[i];
+    const std::vector<std::string>& values = parsed[i] ? parsed[i]->results() : left;
+    if (!missing && option.is_required && values.empty()) missing = &option;
+    if (option.takes_rest) {
+      const auto rest = words.last(left.size());  // The script gets the original spelling.
+      std::get<std::vector<std::string>*>(option.target)->assign(rest.begin(), rest.end());
+      continue;
+    }
+    for (const std::string& value : values) {
+      if (auto ok = store_value(command, option, typed_name(option, words), value); !ok) return ok;
     }
   }
-  return {};
+  if (!left.empty() && !has_list) return unexpected_word(command, left.front());
+  return missing ? misuse(command, cat(missing->name, " is required"), command.name) : Status{};
 }
 
 // `words` are those after kCompleteCommand.

@@ -8,7 +8,8 @@
 #include <vector>
 
 // `paceline` and `paceline-lab` share this parser. It derives help, errors and exit codes from a
-// table of commands.
+// table of commands. CLI11 matches the words to the options. It compiles slowly, so only app.cc
+// includes it.
 namespace paceline::cli {
 
 // An option whose value may be left out: "--open" or "--open=VALUE".
