@@ -99,8 +99,6 @@ void Coordinator::on(const Received& received) {
       if (is_server) from_server(from.index, message);
     } else if constexpr (requires { from_server(from.index, message, payload); }) {
       if (is_server) from_server(from.index, message, payload);
-    } else if constexpr (requires { from_worker(worker, message, payload); }) {
-      if (is_worker) from_worker(worker, message, payload);
     } else if constexpr (requires { from_worker(worker, message); }) {
       if (is_worker) return from_worker(worker, message);
     }

@@ -1,12 +1,10 @@
 #include "paceline/core/ps/coordinator/training.h"
 
 #include <algorithm>
-#include <cmath>
 #include <utility>
 
 #include "paceline/base/check.h"
 #include "paceline/base/text.h"
-#include "paceline/core/ps/coordinator/clipping.h"
 #include "paceline/core/ps/decision_json.h"
 
 namespace paceline::core::ps {
@@ -42,7 +40,7 @@ Training::Training(Parts parts, RunState state)
                " servers, ", roster_.parameter_count(), " parameters, ",
                ledger_.in_units(ledger_.samples()), " ", options_.unit()));
   if (const auto& policy = state.policy) {
-    behind_ = {policy->behind, version_};
+    update_rule_.resume(policy->behind, version_);
     feed(sync::Resumed{policy->superstep});
   }
 }
@@ -134,7 +132,7 @@ void Training::apply(std::vector<PendingPush> pushes, protocol::Decide& decide) 
   // which.
   std::ranges::sort(pushes, {},
                     [](const PendingPush& push) { return std::pair(push.first.begin, push.id); });
-  decide.updates.push_back(make_update(pushes));
+  decide.updates.push_back(update_rule_.make(pushes, assignment_->weigh(pushes)));
   compare_with_one_machine(decide.updates.back());
   metrics_.applied(pushes, assignment_->settle(pushes), version_);
   metrics_.set_progress(++version_, ledger_);
@@ -151,45 +149,6 @@ void Training::compare_with_one_machine(const protocol::Update& update) {
     add_reason(metrics_.stats().pushes.differences,
                {"policy", "the policy has applied parts of a batch one by one"});
   }
-}
-
-// If an update has m samples of a superstep that was planned to have M, it moves the model by m/M
-// of a step. No update moves the model further than a whole superstep would.
-protocol::Update Training::make_update(std::span<const PendingPush> pushes) {
-  const double done = static_cast<double>(ledger_.applied_count() + ledger_.skipped_count()) /
-                      static_cast<double>(std::max<std::uint64_t>(ledger_.samples(), 1));
-  const double lr = optim::lr_at(options_.schedule, options_.lr, std::min(done, 1.0));
-  metrics_.stats().lr = lr;
-  const Weights weights = assignment_->weigh(pushes);
-  const double share = std::min(weights.share, 1.0);
-  const double rate = options_.lr_scale == optim::LrScale::PerSample ? share : 1;
-  protocol::Update update{.weight = weights.total,
-                          .largest = weights.largest,
-                          .lr = static_cast<float>(lr * rate),
-                          .share = static_cast<float>(share),
-                          .weights = weights.each};
-  // A part's gradient is noisier than that of its batch, so Adam divides it by more. Adam's rate
-  // therefore falls only with the root of the share (Malladi et al., "On the SDEs and Scaling Rules
-  // for Adaptive Gradient Algorithms", 2022).
-  if (roster_.split().is_split() && rate > 0)
-    update.adam_gain = static_cast<float>(1 / std::sqrt(rate));
-  add_clipping(update, pushes);
-  for (const PendingPush& push : pushes) {
-    update.pushes.push_back(push.id);
-    behind_.note(static_cast<double>(ledger_.applied_count() - push.samples_applied) /
-                 static_cast<double>(push.first.planned));
-  }
-
-  const optim::OptimizerConfig& optimizer = options_.optimizer;
-  // The run does not correct the momentum of the workers' own optimizers.
-  if (optimizer.name != "sgd" || share == 0 || roster_.has_workers_optimizers()) return update;
-  const auto momentum =
-      optim::scale_momentum(options_.momentum_scale, optimizer.momentum, optimizer.nesterov,
-                            {.share = share, .rate = rate, .behind = behind_.value()});
-  if (momentum) {
-    update.momentum = {momentum->carried, momentum->displaced, momentum->kept, momentum->entered};
-  }
-  return update;
 }
 
 void Training::leave_out_outliers(std::vector<PendingPush>& pushes, protocol::Decide& decide) {
@@ -257,7 +216,8 @@ void Training::send_lease(WorkerId id) { out_.send(worker_node(id), leases_.mess
 // ---- numbered decisions ----
 
 protocol::RunProgress Training::progress() const {
-  return ledger_.progress({.superstep = strategy_.policy().superstep(), .behind = behind_.value()});
+  return ledger_.progress(
+      {.superstep = strategy_.policy().superstep(), .behind = update_rule_.mean_staleness()});
 }
 
 void Training::publish(protocol::Decide decide) {

@@ -12,6 +12,7 @@
 #include "paceline/core/ps/coordinator/leases.h"
 #include "paceline/core/ps/coordinator/metrics.h"
 #include "paceline/core/ps/coordinator/quarantine.h"
+#include "paceline/core/ps/coordinator/update_rule.h"
 
 namespace paceline::core::ps {
 
@@ -95,7 +96,6 @@ class Training {
   void apply(const sync::Apply& apply, protocol::Decide& decide);
   void apply(std::vector<PendingPush> pushes, protocol::Decide& decide);
   void compare_with_one_machine(const protocol::Update& update);
-  protocol::Update make_update(std::span<const PendingPush> pushes);
   void leave_out_outliers(std::vector<PendingPush>& pushes, protocol::Decide& decide);
   void note_contributions(const sync::Decision& decision);
   void drop(const PushId& push, protocol::Decide& decide);
@@ -128,7 +128,7 @@ class Training {
   std::unique_ptr<Assignment> assignment_;
   Leases leases_;
   PushTracker pushes_;
-  optim::MeanStaleness behind_;  // in supersteps
+  UpdateRule update_rule_{options_, roster_, ledger_, metrics_.stats()};
   Quarantine quarantine_;
 
   std::deque<Event> events_;  // The first one is being decided.
