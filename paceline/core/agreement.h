@@ -8,6 +8,10 @@
 #include "paceline/core/run_stats.h"
 #include "paceline/protocol/messages.h"
 
+// Each machine has its own copy of the script, the data and the packages. A worker with other data
+// or another learning rate still sends gradients of the right shape, so it would change the result
+// without any error. Each worker therefore states facts about its setup when it joins.
+//
 // Both coordinators compare each worker that joins with the run's first one. A fact counts only if
 // both workers state it, and if neither accepts differences in its topic.
 namespace paceline::core {

@@ -13,6 +13,10 @@
 #include "paceline/core/batch_split.h"
 #include "paceline/protocol/messages.h"
 
+// The weights alone are not enough to resume a run. Without the optimizer's state the next steps
+// would differ, and without the settled positions the run would repeat or miss samples. This file
+// has the form in memory, which both engines and the simulator use. store/checkpoint.h has the
+// files.
 namespace paceline::core {
 
 // A checkpoint is the state of a run after one of its decisions. A run can go on from it with any

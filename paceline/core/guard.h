@@ -9,6 +9,9 @@
 
 #include "paceline/core/alerts.h"
 
+// A bad GPU can compute gradients that are finite and huge. One such update ruins the model, and
+// the run would still end with code 0. A threshold alone does not help, because a rare sample gives
+// a healthy worker a huge gradient too.
 namespace paceline::core {
 
 // Keeps the garbage of one bad machine out of the model (ADR 16).

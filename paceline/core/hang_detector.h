@@ -6,6 +6,9 @@
 #include "paceline/core/outbox.h"
 #include "paceline/core/run_stats.h"
 
+// A worker's heartbeats come from another thread than its script. So they go on while the script is
+// stuck, for example in a deadlocked DataLoader, and silence never reveals the hang. A plain
+// timeout would also end healthy scripts, because a load or an evaluation may take minutes.
 namespace paceline::core {
 
 // Tells a script that hangs from one that works for long, by the Activity in its heartbeats. The

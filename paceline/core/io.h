@@ -16,6 +16,10 @@
 #include "paceline/core/machine.h"
 #include "paceline/protocol/messages.h"
 
+// The hard bugs of a distributed run depend on the order of messages, timeouts and deaths. A live
+// test rarely meets such an order, and cannot repeat it. So no role touches a socket, a clock or a
+// file, and the simulator can replay any of its runs from a seed.
+//
 // This file defines the inputs and outputs of a role. A role is a pure state machine:
 //
 //   Outputs step(Time now, const Input& input)

@@ -9,6 +9,11 @@
 
 #include "paceline/core/io.h"
 
+// A leader that is cut off does not learn that the other hosts have elected a new one. Its
+// coordinator would go on, and the run would have two histories. So a coordinator acts only during
+// a lease, in which no other host can lead. Leased wraps the coordinator of either engine, and
+// holds its inputs back while it has no lease. The coordinators therefore know nothing of
+// elections.
 namespace paceline::core {
 
 // Keeps the inputs of a frozen coordinator. It drops what peers send again anyway.

@@ -10,6 +10,10 @@
 #include "paceline/core/outbox.h"
 #include "paceline/core/run_stats.h"
 
+// Machines need different times to start their scripts. If training began with the first ready
+// worker, a short run could end before the others arrive. If it waited for all, one broken machine
+// would block it. So the run counts the ready machines, and waits for a limited time. This quorum
+// has nothing to do with the majority that elects a leader.
 namespace paceline::core {
 
 // Decides whether a run has the machines for its first step. Both coordinators ask it once their

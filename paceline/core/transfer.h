@@ -6,6 +6,9 @@
 
 #include "paceline/core/outbox.h"
 
+// A script's state may have gigabytes. As one message it would need that memory on both sides, and
+// the link's heartbeats would wait behind it until the peer seems dead.
+//
 // A transfer moves a large payload over a link, after a message that gives its number and its size:
 //
 //   Sender --Chunk--> Receiver --ChunksTaken--> Sender

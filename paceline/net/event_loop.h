@@ -14,6 +14,10 @@ class io_context;
 
 namespace paceline::net {
 
+// Messages, timers and finished computations arrive at the same time, but a role takes one input at
+// a time. So one thread runs them all in turn, and other threads post tasks to it. The role then
+// needs no lock. A task must not block, because all links of the process would wait with it.
+//
 // The loop's thread owns the sockets, timers and role of a process. Only this thread may call
 // functions that end in _on_loop, except while run() is not running. Any thread may call the
 // others.

@@ -14,6 +14,10 @@
 #include "paceline/base/time.h"
 #include "paceline/net/identity.h"
 
+// People join from networks with firewalls and address translation. They cannot open a port for
+// each process, and processes move when a host is lost. An open port also lets strangers in, unless
+// somebody checks who calls.
+//
 // Each agent has one gateway, which owns the host's port (ADR 10). All its TCP connections use TLS
 // 1.3, and carry one of three things:
 //

@@ -10,6 +10,10 @@
 
 namespace paceline::net {
 
+// All processes of a run share one secret, so the secret does not show which host a process is on.
+// Without a further check, any host could pose as the coordinator, and a replaced server could go
+// on talking. So both gateways compare each link with the map.
+//
 // The relay carries links between the processes of this host and those of other hosts. It reads a
 // link's hello, and then only copies bytes. Invariants:
 //   (1) by the present routes, one node of each link belongs here, and the other one belongs to the

@@ -15,6 +15,10 @@
 #include "paceline/protocol/handshake.h"
 #include "paceline/protocol/messages.h"
 
+// Roles send messages to nodes. Sockets carry bytes, break at any point, and do not say which node
+// has connected. The transport frames the messages, makes each peer prove the job's secret, and
+// dials again after a break. It turns every trouble of a link, such as a stalled peer or a full
+// queue, into one event: the link is down. Otherwise each role would need a recovery for each kind.
 namespace paceline::net {
 
 struct TransportOptions {

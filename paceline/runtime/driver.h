@@ -18,6 +18,11 @@
 #include "paceline/runtime/compute.h"
 #include "paceline/runtime/recorder.h"
 
+// A role only returns what should happen (core/io.h). The driver makes it happen with real sockets,
+// timers and threads, as sim/driver.h does on virtual time. Gradients and checkpoints take long, so
+// they run on other threads, and their results come back as inputs. Otherwise a busy process would
+// miss its heartbeats. Keep decisions out of the driver, because the simulator cannot test them
+// here.
 namespace paceline::runtime {
 
 // A role's outputs act on these objects, and on its links. Members that a role does not use are

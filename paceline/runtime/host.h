@@ -14,6 +14,10 @@
 #include "paceline/store/run_folder.h"
 #include "paceline/store/run_spec.h"
 
+// The agent decides what a host does, but it is pure, and cannot start a process or open a port.
+// This file is its driver. It turns signals, requests, messages and the ends of children into the
+// agent's inputs, and carries out the outputs. Slow work runs on other threads, because an agent
+// that waited for a disk would miss its heartbeats, and the other hosts would count it as lost.
 namespace paceline::runtime {
 
 // A run begins on this host.

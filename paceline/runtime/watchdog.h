@@ -10,6 +10,9 @@
 #include "paceline/base/mutex.h"
 #include "paceline/core/io.h"
 
+// The coordinator cannot see whether a quiet script works or hangs. So the script marks what it is
+// doing, and the watchdog measures whether the process and its descendants use the CPU or move
+// bytes. The heartbeats carry both facts.
 namespace paceline::runtime {
 
 // Watches the script of this process for core::HangDetector, and carries out its Interrupts.

@@ -15,6 +15,10 @@
 #include "paceline/base/result.h"
 #include "paceline/core/io.h"
 
+// A run may be killed while it writes, and a disk may fill up or damage a file. A resumed run must
+// never load half a model. It must not mistake a disk that fails for an empty one either, because
+// it would then begin at step 0.
+//
 // A checkpoint on disk is three files with the same name:
 //
 //   NAME.safetensors         the model, with its own names, shapes and types. PyTorch reads it:

@@ -11,6 +11,10 @@
 #include "paceline/base/result.h"
 #include "paceline/store/run_spec.h"
 
+// The processes of a run write its files, and other commands read them, during the run or long
+// after it. This file names them for both sides. Its functions replace a file in one step, so that
+// no reader sees half of it. They also tell a missing file from an unreadable one, so that a
+// failing disk does not look like a new run.
 namespace paceline::store {
 
 // A RunFolder names the files of one run. docs/reference/json.md describes them.

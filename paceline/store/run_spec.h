@@ -24,6 +24,9 @@ namespace paceline::core::ps {
 struct CoordinatorOptions;
 }
 
+// Many processes need a run's settings, and some start hours later or on another host. If each got
+// its own options, a forgotten one would silently change the training after a resume or a failover.
+//
 // A RunSpec is the whole description of a run. `train` and `run` make it from a file and the
 // command line, and save it as config.toml. Every process of the run, a resumed run and a new
 // leader read that file whole. The parser, the printer and docs/reference/config.md all come from

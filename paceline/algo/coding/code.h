@@ -10,6 +10,11 @@
 
 #include "paceline/base/result.h"
 
+// A sum of gradients needs every worker, so one straggler holds up the step. Leaving the straggler
+// out would change the gradient. A gradient code gives each partition to several workers, so that
+// the first answers already contain the whole sum. For example, three workers send g1/2 + g2, g2 -
+// g3 and g1/2 + g3, and any two of these give g1 + g2 + g3. The price is computation: to do without
+// any s workers, at least s + 1 must compute each partition.
 namespace paceline::coding {
 
 // n workers compute the gradients of k partitions so that any n - s of them give the sum.

@@ -10,6 +10,10 @@
 
 namespace paceline::coding {
 
+// A low rank is a property of one matrix, and a flat gradient mixes many matrices with tensors that
+// have no useful sketch. So this payload has one segment for each tensor. If one tensor's rank
+// turns out too high, only that tensor must travel again.
+//
 // The payload of consecutive tensors under a low-rank code. A linear code encodes each tensor by
 // itself, or else its sketch. Only the const methods may run beside another call.
 class LayeredWord {

@@ -16,6 +16,10 @@
 #include "paceline/algo/coding/survivor_sets.h"
 #include "paceline/base/random.h"
 
+// A code that is exact on paper may be useless in float32. Some sets of survivors need huge
+// decoding weights, which amplify the rounding of the payloads, and nothing would report the wrong
+// sum. So this file does not only decode. It measures the amplification over many sets, picks the
+// best of several random codes, and refuses a code that amplifies too much.
 namespace paceline::coding {
 
 // Holds all that decoding needs to know about a linear code. It is small even for a large encoding.

@@ -5,6 +5,9 @@
 
 #include "paceline/algo/coding/ranks.h"
 
+// The gradient of a linear layer is a sum of one outer product for each input row. With few rows
+// its rank is low, and sending the whole matrix wastes the link. Each worker could factor its own
+// gradient, but the sum of such factors is not a factor of the sum, so no code could combine them.
 namespace paceline::coding {
 
 // Largest estimated relative error at which a rebuilt matrix counts as exact.

@@ -10,6 +10,10 @@
 
 namespace paceline::sync {
 
+// A gradient of old parameters may point the wrong way. BSP never applies one, so it trains like
+// one machine with a larger batch. The price is that each superstep lasts as long as its slowest
+// worker. The other policies try to lower this price.
+//
 // Bulk Synchronous Parallel: a superstep is a list of batches, one for each worker. When all
 // batches are computed, the mean of their gradients is one update. Every worker starts the next
 // superstep from that update.

@@ -5,6 +5,9 @@
 
 #include "paceline/algo/sync/ssp.h"
 
+// SSP stops a fast worker at a fixed bound, even if the slowest worker has only just begun a long
+// step. The fast worker then waits for that whole step. DSSP takes a range of bounds. It predicts
+// the next pushes of both workers, and stops the fast one where the wait is shortest.
 namespace paceline::sync {
 
 // Holds the time of a worker's last push and the predicted duration of its next steps.

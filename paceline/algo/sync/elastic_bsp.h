@@ -8,6 +8,10 @@
 
 namespace paceline::sync {
 
+// BSP and SSP make all workers take about the same number of steps, so a worker that is always slow
+// sets the pace. ASP lets each worker run at its own pace, but never brings all of them back to one
+// version. ElasticBSP keeps the barriers, and drops the equal number of steps.
+//
 // Elastic Bulk Synchronous Parallel works like BSP, but a superstep gives fast workers more steps
 // than slow ones. So all workers reach the barrier at about the same time.
 //

@@ -8,6 +8,10 @@
 #include "paceline/base/ids.h"
 #include "paceline/base/time.h"
 
+// Unequal workers force a choice. Waiting for all of them wastes the time of the fast ones, and
+// never waiting applies gradients of old parameters. Each policy is one answer to this choice. It
+// sees only the four events below, and no tensor, sample or message. So a policy stays about as
+// short as its paper's algorithm, and a test can drive it with a list of events.
 namespace paceline::sync {
 
 // A worker joins or rejoins the run.

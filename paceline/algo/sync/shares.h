@@ -6,6 +6,10 @@
 #include <span>
 #include <vector>
 
+// With equal parts, each step lasts as long as the slowest worker needs. Parts in proportion to
+// samples per second are not right either, because a step also has a fixed time that does not
+// shrink with its part. So StepTimer learns both times of each worker, and divide() uses them.
+//
 // This file divides a batch among unequal workers so that they end together.
 //
 // Source: the model of a step's time is that of Cannikin (Nie et al. 2024, arXiv 2402.05302).

@@ -8,6 +8,10 @@
 
 namespace paceline::sync {
 
+// Under BSP each short delay stops all workers, and under ASP a gradient may be arbitrarily stale.
+// SSP absorbs short delays, and still bounds the staleness. It does not help against a worker that
+// is always slow: once the others reach the bound, they run at that worker's pace.
+//
 // Stale Synchronous Parallel: each push is applied at once. A worker waits while it is more than
 // `staleness` steps ahead of the slowest one.
 //

@@ -9,6 +9,10 @@
 #include "paceline/base/result.h"
 #include "paceline/base/time.h"
 
+// A barrier at an arbitrary time finds most workers in the middle of a step, and the others must
+// wait for them. But at some times all workers end a step almost together. Trying every combination
+// of R steps of n workers to find such a time would take R^n tries.
+//
 // ZipLine chooses the barrier of the next superstep. It gets the predicted end times of each
 // worker's steps. It chooses one end for each worker, so that the first and the last chosen end lie
 // as close together as possible. No worker waits longer than that distance.

@@ -8,6 +8,11 @@
 
 #include "paceline/core/agent/io.h"
 
+// Somebody must start a run's processes, restart them, and move them when a host is lost. A single
+// launcher would take the run with it when its own host fails. So each host runs the same agent
+// (ADR 18). The agents elect a leader, which plans a map of all processes. Each agent makes its own
+// processes match the committed map, and reports their state. It reports state and not events, so a
+// lost report or a new leader needs no special case.
 namespace paceline::core::agent {
 
 enum class Backups : std::uint8_t {

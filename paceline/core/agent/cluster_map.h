@@ -11,6 +11,10 @@
 #include "paceline/core/engine.h"
 #include "paceline/core/machine.h"
 
+// A command such as "start server 2" may be lost, and a new leader would not know which commands
+// have arrived. So the hosts share a description of the wanted state. A host that has missed some
+// changes needs only the newest one.
+//
 // The map says which hosts a run has, and where each process belongs. The leader changes it, a
 // majority commits it, and each agent makes its own processes match it (ADR 18).
 namespace paceline::core::agent {

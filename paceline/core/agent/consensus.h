@@ -12,6 +12,10 @@
 #include "paceline/base/time.h"
 #include "paceline/core/agent/consensus_messages.h"
 
+// A host cannot tell a dead leader from a cut network. If each host took over when the leader falls
+// silent, both sides of a cut would train their own model. So a leader needs the votes of a
+// majority, which only one side can have. A run of two hosts may do without, because a majority of
+// two would survive no loss.
 namespace paceline::core::agent {
 
 struct ConsensusOptions {

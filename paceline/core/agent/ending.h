@@ -8,6 +8,10 @@
 
 namespace paceline::core::agent {
 
+// A host that simply exits may take a shard, the newest model or the majority's last vote with it.
+// A host that waits for the others may never exit. So a host first hands over or saves what it has,
+// within deadlines.
+//
 // Ending decides when this host's agent exits, and with which code. The run may be over, the host
 // may leave a run that goes on, or it may have waited too long for a leader.
 //

@@ -12,6 +12,10 @@
 #include "paceline/core/ps/coordinator/worker_slots.h"
 #include "paceline/core/run_stats.h"
 
+// A push may stand for a whole batch, a part of one, or partitions that other workers compute too.
+// That changes what a worker leases, how much its push weighs, and which samples an update settles.
+// The three answers must fit together, or samples count twice. So one Assignment gives all three,
+// and Training calls it in the same way for each kind of push.
 namespace paceline::core::ps {
 
 // The weights of one update's pushes, for its protocol::Update.

@@ -7,6 +7,9 @@
 #include "paceline/core/ps/coordinator/decision_log.h"
 #include "paceline/core/ps/coordinator/strategy.h"
 
+// The shards lie on several servers, and change with each update. A separate request would reach
+// the servers at different versions, and save a model that never existed. So the request travels
+// inside a decision, and training need not pause.
 namespace paceline::core::ps {
 
 // Collects checkpoints, and has them written. A checkpoint is the state after one numbered

@@ -179,7 +179,8 @@ void Coordinator::advance() {
   if (const std::optional<Stop> outcome = shutdown_->outcome()) finish(*outcome);
 }
 
-// Each change may lead to an update, and so to further changes.
+// This loops, because a worker that leaves or joins may complete an update. That update may expel
+// or free another worker.
 void Coordinator::follow_quarantine() {
   Quarantine& quarantine = training_->quarantine();
   while (!training_->ending()) {
@@ -346,7 +347,8 @@ void Coordinator::lose_server(const std::string& why, Successor successor) {
 
 // ---- time ----
 
-// The coordinator was frozen since its last step. No wait counts that time.
+// The coordinator was frozen since its last step. No wait counts that time, because the coordinator
+// could hear nobody, and would now give up on healthy processes.
 void Coordinator::on(const LeaseRenewed&) {
   const Duration lost = out_.now() - stats().now;
   roster_.forgive_silence(out_.now());

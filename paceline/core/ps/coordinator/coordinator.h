@@ -11,6 +11,10 @@
 #include "paceline/core/ps/coordinator/shutdown.h"
 #include "paceline/core/ps/coordinator/startup.h"
 
+// Each server sees only its shard, and each worker only its step. Somebody must decide for all of
+// them who is in the run, who trains which samples, and in which order pushes count. Otherwise the
+// shards would belong to different models (ADR 1). The coordinator decides from small reports, and
+// no gradient passes through it. ../README.md follows one push.
 namespace paceline::core::ps {
 
 // Leads a run. It checks who sent each input, and passes the input to the part that it concerns.

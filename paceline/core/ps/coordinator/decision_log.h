@@ -9,6 +9,10 @@
 
 namespace paceline::core::ps {
 
+// Two pushes may reach two servers in different order, and a broken link may lose a decision.
+// Servers that applied whatever arrives would end with shards of different models. So a server
+// accepts only the decision with the next number, and the coordinator repeats what a server lacks.
+//
 // The log numbers a run's decisions, and holds each until every server has carried it out.
 //
 // Invariants: (1) a decision once numbered never changes; (2) a server that lacks one gets it

@@ -11,6 +11,9 @@
 #include "paceline/core/ps/coordinator/options.h"
 #include "paceline/core/ps/coordinator/roster.h"
 
+// A frozen process or a host without power closes no connection. Under BSP all workers would wait
+// for it for ever. So silence counts as a failure. Workers and servers have different limits:
+// another worker can take a worker's samples, but a server may hold the only copy of its shard.
 namespace paceline::core::ps {
 
 // Pings every process, and names those that have been silent for too long or cannot read what they

@@ -8,6 +8,10 @@
 #include "paceline/base/ids.h"
 #include "paceline/protocol/messages.h"
 
+// If each worker had a fixed range of the data, a fast worker would run out early, and a dead
+// worker's samples would never be trained. So workers lease samples from one stream as they go (ADR
+// 8). A lease whose push does not count comes back, and goes out again. Each decision carries the
+// settled ranges, so a new coordinator can rebuild the ledger from the servers.
 namespace paceline::core::ps {
 
 // A batch is a range of positions of the run's stream (sample_order.h) that are computed together.

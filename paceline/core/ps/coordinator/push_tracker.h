@@ -10,6 +10,10 @@
 #include "paceline/core/ps/coordinator/ledger.h"
 #include "paceline/core/ps/coordinator/server_set.h"
 
+// A push travels as one message for each server, and its worker may die between two of them.
+// Applying such a push would change only some shards. So the tracker collects the servers' reports,
+// and a push is complete only when all servers hold it. The policy never hears of an incomplete
+// push (promise 2).
 namespace paceline::core::ps {
 
 // A push that the policy has released and has not decided.

@@ -10,6 +10,10 @@
 #include "paceline/core/ps/coordinator/metrics.h"
 #include "paceline/core/ps/coordinator/run_state.h"
 
+// A coordinator may die while the servers still have the newest model. Going back to a checkpoint
+// would lose all updates since then. But the servers may stand at different decisions, because the
+// last ones have reached only some of them. So each server keeps its last decisions, and the new
+// coordinator brings all servers up to the furthest one.
 namespace paceline::core::ps {
 
 // Finds out where the run stands, before anything is trained. The best source is the servers, if an

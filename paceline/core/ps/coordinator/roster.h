@@ -14,6 +14,9 @@
 #include "paceline/core/ps/push/codes.h"
 #include "paceline/protocol/messages.h"
 
+// Processes start in any order, die and come back, and the coordinator has no model of its own. So
+// the roster learns the model from the first worker, and gives each stay of a worker a number, its
+// incarnation. Without that number, a late message of a dead process could count for its successor.
 namespace paceline::core::ps {
 
 struct RosterOptions {

@@ -77,6 +77,8 @@ void Training::feed(Event what) {
   events_.clear();
 }
 
+// The order matters. Updates come first, so that released workers start from the new version. Drops
+// and cancellations come before releases, so that their samples can go out again at once.
 void Training::carry_out(const sync::Event& event, const sync::Decision& decision) {
   protocol::Decide decide;
   const bool has_updates = !decision.apply.empty();
@@ -161,7 +163,8 @@ void Training::leave_out_outliers(std::vector<PendingPush>& pushes, protocol::De
   }
 }
 
-// Runs before the samples of dropped pushes return to the ledger.
+// Call it before the samples of dropped pushes return to the ledger. Afterwards a ledger that has
+// run out would seem to have free samples.
 void Training::note_contributions(const sync::Decision& decision) {
   const bool is_supplied = ledger_.has_free();
   if (is_supplied && !decision.apply.empty()) metrics_.stats().supplied_until = out_.now();
@@ -429,7 +432,8 @@ void Training::tick(ExitCode failure) {
   }
 }
 
-// The worker that is held back counts as awaited. Another awaited one may be starting again.
+// A worker in quarantine waits for others to train its samples, so it would wait for ever if no
+// other worker is left. It counts as awaited itself. Only a second awaited worker may still come.
 void Training::watch_the_quarantine(ExitCode failure) {
   if (roster_.ready_count() > 0) staffed_at_ = out_.now();
   const bool may_come =

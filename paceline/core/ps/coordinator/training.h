@@ -14,6 +14,10 @@
 #include "paceline/core/ps/coordinator/quarantine.h"
 #include "paceline/core/ps/coordinator/update_rule.h"
 
+// A policy knows only that workers join, push and leave. A real run also has samples, several
+// servers, repeated messages and workers that die in the middle of a push. Training translates
+// between the two: feed() gives the policy one event, and carry_out() acts on the answer. Without
+// it, each policy would have to handle all these faults itself.
 namespace paceline::core::ps {
 
 // How a worker leaves the run.

@@ -18,6 +18,10 @@
 #include "paceline/core/ps/push/trainer.h"
 #include "paceline/protocol/messages.h"
 
+// A gradient code changes what a worker computes and how a server gets the mean. It does not change
+// how pushes are held, repeated and decided. The two interfaces here keep these matters apart.
+// Otherwise each code would need its own worker and server, with all their handling of faults.
+//
 // A push is what a worker sends to the servers for one step, with one payload for each shard. It is
 // one gradient or a coded sum of gradients (coded/). Each kind has a PushMaker for
 // the worker and a PushMerger for the server.

@@ -7,6 +7,10 @@
 
 namespace paceline::core::ps {
 
+// Only a server has the newest parameters and optimizer state of its shard. Without a backup, its
+// death sends the whole run back to a saved model. A backup that lags is not enough, because the
+// other shards cannot undo the updates that it has missed.
+//
 // A ReplicatedServer keeps a second process, the backup, in step with a Server. It forwards each
 // push and decision to the backup, and holds back the server's answers until the backup has them.
 // If the server dies, the backup takes its place. The others only see a link that broke and is

@@ -138,7 +138,8 @@ HeldPush* Server::find(const PushId& push) {
   return worker == nullptr ? nullptr : worker->find(push);
 }
 
-// The push is decided, so the server will never hold it again.
+// The server remembers that the push is decided. A copy may still be on its way, and no further
+// decision would free it.
 void Server::forget(const PushId& push) {
   WorkerPushes& worker = workers_[push.worker];
   held_count_ -= std::erase_if(worker.held, [&](const HeldPush& h) { return h.push == push; });
@@ -265,7 +266,8 @@ void Server::take(NodeId from, const protocol::Decide& decide) {
   if (carry_out(decide)) follow();
 }
 
-// A Held message carries the same news.
+// Each Held message also acknowledges the decisions so far. So the server sends Decided only on a
+// tick, or when the coordinator repeats a decision.
 void Server::tell_decided() {
   told_ = decided_;
   send(kCoordinator, protocol::Decided{decided_, repeated_});
@@ -291,6 +293,7 @@ bool Server::carry_out(const protocol::Decide& decide) {
     serve(recipient);
   }
   decided_ = decide.number;
+  // If the coordinator dies now, another server may lack this decision, and must get it from here.
   last_.push_back(decide);
   while (last_.size() > 1 && last_.front().number <= decide.done) last_.pop_front();
   return true;
@@ -309,7 +312,8 @@ bool Server::recode(const protocol::Coding& coding) {
   return merger.has_value();
 }
 
-// A coordinator that takes over needs all of this.
+// The coordinator may be a new one, which knows only what the servers tell it. So the server
+// repeats its position, its last decisions and its reports.
 void Server::introduce() {
   introduce_state();
   for (HeldPush* held : held_in_order()) {

@@ -14,6 +14,10 @@
 #include "paceline/core/ps/push/push.h"
 #include "paceline/core/ps/server/parameter_shard.h"
 
+// With one server, all gradients and parameters would cross one link. So the model may be cut into
+// shards, each with its own server. The shards must still make the same updates in the same order.
+// A server therefore never applies a push when it arrives. It reports the push, and waits for the
+// coordinator's numbered decision, which also says who gets the new parameters (ADR 1).
 namespace paceline::core::ps {
 
 struct ServerOptions {

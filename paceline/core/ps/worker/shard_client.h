@@ -9,6 +9,9 @@
 #include "paceline/base/result.h"
 #include "paceline/core/outbox.h"
 
+// A broken link loses messages, so the worker must repeat them. But a push is as large as a shard.
+// Repeating it after a timeout would fill a slow link with copies. So the worker first sends a
+// small question. A link keeps its order, so the answer shows whether the payload was lost (ADR 2).
 namespace paceline::core::ps {
 
 // A worker's links to the servers. They outlive its incarnations.

@@ -14,6 +14,10 @@
 #include "paceline/core/ps/worker/shard_client.h"
 #include "paceline/core/ps/worker/step_runner.h"
 
+// A step needs a lease from the coordinator and parameters from every server. These arrive in any
+// order, or not at all. The worker collects them, and hands the step to a compute thread. If it
+// computed the step itself, it could answer no ping meanwhile, and a slow worker would seem dead.
+// It knows no policy: a worker that must wait simply gets no parameters.
 namespace paceline::core::ps {
 
 struct WorkerOptions {
