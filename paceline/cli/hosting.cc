@@ -170,7 +170,7 @@ HostResult run_agent(Hosting& hosting, const store::RunFolder& folder, const Ses
        .paceline = os::program_folder() + "/paceline",
        .run = hosting.run,
        .admission = std::move(hosting.admission),
-       .guard = session.guard,
+       .supervisor = session.supervisor,
        .began = session.began,
        .on_notice = notify,
        .on_frame = on_frame,
@@ -297,13 +297,14 @@ void finish(const Hosting& hosting, const HostResult& result, monitor::Monitor& 
 
 // A scheduler never restarts a process that has exited with 0. So that code must mean that the
 // whole job has finished, and each host waits as long as the main script lives.
-ExitCode leave_job(JobFolder& job, const std::string& run, const HostResult& result, int guard) {
+ExitCode leave_job(JobFolder& job, const std::string& run, const HostResult& result,
+                   int supervisor) {
   if (const Status noted = result.has_finished ? job.finish(run) : Status{}; !noted)
     notify(to_string(noted.error()));
   job.leave();
   if (result.has_finished || result.exit_code != ExitCode::Ok) return result.exit_code;
   while (job.has_other_hosts() && !job.is_finished() && job.newest_run() == run) {
-    if (!pause_unless_stopped(guard)) break;
+    if (!pause_unless_stopped(supervisor)) break;
   }
   if (job.is_finished()) return ExitCode::Ok;
   notify("the job has not finished. It goes on when it starts again");
@@ -332,7 +333,7 @@ int run_planned(Hosting hosting, const Session& session) {
   finish(hosting, result, session.monitor);
   for (const std::string& refusal : result.refusals) notify(refusal);
   const ExitCode code =
-      hosting.job ? leave_job(*hosting.job, run, result, session.guard) : result.exit_code;
+      hosting.job ? leave_job(*hosting.job, run, result, session.supervisor) : result.exit_code;
   if (code == ExitCode::Ok && !hosting.last_notice.empty()) notify(hosting.last_notice);
   return to_int(code);
 }
@@ -340,9 +341,9 @@ int run_planned(Hosting hosting, const Session& session) {
 }  // namespace
 
 int host_run(const std::function<Result<Hosting>(const Session&)>& plan, bool json) {
-  return guarded_with_terminal([&](int guard) {
+  return supervised_with_terminal([&](int supervisor) {
     monitor::Monitor monitor;
-    const Session session{guard, monitor, std::chrono::steady_clock::now()};
+    const Session session{supervisor, monitor, std::chrono::steady_clock::now()};
     auto hosting = plan(session);
     const int exit_code =
         hosting ? run_planned(std::move(*hosting), session) : report_error(hosting.error(), json);
@@ -351,9 +352,9 @@ int host_run(const std::function<Result<Hosting>(const Session&)>& plan, bool js
   });
 }
 
-bool pause_unless_stopped(int guard) {
+bool pause_unless_stopped(int supervisor) {
   return !os::await_stop_signal(std::chrono::milliseconds(250)) &&
-         (guard == 0 || os::parent_process() == guard);
+         (supervisor == 0 || os::parent_process() == supervisor);
 }
 
 Result<runtime::NewRun> open_run(const OpenArgs& args) {

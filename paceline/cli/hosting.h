@@ -18,7 +18,7 @@ namespace paceline::cli {
 
 // A Session lasts as long as one of these commands.
 struct Session {
-  int guard = 0;  // See runtime::HostOptions.
+  int supervisor = 0;  // See runtime::HostOptions.
   monitor::Monitor& monitor;
   std::chrono::steady_clock::time_point began;
 };
@@ -37,11 +37,11 @@ struct Hosting {
   std::string report = {};              // File for a copy of the report.
   bool json = false;
 };
-// Calls `plan` under guarded_with_terminal(). Then it makes the run's folder, runs the agent to its
-// end, and tells the user the result. Returns the exit code.
+// Calls `plan` under supervised_with_terminal(). Then it makes the run's folder, runs the agent to
+// its end, and tells the user the result. Returns the exit code.
 int host_run(const std::function<Result<Hosting>(const Session&)>& plan, bool json = false);
-// Waits for a moment. Returns false after a stop signal, or if the guard has died.
-bool pause_unless_stopped(int guard);
+// Waits for a moment. Returns false after a stop signal, or if the supervisor has died.
+bool pause_unless_stopped(int supervisor);
 
 // Returns where a new run listens. The user may choose port and token in PACELINE_JOIN, so that all
 // machines can start with the same variable.

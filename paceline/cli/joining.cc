@@ -30,7 +30,7 @@ Result<Admission> ask_each_address(const Joining& joining) {
 }
 
 // Asks until the run answers, or the time is up.
-Result<Admission> await_admission(const Joining& joining, double seconds, int guard) {
+Result<Admission> await_admission(const Joining& joining, double seconds, int supervisor) {
   const auto began = std::chrono::steady_clock::now();
   std::set<std::string> told;
   while (true) {
@@ -53,7 +53,7 @@ Result<Admission> await_admission(const Joining& joining, double seconds, int gu
       // Waiting may never help if the run cannot be reached.
       if (joining.is_token_typed && !error.fix.empty()) notify(error.fix);
     }
-    if (!pause_unless_stopped(guard)) {
+    if (!pause_unless_stopped(supervisor)) {
       return fail(Code::Cancelled, "stopped while this machine waited for the run");
     }
   }
@@ -131,7 +131,7 @@ Result<Hosting> join_run(Joining joining, const ScriptArgs& args, const Script& 
     return fits = own_spec(of_run, args, script).map([](const store::RunSpec&) {});
   };
   const double seconds = with_own_setting(args, "cluster.join_timeout").cluster.join_timeout;
-  auto admission = await_admission(joining, seconds, session.guard);
+  auto admission = await_admission(joining, seconds, session.supervisor);
   if (!admission) return fail(fits ? admission.error() : fits.error());
   auto config = own_spec(admission->config, args, script);
   if (!config) return fail(config.error());

@@ -36,7 +36,9 @@ void Relay::start() {
   thread_ = std::thread([this] { run(); });
 }
 
-Relay::ChildEnds Relay::leave_to_guard() { return {std::move(blocks_out_), terminal_->release()}; }
+Relay::ChildEnds Relay::leave_to_supervisor() {
+  return {std::move(blocks_out_), terminal_->release()};
+}
 
 void Relay::run() {
   Clock::time_point next_flush;

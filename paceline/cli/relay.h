@@ -13,7 +13,8 @@
 namespace paceline::cli {
 
 // A Relay copies what the processes of a run print to the terminal, and keeps the live block below
-// it. It runs in a thread of the guard, so a terminal that blocks does not delay the guard.
+// it. It runs in a thread of the supervisor, so a terminal that blocks does not delay the
+// supervisor.
 //
 // It leaves the keyboard and the terminal's modes alone. So Ctrl+C and Ctrl+Z reach all processes.
 class Relay {
@@ -24,14 +25,14 @@ class Relay {
   // Prints the remaining output, erases the block, and gives both streams the terminal back.
   ~Relay();
 
-  // The guard calls this after the fork.
+  // The supervisor calls this after the fork.
   void start();
   struct ChildEnds {
     os::Fd blocks;    // A block is one message, and each of its lines ends with a newline.
-    os::Fd terminal;  // The child may write here only after the guard has died.
+    os::Fd terminal;  // The child may write here only after the supervisor has died.
   };
   // The child calls this after the fork, and its streams then keep the pseudo-terminal.
-  ChildEnds leave_to_guard();
+  ChildEnds leave_to_supervisor();
 
  private:
   using Clock = std::chrono::steady_clock;

@@ -74,7 +74,7 @@ class Display {
     std::fputs((blocks_.is_open() ? as_notice(line) : line + "\n").c_str(), stderr);
   }
 
-  // If the guard is busy, the block is dropped. The next frame brings another one.
+  // If the supervisor is busy, the block is dropped. The next frame brings another one.
   void send_block(const report::Json& status) {
     const auto size = os::terminal_size(os::kStandardError);
     if (!size) return;
@@ -113,21 +113,21 @@ class Display {
 
 }  // namespace
 
-int guarded_with_terminal(const std::function<int(int guard)>& run) {
+int supervised_with_terminal(const std::function<int(int supervisor)>& run) {
   std::unique_ptr<Relay> relay = can_draw_block() ? Relay::open() : nullptr;
-  if (!relay) return os::guarded(run);
-  return os::guarded(
-      [&](int guard) {
-        if (guard == 0) {  // Nobody would relay the output.
+  if (!relay) return os::supervised(run);
+  return os::supervised(
+      [&](int supervisor) {
+        if (supervisor == 0) {  // Nobody would relay the output.
           relay.reset();
-          return run(guard);
+          return run(supervisor);
         }
-        Relay::ChildEnds ends = relay->leave_to_guard();
+        Relay::ChildEnds ends = relay->leave_to_supervisor();
         relay.reset();
         Display::instance().draw_through(std::move(ends.blocks));
-        const int exit_code = run(guard);
-        // A guard that was killed has left the block below the shell's prompt.
-        if (os::parent_process() != guard) os::write_all(ends.terminal.get(), "\033[J");
+        const int exit_code = run(supervisor);
+        // A supervisor that was killed has left the block below the shell's prompt.
+        if (os::parent_process() != supervisor) os::write_all(ends.terminal.get(), "\033[J");
         return exit_code;
       },
       [&] { relay->start(); });

@@ -8,12 +8,12 @@
 // `run`, `join` and `train` show their run on standard error. A terminal gets a live block below
 // all other output. Files, pipes and notebooks get a plain line now and then.
 //
-// Only the guard process writes to the terminal. The agent and the script write to a
-// pseudo-terminal, which the guard relays, so their output cannot interleave with the block.
+// Only the supervisor process writes to the terminal. The agent and the script write to a
+// pseudo-terminal, which the supervisor relays, so their output cannot interleave with the block.
 namespace paceline::cli {
 
-// Works like os::guarded(), and lets the guard draw the block.
-int guarded_with_terminal(const std::function<int(int guard)>& run);
+// Works like os::supervised(), and lets the supervisor draw the block.
+int supervised_with_terminal(const std::function<int(int supervisor)>& run);
 
 // Any thread of run() may call the following functions.
 

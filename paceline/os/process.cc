@@ -335,7 +335,8 @@ bool can_resolve(const std::string& host) {
   return child < 0 || waitpid(child, &status, 0) != child || status == 0;
 }
 
-int guarded(const std::function<int(pid_t guard)>& run, const std::function<void()>& in_guard) {
+int supervised(const std::function<int(pid_t supervisor)>& run,
+               const std::function<void()>& in_supervisor) {
   std::fflush(nullptr);      // Otherwise both processes would write the buffered output.
   signal(SIGCHLD, SIG_DFL);  // If SIGCHLD is ignored, waitpid() reports no children.
   sigset_t before;
@@ -343,13 +344,14 @@ int guarded(const std::function<int(pid_t guard)>& run, const std::function<void
   sigaddset(&heard, SIGCHLD);
   sigprocmask(SIG_BLOCK, &heard, &before);
   adopt_orphans();
-  const pid_t guard = getpid();
+  const pid_t supervisor = getpid();
   const pid_t child = fork();
   if (child <= 0) {
     sigprocmask(SIG_SETMASK, &before, nullptr);
-    return run(child == 0 ? guard : 0);  // If fork() has failed, the run goes on without a guard.
+    // If fork() has failed, the run goes on without a supervisor.
+    return run(child == 0 ? supervisor : 0);
   }
-  if (in_guard) in_guard();
+  if (in_supervisor) in_supervisor();
   while (true) {
     siginfo_t info{};
     const int signal = sigwaitinfo(&heard, &info);

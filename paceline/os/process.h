@@ -93,12 +93,13 @@ void adopt_orphans();
 // SIGTERM, and half a second later SIGKILL. The wait ends early once `hurries` returns true.
 void end_descendants(Duration patience, const std::function<bool()>& hurries = {});
 
-// Calls run(guard) in a child and returns its exit code. This process, the guard, only waits. If
-// the child is killed, the guard ends all processes that the child has left behind. `guard` is the
-// guard's pid, or 0 without a guard. If that process is no longer the parent, somebody has killed
-// it, and run() must end its processes itself. The caller must have only one thread. The guard
-// calls `in_guard` once the child exists.
-int guarded(const std::function<int(int guard)>& run, const std::function<void()>& in_guard = {});
+// Calls run(supervisor) in a child and returns its exit code. This process, the supervisor, only
+// waits. If the child is killed, the supervisor ends all processes that the child has left behind.
+// `supervisor` is the supervisor's pid, or 0 without a supervisor. If that process is no longer the
+// parent, somebody has killed it, and run() must end its processes itself. The caller must have
+// only one thread. The supervisor calls `in_supervisor` once the child exists.
+int supervised(const std::function<int(int supervisor)>& run,
+               const std::function<void()>& in_supervisor = {});
 
 // The stop signals are SIGINT, SIGTERM, SIGHUP and SIGUSR1, with which job schedulers warn a job.
 // Those that were ignored when this program started (by nohup, say) stay ignored.

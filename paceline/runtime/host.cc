@@ -348,7 +348,7 @@ Status Host::announce() {
 void Host::keep_house() {
   follow_the_map();
   const Time before = std::exchange(looked_around_, now());
-  if (options_.guard != 0 && os::parent_process() != options_.guard && !exit_) {
+  if (options_.supervisor != 0 && os::parent_process() != options_.supervisor && !exit_) {
     // A coordinator that sees its input close ends the run, and the other hosts should go on.
     const auto coordinator = children_.find(kCoordinator);
     if (coordinator && view_.map->hosts.size() > 1) children_.kill(*coordinator);

@@ -42,7 +42,7 @@ struct HostOptions {
   std::string paceline;
   NewRun run = {};
   std::optional<Admission> admission = {};  // If set, the host joins, and ignores `run`.
-  int guard = 0;  // Process of os::guarded() with which the host ends. 0 means no guard.
+  int supervisor = 0;  // Process of os::supervised() with which the host ends, or 0.
   std::chrono::steady_clock::time_point began;
   std::function<void(const std::string&)> on_notice;  // Shows a text to the user.
   // Gets the frames of whichever host leads, so a follower needs no poller.

@@ -115,18 +115,18 @@ class HostTest : public testing::Test {
       return WIFEXITED(status) ? WEXITSTATUS(status) : -WTERMSIG(status);
     }
   };
-  Run start(bool with_guard = false) {
+  Run start(bool with_supervisor = false) {
     int ends[2];
     EXPECT_EQ(pipe(ends), 0);  // not close-on-exec: all that the run starts gets it too
     std::fflush(nullptr);
     const pid_t pid = fork();
     if (pid == 0) {
       close(ends[0]);
-      const auto launch_here = [&](pid_t guard) {
+      const auto launch_here = [&](pid_t supervisor) {
         const auto say_it = [&](const std::string& text) {
           (void)!write(ends[1], text.data(), text.size());
         };
-        options_.guard = guard;
+        options_.supervisor = supervisor;
         options_.began = std::chrono::steady_clock::now();
         options_.on_notice = [&](const std::string& text) { say_it(text + "\n"); };
         say_it(cat(getpid(), "\n"));
@@ -135,7 +135,7 @@ class HostTest : public testing::Test {
         if (result.error) say_it(cat("error ", to_string(*result.error), "\n"));
         return to_int(result.exit_code);
       };
-      _exit(with_guard ? os::guarded(launch_here) : launch_here(0));
+      _exit(with_supervisor ? os::supervised(launch_here) : launch_here(0));
     }
     close(ends[1]);
     return {pid, os::Fd(ends[0])};
@@ -204,10 +204,10 @@ TEST_F(HostTest, HelpersOfAWorkerEndWithTheRun) {
   EXPECT_EQ(run.end(), 0);
 }
 
-TEST_F(HostTest, NobodyIsLeftWhenTheHostOrItsGuardIsKilled) {
+TEST_F(HostTest, NobodyIsLeftWhenTheHostOrItsSupervisorIsKilled) {
   worker(kStartsADaemon);
   coordinate(cat("head -n 1 >", (root_ / "job").string(), "\n", saves_when_told()));
-  for (const bool kill_the_guard : {false, true}) {
+  for (const bool kill_the_supervisor : {false, true}) {
     Run run = start(true);
     ASSERT_TRUE(run.wait_for("training"));
     const fs::path log = options_.folder.log(worker_node({0}));
@@ -215,8 +215,8 @@ TEST_F(HostTest, NobodyIsLeftWhenTheHostOrItsGuardIsKilled) {
     fs::remove(log);
     const fs::path sockets = parse_job(store::read_file(root_ / "job").value())->sockets;
     EXPECT_EQ(fs::status(sockets).permissions(), fs::perms::owner_all);
-    kill(kill_the_guard ? run.pid : run.agent(), SIGKILL);
-    EXPECT_EQ(run.end(), kill_the_guard ? -SIGKILL : 4);  // and all have let go of the pipe
+    kill(kill_the_supervisor ? run.pid : run.agent(), SIGKILL);
+    EXPECT_EQ(run.end(), kill_the_supervisor ? -SIGKILL : 4);  // and all have let go of the pipe
     EXPECT_FALSE(fs::exists(sockets));
   }
 }
