@@ -16,7 +16,7 @@ struct Copies {
   double peak = 0;
 };
 
-// An exact step has the flat gradient, the pieces that go up and the means that come down. Merges
+// An exact step has the flat gradient, the buckets that go up and the means that come down. Merges
 // have their base, which may lie on a GPU.
 Copies lockstep_copies(const HostLoad& load) {
   const double workers = load.workers;
@@ -25,7 +25,7 @@ Copies lockstep_copies(const HostLoad& load) {
       load.local_steps == 1 || (load.local_steps > 1 && load.own.weights > 0) ? 4 : 0;
   const double peak = load.local_steps == 1 ? 12 : 16;
   constexpr double kAllocator = 4;  // A script's heap may keep a freed gradient beside the new one.
-  // An aggregator holds a window of pieces. With two hosts the coordinator averages, and may hold
+  // An aggregator holds a window of buckets. With two hosts the coordinator averages, and may hold
   // the other host's vectors whole.
   const double averaging = load.hosts == 2 ? 4 * (load.all_workers - workers) : 2 * workers;
   // The leader's journal keeps six exact means for a late worker. Any host may come to lead.

@@ -15,7 +15,7 @@ namespace paceline::net {
 // rounds a size up by at most a quarter. Large buffers lie in shared memory if the pool can cache
 // several of them. The pool is thread-safe, and a buffer may outlive it.
 //
-// A new plan changes the size of all pieces at once. So a large buffer of a new size replaces
+// A new plan changes the size of all buckets at once. So a large buffer of a new size replaces
 // cached buffers of the sizes that were in use before.
 class Pool final : public BufferPool {
  public:

@@ -188,7 +188,7 @@ void RunProcess::make_driver(Effects effects) {
   net::TransportOptions options{
       .self = self_, .job = job_.id, .secret = job_.secret, .sockets = job_.sockets};
   options.link_timeout = from_seconds(config_.cluster.lost_after);
-  // An aggregator never learns the model's size, and gets only small pieces.
+  // An aggregator never learns the model's size, and gets only small buckets.
   if (self_.role == Role::Server && config_.is_lockstep()) {
     options.limits.payload_bytes = protocol::kMaxPieceFloats * sizeof(float);
     options.max_queued_bytes = core::lockstep::kMaxWindow * options.limits.payload_bytes;

@@ -38,16 +38,16 @@ Adam::Adam(const OptimizerConfig& config, std::size_t size)
 
 void Adam::begin(float lr, const Momentum*, float adam_gain) {
   float& steps = scalars_[0];
-  float& owed = scalars_[1];
+  float& deferred_decay = scalars_[1];
   steps += 1;
   const double t = steps;
   factors_.step_size = static_cast<float>(lr * adam_gain / (1 - std::pow(beta1_, t)));
   factors_.root_factor = static_cast<float>(1 / std::sqrt(1 - std::pow(beta2_, t)));
   factors_.shrink = 1;
   if (!decoupled_) return;
-  const double decay = owed + lr * weight_decay_;
+  const double decay = deferred_decay + lr * weight_decay_;
   if (decay >= kLeastDecay) factors_.shrink = static_cast<float>(1 - decay);
-  owed = static_cast<float>(decay - (1 - static_cast<double>(factors_.shrink)));
+  deferred_decay = static_cast<float>(decay - (1 - static_cast<double>(factors_.shrink)));
 }
 
 void Adam::move(std::size_t first, std::span<float> parameters, std::span<const float> gradient) {
