@@ -74,10 +74,13 @@ std::string above(double usual, const std::optional<double>& value) {
   return value > usual ? whole(value) : "";
 }
 
-// Returns "32 samples", or "32 batches" for a script.
+// The summary counts a step of lockstep as one batch, even if the script accumulates several.
+bool counts_steps(const Json& summary) { return !field(summary, "mode").is_null(); }
+
+// Returns "32 samples", or for a script "32 steps" or "32 batches".
 std::string in_ledger_units(const Json& summary, const std::optional<double>& count) {
-  const bool is_batches = text(field(summary, "ledger"), "unit") == "batches";
-  return cat(whole(count), is_batches ? " batches" : " samples");
+  if (text(field(summary, "ledger"), "unit") != "batches") return cat(whole(count), " samples");
+  return cat(whole(count), counts_steps(summary) ? " steps" : " batches");
 }
 
 std::string to_target(const Json& summary) {
@@ -159,7 +162,8 @@ constexpr Row kRows[] = {
     {"time", [](const Json& s) { return shown(number(s, "seconds"), 1, " s"); }},
     {"set-up", [](const Json& s) { return shown(number(s, "setup_seconds"), 1, " s"); }},
     {"samples", [](const Json& s) { return whole(number(s, "samples")); }},
-    {"batches", [](const Json& s) { return whole(number(s, "batches")); }},
+    {"steps", [](const Json& s) { return counts_steps(s) ? whole(number(s, "batches")) : ""; }},
+    {"batches", [](const Json& s) { return counts_steps(s) ? "" : whole(number(s, "batches")); }},
     {"trained again",
      [](const Json& s) {
        const Json& again = field(field(s, "ledger"), "again");

@@ -89,6 +89,14 @@ TEST(ReportTextTest, NamesTheCodeAndWhoWasNotNeeded) {
   EXPECT_THAT(text_of(coded), HasSubstr("1875 applied, 1 repeated, 17 cancelled"));
 }
 
+TEST(ReportTextTest, CountsStepsInLockstepAndBatchesUnderAPolicy) {
+  std::vector<ReportRun> runs{{{{"batches", 45}}, ""}};
+  EXPECT_THAT(report_text(runs), testing::ContainsRegex("batches +45"));
+  runs[0].summary["mode"] = "exact";
+  EXPECT_THAT(report_text(runs), testing::ContainsRegex("steps +45"));
+  EXPECT_THAT(report_text(runs), Not(testing::ContainsRegex("batches +45")));
+}
+
 TEST(ReportTextTest, PutsRunsSideBySide) {
   const std::vector<ReportRun> runs{{summary("bsp"), ""}, {summary("asp"), ""}};
   const std::string text = report_text(runs);
