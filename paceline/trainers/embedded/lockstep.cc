@@ -486,9 +486,9 @@ int paceline_lockstep_finish(int is_sound, int has_failed) {
   return static_cast<int>(shared->finish(is_sound != 0, has_failed != 0));
 }
 
-void paceline_lockstep_done(const paceline::script::Parcel* model,
-                            const paceline::script::Parcel* state, std::uint64_t essential_bytes,
-                            int is_base) {
+void paceline_lockstep_done(const paceline::script::StateBuffer* model,
+                            const paceline::script::StateBuffer* state,
+                            std::uint64_t essential_bytes, int is_base) {
   shared->use([&](Worker& worker) {
     worker.loop().done({{}, payload_in(model), payload_in(state), essential_bytes, is_base != 0});
   });
@@ -500,20 +500,20 @@ const char* paceline_lockstep_turn() {
   return text.c_str();
 }
 
-paceline::script::Parcel* paceline_lockstep_restoring(int wants_model) {
+paceline::script::StateBuffer* paceline_lockstep_restoring(int wants_model) {
   paceline::core::lockstep::Replica replica;
   shared->use([&](Worker& worker) { replica = worker.loop().restoring(); });
-  return paceline::script::parcel_of(wants_model != 0 ? replica.model : replica.state);
+  return paceline::script::state_buffer_of(wants_model != 0 ? replica.model : replica.state);
 }
 
-void paceline_lockstep_share_decisions(const paceline::script::Parcel* decisions) {
+void paceline_lockstep_share_decisions(const paceline::script::StateBuffer* decisions) {
   shared->use([&](Worker& worker) { worker.link().share_decisions(payload_in(decisions)); });
 }
 
-paceline::script::Parcel* paceline_lockstep_take_decisions() {
+paceline::script::StateBuffer* paceline_lockstep_take_decisions() {
   paceline::Payload decisions;
   shared->use([&](Worker& worker) { decisions = worker.link().take_decisions(); });
-  return paceline::script::parcel_of(decisions);
+  return paceline::script::state_buffer_of(decisions);
 }
 
 void paceline_lockstep_vote(const void* vote) {

@@ -3,7 +3,7 @@
 #include <cstddef>
 #include <cstdint>
 
-#include "paceline/trainers/embedded/parcel.h"
+#include "paceline/trainers/embedded/state_buffer.h"
 
 // The Python package reaches a core::lockstep::Worker through these functions.
 // Its parts in core/lockstep/worker explain them, and their enums give the numbers. One thread
@@ -31,10 +31,10 @@ int paceline_lockstep_flush();
 int paceline_lockstep_linger(int is_sound);
 // `has_failed` says that the script has raised an exception. The first call tells the agent.
 int paceline_lockstep_finish(int is_sound, int has_failed);
-// Only a snapshot has parcels.
-void paceline_lockstep_done(const paceline::script::Parcel* model,
-                            const paceline::script::Parcel* state, std::uint64_t essential_bytes,
-                            int is_base);
+// Only a snapshot has buffers.
+void paceline_lockstep_done(const paceline::script::StateBuffer* model,
+                            const paceline::script::StateBuffer* state,
+                            std::uint64_t essential_bytes, int is_base);
 // After Merge, the first of these returns the MergeTask as JSON. The others use its streams.
 //
 //   {"kind": 2, "depth": 120, "terms": [[groups, to_base, to_weights]], "groups": 8 or null}
@@ -53,9 +53,9 @@ int paceline_lockstep_base_role();
 // modes are "alone", "exact", "coded", "local" and "whole". `run_epoch` is 2^63 when the training
 // is over.
 const char* paceline_lockstep_turn();
-paceline::script::Parcel* paceline_lockstep_restoring(int wants_model);  // or else the state
-void paceline_lockstep_share_decisions(const paceline::script::Parcel* decisions);
-paceline::script::Parcel* paceline_lockstep_take_decisions();
+paceline::script::StateBuffer* paceline_lockstep_restoring(int wants_model);  // or else the state
+void paceline_lockstep_share_decisions(const paceline::script::StateBuffer* decisions);
+paceline::script::StateBuffer* paceline_lockstep_take_decisions();
 
 // These two sleep for the step floor, as OpenStep::floor() says.
 void paceline_lockstep_ready(std::size_t offset, double weight);

@@ -1,4 +1,4 @@
-"""A script's state on its way to or from the worker. It calls the functions of paceline/trainers/embedded/parcel.h."""
+"""A script's state on its way to or from the worker. It calls the functions of paceline/trainers/embedded/state_buffer.h."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _NO_ROOM = "neither the disk nor the memory has room for a copy of the optimizer
 
 @functools.cache
 def _library() -> ctypes.CDLL:
-    return declare("paceline_parcel", _SIGNATURES)
+    return declare("paceline_state_buffer", _SIGNATURES)
 
 
 class Parcel:
@@ -32,25 +32,25 @@ class Parcel:
     def __init__(self, handle: int) -> None:
         self._as_parameter_ = c_void_p(handle)  # Value that ctypes passes to a function.
         self._offset = 0
-        weakref.finalize(self, _library().paceline_parcel_free, handle).atexit = False
+        weakref.finalize(self, _library().paceline_state_buffer_free, handle).atexit = False
 
     @classmethod
     def create(cls, folder: str | os.PathLike[str], size: int) -> Parcel:
         """Returns an empty parcel. It can be read once it has `size` bytes."""
-        if handle := _library().paceline_parcel_create(os.fsencode(folder), size):
+        if handle := _library().paceline_state_buffer_create(os.fsencode(folder), size):
             return cls(handle)
         raise MemoryError(_NO_ROOM)
 
     def write(self, data: memoryview, /) -> int:
-        if not _library().paceline_parcel_append(self, (c_char * len(data)).from_buffer(data), len(data)):
+        if not _library().paceline_state_buffer_append(self, (c_char * len(data)).from_buffer(data), len(data)):
             raise MemoryError(_NO_ROOM)
         return len(data)
 
     def seek(self, offset: int, whence: int = io.SEEK_SET, /) -> int:
-        self._offset = offset + (_library().paceline_parcel_size(self) if whence == io.SEEK_END else 0)
+        self._offset = offset + (_library().paceline_state_buffer_size(self) if whence == io.SEEK_END else 0)
         return self._offset
 
     def readinto(self, data: memoryview, /) -> int:
-        count = int(_library().paceline_parcel_read(self, self._offset, (c_char * len(data)).from_buffer(data), len(data)))
+        count = int(_library().paceline_state_buffer_read(self, self._offset, (c_char * len(data)).from_buffer(data), len(data)))
         self._offset += count
         return count
