@@ -19,12 +19,10 @@ from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from paceline import codes, lightning, ray, sim, sync
-    from paceline._adapters.trainer import TrainerCallback
     from paceline._step.session import Session
     from paceline.notebook import notebook_launcher
     from paceline.script import (
         Optimizer,
-        Sampler,
         batch_size,
         epochs,
         is_main,
@@ -63,9 +61,7 @@ __all__ = [
     "NotFound",
     "Optimizer",
     "Refused",
-    "Sampler",
     "Session",
-    "TrainerCallback",
     "Unavailable",
     "batch_size",
     "codes",
@@ -96,6 +92,7 @@ if environment.settings:
         importlib.import_module("paceline._data.generators").seed_alike(environment.settings.seed)
     importlib.import_module("paceline._base.process").watch_exit_code()
     importlib.import_module("paceline._adapters.trackers").share_one_run(environment.settings)
+    importlib.import_module("paceline._state.instances").install()
     importlib.import_module("paceline._run.torchrun").install()
     importlib.import_module("paceline._step.session").share_files(environment.settings)
 
@@ -106,6 +103,6 @@ def __getattr__(name: str) -> Any:
         return importlib.import_module(f"paceline.{name}")
     if name in __all__:
         environment.claim_worker()
-        module = {"Session": "_step.session", "TrainerCallback": "_adapters.trainer", "notebook_launcher": "notebook"}.get(name, "script")
+        module = {"Session": "_step.session", "notebook_launcher": "notebook"}.get(name, "script")
         return globals().setdefault(name, getattr(importlib.import_module(f"paceline.{module}"), name))
     raise AttributeError(f"module 'paceline' has no attribute {name!r}")

@@ -1,4 +1,4 @@
-"""Every use of a private name of PyTorch or a framework, and every search of the heap.
+"""Every use of a private name of PyTorch or a framework.
 
 tests/python/test_compat.py has a test for each function, so a new version of PyTorch fails there first.
 """
@@ -11,9 +11,6 @@ import ctypes
 import dataclasses
 import datetime
 import functools
-import gc
-import itertools
-import random
 import sys
 import traceback
 import types
@@ -161,6 +158,17 @@ def is_in_backward() -> bool:
     return bool(torch._C._current_graph_task_id() != -1)
 
 
+def graph_nodes(roots: Iterable[Any], goes_on: Callable[[Any], bool] = bool) -> set[Any]:
+    """Returns the nodes of an autograd graph, from the roots down to the first ones for which `goes_on` is false."""
+    found, waiting = set(), list(roots)
+    while waiting:
+        if (node := waiting.pop()) is not None and node not in found:
+            found.add(node)
+            if goes_on(node):
+                waiting += [source for source, _ in node.next_functions]
+    return found
+
+
 def may_have_16_bits(node: Any) -> bool:
     """Says whether this node of an autograd graph has a 16-bit result, or hides compiled code on a GPU. PyTorch 2.4 does not tell."""
     results: Sequence[Any] = getattr(node, "_input_metadata", ())
@@ -175,7 +183,7 @@ def divides_by(node: Any, divisor: torch.Tensor) -> bool:
 
 
 def is_in_compiled_function() -> bool:
-    """Says whether the caller would be compiled outside `without_compiling`."""
+    """Says whether the caller would be compiled outside `without_compiling`. PyTorch then shows that only on the stack."""
     return any(frame.f_globals.get("__name__") == "torch._dynamo.eval_frame" for frame, _ in traceback.walk_stack(sys._getframe()))
 
 
@@ -243,17 +251,11 @@ def hide_length_from_trainer(loader: DataLoader[Any]) -> None:
     _patches.LOADER.override(loader, "__len__", lambda own: sys.maxsize if sys._getframe(1).f_code.co_name == loop else length(own))
 
 
-def set_sampler(loader: DataLoader[Any], sampler: Iterable[Any]) -> None:
-    """Replaces what gives the indices of a loader's batches. DataLoader refuses that once it is made."""
-    _patches.LOADER.replace(vars(loader), "sampler" if loader.batch_sampler is None else "batch_sampler", sampler)
-    vars(loader)["_iterator"] = None
-
-
 def with_sampler(loader: DataLoader[T], sampler: Iterable[Any], **options: object) -> DataLoader[T]:
     """Returns a copy of the loader that reads these batches. It keeps the loader's class and its other attributes."""
     result = copy.copy(loader)
-    set_sampler(result, sampler)
-    vars(result).update(options)
+    _patches.LOADER.replace(vars(result), "sampler" if loader.batch_sampler is None else "batch_sampler", sampler)
+    vars(result).update(options, _iterator=None)
     return result
 
 
@@ -289,32 +291,6 @@ def rendezvous_handlers() -> dict[str, Any]:
 def is_numpy_seeded() -> bool:
     """`numpy.random.seed` drops the entropy that the global generator began with."""
     return numpy.random.mtrand._rand._bit_generator._seed_seq is None  # type: ignore[attr-defined]
-
-
-def generators_memory() -> tuple[object, ...]:
-    """Returns a value that changes with the global generators of Python and NumPy. Their own methods are far slower."""
-    python, legacy, header = vars(random)["_inst"], numpy.random.mtrand._rand, object.__basicsize__
-    owners = python, legacy, legacy._bit_generator
-    return python.gauss_next, *[(ctypes.c_char * type(owner).__basicsize__).from_address(id(owner)).raw[header:] for owner in owners]
-
-
-def find_instances(*kinds: type) -> list[Any]:
-    """Returns the objects of these classes that the script has, but has not given to Paceline."""
-    objects = gc.get_objects()
-    wanted = {kind for kind in set(map(type, objects)) if issubclass(kind, kinds)}
-    return [instance for instance in objects if type(instance) in wanted] if wanted else []
-
-
-def find_tensors(shape: torch.Size) -> list[torch.Tensor]:
-    """Returns the dense tensors of this shape that have data of their own, and are no result of a forward pass."""
-    kinds, objects = {torch.Tensor, torch.nn.Parameter}, gc.get_objects()
-    found = itertools.compress(objects, map(kinds.__contains__, map(type, objects)))  # A loop in Python would take longer.
-    dense = (tensor for tensor in found if tensor.layout == torch.strided and not (tensor.is_nested or tensor.is_meta))
-    return [
-        tensor
-        for tensor in dense
-        if tensor.shape == shape and torch._C._has_storage(tensor) and tensor._base is None and tensor.grad_fn is None
-    ]
 
 
 def gloo_group(store: Any, rank: int, size: int, address: str | None, timeout: datetime.timedelta) -> Any:

@@ -70,7 +70,9 @@ SAVE = Patch("torch", "torch", "save", "The workers of a machine may save to one
 FILES = Patch("python", "os", "rename replace link remove unlink", "Another worker may have moved a file that torch.save has written.")
 COPY = Patch("python", "shutil", "copyfile", "A late worker would copy a newer checkpoint over the main worker's best one.")
 EXIT = Patch("python", "sys", "exit", "Python tells no exit handler whether the script has failed.")
-TORCHRUN = Patch("python", "os.environ", "__getitem__", "Scripts for torchrun need RANK, but frameworks must not see it.")
+TORCHRUN = Patch(
+    "python", "os.environ", "__getitem__ __contains__ get pop setdefault", "Scripts for torchrun need RANK, but frameworks must not see it."
+)
 RENDEZVOUS = Patch("torch", "the rendezvous handlers", "env tcp file", "The workers would compete for a port. No hook replaces a scheme.")
 DDP = Patch("torch", "DistributedDataParallel", "forward", "Its reducer would overwrite the run's mean gradient.")
 LOSSES = Patch(
@@ -84,6 +86,9 @@ CLIPPING = Patch(
     "Under --sync only the servers have a batch's gradient.",
 )
 EVAL = Patch("torch", "torch.nn.Module", "eval", "An audit follows the first evaluation, and no hook shows that.")
+CONSTRUCTORS = Patch(
+    "torch", "optimizers, schedulers, GradScaler and AveragedModel", "__init__ __setstate__", "A script need not give them to prepare()."
+)
 HUB = Patch("transformers", "Hugging Face's base classes", "save_pretrained push_to_hub", "Only the main worker writes and publishes.")
 EXCEPTHOOK = Patch("python", "sys", "excepthook", "The host shows Paceline's own errors once, and without a traceback.")
 
@@ -94,7 +99,6 @@ BATCH_NORM = Patch("torch", "torch", "batch_norm", "An audit needs other statist
 # ---- on the objects that train ----
 
 OPTIMIZER = Patch("torch", "the optimizer, scheduler and scaler", "step update", "A hook cannot leave out a step that must not count.")
-RATES = Patch("torch", "a LambdaLR", "lr_lambdas", "A machine with another batch size must follow the run's schedule.")
 LOADER = Patch(
     "torch",
     "the training loader and its sampler",
@@ -131,6 +135,7 @@ FABRIC = Patch(
     "__init__ setup_module setup_optimizer process_dataloader is_global_zero barrier rank_zero_first print rank",
     "The run needs the objects that the script sets up, and only the main worker writes files.",
 )
+TUNER = Patch("lightning", "Tuner and its callbacks", "lr_find scale_batch_size", "Each worker tunes by itself, and no hook shows that.")
 LIGHTNING = Patch(
     "lightning",
     "Lightning's Trainer and its loops",

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import importlib
 import inspect
 import math
 import pathlib
 import sys
-import traceback
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, cast
 
 import torch
@@ -24,7 +24,7 @@ from paceline._base.backend import ENDLESS, Effect
 from paceline._data.division import Pass
 from paceline._data.order import can_share
 from paceline._data.stream import is_stream
-from paceline._run import rates, saving
+from paceline._run import saving
 from paceline._step import telemetry
 from paceline._step.cursor import Turn
 from paceline._step.session import Session, current
@@ -161,9 +161,30 @@ class Strategy(SingleDeviceStrategy):  # type: ignore[misc, unused-ignore]
         return environment.settings is not None and (self._fit is not None or not is_tuning())
 
 
+_tuners: list[object] = []  # Objects that search for a learning rate or a batch size now.
+
+
 def is_tuning() -> bool:
-    tuner = Trainer.__module__.partition(".trainer")[0] + ".tuner."
-    return any(frame.f_globals.get("__name__", "").startswith(tuner) for frame, _ in traceback.walk_stack(None))
+    return bool(_tuners)
+
+
+def _watch_tuners() -> None:
+    def tune(usual: Callable[..., Any], tuner: object, *args: Any, **kwargs: Any) -> Any:
+        _tuners.append(tuner)
+        try:
+            return usual(tuner, *args, **kwargs)
+        finally:
+            _tuners.pop()
+
+    package = Trainer.__module__.partition(".trainer")[0]  # Lightning has two names.
+    tuning, callbacks = importlib.import_module(f"{package}.tuner.tuning"), importlib.import_module(f"{package}.callbacks")
+    for name, finder in ("lr_find", callbacks.LearningRateFinder), ("scale_batch_size", callbacks.BatchSizeFinder):
+        _patches.TUNER.wrap(tuning.Tuner, name, tune)
+        _patches.TUNER.wrap(finder, name, tune)
+
+
+if environment.settings:
+    _watch_tuners()
 
 
 def _declare(metrics: dict[str, Any], name: str, value: Any, *_: Any, **__: Any) -> None:
@@ -229,13 +250,10 @@ class _Fit:
         self._epoch_start = self._loop.batches[1]  # Batches before this epoch.
         limit = int(trainer.num_training_batches) if is_shared and trainer.num_training_batches < ENDLESS else None
         self.feeder = Feeder(session, loader if is_shared else None, trainer.accumulate_grad_batches, limit, not self._is_automatic)
-        trainer.accumulate_grad_batches = self.feeder.accumulation
-        if session.setup.run_batching and not session.setup.stream:
+        if session.setup.run_batching:
             trainer.fit_loop.max_batches = self.feeder.length
             if trainer.val_check_batch is not None and trainer.val_check_batch < float("inf"):
                 trainer.val_check_batch = max(1, int(trainer.val_check_batch) * self.feeder.length // session.setup.own_batching.length)
-            if not trainer.global_step and rates.functions_of([config.scheduler for config in trainer.lr_scheduler_configs]):
-                trainer.strategy.setup_optimizers(trainer)  # `estimated_stepping_batches` now counts the run's steps.
 
         scaler = getattr(trainer.precision_plugin, "scaler", None)
         session.add(
@@ -251,6 +269,7 @@ class _Fit:
         limits = [0 if setup.stream else (trainer.max_epochs or 0) * setup.epoch_steps, trainer.max_steps if self._is_automatic else 0]
         last_step = min((bound for bound in limits if bound > 0), default=0)
         session.configure(last_step=last_step, optimizer_settings={"gradient_clip_val": trainer.gradient_clip_val})
+        session.configure(callbacks=lambda: trainer.callbacks)  # type: ignore[attr-defined, unused-ignore]
         for callback in trainer.callbacks:  # type: ignore[attr-defined, unused-ignore]
             # A Timer would add the time of the record to that of its own process.
             if type(callback).state_dict is not Callback.state_dict and not isinstance(callback, Timer):

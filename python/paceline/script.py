@@ -25,13 +25,13 @@ import pathlib
 import sys
 import time
 from collections.abc import Callable, Iterator, Mapping
-from typing import TYPE_CHECKING, Any, Literal, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
 import torch
-from torch.utils.data import DataLoader, Dataset
+from torch.utils.data import DataLoader
 
 from paceline._adapters import accelerator, trackers
-from paceline._adapters.loops import EpochLoop, HiddenLoop, LoaderLoop, OwnDataLoop
+from paceline._adapters.loops import LoaderLoop, OwnDataLoop
 from paceline._adapters.trainings import Trainings
 from paceline._adapters.windows import BackwardWindow, BatchWindow, MicroBatchLoop
 from paceline._base import advice, environment
@@ -49,7 +49,6 @@ if TYPE_CHECKING:
 
 __all__ = [
     "Optimizer",
-    "Sampler",
     "batch_size",
     "epochs",
     "is_main",
@@ -75,7 +74,7 @@ AnyOptimizer = TypeVar("AnyOptimizer", bound=torch.optim.Optimizer)
 class _Script:
     """What this module remembers between calls."""
 
-    loop: EpochLoop | OwnDataLoop | None = None
+    loop: LoaderLoop | OwnDataLoop | None = None
     window: BatchWindow | BackwardWindow | None = None  # Counter of micro-batches, unless a run shares the loader.
     size: int = 0
     size_time: float = float("-inf")
@@ -244,7 +243,7 @@ def epochs(*bounds: int) -> Iterator[int]:
     if in_run():
         current().recorder.expect_epochs(end)
     while epoch < end:
-        if isinstance(loop := _script.loop, EpochLoop):
+        if isinstance(loop := _script.loop, LoaderLoop):
             epoch = loop.enter(epoch)
         if epoch < end:
             yield epoch
@@ -340,7 +339,7 @@ def prepare(
         A script that draws its own data gives no loader, and asks `batch_size` for its part. Of several optimizers it gives the one
         last that steps last. The global generators of PyTorch, NumPy and Python differ between its workers from here on.
 
-        A `transformers.Trainer` comes by itself. `TrainerCallback` says what happens then.
+        A `transformers.Trainer` comes by itself. The notes say what happens then.
     local_steps
         The optimizer steps between two merges, or `"auto"`. With 1, every step is exact. The default is that of `paceline run`.
     split_batches
@@ -355,6 +354,7 @@ def prepare(
         False declares that your training depends on no count of iterations, such as `step += 1`, the index of `enumerate` or the
         patience of an early stop. A count for printing does no harm. A worker may repeat or skip iterations. Without the declaration
         the verdict is then at best `unchecked`, and a run with `--exact` waits for late workers.
+        False also declares that you give any averaged weights to `register_average`.
     after_refresh
         Paceline calls it under `torch.no_grad()` each time the run has written weights into your model, for example to clip them.
 
@@ -367,6 +367,26 @@ def prepare(
     ------
     InvalidArgument
         The model is missing, both the loader and the optimizer are missing, or an option does not fit the run.
+        A `Trainer` uses `auto_find_batch_size`, DeepSpeed or FSDP.
+
+    Notes
+    -----
+    These notes hold for a `transformers.Trainer`.
+
+    The workers divide the micro-batches of each optimizer step, and weight their gradients by tokens. Only the parameters that train
+    travel, which are some megabytes for LoRA adapters. Steps and epochs in the state, the log and the checkpoints are those of the run.
+    With exact steps the logged loss is that of the whole batch. Otherwise it is that of the worker's own parts, as are metrics such
+    as TRL's `entropy`. Counts of tokens cover the whole batch. Without `include_num_input_tokens_seen`, they and `total_flos` may be
+    estimates.
+
+    The run's page gets `loss`, which is the mean over all workers, and `learning_rate` in each step, and the metrics of each evaluation.
+
+    Trainers that generate their own samples, such as TRL's `GRPOTrainer`, train whole steps. With `resume_from_checkpoint`, only the
+    first machine needs the checkpoint.
+
+    The callbacks of all workers get each log and evaluation. Only the main worker evaluates, reports and saves: on the others,
+    `save_pretrained()` and `push_to_hub()` do nothing. They wait at the end of `train()`, and go on only if the main script trains again.
+    All workers evaluate at the start, for a scheduler that follows a metric, and where a callback asks for it.
 
     Examples
     --------
@@ -436,7 +456,7 @@ def _share_loader(loader: Any, accumulation: int) -> LoaderLoop:
     if deals and setup.keeps_count:
         inner = loader if isinstance(loader, DataLoader) else loader_inside(loader)
         own = getattr(getattr(inner, "batch_sampler", None), "batch_size", None) or 0
-        deals = not setup.settings.exact and (leaves_windows_to_accelerate or 0 < setup.batch_size_of_run(own) < _LEAST_SLICED_BATCH)
+        deals = not setup.settings.exact and (leaves_windows_to_accelerate or 0 < own < _LEAST_SLICED_BATCH)
     if is_accelerated:
         accelerator.steer(sys.modules["accelerate"].Accelerator, has_micro_batches=deals and leaves_windows_to_accelerate)
     return (MicroBatchLoop if deals else LoaderLoop)(session, loader, accumulation)
@@ -454,7 +474,10 @@ def _prepare_loop(objects: tuple[Any, ...], accumulation: int) -> None:
     if loaders and (can_share(loaders[0]) or is_stream(inner) or (can_share(inner) and is_prefetcher(loaders[0]))):
         _script.loop = _share_loader(loaders[0], accumulation)
     elif can_share(inner):
-        _script.loop = HiddenLoop(session, cast("DataLoader[Any]", inner))
+        raise InvalidArgument(
+            f"the run cannot tell which batch of a {type(loaders[0]).__name__} the script trains",
+            "give paceline.prepare() the DataLoader inside, and loop over that loader",
+        )
     elif not session.components.optimizers:
         what = "the workers cannot share this loader, and paceline.prepare() got" if loaders else "paceline.prepare() got no DataLoader and"
         raise InvalidArgument(f"{what} no optimizer", fix)
@@ -508,41 +531,3 @@ def Optimizer(optimizer: AnyOptimizer, model: torch.nn.Module | None = None) -> 
     else:
         _count_steps_of(optimizer)
     return optimizer
-
-
-def Sampler(data: DataLoader[Any] | Dataset[Any], batch_size: int = 1, shuffle: bool = True, num_workers: int = 0) -> Any:
-    """Shares the batches of a data set or a loader between the workers.
-
-    Use it with `Optimizer` instead of `prepare` if the script loads its data inside another object.
-
-    If something reads batches ahead, the loop gets some more batches than `len(loader)`. Steps on them change nothing.
-
-    Parameters
-    ----------
-    data
-        A `DataLoader`, whose batches the workers then share. Or a data set, for `DataLoader(data, batch_sampler=Sampler(data))`.
-    batch_size
-        The samples in a batch of a data set. The last batch may have fewer.
-    shuffle
-        Whether each epoch of a data set has another order.
-    num_workers
-        The `num_workers` of the `DataLoader` that gets the sampler. Its processes read batches ahead.
-
-    Returns
-    -------
-    DataLoader or BatchSampler
-        The same loader, or a batch sampler for the data set.
-
-    Examples
-    --------
-    >>> data = torch.randn(32, 4)
-    >>> loader = torch.utils.data.DataLoader(data, batch_sampler=Sampler(data, batch_size=8))
-    >>> len(loader)
-    4
-    """
-    loader = data if isinstance(data, DataLoader) else DataLoader(data, batch_size, shuffle, num_workers=num_workers)
-    if in_run() and is_stream(loader):
-        _script.loop = LoaderLoop(current(), loader, 1)
-    elif in_run() and can_share(loader):
-        _script.loop = HiddenLoop(current(), loader)
-    return loader if loader is data else loader.batch_sampler

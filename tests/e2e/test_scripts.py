@@ -138,11 +138,7 @@ samples = 600
 loader = torch.utils.data.DataLoader(range(samples), num_workers=int(sys.argv[1]), shuffle=True)
 model = torch.nn.Embedding(samples, 1, _weight=torch.zeros(samples, 1))  # parameter i counts sample i
 optimizer = torch.optim.SGD(model.parameters(), lr=1)
-if loader.num_workers:  # something else reads it, and reads ahead
-    paceline.Sampler(loader)
-    model, optimizer = paceline.prepare(model, optimizer)
-else:
-    model, optimizer, loader = paceline.prepare(model, optimizer, loader)
+model, optimizer, loader = paceline.prepare(model, optimizer, loader)
 for number, rows in enumerate(loader):
     def closure():
         optimizer.zero_grad()
@@ -493,28 +489,6 @@ def test_a_machine_with_another_model_is_refused_and_both_sides_say_why(tmp_path
         run.terminate()
         errors = run.communicate(timeout=300)[1]
     assert all(sentence in errors for sentence in cases), errors
-
-
-PIECES = '''
-import torch, paceline
-
-sampler = paceline.Sampler(range(320), batch_size=8, num_workers=2)
-loader = torch.utils.data.DataLoader(range(320), batch_sampler=sampler, num_workers=2)
-model = torch.nn.Embedding(320, 1, _weight=torch.zeros(320, 1))  # parameter i counts sample i
-optimizer = paceline.Optimizer(torch.optim.SGD(model.parameters(), lr=1), model)
-for epoch in range(2):
-    for rows in loader:
-        optimizer.zero_grad()
-        model(rows).sum().backward()
-        optimizer.step()
-'''
-
-
-@pytest.mark.full
-def test_the_pieces_work_without_prepare(tmp_path):
-    run(tmp_path, workers=2, script=PIECES, options=["--sync", "asp", "--set", "optimizer.lr_scale=per_update"])
-    (counts,) = safetensors.torch.load_file(tmp_path / "runs/latest/checkpoints/final.safetensors").values()
-    assert counts.unique().tolist() == [-2], "each sample counts once in each epoch"
 
 
 LARGE = '''

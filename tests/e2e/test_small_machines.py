@@ -1,4 +1,4 @@
-"""A machine with a smaller batch, or with too little memory, trains the run's steps."""
+"""A machine with too little memory trains the run's steps."""
 
 import json
 import re
@@ -6,7 +6,7 @@ import re
 import pytest
 import safetensors.torch
 import torch
-from conftest import DEADLINE, run_script, start_script, wait_for
+from conftest import run_script
 
 # Each sample has a weight of its own, which adds up the learning rates of the steps that have trained the sample.
 SCRIPT = """
@@ -55,26 +55,6 @@ def test_a_lone_worker_that_runs_out_of_memory_goes_on_in_several_passes(tmp_pat
     assert done.returncode == 0, done.stderr
     assert "has run out of memory. It starts again, and takes at most 8 samples at once" in done.stderr
     assert {alert["kind"] for alert in check_run(tmp_path)["alerts"]} == {"memory"}
-
-
-@pytest.mark.full
-@pytest.mark.parametrize("back_end", BACK_ENDS)
-def test_a_machine_with_a_smaller_batch_trains_the_steps_of_the_first(tmp_path, back_end):
-    (tmp_path / "train.py").write_text(SCRIPT)
-    (tmp_path / "second").mkdir()
-    options = ["-np", 1, "--open=127.0.0.1:0", "--min-machines", 2, *BACK_ENDS[back_end]]
-    processes = [start_script("train.py", 16, 16, options=options, cwd=tmp_path)]
-    try:
-        token = tmp_path / "runs/latest/join-token"
-        key = wait_for("the token", lambda: token.exists() and token.read_text().split()[0])
-        processes.append(start_script(tmp_path / "train.py", 4, 4, options=[key, "-np", 1], cwd=tmp_path / "second", command="join"))
-        errors = [process.communicate(timeout=DEADLINE)[1] for process in processes]
-    finally:
-        for process in processes:
-            process.kill()
-    assert [process.returncode for process in processes] == [0, 0], errors
-    assert "takes at most 4 samples at once" in "".join(log.read_text() for log in tmp_path.glob("second/runs/*/logs/*"))
-    assert check_run(tmp_path)["failures"] == []
 
 
 # Nobody writes to the weights, so they take no memory. Two workers could hold them, but not their gradients and Adam's state.

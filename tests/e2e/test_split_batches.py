@@ -218,17 +218,8 @@ def test_the_main_script_decides_about_skips_on_the_whole_batch(tmp_path):
 
 
 @pytest.mark.full
-def test_workers_that_all_fail_on_their_parts_go_on_with_whole_batches(tmp_path):
-    script = with_check("assert paceline.steps() < 20 or len(inputs) in (32, 22)")
-    printed, summary, _ = run(tmp_path, script, "-n", 2, "--step-floor-ms", 20, "--local-steps", 1)
-    assert printed[:2] == ["150", "150"] and summary["batches"] == 150 and not summary["failures"]
-
-
-@pytest.mark.full
-@pytest.mark.parametrize(("condition", "exit_code"), [("len(inputs) < 32", 0), ("True", 4)])
-def test_slicing_gets_the_blame_only_if_the_same_worker_trains_the_whole_batch(tmp_path, condition, exit_code):
-    fault = f"assert not (paceline.is_main() and paceline.steps() == 60 and {condition})"
-    (tmp_path / "train.py").write_text(SCRIPT.replace("optimizer.zero_grad()", f"{fault}; optimizer.zero_grad()"))
-    done = run_script("train.py", options=["-n", 2, "--local-steps", 1, "--set", "sync.take_over=false"], cwd=tmp_path)
-    assert done.returncode == exit_code and (exit_code == 0 or "AssertionError" in done.stderr), done.stderr
-    assert ("a multiple of" in done.stderr) == (tmp_path / "runs/latest/checkpoints/final.safetensors").exists() == (exit_code == 0)
+def test_a_script_that_fails_on_a_part_hears_of_whole_batches(tmp_path):
+    (tmp_path / "train.py").write_text(with_check("assert paceline.steps() < 20 or len(inputs) in (32, 22)"))
+    options = ["-n", 2, "--split-batches", "on", "--step-floor-ms", 20, "--local-steps", 1, "--set", "cluster.restarts=0"]
+    done = run_script("train.py", options=options, cwd=tmp_path)
+    assert "--split-batches off" in done.stderr + (tmp_path / "runs/latest/logs/worker-1.log").read_text(), done.stderr

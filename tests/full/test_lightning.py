@@ -45,12 +45,6 @@ class Module(LightningModule):
         return [optimizer], [by_step, lr_scheduler.ExponentialLR(optimizer, 0.5)]
 
 
-class Decaying(Module):
-    def configure_optimizers(self):
-        optimizer, steps = torch.optim.SGD(self.parameters(), lr=0.1), self.trainer.estimated_stepping_batches
-        return [optimizer], [{"scheduler": lr_scheduler.LambdaLR(optimizer, lambda step: 1 - step / steps), "interval": "step"}]
-
-
 class Skipping(Module):
     def training_step(self, batch, number):
         loss = super().training_step(batch, number)
@@ -225,22 +219,6 @@ def test_a_run_notices_a_decision_by_another_metric_than_alone(fit_in, name, eve
     run, options = FakeRun(lambda _: [7, 5]), ACCUMULATES | dict(max_epochs=1, val_check_interval=every)
     run.train(lambda session: fit_in(session, Logging(), callbacks=[EarlyStopping(name)], **options), 2)
     assert [kind for _, kind in run.findings] == kinds
-
-
-@pytest.mark.parametrize("kind, accumulation", [(Module, 1), (Decaying, 3)])
-def test_lightning_with_a_smaller_batch_makes_the_steps_of_the_first(fit_in, monkeypatch, kind, accumulation):
-    from fake_run import FakeRun
-
-    def arguments(rank):
-        return kind(), DataLoader(torch.randn(41, 3), batch_size=1 if rank else 4, shuffle=True)
-
-    alone = fit(*arguments(0), accumulate_grad_batches=accumulation)
-    run = FakeRun(lambda _: [accumulation, 3 * accumulation])
-    run.publish_batching(monkeypatch)
-    options = [dict(accumulate_grad_batches=batches) for batches in (accumulation, 4)]
-    for module in run.train(lambda session: fit_in(session, *arguments(session.settings.rank), **options[session.settings.rank]), 2):
-        assert distance(module.state_dict(), alone.state_dict()) < 1e-5
-        assert (module.steps, module.validations) == (alone.steps, alone.validations)
 
 
 @pytest.mark.parametrize(

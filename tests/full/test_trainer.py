@@ -288,16 +288,15 @@ def test_nobody_trains_from_the_start_in_place_of_a_missing_checkpoint(tmp_path,
         session.next_turn()
 
 
-@pytest.mark.parametrize("data, accumulation", [(None, 1), (Stream, 6)])
-def test_a_trainer_with_a_smaller_batch_makes_the_steps_of_the_first(tmp_path, monkeypatch, data, accumulation):
+@pytest.mark.parametrize("data", [None, Stream])
+def test_a_trainer_with_little_memory_makes_the_steps_of_the_first(tmp_path, monkeypatch, data):
     def make(rank):
-        smaller = dict(per_device_train_batch_size=2, gradient_accumulation_steps=accumulation) if rank else {}
-        return make_trainer(tmp_path / str(rank), data=data, max_steps=7 if data else -1, warmup_steps=2 + rank, **smaller)
+        return make_trainer(tmp_path / str(rank), data=data, max_steps=7 if data else -1, warmup_steps=2)
 
     alone = make(0)
     alone.train()
     run = fake_run(lambda _: [5, 7])
-    run.publish_batching(monkeypatch)
+    run.publish_batching(monkeypatch, limit=2)
     for trainer in run.train(lambda session: train(make(session.settings.rank), session), 2):
         assert distance(trainer.model.state_dict(), alone.model.state_dict()) < 1e-5
         assert trainer.state.global_step == alone.state.global_step
@@ -364,7 +363,7 @@ class Stop(transformers.TrainerCallback):
         control.should_training_stop |= paceline.is_main() and os.path.exists("../enough")
 
 open("started", "x")  # A second start fails.
-trainer = paceline.prepare(make_trainer("saved", callbacks=[Stop(), paceline.TrainerCallback()], **ENDLESS))  # Either would do.
+trainer = paceline.prepare(make_trainer("saved", callbacks=[Stop()], **ENDLESS))
 trainer.train()
 trainer.save_model("..")
 trainer.state.save_to_json("../state.json")

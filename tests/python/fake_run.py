@@ -1,6 +1,5 @@
 """A run of several sessions in one process. Each has a thread, and only one of them runs at a time."""
 
-import gc
 import copy
 import itertools
 import json
@@ -10,12 +9,14 @@ import conftest
 import torch
 from paceline._base.backend import Assignment, Audit, Decided, Effect, Part, PartRule, Pause, Reason, Tally, Verdict, Vote
 from paceline._run.batching import Batching
+from paceline._state import instances
 from paceline._base.environment import Settings
 from paceline._data.generators import Generators
 from paceline._state import state as states
 from paceline._step.session import Session
 from paceline._step.setup import Setup
 
+instances.install()
 BATCH_NORM = torch.batch_norm
 
 
@@ -77,12 +78,11 @@ class FakeRun:
                 self.baton.notify_all()
 
         threads = [threading.Thread(target=work, args=[rank]) for rank in range(workers)]
-        gc.freeze()  # Each session searches the heap, and need not look at older objects.
+        instances._alive.clear()  # Earlier tests leave their scalers behind.
         for thread in threads:
             thread.start()
         for thread in threads:
             thread.join()
-        gc.unfreeze()
         if self.errors:
             raise self.errors[0]
         return results

@@ -36,8 +36,6 @@ def test_aborts_and_replays_change_nothing(name):
     aborts = {0: 0, 2: 0, 2 * steps - 1: 0, steps: 1, 2 * steps: 0}
     if not script.is_told or script.steps_after_loop:  # A step that may add to earlier gradients is pinned.
         aborts = {0: 0, 2: 0} if script.is_told else {0: 0}
-    if script.loop is not LoaderLoop:
-        del aborts[0]
     assert_as_alone(script, FakeRun(lambda _: [5, 3], aborts, replays={1: 1, 2: 0, steps: 1, 2 * steps: 1}))
 
 

@@ -4,7 +4,7 @@ import numpy
 import pytest
 import torch
 from fake_run import FakeRun
-from paceline._adapters.loops import HiddenLoop, LoaderLoop
+from paceline._adapters.loops import LoaderLoop
 from paceline._base.backend import Effect, Verdict
 from paceline._state.stash import WeightStash
 from paceline._state.tensors import FlatModel
@@ -97,7 +97,7 @@ def inner_gradient(model, x):
     return total(model, x + inner)
 
 
-def train(session, loss=mean, layer=nn.Tanh, data=None, accumulation=1, is_hidden=False, processes=0, backward=None, **options):
+def train(session, loss=mean, layer=nn.Tanh, data=None, accumulation=1, processes=0, backward=None, **options):
     torch.manual_seed(1)
     model = nn.Sequential(nn.Linear(8, 16), layer(), nn.Linear(16, 8))
     optimizer = torch.optim.SGD(model.parameters(), 0.01, momentum=0.9)
@@ -105,7 +105,7 @@ def train(session, loss=mean, layer=nn.Tanh, data=None, accumulation=1, is_hidde
     if session:
         session.add(model, optimizer)
         session.configure(**options)
-        HiddenLoop(session, loader) if is_hidden else LoaderLoop(session, loader, accumulation)
+        LoaderLoop(session, loader, accumulation)
     count = 0
     for _ in range(4):
         for (x,) in loader:
@@ -179,7 +179,6 @@ def test_the_verdict(script, verdict):
         {"loss": total, "loss_reduction": "sum"},
         {"data": TensorDataset(X[:16])},
         {"data": TensorDataset(X[:32])},
-        {"is_hidden": True},
         {"loss": lambda model, x: F.mse_loss(F.linear(x, model[0].weight).tanh() @ model[2].weight.T, x)},
     ],
 )

@@ -1,17 +1,13 @@
-"""A worker with another batch size, or with little memory, must train the steps of the run's first worker."""
+"""A worker with little memory must train the steps of the run's first worker. One with other batches is refused."""
 
-import argparse
 import contextlib
 import dataclasses
-import functools
-import json
 
 import pytest
 import torch
 from fake_run import FakeRun
-from paceline._run import rates
 from paceline.errors import InvalidArgument
-from paceline._adapters.loops import HiddenLoop, LoaderLoop
+from paceline._adapters.loops import LoaderLoop
 from paceline._base.backend import Effect
 from paceline._step.memory import is_out_of_memory
 from test_session import Experts, Script
@@ -26,18 +22,14 @@ def train(monkeypatch, first, limit=0, **changes):
 
 
 CASES = {
-    "smaller": (Script(), {"batch_size": 2}),
-    "larger": (Script(), {"batch_size": 20}),
-    "more accumulation": (Script(), {"batch_size": 2, "accumulation": 4}),
-    "less accumulation": (Script(accumulation=3), {"batch_size": 24, "accumulation": 1}),
-    "little memory": (Script(accumulation=3), {"limit": 2}),
-    "tokens": (Script(has_tokens=True), {"batch_size": 2}),
+    "plain": (Script(), {"limit": 2}),
+    "accumulation": (Script(accumulation=3), {"limit": 2}),
+    "tokens": (Script(has_tokens=True), {"limit": 2}),
     "summed loss": (
         Script(accumulation=2, reduction="sum", optimizer=lambda parameters: torch.optim.SGD(parameters, 0.1)),
-        {"batch_size": 3},
+        {"limit": 3},
     ),
-    "hidden loop": (Script(loop=HiddenLoop), {"batch_size": 2}),
-    "unused and sparse": (Experts(optimizer=lambda parameters: torch.optim.SGD(parameters, 0.1, momentum=0.9)), {"batch_size": 2}),
+    "unused and sparse": (Experts(optimizer=lambda parameters: torch.optim.SGD(parameters, 0.1, momentum=0.9)), {"limit": 2}),
 }
 
 
@@ -53,7 +45,7 @@ def test_workers_train_what_the_first_script_trains_alone(monkeypatch, name):
 @pytest.mark.parametrize("first", [Script(accumulation=3, is_told=False), Script(sets_gradients=True)])
 def test_a_script_that_cannot_make_several_passes_hears_why(monkeypatch, first):
     with pytest.raises(InvalidArgument, match="several passes"):
-        train(monkeypatch, first, batch_size=2)
+        train(monkeypatch, first, limit=2)
 
 
 @pytest.mark.parametrize("loaded, counts_epochs, outcome", [("all", True, "refused"), ("weights", True, "unchecked"), ("all", False, "")])
@@ -81,48 +73,10 @@ def test_a_loop_that_lacks_the_first_scripts_checkpoint_needs_the_runs_epochs(mo
     assert ((Effect.UNCHECKED, "own_checkpoint") in run.findings) == (outcome == "unchecked")
 
 
-def decay(step, *, last):
-    return 1 - step / last
-
-
-SCHEDULES = {
-    "one cycle": lambda optimizer, args: lr_scheduler.OneCycleLR(optimizer, 1 / args.steps, total_steps=args.steps),
-    "milestones": lambda optimizer, args: lr_scheduler.MultiStepLR(optimizer, [args.steps // 2]),
-    "closure": lambda optimizer, args: lr_scheduler.LambdaLR(optimizer, lambda step: 0.9**step),
-    "partial": lambda optimizer, args: lr_scheduler.LambdaLR(optimizer, functools.partial(decay, last=args.steps)),
-    "warm-up": lambda optimizer, args: lr_scheduler.SequentialLR(
-        optimizer,
-        [lr_scheduler.LinearLR(optimizer, total_iters=args.steps // 4), lr_scheduler.CosineAnnealingLR(optimizer, args.steps)],
-        [args.steps // 4],
-    ),
-}
-
-
-def scheduled(make, steps):
-    optimizer, args = torch.optim.SGD([torch.zeros(1, requires_grad=True)], 1 / steps), argparse.Namespace(steps=steps)
-    return optimizer, make(optimizer, args), args
-
-
-@pytest.mark.parametrize("name", SCHEDULES)
-def test_the_schedule_follows_that_of_the_first_worker(name):
-    first, first_scheduler, _ = scheduled(SCHEDULES[name], 20)
-    own, own_scheduler, args = scheduled(SCHEDULES[name], 80)
-    rates.follow(json.loads(json.dumps(rates.describe([first], [first_scheduler]))), [own], [own_scheduler])
-    for _ in range(19):
-        assert own.param_groups[0]["lr"] == first.param_groups[0]["lr"]
-        for component in (first, first_scheduler, own, own_scheduler):
-            component.step()
-    assert args.steps == 80
-
-
-@pytest.mark.parametrize("factor", [lambda step, last: torch.linspace(1, 0, last)[step], lambda step, last: 1.0 if step < last else 0.1])
-def test_a_schedule_that_cannot_follow_is_refused(factor):
-    def closure(optimizer, args):
-        return lr_scheduler.LambdaLR(optimizer, lambda step: factor(step, args.steps))
-
-    (first, first_scheduler, _), (own, own_scheduler, _) = scheduled(closure, 400), scheduled(closure, 420)
-    with pytest.raises(InvalidArgument, match="cannot follow the run's schedule"):
-        rates.follow(rates.describe([first], [first_scheduler]), [own], [own_scheduler])
+@pytest.mark.parametrize("changes", [{"batch_size": 2}, {"accumulation": 2}, {"batch_size": 2, "accumulation": 4}])
+def test_a_script_with_other_batches_is_refused(monkeypatch, changes):
+    with pytest.raises(InvalidArgument, match="the run has 1 x 8 samples"):
+        train(monkeypatch, Script(), **changes)
 
 
 def test_a_lack_of_memory_is_told_from_other_errors():

@@ -6,7 +6,7 @@ import pytest
 import torch
 from fake_run import Partitions
 from paceline.errors import InvalidArgument
-from paceline._adapters.loops import HiddenLoop, LoaderLoop, OwnDataLoop
+from paceline._adapters.loops import LoaderLoop, OwnDataLoop
 from torch.utils.data import DataLoader
 
 
@@ -85,12 +85,12 @@ def test_two_workers_send_the_same_vector_for_a_partition(data):
     assert [weight for weight, _ in second[2]] == [8 / 24, 0], "a late worker makes one dummy pass instead of two partitions"
 
 
-def test_the_processes_of_a_hidden_loader_augment_a_partition_alike():
+def test_the_processes_of_a_loader_augment_a_partition_alike():
     def train(rank):
         torch.manual_seed(0)
         run, model, loader = Partitions([(0, 8), (8, 48)]), torch.nn.Linear(4, 1), DataLoader(Augmented(), 48, num_workers=1)
         optimizer = torch.optim.SGD(model.parameters(), lr=0.1)
-        HiddenLoop(prepared(run, model, optimizer, rank=rank), loader)
+        LoaderLoop(prepared(run, model, optimizer, rank=rank), loader, 1)
         for batch in loader:
             model(batch).mean().backward()
             optimizer.step()

@@ -3,10 +3,8 @@
 import copy
 import datetime
 import pickle
-import random
 
 import conftest  # noqa: F401, it finds the package
-import numpy
 import pytest
 import torch
 from paceline import _compat, _patches
@@ -14,21 +12,6 @@ from torch import nn
 from torch.optim import lr_scheduler
 from torch.utils.checkpoint import checkpoint
 from torch.utils.data import DataLoader
-
-
-def test_views_and_results_are_not_found_as_tensors():
-    own = torch.ones(3, 41, requires_grad=True)
-    _others = own * 2, torch.ones(123).view(3, 41), own.detach().to("meta"), own.detach().to_sparse()
-    assert list(map(id, _compat.find_tensors(own.shape))) == [id(own)]
-
-
-@pytest.mark.parametrize("draw", [random.random, lambda: random.gauss(0, 1), numpy.random.rand, numpy.random.randn])
-def test_each_draw_shows_in_the_memory_of_the_generators(draw):
-    for _ in range(2):  # Every other normal number comes from a cache.
-        before = _compat.generators_memory()
-        assert _compat.generators_memory() == before
-        draw()
-        assert _compat.generators_memory() != before
 
 
 def test_copies_count_as_writes():
@@ -83,14 +66,12 @@ def test_schedulers_accept_a_wrapped_step_and_keep_their_state():
     assert calls == ["optimizer", "scheduler"] and chained.state_dict().keys() == keys
     assert type(pickle.loads(pickle.dumps(chained))) is type(copy.copy(chained)) is lr_scheduler.ChainedScheduler
     assert _compat.inner_schedulers(chained)[0] is before
-    assert any(instance is before for instance in _compat.find_instances(lr_scheduler.LRScheduler, torch.amp.GradScaler))
 
 
 def test_a_loader_takes_another_sampler():
     loader = DataLoader(range(9), 2)
     assert [batch.tolist() for batch in _compat.with_sampler(loader, [[7, 3]])] == [[7, 3]] and len(loader) == 5
-    _compat.set_sampler(single := DataLoader(range(9), None), [4])
-    assert list(single) == [4]
+    assert list(_compat.with_sampler(DataLoader(range(9), None), [4])) == [4]
 
 
 def test_rendezvous_handlers(monkeypatch):

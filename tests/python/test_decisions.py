@@ -1,6 +1,5 @@
 """A new main worker takes a framework's decisions from a record. It must not trust the paths in it."""
 
-import gc
 import io
 
 import pytest
@@ -9,14 +8,6 @@ from fake_run import Partitions
 from paceline._adapters.decisions import Decider, Decisions
 from paceline._base.backend import Effect
 from paceline._state import state
-
-
-@pytest.fixture(autouse=True)
-def frozen_heap():
-    """Each session searches the heap, and need not look at older objects."""
-    gc.freeze()
-    yield
-    gc.unfreeze()
 
 
 class Worker(Decider):

@@ -4,11 +4,11 @@ import contextlib
 import copy
 import dataclasses
 import threading
+import types
 
 import pytest
 import torch
 from fake_run import FakeRun, Partitions, SparseBackend, sparse_session
-from paceline import _compat
 from paceline import script as api
 from paceline._adapters import accelerator
 from paceline._adapters.windows import MicroBatchLoop
@@ -29,10 +29,6 @@ class Process(threading.local, api._Script):
 
 @pytest.fixture(autouse=True)
 def each_thread_is_a_process(monkeypatch):
-    def find_own(shape, find=_compat.find_tensors):
-        return [tensor for tensor in find(shape) if any(tensor is own for own in api._script.heap())]
-
-    monkeypatch.setattr(_compat, "find_tensors", find_own)
     monkeypatch.setattr(api, "_script", Process())
     monkeypatch.setattr(api, "current", lambda: api._script.session)
     monkeypatch.setattr(api, "in_run", lambda: api._script.session is not None)
@@ -68,7 +64,6 @@ class Script:
         options = {"gradient_accumulation_steps": self.window, "loss_reduction": reduction, "keeps_count": not has("declares")}
         paceline.prepare(model, optimizer, loader, scheduler, **options)
         average, shadow, count = swa_utils.AveragedModel(model), copy.deepcopy(model.state_dict()), 0
-        api._script.heap = lambda: [*model.parameters(), *average.parameters(), *shadow.values()]
         if has("registered"):
             paceline.register_average(average)
             paceline.register_average(shadow)
@@ -195,7 +190,6 @@ def test_a_run_waits_if_a_count_shows(habit):
         ("counts by_steps", None, ""),
         ("registered average shadow", None, ""),
         ("counts average", "averaged_weights", "repeat join"),
-        ("counts shadow", "averaged_weights", "repeat join"),
         ("counts registered average", "averaged_weights", "repeat"),
         ("average", "averaged_weights", "join"),
     ],
@@ -210,6 +204,22 @@ def test_a_run_waits_for_what_a_shift_would_change_and_admits_a_shift(habits, ki
             assert_as_alone(results, Script(habits))
 
 
+@pytest.mark.parametrize("attribute, is_unchecked", [(nn.Linear(1, 1), True), ([torch.ones(2, 2)], True), (torch.ones(()), False)])
+def test_a_callback_that_may_hold_an_average_is_unchecked_after_skipped_steps(attribute, is_unchecked):
+    def script(session):
+        session.configure(callbacks=lambda: [types.SimpleNamespace(kept=attribute)])
+        Script("declares")(session)
+
+    (run := EVENTS["join"]()).train(script, 2)
+    assert ((Effect.UNCHECKED, "averaged_weights") in run.findings) == is_unchecked
+
+
+def test_a_wrapper_that_hides_its_loop_is_refused():
+    vars(api._script).update(session=sparse_session([]), loop=None)
+    with pytest.raises(paceline.InvalidArgument, match="the DataLoader inside"):
+        paceline.prepare(nn.Linear(1, 1), types.SimpleNamespace(loader=DataLoader(range(8))))
+
+
 @pytest.mark.parametrize("is_steered", [True, False])
 def test_an_audit_that_outlasts_the_first_steps_does_not_end_the_loop_unseen(monkeypatch, is_steered):
     """The second worker has three turns of an audit while the first worker makes one step."""
@@ -221,7 +231,7 @@ def test_an_audit_that_outlasts_the_first_steps_does_not_end_the_loop_unseen(mon
             return contextlib.nullcontext()
 
     def script(session):
-        api._script.session, api._script.heap, owner, steps = session, list, type("Own", (Accelerator,), {})(), 0
+        api._script.session, owner, steps = session, type("Own", (Accelerator,), {})(), 0
         model, loader = nn.Linear(1, 1), DataLoader(torch.arange(48.0)[:, None], 4)
         session.add(model, optimizer := torch.optim.SGD(model.parameters(), 0.001))
         MicroBatchLoop(session, loader, 2)
@@ -255,7 +265,7 @@ def test_a_run_admits_what_shows_only_after_a_repeat(habit, kind):
 
 def test_a_worker_that_leaves_its_loop_in_an_audit_makes_the_run_skip_no_epoch():
     def script(session):
-        api._script.session, api._script.heap, epochs = session, list, []
+        api._script.session, epochs = session, []
         model, loader = nn.Linear(1, 1), DataLoader(torch.arange(48.0)[:, None], 8)
         optimizer = torch.optim.SGD(model.parameters(), 0.001)
         paceline.prepare(model, optimizer, loader, keeps_count=False)

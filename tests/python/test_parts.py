@@ -1,12 +1,11 @@
 """Scripts that skip a part of a batch, or fail on one."""
 
-import contextlib
 
 import pytest
 import torch
 from fake_run import FakeBackend, FakeRun
 from paceline._adapters.loops import LoaderLoop
-from paceline._base.backend import Assignment, Effect, Part, PartRule
+from paceline._base.backend import Assignment, Effect, Part
 from paceline._data.division import Division
 from torch.utils.data import DataLoader
 
@@ -81,45 +80,14 @@ def test_a_short_batch_has_even_parts():
             assert len(one.indices) % 2 == 0
 
 
-@pytest.mark.parametrize(
-    ("size", "multiple", "place", "error", "expected"),
-    [
-        (3, 1, (1, "before"), ValueError, 2),
-        (3, 1, (1, "after"), ValueError, 2),
-        (2, 2, (1, "before"), ValueError, 8),
-        (3, 1, (2, "before"), ValueError, 8),  # The size has worked before.
-        (3, 1, (2, "after"), ValueError, None),
-        (3, 1, (1, "break"), ValueError, None),
-        (3, 1, (1, "before"), OSError, None),
-        (8, 1, (1, "before"), ValueError, None),
-        (2, 8, (1, "before"), ValueError, None),
-    ],
-)
-def test_only_an_error_that_a_part_may_cause_changes_the_parts(size, multiple, place, error, expected):
-    def fail():
-        raise error
-
-    def train(session):
-        model, optimizer, _, loader = prepared(session)
-        for number, rows in enumerate(loader):
-            if place == (number, "break"):
-                break
-            with contextlib.nullcontext():
-                place == (number, "before") and fail()
-            model(rows).mean().backward()
-            optimizer.step()
-            place == (number, "after") and fail()
-        fail()
-
+@pytest.mark.parametrize("size, error, is_advised", [(3, ValueError, True), (3, OSError, False), (8, ValueError, False)])
+def test_only_an_error_that_a_part_may_cause_gets_advice(caplog, size, error, is_advised):
     def script(session):
-        with pytest.raises(error) as raised:
-            train(session)
-        return session._failures.fall_back(raised.value, session.cursor.rule, session.backend, 0)
+        next(iter(prepared(session)[-1]))
+        session.finish(error())
 
-    run = FakeRun(lambda step: [size if step else 8])
-    run.rule = PartRule(multiple=multiple)
-    assert run.train(script, 1) == [bool(expected)]
-    assert not expected or (Effect.MULTIPLE, f"failed_part_{expected}") in run.findings
+    FakeRun(lambda step: [size]).train(script, 1)
+    assert ("--split-batches off" in caplog.text) == is_advised
 
 
 @pytest.mark.parametrize(("field", "expected"), [("needs_resend", []), ("vetoes_repeat", ["own_decision"])])

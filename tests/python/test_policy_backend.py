@@ -56,7 +56,7 @@ def usual_clipping(monkeypatch):
 def connect(monkeypatch, positions, *objects, batch_size=1):
     library = Library(positions, {"step": 0, "epoch": 0})
     monkeypatch.setattr(policy, "declare", lambda *_: library.functions)
-    monkeypatch.setattr("paceline._compat.find_instances", lambda *_: [])
+    monkeypatch.setattr("paceline._state.instances.of", lambda *_: [])
     session = Session(Settings(rank=1, policy="asp"))
     session.add(*objects)
     session.use_loader(torch.utils.data.DataLoader(range(10 * batch_size), batch_size))
@@ -128,7 +128,7 @@ def test_accumulated_gradients_are_not_dropped_silently(monkeypatch):
 
 
 def test_under_a_code_a_batch_has_the_same_random_numbers_on_all_workers(monkeypatch):
-    monkeypatch.setattr("paceline._compat.find_instances", lambda *_: [])  # Earlier tests leave GradScalers on the heap.
+    monkeypatch.setattr("paceline._state.instances.of", lambda *_: [])  # Earlier tests leave GradScalers behind.
 
     def draws(rank, positions):
         session, *_ = join(monkeypatch, positions, rank=rank, code="frc:s=1")

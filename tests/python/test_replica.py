@@ -12,7 +12,6 @@ import torch
 from paceline._run import policy
 from paceline._state import state, tensors
 from paceline._data.generators import Generators
-from paceline._run import rates
 from paceline._data.order import Order
 from paceline._state.replica import Progress, Replica
 from paceline._state.schedules import Schedule
@@ -303,12 +302,9 @@ def test_a_peer_replaces_no_text_of_a_schedule_or_an_optimizer(caplog):
     scheduler = lr_scheduler.LambdaLR(optimizer, functools.partial(lambda _, formulas: seen.update(formulas) or 1, formulas=["own"]))
     scheduler.formula = "own"
 
-    def forged(tree, old='"own"'):
-        return json.loads(json.dumps(tree).replace(old, '"evil"'))
+    def forged(tree):
+        return json.loads(json.dumps(tree).replace('"own"', '"evil"'))
 
-    rates.follow(forged(rates.describe([optimizer], [scheduler])), [optimizer], [scheduler])
-    with pytest.raises(InvalidArgument, match="should be a number"):
-        rates.follow(forged(rates.describe([optimizer], [scheduler]), "0.1"), [optimizer], [scheduler])
     schedule = Schedule(scheduler, lambda: False, lambda: True)
     schedule.load_state_dict(received := forged(schedule.state_dict()))
     state.load_optimizer(optimizer, forged(optimizer.state_dict()))

@@ -15,7 +15,7 @@ from paceline._base.backend import Assignment, Effect, Part
 from paceline._base.clock import clock
 from paceline._data.division import Division
 from paceline.errors import InvalidArgument
-from paceline._adapters.loops import HiddenLoop, LoaderLoop, OwnDataLoop
+from paceline._adapters.loops import LoaderLoop, OwnDataLoop
 from torch import nn
 from torch.optim import lr_scheduler
 from torch.utils.checkpoint import checkpoint
@@ -67,7 +67,6 @@ class Script:
     reduction: str = "mean"
     has_tokens: bool = False
     loader_options: dict = dataclasses.field(default_factory=dict)
-    loop: type = LoaderLoop
     sets_gradients: bool = False
     clips_to: float = 0.5
     stops_at: int = -1
@@ -97,7 +96,7 @@ class Script:
         if session:
             session.add(model, optimizer, by_step, by_epoch)
             session.configure(loss_reduction=self.reduction)
-            loop = self.loop(session, loader, *[self.accumulation if self.is_told else 1] * (self.loop is LoaderLoop))
+            loop = LoaderLoop(session, loader, self.accumulation if self.is_told else 1)
         epoch = updates = 0
         while (epoch := loop.enter(epoch) if session and self.uses_epochs else epoch) < 3:
             if self.reseeds and epoch:
@@ -176,8 +175,6 @@ SCRIPTS = {
     "tokens": Script(has_tokens=True),
     "gradients by hand": Script(sets_gradients=True, clips_to=1e9),
     "break": Script(stops_at=3),
-    "hidden loop": Script(loop=HiddenLoop),
-    "hidden loop that reads ahead": Script(loop=HiddenLoop, loader_options={"num_workers": 1, "persistent_workers": True}),
     "closure": Script(optimizer=lambda parameters: torch.optim.LBFGS(parameters, 0.1, max_iter=2)),
     "checkpointing": Checkpointed(),
     "unused and sparse": Experts(optimizer=lambda parameters: torch.optim.SGD(parameters, 0.1, momentum=0.9)),
@@ -333,19 +330,18 @@ def test_a_look_at_the_loader_and_an_evaluation_train_nothing():
 
 
 def test_a_loop_that_reads_its_share_without_training_hears_of_no_grad():
-    def script(session, epochs=0, loop=lambda *arguments: LoaderLoop(*arguments, 1)):
+    def script(session, epochs=0):
         model, loader = nn.Linear(1, 1), DataLoader(torch.ones(16, 1), 8)
         session.add(model, optimizer := torch.optim.SGD(model.parameters(), 0.001))
-        loop(session, loader)
+        LoaderLoop(session, loader, 1)
         for batch in itertools.chain(*[loader] * epochs):
             model(batch).mean().backward()
             optimizer.step()
         return sum(map(len, loader))
 
     assert FakeRun(lambda _: [8]).train(script, 1) == [16]
-    for counts_first in script, lambda session: script(session, loop=HiddenLoop):
-        with pytest.raises(InvalidArgument, match="without training"):
-            FakeRun(shares).train(counts_first, 2)
+    with pytest.raises(InvalidArgument, match="without training"):
+        FakeRun(shares).train(script, 2)
     (run := FakeRun(shares)).train(lambda session: script(session, epochs=1), 2)
     assert "torch.no_grad()" in run.findings[Effect.DIFFERENCE, "untrained_loop"]
 
@@ -405,11 +401,11 @@ class Keeping(Restarting):
         self.kept = DataLoader.__iter__(self)
 
 
-def read_two_epochs(make_loader, loop=lambda session, loader: LoaderLoop(session, loader, 1)):
+def read_two_epochs(make_loader):
     def script(session):
         torch.manual_seed(0)
         session.add(nn.Linear(1, 1))
-        loop(session, loader := make_loader())
+        LoaderLoop(session, loader := make_loader(), 1)
         return [[batch.tolist() for batch in loader] for _ in range(2)]
 
     return FakeRun(lambda _: [5, 3]).train(script, 2)
@@ -427,7 +423,6 @@ def test_an_endless_sampler_is_read_up_to_the_length_of_its_loader(make_loader):
 @pytest.mark.parametrize("arguments, problem", [
     ([lambda: DataLoader(range(8), batch_sampler=SizedEndless([range(8)]))], "gives 16 or more"),
     ([lambda: Keeping(length=2)], "keeps one iterator"),
-    ([Keeping, HiddenLoop], "keeps one iterator"),
 ])
 def test_an_endless_sampler_without_clear_epochs_is_refused(arguments, problem):
     with pytest.raises(InvalidArgument, match=problem):

@@ -18,7 +18,7 @@ from torch.utils.data import DataLoader
 def run_with_scaler(monkeypatch):
     usual = FakeBackend.assignment
     monkeypatch.setattr(FakeBackend, "assignment", lambda *args: dataclasses.replace(usual(*args), has_scaler=True))
-    monkeypatch.setattr("paceline._compat.find_instances", lambda *_: [])  # A worker would find the scaler of the other thread.
+    monkeypatch.setattr("paceline._state.instances.of", lambda *_: [])  # A worker would find the scaler of the other thread.
     return FakeRun(lambda _: [5, 3])
 
 

@@ -1,8 +1,10 @@
 """An optimizer that keeps a copy of the weights must not undo a merge."""
 
-import conftest  # noqa: F401, it finds the package
 import pytest
 import torch
+from fake_run import FakeRun
+from paceline._adapters.loops import LoaderLoop
+from paceline._base.backend import Effect
 from paceline._state.components import Components
 from paceline._state.replica import BaseRole, Progress, Replica, essential_bytes
 from paceline._state.tensors import FlatModel
@@ -49,6 +51,7 @@ class Script:
         self.optimizer, components = kind(module.parameters()), Components()
         components.add(self.optimizer)
         self.replica = Replica(FlatModel([module]), components.optimizers, [], [], None, Progress())
+        self.replica.optimizer_wrappers += components.wrappers.values()
 
     def train(self, steps):
         for _ in range(steps):
@@ -60,23 +63,11 @@ class Script:
         self.replica.model.read(flat)
         return flat.vector
 
-    def merge(self, vector):
-        with self.replica.merging():
-            self.replica.model.write(self.replica.model.view(vector))
-
-
-@pytest.mark.parametrize("kind", [Lookahead, DualAveraging, lambda parameters: torch.optim.SGD(parameters, lr=0.1, momentum=0.9)])
-def test_a_merge_is_not_undone(kind):
-    alone, worker = Script(kind), Script(kind)
-    worker.merge(worker.train(7) + 2)
-    torch.testing.assert_close(worker.train(7), alone.train(14) + 2)
-
 
 def test_a_joiner_gets_the_weights_that_belong_to_an_old_copy():
     worker, joiner = Script(DualAveraging), Script(DualAveraging, seed=1)
     worker.train(1)
     joiner.replica.restore(worker.replica.weights(), worker.replica.snapshot(0))
-    joiner.merge(worker.train(9))
     torch.testing.assert_close(joiner.train(2), worker.train(2))
 
 
@@ -88,20 +79,23 @@ def test_a_joiner_gets_the_bits_of_the_base_that_bfloat16_cannot_hold():
     assert next(joiner.replica.base.values()).equal(base) and joiner.train(0).equal(base.bfloat16().float())
 
 
-class MasterWeights(torch.optim.SGD):
-    def step(self):
-        for parameter in self.param_groups[0]["params"]:
-            parameter.data.copy_(self.state[parameter].setdefault("master", parameter.detach().double()).sub_(0.01 * parameter.grad))
+@pytest.mark.parametrize("kind", [Lookahead, DualAveraging, torch.optim.Adam])
+def test_only_known_optimizers_allow_merges(kind):
+    assert bool(Script(kind).replica.unknown_optimizers) == (kind is not torch.optim.Adam)
 
 
-@pytest.mark.parametrize("kind, may_merge", [(Lookahead, False), (DualAveraging, False), (MasterWeights, True), (torch.optim.Adam, True)])
-def test_only_weights_that_move_apart_from_the_model_forbid_merges(kind, may_merge):
-    alone, worker = Script(kind), Script(kind)
-    merged = worker.replica.model.view(worker.train(2) + 2)
-    assert worker.replica.has_own_weights != may_merge
-    with worker.replica.merging():
-        worker.replica.model.write(merged)
-    torch.testing.assert_close(worker.train(7), alone.train(9) + 2)
+@pytest.mark.parametrize("kind", [Lookahead, DualAveraging])
+def test_a_copy_that_does_not_reach_a_joiner_leaves_the_result_unchecked(kind):
+    def script(session):
+        session.add(model := nn.Linear(4, 4), optimizer := kind(model.parameters()))
+        LoaderLoop(session, loader := torch.utils.data.DataLoader(torch.ones(32, 4), 8), 1)
+        for batch in loader:
+            optimizer.zero_grad()
+            model(batch).mean().backward()
+            optimizer.step()
+
+    (run := FakeRun(lambda step: [8] if step < 2 else [5, 3])).train(script, 2)
+    assert ((Effect.UNCHECKED, "optimizer_state") in run.findings) == (kind is Lookahead)
 
 
 @pytest.mark.parametrize("is_brief", [False, True])

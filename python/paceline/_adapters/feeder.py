@@ -55,7 +55,7 @@ class Feeder:
 
     Each epoch has at least one `Work`, which may be a dummy, because frameworks and their callbacks expect a batch.
     Without a shared `loader`, each worker reads whole windows of its own data, and its epochs are its own.
-    With `is_manual`, the script calls its optimizer after each micro-batch. `accumulation` becomes that of the run.
+    With `is_manual`, the script calls its optimizer after each micro-batch.
     """
 
     def __init__(
@@ -78,7 +78,6 @@ class Feeder:
         session.configure(phase=session.setup.phase._replace(lingers=True))
         if loader is not None:
             session.use_loader(loader, accumulation, keeps_passes=is_manual, limit=limit)
-            self.accumulation = session.setup.division.accumulation
         elif session.settings.rank:
             seed_apart(session.setup.seed_offset)
         else:

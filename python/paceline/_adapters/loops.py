@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import collections
 import contextlib
 import operator
-import threading
 from collections.abc import Callable, Generator, Iterator
 from typing import Any
 
@@ -13,9 +11,9 @@ import torch
 from torch.optim import Optimizer
 from torch.utils.data import DataLoader
 
-from paceline import _compat, _patches
+from paceline import _patches
 from paceline._adapters.batch_count import BatchCount
-from paceline._base import advice, watchdog
+from paceline._base import advice
 from paceline._base.backend import Effect
 from paceline._base.process import logger
 from paceline._data import stream
@@ -23,7 +21,6 @@ from paceline._data.division import Division, Pass
 from paceline._data.generators import mix_seed, seed_all
 from paceline._data.order import Order
 from paceline._data.prefetcher import Prefetcher, loader_inside
-from paceline._data.reader import are_equal
 from paceline._step.cursor import Turn
 from paceline._step.session import Session
 from paceline._step.step import Step
@@ -31,13 +28,36 @@ from paceline.errors import InvalidArgument
 
 _UNTRAINED = "the script has read its training loader without training, and a worker gets only its share there"
 _NO_GRAD = "To evaluate or count on that loader, put `with torch.no_grad():` around the whole loop"
-_MOST_AHEAD = 1024  # Batches that a loader reads beyond the end of an epoch.
 
 
-class EpochLoop:
-    """What the loops over a shared loader have in common."""
+class _Reading:
+    """Notices a loop that never trains. Nothing tells it from a training loop before its first batch, so the script must say it."""
 
     def __init__(self, session: Session) -> None:
+        self._session = session
+        self._has_trained = False
+        self._batches = self._whole_batches = 0
+
+    def add(self, step: Step, one: Pass) -> None:
+        self._has_trained |= step.has_trained
+        self._batches += 1
+        self._whole_batches += step.turn.counts and one.weight == 1
+
+    def end(self, is_early: bool) -> None:
+        """Refuses the script if that loses no training. A look at a few batches only gets a finding."""
+        session = self._session
+        has_seen_all = self._whole_batches == self._batches and (is_early or self._batches == session.setup.epoch_batches)
+        if self._has_trained or session.has_trained or has_seen_all or session.cursor.is_behind or not session.components.optimizers:
+            return
+        if not is_early and not session.progress.updates and not session.setup.phase.training:
+            raise InvalidArgument(_UNTRAINED, f"{_NO_GRAD}. If the loop skips short batches, use drop_last=True instead")
+        session.backend.report(Effect.DIFFERENCE, "untrained_loop", f"{_UNTRAINED}. {_NO_GRAD}")
+
+
+class LoaderLoop:
+    """Follows `for batch in loader`. A turn ends when the script asks for the batch after it, or leaves the loop."""
+
+    def __init__(self, session: Session, loader: Any, accumulation: int, keeps_passes: bool = True) -> None:
         self._session = session
         self._loop: object = None  # Token of the newest loop. Python may close an older loop late.
         self._first_turn: Turn | None = None
@@ -46,6 +66,32 @@ class EpochLoop:
         self._error: BaseException | None = None  # Error for the next loop to raise.
         session.configure(has_own_loop=True)
         session.cleanup.callback(setattr, self, "_loop", None)
+        inner = getattr(loader, "base_dataloader", loader)  # Accelerate wraps PyTorch's loader.
+        shared = inner if isinstance(inner, DataLoader) else loader_inside(inner)
+        if shared is None or (shared is not inner and stream.is_stream(shared)):
+            shared = stream.wrapped(inner)
+        elif shared is not inner:
+            session.configure(prefetcher=Prefetcher(inner))
+        session.use_loader(shared, accumulation, keeps_passes)
+        if skipped := getattr(loader, "skip_batches", 0):  # Accelerate's loader resumes a stream.
+            if skipped % accumulation:
+                raise InvalidArgument(f"the loader skips {skipped} batches, which ends inside a step", f"skip a multiple of {accumulation}")
+            session.start_at(skipped // accumulation, epoch=0, index=skipped // accumulation)
+        if inner is loader and isinstance(order := session.setup.order, Order):
+            order.watch_set_epoch(session.cleanup)
+        self._accumulation = accumulation
+        self._count = BatchCount(accumulation)
+        self._has_one_backward = True  # Whether each pass of the last turn has had one backward pass.
+        self._is_advised = False
+        self._stream_length = operator.length_hint(loader) if session.setup.stream else 0
+        if run := session.setup.run_batching:  # Scripts compute schedules and the end of an epoch from the length.
+            own, length = len(loader), run.length
+            session.cleanup.callback(_patches.LOADER.override(loader, "__len__", lambda _: length if torch.is_grad_enabled() else own))
+        whole = type(loader).__iter__
+        parts: Callable[[], Iterator[Any]] = self._batches if inner is loader else lambda: self._accelerated_batches(loader)
+        # Without gradients the script evaluates on its training data, and needs all of it.
+        undo = _patches.LOADER.override(loader, "__iter__", lambda _: parts() if torch.is_grad_enabled() else whole(loader))
+        session.cleanup.callback(undo)
 
     def enter(self, epoch: int) -> int:
         """Returns the first epoch from `epoch` on that the run has not left. The next loop trains it."""
@@ -85,65 +131,6 @@ class EpochLoop:
     def _is_looking(self) -> bool:
         """The script has an epoch's first turn and has not trained on it, as after `next(iter(loader))`."""
         return self._first_turn is not None and self._first_turn is self._session.turn and not self._session.has_trained
-
-
-class _Reading:
-    """Notices a loop that never trains. Nothing tells it from a training loop before its first batch, so the script must say it."""
-
-    def __init__(self, session: Session) -> None:
-        self._session = session
-        self._has_trained = False
-        self._batches = self._whole_batches = 0
-
-    def add(self, step: Step, one: Pass) -> None:
-        self._has_trained |= step.has_trained
-        self._batches += 1
-        self._whole_batches += step.turn.counts and one.weight == 1
-
-    def end(self, is_early: bool) -> None:
-        """Refuses the script if that loses no training. A look at a few batches only gets a finding."""
-        session = self._session
-        has_seen_all = self._whole_batches == self._batches and (is_early or self._batches == session.setup.epoch_batches)
-        if self._has_trained or session.has_trained or has_seen_all or session.cursor.is_behind or not session.components.optimizers:
-            return
-        if not is_early and not session.progress.updates and not session.setup.phase.training:
-            raise InvalidArgument(_UNTRAINED, f"{_NO_GRAD}. If the loop skips short batches, use drop_last=True instead")
-        session.backend.report(Effect.DIFFERENCE, "untrained_loop", f"{_UNTRAINED}. {_NO_GRAD}")
-
-
-class LoaderLoop(EpochLoop):
-    """Follows `for batch in loader`. A turn ends when the script asks for the batch after it, or leaves the loop."""
-
-    def __init__(self, session: Session, loader: Any, accumulation: int, keeps_passes: bool = True) -> None:
-        super().__init__(session)
-        inner = getattr(loader, "base_dataloader", loader)  # Accelerate wraps PyTorch's loader.
-        shared = inner if isinstance(inner, DataLoader) else loader_inside(inner)
-        if shared is None or (shared is not inner and stream.is_stream(shared)):
-            shared = stream.wrapped(inner)
-        elif shared is not inner:
-            session.configure(prefetcher=Prefetcher(inner))
-        session.use_loader(shared, accumulation, keeps_passes)
-        if skipped := getattr(loader, "skip_batches", 0):  # Accelerate's loader resumes a stream.
-            if skipped % accumulation:
-                raise InvalidArgument(f"the loader skips {skipped} batches, which ends inside a step", f"skip a multiple of {accumulation}")
-            session.start_at(skipped // accumulation, epoch=0, index=skipped // accumulation)
-        if inner is loader and isinstance(order := session.setup.order, Order):
-            order.watch_set_epoch(session.cleanup)
-        self._accumulation = accumulation
-        self._count = BatchCount(accumulation)
-        self._has_one_backward = True  # Whether each pass of the last turn has had one backward pass.
-        self._is_advised = False
-        self._stream_length = operator.length_hint(loader) if session.setup.stream else 0
-        if (
-            run := session.setup.run_batching
-        ) and not session.setup.stream:  # Scripts compute schedules and the end of an epoch from the length.
-            own, length = len(loader), run.length if run.accumulation == accumulation else session.setup.epoch_steps * accumulation
-            session.cleanup.callback(_patches.LOADER.override(loader, "__len__", lambda _: length if torch.is_grad_enabled() else own))
-        whole = type(loader).__iter__
-        parts: Callable[[], Iterator[Any]] = self._batches if inner is loader else lambda: self._accelerated_batches(loader)
-        # Without gradients the script evaluates on its training data, and needs all of it.
-        undo = _patches.LOADER.override(loader, "__iter__", lambda _: parts() if torch.is_grad_enabled() else whole(loader))
-        session.cleanup.callback(undo)
 
     def _accelerated_batches(self, loader: Any) -> Iterator[Any]:
         """Does what Accelerate's loader does: it moves batches to the device, and ends the accumulation with the epoch."""
@@ -239,93 +226,6 @@ class LoaderLoop(EpochLoop):
             session.backend.report(Effect.NOTE, "should_step", text)
 
 
-class HiddenLoop(EpochLoop):
-    """Serves as the sampler of a loader whose loop is out of sight. Something may read ahead of the training.
-
-    The oldest batch that was read is trained when the next one is asked for after a backward pass. Batches that are read ahead are
-    guesses. If one is wrong, the script gets it in a dummy turn, and the right one is read again.
-    """
-
-    def __init__(self, session: Session, loader: DataLoader[Any]) -> None:
-        self._whole: Any = loader.sampler if loader.batch_sampler is None else loader.batch_sampler
-        super().__init__(session)
-        session.use_loader(_compat.with_sampler(loader, self._whole), is_hidden=True)
-        self._given: collections.deque[Any] = collections.deque()  # Batches that are read but not trained.
-        self._is_read_out = False
-        self._thread = threading.current_thread()
-        session.watch_updates(self._on_update)
-        _compat.set_sampler(loader, self)
-        session.cleanup.callback(_compat.set_sampler, loader, self._whole)
-        start = type(loader).__iter__
-
-        def batches(own: DataLoader[Any]) -> Iterator[Any]:
-            return watchdog.watched(start(own)) if torch.is_grad_enabled() else start(own)
-
-        session.cleanup.callback(_patches.LOADER.override(loader, "__iter__", batches))
-
-    def __len__(self) -> int:
-        return len(self._whole)
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._whole, name)  # Scripts ask for `batch_size` or call `set_epoch`.
-
-    def __iter__(self) -> Iterator[Any]:
-        session = self._session
-        if not session.components.models or not torch.is_grad_enabled():
-            yield from self._whole
-            return
-        if threading.current_thread() is not self._thread:
-            raise InvalidArgument("another thread reads the shared loader", "read it in the training loop, and raise its num_workers")
-        loop = self._loop = object()
-        given = self._given = collections.deque()
-        self._is_read_out = False
-        guesses: Iterator[Pass] = iter(())
-        for wanted in self._passes():
-            before = session.gradients.backward_passes
-            while not given or not (session.step is None or session.step.has_updated or session.gradients.backward_passes > before):
-                if len(given) > len(self) + _MOST_AHEAD:
-                    raise InvalidArgument(_UNTRAINED, _NO_GRAD)
-                if any(are_equal(indices, wanted.indices) for indices in given):
-                    given.append(next(guesses, wanted).indices)
-                else:
-                    given.append(wanted.indices)
-                    guesses = session.passes_after(wanted)
-                yield given[-1]
-                if self._loop is not loop:
-                    return
-            given.popleft()
-        if given:
-            self._is_read_out = True
-            session.begin_pass(session.dummy_turn().passes[0])
-
-    def _passes(self) -> Iterator[Pass]:
-        """Begins a pass or a dummy for each batch that the script trains. Yields the pass that the run waits for."""
-        session = self._session
-        turn = self._begin()
-        while turn:
-            if session.step and not session.progress.period:  # The script may count batches to accumulate, and no dummy fixes that count.
-                session.step.pin()
-            while self._given and not are_equal(self._given[0], turn.passes[0].indices):
-                session.begin_pass(session.dummy_turn().passes[0])
-                yield turn.passes[0]
-                session.next_turn()
-            for pass_ in turn.passes:
-                if self._given and not are_equal(self._given[0], pass_.indices):
-                    raise InvalidArgument("the batches of a step were read in another order", "give the loader to paceline.prepare()")
-                session.begin_pass(pass_)
-                yield pass_
-            turn = session.next_turn()
-
-    def _on_update(self, optimizer: Optimizer, is_after: bool) -> bool:
-        """After the end of the epoch nothing is read, so only the optimizer shows when the last dummy is over."""
-        if is_after and self._is_read_out and optimizer is self._session.components.optimizers[-1]:
-            self._given.popleft()
-            if not self._given:
-                self._is_read_out = False
-                self._session.end_turn()
-        return True
-
-
 class OwnDataLoop:
     """Follows a script that draws its own data. A turn ends with the step of its last optimizer."""
 
@@ -349,8 +249,6 @@ class OwnDataLoop:
             session.recorder.follow_step(False)
         assert session.turn
         division = session.setup.division
-        if run := session.setup.run_batching:
-            whole = max(1, whole * run.samples // session.setup.own_batching.samples)
         size = sum(division.boundary(part.end, whole) - division.boundary(part.begin, whole) for part in session.turn.parts)
         return min(whole, max(size, division.least), session.setup.cutter.limit or whole)
 

@@ -24,54 +24,17 @@ from paceline._adapters.decisions import Decider, inside
 from paceline._adapters.feeder import LATE_VALIDATION, Feeder, Work, next_multiple, start_lazily
 from paceline._adapters.trainer_counters import Counters
 from paceline._adapters.trainer_events import ARGUMENTS, Events
-from paceline._base import environment, refusals, transfers, versions
+from paceline._base import refusals, transfers, versions
 from paceline._base.backend import ENDLESS, TRAINING_OVER, Effect
 from paceline._base.environment import Settings
 from paceline._data.order import can_share, length_of
 from paceline._step import telemetry
 from paceline._step.audit import keeping_counters
-from paceline._step.session import Session, current
+from paceline._step.session import Session
 from paceline.errors import InvalidArgument
 
 _Event = Callable[[TrainingArguments, TrainerState, TrainerControl], TrainerControl]
 _TIMINGS = ("_runtime", "_per_second", "_time")  # Suffixes of evaluation metrics that say nothing about the model.
-
-
-class TrainerCallback(transformers.TrainerCallback):  # type: ignore[misc, unused-ignore]
-    """Makes a `transformers.Trainer` a worker of `paceline run`, as `paceline.prepare(trainer)` does. Without a run it does nothing.
-
-    The workers divide the micro-batches of each optimizer step, and weight their gradients by tokens. Only the parameters that train
-    travel, which are some megabytes for LoRA adapters. Steps and epochs in the state, the log and the checkpoints are those of the run.
-    With exact steps the logged loss is that of the whole batch. Otherwise it is that of the worker's own parts, as are metrics such
-    as TRL's `entropy`. Counts of tokens cover the whole batch. Without `include_num_input_tokens_seen`, they and `total_flos` may be
-    estimates.
-
-    The run's page gets `loss`, which is the mean over all workers, and `learning_rate` in each step, and the metrics of each evaluation.
-
-    Trainers that generate their own samples, such as TRL's `GRPOTrainer`, train whole steps. With `resume_from_checkpoint`, only the
-    first machine needs the checkpoint.
-
-    The callbacks of all workers get each log and evaluation. Only the main worker evaluates, reports and saves: on the others,
-    `save_pretrained()` and `push_to_hub()` do nothing. They wait at the end of `train()`, and go on only if the main script trains again.
-    All workers evaluate at the start, for a scheduler that follows a metric, and where a callback asks for it.
-
-    Raises
-    ------
-    InvalidArgument
-        The `Trainer` uses `auto_find_batch_size`, DeepSpeed or FSDP.
-
-    Examples
-    --------
-    `trainer = Trainer(model, args, train_dataset=data, callbacks=[paceline.TrainerCallback()])`
-    """
-
-    def on_init_end(self, args: TrainingArguments, state: TrainerState, control: TrainerControl, **_: Any) -> None:
-        if environment.settings:  # A callback does not get its trainer.
-            attach(next(trainer for trainer in _compat.find_instances(Trainer) if getattr(trainer, "state", None) is state), current())
-
-    def on_train_begin(self, args: TrainingArguments, state: TrainerState, control: TrainerControl, **_: Any) -> None:
-        if environment.settings and not current().components.models:
-            raise InvalidArgument("paceline.TrainerCallback was added after the Trainer was made", "give it to Trainer(callbacks=...)")
 
 
 def attach(trainer: Trainer, session: Session, **options: Any) -> None:
@@ -320,10 +283,10 @@ class _Training:
                 session.configure(division=dataclasses.replace(session.setup.division, batch_size=0, keeps_passes=True))
         if run := session.setup.run_batching:
             max_steps = run.last_step
-            if not session.setup.stream:
-                self._steps_in_epoch, epochs = session.setup.epoch_steps, -(-max_steps // session.setup.epoch_steps)
+            self._steps_in_epoch, epochs = session.setup.epoch_steps, -(-max_steps // session.setup.epoch_steps)
         settings = {name: getattr(args, name) for name in ("max_grad_norm", "label_smoothing_factor")}
         session.configure(last_step=max_steps, optimizer_settings=settings, has_all_components=True)
+        session.configure(callbacks=lambda: self._trainer.callback_handler.callbacks)
         if batch_size:
             _compat.hide_length_from_trainer(loader)
         return epochs, sys.maxsize, *unchanged, sys.maxsize, max_steps

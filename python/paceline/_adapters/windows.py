@@ -32,7 +32,7 @@ class MicroBatchLoop(LoaderLoop):
 
     def __init__(self, session: Session, loader: Any, accumulation: int) -> None:
         super().__init__(session, loader, accumulation, keeps_passes=False)
-        self._witness: tuple[torch.Tensor, torch.Tensor] | None = None  # A parameter, and its gradient from an earlier pass of the turn.
+        self._kept_gradient: tuple[torch.Tensor, torch.Tensor] | None = None  # A parameter, and its gradient from an earlier pass.
         self._report = functools.cache(lambda *finding: session.backend.report(*finding))
         session.watch_updates(self._on_update)
 
@@ -43,12 +43,12 @@ class MicroBatchLoop(LoaderLoop):
             step.weigh(tokens)
         elif step.turn.assignment and any(0 < one.weight < 1 for one in step.turn.passes):
             text = "a worker has had a part of a micro-batch, and paceline.weight() needs whole ones. Call it from the first step on"
-            self._report(Effect.DIFFERENCE, "sliced_loss", f"{text}, and use the same batch size on all machines")
+            self._report(Effect.DIFFERENCE, "sliced_loss", text)
 
     def _must_follow(self, step: Step) -> bool:
         """Says whether the script's own count cannot tell where this window ends."""
         setup = self._session.setup
-        is_cut = len(step.turn.passes) > step.turn.window(setup) or setup.division.accumulation != self._accumulation
+        is_cut = len(step.turn.passes) > step.turn.window(setup)
         return self._session.cursor.follows_windows or is_cut
 
     @clock.overhead
@@ -58,7 +58,7 @@ class MicroBatchLoop(LoaderLoop):
         if self._must_follow(step):  # The workers have different numbers of passes.
             step.defer_exchange(0 if step.ends_window else sys.maxsize)
             if one is step.turn.passes[0]:  # The script may clear its gradients by its own count.
-                self._witness = None
+                self._kept_gradient = None
                 for parameter in self._session.replica.model.parameters:
                     parameter.grad = None
         return step
@@ -71,16 +71,14 @@ class MicroBatchLoop(LoaderLoop):
         gradients = ((parameter, parameter.grad) for parameter in self._session.replica.model.parameters if parameter.grad is not None)
         if not step.ends_window:
             self._check_gradients_are_kept()
-            self._witness = next((pair for pair in gradients if not (pair[1].is_sparse or pair[1].requires_grad)), None)
+            self._kept_gradient = next((pair for pair in gradients if not (pair[1].is_sparse or pair[1].requires_grad)), None)
         elif step.may_commit and not step.has_stepped:
             if 0 < sum(float(gradient.norm()) for _, gradient in gradients) < float("inf"):  # A script may drop a bad gradient.
                 raise _misuse("goes on accumulating after the end of a window")
 
     def _factor(self, turn: Turn, one: Pass) -> float:
-        """Makes this worker's gradient as large as that of the whole window. The script has divided a mean by its own accumulation."""
-        setup = self._session.setup
-        ratio = self._accumulation / setup.division.accumulation if setup.loss_reduction == "mean" else 1.0
-        return turn.window(setup) * ratio * turn.scale(one)
+        """Makes this worker's gradient as large as that of the whole window."""
+        return turn.window(self._session.setup) * turn.scale(one)
 
     def _on_update(self, optimizer: Optimizer, is_after: bool) -> bool:
         if (step := self._session.step) and not step.has_updated and self._must_follow(step):
@@ -90,7 +88,7 @@ class MicroBatchLoop(LoaderLoop):
         return True
 
     def _check_gradients_are_kept(self) -> None:
-        if self._witness and self._witness[0].grad is not self._witness[1]:
+        if self._kept_gradient and self._kept_gradient[0].grad is not self._kept_gradient[1]:
             raise _misuse("clears its gradients inside a window")
 
 

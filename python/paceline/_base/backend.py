@@ -238,7 +238,6 @@ class Effect(enum.IntEnum):
     NO_MERGES = 6  # Merges would harm the script. The text is the difference that they make.
     UNCHECKED = 7  # The result may differ from that of the script alone, and no check can tell.
     SLICED = 8  # The worker has trained less than one of the script's batches at once. `number` is the `Verdict` of that step.
-    FAILED_PART = 9  # The script has failed on a part in step `number`. Its next process gets the whole batch.
     EACH_BATCH = 10  # The script needs `PartRule.exchanges_each_batch`.
 
 

@@ -6,10 +6,9 @@ import dataclasses
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
-from torch.utils.data import get_worker_info
 
 from paceline._base.backend import Assignment, Part
-from paceline._data.generators import Generators, mix_seed
+from paceline._data.generators import mix_seed
 
 
 class SeededBatch(list[Any]):
@@ -18,16 +17,6 @@ class SeededBatch(list[Any]):
     def __init__(self, indices: Iterable[Any], seed: int) -> None:
         super().__init__(indices)
         self.seed = seed
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        return _arrive, (list(self), self.seed)
-
-
-def _arrive(indices: list[Any], seed: int) -> SeededBatch:
-    """A loader's process unpickles each batch just before it reads it. So this also seeds a loader that the script has made."""
-    if process := get_worker_info():
-        Generators(process.dataset).seed(seed)
-    return SeededBatch(indices, seed)
 
 
 @dataclasses.dataclass(frozen=True)

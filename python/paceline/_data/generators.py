@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import ctypes
-import functools
 import hashlib
 import random
 import struct
@@ -48,7 +47,7 @@ def seed_apart(offset: int) -> None:
 
 def global_states(devices: Sequence[torch.device]) -> list[object]:
     """Returns values that change with each draw: for the global generators in the order of `Generators`, and for those of the devices."""
-    states = [_bytes_of(torch.default_generator.get_state()), *_python_and_numpy(_compat.generators_memory())]
+    states = [_bytes_of(torch.default_generator.get_state()), _state_of(random), _state_of(numpy.random)]
     for device in devices:
         if read := getattr(getattr(torch, device.type, None), "get_rng_state", None):
             states.append(_bytes_of(read(device)))
@@ -71,8 +70,8 @@ class Generators:
                         found.append(attribute)
 
     def states(self) -> list[Any]:
-        """Returns the states in a form that `state.pack` takes. The caller must not change them."""
-        return [self._all[0].get_state(), *_python_and_numpy(_compat.generators_memory()), *map(_state_of, self._all[3:])]
+        """Returns the states in a form that `state.pack` takes."""
+        return [_state_of(generator) for generator in self._all]
 
     def digest(self) -> list[object]:
         """Returns the states in a form that `==` compares."""
@@ -117,11 +116,6 @@ def _is_in_bounds(generator: Any, state: Any) -> bool:
         return hasattr(generator, "setstate")
     position = state["state"]["pos"] if state["bit_generator"] == "MT19937" else 0
     return bool(0 <= position <= _TWISTER_WORDS and 0 <= state.get("buffer_pos", 0) <= _PHILOX_WORDS)
-
-
-@functools.lru_cache(maxsize=1)
-def _python_and_numpy(_memory: object) -> tuple[Any, Any]:
-    return _state_of(random), _state_of(numpy.random)
 
 
 def _bytes_of(state: torch.Tensor) -> bytes:

@@ -143,16 +143,16 @@ class Order(Seeds):
     """Keeps a private copy of the generators that a loader draws from.
 
     The copy begins as the first worker's generators, and travels with the replica. So nothing that one worker draws can make its order
-    differ. If the script itself loops over this loader (`is_hidden`), the seed of that loop is a foreign seed.
+    differ.
 
     The loader's length may be an estimate. `length` is the true one of the epoch that was drawn last, up to `limit`.
     """
 
-    def __init__(self, loader: DataLoader[Any], is_hidden: bool = False, limit: int | None = None) -> None:
+    def __init__(self, loader: DataLoader[Any], limit: int | None = None) -> None:
         super().__init__(loader)
         self._sampler: Any = loader.sampler if loader.batch_sampler is None else loader.batch_sampler
         self._generators = Generators(loader)
-        self._draws_seed_again = not is_hidden and not loader.persistent_workers
+        self._draws_seed_again = not loader.persistent_workers
         self.length = self._own_length = min(len(loader), limit or len(loader))
         is_endless, inner = has_endless_sampler(loader), getattr(self._sampler, "sampler", None)
         repeats_epochs = is_endless and isinstance(inner, Sized) and len(inner) == len(loader)
@@ -160,10 +160,10 @@ class Order(Seeds):
         self._limit = self.length if is_endless or self.length < len(loader) else self.length + 1  # One more runs a sampler to its end.
         self._is_estimate = False
         # Each epoch starts the sampler anew. That is right for a kept iterator only if the sampler repeats whole epochs.
-        if is_endless and _compat.kept_iterators(loader) and (is_hidden or not repeats_epochs):
+        if is_endless and _compat.kept_iterators(loader) and not repeats_epochs:
             raise InvalidArgument("the loader keeps one iterator for all epochs, and the workers cannot share it", "use a plain DataLoader")
         self._states: list[Any] = []  # Generator states before the current epoch.
-        self._draws_seed = not is_hidden
+        self._draws_seed = True
         self._epoch_shift = 0  # The sampler's number of an epoch, minus ours.
         self._samplers: list[Any] = [self._sampler, inner, getattr(inner, "sampler", None) if is_endless else None]
         self._attributes: dict[tuple[int, str], Any] = {}  # Sampler attributes before the current epoch.
@@ -378,8 +378,8 @@ class Order(Seeds):
 class OwnDataOrder(Order):
     """Serves a machine whose data may differ from the run's. Its epoch has the run's `length`: it ends early, or repeats batches."""
 
-    def __init__(self, loader: DataLoader[Any], is_hidden: bool, length: int | None) -> None:
-        super().__init__(loader, is_hidden, length)
+    def __init__(self, loader: DataLoader[Any], length: int | None) -> None:
+        super().__init__(loader, length)
         self.length = min(length or self.length, _MAX_BATCHES)
 
     def _fit(self, batches: list[Any]) -> None:

@@ -194,10 +194,6 @@ class Stream(Seeds):
         epoch = self._epochs[-1]
         return min(self._limit, ENDLESS if epoch.end is None else max(1, epoch.length - epoch.skipped * self.accumulation))
 
-    def follow(self, batch_size: int, accumulation: int, limit: int) -> None:
-        """Cuts the stream into the batches of another script. Call it before `begin`."""
-        self.batch_size, self.accumulation, self._limit = batch_size, accumulation, limit
-
     def has_even_windows(self, accumulation: int) -> bool:
         return self.batch_size > 0  # Only an epoch's last window may be short.
 

@@ -1,19 +1,16 @@
-"""Lets a worker whose script has another batch size train the batches of the run's first worker."""
+"""Compares a script's batches with those of the run's first worker."""
 
 from __future__ import annotations
 
-import copy
 import dataclasses
 import json
 import time
 from typing import Any
 
-from torch.utils.data import DataLoader
 
-from paceline import _compat
 from paceline._base import environment
 from paceline._base.environment import Settings
-from paceline.errors import Unavailable
+from paceline.errors import InvalidArgument, Unavailable
 
 _MAX_TEXT = 3500  # bytes. It shares a text of a message, which has 16384 at most.
 _PATIENCE = 10.0  # seconds. A new coordinator answers within this time.
@@ -33,8 +30,6 @@ class Batching:
         The batches of an epoch. It is 0 without a shared loader.
     last_step
         The first step after the training, or 0 if the script does not say.
-    schedule
-        What `rates.describe` has returned. It is None if that was too long to travel.
     origin
         What `origin.describe` has returned.
     search
@@ -45,7 +40,6 @@ class Batching:
     accumulation: int = 1
     length: int = 0
     last_step: int = 0
-    schedule: Any = None
     origin: Any = None
     search: str | None = None
 
@@ -54,10 +48,14 @@ class Batching:
         """Samples in a whole step."""
         return self.batch_size * self.accumulation
 
-    def can_replace(self, own: Batching) -> bool:
-        """Says whether this batching differs from `own` in a way that a worker can follow."""
-        differs = (self.batch_size, self.accumulation) != (own.batch_size, own.accumulation)
-        return differs and self.batch_size > 0 and own.batch_size > 0 and bool(self.length) == bool(own.length)
+    def require_same_steps(self, own: Batching) -> None:
+        """Refuses a script with other batches. It would derive another learning rate and schedule from them."""
+        if self.batch_size and own.batch_size and (self.batch_size, self.accumulation) != (own.batch_size, own.accumulation):
+            raise InvalidArgument(
+                f"a step of the run has {self.accumulation} x {self.batch_size} samples, "
+                f"and a step of this script has {own.accumulation} x {own.batch_size}",
+                "use the run's batch size and gradient accumulation. The run shrinks a share that does not fit into memory",
+            )
 
     def differs_only_in_length(self, own: Batching) -> bool:
         """Says whether the steps are alike, but an epoch has another number of them."""
@@ -66,9 +64,8 @@ class Batching:
 
     def to_json(self) -> dict[str, Any]:
         values = dataclasses.asdict(self)
-        for name in ("schedule", "search"):
-            if len(json.dumps(values)) > _MAX_TEXT:
-                values[name] = None
+        if len(json.dumps(values)) > _MAX_TEXT:
+            values["search"] = None
         return values
 
     @classmethod
@@ -76,7 +73,7 @@ class Batching:
         """Returns None unless the values are those of `to_json`."""
         names = ("batch_size", "accumulation", "length", "last_step")
         if isinstance(values, dict) and all(isinstance(values.get(name), int) and 0 <= values[name] < 2**62 for name in names):
-            return cls(*(values[name] for name in names), values.get("schedule"), values.get("origin")) if values["accumulation"] else None  # type: ignore[call-arg]
+            return cls(*(values[name] for name in names), values.get("origin")) if values["accumulation"] else None  # type: ignore[call-arg]
         return None
 
 
@@ -102,12 +99,3 @@ def ask_run(settings: Settings, training: int = 0) -> tuple[Batching | None, int
                 return batching, next(limits, None) or 0
         time.sleep(0.1)  # The run does not announce its first worker.
     return None, 0
-
-
-def rebatched(loader: DataLoader[Any], batch_size: int) -> DataLoader[Any] | None:
-    """Returns a copy of the loader that cuts the same order into batches of that size, or None if its batch sampler has no size."""
-    sampler: Any = copy.copy(loader.batch_sampler)
-    if "batch_size" not in getattr(sampler, "__dict__", ()):
-        return None
-    sampler.batch_size = batch_size
-    return _compat.with_sampler(loader, sampler)

@@ -201,16 +201,6 @@ def _schedule_facts(outer: Sequence[Any]) -> Iterator[Fact]:
                 yield from _setting("schedule", f"the factor of {name} at step {step}", factors)
 
 
-def curve_checksum(function: Any) -> int:
-    """Returns a checksum of a schedule's factors up to step 1,000,000. The steps are 2 % apart, so a moved milestone shows."""
-    factors = []
-    with contextlib.suppress(Exception):  # A function of the script may raise anything, for example after its last step.
-        function = _without_effects(function)
-        for step in sorted({int(1.02**power) - 1 for power in range(700)}):
-            factors.append(f"{round(float(function(step)), 12):.6g}")
-    return zlib.crc32(" ".join(factors).encode())
-
-
 def _without_effects(function: Any) -> Any:
     """Returns a copy of a function, because the original may count its calls."""
     if isinstance(function, types.MethodType):

@@ -37,7 +37,7 @@ from paceline._run import saving
 from paceline._run.collective import CollectiveExchange, TypedView
 from paceline._run.group import Group, Invitation, Placement
 from paceline._run.lending import LendingView
-from paceline._run.parcel import Parcel
+from paceline._run.state_buffer import StateBuffer
 from paceline._state import state
 from paceline._state.base import MergeTask
 from paceline._state.replica import BaseRole, Replica, essential_bytes
@@ -120,7 +120,7 @@ class LockstepBackend:
     def __init__(self, settings: Settings, enrollment: Enrollment, replica: Replica) -> None:
         self._library = declare("paceline_lockstep", _SIGNATURES)
         self._settings = settings
-        self._create_parcel = functools.partial(Parcel.create, settings.folder)
+        self._create_buffer = functools.partial(StateBuffer.create, settings.folder)
         self._is_over = False
         self._group: Group | None = None
         self.begin_phase(enrollment, replica)
@@ -203,9 +203,9 @@ class LockstepBackend:
             yield dataclasses.replace(after, step=step, parts=[part._replace(step=step) for part in own])
 
     def end_step(self, sample: Sequence[float]) -> None:
-        if self._may_merge and self._replica.has_own_weights:
+        if self._may_merge and self._replica.unknown_optimizers:
             self._may_merge = False
-            text = "the optimizer keeps weights of its own, which no merge averages. With --local-steps 1 the run does not merge"
+            text = "the optimizer may keep a copy of the weights, which would undo each merge. With --local-steps 1 the run does not merge"
             self.report(Effect.NO_MERGES, "optimizer_weights", text)
         self._library.paceline_lockstep_end_step((c_float * len(sample))(*sample), len(sample))
 
@@ -222,7 +222,7 @@ class LockstepBackend:
         self._library.paceline_lockstep_sketch(json.dumps(vars(sketch), allow_nan=False).encode())
 
     def share_decisions(self) -> None:
-        self._library.paceline_lockstep_share_decisions(state.pack(vars(self._replica.decisions), self._create_parcel))
+        self._library.paceline_lockstep_share_decisions(state.pack(vars(self._replica.decisions), self._create_buffer))
 
     def flush(self) -> Pause:
         self._library.paceline_lockstep_end_lap(clock.take(), clock.age())
@@ -326,7 +326,7 @@ class LockstepBackend:
         while True:
             action = question()
             if handle := self._library.paceline_lockstep_take_decisions():
-                self._replica.take_decisions(Parcel(handle))
+                self._replica.take_decisions(StateBuffer(handle))
             if action in (_Action.WAIT, *_SNAPSHOTS) and self._replica.has_news():
                 raise Decided  # The news may change the replica, so a snapshot must follow them.
             if action == _Action.WAIT:
@@ -337,7 +337,7 @@ class LockstepBackend:
                 self._snapshot(action)
             elif action == _Action.RESTORE:
                 handles = map(self._library.paceline_lockstep_restoring, (True, False))
-                weights, packed = (Parcel(handle) if handle else state.in_memory(0) for handle in handles)
+                weights, packed = (StateBuffer(handle) if handle else state.in_memory(0) for handle in handles)
                 self._replica.restore(weights, packed, BaseRole(self._library.paceline_lockstep_base_role()))
                 self._library.paceline_lockstep_done(None, None, 0, False)
                 return action
@@ -346,8 +346,8 @@ class LockstepBackend:
 
     def _snapshot(self, action: int) -> None:
         role = BaseRole(self._library.paceline_lockstep_base_role())
-        weights = None if action == _Action.BRIEF_SNAPSHOT else self._replica.weights(self._create_parcel, role)
-        packed = self._replica.snapshot(self._position()["next_step"], self._create_parcel, is_brief=action != _Action.SNAPSHOT)
+        weights = None if action == _Action.BRIEF_SNAPSHOT else self._replica.weights(self._create_buffer, role)
+        packed = self._replica.snapshot(self._position()["next_step"], self._create_buffer, is_brief=action != _Action.SNAPSHOT)
         is_base = role is BaseRole.SOURCE or self._replica.base.equals_model()
         self._library.paceline_lockstep_done(weights, packed, essential_bytes(packed), is_base)
 

@@ -5,11 +5,11 @@ So the script's samplers, learning rate and collectives do not depend on the wor
 
 from __future__ import annotations
 
+import copy
 import functools
 import os
-import sys
 import urllib.parse
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from typing import Any
 
 from torch import distributed
@@ -42,13 +42,14 @@ def report_batch(backend: Backend, samples: int) -> None:
 
 def _offer_variables() -> None:
     """Only `os.environ[name]` finds a missing variable. Frameworks ask with `get` or `in`, and would start their own distributed mode."""
-    usual = type(os.environ).__getitem__
+    real = copy.copy(os.environ)  # The copy shares its variables with the original.
 
-    def read(environ: Any, name: str) -> str:
-        is_required = name in _VARIABLES and sys._getframe(1).f_globals is not Mapping.get.__globals__
-        return _VARIABLES[name] if is_required and name not in environ else usual(environ, name)
+    def read(_: object, name: str) -> str:
+        return real.get(name, _VARIABLES[name]) if name in _VARIABLES else real[name]
 
     _patches.TORCHRUN.override(os.environ, "__getitem__", read)
+    for method in ("__contains__", "get", "pop", "setdefault"):  # These would call `read`.
+        _patches.TORCHRUN.override(os.environ, method, staticmethod(getattr(real, method)))
 
 
 def _rendezvous(usual: Callable[..., Iterator[Any]], url: str, **options: Any) -> Iterator[Any]:

@@ -166,14 +166,14 @@ class Base:
 
 
 def _new_segment(size: int, home: torch.device) -> Tensor:
-    """Returns a view, which the search for averaged weights skips. On the host, huge pages save most of the time of the first write."""
+    """On the host, huge pages save most of the time of the first write."""
     if home != _HOST:
-        return torch.empty(1, size, dtype=torch.float32, device=home)[0]
+        return torch.empty(size, dtype=torch.float32, device=home)
     memory = mmap.mmap(-1, 4 * size, mmap.MAP_PRIVATE)
     with contextlib.suppress(OSError, AttributeError):  # The kernel or this build of Python has none.
         memory.madvise(mmap.MADV_DONTFORK)  # After a DataLoader's fork, each write would copy a page.
         memory.madvise(mmap.MADV_HUGEPAGE)
-    return torch.frombuffer(memory, dtype=torch.float32).view(size)
+    return torch.frombuffer(memory, dtype=torch.float32)
 
 
 def _views(tensor: Tensor, begin: int, end: int) -> list[Tensor]:

@@ -1,4 +1,4 @@
-"""Sorts the objects that a script trains with, and finds those that it has not named."""
+"""Sorts the objects that a script trains with, and adds those that it has not named."""
 
 from __future__ import annotations
 
@@ -8,14 +8,13 @@ from typing import Any
 
 import torch
 from torch.optim import Optimizer
-from torch.optim.lr_scheduler import LRScheduler, ReduceLROnPlateau
 
 from paceline import _compat
 from paceline._base.refusals import refuse_sharding
+from paceline._state import instances
 from paceline._state.schedules import Scheduler
 from paceline.errors import InvalidArgument
 
-_SCHEDULERS = (LRScheduler, ReduceLROnPlateau)
 _SHARDED = ("torch.distributed.fsdp", "torch.distributed._composable.fsdp", "deepspeed.runtime")
 
 
@@ -68,7 +67,7 @@ class Components:
         self.schedulers += [scheduler for scheduler in found.schedulers if getattr(scheduler, "optimizer", None) in newer]
 
     def _find(self) -> list[Any]:
-        found = _compat.find_instances(Optimizer, torch.amp.GradScaler, *_SCHEDULERS)
+        found = instances.of(Optimizer, torch.amp.GradScaler, *instances.SCHEDULERS)
         numbers = {
             parameter: number for number, parameter in enumerate(parameter for model in self.models for parameter in model.parameters())
         }
@@ -82,7 +81,7 @@ class Components:
         optimizers = [
             candidate for candidate in found if isinstance(candidate, Optimizer) and not self.optimizers and first_parameter(candidate) >= 0
         ]
-        schedulers = [candidate for candidate in found if isinstance(candidate, _SCHEDULERS) and not self.schedulers]
+        schedulers = [candidate for candidate in found if isinstance(candidate, instances.SCHEDULERS) and not self.schedulers]
         inner = [scheduler for outer in schedulers for scheduler in _compat.inner_schedulers(outer)]
         groups = {id(optimizer.param_groups[0]) for optimizer in (*self.optimizers, *optimizers)}  # Fabric's wrapper has the same groups.
         schedulers = [scheduler for scheduler in schedulers if scheduler not in inner and id(scheduler.optimizer.param_groups[0]) in groups]

@@ -22,10 +22,11 @@ from paceline._state.averages import Averages
 from paceline._state.base import Base
 from paceline._state.schedules import Schedule
 from paceline._state.tensors import FlatModel, chunks_of
-from paceline._state.weight_copies import WeightCopies
 from paceline.errors import InvalidArgument
 
 _OWN_IN_MERGES = ("attributes", "optimizers")  # A worker that merges needs no copy of these parts of the state.
+# The optimizers and wrappers of these modules never compute the weights from a copy.
+_KNOWN_OPTIMIZERS = ("torch.optim.", "bitsandbytes.optim.", "transformers.optimization", "accelerate.", "lightning", "pytorch_lightning.")
 
 BaseRole = enum.IntEnum("BaseRole", "NONE SOURCE TARGET", start=0)  # See paceline/core/lockstep/worker/script_state.h.
 
@@ -103,6 +104,7 @@ class Replica:
     progress: Progress
     after_refresh: Callable[[], object] | None = None
     registered_averages: list[Any] = dataclasses.field(default_factory=list)
+    optimizer_wrappers: list[object] = dataclasses.field(default_factory=list)
     decisions: Record | None = None
     has_other_texts: bool = False  # Whether a restore has kept a text of this script that differs from the run's.
     framework: Framework | None = None
@@ -114,33 +116,26 @@ class Replica:
         return any(map(_compat.has_scaled, self.scalers))
 
     @property
-    def has_own_weights(self) -> bool:
-        """Whether an optimizer keeps weights that move apart from the model's, as a schedule-free one does."""
-        return self._copies.have_moved_apart
+    def unknown_optimizers(self) -> list[object]:
+        """Optimizers and wrappers that may keep a copy of the weights, as Lookahead does. Their next step would then undo a merge."""
+        return [one for one in (*self.optimizers, *self.optimizer_wrappers) if not type(one).__module__.startswith(_KNOWN_OPTIMIZERS)]
 
     def __post_init__(self) -> None:
         self.set_model(self.model)
-        self._copies = WeightCopies(self.optimizers)
-        self.averages = Averages(self.registered_averages, self.optimizers, self._copies)
+        self.averages = Averages(self.registered_averages, self.model.parameters)
 
     def set_model(self, model: FlatModel) -> None:
         self.model, self.base = model, Base(model)
 
     def grow(self, model: FlatModel) -> None:
         """Further parameters train from now on, perhaps with further optimizers."""
-        places = self._copies.state_dict()
         self.set_model(model)
-        self._copies = WeightCopies(self.optimizers)
-        self._copies.load_state_dict(places)
-        if not self.averages.has_unregistered:
-            self.averages = Averages(self.registered_averages, self.optimizers, self._copies)
         self.mark_trained()
 
     @contextlib.contextmanager
     def merging(self) -> Iterator[None]:
         """The block changes the weights through their base, or gives them the servers' values."""
-        with self._copies.following():
-            yield
+        yield
         self._refreshed()
 
     def skip_to(self, step: int) -> None:
@@ -175,7 +170,6 @@ class Replica:
                 "scalers": [scaler.state_dict() for scaler in self.scalers],
                 "order": self.order and self.order.state_dict(self.progress.epoch),
                 "tensors": self.model.inexact_tensors(),
-                "copies": self._copies.state_dict(),
                 "gradients": [parameter.grad for parameter in self.model.parameters] if self.progress.open_steps else None,
                 "averages": self.averages.state_dict(),
                 "decisions": self.decisions and vars(self.decisions),
@@ -214,7 +208,6 @@ class Replica:
 
     def mark_trained(self) -> None:
         """A step or the run has made the parameters what they are now."""
-        self._copies.note("step")
         self._fingerprint = _compat.count_writes(self.model.parameters), self.model.sample(2)
 
     def trained_sample(self) -> list[torch.Tensor]:
@@ -257,7 +250,7 @@ class Replica:
             self.order.load_state_dict(received["order"], progress.epoch)
         for schedule, values in zip(self.schedules, received["schedules"]):
             schedule.load_state_dict(values)
-        self._load_weights(weights, role)  # This comes first, because it also moves the copies that no state_dict() replaces.
+        self._load_weights(weights, role)
         for optimizer, values, attributes in zip(self.optimizers, received["optimizers"], received["attributes"], strict=True):
             state.load_optimizer(optimizer, state.load(values, optimizer.state_dict()))
             own = state.own_attributes(optimizer)
@@ -266,7 +259,6 @@ class Replica:
             scaler.load_state_dict(state.fill_in(values, scaler.state_dict(), "GradScaler"))
         vars(self.progress).update(vars(progress))
         self.averages.load_state_dict(received["averages"])
-        self._copies.load_state_dict(received["copies"])
         loaded = {
             "groups": [optimizer.param_groups for optimizer in self.optimizers],
             "attributes": [state.own_attributes(optimizer) for optimizer in self.optimizers],
@@ -285,12 +277,11 @@ class Replica:
         weights.seek(0)
         if role is BaseRole.TARGET:
             self.base.adopt(take)
-        with self._copies.following():
-            if role is BaseRole.NONE:
-                for chunk in chunks_of(self.model.tensors(), self.model.offsets):
-                    chunk.unpack(take(chunk.stop - chunk.start).to(chunk.dtype).to(chunk.device))
-            else:
-                self.base.load()
+        if role is BaseRole.NONE:
+            for chunk in chunks_of(self.model.tensors(), self.model.offsets):
+                chunk.unpack(take(chunk.stop - chunk.start).to(chunk.dtype).to(chunk.device))
+        else:
+            self.base.load()
 
     def _keep_newer(self, values: dict[str, Any]) -> None:
         events, ending = list(values.get("events", ())), None if values.get("ending") is None else dict(values["ending"])

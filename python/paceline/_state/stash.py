@@ -23,8 +23,7 @@ class WeightStash(TorchFunctionMode):
 
     def __init__(self, model: FlatModel) -> None:
         self._model = model
-        # The search for averaged weights skips views.
-        self._weights = [parameter.detach()[None].to("cpu", copy=True)[0] for parameter in model.parameters]
+        self._weights = [parameter.detach().to("cpu", copy=True) for parameter in model.parameters]
         self.buffers = self._moved_buffers = [buffer.clone() for buffer in model.buffers()]
         self._true: tuple[list[torch.Tensor], list[torch.Tensor]] | None = None
         self._sums: list[float] = []  # Sums of the stashed weights when they went into the model.

@@ -25,7 +25,6 @@ from paceline._state.replica import Replica
 from paceline._state.stash import WeightStash
 from paceline._step.cursor import Cursor
 from paceline._step.gradients import GradientAverager
-from paceline._step.graphs import reached
 from paceline._step.noise import NoiseWatch
 from paceline._step.setup import Setup
 from paceline._step.sketch import sketch
@@ -66,7 +65,7 @@ class _Reading:
         self.result.is_noisy |= self._exchanges > 0  # The script may have changed its weights since, as for a GAN.
         if self._earlier is None:
             self._earlier = self._sketch_gradients()
-            if any(_compat.may_have_16_bits(node) for node in reached(roots, bool)):
+            if any(_compat.may_have_16_bits(node) for node in _compat.graph_nodes(roots)):
                 self.result.tolerance = _HALF
 
     def after_backward(self, is_exchanged: bool) -> None:
@@ -127,7 +126,7 @@ class Auditor(Watcher):
         self._reading: _Reading | None = None
         self._pass = contextlib.ExitStack()
 
-    def cancel(self) -> None:
+    def close(self) -> None:
         self._close_turn()
         if self._reader:
             self._reader.end_epoch()
@@ -147,7 +146,7 @@ class Auditor(Watcher):
     def begin_turn(self, step: Step) -> None:
         turn, audit = step.turn, step.turn.audit
         if audit.number != self._audit and (audit.number or turn.assignment):
-            self.cancel()
+            self.close()
             self._audit, self._step = audit.number, turn.step
         if turn.task is not None:
             self._gradients.on_backward = self._after_backward
@@ -274,7 +273,7 @@ class Auditor(Watcher):
                 )
 
 
-class EvaluationWatch:
+class EvaluationWatch(Watcher):
     """Tells the run when the script first evaluates after a step. A callback or the loop may change the training by the result."""
 
     _all: weakref.WeakSet[EvaluationWatch] = weakref.WeakSet()

@@ -12,6 +12,7 @@ import torch
 
 from paceline._base import advice
 from paceline._base.backend import Backend, Effect, Mode
+from paceline._state.averages import may_hold_weights
 from paceline._state.replica import Replica
 from paceline._step.setup import Setup
 from paceline._step.step import Step
@@ -106,7 +107,6 @@ class CounterWatch(Watcher):
         self._step, self._settings, self._knows_steps = step, self._read_settings(), False
         if self._weights is not self._replica.trained_sample():
             self._weights = self._replica.model.sample(2)
-            self._replica.averages.note_weights()
         self._replica.averages.have_moved()  # An update between two turns belongs to a whole step or to an epoch.
 
     def before_update(self, step: Step) -> None:
@@ -153,7 +153,6 @@ class CounterWatch(Watcher):
 
     def after_turn(self, step: Step) -> None:
         self._step = None
-        self._replica.averages.end_turn()
         if step.is_aborted:
             self._shift(Shift.REPEAT)
         if step.turn.assignment:
@@ -173,9 +172,8 @@ class CounterWatch(Watcher):
         if not self._rehearsals and not left:
             self._note_position(self._replica.progress.step)
         self._step, self._weights = None, []
-        self._replica.averages.note_weights()
-        if self._shifts and self._setup.settings.is_main_now:  # The script may have freed its average when it ends.
-            self._replica.averages.search(only_if_cheap=True)
+        if Shift.SKIP in self._shifts:
+            self._check_private_weights()
 
     def leave_dummy_turn(self) -> None:
         """The script has sat out an epoch, and now leaves its loop. If the others have not left theirs, the decision may be late."""
@@ -187,8 +185,6 @@ class CounterWatch(Watcher):
     def finish(self, left: Step | None = None) -> None:
         self.end_loop(left)
         if self._shifts:
-            if self._setup.settings.is_main_now:
-                self._replica.averages.search()
             self._report_dependencies()
 
     # ---- private ----
@@ -229,6 +225,15 @@ class CounterWatch(Watcher):
         before, self._settings = self._settings, self._read_settings()
         if self._step and self._step.turn.index > 0 and not self._knows_steps and before != self._settings:
             self._wait("the script seems to set its optimizer by its own counter")
+
+    def _check_private_weights(self) -> None:
+        """A copy of the weights outside the replica lacks the steps that this worker has skipped."""
+        if not self._replica.averages.registered and any(map(may_hold_weights, self._setup.callbacks())):
+            text = "a callback holds a model or tensors. If it averages the weights, call paceline.register_average(ema)"
+            self._say(Effect.UNCHECKED, "averaged_weights", f"{Shift.SKIP.value}, and {text}")
+        if any(may_hold_weights(one, apart_from=("state", "param_groups")) for one in self._replica.unknown_optimizers):
+            text = "the optimizer may keep weights outside its state_dict(). Give paceline.prepare() an after_refresh that updates them"
+            self._say(Effect.UNCHECKED, "optimizer_state", f"{Shift.SKIP.value}, and {text}")
 
     def _report_dependencies(self) -> None:
         averages, setup = self._replica.averages, self._setup

@@ -225,7 +225,7 @@ class Cursor:
         if self._setup.order and not self.has_had_turn:
             seeds = self._setup.order.count_foreign_seeds()
             self._vote.begin_epoch(seeds, self._setup.settings.is_main_now and not self.is_behind)
-            if seeds > self._setup.is_hidden and self._setup.order.shuffles and not self._backend.replicates:
+            if seeds and self._setup.order.shuffles and not self._backend.replicates:
                 self._backend.report(
                     Effect.DIFFERENCE, "random_draws", "another loader has drawn seeds, so the shuffle differs from that alone"
                 )

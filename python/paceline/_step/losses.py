@@ -14,9 +14,7 @@ from paceline._base import transfers
 from paceline._base.backend import Backend, Effect, Verdict
 from paceline._base.clock import clock
 from paceline._data.division import Pass
-from paceline._state.replica import Replica
 from paceline._step.audit import Auditor
-from paceline._step.graphs import GraphWatch, reached
 from paceline._step.setup import Setup
 from paceline._step.step import Step
 from paceline._step.watcher import Watcher
@@ -50,10 +48,9 @@ class LossWeigher(Watcher):
     the weight is that of any other loss. Where no weight is right, the weigher asks the run to keep each batch whole.
     """
 
-    def __init__(self, setup: Setup, backend: Backend, replica: Replica, auditor: Auditor) -> None:
+    def __init__(self, setup: Setup, backend: Backend, auditor: Auditor) -> None:
         self._setup, self._auditor = setup, auditor
         self._report = functools.cache(backend.report)
-        self._graphs = GraphWatch(replica.model, backend)
         self._can_advise = setup.has_own_loop or setup.division.accumulation == 1  # Whether a call of `paceline.weight` could help.
         self._seen: list[tuple[Pass, int, list[_Mean], bool]] = []  # This turn's passes, their samples and terms, and `_is_weighed`.
         self._weights: list[torch.Tensor] = []  # Weights of this turn's pieces.
@@ -100,11 +97,9 @@ class LossWeigher(Watcher):
 
     @clock.overhead
     def before_backward(self, losses: Iterable[object]) -> None:
-        step, one, roots = self._step, self._pass, [getattr(loss, "grad_fn", None) for loss in losses]
+        step, roots = self._step, [getattr(loss, "grad_fn", None) for loss in losses]
         if self._has_terms and not self._is_left_to_script and not step.is_sum:
             self._weigh_backward(_reached(roots))
-        if one.weight and self._setup.checked_batch:
-            self._graphs.before_backward(roots, step.turn)
         self._auditor.before_backward(roots)
 
     def pause_turn(self, step: Step) -> None:
@@ -125,7 +120,6 @@ class LossWeigher(Watcher):
                 is_simple = not self._is_mixed and all(float(term.on_host) == float(terms[0].on_host) for term in terms[1:])
                 if not (is_weighed and is_simple) and not all(term.is_even(samples if self._setup.order else 1) for term in terms):
                     self._handle_uneven(step, one, is_weighed)
-        self._graphs.end_turn(step.turn)
 
     def _weigh_backward(self, nodes: set[Any]) -> None:
         step, one = self._step, self._pass
@@ -191,7 +185,7 @@ class LossWeigher(Watcher):
 
 def _reached(roots: Iterable[Any]) -> set[Any]:
     """Returns the nodes of the graph from the roots down to the terms."""
-    return reached(roots, lambda node: _CROSS_ENTROPY not in node.metadata)
+    return _compat.graph_nodes(roots, lambda node: _CROSS_ENTROPY not in node.metadata)
 
 
 def _has_other_terms(nodes: set[Any]) -> bool:

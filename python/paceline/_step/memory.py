@@ -106,12 +106,10 @@ class Accumulator:
 
     The script sees zeros after each piece but the last one, and its optimizer does nothing then. After the last piece it finds the
     gradient of the uncut passes. The sums are kept in the host's memory, because the device has none to spare.
-
-    `ratio` is the script's accumulation over the run's, since a script divides its loss by its own.
     """
 
-    def __init__(self, parameters: Sequence[torch.Tensor], ratio: float, loss_scale: Callable[[], float]) -> None:
-        self._parameters, self._ratio, self._loss_scale = parameters, ratio, loss_scale
+    def __init__(self, parameters: Sequence[torch.Tensor], loss_scale: Callable[[], float]) -> None:
+        self._parameters, self._loss_scale = parameters, loss_scale
         self._done: dict[int, torch.Tensor] = {}  # Gradients of the complete batches.
         self._open: dict[int, torch.Tensor] = {}  # Weighted sums over the pieces of the current batch.
         self._weight = 0.0  # Weight of the current batch's pieces.
@@ -131,14 +129,14 @@ class Accumulator:
         if not self._is_new and self._ends_batch:
             raise InvalidArgument(
                 "this worker computes its part of a batch in several passes, which allows one backward() for each batch",
-                "add the losses and call backward() once, or give this machine the batch size of the others",
+                "add the losses and call backward() once, or use a smaller batch size on all machines",
             )
         self._weight += weight if self._is_new else 0.0
         self._is_new, scale = False, self._loss_scale()
         for number, tensor in enumerate(self._parameters):
             if tensor.grad is not None:
                 if weight:
-                    gradient = _on_host(tensor.grad) * (weight * self._ratio / scale)
+                    gradient = _on_host(tensor.grad) * (weight / scale)
                     self._open[number] = gradient + self._open[number] if number in self._open else gradient
                 tensor.grad.zero_()
         if not self._ends_batch:

@@ -31,7 +31,7 @@ import torch
 from torch.optim import Optimizer
 from torch.utils.data import DataLoader
 
-from paceline._base import advice, environment, process, transfers, watchdog
+from paceline._base import environment, process, transfers, watchdog
 from paceline import _compat
 from paceline._base.backend import ENDLESS, Backend, Decided, Effect, Enrollment, Phase
 from paceline._base.clock import clock
@@ -39,17 +39,16 @@ from paceline._base.environment import Settings
 from paceline._base.process import logger
 from paceline._data.division import Pass
 from paceline._data.generators import seed_apart
-from paceline._run import facts, files, origin, rates, saving, torchrun
+from paceline._run import facts, files, origin, saving, torchrun
 from paceline._run.samples import AUGMENTED
 from paceline._state.components import Components
 from paceline._state.replica import Framework, Progress, Record, Replica
 from paceline._state.schedules import Schedule, Scheduler
 from paceline._state.tensors import FlatModel
-from paceline._step import telemetry, updates
+from paceline._step import findings, telemetry, updates
 from paceline._step.audit import Auditor, EvaluationWatch
 from paceline._step.counters import CounterWatch, SkipWatch
 from paceline._step.cursor import Cursor, Turn
-from paceline._step.failures import FailureWatch
 from paceline._step.frozen import FrozenWatch
 from paceline._step.gradients import GradientAverager
 from paceline._step.losses import LossWeigher
@@ -86,7 +85,6 @@ class Session:
     losses: LossWeigher
     _auditor: Auditor
     _evaluations: EvaluationWatch
-    _failures: FailureWatch
 
     def __init__(self, settings: Settings, connect: Callable[[Setup, Enrollment, Replica], Backend] = connect) -> None:
         self.settings = settings
@@ -109,7 +107,7 @@ class Session:
         self._on_update: Callable[[Optimizer, bool], bool] | None = None
         self._paused: Step | None = None  # Step that is between two turns, or has given way to a dummy.
         self._has_committed = True  # Whether the last turn has moved the replica.
-        self._untrained: Step | None = None  # Step that the script has left before its backward pass, perhaps by an exception.
+        self._left: Step | None = None  # Step in which the script has left its loop, perhaps by an exception.
 
     @staticmethod
     def current() -> Session | None:
@@ -157,19 +155,16 @@ class Session:
         self._check_not_joined()
         self.setup = dataclasses.replace(self.setup, **options)
 
-    def use_loader(
-        self, loader: DataLoader[Any], accumulation: int = 1, keeps_passes: bool = True, is_hidden: bool = False, limit: int | None = None
-    ) -> None:
+    def use_loader(self, loader: DataLoader[Any], accumulation: int = 1, keeps_passes: bool = True, limit: int | None = None) -> None:
         """Shares the batches of a loader for which `order.can_share` holds. The loader itself does not change.
 
-        A step has `accumulation` batches, and an epoch at most `limit`. `Division` explains `keeps_passes`, and `Order` `is_hidden`.
-        If the run has other batches, the setup has those of the run afterwards, and no pass is larger than the loader's.
+        A step has `accumulation` batches, and an epoch at most `limit`. `Division` explains `keeps_passes`.
         """
         self._check_not_joined()
-        self.setup = self.setup.with_loader(loader, accumulation, keeps_passes, is_hidden, limit)
+        self.setup = self.setup.with_loader(loader, accumulation, keeps_passes, limit)
 
     def use_own_data(self, batch_size: int) -> None:
-        """The script draws batches of this size by itself. If the run has other batches, the setup has those of the run afterwards."""
+        """The script draws batches of this size by itself."""
         self._check_not_joined()
         self.setup = self.setup.with_own_data(batch_size)
 
@@ -261,11 +256,8 @@ class Session:
         With `or_dummy`, an epoch without a turn for this worker gets one dummy turn, because scripts expect a batch.
         """
         self._join()
-        last = self.step
-        if last and last.turn.trains and not (last.has_stepped or last.has_updated) and self.settings.policy and self.setup.checked_batch:
-            self.backend.report(
-                Effect.DIFFERENCE, "skipped_part", "a worker has skipped its part, and under --sync the other parts still count"
-            )
+        if last := self.step:
+            findings.check_skipped_push(self.setup, self.backend, last)
         self.end_turn()
         if step := self._paused:
             self._paused = None
@@ -279,15 +271,7 @@ class Session:
             step = Step(turn, self.setup, *self._join())
             self._open(step)
             return self._probe_schedulers(step) or turn
-        if last and last.is_aborted and last.turn.step == self.progress.step and not (self.cursor.is_behind or self.cursor.is_done):
-            report_disagreement(self.backend, "only some workers have left their loop, and that has ended the epoch for all")
-        if or_dummy and not self.cursor.has_had_turn:
-            return self.dummy_turn()
-        self.cursor.end_loop()
-        self.counters.end_loop()
-        self.recorder.flush()
-        saving.show(*self.moment)
-        return None
+        return self._end_loop(last, or_dummy)
 
     def dummy_turn(self, passes: int = 0) -> Turn:
         """Begins a turn that changes neither the model, nor an optimizer, nor a scheduler. By default it has the passes of a window.
@@ -309,13 +293,7 @@ class Session:
                 watcher.begin_read(self.step, one)
         if self.turn and self.turn.is_reading and self.turn.audit.is_controlled:
             return watchdog.load(self._auditor.read, one)
-        return watchdog.load(self.setup.reader.read, one.indices, (later.indices for later in self.passes_after(one)))
-
-    def passes_after(self, one: Pass) -> Iterator[Pass]:
-        """Returns the passes that will probably follow a pass of the open turn, to the end of the epoch."""
-        turn = self._paused.turn if self._paused and (one.updates or one.weight) else self.turn
-        assert turn
-        return self.cursor.passes_after(turn, one)
+        return watchdog.load(self.setup.reader.read, one.indices, (later.indices for later in self._passes_after(one)))
 
     @clock.overhead
     def begin_pass(self, one: Pass) -> Step:
@@ -349,30 +327,6 @@ class Session:
             self.counters.on_should_step()
         return self.step.should_step() if self.step and (self.setup.order or self.has_trained) else self._has_committed
 
-    def share_framework(self, framework: Framework) -> None:
-        """Makes a framework's events and counters a part of the replica."""
-        self.replica.framework = framework
-
-    def share_search(self, **news: Any) -> None:
-        """Tells the workers that join the next training how a search for hyperparameters stands."""
-        self.search |= news
-
-    @contextlib.contextmanager
-    def expecting(self, has_news: Callable[[], bool]) -> Iterator[None]:
-        """Ends a wait in the block as soon as `has_news` finds the main worker's decisions."""
-        replica = self.replica
-        replica.has_news = has_news
-        try:
-            with contextlib.suppress(Decided):
-                yield
-        finally:
-            replica.has_news = lambda: False
-
-    def share_decisions(self, record: Record) -> None:
-        """Makes a framework's decisions a part of every replica."""
-        self.replica.decisions = record
-        self.backend.share_decisions()
-
     @clock.overhead
     def end_turn(self) -> None:
         """The script has completed the open turn, if there is one. `next_turn` calls this too."""
@@ -398,19 +352,16 @@ class Session:
         if self._paused:
             self.next_turn()
         step = self.step
-        self._untrained = None if self.has_trained else step
-        if step and self._untrained and step.turn.is_rehearsal:  # The turn has shown nothing, and comes again.
+        self._left = step
+        is_untrained = not self.has_trained
+        if step and is_untrained and step.turn.is_rehearsal:  # The turn has shown nothing, and comes again.
             self._pause(step, step.turn)
-        if step and self._untrained and (step.turn.counts or step.turn.is_partial) and self.backend.replicates:
+        if step and is_untrained and (step.turn.counts or step.turn.is_partial) and self.backend.replicates:
             self._pause(step, step.turn)
         self.end_turn()
         self._paused = None  # `Backend.flush` withdraws the step.
-        if step and step.is_aborted:
-            self.backend.report(
-                Effect.DIFFERENCE,
-                "left_loop",
-                "the script has left its loop in a step that the run had to repeat. End the loop by paceline.steps(), not by its own count",
-            )
+        if step:
+            findings.check_early_exit(self.backend, step)
         if step and self.cursor.is_in_epoch:
             self.counters.end_loop(left=step)
         elif step and not self.cursor.is_behind:
@@ -426,31 +377,48 @@ class Session:
             return
         backend, replica, _ = self._joined
         saving.show(saving.AFTER_LOOP, saving.AFTER_LOOP)
-        self._auditor.cancel()
-        self._evaluations.close()
+        for watcher in self._watchers:
+            watcher.close()
         self.recorder.finish()
         left = self.step if self.cursor.is_in_epoch else None
         self.cursor.stop()
-        step = self.step or self._untrained
-        if error and is_out_of_memory(error):
-            if step and (samples := step.samples_at_once()) > self.setup.division.least:
-                report_out_of_memory(self.settings, error, samples)
-                self.step = None
-                return backend.abandon()
-            logger.warning("paceline: a smaller part of the batch would not help. Start fewer workers on this machine, or free some memory")
-        elif error and self._failures.fall_back(error, self.cursor.rule, backend, self.progress.run_start):
-            environment.library().paceline_start_again(self.settings.to_agent)
+        if error and self._restarts_after(error):
             self.step = None
             return backend.abandon()
-        is_idle = self.progress.step > 1 and self.components.optimizers and not self.progress.updates
-        if is_idle and self.settings.is_main_now and not has_failed:
-            logger.warning("paceline: the script has never called optimizer.step(). If it skips short batches, use drop_last=True instead")
+        if not has_failed:
+            self._warn_if_never_updated()
         if self.step and self.step.has_updated and not has_failed:  # The script calls next() on its loader by itself.
             self.end_turn()
         self.step = None
         if not has_failed:
             self.counters.finish(left)
         backend.finish(not has_failed and replica.is_as_trained(), has_failed)
+
+    # ---- what a framework shares with other workers ----
+
+    def share_framework(self, framework: Framework) -> None:
+        """Makes a framework's events and counters a part of the replica."""
+        self.replica.framework = framework
+
+    def share_search(self, **news: Any) -> None:
+        """Tells the workers that join the next training how a search for hyperparameters stands."""
+        self.search |= news
+
+    @contextlib.contextmanager
+    def expecting(self, has_news: Callable[[], bool]) -> Iterator[None]:
+        """Ends a wait in the block as soon as `has_news` finds the main worker's decisions."""
+        replica = self.replica
+        replica.has_news = has_news
+        try:
+            with contextlib.suppress(Decided):
+                yield
+        finally:
+            replica.has_news = lambda: False
+
+    def share_decisions(self, record: Record) -> None:
+        """Makes a framework's decisions a part of every replica."""
+        self.replica.decisions = record
+        self.backend.share_decisions()
 
     # ---- the optimizers call these (updates.UpdateListener) ----
 
@@ -478,7 +446,6 @@ class Session:
 
     @clock.overhead
     def after_update(self, optimizer: Optimizer, was_allowed: bool) -> None:
-        progress = self.progress
         _compat.mark_skipped(self.components.wrappers.get(optimizer), bool(self.step and self.step.is_call_dropped))
         if self.step and self.step.is_call_dropped:
             return self.step.count_scaler_update()
@@ -487,20 +454,12 @@ class Session:
             for watcher in self._watchers:
                 watcher.after_update(self.step)
             self._auditor.count_update(self.step, optimizer)
-        elif progress.open_steps:  # After its loop, the script applies the gradients of the last batches. All workers have the same.
-            if optimizer is self.components.optimizers[-1]:
-                progress.updates, progress.open_steps = progress.updates + 1, 0
-                self.replica.mark_trained()
-        elif (self.has_joined or self.setup.order) and not self.cursor.is_behind:
-            updates.warn_of_step_outside_loop()
-            if self.has_joined and self.setup.order and any(parameter.grad is not None for parameter in self.replica.model.parameters):
-                text = "the script has stepped outside its loop over the loader. If a prefetcher reads ahead, "
-                text += advice.choose("give it to paceline.prepare()", "leave it out")
-                self.backend.report(Effect.DIFFERENCE, "outside_loop", text)
+        else:
+            self._count_update_outside_loop(optimizer)
         if self._on_update:
             self._on_update(optimizer, True)
 
-    # ---- private ----
+    # ---- private: joining the run ----
 
     def _check_not_joined(self) -> None:
         if self.has_joined:
@@ -516,19 +475,40 @@ class Session:
         if self._joined:
             return self._joined
         clock.begin_training(self.settings.agent)
-        components = self.components
         if not self.setup.has_all_components:
-            components.complete()
-        self.configure(origin=origin.describe(components), search=json.dumps(self.search, default=str))
-        doubt = origin.compare(self.setup.origin, self.setup.run_origin, bool(self.setup.order) and not self.setup.lacks_checkpoint)
-        self.progress.lacks_checkpoint = self.setup.lacks_checkpoint
-        self.progress.run_start -= self.setup.phase.first_step
-        profile = self._profile = self.setup.profile(components, self.progress.epoch)
-        self.configure(is_augmented=any(fact["name"].startswith(AUGMENTED) for fact in profile["facts"]))
+            self.components.complete()
+        doubt = self._compare_checkpoints()
+        self._describe_script()
         self._guard_optimizers()
+        replica = self._make_replica()
+        self._begin_order()
+        backend, setup = self._enroll(replica), self.setup
+        if doubt:
+            backend.report(Effect.UNCHECKED, "own_checkpoint", doubt)
+        torchrun.report_batch(backend, setup.division.batch_size * setup.division.accumulation)
+        if setup.order and not backend.replicates:
+            setup.order.run_seed = self.settings.seed
+        for scaler in replica.scalers:
+            updates.guard_scaler(scaler, self._may_update_scale)
+        self.counters = CounterWatch(setup, backend, replica, earlier=self.counters if setup.phase.training else None)
+        return self._begin_phase(backend, replica)
+
+    def _compare_checkpoints(self) -> str:
+        self.configure(origin=origin.describe(self.components))
+        return origin.compare(self.setup.origin, self.setup.run_origin, bool(self.setup.order) and not self.setup.lacks_checkpoint)
+
+    def _describe_script(self) -> None:
+        self._profile = self.setup.profile(self.components, self.progress.epoch)
+        is_augmented = any(fact["name"].startswith(AUGMENTED) for fact in self._profile["facts"])
+        self.configure(is_augmented=is_augmented, search=json.dumps(self.search, default=str))
+
+    def _make_replica(self) -> Replica:
+        components = self.components
         model = FlatModel(components.models, components.optimizers)
         setup = self.setup = self.setup.with_model(model, components.optimizers)
-        replica = Replica(
+        self.progress.lacks_checkpoint = setup.lacks_checkpoint
+        self.progress.run_start -= setup.phase.first_step
+        return Replica(
             model,
             components.optimizers,
             [self._schedule(scheduler) for scheduler in components.schedulers],
@@ -537,39 +517,32 @@ class Session:
             self.progress,
             setup.after_refresh,
             components.averages,
+            list(components.wrappers.values()),
         )
+
+    def _begin_order(self) -> None:
+        setup = self.setup
         if setup.order:
             setup.order.begin(self.progress.epoch)
-            if setup.stream and "data" not in profile["accepted"]:
-                profile["facts"] += facts.of_stream(setup.stream)
+            if setup.stream and "data" not in self._profile["accepted"]:
+                self._profile["facts"] += facts.of_stream(setup.stream)
             if self.settings.rank:
                 seed_apart(setup.seed_offset)
             setup.order.count_foreign_seeds()  # What was drawn so far does not count.
-        backend = self._enroll(replica)
-        if doubt:
-            backend.report(Effect.UNCHECKED, "own_checkpoint", doubt)
-        torchrun.report_batch(backend, setup.division.batch_size * setup.division.accumulation)
-        if run := setup.run_batching:
-            rates.follow(run.schedule, components.optimizers, components.schedulers)
-        if setup.order and not backend.replicates:
-            setup.order.run_seed = self.settings.seed
-        for scaler in components.scalers:
-            updates.guard_scaler(scaler, self._may_update_scale)
-        self.counters = CounterWatch(setup, backend, replica, earlier=self.counters if setup.phase.training else None)
-        self._failures = FailureWatch(setup)
-        return self._begin_phase(backend, replica)
 
     def _schedule(self, scheduler: Scheduler) -> Schedule:
         return Schedule(scheduler, self._holds_schedulers, lambda: self.turn is not None, self._scheduling)
 
     def _enroll(self, replica: Replica) -> Backend:
-        enrollment = self.setup.enrollment(self.components, self._profile, replica)
+        enrollment = self.setup.enrollment(self._profile, replica)
         if self._enrolled:
             (backend := self._enrolled[0]).begin_phase(enrollment, replica)
         else:
             backend = self._connect(self.setup, enrollment, replica)
         self._enrolled = backend, replica
         return backend
+
+    # ---- private: phases, in each of which the same parameters train ----
 
     def _follow_growth(self) -> None:
         """Begins a phase if further parameters train. The training goes on, and no parameter stops travelling."""
@@ -590,8 +563,8 @@ class Session:
         self._begin_phase(self._enroll(replica), replica)
 
     def _end_phase(self) -> None:
-        self._auditor.cancel()
-        self._evaluations.close()
+        for watcher in self._watchers:
+            watcher.close()
         self.gradients.hooks.close()
 
     def _begin_phase(self, backend: Backend, replica: Replica) -> tuple[Backend, Replica, GradientAverager]:
@@ -602,12 +575,14 @@ class Session:
         noise = NoiseWatch(setup, backend, replica)
         self._auditor = Auditor(setup, *self._joined, self.cursor, noise)
         self._evaluations = EvaluationWatch(backend, replica)
-        self.losses = LossWeigher(setup, backend, replica, self._auditor)
-        self._watchers = [self._failures, self.counters, SkipWatch(backend), self.losses, noise, self._auditor]
-        self._watchers.append(FrozenWatch(setup, backend, replica.model))
+        self.losses = LossWeigher(setup, backend, self._auditor)
+        self._watchers = [self.counters, SkipWatch(backend), self.losses, noise, self._auditor, self._evaluations]
+        self._watchers += FrozenWatch(setup, backend, replica.model), findings.UnknownParameterWatch(setup, backend, replica.model)
         clock.is_device_busy = functools.partial(transfers.is_busy, replica.model.accelerators())
         self.cursor.attach(setup, backend, replica)
         return self._joined
+
+    # ---- private: the loop ----
 
     def _open(self, step: Step) -> Turn:
         self.step = step
@@ -623,7 +598,7 @@ class Session:
         setup, schedules = self.setup, self.replica.schedules
         if not (self.settings.policy and setup.checked_batch and any(schedule.may_lag for schedule in schedules)):
             return None
-        if not setup.order or setup.is_hidden:
+        if not setup.order:
             text = "a worker that has joined or resumed has made its first step with the scheduler's first rate"
             self.backend.report(Effect.DIFFERENCE, "first_rate", text)
             return None
@@ -638,6 +613,54 @@ class Session:
             watcher.pause_turn(step)
         step.pause(following)
         self._paused, self.step = step, None
+
+    def _end_loop(self, last: Step | None, or_dummy: bool) -> Turn | None:
+        if last and last.is_aborted and last.turn.step == self.progress.step and not (self.cursor.is_behind or self.cursor.is_done):
+            report_disagreement(self.backend, "only some workers have left their loop, and that has ended the epoch for all")
+        if or_dummy and not self.cursor.has_had_turn:
+            return self.dummy_turn()
+        self.cursor.end_loop()
+        self.counters.end_loop()
+        self.recorder.flush()
+        saving.show(*self.moment)
+        return None
+
+    def _passes_after(self, one: Pass) -> Iterator[Pass]:
+        """Returns the passes that will probably follow a pass of the open turn, to the end of the epoch."""
+        turn = self._paused.turn if self._paused and (one.updates or one.weight) else self.turn
+        assert turn
+        return self.cursor.passes_after(turn, one)
+
+    # ---- private: the end of the script ----
+
+    def _restarts_after(self, error: BaseException) -> bool:
+        """Asks for a new process if a smaller share may fit into memory. Any other failure only gets advice."""
+        step = self.step or self._left
+        if is_out_of_memory(error):
+            if step and (samples := step.samples_at_once()) > self.setup.division.least:
+                report_out_of_memory(self.settings, error, samples)
+                return True
+            logger.warning("paceline: a smaller part of the batch would not help. Start fewer workers on this machine, or free some memory")
+        elif step:
+            findings.advise_on_failure(self.setup, step, error)
+        return False
+
+    def _warn_if_never_updated(self) -> None:
+        if self.progress.step > 1 and self.components.optimizers and not self.progress.updates and self.settings.is_main_now:
+            logger.warning("paceline: the script has never called optimizer.step(). If it skips short batches, use drop_last=True instead")
+
+    # ---- private: optimizers, scalers and schedulers ----
+
+    def _count_update_outside_loop(self, optimizer: Optimizer) -> None:
+        progress = self.progress
+        if progress.open_steps:  # After its loop, the script applies the gradients of the last batches. All workers have the same.
+            if optimizer is self.components.optimizers[-1]:
+                progress.updates, progress.open_steps = progress.updates + 1, 0
+                self.replica.mark_trained()
+        elif (self.has_joined or self.setup.order) and not self.cursor.is_behind:
+            updates.warn_of_step_outside_loop()
+            if self.has_joined and self.setup.order:
+                findings.check_update_outside_loop(self.backend, self.replica.model)
 
     def _may_update_scale(self) -> bool:
         if self.step and self.has_trained:

@@ -11,14 +11,13 @@ from torch.utils.data import DataLoader
 
 from paceline._base.backend import ENDLESS, Auditing, Enrollment, Phase
 from paceline._base.environment import Settings
-from paceline._base.process import logger
 from paceline._data.division import Division
 from paceline._data.order import Order, OwnDataOrder
 from paceline._data.prefetcher import Prefetcher
 from paceline._data.reader import Reader
 from paceline._data.stream import Stream, is_stream
-from paceline._run import facts, rates
-from paceline._run.batching import Batching, ask_run, rebatched
+from paceline._run import facts
+from paceline._run.batching import Batching, ask_run
 from paceline._run.samples import UNSEEDED
 from paceline._state.components import Components
 from paceline._state.replica import Replica
@@ -43,14 +42,14 @@ class Setup:
     optimizer_settings: Mapping[str, object] = dataclasses.field(default_factory=dict)  # A framework's clipping must agree too.
     has_own_loop: bool = False  # False under a framework, whose counters its adapter keeps true.
     has_all_components: bool = False  # Whether a framework has named all optimizers, schedulers and scalers.
+    callbacks: Callable[[], Sequence[object]] = tuple  # Callbacks of a framework.
     keeps_count: bool = True  # Whether the script's own loop may count its iterations.
     loader: DataLoader[Any] | None = None
-    is_hidden: bool = False  # Whether the script reads the loader by itself, and gets only the indices from the session.
     prefetcher: Prefetcher | None = None
     order: Order | Stream | None = None
     reader: Reader | Stream | None = None
     own_batching: Batching = Batching()
-    run_batching: Batching | None = None  # The run's batches, if the script trains them instead of its own.
+    run_batching: Batching | None = None  # The run's batches, if this machine has other data and so another length.
     origin: Any = None  # Result of `origin.describe` before the first step.
     run_origin: Any = None  # That of the run's first script. It is None if the run tells the loop its epochs.
     search: str | None = None  # As in `Batching`.
@@ -112,39 +111,31 @@ class Setup:
     def epoch_steps(self) -> int:
         return -(-self.epoch_batches // self.division.accumulation)
 
-    def batch_size_of_run(self, own: int) -> int:
-        run, _ = ask_run(self.settings, self.phase.training)
-        return run.batch_size if run else own
-
-    def with_loader(self, loader: DataLoader[Any], accumulation: int, keeps_passes: bool, is_hidden: bool, limit: int | None) -> Setup:
+    def with_loader(self, loader: DataLoader[Any], accumulation: int, keeps_passes: bool, limit: int | None) -> Setup:
         window = accumulation if keeps_passes else 0
         if is_stream(loader):
             stream = Stream(loader, accumulation, limit)
             setup = dataclasses.replace(self, loader=loader, order=stream, reader=stream)
             setup = setup._meet_run(Batching(stream.batch_size, accumulation, limit or ENDLESS), window)
-            if run := setup.run_batching:
-                stream.follow(run.batch_size, run.accumulation, run.length)
             return setup.with_division(stream.batch_size, stream.accumulation, keeps_passes)
         size = 0
         if loader.batch_sampler is not None:
             size = getattr(loader.batch_sampler, "batch_size", loader.batch_size) or -(-len(loader.dataset) // max(1, len(loader)))  # type: ignore[arg-type]
         length = min(len(loader), limit or len(loader))
-        setup = self._meet_run(Batching(size, accumulation, length), window, can_follow=rebatched(loader, 1) is not None)
-        ordered = loader
-        if run := setup.run_batching:
-            ordered, size, accumulation = rebatched(loader, run.batch_size) or loader, run.batch_size, run.accumulation
-            limit = run.length if length < len(loader) or self._has_own_data else None
+        setup = self._meet_run(Batching(size, accumulation, length), window)
+        if setup.run_batching:
+            limit = setup.run_batching.length
         if not self.has_own_loop:  # A framework ends an epoch at the loader's length.
-            limit = limit or len(ordered)
-        order = (OwnDataOrder if self._has_own_data else Order)(ordered, is_hidden, limit)
+            limit = limit or len(loader)
+        order = (OwnDataOrder if self._has_own_data else Order)(loader, limit)
         reader = Reader(loader, is_seeded=bool(self.settings.code), prefetcher=self.prefetcher)
-        setup = dataclasses.replace(setup, loader=loader, is_hidden=is_hidden, order=order, reader=reader)
+        setup = dataclasses.replace(setup, loader=loader, order=order, reader=reader)
         return setup.with_division(size, accumulation, keeps_passes)
 
     def with_own_data(self, batch_size: int) -> Setup:
         accumulation = self.division.accumulation
         setup = self._meet_run(Batching(batch_size, accumulation), accumulation)
-        return setup.with_division((setup.run_batching or setup.own_batching).batch_size, accumulation)
+        return setup.with_division(batch_size, accumulation)
 
     def with_division(self, batch_size: int, accumulation: int, keeps_passes: bool = True) -> Setup:
         return dataclasses.replace(self, division=Division(batch_size, accumulation, keeps_passes or accumulation == 1))
@@ -161,11 +152,9 @@ class Setup:
     def profile(self, components: Components, epoch: int) -> dict[str, Any]:
         """Describes the script as it would train alone."""
         profile = facts.collect(components, self.loader, epoch, self.optimizer_settings, self.settings.accept_difference.split(","))
-        if self.run_batching:  # `rates.follow` gives this worker the run's schedule.
-            profile["facts"] = [fact for fact in profile["facts"] if not fact["counts_steps"]]
         return profile | {"batch_size": self.own_batching.samples if self.division.batch_size else self.division.accumulation}
 
-    def enrollment(self, components: Components, profile: dict[str, Any], replica: Replica) -> Enrollment:
+    def enrollment(self, profile: dict[str, Any], replica: Replica) -> Enrollment:
         division = self.division
         is_even = self.order is None or self.order.has_even_windows(division.accumulation)
         return Enrollment(
@@ -176,13 +165,13 @@ class Setup:
             has_passes=self.can_cut,
             checked_batch=self.checked_batch,
             auditing=Auditing(
-                is_possible=bool(self.order and replica.optimizers) and not (self.is_hidden and self.is_augmented),
+                is_possible=bool(self.order and replica.optimizers),
                 rehearses=not self.has_own_loop,
                 may_count=self.has_own_loop and self.keeps_count,
                 cuts_batches=0 < self.cutter.limit < division.batch_size,
                 has_private_samples=any(fact["name"].startswith(UNSEEDED) for fact in profile["facts"]),
             ),
-            batching=(self.run_batching or self._batching(components)).to_json() | {"training": self.phase.training},
+            batching=(self.run_batching or self._batching()).to_json() | {"training": self.phase.training},
             phase=self.phase,
             epoch_steps=0 if self.stream else self.epoch_steps,
             last_step=max(0, self.last_step - replica.progress.run_start) if self.last_step else 0,
@@ -199,39 +188,30 @@ class Setup:
     def _has_own_data(self) -> bool:
         return "data" in self.settings.accept_difference.split(",")
 
-    def _meet_run(self, own: Batching, window: int, can_follow: bool = True) -> Setup:
+    def _meet_run(self, own: Batching, window: int) -> Setup:
         """Learns the run's batches, and how many samples this worker takes at once. `Cutter` explains `window`."""
         run, limit = ask_run(self.settings, self.phase.training)
         run_origin = run.origin if run and self.has_own_loop and not (self.phase.training or self.settings.policy) else None
-        if run and can_follow and run.can_replace(own):
-            limit = min(limit or own.batch_size, own.batch_size)
-            logger.warning(
-                "paceline: a step of the run has %d samples, and one of this script has %d. This worker trains the run's steps with the "
-                "run's learning rate, and takes at most %d samples at once",
-                *(run.samples, own.samples, limit),
-            )
-        elif not (run and self._has_own_data and not self.stream and run.differs_only_in_length(own)):
+        if run:
+            run.require_same_steps(own)
+        if not (run and self._has_own_data and not self.stream and run.differs_only_in_length(own)):
             run = None
         return dataclasses.replace(self, own_batching=own, run_batching=run, run_origin=run_origin, cutter=Cutter(limit, window))
 
-    def _batching(self, components: Components) -> Batching:
+    def _batching(self) -> Batching:
         division = self.division
-        schedule = rates.describe(components.optimizers, components.schedulers) if division.batch_size else None
         length = self.own_batching.length
-        return Batching(division.batch_size, division.accumulation, length, self.last_step, schedule, self.origin, self.search)
+        return Batching(division.batch_size, division.accumulation, length, self.last_step, self.origin, self.search)
 
     def _capacity(self) -> int:
         """Returns how many positions of a step the script computes without further runs of its loop."""
         division, cutter = self.division, self.cutter
         if not cutter.limit or not division.batch_size or (self.can_cut and not cutter.window):
             return division.units
-        accumulation = (self.run_batching or self.own_batching).accumulation
-        if self.order and not self.can_cut:
-            is_too_small = cutter.limit < division.batch_size and (self.settings.policy or self.is_indivisible)
-            if is_too_small or cutter.window not in (0, accumulation):
-                raise InvalidArgument(
-                    f"this machine takes {cutter.limit} samples at once, and the run's step has {accumulation} x {division.batch_size}. "
-                    "Several passes need one optimizer without a closure, batches that may be divided, and no gradient code",
-                    "use split batches, and the same gradient accumulation on all machines",
-                )
-        return max(division.least, min(division.units, cutter.limit * (cutter.window or accumulation) // accumulation))
+        if self.order and not self.can_cut and cutter.limit < division.batch_size and (self.settings.policy or self.is_indivisible):
+            raise InvalidArgument(
+                f"this machine takes {cutter.limit} samples at once, and a batch has {division.batch_size}. "
+                "Several passes need one optimizer without a closure, batches that may be divided, and no gradient code",
+                "use split batches",
+            )
+        return max(division.least, min(division.units, cutter.limit))

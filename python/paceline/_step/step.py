@@ -121,11 +121,6 @@ class Step:
         if not self._is_pinned and not self._code:
             self._roll_back = Savepoint(self._replica.model).roll_back
 
-    def undo(self) -> None:
-        """The script has failed in this step, and the replica may still go to other workers."""
-        if not self.has_updated:
-            self._roll_back()
-
     def pin(self) -> None:
         """The step can no longer abort. All workers must pin before the same exchange."""
         if not self._is_pinned:
@@ -331,8 +326,7 @@ class Step:
         setup, replica = self._setup, self._replica
         gradients, window, count = self._gradients, setup.cutter.window, len(self.turn.passes)
         if one is self.turn.passes[0] or gradients.accumulator is None:
-            ratio = window / setup.division.accumulation if setup.loss_reduction == "mean" else 1.0
-            gradients.accumulator, self._held_updates = Accumulator(replica.model.parameters, ratio, gradients.loss_scale), 0
+            gradients.accumulator, self._held_updates = Accumulator(replica.model.parameters, gradients.loss_scale), 0
         gradients.accumulator.begin(one)
         if one.updates and count > window:
             is_missing = self._held_updates < count // window - 1 and gradients.backward_passes >= count - 1 and not replica.scales_loss

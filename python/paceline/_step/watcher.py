@@ -38,3 +38,6 @@ class Watcher:
 
     def leave_loop(self) -> None:
         """The script leaves its loop, or begins another one. A turn may still be open."""
+
+    def close(self) -> None:
+        """The phase or the process ends. The watcher removes its hooks."""

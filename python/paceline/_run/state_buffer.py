@@ -26,7 +26,7 @@ def _library() -> ctypes.CDLL:
     return declare("paceline_state_buffer", _SIGNATURES)
 
 
-class Parcel:
+class StateBuffer:
     """It is a `state.File`. It lies on the disk only if memory is short. The object owns its handle."""
 
     def __init__(self, handle: int) -> None:
@@ -35,8 +35,8 @@ class Parcel:
         weakref.finalize(self, _library().paceline_state_buffer_free, handle).atexit = False
 
     @classmethod
-    def create(cls, folder: str | os.PathLike[str], size: int) -> Parcel:
-        """Returns an empty parcel. It can be read once it has `size` bytes."""
+    def create(cls, folder: str | os.PathLike[str], size: int) -> StateBuffer:
+        """Returns an empty buffer. It can be read once it has `size` bytes."""
         if handle := _library().paceline_state_buffer_create(os.fsencode(folder), size):
             return cls(handle)
         raise MemoryError(_NO_ROOM)

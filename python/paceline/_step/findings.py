@@ -1,0 +1,74 @@
+"""Tells the user about a loop that does something which the run cannot follow."""
+
+from __future__ import annotations
+
+import functools
+import threading
+
+import torch
+from torch.optim import Optimizer
+from torch.optim.optimizer import register_optimizer_step_post_hook
+
+from paceline._base import advice
+from paceline._base.backend import Backend, Effect
+from paceline._base.process import logger
+from paceline._state.tensors import FlatModel
+from paceline._step.setup import Setup
+from paceline._step.step import Step
+from paceline._step.watcher import Watcher
+from paceline.errors import Error
+
+
+class UnknownParameterWatch(Watcher):
+    """Notices an optimizer that trains parameters outside the replica. An audit sees no gradient of theirs."""
+
+    def __init__(self, setup: Setup, backend: Backend, model: FlatModel) -> None:
+        self._setup, self._model, self._report = setup, model, functools.cache(backend.report)
+        self._thread: threading.Thread | None = None  # The script's thread, while it trains a share.
+        self._hook = register_optimizer_step_post_hook(self._on_step)
+
+    def begin_turn(self, step: Step) -> None:
+        turn = step.turn
+        is_shared = self._setup.checked_batch and turn.weight and turn.assignment and turn.assignment.mode != "alone"
+        self._thread = threading.current_thread() if is_shared else None
+
+    def end_turn(self, step: Step) -> None:
+        self._thread = None
+
+    pause_turn = end_turn
+
+    def close(self) -> None:
+        self._hook.remove()
+
+    def _on_step(self, optimizer: Optimizer, *_: object) -> None:
+        if torch.compiler.is_compiling() or self._thread is not threading.current_thread():
+            return
+        unknown = (tensor for group in optimizer.param_groups for tensor in group["params"] if not self._model.knows(tensor))
+        if any(isinstance(tensor, torch.nn.Parameter) and tensor.grad is not None for tensor in unknown):
+            text = "the script trains parameters that the run does not know, so they learn only from one worker's share"
+            self._report(Effect.DIFFERENCE, "unknown_parameters", f"{text}. Give each new model and optimizer to paceline.prepare()")
+
+
+def check_skipped_push(setup: Setup, backend: Backend, step: Step) -> None:
+    if step.turn.trains and not (step.has_stepped or step.has_updated) and setup.settings.policy and setup.checked_batch:
+        backend.report(Effect.DIFFERENCE, "skipped_part", "a worker has skipped its part, and under --sync the other parts still count")
+
+
+def check_early_exit(backend: Backend, step: Step) -> None:
+    if step.is_aborted:
+        text = "the script has left its loop in a step that the run had to repeat. End the loop by paceline.steps(), not by its own count"
+        backend.report(Effect.DIFFERENCE, "left_loop", text)
+
+
+def check_update_outside_loop(backend: Backend, model: FlatModel) -> None:
+    if any(parameter.grad is not None for parameter in model.parameters):
+        text = "the script has stepped outside its loop over the loader. If a prefetcher reads ahead, "
+        backend.report(Effect.DIFFERENCE, "outside_loop", text + advice.choose("give it to paceline.prepare()", "leave it out"))
+
+
+def advise_on_failure(setup: Setup, step: Step, error: BaseException) -> None:
+    """A script may rely on the size of its batches, as in `x.view(32, -1)`."""
+    may_depend_on_size = isinstance(error, Exception) and not isinstance(error, (OSError, ImportError, Error))
+    if may_depend_on_size and setup.checked_batch and any(one.weight < 1 for one in step.turn.passes):
+        text = "paceline: the script has raised %s, and its last batch was split. If it needs whole batches, add --split-batches off"
+        logger.warning(text, type(error).__name__)
