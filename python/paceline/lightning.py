@@ -21,7 +21,7 @@ from paceline._adapters.decisions import Decider
 from paceline._adapters.feeder import LATE_VALIDATION, Feeder, Work, next_multiple, start_lazily
 from paceline._base import environment, versions
 from paceline._base.backend import ENDLESS, Effect
-from paceline._data.division import Pass
+from paceline._data.division import Iteration
 from paceline._data.order import can_share
 from paceline._data.stream import is_stream
 from paceline._run import saving
@@ -243,7 +243,7 @@ class _Fit:
         self._trainer, self._session = trainer, session
         self._is_automatic = module.automatic_optimization
         self._loop = _compat.LightningLoop(trainer, self._begin_epoch, self._run_epoch)
-        self._pass: tuple[Work, int, Step] | None = None
+        self._iteration: tuple[Work, int, Step] | None = None
         self._validated: set[str] = set()  # Names of the metrics that a validation has logged.
         self._has_validated_late = False
         self._seen = 0  # Batches of the script's epoch that the loop has passed.
@@ -282,17 +282,17 @@ class _Fit:
 
     def scale(self, loss: torch.Tensor) -> torch.Tensor:
         """Prepares the backward pass of a micro-batch, and returns its loss."""
-        if self._pass is None or not self._is_automatic or self.feeder.accumulation == len(self._pass[0].passes) == 1:
+        if self._iteration is None or not self._is_automatic or self.feeder.accumulation == len(self._iteration[0].iterations) == 1:
             return loss
-        work, number, step = self._pass
+        work, number, step = self._iteration
         # This undoes a paceline.weight(). Workers have different numbers of micro-batches, so they cannot exchange after each one.
-        step.defer_exchange(0 if work.passes[number].exchanges else sys.maxsize)
+        step.defer_exchange(0 if work.iterations[number].exchanges else sys.maxsize)
         self._session.weigh(sum(work.shares))
         return loss * work.factor(number)
 
     def after_optimizer_step(self) -> None:
         """Callbacks and loggers must not take a dummy, a code's partition or an aborted step for a new step."""
-        if self._pass and not self._pass[2].counts:
+        if self._iteration and not self._iteration[2].counts:
             self._loop.discount_step()
 
     def log_loss(self, loss: torch.Tensor, optimizer: Optimizer) -> None:
@@ -374,23 +374,23 @@ class _Fit:
         """Trains this worker's part of the batches from `first` to `end`. Returns False if the script skips the rest of the epoch."""
         if self._trainer.accumulate_grad_batches != self.feeder.accumulation:
             raise InvalidArgument("accumulate_grad_batches has changed during the training", "use one value for all epochs")
-        for number, (one, batch) in enumerate(zip(work.passes, work.batches)):
+        for number, (one, batch) in enumerate(zip(work.iterations, work.batches)):
             index = end - 1 if one.exchanges else min(first + number, end - 1)
             is_last = one.exchanges and work.turn.counts and end == (self.feeder.length or self._trainer.num_training_batches)
             self._loop.set_batches(index, self._epoch_start + index, is_last)
             self._set_steps()
-            step = self._session.begin_pass(one)
+            step = self._session.begin_iteration(one)
             if one.exchanges and self._is_automatic:
                 step.require_exchange()  # The others wait for this worker even if training_step returns None.
-            self._pass = work, number, step
+            self._iteration = work, number, step
             with self._hiding(work.turn, one):
                 if not self._loop.train(batch, zeroes=number == 0, accumulates=not one.exchanges):
                     return False
-        self._pass = None
+        self._iteration = None
         return True
 
     @contextlib.contextmanager
-    def _hiding(self, turn: Turn, one: Pass) -> Iterator[None]:
+    def _hiding(self, turn: Turn, one: Iteration) -> Iterator[None]:
         """Hides a rehearsal from the callbacks, and keeps rehearsals and dummies out of the logged values.
 
         The hooks that may take part in the gradient still run. A turn that stands for missed steps stays visible, so that

@@ -88,9 +88,9 @@ def test_a_late_worker_follows_the_stream(monkeypatch, own_epoch, run_epoch):
     for epoch in range(own_epoch, run_epoch + 4):
         session.begin_epoch(epoch)
         while turn := session.next_turn():
-            (only,) = turn.passes
-            session.begin_pass(only)
-            expected = [later.indices[0] for later in session.passes_after(only)]
+            (only,) = turn.iterations
+            session.begin_iteration(only)
+            expected = [later.indices[0] for later in session.iterations_after(only)]
             optimizer.step()
             scheduler.step()
             seen.append((epoch - run_epoch, only.indices[0], expected, scheduler.last_epoch - 10 * run_epoch))
@@ -104,7 +104,7 @@ def test_a_loop_that_was_left_goes_on_with_the_same_stream(monkeypatch):
     session.next_turn()
     optimizer.step()
     session.begin_epoch()
-    assert [turn.passes[0].indices for turn in iter(session.next_turn, None)] == [[2], [1]]
+    assert [turn.iterations[0].indices for turn in iter(session.next_turn, None)] == [[2], [1]]
 
 
 def test_the_main_worker_may_save_the_last_epoch_of_a_resumed_run(monkeypatch):
@@ -134,7 +134,7 @@ def test_under_a_code_a_batch_has_the_same_random_numbers_on_all_workers(monkeyp
         session, *_ = join(monkeypatch, positions, rank=rank, code="frc:s=1")
         session.begin_epoch()
         while turn := session.next_turn():
-            session.begin_pass(turn.passes[0])
+            session.begin_iteration(turn.iterations[0])
             yield torch.rand(1).item()
 
     first, second = list(draws(0, [0, 1, 10])), list(draws(1, [1, 2, 10]))
@@ -159,7 +159,7 @@ def test_each_part_has_the_rate_of_its_step_also_on_a_late_worker(monkeypatch):
     scheduler = torch.optim.lr_scheduler.ExponentialLR(optimizer, 0.5)
     session, library = connect(monkeypatch, [4, 5, 6, 11, 14, 20], model, optimizer, scheduler, batch_size=2)
     while turn := session.next_turn():
-        session.begin_pass(turn.passes[0])
+        session.begin_iteration(turn.iterations[0])
         if turn.step != 7 and session.should_step():
             optimizer.step()
             scheduler.step()
@@ -174,7 +174,7 @@ def test_a_push_overlaps_the_backward_pass_and_has_the_gradient_that_the_step_se
     model.register_buffer("mask", torch.tensor([0, -torch.inf]))
     groups = [{"params": model[::2].parameters()}, {"params": model[1].parameters(), "lr": 0.25}]
     session, library = connect(monkeypatch, [0, 1], model, optimizer := torch.optim.SGD(groups, lr=0.5))
-    session.begin_pass(session.next_turn().passes[0])
+    session.begin_iteration(session.next_turn().iterations[0])
     session.backend._push.note_buffers()
     flat, early = session.replica.model, []
     model[0].weight.register_hook(lambda _: early.extend(library.offsets))

@@ -209,13 +209,13 @@ def test_an_adapter_that_owns_the_loop_gets_whole_micro_batches():
                 optimizer.zero_grad()
             return model.weight
         session.add(model, optimizer)
-        session.use_loader(loader, 3, keeps_passes=False)
+        session.use_loader(loader, 3, keeps_iterations=False)
         session.begin_epoch()
         while turn := session.next_turn():
-            for pass_ in turn.passes:
-                batch = session.read(pass_)
-                session.begin_pass(pass_)
-                (model(batch).square().mean() * turn.scale(pass_)).backward()
+            for iteration in turn.iterations:
+                batch = session.read(iteration)
+                session.begin_iteration(iteration)
+                (model(batch).square().mean() * turn.scale(iteration)).backward()
                 sizes.append(len(batch))
             optimizer.step()
             optimizer.zero_grad()
@@ -226,15 +226,15 @@ def test_an_adapter_that_owns_the_loop_gets_whole_micro_batches():
     assert (first[1], second[1]) == ([4, 4, 4, 3], [4, 1, 3])
 
 
-@pytest.mark.parametrize("keeps_passes", [True, False])
-def test_parts_cover_each_sample_once_and_are_large_enough(keeps_passes):
-    division = Division(8, 2, keeps_passes, least=3)
+@pytest.mark.parametrize("keeps_iterations", [True, False])
+def test_parts_cover_each_sample_once_and_are_large_enough(keeps_iterations):
+    division = Division(8, 2, keeps_iterations, least=3)
     for last, cut in itertools.product(range(3, 12), range(3, division.units - 2)):
         window = [list(range(8)), list(range(8, 8 + last))]
         parts = [Part(0, 0, cut), Part(0, cut, division.units)]
-        passes = [pass_ for part in parts for pass_ in division.passes(Assignment(0, "exact", [part]), lambda _: window, window[0])]
-        assert sorted(index for pass_ in passes if pass_.weight for index in pass_.indices) == list(range(8 + last))
-        assert min(len(pass_.indices) for pass_ in passes) >= 3
+        iterations = [one for part in parts for one in division.iterations(Assignment(0, "exact", [part]), lambda _: window, window[0])]
+        assert sorted(index for iteration in iterations if iteration.weight for index in iteration.indices) == list(range(8 + last))
+        assert min(len(iteration.indices) for iteration in iterations) >= 3
 
 
 def test_two_optimizers_share_batch_norm_and_keep_constants():
@@ -439,7 +439,7 @@ def test_adam_makes_larger_local_steps_on_a_part_and_keeps_its_rate(kind, change
     session.use_loader(DataLoader(torch.zeros(8, 2), 8))
     session.begin_epoch()
     session.backend.next = lambda *_: assignment
-    session.begin_pass(session.next_turn().passes[0])
+    session.begin_iteration(session.next_turn().iterations[0])
     before = model.bias.item()
     model.bias.sum().backward()
     optimizer.step()

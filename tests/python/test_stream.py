@@ -75,7 +75,7 @@ def test_workers_train_the_batches_of_the_script_alone(kind, options, accumulati
                 loader.dataset.set_epoch(epoch)
             for number, batch in enumerate(loader):
                 (model(batch[:, None].float().sin()) - 1).square().mean().backward()
-                if not session or session.turn.passes[number % accumulation].weight:
+                if not session or session.turn.iterations[number % accumulation].weight:
                     seen[epoch, session.turn.index * accumulation + number % accumulation if session else number] = batch.tolist()
                 if (number + 1) % accumulation == 0:
                     optimizer.step()

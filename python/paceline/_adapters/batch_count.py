@@ -37,8 +37,8 @@ class BatchCount:
 
     def steps_too_often(self, turn: Turn) -> bool:
         """Says whether the script will call its optimizer inside this turn's window, whatever dummies come before it."""
-        is_whole = turn.counts and turn.passes[0].ends_batch is None
-        return is_whole and bool(self._steps_past_end) and self._window > 1 and self._count + len(turn.passes) > self._length
+        is_whole = turn.counts and turn.iterations[0].ends_batch is None
+        return is_whole and bool(self._steps_past_end) and self._window > 1 and self._count + len(turn.iterations) > self._length
 
     def dummies_before(self, turn: Turn, progress: Progress, length: int) -> int:
         """Returns how many dummies must come before this turn at least. Ask again after them."""
@@ -48,9 +48,9 @@ class BatchCount:
         if turn.assignment is None or turn.assignment.mode in ("whole", "coded"):
             return 0
         if turn.assignment.is_extra:  # The script must step after its last batch.
-            return -(count + len(turn.passes)) % window
+            return -(count + len(turn.iterations)) % window
         missed = position - count
-        if turn.passes[0].ends_batch is None:  # Pieces fill whole windows, and suit a step on any batch.
+        if turn.iterations[0].ends_batch is None:  # Pieces fill whole windows, and suit a step on any batch.
             self._window = window
         if not progress.period and missed >= 0:
             return min(missed, progress.open_steps * accumulation)
@@ -60,7 +60,7 @@ class BatchCount:
             return missed % window
         if length % window and 0 < missed <= _MAX_DUMMIES and self._steps_at_end is None:
             return missed
-        end = count + len(turn.passes)
+        end = count + len(turn.iterations)
         if missed < 0 and ((length % window and count < length <= end) or (end > length and self._steps_past_end is None)):
             return missed % window or window
         is_last = position >= length - length % window

@@ -16,7 +16,7 @@ from paceline._adapters.decisions import Decisions
 from paceline._base import advice, watchdog
 from paceline._base.backend import ENDLESS, TRAINING_OVER, Effect
 from paceline._base.process import logger
-from paceline._data.division import Pass
+from paceline._data.division import Iteration
 from paceline._data.generators import seed_apart
 from paceline._data.order import Order
 from paceline._step.cursor import Turn
@@ -39,7 +39,7 @@ class Work:
     """
 
     turn: Turn
-    passes: list[Pass]
+    iterations: list[Iteration]
     batches: list[Any]
     window: int
     shares: list[float]
@@ -77,7 +77,7 @@ class Feeder:
         self._start: tuple[int, int] | None = None  # Step and epoch with which this script has begun.
         session.configure(phase=session.setup.phase._replace(lingers=True))
         if loader is not None:
-            session.use_loader(loader, accumulation, keeps_passes=is_manual, limit=limit)
+            session.use_loader(loader, accumulation, keeps_iterations=is_manual, limit=limit)
         elif session.settings.rank:
             seed_apart(session.setup.seed_offset)
         else:
@@ -198,9 +198,17 @@ class Feeder:
             return None
         if self.is_shared:
             window = turn.window(session.setup)
-            return Work(turn, turn.passes, [session.read(pass_) for pass_ in turn.passes], window, [pass_.weight for pass_ in turn.passes])
-        passes = [Pass(None, turn.weight, number == len(batches), turn.passes[-1].updates) for number in range(1, len(batches) + 1)]
-        return Work(turn, passes, batches, len(batches), [1.0] * len(batches))
+            return Work(
+                turn,
+                turn.iterations,
+                [session.read(iteration) for iteration in turn.iterations],
+                window,
+                [iteration.weight for iteration in turn.iterations],
+            )
+        iterations = [
+            Iteration(None, turn.weight, number == len(batches), turn.iterations[-1].updates) for number in range(1, len(batches) + 1)
+        ]
+        return Work(turn, iterations, batches, len(batches), [1.0] * len(batches))
 
     def _enter_epoch(self) -> None:
         cursor = self.session.cursor

@@ -17,7 +17,7 @@ from paceline._base import advice
 from paceline._base.backend import Effect
 from paceline._base.process import logger
 from paceline._data import stream
-from paceline._data.division import Division, Pass
+from paceline._data.division import Division, Iteration
 from paceline._data.generators import mix_seed, seed_all
 from paceline._data.order import Order
 from paceline._data.prefetcher import Prefetcher, loader_inside
@@ -38,7 +38,7 @@ class _Reading:
         self._has_trained = False
         self._batches = self._whole_batches = 0
 
-    def add(self, step: Step, one: Pass) -> None:
+    def add(self, step: Step, one: Iteration) -> None:
         self._has_trained |= step.has_trained
         self._batches += 1
         self._whole_batches += step.turn.counts and one.weight == 1
@@ -57,7 +57,7 @@ class _Reading:
 class LoaderLoop:
     """Follows `for batch in loader`. A turn ends when the script asks for the batch after it, or leaves the loop."""
 
-    def __init__(self, session: Session, loader: Any, accumulation: int, keeps_passes: bool = True) -> None:
+    def __init__(self, session: Session, loader: Any, accumulation: int, keeps_iterations: bool = True) -> None:
         self._session = session
         self._loop: object = None  # Token of the newest loop. Python may close an older loop late.
         self._first_turn: Turn | None = None
@@ -72,7 +72,7 @@ class LoaderLoop:
             shared = stream.wrapped(inner)
         elif shared is not inner:
             session.configure(prefetcher=Prefetcher(inner))
-        session.use_loader(shared, accumulation, keeps_passes)
+        session.use_loader(shared, accumulation, keeps_iterations)
         if skipped := getattr(loader, "skip_batches", 0):  # Accelerate's loader resumes a stream.
             if skipped % accumulation:
                 raise InvalidArgument(f"the loader skips {skipped} batches, which ends inside a step", f"skip a multiple of {accumulation}")
@@ -81,7 +81,7 @@ class LoaderLoop:
             order.watch_set_epoch(session.cleanup)
         self._accumulation = accumulation
         self._count = BatchCount(accumulation)
-        self._has_one_backward = True  # Whether each pass of the last turn has had one backward pass.
+        self._has_one_backward = True  # Whether each iteration of the last turn has had one backward pass.
         self._is_advised = False
         self._stream_length = operator.length_hint(loader) if session.setup.stream else 0
         if run := session.setup.run_batching:  # Scripts compute schedules and the end of an epoch from the length.
@@ -147,7 +147,7 @@ class LoaderLoop:
                 for batch in batches:
                     assert session.step
                     turn = session.step.turn
-                    ends_early = turn.index + 1 >= session.setup.epoch_steps or len(turn.passes) != self._accumulation
+                    ends_early = turn.index + 1 >= session.setup.epoch_steps or len(turn.iterations) != self._accumulation
                     loader.end_of_dataloader = ends_early and session.step.ends_window
                     yield batch if device is None else send_to_device(batch, device)
             loader.iteration += session.setup.stream is not None
@@ -160,14 +160,14 @@ class LoaderLoop:
         reading = _Reading(session)
         try:
             for turn in self._turns():
-                for pass_ in turn.passes:
-                    batch = session.read(pass_)
-                    step = self._begin_pass(pass_)
+                for iteration in turn.iterations:
+                    batch = session.read(iteration)
+                    step = self._begin_iteration(iteration)
                     yield batch
                     if self._loop is not loop:
                         return
-                    reading.add(step, pass_)
-                    self._end_pass(step)
+                    reading.add(step, iteration)
+                    self._end_iteration(step)
             reading.end(is_early=False)
         except GeneratorExit:
             # An exception in the loop's body comes here too. So a turn that is half trained stays open.
@@ -180,10 +180,10 @@ class LoaderLoop:
                     self._error = error
             raise
 
-    def _begin_pass(self, one: Pass) -> Step:
-        return self._session.begin_pass(one)
+    def _begin_iteration(self, one: Iteration) -> Step:
+        return self._session.begin_iteration(one)
 
-    def _end_pass(self, step: Step) -> None:
+    def _end_iteration(self, step: Step) -> None:
         self._count.add(step.has_stepped)
 
     def _turns(self) -> Iterator[Turn]:
@@ -196,7 +196,7 @@ class LoaderLoop:
             if not session.cursor.follows_windows:
                 turn = self._align(turn)
             yield turn
-            self._has_one_backward = session.gradients.backward_passes == len(turn.passes)
+            self._has_one_backward = session.gradients.backward_passes == len(turn.iterations)
             if turn.counts and not self._is_advised and session.progress.period:
                 self._advise()
             turn = session.next_turn()
@@ -207,8 +207,8 @@ class LoaderLoop:
         if dummies := self._count.dummies_before(turn, session.progress, self._stream_length or session.setup.epoch_batches):
             return session.dummy_turn(min(dummies, self._accumulation))
         if session.step and self._count.steps_too_often(turn):
-            if session.setup.can_cut and session.setup.division.keeps_passes and self._has_one_backward and self._accumulation > 1:
-                return session.step.hold_until_last_pass()
+            if session.setup.can_cut and session.setup.division.keeps_iterations and self._has_one_backward and self._accumulation > 1:
+                return session.step.hold_until_last_iteration()
             text = "after a repeated step, the loop's own count has made it step too often. Use paceline.should_step()"
             session.backend.report(Effect.DIFFERENCE, "batch_count", text)
         return turn
@@ -218,7 +218,7 @@ class LoaderLoop:
         window = division.accumulation * session.progress.period
         least = max(division.least, session.cursor.rule.multiple)
         is_too_small = 0 < division.batch_size < max(2, setup.settings.size) * least
-        is_slow = session.cursor.pads_windows or (division.keeps_passes and is_too_small)
+        is_slow = session.cursor.pads_windows or (division.keeps_iterations and is_too_small)
         if window > 1 and is_slow and advice.caller == "script" and not (setup.is_indivisible or setup.settings.policy):
             self._is_advised = True
             text = f"the workers would be faster if they shared the {window} batches of a step. That needs `if paceline.should_step():`"
@@ -255,9 +255,9 @@ class OwnDataLoop:
     def _seed_draw(self) -> None:
         """Under a gradient code, all workers of a partition must draw the same batch, whatever one of them has drawn since its step."""
         session, accumulation = self._session, self._session.setup.division.accumulation
-        if session.turn and session.turn.passes[0].seed is not None and session.gradients.backward_passes >= accumulation:
+        if session.turn and session.turn.iterations[0].seed is not None and session.gradients.backward_passes >= accumulation:
             self._next_turn()  # A GradScaler has left out the optimizer's step.
-        if session.turn and (seed := session.turn.passes[0].seed) is not None:
+        if session.turn and (seed := session.turn.iterations[0].seed) is not None:
             self._draws += 1
             seed_all(mix_seed(seed, self._draws))
 
@@ -277,7 +277,7 @@ class OwnDataLoop:
         session = self._session
         turn = session.next_turn() or session.dummy_turn()
         self._draws = 0
-        session.begin_pass(turn.passes[0]).defer_exchange(session.setup.division.accumulation - 1)
+        session.begin_iteration(turn.iterations[0]).defer_exchange(session.setup.division.accumulation - 1)
 
     def _on_update(self, optimizer: Optimizer, is_after: bool) -> bool:
         session = self._session

@@ -91,8 +91,8 @@ class _Loss:
         self._own: float | torch.Tensor = 0.0  # This worker's loss in the open step, on the device.
         self._sum: SupportsFloat = 0.0  # The same on its way to the host, and then the mean of all workers.
         self._rate: object = None  # Learning rate of the open step.
-        self._is_shared = False  # Whether the loss travels with the gradient of the open pass.
-        self._count: torch.Tensor | None = None  # Count of tokens that the open pass's loss has got.
+        self._is_shared = False  # Whether the loss travels with the gradient of the open iteration.
+        self._count: torch.Tensor | None = None  # Count of tokens that the open iteration's loss has got.
         self._shares = 0.0
 
     def train(self, work: Work, number: int, items: torch.Tensor | None, step: Callable[[Any, Any], torch.Tensor]) -> torch.Tensor:
@@ -105,10 +105,10 @@ class _Loss:
         self._factor, self._own = work.factor(number), self._own if number else 0.0
         if number == 0:
             self._kept = {name: len(values) for name, values in _compat.trl_metrics(trainer).items()}
-        self._is_shared = work.passes[number].exchanges and bool(assignment and assignment.exchange)
+        self._is_shared = work.iterations[number].exchanges and bool(assignment and assignment.exchange)
         self._rate = session.components.optimizers[0].param_groups[0].get("lr")
-        session.begin_pass(work.passes[number])
-        if work.passes[number].exchanges:
+        session.begin_iteration(work.iterations[number])
+        if work.iterations[number].exchanges:
             is_token_mean = items is not None and getattr(trainer, "loss_is_scaled_for_ga", None) is not False
             session.weigh(items.sum() if is_token_mean and items is not None else sum(work.shares))
         trainer.current_gradient_accumulation_steps = work.window
@@ -141,7 +141,7 @@ class _Loss:
         if not work.turn.counts or not (self._is_shared or any(work.shares)):
             return
         recorder, loss = self._session.recorder, float(self._sum)
-        samples = sum(map(self._session.setup.division.samples_of, work.passes))
+        samples = sum(map(self._session.setup.division.samples_of, work.iterations))
         recorder.log(telemetry.usable({"loss": loss, "learning_rate": self._rate}), samples)
         if self._session.gradients.is_void:
             return
@@ -280,7 +280,7 @@ class _Training:
             start_lazily(inner)
             # Trainers that generate their samples count their micro-batches, and compare the samples of a step.
             if hasattr(args, "num_generations") or session.setup.own_batching.batch_size > args.train_batch_size:
-                session.configure(division=dataclasses.replace(session.setup.division, batch_size=0, keeps_passes=True))
+                session.configure(division=dataclasses.replace(session.setup.division, batch_size=0, keeps_iterations=True))
         if run := session.setup.run_batching:
             max_steps = run.last_step
             self._steps_in_epoch, epochs = session.setup.epoch_steps, -(-max_steps // session.setup.epoch_steps)
@@ -503,7 +503,7 @@ class _Training:
     def _share_by_tokens(self, work: Work) -> None:
         """The model takes the mean over the tokens of each micro-batch. So a part of a micro-batch counts by its share of these tokens."""
         model = self._trainer.model
-        for number, (one, batch) in enumerate(zip(work.passes, work.batches)):
+        for number, (one, batch) in enumerate(zip(work.iterations, work.batches)):
             if one.weight and (work.window == 1 or one.whole) and (own := _count_tokens(model, batch)) is not None:
                 whole = 1 if work.window == 1 else _count_tokens(model, self._read(one.whole))
                 work.shares[number] = own / (whole or 1)

@@ -42,7 +42,7 @@ class Counters:
             with Generators().preserved():  # A collator may draw random masks.
                 self._of_step = self._count([self._whole(work, indices) for indices in window])
         else:
-            scale = sum(map(len, window)) / sum(len(one.indices) for one in work.passes)
+            scale = sum(map(len, window)) / sum(len(one.indices) for one in work.iterations)
             self._of_step = [count * scale for count in self._count(work.batches)]
 
     def end_turn(self, work: Work) -> None:
@@ -71,7 +71,7 @@ class Counters:
         _compat.set_trl_tokens(trainer, round(totals[2]))
 
     def _whole(self, work: Work, indices: Any) -> Any:
-        own = [batch for one, batch in zip(work.passes, work.batches) if are_equal(one.indices, indices)]
+        own = [batch for one, batch in zip(work.iterations, work.batches) if are_equal(one.indices, indices)]
         return own[0] if own else watchdog.load(self._read, indices)
 
     def _count(self, batches: list[Any]) -> list[float]:

@@ -16,7 +16,7 @@ from paceline import _compat, _patches
 from paceline._adapters.loops import LoaderLoop
 from paceline._base.backend import Effect
 from paceline._base.clock import clock
-from paceline._data.division import Pass
+from paceline._data.division import Iteration
 from paceline._data.stream import is_stream
 from paceline._step.cursor import Turn
 from paceline._step.session import Session
@@ -31,8 +31,8 @@ class MicroBatchLoop(LoaderLoop):
     """
 
     def __init__(self, session: Session, loader: Any, accumulation: int) -> None:
-        super().__init__(session, loader, accumulation, keeps_passes=False)
-        self._kept_gradient: tuple[torch.Tensor, torch.Tensor] | None = None  # A parameter, and its gradient from an earlier pass.
+        super().__init__(session, loader, accumulation, keeps_iterations=False)
+        self._kept_gradient: tuple[torch.Tensor, torch.Tensor] | None = None  # A parameter, and its gradient from an earlier iteration.
         self._report = functools.cache(lambda *finding: session.backend.report(*finding))
         session.watch_updates(self._on_update)
 
@@ -41,31 +41,31 @@ class MicroBatchLoop(LoaderLoop):
         self._report(Effect.MULTIPLE, "sliced_loss", "", self._session.setup.division.batch_size)
         if step.turn.is_reading:
             step.weigh(tokens)
-        elif step.turn.assignment and any(0 < one.weight < 1 for one in step.turn.passes):
+        elif step.turn.assignment and any(0 < one.weight < 1 for one in step.turn.iterations):
             text = "a worker has had a part of a micro-batch, and paceline.weight() needs whole ones. Call it from the first step on"
             self._report(Effect.DIFFERENCE, "sliced_loss", text)
 
     def _must_follow(self, step: Step) -> bool:
         """Says whether the script's own count cannot tell where this window ends."""
         setup = self._session.setup
-        is_cut = len(step.turn.passes) > step.turn.window(setup)
+        is_cut = len(step.turn.iterations) > step.turn.window(setup)
         return self._session.cursor.follows_windows or is_cut
 
     @clock.overhead
-    def _begin_pass(self, one: Pass) -> Step:
-        step = self._session.begin_pass(one)
+    def _begin_iteration(self, one: Iteration) -> Step:
+        step = self._session.begin_iteration(one)
         step.accumulate(self._factor(step.turn, one))
-        if self._must_follow(step):  # The workers have different numbers of passes.
+        if self._must_follow(step):  # The workers have different numbers of iterations.
             step.defer_exchange(0 if step.ends_window else sys.maxsize)
-            if one is step.turn.passes[0]:  # The script may clear its gradients by its own count.
+            if one is step.turn.iterations[0]:  # The script may clear its gradients by its own count.
                 self._kept_gradient = None
                 for parameter in self._session.replica.model.parameters:
                     parameter.grad = None
         return step
 
     @clock.overhead
-    def _end_pass(self, step: Step) -> None:
-        super()._end_pass(step)
+    def _end_iteration(self, step: Step) -> None:
+        super()._end_iteration(step)
         if not self._must_follow(step):
             return
         gradients = ((parameter, parameter.grad) for parameter in self._session.replica.model.parameters if parameter.grad is not None)
@@ -76,7 +76,7 @@ class MicroBatchLoop(LoaderLoop):
             if 0 < sum(float(gradient.norm()) for _, gradient in gradients) < float("inf"):  # A script may drop a bad gradient.
                 raise _misuse("goes on accumulating after the end of a window")
 
-    def _factor(self, turn: Turn, one: Pass) -> float:
+    def _factor(self, turn: Turn, one: Iteration) -> float:
         """Makes this worker's gradient as large as that of the whole window."""
         return turn.window(self._session.setup) * turn.scale(one)
 

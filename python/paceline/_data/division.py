@@ -20,7 +20,7 @@ class SeededBatch(list[Any]):
 
 
 @dataclasses.dataclass(frozen=True)
-class Pass:
+class Iteration:
     """One run of the loop's body on one batch.
 
     Attributes
@@ -28,19 +28,19 @@ class Pass:
     indices
         What the loader's sampler would give for this batch: usually a list of sample indices. It is None without a loader.
     weight
-        The samples of the pass over those of the script's batch. It is 0 for a dummy, whose gradient does not count.
+        The samples of the iteration over those of the script's batch. It is 0 for a dummy, whose gradient does not count.
     exchanges
         Whether the workers average their gradients after each backward pass of it. Otherwise gradients only accumulate.
     updates
         Whether the optimizer and the schedulers may step in it.
     seed
-        Seed of the global generators for the pass, under a gradient code.
+        Seed of the global generators for the iteration, under a gradient code.
     factor
-        Factor for the gradient of the pass.
+        Factor for the gradient of the iteration.
     whole
-        The indices of the script's batch, if `keeps_passes` is false and the pass has only some of them.
+        The indices of the script's batch, if `keeps_iterations` is false and the iteration has only some of them.
     ends_batch
-        Whether this is the last piece of a batch. It is None unless `memory.Accumulator` adds up the turn's passes.
+        Whether this is the last piece of a batch. It is None unless `memory.Accumulator` adds up the turn's iterations.
     """
 
     indices: Any
@@ -63,26 +63,26 @@ class Division:
         The samples of the script's batch. It is 0 if a batch cannot be divided.
     accumulation
         The batches of a window.
-    keeps_passes
+    keeps_iterations
         True: the script counts its batches, so every worker gets a slice of each. False: workers get whole batches where possible.
     least
         Minimum number of samples in a part that is not empty.
     pads_window
-        Whether dummies stand in for the other workers' batches, without `keeps_passes`. The script may then count its batches too.
+        Whether dummies stand in for the other workers' batches, without `keeps_iterations`. The script may then count its batches too.
     """
 
     batch_size: int = 0
     accumulation: int = 1
-    keeps_passes: bool = True
+    keeps_iterations: bool = True
     least: int = 1
     pads_window: bool = False
 
     @property
     def units(self) -> int:
         """Positions in a window."""
-        return max(1, self.batch_size * (1 if self.keeps_passes else self.accumulation))
+        return max(1, self.batch_size * (1 if self.keeps_iterations else self.accumulation))
 
-    def samples_of(self, one: Pass) -> float:
+    def samples_of(self, one: Iteration) -> float:
         """A batch of unknown size counts as one sample."""
         return len(one.indices) if one.weight and self.batch_size and one.indices is not None else one.weight * max(1, self.batch_size)
 
@@ -99,44 +99,50 @@ class Division:
         """Returns a small dummy. Many scripts fail on a single sample, for example after `squeeze()`."""
         return batch[: max(2, self.least)] if self.batch_size else batch
 
-    def partition(self, part: Part, seed: int, window: Callable[[int], Sequence[Any]], dummy: Any) -> list[Pass]:
-        """Returns the passes of a code's partition. All workers that compute it have the same `seed`."""
-        passes = self.passes(Assignment(part.step, "coded", [part]), window, dummy)
-        if self.keeps_passes:
-            missing = self.accumulation - len(passes)  # Dummies fill a short window, because the script counts its batches.
-            passes = self.as_one_gradient(passes + [Pass(passes[0].indices[: max(2, self.least)], 0.0)] * missing, len(window(part.step)))
-        seeds = [mix_seed(seed, number) for number in range(len(passes))]
-        return [dataclasses.replace(one, indices=SeededBatch(one.indices, mix_seed(seed)), seed=seed) for one, seed in zip(passes, seeds)]
-
-    def as_one_gradient(self, slices: list[Pass], batches: int) -> list[Pass]:
-        """A push or a code's partition travels once. So factors must make up for its unequal shares of the window's batches."""
-        total = sum(pass_.weight for pass_ in slices) or 1.0
+    def partition(self, part: Part, seed: int, window: Callable[[int], Sequence[Any]], dummy: Any) -> list[Iteration]:
+        """Returns the iterations of a code's partition. All workers that compute it have the same `seed`."""
+        iterations = self.iterations(Assignment(part.step, "coded", [part]), window, dummy)
+        if self.keeps_iterations:
+            missing = self.accumulation - len(iterations)  # Dummies fill a short window, because the script counts its batches.
+            iterations = self.as_one_gradient(
+                iterations + [Iteration(iterations[0].indices[: max(2, self.least)], 0.0)] * missing, len(window(part.step))
+            )
+        seeds = [mix_seed(seed, number) for number in range(len(iterations))]
         return [
-            dataclasses.replace(pass_, exchanges=number == len(slices), factor=batches * pass_.weight / total)
-            for number, pass_ in enumerate(slices, 1)
+            dataclasses.replace(one, indices=SeededBatch(one.indices, mix_seed(seed)), seed=seed) for one, seed in zip(iterations, seeds)
         ]
 
-    def passes(self, assignment: Assignment, window: Callable[[int], Sequence[Any]], dummy: Any) -> list[Pass]:
-        """Returns at least one pass. `window` gives the batches of a step, and `dummy` is any batch."""
+    def as_one_gradient(self, slices: list[Iteration], batches: int) -> list[Iteration]:
+        """A push or a code's partition travels once. So factors must make up for its unequal shares of the window's batches."""
+        total = sum(iteration.weight for iteration in slices) or 1.0
+        return [
+            dataclasses.replace(iteration, exchanges=number == len(slices), factor=batches * iteration.weight / total)
+            for number, iteration in enumerate(slices, 1)
+        ]
+
+    def iterations(self, assignment: Assignment, window: Callable[[int], Sequence[Any]], dummy: Any) -> list[Iteration]:
+        """Returns at least one iteration. `window` gives the batches of a step, and `dummy` is any batch."""
         dummy = self.shrink(dummy)
-        if self.keeps_passes and self.batch_size:
+        if self.keeps_iterations and self.batch_size:
             return self._slices(assignment, window, dummy)
         pieces = [piece for part in assignment.parts for piece in self._pieces(part, window(part.step))]
         if self.pads_window:
             pieces = self._padded(pieces, assignment, window, dummy)
         if not pieces:
-            pieces = [Pass(dummy, 0.0)] * (self.accumulation if self.keeps_passes else 1)
+            pieces = [Iteration(dummy, 0.0)] * (self.accumulation if self.keeps_iterations else 1)
         return [dataclasses.replace(piece, exchanges=number == len(pieces)) for number, piece in enumerate(pieces, 1)]
 
-    def _padded(self, pieces: list[Pass], assignment: Assignment, window: Callable[[int], Sequence[Any]], dummy: Any) -> list[Pass]:
+    def _padded(
+        self, pieces: list[Iteration], assignment: Assignment, window: Callable[[int], Sequence[Any]], dummy: Any
+    ) -> list[Iteration]:
         """Each piece keeps the place of its batch in the window."""
         batches = [] if assignment.is_extra else window(assignment.step)
         missing = (len(batches) or self.accumulation) - len(pieces)
         end = assignment.parts[-1].end if assignment.parts else 0
         before = min(missing, max(0, len(self._pieces(Part(assignment.step, 0, end), batches)) - len(pieces)))
-        return [Pass(dummy, 0.0)] * before + pieces + [Pass(dummy, 0.0)] * (missing - before)
+        return [Iteration(dummy, 0.0)] * before + pieces + [Iteration(dummy, 0.0)] * (missing - before)
 
-    def _slices(self, assignment: Assignment, window: Callable[[int], Sequence[Any]], dummy: Any) -> list[Pass]:
+    def _slices(self, assignment: Assignment, window: Callable[[int], Sequence[Any]], dummy: Any) -> list[Iteration]:
         own = [] if assignment.is_extra else window(assignment.step)
         count = len(own) or self.accumulation
         indices: list[list[Any]] = [[] for _ in range(count)]
@@ -148,18 +154,18 @@ class Division:
                 weights[number % count] += len(piece) / max(1, len(batch))
         # One exchange serves all batches only if this worker has the same share of each.
         is_even = len({len(own_batch) for own_batch in own}) == 1
-        return [Pass(indices[index] or dummy, weights[index], exchanges=not is_even or index == count - 1) for index in range(count)]
+        return [Iteration(indices[index] or dummy, weights[index], exchanges=not is_even or index == count - 1) for index in range(count)]
 
-    def _pieces(self, part: Part, batches: Sequence[Any]) -> list[Pass]:
+    def _pieces(self, part: Part, batches: Sequence[Any]) -> list[Iteration]:
         """Cuts a part where the script's batches end."""
         if not self.batch_size:
-            return [Pass(whole_batch, 1.0) for whole_batch in batches]
+            return [Iteration(whole_batch, 1.0) for whole_batch in batches]
         samples = sum(map(len, batches))
         begin, end = (self._snapped(self.boundary(unit, samples), batches) for unit in (part.begin, part.end))
         pieces = []
         for batch in batches:
             if len(piece := batch[max(begin, 0) : max(end, 0)]):
-                pieces.append(Pass(piece, len(piece) / len(batch), whole=batch if len(piece) < len(batch) else None))
+                pieces.append(Iteration(piece, len(piece) / len(batch), whole=batch if len(piece) < len(batch) else None))
             begin, end = begin - len(batch), end - len(batch)
         return pieces
 

@@ -65,7 +65,7 @@ class Schedule:
         self._updates += counts
         self._follows_dummy = not counts and not self._updates
 
-    def begin_pass(self) -> None:
+    def begin_iteration(self) -> None:
         """The loop's body begins, so the next call belongs to no earlier update."""
         self._follows_dummy = False
 

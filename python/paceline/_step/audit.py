@@ -17,7 +17,7 @@ import torch
 from paceline import _compat, _patches
 from paceline._base.backend import Backend, Effect, Sketch
 from paceline._base.clock import clock
-from paceline._data.division import Pass
+from paceline._data.division import Iteration
 from paceline._data.draws import SEED, Draws, fixed_draws
 from paceline._data.generators import Generators, global_states, mix_seed
 from paceline._data.reader import Reader, repeatable
@@ -40,10 +40,10 @@ class _Reading:
     """Sketches what one turn would send in each of its exchanges."""
 
     def __init__(
-        self, replica: Replica, gradients: GradientAverager, stash: WeightStash | None, has_all_passes: bool, is_seeded: bool
+        self, replica: Replica, gradients: GradientAverager, stash: WeightStash | None, has_all_iterations: bool, is_seeded: bool
     ) -> None:
         model = self._model = replica.model
-        self._gradients, self._has_all_passes = gradients, has_all_passes
+        self._gradients, self._has_all_iterations = gradients, has_all_iterations
         self.stash = stash
         self.began, self.script_began = time.perf_counter(), clock.total
         self.result = Sketch(tolerance=_TF32 if model.accelerators() else _FLOAT32)
@@ -53,12 +53,12 @@ class _Reading:
         self._closed = 0  # Entries that are final.
         self.is_updating = False
         self.updated: set[torch.optim.Optimizer] = set()
-        self._exchanges = 0  # in this pass
+        self._exchanges = 0  # in this iteration
         self._dense: dict[torch.nn.Linear, bool] = {}  # Whether the layer has had one row for each sample.
         if any(weight.dtype.itemsize < 4 for module in model.modules for weight in module.parameters()):
             self.result.tolerance = _HALF
 
-    def begin_pass(self) -> None:
+    def begin_iteration(self) -> None:
         self._exchanges = 0
 
     def before_backward(self, roots: Sequence[Any]) -> None:
@@ -95,7 +95,7 @@ class _Reading:
         dense = [one for layer, has_rows in self._dense.items() if has_rows for one in layer.parameters() if one.requires_grad]
         self.result.has_low_rank |= 2 * sum(map(torch.numel, dense)) > model.size and self.result.tolerance != _HALF
         if self._closed < _MAX_ENTRIES and math.isfinite(weight):
-            with _compat.without_operator_modes():  # They would make the sketch as slow as the pass.
+            with _compat.without_operator_modes():  # They would make the sketch as slow as the iteration.
                 gradient = self._sketch_gradients() * factor - (0 if self._earlier is None else self._earlier)
                 changes = map(_change, self._buffers, [*model.buffers(), *self._counters()])
                 self.result.entries[self._closed :] = [(weight, _listed(gradient), _listed(sketch(changes)) if self._buffers else [])]
@@ -105,7 +105,7 @@ class _Reading:
 
     def _counters(self) -> list[torch.Tensor]:
         """No exchange averages integer buffers, so a part must change them as the whole batch does."""
-        return [buffer for buffer in self._model.all_buffers().values() if not buffer.is_floating_point() and self._has_all_passes]
+        return [buffer for buffer in self._model.all_buffers().values() if not buffer.is_floating_point() and self._has_all_iterations]
 
 
 class Auditor(Watcher):
@@ -124,7 +124,7 @@ class Auditor(Watcher):
         self._stash: WeightStash | None = None
         self._reader: Reader | None = None
         self._reading: _Reading | None = None
-        self._pass = contextlib.ExitStack()
+        self._iteration = contextlib.ExitStack()
 
     def close(self) -> None:
         self._close_turn()
@@ -132,7 +132,7 @@ class Auditor(Watcher):
             self._reader.end_epoch()
         self._audit, self._stash, self._reader = 0, None, None
 
-    def read(self, one: Pass) -> Any:
+    def read(self, one: Iteration) -> Any:
         """Gives a sample of a controlled audit the same augmentation in each reading."""
         with Generators().preserved():
             if stream := self._setup.stream:
@@ -151,19 +151,19 @@ class Auditor(Watcher):
         if turn.task is not None:
             self._gradients.on_backward = self._after_backward
 
-    def begin_read(self, step: Step, one: Pass) -> None:
-        self._pass.close()
+    def begin_read(self, step: Step, one: Iteration) -> None:
+        self._iteration.close()
         self._begin_reading(step)
 
-    def begin_pass(self, step: Step, one: Pass) -> None:
-        turn, stack = step.turn, self._pass
+    def begin_iteration(self, step: Step, one: Iteration) -> None:
+        turn, stack = step.turn, self._iteration
         self._begin_reading(step)
         if (turn.is_reading and not turn.is_warm_up) or (turn.assignment and not turn.assignment.parts and not turn.assignment.is_replay):
             stack.enter_context(_compat.without_compiling())
         if turn.is_rehearsal and not self._setup.has_own_loop:
             stack.enter_context(keeping_counters(layer for model in self._replica.model.modules for layer in model.modules()))
         if reading := self._reading:
-            reading.begin_pass()
+            reading.begin_iteration()
         if reading and turn.is_reading:
             stack.enter_context(self._watching_noise(reading, turn.audit.is_controlled, one))
             stack.enter_context(torch.nn.modules.module.register_module_forward_pre_hook(reading.on_forward))
@@ -187,14 +187,14 @@ class Auditor(Watcher):
             if step.ends_window and reading.updated.issuperset(self._replica.optimizers):
                 self._send(step)
 
-    def end_pass(self, step: Step) -> None:
-        self._pass.close()
+    def end_iteration(self, step: Step) -> None:
+        self._iteration.close()
 
     def pause_turn(self, step: Step) -> None:
         self._close_turn()
 
     def leave_loop(self) -> None:
-        self._pass.close()
+        self._iteration.close()
 
     def end_turn(self, step: Step) -> None:
         self._send(step)
@@ -214,14 +214,14 @@ class Auditor(Watcher):
             may_move = turn.step != self._step or (turn.audit.is_controlled and turn.assignment is not None)
             if stash := self._stash if turn.is_reading and may_move else None:
                 stash.rewind()
-            self._reading = _Reading(self._replica, self._gradients, stash, self._setup.division.keeps_passes, turn.audit.is_controlled)
+            self._reading = _Reading(self._replica, self._gradients, stash, self._setup.division.keeps_iterations, turn.audit.is_controlled)
 
     def _after_backward(self, is_exchanged: bool) -> None:
         if self._reading:
             self._reading.after_backward(is_exchanged)
 
     def _close_turn(self) -> None:
-        self._pass.close()
+        self._iteration.close()
         self._reading = None
 
     def _send(self, step: Step) -> None:
@@ -241,7 +241,7 @@ class Auditor(Watcher):
             clock.take()  # The script alone would not have made this turn.
 
     @contextlib.contextmanager
-    def _watching_noise(self, reading: _Reading, is_controlled: bool, one: Pass) -> Iterator[None]:
+    def _watching_noise(self, reading: _Reading, is_controlled: bool, one: Iteration) -> Iterator[None]:
         result, trained = reading.result, [model for model in self._replica.model.modules if model.training]
 
         def is_paused() -> bool:

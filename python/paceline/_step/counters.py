@@ -47,11 +47,11 @@ _SETTINGS = Dependency("own_schedule", "the script sets its optimizer by its own
 _SCHEDULER = Dependency("scheduler_in_window", f"the scheduler steps for each micro-batch. Call it {_ASK}", (Shift.MICRO_BATCHES,))
 _WEIGHTS = Dependency("own_update", f"the script changes its weights by itself. Do that {_ASK}")
 _GRADIENTS = Dependency("kept_gradients", "the script keeps its gradients. Call zero_grad() in each step", (Shift.REPEAT, Shift.SKIP))
-_AVERAGE_OF_PASSES = Dependency(
+_AVERAGE_OF_ITERATIONS = Dependency(
     "averaged_weights", f"the script averages its weights. Call paceline.register_average(ema), and update it on all workers {_ASK}"
 )
-_AVERAGE_OF_UPDATES = _AVERAGE_OF_PASSES._replace(shifts=(Shift.REPEAT, Shift.EXTRA))
-_UNSHARED_AVERAGE = _AVERAGE_OF_PASSES._replace(shifts=(Shift.SKIP,))
+_AVERAGE_OF_UPDATES = _AVERAGE_OF_ITERATIONS._replace(shifts=(Shift.REPEAT, Shift.EXTRA))
+_UNSHARED_AVERAGE = _AVERAGE_OF_ITERATIONS._replace(shifts=(Shift.SKIP,))
 
 
 class CounterWatch(Watcher):
@@ -77,7 +77,7 @@ class CounterWatch(Watcher):
         self._aborted: tuple[int, list[object]] | None = None  # The last aborted step, and the settings of its update.
         self._weights: list[torch.Tensor] = []  # Some weights at the start of the turn.
         self._knows_steps = False  # Whether the script has called `steps` in this turn.
-        self._has_asked = False  # Whether the script has called `should_step` in this pass.
+        self._has_asked = False  # Whether the script has called `should_step` in this iteration.
         self._uses_should_step = False
         if setup.settings.exact:
             self._wait("it has --exact, and the loop may keep a count of its own")
@@ -122,11 +122,11 @@ class CounterWatch(Watcher):
             self._aborted = None
         self._settings = self._read_settings()
 
-    def end_pass(self, step: Step) -> None:
+    def end_iteration(self, step: Step) -> None:
         # Without a loader a turn ends inside optimizer.step(), so the update of an average falls into the next turn.
         if self._replica.averages.have_moved() and self._setup.order and not step.turn.is_rehearsal:
             if not step.ends_window:
-                self._dependencies.add(_AVERAGE_OF_PASSES)
+                self._dependencies.add(_AVERAGE_OF_ITERATIONS)
             elif not (self._has_asked and step.may_commit):
                 self._dependencies.add(_AVERAGE_OF_UPDATES)
         if step.ends_window and step.needs_earlier_gradients:
@@ -146,8 +146,8 @@ class CounterWatch(Watcher):
             self._last_mode = turn.assignment.mode
         if not turn.counts:
             self._shift(Shift.EXTRA)
-        elif self._setup.order and len(turn.passes) != turn.window(self._setup):
-            self._shift(Shift.EXTRA if self._setup.division.keeps_passes else Shift.MICRO_BATCHES)
+        elif self._setup.order and len(turn.iterations) != turn.window(self._setup):
+            self._shift(Shift.EXTRA if self._setup.division.keeps_iterations else Shift.MICRO_BATCHES)
         if turn.trains:
             self._contribute()
 
@@ -263,7 +263,7 @@ class SkipWatch(Watcher):
             return
         self._skips_by_size |= step.turn.is_whole_repeat and self._skipped_part and not step.has_skipped
         self._skipped_part = step.has_skipped and not step.turn.is_whole_repeat and step.turn.trains
-        self._has_lost_batch |= self._skipped_part and not step.is_aborted and step.turn.passes[0].weight < 1
+        self._has_lost_batch |= self._skipped_part and not step.is_aborted and step.turn.iterations[0].weight < 1
         if self._skips_by_size and self._has_lost_batch:
             text = "all workers have skipped their parts of a batch that the script alone may have trained"
             self._report(Effect.UNCHECKED, "skipped_batch", f"{text}. {advice.WHOLE_BATCHES}")

@@ -9,7 +9,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 from paceline._base.backend import ENDLESS, TRAINING_OVER, Assignment, Audit, Backend, Effect, Part, PartRule, Pause, Reason, Sketch
-from paceline._data.division import Division, Pass
+from paceline._data.division import Division, Iteration
 from paceline._data.generators import mix_seed, seed_apart
 from paceline._data.order import Order
 from paceline._data.stream import Stream
@@ -25,7 +25,7 @@ _SYNC = Assignment(0, "alone", [])  # Stands for a dummy turn in place of the la
 
 @dataclasses.dataclass(frozen=True)
 class Turn:
-    """This worker's passes up to one call of the optimizer. A step has one turn, or under a code one for each partition.
+    """This worker's iterations up to one call of the optimizer. A step has one turn, or under a code one for each partition.
 
     Attributes
     ----------
@@ -33,8 +33,8 @@ class Turn:
         Number of earlier steps in the script's training.
     epoch, index
         The step's epoch, and its index there.
-    passes
-        One pass or more.
+    iterations
+        One iteration or more.
     assignment
         The run's assignment, or None in a dummy turn, which changes nothing.
     """
@@ -42,9 +42,9 @@ class Turn:
     step: int
     epoch: int
     index: int
-    passes: list[Pass]
+    iterations: list[Iteration]
     assignment: Assignment | None
-    is_void: bool = False  # Whether an exchange has failed before the first pass.
+    is_void: bool = False  # Whether an exchange has failed before the first iteration.
     is_repeatable: bool = False  # Whether the step can abort until its first update.
     partition: int = 0
     is_partial: bool = False  # Whether more turns of the same step follow.
@@ -52,7 +52,7 @@ class Turn:
     rule: PartRule = PartRule()
     audit: Audit = Audit()
     task: int | None = None  # Index of the audit's task that this turn answers.
-    is_reading: bool = False  # Whether its passes have samples of an audit. They have weights, but the run does not train on them.
+    is_reading: bool = False  # Whether its iterations have samples of an audit. They have weights, but the run does not train on them.
     is_probe: bool = False  # Whether it is a dummy in which the script is to call its optimizer and schedulers, which are held.
     audited_batches: int = 0  # Batches in the window of a rehearsal.
 
@@ -63,7 +63,7 @@ class Turn:
 
     @property
     def is_warm_up(self) -> bool:
-        """Whether it is a newcomer's rehearsal, which runs like a real pass and measures nothing."""
+        """Whether it is a newcomer's rehearsal, which runs like a real iteration and measures nothing."""
         return self.is_rehearsal and not self.audit.number
 
     @property
@@ -78,8 +78,8 @@ class Turn:
 
     @functools.cached_property
     def weight(self) -> float:
-        """Samples of all passes, in batches of the script."""
-        return sum(pass_.weight for pass_ in self.passes)
+        """Samples of all iterations, in batches of the script."""
+        return sum(iteration.weight for iteration in self.iterations)
 
     @property
     def parts(self) -> Sequence[Part]:
@@ -102,8 +102,8 @@ class Turn:
         count = setup.division.accumulation
         return setup.order.batches(self.epoch)[self.index * count : (self.index + 1) * count]
 
-    def scale(self, one: Pass) -> float:
-        """Returns the factor for a pass's mean loss with which the accumulated gradient is the mean over this turn."""
+    def scale(self, one: Iteration) -> float:
+        """Returns the factor for an iteration's mean loss with which the accumulated gradient is the mean over this turn."""
         return one.weight / self.weight if self.weight else 1.0
 
 
@@ -164,7 +164,7 @@ class Cursor:
     @property
     def pads_windows(self) -> bool:
         """Whether dummies stand in for the other workers' micro-batches."""
-        return self._setup.has_own_loop and not (self._setup.division.keeps_passes or self.follows_windows)
+        return self._setup.has_own_loop and not (self._setup.division.keeps_iterations or self.follows_windows)
 
     @property
     def is_trainer(self) -> bool:
@@ -243,8 +243,8 @@ class Cursor:
         assignment = turn.assignment
         assert assignment and assignment.exchange
         left = [] if assignment.exchange.has_outcome() else assignment.parts[number:]
-        passes = self._partition_passes(left[0] if left else Part(assignment.step, 0, 0))
-        return dataclasses.replace(turn, passes=passes, partition=number, is_partial=len(left) > 1)
+        iterations = self._partition_iterations(left[0] if left else Part(assignment.step, 0, 0))
+        return dataclasses.replace(turn, iterations=iterations, partition=number, is_partial=len(left) > 1)
 
     def whole_repeat(self, turn: Turn) -> Turn:
         """Each script gets the whole window, and so takes the same path. Only the worker of the first part has weight, and decides."""
@@ -256,21 +256,21 @@ class Cursor:
             parts = assignment.parts if decides else []
             if decides:
                 report_disagreement(self._backend, "a worker has skipped its part, and the whole batch does not fit into memory")
-        passes = self._passes(dataclasses.replace(assignment, parts=parts))
-        passes = [dataclasses.replace(pass_, weight=pass_.weight * decides) for pass_ in passes]
-        return dataclasses.replace(turn, passes=passes, is_whole_repeat=True, task=None, is_reading=False)
+        iterations = self._iterations(dataclasses.replace(assignment, parts=parts))
+        iterations = [dataclasses.replace(iteration, weight=iteration.weight * decides) for iteration in iterations]
+        return dataclasses.replace(turn, iterations=iterations, is_whole_repeat=True, task=None, is_reading=False)
 
-    def dummy_turn(self, passes: int) -> Turn:
+    def dummy_turn(self, iterations: int) -> Turn:
         order, division, cutter = self._setup.order, self._setup.division, self._setup.cutter
         batch = order.any_batch(self.progress.epoch) if order else None
-        takes_parts = passes or self.rule.has_passed_audit
+        takes_parts = iterations or self.rule.has_passed_audit
         if batch is not None and takes_parts and not self._setup.settings.policy:  # The others wait for these dummies.
             batch = division.shrink(batch)
         if batch is not None and cutter.limit and division.batch_size:
             batch = batch[: cutter.limit]
-        passes = passes or ((cutter.window or division.accumulation) if division.keeps_passes or self.pads_windows else 1)
+        iterations = iterations or ((cutter.window or division.accumulation) if division.keeps_iterations or self.pads_windows else 1)
         self.has_had_turn = True
-        return Turn(self.progress.step, self.epoch, 0, [Pass(batch, 0.0, updates=False) for _ in range(passes)], None)
+        return Turn(self.progress.step, self.epoch, 0, [Iteration(batch, 0.0, updates=False) for _ in range(iterations)], None)
 
     def end_rehearsal(self, seconds: float, is_last: bool) -> None:
         audited = self._audited
@@ -279,17 +279,17 @@ class Cursor:
         if audited.waiting and audited.waiting.assignment and audited.waiting.assignment.exchange:
             audited.waiting.assignment.exchange.count_overhead(seconds)
 
-    def passes_after(self, turn: Turn, one: Pass) -> Iterator[Pass]:
-        own = itertools.islice(itertools.dropwhile(lambda pass_: pass_ is not one, turn.passes), 1, None)
+    def iterations_after(self, turn: Turn, one: Iteration) -> Iterator[Iteration]:
+        own = itertools.islice(itertools.dropwhile(lambda iteration: iteration is not one, turn.iterations), 1, None)
         if turn.is_rehearsal:
-            return itertools.chain(own, *(later.passes for later in self._audited.rehearsals[1:]))
+            return itertools.chain(own, *(later.iterations for later in self._audited.rehearsals[1:]))
         later = self._backend.upcoming(turn.assignment) if turn.assignment else iter(())
         steps = itertools.takewhile(lambda upcoming: upcoming.step < self._until(), later)
         if turn.assignment is None or turn.assignment.mode != "coded":
-            return itertools.chain(own, itertools.chain.from_iterable(map(self._passes, steps)))
+            return itertools.chain(own, itertools.chain.from_iterable(map(self._iterations, steps)))
         left = turn.assignment.parts[turn.partition + 1 :] if turn.is_partial else []
         parts = itertools.chain(left, (part for upcoming in steps for part in upcoming.parts or [Part(upcoming.step, 0, 0)]))
-        return itertools.chain(own, itertools.chain.from_iterable(map(self._partition_passes, parts)))
+        return itertools.chain(own, itertools.chain.from_iterable(map(self._partition_iterations, parts)))
 
     def _ask(self, may_read: bool) -> Assignment | None:
         """Waits for the next assignment. Returns None at the end of the epoch."""
@@ -358,15 +358,15 @@ class Cursor:
             self._audited.waiting = turn
             return self._next_of_audit()
         for task in audit.tasks:
-            if passes := self._reading_passes(task, window):
-                return dataclasses.replace(turn, passes=passes, task=task[0], is_reading=True)
-        return turn if assignment.parts else dataclasses.replace(turn, passes=self._filled(turn.passes, len(window)))
+            if iterations := self._reading_iterations(task, window):
+                return dataclasses.replace(turn, iterations=iterations, task=task[0], is_reading=True)
+        return turn if assignment.parts else dataclasses.replace(turn, iterations=self._filled(turn.iterations, len(window)))
 
     def _rehearse(self, audit: Audit) -> None:
         like = Turn(0, 0, 0, [], None, rule=self.rule, audit=audit, is_reading=True, audited_batches=len(self._audited.window))
         for task in audit.tasks:
-            if passes := [dataclasses.replace(one, updates=False) for one in self._reading_passes(task, self._audited.window)]:
-                self._audited.rehearsals.append(dataclasses.replace(like, passes=passes, task=task[0]))
+            if iterations := [dataclasses.replace(one, updates=False) for one in self._reading_iterations(task, self._audited.window)]:
+                self._audited.rehearsals.append(dataclasses.replace(like, iterations=iterations, task=task[0]))
 
     def _next_of_audit(self) -> Turn | None:
         audited, self.has_had_turn = self._audited, True
@@ -376,23 +376,23 @@ class Cursor:
         audited.waiting = None
         return turn
 
-    def _reading_passes(self, task: tuple[int, int, int], window: Sequence[Any]) -> list[Pass]:
-        """Returns the passes of a task, in a step that has these batches. If the task does not fit, it answers with an empty sketch."""
+    def _reading_iterations(self, task: tuple[int, int, int], window: Sequence[Any]) -> list[Iteration]:
+        """Returns the iterations of a task, in a step that has these batches. If the task does not fit, it answers with an empty sketch."""
         (index, begin, end), audited, division = task, self._audited.window, self._setup.division
-        passes = division.passes(Assignment(0, "exact", [Part(0, begin, end)]), lambda _: audited, audited[0]) if audited else []
+        iterations = division.iterations(Assignment(0, "exact", [Part(0, begin, end)]), lambda _: audited, audited[0]) if audited else []
         # All workers of a step must exchange equally often. And a short batch may be too small for two parts.
         has_same_shape = window is audited or (len(window), len(set(map(len, window)))) == (len(audited), len(set(map(len, audited))))
-        if not has_same_shape or (end - begin < division.units and sum(one.weight for one in passes) == len(audited)) or not passes:
+        if not has_same_shape or (end - begin < division.units and sum(one.weight for one in iterations) == len(audited)) or not iterations:
             self._backend.send_sketch(Sketch(self._audited.number, index))
             return []
-        return self._filled(self._cut(passes), len(window))
+        return self._filled(self._cut(iterations), len(window))
 
-    def _filled(self, passes: list[Pass], count: int) -> list[Pass]:
+    def _filled(self, iterations: list[Iteration], count: int) -> list[Iteration]:
         """Dummies fill a window of a script's own loop. They come last, so a loop that picks its data by position fails the audit."""
-        if not self._setup.has_own_loop or self._setup.division.keeps_passes:
-            return passes
-        passes = passes + [Pass(self._setup.division.shrink(passes[0].indices), 0.0)] * (count - len(passes))
-        return [dataclasses.replace(one, exchanges=number == len(passes)) for number, one in enumerate(passes, 1)]
+        if not self._setup.has_own_loop or self._setup.division.keeps_iterations:
+            return iterations
+        iterations = iterations + [Iteration(self._setup.division.shrink(iterations[0].indices), 0.0)] * (count - len(iterations))
+        return [dataclasses.replace(one, exchanges=number == len(iterations)) for number, one in enumerate(iterations, 1)]
 
     def _catch_up(self) -> None:
         """Reads a stream up to the replica's step. Inside a step, that would make this worker seem slow."""
@@ -467,9 +467,9 @@ class Cursor:
             return None
         if isinstance(order, Order) and step == progress.epoch_start and not is_void and self._backend.replicates:
             order.move_script_generators(progress.epoch)
-        passes = [] if assignment.mode == "coded" else self._passes(assignment)
-        turn = Turn(step, progress.epoch, step - progress.epoch_start, passes, assignment, is_void, is_repeatable, rule=self.rule)
-        turn = turn if passes else self.partition(turn, 0)
+        iterations = [] if assignment.mode == "coded" else self._iterations(assignment)
+        turn = Turn(step, progress.epoch, step - progress.epoch_start, iterations, assignment, is_void, is_repeatable, rule=self.rule)
+        turn = turn if iterations else self.partition(turn, 0)
         if self._setup.stream and not assignment.is_extra and step + 1 != self._setup.last_step:
             self._setup.stream.window(turn.index + 1)  # The adapters must know whether this step is the epoch's last.
         if isinstance(order, Order) and turn.index + 1 in (2, self._setup.epoch_steps):  # A script may look at its first batch early.
@@ -489,27 +489,27 @@ class Cursor:
     def _division(self) -> Division:
         return dataclasses.replace(self._setup.division, pads_window=True) if self.pads_windows else self._setup.division
 
-    def _partition_passes(self, part: Part) -> list[Pass]:
+    def _partition_iterations(self, part: Part) -> list[Iteration]:
         setup, seed = self._setup, mix_seed(self._setup.settings.seed, *part)
         if setup.order:
             return self._division().partition(part, seed, self._window, setup.order.any_batch(self.progress.epoch))
-        return [Pass(None, (part.end - part.begin) / setup.division.units, seed=seed)]
+        return [Iteration(None, (part.end - part.begin) / setup.division.units, seed=seed)]
 
-    def _passes(self, assignment: Assignment) -> list[Pass]:
+    def _iterations(self, assignment: Assignment) -> list[Iteration]:
         if self._setup.settings.code and not self._backend.replicates:  # On the parameter server, each turn is one partition.
-            return self._partition_passes(assignment.parts[0])
+            return self._partition_iterations(assignment.parts[0])
         division = self._division()
         if self._setup.order:
-            passes = division.passes(assignment, self._window, self._setup.order.any_batch(self.progress.epoch))
-            if assignment.push and division.keeps_passes and division.accumulation > 1:
-                passes = division.as_one_gradient(passes, len(self._window(assignment.parts[0].step)))
-            return self._cut(passes)
+            iterations = division.iterations(assignment, self._window, self._setup.order.any_batch(self.progress.epoch))
+            if assignment.push and division.keeps_iterations and division.accumulation > 1:
+                iterations = division.as_one_gradient(iterations, len(self._window(assignment.parts[0].step)))
+            return self._cut(iterations)
         weight = sum(part.end - part.begin for part in assignment.parts) / division.units
-        return [Pass(None, weight)]
+        return [Iteration(None, weight)]
 
-    def _cut(self, passes: list[Pass]) -> list[Pass]:
+    def _cut(self, iterations: list[Iteration]) -> list[Iteration]:
         division, cutter = self._setup.division, self._setup.cutter
-        return cutter.cut(passes, division.accumulation, division.least) if cutter.limit and self._setup.can_cut else passes
+        return cutter.cut(iterations, division.accumulation, division.least) if cutter.limit and self._setup.can_cut else iterations
 
     def _window(self, run_step: int) -> Sequence[Any]:
         assert self._setup.order

@@ -69,6 +69,6 @@ def check_update_outside_loop(backend: Backend, model: FlatModel) -> None:
 def advise_on_failure(setup: Setup, step: Step, error: BaseException) -> None:
     """A script may rely on the size of its batches, as in `x.view(32, -1)`."""
     may_depend_on_size = isinstance(error, Exception) and not isinstance(error, (OSError, ImportError, Error))
-    if may_depend_on_size and setup.checked_batch and any(one.weight < 1 for one in step.turn.passes):
+    if may_depend_on_size and setup.checked_batch and any(one.weight < 1 for one in step.turn.iterations):
         text = "paceline: the script has raised %s, and its last batch was split. If it needs whole batches, add --split-batches off"
         logger.warning(text, type(error).__name__)

@@ -12,7 +12,7 @@ from paceline._step.watcher import Watcher
 class FrozenWatch(Watcher):
     """Reads their bits, because a version counter misses writes through `.data` and those of custom kernels.
 
-    That takes a pass over the buffers. So it happens after 1, 2, 4, ... turns, and when a loop ends.
+    That takes an iteration over the buffers. So it happens after 1, 2, 4, ... turns, and when a loop ends.
     """
 
     def __init__(self, setup: Setup, backend: Backend, model: FlatModel) -> None:

@@ -80,7 +80,7 @@ class GradientAverager:
     accumulator
         Sum of the pieces, while the script computes its part in pieces.
     vote
-        The step's vote on skipped passes, if it has one.
+        The step's vote on skipped iterations, if it has one.
     loss
         Loss that travels in the header, and its mean after the exchange. A gradient code decodes it like a gradient.
     is_muted
@@ -246,7 +246,7 @@ class GradientAverager:
         return any(tensor in own and not view.isfinite().all() for tensor, view in zip(model.tensors(), flat.views))
 
     def share_loss(self, loss: SupportsFloat) -> None:
-        """The next exchange averages this into `loss`. The caller skips no pass, so the step needs no vote on that."""
+        """The next exchange averages this into `loss`. The caller skips no iteration, so the step needs no vote on that."""
         self.vote, self.loss = None, loss
 
     def mean_loss(self, loss: float) -> float:

@@ -13,7 +13,7 @@ from paceline import _compat, _patches
 from paceline._base import transfers
 from paceline._base.backend import Backend, Effect, Verdict
 from paceline._base.clock import clock
-from paceline._data.division import Pass
+from paceline._data.division import Iteration
 from paceline._step.audit import Auditor
 from paceline._step.setup import Setup
 from paceline._step.step import Step
@@ -24,7 +24,7 @@ _UNEVEN = "the run cannot combine the parts of a batch for this loss, which has 
 _NO_LABELS = 1e-9  # Weight of a part without labels. A total of 0 would clear the gradients of earlier batches.
 _FIRST_TURNS = 8  # Turns that may wait for the device, and read the whole graph.
 
-_thread = threading.local()  # Its `weigher` is set during a pass.
+_thread = threading.local()  # Its `weigher` is set during an iteration.
 
 
 class _Mean(NamedTuple):
@@ -52,23 +52,25 @@ class LossWeigher(Watcher):
         self._setup, self._auditor = setup, auditor
         self._report = functools.cache(backend.report)
         self._can_advise = setup.has_own_loop or setup.division.accumulation == 1  # Whether a call of `paceline.weight` could help.
-        self._seen: list[tuple[Pass, int, list[_Mean], bool]] = []  # This turn's passes, their samples and terms, and `_is_weighed`.
+        self._seen: list[
+            tuple[Iteration, int, list[_Mean], bool]
+        ] = []  # This turn's iterations, their samples and terms, and `_is_weighed`.
         self._weights: list[torch.Tensor] = []  # Weights of this turn's pieces.
         self._turns = 0
         self._is_mixed = False  # Whether the loss has other terms that depend on the samples.
         _install()
 
-    def begin_pass(self, step: Step, one: Pass) -> None:
-        self._step, self._pass, self._samples = step, one, max(1, round(self._setup.division.samples_of(one)))
+    def begin_iteration(self, step: Step, one: Iteration) -> None:
+        self._step, self._iteration, self._samples = step, one, max(1, round(self._setup.division.samples_of(one)))
         self._has_terms = self._is_weighed = self._is_left_to_script = self._are_labels_counted = False
         _thread.weigher = self if self._setup.division.batch_size else None
 
     def leave_to_script(self) -> None:
-        """The script has given this pass its weight."""
+        """The script has given this iteration its weight."""
         self._is_left_to_script, self._can_advise = True, False
 
     def count_labels(self, by_adapter: bool) -> None:
-        """If an adapter weighs this pass by its labels, only class weights are left to the weigher."""
+        """If an adapter weighs this iteration by its labels, only class weights are left to the weigher."""
         self._are_labels_counted, self._can_advise = by_adapter, False
 
     def ignores(self, loss: torch.Tensor, count: torch.Tensor) -> bool:
@@ -82,7 +84,7 @@ class LossWeigher(Watcher):
             labels, weights, ignored = labels.new_zeros(labels.numel() // labels.shape[labels.dim() > 1]), None, -1
         counts = labels.long() != ignored
         denominator = counts.sum() if weights is None else (weights.detach().float()[labels.long() * counts] * counts).sum()
-        if self._pass.weight < 1:  # The mean over no labels is NaN. Checkpointing needs the same graph twice, so this adds no node.
+        if self._iteration.weight < 1:  # The mean over no labels is NaN. Checkpointing needs the same graph twice, so this adds no node.
             is_empty = denominator == 0
             loss.detach().masked_fill_(is_empty, 0)
             if weights is not None and inputs.grad_fn:
@@ -122,7 +124,7 @@ class LossWeigher(Watcher):
                     self._handle_uneven(step, one, is_weighed)
 
     def _weigh_backward(self, nodes: set[Any]) -> None:
-        step, one = self._step, self._pass
+        step, one = self._step, self._iteration
         terms: list[_Mean] = [node.metadata[_CROSS_ENTROPY] for node in nodes if _CROSS_ENTROPY in node.metadata]
         if not terms and self._is_weighed:
             step.weigh(one.weight)
@@ -135,30 +137,30 @@ class LossWeigher(Watcher):
             self._seen.append((one, self._samples, terms, self._is_weighed))
 
     def _weigh(self, terms: list[_Mean]) -> bool:
-        """Returns False if the pass still counts by its samples."""
-        step, one, division = self._step, self._pass, self._setup.division
+        """Returns False if the iteration still counts by its samples."""
+        step, one, division = self._step, self._iteration, self._setup.division
         if any(term.is_compiled for term in terms) or (self._setup.settings.policy and self._setup.settings.code):
             return False
         if division.accumulation > 1:  # Each batch has its own mean, and so needs its own exchange.
             is_needed = step.turn.rule.exchanges_each_batch or any(term.has_class_weights for term in terms)
-            if not is_needed or not division.keeps_passes or self._setup.has_one_exchange:
+            if not is_needed or not division.keeps_iterations or self._setup.has_one_exchange:
                 return False
             step.defer_exchange(0)
         mean = torch.stack([term.denominator.to(terms[0].denominator.device, torch.float32) for term in terms]).mean()
         weight = (mean * (one.weight / self._samples)).clamp(min=_NO_LABELS)
-        if division.accumulation == 1 and len(step.turn.passes) > 1 and one.ends_batch is None:
+        if division.accumulation == 1 and len(step.turn.iterations) > 1 and one.ends_batch is None:
             self._weights.append(weight)  # An adapter adds up these pieces by their samples.
             step.weigh(torch.stack(self._weights).sum())
             return False
         step.weigh(weight)
         return True
 
-    def _handle_uneven(self, step: Step, one: Pass, is_weighed: bool) -> None:
-        """The samples of this pass weigh differently, and its weight has not made up for that."""
+    def _handle_uneven(self, step: Step, one: Iteration, is_weighed: bool) -> None:
+        """The samples of this iteration weigh differently, and its weight has not made up for that."""
         setup, division, turn = self._setup, self._setup.division, step.turn
         is_sliced = turn.trains and one.weight < 1 and not step.is_aborted
         # If each worker can get a micro-batch, whole ones leave nobody idle.
-        prefers_slices = not setup.settings.exact and (division.keeps_passes or division.accumulation < max(2, setup.settings.size))
+        prefers_slices = not setup.settings.exact and (division.keeps_iterations or division.accumulation < max(2, setup.settings.size))
         if (
             is_weighed and prefers_slices and setup.order and not setup.settings.policy
         ):  # The audits measure the error, and refuse a large one.
@@ -166,7 +168,7 @@ class LossWeigher(Watcher):
                 text = "the terms of the loss are means over different labels, so slicing has changed the gradient"
                 self._report(Effect.DIFFERENCE, "small_error", f"{text}. With --exact, such batches stay whole")
             return
-        if not division.keeps_passes:  # The workers still share the micro-batches.
+        if not division.keeps_iterations:  # The workers still share the micro-batches.
             self._report(Effect.MULTIPLE, "sliced_loss", "", division.batch_size)
         elif division.accumulation > 1 and not (is_weighed or turn.rule.exchanges_each_batch or setup.has_one_exchange):
             self._report(Effect.EACH_BATCH, "sliced_loss", "")

@@ -1,4 +1,4 @@
-"""Computes a worker's part in several passes if its memory is too small for one, and notices when the memory runs out."""
+"""Computes a worker's part in several iterations if its memory is too small for one, and notices when the memory runs out."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import torch
 
 from paceline._base import environment
 from paceline._base.environment import Settings
-from paceline._data.division import Pass
+from paceline._data.division import Iteration
 from paceline._state.tensors import FlatModel
 from paceline.errors import InvalidArgument
 
@@ -45,7 +45,7 @@ def is_out_of_memory(error: BaseException | None) -> bool:
 
 
 def report_out_of_memory(settings: Settings, error: BaseException, samples: int) -> None:
-    """Tells the agent to start this worker again. It frees the failed pass, because the worker may have to give its replica."""
+    """Tells the agent to start this worker again. It frees the failed iteration, because the worker may have to give its replica."""
     traceback.clear_frames(error.__traceback__)
     report = environment.library().paceline_out_of_memory
     report.restype, report.argtypes = None, [ctypes.c_int, ctypes.c_uint64]
@@ -54,7 +54,7 @@ def report_out_of_memory(settings: Settings, error: BaseException, samples: int)
 
 @dataclasses.dataclass(frozen=True)
 class Cutter:
-    """Cuts the passes of a turn into pieces that this worker's script can compute.
+    """Cuts the iterations of a turn into pieces that this worker's script can compute.
 
     Attributes
     ----------
@@ -67,25 +67,25 @@ class Cutter:
     limit: int = 0
     window: int = 0
 
-    def cut(self, passes: list[Pass], accumulation: int, least: int) -> list[Pass]:
+    def cut(self, iterations: list[Iteration], accumulation: int, least: int) -> list[Iteration]:
         """The run's window has `accumulation` batches, and a piece should have `least` samples."""
-        sizes = [len(pass_.indices) for pass_ in passes]
+        sizes = [len(iteration.indices) for iteration in iterations]
         counts = [-(-size // self.limit) for size in sizes]
-        if max(counts) == 1 and (not self.window or self.window == accumulation == len(passes)):
-            return passes
+        if max(counts) == 1 and (not self.window or self.window == accumulation == len(iterations)):
+            return iterations
         while self.window and sum(counts) % self.window:
             largest = max(range(len(sizes)), key=lambda index: sizes[index] // (counts[index] + 1))
             if sizes[largest] // (counts[largest] + 1) < least:
                 break
             counts[largest] += 1
-        pieces = [piece for pass_, count in zip(passes, counts) for piece in self._pieces(pass_, count)]
+        pieces = [piece for iteration, count in zip(iterations, counts) for piece in self._pieces(iteration, count)]
         if not self.window:
             return pieces
-        dummy = Pass(passes[0].indices[:least], 0.0, exchanges=False, updates=False, ends_batch=False)
+        dummy = Iteration(iterations[0].indices[:least], 0.0, exchanges=False, updates=False, ends_batch=False)
         held = [dataclasses.replace(piece, updates=False) for piece in pieces[:-1]]
         return [*(dataclasses.replace(dummy) for _ in range(-len(pieces) % self.window)), *held, pieces[-1]]
 
-    def _pieces(self, one: Pass, count: int) -> list[Pass]:
+    def _pieces(self, one: Iteration, count: int) -> list[Iteration]:
         size = len(one.indices)
         bounds = itertools.pairwise(size * number // count for number in range(count + 1))
         return [
@@ -105,7 +105,7 @@ class Accumulator:
     """Adds up the gradients of a turn's pieces for a script with its own loop, which knows nothing of pieces.
 
     The script sees zeros after each piece but the last one, and its optimizer does nothing then. After the last piece it finds the
-    gradient of the uncut passes. The sums are kept in the host's memory, because the device has none to spare.
+    gradient of the uncut iterations. The sums are kept in the host's memory, because the device has none to spare.
     """
 
     def __init__(self, parameters: Sequence[torch.Tensor], loss_scale: Callable[[], float]) -> None:
@@ -116,7 +116,7 @@ class Accumulator:
         self._is_new = True  # Whether the piece has had no backward pass yet.
         self._ends_batch = self._is_last = False
 
-    def begin(self, piece: Pass) -> None:
+    def begin(self, piece: Iteration) -> None:
         if self._ends_batch:
             self._open, self._weight = {}, 0.0
         self._ends_batch, self._is_last, self._is_new = bool(piece.ends_batch), piece.updates, True
@@ -128,7 +128,7 @@ class Accumulator:
         """Takes the gradient of a backward pass. At the end of a batch it puts the sum into `.grad`, and returns the batch's weight."""
         if not self._is_new and self._ends_batch:
             raise InvalidArgument(
-                "this worker computes its part of a batch in several passes, which allows one backward() for each batch",
+                "this worker computes its part of a batch in several iterations, which allows one backward() for each batch",
                 "add the losses and call backward() once, or use a smaller batch size on all machines",
             )
         self._weight += weight if self._is_new else 0.0

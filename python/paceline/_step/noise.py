@@ -10,7 +10,7 @@ import torch
 from paceline import _compat
 from paceline._base import transfers
 from paceline._base.backend import Backend, Effect
-from paceline._data.division import Pass, SeededBatch
+from paceline._data.division import Iteration, SeededBatch
 from paceline._data.generators import Generators, global_states
 from paceline._data.order import Order
 from paceline._data.stream import Stream
@@ -32,9 +32,9 @@ class NoiseWatch(Watcher):
         self._has_own_norm = False  # Whether an audit has seen batch statistics while none of these layers took any.
         self._states: list[object] = []  # Empty between two comparisons.
         self._watches_draws = backend.replicates
-        self._is_lone = setup.settings.rank == 0  # Whether this worker has had exactly the passes of the script alone.
+        self._is_lone = setup.settings.rank == 0  # Whether this worker has had exactly the iterations of the script alone.
         self._optimizers = len(replica.optimizers)
-        self._turns = self._updates = 0  # `_updates` counts from the start of the pass.
+        self._turns = self._updates = 0  # `_updates` counts from the start of the iteration.
         self._first_states: list[object] = []
         self._scalers = replica.scalers  # Empty after the first overflow in a divided step.
         self._scales: list[SupportsFloat] = []  # Their scales at the start of the turn.
@@ -53,19 +53,19 @@ class NoiseWatch(Watcher):
         if self._replica.has_other_texts:
             self._report(Effect.UNCHECKED, "other_texts", "a worker's optimizer or scheduler holds another text than the run's")
 
-    def begin_read(self, step: Step, one: Pass) -> None:
-        self.end_pass(step)
+    def begin_read(self, step: Step, one: Iteration) -> None:
+        self.end_iteration(step)
         if isinstance(one.indices, SeededBatch):  # The reader does the same, and that is no draw.
             Generators().seed(one.indices.seed)
         self._mark(step.turn, one)
 
-    def begin_pass(self, step: Step, one: Pass) -> None:
+    def begin_iteration(self, step: Step, one: Iteration) -> None:
         self._updates = 0
         if one.seed is None or step.turn.is_partial:  # The exchange of a code's last partition restores the generators.
             self._mark(step.turn, one)
 
-    def end_pass(self, step: Step) -> None:
-        if step.turn.passes[0].seed is not None:  # A code seeds the generators before each read and each pass.
+    def end_iteration(self, step: Step) -> None:
+        if step.turn.iterations[0].seed is not None:  # A code seeds the generators before each read and each iteration.
             self._compare()
 
     def after_update(self, step: Step) -> None:
@@ -120,9 +120,9 @@ class NoiseWatch(Watcher):
             self._report(Effect.DIFFERENCE, "overflow", "a GradScaler has skipped a divided step, which the script alone may have trained")
 
     def _is_whole(self, turn: Turn) -> bool:
-        return len(turn.passes) == turn.weight == (turn.window(self._setup) if self._setup.order else 1)
+        return len(turn.iterations) == turn.weight == (turn.window(self._setup) if self._setup.order else 1)
 
-    def _mark(self, turn: Turn, one: Pass) -> None:
+    def _mark(self, turn: Turn, one: Iteration) -> None:
         if self._states or not self._watches_draws:
             return
         self._is_lone &= turn.assignment is not None and turn.assignment.step == self._turns and self._is_whole(turn) and one.seed is None
@@ -130,7 +130,7 @@ class NoiseWatch(Watcher):
         if turn.trains and not merges:
             self._states = global_states(self._devices)
             self._first_states = self._first_states or self._states
-            if self._has_drawn_between_passes():
+            if self._has_drawn_between_iterations():
                 self.report_draws()
             if self._setup.is_augmented and (not self._is_lone or getattr(self._setup.loader, "num_workers", 0) > 0):
                 self.report_draws()
@@ -142,7 +142,7 @@ class NoiseWatch(Watcher):
             if not self._is_lone or (moved & order.used_generators if isinstance(order, Order) else order):
                 self.report_draws()
 
-    def _has_drawn_between_passes(self) -> bool:
+    def _has_drawn_between_iterations(self) -> bool:
         """A script may draw new data for each epoch. Loaders move PyTorch's generator too, and only the order tells their seeds apart."""
         order, settings = self._setup.order, self._setup.settings
         if not order or not settings.rank or settings.code:

@@ -4,14 +4,14 @@ An adapter that owns its loop does this:
 
     session = paceline.Session.current()
     session.add(model, optimizer, scheduler)
-    session.use_loader(loader, accumulation=4, keeps_passes=False)
+    session.use_loader(loader, accumulation=4, keeps_iterations=False)
     for epoch in range(epochs):
         session.begin_epoch(epoch)
         while turn := session.next_turn():
-            for pass_ in turn.passes:
-                batch = session.read(pass_)
-                session.begin_pass(pass_)
-                (loss_of(batch) * turn.scale(pass_)).backward()
+            for iteration in turn.iterations:
+                batch = session.read(iteration)
+                session.begin_iteration(iteration)
+                (loss_of(batch) * turn.scale(iteration)).backward()
             optimizer.step()
             scheduler.step()
             optimizer.zero_grad()
@@ -37,7 +37,7 @@ from paceline._base.backend import ENDLESS, Backend, Decided, Effect, Enrollment
 from paceline._base.clock import clock
 from paceline._base.environment import Settings
 from paceline._base.process import logger
-from paceline._data.division import Pass
+from paceline._data.division import Iteration
 from paceline._data.generators import seed_apart
 from paceline._run import facts, files, origin, saving, torchrun
 from paceline._run.samples import AUGMENTED
@@ -155,13 +155,13 @@ class Session:
         self._check_not_joined()
         self.setup = dataclasses.replace(self.setup, **options)
 
-    def use_loader(self, loader: DataLoader[Any], accumulation: int = 1, keeps_passes: bool = True, limit: int | None = None) -> None:
+    def use_loader(self, loader: DataLoader[Any], accumulation: int = 1, keeps_iterations: bool = True, limit: int | None = None) -> None:
         """Shares the batches of a loader for which `order.can_share` holds. The loader itself does not change.
 
-        A step has `accumulation` batches, and an epoch at most `limit`. `Division` explains `keeps_passes`.
+        A step has `accumulation` batches, and an epoch at most `limit`. `Division` explains `keeps_iterations`.
         """
         self._check_not_joined()
-        self.setup = self.setup.with_loader(loader, accumulation, keeps_passes, limit)
+        self.setup = self.setup.with_loader(loader, accumulation, keeps_iterations, limit)
 
     def use_own_data(self, batch_size: int) -> None:
         """The script draws batches of this size by itself."""
@@ -273,8 +273,8 @@ class Session:
             return self._probe_schedulers(step) or turn
         return self._end_loop(last, or_dummy)
 
-    def dummy_turn(self, passes: int = 0) -> Turn:
-        """Begins a turn that changes neither the model, nor an optimizer, nor a scheduler. By default it has the passes of a window.
+    def dummy_turn(self, iterations: int = 0) -> Turn:
+        """Begins a turn that changes neither the model, nor an optimizer, nor a scheduler. By default it has the iterations of a window.
 
         If the script has not begun to train the open turn, `next_turn` returns that one again.
         """
@@ -282,38 +282,38 @@ class Session:
         if self.step and (self.step.turn.assignment or self.step.turn.is_rehearsal) and not self.step.has_trained:
             self._pause(self.step, self.step.turn)
         self.end_turn()
-        return self._open(Step(self.cursor.dummy_turn(passes), self.setup, *self._join()))
+        return self._open(Step(self.cursor.dummy_turn(iterations), self.setup, *self._join()))
 
     @clock.overhead
-    def read(self, one: Pass) -> Any:
-        """Returns the batch of a pass of the open turn, as the loader collates it. Read the passes in their order."""
+    def read(self, one: Iteration) -> Any:
+        """Returns the batch of an iteration of the open turn, as the loader collates it. Read the iterations in their order."""
         assert self.setup.reader
         if self.step:
             for watcher in self._watchers:
                 watcher.begin_read(self.step, one)
         if self.turn and self.turn.is_reading and self.turn.audit.is_controlled:
             return watchdog.load(self._auditor.read, one)
-        return watchdog.load(self.setup.reader.read, one.indices, (later.indices for later in self._passes_after(one)))
+        return watchdog.load(self.setup.reader.read, one.indices, (later.indices for later in self._iterations_after(one)))
 
     @clock.overhead
-    def begin_pass(self, one: Pass) -> Step:
-        """The script runs its loop's body on this pass of the open turn now. The pass ends with the next one, or with the turn."""
+    def begin_iteration(self, one: Iteration) -> Step:
+        """The script runs its loop's body on this iteration of the open turn now. It ends with the next one, or with the turn."""
         assert self.step
         for watcher in self._watchers:
-            watcher.end_pass(self.step)
-        self.recorder.begin_pass(self.step, one)
-        self.step.begin_pass(one)
+            watcher.end_iteration(self.step)
+        self.recorder.begin_iteration(self.step, one)
+        self.step.begin_iteration(one)
         for watcher in self._watchers:
-            watcher.begin_pass(self.step, one)
+            watcher.begin_iteration(self.step, one)
         return self.step
 
     def weigh(self, weight: float | torch.Tensor) -> None:
-        """The accumulated gradient is a mean over `weight` tokens. Call it between `begin_pass` and the backward pass."""
+        """The accumulated gradient is a mean over `weight` tokens. Call it between `begin_iteration` and the backward pass."""
         if self.step:
             self.step.weigh(weight)
 
     def follow_windows(self) -> None:
-        """The script asks whether its window ends. A loop that asks only in the last pass knows the answer from its own count."""
+        """The script asks whether its window ends. A loop that asks only in the last iteration knows the answer from its own count."""
         if self.step and not self.step.ends_window:
             if self.cursor.pads_windows:
                 self.step.drop_padding()
@@ -321,7 +321,7 @@ class Session:
 
     @clock.overhead
     def should_step(self) -> bool:
-        """Says whether this pass ends a window, and its update counts. After a turn it answers for that turn."""
+        """Says whether this iteration ends a window, and its update counts. After a turn it answers for that turn."""
         if self.has_joined:
             self.follow_windows()
             self.counters.on_should_step()
@@ -333,7 +333,7 @@ class Session:
         if step := self.step:
             self.step = None
             for watcher in self._watchers:
-                watcher.end_pass(step)
+                watcher.end_iteration(step)
                 watcher.end_turn(step)
             step.end_turn(self.recorder.end_turn)
             for watcher in self._watchers:
@@ -570,7 +570,7 @@ class Session:
     def _begin_phase(self, backend: Backend, replica: Replica) -> tuple[Backend, Replica, GradientAverager]:
         setup, components = self.setup, self.components
         scales = setup.loss_reduction == "sum" or (setup.has_one_exchange and setup.division.accumulation > 1)
-        scales |= setup.has_own_loop and not setup.division.keeps_passes
+        scales |= setup.has_own_loop and not setup.division.keeps_iterations
         self._joined = backend, replica, GradientAverager(replica.model, components.scalers, scales)
         noise = NoiseWatch(setup, backend, replica)
         self._auditor = Auditor(setup, *self._joined, self.cursor, noise)
@@ -609,7 +609,7 @@ class Session:
 
     def _pause(self, step: Step, following: Turn) -> None:
         for watcher in self._watchers:
-            watcher.end_pass(step)
+            watcher.end_iteration(step)
             watcher.pause_turn(step)
         step.pause(following)
         self._paused, self.step = step, None
@@ -625,11 +625,11 @@ class Session:
         saving.show(*self.moment)
         return None
 
-    def _passes_after(self, one: Pass) -> Iterator[Pass]:
-        """Returns the passes that will probably follow a pass of the open turn, to the end of the epoch."""
+    def _iterations_after(self, one: Iteration) -> Iterator[Iteration]:
+        """Returns the iterations that will probably follow an iteration of the open turn, to the end of the epoch."""
         turn = self._paused.turn if self._paused and (one.updates or one.weight) else self.turn
         assert turn
-        return self.cursor.passes_after(turn, one)
+        return self.cursor.iterations_after(turn, one)
 
     # ---- private: the end of the script ----
 

@@ -111,13 +111,13 @@ class Setup:
     def epoch_steps(self) -> int:
         return -(-self.epoch_batches // self.division.accumulation)
 
-    def with_loader(self, loader: DataLoader[Any], accumulation: int, keeps_passes: bool, limit: int | None) -> Setup:
-        window = accumulation if keeps_passes else 0
+    def with_loader(self, loader: DataLoader[Any], accumulation: int, keeps_iterations: bool, limit: int | None) -> Setup:
+        window = accumulation if keeps_iterations else 0
         if is_stream(loader):
             stream = Stream(loader, accumulation, limit)
             setup = dataclasses.replace(self, loader=loader, order=stream, reader=stream)
             setup = setup._meet_run(Batching(stream.batch_size, accumulation, limit or ENDLESS), window)
-            return setup.with_division(stream.batch_size, stream.accumulation, keeps_passes)
+            return setup.with_division(stream.batch_size, stream.accumulation, keeps_iterations)
         size = 0
         if loader.batch_sampler is not None:
             size = getattr(loader.batch_sampler, "batch_size", loader.batch_size) or -(-len(loader.dataset) // max(1, len(loader)))  # type: ignore[arg-type]
@@ -130,15 +130,15 @@ class Setup:
         order = (OwnDataOrder if self._has_own_data else Order)(loader, limit)
         reader = Reader(loader, is_seeded=bool(self.settings.code), prefetcher=self.prefetcher)
         setup = dataclasses.replace(setup, loader=loader, order=order, reader=reader)
-        return setup.with_division(size, accumulation, keeps_passes)
+        return setup.with_division(size, accumulation, keeps_iterations)
 
     def with_own_data(self, batch_size: int) -> Setup:
         accumulation = self.division.accumulation
         setup = self._meet_run(Batching(batch_size, accumulation), accumulation)
         return setup.with_division(batch_size, accumulation)
 
-    def with_division(self, batch_size: int, accumulation: int, keeps_passes: bool = True) -> Setup:
-        return dataclasses.replace(self, division=Division(batch_size, accumulation, keeps_passes or accumulation == 1))
+    def with_division(self, batch_size: int, accumulation: int, keeps_iterations: bool = True) -> Setup:
+        return dataclasses.replace(self, division=Division(batch_size, accumulation, keeps_iterations or accumulation == 1))
 
     def with_model(self, model: FlatModel, optimizers: Sequence[Optimizer]) -> Setup:
         """Returns the final setup. It never cuts the partitions of a code, because all workers must compute them alike."""
@@ -160,7 +160,7 @@ class Setup:
         return Enrollment(
             units=division.units,
             least=division.units if self.keeps_batches_whole else division.least,
-            grain=1 if division.keeps_passes or division.accumulation == 1 else max(1, division.batch_size),
+            grain=1 if division.keeps_iterations or division.accumulation == 1 else max(1, division.batch_size),
             capacity=self._capacity(),
             has_passes=self.can_cut,
             checked_batch=self.checked_batch,
@@ -211,7 +211,7 @@ class Setup:
         if self.order and not self.can_cut and cutter.limit < division.batch_size and (self.settings.policy or self.is_indivisible):
             raise InvalidArgument(
                 f"this machine takes {cutter.limit} samples at once, and a batch has {division.batch_size}. "
-                "Several passes need one optimizer without a closure, batches that may be divided, and no gradient code",
+                "Several iterations need one optimizer without a closure, batches that may be divided, and no gradient code",
                 "use split batches",
             )
         return max(division.least, min(division.units, cutter.limit))

@@ -20,17 +20,17 @@ class SkipVote:
     def __init__(self, backend: Backend, lacks_update: bool, can_repeat: bool) -> None:
         self.can_repeat = can_repeat
         self.must_repeat = False
-        self.is_outvoted = False  # Whether this worker has no weight, and has treated its last pass unlike the others.
+        self.is_outvoted = False  # Whether this worker has no weight, and has treated its last iteration unlike the others.
         self._backend, self._lacks_update = backend, lacks_update
-        self._before: int | None = None  # Backward passes before the present pass.
-        self._earlier = 0  # Hash of the earlier passes that were skipped.
+        self._before: int | None = None  # Backward passes before the present iteration.
+        self._earlier = 0  # Hash of the earlier iterations that were skipped.
 
-    def begin_pass(self, backward_passes: int) -> None:
+    def begin_iteration(self, backward_passes: int) -> None:
         self._earlier = (2 * self._earlier + self.skips(backward_passes)) % 61
         self._before = backward_passes
 
     def skips(self, backward_passes: int) -> bool:
-        """Says whether the present pass has had no backward pass."""
+        """Says whether the present iteration has had no backward pass."""
         return self._before == backward_passes
 
     def has_skipped(self, backward_passes: int) -> bool:

@@ -1,4 +1,4 @@
-"""One step of one worker, from its first pass to its commit or abort."""
+"""One step of one worker, from its first iteration to its commit or abort."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from torch.optim import Optimizer
 from paceline import _compat
 from paceline._base import advice
 from paceline._base.backend import Backend, Effect, Verdict
-from paceline._data.division import Pass
+from paceline._data.division import Iteration
 from paceline._data.generators import seed_all
 from paceline._state.replica import Replica
 from paceline._state.savepoint import Savepoint
@@ -30,24 +30,24 @@ _SETTLED_AFTER = 8  # Updates after which steps without an update mean accumulat
 
 
 class Step:
-    """Runs a list of passes, turn by turn, and then commits or aborts. Only a commit moves the replica.
+    """Runs a list of iterations, turn by turn, and then commits or aborts. Only a commit moves the replica.
 
-    The optimizers, schedulers and scalers are held in each pass that cannot commit: a dummy, a piece or a partition before the last
-    one, and the rest of a step whose exchange has failed. A `Savepoint` undoes what such passes change by themselves.
+    The optimizers, schedulers and scalers are held in each iteration that cannot commit: a dummy, a piece or a partition before the last
+    one, and the rest of a step whose exchange has failed. A `Savepoint` undoes what such iterations change by themselves.
     The first update pins the step. A pinned step commits even if it is void, and the run trains its samples later.
     """
 
     def __init__(self, turn: Turn, setup: Setup, backend: Backend, replica: Replica, gradients: GradientAverager) -> None:
         self.turn = turn
         self.has_updated = False  # Whether the script has called an optimizer in this turn.
-        self.has_stepped = False  # Whether it has called an optimizer or a scaler in this pass, even in vain.
+        self.has_stepped = False  # Whether it has called an optimizer or a scaler in this iteration, even in vain.
         self.has_skipped = False  # Whether the script has left out a backward pass in the exact step that has ended.
         self.has_strayed = False  # Whether this replica lacks a change that the others have made in the step.
         self.is_call_dropped = False  # Whether another worker's GradScaler has left out the present call of an optimizer.
         self._setup, self._backend, self._replica, self._gradients = setup, backend, replica, gradients
-        self._pass: Pass | None = None
-        self._is_weighed = False  # Whether a pass counts by something else than its samples.
-        self._held_updates = 0  # Optimizer calls in passes that must not update.
+        self._iteration: Iteration | None = None
+        self._is_weighed = False  # Whether an iteration counts by something else than its samples.
+        self._held_updates = 0  # Optimizer calls in iterations that must not update.
         self._is_pinned = not turn.is_repeatable
         self._was_void: bool | None = None  # Outcome of a step that has ended.
         self._exchange = turn.assignment.exchange if turn.assignment else None
@@ -73,12 +73,12 @@ class Step:
 
     @property
     def may_commit(self) -> bool:
-        """Whether the present pass may move the replica."""
+        """Whether the present iteration may move the replica."""
         return self.turn.assignment is not None and self.allows_update and not self.turn.is_partial and not self.is_aborted
 
     @property
     def counts(self) -> bool:
-        """Whether the present pass moves the step count and the schedulers."""
+        """Whether the present iteration moves the step count and the schedulers."""
         return self.turn.counts and self.may_commit
 
     @property
@@ -93,16 +93,16 @@ class Step:
 
     @property
     def allows_update(self) -> bool:
-        return self._pass is None or self._pass.updates
+        return self._iteration is None or self._iteration.updates
 
     @property
     def ends_window(self) -> bool:
-        """Whether the present pass is the turn's last. Without a shared loader an adapter makes its own passes."""
-        return self._pass is None or (self._pass is self.turn.passes[-1] if self._setup.order else self._pass.exchanges)
+        """Whether the present iteration is the turn's last. Without a shared loader an adapter makes its own iterations."""
+        return self._iteration is None or (self._iteration is self.turn.iterations[-1] if self._setup.order else self._iteration.exchanges)
 
     def begin_turn(self) -> None:
         turn = self.turn
-        self.has_updated, self._pass = False, None
+        self.has_updated, self._iteration = False, None
         screen = turn.assignment.screen if turn.assignment and self._has_gradient else None
         self._gradients.begin(self._code or self._exchange, turn.is_void, screen, turn.assignment)
         self._gradients.is_muted = turn.is_reading
@@ -127,22 +127,25 @@ class Step:
             self._is_pinned, self._vote.can_repeat = True, False
             self._backend.pin_step()
 
-    def hold_until_last_pass(self) -> Turn:
+    def hold_until_last_iteration(self) -> Turn:
         """Treats the turn's batches as pieces, so that the script may step and zero its gradients after each one."""
-        passes = [dataclasses.replace(pass_, updates=pass_ is self.turn.passes[-1], ends_batch=True) for pass_ in self.turn.passes]
-        self.turn = dataclasses.replace(self.turn, passes=passes)
+        iterations = [
+            dataclasses.replace(iteration, updates=iteration is self.turn.iterations[-1], ends_batch=True)
+            for iteration in self.turn.iterations
+        ]
+        self.turn = dataclasses.replace(self.turn, iterations=iterations)
         return self.turn
 
-    def begin_pass(self, one: Pass) -> None:
-        if self._setup.order and one is not self._pass:  # A script may look at its first batch before it trains.
-            self._vote.begin_pass(self._gradients.backward_passes)
-        self._pass, gradients = one, self._gradients
+    def begin_iteration(self, one: Iteration) -> None:
+        if self._setup.order and one is not self._iteration:  # A script may look at its first batch before it trains.
+            self._vote.begin_iteration(self._gradients.backward_passes)
+        self._iteration, gradients = one, self._gradients
         self.has_stepped = False
         if gradients.has_changed_pending:
             text = "the script changes its gradients between two batches of a step, where a worker has only its own"
             self._backend.report(Effect.UNCHECKED, "early_clipping", f"{text}. Clip them just before optimizer.step()")
         for schedule in self._replica.schedules if self._setup.order else ():
-            schedule.begin_pass()
+            schedule.begin_iteration()
         gradients.weight = one.weight + (gradients.weight if gradients.is_pending and one.ends_batch is None else 0)
         if one.ends_batch is not None:
             self._begin_piece(one)
@@ -160,22 +163,22 @@ class Step:
             seed_all(one.seed)
 
     def weigh(self, weight: float | torch.Tensor) -> None:
-        if self._pass and not self.is_sum:
-            self._gradients.weight = weight if self._pass.weight else 0.0
+        if self._iteration and not self.is_sum:
+            self._gradients.weight = weight if self._iteration.weight else 0.0
             self._is_weighed = True
 
     def accumulate(self, factor: float) -> None:
-        """Multiplies the gradient of this pass. Each exchange of the turn has the weight of all its passes."""
+        """Multiplies the gradient of this iteration. Each exchange of the turn has the weight of all its iterations."""
         self._gradients.factor *= factor
         self._gradients.weight = self.turn.weight
 
     def drop_padding(self) -> None:
-        """Leaves out the dummies between the present pass and the turn's last one. An audit needs them, so that all loops count alike."""
+        """Leaves out the dummies between this iteration and the turn's last one. An audit needs them, so that all loops count alike."""
         if self.turn.audit.number:
             return
-        passes = self.turn.passes
-        first = next(number for number, one in enumerate(passes, 1) if one is self._pass)
-        passes[first:-1] = [one for one in passes[first:-1] if one.weight]
+        iterations = self.turn.iterations
+        first = next(number for number, one in enumerate(iterations, 1) if one is self._iteration)
+        iterations[first:-1] = [one for one in iterations[first:-1] if one.weight]
 
     def should_step(self) -> bool:
         """Says whether an update would count now. A script that leaves out a held update has done as well as one that calls it."""
@@ -196,7 +199,9 @@ class Step:
         if self.turn.assignment is None:
             return False
         gradients = self._gradients
-        has_one_factor = len({one.weight for one in self.turn.passes}) == 1 and not (self.has_updated or self._replica.progress.open_steps)
+        has_one_factor = len({one.weight for one in self.turn.iterations}) == 1 and not (
+            self.has_updated or self._replica.progress.open_steps
+        )
         if not gradients.scale_own(has_one_factor):
             text = "the run cannot weight the gradients that the script sets by hand. Use torch.autograd.backward(parameters, gradients)"
             self._backend.report(Effect.DIFFERENCE, "manual_gradients", text)
@@ -204,7 +209,7 @@ class Step:
             gradients.average()
         if not self.may_commit:
             return False
-        self._replica.progress.is_aligned = self._pass is None or self._pass is self.turn.passes[-1]
+        self._replica.progress.is_aligned = self._iteration is None or self._iteration is self.turn.iterations[-1]
         if not self._has_gradient or gradients.is_void:
             return False
         if push := self.turn.assignment.push:
@@ -256,7 +261,7 @@ class Step:
         gradients.report_norms()
         self.has_skipped = gradients.vote is not None and self._vote.has_skipped(gradients.backward_passes)
         is_void = gradients.is_void or (self._code is not None and not self._code.end_turn(self.has_updated))
-        self._pass, self._was_void = None, None if turn.is_partial else is_void
+        self._iteration, self._was_void = None, None if turn.is_partial else is_void
         if not self.may_commit or not self._has_gradient:
             self._roll_back()
         if self.counts:
@@ -274,18 +279,18 @@ class Step:
         self._gradients.begin(None)
 
     def samples_at_once(self) -> int:
-        """Returns the size of the largest pass, or 0 if a pass cannot be divided."""
+        """Returns the size of the largest iteration, or 0 if an iteration cannot be divided."""
         if self.has_updated or not self._setup.division.batch_size:
             return 0
         if self._setup.order:
-            return max(len(pass_.indices) for pass_ in self.turn.passes)
+            return max(len(iteration.indices) for iteration in self.turn.iterations)
         samples = round(self.turn.weight * self._setup.division.batch_size)
         return min(samples, self._setup.cutter.limit or samples)
 
     def _pushed_weight(self) -> float:
-        """One weight must serve all passes of a push. A code fixes the weights in advance, so it gets the share of the samples."""
+        """One weight must serve all iterations of a push. A code fixes the weights in advance, so it gets the share of the samples."""
         setup, division = self._setup, self._setup.division
-        if not setup.settings.code and not (division.keeps_passes and division.accumulation > 1):
+        if not setup.settings.code and not (division.keeps_iterations and division.accumulation > 1):
             return self._gradients.weight
         if self._is_weighed and setup.checked_batch and not setup.settings.code:
             text = "the run has weighted the slices of a step's batches by samples, and not by tokens. Leave out --sync"
@@ -322,16 +327,16 @@ class Step:
         is_sampled = self._exchange is not None and (index % _SAMPLE_EVERY == 0 or self.turn.audit.number > 0)
         self._backend.end_step(replica.drift_sample(with_order=index == 0) if is_sampled else [])
 
-    def _begin_piece(self, one: Pass) -> None:
+    def _begin_piece(self, one: Iteration) -> None:
         setup, replica = self._setup, self._replica
-        gradients, window, count = self._gradients, setup.cutter.window, len(self.turn.passes)
-        if one is self.turn.passes[0] or gradients.accumulator is None:
+        gradients, window, count = self._gradients, setup.cutter.window, len(self.turn.iterations)
+        if one is self.turn.iterations[0] or gradients.accumulator is None:
             gradients.accumulator, self._held_updates = Accumulator(replica.model.parameters, gradients.loss_scale), 0
         gradients.accumulator.begin(one)
         if one.updates and count > window:
             is_missing = self._held_updates < count // window - 1 and gradients.backward_passes >= count - 1 and not replica.scales_loss
             if is_missing or replica.progress.period > 1 or (self._held_updates and not gradients.backward_passes):
                 raise InvalidArgument(
-                    "this worker computes its part of a batch in several passes, which needs backward() and optimizer.step() in each step",
+                    "this worker computes its part in several iterations, which needs backward() and optimizer.step() in each step",
                     f"{advice.accumulation()} if the script accumulates gradients",
                 )

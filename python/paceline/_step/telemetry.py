@@ -21,7 +21,7 @@ import torch
 from paceline._base import transfers
 from paceline._base.backend import ENDLESS
 from paceline._base.environment import Signatures, declare
-from paceline._data.division import Pass
+from paceline._data.division import Iteration
 from paceline._state.components import Components
 from paceline._state.replica import Progress
 from paceline._step.cursor import Cursor
@@ -94,7 +94,7 @@ class Sender:
 
 @dataclasses.dataclass
 class _Weight:
-    """The values of one pass share this, because `paceline.weight` may come after them."""
+    """The values of one iteration share this, because `paceline.weight` may come after them."""
 
     samples: float = 0.0
 
@@ -114,7 +114,7 @@ class SessionState(Protocol):
 class Recorder:
     """Keeps a session's values until their step is made, and then hands them to the sender.
 
-    A value from inside the loop belongs to the optimizer step that trains its batch, and weighs the samples of its pass. A value from
+    A value from inside the loop belongs to the optimizer step that trains its batch, and weighs the samples of its iteration. A value from
     outside belongs to the last step, and weighs the samples that this worker has trained since it last logged that name there.
     """
 
@@ -158,7 +158,7 @@ class Recorder:
         self._follows_step = follows
 
     def log(self, values: Values, samples: float | None = None) -> None:
-        """Records the values. Inside a turn, `samples` replaces the weight of the pass."""
+        """Records the values. Inside a turn, `samples` replaces the weight of the iteration."""
         session = self._session
         if (step := session.step) is None:
             if not session.cursor.is_behind:
@@ -170,13 +170,13 @@ class Recorder:
         elif step.turn.assignment and (not step.turn.assignment.is_replay or session.setup.settings.is_main_now):  # It may validate.
             self._hold(values, self._weight if samples is None else _Weight(samples), None)
 
-    def begin_pass(self, step: Step, one: Pass) -> None:
+    def begin_iteration(self, step: Step, one: Iteration) -> None:
         self._weight = _Weight(0 if step.turn.is_reading else self._session.setup.division.samples_of(one))
         if step.turn.assignment:
             self._samples += self._weight.samples
 
     def weigh(self, tokens: float) -> None:
-        """The values of this pass are means over this number of tokens."""
+        """The values of this iteration are means over this number of tokens."""
         if self._weight.samples:
             self._weight.samples = tokens
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from paceline._data.division import Pass
+from paceline._data.division import Iteration
 from paceline._step.step import Step
 
 
@@ -12,10 +12,10 @@ class Watcher:
     def begin_turn(self, step: Step) -> None:
         """A turn begins, or goes on after a pause."""
 
-    def begin_read(self, step: Step, one: Pass) -> None:
-        """The session reads the batch of a pass. The pass before may still be open."""
+    def begin_read(self, step: Step, one: Iteration) -> None:
+        """The session reads the batch of an iteration. The iteration before may still be open."""
 
-    def begin_pass(self, step: Step, one: Pass) -> None:
+    def begin_iteration(self, step: Step, one: Iteration) -> None:
         """The script runs its loop's body now."""
 
     def before_update(self, step: Step) -> None:
@@ -24,8 +24,8 @@ class Watcher:
     def after_update(self, step: Step) -> None:
         """The optimizer's call has ended, with or without an update."""
 
-    def end_pass(self, step: Step) -> None:
-        """The open pass is over, if there is one."""
+    def end_iteration(self, step: Step) -> None:
+        """The open iteration is over, if there is one."""
 
     def pause_turn(self, step: Step) -> None:
         """The step gives way to a dummy, to its next partition or to the end of the loop."""
