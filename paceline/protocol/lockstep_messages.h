@@ -425,7 +425,6 @@ struct Finding {
     NoMerges,    // Merges would harm the script. The text is the difference that they make.
     Unchecked,   // The result may differ from that of the script alone, and no check can tell.
     Sliced,      // The worker has trained less than one of the script's batches at once.
-    FailedPart,  // The script has failed on a part in step `number`, and starts again (retries.h).
     EachBatch,   // The script needs PartRule::exchanges_each_batch.
   };
   Effect effect = Effect::Note;

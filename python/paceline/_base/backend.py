@@ -238,7 +238,7 @@ class Effect(enum.IntEnum):
     NO_MERGES = 6  # Merges would harm the script. The text is the difference that they make.
     UNCHECKED = 7  # The result may differ from that of the script alone, and no check can tell.
     SLICED = 8  # The worker has trained less than one of the script's batches at once. `number` is the `Verdict` of that step.
-    EACH_BATCH = 10  # The script needs `PartRule.exchanges_each_batch`.
+    EACH_BATCH = 9  # The script needs `PartRule.exchanges_each_batch`.
 
 
 class Backend(Protocol):
