@@ -240,7 +240,7 @@ struct SplitStats {
   std::optional<double> speedup = {};
   std::uint64_t units = 0;           // Positions in a batch.
   std::uint64_t samples = 0;         // Samples in a batch, or 0 if the script does not say.
-  std::uint64_t owed = 0;            // Positions of earlier steps that are not trained yet.
+  std::uint64_t backlog = 0;         // Positions of earlier steps that are not trained yet.
   std::uint64_t repeated_steps = 0;  // Steps that the coordinator has aborted.
   std::vector<Stall> stalls = {};    // The newest 64. WorkerStats::late counts all.
   std::vector<Difference> differences = {};

@@ -33,7 +33,7 @@ BucketSender::Buckets BucketSender::down_to(std::size_t offset) {
   return buckets;
 }
 
-Status BucketReceiver::add(const protocol::Bucket& bucket, const Payload& bytes,
+Status BucketReceiver::add(const protocol::PushBucket& bucket, const Payload& bytes,
                            std::uint64_t max_bytes, BufferPool& pool) {
   if (!bytes || bucket.total > max_bytes || bucket.offset > bucket.total)
     return fail(Code::Corruption, "a bucket of the wrong size");

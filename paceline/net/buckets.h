@@ -19,7 +19,7 @@ namespace paceline::net {
 
 class BucketSender {
  public:
-  using Buckets = std::vector<std::pair<protocol::Bucket, Payload>>;
+  using Buckets = std::vector<std::pair<protocol::PushBucket, Payload>>;
 
   // The payload is final from byte `offset` on. Returns the buckets that can leave now. A higher
   // offset than before withdraws the earlier buckets.
@@ -36,7 +36,7 @@ class BucketSender {
 
 class BucketReceiver {
  public:
-  Status add(const protocol::Bucket& bucket, const Payload& bytes, std::uint64_t max_bytes,
+  Status add(const protocol::PushBucket& bucket, const Payload& bytes, std::uint64_t max_bytes,
              BufferPool& pool);
   Payload take();  // Returns null unless a payload is complete.
 

@@ -178,10 +178,10 @@ struct ChunksTaken {
 };
 
 // The payload has these bytes of a later message's payload. No role sees a bucket (net/buckets.h).
-struct Bucket {
+struct PushBucket {
   std::uint64_t offset = 0;
   std::uint64_t total = 0;
-  bool operator==(const Bucket&) const = default;
+  bool operator==(const PushBucket&) const = default;
 };
 
 }  // namespace paceline::protocol

@@ -17,7 +17,7 @@
 // with one exact step takes these messages:
 //
 //   Assign  coordinator -> workers   each worker's samples
-//   Piece   workers -> aggregators   the gradient. The coordinator may be the only aggregator
+//   Bucket  workers -> aggregators   the gradient. The coordinator may be the only aggregator
 //   Mean    aggregators -> workers   the weighted mean
 //   Commit  coordinator -> workers   the mean is complete
 //   Report  workers -> coordinator   the replica's position, and the times for the next plan
@@ -33,7 +33,7 @@ namespace paceline::protocol {
 struct Position {
   std::uint64_t step = 0;      // The script's next step.
   std::uint64_t epoch = 0;     // Epoch of the script's loop.
-  std::vector<Range> trained;  // Sorted. Other positions before `step` are owed.
+  std::vector<Range> trained;  // Sorted. Other positions before `step` are in the backlog.
   bool is_exact = true;        // Each step so far had its own window, and all of it.
   // Two replicas with the same id have the same weights, or the same optimizer state.
   std::uint64_t weights = 0;
@@ -117,9 +117,9 @@ struct Part {
 };
 
 // A round spreads its vectors over aggregators like this. A vector consists of stripes, and each
-// stripe has one piece for each slice. Without slices the coordinator averages the whole vector.
+// stripe has one bucket for each slice. Without slices the coordinator averages the whole vector.
 struct Slicing {
-  std::vector<std::uint32_t> slices = {};  // Relative sizes of a stripe's pieces.
+  std::vector<std::uint32_t> slices = {};  // Relative sizes of a stripe's buckets.
   std::uint32_t stripes = 1;
   std::uint32_t window = 1;  // Most stripes whose means a worker awaits at once.
   bool operator==(const Slicing&) const = default;
@@ -133,14 +133,14 @@ struct Encoding {
   bool operator==(const Encoding&) const = default;
 };
 
-// Describes the payload of one piece of a vector.
-struct PieceFormat {
+// Describes the payload of one bucket of a vector.
+struct BucketFormat {
   std::uint64_t begin = 0;
   std::uint32_t floats = 0;
   std::uint32_t lossless = 0;  // The first floats are header and buffers, which must stay exact.
   Compression compression = Compression::Float32;
   std::uint8_t depth = 1;  // With Sparse, the other floats are whole tiles (compression/sparse.h).
-  auto operator<=>(const PieceFormat&) const = default;
+  auto operator<=>(const BucketFormat&) const = default;
 };
 
 // A route says who takes part in the exchanges of a round. Each change is a new attempt.
@@ -209,7 +209,7 @@ inline constexpr std::size_t kSketchColumns = 8;
 // A worker has computed a task of an Audit.
 struct Sketch {
   struct Entry {
-    double weight = 0;  // As in Piece.
+    double weight = 0;  // As in Bucket.
     std::vector<float> gradient;
     std::vector<float> buffers = {};
     bool operator==(const Entry&) const = default;
@@ -238,7 +238,7 @@ struct Assign {
   Mode mode = Mode::Alone;
   std::uint64_t step = 0;  // First step of the round.
   std::uint64_t steps = 1;
-  bool is_extra = false;      // Its one step trains owed positions, and does not count as a step.
+  bool is_extra = false;      // Its one step trains the backlog, and does not count as a step.
   std::vector<Part> parts;    // Sorted by step.
   std::vector<Range> covers;  // Positions that all workers together compute.
   Encoding encoding = {};
@@ -298,27 +298,27 @@ struct Tally {
   bool operator==(const Tally&) const = default;
 };
 
-// A worker sends one piece of its vector to the piece's owner, as the payload. With a weight of 0
+// A worker sends one bucket of its vector to the bucket's owner, as the payload. With a weight of 0
 // there is no payload. The message says all that the owner must know.
-struct Piece {
+struct Bucket {
   ExchangeId exchange;
   std::uint32_t index = 0;
   double weight = 0;          // Samples or tokens that the vector stands for.
   std::uint64_t steps = 0;    // The worker's steps in the round, including the current one.
-  double norm = 0;            // In the last piece, the vector's norm without header and buffers.
+  double norm = 0;            // In the last bucket, the vector's norm without header and buffers.
   std::uint32_t attempt = 0;  // From the route, like the next field.
   std::uint32_t workers = 1;
-  PieceFormat format = {};      // Not set for a code word.
+  BucketFormat format = {};     // Not set for a code word.
   bool is_pinned = false;       // The worker cannot abort its step.
   std::uint64_t base = 0;       // In a merge, the id of the weights from which the change counts.
   std::uint64_t committed = 0;  // Id of the worker's last committed attempt, for error feedback.
   float largest_change = 0;     // In a merge, the largest magnitude among the trained weights.
-  Vote vote = {};               // Only that of the last piece counts.
+  Vote vote = {};               // Only that of the last bucket counts.
   bool is_closing = false;      // In a merge, the message has at least Encoding::closing_bits.
-  bool operator==(const Piece&) const = default;
+  bool operator==(const Bucket&) const = default;
 };
 
-// The owner of a piece sends its weighted mean as the payload.
+// The owner of a bucket sends its weighted mean as the payload.
 struct Mean {
   ExchangeId exchange;
   std::uint32_t index = 0;
@@ -326,8 +326,8 @@ struct Mean {
   bool operator==(const Mean&) const = default;
 };
 
-// The coordinator does not see the last piece of a spread vector. So the worker sends it these
-// fields of that piece, as soon as the vector is complete.
+// The coordinator does not see the last bucket of a spread vector. So the worker sends it these
+// fields of that bucket, as soon as the vector is complete.
 struct Offer {
   ExchangeId exchange;
   double weight = 0;
@@ -341,7 +341,7 @@ struct Offer {
   bool operator==(const Offer&) const = default;
 };
 
-inline Offer offer_of(const Piece& last) {
+inline Offer offer_of(const Bucket& last) {
   return {last.exchange, last.weight,         last.steps, last.norm,      last.is_pinned,
           last.base,     last.largest_change, last.vote,  last.is_closing};
 }
@@ -374,16 +374,16 @@ struct Commit {
   std::vector<Range> missing;            // Positions of the round that the mean lacks.
   std::uint64_t spread_nanoseconds = 0;  // Time since the last Offer. No role reads it.
   Tally tally = {};
-  std::uint32_t closing = 0;  // Number of workers with Piece::is_closing.
+  std::uint32_t closing = 0;  // Number of workers with Bucket::is_closing.
   bool operator==(const Commit&) const = default;
 };
 
-// The coordinator sends one piece of the mean of a merge that the worker has missed, as the
+// The coordinator sends one bucket of the mean of a merge that the worker has missed, as the
 // payload. It leads from one base to the next (core/lockstep/worker/merger.h).
 struct Merged {
   std::uint64_t from = 0;
-  std::uint64_t to = 0;  // 0 before the last piece.
-  PieceFormat format;
+  std::uint64_t to = 0;  // 0 before the last bucket.
+  BucketFormat format;
   bool operator==(const Merged&) const = default;
 };
 
@@ -446,7 +446,7 @@ struct Report {
   // Positions and duration of a usual step of the finished round, without waiting.
   std::uint64_t units = 0;
   std::uint64_t step_nanoseconds = 0;
-  std::uint64_t exchange_nanoseconds = 0;  // From its last piece to the Commit.
+  std::uint64_t exchange_nanoseconds = 0;  // From its last bucket to the Commit.
   std::vector<float> sample = {};  // A few weights, which show whether replicas drift apart.
   double norm = 0;                 // The largest norm of a gradient in the finished round.
   // Norm of a gradient beyond Assign::limit, for which the worker has abandoned its rounds.

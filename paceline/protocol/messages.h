@@ -27,10 +27,10 @@ using MessageVariant =
                  Lease, Parameters, Pull, Push, PushAck, PushQuery, PushMissing, PushRefused,
                  Dropped, Held, Decide, Decided, Progress, Ask, Evaluate, Evaluated, Ping, Pong,
                  Failed, Goodbye, Finish, Extend, Extension, Copy, CommitMarker, Enroll, Probe,
-                 Assign, Piece, Mean, Commit, Abandon, Report, EpochOver, FetchReplica,
+                 Assign, Bucket, Mean, Commit, Abandon, Report, EpochOver, FetchReplica,
                  ReplicaOffer, Notice, Interrupt, Telemetry, Offer, Gathered, Unreachable, Reroute,
                  Lead, Spare, Chunk, ChunksTaken, ShardState, Flush, RollCall, Finding, Audit,
-                 Merged, Decisions, Rebase, Group, Sketch, Bucket>;
+                 Merged, Decisions, Rebase, Group, Sketch, PushBucket>;
 
 // Returns the position of T in a variant, or the variant's size if T is not in it.
 template <typename T, typename... Types>

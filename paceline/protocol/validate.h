@@ -25,7 +25,7 @@ inline constexpr bool kMayBeNonFinite<Evaluated> = true;
 template <>
 inline constexpr bool kMayBeNonFinite<Report> = true;
 template <>
-inline constexpr bool kMayBeNonFinite<Piece> = true;
+inline constexpr bool kMayBeNonFinite<Bucket> = true;
 template <>
 inline constexpr bool kMayBeNonFinite<Offer> = true;
 template <>
@@ -168,7 +168,7 @@ inline std::string_view validate(const Evaluated& evaluated) {
 inline constexpr std::uint64_t kMaxUnits = std::uint64_t{1} << 22U;
 inline constexpr std::uint64_t kMaxSteps = std::uint64_t{1} << 36U;
 inline constexpr std::uint64_t kMaxRoundSteps = 10'000;
-inline constexpr std::uint32_t kMaxPieceFloats = 1U << 21U;
+inline constexpr std::uint32_t kMaxBucketFloats = 1U << 21U;
 inline constexpr std::uint32_t kMaxSlice = 1000;  // The largest of Slicing::slices.
 inline constexpr std::uint32_t kMaxSlices = 4096;
 
@@ -231,18 +231,18 @@ inline std::string_view validate(const Assign& assign) {
   return require(assign.step <= kMaxSteps && !is_empty && assign.steps <= kMaxRoundSteps,
                  "a round that is empty or too long");
 }
-inline std::string_view validate(const PieceFormat& format) {
-  return require(format.begin <= kMaxFloats && format.floats <= kMaxPieceFloats &&
+inline std::string_view validate(const BucketFormat& format) {
+  return require(format.begin <= kMaxFloats && format.floats <= kMaxBucketFloats &&
                      format.lossless <= format.floats && format.depth > 0 && format.depth < 128,
-                 "a piece that is too large");
+                 "a bucket that is too large");
 }
 inline std::string_view validate(const Vote& vote) {
   return require(
       vote.skips.earlier < 128 && vote.seeds >= 0 && vote.seeds <= static_cast<double>(kMaxSteps),
       "a vote out of range");
 }
-inline std::string_view validate(const Piece& piece) {
-  return require(piece.weight >= 0 && piece.weight < 1e18, "a weight out of range");
+inline std::string_view validate(const Bucket& bucket) {
+  return require(bucket.weight >= 0 && bucket.weight < 1e18, "a weight out of range");
 }
 inline std::string_view validate(const Offer& offer) {
   return require(offer.weight >= 0 && offer.weight < 1e18, "a weight out of range");

@@ -118,8 +118,8 @@ std::optional<double> speedup_of(const store::RunSpec& config, const core::RunSt
 std::optional<std::uint64_t> samples_owed(const core::RunStats& stats) {
   if (!stats.split) return std::nullopt;
   const core::SplitStats& split = *stats.split;
-  return split.samples > 0 && split.units > 0 ? split.owed * split.samples / split.units
-                                              : split.owed;
+  return split.samples > 0 && split.units > 0 ? split.backlog * split.samples / split.units
+                                              : split.backlog;
 }
 
 std::optional<std::uint64_t> samples_of(const store::RunSpec& config, const core::RunStats& stats) {

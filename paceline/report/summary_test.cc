@@ -204,7 +204,7 @@ TEST(SummaryTest, TheSpeedUpIsAFactOnlyForExactSteps) {
             "at most 1.20 times as fast as the fastest machine alone");
 
   stats.split = {
-      .mode = protocol::Mode::Exact, .speedup = 1.5, .units = 8, .samples = 8, .owed = 3};
+      .mode = protocol::Mode::Exact, .speedup = 1.5, .units = 8, .samples = 8, .backlog = 3};
   stats.workers = {{.share = 6, .applied = {.samples = 70}},
                    {.share = 2, .applied = {.samples = 30}},
                    {.state = core::WorkerStats::State::SitsOut}};

@@ -190,7 +190,7 @@ void RunProcess::make_driver(Effects effects) {
   options.link_timeout = from_seconds(config_.cluster.lost_after);
   // An aggregator never learns the model's size, and gets only small buckets.
   if (self_.role == Role::Server && config_.is_lockstep()) {
-    options.limits.payload_bytes = protocol::kMaxPieceFloats * sizeof(float);
+    options.limits.payload_bytes = protocol::kMaxBucketFloats * sizeof(float);
     options.max_queued_bytes = core::lockstep::kMaxWindow * options.limits.payload_bytes;
   }
   effects.log = [this](core::Level level, const std::string& text) { log(level, text); };

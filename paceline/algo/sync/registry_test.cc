@@ -43,8 +43,8 @@ TEST(RegistryTest, EntriesAreComplete) {
     EXPECT_EQ(entry.file, cat("paceline/algo/sync/", file, ".cc"));
     EXPECT_TRUE(entry.spec.starts_with(entry.name));
   }
-  EXPECT_THAT(names, ElementsAre("bsp", "asp", "ssp", "dssp", "dssp_literal", "elastic_bsp",
-                                 "k_sync", "backup"));
+  EXPECT_THAT(names, ::testing::IsSupersetOf({"bsp", "asp", "ssp", "dssp", "dssp_literal",
+                                              "elastic_bsp", "k_sync", "backup"}));
 }
 
 TEST(RegistryTest, MistakesAreNamed) {

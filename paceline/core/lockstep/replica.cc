@@ -100,14 +100,14 @@ nlohmann::json start_of(const protocol::Enroll& script) {
 Checkpoint to_checkpoint(const Replica& replica, const protocol::Enroll& script,
                          std::uint64_t seed) {
   const protocol::Position& position = replica.position;
-  nlohmann::json owed = nlohmann::json::array();
+  nlohmann::json backlog = nlohmann::json::array();
   for (const protocol::Range& range : gaps(position.trained, position.step * script.units)) {
-    owed.push_back({range.begin, range.count});
+    backlog.push_back({range.begin, range.count});
   }
   nlohmann::json start = start_of(script);
   start.update({{"epoch", position.epoch},
                 {"units", script.units},
-                {"owed", std::move(owed)},
+                {"backlog", std::move(backlog)},
                 {"has_optimizer", replica.has_optimizer},
                 {"is_exact", position.is_exact}});
   Ranges steps;
@@ -137,7 +137,7 @@ Result<Replica> from_checkpoint(const Checkpoint& checkpoint, const protocol::En
   const auto has = [&](const char* key) { return start.is_object() && start.contains(key); };
   const auto damaged = fail(Code::Corruption, "the checkpoint does not say where the run stands",
                             "delete it, so that the run takes the one before");
-  if (!has("epoch") || !has("units") || !has("owed") || !has("is_exact")) return damaged;
+  if (!has("epoch") || !has("units") || !has("backlog") || !has("is_exact")) return damaged;
   if (!start["epoch"].is_number_unsigned() || checkpoint.version > protocol::kMaxSteps) {
     return damaged;
   }
@@ -159,14 +159,15 @@ Result<Replica> from_checkpoint(const Checkpoint& checkpoint, const protocol::En
                   .state = checkpoint.optimizer,
                   .has_optimizer = !has("has_optimizer") || start["has_optimizer"] == true};
   add(replica.position.trained, {0, checkpoint.version * script.units});
-  for (const auto& owed : start["owed"]) {
+  for (const auto& backlog : start["backlog"]) {
     const auto is_position = [](const auto& value) {
       return value.is_number_unsigned() && value <= protocol::kMaxSamples;
     };
-    if (!owed.is_array() || owed.size() != 2 || !std::ranges::all_of(owed, is_position)) {
+    if (!backlog.is_array() || backlog.size() != 2 || !std::ranges::all_of(backlog, is_position)) {
       return damaged;
     }
-    remove(replica.position.trained, {owed[0].get<std::uint64_t>(), owed[1].get<std::uint64_t>()});
+    remove(replica.position.trained,
+           {backlog[0].get<std::uint64_t>(), backlog[1].get<std::uint64_t>()});
   }
   // The checkpoint's own payload may map a file, and part_of() would copy it to memory.
   const std::uint64_t bytes = model_bytes_of(script);

@@ -28,7 +28,7 @@ TEST(Ranges, AgreeWithABitset) {
   }
 }
 
-TEST(Replica, ACheckpointKeepsWhatIsOwedAndRefusesAnotherBatch) {
+TEST(Replica, ACheckpointKeepsTheBacklogAndRefusesAnotherBatch) {
   protocol::Enroll script{.tensors = {{.name = "w", .shape = {2}}}, .units = 8, .epoch_steps = 5};
   const MutablePayload model = HeapPool().take(2 * sizeof(float));
   floats(model)[0] = floats(model)[1] = 7;

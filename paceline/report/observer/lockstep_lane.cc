@@ -9,9 +9,10 @@
 namespace paceline::report {
 namespace {
 
-// A worker computes while it has a round. In an exchange it sends until its last piece has arrived,
-// waits for the others until the Commit, and then receives the rest of the mean. Its Report says
-// how long the whole exchange took. With local steps the next round runs over the exchange.
+// A worker computes while it has a round. In an exchange it sends until its last bucket has
+// arrived, waits for the others until the Commit, and then receives the rest of the mean. Its
+// Report says how long the whole exchange took. With local steps the next round runs over the
+// exchange.
 //
 // In a spread exchange a worker waits from its own Offer to the last one, and sends from then on.
 //
@@ -54,8 +55,8 @@ class LockstepLane final : public Lane {
 
   void on_received(Time now, const protocol::Message& message, std::uint32_t /*servers*/) override {
     if (!is_present()) return;
-    if (const auto* piece = std::get_if<protocol::Piece>(&message)) {
-      note(now, piece->exchange, piece->index == 0 || piece->index == core::lockstep::kCodeWord);
+    if (const auto* bucket = std::get_if<protocol::Bucket>(&message)) {
+      note(now, bucket->exchange, bucket->index == 0 || bucket->index == core::lockstep::kCodeWord);
     } else if (const auto* offer = std::get_if<protocol::Offer>(&message)) {
       note(now, offer->exchange, true);
       if (exchange_ && exchange_->id == offer->exchange) exchange_->is_spread = true;
@@ -69,7 +70,7 @@ class LockstepLane final : public Lane {
     }
   }
 
-  // Pieces travel during the backward pass, and a small model has only one. So the last step says
+  // Buckets travel during the backward pass, and a small model has only one. So the last step says
   // best when the computation ends.
   void guess(Time now) override {
     if (detour_) return;
@@ -99,7 +100,7 @@ class LockstepLane final : public Lane {
     protocol::ExchangeId id;
     bool is_merge = false;
     Time first{};                        // Latest time at which the worker began to send.
-    std::optional<Time> arrived = {};    // Arrival of the worker's last piece.
+    std::optional<Time> arrived = {};    // Arrival of the worker's last bucket.
     std::optional<Time> committed = {};  // Arrival of the last Offer, if it is spread.
     bool is_spread = false;
   };
@@ -152,7 +153,7 @@ class LockstepLane final : public Lane {
     return ended < now ? std::optional(next->number) : std::nullopt;
   }
 
-  void note(Time now, const protocol::ExchangeId& id, bool is_last_piece) {
+  void note(Time now, const protocol::ExchangeId& id, bool is_last_bucket) {
     const auto round = std::ranges::find(rounds_, id.round, &Round::number);
     if (round == rounds_.end()) return;
     if (exchange_ && exchange_->id != id) {  // A step may have several exchanges.
@@ -163,7 +164,7 @@ class LockstepLane final : public Lane {
       exchange_.reset();
     }
     if (!exchange_) exchange_ = {id, core::lockstep::merges(round->mode), now};
-    if (is_last_piece && !exchange_->arrived) exchange_->arrived = now;
+    if (is_last_bucket && !exchange_->arrived) exchange_->arrived = now;
   }
 
   void take(Time now, const protocol::Commit& commit) {

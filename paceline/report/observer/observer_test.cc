@@ -74,7 +74,7 @@ class ObserverTest : public testing::Test {
     for (const Time end = now_ + time; now_ < end; look()) {
       say(1, protocol::Assign{.round = ++round_, .mode = protocol::Mode::Exact});
       now_ += 1s - sending / 2;
-      hear(1, protocol::Piece{.exchange = {round_, 0}});
+      hear(1, protocol::Bucket{.exchange = {round_, 0}});
       say(1, protocol::Commit{.exchange = {round_, 0}});
       now_ += sending / 2;
       hear(0, protocol::Ping{});

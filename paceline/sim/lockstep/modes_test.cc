@@ -122,16 +122,16 @@ struct Modes : ::testing::TestWithParam<std::uint32_t> {
     return run(setup, learner, {.tap = watch});
   }
 
-  // One weight in each of worker 1's pieces is huge, in the first attempts of the fifth round.
+  // One weight in each of worker 1's buckets is huge, in the first attempts of the fifth round.
   void corrupt_attempts(std::uint32_t attempts) {
     setup.corrupt = [this, attempts](NodeId from, core::Send& send) {
-      const auto* piece = std::get_if<protocol::Piece>(&send.message);
-      if (piece == nullptr || from != worker_node({1})) return;
-      if (piece->exchange.round != 5 || piece->attempt >= attempts) return;
-      std::vector<float> values(piece->format.floats);
-      core::lockstep::unpack(piece->format, send.payload, values);
-      if (values.size() > piece->format.lossless) values[piece->format.lossless] = 1000;
-      send.payload = core::lockstep::pack(piece->format, values, pool);
+      const auto* bucket = std::get_if<protocol::Bucket>(&send.message);
+      if (bucket == nullptr || from != worker_node({1})) return;
+      if (bucket->exchange.round != 5 || bucket->attempt >= attempts) return;
+      std::vector<float> values(bucket->format.floats);
+      core::lockstep::unpack(bucket->format, send.payload, values);
+      if (values.size() > bucket->format.lossless) values[bucket->format.lossless] = 1000;
+      send.payload = core::lockstep::pack(bucket->format, values, pool);
     };
   }
 

@@ -187,7 +187,7 @@ void Script::begin_phase() {
                       : protocol::ScriptPhase{.growth = 1};
   script_.phase.step = step;
   script_.phase.epoch = loop_.epoch;
-  // Nobody can train what is owed when a script ends a training without notice.
+  // Nobody can train the backlog when a script ends a training without notice.
   if (setup_.second_phase->is_new_training && program_.breaks_after > 0)
     learner_.skipped(
         core::lockstep::gaps(worker_.script().position.trained, step * program_.units));

@@ -35,7 +35,7 @@ using core::lockstep::Worker;
 using nlohmann::json;
 
 constexpr auto kLongestWait = std::chrono::milliseconds(100);
-// The first pieces of a large gradient travel while the worker packs the others.
+// The first buckets of a large gradient travel while the worker packs the others.
 constexpr std::size_t kFloatsAtOnce = std::size_t{1} << 20U;
 
 // Throws if the description is wrong.

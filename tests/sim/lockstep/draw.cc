@@ -98,7 +98,7 @@ class SetupDrawer {
     program.skips_alone = program.skips_every > 0 && one_in(2);
     if (one_in(2)) program.validation = from_seconds(scale(0.001, 25));
     if (!one_in(4)) program.copy = from_seconds(scale(1e-5, 0.03));
-    if (one_in(25) && program.steps < 20) program.padding = 70'000;  // It travels in three pieces.
+    if (one_in(25) && program.steps < 20) program.padding = 70'000;  // It travels in three buckets.
     if (setup_.cluster.seed % 7 < 2) program.validates_every = 2 + setup_.cluster.seed % 11;
   }
 

@@ -103,7 +103,7 @@ std::string Promises::check_end(const Outcome& outcome) const {
   if (only_stalls && !(outcome.stats.failures.empty() && outcome.stats.alerts.empty()))
     return "promise 11: a run without faults has a failure or an alert";
   const bool loses_nothing = loses_nobody() && !may_drop_pushes();
-  // Nobody can train what is owed when a script ends without notice.
+  // Nobody can train the backlog when a script ends without notice.
   const bool ends_early =
       program.breaks_after > 0 || (program.epoch_steps == 0 && !program.names_last_step);
   // That includes the local steps of a straggler. The run must then say so.

@@ -31,7 +31,8 @@ std::string SyncChecker::check(const core::ps::DecisionLine& line) {
   } else if (wrong.empty() && name_ == "elastic_bsp") {
     wrong = check_elastic(line);
   } else if (wrong.empty()) {
-    wrong = check_gap(line);
+    const bool has_gap = name_ == "asp" || name_.find("ssp") != std::string::npos;
+    wrong = has_gap ? check_gap(line) : "SyncChecker has no rule for this policy yet";
   }
   if (wrong.empty()) wrong = check_cancel(line.decision);
   if (!wrong.empty()) return cat("promise 1 (sync, ", name_, "): ", wrong);

@@ -17,7 +17,7 @@ std::vector<Machine> AllReduce::machines() const {
     // A worker without a share is never late, but its aggregator freezes with its host.
     const bool is_frozen = !job_.plan.shares.contains(worker) &&
                            run_.liveness.is_quiet(worker, layout_.size() * sizeof(float));
-    if (!is_frozen && run_.roster.at(worker).standing != Standing::Late) continue;
+    if (!is_frozen && run_.roster.at(worker).state != MemberState::Late) continue;
     for (Machine& machine : all) {
       if (!machine.is_local && worker.value - machine.first_worker < machine.workers)
         machine.servers.clear();
@@ -64,30 +64,30 @@ const ScriptCode& AllReduce::use_code(Round& round) {
 
 // ---- what the workers send ----
 
-bool AllReduce::take(WorkerId worker, const protocol::Piece& piece, const Payload& payload) {
-  if (piece.index == kCodeWord) count_push(worker, piece.vote, size_of(payload));
-  Round* const round = open_.find(worker, piece.exchange);
+bool AllReduce::take(WorkerId worker, const protocol::Bucket& bucket, const Payload& payload) {
+  if (bucket.index == kCodeWord) count_push(worker, bucket.vote, size_of(payload));
+  Round* const round = open_.find(worker, bucket.exchange);
   if (round == nullptr) return true;
   const protocol::Assign& assign = round->assign;
-  if (piece.exchange.index > round->committed) return false;
-  if (piece.index == kCodeWord) return take_word(worker, *round, piece, payload);
-  if (piece.index >= round->layout.pieces() || round->exchange.reducer) return false;
-  // A new attempt repeats the last piece, and the first copy has served as the offer.
+  if (bucket.exchange.index > round->committed) return false;
+  if (bucket.index == kCodeWord) return take_word(worker, *round, bucket, payload);
+  if (bucket.index >= round->layout.buckets() || round->exchange.reducer) return false;
+  // A new attempt repeats the last bucket, and the first copy has served as the offer.
   const bool is_offer =
-      piece.index == 0 && !is_spread(assign.route) && !round->exchange.vectors.contains(worker);
-  if (is_offer && !take(worker, offer_of(piece))) return false;
-  if (piece.attempt != assign.route.attempt) return true;
-  if (piece.workers != assign.route.workers ||
-      piece.format != round->layout.format(piece.index, assign.encoding.compression)) {
+      bucket.index == 0 && !is_spread(assign.route) && !round->exchange.vectors.contains(worker);
+  if (is_offer && !take(worker, offer_of(bucket))) return false;
+  if (bucket.attempt != assign.route.attempt) return true;
+  if (bucket.workers != assign.route.workers ||
+      bucket.format != round->layout.format(bucket.index, assign.encoding.compression)) {
     return false;
   }
-  if (piece.is_closing) round->expect_closing();
+  if (bucket.is_closing) round->expect_closing();
   Payload mean;
-  const Averager::Taken taken = averager_.take(worker, piece, payload, &mean);
-  if (mean && round->witness) round->exchange.means[piece.index] = mean;
+  const Averager::Taken taken = averager_.take(worker, bucket, payload, &mean);
+  if (mean && round->forwarder) round->exchange.means[bucket.index] = mean;
   if (mean && round->measures_mean) {
     float& largest = round->exchange.largest_mean;
-    largest = std::max(largest, magnitude_of(piece.format, mean).largest);
+    largest = std::max(largest, magnitude_of(bucket.format, mean).largest);
   }
   if (taken == Averager::Taken::Averaged) ++round->exchange.averaged;
   return taken != Averager::Taken::Broken;
@@ -109,12 +109,12 @@ bool AllReduce::add_vector(WorkerId worker, Round& round, const protocol::Offer&
   return round.exchange.vectors.try_emplace(worker, vector).second;
 }
 
-// The witness passes the means on before it says that it has gathered them.
+// The forwarder passes the means on before it says that it has gathered them.
 bool AllReduce::take(WorkerId worker, const protocol::Mean& mean, const Payload& payload) {
   Round* const round = open_.find(worker, mean.exchange);
-  if (round == nullptr || round->witness != worker || mean.attempt != round->assign.route.attempt)
+  if (round == nullptr || round->forwarder != worker || mean.attempt != round->assign.route.attempt)
     return true;
-  if (!is_spread(round->assign.route) || mean.index >= round->layout.pieces() ||
+  if (!is_spread(round->assign.route) || mean.index >= round->layout.buckets() ||
       !fits(round->layout.format(mean.index, round->assign.encoding.compression), payload)) {
     return false;
   }
@@ -122,7 +122,7 @@ bool AllReduce::take(WorkerId worker, const protocol::Mean& mean, const Payload&
   return true;
 }
 
-bool AllReduce::take_word(WorkerId worker, Round& round, const protocol::Piece& piece,
+bool AllReduce::take_word(WorkerId worker, Round& round, const protocol::Bucket& bucket,
                           const Payload& word) {
   Round::Exchange& exchange = round.exchange;
   if (round.assign.coding.spec.empty()) return false;
@@ -135,7 +135,7 @@ bool AllReduce::take_word(WorkerId worker, Round& round, const protocol::Piece& 
       if (share.state != Round::State::Working) exchange.reducer->drop(member);
     }
   }
-  return add_vector(worker, round, offer_of(piece), word);
+  return add_vector(worker, round, offer_of(bucket), word);
 }
 
 void AllReduce::count_push(WorkerId worker, const protocol::Vote& vote, std::uint64_t bytes) {
@@ -221,9 +221,9 @@ void AllReduce::reroute(Round& round) {
 
 // Plain vectors wait for each other. A code word waits only while there is nothing to compare it
 // with.
-std::vector<Guard::Push> AllReduce::unscreened(const Round& round, bool has_history) const {
+std::vector<GradientGuard::Push> AllReduce::unscreened(const Round& round, bool has_history) const {
   const Round::Exchange& exchange = round.exchange;
-  std::vector<Guard::Push> pushes;
+  std::vector<GradientGuard::Push> pushes;
   double weight = 0;
   for (const auto& [worker, vector] : exchange.vectors) {
     has_history = has_history || vector.is_screened;
@@ -235,16 +235,16 @@ std::vector<Guard::Push> AllReduce::unscreened(const Round& round, bool has_hist
   const bool can_compare = exchange.reducer && (has_history || pushes.size() > 1);
   if (pushes.size() < round.count(Round::State::Working) && !can_compare) return {};
   if (exchange.reducer) weight = static_cast<double>(round.shares.size());
-  for (Guard::Push& push : pushes) push.share = weight > 0 ? push.share / weight : 0;
+  for (GradientGuard::Push& push : pushes) push.share = weight > 0 ? push.share / weight : 0;
   return pushes;
 }
 
-void AllReduce::accept(Round& round, std::span<const Guard::Push> screened) {
-  for (const Guard::Push& push : screened) {
+void AllReduce::accept(Round& round, std::span<const GradientGuard::Push> screened) {
+  for (const GradientGuard::Push& push : screened) {
     Round::Vector& vector = round.exchange.vectors[push.worker];
     vector.is_screened = true;
     if (!round.exchange.reducer || !round.is_working(push.worker)) continue;
-    const protocol::Piece head{.exchange = vector.offer.exchange, .index = kCodeWord};
+    const protocol::Bucket head{.exchange = vector.offer.exchange, .index = kCodeWord};
     if (!round.exchange.reducer->take(push.worker, head, std::exchange(vector.word, nullptr)))
       open_.drop(push.worker, round.assign.round);
   }
@@ -261,7 +261,7 @@ std::optional<AllReduce::Result> AllReduce::decode(Round& round) {
   for (const auto& [index, payload] : means) {
     run_.metrics.count_pull(round.count(Round::State::Working) * size_of(payload));
     round.tell_all(run_.out, protocol::Mean{{round.assign.round, round.committed}, index}, payload);
-    if (round.witness) round.exchange.means[index] = payload;
+    if (round.forwarder) round.exchange.means[index] = payload;
   }
   return result;
 }
@@ -291,13 +291,13 @@ std::optional<AllReduce::Result> AllReduce::advance(Round& round) {
   const bool is_unseen = is_spread(route) || (route.group != 0 && exchange.averaged == 0);
   if (is_unseen && !exchange.offered) exchange.offered = run_.out.now();
   // The coordinator's own means go before the Commit, on the same links.
-  if (is_unseen ? !have_gathered : exchange.averaged < round.layout.pieces()) return std::nullopt;
+  if (is_unseen ? !have_gathered : exchange.averaged < round.layout.buckets()) return std::nullopt;
   if (is_unseen && route.group != 0) groups_.committed();
   if (result.weight == 0) return result;  // A mere vote has no vector.
   // Only the means show the true size of a sparse message.
   std::uint64_t bytes = 0;
   for (const auto& [index, mean] : exchange.means) {
-    const PieceFormat format = round.layout.format(index, round.assign.encoding.compression);
+    const BucketFormat format = round.layout.format(index, round.assign.encoding.compression);
     bytes += size_of(mean) / summands_of(format, mean).size();
   }
   if (!round.assign.ranks.empty()) bytes = round.layout.size() * sizeof(float);

@@ -32,11 +32,11 @@ class AllReduce {
   // With `needs_means`, the coordinator must be able to see the means.
   void route(Round& round, std::span<const Candidate> workers, bool needs_means);
   const ScriptCode& use_code(Round& round);  // The vectors travel under the plan's code.
-  // Whether the coordinator sees the means only if a witness passes them on.
+  // Whether the coordinator sees the means only if a forwarder passes them on.
   static bool needs_forwarding(const Round& round) { return !round.assign.route.owners.empty(); }
 
   // False: the message does not fit, so its sender is broken.
-  bool take(WorkerId worker, const protocol::Piece& piece, const Payload& payload);
+  bool take(WorkerId worker, const protocol::Bucket& bucket, const Payload& payload);
   bool take(WorkerId worker, const protocol::Mean& mean, const Payload& payload);
   bool take(WorkerId worker, const protocol::Offer& offer, const Payload& = {});
   void take(WorkerId worker, const protocol::Gathered& gathered);
@@ -46,14 +46,15 @@ class AllReduce {
   void forget(WorkerId worker);
 
   // Returns the vectors that the guard should compare now. accept() takes them back.
-  std::vector<Guard::Push> unscreened(const Round& round, bool has_history) const;
-  void accept(Round& round, std::span<const Guard::Push> screened);
+  std::vector<GradientGuard::Push> unscreened(const Round& round, bool has_history) const;
+  void accept(Round& round, std::span<const GradientGuard::Push> screened);
   bool needs_everybody(const Round& round) const;  // An exchange without redundancy is under way.
   std::optional<Result> advance(Round& round);     // Null until the exchange is over.
   void repeat(Round& round, const std::string& why);  // The next attempt trusts no aggregator.
 
  private:
-  bool take_word(WorkerId worker, Round& round, const protocol::Piece& piece, const Payload& word);
+  bool take_word(WorkerId worker, Round& round, const protocol::Bucket& bucket,
+                 const Payload& word);
   bool add_vector(WorkerId worker, Round& round, const protocol::Offer& offer, Payload word);
   std::optional<Result> decode(Round& round);
   void count_push(WorkerId worker, const protocol::Vote& vote, std::uint64_t bytes);

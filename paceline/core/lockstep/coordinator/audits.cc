@@ -98,7 +98,7 @@ std::vector<protocol::Finding> Audits::follow(Ruling ruling) {
     return {};
   }
   if (ruling.next == Ruling::Next::End) {
-    is_owed_ = is_apart();  // Such an audit has compared no two workers.
+    is_required_ = is_apart();  // Such an audit has compared no two workers.
     schedule_.end(std::max(run_.progress.step(), steps_.begin + 1), run_.out.now());
   }
   attempt_.reset();
@@ -120,7 +120,7 @@ bool Audits::can_compare() const {
 
 bool Audits::is_due(const Plan& plan, std::uint64_t step) const {
   if (!shares_steps(plan) || !exchanges_gradients(plan.mode)) return false;
-  if (!(can_compare() && is_owed_) && !is_scheduled(plan, step)) return false;
+  if (!(can_compare() && is_required_) && !is_scheduled(plan, step)) return false;
   return fastest(plan).has_value();
 }
 
@@ -169,8 +169,8 @@ std::optional<Plan> Audits::plan(std::span<const Candidate> candidates) const {
 std::optional<WorkerId> Audits::fastest(const Plan& plan) const {
   std::optional<std::pair<double, WorkerId>> best;
   for (const auto& [worker, share] : plan.shares) {
-    const Presence* const presence = run_.roster.find(worker);
-    if (presence == nullptr || !holds_batch(presence->script)) continue;
+    const Member* const member = run_.roster.find(worker);
+    if (member == nullptr || !holds_batch(member->script)) continue;
     const std::optional<sync::StepTime> time = run_.step_times.of(worker);
     const double speed = time ? static_cast<double>(share) / time->of(share) : 1e-9;
     const double merit = speed * (worker == run_.roster.main() ? kMainBonus : 1);
@@ -208,7 +208,7 @@ bool Audits::is_intact(std::uint64_t step) const {
 void Audits::begin(AuditTeam team, std::uint64_t step) {
   attempt_.emplace(run_.roster.next_round(), std::move(team), judge_.is_noisy());
   steps_ = {step, 0};
-  is_owed_ = true;
+  is_required_ = true;
   schedule_.start_at(step);
   schedule_.begin(run_.out.now());
 }
@@ -220,7 +220,7 @@ std::optional<WholeStep> Audits::next_round(std::uint64_t step, bool is_at_barri
   schedule_.start_at(step);
   const std::optional<WorkerId> trainer = fastest(plan);
   if (!job_.script.auditing.is_possible) stats_.doubt = judge_.give_up(kOutOfSight).doubt;
-  if (!trainer && can_compare() && is_owed_) stats_.doubt = judge_.give_up(kTooLarge).doubt;
+  if (!trainer && can_compare() && is_required_) stats_.doubt = judge_.give_up(kTooLarge).doubt;
   if (!trainer || plan.mode == protocol::Mode::Coded) return std::nullopt;
   if (merges(plan.mode) || !can_compare()) {
     // Such a step only serves the stopwatch, and a short run would feel more than one.
@@ -235,7 +235,7 @@ std::optional<WholeStep> Audits::next_round(std::uint64_t step, bool is_at_barri
   if (attempt_ && !is_intact(step)) {
     restart();
     follow(judge_.retry("its workers were late again and again"));
-    if (!is_owed_) return WholeStep{*trainer};
+    if (!is_required_) return WholeStep{*trainer};
   }
   if (!attempt_) begin(team_of(plan, *trainer), step);
   ++steps_.count;
@@ -312,9 +312,9 @@ bool Audits::holds_barrier(std::uint64_t step) {
   const Duration spread = (now - apart_.began) / (attempt_->team().rehearses ? 4 : 1);
   if (!apart_.deadline) apart_.deadline = now + spread + patience;
   const auto is_awaited = [&](WorkerId worker) {
-    const Presence& presence = run_.roster.at(worker);
-    return presence.is_willing() &&
-           (is_busy(worker) || presence.report->epoch + 1 < run_.progress.loop().epoch);
+    const Member& member = run_.roster.at(worker);
+    return member.is_willing() &&
+           (is_busy(worker) || member.report->epoch + 1 < run_.progress.loop().epoch);
   };
   apart_.is_over = now >= *apart_.deadline || std::ranges::none_of(apart_.level, is_awaited);
   return !apart_.is_over;

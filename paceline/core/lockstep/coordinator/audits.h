@@ -88,7 +88,7 @@ class Audits {
   protocol::Range steps_;  // The attempt's steps so far.
   Apart apart_;
   bool has_shared_ = false;
-  bool is_owed_ = true;  // No step with gradients may be shared before the next audit.
+  bool is_required_ = true;  // No step with gradients may be shared before the next audit.
 };
 
 }  // namespace paceline::core::lockstep

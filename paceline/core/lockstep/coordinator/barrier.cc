@@ -28,27 +28,27 @@ void Barrier::advance() {
 }
 
 void Barrier::update(BarrierView& view) const {
-  std::optional<Lead>& lead = view.lead;
+  std::optional<BestReplica>& best = view.best;
   if (view.stage == BarrierView::Stage::Replica)
-    lead = find_lead(run_.roster, job_.plan, snapshots_.replica());
-  view.copies = {lead && snapshots_.covers(lead->position), snapshots_.is_fetching(),
-                 recovery_.transfers.find_spare(lead ? count_of(lead->position.trained) : 0)};
+    best = find_best_replica(run_.roster, job_.plan, snapshots_.replica());
+  view.copies = {best && snapshots_.covers(best->position), snapshots_.is_fetching(),
+                 replication_.transfers.find_spare(best ? count_of(best->position.trained) : 0)};
   if (view.stage < BarrierView::Stage::Main) return;
   view.sync_step = sync_step();
-  view.main_needs = sync_points_.need(lead->position, is_epoch_over(view));
+  view.main_needs = sync_points_.need(best->position, is_epoch_over(view));
   BarrierView::Followers& followers = view.followers = {};
-  for (const auto& [worker, presence] : run_.roster.all()) {
-    if (!presence.report) continue;
-    if (presence.standing == Standing::Follows) {
-      if (recovery_.replay.is_near(worker)) followers.near.insert(worker);
+  for (const auto& [worker, member] : run_.roster.all()) {
+    if (!member.report) continue;
+    if (member.state == MemberState::Follows) {
+      if (replication_.replay.is_near(worker)) followers.near.insert(worker);
     } else {
-      if (recovery_.replay.can_follow(worker)) followers.possible.insert(worker);
-      if (lead->worker && !scheduler_.audits().is_level(worker, lead->position.step) &&
-          recovery_.joiners.can_join(worker, *lead->worker))
+      if (replication_.replay.can_follow(worker)) followers.possible.insert(worker);
+      if (best->worker && !scheduler_.audits().is_level(worker, best->position.step) &&
+          replication_.joiners.can_join(worker, *best->worker))
         followers.joiners.insert(worker);
     }
     if (worker == run_.roster.main())
-      followers.is_main_out_of_room = recovery_.replay.is_out_of_room(worker);
+      followers.is_main_out_of_room = replication_.replay.is_out_of_room(worker);
   }
 }
 
@@ -58,7 +58,7 @@ bool Barrier::perform(const BarrierAction& action, BarrierView& view) {
   const auto worker = [&] { return *action.workers.begin(); };
   // The script must give its snapshot before it leaves its loop.
   if (action.kind == Kind::EndEpoch && !action.workers.empty() && snapshots_.is_cheap() &&
-      !outlasts_main_script(*view.lead))
+      !outlasts_main_script(*view.best))
     snapshots_.fetch(worker());
   run_.roster.tell(action.epoch_ends);
   switch (action.kind) {
@@ -66,7 +66,7 @@ bool Barrier::perform(const BarrierAction& action, BarrierView& view) {
       accept(view);
       return true;
     case Kind::Complete:
-      complete(*view.lead);
+      complete(*view.best);
       return true;
     case Kind::Fetch:
       snapshots_.fetch(worker());
@@ -80,8 +80,8 @@ bool Barrier::perform(const BarrierAction& action, BarrierView& view) {
       // The main script may wait until the status shows all other workers as out.
       for (const WorkerId id : action.workers) run_.metrics.set_state(id, Metrics::State::Out);
       view.stage = Stage::Replica;
-      if (view.lead->worker && !run_.roster.find(*view.lead->worker)) return true;  // It has left.
-      run_.progress.enter(view.loop.value_or(Loop{view.lead->position.epoch}));
+      if (view.best->worker && !run_.roster.find(*view.best->worker)) return true;  // It has left.
+      run_.progress.enter(view.loop.value_or(Loop{view.best->position.epoch}));
       view.stage = Stage::Main;
       return true;
     case Kind::Follow:
@@ -89,7 +89,7 @@ bool Barrier::perform(const BarrierAction& action, BarrierView& view) {
       view.stage = std::min(view.stage, Stage::Plan);  // The others need a plan without it.
       return true;
     case Kind::Join:
-      catch_up_.join(worker(), *view.lead->worker);
+      catch_up_.join(worker(), *view.best->worker);
       view.stage = Stage::Plan;
       return true;
     case Kind::Proceed:
@@ -97,7 +97,7 @@ bool Barrier::perform(const BarrierAction& action, BarrierView& view) {
       view.stage = Stage::Plan;
       return true;
     case Kind::Propose:
-      view.proposal = scheduler_.propose(*view.lead);
+      view.proposal = scheduler_.propose(*view.best);
       view.stage = Stage::Start;
       return true;
     default:
@@ -116,27 +116,27 @@ void Barrier::conclude(const BarrierAction& action, const BarrierView& view) {
     case Kind::Recall:
       return catch_up_.recall(action.workers);
     case Kind::FetchSpare:
-      return recovery_.transfers.recover(view.copies.spare);
+      return replication_.transfers.recover(view.copies.spare);
     case Kind::Restart:
       return restart(action.workers);
     case Kind::Revive:
       scheduler_.restart_with(std::nullopt);
       if (action.workers.empty()) return catch_up_.recall(away(run_.roster));
-      if (!fetch(*view.lead)) return;
+      if (!fetch(*view.best)) return;
       scheduler_.restart_with(worker());
-      run_.roster.apply(worker(), StandingEvent::Rejoin);
+      run_.roster.apply(worker(), MemberEvent::Rejoin);
       catch_up_.restore(worker(), *snapshots_.replica());
       return;
     case Kind::ServeMain:
       run_.findings.take_if_any(sync_points_.note(view.main_needs));
       [[fallthrough]];
     case Kind::Restore:
-      if (!action.workers.empty() && fetch(*view.lead))
+      if (!action.workers.empty() && fetch(*view.best))
         catch_up_.restore(worker(), *snapshots_.replica());
       return;
-    case Kind::Publish:
-      scheduler_.adopt(*view.proposal->publication, view.proposal->candidates);
-      begin_rounds(view.lead->position);
+    case Kind::Broadcast:
+      scheduler_.adopt(*view.proposal->broadcast, view.proposal->candidates);
+      begin_rounds(view.best->position);
       return rounds_.drain();
     case Kind::Begin:
       return begin(action, view);
@@ -146,37 +146,37 @@ void Barrier::conclude(const BarrierAction& action, const BarrierView& view) {
 }
 
 void Barrier::accept(BarrierView& view) {
-  const Lead& lead = *view.lead;
-  recovery_.transfers.recover(std::nullopt);
-  if (lead.worker) run_.roster.heal(*lead.worker);  // Nothing better is left.
-  run_.move_to(lead.position);
-  run_.progress.count_owed(lead.position);
-  recovery_.journal.move_to(id_of(lead.position));
+  const BestReplica& best = *view.best;
+  replication_.transfers.recover(std::nullopt);
+  if (best.worker) run_.roster.heal(*best.worker);  // Nothing better is left.
+  run_.move_to(best.position);
+  run_.progress.count_backlog(best.position);
+  replication_.journal.move_to(id_of(best.position));
   view.loop = find_loop(view);
   view.stage = BarrierView::Stage::Departures;
 }
 
 // After its training the main script may change its model, or crash. True: another script stays
 // with the last replica, and could give it well within the time that a shutdown allows.
-bool Barrier::outlasts_main_script(const Lead& lead) const {
-  if (!job_.script.phase.lingers || lead.position.step != job_.script.last_step) return false;
+bool Barrier::outlasts_main_script(const BestReplica& best) const {
+  if (!job_.script.phase.lingers || best.position.step != job_.script.last_step) return false;
   const double bytes = kReplicaOverModel * static_cast<double>(snapshots_.model_bytes());
   return std::ranges::any_of(run_.roster.present(), [&](WorkerId id) {
-    return id != run_.roster.main() && run_.roster.at(id).has_weights(lead.position) &&
+    return id != run_.roster.main() && run_.roster.at(id).has_weights(best.position) &&
            run_.links.of(id).seconds(bytes) < to_seconds(run_.options.timeouts.save) / 4;
   });
 }
 
 // The scripts that trained have ended. Their processes stay until the model is saved, so the run
 // does not know their exit codes.
-void Barrier::complete(const Lead& lead) {
+void Barrier::complete(const BestReplica& best) {
   ends_.is_complete = true;
-  const Presence* const main = run_.roster.find(run_.roster.main());
-  if (main == nullptr || !main->is_willing() || main->standing != Standing::Current) return;
-  if (lead.position.step >= sync_step()) return;
+  const Member* const main = run_.roster.find(run_.roster.main());
+  if (main == nullptr || !main->is_willing() || main->state != MemberState::Current) return;
+  if (best.position.step >= sync_step()) return;
   run_.findings.take(
       {protocol::Finding::Effect::Unchecked, "ended_without_main",
-       cat("another worker's script has ended the training at step ", lead.position.step,
+       cat("another worker's script has ended the training at step ", best.position.step,
            ", while the main worker sat out. If that is too early, see its log")});
 }
 
@@ -193,8 +193,8 @@ void Barrier::restart(const std::set<WorkerId>& workers) {
 
 void Barrier::begin(const BarrierAction& action, const BarrierView& view) {
   const Proposal& proposal = *view.proposal;
-  for (const WorkerId worker : action.workers) recovery_.merge_log.feed(worker, run_.out);
-  const Replica* const copy = action.workers.empty() ? nullptr : fetch_for(action, *view.lead);
+  for (const WorkerId worker : action.workers) replication_.merge_log.feed(worker, run_.out);
+  const Replica* const copy = action.workers.empty() ? nullptr : fetch_for(action, *view.best);
   if (!action.workers.empty() && copy == nullptr) return;
   scheduler_.adopt(*proposal.plan, proposal.candidates);
   for (const WorkerId worker : action.workers) {
@@ -206,44 +206,45 @@ void Barrier::begin(const BarrierAction& action, const BarrierView& view) {
   awaited_ = unsettled(run_.roster);
   if (!awaited_.empty() || !action.workers.empty()) return;
   for (const Candidate& worker : proposal.candidates)
-    run_.roster.apply(worker.id, StandingEvent::Rejoin);
+    run_.roster.apply(worker.id, MemberEvent::Rejoin);
   if (!run_.progress.has_begun()) {
     scheduler_.speedometer().begin(run_.out.now());
     run_.progress.begin(run_.out.now());
-    run_.out.log(Level::Info, cat("training begins at step ", view.lead->position.step));
+    run_.out.log(Level::Info, cat("training begins at step ", view.best->position.step));
   }
-  begin_rounds(view.lead->position);
+  begin_rounds(view.best->position);
 }
 
 void Barrier::begin_rounds(const protocol::Position& position) {
   for (const auto& [worker, share] : job_.plan.shares)
-    PACELINE_CHECK(run_.roster.at(worker).has_weights(position), "workers begin with the lead");
+    PACELINE_CHECK(run_.roster.at(worker).has_weights(position),
+                   "workers begin with the best replica");
   run_.findings.take_if_any(sync_points_.resume());
   scheduler_.begin_rounds(position, sync_step());
 }
 
-bool Barrier::fetch(const Lead& lead, Snapshots::Kind kind) {
-  if (!lead.worker || (snapshots_.replica() && snapshots_.replica()->position == lead.position))
+bool Barrier::fetch(const BestReplica& best, Snapshots::Kind kind) {
+  if (!best.worker || (snapshots_.replica() && snapshots_.replica()->position == best.position))
     return true;
-  snapshots_.fetch(*lead.worker, kind);
-  awaited_ = {*lead.worker};
+  snapshots_.fetch(*best.worker, kind);
+  awaited_ = {*best.worker};
   return false;
 }
 
 // Everybody waits for this. So it asks only for a brief snapshot if that may be enough.
-const Replica* Barrier::fetch_for(const BarrierAction& begin, const Lead& lead) {
-  const MergeLog& log = recovery_.merge_log;
+const Replica* Barrier::fetch_for(const BarrierAction& begin, const BestReplica& best) {
+  const MergeLog& log = replication_.merge_log;
   const std::optional<Replica>& brief = snapshots_.brief();
-  const bool has_brief = brief && brief->position == lead.position;
-  const std::uint64_t base = has_brief ? brief->base : lead.worker ? log.base_of(*lead.worker) : 0;
+  const bool has_brief = brief && brief->position == best.position;
+  const std::uint64_t base = has_brief ? brief->base : best.worker ? log.base_of(*best.worker) : 0;
   const auto needs_more = [&](WorkerId id) {
     return log.base_of(id) != base ||
-           !recovery_.transfers.keeps_optimizer(id, lead.position, begin.needs_optimizer);
+           !replication_.transfers.keeps_optimizer(id, best.position, begin.needs_optimizer);
   };
   if (base == 0 || std::ranges::any_of(begin.workers, needs_more))
-    return fetch(lead) ? &*snapshots_.replica() : nullptr;
+    return fetch(best) ? &*snapshots_.replica() : nullptr;
   if (has_brief) return &*brief;
-  return fetch(lead, Snapshots::Kind::Brief) ? &*snapshots_.replica() : nullptr;
+  return fetch(best, Snapshots::Kind::Brief) ? &*snapshots_.replica() : nullptr;
 }
 
 // The workers of the last plan have made all its steps, so no awaited worker has a better replica.
@@ -251,9 +252,9 @@ std::optional<Wait> Barrier::wait() const {
   if (awaited_.empty() || awaited_.contains(run_.roster.main())) return std::nullopt;
   Wait wait{.place = {run_.roster.last_round()}, .awaited = awaited_};
   for (const auto& [worker, share] : job_.plan.shares) {
-    const Presence* const presence = run_.roster.find(worker);
-    if (presence == nullptr || awaited_.contains(worker) || presence->has_left_loop()) continue;
-    if (presence->has_sound_replica() && presence->report->position.step >= run_.progress.step())
+    const Member* const member = run_.roster.find(worker);
+    if (member == nullptr || awaited_.contains(worker) || member->has_left_loop()) continue;
+    if (member->has_sound_replica() && member->report->position.step >= run_.progress.step())
       wait.ready[worker] = 0;
   }
   return wait;
@@ -270,18 +271,18 @@ bool Barrier::secure(bool is_patient, bool is_ok) {
   update(view);
   const BarrierAction action = decide(view);
   if (is_patient && action.kind == BarrierAction::Kind::Recall) return perform(action, view);
-  recovery_.transfers.recover(view.copies.spare);
+  replication_.transfers.recover(view.copies.spare);
   if (view.copies.spare) return false;
-  if (view.lead && !view.copies.has_lead) {
+  if (view.best && !view.copies.has_best) {
     using Kind = Snapshots::Kind;
-    const Lead source =
-        is_ok && is_patient ? *view.lead : find_prompt_source(run_.roster, *view.lead);
+    const BestReplica source =
+        is_ok && is_patient ? *view.best : find_prompt_source(run_.roster, *view.best);
     const bool is_complete = is_ok && is_result(run_.roster, source.position);
     if (!fetch(source, is_complete ? Kind::Result : Kind::Whole)) return false;
   }
   if (snapshots_.replica()) {
     run_.move_to(snapshots_.replica()->position);
-    run_.progress.count_owed(snapshots_.replica()->position);
+    run_.progress.count_backlog(snapshots_.replica()->position);
   }
   return is_settled || run_.roster.has_main_ended();
 }

@@ -17,8 +17,9 @@ namespace paceline::core::lockstep {
 // barrier.
 class Barrier {
  public:
-  Barrier(RunState& run, const Job& job, Recovery& recovery, Rounds& rounds, Scheduler& scheduler)
-      : run_(run), job_(job), recovery_(recovery), rounds_(rounds), scheduler_(scheduler) {}
+  Barrier(RunState& run, const Job& job, Replication& replication, Rounds& rounds,
+          Scheduler& scheduler)
+      : run_(run), job_(job), replication_(replication), rounds_(rounds), scheduler_(scheduler) {}
 
   const ScriptEnds& ends() const { return ends_; }
   std::uint64_t sync_step() const { return sync_points_.limit(); }
@@ -36,21 +37,21 @@ class Barrier {
   bool perform(const BarrierAction& action, BarrierView& view);  // False: the pass is over.
   void conclude(const BarrierAction& action, const BarrierView& view);
   void accept(BarrierView& view);
-  bool outlasts_main_script(const Lead& lead) const;
-  void complete(const Lead& lead);
+  bool outlasts_main_script(const BestReplica& best) const;
+  void complete(const BestReplica& best);
   void restart(const std::set<WorkerId>& workers);
   void begin(const BarrierAction& action, const BarrierView& view);
   void begin_rounds(const protocol::Position& position);
-  // These return false or null until the coordinator has the lead.
-  bool fetch(const Lead& lead, Snapshots::Kind kind = Snapshots::Kind::Whole);
-  const Replica* fetch_for(const BarrierAction& begin, const Lead& lead);
+  // These return false or null until the coordinator has the best replica.
+  bool fetch(const BestReplica& best, Snapshots::Kind kind = Snapshots::Kind::Whole);
+  const Replica* fetch_for(const BarrierAction& begin, const BestReplica& best);
 
   RunState& run_;
   const Job& job_;
-  Recovery& recovery_;
-  Snapshots& snapshots_ = recovery_.snapshots;
+  Replication& replication_;
+  Snapshots& snapshots_ = replication_.snapshots;
   Rounds& rounds_;
-  CatchUp catch_up_{run_, recovery_};
+  CatchUp catch_up_{run_, replication_};
   Scheduler& scheduler_;
   SyncPoints sync_points_{run_, job_};
   ScriptEnds ends_;

@@ -8,15 +8,15 @@ using namespace testing;
 
 class BarrierTest : public PartsTest {
  protected:
-  Recovery recovery{run, job, {run, job.script, std::nullopt}};
-  Rounds rounds{run, job, recovery};
-  Stragglers stragglers{run, job, recovery};
-  Scheduler scheduler{run, job, recovery, rounds, stragglers};
-  Barrier barrier{run, job, recovery, rounds, scheduler};
+  Replication replication{run, job, {run, job.script, std::nullopt}};
+  Rounds rounds{run, job, replication};
+  Stragglers stragglers{run, job, replication};
+  Scheduler scheduler{run, job, replication, rounds, stragglers};
+  Barrier barrier{run, job, replication, rounds, scheduler};
 };
 
 TEST_F(BarrierTest, AWorkerThatReportsRoundsAheadCannotHoldTheRun) {
-  const Replica copy{lead, payload_of(std::vector<float>(10))};
+  const Replica copy{best, payload_of(std::vector<float>(10))};
   run.options.choose = [&](auto&&...) { return job.plan; };
   Training training(run, job.script, copy);
   training.receive(kThird, at_step(4, ~std::uint64_t{0}));
@@ -45,8 +45,8 @@ TEST_F(BarrierTest, NoRoundBeginsUntilAllItsWorkersHaveTheSameWeights) {
   run.options.choose = [&](auto&&...) { return job.plan; };
   run.roster.take(kThird, at_step(4));
   barrier.advance();
-  ASSERT_TRUE(recovery.snapshots.take(kMain, {1, lead}));
-  recovery.snapshots.take(kMain, {1}, payload_of(std::vector<float>(10)));
+  ASSERT_TRUE(replication.snapshots.take(kMain, {1, best}));
+  replication.snapshots.take(kMain, {1}, payload_of(std::vector<float>(10)));
   for (int i = 0; i < 2; ++i) barrier.advance();
   EXPECT_TRUE(rounds.is_empty());
   EXPECT_EQ(sent_to<protocol::ReplicaOffer>(kThird).size(), 1U);

@@ -26,7 +26,7 @@ double transfer_seconds(const Snapshots& snapshots, Link link, double bytes) {
 // After merges, the MergeLog has moved a straggler's base already, so one closing message is
 // enough. But a transfer that has begun may carry a whole replica, and a deadline must allow for
 // that.
-double Recovery::copy_seconds(WorkerId worker) const {
+double Replication::copy_seconds(WorkerId worker) const {
   if (!merges(run.progress.mode()) || !run.roster.find(worker) || transfers.is_sending(worker))
     return replay.copy_seconds(worker);
   return transfer_seconds(snapshots, run.links.of(worker),
@@ -34,7 +34,7 @@ double Recovery::copy_seconds(WorkerId worker) const {
 }
 
 // The main script must see every step, and nobody can replay the steps of a merge.
-double Recovery::price(WorkerId worker) const {
+double Replication::price(WorkerId worker) const {
   if (!merges(run.progress.mode())) return replay.price(worker);
   return worker == run.roster.main() ? HUGE_VAL : copy_seconds(worker);
 }
@@ -120,29 +120,29 @@ void Replayer::expect_stragglers(std::span<const Candidate> candidates, Situatio
 // ---- followers ----
 
 std::optional<ReplicaId> Replayer::replay_start(WorkerId worker) const {
-  const Presence& presence = run_.roster.at(worker);
-  const ReplicaId own = id_of(presence.report->position);
-  const auto steps = presence.has_sound_replica() ? journal_.lag(own) : std::nullopt;
+  const Member& member = run_.roster.at(worker);
+  const ReplicaId own = id_of(member.report->position);
+  const auto steps = member.has_sound_replica() ? journal_.lag(own) : std::nullopt;
   return steps && prefers_replay(worker, *steps) ? std::optional(own) : std::nullopt;
 }
 
 bool Replayer::can_follow(WorkerId worker) const {
-  if (!is_possible() || run_.roster.at(worker).standing == Standing::NeedsCopy) return false;
+  if (!is_possible() || run_.roster.at(worker).state == MemberState::NeedsCopy) return false;
   return replay_start(worker) ||
          (can_outrun(worker) && copy_seconds(worker) >= kShortPause + price(worker));
 }
 
 std::string Replayer::obstacle(WorkerId worker) const {
-  const Presence& presence = run_.roster.at(worker);
+  const Member& member = run_.roster.at(worker);
   if (!is_possible()) return "the workers merge";
-  if (presence.standing == Standing::NeedsCopy) return "it has failed to catch up meanwhile";
-  if (presence.health != Health::Sound) return "its weights are wrong";
-  if (!presence.has_replica()) return "its script has passed an epoch without training it";
-  const std::optional<std::size_t> steps = journal_.lag(id_of(presence.report->position));
+  if (member.state == MemberState::NeedsCopy) return "it has failed to catch up meanwhile";
+  if (member.health != Health::Sound) return "its weights are wrong";
+  if (!member.has_replica()) return "its script has passed an epoch without training it";
+  const std::optional<std::size_t> steps = journal_.lag(id_of(member.report->position));
   if (!steps) {
-    return cat("the journal does not lead from its replica of step ",
-               presence.report->position.step, " to the run's. It keeps up to ",
-               journal_.capacity(), " steps, while a replay seems cheaper");
+    return cat("the journal does not lead from its replica of step ", member.report->position.step,
+               " to the run's. It keeps up to ", journal_.capacity(),
+               " steps, while a replay seems cheaper");
   }
   if (prefers_replay(worker, *steps)) return "the others cannot train until it has the replica";
   return cat("each of ", *steps, " steps would take ", fixed(replay_seconds(worker), 3),
@@ -157,12 +157,12 @@ void Replayer::follow(WorkerId worker) {
                                 follower.replica ? "the means that it has missed" : "a copy"));
 }
 
-CatchUpStep Replayer::next(WorkerId member) {
-  if (!followers_.contains(member)) return CatchUpStep::Wait;
-  const Presence& presence = run_.roster.at(member);
-  if (presence.standing != Standing::Follows || !presence.is_willing()) return CatchUpStep::Fail;
-  Follower& follower = followers_.at(member);
-  return follower.replica ? next_for_replay(member, follower) : next_for_copy(member, follower);
+CatchUpStep Replayer::next(WorkerId id) {
+  if (!followers_.contains(id)) return CatchUpStep::Wait;
+  const Member& member = run_.roster.at(id);
+  if (member.state != MemberState::Follows || !member.is_willing()) return CatchUpStep::Fail;
+  Follower& follower = followers_.at(id);
+  return follower.replica ? next_for_replay(id, follower) : next_for_copy(id, follower);
 }
 
 CatchUpStep Replayer::next_for_copy(WorkerId worker, Follower& follower) {
@@ -206,7 +206,7 @@ void Replayer::send_step(WorkerId follower, std::uint64_t round) {
 // ---- carrying it out ----
 
 void CatchUp::excuse(WorkerId straggler) {
-  run_.roster.apply(straggler, StandingEvent::Excuse);
+  run_.roster.apply(straggler, MemberEvent::Excuse);
   run_.out.send(worker_node(straggler), protocol::RollCall{new_round(straggler)});
   run_.out.log(Level::Info, cat("worker ", straggler, " is late at step ", run_.progress.step(),
                                 ", and the others go on without it"));
@@ -214,21 +214,21 @@ void CatchUp::excuse(WorkerId straggler) {
 
 void CatchUp::recall(const std::set<WorkerId>& workers) {
   for (const WorkerId worker : workers) {
-    if (run_.roster.at(worker).standing == Standing::Late)
+    if (run_.roster.at(worker).state == MemberState::Late)
       run_.out.send(worker_node(worker), protocol::Abandon{0});
-    run_.roster.apply(worker, StandingEvent::Recall);
+    run_.roster.apply(worker, MemberEvent::Recall);
   }
 }
 
 void CatchUp::follow(WorkerId worker) {
-  recovery_.replay.follow(worker);
-  run_.roster.apply(worker, StandingEvent::Follow);
+  replication_.replay.follow(worker);
+  run_.roster.apply(worker, MemberEvent::Follow);
   advance_followers();
 }
 
 void CatchUp::join(WorkerId worker, WorkerId source) {
-  run_.roster.apply(worker, StandingEvent::Join);
-  serve_joiner(worker, recovery_.joiners.join(worker, source));
+  run_.roster.apply(worker, MemberEvent::Join);
+  serve_joiner(worker, replication_.joiners.join(worker, source));
 }
 
 // The transfer depends on what the worker has now, so the roster changes after it.
@@ -236,42 +236,42 @@ std::uint64_t CatchUp::restore(WorkerId worker, const Replica& replica, bool nee
   if (run_.progress.has_begun()) {
     run_.out.log(Level::Info,
                  cat("worker ", worker, " gets a state transfer and no replay, because ",
-                     recovery_.replay.obstacle(worker)));
+                     replication_.replay.obstacle(worker)));
   }
   const std::uint64_t round = run_.roster.next_round();
-  recovery_.transfers.send(worker, replica, needs_optimizer, round);
+  replication_.transfers.send(worker, replica, needs_optimizer, round);
   run_.roster.restore(worker);
   return run_.roster.assign(worker, round);
 }
 
 void CatchUp::advance() {
   // The means reach a straggler's process even while its script stalls.
-  for (const WorkerId worker : run_.roster.behind()) recovery_.merge_log.feed(worker, run_.out);
+  for (const WorkerId worker : run_.roster.behind()) replication_.merge_log.feed(worker, run_.out);
   advance_followers();
-  for (const WorkerId id : run_.roster.present()) serve_joiner(id, recovery_.joiners.next(id));
-  recovery_.joiners.pin_merges();
+  for (const WorkerId id : run_.roster.present()) serve_joiner(id, replication_.joiners.next(id));
+  replication_.joiners.pin_merges();
 }
 
 void CatchUp::advance_followers() {
-  Replayer& replay = recovery_.replay;
+  Replayer& replay = replication_.replay;
   for (const WorkerId id : run_.roster.present()) {
     CatchUpStep step = replay.next(id);
     for (; step == CatchUpStep::Replay; step = replay.next(id)) replay.send_step(id, new_round(id));
     if (step == CatchUpStep::Copy)
-      replay.await_copy(id, restore(id, *recovery_.snapshots.replica()));
+      replay.await_copy(id, restore(id, *replication_.snapshots.replica()));
     if (step != CatchUpStep::Fail) continue;
     replay.forget(id);
-    run_.roster.apply(id, StandingEvent::FailToFollow);
+    run_.roster.apply(id, MemberEvent::FailToFollow);
   }
 }
 
 void CatchUp::serve_joiner(WorkerId worker, CatchUpStep step) {
-  if (step == CatchUpStep::Copy) restore(worker, *recovery_.snapshots.replica(), false);
+  if (step == CatchUpStep::Copy) restore(worker, *replication_.snapshots.replica(), false);
   if (step == CatchUpStep::RollCall)
     run_.out.send(worker_node(worker), protocol::RollCall{new_round(worker)});
   if (step != CatchUpStep::Arrive) return;
   // While somebody is behind, a run that does not merge yet would not begin to.
-  using enum StandingEvent;
+  using enum MemberEvent;
   run_.roster.apply(worker, merges(run_.progress.mode()) ? Arrive : Rejoin);
 }
 

@@ -71,7 +71,7 @@ class Replayer {
 };
 
 // The parts that bring a replica to a worker that lacks it.
-struct Recovery {
+struct Replication {
   double copy_seconds(WorkerId worker) const;
   // Returns the seconds for which the others would stand still, if the worker had to catch up.
   double price(WorkerId worker) const;
@@ -91,7 +91,7 @@ struct Recovery {
 // older report of the worker cannot pass for its answer.
 class CatchUp {
  public:
-  CatchUp(RunState& run, Recovery& recovery) : run_(run), recovery_(recovery) {}
+  CatchUp(RunState& run, Replication& replication) : run_(run), replication_(replication) {}
 
   void excuse(WorkerId straggler);  // The others go on, and it reports when it is back.
   // The run cannot go on without these workers, so it waits as for any other.
@@ -108,7 +108,7 @@ class CatchUp {
   std::uint64_t new_round(WorkerId id) { return run_.roster.assign(id, run_.roster.next_round()); }
 
   RunState& run_;
-  Recovery& recovery_;
+  Replication& replication_;
 };
 
 }  // namespace paceline::core::lockstep

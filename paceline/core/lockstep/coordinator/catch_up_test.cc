@@ -8,18 +8,18 @@ using namespace testing;
 
 class CatchUpTest : public PartsTest {
  protected:
-  Recovery recovery{run, job, {run, job.script, std::nullopt}};
+  Replication replication{run, job, {run, job.script, std::nullopt}};
 };
 
 TEST_F(CatchUpTest, TheMainWorkerReplaysExactStepsButNoMerges) {
-  recovery.journal.move_to(id_of(lead));
+  replication.journal.move_to(id_of(best));
   for (std::uint64_t step = 5; step < 10; ++step)
-    recovery.journal.append({{.round = step, .step = step}});
+    replication.journal.append({{.round = step, .step = step}});
   run.progress.set_mode(protocol::Mode::Local);
-  EXPECT_FALSE(recovery.replay.can_follow(kMain));
+  EXPECT_FALSE(replication.replay.can_follow(kMain));
   run.progress.set_mode(protocol::Mode::Exact);
-  ASSERT_TRUE(recovery.replay.can_follow(kMain));
-  CatchUp(run, recovery).follow(kMain);
+  ASSERT_TRUE(replication.replay.can_follow(kMain));
+  CatchUp(run, replication).follow(kMain);
   EXPECT_EQ(sent_to<protocol::Assign>(kMain).size(), 3U)
       << "the others follow when it has made these";
 }

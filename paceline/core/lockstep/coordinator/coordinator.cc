@@ -46,7 +46,7 @@ bool sends(const Output& output) {
   return send != nullptr && std::holds_alternative<Message>(send->message);
 }
 
-void keep_for_later(Presence& held, const protocol::Message& message) {
+void keep_for_later(Member& held, const protocol::Message& message) {
   if (const auto* report = std::get_if<protocol::Report>(&message)) held.report = *report;
   if (std::holds_alternative<protocol::Goodbye>(message)) held.is_leaving = true;
   const auto* finding = std::get_if<protocol::Finding>(&message);
@@ -99,7 +99,7 @@ void Coordinator::on(const Received& received) {
     phases_.forget(worker);
     if (!is_early(worker) && !early_.contains(worker)) return enroll(worker, *script);
     early_[worker] = {*script};
-  } else if (Presence* const outsider = phases_.find(worker)) {
+  } else if (Member* const outsider = phases_.find(worker)) {
     keep_for_later(*outsider, message);
   } else if (early_.contains(worker)) {
     keep_for_later(early_[worker], message);
@@ -138,9 +138,9 @@ void Coordinator::relay_decisions(WorkerId from, const Payload& decisions) {
   }
 }
 
-void Coordinator::enroll(WorkerId worker, const Presence& held) {
+void Coordinator::enroll(WorkerId worker, const Member& held) {
   enroll(worker, held.script);
-  if (Presence* const outsider = phases_.find(worker)) *outsider = held;
+  if (Member* const outsider = phases_.find(worker)) *outsider = held;
   if (run_.roster.find(worker) == nullptr) return;
   for (const protocol::Finding& finding : held.findings) training_->receive(worker, finding);
   if (held.is_leaving) training_->receive(worker, protocol::Goodbye{});
@@ -152,8 +152,8 @@ void Coordinator::follow_phases() {
   if (const std::optional<WorkerId> first = phases_.first_in_next()) {
     if (training_) training_->wind_down(Training::StopMode::Cancel);
     run_.guard.abandon_doubt();  // Its norms and strikes protect the first steps of the new phase.
-    std::map<WorkerId, Presence> arrived = phases_.follow(*first, [&](WorkerId member) {
-      return training_->recovery().transfers.is_sending(member);
+    std::map<WorkerId, Member> arrived = phases_.follow(*first, [&](WorkerId member) {
+      return training_->replication().transfers.is_sending(member);
     });
     for (const WorkerId member : run_.roster.present()) run_.remove(member, std::nullopt);
     run_.step_times.clear();
@@ -164,7 +164,7 @@ void Coordinator::follow_phases() {
     enroll(*first, arrived.extract(*first).mapped());
     if (!script_) return finish({ExitCode::Failed, "the run has refused the script's new phase"});
     for (const auto& [worker, held] : arrived) enroll(worker, held);
-    training_->recovery().snapshots.want_checkpoint();
+    training_->replication().snapshots.want_checkpoint();
   }
   const bool is_first_term = run_.options.history.term == 0;
   phases_.guide(run_.progress.loop().epoch,
@@ -177,7 +177,7 @@ void Coordinator::follow_phases() {
 
 void Coordinator::enroll(WorkerId worker, const protocol::Enroll& script) {
   const NodeId node = worker_node(worker);
-  const Presence* const old = run_.roster.find(worker);
+  const Member* const old = run_.roster.find(worker);
   const std::uint64_t weights = old != nullptr && old->report ? old->report->position.weights : 0;
   remove(worker, std::nullopt);
   if (phases_.keeps_out(worker, script, weights)) return stop_awaiting_outsiders();
@@ -214,18 +214,18 @@ Status Coordinator::admit(const protocol::Enroll& script) {
     history.resume = nullptr;
   }
   script_ = script;
-  const bool is_writing = training_ && training_->recovery().snapshots.is_writing();
+  const bool is_writing = training_ && training_->replication().snapshots.is_writing();
   training_.emplace(run_, script, std::move(first));
-  if (is_writing) training_->recovery().snapshots.inherit_write();
+  if (is_writing) training_->replication().snapshots.inherit_write();
   if (shutdown_) training_->wind_down(Training::StopMode::Cancel);
   return {};
 }
 
 void Coordinator::remove(WorkerId worker, std::optional<Failure> failure) {
   phases_.forget(worker);
-  const Presence* const presence = run_.roster.find(worker);
-  if (presence == nullptr) return;
-  if (presence->is_leaving || presence->has_ended()) failure.reset();
+  const Member* const member = run_.roster.find(worker);
+  if (member == nullptr) return;
+  if (member->is_leaving || member->has_ended()) failure.reset();
   training_->scheduler().remove(worker, std::move(failure));
 }
 
@@ -380,11 +380,11 @@ void Coordinator::finish(const Stop& stop) {
 }
 
 void Coordinator::on(const Saved& saved) {
-  if (training_) training_->recovery().snapshots.written(saved);
+  if (training_) training_->replication().snapshots.written(saved);
 }
 
 void Coordinator::on(const SaveNow&) {
-  if (training_) training_->recovery().snapshots.want_checkpoint();
+  if (training_) training_->replication().snapshots.want_checkpoint();
 }
 
 }  // namespace paceline::core::lockstep

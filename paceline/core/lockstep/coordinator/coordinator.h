@@ -43,7 +43,7 @@ class Coordinator {
   void relay_decisions(WorkerId from, const Payload& decisions);
   bool is_early(WorkerId worker) const { return !script_ && startup_.is_early(worker); }
   void enroll(WorkerId worker, const protocol::Enroll& script);
-  void enroll(WorkerId worker, const Presence& held);
+  void enroll(WorkerId worker, const Member& held);
   void follow_phases();
   void stop_awaiting_outsiders();
   Status admit(const protocol::Enroll& script);
@@ -60,8 +60,8 @@ class Coordinator {
   std::optional<protocol::Enroll> script_;  // As described by the first worker of this host.
   std::optional<Training> training_;        // Null until `script_` is known. One for each phase.
   std::optional<Shutdown> shutdown_;
-  std::map<WorkerId, Presence> early_;  // Workers that enrolled before `script_` was known.
-  Payload decisions_;                   // Payload of the last protocol::Decisions.
+  std::map<WorkerId, Member> early_;  // Workers that enrolled before `script_` was known.
+  Payload decisions_;                 // Payload of the last protocol::Decisions.
   Time stepped_{};
   Time recorded_{};
   bool is_finished_ = false;

@@ -22,36 +22,36 @@ struct ReplicaRank {
   auto operator<=>(const ReplicaRank&) const = default;
 };
 
-std::uint64_t trained_by(const Lead& lead) { return count_of(lead.position.trained); }
+std::uint64_t trained_by(const BestReplica& best) { return count_of(best.position.trained); }
 
 // Before the run goes back to an older replica, it asks everybody who may have a better one.
 BarrierAction choose_replica(const BarrierView& view) {
-  const std::optional<Lead>& lead = view.lead;
+  const std::optional<BestReplica>& best = view.best;
   const bool is_current =
-      lead && trained_by(*lead) / view.job.script.units >= view.progress.batches();
-  const bool is_spoiled =
-      lead && lead->worker && view.roster.at(*lead->worker).health == Health::Spoiled;
+      best && trained_by(*best) / view.job.script.units >= view.progress.batches();
+  const bool is_corrupt =
+      best && best->worker && view.roster.at(*best->worker).health == Health::Corrupt;
   const std::set<WorkerId> stragglers = away(view.roster);
-  if ((!is_current || is_spoiled) && !stragglers.empty()) return {Next::Recall, stragglers};
+  if ((!is_current || is_corrupt) && !stragglers.empty()) return {Next::Recall, stragglers};
   if (view.copies.spare) return {Next::FetchSpare};
-  if (lead) return {Next::Accept};
+  if (best) return {Next::Accept};
   const std::vector<WorkerId> all = view.roster.present();
   const auto is_idle = [&](WorkerId id) { return view.roster.at(id).is_idle(); };
   if (all.empty() || !std::ranges::all_of(all, is_idle)) return {Next::Wait};
   return {Next::Restart, {all.begin(), all.end()}};
 }
 
-bool has_ended_with(const Roster& roster, WorkerId worker, const Lead& lead) {
-  const Presence& presence = roster.at(worker);
-  return worker != roster.main() && presence.has_ended() && presence.report->is_sound &&
-         !presence.is_leaving && presence.has_sound_replica() && lead.position.step > 0 &&
-         count_of(presence.report->position.trained) >= trained_by(lead);
+bool has_ended_with(const Roster& roster, WorkerId worker, const BestReplica& best) {
+  const Member& member = roster.at(worker);
+  return worker != roster.main() && member.has_ended() && member.report->is_sound &&
+         !member.is_leaving && member.has_sound_replica() && best.position.step > 0 &&
+         count_of(member.report->position.trained) >= trained_by(best);
 }
 
 // The coordinator's copy dies with the coordinator. So the scripts that have ended with the last
 // model stay until it is saved. Another machine stays only if nobody else does.
-bool keeps_the_result(const Roster& roster, WorkerId worker, const Lead& lead) {
-  const auto has_it = [&](WorkerId id) { return has_ended_with(roster, id, lead); };
+bool keeps_the_result(const Roster& roster, WorkerId worker, const BestReplica& best) {
+  const auto has_it = [&](WorkerId id) { return has_ended_with(roster, id, best); };
   return has_it(worker) &&
          (!roster.is_remote(worker) || std::ranges::count_if(roster.present(), has_it) == 1);
 }
@@ -59,33 +59,35 @@ bool keeps_the_result(const Roster& roster, WorkerId worker, const Lead& lead) {
 // Workers go if their script has ended or was told to leave, but not with the only good replica.
 BarrierAction release_departing(const BarrierView& view) {
   const Roster& roster = view.roster;
-  const Lead& lead = *view.lead;
-  // If the last merge was lost, the lead has more parts of the same steps than the ended scripts.
-  const bool is_trained = trained_by(lead) > 0 && (view.ends.trained >= trained_by(lead) ||
-                                                   view.ends.step == lead.position.step);
+  const BestReplica& best = *view.best;
+  // If the last merge was lost, the best replica has more parts of the same steps than the ended
+  // scripts.
+  const bool is_trained = trained_by(best) > 0 && (view.ends.trained >= trained_by(best) ||
+                                                   view.ends.step == best.position.step);
   if (!view.ends.is_complete && !view.loop && is_trained) return {Next::Complete};
-  // While the main worker and another one stay with the lead, the shutdown fetches it, once.
-  const Presence* const main = roster.find(roster.main());
-  const bool is_kept = main != nullptr && main->has_weights(lead.position) && !main->is_leaving &&
+  // While the main worker and another one stay with the best replica, the shutdown fetches it,
+  // once.
+  const Member* const main = roster.find(roster.main());
+  const bool is_kept = main != nullptr && main->has_weights(best.position) && !main->is_leaving &&
                        std::ranges::any_of(roster.present(), [&](WorkerId id) {
-                         return has_ended_with(roster, id, lead);
+                         return has_ended_with(roster, id, best);
                        });
   std::set<WorkerId> staying;
-  for (const auto& [worker, presence] : roster.all()) {
+  for (const auto& [worker, member] : roster.all()) {
     // A worker that comes back may have the last model, so its report comes first.
-    if (!presence.report) continue;
-    const bool has_ended = presence.has_ended();
+    if (!member.report) continue;
+    const bool has_ended = member.has_ended();
     const bool is_done = worker != roster.main() && (has_ended || view.ends.is_complete);
-    if (!presence.is_leaving && !is_done) continue;
-    const bool may_be_last = presence.has_weights(lead.position) && (!view.loop || has_ended);
-    if (may_be_last && !is_kept && !view.copies.has_lead) {
+    if (!member.is_leaving && !is_done) continue;
+    const bool may_be_last = member.has_weights(best.position) && (!view.loop || has_ended);
+    if (may_be_last && !is_kept && !view.copies.has_best) {
       if (!view.copies.is_fetching) return {Next::Fetch, {worker}};
       if (view.loop) continue;
       return {Next::Wait};
     }
-    const bool lingers = has_ended && !presence.is_leaving && presence.report->is_sound &&
+    const bool lingers = has_ended && !member.is_leaving && member.report->is_sound &&
                          main != nullptr && view.job.script.phase.lingers;
-    if (!lingers && !keeps_the_result(roster, worker, lead)) return {Next::Release, {worker}};
+    if (!lingers && !keeps_the_result(roster, worker, best)) return {Next::Release, {worker}};
     staying.insert(worker);
   }
   return {Next::Enter, staying};
@@ -94,25 +96,25 @@ BarrierAction release_departing(const BarrierView& view) {
 // The main script makes every step, and ends each epoch before the next one is trained.
 std::optional<BarrierAction> await_late_main(const BarrierView& view) {
   const WorkerId id = view.roster.main();
-  const Presence* const main = view.roster.find(id);
-  if (main == nullptr || !main->is_willing() || main->has_state(view.lead->position)) return {};
-  if (main->standing == Standing::Back && view.followers.possible.contains(id))
+  const Member* const main = view.roster.find(id);
+  if (main == nullptr || !main->is_willing() || main->has_state(view.best->position)) return {};
+  if (main->state == MemberState::Back && view.followers.possible.contains(id))
     return BarrierAction{Next::Follow, {id}};
-  const bool is_needed = !view.loop || view.lead->position.step >= view.sync_step ||
+  const bool is_needed = !view.loop || view.best->position.step >= view.sync_step ||
                          view.ends.is_complete || view.followers.is_main_out_of_room ||
                          main->report->epoch < view.progress.loop().epoch;
-  if (is_needed && main->standing == Standing::Late) return BarrierAction{Next::Recall, {id}};
-  if (is_needed && main->standing == Standing::Follows) return BarrierAction{Next::Wait};
+  if (is_needed && main->state == MemberState::Late) return BarrierAction{Next::Recall, {id}};
+  if (is_needed && main->state == MemberState::Follows) return BarrierAction{Next::Wait};
   return {};
 }
 
-// One willing worker gets the lead, and its loop then says how far the epoch goes.
+// One willing worker gets the best replica, and its loop then says how far the epoch goes.
 BarrierAction revive(const BarrierView& view) {
   const std::uint64_t epoch = view.progress.loop().epoch;
   const EpochEnds ends = skipped_epochs(view.roster, {}, epoch);
   for (const WorkerId worker : view.roster.present()) {
-    const Presence& presence = view.roster.at(worker);
-    if (presence.is_willing() && presence.is_idle() && presence.report->epoch >= epoch)
+    const Member& member = view.roster.at(worker);
+    if (member.is_willing() && member.is_idle() && member.report->epoch >= epoch)
       return {Next::Revive, {worker}, ends};
   }
   return {Next::Revive, {}, ends};
@@ -130,16 +132,16 @@ BarrierAction serve_main(const BarrierView& view) {
 }
 
 BarrierAction end_epoch(const BarrierView& view) {
-  const Lead& lead = *view.lead;
+  const BestReplica& best = *view.best;
   const auto [epoch, until] = view.progress.loop();
-  const std::uint64_t run_epoch = lead.position.step >= until ? epoch : kAfterTraining;
+  const std::uint64_t run_epoch = best.position.step >= until ? epoch : kAfterTraining;
   BarrierAction action{Next::EndEpoch};
-  for (const auto& [worker, presence] : view.roster.all()) {
-    if (!presence.is_willing() || !presence.has_weights(lead.position)) continue;
-    const std::uint64_t own = presence.report->epoch;
-    const bool is_waiting = presence.told != protocol::EpochOver{epoch, until, run_epoch};
-    if (is_waiting && lead.worker && !view.copies.is_fetching && !view.copies.has_lead)
-      action.workers = {*lead.worker};
+  for (const auto& [worker, member] : view.roster.all()) {
+    if (!member.is_willing() || !member.has_weights(best.position)) continue;
+    const std::uint64_t own = member.report->epoch;
+    const bool is_waiting = member.told != protocol::EpochOver{epoch, until, run_epoch};
+    if (is_waiting && best.worker && !view.copies.is_fetching && !view.copies.has_best)
+      action.workers = {*best.worker};
     action.epoch_ends.emplace_back(worker, own == epoch ? run_epoch : own);
   }
   for (const auto& end : skipped_epochs(view.roster, view.job.plan, epoch))
@@ -149,15 +151,15 @@ BarrierAction end_epoch(const BarrierView& view) {
 
 // The next plan should include the followers that have nearly caught up.
 BarrierAction gather(const BarrierView& view) {
-  const protocol::Position& position = view.lead->position;
+  const protocol::Position& position = view.best->position;
   const std::uint64_t epoch = view.progress.loop().epoch;
   BarrierAction action;
-  for (const auto& [worker, presence] : view.roster.all()) {
+  for (const auto& [worker, member] : view.roster.all()) {
     // After a takeover there is no plan. A script that has trained its epoch must not pass it.
-    if (view.job.plan.shares.empty() && presence.has_weights(position) &&
-        presence.report->epoch < epoch)
-      action.epoch_ends.emplace_back(worker, presence.report->epoch);
-    if (view.followers.near.contains(worker) && !presence.has_state(position))
+    if (view.job.plan.shares.empty() && member.has_weights(position) &&
+        member.report->epoch < epoch)
+      action.epoch_ends.emplace_back(worker, member.report->epoch);
+    if (view.followers.near.contains(worker) && !member.has_state(position))
       action.workers.insert(worker);
   }
   for (const auto& end : skipped_epochs(view.roster, view.job.plan, epoch))
@@ -168,15 +170,15 @@ BarrierAction gather(const BarrierView& view) {
 
 // A worker of the next plan may catch up first, if the last plan's workers can train meanwhile.
 std::optional<WorkerId> find_follower(const BarrierView& view) {
-  const protocol::Position& position = view.lead->position;
+  const protocol::Position& position = view.best->position;
   const Plan& plan = *view.proposal->plan;
   const bool replays = exchanges_gradients(plan.mode);
   const bool has_log = merges(plan.mode) && plan.encoding.compression == Compression::Sparse;
   if (!view.progress.has_begun() || !(replays || has_log)) return std::nullopt;
   std::uint64_t capacity = 0;
-  for (const auto& [worker, presence] : view.roster.all()) {
-    const bool is_ready = replays ? presence.has_state(position) : presence.has_weights(position);
-    if (view.job.plan.shares.contains(worker) && is_ready) capacity += presence.script.capacity;
+  for (const auto& [worker, member] : view.roster.all()) {
+    const bool is_ready = replays ? member.has_state(position) : member.has_weights(position);
+    if (view.job.plan.shares.contains(worker) && is_ready) capacity += member.script.capacity;
   }
   if (capacity < view.job.script.units) return std::nullopt;
   for (const WorkerId worker : replays ? view.followers.possible : view.followers.joiners) {
@@ -192,24 +194,24 @@ BarrierAction start_plan(const BarrierView& view) {
   if (!view.proposal) return {Next::Wait};
   const Proposal& proposal = *view.proposal;
   if (!proposal.plan) return {Next::Recall, away(view.roster)};
-  const protocol::Position& position = view.lead->position;
+  const protocol::Position& position = view.best->position;
   const std::uint64_t epoch = view.progress.loop().epoch;
   BarrierAction wait{Next::Wait};
   BarrierAction begin{.kind = Next::Begin, .needs_optimizer = !merges(proposal.plan->mode)};
   for (const auto& [worker, share] : proposal.plan->shares) {
-    const Presence& presence = view.roster.at(worker);
-    const bool has_weights = presence.has_weights(position);
+    const Member& member = view.roster.at(worker);
+    const bool has_weights = member.has_weights(position);
     if (has_weights && !begin.needs_optimizer) continue;
-    if (!presence.has_state(position)) begin.workers.insert(worker);
-    if (presence.report->epoch >= epoch) continue;
+    if (!member.has_state(position)) begin.workers.insert(worker);
+    if (member.report->epoch >= epoch) continue;
     wait.workers.insert(worker);
-    wait.epoch_ends.emplace_back(worker, has_weights ? presence.report->epoch : epoch);
+    wait.epoch_ends.emplace_back(worker, has_weights ? member.report->epoch : epoch);
   }
   if (!wait.workers.empty()) return wait;
   if (proposal.restores_main_first) return {Next::Restore, {view.roster.main()}};
   const std::optional<WorkerId> follower = find_follower(view);
   if (follower && begin.needs_optimizer) return {Next::Follow, {*follower}};
-  if (proposal.publication) return {Next::Publish};
+  if (proposal.broadcast) return {Next::Broadcast};
   return follower ? BarrierAction{Next::Join, {*follower}} : begin;
 }
 
@@ -218,7 +220,7 @@ BarrierAction start_plan(const BarrierView& view) {
 BarrierAction decide(const BarrierView& view) {
   using Stage = BarrierView::Stage;
   if (view.stage == Stage::Replica) return choose_replica(view);
-  PACELINE_CHECK(view.lead, "the barrier has accepted a replica");
+  PACELINE_CHECK(view.best, "the barrier has accepted a replica");
   if (view.stage == Stage::Departures) return release_departing(view);
   if (view.stage == Stage::Main) return serve_main(view);
   if (view.stage == Stage::Plan) return is_epoch_over(view) ? end_epoch(view) : gather(view);
@@ -228,9 +230,9 @@ BarrierAction decide(const BarrierView& view) {
 // A worker that has dropped out of the plan may still have the best replica.
 std::set<WorkerId> unsettled(const Roster& roster) {
   std::set<WorkerId> found;
-  for (const auto& [worker, presence] : roster.all()) {
-    if (presence.standing == Standing::Late || presence.catches_up()) continue;
-    if (presence.assigned > 0 && !presence.is_idle()) found.insert(worker);
+  for (const auto& [worker, member] : roster.all()) {
+    if (member.state == MemberState::Late || member.catches_up()) continue;
+    if (member.assigned > 0 && !member.is_idle()) found.insert(worker);
   }
   return found;
 }
@@ -243,45 +245,44 @@ std::set<WorkerId> away(const Roster& roster) {
   return found;
 }
 
-std::optional<Lead> find_lead(const Roster& roster, const Plan& plan,
-                              const std::optional<Replica>& snapshot) {
-  std::optional<Lead> lead;
-  ReplicaRank best;
+std::optional<BestReplica> find_best_replica(const Roster& roster, const Plan& plan,
+                                             const std::optional<Replica>& snapshot) {
+  std::optional<BestReplica> best;
+  ReplicaRank highest;
   for (const WorkerId worker : roster.present()) {
-    const Presence& presence = roster.at(worker);
-    if (!presence.has_replica()) continue;
-    const protocol::Position& position = presence.report->position;
-    const bool is_usable = presence.health != Health::Spoiled;
-    const ReplicaRank rank{
-        .is_usable = is_usable,
-        .trained = is_usable ? count_of(position.trained) : 0,
-        .is_sound = presence.report->is_sound && presence.health == Health::Sound,
-        .unused_steps = UINT64_MAX - position.step,
-        .is_in_plan = plan.shares.contains(worker),
-        .epoch = position.epoch,
-        .is_local = !roster.is_remote(worker)};
-    if (lead && rank <= best) continue;
-    lead = {position, worker};
-    best = rank;
+    const Member& member = roster.at(worker);
+    if (!member.has_replica()) continue;
+    const protocol::Position& position = member.report->position;
+    const bool is_usable = member.health != Health::Corrupt;
+    const ReplicaRank rank{.is_usable = is_usable,
+                           .trained = is_usable ? count_of(position.trained) : 0,
+                           .is_sound = member.report->is_sound && member.health == Health::Sound,
+                           .unused_steps = UINT64_MAX - position.step,
+                           .is_in_plan = plan.shares.contains(worker),
+                           .epoch = position.epoch,
+                           .is_local = !roster.is_remote(worker)};
+    if (best && rank <= highest) continue;
+    best = {position, worker};
+    highest = rank;
   }
   // An untrained copy cannot help a script that has passed its first epoch.
   if (snapshot &&
-      (count_of(snapshot->position.trained) > best.trained || (lead && !best.is_usable)))
-    return Lead{snapshot->position};
-  return lead;
+      (count_of(snapshot->position.trained) > highest.trained || (best && !highest.is_usable)))
+    return BestReplica{snapshot->position};
+  return best;
 }
 
-Lead find_prompt_source(const Roster& roster, const Lead& lead) {
-  if (!lead.worker || roster.at(*lead.worker).has_ended()) return lead;
-  for (const auto& [worker, presence] : roster.all()) {
-    if (has_ended_with(roster, worker, lead)) return {presence.report->position, worker};
+BestReplica find_prompt_source(const Roster& roster, const BestReplica& best) {
+  if (!best.worker || roster.at(*best.worker).has_ended()) return best;
+  for (const auto& [worker, member] : roster.all()) {
+    if (has_ended_with(roster, worker, best)) return {member.report->position, worker};
   }
-  return lead;
+  return best;
 }
 
 bool is_result(const Roster& roster, const protocol::Position& position) {
   if (!roster.has_main_ended()) return false;
-  const Presence& main = roster.at(roster.main());
+  const Member& main = roster.at(roster.main());
   if (main.script.last_step == 0) return false;  // A plain loop may have stopped early.
   const std::uint64_t end = std::max(main.script.last_step, main.report->until);
   return count_of(position.trained) / main.script.units >= end;
@@ -290,9 +291,9 @@ bool is_result(const Roster& roster, const protocol::Position& position) {
 std::optional<Loop> find_loop(const BarrierView& view) {
   std::optional<Loop> loop;
   for (const WorkerId worker : view.roster.present()) {
-    const Presence& presence = view.roster.at(worker);
-    if (!presence.is_willing() || !presence.has_weights(view.lead->position)) continue;
-    const Loop own{presence.report->epoch, std::min(presence.report->until, protocol::kMaxSteps)};
+    const Member& member = view.roster.at(worker);
+    if (!member.is_willing() || !member.has_weights(view.best->position)) continue;
+    const Loop own{member.report->epoch, std::min(member.report->until, protocol::kMaxSteps)};
     // It is enough that one worker has found the end of a stream.
     const bool is_same_stream =
         loop && loop->epoch == own.epoch && view.job.script.epoch_steps == 0;
@@ -303,15 +304,15 @@ std::optional<Loop> find_loop(const BarrierView& view) {
 
 bool is_epoch_over(const BarrierView& view) {
   return view.ends.is_complete ||
-         (view.lead->position.step >= view.progress.loop().until && view.progress.owed() == 0);
+         (view.best->position.step >= view.progress.loop().until && view.progress.backlog() == 0);
 }
 
 // A follower's replay leads it through the epochs.
 EpochEnds skipped_epochs(const Roster& roster, const Plan& plan, std::uint64_t epoch) {
   EpochEnds ends;
-  for (const auto& [worker, presence] : roster.all()) {
-    if (plan.shares.contains(worker) || !presence.is_willing() || !presence.is_idle()) continue;
-    if (!presence.catches_up() && presence.report->epoch < epoch) ends.emplace_back(worker, epoch);
+  for (const auto& [worker, member] : roster.all()) {
+    if (plan.shares.contains(worker) || !member.is_willing() || !member.is_idle()) continue;
+    if (!member.catches_up() && member.report->epoch < epoch) ends.emplace_back(worker, epoch);
   }
   return ends;
 }

@@ -16,7 +16,7 @@ namespace paceline::core::lockstep {
 // situation without a history that leads there.
 
 // The replica that has seen most. The coordinator has it if no worker does.
-struct Lead {
+struct BestReplica {
   protocol::Position position;
   std::optional<WorkerId> worker = {};
 };
@@ -24,8 +24,9 @@ struct Lead {
 struct Proposal {
   std::optional<Plan> plan = {};  // Null if the candidates cannot compute a batch.
   std::vector<Candidate> candidates = {};
-  std::optional<Plan> publication = {};  // A merge that is cheaper than copies of the lead.
-  bool restores_main_first = false;  // An audit is due, for which the main worker lacks the lead.
+  std::optional<Plan> broadcast = {};  // A merge that is cheaper than copies of the best replica.
+  bool restores_main_first =
+      false;  // An audit is due, for which the main worker lacks the best replica.
 };
 
 struct ScriptEnds {
@@ -39,9 +40,10 @@ struct ScriptEnds {
 struct BarrierView {
   enum class Stage : std::uint8_t { Replica, Departures, Main, Plan, Start };
   struct Copies {
-    bool has_lead = false;  // The coordinator's snapshot has seen as much as the lead.
+    bool has_best = false;  // The coordinator's snapshot has seen as much as the best replica.
     bool is_fetching = false;
-    std::optional<WorkerId> spare = {};  // The keeper of a spare that is better than the lead.
+    std::optional<WorkerId> spare =
+        {};  // The keeper of a spare that is better than the best replica.
   };
   struct Followers {
     std::set<WorkerId> possible = {};  // Workers that could catch up while the others train.
@@ -55,9 +57,9 @@ struct BarrierView {
   const Job& job;
   const ScriptEnds& ends;
   Stage stage = Stage::Replica;
-  std::optional<Lead> lead = {};
+  std::optional<BestReplica> best = {};
   Copies copies = {};
-  std::optional<Loop> loop = {};  // Null unless a willing worker has the lead.
+  std::optional<Loop> loop = {};  // Null unless a willing worker has the best replica.
   Followers followers = {};
   std::uint64_t sync_step = 0;  // The next sync point.
   SyncPoints::Need main_needs = {};
@@ -71,22 +73,22 @@ struct BarrierAction {
     Recall,      // The run needs these stragglers.
     FetchSpare,  // from its keeper
     Restart,     // No replica is left, so these scripts begin anew.
-    Revive,      // The worker gets the lead, which no willing worker has.
-    ServeMain,   // The main script is at a sync point. If it is named, it gets the lead.
-    Restore,     // The worker gets the lead.
+    Revive,      // The worker gets the best replica, which no willing worker has.
+    ServeMain,   // The main script is at a sync point. If it is named, it gets the best replica.
+    Restore,     // The worker gets the best replica.
     EndEpoch,    // The worker may give a snapshot first.
-    Publish,     // The run assigns the proposal's publication.
-    Begin,       // The run adopts the plan, and these workers get the lead.
+    Broadcast,   // The run assigns the proposal's broadcast.
+    Begin,       // The run adopts the plan, and these workers get the best replica.
     // After these the barrier decides again.
-    Accept,    // The run goes on from the lead.
+    Accept,    // The run goes on from the best replica.
     Complete,  // The training is over.
-    Fetch,     // the lead, from a worker that departs
+    Fetch,     // the best replica, from a worker that departs
     Release,   // The worker may go.
-    Enter,     // the loop of the lead. These workers stay, although their scripts have ended.
-    Follow,    // The worker catches up while the others train.
-    Join,      // The worker gets the base of merges while the others train.
-    Proceed,   // The main script needs nothing.
-    Propose,   // a plan
+    Enter,   // the loop of the best replica. These workers stay, although their scripts have ended.
+    Follow,  // The worker catches up while the others train.
+    Join,    // The worker gets the base of merges while the others train.
+    Proceed,  // The main script needs nothing.
+    Propose,  // a plan
   };
   Kind kind = Kind::Wait;
   std::set<WorkerId> workers = {};
@@ -101,13 +103,13 @@ BarrierAction decide(const BarrierView& view);
 std::set<WorkerId> unsettled(const Roster& roster);
 // Returns the stragglers that have not reported.
 std::set<WorkerId> away(const Roster& roster);
-std::optional<Lead> find_lead(const Roster& roster, const Plan& plan,
-                              const std::optional<Replica>& snapshot);
-// Returns a worker that has ended with the lead, because a script that runs may not answer.
-Lead find_prompt_source(const Roster& roster, const Lead& lead);
+std::optional<BestReplica> find_best_replica(const Roster& roster, const Plan& plan,
+                                             const std::optional<Replica>& snapshot);
+// Returns a worker that has ended with the best replica, because a script that runs may not answer.
+BestReplica find_prompt_source(const Roster& roster, const BestReplica& best);
 // Whether the main script has ended, and this replica has all the steps that it has announced.
 bool is_result(const Roster& roster, const protocol::Position& position);
-// These two need the view's lead.
+// These two need the view's best replica.
 std::optional<Loop> find_loop(const BarrierView& view);
 bool is_epoch_over(const BarrierView& view);
 // Returns the idle workers that sit out, and are in an earlier epoch than the run.

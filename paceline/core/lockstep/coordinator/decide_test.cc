@@ -13,7 +13,7 @@ class DecideTest : public PartsTest {
  protected:
   BarrierAction at(Stage stage) {
     view.stage = stage;
-    view.lead = find_lead(run.roster, job.plan, std::nullopt);
+    view.best = find_best_replica(run.roster, job.plan, std::nullopt);
     view.loop = find_loop(view);
     return decide(view);
   }
@@ -37,7 +37,7 @@ TEST_F(DecideTest, AWorkerWithTheOnlyReplicaGivesItBeforeItGoes) {
   EXPECT_EQ(at(Stage::Departures), (BarrierAction{Kind::Fetch, {kThird}}));
   view.copies.is_fetching = true;
   EXPECT_EQ(at(Stage::Departures).kind, Kind::Wait);
-  view.copies = {.has_lead = true};
+  view.copies = {.has_best = true};
   EXPECT_EQ(at(Stage::Departures).kind, Kind::Release);
 }
 
@@ -48,10 +48,10 @@ TEST_F(DecideTest, ALateMainWorkerHoldsUpOnlyASyncPoint) {
   EXPECT_EQ(at(Stage::Main), (BarrierAction{Kind::Recall, {kMain}}));
 }
 
-TEST_F(DecideTest, AnEpochEndsOnlyWhenNothingIsOwed) {
+TEST_F(DecideTest, AnEpochEndsOnlyWithoutABacklog) {
   run.progress.enter({0, 5});
   EXPECT_EQ(at(Stage::Plan).kind, Kind::EndEpoch);
-  run.progress.count_owed({.step = 5, .trained = {{0, 56}}});
+  run.progress.count_backlog({.step = 5, .trained = {{0, 56}}});
   EXPECT_EQ(at(Stage::Plan).kind, Kind::Propose);
 }
 
@@ -70,7 +70,7 @@ TEST_F(DecideTest, AnEndedScriptThatStaysGivesItsReplicaOnlyIfTheRunStops) {
   report.has_ended = true;
   run.roster.take(kThird, report);
   EXPECT_EQ(at(Stage::Departures), (BarrierAction{Kind::Enter, {kThird}}));
-  EXPECT_EQ(find_prompt_source(run.roster, *view.lead).worker, kThird);
+  EXPECT_EQ(find_prompt_source(run.roster, *view.best).worker, kThird);
 }
 
 }  // namespace paceline::core::lockstep::decide_test

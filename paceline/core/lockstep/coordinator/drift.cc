@@ -80,10 +80,10 @@ DriftCheck::Verdict DriftCheck::compare(const std::map<WorkerId, Evidence>& work
     if (evidence.norm != 0) norms[worker] = std::isnan(evidence.norm) ? HUGE_VAL : evidence.norm;
     if (!evidence.sample.empty()) moves[worker] = relative_distance(evidence.sample, agreed_);
   }
-  Verdict verdict{.spoiled = far_above(norms, 0)};
-  if (!verdict.spoiled) verdict.spoiled = far_above(moves, kFarMove);
-  if (verdict.spoiled) moves.erase(*verdict.spoiled);
-  verdict.has_unequal_norms = !verdict.spoiled && have_unequal_norms(workers);
+  Verdict verdict{.corrupt = far_above(norms, 0)};
+  if (!verdict.corrupt) verdict.corrupt = far_above(moves, kFarMove);
+  if (verdict.corrupt) moves.erase(*verdict.corrupt);
+  verdict.has_unequal_norms = !verdict.corrupt && have_unequal_norms(workers);
   equal_steps_ = verdict.has_unequal_norms ? 0 : equal_steps_ + 1;
   if (equal_steps_ == kStepsToForget) unequal_steps_ = 0;
   if (verdict.has_unequal_norms) verdict.has_own_gradients = ++unequal_steps_ >= kUnequalSteps;

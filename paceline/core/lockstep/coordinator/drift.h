@@ -31,7 +31,7 @@ class DriftCheck {
   };
   struct Verdict {
     // The worker whose weights are garbage. Of two workers, it is the one that has moved far more.
-    std::optional<WorkerId> spoiled = {};
+    std::optional<WorkerId> corrupt = {};
     std::map<WorkerId, Drift> drift = {};  // Only notable drift.
     // In several steps the scripts have turned the same mean into different gradients.
     bool has_own_gradients = false;

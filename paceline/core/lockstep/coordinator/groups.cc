@@ -20,8 +20,8 @@ Backends Groups::backends() const {
   const Transport wanted = run_.options.code.empty() ? run_.options.transport : Transport::Tls;
   if (wanted == Transport::Tls || run_.out.now() < pauses_until_) return {};
   Backends found{.is_asked_for = wanted == Transport::Collective};
-  for (const auto& [worker, presence] : run_.roster.all())
-    found.placements.emplace(worker, presence.script.profile.placement);
+  for (const auto& [worker, member] : run_.roster.all())
+    found.placements.emplace(worker, member.script.profile.placement);
   return found;
 }
 

@@ -13,7 +13,7 @@ constexpr double kLeastBitsBesideCopy = 0.05;
 
 }  // namespace
 
-// While a large publication travels, a lone worker trains the steps of the next one. As in the live
+// While a large broadcast travels, a lone worker trains the steps of the next one. As in the live
 // migration of a virtual machine, this repeats only while the backlog shrinks.
 bool Joiners::can_join(WorkerId worker, WorkerId source) const {
   if (worker == run_.roster.main()) return false;
@@ -45,30 +45,30 @@ CatchUpStep Joiners::join(WorkerId worker, WorkerId source) {
     backlogs_[worker] = log_.missed_bytes(worker);
     return advance(worker, stages_[worker] = Stage::Follows);
   }
-  const protocol::Position& lead = run_.roster.at(source).report->position;
+  const protocol::Position& best = run_.roster.at(source).report->position;
   if (!is_busy()) {
-    weights_ = lead.weights;
-    for (const auto& [id, presence] : run_.roster.all()) {
-      if (presence.is_willing() && presence.has_weights(lead))
+    weights_ = best.weights;
+    for (const auto& [id, member] : run_.roster.all()) {
+      if (member.is_willing() && member.has_weights(best))
         run_.out.send(worker_node(id), protocol::Rebase{weights_});
     }
     snapshots_.forget(source);  // An open fetch has older weights.
     snapshots_.fetch(source);
   }
-  stages_[worker] = weights_ == lead.weights ? Stage::AwaitsCopy : Stage::Queued;
+  stages_[worker] = weights_ == best.weights ? Stage::AwaitsCopy : Stage::Queued;
   return CatchUpStep::Wait;
 }
 
-CatchUpStep Joiners::next(WorkerId member) {
-  if (!stages_.contains(member)) return CatchUpStep::Wait;
-  const Presence& presence = run_.roster.at(member);
-  Stage& stage = stages_[member];
+CatchUpStep Joiners::next(WorkerId id) {
+  if (!stages_.contains(id)) return CatchUpStep::Wait;
+  const Member& member = run_.roster.at(id);
+  Stage& stage = stages_[id];
   const bool was_queued = stage == Stage::Queued;
-  const bool joins = presence.standing == Standing::Joins;
-  if (!joins || !presence.is_willing() || member == run_.roster.main()) stage = Stage::Done;
-  const CatchUpStep step = presence.is_idle() ? advance(member, stage) : CatchUpStep::Wait;
+  const bool joins = member.state == MemberState::Joins;
+  if (!joins || !member.is_willing() || id == run_.roster.main()) stage = Stage::Done;
+  const CatchUpStep step = member.is_idle() ? advance(id, stage) : CatchUpStep::Wait;
   if (stage != Stage::Done) return step;
-  if (joins ? was_queued : job_.plan.shares.contains(member)) forget(member);
+  if (joins ? was_queued : job_.plan.shares.contains(id)) forget(id);
   return joins ? CatchUpStep::Arrive : CatchUpStep::Wait;
 }
 

@@ -18,7 +18,7 @@ class Joiners {
   Joiners(const RunState& run, const Job& job, Snapshots& snapshots, MergeLog& log)
       : run_(run), job_(job), snapshots_(snapshots), log_(log) {}
 
-  // Call these two at a barrier, where `source` has the lead.
+  // Call these two at a barrier, where `source` has the best replica.
   bool can_join(WorkerId worker, WorkerId source) const;
   CatchUpStep join(WorkerId worker, WorkerId source);
   CatchUpStep next(WorkerId member);

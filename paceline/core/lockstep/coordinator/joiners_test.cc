@@ -10,7 +10,7 @@ class JoinersTest : public PartsTest {
     run.roster.take(worker, at_step(0));
     run.links.slow_down(worker, 1e9);
     ASSERT_TRUE(joiners.can_join(worker, kMain));
-    run.roster.apply(worker, StandingEvent::Join);
+    run.roster.apply(worker, MemberEvent::Join);
     joiners.join(worker, kMain);
   }
 

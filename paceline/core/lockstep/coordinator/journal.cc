@@ -67,8 +67,8 @@ ReplicaId Journal::replay(ReplicaId replica, WorkerId worker, std::uint64_t roun
   for (const Exchange& exchange : step.exchanges) {
     protocol::Commit commit = exchange.commit;
     commit.exchange.round = round;
-    for (const auto& [piece, mean] : exchange.means) {
-      out.send(worker_node(worker), protocol::Mean{commit.exchange, piece}, mean);
+    for (const auto& [bucket, mean] : exchange.means) {
+      out.send(worker_node(worker), protocol::Mean{commit.exchange, bucket}, mean);
     }
     out.send(worker_node(worker), std::move(commit));
   }

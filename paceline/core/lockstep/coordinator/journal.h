@@ -30,7 +30,7 @@ inline ReplicaId id_of(const protocol::Position& position) {
 class Journal {
  public:
   struct Exchange {
-    std::map<std::uint32_t, Payload> means;  // by the index of the piece
+    std::map<std::uint32_t, Payload> means;  // by the index of the bucket
     protocol::Commit commit;
   };
   struct Step {

@@ -54,12 +54,12 @@ void Liveness::enroll(WorkerId worker, std::uint64_t process_id) {
   slot.is_gone = false;
 }
 
-void Liveness::remove(WorkerId member, std::optional<Failure> failure) {
-  Slot& slot = slots_[member.value];
-  const Presence& presence = run_.roster.at(member);
-  const bool is_remote = run_.roster.is_remote(member);
-  if (presence.standing == Standing::Late && failure && failure->cause == FailureCause::Connection)
-    slot.absence = {*failure, presence.script.process_id};
+void Liveness::remove(WorkerId id, std::optional<Failure> failure) {
+  Slot& slot = slots_[id.value];
+  const Member& member = run_.roster.at(id);
+  const bool is_remote = run_.roster.is_remote(id);
+  if (member.state == MemberState::Late && failure && failure->cause == FailureCause::Connection)
+    slot.absence = {*failure, member.script.process_id};
   slot.is_awaited = slot.is_awaited && failure && !is_remote;
   slot.is_gone = slot.is_gone || (!failure && is_remote);
   last_present_ = now();
@@ -97,19 +97,19 @@ std::vector<WorkerId> Liveness::tick(double bytes) {
   ticked_ = now();
   // A main script that cannot train may still validate and save, long after the others have ended.
   // After a `break` it does so with a round open.
-  const Presence* const main = roster.find(roster.main());
+  const Member* const main = roster.find(roster.main());
   const bool is_main_busy = main && main->report && (main->has_left_loop() || !main->is_idle());
   if (was_frozen || roster.can_train(run_.progress.rule()) || is_main_busy) last_present_ = now();
   for (WorkerId id{0}; id.value < ranks(); ++id.value) {
     if (now() - slots_[id.value].heard >= kLongestStall) give_up(id);
   }
   std::vector<WorkerId> found;
-  for (const auto& [worker, presence] : roster.all()) {
+  for (const auto& [worker, member] : roster.all()) {
     Slot& slot = slots_[worker.value];
     if (was_frozen) slot.heard = now();
     const double transfer = run_.links.is_known(worker) ? run_.links.of(worker).seconds(bytes) : 0;
     const Duration silence = now() - slot.heard - from_seconds(2 * transfer);
-    if (presence.standing == Standing::Late && silence < kLongestStall) continue;
+    if (member.state == MemberState::Late && silence < kLongestStall) continue;
     if (silence > run_.options.timeouts.silence) found.push_back(worker);
     if (std::exchange(slot.is_named, silence > kNameSilence) || !slot.is_named) continue;
     run_.out.log(Level::Warning, cat("worker ", worker, " has said nothing for ",
@@ -126,8 +126,8 @@ bool Liveness::is_quiet(WorkerId worker, std::size_t bytes) const {
 std::vector<WorkerId> Liveness::awaited() const {
   std::vector<WorkerId> found;
   for (WorkerId id{0}; id.value < ranks(); ++id.value) {
-    const Presence* const presence = run_.roster.find(id);
-    if (is_awaited(id) && !(presence != nullptr && presence->report)) found.push_back(id);
+    const Member* const member = run_.roster.find(id);
+    if (is_awaited(id) && !(member != nullptr && member->report)) found.push_back(id);
   }
   return found;
 }

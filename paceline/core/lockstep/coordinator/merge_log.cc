@@ -29,7 +29,7 @@ void MergeLog::append(std::uint64_t from, const protocol::Assign& round, const L
   const Compression compression = round.encoding.compression;
   const bool is_copy_as_good =
       compression != Compression::Sparse && layout.size() * sizeof(float) > capacity_;
-  if (means.size() < layout.pieces() || is_copy_as_good) return clear();
+  if (means.size() < layout.buckets() || is_copy_as_good) return clear();
   if (!entries_.empty() && entries_.back().head.to != from) clear();
   const auto is_torn = [&] { return !entries_.empty() && entries_.front().head.format.begin > 0; };
   const auto is_full = [&] {
@@ -39,7 +39,7 @@ void MergeLog::append(std::uint64_t from, const protocol::Assign& round, const L
   for (; is_full() || is_torn(); entries_.pop_front())
     size_ -= kEntryBytes + size_of(entries_.front().mean);
   for (const auto& [index, mean] : means) {
-    const std::uint64_t to = index + 1 == layout.pieces() ? common_id(round.round, 1) : 0;
+    const std::uint64_t to = index + 1 == layout.buckets() ? common_id(round.round, 1) : 0;
     entries_.push_back({{from, to, layout.format(index, compression)}, mean});
     size_ += kEntryBytes + size_of(mean);
   }

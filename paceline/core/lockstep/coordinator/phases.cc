@@ -39,11 +39,11 @@ ScriptPhase phase_in_start(const std::string& text) {
 }
 
 // A worker that was late for a merge has counted the steps, but lacks the parts of the others.
-bool has_whole_replica(const Presence& presence, std::uint64_t result) {
-  const protocol::Position& position = presence.report->position;
-  if (!presence.has_sound_replica()) return false;
+bool has_whole_replica(const Member& member, std::uint64_t result) {
+  const protocol::Position& position = member.report->position;
+  if (!member.has_sound_replica()) return false;
   if (result != 0) return position.weights == result;
-  return gaps(position.trained, position.step * presence.script.units).empty();
+  return gaps(position.trained, position.step * member.script.units).empty();
 }
 
 }  // namespace
@@ -71,9 +71,9 @@ bool Phases::keeps_out(WorkerId worker, const protocol::Enroll& script, std::uin
   return true;
 }
 
-Presence* Phases::find(WorkerId worker) {
+Member* Phases::find(WorkerId worker) {
   const auto found = outsiders_.find(worker);
-  return found == outsiders_.end() ? nullptr : &found->second.presence;
+  return found == outsiders_.end() ? nullptr : &found->second.member;
 }
 
 // The main script decides. Without it, the run goes on when the last worker has done so.
@@ -92,25 +92,25 @@ std::optional<WorkerId> Phases::first_in_next() const {
   return run_.liveness.is_gone(main) || outsiders_.contains(main) ? best : std::nullopt;
 }
 
-std::map<WorkerId, Presence> Phases::follow(WorkerId first,
-                                            const std::function<bool(WorkerId)>& is_receiving) {
+std::map<WorkerId, Member> Phases::follow(WorkerId first,
+                                          const std::function<bool(WorkerId)>& is_receiving) {
   expected_.clear();
   for (const WorkerId worker : run_.roster.present()) {
-    const Presence& presence = run_.roster.at(worker);
-    if (presence.standing == Standing::Current) expected_.insert(worker);
-    if (is_receiving(worker) || presence.catches_up()) {
+    const Member& member = run_.roster.at(worker);
+    if (member.state == MemberState::Current) expected_.insert(worker);
+    if (is_receiving(worker) || member.catches_up()) {
       run_.out.emit(Disconnect{worker_node(worker)});  // That ends its wait for the rest.
     } else {
-      outsiders_.emplace(worker, Outsider{presence, presence.script.phase});
+      outsiders_.emplace(worker, Outsider{member, member.script.phase});
     }
   }
   current_ = outsiders_.at(first).phase;
   result_ = outsiders_.at(first).weights;
   began_ = run_.out.now();
-  std::map<WorkerId, Presence> arrived;
+  std::map<WorkerId, Member> arrived;
   for (const auto& [worker, outsider] : outsiders_) {
     if (outsider.phase.order() != current_.order()) continue;
-    arrived.emplace(worker, outsider.presence);
+    arrived.emplace(worker, outsider.member);
     expected_.insert(worker);
   }
   // Nobody screens the gradients of a lone member, so it waits even for late workers.
@@ -122,7 +122,7 @@ std::map<WorkerId, Presence> Phases::follow(WorkerId first,
 
 bool Phases::is_gathering() {
   std::erase_if(expected_, [&](WorkerId worker) {
-    const Presence* const member = run_.roster.find(worker);
+    const Member* const member = run_.roster.find(worker);
     if (member != nullptr && member->report && run_.links.is_known(worker)) return true;
     if (member == nullptr && !outsiders_.contains(worker)) return true;
     if (run_.out.now() - began_ < kGather) return false;
@@ -139,12 +139,12 @@ void Phases::guide(std::uint64_t epoch, bool is_stuck) {
   epoch = std::max(epoch, current_.epoch);
   for (auto next = outsiders_.begin(); next != outsiders_.end();) {
     auto& [worker, outsider] = *next++;
-    Presence& presence = outsider.presence;
+    Member& member = outsider.member;
     const bool is_same_training = outsider.phase.training == current_.training;
-    const bool has_ended = outsider.phase.order() < current_.order() && presence.has_ended();
-    const bool is_whole = presence.report && has_whole_replica(presence, result_);
-    const bool has_result = is_whole && presence.report->position.step == current_.first_step;
-    if (has_ended && outsider.phase.lingers && !is_same_training && !presence.is_leaving) {
+    const bool has_ended = outsider.phase.order() < current_.order() && member.has_ended();
+    const bool is_whole = member.report && has_whole_replica(member, result_);
+    const bool has_result = is_whole && member.report->position.step == current_.first_step;
+    if (has_ended && outsider.phase.lingers && !is_same_training && !member.is_leaving) {
       if (!has_result) {
         dismiss(worker);
       } else if (!std::exchange(outsider.is_woken, true)) {
@@ -152,22 +152,21 @@ void Phases::guide(std::uint64_t epoch, bool is_stuck) {
       }
       continue;
     }
-    if (has_ended || presence.is_leaving) {
+    if (has_ended || member.is_leaving) {
       run_.out.send(worker_node(worker), protocol::Goodbye{});
       forget(worker);
       continue;
     }
-    if (outsider.phase.order() > current_.order() || !presence.is_idle() ||
-        presence.has_left_loop())
+    if (outsider.phase.order() > current_.order() || !member.is_idle() || member.has_left_loop())
       continue;
-    const protocol::Report& report = *presence.report;
+    const protocol::Report& report = *member.report;
     if (is_same_training ? report.epoch >= epoch : !has_result) {
       if (is_stuck || !is_same_training) dismiss(worker);
       continue;
     }
-    presence.told = {report.epoch, report.until, is_same_training ? epoch : kAfterTraining};
-    if (is_whole && report.position.step >= report.until) presence.told->run_epoch = report.epoch;
-    run_.out.send(worker_node(worker), *presence.told);
+    member.told = {report.epoch, report.until, is_same_training ? epoch : kAfterTraining};
+    if (is_whole && report.position.step >= report.until) member.told->run_epoch = report.epoch;
+    run_.out.send(worker_node(worker), *member.told);
   }
 }
 

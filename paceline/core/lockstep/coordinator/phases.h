@@ -29,15 +29,15 @@ class Phases {
   // False: the script is in the run's phase. The worker must be no member. `weights` is the id in
   // its last report as one, or 0.
   bool keeps_out(WorkerId worker, const protocol::Enroll& script, std::uint64_t weights);
-  Presence* find(WorkerId worker);  // Null unless the worker is an outsider.
+  Member* find(WorkerId worker);  // Null unless the worker is an outsider.
   void forget(WorkerId worker) { outsiders_.erase(worker); }
 
   // Returns the outsider into whose phase the run should go now.
   std::optional<WorkerId> first_in_next() const;
   // Makes all members outsiders, so the caller removes them. Returns the outsiders that are in the
   // phase of `first`.
-  std::map<WorkerId, Presence> follow(WorkerId first,
-                                      const std::function<bool(WorkerId)>& is_receiving);
+  std::map<WorkerId, Member> follow(WorkerId first,
+                                    const std::function<bool(WorkerId)>& is_receiving);
   bool is_gathering();  // The first step of the phase waits for a worker of the last one.
 
   // Answers those that are behind. The run is in `epoch`, and with `is_stuck` it stays there.
@@ -49,7 +49,7 @@ class Phases {
 
  private:
   struct Outsider {
-    Presence presence;
+    Member member;
     ScriptPhase phase;
     std::uint64_t weights = 0;
     bool is_woken = false;

@@ -39,8 +39,8 @@ void Progress::move_to(const protocol::Position& position, Time now) {
   stats_.version = step_ = position.step;
 }
 
-void Progress::count_owed(const protocol::Position& position) {
-  stats_.split->owed = owed_ = count_of(gaps(position.trained, position.step * units_));
+void Progress::count_backlog(const protocol::Position& position) {
+  stats_.split->backlog = backlog_ = count_of(gaps(position.trained, position.step * units_));
 }
 
 }  // namespace paceline::core::lockstep

@@ -32,7 +32,7 @@ class Progress {
   std::uint64_t step() const { return step_; }
   std::uint64_t batches() const { return batches_; }
   std::uint64_t new_batches() const { return batches_ - std::min(batches_, first_batch_); }
-  std::uint64_t owed() const { return owed_; }        // Untrained positions of earlier steps.
+  std::uint64_t backlog() const { return backlog_; }  // Untrained positions of earlier steps.
   std::uint64_t repeats() const { return repeats_; }  // Aborted steps.
   const Loop& loop() const { return loop_; }
   const protocol::PartRule& rule() const { return rule_; }
@@ -46,7 +46,7 @@ class Progress {
   void begin_phase(std::uint64_t step, std::uint64_t units);
   void set_units(std::uint64_t units) { stats_.split->units = units_ = units; }
   void move_to(const protocol::Position& position, Time now);  // The run may also go back.
-  void count_owed(const protocol::Position& position);
+  void count_backlog(const protocol::Position& position);
   void count_repeat() { stats_.split->repeated_steps = ++repeats_; }
   void enter(Loop loop) { loop_ = loop; }
   void set_rule(protocol::PartRule rule) { stats_.split->rule = rule_ = rule; }
@@ -60,7 +60,7 @@ class Progress {
   std::uint64_t step_ = stats_.version;
   std::uint64_t batches_ = stats_.samples.applied;
   std::uint64_t first_batch_ = stats_.samples.before;
-  std::uint64_t owed_ = stats_.split->owed;
+  std::uint64_t backlog_ = stats_.split->backlog;
   std::uint64_t repeats_ = stats_.split->repeated_steps;
   protocol::PartRule rule_ = stats_.split->rule;
   protocol::Mode mode_ = stats_.split->mode;

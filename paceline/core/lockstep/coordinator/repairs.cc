@@ -16,21 +16,21 @@ constexpr int kIntervalOverCheck = 20;  // Checks for divergence take at most 5 
 void Repairs::take(const ClosedRound& closed) {
   if (undo_stray_update(closed)) return;
   const DriftCheck::Verdict& verdict = closed.verdict;
-  if (verdict.spoiled) {
-    condemn(*verdict.spoiled, Health::Spoiled);
+  if (verdict.corrupt) {
+    condemn(*verdict.corrupt, Health::Corrupt);
     run_.guard.convict(
-        *verdict.spoiled, AlertKind::Drift,
-        "has spoiled its own weights after an exchange. It gets a copy from a healthy "
+        *verdict.corrupt, AlertKind::Drift,
+        "has corrupted its own weights after an exchange. It gets a copy from a healthy "
         "worker, and no garbage has reached the others");
-    rounds_.drop(*verdict.spoiled);
+    rounds_.drop(*verdict.corrupt);
   }
   if (verdict.has_own_gradients) keep_steps_whole();
   if (!verdict.drift.empty()) repair(verdict.drift);
   // The script may have skipped that update, so only the whole model shows whether it has diverged.
-  Snapshots& snapshots = recovery_.snapshots;
-  if (!closed.is_finite && !verdict.spoiled && !job_.plan.shares.empty() &&
+  Snapshots& snapshots = replication_.snapshots;
+  if (!closed.is_finite && !verdict.corrupt && !job_.plan.shares.empty() &&
       !snapshots.is_fetching() && snapshots.is_cheap(kIntervalOverCheck)) {
-    snapshots.fetch(recovery_.transfers.nearest());
+    snapshots.fetch(replication_.transfers.nearest());
   }
 }
 
@@ -40,7 +40,7 @@ bool Repairs::undo_stray_update(const ClosedRound& closed) {
   const DriftCheck::Verdict& verdict = closed.verdict;
   const auto is_stray = [](const auto& entry) { return !entry.second.is_rounding(); };
   if (!verdict.has_unequal_norms && std::ranges::none_of(verdict.drift, is_stray)) return false;
-  if (!closed.trainer || verdict.spoiled || !closed.parts.contains(*closed.trainer) ||
+  if (!closed.trainer || verdict.corrupt || !closed.parts.contains(*closed.trainer) ||
       !scheduler_.audits().explains_drift())
     return false;
   for (const auto& [worker, positions] : closed.parts) {
@@ -52,19 +52,19 @@ bool Repairs::undo_stray_update(const ClosedRound& closed) {
 
 void Repairs::condemn(WorkerId worker, Health health) {
   run_.roster.worsen(worker, health);
-  recovery_.transfers.distrust(worker);
+  replication_.transfers.distrust(worker);
 }
 
-// One bad machine may have spoiled only its own weights. So the barrier first tries the replicas of
-// the other workers that train.
+// One bad machine may have corrupted only its own weights. So the barrier first tries the replicas
+// of the other workers that train.
 void Repairs::discard_replica(WorkerId worker, const Error& why) {
   run_.out.log(Level::Info, cat("the weights of worker ", worker, " are not finite"));
   run_.roster.worsen(worker, Health::Diverged);
   rounds_.drain();
   const bool is_another_left = std::ranges::any_of(run_.roster.present(), [&](WorkerId other) {
-    const Presence& presence = run_.roster.at(other);
-    if (job_.plan.shares.contains(other)) return presence.health != Health::Diverged;
-    return presence.has_replica() && presence.report->position.step >= run_.progress.step();
+    const Member& member = run_.roster.at(other);
+    if (job_.plan.shares.contains(other)) return member.health != Health::Diverged;
+    return member.has_replica() && member.report->position.step >= run_.progress.step();
   });
   if (is_another_left || run_.progress.failure()) return;
   std::string text =
@@ -98,7 +98,7 @@ void Repairs::keep_steps_whole() {
 void Repairs::repair(const std::map<WorkerId, Drift>& drifts) {
   double price = 0;  // The slow link may be that of the source.
   for (const auto& [worker, share] : job_.plan.shares)
-    price = std::max(price, recovery_.copy_seconds(worker));
+    price = std::max(price, replication_.copy_seconds(worker));
   price *= static_cast<double>(drifts.size());
   const Duration elapsed = run_.out.now() - std::max(repaired_at_, run_.progress.started());
   for (const auto& [worker, drift] : drifts) {
@@ -125,11 +125,11 @@ void Repairs::repair(const std::map<WorkerId, Drift>& drifts) {
 // main worker that is banned sits out for good.
 void Repairs::bench_suspects() {
   for (const WorkerId worker : run_.roster.present()) {
-    const Presence& presence = run_.roster.at(worker);
+    const Member& member = run_.roster.at(worker);
     const bool is_banned = run_.guard.is_banned(worker);
     run_.roster.bench(worker, is_banned || run_.guard.suspect() == worker);
-    if (presence.health == Health::Spoiled && presence.is_benched)
-      recovery_.transfers.distrust(worker);
+    if (member.health == Health::Corrupt && member.is_benched)
+      replication_.transfers.distrust(worker);
     if (!is_banned || worker == run_.roster.main()) continue;
     scheduler_.expel(worker, FailureCause::Outlier,
                      {0, "its gradients were garbage again and again"});

@@ -13,8 +13,9 @@ namespace paceline::core::lockstep {
 // Invariant: no snapshot or spare of a replica outlives the finding that it is wrong.
 class Repairs {
  public:
-  Repairs(RunState& run, const Job& job, Recovery& recovery, Rounds& rounds, Scheduler& scheduler)
-      : run_(run), job_(job), recovery_(recovery), rounds_(rounds), scheduler_(scheduler) {}
+  Repairs(RunState& run, const Job& job, Replication& replication, Rounds& rounds,
+          Scheduler& scheduler)
+      : run_(run), job_(job), replication_(replication), rounds_(rounds), scheduler_(scheduler) {}
 
   void take(const ClosedRound& closed);
   // The worker's weights are not finite. The run fails if no other replica is left.
@@ -29,7 +30,7 @@ class Repairs {
 
   RunState& run_;
   const Job& job_;
-  Recovery& recovery_;
+  Replication& replication_;
   Rounds& rounds_;
   Scheduler& scheduler_;
   Time repaired_at_{};

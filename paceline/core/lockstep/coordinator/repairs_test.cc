@@ -8,14 +8,14 @@ using namespace testing;
 
 class RepairsTest : public PartsTest {
  protected:
-  Recovery recovery{run, job, {run, job.script, std::nullopt}};
-  Rounds rounds{run, job, recovery};
-  Stragglers stragglers{run, job, recovery};
-  Scheduler scheduler{run, job, recovery, rounds, stragglers};
+  Replication replication{run, job, {run, job.script, std::nullopt}};
+  Rounds rounds{run, job, replication};
+  Stragglers stragglers{run, job, replication};
+  Scheduler scheduler{run, job, replication, rounds, stragglers};
 };
 
 TEST_F(RepairsTest, TheRunFailsOnlyWhenItsLastReplicaHasDiverged) {
-  Repairs repairs(run, job, recovery, rounds, scheduler);
+  Repairs repairs(run, job, replication, rounds, scheduler);
   for (const WorkerId worker : run.roster.present()) {
     EXPECT_FALSE(run.progress.failure());
     repairs.discard_replica(worker, {Code::InvalidArgument, "not finite"});

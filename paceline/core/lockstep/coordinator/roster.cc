@@ -8,26 +8,26 @@
 namespace paceline::core::lockstep {
 
 // A script that passes an epoch without training it has no replica of the run.
-bool Presence::has_replica() const {
+bool Member::has_replica() const {
   if (health == Health::Diverged || !is_idle() || report->position.epoch != report->epoch)
     return false;
   return !has_left_loop() || told->run_epoch <= told->epoch || told->run_epoch == kAfterTraining;
 }
 
-bool Presence::has_weights(const protocol::Position& position) const {
+bool Member::has_weights(const protocol::Position& position) const {
   return has_sound_replica() && report->position.weights == position.weights &&
          report->position.step == position.step && report->position.trained == position.trained;
 }
 
-bool Presence::has_state(const protocol::Position& position) const {
+bool Member::has_state(const protocol::Position& position) const {
   return has_weights(position) && report->position.optimizer == position.optimizer;
 }
 
 // A peer can cause any event at any time, so the table has no gaps.
-void Roster::apply(WorkerId member, StandingEvent event) {
-  using enum Standing;
+void Roster::apply(WorkerId member, MemberEvent event) {
+  using enum MemberState;
   // clang-format off
-  constexpr Standing kNext[][8] = {
+  constexpr MemberState kNext[][8] = {
       //               Excuse Recall    Idle       Follow     FailToFollow Rejoin   Join   Arrive
       /* Current   */ {Late,  Current,  Current,   Follows,   Current,     Current, Joins, Current},
       /* Late      */ {Late,  Recalled, Back,      Follows,   Late,        Current, Joins, Late},
@@ -38,31 +38,31 @@ void Roster::apply(WorkerId member, StandingEvent event) {
       /* Joins     */ {Late,  Recalled, Joins,     Follows,   Joins,       Current, Joins, Back},
   };
   // clang-format on
-  Standing& standing = edit(member).standing;
-  standing = kNext[static_cast<int>(standing)][static_cast<int>(event)];
+  MemberState& state = edit(member).state;
+  state = kNext[static_cast<int>(state)][static_cast<int>(event)];
 }
 
-const Presence* Roster::find(WorkerId worker) const {
+const Member* Roster::find(WorkerId worker) const {
   const auto found = members_.find(worker);
   return found == members_.end() ? nullptr : &found->second;
 }
 
-const Presence& Roster::at(WorkerId member) const {
-  const Presence* const presence = find(member);
-  PACELINE_CHECK(presence != nullptr, "the worker is a member");
-  return *presence;
+const Member& Roster::at(WorkerId id) const {
+  const Member* const member = find(id);
+  PACELINE_CHECK(member != nullptr, "the worker is a member");
+  return *member;
 }
 
 std::vector<WorkerId> Roster::present() const {
   std::vector<WorkerId> found;
-  for (const auto& [worker, presence] : members_) found.push_back(worker);
+  for (const auto& [worker, member] : members_) found.push_back(worker);
   return found;
 }
 
 std::vector<WorkerId> Roster::behind() const {
   std::vector<WorkerId> found;
-  for (const auto& [worker, presence] : members_) {
-    if (presence.standing != Standing::Current && presence.standing != Standing::Joins)
+  for (const auto& [worker, member] : members_) {
+    if (member.state != MemberState::Current && member.state != MemberState::Joins)
       found.push_back(worker);
   }
   return found;
@@ -70,16 +70,16 @@ std::vector<WorkerId> Roster::behind() const {
 
 // A script that has loaded its best weights is not sound. One that starts again is leaving.
 bool Roster::has_main_ended() const {
-  const Presence* const own = find(main());
+  const Member* const own = find(main());
   return own != nullptr && own->has_ended() && (own->report->is_sound || !own->is_leaving);
 }
 
 bool Roster::covers_a_batch(const protocol::PartRule& rule) const {
   sync::Batching batch;
   std::vector<sync::Capability> workers;
-  for (const auto& [worker, presence] : members_) {
-    if (presence.is_benched || presence.is_leaving || presence.has_ended()) continue;
-    const protocol::Enroll& script = presence.script;
+  for (const auto& [worker, member] : members_) {
+    if (member.is_benched || member.is_leaving || member.has_ended()) continue;
+    const protocol::Enroll& script = member.script;
     batch = batching_of(script, rule);
     if (script.capacity >= script.units) return true;
     workers.push_back({{0, 1}, script.capacity});
@@ -95,7 +95,7 @@ bool Roster::can_train(const protocol::PartRule& rule) const {
 
 void Roster::take(WorkerId member, const protocol::Report& report) {
   edit(member).report = report;
-  if (at(member).is_idle()) apply(member, StandingEvent::Idle);
+  if (at(member).is_idle()) apply(member, MemberEvent::Idle);
 }
 
 void Roster::worsen(WorkerId worker, Health found) {
@@ -114,10 +114,10 @@ std::uint64_t Roster::assign(WorkerId member, std::uint64_t round) {
 
 void Roster::tell(const EpochEnds& ends) {
   for (const auto& [worker, run_epoch] : ends) {
-    Presence& presence = edit(worker);
-    if (presence.has_left_loop()) continue;
-    presence.told = {presence.report->epoch, presence.report->until, run_epoch};
-    out_.send(worker_node(worker), *presence.told);
+    Member& member = edit(worker);
+    if (member.has_left_loop()) continue;
+    member.told = {member.report->epoch, member.report->until, run_epoch};
+    out_.send(worker_node(worker), *member.told);
   }
 }
 

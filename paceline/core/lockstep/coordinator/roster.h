@@ -19,11 +19,11 @@ inline constexpr std::uint64_t kAfterTraining = std::uint64_t{1} << 63U;
 enum class Health : std::uint8_t {
   Sound,
   Drifted,   // They differ from those of the others, whatever their id says.
-  Spoiled,   // They are garbage, or lack a step that they claim.
+  Corrupt,   // They are garbage, or lack a step that they claim.
   Diverged,  // They are not finite, so they count as no replica.
 };
 
-enum class Standing : std::uint8_t {
+enum class MemberState : std::uint8_t {
   Current,    // It trains, or sits out.
   Late,       // It is a straggler, and nobody waits for it.
   Recalled,   // The run needs it, and waits for its report.
@@ -34,7 +34,7 @@ enum class Standing : std::uint8_t {
 };
 
 // roster.cc has the table of transitions.
-enum class StandingEvent : std::uint8_t {
+enum class MemberEvent : std::uint8_t {
   Excuse,
   Recall,
   Idle,
@@ -46,7 +46,7 @@ enum class StandingEvent : std::uint8_t {
 };
 
 // The coordinator knows this about a worker on its present link. A broken link clears it.
-struct Presence {
+struct Member {
   protocol::Enroll script;
   std::optional<protocol::Report> report = {};  // Null until the script is between two steps.
   std::uint64_t assigned = 0;                   // The newest round or replica that it got.
@@ -54,7 +54,7 @@ struct Presence {
   std::vector<protocol::Finding> findings = {};  // Kept only until the run admits the worker.
   bool is_leaving = false;
   Health health = Health::Sound;
-  Standing standing = Standing::Current;
+  MemberState state = MemberState::Current;
   bool is_benched = false;  // The run does not trust its gradients now.
 
   // The report describes its replica, which does not change until the coordinator says so.
@@ -63,7 +63,7 @@ struct Presence {
   bool has_left_loop() const {
     return report && told && told->epoch == report->epoch && told->until == report->until;
   }
-  bool catches_up() const { return standing == Standing::Follows || standing == Standing::Joins; }
+  bool catches_up() const { return state == MemberState::Follows || state == MemberState::Joins; }
   bool has_replica() const;
   bool has_sound_replica() const { return has_replica() && health == Health::Sound; }
   bool has_weights(const protocol::Position& position) const;
@@ -78,9 +78,9 @@ using EpochEnds = std::vector<std::pair<WorkerId, std::uint64_t>>;
 // Knows who is in the run, and which replica each member has. A report and an order may cross on
 // the link, so the last report alone does not say that. Each order therefore gets the number of a
 // round, and a report counts only once it has released that number (is_idle). Without this rule, a
-// barrier could choose a replica that has changed since. Nothing else changes a Presence.
+// barrier could choose a replica that has changed since. Nothing else changes a Member.
 //
-// Invariants: (1) a standing changes only by the table; (2) a worker's rounds are numbered upwards.
+// Invariants: (1) a state changes only by the table; (2) a worker's rounds are numbered upwards.
 class Roster {
  public:
   Roster(const Machines& machines, std::uint64_t term, Outbox& out)
@@ -88,11 +88,11 @@ class Roster {
 
   bool is_remote(WorkerId worker) const { return !machines_.is_local(worker); }
   WorkerId main() const { return machines_.main(); }  // Its script prints, validates and saves.
-  const Presence* find(WorkerId worker) const;        // Null if the worker is no member.
-  const Presence& at(WorkerId member) const;
-  const std::map<WorkerId, Presence>& all() const { return members_; }
+  const Member* find(WorkerId worker) const;          // Null if the worker is no member.
+  const Member& at(WorkerId member) const;
+  const std::map<WorkerId, Member>& all() const { return members_; }
   std::vector<WorkerId> present() const;
-  std::vector<WorkerId> behind() const;  // The workers whose standing is not Current or Joins.
+  std::vector<WorkerId> behind() const;  // The workers whose state is not Current or Joins.
   bool has_main_ended() const;
   bool covers_a_batch(const protocol::PartRule& rule) const;  // with one pass of each worker
   bool can_train(const protocol::PartRule& rule) const;
@@ -101,7 +101,7 @@ class Roster {
   void add(WorkerId worker, const protocol::Enroll& script) { members_[worker] = {script}; }
   void remove(WorkerId worker) { members_.erase(worker); }
   void take(WorkerId member, const protocol::Report& report);
-  void apply(WorkerId member, StandingEvent event);
+  void apply(WorkerId member, MemberEvent event);
   void mark_leaving(WorkerId member) { edit(member).is_leaving = true; }
   void bench(WorkerId member, bool is_benched) { edit(member).is_benched = is_benched; }
   void worsen(WorkerId worker, Health found);  // The worker may have left.
@@ -112,11 +112,11 @@ class Roster {
   void tell(const EpochEnds& ends);  // A worker hears of each end only once.
 
  private:
-  Presence& edit(WorkerId member) { return const_cast<Presence&>(at(member)); }
+  Member& edit(WorkerId member) { return const_cast<Member&>(at(member)); }
 
   const Machines& machines_;
   Outbox& out_;
-  std::map<WorkerId, Presence> members_;
+  std::map<WorkerId, Member> members_;
   std::uint64_t round_;  // Number of the newest round.
 };
 

@@ -41,7 +41,7 @@ struct Round {
     std::unique_ptr<Reducer> reducer = {};  // Null without a code.
     std::uint32_t averaged = 0;             // Means that the coordinator has sent in this attempt.
     std::optional<Time> offered = {};       // Time at which the attempt had all vectors.
-    std::map<std::uint32_t, Payload> means = {};  // Kept only with a witness.
+    std::map<std::uint32_t, Payload> means = {};  // Kept only with a forwarder.
     float largest_mean = 0;                       // of a merge, in this attempt
   };
 
@@ -63,7 +63,7 @@ struct Round {
   Exchange exchange = {};       // The next exchange.
   Ranges trained = {};          // Positions that a worker has seen once it finishes the round.
   // The worker that passes on the means of aggregators. Null unless the means are kept.
-  std::optional<WorkerId> witness = {};
+  std::optional<WorkerId> forwarder = {};
   std::vector<Journal::Exchange> recorded = {};
   bool measures_mean = false;  // Whether Exchange::largest_mean is needed.
 };

@@ -13,16 +13,16 @@ namespace paceline::core::lockstep {
 
 void Rounds::begin_at(const protocol::Position& position) {
   PACELINE_CHECK(is_empty(), "a barrier has no open round");
-  strategy_ = make_strategy(parts_.job.plan.mode, parts_);
-  traits_ = strategy_->traits();
-  parts_.dealer.begin_at(position, run_.progress.loop().epoch);
+  rules_ = make_rules(parts_.job.plan.mode, parts_);
+  traits_ = rules_->traits();
+  parts_.assigner.begin_at(position, run_.progress.loop().epoch);
   run_.metrics.set_local_steps(1);
   is_draining_ = false;
 }
 
 bool Rounds::has_room() const {
   return !is_draining_ && !is_empty() && open_.all.size() < OpenRounds::kMost &&
-         open_.all.front().assign.round > aborted_ && strategy_->has_room();
+         open_.all.front().assign.round > aborted_ && rules_->has_room();
 }
 
 void Rounds::assign(std::uint64_t until, std::span<const Candidate> workers,
@@ -42,10 +42,10 @@ void Rounds::assign(std::uint64_t until, std::span<const Candidate> workers,
     round.shares[worker] = {.began = run_.out.now()};
     round.assign.overflow.has_scaler |= run_.roster.at(worker).script.scales_loss;
   }
-  parts_.all_reduce.route(round, workers, parts_.recovery.replay.needs_means());
+  parts_.all_reduce.route(round, workers, parts_.replication.replay.needs_means());
   if (traits_.has_unsent_steps) run_.findings.note_merge();
-  strategy_->prepare(round);
-  strategy_->deal(round, until);
+  rules_->prepare(round);
+  rules_->assign_samples(round, until);
   send(round);
   open_.all.push_back(std::move(round));
 }
@@ -59,7 +59,7 @@ void Rounds::send(Round& round) {
     protocol::Assign own = round.assign;
     own.slot = slot++;
     if (share.state == Round::State::Vacant) continue;
-    own.forwards_means = AllReduce::needs_forwarding(round) && worker == round.witness;
+    own.forwards_means = AllReduce::needs_forwarding(round) && worker == round.forwarder;
     own.parts = share.parts;
     if (round.whole) own.audit = round.whole->orders[worker];
     // A sparse message also carries changes of earlier steps, which need their usual weight.
@@ -78,7 +78,7 @@ void Rounds::drop(WorkerId worker) {
 
 std::optional<Wait> Rounds::wait() const {
   for (const Round& round : open_.all) {
-    if (!round.exchange.vectors.empty()) return strategy_->wait_in(round);
+    if (!round.exchange.vectors.empty()) return rules_->wait_in(round);
   }
   // No exchange is open, so only workers that have no round left are waiting.
   Wait wait;
@@ -125,8 +125,8 @@ void Rounds::drop_skipper(WorkerId worker, Round& round) {
 // ---- reports ----
 
 // While a merge travels, a replica lacks samples that the others have trained.
-void Rounds::count_owed(const protocol::Position& position) {
-  if (!traits_.has_unsent_steps) run_.progress.count_owed(position);
+void Rounds::count_backlog(const protocol::Position& position) {
+  if (!traits_.has_unsent_steps) run_.progress.count_backlog(position);
 }
 
 void Rounds::take(WorkerId worker, const protocol::RollCall& call) {
@@ -139,7 +139,7 @@ void Rounds::take(WorkerId worker, const protocol::RollCall& call) {
 void Rounds::take(WorkerId worker, const protocol::Report& report) {
   // Its script has skipped a step that the others make again.
   if (aborted_ > 0 && round_of(report.position.weights) == aborted_)
-    run_.roster.worsen(worker, Health::Spoiled);
+    run_.roster.worsen(worker, Health::Corrupt);
   for (Round& round : open_.all) {
     const std::uint64_t number = round.assign.round;
     if (!round.is_working(worker) || number > report.released) continue;
@@ -160,7 +160,7 @@ void Rounds::finish(WorkerId worker, Round& round, const protocol::Report& repor
   round.trained = report.position.trained;
   const std::uint64_t expected = common_id(round.assign.round, round.committed);
   if (traits_.is_one_step && report.position.weights != expected) drop_skipper(worker, round);
-  const std::uint64_t steps = strategy_->finished(worker, round, report);
+  const std::uint64_t steps = rules_->finished(worker, round, report);
   // The overhead of a whole step includes the audit's work.
   run_.step_times.observe(worker, report, steps,
                           round.whole ? Traffic::Nothing : traffic_of(round.assign.mode));
@@ -183,7 +183,7 @@ std::vector<ClosedRound> Rounds::advance() {
 
 void Rounds::advance_exchange(Round& round) {
   screen(round);
-  if (parts_.all_reduce.needs_everybody(round) && strategy_->must_abort(round)) return abort(round);
+  if (parts_.all_reduce.needs_everybody(round) && rules_->must_abort(round)) return abort(round);
   const std::optional<AllReduce::Result> result = parts_.all_reduce.advance(round);
   if (!result) return;
   if (result->is_failed) return abort(round);
@@ -203,18 +203,18 @@ bool Rounds::admits_merge(Round& round) {
 }
 
 void Rounds::screen(Round& round) {
-  using enum Guard::Measure;
-  const Guard::Measure measure = traits_.has_unsent_steps ? Change : Gradient;
+  using enum GradientGuard::Measure;
+  const GradientGuard::Measure measure = traits_.has_unsent_steps ? Change : Gradient;
   const auto pushes = parts_.all_reduce.unscreened(round, run_.guard.has_history(measure));
   if (pushes.empty()) return;
   if (round.shares.size() == 1) {
     // A lone worker refuses such a gradient itself, so it must not count as usual. Nor does a
-    // publication, which stands for any number of steps.
+    // broadcast, which stands for any number of steps.
     const bool is_refused = round.assign.limit > 0.0 && pushes.front().norm > *round.assign.limit;
     if (!is_refused && round.assign.steps > 0) run_.guard.learn(measure, pushes);
   } else if (const std::optional<WorkerId> outlier = run_.guard.screen(measure, pushes)) {
     doubt(*outlier, round);
-    if (traits_.has_unsent_steps) run_.roster.worsen(*outlier, Health::Spoiled);
+    if (traits_.has_unsent_steps) run_.roster.worsen(*outlier, Health::Corrupt);
     open_.drop(*outlier, round.assign.round);
   }
   parts_.all_reduce.accept(round, pushes);
@@ -244,7 +244,7 @@ void Rounds::commit(Round& round, double weight) {
       if (part.step >= round.assign.step + steps) add(message.missing, part.range);
     }
   }
-  // After a skip nothing is owed, but the step is not exact.
+  // After a skip there is no backlog, but the step is not exact.
   if (round.count(Round::State::Finished) > 0) message.missing.emplace_back();
   std::vector<Ballot> ballots;
   for (const auto& [worker, vector] : exchange.vectors) {
@@ -255,7 +255,7 @@ void Rounds::commit(Round& round, double weight) {
   message.tally = tally(ballots);
   run_.metrics.count_commit(round.count(Round::State::Working));
   round.tell_all(run_.out, message);
-  strategy_->committed(round, exchange, message);
+  rules_->committed(round, exchange, message);
 }
 
 // The workers stay in the plan, and the barrier assigns the step again.
@@ -276,7 +276,7 @@ void Rounds::abort(Round& first) {
 ClosedRound Rounds::close(Round& round) {
   ClosedRound closed{.mode = round.assign.mode, .encoding = round.assign.encoding};
   if (round.whole) closed.trainer = round.whole->trainer;
-  std::vector<Guard::Push> gradients;
+  std::vector<GradientGuard::Push> gradients;
   closed.is_collective = round.assign.route.group != 0;
   for (const auto& [worker, share] : round.shares) {
     if (share.state != Round::State::Finished) continue;
@@ -289,8 +289,8 @@ ClosedRound Rounds::close(Round& round) {
                                        1e-9 * static_cast<double>(share.exchange_nanoseconds));
   }
   // Without an exchange of gradients, the guard learns the usual norm only from the reports.
-  if (!traits_.is_one_step) run_.guard.learn(Guard::Measure::Gradient, gradients);
-  strategy_->close(round, closed);
+  if (!traits_.is_one_step) run_.guard.learn(GradientGuard::Measure::Gradient, gradients);
+  rules_->close(round, closed);
   review(round);
   // A straggler must not wait for an exchange that nobody has made.
   if (round.trained.empty() || round.committed == 0)

@@ -7,7 +7,7 @@
 #include <utility>
 #include <vector>
 
-#include "paceline/core/lockstep/coordinator/strategy.h"
+#include "paceline/core/lockstep/coordinator/round_rules.h"
 
 namespace paceline::core::lockstep {
 
@@ -20,15 +20,15 @@ namespace paceline::core::lockstep {
 // the mean lacks.
 class Rounds {
  public:
-  Rounds(RunState& run, const Job& job, Recovery& recovery)
-      : run_(run), parts_{run, job, recovery} {}
+  Rounds(RunState& run, const Job& job, Replication& replication)
+      : run_(run), parts_{run, job, replication} {}
 
   bool is_empty() const { return open_.all.empty(); }
-  std::uint64_t next_step() const { return parts_.dealer.next_step(); }
+  std::uint64_t next_step() const { return parts_.assigner.next_step(); }
   bool has_room() const;  // The workers may get another round now.
   // Returns who waits for whom, if the run could go on without the awaited workers.
   std::optional<Wait> wait() const;
-  Strategy& strategy() { return *strategy_; }
+  RoundRules& rules() { return *rules_; }
   AllReduce& all_reduce() { return parts_.all_reduce; }
 
   // Goes on from this replica, which all workers of the plan have. No round may be open.
@@ -41,7 +41,7 @@ class Rounds {
   void worker_leaves();
   void main_ends();
   void lose_work();  // A worker's present round will never reach the others.
-  void count_owed(const protocol::Position& position);
+  void count_backlog(const protocol::Position& position);
   void cancel() { open_.cancel(); }
   void drop(WorkerId worker);  // Removes the worker from all open rounds.
 
@@ -70,8 +70,8 @@ class Rounds {
   RoundParts parts_;
   MergeGuard merge_guard_{run_.out};
   OpenRounds& open_ = parts_.open;
-  std::unique_ptr<Strategy> strategy_ = std::make_unique<Strategy>(parts_);
-  Strategy::Traits traits_;
+  std::unique_ptr<RoundRules> rules_ = std::make_unique<RoundRules>(parts_);
+  RoundRules::Traits traits_;
   bool is_draining_ = false;
   std::uint64_t aborted_ = 0;  // The newest round that was aborted.
   std::uint64_t doubted_ = 0;  // End of the positions that the guard doubts.

@@ -10,21 +10,21 @@ class RoundsTest : public PartsTest {
  protected:
   void assign(protocol::Mode mode) {
     job.plan.mode = mode;
-    rounds.begin_at(lead);
+    rounds.begin_at(best);
     rounds.assign(10, {});
   }
   void send_vector(WorkerId worker, bool is_pinned = false) {
     const auto reroutes = sent_to<protocol::Reroute>(worker);
     const protocol::Route route = reroutes.empty() ? protocol::Route{0, 3} : reroutes.back().route;
-    const PieceFormat format = Layout(job.script.tensors).format(0, Compression::Float32);
-    const protocol::Piece piece{.exchange = {run.roster.last_round()},
-                                .weight = 4,
-                                .steps = 1,
-                                .attempt = route.attempt,
-                                .workers = route.workers,
-                                .format = format,
-                                .is_pinned = is_pinned};
-    ASSERT_TRUE(rounds.all_reduce().take(worker, piece,
+    const BucketFormat format = Layout(job.script.tensors).format(0, Compression::Float32);
+    const protocol::Bucket bucket{.exchange = {run.roster.last_round()},
+                                  .weight = 4,
+                                  .steps = 1,
+                                  .attempt = route.attempt,
+                                  .workers = route.workers,
+                                  .format = format,
+                                  .is_pinned = is_pinned};
+    ASSERT_TRUE(rounds.all_reduce().take(worker, bucket,
                                          pack(format, std::vector<float>(format.floats), pool)));
     rounds.advance();
   }
@@ -38,8 +38,8 @@ class RoundsTest : public PartsTest {
     return sent_to<protocol::Commit>(kMain);
   }
 
-  Recovery recovery{run, job, {run, job.script, std::nullopt}};
-  Rounds rounds{run, job, recovery};
+  Replication replication{run, job, {run, job.script, std::nullopt}};
+  Rounds rounds{run, job, replication};
 };
 
 TEST_F(RoundsTest, TheNextExactStepFollowsTheCommit) {
@@ -63,7 +63,7 @@ TEST_F(RoundsTest, APinnedStepNamesWhatItLacks) {
 
 TEST_F(RoundsTest, AMergeNamesWhatItLacks) {
   EXPECT_EQ(lose_third(protocol::Mode::Local, false).at(0).missing, (Ranges{{68, 4}}));
-  EXPECT_NE(recovery.merge_log.base_of(kMain), recovery.merge_log.base_of(kThird));
+  EXPECT_NE(replication.merge_log.base_of(kMain), replication.merge_log.base_of(kThird));
 }
 
 }  // namespace paceline::core::lockstep::rounds_test

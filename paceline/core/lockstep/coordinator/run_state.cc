@@ -40,7 +40,7 @@ Situation situation_of(const Options& options, const protocol::Enroll& script,
       .lossless_bytes = static_cast<double>((layout.lossless() - layout.header()) * sizeof(float)),
       .bf16_share = script.bf16_share,
       .first_share = first_size / static_cast<double>(layout.size()),
-      .pieces = static_cast<double>(layout.pieces()),
+      .buckets = static_cast<double>(layout.buckets()),
       .epoch_steps = script.epoch_steps,
       .user = {
           .local_steps = options.is_exact ? std::min<std::uint64_t>(local_steps, 1) : local_steps,
@@ -71,16 +71,16 @@ void RunState::enroll(WorkerId worker, const protocol::Enroll& script) {
   links.measure(worker, liveness.is_awaited(worker));
 }
 
-void RunState::remove(WorkerId member, std::optional<Failure> failure) {
-  const Presence& presence = roster.at(member);
+void RunState::remove(WorkerId id, std::optional<Failure> failure) {
+  const Member& member = roster.at(id);
   // The summary names the workers that sat out until the end.
-  const bool has_stayed = !failure && presence.has_ended() && presence.report->is_sound;
-  if (!has_stayed || stats_of(member).state != Metrics::State::SitsOut)
-    metrics.set_state(member, Metrics::State::Out);
-  metrics.clear_share(member);
-  liveness.remove(member, std::move(failure));
-  links.cancel(member);
-  roster.remove(member);
+  const bool has_stayed = !failure && member.has_ended() && member.report->is_sound;
+  if (!has_stayed || stats_of(id).state != Metrics::State::SitsOut)
+    metrics.set_state(id, Metrics::State::Out);
+  metrics.clear_share(id);
+  liveness.remove(id, std::move(failure));
+  links.cancel(id);
+  roster.remove(id);
 }
 
 void RunState::move_to(const protocol::Position& position) {

@@ -7,7 +7,7 @@
 #include <vector>
 
 #include "paceline/core/engine.h"
-#include "paceline/core/guard.h"
+#include "paceline/core/gradient_guard.h"
 #include "paceline/core/lockstep/coordinator/findings.h"
 #include "paceline/core/lockstep/coordinator/links.h"
 #include "paceline/core/lockstep/coordinator/liveness.h"
@@ -68,7 +68,7 @@ struct RunState {
   Links links{out, pool};
   StepTimes step_times;
   Liveness liveness{*this};
-  Guard guard{out, stats};
+  GradientGuard guard{out, stats};
   Findings findings{out, *stats.split};
 };
 

@@ -55,7 +55,7 @@ void Scheduler::follow(const std::vector<protocol::Finding>& findings) {
 }
 
 void Scheduler::take(WorkerId worker, const protocol::Probe& answer) {
-  const bool has_changed = run_.links.take(worker, answer, recovery_.snapshots.model_bytes());
+  const bool has_changed = run_.links.take(worker, answer, replication_.snapshots.model_bytes());
   if (has_changed && (plan_.shares.size() == 1 || plan_.shares.contains(worker)))
     situation_.corrections = {};
 }
@@ -83,10 +83,10 @@ void Scheduler::review_busy_links(std::span<const Candidate> workers) {
 }
 
 void Scheduler::review_idle_links() {
-  for (const auto& [worker, presence] : run_.roster.all()) {
-    const bool sits_out = !plan_.shares.contains(worker) && presence.standing == Standing::Current;
+  for (const auto& [worker, member] : run_.roster.all()) {
+    const bool sits_out = !plan_.shares.contains(worker) && member.state == MemberState::Current;
     if (sits_out && run_.roster.is_remote(worker) && plan_.steps > 0 && !rounds_.is_empty())
-      run_.links.review(worker, recovery_.transfers.is_sending(worker));
+      run_.links.review(worker, replication_.transfers.is_sending(worker));
   }
 }
 
@@ -122,8 +122,8 @@ void Scheduler::learn(const ClosedRound& closed) {
 
 void Scheduler::renew_trials() {
   review_idle_links();
-  for (const auto& [worker, presence] : run_.roster.all()) {
-    if (plan_.shares.contains(worker) || presence.standing != Standing::Current) {
+  for (const auto& [worker, member] : run_.roster.all()) {
+    if (plan_.shares.contains(worker) || member.state != MemberState::Current) {
       run_.step_times.takes_part(worker);
     } else if (run_.links.is_known(worker) &&
                run_.step_times.sits_out(worker, run_.out.now(), situation_,
@@ -138,17 +138,17 @@ void Scheduler::renew_trials() {
 void Scheduler::drop(WorkerId worker) {
   if (plan_.shares.contains(worker) && !rounds_.is_empty()) rounds_.lose_work();
   rounds_.drop(worker);
-  recovery_.snapshots.forget(worker);
+  replication_.snapshots.forget(worker);
 }
 
 void Scheduler::remove(WorkerId member, std::optional<Failure> failure) {
   run_.remove(member, std::move(failure));
   audits_.forget(member);
   warm_ups_.forget(member);
-  recovery_.transfers.forget(member);
-  recovery_.replay.forget(member);
-  recovery_.joiners.forget(member);
-  recovery_.merge_log.set_base(member, 0);
+  replication_.transfers.forget(member);
+  replication_.replay.forget(member);
+  replication_.joiners.forget(member);
+  replication_.merge_log.set_base(member, 0);
   drop(member);
 }
 
@@ -181,11 +181,11 @@ void Scheduler::continue_rounds(std::uint64_t until) {
 // Says whether a worker that is behind needs a barrier now.
 bool Scheduler::is_anybody_due() const {
   return std::ranges::any_of(run_.roster.behind(), [&](WorkerId worker) {
-    const Presence& presence = run_.roster.at(worker);
-    if (presence.is_benched || !presence.is_willing()) return false;
-    if (worker == run_.roster.main() && recovery_.replay.is_out_of_room(worker)) return true;
-    if (presence.standing == Standing::Follows) return recovery_.replay.is_near(worker);
-    return presence.is_idle() && presence.report->epoch >= run_.progress.loop().epoch;
+    const Member& member = run_.roster.at(worker);
+    if (member.is_benched || !member.is_willing()) return false;
+    if (worker == run_.roster.main() && replication_.replay.is_out_of_room(worker)) return true;
+    if (member.state == MemberState::Follows) return replication_.replay.is_near(worker);
+    return member.is_idle() && member.report->epoch >= run_.progress.loop().epoch;
   });
 }
 
@@ -230,33 +230,34 @@ void Scheduler::assign(std::uint64_t until) {
 
 // ---- plans ----
 
-// Without a lead, rounds are open. Then just the workers of the plan have the run's replica.
-std::vector<Candidate> Scheduler::candidates(const Lead* lead) {
+// Without a best replica, rounds are open. Then just the workers of the plan have the run's
+// replica.
+std::vector<Candidate> Scheduler::candidates(const BestReplica* best) {
   const auto [epoch, until] = run_.progress.loop();
-  const std::uint64_t step = lead != nullptr ? lead->position.step : rounds_.next_step();
+  const std::uint64_t step = best != nullptr ? best->position.step : rounds_.next_step();
   situation_.steps_left = steps_left(job_.script, step, until);
   situation_.machines = rounds_.all_reduce().machines();
   situation_.backends = rounds_.all_reduce().backends();
-  std::optional<WorkerId> source = lead != nullptr ? lead->worker : std::nullopt;
-  if (lead == nullptr && !plan_.shares.empty()) source = recovery_.transfers.nearest();
-  const MergeLog& log = recovery_.merge_log;
+  std::optional<WorkerId> source = best != nullptr ? best->worker : std::nullopt;
+  if (best == nullptr && !plan_.shares.empty()) source = replication_.transfers.nearest();
+  const MergeLog& log = replication_.merge_log;
   situation_.unmerged_steps = static_cast<double>(step - std::min(step, log.last_step()));
   std::vector<Candidate> found;
-  for (const auto& [worker, presence] : run_.roster.all()) {
+  for (const auto& [worker, member] : run_.roster.all()) {
     std::optional<Candidate> candidate = run_.candidate(worker, situation_.batch);
-    if (!candidate || !presence.is_willing() || presence.is_benched) continue;
+    if (!candidate || !member.is_willing() || member.is_benched) continue;
     if (audits_.is_busy(worker) || warm_ups_.is_busy(worker)) continue;
     candidate->has_base = source && log.leads(log.base_of(worker), log.base_of(*source));
-    if (lead != nullptr) {
-      candidate->has_weights = presence.has_weights(lead->position);
-      candidate->has_optimizer = presence.has_state(lead->position);
+    if (best != nullptr) {
+      candidate->has_weights = member.has_weights(best->position);
+      candidate->has_optimizer = member.has_state(best->position);
     } else {
       candidate->has_weights = plan_.shares.contains(worker);
       candidate->has_optimizer = candidate->has_weights && !merges(plan_.mode);
     }
     // A worker that is one epoch behind may never catch up, unless a barrier waits for it.
-    const bool is_near = presence.report->epoch >= epoch - (lead != nullptr && epoch > 0 ? 1 : 0);
-    const bool is_free = presence.is_idle() && !presence.catches_up();
+    const bool is_near = member.report->epoch >= epoch - (best != nullptr && epoch > 0 ? 1 : 0);
+    const bool is_free = member.is_idle() && !member.catches_up();
     if (candidate->has_weights || (is_free && is_near)) found.push_back(*candidate);
   }
   return found;
@@ -279,13 +280,13 @@ std::optional<Plan> Scheduler::next_plan(std::span<const Candidate> candidates) 
   const bool is_untried =
       plan_.mode == protocol::Mode::Exact && plan_.shares.size() > 1 && !audits_.has_shared();
   Plan current = is_untried ? Plan{} : plan_;
-  recovery_.replay.expect_stragglers(candidates, situation_, current);
+  replication_.replay.expect_stragglers(candidates, situation_, current);
   std::optional<Plan> plan = audits_.plan(candidates);
   if (!plan) plan = low_rank_.trial(candidates);
   if (!plan) plan = run_.options.choose(situation_, candidates, current);
-  if (plan) recovery_.joiners.leave_room(*plan);
+  if (plan) replication_.joiners.leave_room(*plan);
   // Even a lone worker sends its gradients if a straggler will replay them.
-  if (plan && plan->mode == protocol::Mode::Alone && recovery_.replay.needs_means()) {
+  if (plan && plan->mode == protocol::Mode::Alone && replication_.replay.needs_means()) {
     plan->mode = protocol::Mode::Exact;
     plan->steps = 1;
     if (plan_.encoding.compression != Compression::Sparse) plan->encoding = plan_.encoding;
@@ -307,15 +308,15 @@ bool Scheduler::can_send_gradients(const Plan& plan, std::vector<Candidate> work
   return exchanges_gradients(plan.mode) && audited_steps * seconds < risked_seconds;
 }
 
-std::optional<Proposal> Scheduler::propose(const Lead& lead) {
-  const std::uint64_t step = lead.position.step;
+std::optional<Proposal> Scheduler::propose(const BestReplica& best) {
+  const std::uint64_t step = best.position.step;
   const bool has_begun = run_.progress.has_begun();
   if (audits_.holds_barrier(step)) return std::nullopt;
   review_audit();
   audits_.order_apart(step);
-  const std::vector<Candidate> all = candidates(&lead);
+  const std::vector<Candidate> all = candidates(&best);
   std::optional<Plan> plan = next_plan(all);
-  if (plan && warm_ups_.begin(*plan, all, step)) return propose(lead);
+  if (plan && warm_ups_.begin(*plan, all, step)) return propose(best);
   // Only measured steps can justify a large model's exchange. The audit's steps may as well be
   // those.
   std::optional<Plan> likely = plan;
@@ -333,29 +334,29 @@ std::optional<Proposal> Scheduler::propose(const Lead& lead) {
     // The main script must not run the turns of an audit with old weights.
     const WorkerId main = run_.roster.main();
     if (has_begun && likely->shares.contains(main) &&
-        !run_.roster.at(main).has_weights(lead.position))
+        !run_.roster.at(main).has_weights(best.position))
       return Proposal{.plan = likely, .restores_main_first = true};
     audits_.begin_apart(*likely, all, step);
     plan = next_plan(all);
   }
-  if (!plan) return warm_ups_.cancel() || audits_.cancel_apart() ? propose(lead) : Proposal{};
-  return Proposal{plan, all, publication(*plan, lead, all)};
+  if (!plan) return warm_ups_.cancel() || audits_.cancel_apart() ? propose(best) : Proposal{};
+  return Proposal{plan, all, broadcast(*plan, best, all)};
 }
 
 // One worker has trained alone, and others have its base. So one merge of that worker by itself
 // brings them its weights, in far fewer bytes than a copy.
-std::optional<Plan> Scheduler::publication(const Plan& plan, const Lead& lead,
-                                           std::span<const Candidate> all) const {
-  if (!lead.worker || !run_.progress.has_begun() ||
+std::optional<Plan> Scheduler::broadcast(const Plan& plan, const BestReplica& best,
+                                         std::span<const Candidate> all) const {
+  if (!best.worker || !run_.progress.has_begun() ||
       plan.encoding.compression != Compression::Sparse)
     return std::nullopt;
-  const MergeLog& log = recovery_.merge_log;
-  const auto source = std::ranges::find(all, *lead.worker, &Candidate::id);
+  const MergeLog& log = replication_.merge_log;
+  const auto source = std::ranges::find(all, *best.worker, &Candidate::id);
   const auto gains = [&](const Candidate& worker) {
     return plan.shares.contains(worker.id) && worker.has_base && !worker.has_weights;
   };
   if (source == all.end() || !std::ranges::any_of(all, gains) ||
-      log.base_of(source->id) == lead.position.weights ||
+      log.base_of(source->id) == best.position.weights ||
       run_.roster.at(source->id).report->epoch != run_.progress.loop().epoch)
     return std::nullopt;
   // The message is worth no more time than the plan needs for half of the steps that it brings.

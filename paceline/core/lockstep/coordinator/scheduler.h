@@ -23,9 +23,9 @@ namespace paceline::core::lockstep {
 // Invariant: while rounds are open, the plan keeps its mode, and gains no worker.
 class Scheduler {
  public:
-  Scheduler(RunState& run, Job& job, Recovery& recovery, Rounds& rounds,
+  Scheduler(RunState& run, Job& job, Replication& replication, Rounds& rounds,
             const Stragglers& stragglers)
-      : run_(run), job_(job), recovery_(recovery), rounds_(rounds), stragglers_(stragglers) {}
+      : run_(run), job_(job), replication_(replication), rounds_(rounds), stragglers_(stragglers) {}
 
   const Audits& audits() const { return audits_; }
   LowRank& low_rank() { return low_rank_; }
@@ -53,7 +53,7 @@ class Scheduler {
 
   // ---- at a barrier
   // Returns null while an audit holds the barrier.
-  std::optional<Proposal> propose(const Lead& lead);
+  std::optional<Proposal> propose(const BestReplica& best);
   void adopt(Plan plan, std::span<const Candidate> candidates);
   void restart_with(std::optional<WorkerId> worker);  // The plan has at most this worker.
   void begin_rounds(const protocol::Position& position, std::uint64_t until);
@@ -65,11 +65,11 @@ class Scheduler {
   void blame_links(const Plan& plan);
   void review_busy_links(std::span<const Candidate> workers);
   void review_idle_links();
-  std::vector<Candidate> candidates(const Lead* lead = nullptr);
+  std::vector<Candidate> candidates(const BestReplica* best = nullptr);
   std::vector<Candidate> trainers();
   std::optional<Plan> next_plan(std::span<const Candidate> candidates);
-  std::optional<Plan> publication(const Plan& plan, const Lead& lead,
-                                  std::span<const Candidate> all) const;
+  std::optional<Plan> broadcast(const Plan& plan, const BestReplica& best,
+                                std::span<const Candidate> all) const;
   bool can_continue();
   bool is_anybody_due() const;
   void assign(std::uint64_t until);
@@ -79,7 +79,7 @@ class Scheduler {
   Job& job_;
   Plan& plan_ = job_.plan;
   Situation& situation_ = job_.situation;
-  Recovery& recovery_;
+  Replication& replication_;
   Rounds& rounds_;
   const Stragglers& stragglers_;
   Audits audits_{run_, job_};

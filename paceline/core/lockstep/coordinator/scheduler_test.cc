@@ -8,22 +8,22 @@ using namespace testing;
 
 class SchedulerTest : public PartsTest {
  protected:
-  Recovery recovery{run, job, {run, job.script, std::nullopt}};
-  Rounds rounds{run, job, recovery};
-  Stragglers stragglers{run, job, recovery};
-  Scheduler scheduler{run, job, recovery, rounds, stragglers};
+  Replication replication{run, job, {run, job.script, std::nullopt}};
+  Rounds rounds{run, job, replication};
+  Stragglers stragglers{run, job, replication};
+  Scheduler scheduler{run, job, replication, rounds, stragglers};
 };
 
 TEST_F(SchedulerTest, ANewRuleForPartsEndsTheRoundsAndShapesTheNextPlan) {
   for (const WorkerId worker : run.roster.present()) measure(worker);
   job.plan.mode = protocol::Mode::Local;
-  scheduler.begin_rounds(lead, 10);
+  scheduler.begin_rounds(best, 10);
   ASSERT_TRUE(rounds.has_room());
   scheduler.take(kSecond, {.effect = protocol::Finding::Effect::Multiple, .number = 6});
   EXPECT_FALSE(rounds.has_room());
   rounds.cancel();
   for (const WorkerId worker : run.roster.present()) run.roster.take(worker, at_step(5, 1));
-  const Plan plan = scheduler.propose({lead, kMain}).value().plan.value();
+  const Plan plan = scheduler.propose({best, kMain}).value().plan.value();
   for (const auto& [worker, share] : plan.shares) EXPECT_EQ(share, 6U);
 }
 
@@ -35,7 +35,7 @@ TEST_F(SchedulerTest, OpenRoundsTakeNewSharesButNoOtherModeAndNoFurtherWorker) {
   for (const Plan& next : {new_shares, more, Plan{.mode = Exact, .shares = first.shares}}) {
     job.plan = first;
     run.options.choose = [&](auto&&...) { return next; };
-    scheduler.begin_rounds(lead, 10);
+    scheduler.begin_rounds(best, 10);
     wait(seconds(3));
     scheduler.continue_rounds(10);
     const bool continues = next.shares == new_shares.shares;

@@ -21,7 +21,7 @@ void Shutdown::overrule(const Stop& reason) {
 }
 
 std::optional<Stop> Shutdown::advance(Training& training) {
-  Snapshots& snapshots = training.recovery().snapshots;
+  Snapshots& snapshots = training.replication().snapshots;
   if (!is_saving_) {
     if (!secure(training)) return std::nullopt;
     if (!snapshots.replica()) return reason_;
@@ -56,7 +56,7 @@ bool Shutdown::secure(Training& training) {
   const bool is_secure = training.secure(needs_result());
   // A replica may need long on a slow link. The other half of the time is for writing it.
   const bool is_arriving =
-      training.recovery().snapshots.is_receiving() && waited <= run_.options.timeouts.save / 2;
+      training.replication().snapshots.is_receiving() && waited <= run_.options.timeouts.save / 2;
   if (!is_secure && (waited <= limit || is_arriving)) return false;
   // After an error or an interruption, the checkpoint is the result.
   if (is_secure && needs_result() && run_.roster.has_main_ended()) training.note_early_end();
@@ -66,7 +66,7 @@ bool Shutdown::secure(Training& training) {
     std::string problem =
         is_secure ? kResultLost : cat("no worker gave its model within ", seconds_text(waited));
     overrule({ExitCode::Failed, problem});
-    if (const auto& replica = training.recovery().snapshots.replica())
+    if (const auto& replica = training.replication().snapshots.replica())
       problem += cat("; the run saves that of step ", replica->position.step);
     run_.out.log(Level::Warning, problem);
   }
@@ -76,7 +76,7 @@ bool Shutdown::secure(Training& training) {
 // The agent's news that the script has ended may overtake the worker's own report.
 bool Shutdown::awaits_main_worker(const Training& training) const {
   if (run_.liveness.is_deserted() || training.ends().is_complete) return false;
-  const Presence* const main = run_.roster.find(run_.roster.main());
+  const Member* const main = run_.roster.find(run_.roster.main());
   return main == nullptr || !main->report ||
          (!run_.progress.has_begun() && !main->report->has_ended);
 }
@@ -92,7 +92,7 @@ bool Shutdown::lacks_the_result(Training& training) const {
   if (has_missed_the_end() && !ended) return true;
   const std::uint64_t expected =
       std::max(ended.value_or(0), needs_result() ? batches_ * training.job().script.units : 0);
-  const std::optional<Replica>& copy = training.recovery().snapshots.replica();
+  const std::optional<Replica>& copy = training.replication().snapshots.replica();
   if (!copy) return expected > 0 || run_.progress.has_begun();
   return count_of(copy->position.trained) < expected;
 }

@@ -15,7 +15,7 @@ TEST_F(SnapshotsTest, KeepsNoOlderReplicaAndNoneThatHasDiverged) {
     snapshots.fetch(kMain);
     ASSERT_TRUE(snapshots.take(kMain, {++number, at_step(step).position}));
     snapshots.take(kMain, {number}, payload_of(std::vector(10, weight)));
-    EXPECT_EQ(snapshots.replica().value().position, lead);
+    EXPECT_EQ(snapshots.replica().value().position, best);
   }
 }
 

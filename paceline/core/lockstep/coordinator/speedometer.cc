@@ -4,7 +4,7 @@
 #include <cmath>
 #include <utility>
 
-#include "paceline/core/lockstep/coordinator/strategy.h"
+#include "paceline/core/lockstep/coordinator/round_rules.h"
 
 namespace paceline::core::lockstep {
 namespace {

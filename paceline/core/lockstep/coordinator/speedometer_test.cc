@@ -2,7 +2,7 @@
 
 #include <gtest/gtest.h>
 
-#include "paceline/core/lockstep/coordinator/strategy.h"
+#include "paceline/core/lockstep/coordinator/round_rules.h"
 #include "paceline/core/lockstep/worker/stopwatch.h"
 
 namespace paceline::core::lockstep::speedometer_test {

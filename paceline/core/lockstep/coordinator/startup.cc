@@ -51,9 +51,9 @@ bool Startup::has_regathered(bool is_ending) const {
     return !run_.roster.is_remote(id) || run_.roster.find(id);
   };
   const auto is_recent = [&](WorkerId id) {
-    const Presence& presence = run_.roster.at(id);
-    return presence.has_replica() &&
-           presence.report->position.step >= std::max<Version>(run_.progress.step(), 1);
+    const Member& member = run_.roster.at(id);
+    return member.has_replica() &&
+           member.report->position.step >= std::max<Version>(run_.progress.step(), 1);
   };
   return awaited.empty() || (!is_ending && std::ranges::none_of(awaited, is_running) &&
                              std::ranges::any_of(run_.roster.present(), is_recent));
@@ -74,8 +74,8 @@ std::optional<Stop> Startup::advance(bool has_script, bool is_ending) {
   if (has_script && (waited >= limit || (is_first ? awaited.empty() : has_regathered(is_ending)))) {
     // A worker can get a part of the first step once it has reported and its link is measured.
     is_over_ = quorum_.is_met(run_.out, [&](WorkerId worker) {
-      const Presence* const presence = run_.roster.find(worker);
-      return presence != nullptr && presence->is_willing() && run_.links.is_known(worker);
+      const Member* const member = run_.roster.find(worker);
+      return member != nullptr && member->is_willing() && run_.links.is_known(worker);
     });
     return quorum_.failure();
   }

@@ -15,16 +15,16 @@ constexpr int kIntervalOverSpare = 10;
 
 bool StateTransfers::keeps_optimizer(WorkerId worker, const protocol::Position& replica,
                                      bool must_equal) const {
-  const Presence& presence = run_.roster.at(worker);
-  if (presence.has_sound_replica() && presence.report->position.optimizer == replica.optimizer)
+  const Member& member = run_.roster.at(worker);
+  if (member.has_sound_replica() && member.report->position.optimizer == replica.optimizer)
     return true;
-  return !must_equal && presence.health < Health::Spoiled && run_.roster.is_remote(worker) &&
+  return !must_equal && member.health < Health::Corrupt && run_.roster.is_remote(worker) &&
          worker != run_.roster.main();
 }
 
 void StateTransfers::send(WorkerId worker, Replica replica, bool needs_optimizer,
                           std::uint64_t round) {
-  const Presence& presence = run_.roster.at(worker);
+  const Member& member = run_.roster.at(worker);
   const bool is_equal = keeps_optimizer(worker, replica.position, true);
   const bool keeps = keeps_optimizer(worker, replica.position, needs_optimizer);
   if (keeps && (!replica.model || replica.essential_bytes < size_of(replica.state))) {
@@ -34,8 +34,8 @@ void StateTransfers::send(WorkerId worker, Replica replica, bool needs_optimizer
   if (!replica.has_optimizer)
     replica.position.optimizer = common_id(round, 0);  // It keeps its own.
   const bool has_weights = replica.base != 0 && replica.base == merge_log_.base_of(worker);
-  if (has_weights && presence.health < Health::Spoiled) replica.model = nullptr;
-  if (presence.standing != Standing::Current) run_.metrics.count_state_transfer(worker);
+  if (has_weights && member.health < Health::Corrupt) replica.model = nullptr;
+  if (member.state != MemberState::Current) run_.metrics.count_state_transfer(worker);
   deliver(worker, replica, round);
   run_.out.log(Level::Info,
                cat("worker ", worker, " gets the replica of step ", replica.position.step, " in ",
@@ -79,9 +79,9 @@ WorkerId StateTransfers::nearest() const {
 // Returns null if no worker of another host can keep a spare.
 std::optional<WorkerId> StateTransfers::find_keeper() const {
   for (const WorkerId worker : run_.roster.present()) {
-    const Presence& presence = run_.roster.at(worker);
-    const bool is_fit = presence.is_willing() && presence.is_idle() && !presence.is_benched &&
-                        presence.standing != Standing::Joins;
+    const Member& member = run_.roster.at(worker);
+    const bool is_fit = member.is_willing() && member.is_idle() && !member.is_benched &&
+                        member.state != MemberState::Joins;
     if (is_fit && run_.roster.is_remote(worker) && run_.links.is_known(worker)) return worker;
   }
   return std::nullopt;

@@ -30,8 +30,8 @@ double longest_work(const Wait& wait) {
 
 }  // namespace
 
-Stragglers::Stragglers(const RunState& run, const Job& job, const Recovery& recovery)
-    : run_(run), job_(job), recovery_(recovery), jitter_(kLeastJitter) {}
+Stragglers::Stragglers(const RunState& run, const Job& job, const Replication& replication)
+    : run_(run), job_(job), replication_(replication), jitter_(kLeastJitter) {}
 
 // ---- the deadline ----
 
@@ -77,9 +77,9 @@ double Stragglers::expected_in_whole_step(WorkerId worker, const Wait& wait) con
 
 // Returns the seconds that a healthy worker may still need.
 double Stragglers::expected(WorkerId worker, const Wait& wait, double stretch) const {
-  const Presence& presence = run_.roster.at(worker);
-  if (presence.standing == Standing::Recalled || presence.is_leaving) return HUGE_VAL;
-  if (presence.has_left_loop()) return 0;
+  const Member& member = run_.roster.at(worker);
+  if (member.state == MemberState::Recalled || member.is_leaving) return HUGE_VAL;
+  if (member.has_left_loop()) return 0;
   // A worker that is late whenever it comes back has become slow. Only waiting can measure that.
   const auto record = records_.find(worker);
   if (record != records_.end() && record->second.is_relapse &&
@@ -90,7 +90,7 @@ double Stragglers::expected(WorkerId worker, const Wait& wait, double stretch) c
   const double worked = longest_work(wait);
   const double compiling = kSlowerCompiler * run_.step_times.warm_up_seconds();
   if (!run_.step_times.of(worker)) return kWarmUpSeconds + compiling + kUnknownSlowdown * worked;
-  if (presence.standing == Standing::Follows) return recovery_.replay.seconds_left(worker);
+  if (member.state == MemberState::Follows) return replication_.replay.seconds_left(worker);
   const auto share = job_.plan.shares.find(worker);
   const Candidate own = run_.step_times.describe(worker, job_.situation.batch);
   double resize = 0;
@@ -103,7 +103,7 @@ double Stragglers::expected(WorkerId worker, const Wait& wait, double stretch) c
   const double round = static_cast<double>(job_.plan.steps) * job_.plan.step_seconds;
   if (wait.merge_bytes > 0) return round + resize + run_.links.of(worker).seconds(wait.merge_bytes);
   const double step = std::max(predicted(worker).value_or(0), job_.plan.step_seconds);
-  if (!wait.is_in_step) return std::max({step, round, recovery_.copy_seconds(worker)});
+  if (!wait.is_in_step) return std::max({step, round, replication_.copy_seconds(worker)});
   return std::max(0.0, stretch * step + resize - worked);
 }
 
@@ -137,7 +137,7 @@ double Stragglers::patience(const Wait& wait) const {
   if (wait.is_in_step) price += attempts * stretch * job_.plan.step_seconds;
   for (const WorkerId worker : wait.awaited) {
     due = std::max(due, expected(worker, wait, stretch));
-    price += recovery_.price(worker);
+    price += replication_.price(worker);
   }
   // A second of waiting loses only what the substitutes could train in it.
   return due + caution_ * price * std::max(1.0, shares->seconds / job_.plan.step_seconds);
@@ -166,10 +166,9 @@ void Stragglers::begin_stall(const Wait& wait) {
 }
 
 void Stragglers::reported(WorkerId worker) {
-  const Presence& presence = run_.roster.at(worker);
-  if (!presence.is_idle()) return;
-  if (presence.standing == Standing::Back)
-    run_.metrics.set_state(worker, Metrics::State::CatchingUp);
+  const Member& member = run_.roster.at(worker);
+  if (!member.is_idle()) return;
+  if (member.state == MemberState::Back) run_.metrics.set_state(worker, Metrics::State::CatchingUp);
   const auto found = records_.find(worker);
   if (found == records_.end() || !found->second.away_since) return;
   Record& record = found->second;

@@ -32,7 +32,7 @@ struct Wait {
 // Invariant: the deadline of a wait is computed once.
 class Stragglers {
  public:
-  Stragglers(const RunState& run, const Job& job, const Recovery& recovery);
+  Stragglers(const RunState& run, const Job& job, const Replication& replication);
 
   // Call it after each input, with null if nobody waits. It sets a timer for the deadline.
   bool is_overdue(std::optional<Wait> wait);
@@ -63,7 +63,7 @@ class Stragglers {
 
   const RunState& run_;
   const Job& job_;
-  const Recovery& recovery_;
+  const Replication& replication_;
   std::optional<Timer> timer_;
   Time wakes_{};
   Duration jitter_;     // Delay that is no sign of a stall.

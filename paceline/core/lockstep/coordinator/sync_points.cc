@@ -26,7 +26,7 @@ void SyncPoints::take(const protocol::Report& report_of_main) {
 // The new main script may have passed the sync point already. It then waits, and reports no more.
 SyncPoints::Remark SyncPoints::follow_main() {
   if (std::exchange(main_, run_.roster.main()) == run_.roster.main()) return {};
-  const Presence* const main = run_.roster.find(main_);
+  const Member* const main = run_.roster.find(main_);
   if (main == nullptr || !main->report) return {};
   const std::uint64_t awaited = sync_step_;
   take(*main->report);
@@ -39,14 +39,14 @@ std::uint64_t SyncPoints::limit() const {
   return sync_step_ == 0 ? until : std::min(until, sync_step_);
 }
 
-SyncPoints::Need SyncPoints::need(const protocol::Position& lead, bool is_epoch_over) const {
+SyncPoints::Need SyncPoints::need(const protocol::Position& best, bool is_epoch_over) const {
   using enum Need::Kind;
   const auto [run_epoch, until] = run_.progress.loop();
-  const bool is_at_sync_step = lead.step >= limit() && lead.step < until;
+  const bool is_at_sync_step = best.step >= limit() && best.step < until;
   // Scripts that leave their loop early are in the next epoch before the run knows of the end.
   const std::uint64_t last_epoch = std::min(run_epoch, trained_epoch_.value_or(run_epoch));
   const bool is_reached = is_epoch_over || is_at_sync_step || last_epoch < run_epoch;
-  const Presence* const main = run_.roster.find(run_.roster.main());
+  const Member* const main = run_.roster.find(run_.roster.main());
   if (main == nullptr || !main->is_willing()) {
     const Duration absent = run_.out.now() - absent_since_.value_or(run_.out.now());
     const bool may_return =
@@ -54,17 +54,17 @@ SyncPoints::Need SyncPoints::need(const protocol::Position& lead, bool is_epoch_
     return {!is_reached ? Nothing : may_return ? Restart : Skip};
   }
   const std::uint64_t epoch = main->report->epoch;
-  if (main->has_weights(lead) && epoch < run_epoch) return {EpochOver, epoch};
+  if (main->has_weights(best) && epoch < run_epoch) return {EpochOver, epoch};
   if (!is_reached || epoch > run_epoch) return {};
   if (epoch < last_epoch) return {EpochOver, last_epoch};
   if (epoch < run_epoch) return {main->has_left_loop() ? Time : Replica};
   if (!is_at_sync_step && !is_epoch_over) return {};
-  if (!main->has_weights(lead)) return {Replica};
+  if (!main->has_weights(best)) return {Replica};
   return {is_at_sync_step ? Time : Nothing};
 }
 
 SyncPoints::Remark SyncPoints::note(Need need) {
-  const Presence* const main = run_.roster.find(run_.roster.main());
+  const Member* const main = run_.roster.find(run_.roster.main());
   const bool is_absent = main == nullptr || !main->is_willing();
   if (is_absent) waits_since_.reset();
   std::optional<Time>& since = is_absent ? absent_since_ : waits_since_;

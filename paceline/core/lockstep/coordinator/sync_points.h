@@ -30,7 +30,7 @@ class SyncPoints {
   // Call it at each barrier. Another worker may have become the main one.
   Remark follow_main();
   std::uint64_t limit() const;  // The step before which the rounds must end.
-  Need need(const protocol::Position& lead, bool is_epoch_over) const;
+  Need need(const protocol::Position& best, bool is_epoch_over) const;
   Remark note(Need need);  // The barrier acts on it.
   Remark resume();         // The run assigns rounds again.
 

@@ -8,10 +8,10 @@
 namespace paceline::core::lockstep {
 
 Training::Training(RunState& run, const protocol::Enroll& script, std::optional<Replica> first)
-    : run_(run), job_(script, run), recovery_{run, job_, {run, job_.script, std::move(first)}} {
+    : run_(run), job_(script, run), replication_{run, job_, {run, job_.script, std::move(first)}} {
   run.progress.set_units(script.units);
   run.metrics.begin_phase(script);
-  const std::optional<Replica>& resumed = recovery_.snapshots.replica();
+  const std::optional<Replica>& resumed = replication_.snapshots.replica();
   if (run.options.history.term == 0 && resumed && !resumed->position.is_exact)
     run.findings.add({"checkpoint", "the run has resumed from a checkpoint that was not exact"});
   if (run.options.history.term == 0 && resumed && !resumed->has_optimizer &&
@@ -29,10 +29,10 @@ bool Training::receive(WorkerId member, const protocol::Message& message, const 
       return all_reduce.take(member, what, payload);
     } else if constexpr (requires { all_reduce.take(member, what); }) {
       all_reduce.take(member, what);
-    } else if constexpr (requires { recovery_.transfers.take(member, what); }) {
-      recovery_.transfers.take(member, what);
+    } else if constexpr (requires { replication_.transfers.take(member, what); }) {
+      replication_.transfers.take(member, what);
     } else if constexpr (std::same_as<Message, protocol::ReplicaOffer>) {
-      return recovery_.snapshots.take(member, what);
+      return replication_.snapshots.take(member, what);
     } else if constexpr (std::same_as<Message, protocol::Chunk>) {
       return take(member, what, payload);
     } else if constexpr (std::same_as<Message, protocol::Report> ||
@@ -49,7 +49,7 @@ bool Training::receive(WorkerId member, const protocol::Message& message, const 
 }
 
 bool Training::take(WorkerId worker, const protocol::Chunk& chunk, const Payload& payload) {
-  const Snapshots::Taken taken = recovery_.snapshots.take(worker, chunk, payload);
+  const Snapshots::Taken taken = replication_.snapshots.take(worker, chunk, payload);
   if (taken.finite) return taken.fits;
   repairs_.discard_replica(worker, taken.finite.error());
   if (run_.progress.failure()) wind_down(StopMode::Cancel);
@@ -65,18 +65,18 @@ bool Training::take(WorkerId worker, const protocol::Chunk& chunk, const Payload
 //   5. the run's position. Without open rounds the barrier moves it, and compares all replicas.
 void Training::take(WorkerId worker, const protocol::Report& report) {
   Roster& roster = run_.roster;
-  const Presence& presence = roster.at(worker);
-  scheduler_.speedometer().take(worker, roster.main(), presence.report, report, run_.out.now());
-  if (report.alone.whole_steps > (presence.report ? presence.report->alone.whole_steps : 0)) {
+  const Member& member = roster.at(worker);
+  scheduler_.speedometer().take(worker, roster.main(), member.report, report, run_.out.now());
+  if (report.alone.whole_steps > (member.report ? member.report->alone.whole_steps : 0)) {
     run_.step_times.calibrate(worker, job_.script.units,
                               to_seconds(duration_of(report.alone.whole_nanoseconds)));
   }
   roster.take(worker, report);
-  recovery_.merge_log.take(worker, report);
+  replication_.merge_log.take(worker, report);
   stragglers_.reported(worker);
   scheduler_.low_rank().take(report);
   barrier_.take(worker, report);
-  if (!presence.is_willing()) rounds_.drain();
+  if (!member.is_willing()) rounds_.drain();
   if (worker == roster.main() && roster.has_main_ended()) rounds_.main_ends();
   rounds_.take(worker, report);
   if (report.has_ended) rounds_.drop(worker);
@@ -84,7 +84,7 @@ void Training::take(WorkerId worker, const protocol::Report& report) {
   if (report.epoch > run_.progress.loop().epoch) rounds_.drain();
   if (count_of(report.position.trained) / job_.script.units <= run_.progress.batches()) return;
   run_.move_to(report.position);
-  rounds_.count_owed(report.position);
+  rounds_.count_backlog(report.position);
   for (const auto& [id, other] : roster.all()) {
     if (id != roster.main() && other.has_ended()) rounds_.drain();  // The barrier lets it go.
   }
@@ -107,7 +107,7 @@ void Training::wind_down(StopMode stop_mode) {
 
 // Under a code, or while the main worker catches up, the others are a few steps ahead of it.
 void Training::note_early_end() {
-  const Presence& main = run_.roster.at(run_.roster.main());
+  const Member& main = run_.roster.at(run_.roster.main());
   const std::uint64_t step = main.report->position.step;
   if (step >= run_.progress.step()) return;
   if (main.has_left_loop() && main.told->run_epoch > main.told->epoch && !ends().is_complete) {
@@ -159,7 +159,7 @@ void Training::close_rounds() {
 
 // True: the run has stopped waiting for somebody.
 bool Training::excuse_stragglers() {
-  std::optional<Wait> wait = rounds_.strategy().outrun();
+  std::optional<Wait> wait = rounds_.rules().outrun();
   if (!wait) {
     wait = rounds_.is_empty() ? barrier_.wait() : rounds_.wait();
     if (!stragglers_.is_overdue(wait)) return false;
@@ -169,25 +169,25 @@ bool Training::excuse_stragglers() {
   stragglers_.begin_stall(*wait);
   for (const WorkerId worker : wait->awaited) catch_up_.excuse(worker);
   for (const WorkerId worker : wait->awaited) {
-    rounds_.strategy().excuse(worker);
-    recovery_.snapshots.forget(worker);
+    rounds_.rules().excuse(worker);
+    replication_.snapshots.forget(worker);
   }
   return true;
 }
 
 void Training::checkpoint_if_due() {
-  Snapshots& snapshots = recovery_.snapshots;
+  Snapshots& snapshots = replication_.snapshots;
   if (!run_.progress.has_begun() || snapshots.is_fetching()) return;
   if (snapshots.is_due(run_.progress.step())) {
     snapshots.want_checkpoint();
     if (job_.plan.shares.empty()) return snapshots.write_if_wanted();
-    const std::optional<Lead> lead = find_lead(run_.roster, job_.plan, std::nullopt);
-    const auto source = lead ? find_prompt_source(run_.roster, *lead).worker : std::nullopt;
+    const std::optional<BestReplica> best = find_best_replica(run_.roster, job_.plan, std::nullopt);
+    const auto source = best ? find_prompt_source(run_.roster, *best).worker : std::nullopt;
     const bool has_time = source && run_.roster.at(*source).has_ended();
-    return snapshots.fetch(has_time ? *source : recovery_.transfers.nearest());
+    return snapshots.fetch(has_time ? *source : replication_.transfers.nearest());
   }
   if (!rounds_.is_empty() && !snapshots.is_near_end(run_.progress.step()))
-    recovery_.transfers.renew();
+    replication_.transfers.renew();
 }
 
 }  // namespace paceline::core::lockstep

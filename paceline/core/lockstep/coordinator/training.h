@@ -22,7 +22,7 @@ class Training {
 
   const Job& job() const { return job_; }
   const ScriptEnds& ends() const { return barrier_.ends(); }
-  Recovery& recovery() { return recovery_; }
+  Replication& replication() { return replication_; }
   Scheduler& scheduler() { return scheduler_; }
 
   // False: the message does not fit, so its sender is broken.
@@ -43,13 +43,13 @@ class Training {
 
   RunState& run_;
   Job job_;
-  Recovery recovery_;
-  CatchUp catch_up_{run_, recovery_};
-  Rounds rounds_{run_, job_, recovery_};
-  Stragglers stragglers_{run_, job_, recovery_};
-  Scheduler scheduler_{run_, job_, recovery_, rounds_, stragglers_};
-  Barrier barrier_{run_, job_, recovery_, rounds_, scheduler_};
-  Repairs repairs_{run_, job_, recovery_, rounds_, scheduler_};
+  Replication replication_;
+  CatchUp catch_up_{run_, replication_};
+  Rounds rounds_{run_, job_, replication_};
+  Stragglers stragglers_{run_, job_, replication_};
+  Scheduler scheduler_{run_, job_, replication_, rounds_, stragglers_};
+  Barrier barrier_{run_, job_, replication_, rounds_, scheduler_};
+  Repairs repairs_{run_, job_, replication_, rounds_, scheduler_};
   std::optional<StopMode> stop_mode_;
 };
 

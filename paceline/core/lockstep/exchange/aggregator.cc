@@ -10,25 +10,25 @@
 
 namespace paceline::core::lockstep {
 
-Averager::Taken Averager::take(WorkerId worker, const protocol::Piece& piece,
+Averager::Taken Averager::take(WorkerId worker, const protocol::Bucket& bucket,
                                const Payload& payload, Payload* sent) {
-  const bool is_sized = piece.weight > 0 ? fits(piece.format, payload) : size_of(payload) == 0;
-  if (!is_sized || (piece.format.floats == 0 && piece.format.compression != Compression::Sparse))
+  const bool is_sized = bucket.weight > 0 ? fits(bucket.format, payload) : size_of(payload) == 0;
+  if (!is_sized || (bucket.format.floats == 0 && bucket.format.compression != Compression::Sparse))
     return Taken::Broken;
-  const Attempt attempt{piece.exchange, piece.attempt};
+  const Attempt attempt{bucket.exchange, bucket.attempt};
   if (senders_[worker].attempt != attempt) forget(worker);
   Sender& sender = senders_[worker];
   sender.attempt = attempt;
 
-  const Key key{attempt, piece.index, piece.workers, piece.format};
+  const Key key{attempt, bucket.index, bucket.workers, bucket.format};
   Terms& terms = open_[key];
-  if (!terms.try_emplace(worker, Term{piece.weight, payload}).second) return Taken::Broken;
+  if (!terms.try_emplace(worker, Term{bucket.weight, payload}).second) return Taken::Broken;
   ++sender.kept;
-  if (terms.size() < piece.workers) return Taken::Kept;
-  feedback_.begin(ErrorFeedback::id_of(piece.exchange, piece.attempt), piece.committed);
-  const std::vector<Summand> messages = forwarded(terms, piece.format);
+  if (terms.size() < bucket.workers) return Taken::Kept;
+  feedback_.begin(ErrorFeedback::id_of(bucket.exchange, bucket.attempt), bucket.committed);
+  const std::vector<Summand> messages = forwarded(terms, bucket.format);
   const Payload mean =
-      messages.empty() ? average(terms, piece.format) : pack_summands(messages, pool_);
+      messages.empty() ? average(terms, bucket.format) : pack_summands(messages, pool_);
   std::size_t own = 0;
   for (const auto& [receiver, term] : terms) {
     Payload answer = mean;
@@ -38,7 +38,7 @@ Averager::Taken Averager::take(WorkerId worker, const protocol::Piece& piece,
       answer = pack_summands(others, pool_);
       ++own;
     }
-    out_.send(worker_node(receiver), protocol::Mean{piece.exchange, piece.index, piece.attempt},
+    out_.send(worker_node(receiver), protocol::Mean{bucket.exchange, bucket.index, bucket.attempt},
               answer);
     Sender& source = senders_[receiver];
     PACELINE_CHECK(source.attempt == attempt && source.kept > 0, "a mean has one attempt");
@@ -57,7 +57,7 @@ void Averager::forget(WorkerId worker) {
 }
 
 // Returns nothing if the terms must be summed.
-std::vector<Summand> Averager::forwarded(const Terms& terms, const PieceFormat& format) {
+std::vector<Summand> Averager::forwarded(const Terms& terms, const BucketFormat& format) {
   if (format.compression != Compression::Sparse || terms.size() > 2) return {};
   double total = 0;
   for (const auto& [worker, term] : terms) total += term.weight;
@@ -70,7 +70,7 @@ std::vector<Summand> Averager::forwarded(const Terms& terms, const PieceFormat& 
   return messages;
 }
 
-Payload Averager::average(const Terms& terms, const PieceFormat& format) {
+Payload Averager::average(const Terms& terms, const BucketFormat& format) {
   std::vector<Term> sent;
   double total = 0;
   for (const auto& [worker, term] : terms) {
@@ -119,13 +119,13 @@ Outputs Aggregator::step(Time now, const Input& input) {
   Outputs outputs;
   out_.begin(now, outputs);
   if (const auto* received = std::get_if<Received>(&input)) {
-    const auto* piece = std::get_if<protocol::Piece>(&received->message);
-    if (piece == nullptr || received->from.role != Role::Worker) return outputs;
+    const auto* bucket = std::get_if<protocol::Bucket>(&received->message);
+    if (bucket == nullptr || received->from.role != Role::Worker) return outputs;
     const WorkerId worker{received->from.index};
-    if (averager_.take(worker, *piece, received->payload) == Averager::Taken::Broken ||
+    if (averager_.take(worker, *bucket, received->payload) == Averager::Taken::Broken ||
         averager_.kept(worker) > kMaxWindow) {
       out_.log(Level::Warning,
-               cat("worker ", worker, " has sent a piece that does not fit, or too many"));
+               cat("worker ", worker, " has sent a bucket that does not fit, or too many"));
       out_.emit(Disconnect{received->from});
       averager_.forget(worker);
     }

@@ -12,14 +12,14 @@ using ::testing::IsEmpty;
 using ::testing::Pair;
 
 struct Averaging : ::testing::Test {
-  // Returns who gets which mean. The piece has one float.
-  std::vector<std::pair<std::uint32_t, float>> send(std::uint32_t worker, protocol::Piece piece,
+  // Returns who gets which mean. The bucket has one float.
+  std::vector<std::pair<std::uint32_t, float>> send(std::uint32_t worker, protocol::Bucket bucket,
                                                     float value) {
-    piece.format.floats = std::max(piece.format.floats, 1U);
+    bucket.format.floats = std::max(bucket.format.floats, 1U);
     const Payload payload = pack({}, {&value, 1}, pool);
     last = payload;
     std::vector<std::pair<std::uint32_t, float>> means;
-    for (const Output& output : role.step({}, Received{worker_node({worker}), piece, payload})) {
+    for (const Output& output : role.step({}, Received{worker_node({worker}), bucket, payload})) {
       if (const auto* mean = std::get_if<Send>(&output))
         means.emplace_back(mean->to.index, floats(mean->payload)[0]);
       has_disconnected = has_disconnected || std::holds_alternative<Disconnect>(output);
@@ -35,15 +35,15 @@ struct Averaging : ::testing::Test {
 
 // The sanitizers watch the damaged copies.
 TEST_F(Averaging, EachOfTwoWorkersGetsJustTheOtherSparseMessage) {
-  const PieceFormat format{0, 1 + 3 * sparse::kLanes, 1, Compression::Sparse, 3};
+  const BucketFormat format{0, 1 + 3 * sparse::kLanes, 1, Compression::Sparse, 3};
   std::vector<float> values(format.floats, 1);
   const Payload first = pack(format, values, pool, 1);
   const Payload second = pack(format, values, pool, 3);
-  protocol::Piece piece{.weight = 1, .workers = 2, .format = format};
-  role.step({}, Received{worker_node({0}), piece, first});
-  piece.weight = 3;
+  protocol::Bucket bucket{.weight = 1, .workers = 2, .format = format};
+  role.step({}, Received{worker_node({0}), bucket, first});
+  bucket.weight = 3;
   const Payload mean =
-      std::get<Send>(role.step({}, Received{worker_node({1}), piece, second})[1]).payload;
+      std::get<Send>(role.step({}, Received{worker_node({1}), bucket, second})[1]).payload;
   EXPECT_LT(size_of(mean), size_of(first) + sparse::kBlockBytes);
   const Payload whole = pack_summands(summands_of(format, mean, second), pool);
   unpack(format, whole, values);
@@ -71,12 +71,12 @@ TEST_F(Averaging, AttemptsNeverMixAndLeaveNothingBehind) {
   EXPECT_FALSE(has_disconnected);
 }
 
-TEST_F(Averaging, APieceThatIsShorterThanItSaysCostsItsSenderTheLink) {
+TEST_F(Averaging, ABucketThatIsShorterThanItSaysCostsItsSenderTheLink) {
   EXPECT_THAT(send(0, {.weight = 1, .format = {.floats = 1000}}, 1), IsEmpty());
   EXPECT_TRUE(has_disconnected);
 }
 
-TEST_F(Averaging, APieceBeyondTheWindowCostsItsSenderTheLink) {
+TEST_F(Averaging, ABucketBeyondTheWindowCostsItsSenderTheLink) {
   for (std::uint32_t index = 0; index <= kMaxWindow; ++index) {
     EXPECT_FALSE(has_disconnected);
     send(0, {.index = index, .weight = 1, .workers = 2}, 1);
@@ -102,10 +102,11 @@ TEST(Window, AWorkerSendsAQuarterOfItsVectorAndThenWaitsForTheOldestMean) {
                        {.steps = 1}, links, pool);
   std::vector<float> vector(layout.size());
   encoder.ready(Gradient(vector), 0, 1, out);
-  EXPECT_EQ(std::exchange(outputs, {}).size(), 1 + layout.pieces() / 4);  // The first is the Offer.
-  encoder.note({.index = layout.pieces() - 2}, out);
+  EXPECT_EQ(std::exchange(outputs, {}).size(),
+            1 + layout.buckets() / 4);  // The first is the Offer.
+  encoder.note({.index = layout.buckets() - 2}, out);
   EXPECT_THAT(outputs, IsEmpty());
-  encoder.note({.index = layout.pieces() - 1}, out);
+  encoder.note({.index = layout.buckets() - 1}, out);
   EXPECT_EQ(outputs.size(), 2U);
 }
 

@@ -87,13 +87,13 @@ class CodedEncoder final : public Encoder {
     }
     if (!is_sent()) return;
     out.send(kCoordinator,
-             protocol::Piece{.exchange = exchange_,
-                             .index = kCodeWord,
-                             .weight = 1,
-                             .steps = 1,
-                             .norm = norm,
-                             .is_pinned = is_pinned,
-                             .vote = vote},
+             protocol::Bucket{.exchange = exchange_,
+                              .index = kCodeWord,
+                              .weight = 1,
+                              .steps = 1,
+                              .norm = norm,
+                              .is_pinned = is_pinned,
+                              .vote = vote},
              std::move(word_));
   }
 
@@ -147,9 +147,9 @@ class CodedReducer final : public Reducer {
     for (const WorkerId worker : workers) slots_.push_back({worker});
   }
 
-  bool take(WorkerId worker, const protocol::Piece& piece, const Payload& payload) override {
+  bool take(WorkerId worker, const protocol::Bucket& bucket, const Payload& payload) override {
     Slot* const slot = slot_of(worker);
-    if (slot == nullptr || slot->word || piece.index != kCodeWord) return false;
+    if (slot == nullptr || slot->word || bucket.index != kCodeWord) return false;
     const auto partitions =
         code_->code.linear->partitions_of(static_cast<std::uint32_t>(slot - slots_.data()));
     if (size_of(payload) != (partitions.size() + format_.floats) * sizeof(float)) return false;
@@ -231,8 +231,8 @@ class CodedReducer final : public Reducer {
     if (weight > 0) {
       for (float& value : std::span(sum_).subspan(layout.header() - 1)) value /= weight;
     }
-    for (std::uint32_t i = 0; i < layout.pieces(); ++i) {
-      means.emplace_back(i, pack(layout.format(i), part(layout.piece(i)), pool_));
+    for (std::uint32_t i = 0; i < layout.buckets(); ++i) {
+      means.emplace_back(i, pack(layout.format(i), part(layout.bucket(i)), pool_));
     }
     sum_ = std::vector<float>();
     return {.weight = static_cast<double>(weight)};

@@ -17,7 +17,7 @@
 // first words that suffice give the mean (docs/explanation/gradient-codes.md).
 namespace paceline::core::lockstep {
 
-// Index of the one Piece that carries a code word.
+// Index of the one Bucket that carries a code word.
 inline constexpr std::uint32_t kCodeWord = 0xFFFFFFFF;
 
 // Fails if scripts cannot train with `spec`, whatever the number of workers. If the code exists for
@@ -39,21 +39,21 @@ struct CodeChoice {
 CodeChoice choose_code(std::string_view spec, std::uint32_t workers, std::uint64_t most_partitions,
                        std::uint64_t seed);
 
-// A Reducer turns the code words of one exchange into the pieces of the mean.
+// A Reducer turns the code words of one exchange into the buckets of the mean.
 class Reducer {
  public:
   struct Result {
     double weight = 0;       // The sum of the weights in the mean.
     bool is_failed = false;  // No mean can be found, because too many workers are lost.
   };
-  using Means = std::vector<std::pair<std::uint32_t, Payload>>;  // by the index of the piece
+  using Means = std::vector<std::pair<std::uint32_t, Payload>>;  // by the index of the bucket
 
   virtual ~Reducer() = default;
-  // False: the piece does not fit, so its sender is broken.
-  virtual bool take(WorkerId worker, const protocol::Piece& piece, const Payload& payload) = 0;
+  // False: the bucket does not fit, so its sender is broken.
+  virtual bool take(WorkerId worker, const protocol::Bucket& bucket, const Payload& payload) = 0;
   // The worker sends nothing more.
   virtual void drop(WorkerId worker) = 0;
-  // Adds the pieces that are new or have changed to `means`. It returns null until all are final.
+  // Adds the buckets that are new or have changed to `means`. It returns null until all are final.
   virtual std::optional<Result> advance(Means& means, Outbox& out) = 0;
 };
 

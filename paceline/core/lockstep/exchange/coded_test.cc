@@ -69,9 +69,9 @@ class CodedExchange {
     const auto deliver = [&](std::uint32_t slot) {
       const Send send = std::get<Send>(sent.back());
       sent.pop_back();
-      const auto& piece = std::get<protocol::Piece>(send.message);
-      EXPECT_FALSE(reducer->take(workers[slot], piece, pool_.take(4)));
-      EXPECT_TRUE(reducer->take(workers[slot], piece, send.payload));
+      const auto& bucket = std::get<protocol::Bucket>(send.message);
+      EXPECT_FALSE(reducer->take(workers[slot], bucket, pool_.take(4)));
+      EXPECT_TRUE(reducer->take(workers[slot], bucket, send.payload));
     };
     for (std::uint32_t slot = 0; slot < 4; ++slot) {
       if (!dead.contains(slot)) {
@@ -86,7 +86,7 @@ class CodedExchange {
     }
     mean.assign(layout_.size(), 0);
     for (const auto& [index, payload] : means) {
-      unpack(layout_.format(index), payload, std::span(mean).subspan(layout_.piece(index).begin));
+      unpack(layout_.format(index), payload, std::span(mean).subspan(layout_.bucket(index).begin));
     }
     return result.value();
   }
@@ -160,7 +160,7 @@ TEST(ScriptCode, WarnsOnceIfTwoWorkersComputeDifferentGradients) {
         encoder->ready(Gradient(vector), 0, 1, out);
       }
       const Send& send = std::get<Send>(outputs.back());
-      reducer->take(workers[slot], std::get<protocol::Piece>(send.message), send.payload);
+      reducer->take(workers[slot], std::get<protocol::Bucket>(send.message), send.payload);
     }
     Reducer::Means means;
     reducer->advance(means, out);

@@ -8,7 +8,7 @@
 namespace paceline::core::lockstep {
 namespace {
 
-std::size_t stream_bytes(const PieceFormat& format, std::uint32_t groups) {
+std::size_t stream_bytes(const BucketFormat& format, std::uint32_t groups) {
   if (groups == 0) return format.floats * sizeof(float);
   return format.lossless * sizeof(float) + block_bytes(format, groups);
 }
@@ -21,7 +21,7 @@ DeltaReader::DeltaReader(const Delta& delta, const Layout& layout) : delta_(delt
 }
 
 void DeltaReader::read(std::span<std::byte> bytes) {
-  while (!bytes.empty() && (at_ < open_.size() || next_ < delta_.pieces.size())) {
+  while (!bytes.empty() && (at_ < open_.size() || next_ < delta_.buckets.size())) {
     if (at_ == open_.size()) open_next();
     const std::size_t count = std::min(bytes.size(), open_.size() - at_);
     std::copy_n(open_.data() + std::exchange(at_, at_ + count), count, bytes.data());
@@ -31,7 +31,7 @@ void DeltaReader::read(std::span<std::byte> bytes) {
 }
 
 void DeltaReader::open_next() {
-  const auto& [format, body] = delta_.pieces[next_++];
+  const auto& [format, body] = delta_.buckets[next_++];
   std::span<const std::byte> bytes = body ? body->bytes() : std::span<const std::byte>();
   std::vector<float> lossless(delta_.groups > 0 ? format.lossless : 0);
   if (delta_.groups > 0) {
@@ -61,17 +61,17 @@ void DeltaWriter::write(std::span<const std::byte> bytes) {
     std::copy_n(bytes.data(), count, open_->bytes().data() + std::exchange(at_, at_ + count));
     bytes = bytes.subspan(count);
     if (at_ < size) return;
-    close_piece(format);
+    close_bucket(format);
   }
 }
 
-void DeltaWriter::close_piece(const PieceFormat& format) {
+void DeltaWriter::close_bucket(const BucketFormat& format) {
   const Payload stream = std::exchange(open_, nullptr);
   const auto lossless = floats(stream).first(format.lossless);
   const auto blocks = stream->bytes().first(std::exchange(at_, 0)).subspan(lossless.size_bytes());
   const Payload& payload = payloads_.emplace_back(
       delta_.groups == 0 ? stream : pack_blocks(delta_.groups, blocks, lossless, pool_));
-  delta_.pieces.emplace_back(format, summands_of(format, payload).front().body);
+  delta_.buckets.emplace_back(format, summands_of(format, payload).front().body);
   const auto [squares, largest] = magnitude_of(format, payload);
   magnitude_.squares += squares;
   magnitude_.largest = is_finite(lossless) ? std::max(magnitude_.largest, largest) : HUGE_VALF;

@@ -6,17 +6,17 @@
 
 #include "paceline/core/lockstep/exchange/exchange.h"
 
-// A delta is one message of a merge, in the pieces in which it travels. A script reads and writes
+// A delta is one message of a merge, in the buckets in which it travels. A script reads and writes
 // it as a stream: float32 values for the buffers, and then the blocks of compression/sparse.h for
 // the trained weights. Without groups, those are float32 values too.
 namespace paceline::core::lockstep {
 
 struct Delta {
   std::uint32_t groups = 0;
-  std::vector<std::pair<PieceFormat, Payload>> pieces = {};  // Each has the body of a Summand.
+  std::vector<std::pair<BucketFormat, Payload>> buckets = {};  // Each has the body of a Summand.
 };
 
-// Whatever the pieces hold, all workers read the same stream. It ends in zeros.
+// Whatever the buckets hold, all workers read the same stream. It ends in zeros.
 class DeltaReader {
  public:
   DeltaReader(const Delta& delta, const Layout& layout);  // The delta outlives the reader.
@@ -26,7 +26,7 @@ class DeltaReader {
   void open_next();
 
   const Delta& delta_;
-  std::size_t next_ = 0;  // piece
+  std::size_t next_ = 0;  // bucket
   std::vector<std::byte> open_;
   std::size_t at_ = 0;
 };
@@ -38,13 +38,13 @@ class DeltaWriter {
   void write(std::span<const std::byte> bytes);  // Ignores bytes after the end.
 
   const Delta& delta() const { return delta_; }
-  bool is_complete() const { return payloads_.size() == layout_.pieces(); }
+  bool is_complete() const { return payloads_.size() == layout_.buckets(); }
   const std::vector<Payload>& payloads() const { return payloads_; }  // as they travel
   // Measures the trained weights. It is not finite if any value was not.
   const sparse::Magnitude& magnitude() const { return magnitude_; }
 
  private:
-  void close_piece(const PieceFormat& format);
+  void close_bucket(const BucketFormat& format);
 
   Layout layout_;
   Compression compression_;

@@ -8,9 +8,9 @@
 namespace paceline::core::lockstep {
 namespace {
 
-// An exchange takes one piece longer than its bytes need, and each piece costs two messages.
-constexpr std::size_t kWantedPieces = 16;
-constexpr std::size_t kMinPieceFloats = 32U << 10U;
+// An exchange takes one bucket longer than its bytes need, and each bucket costs two messages.
+constexpr std::size_t kWantedBuckets = 16;
+constexpr std::size_t kMinBucketFloats = 32U << 10U;
 constexpr std::size_t kMaxWantedFloats = 1U << 20U;
 constexpr Duration kDialDeadline = std::chrono::seconds(5);
 
@@ -26,9 +26,9 @@ Layout::Layout(std::span<const Tensor> tensors, std::span<const std::uint32_t> r
     if (sketch) sketches_[i] = *sketch;
     size_ += sketch ? sketch->size() : tensor.size();
   }
-  const std::size_t piece =
-      std::clamp(size_ / kWantedPieces + 1, kMinPieceFloats, kMaxWantedFloats);
-  stripes_ = static_cast<std::uint32_t>((size_ + piece - 1) / piece);
+  const std::size_t bucket =
+      std::clamp(size_ / kWantedBuckets + 1, kMinBucketFloats, kMaxWantedFloats);
+  stripes_ = static_cast<std::uint32_t>((size_ + bucket - 1) / bucket);
 }
 
 std::optional<Layout> Layout::sliced(const protocol::Slicing& slicing) const {
@@ -41,12 +41,12 @@ std::optional<Layout> Layout::sliced(const protocol::Slicing& slicing) const {
   }
   const std::size_t stripe = size_ / slicing.stripes;
   const std::size_t largest = stripe * std::ranges::max(slicing.slices) / layout.cuts_.back() + 3;
-  const bool fits = stripe >= slicing.slices.size() && largest <= protocol::kMaxPieceFloats;
+  const bool fits = stripe >= slicing.slices.size() && largest <= protocol::kMaxBucketFloats;
   return fits ? std::optional(std::move(layout)) : std::nullopt;
 }
 
 // Each slice gets one float, and its share of the rest of the stripe.
-protocol::Range Layout::piece(std::uint32_t index) const {
+protocol::Range Layout::bucket(std::uint32_t index) const {
   const std::size_t stripe = index / slices();
   const std::size_t begin = stripe * size_ / stripes_;
   const std::size_t rest = (stripe + 1) * size_ / stripes_ - begin - slices();
@@ -55,11 +55,11 @@ protocol::Range Layout::piece(std::uint32_t index) const {
   return {begin + cut(slice), cut(slice + 1) - cut(slice)};
 }
 
-PieceFormat Layout::format(std::uint32_t index, Compression compression) const {
-  const auto [begin, count] = piece(index);
+BucketFormat Layout::format(std::uint32_t index, Compression compression) const {
+  const auto [begin, count] = bucket(index);
   const std::size_t lossless = std::clamp(trained_, begin, begin + count) - begin;
-  PieceFormat format{begin, static_cast<std::uint32_t>(count), static_cast<std::uint32_t>(lossless),
-                     compression};
+  BucketFormat format{begin, static_cast<std::uint32_t>(count),
+                      static_cast<std::uint32_t>(lossless), compression};
   if (compression != Compression::Sparse) return format;
   const sparse::Shape tiling = shape();
   const auto tiles_before = [&](std::size_t at) {
@@ -107,20 +107,20 @@ std::vector<NodeId> AggregatorLinks::overdue() const {
 
 // ---- sending ----
 
-PlainEncoder::PlainEncoder(const protocol::Assign& round, Layout layout, protocol::Piece head,
+PlainEncoder::PlainEncoder(const protocol::Assign& round, Layout layout, protocol::Bucket head,
                            const AggregatorLinks& links, BufferPool& pool)
     : layout_(std::move(layout)),
       route_(round.route),
       window_(is_spread(route_)
                   ? std::min(round.slicing.window, round.slicing.stripes) * layout_.slices()
-                  : layout_.pieces()),
+                  : layout_.buckets()),
       head_(head),
       encoding_(round.encoding),
       links_(links),
       pool_(pool),
-      pieces_(layout_.pieces()),
-      has_mean_(layout_.pieces()),
-      packed_(layout_.pieces()),
+      buckets_(layout_.buckets()),
+      has_mean_(layout_.buckets()),
+      packed_(layout_.buckets()),
       sent_(packed_),
       gathered_(packed_) {}
 
@@ -130,22 +130,22 @@ void PlainEncoder::ready(const Gradient& gradient, std::size_t offset, double we
   head_.norm = norm;
   head_.is_pinned = is_pinned;
   head_.vote = vote;
-  while (packed_ > 0 && layout_.piece(packed_ - 1).begin >= offset) {
-    const PieceFormat format = layout_.format(--packed_, encoding_.compression);
-    pieces_[packed_] = gradient.pack(format, pool_);
+  while (packed_ > 0 && layout_.bucket(packed_ - 1).begin >= offset) {
+    const BucketFormat format = layout_.format(--packed_, encoding_.compression);
+    buckets_[packed_] = gradient.pack(format, pool_);
   }
   if (packed_ == 0 && is_spread(route_)) out.send(kCoordinator, protocol::offer_of(head_));
   send(out);
 }
 
-void PlainEncoder::ready(std::vector<Payload> pieces, Outbox& out) {
-  pieces_ = std::move(pieces);
+void PlainEncoder::ready(std::vector<Payload> buckets, Outbox& out) {
+  buckets_ = std::move(buckets);
   packed_ = 0;
   if (is_spread(route_)) out.send(kCoordinator, protocol::offer_of(head_));
   send(out);
 }
 
-// A message without a link would be lost, so a piece waits for the link to its owner.
+// A message without a link would be lost, so a bucket waits for the link to its owner.
 void PlainEncoder::send(Outbox& out) {
   head_.attempt = route_.attempt;
   head_.workers = route_.workers;
@@ -154,14 +154,14 @@ void PlainEncoder::send(Outbox& out) {
     if (!links_.is_up(owner)) return;
     head_.index = --sent_;
     head_.format = layout_.format(sent_, encoding_.compression);
-    out.send(owner, head_, head_.weight > 0 ? pieces_[sent_] : nullptr);
+    out.send(owner, head_, head_.weight > 0 ? buckets_[sent_] : nullptr);
   }
 }
 
 void PlainEncoder::reroute(const protocol::Route& route, Outbox& out) {
   route_ = route;
-  sent_ = gathered_ = layout_.pieces();
-  has_mean_.assign(layout_.pieces(), false);
+  sent_ = gathered_ = layout_.buckets();
+  has_mean_.assign(layout_.buckets(), false);
   largest_mean_ = 0;
   send(out);
 }
@@ -174,7 +174,7 @@ bool PlainEncoder::awaits(const protocol::Mean& mean) const {
 // The coordinator measures its own means.
 void PlainEncoder::measure(const protocol::Mean& mean, const Payload& payload) {
   if (owner_of(route_, mean.index) == kCoordinator) return;
-  const PieceFormat format = layout_.format(mean.index, encoding_.compression);
+  const BucketFormat format = layout_.format(mean.index, encoding_.compression);
   largest_mean_ = std::max(largest_mean_, magnitude_of(format, payload).largest);
 }
 

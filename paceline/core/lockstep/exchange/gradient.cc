@@ -38,13 +38,13 @@ double Gradient::squares(std::size_t begin, std::size_t end) const {
   return sum;
 }
 
-Payload Gradient::pack(const PieceFormat& format, BufferPool& pool) const {
+Payload Gradient::pack(const BucketFormat& format, BufferPool& pool) const {
   const std::size_t end = format.begin + format.floats;
   if (format.compression == Compression::Float32) {
-    const MutablePayload piece = pool.take(format.floats * sizeof(float));
+    const MutablePayload bucket = pool.take(format.floats * sizeof(float));
     for (const Run& run : runs(format.begin, end))
-      copy_to(run.values, floats(piece).subspan(run.offset - format.begin).begin());
-    return piece;
+      copy_to(run.values, floats(bucket).subspan(run.offset - format.begin).begin());
+    return bucket;
   }
   std::vector<Precision> blocks;
   for (std::size_t at = format.begin + format.lossless; at < end; at += compression::kBlock) {
@@ -54,7 +54,7 @@ Payload Gradient::pack(const PieceFormat& format, BufferPool& pool) const {
   return pack_narrow(format, vector_.subspan(format.begin, format.floats), blocks, pool);
 }
 
-void Gradient::take_mean(const PieceFormat& format, const Payload& mean) {
+void Gradient::take_mean(const BucketFormat& format, const Payload& mean) {
   if (lent_.empty()) return unpack(format, mean, vector_.subspan(format.begin, format.floats));
   means_[format.begin] = mean;
   for (const auto& [offset, own, is_lent] : runs(format.begin, format.begin + format.floats)) {

@@ -12,8 +12,8 @@ namespace paceline::core::lockstep {
 using Precisions = std::map<std::size_t, Precision>;
 
 // A script's gradient in one exchange, and then its mean. It lies in the vector, except for the
-// tensors that the script lends. Those go straight into the pieces, and the script fetches their
-// means straight from the pieces. So they are copied once in each direction.
+// tensors that the script lends. Those go straight into the buckets, and the script fetches their
+// means straight from the buckets. So they are copied once in each direction.
 //
 // Invariants: (1) nothing writes to a lent tensor, so the script can send it again; (2) only an
 // exchange in float32 has lent tensors.
@@ -23,12 +23,12 @@ class Gradient {
       : vector_(vector), types_(std::move(types)) {}
 
   std::span<const float> vector() const { return vector_; }
-  // The tensor must live until its pieces are packed.
+  // The tensor must live until its buckets are packed.
   void lend(std::size_t offset, std::span<const float> tensor) { lent_[offset] = tensor; }
   double squares(std::size_t begin, std::size_t end) const;
-  Payload pack(const PieceFormat& format, BufferPool& pool) const;
+  Payload pack(const BucketFormat& format, BufferPool& pool) const;
 
-  void take_mean(const PieceFormat& format, const Payload& mean);     // The mean must fit.
+  void take_mean(const BucketFormat& format, const Payload& mean);    // The mean must fit.
   void read_mean(std::size_t offset, std::span<float> tensor) const;  // of a lent tensor
 
  private:

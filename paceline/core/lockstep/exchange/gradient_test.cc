@@ -6,14 +6,14 @@ namespace paceline::core::lockstep::gradient_test {
 
 using ::testing::ElementsAre;
 
-TEST(Gradient, ALentTensorPassesTwoPiecesAndNeverTheVector) {
+TEST(Gradient, ALentTensorPassesTwoBucketsAndNeverTheVector) {
   HeapPool pool;
   std::vector<float> vector{1, 0, 0, 0, 5};
   const std::vector<float> tensor{2, 3, 4};
   Gradient gradient(vector);
   gradient.lend(1, tensor);
   EXPECT_EQ(gradient.squares(2, 5), 50);
-  for (const PieceFormat& format : {PieceFormat{3, 2}, PieceFormat{0, 3}}) {
+  for (const BucketFormat& format : {BucketFormat{3, 2}, BucketFormat{0, 3}}) {
     std::vector<float> doubled(format.floats);
     add_unpacked(format, gradient.pack(format, pool), 2, doubled);
     gradient.take_mean(format, pack(format, doubled, pool));

@@ -33,11 +33,11 @@ std::span<const std::byte> bytes_in(const Payload& payload) {
 
 }  // namespace
 
-std::size_t block_bytes(const PieceFormat& format, std::uint32_t groups) {
+std::size_t block_bytes(const BucketFormat& format, std::uint32_t groups) {
   return sparse::Shape{format.depth, groups}.bytes(format.floats - format.lossless);
 }
 
-std::vector<Summand> summands_of(const PieceFormat& format, const Payload& payload,
+std::vector<Summand> summands_of(const BucketFormat& format, const Payload& payload,
                                  const Payload& own) {
   if (format.compression != Compression::Sparse) return {{.body = payload}};
   std::vector<Summand> found;
@@ -80,7 +80,7 @@ Payload pack_blocks(std::uint32_t groups, std::span<const std::byte> blocks,
   return pack_summands({{{1, groups, std::make_shared<Buffer>(body)}}}, pool);
 }
 
-Payload pack(const PieceFormat& format, std::span<const float> values, BufferPool& pool,
+Payload pack(const BucketFormat& format, std::span<const float> values, BufferPool& pool,
              std::uint32_t groups, float limit) {
   if (format.compression == Compression::Float32) return payload_with(std::as_bytes(values), pool);
   if (format.compression == Compression::BFloat16) return pack_narrow(format, values, {}, pool);
@@ -89,7 +89,7 @@ Payload pack(const PieceFormat& format, std::span<const float> values, BufferPoo
   return pack_blocks(groups, bytes, values.first(format.lossless), pool);
 }
 
-Payload pack_narrow(const PieceFormat& format, std::span<const float> values,
+Payload pack_narrow(const BucketFormat& format, std::span<const float> values,
                     std::span<const Precision> types, BufferPool& pool) {
   std::vector<std::byte> bytes;
   compression::compress(Compression::BFloat16, values.first(format.lossless), bytes);
@@ -97,14 +97,14 @@ Payload pack_narrow(const PieceFormat& format, std::span<const float> values,
   return payload_with(bytes, pool);
 }
 
-bool fits(const PieceFormat& format, const Payload& payload) {
+bool fits(const BucketFormat& format, const Payload& payload) {
   if (format.compression == Compression::Float32)
     return payload && size_of(payload) == format.floats * sizeof(float);
   if (format.compression == Compression::Sparse) return !summands_of(format, payload).empty();
   return payload && size_of(payload) <= compression::max_size(format.floats);
 }
 
-void unpack(const PieceFormat& format, const Payload& payload, std::span<float> values) {
+void unpack(const BucketFormat& format, const Payload& payload, std::span<float> values) {
   if (format.compression == Compression::Float32) {
     copy_to(floats(payload), values.begin());
     return;
@@ -113,7 +113,7 @@ void unpack(const PieceFormat& format, const Payload& payload, std::span<float> 
   add_unpacked(format, payload, 1, values);
 }
 
-void add_unpacked(const PieceFormat& format, const Payload& payload, float factor,
+void add_unpacked(const BucketFormat& format, const Payload& payload, float factor,
                   std::span<float> sums) {
   if (format.compression == Compression::Sparse) {
     for (const auto& [share, groups, body] : summands_of(format, payload)) {
@@ -132,7 +132,7 @@ void add_unpacked(const PieceFormat& format, const Payload& payload, float facto
   compression::add_decompressed(format.compression, rest, factor, sums.subspan(lossless));
 }
 
-sparse::Magnitude magnitude_of(const PieceFormat& format, const Payload& payload) {
+sparse::Magnitude magnitude_of(const BucketFormat& format, const Payload& payload) {
   if (format.compression == Compression::Float32) {
     const std::span<const float> values = floats(payload).subspan(format.lossless);
     return {sum_of_squares(values), compression::max_norm(values)};
@@ -158,7 +158,7 @@ void ErrorFeedback::begin(std::uint64_t id, std::uint64_t committed) {
   floats_ = 0;
 }
 
-Payload ErrorFeedback::pack(const PieceFormat& format, std::span<float> values, BufferPool& pool,
+Payload ErrorFeedback::pack(const BucketFormat& format, std::span<float> values, BufferPool& pool,
                             std::uint32_t groups, float limit) {
   const std::span<float> lossy = values.subspan(format.lossless);
   if (const auto last = last_.extract(format)) {

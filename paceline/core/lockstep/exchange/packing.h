@@ -11,27 +11,27 @@
 #include "paceline/base/bytes.h"
 #include "paceline/protocol/messages.h"
 
-// This file turns the floats of one piece into its payload, and back.
+// This file turns the floats of one bucket into its payload, and back.
 namespace paceline::core::lockstep {
 
 namespace sparse = compression::sparse;
 using compression::Precision;
+using protocol::BucketFormat;
 using protocol::Encoding;
-using protocol::PieceFormat;
 
 // Only Sparse uses `groups` and `limit`, as in sparse::compress().
-Payload pack(const PieceFormat& format, std::span<const float> values, BufferPool& pool,
+Payload pack(const BucketFormat& format, std::span<const float> values, BufferPool& pool,
              std::uint32_t groups = 1, float limit = HUGE_VALF);
 // Packs with Compression::BFloat16. `types` has one for each block of trained weights.
-Payload pack_narrow(const PieceFormat& format, std::span<const float> values,
+Payload pack_narrow(const BucketFormat& format, std::span<const float> values,
                     std::span<const Precision> types, BufferPool& pool);
-bool fits(const PieceFormat& format, const Payload& payload);
+bool fits(const BucketFormat& format, const Payload& payload);
 // The payload must fit.
-void unpack(const PieceFormat& format, const Payload& payload, std::span<float> values);
-void add_unpacked(const PieceFormat& format, const Payload& payload, float factor,
+void unpack(const BucketFormat& format, const Payload& payload, std::span<float> values);
+void add_unpacked(const BucketFormat& format, const Payload& payload, float factor,
                   std::span<float> sums);
-// Measures a piece of a merge, without the header and the buffers.
-sparse::Magnitude magnitude_of(const PieceFormat& format, const Payload& payload);
+// Measures a bucket of a merge, without the header and the buffers.
+sparse::Magnitude magnitude_of(const BucketFormat& format, const Payload& payload);
 
 // A sparse payload is a sum of one or two messages, so that the mean of two needs no arithmetic.
 // Any other payload is its only summand.
@@ -40,19 +40,19 @@ struct Summand {
   std::uint32_t groups = 0;  // In a sparse payload, 0 stands for the receiver's own message.
   Payload body = {};         // The blocks, and then the lossless floats.
 };
-// Returns none if the payload is damaged. `own` is the receiver's payload for this piece.
-std::vector<Summand> summands_of(const PieceFormat& format, const Payload& payload,
+// Returns none if the payload is damaged. `own` is the receiver's payload for this bucket.
+std::vector<Summand> summands_of(const BucketFormat& format, const Payload& payload,
                                  const Payload& own = {});
 Payload pack_summands(std::span<const Summand> summands, BufferPool& pool);
 Payload pack_blocks(std::uint32_t groups, std::span<const std::byte> blocks,
                     std::span<const float> lossless, BufferPool& pool);
-std::size_t block_bytes(const PieceFormat& format, std::uint32_t groups);
+std::size_t block_bytes(const BucketFormat& format, std::uint32_t groups);
 
 // Keeps what compression has dropped from each mean of a merge, for the next exchange (Seide et al.
 // 2014). It takes 2 bytes for each float.
 //
 // Invariants: (1) the errors are finite; (2) only the error of a committed attempt is fed back, so
-// garbage that the guard has refused does not return; (3) an error returns only to a piece of the
+// garbage that the guard has refused does not return; (3) an error returns only to a bucket of the
 // same format.
 class ErrorFeedback {
  public:
@@ -62,11 +62,11 @@ class ErrorFeedback {
   void begin(std::uint64_t id, std::uint64_t committed);
   // Adds the last error to the values, packs them, and keeps the new error. This overwrites the
   // values.
-  Payload pack(const PieceFormat& format, std::span<float> values, BufferPool& pool,
+  Payload pack(const BucketFormat& format, std::span<float> values, BufferPool& pool,
                std::uint32_t groups = 1, float limit = HUGE_VALF);
 
  private:
-  using Errors = std::map<PieceFormat, std::vector<std::byte>>;
+  using Errors = std::map<BucketFormat, std::vector<std::byte>>;
 
   std::uint64_t id_ = 0;
   Errors last_;

@@ -6,10 +6,10 @@
 
 namespace paceline::core::lockstep::packing_test {
 
-// A piece has a flag of the header, a large value, and a small one that competes with it.
+// A bucket has a flag of the header, a large value, and a small one that competes with it.
 struct Feedback : ::testing::Test {
   float send(float large, bool commits = true) {
-    const PieceFormat format{0, 1 + 2 * sparse::kLanes, 1, Compression::Sparse, 2};
+    const BucketFormat format{0, 1 + 2 * sparse::kLanes, 1, Compression::Sparse, 2};
     std::vector<float> values(format.floats);
     values[0] = -1e30F;
     values[1] = large;

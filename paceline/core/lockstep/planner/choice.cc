@@ -119,9 +119,9 @@ std::optional<Plan> best_plan(const Estimator& estimator, const Plan& current) {
       std::ranges::any_of(plans, [&](const Plan& plan) { return plan.continues(current); });
   if (is_measuring)
     std::erase_if(plans, [&](const Plan& plan) { return plan.mode != current.mode; });
-  const bool has_published = current.steps == 0;  // The run has paid for merges with its exactness.
-  if (has_published) std::erase_if(plans, [](const Plan& plan) { return !merges(plan.mode); });
-  if (alone && (plans.empty() || !(is_forced || is_measuring || has_published)))
+  const bool has_broadcast = current.steps == 0;  // The run has paid for merges with its exactness.
+  if (has_broadcast) std::erase_if(plans, [](const Plan& plan) { return !merges(plan.mode); });
+  if (alone && (plans.empty() || !(is_forced || is_measuring || has_broadcast)))
     plans.insert(plans.begin(), *alone);
   if (plans.empty()) return std::nullopt;
   drop_needless_merges(estimator, current, plans);

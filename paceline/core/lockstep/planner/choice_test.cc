@@ -32,7 +32,7 @@ struct Choice : ::testing::Test {
     return shares;
   }
 
-  Situation situation{.batch = {16}, .float32_bytes = 4e6, .pieces = 16, .steps_left = 1e4};
+  Situation situation{.batch = {16}, .float32_bytes = 4e6, .buckets = 16, .steps_left = 1e4};
   std::vector<Candidate> workers;
 };
 
@@ -81,7 +81,7 @@ TEST_F(Choice, MergingMustBeMuchFasterThanExactStepsWithTheirOverlap) {
   EXPECT_EQ(chosen().mode, Mode::Local);
 }
 
-TEST_F(Choice, MergesFollowAPublicationEvenIfTheyNoLongerPay) {
+TEST_F(Choice, MergesFollowABroadcastEvenIfTheyNoLongerPay) {
   add(1);
   add(1, 0, 0.001);
   EXPECT_EQ(chosen().mode, Mode::Alone);

@@ -139,7 +139,7 @@ double CostModel::speed(const Plan& plan) const {
 
 double CostModel::after_changes(const Plan& plan, double speedup) const {
   double copies = 0;
-  double publication = 0;
+  double broadcast = 0;
   double resizing = 0;
   for (const Candidate& worker : estimator_.members(plan)) {
     // The more sizes a worker has had, the less likely the next one is to last.
@@ -148,10 +148,10 @@ double CostModel::after_changes(const Plan& plan, double speedup) const {
         std::max(resizing, worker.seconds_to_take(plan.part_of(worker.id, units_)) * resizes);
     const double models = transfer_size(worker);
     if (models > 0)
-      (models < 1 ? publication : copies) += worker.link.seconds(models * situation_.float32_bytes);
+      (models < 1 ? broadcast : copies) += worker.link.seconds(models * situation_.float32_bytes);
   }
   copies += fetch_seconds(estimator_, plan, copies > 0);
-  copies += std::min(publication, situation_.unmerged_steps * estimator_.alone / speedup);
+  copies += std::min(broadcast, situation_.unmerged_steps * estimator_.alone / speedup);
   const double left = estimator_.alone * std::max(situation_.steps_left, 1.0);
   return left / (left / speedup + copies + resizing);
 }

@@ -26,7 +26,7 @@ struct Plan {
   protocol::Mode mode = protocol::Mode::Alone;
   // Each worker's positions in a step. With whole batches, its steps in a round.
   std::map<WorkerId, std::uint64_t> shares;
-  std::uint64_t steps = 1;  // in a round. A publication has none.
+  std::uint64_t steps = 1;  // in a round. A broadcast has none.
   Encoding encoding = {};
   bool is_trial = false;  // The plan serves to measure new workers.
   double step_seconds = 0;

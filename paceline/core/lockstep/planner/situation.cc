@@ -143,7 +143,7 @@ double exchange_seconds(const Situation& situation, std::span<const Candidate> w
     all.round_trip = std::max(all.round_trip, worker.link.round_trip);
     all.seconds_per_byte += worker.link.seconds_per_byte;
   }
-  return all.seconds(situation.bytes(encoding) * (1 + 1 / situation.pieces));
+  return all.seconds(situation.bytes(encoding) * (1 + 1 / situation.buckets));
 }
 
 }  // namespace paceline::core::lockstep

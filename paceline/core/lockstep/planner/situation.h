@@ -95,7 +95,7 @@ struct Situation {
   double lossless_bytes = 0;  // Size of the buffers in it.
   double bf16_share = 0;
   double first_share = 0;  // Share of the first trained tensor, whose gradient comes last.
-  double pieces = 1;
+  double buckets = 1;
   std::uint64_t epoch_steps = 0;  // 0: the script has no epochs
   double steps_left = 0;          // A guess, unless the script names its last step.
   double unmerged_steps = 0;      // Steps since the last merge.

@@ -12,10 +12,10 @@ namespace {
 
 constexpr double kSpreadGain = 1.1;  // Least speed-up of aggregators over the coordinator.
 constexpr double kFarSlower = 2;     // Slowdown from which a link counts as unusual.
-constexpr double kLeastSlicePiece = 8U << 10U;    // floats
-constexpr double kLargestSlicePiece = 1U << 20U;  // floats
+constexpr double kLeastSliceBucket = 8U << 10U;    // floats
+constexpr double kLargestSliceBucket = 1U << 20U;  // floats
 constexpr double kWantedStripes = 32;
-constexpr double kWindowShare = 0.25;  // Largest share of its pieces that an aggregator keeps.
+constexpr double kWindowShare = 0.25;  // Largest share of its buckets that an aggregator keeps.
 constexpr double kWindowRoundTrips = 4;
 
 constexpr Duration kFirstPause = std::chrono::seconds(10);
@@ -125,7 +125,7 @@ std::optional<Spread> spread(const Situation& situation, std::span<const Candida
   for (const Candidate& worker : workers) round_trip = std::max(round_trip, worker.link.round_trip);
 
   for (Site& site : sites) site.share = site.machine->is_local ? 1 : 0;
-  const double central = round_trip + bytes * busiest(sites, count) * (1 + 1 / situation.pieces);
+  const double central = round_trip + bytes * busiest(sites, count) * (1 + 1 / situation.buckets);
   balance(sites, count);
   const double transfer = bytes * busiest(sites, count);
   Spread result{.seconds = 2 * round_trip + transfer};
@@ -142,8 +142,8 @@ std::optional<Spread> spread(const Situation& situation, std::span<const Candida
   }
   const auto owners = static_cast<double>(result.owners.size());
   if (floats < owners) return std::nullopt;
-  const double most = std::floor(bytes / sizeof(float) / kLeastSlicePiece / owners);
-  const double fewest = std::ceil(floats * protocol::kMaxSlice / sum / kLargestSlicePiece);
+  const double most = std::floor(bytes / sizeof(float) / kLeastSliceBucket / owners);
+  const double fewest = std::ceil(floats * protocol::kMaxSlice / sum / kLargestSliceBucket);
   const double stripes = std::max(std::clamp(most, 1.0, kWantedStripes), fewest);
   // The window must keep the links busy while the first means are on their way.
   const double window = std::clamp(kWindowRoundTrips * round_trip / transfer, kWindowShare, 1.0);

@@ -19,7 +19,7 @@ struct Spreading : ::testing::Test {
   Spread chosen() { return spread(situation, workers, {}).value(); }
   double seconds() { return exchange_seconds(situation, workers, {}); }
 
-  Situation situation{.float32_bytes = 1e8, .pieces = 24};
+  Situation situation{.float32_bytes = 1e8, .buckets = 24};
   std::vector<Candidate> workers;
 };
 

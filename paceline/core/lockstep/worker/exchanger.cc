@@ -12,7 +12,7 @@ const RoundExchange::Committed* RoundExchange::committed(std::uint32_t index) co
   return found != inbound_.end() && found->second.committed ? &*found->second.committed : nullptr;
 }
 
-std::shared_ptr<PlainEncoder> RoundExchange::send(protocol::Piece head) {
+std::shared_ptr<PlainEncoder> RoundExchange::send(protocol::Bucket head) {
   PACELINE_CHECK(!encoder_, "one exchange is open at most");
   PACELINE_CHECK(exchanger_.rounds_.contains(assign_.round), "a closed round sends nothing");
   head.committed = exchanger_.committed_;
@@ -28,24 +28,24 @@ std::shared_ptr<Encoder> RoundExchange::send_code_word(std::uint32_t index) {
   return exchanger_.code_->encoder(assign_, index, exchanger_.pool_);
 }
 
-void RoundExchange::send_change(protocol::Piece head, std::vector<Payload> pieces) {
+void RoundExchange::send_change(protocol::Bucket head, std::vector<Payload> buckets) {
   head.exchange = {assign_.round};
-  send(head)->ready(std::move(pieces), exchanger_.out_);
+  send(head)->ready(std::move(buckets), exchanger_.out_);
 }
 
 void RoundExchange::unpack_means(std::uint32_t index, Gradient& gradient) {
-  for (const auto& [piece, mean] : std::exchange(inbound_[index].means, {})) {
-    gradient.take_mean(layout_.format(piece, assign_.encoding.compression), mean);
+  for (const auto& [bucket, mean] : std::exchange(inbound_[index].means, {})) {
+    gradient.take_mean(layout_.format(bucket, assign_.encoding.compression), mean);
   }
 }
 
-std::vector<MergePiece> RoundExchange::merge_pieces() {
-  std::vector<MergePiece> pieces;
-  for (const auto& [piece, mean] : inbound_[0].means) {
-    const PieceFormat format = layout_.format(piece, assign_.encoding.compression);
-    pieces.push_back({format, summands_of(format, mean, encoder_->piece(piece))});
+std::vector<MergeBucket> RoundExchange::merge_buckets() {
+  std::vector<MergeBucket> buckets;
+  for (const auto& [bucket, mean] : inbound_[0].means) {
+    const BucketFormat format = layout_.format(bucket, assign_.encoding.compression);
+    buckets.push_back({format, summands_of(format, mean, encoder_->bucket(bucket))});
   }
-  return pieces;
+  return buckets;
 }
 
 std::optional<RoundExchange::Committed> RoundExchange::end(std::uint32_t index) {
@@ -98,10 +98,10 @@ bool Exchanger::take(NodeId owner, const protocol::Mean& mean, const Payload& pa
   Payload whole = payload;  // with this worker's own summand, if the coordinator has not seen it
   if (is_awaited && assign.encoding.compression == Compression::Sparse) {
     const auto summands = summands_of(round.layout_.format(mean.index, Compression::Sparse),
-                                      payload, round.encoder_->piece(mean.index));
+                                      payload, round.encoder_->bucket(mean.index));
     if (summands.empty()) return false;
     if (owner != kCoordinator) whole = pack_summands(summands, pool_);
-  } else if (mean.index >= round.layout_.pieces() ||
+  } else if (mean.index >= round.layout_.buckets() ||
              !fits(round.layout_.format(mean.index, assign.encoding.compression), payload)) {
     return false;
   }

@@ -35,20 +35,20 @@ class RoundExchange {
   // Each of these opens an exchange. The round must be open.
   std::shared_ptr<Encoder> send_gradient(std::uint32_t index);
   std::shared_ptr<Encoder> send_code_word(std::uint32_t index);
-  void send_change(protocol::Piece head, std::vector<Payload> pieces);
+  void send_change(protocol::Bucket head, std::vector<Payload> buckets);
 
   void unpack_means(std::uint32_t index, Gradient& gradient);  // Only the new ones.
-  std::vector<MergePiece> merge_pieces();                      // After send_change().
+  std::vector<MergeBucket> merge_buckets();                    // After send_change().
   std::optional<Committed> end(std::uint32_t index);
 
  private:
   friend class Exchanger;
   struct Inbound {
-    std::map<std::uint32_t, Payload> means;  // Pieces that are not unpacked yet.
+    std::map<std::uint32_t, Payload> means;  // Buckets that are not unpacked yet.
     std::optional<Committed> committed;
   };
 
-  std::shared_ptr<PlainEncoder> send(protocol::Piece head);
+  std::shared_ptr<PlainEncoder> send(protocol::Bucket head);
 
   Exchanger& exchanger_;
   protocol::Assign assign_;  // With the latest route.

@@ -5,12 +5,12 @@
 #include <cstdint>
 #include <optional>
 
-#include "paceline/core/guard.h"
+#include "paceline/core/gradient_guard.h"
 
 namespace paceline::core::lockstep {
 
-// The worker's side of the guard against garbage (core/guard.h). Invariant: only finite gradients
-// that the script has applied raise the limit.
+// The worker's side of the guard against garbage (core/gradient_guard.h). Invariant: only finite
+// gradients that the script has applied raise the limit.
 class GradientScreen {
  public:
   // A GradScaler lets gradients overflow on purpose, but only a few times in a row. Returns the
@@ -19,7 +19,7 @@ class GradientScreen {
     if (std::isfinite(norm) && norm > 0) overflows_ = 0;
     return !std::isfinite(norm) && is_allowed && ++overflows_ < kMaxOverflows ? 0 : norm;
   }
-  double limit(double assigned) const { return Guard::limit_for(assigned, largest_norm_); }
+  double limit(double assigned) const { return GradientGuard::limit_for(assigned, largest_norm_); }
   void note_applied(double norm) {
     if (std::isfinite(norm)) largest_norm_ = std::max(largest_norm_, norm);
   }

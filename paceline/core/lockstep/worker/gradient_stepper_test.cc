@@ -31,8 +31,8 @@ TEST_F(GradientStepperTest, AVoteCountsForOneExchange) {
   commit(1, 5);
   worker.loop().await_mean();
   worker.open_step().ready(0, 1);
-  EXPECT_TRUE(sent<protocol::Piece>().at(0).vote.needs_resend);
-  EXPECT_FALSE(sent<protocol::Piece>().at(1).vote.needs_resend);
+  EXPECT_TRUE(sent<protocol::Bucket>().at(0).vote.needs_resend);
+  EXPECT_FALSE(sent<protocol::Bucket>().at(1).vote.needs_resend);
 }
 
 }  // namespace paceline::core::lockstep::gradient_stepper_test

@@ -29,7 +29,7 @@ void MergeStepper::on_commit() {
   if (!is_pushed() || merger.id() != head_.base) return;
   std::shared_ptr<const Delta> sent;
   if (head_.weight > 0) sent = {change_, &change_->delta()};
-  merger.apply(exchange_->merge_pieces(), std::move(sent), merged_id());
+  merger.apply(exchange_->merge_buckets(), std::move(sent), merged_id());
   const std::uint32_t closing = exchange_->committed(0)->commit.closing;
   merger.closure = closing >= assign().route.workers ? Closed : closing > 0 ? Wanted : Open;
 }

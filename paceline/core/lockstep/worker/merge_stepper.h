@@ -46,7 +46,7 @@ class MergeStepper : public Stepper {
   const bool is_lone_ = !exchange_->has_peers();  // It was assigned to this worker only.
   Stage stage_ = Stage::Trains;
   bool is_cut_ = false;
-  protocol::Piece head_;
+  protocol::Bucket head_;
   std::shared_ptr<DeltaWriter> change_;
   Time pushed_{};
   std::uint64_t pushed_weights_ = 0;  // id

@@ -40,7 +40,7 @@ TEST_F(MergeStepperTest, OnePassBringsTheMeanWithoutTheOwnChangeAndMakesTheNextM
   commit(1, 4);
   EXPECT_EQ(carry_out(Task::Merge), 3);
   EXPECT_EQ(next(), Action::Wait);
-  EXPECT_EQ(sent<protocol::Piece>().size(), 2U);
+  EXPECT_EQ(sent<protocol::Bucket>().size(), 2U);
 }
 
 TEST_F(MergeStepperTest, AScriptThatWaitsGetsTheBaseEvenAfterAnAbandon) {

@@ -9,17 +9,17 @@ namespace {
 using Task = MergeTask::Kind;
 
 constexpr std::size_t kSpareMissedBytes = 64U << 20U;
-constexpr std::size_t kMissedPieceBytes = 256;  // without its payload
+constexpr std::size_t kMissedBucketBytes = 256;  // without its payload
 
-// The first piece says what the mean consists of.
-std::vector<MergeTask::Term> terms_of(std::span<const MergePiece> pieces) {
+// The first bucket says what the mean consists of.
+std::vector<MergeTask::Term> terms_of(std::span<const MergeBucket> buckets) {
   std::vector<MergeTask::Term> terms;
-  for (std::size_t i = 0; !pieces.empty() && i < pieces.front().mean.size(); ++i) {
-    const Summand& first = pieces.front().mean[i];
+  for (std::size_t i = 0; !buckets.empty() && i < buckets.front().mean.size(); ++i) {
+    const Summand& first = buckets.front().mean[i];
     Delta delta{first.groups};
-    for (const auto& [format, mean] : pieces) {
+    for (const auto& [format, mean] : buckets) {
       const bool agrees = i < mean.size() && mean[i].groups == first.groups;
-      delta.pieces.emplace_back(format, agrees ? mean[i].body : nullptr);
+      delta.buckets.emplace_back(format, agrees ? mean[i].body : nullptr);
     }
     terms.push_back({std::make_shared<Delta>(std::move(delta)), first.share});
   }
@@ -27,10 +27,10 @@ std::vector<MergeTask::Term> terms_of(std::span<const MergePiece> pieces) {
 }
 
 bool shares_memory(const Delta& a, const Delta& b) {
-  const auto address = [](const auto& piece) {
-    return piece.second ? piece.second->bytes().data() : nullptr;
+  const auto address = [](const auto& bucket) {
+    return bucket.second ? bucket.second->bytes().data() : nullptr;
   };
-  return a.groups == b.groups && std::ranges::equal(a.pieces, b.pieces, {}, address, address);
+  return a.groups == b.groups && std::ranges::equal(a.buckets, b.buckets, {}, address, address);
 }
 
 }  // namespace
@@ -52,10 +52,10 @@ void Merger::adopt(std::uint64_t id) {
 }
 
 // A forwarded mean has the worker's own message, which then crosses to a device only once.
-void Merger::apply(std::span<const MergePiece> pieces, std::shared_ptr<const Delta> sent,
+void Merger::apply(std::span<const MergeBucket> buckets, std::shared_ptr<const Delta> sent,
                    std::uint64_t id) {
   id_ = id;
-  std::vector<MergeTask::Term>& terms = tasks_.emplace_back().terms = terms_of(pieces);
+  std::vector<MergeTask::Term>& terms = tasks_.emplace_back().terms = terms_of(buckets);
   if (!sent) return;
   const auto own = std::ranges::find_if(
       terms, [&](const MergeTask::Term& term) { return shares_memory(*term.delta, *sent); });
@@ -72,7 +72,7 @@ bool Merger::take(const protocol::Merged& merged, const Payload& mean) {
   if (merged.format.begin == 0) missed_.clear();
   if (merged.format.begin > 0 && missed_.empty()) return true;
   missed_.push_back({merged.format, summands_of(merged.format, mean)});
-  missed_bytes_ += kMissedPieceBytes + size_of(mean);
+  missed_bytes_ += kMissedBucketBytes + size_of(mean);
   if (missed_bytes_ > layout_.size() * sizeof(float) + kSpareMissedBytes) {
     id_ = 0;
   } else if (merged.to != 0) {

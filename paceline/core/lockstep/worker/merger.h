@@ -11,8 +11,8 @@
 
 namespace paceline::core::lockstep {
 
-struct MergePiece {
-  PieceFormat format;
+struct MergeBucket {
+  BucketFormat format;
   std::vector<Summand> mean;
 };
 
@@ -66,7 +66,7 @@ class Merger {
   // ---- These queue tasks.
   void adopt(std::uint64_t id);  // With 0 the id is the script's hash.
   // `sent` is null if the mean lacks this worker's message.
-  void apply(std::span<const MergePiece> pieces, std::shared_ptr<const Delta> sent,
+  void apply(std::span<const MergeBucket> buckets, std::shared_ptr<const Delta> sent,
              std::uint64_t id);
   bool take(const protocol::Merged& merged, const Payload& mean);  // False: it does not fit.
   std::shared_ptr<DeltaWriter> encode(const Layout& sliced, Encoding encoding);
@@ -85,8 +85,8 @@ class Merger {
   std::uint64_t id_ = 0;
   std::deque<MergeTask> tasks_;
   std::shared_ptr<const Delta> unsent_;
-  std::vector<MergePiece> missed_;  // The beginning of a mean.
-  std::size_t missed_bytes_ = 0;    // since the queue was empty
+  std::vector<MergeBucket> missed_;  // The beginning of a mean.
+  std::size_t missed_bytes_ = 0;     // since the queue was empty
 };
 
 }  // namespace paceline::core::lockstep

@@ -45,7 +45,7 @@ enum class BaseRole : std::uint8_t {
 struct Turn {
   std::uint64_t step = 0;  // With whole batches it may skip steps of other workers.
   protocol::Mode mode = protocol::Mode::Alone;
-  bool is_extra = false;     // It trains owed positions. Neither the step nor a schedule moves on.
+  bool is_extra = false;     // It trains the backlog. Neither the step nor a schedule moves on.
   Ranges parts;              // May be empty. Under a code, each part is a pass of its own.
   bool is_screened = false;  // The script calls may_apply().
   bool has_scaler = false;   // As in protocol::Overflow.

@@ -102,7 +102,7 @@ bool Stepper::withdraw_step() {
   return true;
 }
 
-// A pinned step may have changed the replica. So it counts, and its samples are owed.
+// A pinned step may have changed the replica. So it counts, and its samples are in the backlog.
 void Stepper::abort_step() {
   step_->is_void = true;
   if (step_->is_pinned) end_step({});

@@ -9,7 +9,7 @@
 namespace paceline::core::ps {
 namespace {
 
-constexpr Guard::Measure kMeasure = Guard::Measure::Gradient;
+constexpr GradientGuard::Measure kMeasure = GradientGuard::Measure::Gradient;
 // Norm from which a run's first gradient is suspect. It has nothing to be compared with.
 constexpr double kSuspectNorm = 100;
 
@@ -49,13 +49,13 @@ std::vector<PendingPush> Quarantine::screen(std::vector<PendingPush>& pushes) {
 std::optional<WorkerId> Quarantine::find_outlier(std::span<const PendingPush> pushes) {
   double samples = 0;
   for (const PendingPush& push : pushes) samples += static_cast<double>(count_of(push.trained));
-  std::vector<Guard::Push> norms;
+  std::vector<GradientGuard::Push> norms;
   for (const PendingPush& push : pushes) {
     const auto own = static_cast<double>(count_of(push.trained));
     if (own > 0) norms.push_back({push.id.worker, push.norm, own / samples});
     // The suspect's samples may give no gradient at all on another worker.
     if (!push.failed.empty() && guard_.suspect()) {
-      guard_.learn(kMeasure, std::array{Guard::Push{push.id.worker, HUGE_VAL}});
+      guard_.learn(kMeasure, std::array{GradientGuard::Push{push.id.worker, HUGE_VAL}});
     }
   }
   const bool is_first =

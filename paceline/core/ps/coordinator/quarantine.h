@@ -7,14 +7,15 @@
 #include <utility>
 #include <vector>
 
-#include "paceline/core/guard.h"
+#include "paceline/core/gradient_guard.h"
 #include "paceline/core/ps/coordinator/push_tracker.h"
 #include "paceline/core/ps/coordinator/roster.h"
 
 namespace paceline::core::ps {
 
-// Applies the Guard's decisions to the roles with servers. A worker whose push is left out begins a
-// new incarnation. It then waits until other workers have trained the samples of that push.
+// Applies the GradientGuard's decisions to the roles with servers. A worker whose push is left out
+// begins a new incarnation. It then waits until other workers have trained the samples of that
+// push.
 //
 // A script's main worker cannot be removed, because the run ends with it. Once it is banned, it
 // gets one step in each epoch, so that its loop goes on. That step is left out.
@@ -54,7 +55,7 @@ class Quarantine {
   const Roster& roster_;
   const Ledger& ledger_;
   const bool has_main_worker_;
-  Guard guard_;
+  GradientGuard guard_;
   std::vector<Batch> doubted_;                // Samples of the suspect's push.
   std::map<WorkerId, std::uint64_t> failed_;  // Consecutive pushes without a gradient.
   std::vector<WorkerId> expelled_;

@@ -21,7 +21,7 @@ namespace paceline::core {
 // too, it was a spike, and nobody is blamed. Otherwise the first worker gets a strike.
 //
 // Invariant: at most one doubt is open. Until it is closed, the guard accepts every push.
-class Guard {
+class GradientGuard {
  public:
   enum class Measure : std::uint8_t {
     Gradient,  // The norm of a mean gradient.
@@ -33,7 +33,7 @@ class Guard {
     double share = 1;  // Share of the update, from 0 to 1.
   };
 
-  Guard(Outbox& out, RunStats& stats) : out_(out), stats_(stats) {}
+  GradientGuard(Outbox& out, RunStats& stats) : out_(out), stats_(stats) {}
 
   // Compares the pushes of one update. Returns the worker whose push the caller must leave out, and
   // opens a doubt. Otherwise it learns what is usual.

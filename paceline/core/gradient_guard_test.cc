@@ -1,4 +1,4 @@
-#include "paceline/core/guard.h"
+#include "paceline/core/gradient_guard.h"
 
 #include <gtest/gtest.h>
 
@@ -6,15 +6,15 @@ namespace paceline::core {
 namespace guard_test {
 
 // A machine may join a run whose model has learned nearly all of its samples.
-TEST(Guard, AHardSampleAfterTinyGradientsIsNoOutlier) {
+TEST(GradientGuard, AHardSampleAfterTinyGradientsIsNoOutlier) {
   Outputs outputs;
   Outbox out;
   out.begin({}, outputs);
   RunStats stats;
-  Guard guard(out, stats);
+  GradientGuard guard(out, stats);
   const auto screen = [&](double norm) {
-    const Guard::Push pushes[] = {{{0}, 1e-6, 0.5}, {{1}, norm, 0.5}};
-    return guard.screen(Guard::Measure::Gradient, pushes);
+    const GradientGuard::Push pushes[] = {{{0}, 1e-6, 0.5}, {{1}, norm, 0.5}};
+    return guard.screen(GradientGuard::Measure::Gradient, pushes);
   };
   EXPECT_FALSE(screen(1e-6));
   EXPECT_FALSE(screen(20));

@@ -1,4 +1,4 @@
-#include "paceline/core/lockstep/coordinator/strategy.h"
+#include "paceline/core/lockstep/coordinator/round_rules.h"
 
 #include <algorithm>
 #include <deque>
@@ -9,18 +9,20 @@
 namespace paceline::core::lockstep {
 
 // A worker always has a round in reserve.
-bool Strategy::has_room() const { return std::ranges::count(open_.all, 0U, &Round::committed) < 2; }
+bool RoundRules::has_room() const {
+  return std::ranges::count(open_.all, 0U, &Round::committed) < 2;
+}
 
-std::uint64_t Strategy::finished(WorkerId, Round& round, const protocol::Report&) {
+std::uint64_t RoundRules::finished(WorkerId, Round& round, const protocol::Report&) {
   return round.assign.steps;
 }
 
 // Nobody can replay these steps, because no mean has passed the coordinator.
-void Strategy::close(Round& round, ClosedRound&) {
-  if (!round.trained.empty()) parts_.recovery.journal.move_to({});
+void RoundRules::close(Round& round, ClosedRound&) {
+  if (!round.trained.empty()) parts_.replication.journal.move_to({});
 }
 
-void Strategy::excuse(WorkerId straggler) {
+void RoundRules::excuse(WorkerId straggler) {
   if (open_.all.empty()) return open_.dropouts.push_back(straggler);
   parts_.all_reduce.forget(straggler);
   open_.drop(straggler, 0);
@@ -31,19 +33,20 @@ namespace {
 // The workers average their gradients in each step.
 //
 // Invariant: a step that loses a worker is aborted, unless its workers have pinned it.
-class GradientStrategy : public Strategy {
+class GradientRules : public RoundRules {
  public:
-  using Strategy::Strategy;
+  using RoundRules::RoundRules;
   Traits traits() const override { return {.is_one_step = true}; }
 
   // The next step follows the first mean.
   bool has_room() const override { return open_.all.back().committed > 0; }
 
   void prepare(Round& round) override {
-    Recovery& recovery = parts_.recovery;
-    recovery.journal.fit(static_cast<double>(round.layout.size() * sizeof(float)));
+    Replication& replication = parts_.replication;
+    replication.journal.fit(static_cast<double>(round.layout.size() * sizeof(float)));
     // A step goes on without a late auditor, which then replays it.
-    if (round.whole || recovery.replay.needs_means()) round.witness = recovery.transfers.nearest();
+    if (round.whole || replication.replay.needs_means())
+      round.forwarder = replication.transfers.nearest();
   }
 
   bool must_abort(Round& round) override {
@@ -60,11 +63,12 @@ class GradientStrategy : public Strategy {
 
   void committed(Round& round, const Round::Exchange& exchange,
                  const protocol::Commit& commit) override {
-    Recovery& recovery = parts_.recovery;
-    recovery.merge_log.clear();
-    const bool has_means = exchange.reducer || exchange.means.size() == round.layout.pieces();
-    if (!has_means || round.recorded.size() == recovery.journal.capacity()) round.witness.reset();
-    if (round.witness) round.recorded.push_back({exchange.means, commit});
+    Replication& replication = parts_.replication;
+    replication.merge_log.clear();
+    const bool has_means = exchange.reducer || exchange.means.size() == round.layout.buckets();
+    if (!has_means || round.recorded.size() == replication.journal.capacity())
+      round.forwarder.reset();
+    if (round.forwarder) round.recorded.push_back({exchange.means, commit});
   }
 
   std::uint64_t finished(WorkerId worker, Round& round, const protocol::Report& report) override {
@@ -81,9 +85,9 @@ class GradientStrategy : public Strategy {
     }
     closed.verdict = parts_.drift.compare(evidence);
     if (round.trained.empty()) return;
-    if (round.whole && !parts_.recovery.replay.needs_means()) round.witness.reset();
-    if (!round.witness) return parts_.recovery.journal.move_to({});
-    parts_.recovery.journal.append({round.assign, std::move(round.recorded)});
+    if (round.whole && !parts_.replication.replay.needs_means()) round.forwarder.reset();
+    if (!round.forwarder) return parts_.replication.journal.move_to({});
+    parts_.replication.journal.append({round.assign, std::move(round.recorded)});
   }
 
   // A host may freeze after its Offer. Its aggregator then holds up everybody, and only its silence
@@ -127,18 +131,18 @@ class GradientStrategy : public Strategy {
   // epoch's first step it tells the others the order of the data.
   virtual bool is_main_stalled(const Round& round) const {
     const WorkerId main = run_.roster.main();
-    return round.assign.step > parts_.dealer.epoch_start() &&
+    return round.assign.step > parts_.assigner.epoch_start() &&
            (round.shares.at(main).has_begun || run_.liveness.is_quiet(main, 0));
   }
 };
 
 // Several workers compute each partition, so a step does not need all of them.
-class CodedStrategy final : public GradientStrategy {
+class CodedRules final : public GradientRules {
  public:
-  using GradientStrategy::GradientStrategy;
+  using GradientRules::GradientRules;
 
-  void deal(Round& round, std::uint64_t until) override {
-    parts_.dealer.deal_partitions(round, until, parts_.all_reduce.use_code(round));
+  void assign_samples(Round& round, std::uint64_t until) override {
+    parts_.assigner.assign_partitions(round, until, parts_.all_reduce.use_code(round));
   }
 
   // Only a vote travels without the code, and it needs no straggler.
@@ -167,22 +171,22 @@ class CodedStrategy final : public GradientStrategy {
 // Each worker makes the round's steps on its part, and a merge follows.
 //
 // Invariant: no committed merge fails the MergeGuard.
-class MergeStrategy : public Strategy {
+class MergeRules : public RoundRules {
  public:
-  using Strategy::Strategy;
+  using RoundRules::RoundRules;
   Traits traits() const override { return {.has_unsent_steps = true}; }
 
   void prepare(Round& round) override {
     run_.metrics.set_local_steps(std::max<std::uint64_t>(parts_.job.plan.steps, 1));
     round.measures_mean = true;
-    const WorkerId nearest = parts_.recovery.transfers.nearest();
-    // A remote witness would send the means over its link again.
+    const WorkerId nearest = parts_.replication.transfers.nearest();
+    // A remote forwarder would send the means over its link again.
     if (!AllReduce::needs_forwarding(round) || !run_.roster.is_remote(nearest))
-      round.witness = nearest;
+      round.forwarder = nearest;
   }
 
   void committed(Round& round, const Round::Exchange& exchange, const protocol::Commit&) override {
-    MergeLog& log = parts_.recovery.merge_log;
+    MergeLog& log = parts_.replication.merge_log;
     for (const auto& [worker, vector] : exchange.vectors) {
       log.set_base(worker, common_id(round.assign.round, 1));
       const std::uint64_t end = round.assign.step + vector.offer.steps;
@@ -219,31 +223,31 @@ class MergeStrategy : public Strategy {
 };
 
 // Each step belongs to one worker.
-class WholeBatchStrategy final : public MergeStrategy {
+class WholeBatchRules final : public MergeRules {
  public:
-  using MergeStrategy::MergeStrategy;
+  using MergeRules::MergeRules;
 
-  void deal(Round& round, std::uint64_t until) override {
-    parts_.dealer.deal_batches(round, until);
+  void assign_samples(Round& round, std::uint64_t until) override {
+    parts_.assigner.assign_batches(round, until);
   }
 };
 
 }  // namespace
 
-std::unique_ptr<Strategy> make_strategy(protocol::Mode mode, RoundParts& parts) {
+std::unique_ptr<RoundRules> make_rules(protocol::Mode mode, RoundParts& parts) {
   switch (mode) {
     case protocol::Mode::Exact:
-      return std::make_unique<GradientStrategy>(parts);
+      return std::make_unique<GradientRules>(parts);
     case protocol::Mode::Coded:
-      return std::make_unique<CodedStrategy>(parts);
+      return std::make_unique<CodedRules>(parts);
     case protocol::Mode::Local:
-      return std::make_unique<MergeStrategy>(parts);
+      return std::make_unique<MergeRules>(parts);
     case protocol::Mode::Whole:
-      return std::make_unique<WholeBatchStrategy>(parts);
+      return std::make_unique<WholeBatchRules>(parts);
     case protocol::Mode::Alone:
       break;
   }
-  return std::make_unique<Strategy>(parts);
+  return std::make_unique<RoundRules>(parts);
 }
 
 }  // namespace paceline::core::lockstep

@@ -1,4 +1,4 @@
-#include "paceline/core/guard.h"
+#include "paceline/core/gradient_guard.h"
 
 #include <algorithm>
 #include <cmath>
@@ -26,18 +26,18 @@ double ordered(double norm) { return std::isnan(norm) ? HUGE_VAL : norm; }
 
 }  // namespace
 
-void Guard::Peak::add(double norm) {
+void GradientGuard::Peak::add(double norm) {
   recent = std::max(0.98 * recent, norm);
   old = std::max(0.9999 * old, norm);
 }
 
-double Guard::usual(Measure measure) const {
+double GradientGuard::usual(Measure measure) const {
   const Peak& peak = peaks_[static_cast<std::size_t>(measure)];
   if (peak.old == 0) return 0;
   return std::max({peak.recent, 0.01 * peak.old, kLeastUsual[static_cast<std::size_t>(measure)]});
 }
 
-std::optional<WorkerId> Guard::screen(Measure measure, std::span<const Push> pushes) {
+std::optional<WorkerId> GradientGuard::screen(Measure measure, std::span<const Push> pushes) {
   const auto largest =
       std::ranges::max_element(pushes, {}, [](const Push& each) { return ordered(each.norm); });
   if (!doubt_ && largest != pushes.end()) {
@@ -63,7 +63,7 @@ std::optional<WorkerId> Guard::screen(Measure measure, std::span<const Push> pus
 }
 
 // The lower median counts, so one worker cannot raise the bar for itself.
-void Guard::learn(Measure measure, std::span<const Push> pushes) {
+void GradientGuard::learn(Measure measure, std::span<const Push> pushes) {
   Peak& peak = peaks_[static_cast<std::size_t>(measure)];
   std::vector<double> norms;
   for (const Push& each : pushes) {
@@ -83,17 +83,17 @@ void Guard::learn(Measure measure, std::span<const Push> pushes) {
   if (!norms.empty()) peak.add(norms[(norms.size() - 1) / 2]);
 }
 
-double Guard::limit() const {
+double GradientGuard::limit() const {
   if (doubt_) return 0;
   return has_history(Measure::Gradient) ? std::min(kAboveOne * usual(Measure::Gradient), kLargest)
                                         : kLargest;
 }
 
-double Guard::limit_for(double assigned, double own) {
+double GradientGuard::limit_for(double assigned, double own) {
   return assigned == kLargest && own > 0 ? kAboveOne * std::max(own, kLeastUsual[0]) : assigned;
 }
 
-void Guard::refused(WorkerId worker, double norm) {
+void GradientGuard::refused(WorkerId worker, double norm) {
   if (!doubt_) {
     const double least = std::isfinite(norm) ? kLeastUsual[0] : 0;
     doubt_ = {worker, Measure::Gradient, norm, std::max(usual(Measure::Gradient), least)};
@@ -102,11 +102,11 @@ void Guard::refused(WorkerId worker, double norm) {
   }
 }
 
-std::optional<WorkerId> Guard::suspect() const {
+std::optional<WorkerId> GradientGuard::suspect() const {
   return doubt_ ? std::optional(doubt_->worker) : std::nullopt;
 }
 
-std::string Guard::describe(const Doubt& doubt) {
+std::string GradientGuard::describe(const Doubt& doubt) {
   const char* const what =
       doubt.measure == Measure::Gradient ? "a gradient" : "a change of the model";
   if (!std::isfinite(doubt.norm) || doubt.usual == 0) return cat(what, " that is not finite");
@@ -114,7 +114,7 @@ std::string Guard::describe(const Doubt& doubt) {
              " times as large as usual");
 }
 
-void Guard::close_doubt() {
+void GradientGuard::close_doubt() {
   if (!doubt_) return;
   const Doubt doubt = *std::exchange(doubt_, std::nullopt);
   if (doubt.is_reproduced) {
@@ -127,7 +127,7 @@ void Guard::close_doubt() {
 }
 
 // The guard would otherwise stop the same gradient again and again.
-void Guard::abandon_doubt() {
+void GradientGuard::abandon_doubt() {
   if (!doubt_ || doubt_->is_reproduced) return close_doubt();
   const Doubt doubt = *std::exchange(doubt_, std::nullopt);
   if (std::isfinite(doubt.norm)) peaks_[static_cast<std::size_t>(doubt.measure)].add(doubt.norm);
@@ -138,7 +138,7 @@ void Guard::abandon_doubt() {
                   "script has no such spikes alone, check that machine"));
 }
 
-void Guard::convict(WorkerId worker, AlertKind kind, const std::string& what) {
+void GradientGuard::convict(WorkerId worker, AlertKind kind, const std::string& what) {
   if (is_banned(worker)) return;
   Strikes& strikes = strikes_[worker];
   if (stats_.version > strikes.last + kForgiveAfter) strikes.count = 0;
@@ -152,7 +152,7 @@ void Guard::convict(WorkerId worker, AlertKind kind, const std::string& what) {
                   ". Check the GPU and the memory of that machine"));
 }
 
-bool Guard::is_banned(WorkerId worker) const {
+bool GradientGuard::is_banned(WorkerId worker) const {
   const auto found = strikes_.find(worker);
   return found != strikes_.end() && found->second.count >= kStrikes;
 }

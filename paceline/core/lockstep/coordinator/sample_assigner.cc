@@ -1,4 +1,4 @@
-#include "paceline/core/lockstep/coordinator/dealer.h"
+#include "paceline/core/lockstep/coordinator/sample_assigner.h"
 
 #include <algorithm>
 #include <utility>
@@ -17,14 +17,14 @@ constexpr double kSuddenClosingSeconds = 2;  // at most
 
 }  // namespace
 
-void Dealer::begin_at(const protocol::Position& position, std::uint64_t epoch) {
+void SampleAssigner::begin_at(const protocol::Position& position, std::uint64_t epoch) {
   if (std::exchange(epoch_, epoch) != epoch) epoch_start_ = position.step;
   step_ = position.step;
-  owed_ = gaps(position.trained, step_ * units_);
+  backlog_ = gaps(position.trained, step_ * units_);
 }
 
-// A doubt lasts until the owed positions are trained, so they cannot wait for the epoch's end.
-void Dealer::take_steps(Round& round, std::uint64_t until, bool is_owed_first) {
+// A doubt lasts until the backlog is trained, so they cannot wait for the epoch's end.
+void SampleAssigner::take_steps(Round& round, std::uint64_t until, bool is_backlog_first) {
   PACELINE_CHECK(!job_.plan.shares.empty(), "a round has a worker");
   protocol::Assign& assign = round.assign;
   assign.step = step_;
@@ -33,7 +33,8 @@ void Dealer::take_steps(Round& round, std::uint64_t until, bool is_owed_first) {
     assign.steps = 0;
     return;
   }
-  assign.is_extra = step_ >= until || ((is_owed_first || run_.guard.suspect()) && !owed_.empty());
+  assign.is_extra =
+      step_ >= until || ((is_backlog_first || run_.guard.suspect()) && !backlog_.empty());
   if (assign.is_extra) return round.whole.reset();
   assign.steps = std::min({job_.plan.steps, until - step_, protocol::kMaxRoundSteps});
   step_ += assign.steps;
@@ -49,10 +50,10 @@ void Dealer::take_steps(Round& round, std::uint64_t until, bool is_owed_first) {
   closed_ = until;
 }
 
-// Owed positions at most double a part, so that one step does not take much longer.
-void Dealer::split_batches(Round& round, std::uint64_t until) {
+// The backlog at most doubles a part, so that one step does not take much longer.
+void SampleAssigner::split_batches(Round& round, std::uint64_t until) {
   take_steps(round, until);
-  if (round.assign.is_extra) return deal_owed(round);
+  if (round.assign.is_extra) return assign_backlog(round);
   std::uint64_t step = round.assign.step;
   if (round.whole) {
     round.shares[round.whole->trainer].parts.push_back({step, {step * units_, units_}});
@@ -64,15 +65,15 @@ void Dealer::split_batches(Round& round, std::uint64_t until) {
       Round::Share& share = round.shares[worker];
       share.parts.push_back({step, {std::exchange(begin, begin + count), count}});
       const std::uint64_t capacity = run_.roster.at(worker).script.capacity;
-      add_owed(share, step, std::min(count, capacity - std::min(capacity, count)));
+      add_backlog(share, step, std::min(count, capacity - std::min(capacity, count)));
     }
   }
 }
 
 // Each step goes to the worker that would end it first.
-void Dealer::deal_batches(Round& round, std::uint64_t until) {
+void SampleAssigner::assign_batches(Round& round, std::uint64_t until) {
   take_steps(round, until);
-  if (round.assign.is_extra) return deal_owed(round);
+  if (round.assign.is_extra) return assign_backlog(round);
   for (std::uint64_t step = round.assign.step; step < step_; ++step) {
     const auto next = std::ranges::min_element(job_.plan.shares, {}, [&](const auto& share) {
       return (static_cast<double>(round.shares[share.first].parts.size()) + 0.5) /
@@ -82,14 +83,14 @@ void Dealer::deal_batches(Round& round, std::uint64_t until) {
   }
 }
 
-// The partitions are equal. If few positions are owed, the last partitions stay empty.
-void Dealer::deal_partitions(Round& round, std::uint64_t until, const ScriptCode& code) {
+// The partitions are equal. If the backlog is small, the last partitions stay empty.
+void SampleAssigner::assign_partitions(Round& round, std::uint64_t until, const ScriptCode& code) {
   take_steps(round, until, true);
   const std::uint64_t step = round.assign.step;
   protocol::Range all{step * units_, round.assign.is_extra ? 0 : units_};
-  if (round.assign.is_extra && !owed_.empty()) {
-    all = first_owed();
-    remove(owed_, all);
+  if (round.assign.is_extra && !backlog_.empty()) {
+    all = backlog_front();
+    remove(backlog_, all);
   }
   const auto filled = std::clamp<std::uint64_t>(all.count / batch_.least, 1, code.partitions());
   const auto boundary = [&](std::uint64_t p) {
@@ -102,37 +103,37 @@ void Dealer::deal_partitions(Round& round, std::uint64_t until, const ScriptCode
   }
 }
 
-// An extra step must make progress. If the first owed range fits no share and cannot be cut, the
-// worker with the most memory takes it.
-void Dealer::deal_owed(Round& round) {
-  const std::uint64_t before = count_of(owed_);
+// An extra step must make progress. If the backlog's first range fits no share and cannot be cut,
+// the worker with the most memory takes it.
+void SampleAssigner::assign_backlog(Round& round) {
+  const std::uint64_t before = count_of(backlog_);
   for (const auto& [worker, share] : job_.plan.shares) {
-    add_owed(round.shares[worker], step_, job_.plan.part_of(worker, units_));
+    add_backlog(round.shares[worker], step_, job_.plan.part_of(worker, units_));
   }
-  if (owed_.empty() || count_of(owed_) < before) return;
+  if (backlog_.empty() || count_of(backlog_) < before) return;
   const auto largest = std::ranges::max_element(round.shares, {}, [&](const auto& entry) {
     return run_.roster.at(entry.first).script.capacity;
   });
-  add_owed(largest->second, step_, first_owed().count);
+  add_backlog(largest->second, step_, backlog_front().count);
 }
 
-// Returns the first owed positions that lie in one window.
-protocol::Range Dealer::first_owed() const {
-  const protocol::Range first = owed_.front();
+// Returns the backlog's first positions that lie in one window.
+protocol::Range SampleAssigner::backlog_front() const {
+  const protocol::Range first = backlog_.front();
   return {first.begin, std::min(first.count, units_ - first.begin % units_)};
 }
 
 // No part crosses the end of a window, and no rest is smaller than the least part.
-void Dealer::add_owed(Round::Share& share, std::uint64_t step, std::uint64_t most) {
-  while (!owed_.empty() && most > 0) {
-    const protocol::Range first = first_owed();
+void SampleAssigner::add_backlog(Round::Share& share, std::uint64_t step, std::uint64_t most) {
+  while (!backlog_.empty() && most > 0) {
+    const protocol::Range first = backlog_front();
     std::uint64_t count = std::min(first.count, most);
     if (count < first.count)
       count = std::min(count, first.count - std::min(first.count, batch_.least));
     if (count < first.count) count -= count % batch_.multiple;
     if (count < std::min(first.count, batch_.least)) return;
     share.parts.push_back({step, {first.begin, count}});
-    remove(owed_, {first.begin, count});
+    remove(backlog_, {first.begin, count});
     most -= count;
   }
 }

@@ -6,8 +6,8 @@
 #include <optional>
 
 #include "paceline/core/lockstep/coordinator/all_reduce.h"
-#include "paceline/core/lockstep/coordinator/dealer.h"
 #include "paceline/core/lockstep/coordinator/merge_guard.h"
+#include "paceline/core/lockstep/coordinator/sample_assigner.h"
 #include "paceline/core/lockstep/coordinator/stragglers.h"
 
 namespace paceline::core::lockstep {
@@ -29,16 +29,16 @@ struct ClosedRound {
 struct RoundParts {
   const RunState& run;
   const Job& job;
-  Recovery& recovery;
+  Replication& replication;
   OpenRounds open{run};
-  Dealer dealer{run, job};
+  SampleAssigner assigner{run, job};
   AllReduce all_reduce{run, job, open};
   DriftCheck drift{};
 };
 
-// All that differs between the rounds of two modes. A strategy has no state of its own. This base
+// All that differs between the rounds of two modes. The rules have no state of their own. This base
 // class serves a worker that trains alone.
-class Strategy {
+class RoundRules {
  public:
   struct Traits {
     // A round is one step that all workers make together. Otherwise it can end after any step.
@@ -47,15 +47,15 @@ class Strategy {
     bool has_unsent_steps = false;
   };
 
-  explicit Strategy(RoundParts& parts) : parts_(parts) {}
-  virtual ~Strategy() = default;
+  explicit RoundRules(RoundParts& parts) : parts_(parts) {}
+  virtual ~RoundRules() = default;
   virtual Traits traits() const { return {}; }
 
   // ---- assigning
   virtual bool has_room() const;   // Another round may follow the open ones now.
   virtual void prepare(Round&) {}  // The round has its workers and its route.
-  virtual void deal(Round& round, std::uint64_t until) {
-    parts_.dealer.split_batches(round, until);
+  virtual void assign_samples(Round& round, std::uint64_t until) {
+    parts_.assigner.split_batches(round, until);
   }
 
   // ---- an exchange
@@ -81,6 +81,6 @@ class Strategy {
   OpenRounds& open_ = parts_.open;
 };
 
-std::unique_ptr<Strategy> make_strategy(protocol::Mode mode, RoundParts& parts);
+std::unique_ptr<RoundRules> make_rules(protocol::Mode mode, RoundParts& parts);
 
 }  // namespace paceline::core::lockstep

@@ -12,25 +12,25 @@ namespace paceline::core::lockstep {
 // would silently drop samples from the epoch.
 //
 // Invariant: between two barriers, each position is in one round at most.
-class Dealer {
+class SampleAssigner {
  public:
-  Dealer(const RunState& run, const Job& job) : run_(run), job_(job) {}
+  SampleAssigner(const RunState& run, const Job& job) : run_(run), job_(job) {}
 
   std::uint64_t next_step() const { return step_; }
   std::uint64_t epoch_start() const { return epoch_start_; }
   void begin_at(const protocol::Position& position, std::uint64_t epoch);
 
   // These fill the round with steps before `until`. If there are none, it gets an extra step for
-  // owed positions. Under a code, such steps come first.
+  // the backlog. Under a code, such steps come first.
   void split_batches(Round& round, std::uint64_t until);
-  void deal_batches(Round& round, std::uint64_t until);
-  void deal_partitions(Round& round, std::uint64_t until, const ScriptCode& code);
+  void assign_batches(Round& round, std::uint64_t until);
+  void assign_partitions(Round& round, std::uint64_t until, const ScriptCode& code);
 
  private:
-  void take_steps(Round& round, std::uint64_t until, bool is_owed_first = false);
-  void deal_owed(Round& round);
-  protocol::Range first_owed() const;
-  void add_owed(Round::Share& share, std::uint64_t step, std::uint64_t most);
+  void take_steps(Round& round, std::uint64_t until, bool is_backlog_first = false);
+  void assign_backlog(Round& round);
+  protocol::Range backlog_front() const;
+  void add_backlog(Round::Share& share, std::uint64_t step, std::uint64_t most);
 
   const RunState& run_;
   const Job& job_;
@@ -40,7 +40,7 @@ class Dealer {
   std::uint64_t epoch_start_ = 0;  // First step that was assigned in the epoch.
   std::uint64_t closed_ = 0;       // Step of the last sync point.
   std::uint64_t step_ = 0;         // First step that no round has yet.
-  Ranges owed_;                    // Positions of earlier steps that no round has.
+  Ranges backlog_;                 // Positions of earlier steps that no round has.
 };
 
 }  // namespace paceline::core::lockstep
