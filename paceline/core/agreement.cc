@@ -34,23 +34,16 @@ std::string shown(std::string_view text) {
   return result;
 }
 
-bool is_close(const Fact& own, const Fact& first, double factor) {
+bool agree(const Fact& own, const Fact& first) {
+  if (own.numbers.empty() || first.numbers.empty()) return own.value == first.value;
   if (own.numbers.size() != first.numbers.size()) return false;
   long double distance = 0;  // hypot() of doubles needs a newer glibc than Rocky 9 has.
   long double norm = 0;
   for (std::size_t i = 0; i < own.numbers.size(); ++i) {
-    distance = std::hypot(distance, own.numbers[i] - factor * first.numbers[i]);
-    norm = std::hypot(norm, factor * first.numbers[i]);
+    distance = std::hypot(distance, own.numbers[i] - first.numbers[i]);
+    norm = std::hypot(norm, first.numbers[i]);
   }
   return distance <= first.tolerance * norm;
-}
-
-// `ratio` is the worker's batch size over the first one's.
-bool agree(const Fact& own, const Fact& first, double ratio) {
-  if (ratio != 1 && first.counts_steps) return true;
-  if (own.numbers.empty() || first.numbers.empty()) return own.value == first.value;
-  return is_close(own, first, 1) ||
-         (first.is_rate && (is_close(own, first, ratio) || is_close(own, first, std::sqrt(ratio))));
 }
 
 // A fact of a sample or a file has only numbers, which no message may show.
@@ -68,10 +61,6 @@ struct Differences {
 };
 
 Differences compare(const Profile& own, const Profile& first, bool are_decisive) {
-  const double ratio =
-      own.batch_size == 0 || first.batch_size == 0
-          ? 1
-          : static_cast<double>(own.batch_size) / static_cast<double>(first.batch_size);
   std::set<std::string_view> topics(kTopics.begin(), kTopics.end());
   for (const Profile* profile : {&own, &first}) {
     for (const std::string& topic : profile->accepted) topics.erase(topic);
@@ -86,7 +75,7 @@ Differences compare(const Profile& own, const Profile& first, bool are_decisive)
     const auto found = by_name.find(fact.name);
     if (found == by_name.end() || !topics.contains(fact.topic)) continue;
     const Fact& other = *found->second;
-    if (other.is_decisive != are_decisive || agree(fact, other, ratio)) continue;
+    if (other.is_decisive != are_decisive || agree(fact, other)) continue;
     // One argument of a script often shows in several facts.
     const bool is_new = other.value.empty() || values.emplace(fact.value, other.value).second;
     if (!is_new && are_decisive && counts.contains(fact.topic)) continue;

@@ -11,19 +11,13 @@ using ::testing::AllOf;
 using ::testing::HasSubstr;
 using ::testing::SizeIs;
 
-protocol::Profile machine(std::string name, double lr, std::uint64_t batch_size = 32) {
+protocol::Profile machine(std::string name, double lr) {
   return {std::move(name),
           {{.topic = "optimizer",
             .name = "the lr",
             .value = to_text(lr),
             .numbers = {lr},
-            .tolerance = 1e-6,
-            .is_rate = true},
-           {.topic = "schedule",
-            .name = "T_max",
-            .value = cat(640 / batch_size),
-            .counts_steps = true}},
-          batch_size};
+            .tolerance = 1e-6}}};
 }
 
 // Returns the refusal, which must be the same under both coordinators.
@@ -70,15 +64,6 @@ TEST(Agreement, RoundingAndFactsOfOneMachineAloneAreNoDifference) {
   EXPECT_EQ(why(machine("laptop", 0.05F), machine("desk", 0.05)), "");
   EXPECT_EQ(why({"laptop"}, machine("desk", 0.05)), "");
   EXPECT_EQ(why(machine("laptop", 0.05), {"desk"}), "");
-}
-
-TEST(Agreement, WhatFollowsFromTheBatchSizeIsNoDifference) {
-  const protocol::Profile first = machine("desk", 0.4);
-  for (const double lr : {0.4, 0.2, 0.1}) EXPECT_EQ(why(machine("laptop", lr, 8), first), "") << lr;
-  EXPECT_THAT(why(machine("laptop", 5, 8), first), HasSubstr("the lr is 5"));
-  protocol::Profile longer = first;
-  longer.facts[1].value = "40";
-  EXPECT_THAT(why(longer, first), HasSubstr("T_max is 40"));
 }
 
 TEST(Agreement, ADoubtfulDifferenceWarnsOnceOnBothScreens) {

@@ -41,8 +41,6 @@ struct Fact {
   std::vector<double> numbers = {};
   double tolerance = 0;
   bool is_decisive = true;  // A difference makes the result wrong. Otherwise it is only doubtful.
-  bool is_rate = false;     // A script may scale it with its batch size, or with the root of that.
-  bool counts_steps = false;  // It means nothing to a machine with another batch size.
   bool operator==(const Fact&) const = default;
 };
 
@@ -59,7 +57,6 @@ struct Placement {
 struct Profile {
   std::string machine = {};  // Its host name.
   std::vector<Fact> facts = {};
-  std::uint64_t batch_size = 0;            // Samples in a step of its script alone.
   std::vector<std::string> accepted = {};  // Topics in which the user accepts differences.
   Placement placement = {};
   bool operator==(const Profile&) const = default;

@@ -83,7 +83,7 @@ struct Enroll {
   bool must_split = false;
   bool scales_loss = false;  // The script has a GradScaler, so its gradients overflow at times.
   Profile profile = {};
-  bool has_passes = false;  // It can compute more than `capacity`, in several passes.
+  bool can_accumulate = false;  // It can compute more than `capacity`, in several iterations.
   // The script's batches as JSON, for workers that join later. Only scripts read it.
   std::string batching = {};
   // Positions in a batch of the script that the run may slice, or 0.

@@ -90,7 +90,7 @@ def test_a_late_worker_follows_the_stream(monkeypatch, own_epoch, run_epoch):
         while turn := session.next_turn():
             (only,) = turn.iterations
             session.begin_iteration(only)
-            expected = [later.indices[0] for later in session.iterations_after(only)]
+            expected = [later.indices[0] for later in session.cursor.iterations_after(turn, only)]
             optimizer.step()
             scheduler.step()
             seen.append((epoch - run_epoch, only.indices[0], expected, scheduler.last_epoch - 10 * run_epoch))

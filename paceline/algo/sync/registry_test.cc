@@ -50,8 +50,7 @@ TEST(RegistryTest, EntriesAreComplete) {
 TEST(RegistryTest, MistakesAreNamed) {
   EXPECT_THAT(spec_of("elastic_bps"), AllOf(HasSubstr("'elastic_bps' is unknown"),
                                             HasSubstr("did you mean 'elastic_bsp'")));
-  EXPECT_THAT(spec_of("xyzzy"),
-              AllOf(HasSubstr("known: bsp, asp"), Not(HasSubstr("did you mean"))));
+  EXPECT_THAT(spec_of("xyzzy"), AllOf(HasSubstr("bsp, asp"), Not(HasSubstr("did you mean"))));
   EXPECT_THAT(spec_of(""), HasSubstr("name is missing"));
   EXPECT_THAT(spec_of(":3"), HasSubstr("name is missing"));
   EXPECT_THAT(spec_of("SSP:3"), HasSubstr("unknown"));

@@ -1,7 +1,6 @@
 #include "paceline/core/lockstep/verdict.h"
 
 #include <algorithm>
-#include <utility>
 
 #include <nlohmann/json.hpp>
 

@@ -30,7 +30,6 @@ inline std::vector<Tensor> tensors_of(const nlohmann::json& description) {
 inline protocol::Profile profile_of(const nlohmann::json& description) {
   const nlohmann::json given = description.value("profile", nlohmann::json::object());
   protocol::Profile profile{.machine = given.value("machine", ""),
-                            .batch_size = given.value("batch_size", std::uint64_t{0}),
                             .accepted = given.value("accepted", std::vector<std::string>())};
   for (const nlohmann::json& each : given.value("facts", nlohmann::json::array())) {
     profile.facts.push_back({.topic = each.at("topic"),
@@ -38,9 +37,7 @@ inline protocol::Profile profile_of(const nlohmann::json& description) {
                              .value = each.at("value"),
                              .numbers = each.at("numbers"),
                              .tolerance = each.at("tolerance"),
-                             .is_decisive = each.at("is_decisive"),
-                             .is_rate = each.at("is_rate"),
-                             .counts_steps = each.at("counts_steps")});
+                             .is_decisive = each.at("is_decisive")});
   }
   if (const auto place = description.find("placement"); place != description.end())
     profile.placement = {place->at(0), place->at(1), place->at(2), place->at(3)};

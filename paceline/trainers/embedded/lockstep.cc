@@ -52,7 +52,7 @@ protocol::Enroll enroll_of(const json& description) {
                           .samples = description.at("samples"),
                           .must_split = description.value("must_split", false),
                           .scales_loss = description.value("scales_loss", false)};
-  script.has_passes = description.value("has_passes", false);
+  script.can_accumulate = description.value("can_accumulate", false);
   script.checked_batch = description.value("checked_batch", std::uint64_t{0});
   script.bf16_share = description.value("bf16_share", 0.0);
   script.batching = description.value("batching", json()).dump();

@@ -50,7 +50,7 @@ class Enrollment:
     samples: int
     local_steps: int | None
     must_split: bool
-    has_passes: bool = False
+    can_accumulate: bool = False
     checked_batch: int = 0
     phase: Phase = Phase()
     auditing: Auditing = Auditing()

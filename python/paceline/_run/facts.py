@@ -54,8 +54,6 @@ class Fact:
     numbers: Sequence[float] = ()
     tolerance: float = 0.0
     is_decisive: bool = True
-    is_rate: bool = False
-    counts_steps: bool = False
 
 
 def collect(
@@ -117,7 +115,7 @@ def _setting(topic: str, name: str, values: Sequence[object], is_rate: bool = Fa
     text = samples.shorten(", ".join(f"{leaf:.7g}" if isinstance(leaf, float) else str(leaf) for leaf in leaves) or "empty")
     # Only rates need numbers: in the distance of two vectors, a large number would hide the difference of a small one.
     rates = [float(leaf) for leaf in leaves] if are_numbers and (is_rate or len(leaves) == 1) else []
-    yield Fact(topic, name, text, rates, _ROUNDING, is_rate=is_rate, counts_steps=topic == "schedule")
+    yield Fact(topic, name, text, rates, _ROUNDING)
 
 
 def _named(objects: Sequence[Any], word: str) -> Iterator[tuple[str, Any]]:

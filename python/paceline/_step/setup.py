@@ -162,7 +162,7 @@ class Setup:
             least=division.units if self.keeps_batches_whole else division.least,
             grain=1 if division.keeps_iterations or division.accumulation == 1 else max(1, division.batch_size),
             capacity=self._capacity(),
-            has_passes=self.can_cut,
+            can_accumulate=self.can_cut,
             checked_batch=self.checked_batch,
             auditing=Auditing(
                 is_possible=bool(self.order and replica.optimizers),

@@ -1,7 +1,6 @@
 #include "paceline/core/lockstep/coordinator/audits.h"
 
 #include <algorithm>
-#include <tuple>
 #include <utility>
 
 namespace paceline::core::lockstep {

@@ -140,9 +140,8 @@ std::string Replayer::obstacle(WorkerId worker) const {
   if (!member.has_replica()) return "its script has passed an epoch without training it";
   const std::optional<std::size_t> steps = journal_.lag(id_of(member.report->position));
   if (!steps) {
-    return cat("the journal does not lead from its replica of step ", member.report->position.step,
-               " to the run's. It keeps up to ", journal_.capacity(),
-               " steps, while a replay seems cheaper");
+    return cat("the journal lacks steps since its step ", member.report->position.step,
+               ": they were too many, made alone, or not worth keeping");
   }
   if (prefers_replay(worker, *steps)) return "the others cannot train until it has the replica";
   return cat("each of ", *steps, " steps would take ", fixed(replay_seconds(worker), 3),
@@ -234,9 +233,8 @@ void CatchUp::join(WorkerId worker, WorkerId source) {
 // The transfer depends on what the worker has now, so the roster changes after it.
 std::uint64_t CatchUp::restore(WorkerId worker, const Replica& replica, bool needs_optimizer) {
   if (run_.progress.has_begun()) {
-    run_.out.log(Level::Info,
-                 cat("worker ", worker, " gets a state transfer and no replay, because ",
-                     replication_.replay.obstacle(worker)));
+    run_.out.log(Level::Info, cat("worker ", worker, " gets a state transfer, because ",
+                                  replication_.replay.obstacle(worker)));
   }
   const std::uint64_t round = run_.roster.next_round();
   replication_.transfers.send(worker, replica, needs_optimizer, round);

@@ -309,7 +309,7 @@ void Coordinator::end_if_stalled() {
           ? why_deserted(run_.stats, phases_)
           : cat(are_benched ? "the only worker that is left has computed garbage"
                             : "the memory of the workers that are left is too small for a batch, "
-                              "and this script cannot compute a batch in several passes",
+                              "and this script cannot compute a batch in several iterations",
                 ". Add a machine, and resume");
   end({ExitCode::Failed, cat(problem, ". The run has waited for ", seconds_text(stalled))});
 }

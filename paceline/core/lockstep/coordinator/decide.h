@@ -25,8 +25,7 @@ struct Proposal {
   std::optional<Plan> plan = {};  // Null if the candidates cannot compute a batch.
   std::vector<Candidate> candidates = {};
   std::optional<Plan> broadcast = {};  // A merge that is cheaper than copies of the best replica.
-  bool restores_main_first =
-      false;  // An audit is due, for which the main worker lacks the best replica.
+  bool restores_main_first = false;    // An audit is due, and the main worker has old weights.
 };
 
 struct ScriptEnds {
@@ -42,8 +41,7 @@ struct BarrierView {
   struct Copies {
     bool has_best = false;  // The coordinator's snapshot has seen as much as the best replica.
     bool is_fetching = false;
-    std::optional<WorkerId> spare =
-        {};  // The keeper of a spare that is better than the best replica.
+    std::optional<WorkerId> spare = {};  // The keeper of a spare that is better still.
   };
   struct Followers {
     std::set<WorkerId> possible = {};  // Workers that could catch up while the others train.

@@ -89,8 +89,10 @@ bool Roster::covers_a_batch(const protocol::PartRule& rule) const {
 
 bool Roster::can_train(const protocol::PartRule& rule) const {
   const auto is_able = [&](WorkerId id) { return !at(id).is_benched && !at(id).has_ended(); };
-  const auto has_passes = [&](WorkerId id) { return is_able(id) && at(id).script.has_passes; };
-  return covers_a_batch(rule) || std::ranges::any_of(present(), has_passes);
+  const auto can_accumulate = [&](WorkerId id) {
+    return is_able(id) && at(id).script.can_accumulate;
+  };
+  return covers_a_batch(rule) || std::ranges::any_of(present(), can_accumulate);
 }
 
 void Roster::take(WorkerId member, const protocol::Report& report) {

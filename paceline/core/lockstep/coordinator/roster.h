@@ -78,7 +78,7 @@ using EpochEnds = std::vector<std::pair<WorkerId, std::uint64_t>>;
 // Knows who is in the run, and which replica each member has. A report and an order may cross on
 // the link, so the last report alone does not say that. Each order therefore gets the number of a
 // round, and a report counts only once it has released that number (is_idle). Without this rule, a
-// barrier could choose a replica that has changed since. Nothing else changes a Member.
+// barrier could choose a replica that has changed since. Only the roster changes a Member.
 //
 // Invariants: (1) a state changes only by the table; (2) a worker's rounds are numbered upwards.
 class Roster {

@@ -4,7 +4,6 @@
 #include <deque>
 #include <set>
 #include <utility>
-#include <vector>
 
 namespace paceline::core::lockstep {
 

@@ -95,9 +95,9 @@ std::optional<Candidate> RunState::candidate(WorkerId member, const sync::Batchi
   found.link = links.of(member);
   found.is_remote = roster.is_remote(member);
   found.is_main = member == roster.main();
-  // Several passes run the script's loop more often than alone, so they are the last resort.
-  const bool needs_passes = script.has_passes && !roster.covers_a_batch(progress.rule());
-  found.capacity = needs_passes ? batch.samples : script.capacity;
+  // Several iterations run the script's loop more often than alone, so they are the last resort.
+  const bool must_accumulate = script.can_accumulate && !roster.covers_a_batch(progress.rule());
+  found.capacity = must_accumulate ? batch.samples : script.capacity;
   return found;
 }
 

@@ -23,7 +23,7 @@ void SampleAssigner::begin_at(const protocol::Position& position, std::uint64_t 
   backlog_ = gaps(position.trained, step_ * units_);
 }
 
-// A doubt lasts until the backlog is trained, so they cannot wait for the epoch's end.
+// A doubt lasts until the backlog is trained, so the backlog cannot wait for the epoch's end.
 void SampleAssigner::take_steps(Round& round, std::uint64_t until, bool is_backlog_first) {
   PACELINE_CHECK(!job_.plan.shares.empty(), "a round has a worker");
   protocol::Assign& assign = round.assign;

@@ -7,9 +7,9 @@
 
 namespace paceline::core::lockstep {
 
-// Decides when the first workers are there. A run that began with the first worker would soon owe
-// all others a state transfer. After a takeover it could even go on from an old replica, while the
-// best one is still connecting. So it waits, with a deadline.
+// Decides when the first workers are there. A run that began with the first worker would soon need
+// a state transfer for each other one. After a takeover it could even go on from an old replica,
+// while the best one is still connecting. So it waits, with a deadline.
 //
 // Invariant: time in which the coordinator was frozen counts for no deadline.
 class Startup {

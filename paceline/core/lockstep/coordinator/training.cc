@@ -1,6 +1,5 @@
 #include "paceline/core/lockstep/coordinator/training.h"
 
-#include <algorithm>
 #include <utility>
 
 #include "paceline/base/text.h"
