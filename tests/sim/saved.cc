@@ -35,7 +35,6 @@ PACELINE_ENUM(core::agent::Backups, Off, Auto, On)
 PACELINE_ENUM(core::Transport, Auto, Collective, Tls)
 PACELINE_ENUM(Fault::Kind, Kill, Pause, BreakLink, Twin, Stop, Hang)
 PACELINE_ENUM(HostFault::Kind, SwitchOff, Pause, Leave, Remove, Save)
-PACELINE_ENUM(lockstep::Program::Error, OfMachine, OnParts, OnAnyBatch)
 PACELINE_STRUCT(WorkerId, value)
 PACELINE_STRUCT(NodeId, role, index)
 PACELINE_STRUCT(TensorShape, rows, columns)
@@ -77,9 +76,9 @@ PACELINE_STRUCT(Scenario, seed, policy, run, backups, parameter_count, tensors, 
 PACELINE_STRUCT(lockstep::Garbage, worker, from, steps, value, is_after_exchange)
 PACELINE_STRUCT(lockstep::Hang, worker, step, is_busy, gives_replica)
 PACELINE_STRUCT(lockstep::Program, units, least, grain, steps, epoch_steps, names_last_step,
-                breaks_after, breaks_in_step, exchanges, skips_every, skips_alone, fails, error,
-                garbage, spike_every, spike, hang, slow_load, is_slow_load_busy, validation, copy,
-                padding, multiple, sets_seed, validates_every, main_stops_at, rehearses, is_noisy)
+                breaks_after, breaks_in_step, exchanges, skips_every, skips_alone, fails, garbage,
+                spike_every, spike, hang, slow_load, is_slow_load_busy, validation, copy, padding,
+                multiple, sets_seed, validates_every, main_stops_at, rehearses, is_noisy)
 PACELINE_STRUCT(lockstep::SecondPhase, epoch, is_new_training)
 PACELINE_STRUCT(lockstep::Setup, cluster, run, program, capacities, second_phase, collective_faults)
 PACELINE_STRUCT(SavedRun, about, ps, lockstep)
