@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from paceline import codes, lightning, ray, sim, sync
+    from paceline._adapters.trainer import TrainerCallback
     from paceline._step.session import Session
     from paceline.notebook import notebook_launcher
     from paceline.script import (
@@ -62,6 +63,7 @@ __all__ = [
     "Optimizer",
     "Refused",
     "Session",
+    "TrainerCallback",
     "Unavailable",
     "batch_size",
     "codes",
@@ -103,6 +105,7 @@ def __getattr__(name: str) -> Any:
         return importlib.import_module(f"paceline.{name}")
     if name in __all__:
         environment.claim_worker()
-        module = {"Session": "_step.session", "notebook_launcher": "notebook"}.get(name, "script")
+        module = {"Session": "_step.session", "TrainerCallback": "_adapters.trainer", "notebook_launcher": "notebook"}.get(name, "script")
         return globals().setdefault(name, getattr(importlib.import_module(f"paceline.{module}"), name))
-    raise AttributeError(f"module 'paceline' has no attribute {name!r}")
+    fix = ". Give your DataLoader to paceline.prepare(), which divides its batches" if name == "Sampler" else ""
+    raise AttributeError(f"module 'paceline' has no attribute {name!r}{fix}")

@@ -87,7 +87,7 @@ CLIPPING = Patch(
 )
 EVAL = Patch("torch", "torch.nn.Module", "eval", "An audit follows the first evaluation, and no hook shows that.")
 CONSTRUCTORS = Patch(
-    "torch", "optimizers, schedulers, GradScaler and AveragedModel", "__init__ __setstate__", "A script need not give them to prepare()."
+    "torch", "optimizers, schedulers, GradScaler and AveragedModel", "__new__ __init__ __setstate__", "A script need not prepare them."
 )
 HUB = Patch("transformers", "Hugging Face's base classes", "save_pretrained push_to_hub", "Only the main worker writes and publishes.")
 EXCEPTHOOK = Patch("python", "sys", "excepthook", "The host shows Paceline's own errors once, and without a traceback.")

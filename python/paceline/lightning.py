@@ -269,7 +269,7 @@ class _Fit:
         limits = [0 if setup.stream else (trainer.max_epochs or 0) * setup.epoch_steps, trainer.max_steps if self._is_automatic else 0]
         last_step = min((bound for bound in limits if bound > 0), default=0)
         session.configure(last_step=last_step, optimizer_settings={"gradient_clip_val": trainer.gradient_clip_val})
-        session.configure(callbacks=lambda: trainer.callbacks)  # type: ignore[attr-defined, unused-ignore]
+        session.configure(callbacks=lambda: trainer.callbacks, hook_owner=module)  # type: ignore[attr-defined, unused-ignore]
         for callback in trainer.callbacks:  # type: ignore[attr-defined, unused-ignore]
             # A Timer would add the time of the record to that of its own process.
             if type(callback).state_dict is not Callback.state_dict and not isinstance(callback, Timer):

@@ -248,6 +248,31 @@ def test_a_run_waits_for_a_callbacks_average_unless_it_is_registered(tmp_path, i
     assert {kind for _, kind in run.findings} == (set() if is_registered else {"averaged_weights"})
 
 
+@pytest.mark.parametrize("rate", [0, 0.5])
+def test_a_trainers_copy_of_the_model_matters_only_if_it_changes(tmp_path, rate):
+    def script(session):
+        trainer, callback = make_trainer(tmp_path, eval_strategy="no", save_strategy="no"), transformers.TrainerCallback()
+        trainer.shadow = [parameter.detach().clone() for parameter in trainer.model.parameters()]
+        callback.on_step_end = lambda *_, **__: setattr(trainer, "shadow", [tensor + rate for tensor in trainer.shadow])
+        trainer.add_callback(callback)
+        train(trainer, session)
+
+    (run := fake_run(lambda _: [12], aborts={5: 0})).train(script, 1)
+    assert [kind for _, kind in run.findings] == ["averaged_weights"] * bool(rate)
+
+
+def test_the_callback_refuses_only_a_trainer_that_is_not_attached(tmp_path, monkeypatch):
+    import paceline
+
+    def script(session):
+        monkeypatch.setattr(paceline.Session, "current", lambda: session)
+        with pytest.raises(paceline.InvalidArgument, match="not attached"):
+            make_trainer(tmp_path, callbacks=[paceline.TrainerCallback()]).train()
+        train(make_trainer(tmp_path, callbacks=[paceline.TrainerCallback()], max_steps=1), session)
+
+    fake_run(lambda _: [12]).train(script, 1)
+
+
 class Stream(torch.utils.data.IterableDataset):
     def __init__(self, rows):
         self.rows = rows

@@ -4,6 +4,7 @@ import copy
 import itertools
 import json
 import threading
+import weakref
 
 import conftest
 import torch
@@ -16,6 +17,12 @@ from paceline._state import state as states
 from paceline._step.session import Session
 from paceline._step.setup import Setup
 
+
+class OwnRecord(threading.local, weakref.WeakValueDictionary):
+    """Each thread stands for a process."""
+
+
+instances._alive = OwnRecord()
 instances.install()
 BATCH_NORM = torch.batch_norm
 

@@ -37,6 +37,19 @@ _Event = Callable[[TrainingArguments, TrainerState, TrainerControl], TrainerCont
 _TIMINGS = ("_runtime", "_per_second", "_time")  # Suffixes of evaluation metrics that say nothing about the model.
 
 
+class TrainerCallback(transformers.TrainerCallback):  # type: ignore[misc, unused-ignore]
+    """Checks that a run has attached to the `Trainer`. A script does not need it. Without a run it does nothing.
+
+    Examples
+    --------
+    `trainer = Trainer(model, args, train_dataset=data, callbacks=[paceline.TrainerCallback()])`
+    """
+
+    def on_train_begin(self, args: TrainingArguments, state: TrainerState, control: TrainerControl, **_: Any) -> None:
+        if (session := Session.current()) and session.setup.hook_owner is None:
+            raise InvalidArgument("the run has not attached to this Trainer", "call paceline.prepare(trainer), or leave out --no-attach")
+
+
 def attach(trainer: Trainer, session: Session, **options: Any) -> None:
     """Overrides the trainer's methods, so that it trains what the session says. A second call only sets options of the setup."""
     versions.require("transformers")
@@ -286,7 +299,7 @@ class _Training:
             self._steps_in_epoch, epochs = session.setup.epoch_steps, -(-max_steps // session.setup.epoch_steps)
         settings = {name: getattr(args, name) for name in ("max_grad_norm", "label_smoothing_factor")}
         session.configure(last_step=max_steps, optimizer_settings=settings, has_all_components=True)
-        session.configure(callbacks=lambda: self._trainer.callback_handler.callbacks)
+        session.configure(callbacks=lambda: self._trainer.callback_handler.callbacks, hook_owner=self._trainer)
         if batch_size:
             _compat.hide_length_from_trainer(loader)
         return epochs, sys.maxsize, *unchanged, sys.maxsize, max_steps

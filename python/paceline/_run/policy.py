@@ -108,6 +108,8 @@ class PolicyBackend:
     def __init__(self, settings: Settings, enrollment: Enrollment, replica: Replica) -> None:
         if settings.code:
             _check_repeatable(replica)
+        if wrappers := replica.unknown_wrappers:
+            raise InvalidArgument(f"under --sync the servers cannot apply the wrapper {type(wrappers[0]).__name__}", "leave out --sync")
         self._library = declare("paceline_policy", _SIGNATURES)
         self._settings = settings
         self._enrollment = enrollment

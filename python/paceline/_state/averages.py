@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import math
+import types
+import weakref
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any
+from typing import Any, TypeGuard
 
 import torch
 from torch.optim.swa_utils import AveragedModel
+from torch.utils.data import DataLoader, Dataset
 
 from paceline import _compat
 from paceline._base import transfers
@@ -15,6 +18,9 @@ from paceline._state import instances, state
 
 _COMPARED = 32  # Values of a tensor that stand for it.
 _WATCHED = 4  # Tensors of each registered average.
+_DEPTH = 4  # Attributes and items between an owner and a tensor, as in `callback.ema.shadow[0]["weight"]`.
+_MAX_ITEMS = 5000  # A longer container holds data.
+_NO_AVERAGES = (int, float, str, type, types.ModuleType, *weakref.ProxyTypes, torch.optim.Optimizer, Dataset, DataLoader)
 
 
 class Averages:
@@ -29,8 +35,9 @@ class Averages:
 
     @property
     def has_unregistered(self) -> bool:
-        """Whether the script has registered nothing, but has updated an `AveragedModel`. Other kinds of averages stay unknown."""
-        return not self.registered and any(_compat.count_writes([model.n_averaged]) for model in instances.of(AveragedModel))
+        """Whether the script has updated an `AveragedModel` that is no part of a registered average."""
+        counts = [model.n_averaged for model in instances.of(AveragedModel) if model not in self.registered]
+        return any(_compat.count_writes([count]) and count.data_ptr() not in _addresses(self.registered) for count in counts)
 
     @property
     def is_stale(self) -> bool:
@@ -50,6 +57,22 @@ class Averages:
         has_moved = len(before) == len(self._seen) and before != self._seen
         self._has_moved |= has_moved
         return has_moved
+
+    def private_matrices(self, owners: Sequence[object], models: Sequence[torch.nn.Module]) -> list[torch.Tensor]:
+        """Returns the matrices among the owners' attributes that belong neither to a model nor to a registered average."""
+        layers = [layer for model in models for layer in model.modules() if layer is not model]
+        found, level = dict.fromkeys(map(id, (*layers, *self.registered))), list(owners)
+        for depth in range(_DEPTH + 1):
+            new = {id(value): value for value in level if id(value) not in found and not issubclass(type(value), _NO_AVERAGES)}
+            found |= new
+            level = [child for value in new.values() for child in _children(value)] if depth < _DEPTH else []
+        shared = _addresses([*self.registered, *([*model.parameters(), *model.buffers()] for model in models)])
+        return [one for one in found.values() if _is_plain(one) and one.dim() > 1 and one.data_ptr() not in shared]
+
+    def sample_copies(self, matrices: Sequence[torch.Tensor]) -> list[object]:
+        """Returns some values of each matrix that has the shape of a trained one."""
+        copies = [matrix for matrix in matrices if matrix.is_floating_point() and matrix.shape in self._trained_shapes]
+        return [sample.nan_to_num().tolist() for sample in transfers.gather(list(map(_sample, copies)))]
 
     def state_dict(self) -> dict[str, Any]:
         self.have_moved()
@@ -73,6 +96,21 @@ def may_hold_weights(owner: object, apart_from: Sequence[str] = ()) -> bool:
     """Says whether the object has matrices, or something with a `state_dict`, among its attributes."""
     attributes = [value for name, value in getattr(owner, "__dict__", {}).items() if name not in apart_from]
     return any(hasattr(type(value), "state_dict") for value in attributes) or any(tensor.dim() > 1 for tensor in _tensors(attributes))
+
+
+def _children(value: Any) -> list[Any]:
+    if isinstance(value, (dict, list, tuple)):
+        return list(value.values() if isinstance(value, dict) else value) if len(value) <= _MAX_ITEMS else []
+    attributes = {} if type(value).__module__.startswith("paceline.") else getattr(value, "__dict__", {})
+    return [*attributes.values(), *((*value.parameters(), *value.buffers()) if isinstance(value, torch.nn.Module) else ())]
+
+
+def _is_plain(value: Any) -> TypeGuard[torch.Tensor]:
+    return type(value) in (torch.Tensor, torch.nn.Parameter) and value.layout is torch.strided and not (value.is_meta or value.is_nested)
+
+
+def _addresses(holders: Sequence[Any]) -> set[int]:
+    return {tensor.data_ptr() for tensor in _tensors(list(map(_state_of, holders))) if _is_plain(tensor)}
 
 
 def _sample(tensor: torch.Tensor) -> torch.Tensor:

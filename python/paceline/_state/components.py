@@ -8,6 +8,7 @@ from typing import Any
 
 import torch
 from torch.optim import Optimizer
+from torch.optim.lr_scheduler import LRScheduler
 
 from paceline import _compat
 from paceline._base.refusals import refuse_sharding
@@ -67,7 +68,7 @@ class Components:
         self.schedulers += [scheduler for scheduler in found.schedulers if getattr(scheduler, "optimizer", None) in newer]
 
     def _find(self) -> list[Any]:
-        found = instances.of(Optimizer, torch.amp.GradScaler, *instances.SCHEDULERS)
+        found = instances.of(Optimizer, torch.amp.GradScaler, LRScheduler)
         numbers = {
             parameter: number for number, parameter in enumerate(parameter for model in self.models for parameter in model.parameters())
         }
@@ -81,7 +82,8 @@ class Components:
         optimizers = [
             candidate for candidate in found if isinstance(candidate, Optimizer) and not self.optimizers and first_parameter(candidate) >= 0
         ]
-        schedulers = [candidate for candidate in found if isinstance(candidate, instances.SCHEDULERS) and not self.schedulers]
+        schedulers = [candidate for candidate in found if isinstance(candidate, LRScheduler) and not self.schedulers]
+        schedulers = [scheduler for scheduler in schedulers if hasattr(getattr(scheduler, "optimizer", None), "param_groups")]
         inner = [scheduler for outer in schedulers for scheduler in _compat.inner_schedulers(outer)]
         groups = {id(optimizer.param_groups[0]) for optimizer in (*self.optimizers, *optimizers)}  # Fabric's wrapper has the same groups.
         schedulers = [scheduler for scheduler in schedulers if scheduler not in inner and id(scheduler.optimizer.param_groups[0]) in groups]

@@ -15,10 +15,8 @@ from torch.optim import Optimizer, lr_scheduler, swa_utils
 
 from paceline import _patches
 
-# The last three do not call the constructor of their base class.
-SCHEDULERS = (lr_scheduler.LRScheduler, lr_scheduler.ReduceLROnPlateau, lr_scheduler.SequentialLR, lr_scheduler.ChainedScheduler)
-
 _alive: weakref.WeakValueDictionary[int, Any] = weakref.WeakValueDictionary()
+_optimizers: weakref.WeakValueDictionary[int, Any] = weakref.WeakValueDictionary()  # It also has the wrappers.
 
 
 @functools.cache
@@ -28,11 +26,28 @@ def install() -> None:
     def record(usual: Callable[..., None], instance: object, /, *args: Any, **kwargs: Any) -> None:
         usual(instance, *args, **kwargs)
         _alive[id(instance)] = instance
+        if isinstance(instance, swa_utils.AveragedModel):  # The write that has made a copy must not count as an update.
+            instance.n_averaged = instance.n_averaged.clone()
 
-    for kind in (Optimizer, torch.amp.GradScaler, swa_utils.AveragedModel, *SCHEDULERS):
+    def allocate(kind: type, /, *_: Any, **__: Any) -> object:
+        instance: object = object.__new__(kind)
+        (_optimizers if issubclass(kind, Optimizer) else _alive)[id(instance)] = instance
+        return instance
+
+    for kind in (Optimizer, torch.amp.GradScaler, swa_utils.AveragedModel):
         _patches.CONSTRUCTORS.wrap(kind, "__init__", record)
-    for kind in (Optimizer, torch.amp.GradScaler):  # Pickle calls no constructor.
-        _patches.CONSTRUCTORS.wrap(kind, "__setstate__", record)
+        _patches.CONSTRUCTORS.wrap(kind, "__setstate__", record)  # Pickle and deepcopy call no constructor.
+    for base in (Optimizer, lr_scheduler.LRScheduler):  # Many subclasses do not call the constructors of these.
+        _patches.CONSTRUCTORS.replace(base, "__new__", staticmethod(allocate))
+
+
+def has_missed(optimizer: Optimizer) -> bool:
+    """Says whether the optimizer is older than the record. Other objects may then be missing too."""
+    return id(optimizer) not in _optimizers
+
+
+def wrappers_of(optimizer: Optimizer) -> list[Optimizer]:
+    return [outer for outer in list(_optimizers.values()) if any(value is optimizer for value in list(vars(outer).values()))]
 
 
 def of(*kinds: type) -> list[Any]:

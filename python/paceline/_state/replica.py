@@ -17,7 +17,7 @@ from paceline import _compat
 from paceline._base import transfers
 from paceline._data.order import Order
 from paceline._data.stream import Stream
-from paceline._state import state
+from paceline._state import instances, state
 from paceline._state.averages import Averages
 from paceline._state.base import Base
 from paceline._state.schedules import Schedule
@@ -26,7 +26,8 @@ from paceline.errors import InvalidArgument
 
 _OWN_IN_MERGES = ("attributes", "optimizers")  # A worker that merges needs no copy of these parts of the state.
 # The optimizers and wrappers of these modules never compute the weights from a copy.
-_KNOWN_OPTIMIZERS = ("torch.optim.", "bitsandbytes.optim.", "transformers.optimization", "accelerate.", "lightning", "pytorch_lightning.")
+_KNOWN_WRAPPERS = ("accelerate.", "lightning.", "lightning_fabric.", "pytorch_lightning.")
+_KNOWN_OPTIMIZERS = ("torch.optim.", "bitsandbytes.optim.", "transformers.optimization", *_KNOWN_WRAPPERS)
 
 BaseRole = enum.IntEnum("BaseRole", "NONE SOURCE TARGET", start=0)  # See paceline/core/lockstep/worker/script_state.h.
 
@@ -118,7 +119,13 @@ class Replica:
     @property
     def unknown_optimizers(self) -> list[object]:
         """Optimizers and wrappers that may keep a copy of the weights, as Lookahead does. Their next step would then undo a merge."""
-        return [one for one in (*self.optimizers, *self.optimizer_wrappers) if not type(one).__module__.startswith(_KNOWN_OPTIMIZERS)]
+        return [*(one for one in self.optimizers if not type(one).__module__.startswith(_KNOWN_OPTIMIZERS)), *self.unknown_wrappers]
+
+    @property
+    def unknown_wrappers(self) -> list[object]:
+        """The state of a wrapper does not travel, and the run cannot hold back its step."""
+        found = [outer for inner in self.optimizers for outer in instances.wrappers_of(inner) if outer not in self.optimizers]
+        return [one for one in (*self.optimizer_wrappers, *found) if not type(one).__module__.startswith(_KNOWN_WRAPPERS)]
 
     def __post_init__(self) -> None:
         self.set_model(self.model)

@@ -12,6 +12,7 @@ import torch
 
 from paceline._base import advice
 from paceline._base.backend import Backend, Effect, Mode
+from paceline._state import instances
 from paceline._state.averages import may_hold_weights
 from paceline._state.replica import Replica
 from paceline._step.setup import Setup
@@ -22,7 +23,8 @@ _MAIN_SITS_OUT = "the main worker sits out steps, so the script cannot validate 
 
 
 def _fix() -> str:
-    return "Use paceline.steps() for limits and schedules" + advice.choose(", and give paceline.prepare() keeps_count=False", "")
+    declare = ", give any averaged weights to paceline.register_average(), and give paceline.prepare() keeps_count=False"
+    return "Use paceline.steps() for limits and schedules" + advice.choose(declare, "")
 
 
 class Shift(enum.Enum):
@@ -76,6 +78,7 @@ class CounterWatch(Watcher):
         self._settings: list[object] = []
         self._aborted: tuple[int, list[object]] | None = None  # The last aborted step, and the settings of its update.
         self._weights: list[torch.Tensor] = []  # Some weights at the start of the turn.
+        self._copies: list[object] | None = None  # Result of `_sample_copies` at the first turn.
         self._knows_steps = False  # Whether the script has called `steps` in this turn.
         self._has_asked = False  # Whether the script has called `should_step` in this iteration.
         self._uses_should_step = False
@@ -105,6 +108,8 @@ class CounterWatch(Watcher):
 
     def begin_turn(self, step: Step) -> None:
         self._step, self._settings, self._knows_steps = step, self._read_settings(), False
+        if self._copies is None:
+            self._copies = self._sample_copies()
         if self._weights is not self._replica.trained_sample():
             self._weights = self._replica.model.sample(2)
         self._replica.averages.have_moved()  # An update between two turns belongs to a whole step or to an epoch.
@@ -172,8 +177,8 @@ class CounterWatch(Watcher):
         if not self._rehearsals and not left:
             self._note_position(self._replica.progress.step)
         self._step, self._weights = None, []
-        if Shift.SKIP in self._shifts:
-            self._check_private_weights()
+        if cause := next((shift for shift in (Shift.SKIP, *Shift) if shift in self._shifts), None):
+            self._check_private_state(cause)
 
     def leave_dummy_turn(self) -> None:
         """The script has sat out an epoch, and now leaves its loop. If the others have not left theirs, the decision may be late."""
@@ -226,14 +231,27 @@ class CounterWatch(Watcher):
         if self._step and self._step.turn.index > 0 and not self._knows_steps and before != self._settings:
             self._wait("the script seems to set its optimizer by its own counter")
 
-    def _check_private_weights(self) -> None:
-        """A copy of the weights outside the replica lacks the steps that this worker has skipped."""
-        if not self._replica.averages.registered and any(map(may_hold_weights, self._setup.callbacks())):
-            text = "a callback holds a model or tensors. If it averages the weights, call paceline.register_average(ema)"
-            self._say(Effect.UNCHECKED, "averaged_weights", f"{Shift.SKIP.value}, and {text}")
-        if any(may_hold_weights(one, apart_from=("state", "param_groups")) for one in self._replica.unknown_optimizers):
-            text = "the optimizer may keep weights outside its state_dict(). Give paceline.prepare() an after_refresh that updates them"
-            self._say(Effect.UNCHECKED, "optimizer_state", f"{Shift.SKIP.value}, and {text}")
+    def _sample_copies(self) -> list[object]:
+        averages, owners = self._replica.averages, [self._setup.hook_owner, *self._setup.callbacks()]
+        return averages.sample_copies(averages.private_matrices(owners, self._replica.model.modules))
+
+    def _check_private_state(self, cause: Shift) -> None:
+        """State outside the replica follows this worker's iterations. A copy that stays the same, such as a teacher, does no harm."""
+        replica, has_skipped = self._replica, cause is Shift.SKIP
+        holders = list(filter(may_hold_weights, self._setup.callbacks())) if has_skipped else []  # They may have missed each update.
+        has_moved = not replica.averages.has_unregistered and self._sample_copies() != (self._copies or [])
+        if has_moved or replica.averages.private_matrices(holders, replica.model.modules):
+            text = "a callback, the module or the trainer holds other weights. If they are an average, call paceline.register_average(ema)"
+            self._say(Effect.UNCHECKED, "averaged_weights", f"{cause.value}, and {text}")
+        if cause is Shift.MICRO_BATCHES:
+            return
+        hides_weights = any(may_hold_weights(one, apart_from=("state", "param_groups")) for one in replica.unknown_optimizers)
+        if replica.unknown_wrappers or (has_skipped and hides_weights):
+            text = "the optimizer may have state that does not travel. Use one without a wrapper, which keeps its tensors in self.state"
+            self._say(Effect.UNCHECKED, "optimizer_state", f"{cause.value}, and {text}")
+        if any(map(instances.has_missed, replica.optimizers)):
+            text = "the run may have missed a scheduler, a scaler or an average. Import paceline before you make the optimizer"
+            self._say(Effect.UNCHECKED, "late_import", f"{cause.value}, and {text}")
 
     def _report_dependencies(self) -> None:
         averages, setup = self._replica.averages, self._setup

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import functools
 import threading
+from collections.abc import Sequence
+from typing import Any
 
 import torch
 from torch.optim import Optimizer
 from torch.optim.optimizer import register_optimizer_step_post_hook
 
+from paceline import _compat
 from paceline._base import advice
 from paceline._base.backend import Backend, Effect
 from paceline._base.process import logger
@@ -20,20 +23,31 @@ from paceline.errors import Error
 
 
 class UnknownParameterWatch(Watcher):
-    """Notices an optimizer that trains parameters outside the replica. An audit sees no gradient of theirs."""
+    """Notices a script that trains parameters outside the replica. An audit sees no gradient of theirs."""
 
     def __init__(self, setup: Setup, backend: Backend, model: FlatModel) -> None:
         self._setup, self._model, self._report = setup, model, functools.cache(backend.report)
         self._thread: threading.Thread | None = None  # The script's thread, while it trains a share.
+        self._turns = 0  # Turns with a share.
+        self._norms: dict[torch.Tensor, torch.Tensor] = {}  # Unknown parameters in this turn's graphs.
         self._hook = register_optimizer_step_post_hook(self._on_step)
 
     def begin_turn(self, step: Step) -> None:
         turn = step.turn
         is_shared = self._setup.checked_batch and turn.weight and turn.assignment and turn.assignment.mode != "alone"
         self._thread = threading.current_thread() if is_shared else None
+        self._turns += bool(is_shared)
+
+    def before_backward(self, roots: Sequence[Any]) -> None:
+        """A script may update a parameter by hand. Reading a graph takes milliseconds, so the pauses double."""
+        for node in _compat.graph_nodes(roots) if self._thread and self._turns.bit_count() == 1 else ():
+            if isinstance(leaf := getattr(node, "variable", None), torch.nn.Parameter) and not self._model.knows(leaf):
+                self._norms.setdefault(leaf, leaf.detach().norm())
 
     def end_turn(self, step: Step) -> None:
-        self._thread = None
+        if any(tensor.detach().norm() != before for tensor, before in self._norms.items()):
+            self._report_unknown()
+        self._thread, self._norms = None, {}
 
     pause_turn = end_turn
 
@@ -45,8 +59,11 @@ class UnknownParameterWatch(Watcher):
             return
         unknown = (tensor for group in optimizer.param_groups for tensor in group["params"] if not self._model.knows(tensor))
         if any(isinstance(tensor, torch.nn.Parameter) and tensor.grad is not None for tensor in unknown):
-            text = "the script trains parameters that the run does not know, so they learn only from one worker's share"
-            self._report(Effect.DIFFERENCE, "unknown_parameters", f"{text}. Give each new model and optimizer to paceline.prepare()")
+            self._report_unknown()
+
+    def _report_unknown(self) -> None:
+        text = "the script trains parameters that the run does not know, so they learn only from one worker's share"
+        self._report(Effect.DIFFERENCE, "unknown_parameters", f"{text}. Give each new model and optimizer to paceline.prepare()")
 
 
 def check_skipped_push(setup: Setup, backend: Backend, step: Step) -> None:

@@ -14,7 +14,6 @@ from paceline._base import transfers
 from paceline._base.backend import Backend, Effect, Verdict
 from paceline._base.clock import clock
 from paceline._data.division import Iteration
-from paceline._step.audit import Auditor
 from paceline._step.setup import Setup
 from paceline._step.step import Step
 from paceline._step.watcher import Watcher
@@ -48,8 +47,8 @@ class LossWeigher(Watcher):
     the weight is that of any other loss. Where no weight is right, the weigher asks the run to keep each batch whole.
     """
 
-    def __init__(self, setup: Setup, backend: Backend, auditor: Auditor) -> None:
-        self._setup, self._auditor = setup, auditor
+    def __init__(self, setup: Setup, backend: Backend, *graph_readers: Callable[[list[Any]], None]) -> None:
+        self._setup, self._graph_readers = setup, graph_readers
         self._report = functools.cache(backend.report)
         self._can_advise = setup.has_own_loop or setup.division.accumulation == 1  # Whether a call of `paceline.weight` could help.
         self._seen: list[
@@ -102,7 +101,8 @@ class LossWeigher(Watcher):
         step, roots = self._step, [getattr(loss, "grad_fn", None) for loss in losses]
         if self._has_terms and not self._is_left_to_script and not step.is_sum:
             self._weigh_backward(_reached(roots))
-        self._auditor.before_backward(roots)
+        for read in self._graph_readers:
+            read(roots)
 
     def pause_turn(self, step: Step) -> None:
         self._judge(step)

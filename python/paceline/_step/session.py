@@ -575,9 +575,10 @@ class Session:
         noise = NoiseWatch(setup, backend, replica)
         self._auditor = Auditor(setup, *self._joined, self.cursor, noise)
         self._evaluations = EvaluationWatch(backend, replica)
-        self.losses = LossWeigher(setup, backend, self._auditor)
+        unknown = findings.UnknownParameterWatch(setup, backend, replica.model)
+        self.losses = LossWeigher(setup, backend, self._auditor.before_backward, unknown.before_backward)
         self._watchers = [self.counters, SkipWatch(backend), self.losses, noise, self._auditor, self._evaluations]
-        self._watchers += FrozenWatch(setup, backend, replica.model), findings.UnknownParameterWatch(setup, backend, replica.model)
+        self._watchers += FrozenWatch(setup, backend, replica.model), unknown
         clock.is_device_busy = functools.partial(transfers.is_busy, replica.model.accelerators())
         self.cursor.attach(setup, backend, replica)
         return self._joined

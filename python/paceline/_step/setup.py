@@ -43,6 +43,7 @@ class Setup:
     has_own_loop: bool = False  # False under a framework, whose counters its adapter keeps true.
     has_all_components: bool = False  # Whether a framework has named all optimizers, schedulers and scalers.
     callbacks: Callable[[], Sequence[object]] = tuple  # Callbacks of a framework.
+    hook_owner: object = None  # The Trainer or the LightningModule, whose methods a script may override.
     keeps_count: bool = True  # Whether the script's own loop may count its iterations.
     loader: DataLoader[Any] | None = None
     prefetcher: Prefetcher | None = None
@@ -151,8 +152,7 @@ class Setup:
 
     def profile(self, components: Components, epoch: int) -> dict[str, Any]:
         """Describes the script as it would train alone."""
-        profile = facts.collect(components, self.loader, epoch, self.optimizer_settings, self.settings.accept_difference.split(","))
-        return profile | {"batch_size": self.own_batching.samples if self.division.batch_size else self.division.accumulation}
+        return facts.collect(components, self.loader, epoch, self.optimizer_settings, self.settings.accept_difference.split(","))
 
     def enrollment(self, profile: dict[str, Any], replica: Replica) -> Enrollment:
         division = self.division
