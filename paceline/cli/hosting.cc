@@ -250,10 +250,7 @@ void say_result_of_script(const store::RunSpec& config, const HostResult& result
   if (result.setup_seconds) {
     if (lacks_shared_metrics(result))
       notify("a training loss that the script prints covers one worker. paceline.log() covers all");
-    std::string model = where_the_model_is(result, "");
-    // The script's own file has its format, and may hold its best model in place of the last one.
-    if (result.saved.is_complete && !result.saved.model.empty())
-      model += " (use it if your script saves no model itself)";
+    const std::string model = where_the_model_is(result, "");
     for (const std::string& line : report::outcome_lines(config, result.stats, model)) notify(line);
   } else if (has_ended_well && !config.run.resume.empty() && !result.saved.model.empty()) {
     notify(cat("no steps were left; ", where_the_model_is(result, "the model is in ")));

@@ -9,7 +9,8 @@ import tutorial
 
 pytestmark = pytest.mark.full
 
-COPIED = ["CMakeLists.txt", "CMakePresets.json", "bench", "cmake", "examples", "paceline", "python", "tests/transcripts"]
+COPIED = ["CMakeLists.txt", "CMakePresets.json", "bench", "cmake", "examples", "paceline", "python"]
+COPIED += ["tests/fixtures", "tests/fuzz", "tests/sim", "tests/transcripts"]
 
 
 def copy_tree(folder):
