@@ -11,6 +11,7 @@
 #include "paceline/base/text.h"
 #include "paceline/core/ps/decision_json.h"
 #include "paceline/lab/compare.h"
+#include "tests/sim/scenario.h"
 
 extern "C" int LLVMFuzzerTestOneInput(const std::uint8_t* data, std::size_t size);
 
@@ -399,7 +400,7 @@ TEST(Put, EverythingReachesTheScenario) {
 }
 
 TEST(Put, AClusterWithoutWaysToLoseIsCalm) {
-  sim::Scenario scenario;
+  sim::TestScenario scenario;
   put(equal_cluster(3), scenario);
   EXPECT_TRUE(scenario.is_calm());
   EXPECT_EQ(scenario.network.latency, Duration{});

@@ -23,7 +23,7 @@ TEST_P(EveryPolicy, TrainsTheWholeBudget) {
 }
 
 TEST_P(EveryPolicy, TheSameScenarioGivesTheSameRun) {
-  Scenario scenario = plain(GetParam());
+  TestScenario scenario = plain(GetParam());
   scenario.network.loss = {3, 100};
   scenario.network.reordering = {3, 100};
   scenario.faults = {{.kind = Fault::Kind::Kill,
@@ -37,7 +37,7 @@ TEST_P(EveryPolicy, TheSameScenarioGivesTheSameRun) {
 }
 
 TEST_P(EveryPolicy, RecordedEventsGiveTheSameDecisions) {
-  Scenario scenario = plain(GetParam());
+  TestScenario scenario = plain(GetParam());
   scenario.faults = {{.kind = Fault::Kind::Kill, .node = worker_node({2}), .step = 3}};
   const SimResult result = run_well(scenario);
   const auto policy = sync::make_policy(GetParam());
@@ -53,7 +53,7 @@ TEST_P(EveryPolicy, RecordedEventsGiveTheSameDecisions) {
 TEST(Determinism, BspTrainsTheSameWhateverTheNetworkAndTheSpeedsAre) {
   const SimResult calm = run_well(plain("bsp"));
   for (std::uint64_t seed = 2; seed < 12; ++seed) {
-    Scenario scenario = plain("bsp");
+    TestScenario scenario = plain("bsp");
     scenario.seed = seed;
     scenario.network = {.latency = milliseconds(3),
                         .jitter = milliseconds(20),
@@ -87,7 +87,7 @@ TEST(Determinism, BspTrainsTheSameWhateverTheNetworkAndTheSpeedsAre) {
 }
 
 TEST(Determinism, BspDoesNotDependOnTheNumberOfServers) {
-  Scenario scenario = plain("bsp");
+  TestScenario scenario = plain("bsp");
   const SimResult two = run_well(scenario);
   scenario.run.servers = 5;
   EXPECT_EQ(run_well(scenario).parameters, two.parameters);
@@ -97,7 +97,7 @@ TEST(Determinism, BspDoesNotDependOnTheNumberOfServers) {
 
 TEST(Shapes, ABudgetThatNothingDivides) {
   for (const char* policy : kPolicies) {
-    Scenario scenario = plain(policy);
+    TestScenario scenario = plain(policy);
     scenario.run.samples = 101;
     scenario.run.batch_size = 7;
     const SimResult result = run_well(scenario);
@@ -108,7 +108,7 @@ TEST(Shapes, ABudgetThatNothingDivides) {
 
 TEST(Shapes, OneWorkerOneServerOneSample) {
   for (const char* policy : kPolicies) {
-    Scenario scenario = plain(policy);
+    TestScenario scenario = plain(policy);
     scenario.run.workers = scenario.run.servers = 1;
     EXPECT_EQ(steps_of(run_well(scenario), 0), 60U) << policy;
     scenario.run.samples = scenario.run.batch_size = 1;
@@ -118,7 +118,7 @@ TEST(Shapes, OneWorkerOneServerOneSample) {
 
 TEST(Shapes, MoreWorkersThanBatches) {
   for (const char* policy : kPolicies) {
-    Scenario scenario = plain(policy);
+    TestScenario scenario = plain(policy);
     scenario.run.workers = 7;
     scenario.run.samples = 12;
     EXPECT_EQ(run_well(scenario).stats.pushes.applied, 3U) << policy;
@@ -128,7 +128,7 @@ TEST(Shapes, MoreWorkersThanBatches) {
 // The oracle of the checkers has its own momentum; Adam is held against the library over one shard.
 TEST(Shapes, EveryRuleMovesAllShardsAlike) {
   for (const char* policy : kPolicies) {
-    Scenario scenario = plain(policy);
+    TestScenario scenario = plain(policy);
     scenario.run.servers = 3;
     scenario.run.optimizer = {.momentum = 0.9, .nesterov = true, .weight_decay = 0.01};
     run_well(scenario);
@@ -138,14 +138,14 @@ TEST(Shapes, EveryRuleMovesAllShardsAlike) {
 }
 
 TEST(Shapes, TheScheduleFollowsTheSamples) {
-  Scenario scenario = plain("asp");
+  TestScenario scenario = plain("asp");
   scenario.run.schedule = {.name = optim::ScheduleName::Cosine, .warmup = 0.1};
   const SimResult result = run_well(scenario);
   EXPECT_LT(result.stats.lr, scenario.run.lr / 100);
 }
 
 TEST(Shapes, TheStepFloorHoldsAFastWorkerBack) {
-  Scenario scenario = plain("asp");
+  TestScenario scenario = plain("asp");
   scenario.step_floor = milliseconds(180);
   const SimResult result = run_well(scenario);
   EXPECT_NEAR(static_cast<double>(steps_of(result, 0)), static_cast<double>(steps_of(result, 3)),
@@ -174,7 +174,7 @@ TEST(Shapes, StalenessIsThatOfThePolicy) {
 // ---- evaluation ----
 
 TEST(Evaluation, GoesOnBesideTheTrainingAndEndsWithTheLastVersion) {
-  Scenario scenario = plain("asp");
+  TestScenario scenario = plain("asp");
   scenario.run.evaluation.enabled = true;
   scenario.run.evaluation.every_samples = 60;
   const SimResult result = run_well(scenario);
@@ -185,7 +185,7 @@ TEST(Evaluation, GoesOnBesideTheTrainingAndEndsWithTheLastVersion) {
 }
 
 TEST(Evaluation, StopsAtTheTargetWhenAsked) {
-  Scenario scenario = plain("asp");
+  TestScenario scenario = plain("asp");
   scenario.run.evaluation.enabled = true;
   scenario.run.evaluation.every_samples = 8;
   scenario.run.samples = 4000;
@@ -201,7 +201,7 @@ TEST(Evaluation, StopsAtTheTargetWhenAsked) {
 }
 
 TEST(Evaluation, OneThatIsStillStartingIsWaitedFor) {
-  Scenario scenario = plain("asp");
+  TestScenario scenario = plain("asp");
   scenario.run.samples = 8;
   scenario.run.evaluation.enabled = true;
   scenario.cuts = {{.from = kEvaluator, .to = kCoordinator, .end = seconds(9)}};
@@ -213,7 +213,7 @@ TEST(Evaluation, OneThatIsStillStartingIsWaitedFor) {
 }
 
 TEST(Evaluation, ADeadEvaluatorHoldsNobodyUp) {
-  Scenario scenario = plain("bsp");
+  TestScenario scenario = plain("bsp");
   scenario.run.evaluation.enabled = true;
   scenario.run.evaluation.every_samples = 20;
   scenario.faults = {{.kind = Fault::Kind::Kill, .node = kEvaluator, .at = milliseconds(900)}};
@@ -224,7 +224,7 @@ TEST(Evaluation, ADeadEvaluatorHoldsNobodyUp) {
 }
 
 TEST(Evaluation, ASlowEvaluatorIsAskedForNoMoreThanItCanHold) {
-  Scenario scenario = plain("asp");
+  TestScenario scenario = plain("asp");
   scenario.run.evaluation.enabled = true;
   scenario.run.evaluation.every_samples = 4;
   scenario.evaluation = seconds(1);

@@ -13,7 +13,7 @@
 #include "paceline/core/ps/shards.h"
 #include "paceline/protocol/validate.h"
 #include "paceline/report/observer/lanes.h"
-#include "paceline/sim/lockstep/model.h"
+#include "paceline/sim/lockstep/run.h"
 #include "paceline/sim/quadratic.h"
 
 namespace paceline::lab {
@@ -26,12 +26,11 @@ constexpr std::uint32_t kMaxSplitWorkers = 64;  // An exchange has a message for
 constexpr double kStandInFloats = 128U << 10U;
 constexpr std::size_t kDrainEvery = 1024;  // inputs
 
-sim::lockstep::Setup setup_of(const sim::Scenario& scenario, std::uint64_t floats) {
+sim::lockstep::Workload workload_of(const sim::Scenario& scenario, std::uint64_t floats) {
   const core::ps::CoordinatorOptions& run = scenario.run;
-  sim::lockstep::Setup setup{.cluster = scenario,
-                             .run = {.seed = run.seed, .timeouts = run.timeouts}};
-  sim::Scenario& cluster = setup.cluster;
-  cluster.schedules_hosts = true;
+  sim::lockstep::Workload workload{.cluster = scenario,
+                                   .run = {.seed = run.seed, .timeouts = run.timeouts}};
+  sim::Scenario& cluster = workload.cluster;
   cluster.servers_at_first = false;
   cluster.links.resize(run.workers);
   const sim::NetworkOptions& network = scenario.network;
@@ -43,41 +42,41 @@ sim::lockstep::Setup setup_of(const sim::Scenario& scenario, std::uint64_t float
     cluster.hosts.push_back({.link = link});
   }
   cluster.start_at.resize(run.workers);
-  setup.run.quorum.machines = static_cast<std::uint32_t>(
+  workload.run.quorum.machines = static_cast<std::uint32_t>(
       std::ranges::count(cluster.start_at, std::ranges::min(cluster.start_at)));
   // The timetable reports each death, and a scaled probe may keep a link busy for minutes.
-  setup.run.timeouts.silence = setup.run.recording.metrics_every = scenario.limit;
-  setup.run.timeouts.hang = {};
+  workload.run.timeouts.silence = workload.run.recording.metrics_every = scenario.limit;
+  workload.run.timeouts.hang = {};
 
-  setup.program.units = run.batch_size;
-  setup.program.steps = std::min((run.samples - 1) / run.batch_size + 1, protocol::kMaxSteps / 2);
+  workload.units = run.batch_size;
+  workload.steps = std::min((run.samples - 1) / run.batch_size + 1, protocol::kMaxSteps / 2);
   const double size = scenario.payload_scale * static_cast<double>(scenario.parameter_count);
   const auto wanted =
       static_cast<std::uint64_t>(std::min(size, has_bandwidth ? kStandInFloats : 1024));
-  setup.program.padding = std::max(wanted, floats + 1) - floats;
-  cluster.payload_scale = size / static_cast<double>(floats + setup.program.padding);
-  return setup;
+  workload.padding = std::max(wanted, floats + 1) - floats;
+  cluster.payload_scale = size / static_cast<double>(floats + workload.padding);
+  return workload;
 }
 
 // Trains and evaluates the source's model, and keeps the figures that the coordinator lacks.
 class SourceLearner final : public sim::lockstep::Learner {
  public:
-  SourceLearner(const sim::lockstep::Setup& setup, core::GradientSource& source,
+  SourceLearner(const sim::lockstep::Workload& workload, core::GradientSource& source,
                 optim::ShardOptimizer optimizer, const sim::SimOptions& options)
-      : run_(setup.cluster.run),
-        program_(setup.program),
+      : run_(workload.cluster.run),
+        workload_(workload),
         options_(options),
-        trainer_(source, setup.cluster.dataset_size),
+        trainer_(source, workload.cluster.dataset_size),
         optimizer_(std::move(optimizer)),
         part_(source.parameter_count()),
-        first_{std::vector<float>(part_.size() + program_.padding)} {
+        first_{std::vector<float>(part_.size() + workload_.padding)} {
     source.initial_parameters(std::span(first_.values).first(part_.size()));
     save_optimizer(first_);
   }
 
   std::vector<Tensor> tensors() const override {
     std::vector<Tensor> all = trainer_.info().tensors;
-    all.push_back({.name = "padding", .shape = {program_.padding}});
+    all.push_back({.name = "padding", .shape = {workload_.padding}});
     return all;
   }
   Model first_model(std::uint64_t) override { return first_; }
@@ -108,7 +107,7 @@ class SourceLearner final : public sim::lockstep::Learner {
     const std::span<const float> state(model.optimizer);
     const std::size_t vectors = optimizer_.state_vectors() * part_.size();
     optimizer_.write_state(state.first(vectors), state.subspan(vectors));
-    const double done = static_cast<double>(step) / static_cast<double>(program_.steps);
+    const double done = static_cast<double>(step) / static_cast<double>(workload_.steps);
     optimizer_.begin(static_cast<float>(optim::lr_at(run_.schedule, run_.lr, done)), 1);
     const std::span<float> weights = std::span(model.values).first(part_.size());
     std::ranges::copy(weights, part_.begin());
@@ -124,7 +123,7 @@ class SourceLearner final : public sim::lockstep::Learner {
   std::string check(std::span<const float> model, const protocol::Position& position) override {
     if (options_.evaluation == nullptr) return {};
     const std::uint64_t samples = core::lockstep::count_of(position.trained);
-    const std::uint64_t budget = program_.steps * program_.units;
+    const std::uint64_t budget = workload_.steps * workload_.units;
     const std::uint64_t every =
         run_.evaluation.every_samples > 0 ? run_.evaluation.every_samples : budget;
     const std::uint64_t last = evaluations_.empty() ? 0 : evaluations_.back().samples;
@@ -145,7 +144,7 @@ class SourceLearner final : public sim::lockstep::Learner {
   void see(Time now, const core::Input& input, const core::Outputs& outputs,
            const core::RunStats& stats) {
     elapsed_ = now - stats.started;
-    is_complete_ = stats.samples.applied >= program_.steps;
+    is_complete_ = stats.samples.applied >= workload_.steps;
     lanes_.on_input(now, input);
     for (const core::Output& output : outputs) lanes_.on_output(now, output);
     if (stats.training && inputs_++ % kDrainEvery == 0) drain(now, stats);
@@ -182,14 +181,14 @@ class SourceLearner final : public sim::lockstep::Learner {
   }
 
   core::RunStats in_samples(core::RunStats stats) const {
-    stats.samples.applied *= program_.units;
-    stats.samples.budget *= program_.units;
+    stats.samples.applied *= workload_.units;
+    stats.samples.budget *= workload_.units;
     stats.train_loss = loss_;
     return stats;
   }
 
   const core::ps::CoordinatorOptions& run_;
-  const sim::lockstep::Program& program_;
+  const sim::lockstep::Workload& workload_;
   const sim::SimOptions& options_;
   core::ps::ModelTrainer trainer_;
   optim::ShardOptimizer optimizer_;
@@ -263,14 +262,16 @@ Result<sim::SimResult> run_split(const sim::Scenario& scenario, const SplitOptio
   auto optimizer = optim::ShardOptimizer::make({&scenario.run.optimizer, 1}, floats,
                                                core::ps::parts_in(source.tensors(), 0, floats));
   if (!optimizer) return fail(optimizer.error());
-  sim::lockstep::Setup setup = setup_of(scenario, floats);
-  setup.run.local_steps = split.local_steps;
-  setup.run.takes_over = split.takes_over;
-  setup.run.code = split.code;
-  SourceLearner learner(setup, source, std::move(*optimizer), options);
-  return learner.finish(
-      run(setup, learner,
-          {.tap = std::bind_front(&SourceLearner::see, &learner), .progress = options.progress}));
+  sim::lockstep::Workload workload = workload_of(scenario, floats);
+  workload.run.local_steps = split.local_steps;
+  workload.run.takes_over = split.takes_over;
+  workload.run.code = split.code;
+  SourceLearner learner(workload, source, std::move(*optimizer), options);
+  const sim::SimOptions watched{.tap = std::bind_front(&SourceLearner::see, &learner),
+                                .progress = options.progress};
+  sim::SimResult result;
+  sim::lockstep::Run(workload, watched, learner, /*is_checked=*/false, result).run();
+  return learner.finish(std::move(result));
 }
 
 }  // namespace paceline::lab

@@ -3,9 +3,9 @@
 #include <limits>
 
 #include "paceline/base/text.h"
-#include "paceline/sim/ps/script.h"
 #include "paceline/sim/quadratic.h"
 #include "tests/sim/draw.h"
+#include "tests/sim/ps/script.h"
 #include "tests/sim/testing.h"
 
 namespace paceline::sim {
@@ -14,10 +14,10 @@ namespace bad_worker_test {
 using namespace testing;
 
 // Returns runs of two workers with and without barriers.
-std::vector<Scenario> all_kinds() {
-  std::vector<Scenario> all;
+std::vector<TestScenario> all_kinds() {
+  std::vector<TestScenario> all;
   for (const char* policy : {"bsp", "asp"}) {
-    Scenario& scenario = all.emplace_back(plain(policy));
+    TestScenario& scenario = all.emplace_back(plain(policy));
     scenario.run.workers = 2;
     scenario.run.samples = 800;
     scenario.run.lr = 0.1;
@@ -26,7 +26,7 @@ std::vector<Scenario> all_kinds() {
   return all;
 }
 
-SimResult run_and_learn(const Scenario& scenario) {
+SimResult run_and_learn(const TestScenario& scenario) {
   SimResult result = run_well(scenario);
   EXPECT_EQ(result.stats.samples.applied, scenario.run.samples);
   EXPECT_GT(Quadratic::accuracy(result.parameters), 0.8);
@@ -34,7 +34,7 @@ SimResult run_and_learn(const Scenario& scenario) {
 }
 
 TEST(BadWorker, OneHugeGradientIsLeftOutAndItsWorkerGoesOn) {
-  for (Scenario scenario : all_kinds()) {
+  for (TestScenario scenario : all_kinds()) {
     SCOPED_TRACE(describe(scenario));
     scenario.bad_worker = {.worker = {1}, .from = 15};
     const SimResult result = run_and_learn(scenario);
@@ -46,7 +46,7 @@ TEST(BadWorker, OneHugeGradientIsLeftOutAndItsWorkerGoesOn) {
 }
 
 TEST(BadWorker, IsRemovedIfItKeepsSendingGarbageOrNan) {
-  for (Scenario scenario : all_kinds()) {
+  for (TestScenario scenario : all_kinds()) {
     for (const float factor : {1e12F, std::numeric_limits<float>::quiet_NaN()}) {
       SCOPED_TRACE(cat(describe(scenario), ", ", factor));
       scenario.bad_worker = {.worker = {1}, .from = 15, .steps = 1'000'000, .factor = factor};
@@ -60,7 +60,7 @@ TEST(BadWorker, IsRemovedIfItKeepsSendingGarbageOrNan) {
 }
 
 TEST(BadWorker, TheMainScriptStaysButItsGarbageIsLeftOut) {
-  Scenario scenario = plain("asp");
+  TestScenario scenario = plain("asp");
   scenario.run.workers = 2;
   scenario.dataset_size = 30;
   run_as_script(scenario, {.epochs = 6});
@@ -86,7 +86,7 @@ class Spiky final : public core::GradientSource {
 };
 
 TEST(BadWorker, NobodyIsBlamedForALossSpike) {
-  for (Scenario scenario : all_kinds()) {
+  for (TestScenario scenario : all_kinds()) {
     SCOPED_TRACE(describe(scenario));
     scenario.dataset_size = scenario.run.samples;
     scenario.start_at = {seconds(0)};  // The checker must not expect the steps of a calm run.

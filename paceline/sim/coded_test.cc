@@ -10,8 +10,8 @@ using namespace testing;
 using ::testing::HasSubstr;
 using Kind = Fault::Kind;
 
-Scenario coded(const std::string& code, std::uint32_t workers) {
-  Scenario scenario = plain("bsp");
+TestScenario coded(const std::string& code, std::uint32_t workers) {
+  TestScenario scenario = plain("bsp");
   scenario.run.code = code;
   scenario.run.workers = workers;
   scenario.run.samples = 40 * 6 * 4;  // 40 supersteps of six batches
@@ -20,7 +20,7 @@ Scenario coded(const std::string& code, std::uint32_t workers) {
 }
 
 // A worker after the other is stopped; the one before has a superstep to be back.
-void stop_in_turns(Scenario& scenario, Duration each) {
+void stop_in_turns(TestScenario& scenario, Duration each) {
   for (std::uint32_t turn = 0; turn < 6; ++turn) {
     scenario.faults.push_back({.kind = Kind::Pause,
                                .node = worker_node({turn % scenario.run.workers}),
@@ -30,7 +30,7 @@ void stop_in_turns(Scenario& scenario, Duration each) {
 }
 
 TEST(Coded, ASuperstepNeverWaitsForTheOneThatIsStopped) {
-  Scenario scenario = coded("frc:s=1", 6);
+  TestScenario scenario = coded("frc:s=1", 6);
   const SimResult undisturbed = run_well(scenario);
   stop_in_turns(scenario, milliseconds(700));
   const SimResult disturbed = run_well(scenario);
@@ -50,7 +50,7 @@ TEST(Coded, TheWorkersShareTheCreditForTheSamples) {
 // Three workers that compute two partitions each make the same sums as six that share them.
 TEST(Coded, StragglersDoNotChangeABit) {
   const SimResult plain_run = run_well(coded("uncoded:d=2", 3));
-  Scenario scenario = coded("frc:s=1", 6);
+  TestScenario scenario = coded("frc:s=1", 6);
   stop_in_turns(scenario, milliseconds(700));
   const SimResult coded_run = run_well(scenario);
   EXPECT_EQ(coded_run.stats.model.sha256, plain_run.stats.model.sha256);
@@ -58,7 +58,7 @@ TEST(Coded, StragglersDoNotChangeABit) {
 }
 
 TEST(Coded, WhoeverDiesIsNotMissed) {
-  Scenario scenario = coded("frc:s=1", 6);
+  TestScenario scenario = coded("frc:s=1", 6);
   scenario.faults = {{.kind = Kind::Kill, .node = worker_node({0}), .step = 3},
                      {.kind = Kind::Kill, .node = worker_node({3}), .step = 7}};
   const SimResult result = run_well(scenario);
@@ -68,7 +68,7 @@ TEST(Coded, WhoeverDiesIsNotMissed) {
 }
 
 TEST(Coded, TheOthersGetANewCodeWhenAGroupIsLost) {
-  Scenario scenario = coded("frc:s=1", 6);
+  TestScenario scenario = coded("frc:s=1", 6);
   scenario.faults = {{.kind = Kind::Kill, .node = worker_node({2}), .step = 3},
                      {.kind = Kind::Kill, .node = worker_node({3}), .step = 3}};
   const SimResult result = run_well(scenario);
@@ -77,7 +77,7 @@ TEST(Coded, TheOthersGetANewCodeWhenAGroupIsLost) {
 }
 
 TEST(Coded, AGroupThatComesBackInTimeGoesOn) {
-  Scenario scenario = coded("frc:s=1", 6);
+  TestScenario scenario = coded("frc:s=1", 6);
   for (const std::uint32_t worker : {2U, 3U}) {
     scenario.faults.push_back({.kind = Kind::Kill,
                                .node = worker_node({worker}),
@@ -89,7 +89,7 @@ TEST(Coded, AGroupThatComesBackInTimeGoesOn) {
 
 TEST(Coded, TheBudgetMayEndWithinASuperstep) {
   for (const std::uint64_t samples : {1U, 3U, 4U, 5U, 23U, 25U, 47U}) {
-    Scenario scenario = coded("frc:s=1", 6);
+    TestScenario scenario = coded("frc:s=1", 6);
     scenario.run.samples = samples;
     EXPECT_EQ(run_well(scenario).stats.samples.applied, samples);
   }
@@ -97,7 +97,7 @@ TEST(Coded, TheBudgetMayEndWithinASuperstep) {
 
 // A cancelled worker stops after the partition that it is at, and is in time for the next.
 TEST(Coded, TheLateStopBetweenPartitions) {
-  Scenario scenario = coded("frc:s=2", 3);
+  TestScenario scenario = coded("frc:s=2", 3);
   scenario.speeds = {{.step = milliseconds(20)}, {.step = milliseconds(60)}};
   scenario.run.samples = 4 * 3 * 10;
   const SimResult result = run_well(scenario);
@@ -107,7 +107,7 @@ TEST(Coded, TheLateStopBetweenPartitions) {
 
 // Its samples go to another; nobody waits for it.
 TEST(KSync, CancelsTheLateAndLosesNoSample) {
-  Scenario scenario = plain("k_sync:3");
+  TestScenario scenario = plain("k_sync:3");
   const SimResult result = run_well(scenario);
   EXPECT_GT(result.stats.pushes.cancelled, 10U);
   EXPECT_EQ(result.stats.samples.applied, scenario.run.samples);
@@ -123,7 +123,7 @@ TEST(KSync, CancelsTheLateAndLosesNoSample) {
 }
 
 TEST(Backup, DropsTheLateAndLosesNoSample) {
-  const Scenario scenario = plain("backup:1");
+  const TestScenario scenario = plain("backup:1");
   const SimResult result = run_well(scenario);
   EXPECT_GT(result.stats.pushes.dropped, 4U);
   EXPECT_EQ(result.stats.samples.applied, scenario.run.samples);
@@ -132,7 +132,7 @@ TEST(Backup, DropsTheLateAndLosesNoSample) {
 
 // 60 of 64, and 27 of them have no more data.
 TEST(KSync, FollowsTheLiveCount) {
-  Scenario scenario = plain("k_sync:60");
+  TestScenario scenario = plain("k_sync:60");
   scenario.run.workers = 64;
   scenario.run.samples = 64 * 4 * 20;
   scenario.speeds = {{.step = milliseconds(60), .jitter = 0.1}};

@@ -16,8 +16,8 @@ constexpr Duration kStatsRarely = std::chrono::seconds(60);
 
 }  // namespace
 
-Driver::Driver(const Scenario& scenario, const core::agent::Options& agents,
-               const SimOptions& options, bool is_checked, SimResult& result)
+Driver::Driver(Scenario& scenario, const core::agent::Options& agents, const SimOptions& options,
+               bool is_checked, SimResult& result)
     : scenario_(scenario),
       options_(options),
       is_checked_(is_checked),
@@ -46,7 +46,6 @@ bool Driver::run_events() {
     after_event();
     if (options_.progress && result_.events % kTellEvery == 0) options_.progress(share_done());
   }
-  result_.is_forked = hosts_.checker().is_forked();
   return true;
 }
 
@@ -55,7 +54,7 @@ void Driver::take_end() {
   if (!hosts_.end()->how.why.empty()) result_.why = hosts_.end()->how.why;
   if (ended_) return;
   ended_ = world_.now();
-  if (!scenario_.has_timetable()) return;
+  if (!has_timetable()) return;
   // A worker that has missed the end of the run would wait for ever.
   world_.plan(world_.now() + std::chrono::seconds(2), [this] {
     for (Pid pid = 0; pid < states_.size(); ++pid) {
@@ -93,7 +92,7 @@ void Driver::sum_up(core::RunStats stats) {
 
 std::optional<Pid> Driver::spawn(Site site, const core::agent::Spawn& spawn) {
   const NodeId node = spawn.node;
-  if (node.role != Role::Worker || !scenario_.has_timetable()) return start_child(site, spawn);
+  if (node.role != Role::Worker || !has_timetable()) return start_child(site, spawn);
   const std::vector<Duration>& times = scenario_.start_at;
   schedule(node, site, (node.index < times.size() ? times[node.index] : Duration{}) + boot_time());
   return std::nullopt;
@@ -129,8 +128,8 @@ void Driver::end_process(Pid pid, int exit_code, const std::string& why, bool re
   ProcessState& process = *states_[pid];
   process.is_alive = false;
   process.deferred.clear();
-  on_end(pid);
   result_.ends.push_back({process.node, pid + 1, exit_code, why, world_.now()});
+  on_end(pid, result_.ends.back());
   log(pid, cat("ends with ", exit_code, ": ", why));
   hosts_.ended(pid, exit_code, why);
   if (scheduled_.contains(process.node)) report_death(process.node, exit_code, why, returns);
@@ -212,7 +211,6 @@ void Driver::carry_out_all(Pid pid, core::Outputs& outputs) {
     if (!is_alive(pid) || !result_.failure.empty()) return;
     on_output(pid, output);
     if (auto* send = std::get_if<core::Send>(&output)) {
-      if (is_checked_) fail(hosts_.checker().see_send(pid, send->message));
       network_.send(pid, *send);
     } else if (const auto* connect = std::get_if<core::Connect>(&output)) {
       network_.connect(pid, connect->node);

@@ -15,12 +15,12 @@
 namespace paceline::sim {
 
 inline constexpr Duration kDeathNoticed = std::chrono::milliseconds(5);
+inline constexpr const char* kNoEnd = "promise 5: nothing is left to happen, and no end";
 
 // The part of a process that the Driver knows. Each engine adds its roles.
 struct ProcessState {
   NodeId node;
   bool is_alive = true;
-  bool is_main = false;
   Time paused_until{};
   std::list<std::function<void()>> deferred;          // Actions that wait for the end of a pause.
   std::array<std::uint32_t, core::kTimers> timers{};  // Newest ticket of each timer.
@@ -28,20 +28,21 @@ struct ProcessState {
 
 // The Driver runs processes on virtual time, as runtime/ runs live ones. It owns the event queue,
 // the network and the hosts, whose agents start and end the processes. Each engine derives from it,
-// and adds its roles and its checkers: see ps/cluster.h and lockstep/run.cc.
+// and adds its roles: see ps/cluster.h and lockstep/run.h. The classes of tests/sim derive from
+// those two, and add checkers, more faults, and scripts that the agents start.
 class Driver : public Children {
  protected:
-  // `options` and `result` outlive the driver.
-  Driver(const Scenario& scenario, const core::agent::Options& agents, const SimOptions& options,
+  // `scenario`, `options` and `result` outlive the driver.
+  Driver(Scenario& scenario, const core::agent::Options& agents, const SimOptions& options,
          bool is_checked, SimResult& result);
 
   // ---- An engine implements these.
   virtual Pid start_child(Site site, const core::agent::Spawn& spawn) = 0;
-  virtual void start_scheduled(NodeId worker, Site site) = 0;   // See Scenario::has_timetable().
+  virtual void start_scheduled(NodeId worker, Site site) = 0;   // See has_timetable().
   virtual void perform(Pid pid, const core::Input& input) = 0;  // Steps the process's role.
   virtual void on_output(Pid pid, core::Output& output) = 0;    // The driver's own turn follows.
-  virtual void on_end(Pid) {}
-  virtual void after_event() = 0;
+  virtual void on_end(Pid pid, const ProcessEnd& end) = 0;
+  virtual void after_event() {}
   virtual bool is_over() = 0;
 
   // Returns false if Scenario::stop_at has cut the run.
@@ -75,7 +76,7 @@ class Driver : public Children {
   void note(Site site, const std::string& text) override;
   void log(Pid pid, const std::string& text);
 
-  Scenario scenario_;
+  Scenario& scenario_;
   const SimOptions& options_;
   const bool is_checked_;
   SimResult& result_;
@@ -85,6 +86,7 @@ class Driver : public Children {
   Topology topology_;
   Network network_;
   Hosts hosts_;
+  std::vector<ProcessState*> states_;
   Pid coordinator_pid_ = 0;    // The newest coordinator.
   std::optional<Time> ended_;  // End of the run. Some processes may live longer.
 
@@ -100,7 +102,6 @@ class Driver : public Children {
   void schedule(NodeId worker, Site site, Duration after);
   void report_death(NodeId worker, int exit_code, const std::string& why, bool returns);
 
-  std::vector<ProcessState*> states_;
   const core::RunStats* stats_ = nullptr;  // Statistics of the newest coordinator.
   std::uint64_t term_ = 0;
   std::map<NodeId, int> scheduled_;  // Number of planned starts of each worker on the timetable.

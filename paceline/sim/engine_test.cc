@@ -24,8 +24,8 @@ using ::testing::HasSubstr;
 using Kind = Fault::Kind;
 
 // No latency, constant speeds, one sample a push: everything can be reckoned by hand.
-Scenario ideal(const std::string& policy, std::vector<Duration> steps, std::uint64_t pushes) {
-  Scenario scenario;
+TestScenario ideal(const std::string& policy, std::vector<Duration> steps, std::uint64_t pushes) {
+  TestScenario scenario;
   scenario.policy = policy;
   scenario.run.workers = static_cast<std::uint32_t>(steps.size());
   scenario.run.servers = 2;
@@ -71,7 +71,7 @@ class Unchecked : public ::testing::TestWithParam<const char*> {};
 INSTANTIATE_TEST_SUITE_P(Sim, Unchecked, ::testing::ValuesIn(kPolicies));
 
 TEST_P(Unchecked, DecidesAsTheCheckedRunDoes) {
-  Scenario scenario = plain(GetParam());
+  TestScenario scenario = plain(GetParam());
   scenario.network = {.latency = milliseconds(1),
                       .jitter = milliseconds(2),
                       .bytes_per_second = 100'000,
@@ -98,7 +98,7 @@ TEST_P(Unchecked, NothingToWaitForIsTheFirstReleaseAtZero) {
 }
 
 TEST(Engine, APolicyOfOnesOwnTakesThePlaceOfTheScenarios) {
-  Scenario scenario = plain("bsp");
+  TestScenario scenario = plain("bsp");
   const SimOptions options{.policy = [] { return std::move(*sync::make_policy("asp")); }};
   const SimResult own = run(scenario, options);
   scenario.policy = "asp";
@@ -109,7 +109,7 @@ TEST(Engine, APolicyOfOnesOwnTakesThePlaceOfTheScenarios) {
 
 TEST(Engine, TheObserverSeesEachStep) {
   Recorder recorder;
-  Scenario scenario = ideal("bsp", {seconds(1), seconds(2)}, 2);
+  TestScenario scenario = ideal("bsp", {seconds(1), seconds(2)}, 2);
   run(scenario, {.observer = &recorder});
   EXPECT_THAT(recorder.lines, ElementsAre("released 0 at 0", "released 1 at 0", "pushed 0 at 1",
                                           "pushed 1 at 2", "updated 2 at 2"));
@@ -118,7 +118,7 @@ TEST(Engine, TheObserverSeesEachStep) {
 // Repetitions of a lost message are no second release, push or update.
 TEST(Engine, TheObserverSeesEachStepOnceWhateverIsLost) {
   for (const char* policy : kPolicies) {
-    Scenario scenario = plain(policy);
+    TestScenario scenario = plain(policy);
     scenario.network.loss = {10, 100};
     scenario.network.duplication = {10, 100};
     Recorder recorder;
@@ -135,7 +135,7 @@ TEST(Engine, TheObserverSeesEachStepOnceWhateverIsLost) {
 TEST(Engine, AGradientThatFailsIsAnErrorOfTheResult) {
   Failing failing;
   failing.fails_at = 3;
-  const Scenario scenario = ideal("asp", {seconds(1), seconds(1)}, 8);
+  const TestScenario scenario = ideal("asp", {seconds(1), seconds(1)}, 8);
   const SimResult result = simulate(scenario, {.source = &failing});
   EXPECT_THAT(result.error, HasSubstr("the disk is full"));
   EXPECT_THAT(result.error, HasSubstr("worker 0, step 1, at 2.0 s of virtual time: no gradient"));
@@ -145,7 +145,7 @@ TEST(Engine, AGradientThatFailsIsAnErrorOfTheResult) {
 
 TEST(Engine, AnEvaluationThatFailsIsAnErrorOfTheResult) {
   Failing failing;
-  Scenario scenario = ideal("asp", {seconds(1), seconds(1)}, 8);
+  TestScenario scenario = ideal("asp", {seconds(1), seconds(1)}, 8);
   scenario.run.evaluation.enabled = true;
   scenario.run.evaluation.every_samples = 2;
   const SimResult result = simulate(scenario, {.source = &failing, .evaluation = &failing});
@@ -155,7 +155,7 @@ TEST(Engine, AnEvaluationThatFailsIsAnErrorOfTheResult) {
 }
 
 TEST(Engine, VirtualTimeHasABound) {
-  Scenario scenario = ideal("bsp", {seconds(40), seconds(70)}, 8);
+  TestScenario scenario = ideal("bsp", {seconds(40), seconds(70)}, 8);
   scenario.limit = seconds(100);
   const SimResult result = simulate(scenario);
   EXPECT_THAT(result.endless, HasSubstr("the run has not ended after 100 s of virtual time: 2 "
@@ -178,7 +178,7 @@ class Forgetful final : public sync::SyncPolicy {
 };
 
 TEST(Engine, APolicyThatReleasesNobodyIsSeenSoon) {
-  Scenario scenario = ideal("bsp", {seconds(1), seconds(2)}, 8);
+  TestScenario scenario = ideal("bsp", {seconds(1), seconds(2)}, 8);
   scenario.limit = std::chrono::hours(24);
   const auto forgetful = [] { return std::make_unique<Forgetful>(); };
   const SimResult result = simulate(scenario, {.policy = forgetful});
@@ -188,7 +188,7 @@ TEST(Engine, APolicyThatReleasesNobodyIsSeenSoon) {
 }
 
 TEST(Engine, WhoIsPausedKeepsNoRunOpen) {
-  Scenario scenario = ideal("asp", {seconds(1), seconds(1)}, 8);
+  TestScenario scenario = ideal("asp", {seconds(1), seconds(1)}, 8);
   scenario.faults = {{.kind = Fault::Kind::Pause,
                       .node = worker_node({1}),
                       .at = milliseconds(1500),
@@ -200,7 +200,7 @@ TEST(Engine, WhoIsPausedKeepsNoRunOpen) {
 
 TEST(Engine, TheGapOfTheClocksIsThatOfThePolicy) {
   const auto gap = [](const std::string& policy) {
-    Scenario scenario = ideal(policy, {seconds(1), seconds(2)}, 1000);
+    TestScenario scenario = ideal(policy, {seconds(1), seconds(2)}, 1000);
     scenario.stop_at = milliseconds(11'500);
     return simulate(scenario).stats.pushes.clock_gap_max;
   };
@@ -213,7 +213,7 @@ TEST(Engine, TheGapOfTheClocksIsThatOfThePolicy) {
 
 TEST(Engine, LateJoinersAreNotAwaited) {
   for (const char* policy : kPolicies) {
-    Scenario scenario = ideal(policy, {seconds(1), seconds(1), seconds(1)}, 30);
+    TestScenario scenario = ideal(policy, {seconds(1), seconds(1), seconds(1)}, 30);
     scenario.start_at = {Duration{}, Duration{}, milliseconds(4500)};
     const SimResult result = run_well(scenario);
     EXPECT_EQ(result.stats.started, Time{}) << policy;
@@ -224,7 +224,7 @@ TEST(Engine, LateJoinersAreNotAwaited) {
 
 TEST(Engine, AWorkerThatIsStoppedComesBack) {
   for (const char* policy : kPolicies) {
-    Scenario scenario = ideal(policy, {seconds(1), seconds(1), seconds(1)}, 60);
+    TestScenario scenario = ideal(policy, {seconds(1), seconds(1), seconds(1)}, 60);
     scenario.reports_deaths = false;
     scenario.faults = {{.kind = Kind::Stop,
                         .node = worker_node({2}),
@@ -240,7 +240,7 @@ TEST(Engine, AWorkerThatIsStoppedComesBack) {
 // ---- network and servers ----
 
 TEST(Engine, AWorkersLinksAreItsOwn) {
-  Scenario scenario = ideal("asp", {seconds(1), seconds(1)}, 1000);
+  TestScenario scenario = ideal("asp", {seconds(1), seconds(1)}, 1000);
   scenario.links = {std::nullopt, LinkOptions{.latency = milliseconds(250)}};
   scenario.stop_at = seconds(100);
   const SimResult result = simulate(scenario);
@@ -250,7 +250,7 @@ TEST(Engine, AWorkersLinksAreItsOwn) {
 }
 
 TEST(Engine, PayloadsCountByTheirScale) {
-  Scenario scenario = ideal("asp", {seconds(1)}, 1000);
+  TestScenario scenario = ideal("asp", {seconds(1)}, 1000);
   scenario.links = {LinkOptions{.bytes_per_second = 1000}};
   scenario.payload_scale = 250;  // each of two shards of one float takes a second, each way
   scenario.stop_at = seconds(301);
@@ -263,7 +263,7 @@ TEST(Engine, PayloadsCountByTheirScale) {
 
 // Ten supersteps with a model that takes a second on a wire.
 double seconds_of(std::uint32_t workers, std::uint32_t servers, std::uint64_t upload = 0) {
-  Scenario scenario = ideal("bsp", std::vector<Duration>(workers, seconds(1)), 10 * workers);
+  TestScenario scenario = ideal("bsp", std::vector<Duration>(workers, seconds(1)), 10 * workers);
   scenario.run.servers = servers;
   scenario.parameter_count = 8;
   scenario.payload_scale = 1000;
@@ -286,7 +286,7 @@ TEST(Engine, AMachineHasOneWireForAllItsPeers) {
 
 TEST(Engine, ASlowWireHoldsUpNobodyElse) {
   for (const std::uint32_t servers : {1U, 8U}) {
-    Scenario scenario = ideal("asp", {seconds(1), seconds(1)}, 1000);
+    TestScenario scenario = ideal("asp", {seconds(1), seconds(1)}, 1000);
     scenario.run.servers = servers;
     scenario.parameter_count = 8;
     scenario.payload_scale = 1000;
@@ -297,7 +297,7 @@ TEST(Engine, ASlowWireHoldsUpNobodyElse) {
 }
 
 TEST(Engine, AServerTakesOnePushAfterTheOther) {
-  Scenario scenario = ideal("bsp", {seconds(1), seconds(1), seconds(1), seconds(1)}, 40);
+  TestScenario scenario = ideal("bsp", {seconds(1), seconds(1), seconds(1), seconds(1)}, 40);
   scenario.service_time = milliseconds(100);
   const SimResult result = run_well(scenario);
   // A superstep is 1 s and four pushes of 0.1 s, which wait 0, 0.1, 0.2 and 0.3 s.
@@ -309,7 +309,7 @@ TEST(Engine, AServerTakesOnePushAfterTheOther) {
 
 // A server that is behind by more than a worker's patience is asked, and not given pushes twice.
 TEST(Engine, AQuestionWaitsBehindThePush) {
-  Scenario scenario = ideal("asp", {seconds(1), seconds(1), seconds(1), seconds(1)}, 40);
+  TestScenario scenario = ideal("asp", {seconds(1), seconds(1), seconds(1), seconds(1)}, 40);
   scenario.service_time = seconds(1);
   const SimResult result = run_well(scenario);
   EXPECT_EQ(result.stats.pushes.repeated, 0U);
@@ -320,7 +320,7 @@ TEST(Engine, AQuestionWaitsBehindThePush) {
 // ---- the cut ----
 
 TEST(Engine, ARunIsCutWithItsOpenWaits) {
-  Scenario scenario = ideal("bsp", {seconds(1), seconds(10)}, 1000);
+  TestScenario scenario = ideal("bsp", {seconds(1), seconds(10)}, 1000);
   scenario.stop_at = seconds(16);
   const SimResult result = simulate(scenario);
   EXPECT_EQ(result.failure, "");
@@ -332,7 +332,7 @@ TEST(Engine, ARunIsCutWithItsOpenWaits) {
 }
 
 TEST(Engine, TheCutCountsFromTheFirstRelease) {
-  Scenario scenario = ideal("asp", {seconds(1)}, 1000);
+  TestScenario scenario = ideal("asp", {seconds(1)}, 1000);
   scenario.network.latency = milliseconds(1);
   scenario.start_within = seconds(2);
   scenario.stop_at = milliseconds(5500);
@@ -343,7 +343,7 @@ TEST(Engine, TheCutCountsFromTheFirstRelease) {
 }
 
 TEST(Engine, ABudgetThatEndsBeforeTheCutEndsTheRun) {
-  Scenario scenario = ideal("asp", {seconds(1)}, 3);
+  TestScenario scenario = ideal("asp", {seconds(1)}, 3);
   scenario.stop_at = seconds(10);
   const SimResult result = simulate(scenario);
   EXPECT_EQ(result.exit_code, 0);
@@ -402,7 +402,7 @@ TEST(World, AnEarlierPlanForNowComesBeforeANewOne) {
 
 // 5 s down, 1 s of computing, 5 s up: the others do not notice.
 TEST(Engine, AJoinerWithASlowDownloadHoldsUpNobody) {
-  Scenario scenario = ideal("asp", {seconds(1), seconds(1), seconds(1)}, 1000);
+  TestScenario scenario = ideal("asp", {seconds(1), seconds(1), seconds(1)}, 1000);
   scenario.parameter_count = 8;
   scenario.payload_scale = 1000;
   scenario.links = {std::nullopt, std::nullopt, LinkOptions{.bytes_per_second = 6400}};
@@ -425,7 +425,7 @@ class Listener final : public Endpoints {
 };
 
 TEST(Network, EachMessageHasAFateOfItsOwn) {
-  Scenario scenario;
+  TestScenario scenario;
   scenario.network.loss = {1, 2};
   World world;
   Listener listener;

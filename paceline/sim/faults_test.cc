@@ -16,7 +16,7 @@ INSTANTIATE_TEST_SUITE_P(Backup, Faults, ::testing::Values("backup:1"));
 // Design 2 and promise 6: the others go on, and somebody else computes the lost batch.
 TEST_P(Faults, AnyWorkerKilledInMidStepIsLeftBehind) {
   for (std::uint32_t worker = 0; worker < 4; ++worker) {
-    Scenario scenario = plain(GetParam());
+    TestScenario scenario = plain(GetParam());
     scenario.faults = {{.kind = Kind::Kill, .node = worker_node({worker}), .step = 3}};
     const SimResult result = run_well(scenario);
     EXPECT_EQ(steps_of(result, worker), 3U);
@@ -31,7 +31,7 @@ TEST_P(Faults, AnyWorkerKilledInMidStepIsLeftBehind) {
 }
 
 TEST_P(Faults, ARestartedWorkerTakesItsSlotAgain) {
-  Scenario scenario = plain(GetParam());
+  TestScenario scenario = plain(GetParam());
   scenario.faults = {{.kind = Kind::Kill,
                       .node = worker_node({1}),
                       .step = 3,
@@ -41,7 +41,7 @@ TEST_P(Faults, ARestartedWorkerTakesItsSlotAgain) {
 }
 
 TEST_P(Faults, AllButOneWorkerKilled) {
-  Scenario scenario = plain(GetParam());
+  TestScenario scenario = plain(GetParam());
   for (std::uint32_t w = 0; w < 3; ++w) {
     scenario.faults.push_back({.kind = Kind::Kill, .node = worker_node({w}), .step = 2 + w});
   }
@@ -50,7 +50,7 @@ TEST_P(Faults, AllButOneWorkerKilled) {
 
 TEST_P(Faults, NoWorkerLeftEndsTheRunWithTheReason) {
   for (const bool is_reported : {true, false}) {
-    Scenario scenario = plain(GetParam());
+    TestScenario scenario = plain(GetParam());
     scenario.reports_deaths = is_reported;
     scenario.may_fail = true;
     for (std::uint32_t w = 0; w < 4; ++w) {
@@ -67,7 +67,7 @@ TEST_P(Faults, NoWorkerLeftEndsTheRunWithTheReason) {
 
 // A zombie: it was paused for so long that the run went on without it. What it has is dropped.
 TEST_P(Faults, APausedWorkerIsFencedAndComesBack) {
-  Scenario scenario = plain(GetParam());
+  TestScenario scenario = plain(GetParam());
   scenario.run.samples = 4800;
   scenario.faults = {
       {.kind = Kind::Pause, .node = worker_node({2}), .step = 3, .length = seconds(18)}};
@@ -83,7 +83,7 @@ TEST_P(Faults, APausedWorkerIsFencedAndComesBack) {
 
 TEST_P(Faults, OneLeavesWhileAnotherJoins) {
   for (std::int64_t at = 600; at < 800; at += 13) {
-    Scenario scenario = plain(GetParam());
+    TestScenario scenario = plain(GetParam());
     scenario.run.workers = 3;
     scenario.reports_deaths = false;
     scenario.start_at = {Duration{}, Duration{}, milliseconds(700)};
@@ -96,7 +96,7 @@ TEST_P(Faults, OneLeavesWhileAnotherJoins) {
 }
 
 TEST_P(Faults, ShrinkingToOneWorkerCountsEachSampleOnce) {
-  Scenario scenario = plain(GetParam());
+  TestScenario scenario = plain(GetParam());
   scenario.run.workers = 2;
   scenario.faults = {{.kind = Kind::Kill, .node = worker_node({1}), .step = 3}};
   const SimResult result = run_well(scenario);
@@ -106,7 +106,7 @@ TEST_P(Faults, ShrinkingToOneWorkerCountsEachSampleOnce) {
 }
 
 TEST_P(Faults, AShortPauseCostsNothingButTime) {
-  Scenario scenario = plain(GetParam());
+  TestScenario scenario = plain(GetParam());
   scenario.faults = {
       {.kind = Kind::Pause, .node = worker_node({2}), .step = 3, .length = seconds(2)},
       {.kind = Kind::Pause, .node = kCoordinator, .at = milliseconds(500), .length = seconds(8)},
@@ -119,7 +119,7 @@ TEST_P(Faults, AShortPauseCostsNothingButTime) {
 // It hears nobody while it is frozen itself, and blames nobody for it. A worker that was frozen for
 // longer than its own patience comes back instead of giving up.
 TEST_P(Faults, WhoeverWasFrozenItselfDoesNotTakeTheOthersForDead) {
-  Scenario scenario = plain(GetParam());
+  TestScenario scenario = plain(GetParam());
   scenario.run.evaluation.enabled = true;
   scenario.faults = {
       {.kind = Kind::Pause, .node = kCoordinator, .at = milliseconds(700), .length = seconds(25)}};
@@ -134,7 +134,7 @@ TEST_P(Faults, WhoeverWasFrozenItselfDoesNotTakeTheOthersForDead) {
 
 TEST_P(Faults, AServerKilledEndsTheRunAndIsNamed) {
   for (const bool is_reported : {true, false}) {
-    Scenario scenario = plain(GetParam());
+    TestScenario scenario = plain(GetParam());
     scenario.reports_deaths = is_reported;
     scenario.may_fail = true;
     scenario.agent.restarts = 0;
@@ -150,7 +150,7 @@ TEST_P(Faults, AServerKilledEndsTheRunAndIsNamed) {
 }
 
 TEST_P(Faults, AFrozenServerEndsTheRunAndIsNamed) {
-  Scenario scenario = plain(GetParam());
+  TestScenario scenario = plain(GetParam());
   scenario.may_fail = true;
   scenario.agent.restarts = 0;
   scenario.faults = {{.kind = Kind::Pause,
@@ -165,7 +165,7 @@ TEST_P(Faults, AFrozenServerEndsTheRunAndIsNamed) {
 
 // The worker steps aside without blame, and everybody else goes on.
 TEST_P(Faults, AWorkerCutOffFromOneServerLeaves) {
-  Scenario scenario = plain(GetParam());
+  TestScenario scenario = plain(GetParam());
   scenario.cuts = {{.from = worker_node({1}),
                     .to = server_node(0),
                     .begin = milliseconds(700),
@@ -178,7 +178,7 @@ TEST_P(Faults, AWorkerCutOffFromOneServerLeaves) {
 
 TEST_P(Faults, OneWayCutsAreCutsToo) {
   for (const bool outward : {true, false}) {
-    Scenario scenario = plain(GetParam());
+    TestScenario scenario = plain(GetParam());
     scenario.cuts = {{.from = outward ? worker_node({1}) : kCoordinator,
                       .to = outward ? kCoordinator : worker_node({1}),
                       .both_ways = false,
@@ -190,7 +190,7 @@ TEST_P(Faults, OneWayCutsAreCutsToo) {
 }
 
 TEST_P(Faults, AShortPartitionHeals) {
-  Scenario scenario = plain(GetParam());
+  TestScenario scenario = plain(GetParam());
   for (const NodeId a : {worker_node({1}), server_node(0)}) {
     scenario.cuts.push_back(
         {.from = a, .to = kCoordinator, .begin = milliseconds(500), .end = seconds(9)});
@@ -201,7 +201,7 @@ TEST_P(Faults, AShortPartitionHeals) {
 }
 
 TEST_P(Faults, BrokenLinksComeBack) {
-  Scenario scenario = plain(GetParam());
+  TestScenario scenario = plain(GetParam());
   scenario.run.evaluation.enabled = true;
   scenario.run.evaluation.every_samples = 20;
   for (std::int64_t n = 1; n < 20; ++n) {
@@ -219,7 +219,7 @@ TEST_P(Faults, BrokenLinksComeBack) {
 
 // Two processes for one slot: the later one has it, the other one is refused and ends.
 TEST_P(Faults, OfTwoProcessesForOneSlotOneStays) {
-  Scenario scenario = plain(GetParam());
+  TestScenario scenario = plain(GetParam());
   scenario.reports_deaths = false;
   scenario.faults = {{.kind = Kind::Twin, .node = worker_node({1}), .at = milliseconds(700)}};
   const SimResult result = run_well(scenario);
@@ -233,7 +233,7 @@ TEST_P(Faults, OfTwoProcessesForOneSlotOneStays) {
 // The one that is refused hears of it, though the other one has taken its link meanwhile. Else they
 // would push each other out for ever.
 TEST(Twins, DoNotFightOverASlowNetwork) {
-  Scenario scenario = plain("asp");
+  TestScenario scenario = plain("asp");
   scenario.run.samples = 4000;
   scenario.network.latency = milliseconds(70);
   scenario.faults = {{.kind = Kind::Twin, .node = worker_node({1}), .at = seconds(3)}};
@@ -242,7 +242,7 @@ TEST(Twins, DoNotFightOverASlowNetwork) {
 }
 
 TEST_P(Faults, AStoppedWorkerSaysGoodbye) {
-  Scenario scenario = plain(GetParam());
+  TestScenario scenario = plain(GetParam());
   scenario.reports_deaths = false;
   scenario.faults = {{.kind = Kind::Stop, .node = worker_node({1}), .step = 3}};
   const SimResult result = run_well(scenario);
@@ -251,7 +251,7 @@ TEST_P(Faults, AStoppedWorkerSaysGoodbye) {
 }
 
 TEST(Stop, AsksAllToEndAndTheyDo) {
-  Scenario scenario = plain("bsp");
+  TestScenario scenario = plain("bsp");
   scenario.may_fail = true;
   scenario.faults = {{.kind = Kind::Stop, .node = kCoordinator, .at = milliseconds(700)}};
   const SimResult result = run(scenario);
@@ -265,7 +265,7 @@ TEST(Stop, AsksAllToEndAndTheyDo) {
 // back just as the next one stops: never is more than one missing, and nobody is waited for.
 TEST(Sketches, AreNeverWaitedForWhileOneWorkerIsStopped) {
   for (std::int64_t i = 0; i < 40; ++i) {
-    Scenario scenario = plain("bsp");
+    TestScenario scenario = plain("bsp");
     scenario.run.code = "lowrank(crc:s=1),rank=1";
     scenario.tensors = {{20, 16}, {12, 10}};
     scenario.parameter_count = 440;
@@ -284,7 +284,7 @@ TEST(Sketches, AreNeverWaitedForWhileOneWorkerIsStopped) {
 
 TEST(Sketches, GetANewCodeWhenMoreAreLostThanTheCodeCanBearAtAnyMoment) {
   for (std::int64_t i = 0; i < 40; ++i) {
-    Scenario scenario = plain("bsp");
+    TestScenario scenario = plain("bsp");
     scenario.run.code = "lowrank(frc:s=1),rank=1";
     scenario.tensors = {{20, 16}, {12, 10}};
     scenario.parameter_count = 440;
@@ -301,7 +301,7 @@ TEST(Sketches, GetANewCodeWhenMoreAreLostThanTheCodeCanBearAtAnyMoment) {
 // ---- the start ----
 
 TEST(Start, GoesOnWithThoseWhoAreThereInTime) {
-  Scenario scenario = plain("bsp");
+  TestScenario scenario = plain("bsp");
   scenario.run.timeouts.start = seconds(5);
   scenario.cuts = {{.from = worker_node({3}), .to = kCoordinator, .end = std::chrono::hours(48)}};
   const SimResult result = run_well(scenario);
@@ -312,7 +312,7 @@ TEST(Start, GoesOnWithThoseWhoAreThereInTime) {
 }
 
 TEST(Start, NamesTheServerThatIsMissing) {
-  Scenario scenario = plain("bsp");
+  TestScenario scenario = plain("bsp");
   scenario.may_fail = true;
   scenario.cuts = {{.from = server_node(1), .to = kCoordinator, .end = std::chrono::hours(48)}};
   const SimResult result = run(scenario);
@@ -324,7 +324,7 @@ TEST(Start, NamesTheServerThatIsMissing) {
 // Whoever gives the first parameters may die while it does, at any moment.
 TEST(Start, SurvivesTheDeathOfTheInitialiser) {
   for (std::int64_t at = 0; at < 40; ++at) {
-    Scenario scenario = plain("bsp");
+    TestScenario scenario = plain("bsp");
     scenario.network.latency = milliseconds(2);
     scenario.faults = {{.kind = Kind::Kill, .node = worker_node({0}), .at = milliseconds(at)}};
     const SimResult result = run_well(scenario);
@@ -341,7 +341,7 @@ INSTANTIATE_TEST_SUITE_P(Sim, LostMessage, ::testing::Range(1U, protocol::kTypes
 
 TEST_P(LostMessage, IsMadeGood) {
   for (const char* policy : {"bsp", "elastic_bsp:6", "ssp:2"}) {
-    Scenario scenario = plain(policy);
+    TestScenario scenario = plain(policy);
     scenario.run.workers = 3;
     scenario.run.samples = 120;
     scenario.run.evaluation.enabled = true;
@@ -369,7 +369,7 @@ TEST(EverySample, BspOnManyWorkersIsOneProcessWithTheGlobalBatch) {
   for (const char* const optimizer : {"sgd", "adamw"}) {
     const auto trained = [&](std::uint32_t workers, std::uint64_t batch_size,
                              std::uint64_t samples) {
-      Scenario scenario;
+      TestScenario scenario;
       scenario.run.optimizer.name = optimizer;
       if (scenario.run.optimizer.name == "sgd") scenario.run.optimizer.momentum = 0.9;
       scenario.run.optimizer.weight_decay = 0.01;
@@ -391,7 +391,7 @@ TEST(EverySample, BspOnManyWorkersIsOneProcessWithTheGlobalBatch) {
 }
 
 TEST(EverySample, ADeathThatIsRepairedChangesNoBit) {
-  Scenario scenario = plain("bsp");
+  TestScenario scenario = plain("bsp");
   scenario.run.samples = 4000;
   scenario.run.optimizer.momentum = 0.9;
   const std::vector<float> undisturbed = run_well(scenario).parameters;
@@ -411,7 +411,7 @@ TEST(EverySample, ADeathThatIsRepairedChangesNoBit) {
 // A step of one worker with two servers: push, held, decide and parameters of each, lease and
 // progress.
 TEST(Messages, AStepWithTwoServersTakesTen) {
-  Scenario scenario = plain("bsp");
+  TestScenario scenario = plain("bsp");
   scenario.run.workers = 1;
   scenario.run.samples = 4;
   const auto messages = [&](std::uint64_t steps) {

@@ -12,6 +12,7 @@ namespace agent = core::agent;
 
 constexpr Duration kNotice = std::chrono::milliseconds(5);  // Delay until an agent notices a death.
 constexpr Duration kTrafficEvery = std::chrono::milliseconds(500);
+constexpr Duration kAskAgain = std::chrono::seconds(1);
 
 }  // namespace
 
@@ -41,8 +42,7 @@ Hosts::Hosts(World& world, const Scenario& scenario, agent::Options options, Top
       network_(network),
       children_(children),
       rng_(Rng(scenario.seed).stream("hosts")),
-      sites_(scenario.sites()),
-      checker_(world, scenario, topology) {
+      sites_(scenario.sites()) {
   network_.on_traffic = [this](Site from, Site to) { carried(from, to); };
 }
 
@@ -50,15 +50,6 @@ void Hosts::begin() {
   start(0, agent::kFirstHost, agent::first_map(options_, offer_of(0), "token", "owner"));
   for (Site site = 1; site < sites_.size(); ++site) {
     world_.plan(world_.now() + scenario_.hosts[site].joins, [this, site] { join(site); });
-  }
-  for (const HostCut& cut : scenario_.host_cuts) {
-    world_.plan(cut.begin, [this, &cut] {
-      children_.note(cut.from, cat("is cut from ", key_of(cut.to), " until ",
-                                   fixed(to_seconds(cut.end), 3), " s"));
-    });
-  }
-  for (const HostFault& fault : scenario_.host_faults) {
-    world_.plan(world_.now() + fault.at, [this, &fault] { inject(fault); });
   }
 }
 
@@ -77,6 +68,69 @@ bool Hosts::is_too_early_to_kill(Pid pid) const {
   const Role role = topology_.node_of(pid).role;
   return (role == Role::Coordinator || role == Role::Server) &&
          map(topology_.site_of(pid)).stage == agent::Stage::New;
+}
+
+// ---- what people do to hosts ----
+
+agent::Offer Hosts::offer_of(Site site) const {
+  const HostSpec alone{.workers = scenario_.run.workers};
+  const HostSpec& plan = scenario_.hosts.empty() ? alone : scenario_.hosts[site];
+  const LinkOptions link = plan.link.value_or(LinkOptions{});
+  const auto rate = static_cast<double>(link.upload > 0 ? link.upload : link.bytes_per_second);
+  return {.name = key_of(site),
+          .key = key_of(site),
+          .address = topology_.is_reachable(site) ? key_of(site) : "",
+          .workers = plan.workers,
+          .bytes_per_second = static_cast<std::uint64_t>(rate / scenario_.payload_scale)};
+}
+
+// Two hosts may both believe that they lead. The one with the later term counts.
+std::optional<Site> Hosts::leader() const {
+  std::optional<Site> found;
+  for (Site site = 0; site < sites_.size(); ++site) {
+    if (!runs(site) || topology_.site_of_host(site, map(site).leader) != site) continue;
+    if (!found || map(site).stamp > map(*found).stamp) found = site;
+  }
+  return found;
+}
+
+// The request goes to the leader, or at times to any host. A cut may lose it or its answer.
+void Hosts::ask(std::optional<Site> from, agent::Request request, Answer answer) {
+  const auto any = static_cast<Site>(rng_.below(sites_.size()));
+  const Site to = scenario_.agent_faults.of > 0 && rng_.chance(1, 8) ? any : leader().value_or(any);
+  if (!runs(to) || !topology_.is_reachable(to) || !topology_.is_open(from.value_or(to), to)) return;
+  asked_[++questions_] = [=, this](const agent::Reply& reply) {
+    if (reply.error) children_.note(to, cat("refuses a request: ", reply.error->what));
+    if (topology_.is_open(to, from.value_or(to))) answer(reply);
+  };
+  post(to, world_.now(), agent::Asked{questions_, std::move(request)});
+}
+
+void Hosts::join(Site site) {
+  if (sites_[site].agent || end_ || !is_running()) return;
+  world_.plan(world_.now() + kAskAgain, [this, site] { join(site); });
+  const agent::Admit admit{offer_of(site), map(leader().value_or(0)).token};
+  ask(site, admit, [this, site](const agent::Reply& reply) {
+    if (!reply.map) return;
+    world_.plan(world_.now() + scenario_.network.latency, [this, site, map = reply.map] {
+      const agent::Host* const self = map->find_key(key_of(site));
+      if (self == nullptr) return children_.fail("a host is admitted with a map that lacks it");
+      if (!sites_[site].agent) start(site, self->id, *map);
+    });
+  });
+}
+
+void Hosts::freeze(Site site, Duration length) {
+  Place& place = sites_[site];
+  place.frozen_until = std::max(place.frozen_until, world_.now() + length);
+  for (const auto& [child, pid] : place.children) children_.pause(pid, length);
+}
+
+void Hosts::switch_off(Site site) {
+  sites_[site].is_gone = true;
+  network_.switch_off(site);
+  kill_children(site, "its host is switched off");
+  if (!is_running()) end_ = {{ExitCode::Failed, "the last host is switched off"}, site};
 }
 
 // ---- inputs ----
@@ -124,7 +178,7 @@ void Hosts::watch(Pid coordinator, const core::RunStats& stats, Duration every) 
 void Hosts::stepped(Pid coordinator, const core::RunStats& stats) {
   const auto has_trained = [](const core::WorkerStats& worker) { return worker.steps > 0; };
   const auto trained =
-      scenario_.has_timetable() ? 0 : std::ranges::count_if(stats.workers, has_trained);
+      children_.has_timetable() ? 0 : std::ranges::count_if(stats.workers, has_trained);
   const std::array<std::uint64_t, 8> reached = {static_cast<std::uint64_t>(stats.phase),
                                                 stats.training,
                                                 stats.model.saved.has_value(),
@@ -141,7 +195,6 @@ void Hosts::ended(Pid pid, int exit_code, const std::string& cause) {
   if (!child) return;
   Place& place = sites_[topology_.site_of(pid)];
   place.children.erase(child.mapped().id);
-  checker_.see_end(pid, exit_code < 0 || exit_code == kExceptionExitCode, cause);
   const bool is_at_once = exit_code >= 0 && topology_.node_of(pid) == kCoordinator;
   place.posted = std::max(place.posted, world_.now() + (is_at_once ? Duration{} : kNotice));
   post(
@@ -172,7 +225,7 @@ void Hosts::step(Site site, const agent::Input& input) {
   Place& place = sites_[site];
   const Time now = world_.now();
   agent::Outputs outputs = place.agent->step(now, input);
-  children_.fail(checker_.see_map(site, map(site)));
+  children_.on_agent_step(site);
   if (map(site).ended && !end_) end_ = {*map(site).ended, site};
   for (agent::Output& output : outputs) {
     std::visit([&](auto& what) { carry_out(site, what); }, output);
@@ -246,22 +299,19 @@ void Hosts::carry_out(Site site, const agent::Spawn& spawn) {
   if (!pid) return;
   child_of_[*pid] = {spawn.child};
   sites_[site].children[spawn.child] = *pid;
-  children_.fail(checker_.see_start(*pid, spawn));
 }
 
 void Hosts::carry_out(Site site, const agent::Kill& kill) {
   const auto child = sites_[site].children.find(kill.child);
   if (child == sites_[site].children.end()) return;
-  const Pid pid = child->second;
-  children_.kill(pid, "its agent has killed it");
-  checker_.see_end(pid, false, "its agent has killed it");
+  children_.kill(child->second, kKilledByAgent);
 }
 
 void Hosts::carry_out(Site site, agent::Tell& tell) {
   const auto child = sites_[site].children.find(tell.child);
   if (child == sites_[site].children.end()) {
     // A worker on a timetable caches no model.
-    if (scenario_.has_timetable() && std::holds_alternative<core::SaveNow>(tell.command))
+    if (children_.has_timetable() && std::holds_alternative<core::SaveNow>(tell.command))
       post(site, world_.now(), agent::ChildSaid{tell.child, agent::CacheSaved{}});
     return;
   }
@@ -282,7 +332,8 @@ void Hosts::carry_out(Site site, const agent::Exit& exit) {
   // A signal is no error. A host that stops without a leader only says why it has no model.
   if (!exit.error && !end_ && is_stop_request(exit.exit_code)) why = exit.why_no_model;
   children_.note(site, cat("exits with ", to_int(exit.exit_code), " ", why));
-  see_exit(site);
+  children_.on_agent_exit(site);
+  sites_[site].is_gone = true;
   const bool has_ended_it = exit.has_led && sites_[site].agent->latest_map().ended;
   const bool decides = end_ ? end_->site == site : has_ended_it || !is_running();
   if (decides) end_ = {{exit.exit_code, why.empty() && end_ ? end_->how.why : why}, site};

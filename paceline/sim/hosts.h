@@ -11,13 +11,11 @@
 #include <vector>
 
 #include "paceline/core/agent/agent.h"
-#include "paceline/sim/host_checker.h"
 #include "paceline/sim/network.h"
 
 namespace paceline::sim {
 
-// Python's exit code after an exception, however its worker has ended.
-inline constexpr int kExceptionExitCode = 1;
+inline constexpr const char* kKilledByAgent = "its agent has killed it";
 
 // A host keeps this for its next coordinator.
 struct Disk {
@@ -39,17 +37,22 @@ class Children : public Endpoints {
   virtual void kill(Pid pid, const std::string& why) = 0;  // Calls Hosts::ended().
   virtual void pause(Pid pid, Duration length) = 0;
   virtual void note(Site site, const std::string& text) = 0;
+  // Workers come and go as Scenario::start_at and the faults say, as if a job scheduler ran them.
+  // The laboratory and many tests need such exact times, which no agent keeps.
+  virtual bool has_timetable() const { return true; }
+  virtual void on_agent_step(Site) {}  // Its outputs follow.
+  virtual void on_agent_exit(Site) {}
 };
 
 // Hosts drives the agent of each host on virtual time, as runtime/ drives a live one. It carries
-// the agents' messages, and injects the faults of whole hosts. It decides nothing for the run.
+// the agents' messages, and lets the hosts join. It decides nothing for the run.
 class Hosts {
  public:
   // All references outlive the hosts.
   Hosts(World& world, const Scenario& scenario, core::agent::Options options, Topology& topology,
         Network& network, Children& children);
 
-  void begin();  // Starts the first host, and plans the joins and the faults.
+  void begin();  // Starts the first host, and plans the joins.
 
   // ---- A simulator reports what the children do.
   void say(Pid pid, core::agent::Event event);
@@ -60,14 +63,22 @@ class Hosts {
   // A negative code is a signal.
   void ended(Pid pid, int exit_code, const std::string& cause);
   void becomes(Pid backup, Pid server);  // It is still the same child.
-  void signal(Site site, ExitCode exit_code, std::string why);
 
+  // ---- People and accidents act on a host.
+  using Answer = std::function<void(const core::agent::Reply&)>;
+  void ask(std::optional<Site> from, core::agent::Request request, Answer answer);
+  void signal(Site site, ExitCode exit_code, std::string why);
+  void freeze(Site site, Duration length);
+  void switch_off(Site site);
+
+  bool runs(Site site) const { return sites_[site].agent && !sites_[site].is_gone; }
+  std::optional<Site> leader() const;
+  const core::agent::Agent& agent_at(Site site) const { return *sites_[site].agent; }
   Disk& disk(Site site) { return sites_[site].disk; }
   const core::agent::ClusterMap& map(Site site) const { return sites_[site].agent->map(); }
   // An agent ends a run whose coordinator or server dies before the first step, because the next
   // one would fail too. So a fault that kills such a process waits.
   bool is_too_early_to_kill(Pid pid) const;
-  HostChecker& checker() { return checker_; }
 
   struct End {
     core::agent::RunEnd how;
@@ -81,8 +92,7 @@ class Hosts {
     std::unique_ptr<core::agent::Agent> agent;  // Null until the run admits the host.
     std::map<core::agent::ChildId, Pid> children;
     Disk disk;
-    bool is_gone = false;   // The agent has exited, or the host is switched off.
-    bool is_going = false;  // It was told to leave, or the owner removes it.
+    bool is_gone = false;  // The agent has exited, or the host is switched off.
     Time frozen_until{};
     Time posted{};  // Arrival time of the last input from a child.
     Time ticks = Time::max();
@@ -94,9 +104,7 @@ class Hosts {
     std::optional<ExitCode> run_exit_code = {};
     std::array<std::uint64_t, 8> milestones = {};
   };
-  using Answer = std::function<void(const core::agent::Reply&)>;
 
-  // hosts.cc drives the agents.
   void start(Site site, HostId id, core::agent::ClusterMap map);
   void post(Site site, Time at, core::agent::Input input);
   void step(Site site, const core::agent::Input& input);
@@ -111,16 +119,8 @@ class Hosts {
   void arrive(Site from, Site to, core::agent::Message message);
   void carried(Site from, Site to);
   void kill_children(Site site, const std::string& why);
-  bool runs(Site site) const { return sites_[site].agent && !sites_[site].is_gone; }
-
-  // hosts_faults.cc plays the people and the accidents.
   core::agent::Offer offer_of(Site site) const;
-  void ask(std::optional<Site> from, core::agent::Request request, Answer answer);
   void join(Site site);
-  void inject(const HostFault& fault);
-  void see_exit(Site site);
-  std::optional<Site> leader() const;
-  bool can_lose(Site site) const;
 
   World& world_;
   const Scenario& scenario_;
@@ -133,7 +133,6 @@ class Hosts {
   std::map<Pid, Child> child_of_;
   std::map<std::uint64_t, Answer> asked_;
   std::uint64_t questions_ = 0;
-  HostChecker checker_;
   std::optional<End> end_;
 };
 

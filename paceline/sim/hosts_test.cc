@@ -1,8 +1,8 @@
 #include <set>
 
-#include "paceline/sim/lockstep/run.h"
-#include "paceline/sim/ps/script.h"
 #include "tests/sim/draw.h"
+#include "tests/sim/lockstep/setup.h"
+#include "tests/sim/ps/script.h"
 #include "tests/sim/testing.h"
 
 // The checkers hold all promises in each of these runs, so a test says only what else must happen.
@@ -41,8 +41,8 @@ lockstep::Setup script_on(std::uint32_t hosts, std::uint64_t steps) {
   return setup;
 }
 
-Scenario model_on(std::uint32_t hosts) {
-  Scenario scenario = plain("bsp");
+TestScenario model_on(std::uint32_t hosts) {
+  TestScenario scenario = plain("bsp");
   scenario.hosts.resize(scenario.run.workers = hosts);
   scenario.run.samples = 80 * hosts * scenario.run.batch_size;
   scenario.speeds = {{.step = milliseconds(500)}};
@@ -81,7 +81,7 @@ TEST(ThreeHosts, MakeTheNextStepWithinEightSecondsWhenTheFirstIsSwitchedOff) {
 
 TEST(ThreeHosts, ApplyTheNextUpdateWithinEightSecondsWhenTheFirstIsSwitchedOff) {
   for (std::uint64_t seed = 1; seed <= 10; ++seed) {
-    Scenario scenario = model_on(3);
+    TestScenario scenario = model_on(3);
     scenario.seed = seed;
     if (seed % 2 == 0) run_as_script(scenario, {.epochs = 2});
     scenario.host_faults = {{.site = 0, .at = seconds(10)}};
@@ -110,7 +110,7 @@ TEST(FiveHosts, TrainOnOneSideWhenAHostChangesSidesInACut) {
     EXPECT_EQ(training(outcome, 62, 120), (std::set{three[0], three[1]}));
     EXPECT_EQ(training(outcome, 120, 1000).size(), 5U);
 
-    Scenario scenario = model_on(5);
+    TestScenario scenario = model_on(5);
     scenario.run.samples *= 2;
     scenario.host_cuts = setup.cluster.host_cuts;
     EXPECT_GT(run_well(scenario).stats.last_applied, seconds(70));
@@ -140,7 +140,7 @@ TEST(TwoHosts, OnlyTheFirstGoesOnIfTheRunSaysSo) {
 
 TEST(TwoHosts, TheSecondSurvivesTheFirstOnlyIfBothMayGoOn) {
   for (const bool both_go_on : {true, false}) {
-    Scenario scenario = model_on(2);
+    TestScenario scenario = model_on(2);
     scenario.agent.both_go_on = both_go_on;
     scenario.host_faults = {{.site = 0, .at = seconds(10), .is_ruthless = true}};
     const SimResult result = run(scenario);

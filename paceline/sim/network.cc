@@ -38,8 +38,7 @@ Network::Network(World& world, Endpoints& endpoints, Topology& topology, const S
       encodes_(encodes),
       is_plain_(scenario.network.loss.of == 0 && scenario.network.duplication.of == 0 &&
                 scenario.network.reordering.of == 0 && scenario.network.jitter == Duration{} &&
-                scenario.losses.empty() && scenario.cuts.empty() && scenario.host_cuts.empty() &&
-                scenario.host_faults.empty()),
+                scenario.losses.empty() && scenario.cuts.empty() && scenario.host_cuts.empty()),
       rng_(Rng(scenario.seed).stream("network")),
       shares_(Rng(scenario.seed).stream("shares")),
       options_{{scenario.network.latency, scenario.network.bytes_per_second,
@@ -196,6 +195,11 @@ void Network::close_stale_links(Site site) {
       if (!topology_.allows(pid, peer)) close(pid, link, "the map has changed");
     }
   }
+}
+
+void Network::switch_off(Site site) {
+  is_plain_ = false;
+  topology_.switch_off(site);
 }
 
 void Network::establish(Pid pid, NodeId node, Pid target) {

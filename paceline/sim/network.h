@@ -43,6 +43,7 @@ class Network {
   void send(Pid pid, core::Send& send);  // Moves from `send`.
   void process_ended(Pid pid);           // Its earlier messages still arrive.
   void break_link(NodeId a, NodeId b);
+  void switch_off(Site site);
   void close_stale_links(Site site);  // The gateway of that host has new routes.
 
   Duration latency(Site a, Site b) const;

@@ -2,7 +2,6 @@
 
 #include <cstdint>
 #include <span>
-#include <vector>
 
 #include "paceline/core/gradient_source.h"
 
@@ -20,42 +19,12 @@ class Quadratic final : public core::GradientSource {
 
   // Returns a value in (0, 1], which is 1 at the origin.
   static double accuracy(std::span<const float> parameters);
+  // Returns a multiple of 2^-11 in [-1, 1). So small sums are exact in any order, and means are
+  // not.
+  static float target(std::uint64_t sample, std::uint64_t parameter);
 
  private:
   std::uint64_t parameter_count_;
-};
-
-// This objective has layers. The gradient of a matrix has a low rank, except for one sample in 29.
-// So a low-rank code usually succeeds, and sometimes must ask for more.
-class LayeredQuadratic final : public core::GradientSource {
- public:
-  explicit LayeredQuadratic(std::vector<TensorShape> tensors);
-  std::uint64_t parameter_count() const override { return vectors_.parameter_count(); }
-  std::vector<Tensor> tensors() const override;
-  void initial_parameters(std::span<float> parameters) override {
-    vectors_.initial_parameters(parameters);
-  }
-  Result<core::GradientResult> gradient(const core::GradientTask& task) override;
-
- private:
-  std::vector<TensorShape> tensors_;
-  Quadratic vectors_;
-};
-
-// Multiplies the gradients of another source, as a bad GPU might.
-class ScaledSource final : public core::GradientSource {
- public:
-  explicit ScaledSource(core::GradientSource& source) : source_(source) {}
-  void set_factor(float factor) { factor_ = factor; }
-
-  std::uint64_t parameter_count() const override { return source_.parameter_count(); }
-  std::vector<Tensor> tensors() const override { return source_.tensors(); }
-  void initial_parameters(std::span<float> all) override { source_.initial_parameters(all); }
-  Result<core::GradientResult> gradient(const core::GradientTask& task) override;
-
- private:
-  core::GradientSource& source_;
-  float factor_ = 1;
 };
 
 }  // namespace paceline::sim

@@ -10,7 +10,7 @@ namespace resume_test {
 using namespace testing;
 
 // All checkpoints that a run takes.
-std::vector<core::Save> checkpoints_of(Scenario scenario) {
+std::vector<core::Save> checkpoints_of(TestScenario scenario) {
   std::vector<core::Save> all;
   scenario.run.checkpoints.every_samples = 30;
   const SimResult result =
@@ -19,14 +19,14 @@ std::vector<core::Save> checkpoints_of(Scenario scenario) {
   return all;
 }
 
-SimResult go_on(Scenario scenario, const core::Save& save) {
+SimResult go_on(TestScenario scenario, const core::Save& save) {
   scenario.run.history.resume = std::make_shared<const core::Checkpoint>(save.checkpoint);
   return simulate(scenario);
 }
 
 TEST(Resume, UnderBspARunEndsWithTheSameBitsWhereverItIsTakenUp) {
   for (const char* const optimizer : {"sgd", "adamw"}) {
-    Scenario scenario = plain("bsp");
+    TestScenario scenario = plain("bsp");
     scenario.run.optimizer.name = optimizer;
     if (scenario.run.optimizer.name == "sgd") scenario.run.optimizer.momentum = 0.9;
     scenario.run.schedule.name = optim::ScheduleName::Cosine;
@@ -45,7 +45,7 @@ TEST(Resume, UnderBspARunEndsWithTheSameBitsWhereverItIsTakenUp) {
 
 TEST(Resume, EverySampleIsTrainedOnceWhateverThePolicyAndTheNumberOfWorkers) {
   for (const char* const policy : kPolicies) {
-    Scenario scenario = plain(policy);
+    TestScenario scenario = plain(policy);
     for (const core::Save& save : checkpoints_of(scenario)) {
       if (save.when != core::Save::When::Running) continue;
       scenario.run.workers = 1 + static_cast<std::uint32_t>(save.checkpoint.version % 5);
@@ -57,7 +57,7 @@ TEST(Resume, EverySampleIsTrainedOnceWhateverThePolicyAndTheNumberOfWorkers) {
 }
 
 TEST(Resume, ThePolicyGoesOnWhereItWas) {
-  Scenario scenario = plain("elastic_bsp:2");
+  TestScenario scenario = plain("elastic_bsp:2");
   const core::Checkpoint then = checkpoints_of(scenario).at(3).checkpoint;
   ASSERT_GT(then.policy_state.superstep, 1U);
   ASSERT_GT(then.policy_state.behind, 0);
@@ -78,7 +78,7 @@ TEST(Resume, ThePolicyGoesOnWhereItWas) {
 
 // Another coordinator takes over from the servers.
 TEST(Takeover, UnderBspTheBitsAreThoseOfARunWithOneCoordinator) {
-  Scenario scenario = plain("bsp");
+  TestScenario scenario = plain("bsp");
   scenario.run.optimizer.momentum = 0.9;
   scenario.run.schedule.name = optim::ScheduleName::Cosine;
   scenario.run.samples = 2400;
@@ -98,7 +98,7 @@ TEST(Takeover, UnderBspTheBitsAreThoseOfARunWithOneCoordinator) {
 // Counts the samples that workers compute.
 class CountingQuadratic final : public core::GradientSource {
  public:
-  explicit CountingQuadratic(const Scenario& scenario) : quadratic_(scenario.parameter_count) {}
+  explicit CountingQuadratic(const TestScenario& scenario) : quadratic_(scenario.parameter_count) {}
   std::uint64_t parameter_count() const override { return quadratic_.parameter_count(); }
   void initial_parameters(std::span<float> parameters) override {
     quadratic_.initial_parameters(parameters);
@@ -116,7 +116,7 @@ class CountingQuadratic final : public core::GradientSource {
 TEST(Takeover, EverySampleIsComputedAndAppliedOnceWhateverThePolicyAndTheMoment) {
   for (const char* const policy : kPolicies) {
     for (int at = 100; at < 3000; at += 37) {
-      Scenario scenario = plain(policy);
+      TestScenario scenario = plain(policy);
       scenario.run.evaluation.enabled = true;
       scenario.faults = {{.kind = Fault::Kind::Kill,
                           .node = kCoordinator,
@@ -133,7 +133,7 @@ TEST(Takeover, EverySampleIsComputedAndAppliedOnceWhateverThePolicyAndTheMoment)
 }
 
 TEST(Takeover, ARunGoesBackToTheLastCheckpointThatIsNotTorn) {
-  Scenario scenario = plain("bsp");
+  TestScenario scenario = plain("bsp");
   const SimResult whole = run_well(scenario);
   scenario.torn = {1, 2};
   scenario.run.checkpoints.every_samples = 16;
@@ -151,7 +151,7 @@ TEST(Takeover, ARunGoesBackToTheLastCheckpointThatIsNotTorn) {
 // A server with a backup dies, thirty times in a row, and every promise is kept.
 TEST(Backups, TakeTheirServersPlaceWhateverThePolicy) {
   for (const char* const policy : kPolicies) {
-    Scenario scenario = plain(policy);
+    TestScenario scenario = plain(policy);
     scenario.run.samples = 1800;
     scenario.run.evaluation.enabled = true;
     scenario.run.evaluation.every_samples = 100;
@@ -174,7 +174,7 @@ TEST(Backups, ThirtyKillsOverAllRolesLoseNoSampleAndUnderBspChangeNoBit) {
   const NodeId all[] = {kCoordinator, server_node(0), worker_node({1}), backup_node(1),
                         server_node(1)};
   for (const char* const policy : kPolicies) {
-    Scenario scenario = plain(policy);
+    TestScenario scenario = plain(policy);
     scenario.run.optimizer.momentum = 0.9;
     scenario.run.samples = 4800;
     const SimResult whole = run_well(scenario);
@@ -196,7 +196,7 @@ TEST(Backups, ThirtyKillsOverAllRolesLoseNoSampleAndUnderBspChangeNoBit) {
 }
 
 TEST(Backups, AKilledServerCostsSecondsAndNoBit) {
-  Scenario scenario = plain("bsp");
+  TestScenario scenario = plain("bsp");
   scenario.run.servers = 3;
   const SimResult whole = run_well(scenario);
   scenario.backups = 1;

@@ -57,7 +57,7 @@ struct Cut {
 
 struct Fault {
   enum class Kind : std::uint8_t {
-    Kill,       // Like SIGKILL, but it spares the last copy of a replicated shard.
+    Kill,       // Like SIGKILL.
     Pause,      // Like SIGSTOP for `length`. The links stay up.
     BreakLink,  // The link to `peer` breaks once, and is dialled again.
     Twin,       // A second process starts for the same node.
@@ -95,54 +95,10 @@ struct HostCut {
   Time end{};
 };
 
-struct HostFault {
-  enum class Kind : std::uint8_t {
-    SwitchOff,  // No link is closed, so the others hear only silence.
-    Pause,      // The agent and all its processes freeze for `length`.
-    Leave,      // Its agent gets SIGTERM.
-    Remove,     // The owner expels it.
-    Save,       // The owner asks for a checkpoint.
-  };
-  Kind kind = Kind::SwitchOff;
-  std::optional<Site> site = {};  // Without it, the fault hits the host that leads then.
-  Time at{};
-  Duration length{};
-  bool is_ruthless = false;  // Otherwise it does not happen if it takes the majority for good.
-};
-
-// A worker's gradients are multiplied by `factor`, which may be NaN. Steps count as in Fault.
-struct BadWorker {
-  WorkerId worker;
-  Step from = 0;
-  Step steps = 1;
-  float factor = 1e12F;
-};
-
 // The nth message of that type (protocol::type_of), counted from 0, is lost on its way.
 struct Lose {
   std::uint32_t type = 0;
   std::uint64_t nth = 0;
-};
-
-// The workers are scripts (script.h) that behave like this.
-struct ScriptOptions {
-  std::uint64_t reads_ahead = 0;  // Batches that the loader reads before they are trained.
-  // Longest wait of a script with a `for` loop for its loader. One that calls next() waits for
-  // ever.
-  std::optional<Duration> patience = {};
-  std::uint64_t epochs = 1;
-  std::uint64_t max_steps = 0;  // Steps of all scripts together. 0 sets no limit.
-  // Own batches after which each worker's script leaves its loop, without telling anybody before.
-  std::vector<std::optional<std::uint64_t>> breaks_after = {};
-  optim::OptimizerConfig optimizer = {};
-  float lr = 0.1F;
-  std::uint64_t positions = 1;  // Of a batch, as in core::BatchSplit. An epoch has a multiple.
-
-  // Returns the first position that no script trains.
-  std::uint64_t end(std::uint64_t epoch_size) const {
-    return max_steps > 0 ? std::min(max_steps * positions, epochs * epoch_size)
-                         : epochs * epoch_size;
-  }
 };
 
 // A simulated run depends on its scenario alone.
@@ -150,11 +106,8 @@ struct Scenario {
   std::uint64_t seed = 1;  // For the network and the workers' speeds.
   std::string policy = "bsp";
   core::ps::CoordinatorOptions run;
-  std::uint32_t backups = 0;  // For each server.
   std::uint64_t parameter_count = 24;
-  std::vector<TensorShape> tensors;  // Without tensors, the model is one vector.
   std::uint64_t dataset_size = 1000;
-  std::optional<ScriptOptions> script;  // Set by run_as_script().
 
   std::vector<Speed> speeds;  // The last speed counts for all further workers.
   Duration step_floor{};
@@ -168,9 +121,7 @@ struct Scenario {
 
   // The hosts, which have `run.workers` workers in all. If empty, the run has one host.
   std::vector<HostSpec> hosts;
-  bool schedules_hosts = false;  // Their workers follow the timetable too (has_timetable).
   std::vector<HostCut> host_cuts;
-  std::vector<HostFault> host_faults;
   Ratio agent_faults;  // Share of the agents' messages that are lost, repeated or late.
   // The simulators add what follows from the other fields.
   core::agent::Options agent{.restarts = 1000};
@@ -185,40 +136,14 @@ struct Scenario {
   std::vector<Cut> cuts;
   std::vector<Fault> faults;
   std::vector<Lose> losses;
-  std::optional<BadWorker> bad_worker;
   Time calm_from = std::chrono::hours(24);  // End of the message faults.
   bool reports_deaths = true;  // The coordinator is told when a worker on a timetable ends.
   Ratio torn;  // Share of the checkpoints that are damaged, unknown to their writer.
 
-  // If true, the faults may be too severe for any run to survive. If false, a run that exits with a
-  // code other than 0 breaks promise 5.
-  bool may_fail = false;
   Time limit = std::chrono::hours(24);
   std::optional<Time> stop_at;  // Time from the first release until the run is cut.
 
   std::size_t sites() const { return std::max<std::size_t>(hosts.size(), 1); }
-  // Workers of a C++ model on one host come and go as `start_at` and `faults` say, as if a job
-  // scheduler ran them. The laboratory and many tests need such exact times, which no agent keeps.
-  bool has_timetable() const { return hosts.empty() ? !script : schedules_hosts; }
-
-  // After this time no new fault hits a host, and none joins.
-  Time hosts_calm_from() const {
-    Time calm{};
-    for (const HostSpec& host : hosts) calm = std::max(calm, host.joins);
-    for (const HostCut& cut : host_cuts) calm = std::max(calm, cut.end);
-    for (const HostFault& fault : host_faults) calm = std::max(calm, fault.at + fault.length);
-    return calm;
-  }
-
-  // A calm run has the same workers from beginning to end. Under bsp its result depends on the seed
-  // alone (promise 4).
-  bool is_calm() const {
-    const auto matters = [](const Cut& cut) {
-      return cut.from != kEvaluator && cut.to.role != Role::Backup;
-    };
-    return !script && !bad_worker && faults.empty() && start_at.empty() && hosts.empty() &&
-           std::ranges::none_of(cuts, matters);
-  }
 };
 
 }  // namespace paceline::sim

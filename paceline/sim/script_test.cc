@@ -1,4 +1,4 @@
-#include "paceline/sim/ps/script.h"
+#include "tests/sim/ps/script.h"
 
 #include <filesystem>
 #include <fstream>
@@ -14,8 +14,8 @@ namespace script_test {
 using namespace testing;
 
 // Four scripts train two epochs of 25 batches.
-Scenario scripts(const std::string& policy, ScriptOptions script = {}) {
-  Scenario scenario = plain(policy);
+TestScenario scripts(const std::string& policy, ScriptOptions script = {}) {
+  TestScenario scenario = plain(policy);
   scenario.dataset_size = 25;
   script.epochs = 2;
   run_as_script(scenario, script);
@@ -23,7 +23,7 @@ Scenario scripts(const std::string& policy, ScriptOptions script = {}) {
 }
 
 TEST(Script, WaitsForItsLoaderOnlyWhileMoreBatchesMayCome) {
-  const Scenario scenario = scripts("bsp", {.reads_ahead = 2});
+  const TestScenario scenario = scripts("bsp", {.reads_ahead = 2});
   Quadratic source(scenario.parameter_count);
   const Script script(scenario, 0, source);
   EXPECT_FALSE(script.can_begin(4, {.samples = {0, {{4, 2}}}, .more = true}));
@@ -50,7 +50,7 @@ TEST(Script, TheOthersTrainTheBatchesOfAScriptThatEndsEarly) {
 
 // The checker compares each update with the script's next batch.
 TEST(Script, BspMakesOneUpdateOfEachBatchWhoeverLeavesOrSendsGarbage) {
-  Scenario scenario = scripts("bsp", {.breaks_after = {{}, 1}, .positions = 5});
+  TestScenario scenario = scripts("bsp", {.breaks_after = {{}, 1}, .positions = 5});
   scenario.bad_worker = {.worker = {2}, .from = 7, .steps = 1};
   const SimResult result = run_well(scenario);
   EXPECT_EQ(result.stats.version, 10U);
@@ -59,7 +59,7 @@ TEST(Script, BspMakesOneUpdateOfEachBatchWhoeverLeavesOrSendsGarbage) {
 }
 
 TEST(Script, AStragglerGetsNoPartForWhichTheOthersWouldWaitAtTheEnd) {
-  Scenario scenario = scripts("asp", {.positions = 2});
+  TestScenario scenario = scripts("asp", {.positions = 2});
   scenario.run.workers = 2;
   scenario.speeds = {{.step = std::chrono::milliseconds(100)}, {.step = std::chrono::seconds(2)}};
   EXPECT_EQ(steps_of(run_well(scenario), 1), 2U) << "one in each epoch of 26 parts";

@@ -5,15 +5,11 @@
 
 namespace paceline::sim {
 
-SimResult simulate(const Scenario& scenario, const SimOptions& options,
-                   const MakeChecker& make_checker) {
+SimResult simulate(Scenario scenario, const SimOptions& options) {
   Quadratic quadratic(scenario.parameter_count);
-  LayeredQuadratic layered(scenario.tensors);
-  core::GradientSource& builtin =
-      scenario.tensors.empty() ? static_cast<core::GradientSource&>(quadratic) : layered;
+  core::GradientSource& source = options.source != nullptr ? *options.source : quadratic;
   SimResult result;
-  core::GradientSource& source = options.source != nullptr ? *options.source : builtin;
-  Cluster(scenario, options, source, make_checker, result).run();
+  Cluster(scenario, options, source, /*is_checked=*/false, result).run();
   return result;
 }
 

@@ -72,7 +72,7 @@ using Tap =
 struct SimOptions {
   core::GradientSource* source = nullptr;  // The default is a Quadratic.
   core::Evaluation* evaluation = nullptr;  // The default is Quadratic::accuracy().
-  bool keep_log = false;                   // The log then has every message too.
+  bool keep_log = false;                   // A checked run logs every message too.
   // Replaces Scenario::policy. The SyncChecker does not check it.
   std::function<std::unique_ptr<sync::SyncPolicy>()> policy;
   std::function<void(std::string_view)> decisions;  // Gets each line of decisions.jsonl.
@@ -82,13 +82,9 @@ struct SimOptions {
   std::function<void(double share)> progress;    // Gets the share of the run that is done.
 };
 
-class ClusterChecker;
-struct ClusterView;
-using MakeChecker = std::function<std::unique_ptr<ClusterChecker>(const ClusterView&)>;
-
-// Runs the roles on virtual time. With a checker, the run stops at the first broken promise. An
-// unchecked run has no hash and encodes no messages, and its memory does not grow with its length.
-SimResult simulate(const Scenario& scenario, const SimOptions& options = {},
-                   const MakeChecker& make_checker = {});
+// Runs the roles of the parameter server on virtual time. The run is unchecked: it has no hash and
+// encodes no messages, and its memory does not grow with its length. tests/sim has the checked
+// runs.
+SimResult simulate(Scenario scenario, const SimOptions& options = {});
 
 }  // namespace paceline::sim

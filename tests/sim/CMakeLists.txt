@@ -1,4 +1,4 @@
-# This library adds checkers, drawn runs and saved runs to paceline/sim. No program for users links it.
+# This library adds checkers, scripts, faults of hosts, drawn runs and saved runs to paceline/sim. No program for users links it.
 paceline_glob(sources *.cc)
 list(REMOVE_ITEM sources swarm.cc)
 add_library(paceline_checked_sim STATIC)

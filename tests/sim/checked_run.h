@@ -1,13 +1,22 @@
 #pragma once
 
-#include "paceline/sim/lockstep/run.h"
+#include "paceline/base/check.h"
 #include "paceline/sim/simulate.h"
+#include "tests/sim/lockstep/setup.h"
 
 // These functions run the simulator with all its checkers.
 namespace paceline::sim {
 
 // Calls the checkers (ps/checkers.h) after every event, and stops at the first broken promise.
-SimResult run(const Scenario& scenario, const SimOptions& options = {});
+SimResult run(TestScenario scenario, const SimOptions& options = {});
+
+// An unchecked run would ignore the fields of a TestScenario in silence.
+inline SimResult simulate(const TestScenario& scenario, const SimOptions& options = {}) {
+  PACELINE_CHECK(scenario.backups == 0 && scenario.tensors.empty() && !scenario.script &&
+                     scenario.hosts.empty() && scenario.host_faults.empty() && !scenario.bad_worker,
+                 "only run() carries out this scenario");
+  return simulate(Scenario(scenario), options);
+}
 
 namespace lockstep {
 
@@ -17,7 +26,8 @@ namespace lockstep {
 //       The workers of a step, and those that replay it, get the same tallies of its votes;
 //   (3) an exact replica has the weights of the script alone;
 //   (4) the parts cover each batch, fit the workers' capacities, and are not below the least one;
-//   (5) the run ends, and it fails only if Scenario::may_fail, or if the last model is lost with
+//   (5) the run ends, and it fails only if TestScenario::may_fail, or if the last model is lost
+//   with
 //       all its holders when the main script has ended, or if a fault keeps the main script from
 //       the second phase;
 //   (6) a complete run saves every step, and a stopped one saves all that was trained;
@@ -30,6 +40,10 @@ namespace lockstep {
 //  (13) no sound merge is refused.
 // The HostChecker adds the promises about leaders.
 Outcome run(const Setup& setup, const SimOptions& options = {});
+
+// Trains the learner's model, and checks only the promises about leaders.
+class Learner;
+Outcome run(const Setup& setup, Learner& learner, const SimOptions& options);
 
 }  // namespace lockstep
 }  // namespace paceline::sim

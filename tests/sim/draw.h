@@ -5,8 +5,8 @@
 #include <string_view>
 #include <vector>
 
-#include "paceline/sim/lockstep/run.h"
-#include "paceline/sim/scenario.h"
+#include "tests/sim/lockstep/setup.h"
+#include "tests/sim/scenario.h"
 
 // These functions turn a seed into a whole run with its faults. So a sweep over seeds tries cases
 // that nobody has thought of, and one number repeats a failure.
@@ -14,21 +14,21 @@ namespace paceline::sim {
 
 // Draws the sizes, policy, speeds, network, faults and timeouts from a seed. It also draws which
 // kinds of faults are on (swarm testing).
-Scenario draw_scenario(std::uint64_t seed);
-Scenario draw_sound_workers(std::uint64_t seed);  // The same, but no worker sends garbage.
+TestScenario draw_scenario(std::uint64_t seed);
+TestScenario draw_sound_workers(std::uint64_t seed);  // The same, but no worker sends garbage.
 // Draws all that a scenario file (tests/scenarios) leaves open. `file` is the file's content.
-Result<Scenario> draw_scenario(std::uint64_t seed, std::string_view file);
+Result<TestScenario> draw_scenario(std::uint64_t seed, std::string_view file);
 
 // Draws a small run on up to seven hosts, with the faults of hosts.
-Scenario draw_hosts(std::uint64_t seed);
+TestScenario draw_hosts(std::uint64_t seed);
 // Adds such hosts and faults to a scenario, and sets its number of workers and its timeouts. The
 // faults begin within `length`.
-void add_hosts(Scenario& scenario, Duration length);
+void add_hosts(TestScenario& scenario, Duration length);
 // Cuts all links between the hosts in `side` and the others.
-void partition(Scenario& scenario, const std::vector<Site>& side, Time begin, Time end);
-std::string describe_hosts(const Scenario& scenario);
+void partition(TestScenario& scenario, const std::vector<Site>& side, Time begin, Time end);
+std::string describe_hosts(const TestScenario& scenario);
 
-std::string describe(const Scenario& scenario);
+std::string describe(const TestScenario& scenario);
 
 namespace lockstep {
 

@@ -1,9 +1,9 @@
 #include <algorithm>
 
 #include "paceline/base/text.h"
-#include "paceline/sim/ps/script.h"
-#include "paceline/sim/scenario.h"
 #include "tests/sim/draw.h"
+#include "tests/sim/ps/script.h"
+#include "tests/sim/scenario.h"
 
 // This file draws hosts, and the faults that hit them.
 namespace paceline::sim {
@@ -14,7 +14,7 @@ using std::chrono::seconds;
 
 class HostsDrawer {
  public:
-  HostsDrawer(Scenario& scenario, Duration length)
+  HostsDrawer(TestScenario& scenario, Duration length)
       : scenario_(scenario), length_(length), rng_(Rng(scenario.seed).stream("drawn hosts")) {}
 
   // Each kind of fault is off in half of the runs, so that no kind hides another one.
@@ -131,7 +131,7 @@ class HostsDrawer {
     scenario_.faults.push_back({.node = nodes[rng_.below(std::size(nodes))], .at = a_time()});
   }
 
-  Scenario& scenario_;
+  TestScenario& scenario_;
   Duration length_;
   Rng rng_;
   Time last_{};
@@ -139,13 +139,14 @@ class HostsDrawer {
 
 }  // namespace
 
-void add_hosts(Scenario& scenario, Duration length) { HostsDrawer(scenario, length).draw(); }
+void add_hosts(TestScenario& scenario, Duration length) { HostsDrawer(scenario, length).draw(); }
 
 // The policy and the optimizer are drawn as for one host. The model and the budget are tiny.
-Scenario draw_hosts(std::uint64_t seed) {
-  const Scenario drawn = draw_sound_workers(seed);
+TestScenario draw_hosts(std::uint64_t seed) {
+  const TestScenario drawn = draw_sound_workers(seed);
   Rng rng = Rng(seed).stream("run on hosts");
-  Scenario scenario{.seed = seed, .policy = drawn.policy, .run = drawn.run, .parameter_count = 12};
+  TestScenario scenario{
+      {.seed = seed, .policy = drawn.policy, .run = drawn.run, .parameter_count = 12}};
   const Duration length = seconds(5) + Duration{rng.between(0, Duration(seconds(20)).count())};
   add_hosts(scenario, length);
   scenario.limit = std::chrono::minutes(30);
@@ -173,7 +174,7 @@ Scenario draw_hosts(std::uint64_t seed) {
   return scenario;
 }
 
-void partition(Scenario& scenario, const std::vector<Site>& side, Time begin, Time end) {
+void partition(TestScenario& scenario, const std::vector<Site>& side, Time begin, Time end) {
   for (const Site site : side) {
     for (Site other = 0; other < scenario.hosts.size(); ++other) {
       if (std::ranges::find(side, other) != side.end()) continue;
@@ -183,7 +184,7 @@ void partition(Scenario& scenario, const std::vector<Site>& side, Time begin, Ti
   }
 }
 
-std::string describe_hosts(const Scenario& scenario) {
+std::string describe_hosts(const TestScenario& scenario) {
   if (scenario.hosts.size() < 2) return {};
   std::string text = cat(", ", scenario.hosts.size(), " hosts");
   for (Site site = 1; site < scenario.hosts.size(); ++site) {

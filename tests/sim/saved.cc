@@ -69,7 +69,7 @@ PACELINE_STRUCT(HostFault, kind, site, at, length, is_ruthless)
 PACELINE_STRUCT(BadWorker, worker, from, steps, factor)
 PACELINE_STRUCT(ScriptOptions, reads_ahead, patience, epochs, max_steps, breaks_after, optimizer,
                 lr, positions)
-PACELINE_STRUCT(Scenario, seed, policy, run, backups, parameter_count, tensors, dataset_size,
+PACELINE_STRUCT(TestScenario, seed, policy, run, backups, parameter_count, tensors, dataset_size,
                 script, speeds, step_floor, evaluation, retry, give_up, start_within, start_at,
                 hosts, host_cuts, host_faults, agent_faults, agent, network, cuts, faults,
                 bad_worker, calm_from, reports_deaths, torn, may_fail, limit)

@@ -4,8 +4,8 @@
 #include <string>
 #include <string_view>
 
-#include "paceline/sim/lockstep/run.h"
-#include "paceline/sim/scenario.h"
+#include "tests/sim/lockstep/setup.h"
+#include "tests/sim/scenario.h"
 
 namespace paceline::sim {
 
@@ -13,7 +13,7 @@ namespace paceline::sim {
 // of the drawing code. It has either `ps` or `lockstep`.
 struct SavedRun {
   std::string about = {};
-  std::optional<Scenario> ps = {};
+  std::optional<TestScenario> ps = {};
   std::optional<lockstep::Setup> lockstep = {};
 };
 

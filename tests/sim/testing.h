@@ -5,9 +5,9 @@
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
 
-#include "paceline/sim/scenario.h"
 #include "paceline/sim/simulate.h"
 #include "tests/sim/checked_run.h"
+#include "tests/sim/scenario.h"
 
 // Tests start from this scenario, and change one thing.
 namespace paceline::sim::testing {
@@ -19,8 +19,8 @@ inline const char* const kPolicies[] = {
     "bsp", "asp", "ssp:2", "dssp:1-4", "dssp_literal:1-4", "elastic_bsp:6"};
 
 // Four workers and two servers train 60 batches of 4. The last worker is three times slower.
-inline Scenario plain(const std::string& policy) {
-  Scenario scenario;
+inline TestScenario plain(const std::string& policy) {
+  TestScenario scenario;
   scenario.policy = policy;
   scenario.run.workers = 4;
   scenario.run.servers = 2;
@@ -35,7 +35,7 @@ inline Scenario plain(const std::string& policy) {
 }
 
 // Expects that the run keeps every promise and exits with 0.
-inline SimResult run_well(const Scenario& scenario) {
+inline SimResult run_well(const TestScenario& scenario) {
   SimResult result = run(scenario);
   EXPECT_EQ(result.failure, "");
   EXPECT_EQ(result.exit_code, 0) << result.why;

@@ -6,28 +6,21 @@
 #include <vector>
 
 #include "paceline/core/lockstep/replica.h"
-#include "paceline/sim/lockstep/run.h"
 
 namespace paceline::sim::lockstep {
 
-// A replica of the simulated script's model shows how it was trained. It has
-//   - a few weights with a nonlinear optimizer, which show the order and the size of the steps;
-//   - a counter for each position, which a step raises by 1, and a merge by a fraction;
-//   - a tag for each position, which is the counter times the number of the attempt. So a merge of
-//     two attempts has a tag that is no whole multiple of its counter.
+// A replica of the simulated script's model.
 struct Model {
   static constexpr std::size_t kWeights = 3;
-  std::vector<float> values;  // weights, counters, tags, padding
+  std::vector<float> values;
   float momentum = 0;
-  std::vector<float> optimizer = {};  // State of a real optimizer. The Judge has none.
+  std::vector<float> optimizer = {};  // State of a real optimizer.
 
   std::span<const float> weights() const { return std::span(values).first(kWeights); }
 };
 
 // Moves a model's padding by about `size`, alike in all replicas. Otherwise merges would skip it.
 void stir(std::span<float> padding, std::uint64_t step, float size);
-
-using Tallies = std::vector<protocol::Tally>;
 
 // A Learner does the arithmetic of all scripts of a run.
 class Learner {
@@ -41,11 +34,8 @@ class Learner {
   // The gradient is the mean over `weight` positions.
   virtual void update(Model& model, std::span<const float> gradient, double weight,
                       std::uint64_t step) = 0;
-  virtual void skipped(const core::lockstep::Ranges&) {}
   // Sees each replica that has changed. Returns what is wrong, or nothing.
   virtual std::string check(std::span<const float> model, const protocol::Position& position) = 0;
-  // Sees the tallies of the step that has led to this position. Returns what is wrong, or nothing.
-  virtual std::string check_tallies(const Tallies&, const protocol::Position&) { return {}; }
   virtual bool is_done() const { return false; }
 };
 

@@ -1,7 +1,7 @@
 #include <gmock/gmock.h>
 
-#include "paceline/sim/lockstep/run.h"
 #include "tests/sim/checked_run.h"
+#include "tests/sim/lockstep/setup.h"
 
 namespace paceline::sim::lockstep::plan_test {
 

@@ -1,110 +1,74 @@
 #pragma once
 
 #include <cstdint>
+#include <deque>
 #include <functional>
+#include <memory>
 #include <optional>
-#include <string>
-#include <utility>
 #include <vector>
 
+#include "paceline/core/leased.h"
 #include "paceline/core/lockstep/coordinator/coordinator.h"
-#include "paceline/sim/scenario.h"
-#include "paceline/sim/simulate.h"
+#include "paceline/core/lockstep/exchange/aggregator.h"
+#include "paceline/sim/driver.h"
+#include "paceline/sim/lockstep/script.h"
 
-// This file runs the roles of core/lockstep on virtual time, with simulated scripts and faults.
 namespace paceline::sim::lockstep {
 
-// One worker computes wrong gradients.
-struct Garbage {
-  std::uint32_t worker = 0;
-  std::uint64_t from = 0;   // Steps of its process before the garbage begins.
-  std::uint64_t steps = 1;  // Number of steps with garbage.
-  float value = 1e9F;
-  bool is_after_exchange = false;
-};
-
-// One process of a worker hangs, in its first step at or after the given step.
-struct Hang {
-  std::uint32_t worker = 0;
-  std::uint64_t step = 0;
-  bool is_busy = false;       // Its loader spins.
-  bool gives_replica = true;  // Otherwise it holds Python's lock.
-};
-
-// All workers run this script.
-struct Program {
-  std::uint64_t units = 32;  // As in protocol::Enroll, like the next two fields.
-  std::uint64_t least = 1;
-  std::uint64_t grain = 1;
-  std::uint64_t steps = 100;      // The script's steps, unless it leaves its epochs early.
-  std::uint64_t epoch_steps = 0;  // With 0 the script has no loader.
-  bool names_last_step = true;    // Otherwise the run does not know when the script ends.
-  // Steps after which the script leaves each epoch. 0: never.
-  std::uint64_t breaks_after = 0;
-  bool breaks_in_step = false;    // It takes the next batch first.
-  std::uint32_t exchanges = 1;    // Backward passes in a step.
-  std::uint64_t skips_every = 0;  // Period of the steps without a backward pass.
-  bool skips_alone = false;       // Only one worker skips, instead of all.
-  // A worker whose script raises an error, and the earliest step in which it does.
-  std::optional<std::pair<std::uint32_t, std::uint64_t>> fails = {};
-  std::optional<Garbage> garbage = {};
-  std::uint64_t spike_every = 0;  // Period of the positions that add `spike` to the gradient.
-  float spike = 1;
-  std::optional<Hang> hang = {};
-  // Pause of one worker's loader before every seventh step. That is no hang.
-  Duration slow_load{};
-  bool is_slow_load_busy = false;
-  Duration validation{};                // Time that the main script takes after each epoch.
-  Duration copy{};                      // Time for a copy of the model.
-  Duration resize{};                    // Extra time of the first pass of each size.
-  std::size_t static_sizes = SIZE_MAX;  // Sizes after which new ones take no extra time.
-  bool counts = true;                   // The model counts how often it has seen each position.
-  std::uint64_t padding = 0;            // Further floats in the model.
-  // The script can be audited, and finds that parts must be multiples of this. 0: no audit.
-  std::uint64_t multiple = 0;
-  bool sets_seed = false;             // All workers begin with the same weights.
-  std::uint64_t validates_every = 0;  // Steps between two validations inside an epoch. 0: none.
-  std::uint64_t main_stops_at = 0;    // The main script ends after its validation at this step.
-  bool rehearses = false;             // As in protocol::Auditing.
-  bool is_noisy = false;              // As in protocol::Sketch.
-  std::optional<std::uint64_t> parts_differ_from = {};  // First step whose parts do not add up.
-
-  bool skips(std::uint64_t step, std::uint32_t worker, std::uint32_t workers) const;
-};
-
-// The script begins another phase before this epoch.
-struct SecondPhase {
-  std::uint64_t epoch = 1;
-  bool is_new_training = false;  // Otherwise it unfreezes a layer.
-};
-
-struct Setup {
+struct Workload {
   // The run uses the seed, the speeds, the network, the hosts and the faults. Each worker has a
-  // speed, and each of its processes needs `start_at` to start. A Stop of the coordinator is Ctrl+C
-  // on the first host. With `restart_after`, somebody then resumes the run from its checkpoint.
+  // speed and its own host.
   Scenario cluster;
-  core::lockstep::Options run;  // The first host has `run.workers` workers.
-  Program program;
-  std::vector<std::uint64_t> capacities;  // Without them, each worker can compute a whole batch.
-  std::optional<SecondPhase> second_phase = {};
-  Ratio collective_faults = {};                                // As in Collectives.
-  std::function<void(NodeId from, core::Send&)> corrupt = {};  // May change each message.
+  core::lockstep::Options run;
+  std::uint64_t units = 1;  // Positions in a batch.
+  std::uint64_t steps = 1;
+  std::uint64_t padding = 0;  // Floats that the learner adds to its model.
 };
 
-struct Outcome : SimResult {
-  std::optional<protocol::Position> saved;  // Position of the last checkpoint.
-  double seconds = 0;                 // from the begin of the first step to the last one's end
-  std::vector<std::uint64_t> steps;   // [workers] Steps that each script has made.
-  std::vector<std::uint64_t> shares;  // [workers] Division of the last step.
-  std::vector<std::pair<Site, Time>> steps_ended;  // Place and time of each trained step.
+// A Run gives the Driver the roles of one `paceline run`, and their scripts.
+class Run : protected Driver {
+ public:
+  // All arguments outlive the run.
+  Run(Workload& workload, const SimOptions& options, Learner& learner, bool is_checked,
+      SimResult& result);
+  void run();  // Trains the learner's model. The run is cut when the learner is done.
+
+ protected:
+  struct Process : ProcessState {
+    // A process has one of these roles.
+    std::unique_ptr<core::Leased<core::lockstep::Coordinator>> coordinator = {};
+    std::unique_ptr<core::lockstep::Aggregator> aggregator = {};
+    std::unique_ptr<Script> script = {};
+    std::optional<Time> wakes = {};
+  };
+
+  // A checked run (tests/sim/lockstep/checked_run.cc) extends these steps.
+  virtual void strike(Pid pid, const Fault& fault);
+  virtual void exit(Pid pid, const core::Stop& stop);
+
+  Pid start_child(Site site, const core::agent::Spawn& spawn) override;
+  void on_end(Pid pid, const ProcessEnd& end) override;
+  void perform(Pid pid, const core::Input& input) override;
+  void on_output(Pid pid, core::Output& output) override;
+  std::optional<Hosts::End> run_to_end();  // Returns null if the run is cut or breaks a promise.
+  void write(Pid pid, const core::Save& save, const std::function<void()>& on_disk = {});
+  StepClock& clock_of(NodeId worker) { return clocks_[worker.index % clocks_.size()]; }
+
+  Learner& learner_;
+  std::deque<Process> processes_;
+  const core::lockstep::Coordinator* coordinator_ = nullptr;  // The newest one.
+
+ private:
+  bool is_over() override { return !hosts_.is_running() || learner_.is_done(); }
+  void start_scheduled(NodeId worker, Site site) override;
+  void start_coordinator(Pid pid, const core::agent::Spawn& spawn);
+  void inject(const Fault& fault);
+  void receive(Pid pid, core::Input& input) override { deliver(pid, std::move(input)); }
+  void perform_script(Pid pid, const core::Input& input);
+  void carry_out(Pid pid, core::Outputs outputs) { carry_out_all(pid, outputs); }
+
+  const Workload& workload_;
+  std::vector<StepClock> clocks_;
 };
-
-// Trains the learner's model, and checks no promise. The run is cut when the learner is done.
-class Learner;
-Outcome run(const Setup& setup, Learner& learner, const SimOptions& options);
-
-// Stops at the first promise that the checker finds broken. Only tests have a checker.
-class Checker;
-Outcome run(const Setup& setup, Learner& learner, Checker& checker, const SimOptions& options);
 
 }  // namespace paceline::sim::lockstep

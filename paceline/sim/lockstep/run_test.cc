@@ -1,5 +1,3 @@
-#include "paceline/sim/lockstep/run.h"
-
 #include <cmath>
 
 #include <gtest/gtest.h>
@@ -7,6 +5,7 @@
 #include "paceline/base/text.h"
 #include "tests/sim/checked_run.h"
 #include "tests/sim/draw.h"
+#include "tests/sim/lockstep/setup.h"
 
 namespace paceline::sim::lockstep {
 namespace lockstep_test {

@@ -1,8 +1,8 @@
 #include <gmock/gmock.h>
 
-#include "paceline/sim/lockstep/run.h"
 #include "tests/sim/checked_run.h"
 #include "tests/sim/draw.h"
+#include "tests/sim/lockstep/setup.h"
 
 namespace paceline::sim::lockstep {
 namespace stalls_test {

@@ -12,7 +12,6 @@
 namespace paceline::sim {
 namespace {
 
-constexpr std::uint64_t kMaxEvents = 20'000'000;
 // Time without any computation after which an unchecked run is stuck.
 constexpr Duration kStill = std::chrono::hours(1);
 // Dropped pushes of each worker, for one applied push, at which the run is also stuck.
@@ -20,12 +19,10 @@ constexpr std::uint64_t kMaxDropped = 100;
 
 core::agent::Options agent_options(const Scenario& scenario) {
   core::agent::Options options = scenario.agent;
-  options.is_script = scenario.script.has_value();
   options.evaluates = scenario.run.evaluation.enabled;
   options.is_resumed = scenario.run.history.resume != nullptr;
   options.engine = core::Engine::ParameterServer;
   options.servers = scenario.run.servers;
-  if (scenario.backups > 0) options.backups = core::agent::Backups::On;
   options.can_have_backups = !scenario.run.code.starts_with("lowrank");
   options.has_code = !scenario.run.code.empty();
   return options;
@@ -33,25 +30,19 @@ core::agent::Options agent_options(const Scenario& scenario) {
 
 }  // namespace
 
-Cluster::Cluster(const Scenario& scenario, const SimOptions& options, core::GradientSource& source,
-                 const MakeChecker& make_checker, SimResult& result)
-    : Driver(scenario, agent_options(scenario), options, make_checker != nullptr, result),
-      source_(source) {
+Cluster::Cluster(Scenario& scenario, const SimOptions& options, core::GradientSource& source,
+                 bool is_checked, SimResult& result)
+    : Driver(scenario, agent_options(scenario), options, is_checked, result), source_(source) {
   const std::uint32_t workers = scenario_.run.workers;
   scenario_.run.codes = &core::ps::coded::library();
   if (options_.policy) scenario_.policy.clear();
   if (options_.observer != nullptr) watch_.emplace(*options_.observer, workers);
-  if (is_checked_) {
-    checker_ = make_checker({scenario_, source, world_, processes_, topology_, hosts_.checker()});
-    hosts_.checker().on_generation = [this](const auto& map, Site leader) {
-      checker_->see_generation(map, leader);
-    };
-    expect_policy();
-  } else {
+  if (!is_checked_) {
     scenario_.run.recording.metrics_every = scenario_.limit;  // Nobody reads the metrics.
     scenario_.run.recording.decisions = !!options_.decisions;
   }
   hosts_.disk(0).checkpoint = scenario_.run.history.resume;
+  await_first_workers();
 }
 
 Cluster::Slot& Cluster::slot_of(std::uint32_t rank) {
@@ -72,44 +63,27 @@ std::unique_ptr<sync::SyncPolicy> Cluster::make_policy() const {
   return std::move(*policy);
 }
 
-// The checker does not know a policy that the caller has brought.
-void Cluster::expect_policy() {
-  if (checker_ && !options_.policy) checker_->expect_policy(make_policy()->spec());
-}
-
 void Cluster::run() {
-  await_first_workers();
   hosts_.begin();
   plan_faults();
-  if (run_events()) {
-    const bool was_cut = !result_.error.empty() || !result_.endless.empty();
-    if (!ended_ && (is_checked_ || !was_cut))
-      fail("promise 5: nothing is left to happen, and no end");
-    scenario_.may_fail = scenario_.may_fail || hosts_.checker().may_end_early();
-    if (checker_ && result_.failure.empty()) fail(checker_->check_end(coordinator(), result_));
-  }
+  if (run_events() && !ended_ && result_.error.empty() && result_.endless.empty()) fail(kNoEnd);
+  sum_up_run();
+}
+
+void Cluster::sum_up_run() {
   sum_up(ended_ ? coordinator().stats() : coordinator().stats_at(world_.now()));
   sum_up_queues();
-  if (checker_) result_.hash = checker_->final_hash();
   if (result_.endless.empty()) return;
   result_.endless += cat(": ", result_.stats.pushes.applied, " pushes are applied, ",
                          activity_.computing, " of ", scenario_.run.workers, " workers compute");
 }
 
-void Cluster::after_event() {
-  if (!checker_ || !result_.failure.empty()) return;
-  if (result_.events > kMaxEvents) fail("promise 5: it runs, and does not end");
-  fail(checker_->check_progress(coordinator(), coordinator_pid_, ended_));
-}
-
-// An unchecked run does not wait for a process that is still paused.
+// The run does not wait for a process that is still paused.
 bool Cluster::is_over() {
-  if (!is_checked_ && !result_.error.empty()) return true;
+  if (!result_.error.empty()) return true;
   if (!ended_) return false;
-  for (; awaited_ < processes_.size(); ++awaited_) {
-    if (is_checked_ ? is_alive(awaited_) : answers(awaited_)) return false;
-  }
-  return !is_checked_ || !hosts_.is_running();
+  while (awaited_ < states_.size() && !answers(awaited_)) ++awaited_;
+  return awaited_ == states_.size();
 }
 
 void Cluster::give_up_if_stuck() {
@@ -142,7 +116,7 @@ void Cluster::sum_up_queues() {
 
 // A server takes one push after the other. A question after a push waits behind it, as on a link.
 void Cluster::receive(Pid pid, core::Input& input) {
-  const Process& process = processes_[pid];
+  const Process& process = process_of(pid);
   if (scenario_.service_time == Duration{} || process.node.role != Role::Server || !answers(pid)) {
     return take_in(pid, input);
   }
@@ -162,7 +136,7 @@ void Cluster::receive(Pid pid, core::Input& input) {
 }
 
 void Cluster::perform(Pid pid, const core::Input& input) {
-  Process& process = processes_[pid];
+  Process& process = process_of(pid);
   const bool is_event = std::holds_alternative<core::Received>(input) ||
                         std::holds_alternative<core::TimerFired>(input) ||
                         std::holds_alternative<core::GradientComputed>(input) ||
@@ -176,15 +150,12 @@ void Cluster::perform(Pid pid, const core::Input& input) {
     return hang != nullptr ? hit(pid, *hang) : fail("a healthy worker is interrupted");
   }
   hosts_.took(pid, input);
-  if (process.cached && std::holds_alternative<core::SaveNow>(input)) save_cache(pid);
-  if (process.cached && received != nullptr) process.cached->note(*received);
-  if (const auto* main = std::get_if<core::MainChanged>(&input)) {
-    process.is_main = main->is_main;
-    if (process.is_main && process.thread.script != nullptr && process.thread.script->has_ended())
-      hosts_.say(pid, core::agent::ScriptEnded{});
-  }
-  if (checker_) checker_->see_input(pid, input);
-  if (options_.keep_log) log_input(pid, input);
+  step_role(pid, input);
+  carry_out_all(pid, outputs_);
+}
+
+void Cluster::step_role(Pid pid, const core::Input& input) {
+  Process& process = process_of(pid);
   const bool is_watched = watch_ && pid == coordinator_pid_;
   if (is_watched) watch_->before(input, coordinator().stats());
   outputs_.clear();
@@ -205,11 +176,6 @@ void Cluster::perform(Pid pid, const core::Input& input) {
     using Leased = std::unique_ptr<core::Leased<core::ps::Coordinator>>;
     hosts_.stepped(pid, std::get<Leased>(process.role)->inner().stats());
   }
-  if (checker_ && process.node.role == Role::Server) fail(checker_->see_step(pid));
-  carry_out_all(pid, outputs_);
-  // The input may have brought the lease that a script waits for.
-  if (scenario_.script && is_alive(pid) && processes_[pid].thread.is_blocked && !script_blocks(pid))
-    begin_compute(pid);
 }
 
 // ---- outputs ----
@@ -234,7 +200,7 @@ void Cluster::on_output(Pid pid, core::Output& output) {
   } else if (auto* initial = std::get_if<core::MakeInitial>(&output)) {
     carry_out(*initial);
   } else if (auto* record = std::get_if<core::Record>(&output)) {
-    if (pid == coordinator_pid_) carry_out(*record);
+    if (is_decision(pid, *record) && options_.decisions) options_.decisions(record->line);
   } else if (auto* save = std::get_if<core::Save>(&output)) {
     carry_out(pid, *save);
   } else if (const auto* replicated = std::get_if<core::Replicated>(&output)) {
@@ -246,48 +212,27 @@ void Cluster::on_output(Pid pid, core::Output& output) {
 
 void Cluster::on_send(Pid pid, core::Send& send) {
   auto* const pong = std::get_if<protocol::Pong>(&send.message);
-  if (pong != nullptr && processes_[pid].thread.hang != nullptr) {
-    const Duration lasted = world_.now() - processes_[pid].thread.hung_since;
+  if (pong != nullptr && process_of(pid).thread.hang != nullptr) {
+    const Duration lasted = world_.now() - process_of(pid).thread.hung_since;
     const auto nanoseconds = static_cast<std::uint64_t>(lasted.count());
     pong->activity = {protocol::Activity::Kind::Loading, nanoseconds, nanoseconds, 1};
   }
-  if (checker_) fail(checker_->see_send(pid, send));
   if (watch_ && pid == coordinator_pid_) watch_->sent(send, since_release());
 }
 
 void Cluster::carry_out(Pid pid, core::Compute& compute) {
-  ComputeThread& thread = processes_[pid].thread;
+  ComputeThread& thread = process_of(pid).thread;
   if (thread.job) return fail("a worker computes two gradients at once");
   ++activity_.computing;
-  if (checker_) fail(checker_->see_compute(pid, compute, network_.lost() + network_.breaks() > 0));
   thread.job = std::move(compute);
   thread.is_cancelled = false;
   ++thread.serial;
-  if (!script_blocks(pid)) return begin_compute(pid);
-  thread.is_blocked = true;
-  if (!scenario_.script->patience || thread.script->has_ended()) return;
-  world_.plan(world_.now() + *scenario_.script->patience, [this, pid, serial = thread.serial] {
-    const ComputeThread& later = processes_[pid].thread;
-    if (is_alive(pid) && later.is_blocked && later.serial == serial) begin_compute(pid);
-  });
-}
-
-// A script never answers once it has ended.
-bool Cluster::script_blocks(Pid pid) {
-  const Process& process = processes_[pid];
-  Script* const script = process.thread.script;
-  const core::Compute& job = *process.thread.job;
-  if (script == nullptr) return false;
-  if (!script->has_ended() && script->ends_before(job.begin)) end_script(pid);
-  if (script->has_ended()) return true;
-  return !script->can_begin(job.begin,
-                            std::get<std::unique_ptr<core::ps::Worker>>(process.role)->samples());
+  begin_compute(pid);
 }
 
 void Cluster::begin_compute(Pid pid) {
-  ComputeThread& thread = processes_[pid].thread;
+  ComputeThread& thread = process_of(pid).thread;
   Slot& slot = slot_of(node_of(pid).index);
-  thread.is_blocked = false;
   const bool is_batch = thread.job->gradients > 0;  // Under a code all its partitions may be empty.
   const Step step = slot.computed;
   if (is_batch) ++slot.computed;
@@ -304,7 +249,7 @@ void Cluster::begin_compute(Pid pid) {
 }
 
 void Cluster::carry_out(Pid pid, const core::ComputeMore& more) {
-  const ComputeThread& thread = processes_[pid].thread;
+  const ComputeThread& thread = process_of(pid).thread;
   if (thread.job) return fail("a worker is asked for more while it computes");
   world_.plan(world_.now() + thread.batch_takes / 16,
               [this, pid, made = core::ps::carry_out(more)] {
@@ -313,43 +258,38 @@ void Cluster::carry_out(Pid pid, const core::ComputeMore& more) {
               });
 }
 
-// A real trainer stops between two layers, which takes no virtual time. A script that waits for its
-// loader notices nothing.
+// A real trainer stops between two layers, which takes no virtual time.
 void Cluster::carry_out(Pid pid, const core::Cancel& cancel) {
-  ComputeThread& thread = processes_[pid].thread;
+  ComputeThread& thread = process_of(pid).thread;
   if (!thread.job || thread.job->step != cancel.step) return;
   thread.is_cancelled = true;
-  if (thread.is_blocked) return;
   world_.plan(world_.now(), [this, pid, serial = ++thread.serial] { finish_compute(pid, serial); });
 }
 
 void Cluster::finish_compute(Pid pid, std::uint32_t serial) {
-  Process& process = processes_[pid];
+  Process& process = process_of(pid);
   ComputeThread& thread = process.thread;
   if (!process.is_alive || thread.serial != serial || thread.hang != nullptr) return;
   --activity_.computing;
   activity_.last = world_.now();
-  if (const std::optional<BadWorker>& bad = scenario_.bad_worker) {
-    const Step made = slots_[process.node.index].computed;
-    const bool is_bad = process.node == worker_node(bad->worker) && made > bad->from &&
-                        made - bad->from <= bad->steps;
-    source_.set_factor(is_bad ? bad->factor : 1);
-  }
-  core::GradientComputed computed =
-      core::ps::carry_out(*thread.job, *thread.trainer, std::atomic<bool>(thread.is_cancelled));
+  core::GradientComputed computed = compute_gradient(pid);
   thread.job.reset();
   const std::string& problem = computed.error.empty() ? computed.problem : computed.error;
   if (!problem.empty() && !thread.is_cancelled) {
     source_failed(pid, cat("no gradient: ", problem));
   }
-  if (checker_ && !computed.parts.empty()) process.made = computed;
   core::Input input = std::move(computed);
   take_in(pid, input);
 }
 
+core::GradientComputed Cluster::compute_gradient(Pid pid) {
+  ComputeThread& thread = process_of(pid).thread;
+  return core::ps::carry_out(*thread.job, *thread.trainer, std::atomic<bool>(thread.is_cancelled));
+}
+
 void Cluster::source_failed(Pid pid, const std::string& why) {
   if (!result_.error.empty()) return;
-  const Process& process = processes_[pid];
+  const Process& process = process_of(pid);
   const bool computes = process.node.role == Role::Worker;
   result_.error =
       cat(to_string(process.node),
@@ -385,22 +325,8 @@ void Cluster::carry_out(core::MakeInitial& initial) {
   }
 }
 
-void Cluster::carry_out(const core::Record& record) {
-  if (record.file != core::Record::File::Decisions) return;
-  if (options_.decisions) options_.decisions(record.line);
-  if (!is_checked_) return;
-  result_.decisions.push_back(record.line);
-  fail(checker_->see_decision(record.line));
-  if (options_.keep_log) log(coordinator_pid_, record.line);
-}
-
 void Cluster::carry_out(Pid pid, const core::Save& save) {
   const core::Checkpoint& checkpoint = save.checkpoint;
-  std::uint64_t settled = 0;
-  for (const protocol::Range& range : checkpoint.settled) settled += range.count;
-  if (settled != checkpoint.samples + checkpoint.samples_skipped) {
-    fail("promise 6: a checkpoint miscounts its samples");
-  }
   if (options_.saved) options_.saved(save);
   const bool is_last = save.when != core::Save::When::Running;
   const bool is_full = !is_last && rng_.chance(1, 8);
@@ -428,37 +354,14 @@ void Cluster::carry_out(Pid pid, const core::Save& save) {
   }
 }
 
-void Cluster::save_cache(Pid pid) {
-  if (auto checkpoint = processes_[pid].cached->checkpoint()) {
-    hosts_.disk(topology_.site_of(pid)).cached =
-        std::make_shared<const core::Checkpoint>(std::move(*checkpoint));
-  }
-  hosts_.say(pid, core::agent::CacheSaved{});
-}
-
 void Cluster::carry_out(Pid pid, const core::Stop& stop) {
   const auto* server =
-      std::get_if<std::unique_ptr<core::ps::ReplicatedServer>>(&processes_[pid].role);
-  const bool is_backup = processes_[pid].node.role == Role::Backup;
+      std::get_if<std::unique_ptr<core::ps::ReplicatedServer>>(&process_of(pid).role);
+  const bool is_backup = process_of(pid).node.role == Role::Backup;
   if (is_backup && !(*server)->follows()) return promote(pid);
   if (pid == coordinator_pid_) result_.why = stop.why;
   hosts_.say(pid, stop);
   end_process(pid, to_int(stop.exit_code), stop.why);
-}
-
-void Cluster::log_input(Pid pid, const core::Input& input) {
-  static constexpr const char* kNames[] = {"Started",       "Received",        "PeerUp",
-                                           "PeerDown",      "TimerFired",      "GradientComputed",
-                                           "Measured",      "ProcessDied",     "StopRequested",
-                                           "MoreComputed",  "Saved",           "TakeOver",
-                                           "SaveNow",       "MachinesChanged", "LeaseRenewed",
-                                           "BackupDropped", "MainChanged"};
-  static_assert(std::size(kNames) == std::variant_size_v<core::Input>);
-  if (const auto* received = std::get_if<core::Received>(&input)) {
-    log(pid, cat("<- ", to_string(received->from), " ", protocol::name_of(received->message)));
-  } else if (!std::holds_alternative<core::TimerFired>(input)) {
-    log(pid, kNames[input.index()]);
-  }
 }
 
 }  // namespace paceline::sim

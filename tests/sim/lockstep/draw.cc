@@ -42,7 +42,7 @@ class SetupDrawer {
     program.validation = std::min<Duration>(program.validation, seconds(2));
     draw_options();
     length_ = seconds(5) + up_to(seconds(60));
-    Scenario& cluster = setup_.cluster;
+    TestScenario& cluster = setup_.cluster;
     add_hosts(cluster, length_ / 3);
     if (cluster.seed % 5 == 0)
       cluster.run.workers -= std::exchange(cluster.hosts.front().workers, 0);
@@ -112,7 +112,7 @@ class SetupDrawer {
   }
 
   void draw_workers() {
-    Scenario& cluster = setup_.cluster;
+    TestScenario& cluster = setup_.cluster;
     const auto workers = static_cast<std::uint32_t>(1 + rng_.below(one_in(4) ? 8 : 4));
     setup_.run.workers = one_in(2) ? workers : static_cast<std::uint32_t>(1 + rng_.below(workers));
     cluster.hosts = {{.workers = setup_.run.workers}};
@@ -171,7 +171,7 @@ class SetupDrawer {
   // The run may fail unless a worker that can compute a whole batch is there all the time.
   void draw_faults() {
     using enum Fault::Kind;
-    Scenario& cluster = setup_.cluster;
+    TestScenario& cluster = setup_.cluster;
     std::set<std::uint32_t> troubled;
     for (std::uint64_t n = 1 + rng_.below(one_in(2) ? 3 : 10); n > 0; --n) {
       const auto worker = static_cast<std::uint32_t>(rng_.below(cluster.speeds.size()));
@@ -226,7 +226,7 @@ class SetupDrawer {
   // The guard needs a second opinion, so these runs lose no worker in another way.
   void draw_gradients() {
     Program& program = setup_.program;
-    const Scenario& cluster = setup_.cluster;
+    const TestScenario& cluster = setup_.cluster;
     const bool is_calm = cluster.faults.empty() && cluster.cuts.empty() &&
                          cluster.host_cuts.empty() && !program.fails;
     const bool ends_early =
@@ -269,7 +269,7 @@ class SetupDrawer {
 
   // Some runs start no process again. Such a run ends when it loses its coordinator.
   void draw_agents() {
-    Scenario& cluster = setup_.cluster;
+    TestScenario& cluster = setup_.cluster;
     for (HostSpec& host : cluster.hosts) host.is_reachable = !one_in(3);
     cluster.agent.minority_timeout = seconds(120);
     const auto is_for_good = [](const Fault& fault) {

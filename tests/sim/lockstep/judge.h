@@ -8,10 +8,19 @@
 #include <vector>
 
 #include "paceline/sim/lockstep/model.h"
+#include "tests/sim/lockstep/setup.h"
 
 namespace paceline::sim::lockstep {
 
+using Tallies = std::vector<protocol::Tally>;
+
 // The Judge trains a Model, and checks promises 1 to 3 of checked_run.h.
+//
+// A replica shows how it was trained. Before its padding, it has
+//   - a few weights with a nonlinear optimizer, which show the order and the size of the steps;
+//   - a counter for each position, which a step raises by 1, and a merge by a fraction;
+//   - a tag for each position, which is the counter times the number of the attempt. So a merge of
+//     two attempts has a tag that is no whole multiple of its counter.
 class Judge final : public Learner {
  public:
   // `has_faults` is false if the run loses no worker and no link.
@@ -23,7 +32,7 @@ class Judge final : public Learner {
                 bool is_shared, std::span<float> gradient) override;
   void update(Model& model, std::span<const float> gradient, double weight,
               std::uint64_t step) override;
-  void skipped(const core::lockstep::Ranges& parts) override;
+  void skipped(const core::lockstep::Ranges& parts);
   void see(const protocol::Assign& assign);
 
   // A resumed or forked run repeats its round numbers.
@@ -36,7 +45,7 @@ class Judge final : public Learner {
 
   // These return what is wrong, or nothing.
   std::string check(std::span<const float> model, const protocol::Position& position) override;
-  std::string check_tallies(const Tallies& tallies, const protocol::Position& position) override;
+  std::string check_tallies(const Tallies& tallies, const protocol::Position& position);
   std::string check_id(std::span<const float> model, const protocol::Position& position);
 
  private:

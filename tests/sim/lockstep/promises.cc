@@ -8,7 +8,7 @@ namespace paceline::sim::lockstep {
 namespace {
 
 // The first host may have no worker, and outlive all others.
-bool loses_all_workers(const Scenario& cluster) {
+bool loses_all_workers(const TestScenario& cluster) {
   for (Site site = 0; site < cluster.hosts.size(); ++site) {
     const auto ends_it = [&](const HostFault& fault) {
       using enum HostFault::Kind;
@@ -30,7 +30,7 @@ Promises::Promises(const Setup& setup)
 bool Promises::has_faults() const { return !setup_.cluster.faults.empty() || !loses_nobody(); }
 
 bool Promises::loses_nobody() const {
-  const Scenario& cluster = setup_.cluster;
+  const TestScenario& cluster = setup_.cluster;
   return !setup_.program.hang && cluster.cuts.empty() && cluster.host_cuts.empty() &&
          cluster.host_faults.empty() && std::ranges::all_of(cluster.faults, [](const Fault& fault) {
            return fault.kind == Fault::Kind::Stop;

@@ -6,31 +6,34 @@
 #include <utility>
 #include <vector>
 
-#include "paceline/sim/lockstep/checker.h"
 #include "tests/sim/lockstep/judge.h"
 
 namespace paceline::sim::lockstep {
 
-// Checks the promises of checked_run.h that span a whole run, also across a resume.
-class Promises final : public Checker {
+// Checks the promises of checked_run.h that span a whole run, also across a resume. A method that
+// returns text returns the broken promise, or nothing.
+class Promises {
  public:
   explicit Promises(const Setup& setup);  // The setup outlives this object.
 
   Judge& judge() { return judge_; }
-  std::string see(const protocol::Assign& assign) override;
-  std::string see_step(const protocol::Position& position) override;
-  std::string see_epoch(std::uint64_t epoch, const Model& model) override;
-  std::string see_save(const core::Save& save, std::uint64_t id,
-                       protocol::Position& position) override;
-  bool may_hang() override { return !std::exchange(has_hung_, true); }
-  bool has_hung() const override { return has_hung_; }
-  void allow_failure() override { may_fail_ = true; }
-  void see_result_killed(std::uint64_t trained) override { killed_result_ = trained; }
-  std::uint64_t most_trained() const override { return most_trained_; }
-  void see_exception() override { has_failed_ = true; }
-  std::string check_end(const Outcome& outcome) const override;
-  bool has_faults() const override;
-  void forget_ids() override { judge_.forget_ids(); }
+  std::string see(const protocol::Assign& assign);
+  std::string see_step(const protocol::Position& position);
+  std::string see_epoch(std::uint64_t epoch, const Model& model);
+  // Fills in the checkpoint's position. `id` stands for the id that a checkpoint does not keep.
+  std::string see_save(const core::Save& save, std::uint64_t id, protocol::Position& position);
+  // The run waits for twenty steps, and the last one may have included a long pause. So only one
+  // script hangs.
+  bool may_hang() { return !std::exchange(has_hung_, true); }
+  bool has_hung() const { return has_hung_; }
+  void allow_failure() { may_fail_ = true; }
+  // The main script has ended, and faults have killed all scripts that had the last model.
+  void see_result_killed(std::uint64_t trained) { killed_result_ = trained; }
+  std::uint64_t most_trained() const { return most_trained_; }
+  void see_exception() { has_failed_ = true; }
+  std::string check_end(const Outcome& outcome) const;
+  bool has_faults() const;
+  void forget_ids() { judge_.forget_ids(); }
 
  private:
   bool may_drop_pushes() const { return setup_.program.garbage || setup_.program.spike > 100; }

@@ -19,7 +19,7 @@ std::shared_ptr<const CheckedCode> code_of(const protocol::Coding& coding) {
   return coding.spec.empty() ? nullptr : std::make_shared<const CheckedCode>(coding);
 }
 
-const core::ps::Server& server_of(const Process& process) {
+const core::ps::Server& server_of(const TestProcess& process) {
   return std::get<std::unique_ptr<core::ps::ReplicatedServer>>(process.role)->server();
 }
 
@@ -40,14 +40,15 @@ std::vector<std::uint32_t> CheckedCode::slots_of(const std::vector<PushId>& push
   return slots;
 }
 
-Audit::Audit(const ClusterView& cluster)
-    : scenario_(cluster.scenario),
-      world_(cluster.world),
-      processes_(cluster.processes),
-      topology_(cluster.topology),
-      hosts_(cluster.hosts),
+Audit::Audit(const TestScenario& scenario, core::GradientSource& source, const World& world,
+             std::deque<TestProcess>& processes, const Topology& topology, const HostChecker& hosts)
+    : scenario_(scenario),
+      world_(world),
+      processes_(processes),
+      topology_(topology),
+      hosts_(hosts),
       coding_{scenario_.run.code, scenario_.run.workers, scenario_.run.seed},
-      updates_(cluster.scenario, cluster.source, code_of(coding_)) {}
+      updates_(scenario, source, code_of(coding_)) {}
 
 void Audit::expect_policy(const std::string& spec) { sync_.emplace(spec, code_of(coding_)); }
 
@@ -88,7 +89,7 @@ std::string Audit::follow_fallback(const protocol::Message& message) {
 }
 
 std::string Audit::see_promotion(Pid pid) {
-  const Process& process = processes_[pid];
+  const TestProcess& process = processes_[pid];
   if (hosts_.is_forked() || process.generation != scenario_.run.history.generation) return {};
   std::uint64_t& takeovers = takeovers_[process.node.index];
   if (process.takeovers <= takeovers) return {};  // Its host has learned of this late.
@@ -111,7 +112,7 @@ void Audit::see_generation(const core::agent::ClusterMap& before, Site leader) {
 // A backup counts only if the map has called it up to date, because nobody else can know that.
 bool Audit::has_healthy_copy(const core::agent::ClusterMap& map, std::uint32_t shard) const {
   const auto is_healthy = [&](Pid pid) {
-    const Process& process = processes_[pid];
+    const TestProcess& process = processes_[pid];
     const auto touches = [&](const Cut& cut) {
       return cut.from == process.node || cut.to == process.node;
     };
@@ -129,14 +130,14 @@ bool Audit::has_healthy_copy(const core::agent::ClusterMap& map, std::uint32_t s
 }
 
 // A server that the run has replaced lives on until its host learns of that.
-bool Audit::is_current(const Process& server) const {
+bool Audit::is_current(const TestProcess& server) const {
   const auto takeovers = takeovers_.find(server.node.index);
   return server.generation == scenario_.run.history.generation &&
          server.takeovers == (takeovers == takeovers_.end() ? 0 : takeovers->second);
 }
 
 std::string Audit::see_step(Pid pid) {
-  const Process& process = processes_[pid];
+  const TestProcess& process = processes_[pid];
   if (hosts_.is_forked() || !is_current(process)) return {};
   return updates_.stepped(server_of(process), process.node.index);
 }
@@ -144,7 +145,7 @@ std::string Audit::see_step(Pid pid) {
 // ---- inputs and outputs ----
 
 void Audit::see_input(Pid pid, const core::Input& input) {
-  Process& process = processes_[pid];
+  TestProcess& process = processes_[pid];
   fold(static_cast<std::uint64_t>(world_.now().count()));
   fold(pid * std::uint64_t{64} + input.index());
   if (const auto* received = std::get_if<core::Received>(&input)) {
@@ -184,7 +185,7 @@ void Audit::see_input(Pid pid, const core::Input& input) {
 }
 
 // This incarnation knows that it is over, and so it knows that its open pushes are dropped.
-void Audit::told(const Process& process, Incarnation incarnation) {
+void Audit::told(const TestProcess& process, Incarnation incarnation) {
   if (process.node.role != Role::Worker) return;
   std::erase_if(untold_, [&](const auto& each) {
     return each.first.worker.value == process.node.index && each.first.incarnation <= incarnation;
@@ -192,7 +193,7 @@ void Audit::told(const Process& process, Incarnation incarnation) {
 }
 
 std::string Audit::see_send(Pid pid, const core::Send& send) {
-  Process& process = processes_[pid];
+  TestProcess& process = processes_[pid];
   const NodeId node = process.node;
   if (node.role == Role::Backup || send.to.role == Role::Backup) return {};
   if (hosts_.is_forked() || (node.role == Role::Server && !is_current(process))) return {};
@@ -286,7 +287,7 @@ std::string Audit::check_progress(const core::ps::Coordinator& coordinator, Pid 
     // A host that has missed the end waits for a majority.
     const Duration waits = scenario_.hosts.empty() ? Duration{} : scenario_.agent.minority_timeout;
     if (now - std::max(*ended, scenario_.hosts_calm_from()) > scenario_.give_up + waits + kCalm) {
-      for (const Process& process : processes_) {
+      for (const TestProcess& process : processes_) {
         if (process.is_alive && now >= process.paused_until) {
           return cat("promise 5: the run has ended, ", to_string(process.node), " has not");
         }
@@ -304,7 +305,7 @@ std::string Audit::check_progress(const core::ps::Coordinator& coordinator, Pid 
   for (const Cut& cut : scenario_.cuts) {
     if (cut.end < scenario_.limit) calm = std::max(calm, cut.end);
   }
-  for (const Process& process : processes_) {
+  for (const TestProcess& process : processes_) {
     if (process.is_alive && now <= process.paused_until) return {};
   }
   // A coordinator waits for workers for a while before it gives them up.
@@ -327,7 +328,7 @@ std::string Audit::check_progress(const core::ps::Coordinator& coordinator, Pid 
 
   if (coordinator.stats().phase != core::Phase::Training) return {};
   const bool has_free = coordinator.training()->ledger().has_free();
-  for (Process& process : processes_) {
+  for (TestProcess& process : processes_) {
     if (!process.is_alive || process.node.role != Role::Worker) continue;
     const core::RunStats& stats = coordinator.stats();
     if (process.node.index >= stats.workers.size()) continue;

@@ -10,55 +10,83 @@
 #include <string_view>
 #include <utility>
 
-#include "paceline/sim/host_checker.h"
-#include "paceline/sim/ps/cluster_checker.h"
+#include "paceline/core/ps/worker/cached_model.h"
+#include "paceline/sim/ps/process.h"
 #include "paceline/sim/simulate.h"
 #include "paceline/sim/world.h"
+#include "tests/sim/host_checker.h"
 #include "tests/sim/ps/checkers.h"
+#include "tests/sim/ps/script.h"
 
 namespace paceline::sim {
 
-// The Audit watches a checked run. It feeds the checkers, checks that the run makes progress
-// (promise 5), and hashes all events.
-class Audit final : public ClusterChecker {
- public:
-  explicit Audit(const ClusterView& cluster);
+struct TestProcess : Process {
+  bool is_main = false;
+  Script* script = nullptr;                       // The trainer, if that is a script.
+  bool is_blocked = false;                        // The script does not begin the batch yet.
+  std::unique_ptr<core::ps::CachedModel> cached;  // Only for the first worker of a host.
+  std::uint64_t generation = 0;                   // Of a server or a backup.
+  std::uint64_t takeovers = 0;  // Takeovers before a server became its shard's primary.
+  Time progressed{};            // Start of the process, or of its last computation.
+  Incarnation incarnation = 0;  // From its last Welcome.
+  core::GradientComputed made;  // The last push that it computed.
+};
 
-  void expect_policy(const std::string& spec) override;
-  std::string see_coordinator(bool has_new_servers, Fallback fallback) override;
-  std::string see_promotion(Pid server) override;
-  void see_generation(const core::agent::ClusterMap& before, Site leader) override;
-  std::string see_step(Pid server) override;
-  void see_input(Pid pid, const core::Input& input) override;
-  std::string see_send(Pid pid, const core::Send& send) override;
-  std::string see_compute(Pid pid, const core::Compute& compute, bool had_losses) override;
-  std::string see_decision(const std::string& line) override;
-  void see_end(Pid pid) override { told(processes_[pid], processes_[pid].incarnation); }
+// The Audit watches a checked run. It feeds the checkers, checks that the run makes progress
+// (promise 5), and hashes all events. A method that returns text returns the broken promise, or
+// nothing.
+class Audit {
+ public:
+  // Servers without parameters get `model`, with the optimizer's state of `whole`. Both may be
+  // null.
+  struct Fallback {
+    std::shared_ptr<const core::Checkpoint> model;
+    std::shared_ptr<const core::Checkpoint> whole;
+  };
+
+  // All arguments outlive the audit.
+  Audit(const TestScenario& scenario, core::GradientSource& source, const World& world,
+        std::deque<TestProcess>& processes, const Topology& topology, const HostChecker& hosts);
+
+  // Starts to check decisions against a new policy with this spec. Without this call, no policy
+  // is checked.
+  void expect_policy(const std::string& spec);
+  std::string see_coordinator(bool has_new_servers, Fallback fallback);
+  std::string see_promotion(Pid server);
+  // The servers of `before` are given up, although they have not been killed yet.
+  void see_generation(const core::agent::ClusterMap& before, Site leader);
+  std::string see_step(Pid server);
+  void see_input(Pid pid, const core::Input& input);
+  std::string see_send(Pid pid, const core::Send& send);
+  // `had_losses` says whether the network has lost a message or broken a link so far.
+  std::string see_compute(Pid pid, const core::Compute& compute, bool had_losses);
+  std::string see_decision(const std::string& line);
+  void see_end(Pid pid) { told(processes_[pid], processes_[pid].incarnation); }
+  // `ended` is the time at which the run's last coordinator ended, if it has.
   std::string check_progress(const core::ps::Coordinator& coordinator, Pid coordinator_pid,
-                             std::optional<Time> ended) override;
-  std::string check_end(const core::ps::Coordinator& coordinator,
-                        const SimResult& result) const override;
-  std::uint64_t final_hash() override;
+                             std::optional<Time> ended);
+  std::string check_end(const core::ps::Coordinator& coordinator, const SimResult& result) const;
+  std::uint64_t final_hash();
 
  private:
-  bool is_current(const Process& server) const;
+  bool is_current(const TestProcess& server) const;
   bool has_healthy_copy(const core::agent::ClusterMap& map, std::uint32_t shard) const;
   std::string follow_fallback(const protocol::Message& message);
   void follow_code(const protocol::Coding& coding);
   std::string check_garbage(const protocol::Decide& decide);
-  void told(const Process& process, Incarnation incarnation);
+  void told(const TestProcess& process, Incarnation incarnation);
   void fold(std::uint64_t word) { hash_ = (hash_ ^ word) * 0x100000001b3U; }
   void fold(std::string_view text);
 
-  const Scenario& scenario_;
+  const TestScenario& scenario_;
   const World& world_;
-  std::deque<Process>& processes_;
+  std::deque<TestProcess>& processes_;
   const Topology& topology_;
   const HostChecker& hosts_;
   std::map<std::uint32_t, std::uint64_t> takeovers_;  // For each shard of this generation.
   std::uint64_t acknowledged_ = 0;  // Last decision that all servers have reported as carried out.
-  // A leader that has given up servers with a healthy copy of each shard. Its checkpoint is now the
-  // only copy.
+  // A leader that has given up servers with a healthy copy of each shard. Its checkpoint is now
+  // the only copy.
   std::optional<Site> keeper_;
   protocol::Coding coding_;           // The code that the coordinator has given to its workers.
   std::optional<Fallback> fallback_;  // The coordinator may still find that the servers need it.

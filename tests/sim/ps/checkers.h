@@ -15,7 +15,7 @@
 #include "paceline/core/io.h"
 #include "paceline/core/ps/decision_json.h"
 #include "paceline/core/ps/server/server.h"
-#include "paceline/sim/scenario.h"
+#include "tests/sim/scenario.h"
 
 // The checkers recompute a run's promises (ARCHITECTURE.md) from its messages, decisions and
 // parameters. A checker shares no code with what it checks. Each method returns the broken promise,
@@ -81,7 +81,7 @@ class SyncChecker {
 class UpdateChecker {
  public:
   // `code` is null in a run without a gradient code.
-  UpdateChecker(const Scenario& scenario, core::GradientSource& source,
+  UpdateChecker(const TestScenario& scenario, core::GradientSource& source,
                 std::shared_ptr<const CheckedCode> code);
   void recode(std::shared_ptr<const CheckedCode> code) {
     code_ = std::move(code);
@@ -182,7 +182,7 @@ class UpdateChecker {
   std::span<const float> shard_of(const std::vector<float>& parameters, std::uint32_t server) const;
   // Counts the samples of the first `workers` workers in a superstep.
 
-  const Scenario& scenario_;
+  const TestScenario& scenario_;
   core::GradientSource& source_;
   bool is_calm_;  // No worker has been lost so far.
   std::shared_ptr<const CheckedCode> code_;

@@ -6,7 +6,7 @@
 
 #include "paceline/algo/coding/registry.h"
 #include "paceline/base/text.h"
-#include "paceline/sim/scenario.h"
+#include "tests/sim/scenario.h"
 
 // This file draws scenarios from a seed. The roles promise to survive most of the drawn faults. The
 // other faults, such as a server that dies, may end the run. The run must then give a reason.
@@ -20,7 +20,7 @@ class Drawer {
  public:
   explicit Drawer(std::uint64_t seed) : seed_(seed), rng_(Rng(seed).stream("scenario")) {}
 
-  Scenario draw() {
+  TestScenario draw() {
     scenario_.seed = seed_;
     draw_sizes();
     draw_policy();
@@ -354,11 +354,11 @@ class Drawer {
 
   std::uint64_t seed_;
   Rng rng_;
-  Scenario scenario_;
+  TestScenario scenario_;
 };
 
 // The guard needs a second opinion, so the other workers stay in the run.
-void draw_bad_worker(Scenario& scenario) {
+void draw_bad_worker(TestScenario& scenario) {
   Rng rng = Rng(scenario.seed).stream("bad worker");
   const auto hits_a_worker = [](const Fault& fault) { return fault.node.role == Role::Worker; };
   if (!scenario.run.code.empty() || scenario.run.workers < 2 || !scenario.cuts.empty() ||
@@ -375,15 +375,15 @@ void draw_bad_worker(Scenario& scenario) {
 
 }  // namespace
 
-Scenario draw_sound_workers(std::uint64_t seed) { return Drawer(seed).draw(); }
+TestScenario draw_sound_workers(std::uint64_t seed) { return Drawer(seed).draw(); }
 
-Scenario draw_scenario(std::uint64_t seed) {
-  Scenario scenario = draw_sound_workers(seed);
+TestScenario draw_scenario(std::uint64_t seed) {
+  TestScenario scenario = draw_sound_workers(seed);
   draw_bad_worker(scenario);
   return scenario;
 }
 
-std::string describe(const Scenario& scenario) {
+std::string describe(const TestScenario& scenario) {
   const core::ps::CoordinatorOptions& run = scenario.run;
   const std::string script =
       !scenario.script

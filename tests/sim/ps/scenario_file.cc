@@ -6,9 +6,9 @@
 
 #include "paceline/base/json.h"
 #include "paceline/base/text.h"
-#include "paceline/sim/ps/script.h"
-#include "paceline/sim/scenario.h"
 #include "tests/sim/draw.h"
+#include "tests/sim/ps/script.h"
+#include "tests/sim/scenario.h"
 
 // This file reads scenario files (tests/scenarios). The seed decides whatever a file leaves open.
 namespace paceline::sim {
@@ -38,7 +38,7 @@ Duration drawn(Rng& rng, double most) {
 }
 
 // Picks a random node of the given role, such as any worker for "worker".
-NodeId node_of(std::string_view role, const Scenario& scenario, Rng& rng) {
+NodeId node_of(std::string_view role, const TestScenario& scenario, Rng& rng) {
   const auto one_of = [&](std::uint32_t count) {
     return static_cast<std::uint32_t>(rng.below(std::max(count, 1U)));
   };
@@ -50,7 +50,7 @@ NodeId node_of(std::string_view role, const Scenario& scenario, Rng& rng) {
 }
 
 // Draws whom the faults hit, when, and for how long.
-std::vector<Fault> draw_faults(const Json& of, Rng& rng, const Scenario& scenario) {
+std::vector<Fault> draw_faults(const Json& of, Rng& rng, const TestScenario& scenario) {
   std::vector<Fault> faults;
   const std::vector<std::string> roles = of.at("roles");
   const std::uint64_t most = of.value("times", std::uint64_t{1});
@@ -66,7 +66,7 @@ std::vector<Fault> draw_faults(const Json& of, Rng& rng, const Scenario& scenari
 }
 
 // During a partition, one process reaches no other.
-void add_cuts(const Json& of, Rng& rng, Scenario& scenario) {
+void add_cuts(const Json& of, Rng& rng, TestScenario& scenario) {
   std::vector<NodeId> nodes{kCoordinator, kEvaluator};
   for (std::uint32_t w = 0; w < scenario.run.workers; ++w) nodes.push_back(worker_node({w}));
   for (std::uint32_t s = 0; s < scenario.run.servers; ++s) {
@@ -80,7 +80,7 @@ void add_cuts(const Json& of, Rng& rng, Scenario& scenario) {
   }
 }
 
-void add_faults(const Json& of, Rng& rng, Scenario& scenario) {
+void add_faults(const Json& of, Rng& rng, TestScenario& scenario) {
   const std::string name = of.at("kind");
   if (name == "partition") return add_cuts(of, rng, scenario);
   const auto kind =
@@ -93,7 +93,7 @@ void add_faults(const Json& of, Rng& rng, Scenario& scenario) {
 }
 
 // One script in five ends early.
-void add_script(const Json& of, std::uint64_t seed, Scenario& scenario) {
+void add_script(const Json& of, std::uint64_t seed, TestScenario& scenario) {
   Rng rng = Rng(seed).stream("script");
   ScriptOptions script{.reads_ahead = rng.below(1 + of.value("reads_ahead", std::uint64_t{0})),
                        .epochs = 1 + rng.below(3)};
@@ -114,9 +114,9 @@ void add_script(const Json& of, std::uint64_t seed, Scenario& scenario) {
 
 }  // namespace
 
-Result<Scenario> draw_scenario(std::uint64_t seed, std::string_view file) {
+Result<TestScenario> draw_scenario(std::uint64_t seed, std::string_view file) {
   Rng rng = Rng(seed).stream("scenario file");
-  Scenario scenario = draw_sound_workers(seed);
+  TestScenario scenario = draw_sound_workers(seed);
   const auto parsed = parse_json<Json>(file, kLocalJson);
   if (!parsed) {
     return fail(Code::InvalidArgument, cat("this is no scenario: ", parsed.error().what),

@@ -27,7 +27,7 @@ float ratio(std::uint64_t a, std::uint64_t b) {
 
 }  // namespace
 
-UpdateChecker::UpdateChecker(const Scenario& scenario, core::GradientSource& source,
+UpdateChecker::UpdateChecker(const TestScenario& scenario, core::GradientSource& source,
                              std::shared_ptr<const CheckedCode> code)
     : scenario_(scenario),
       source_(source),

@@ -1,4 +1,4 @@
-#include "paceline/sim/host_checker.h"
+#include "tests/sim/host_checker.h"
 
 #include <algorithm>
 
@@ -6,7 +6,7 @@
 
 namespace paceline::sim {
 
-HostChecker::HostChecker(const World& world, const Scenario& scenario, const Topology& topology)
+HostChecker::HostChecker(const World& world, const TestScenario& scenario, const Topology& topology)
     : world_(world), scenario_(scenario), topology_(topology), views_(scenario.sites()) {}
 
 std::string HostChecker::see_map(Site site, const core::agent::ClusterMap& committed) {

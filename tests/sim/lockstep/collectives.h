@@ -8,7 +8,7 @@
 #include <vector>
 
 #include "paceline/base/random.h"
-#include "paceline/sim/scenario.h"
+#include "tests/sim/scenario.h"
 
 namespace paceline::sim::lockstep {
 

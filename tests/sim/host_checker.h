@@ -9,6 +9,7 @@
 
 #include "paceline/core/agent/io.h"
 #include "paceline/sim/topology.h"
+#include "tests/sim/scenario.h"
 
 namespace paceline::sim {
 
@@ -22,7 +23,7 @@ namespace paceline::sim {
 class HostChecker {
  public:
   // All arguments outlive the checker.
-  HostChecker(const World& world, const Scenario& scenario, const Topology& topology);
+  HostChecker(const World& world, const TestScenario& scenario, const Topology& topology);
 
   std::string see_map(Site site, const core::agent::ClusterMap& committed);
   std::string see_start(Pid pid, const core::agent::Spawn& spawn);
@@ -60,7 +61,7 @@ class HostChecker {
   std::string see_leader(Site site, const core::agent::ClusterMap& committed);
 
   const World& world_;
-  const Scenario& scenario_;
+  const TestScenario& scenario_;
   const Topology& topology_;
   std::vector<View> views_;
   std::map<std::uint64_t, core::agent::ClusterMap> maps_;  // By version.

@@ -5,7 +5,7 @@
 #include <span>
 
 #include "paceline/core/ps/push/model_trainer.h"
-#include "paceline/sim/scenario.h"
+#include "tests/sim/scenario.h"
 
 namespace paceline::sim {
 
@@ -19,7 +19,7 @@ namespace paceline::sim {
 class Script final : public core::ps::Trainer {
  public:
   // The scenario has a script. The scenario and the source outlive this object.
-  Script(const Scenario& scenario, std::uint32_t rank, core::GradientSource& source);
+  Script(const TestScenario& scenario, std::uint32_t rank, core::GradientSource& source);
 
   // `lease` is the newest one that the worker has.
   bool can_begin(std::uint64_t position, const protocol::Lease& lease) const;
@@ -43,6 +43,6 @@ class Script final : public core::ps::Trainer {
 };
 
 // Configures the run as `paceline run` does, with the scenario's optimizer as the script's own.
-void run_as_script(Scenario& scenario, ScriptOptions script);
+void run_as_script(TestScenario& scenario, ScriptOptions script);
 
 }  // namespace paceline::sim

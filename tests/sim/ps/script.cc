@@ -1,4 +1,4 @@
-#include "paceline/sim/ps/script.h"
+#include "tests/sim/ps/script.h"
 
 #include <utility>
 
@@ -8,7 +8,7 @@
 
 namespace paceline::sim {
 
-void run_as_script(Scenario& scenario, ScriptOptions script) {
+void run_as_script(TestScenario& scenario, ScriptOptions script) {
   core::ps::CoordinatorOptions& run = scenario.run;
   script.lr = static_cast<float>(run.lr);
   script.optimizer = std::exchange(run.optimizer, {});
@@ -26,7 +26,7 @@ void run_as_script(Scenario& scenario, ScriptOptions script) {
   run.evaluation.target_accuracy.reset();
 }
 
-Script::Script(const Scenario& scenario, std::uint32_t rank, core::GradientSource& source)
+Script::Script(const TestScenario& scenario, std::uint32_t rank, core::GradientSource& source)
     : options_(*scenario.script), trainer_(source, scenario.dataset_size), info_(trainer_.info()) {
   if (rank < options_.breaks_after.size()) breaks_after_ = options_.breaks_after[rank];
   info_.reads_ahead = options_.reads_ahead;

@@ -1,0 +1,55 @@
+#pragma once
+
+#include <optional>
+#include <string>
+#include <utility>
+
+#include "paceline/sim/driver.h"
+#include "tests/sim/host_faults.h"
+
+namespace paceline::sim {
+
+// Python's exit code after an exception, however its worker has ended.
+inline constexpr int kExceptionExitCode = 1;
+
+// Adds the faults of whole hosts and the HostChecker to the Driver of either engine.
+template <typename Engine>
+class CheckedHosts : public Engine {
+ protected:
+  // The scenario outlives this object. The other arguments go to the engine.
+  template <typename... Arguments>
+  explicit CheckedHosts(const TestScenario& scenario, Arguments&&... arguments)
+      : Engine(std::forward<Arguments>(arguments)...),
+        host_checker_(this->world_, scenario, this->topology_),
+        host_faults_(this->world_, scenario, this->topology_, this->hosts_, *this, host_checker_) {}
+
+  std::optional<Pid> spawn(Site site, const core::agent::Spawn& child) override {
+    const std::optional<Pid> pid = Engine::spawn(site, child);
+    if (pid) this->fail(host_checker_.see_start(*pid, child));
+    return pid;
+  }
+
+  void on_end(Pid pid, const ProcessEnd& end) override {
+    Engine::on_end(pid, end);
+    const bool is_abrupt = end.exit_code < 0 || end.exit_code == kExceptionExitCode;
+    host_checker_.see_end(pid, is_abrupt && end.why != kKilledByAgent, end.why);
+  }
+
+  void on_output(Pid pid, core::Output& output) override {
+    Engine::on_output(pid, output);
+    if (const auto* send = std::get_if<core::Send>(&output))
+      this->fail(host_checker_.see_send(pid, send->message));
+  }
+
+  void on_agent_step(Site site) override {
+    this->fail(host_checker_.see_map(site, this->hosts_.map(site)));
+    this->result_.is_forked = host_checker_.is_forked();
+  }
+
+  void on_agent_exit(Site site) override { host_faults_.see_exit(site); }
+
+  HostChecker host_checker_;
+  HostFaults host_faults_;
+};
+
+}  // namespace paceline::sim

@@ -1,0 +1,91 @@
+#include "tests/sim/host_faults.h"
+
+#include <algorithm>
+
+#include "paceline/base/text.h"
+
+namespace paceline::sim {
+
+void HostFaults::plan() {
+  for (const HostCut& cut : scenario_.host_cuts) {
+    world_.plan(cut.begin, [this, &cut] {
+      children_.note(cut.from, cat("is cut from ", key_of(cut.to), " until ",
+                                   fixed(to_seconds(cut.end), 3), " s"));
+    });
+  }
+  for (const HostFault& fault : scenario_.host_faults) {
+    world_.plan(world_.now() + fault.at, [this, &fault] { inject(fault); });
+  }
+}
+
+// Returns true if the run promises to survive the loss of that host, whichever map prevails. It
+// needs a majority, and a host in it that can lead and compute.
+bool HostFaults::can_lose(Site site) const {
+  const auto stays = [&](Site each) {
+    return each != site && hosts_.runs(each) && !going_.contains(each);
+  };
+  const auto survives = [&](const core::agent::ClusterMap& map, bool counts_newcomers) {
+    int balance = 0;
+    bool has_leader = false;
+    for (const core::agent::Host& host : map.hosts) {
+      const bool is_new = host.is_trusted && host.presence == core::agent::Presence::Active;
+      if (!host.votes && !(counts_newcomers && is_new)) continue;
+      const Site its = topology_.site_of_key(host.offer.key);
+      balance += stays(its) ? 1 : -1;
+      has_leader = has_leader || (host.votes && stays(its) && topology_.is_reachable(its));
+    }
+    // On the way from one voter to three, a map with two voters survives no loss.
+    const auto voters = std::ranges::count_if(map.hosts, &core::agent::Host::votes);
+    if (map.needs_majority && voters < 3 && map.hosts.size() >= 3) return false;
+    const bool is_pair = balance == 0 && map.hosts.size() == 2 && scenario_.sites() == 2;
+    return has_leader && (balance > 0 || (is_pair && (scenario_.agent.both_go_on || site != 0)));
+  };
+  for (Site each = 0; each < scenario_.sites(); ++each) {
+    if (!hosts_.runs(each)) continue;
+    for (const core::agent::ClusterMap* it :
+         {&hosts_.map(each), &hosts_.agent_at(each).latest_map()}) {
+      if (!survives(*it, false) || !survives(*it, true)) return false;
+    }
+  }
+  return true;
+}
+
+// A host that leaves hands over its vote. It cannot do that while a fault keeps the others away.
+void HostFaults::see_exit(Site site) {
+  const bool has_no_leader = !hosts_.agent_at(site).leader(world_.now());
+  for (Site other = 0; other < scenario_.sites() && going_.contains(site) && has_no_leader;
+       ++other) {
+    if (other != site && hosts_.runs(other) && !checker_.is_healthy(other) && !can_lose(site))
+      checker_.see_lost_majority();
+  }
+  checker_.see_loss(site);
+}
+
+void HostFaults::inject(const HostFault& fault) {
+  using enum HostFault::Kind;
+  const Site site = fault.site.value_or(hosts_.leader().value_or(0));
+  if (hosts_.end() || !hosts_.runs(site)) return;
+  const auto ignore = [](const core::agent::Reply&) {};
+  if (fault.kind == Save) return hosts_.ask({}, core::SaveNow{}, ignore);
+  if (fault.kind == Pause) {
+    children_.note(site, cat("is paused for ", fixed(to_seconds(fault.length), 3), " s"));
+    checker_.see_trouble(site, world_.now() + fault.length);
+    return hosts_.freeze(site, fault.length);
+  }
+  if (fault.kind == Leave && site == 0) return;  // That would stop the run.
+  if (!can_lose(site)) {
+    if (!fault.is_ruthless) return;
+    checker_.see_lost_majority();
+  }
+  children_.note(site, fault.kind == Leave    ? "is told to leave"
+                       : fault.kind == Remove ? "is to be removed"
+                                              : "is switched off");
+  going_.insert(site);
+  if (fault.kind == Leave) return hosts_.signal(site, ExitCode::Terminated, "SIGTERM");
+  checker_.see_trouble(site, Time::max());
+  if (fault.kind == Remove) return hosts_.ask({}, core::agent::Remove{key_of(site)}, ignore);
+  checker_.see_loss(site);
+  hosts_.switch_off(site);
+}
+
+}  // namespace paceline::sim

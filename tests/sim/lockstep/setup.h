@@ -1,0 +1,103 @@
+#pragma once
+
+#include <cstdint>
+#include <functional>
+#include <optional>
+#include <utility>
+#include <vector>
+
+#include "paceline/core/lockstep/coordinator/coordinator.h"
+#include "paceline/sim/simulate.h"
+#include "tests/sim/scenario.h"
+
+namespace paceline::sim::lockstep {
+
+// One worker computes wrong gradients.
+struct Garbage {
+  std::uint32_t worker = 0;
+  std::uint64_t from = 0;   // Steps of its process before the garbage begins.
+  std::uint64_t steps = 1;  // Number of steps with garbage.
+  float value = 1e9F;
+  bool is_after_exchange = false;
+};
+
+// One process of a worker hangs, in its first step at or after the given step.
+struct Hang {
+  std::uint32_t worker = 0;
+  std::uint64_t step = 0;
+  bool is_busy = false;       // Its loader spins.
+  bool gives_replica = true;  // Otherwise it holds Python's lock.
+};
+
+// All workers run this script.
+struct Program {
+  std::uint64_t units = 32;  // As in protocol::Enroll, like the next two fields.
+  std::uint64_t least = 1;
+  std::uint64_t grain = 1;
+  std::uint64_t steps = 100;      // The script's steps, unless it leaves its epochs early.
+  std::uint64_t epoch_steps = 0;  // With 0 the script has no loader.
+  bool names_last_step = true;    // Otherwise the run does not know when the script ends.
+  // Steps after which the script leaves each epoch. 0: never.
+  std::uint64_t breaks_after = 0;
+  bool breaks_in_step = false;    // It takes the next batch first.
+  std::uint32_t exchanges = 1;    // Backward passes in a step.
+  std::uint64_t skips_every = 0;  // Period of the steps without a backward pass.
+  bool skips_alone = false;       // Only one worker skips, instead of all.
+  // A worker whose script raises an error, and the earliest step in which it does.
+  std::optional<std::pair<std::uint32_t, std::uint64_t>> fails = {};
+  std::optional<Garbage> garbage = {};
+  std::uint64_t spike_every = 0;  // Period of the positions that add `spike` to the gradient.
+  float spike = 1;
+  std::optional<Hang> hang = {};
+  // Pause of one worker's loader before every seventh step. That is no hang.
+  Duration slow_load{};
+  bool is_slow_load_busy = false;
+  Duration validation{};                // Time that the main script takes after each epoch.
+  Duration copy{};                      // Time for a copy of the model.
+  Duration resize{};                    // Extra time of the first pass of each size.
+  std::size_t static_sizes = SIZE_MAX;  // Sizes after which new ones take no extra time.
+  bool counts = true;                   // The model counts how often it has seen each position.
+  std::uint64_t padding = 0;            // Further floats in the model.
+  // The script can be audited, and finds that parts must be multiples of this. 0: no audit.
+  std::uint64_t multiple = 0;
+  bool sets_seed = false;             // All workers begin with the same weights.
+  std::uint64_t validates_every = 0;  // Steps between two validations inside an epoch. 0: none.
+  std::uint64_t main_stops_at = 0;    // The main script ends after its validation at this step.
+  bool rehearses = false;             // As in protocol::Auditing.
+  bool is_noisy = false;              // As in protocol::Sketch.
+  std::optional<std::uint64_t> parts_differ_from = {};  // First step whose parts do not add up.
+
+  bool skips(std::uint64_t step, std::uint32_t worker, std::uint32_t workers) const {
+    if (skips_every == 0 || (step + 1) % skips_every != 0) return false;
+    return !skips_alone || step / skips_every % workers == worker;
+  }
+};
+
+// The script begins another phase before this epoch.
+struct SecondPhase {
+  std::uint64_t epoch = 1;
+  bool is_new_training = false;  // Otherwise it unfreezes a layer.
+};
+
+struct Setup {
+  // The run uses the seed, the speeds, the network, the hosts and the faults. Each worker has a
+  // speed, and each of its processes needs `start_at` to start. A Stop of the coordinator is Ctrl+C
+  // on the first host. With `restart_after`, somebody then resumes the run from its checkpoint.
+  TestScenario cluster;
+  core::lockstep::Options run;  // The first host has `run.workers` workers.
+  Program program;
+  std::vector<std::uint64_t> capacities;  // Without them, each worker can compute a whole batch.
+  std::optional<SecondPhase> second_phase = {};
+  Ratio collective_faults = {};                                // As in Collectives.
+  std::function<void(NodeId from, core::Send&)> corrupt = {};  // May change each message.
+};
+
+struct Outcome : SimResult {
+  std::optional<protocol::Position> saved;  // Position of the last checkpoint.
+  double seconds = 0;                 // from the begin of the first step to the last one's end
+  std::vector<std::uint64_t> steps;   // [workers] Steps that each script has made.
+  std::vector<std::uint64_t> shares;  // [workers] Division of the last step.
+  std::vector<std::pair<Site, Time>> steps_ended;  // Place and time of each trained step.
+};
+
+}  // namespace paceline::sim::lockstep

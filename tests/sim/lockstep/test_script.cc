@@ -1,0 +1,359 @@
+#include "tests/sim/lockstep/test_script.h"
+
+#include <algorithm>
+#include <cmath>
+#include <functional>
+#include <utility>
+
+#include "paceline/base/finite.h"
+#include "paceline/base/text.h"
+#include "paceline/protocol/validate.h"
+
+namespace paceline::sim::lockstep {
+namespace {
+
+using core::lockstep::Action;
+using core::lockstep::count_of;
+
+std::uint64_t capacity_of(const Setup& setup, WorkerId id) {
+  return setup.capacities.empty() ? setup.program.units
+                                  : setup.capacities[id.value % setup.capacities.size()];
+}
+
+protocol::Enroll enroll_of(const Setup& setup, WorkerId id, std::uint64_t process_id,
+                           const Learner& learner) {
+  const Program& program = setup.program;
+  return {.process_id = process_id,
+          .tensors = learner.tensors(),
+          .units = program.units,
+          .least = program.least,
+          .grain = program.grain,
+          .capacity = capacity_of(setup, id),
+          .epoch_steps = program.epoch_steps,
+          .last_step = program.names_last_step ? program.steps : 0,
+          .checked_batch = program.multiple > 0 ? program.units : 0,
+          .auditing = {program.multiple > 0, program.rehearses, !program.rehearses}};
+}
+
+}  // namespace
+
+TestScript::TestScript(const Setup& setup, WorkerId id, std::uint64_t process_id, StepClock& clock,
+                       Learner& learner, Listener& listener, BufferPool& pool)
+    : Script({.id = id,
+              .enroll = enroll_of(setup, id, process_id, learner),
+              .keeps_origin = !setup.cluster.hosts.empty(),
+              .exchanges = setup.program.exchanges,
+              .copy = setup.program.copy,
+              .fail = std::bind_front(&Listener::fail, &listener)},
+             clock, learner, pool),
+      setup_(setup),
+      program_(setup.program),
+      listener_(listener) {
+  if (program_.multiple > 1)
+    worker_.link().add_finding(
+        {protocol::Finding::Effect::Multiple, "parts", "", program_.multiple});
+}
+
+// Validation counts as idle, as if it ran on another machine.
+protocol::Activity TestScript::activity(Time now) const {
+  using Kind = protocol::Activity::Kind;
+  const bool is_loading = hangs() || state_ == &TestScript::load;
+  const bool is_idle = hangs()      ? !program_.hang->is_busy
+                       : is_loading ? !program_.is_slow_load_busy
+                                    : state_ == &TestScript::end_epoch;
+  const auto lasted = static_cast<std::uint64_t>((now - hung_since_.value_or(busy_since_)).count());
+  return {.kind = is_loading          ? Kind::Loading
+                  : now < busy_until_ ? Kind::Computing
+                                      : Kind::Waiting,
+          .nanoseconds = lasted,
+          .idle_nanoseconds = is_idle ? lasted : 0,
+          .longest_load_nanoseconds = static_cast<std::uint64_t>(longest_load_.count())};
+}
+
+void TestScript::rescue() {
+  if (state_ == &TestScript::rest && program_.hang->gives_replica) go(&TestScript::give_replica);
+}
+
+// ---- between two steps ----
+
+bool TestScript::is_past_break(std::uint64_t step) const {
+  return program_.breaks_after > 0 && step >= loop_.first + program_.breaks_after;
+}
+
+// A script with a loader runs a number of epochs. One without a loader counts its steps.
+bool TestScript::ask() {
+  const std::uint64_t epochs =
+      program_.epoch_steps == 0 ? 1 : (program_.steps - 1) / program_.epoch_steps + 1;
+  const bool counts_steps = program_.epoch_steps == 0 && !program_.names_last_step;
+  if (loop_.epoch >= epochs || (counts_steps && worker_.script().position.step >= program_.steps)) {
+    return go(&TestScript::finish);
+  }
+  if (setup_.second_phase && loop_.epoch >= setup_.second_phase->epoch &&
+      options_.enroll.phase.is_first())
+    begin_phase();
+  std::uint64_t until =
+      program_.epoch_steps > 0 ? loop_.first + program_.epoch_steps : protocol::kMaxSteps;
+  if (program_.names_last_step) until = std::min(until, program_.steps);
+  const std::uint64_t sync = sync_step();
+  const auto is_due = [&] { return sync > 0 && worker_.script().position.step >= sync; };
+  if (is_due()) return go(&TestScript::validate);
+  const Action action = worker_.loop().next(loop_.epoch, until, sync);
+  if (action == Action::Return && is_due()) return go(&TestScript::validate);
+  if (action == Action::Train) return take_turn();
+  if (action == Action::Audit) return go(&TestScript::end_audit, begin_readings());
+  if (action != Action::Return && action != Action::Behind) return serve(action);
+  listener_.note(cat(action == Action::Return ? "ends" : "passes", " epoch ", loop_.epoch));
+  if (action == Action::Return) {
+    listener_.returned(loop_.epoch, model_);
+    return after_validation(&TestScript::end_epoch);
+  }
+  const bool is_over = worker_.loop().run_epoch() == core::lockstep::kAfterTraining;
+  if (options_.id.value == 0 && !is_over) listener_.missed(cat("the end of epoch ", loop_.epoch));
+  return go(is_over ? &TestScript::finish : &TestScript::end_epoch, program_.copy);
+}
+
+std::uint64_t TestScript::sync_step() const {
+  const std::uint64_t period = program_.validates_every;
+  return period == 0 ? 0 : (std::max(validated_, loop_.first) / period + 1) * period;
+}
+
+bool TestScript::validate() {
+  const Action action = worker_.loop().flush();
+  if (action != Action::Return) return serve(action);
+  if (options_.id.value == 0 && worker_.script().position.step != sync_step())
+    listener_.missed(cat("step ", sync_step()));
+  return after_validation(&TestScript::ask);
+}
+
+bool TestScript::after_validation(State next) {
+  validated_ = worker_.script().position.step;
+  if (options_.id.value != 0) return go(next);
+  const bool stops = program_.main_stops_at > 0 && validated_ >= program_.main_stops_at;
+  return go(stops ? &TestScript::finish : next, program_.validation);
+}
+
+// The model stays the same, so that the Judge can follow it through both phases.
+void TestScript::begin_phase() {
+  const std::uint64_t step = worker_.script().position.step;
+  options_.enroll.phase = setup_.second_phase->is_new_training
+                              ? protocol::ScriptPhase{.training = 1, .first_step = step}
+                              : protocol::ScriptPhase{.growth = 1};
+  options_.enroll.phase.step = step;
+  options_.enroll.phase.epoch = loop_.epoch;
+  // Nobody can train the backlog when a script ends a training without notice.
+  if (setup_.second_phase->is_new_training && program_.breaks_after > 0)
+    skip(core::lockstep::gaps(worker_.script().position.trained, step * program_.units));
+  options_.enroll.process_id = ~options_.enroll.process_id;
+  listener_.note(cat("begins a phase at step ", step));
+  worker_.begin_phase(options_.enroll);
+}
+
+// A sketch depends on the audited weights, so an audit fails if its workers have different ones.
+// Returns the time of the readings.
+Duration TestScript::begin_readings() {
+  const core::lockstep::Turn& turn = worker_.script().turn;
+  const protocol::Audit& audit = turn.audit;
+  if (audit.number != 0 && audit.number != audited_.first) {
+    const double squares = program_.garbage ? 0 : sum_of_squares(model_.weights());
+    audited_ = {audit.number, static_cast<float>(1 + std::sqrt(squares))};
+  }
+  const bool differs = worker_.script().position.step >= program_.parts_differ_from.value_or(~0ULL);
+  Duration total{};
+  for (const auto& [index, range] : audit.tasks) {
+    const auto size = static_cast<float>(range.count);
+    const bool is_real = !turn.parts.empty() && !audit.is_controlled;
+    const Duration took =
+        is_real ? Duration{} : clock_.next(now_, size / static_cast<double>(program_.units));
+    total += took + (audit.number == 0 ? compile(range.count) : Duration{});
+    sketches_.push_back({.audit = audit.number,
+                         .task = index,
+                         .entries = {{size, {audited_.second / (differs ? size : 1)}}},
+                         .tolerance = 1e-4,
+                         .is_noisy = program_.is_noisy,
+                         .nanoseconds = static_cast<std::uint64_t>(took.count())});
+  }
+  return total;
+}
+
+void TestScript::send_sketches() {
+  for (const protocol::Sketch& sketch : std::exchange(sketches_, {})) worker_.link().send(sketch);
+}
+
+bool TestScript::end_audit() {
+  listener_.note("has audited apart");
+  send_sketches();
+  return go(&TestScript::ask);
+}
+
+bool TestScript::flush() {
+  const Action action = worker_.loop().flush();
+  if (action != Action::Return) return serve(action);
+  listener_.note(cat("leaves epoch ", loop_.epoch, " at step ", worker_.script().position.step));
+  return after_validation(&TestScript::end_epoch);
+}
+
+bool TestScript::finish() {
+  const Action action = worker_.loop().finish(!has_failed_);
+  if (!std::exchange(has_ended_, true)) listener_.ended(has_failed_);
+  return serve(action);
+}
+
+void TestScript::restore() {
+  Script::restore();
+  listener_.note(cat("restores step ", worker_.script().position.step, " of epoch ", loop_.epoch));
+  listener_.restored(std::exchange(had_, worker_.script().position), worker_.script().position);
+}
+
+// ---- in a step ----
+
+bool TestScript::take_turn() {
+  const core::lockstep::Turn& turn = worker_.script().turn;
+  if (!turn.is_extra && is_past_break(turn.step)) return go(&TestScript::flush);
+  // With whole batches a script that counts its steps may be given one after its last.
+  if (!turn.is_extra && turn.step >= program_.steps) return go(&TestScript::finish);
+  std::string parts;
+  for (const protocol::Range& part : turn.parts) {
+    parts += cat(" ", part.begin, "+", part.count);
+    if (program_.multiple > 0 && part.count % program_.multiple != 0)
+      check(cat("promise 4: the script forbids a part of ", part.count, " positions"));
+    if (turn.mode == protocol::Mode::Coded || part.count >= program_.least) continue;
+    check(cat("promise 4: a part has only ", part.count, " positions"));
+  }
+  listener_.note(cat(turn.is_replay ? "replays " : "", turn.is_extra ? "extra step " : "step ",
+                     turn.step, ":", parts));
+  if (turn.mode != protocol::Mode::Coded &&
+      count_of(turn.parts) > capacity_of(setup_, options_.id)) {
+    check(cat("promise 4: a step has ", count_of(turn.parts), " positions"));
+  }
+  began_ = now_;
+  ++steps_;
+  tallies_.clear();
+  reset_step();
+  const auto workers = static_cast<std::uint32_t>(setup_.cluster.speeds.size());
+  const std::optional<Hang>& hang = program_.hang;
+  // The run only names a loader that is busy with its first batch.
+  if (hang && hang->worker == options_.id.value && turn.step >= hang->step &&
+      (!hang->is_busy || longest_load_ > Duration{}) && listener_.may_hang()) {
+    hung_since_ = now_;
+    return go(&TestScript::rest);
+  }
+  if (!program_.skips(turn.step, options_.id.value, workers)) {
+    const bool is_slow = turn.step % 7 == 6 && turn.step / 7 % workers == options_.id.value;
+    return go(&TestScript::load, is_slow ? program_.slow_load : Duration{});
+  }
+  skip(turn.parts);
+  begin_readings();
+  return go(&TestScript::end_step, std::chrono::milliseconds(1));
+}
+
+void TestScript::skip(const core::lockstep::Ranges& parts) {
+  if (Judge* const judge = listener_.judge()) judge->skipped(parts);
+}
+
+bool TestScript::load() {
+  longest_load_ = std::max({longest_load_, busy_until_ - busy_since_, Duration{1}});
+  const Duration readings = begin_readings();
+  worker_.rounds().count_overhead(readings);
+  return go(&TestScript::begin_pass, readings);
+}
+
+bool TestScript::begin_pass() {
+  Script::begin_pass();
+  if (size_of_pass() > 0) half_ += compile(size_of_pass()) / 2;
+  return go(&TestScript::send_half, half_);
+}
+
+void TestScript::compute_gradient() {
+  Script::compute_gradient();
+  spoil(false);
+}
+
+Duration TestScript::compile(std::uint64_t size) {
+  const bool is_new = sizes_.insert(size).second;
+  return is_new && sizes_.size() <= program_.static_sizes ? program_.resize : Duration{};
+}
+
+bool TestScript::send_half() {
+  const auto weight = static_cast<double>(count_of(parts_of_pass()));
+  const core::lockstep::Turn& turn = worker_.script().turn;
+  sum_ = worker_.open_step().begin_collective() ? std::make_shared<std::vector<double>>() : nullptr;
+  if (sum_) {
+    start_collective(weight);
+  } else {
+    Script::send_half();
+  }
+  const auto& fails = program_.fails;
+  has_failed_ = fails && fails->first == options_.id.value && turn.step >= fails->second;
+  return go(has_failed_ ? &TestScript::finish : &TestScript::end_pass, half_);
+}
+
+bool TestScript::end_pass() {
+  if (!sum_ || !is_shared()) return Script::end_pass();
+  const auto weight = static_cast<double>(count_of(parts_of_pass()));
+  worker_.open_step().vote(vote());
+  worker_.open_step().offer(weight,
+                            weight > 0 ? std::sqrt(sum_of_squares(worker_.script().model())) : 0);
+  if (!sum_->empty()) worker_.open_step().gathered();
+  return next_pass();
+}
+
+void TestScript::start_collective(double weight) {
+  const protocol::Group group = worker_.script().group;
+  listener_.all_reduce(group, weight, [=, this, own = sum_](const std::vector<double>& sum) {
+    if (own != sum_ || !worker_.link().is_up()) return;
+    *sum_ = sum;
+    if (sum.empty()) {
+      worker_.link().out().send(kCoordinator, protocol::Group{.id = group.id, .problem = "fault"});
+    } else if (state_ == &TestScript::await_outcome) {
+      worker_.open_step().gathered();
+    }
+  });
+}
+
+// start_collective() must recognise this state, and pointers to virtual methods do not compare.
+bool TestScript::await_mean() { return go(&TestScript::await_outcome); }
+
+bool TestScript::await_outcome() {
+  const core::lockstep::Outcome outcome = worker_.loop().await_mean();
+  if (outcome == core::lockstep::Outcome::Wait) return false;
+  const auto sum = std::exchange(sum_, nullptr);
+  if (outcome == core::lockstep::Outcome::Resend) return go(&TestScript::end_pass);
+  is_void_ = outcome == core::lockstep::Outcome::Void || !rebuild_gradient();
+  if (is_void_) return go(&TestScript::end_exchange);
+  const protocol::Commit& commit = worker_.script().commit;
+  if (sum && sum->empty()) check("promise 2: an all-reduce is committed before its end");
+  for (std::size_t i = 0; sum && commit.weight > 0 && i < sum->size(); ++i)
+    worker_.script().model()[i] = static_cast<float>((*sum)[i] / commit.weight);
+  if (commit.tally.result.seeds != vote().seeds) check("promise 2: a tally lacks its votes");
+  tallies_.push_back(commit.tally);
+  update(commit.weight);
+  return go(&TestScript::end_exchange);
+}
+
+void TestScript::spoil(bool is_after_exchange) {
+  const std::optional<Garbage>& garbage = program_.garbage;
+  if (!garbage || garbage->worker != options_.id.value ||
+      garbage->is_after_exchange != is_after_exchange)
+    return;
+  if (steps_ > garbage->from && steps_ - garbage->from <= garbage->steps)
+    worker_.script().model()[1] = garbage->value;
+}
+
+void TestScript::update(double weight) {
+  spoil(true);
+  Script::update(weight);
+}
+
+bool TestScript::end_step() {
+  send_sketches();
+  Script::end_step();
+  const protocol::Position& position = worker_.script().position;
+  const bool has_trained = std::exchange(had_, position).trained != position.trained;
+  Judge* const judge = listener_.judge();
+  if (judge && !is_void_ && !tallies_.empty()) check(judge->check_tallies(tallies_, position));
+  listener_.stepped(options_.id, began_, position, has_trained);
+  const bool breaks = !program_.breaks_in_step && is_past_break(position.step);
+  return go(breaks ? &TestScript::flush : &TestScript::ask);
+}
+
+}  // namespace paceline::sim::lockstep

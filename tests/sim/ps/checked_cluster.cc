@@ -1,0 +1,298 @@
+#include <algorithm>
+#include <functional>
+
+#include "paceline/base/text.h"
+#include "paceline/sim/ps/cluster.h"
+#include "tests/sim/checked_hosts.h"
+#include "tests/sim/checked_run.h"
+#include "tests/sim/ps/audit.h"
+#include "tests/sim/ps/sources.h"
+
+namespace paceline::sim {
+namespace {
+
+constexpr std::uint64_t kMaxEvents = 20'000'000;
+
+// A Cluster that shows each event to an Audit. Its agents may start the workers, and those may be
+// scripts.
+class CheckedCluster final : CheckedHosts<Cluster> {
+ public:
+  // The workers use `scaled`, which wraps `source`. All arguments outlive the cluster.
+  CheckedCluster(TestScenario& scenario, const SimOptions& options, core::GradientSource& source,
+                 ScaledSource& scaled, SimResult& result)
+      : CheckedHosts(scenario, scenario, options, scaled, /*is_checked=*/true, result),
+        test_(scenario),
+        scaled_(scaled),
+        audit_(scenario, source, world_, processes_, topology_, host_checker_) {
+    host_checker_.on_generation = std::bind_front(&Audit::see_generation, &audit_);
+    expect_policy();
+  }
+
+  void run_checked() {
+    hosts_.begin();
+    host_faults_.plan();
+    plan_faults();
+    if (run_events()) {
+      if (!ended_) fail(kNoEnd);
+      test_.may_fail = test_.may_fail || host_checker_.may_end_early();
+      if (result_.failure.empty()) fail(audit_.check_end(coordinator(), result_));
+    }
+    sum_up_run();
+    result_.hash = audit_.final_hash();
+  }
+
+ private:
+  // The checker does not know a policy that the caller has brought.
+  void expect_policy() {
+    if (!options_.policy) audit_.expect_policy(make_policy()->spec());
+  }
+
+  void after_event() override {
+    if (!result_.failure.empty()) return;
+    if (result_.events > kMaxEvents) fail("promise 5: it runs, and does not end");
+    fail(audit_.check_progress(coordinator(), coordinator_pid_, ended_));
+  }
+
+  bool is_over() override {
+    return ended_ && std::ranges::none_of(processes_, &TestProcess::is_alive) &&
+           !hosts_.is_running();
+  }
+
+  // ---- processes
+
+  bool has_timetable() const override { return test_.hosts.empty() && !test_.script; }
+
+  Process& new_process() override {
+    processes_.emplace_back().progressed = world_.now();
+    return processes_.back();
+  }
+
+  Pid start_child(Site site, const core::agent::Spawn& spawn) override {
+    const bool had_coordinator = coordinator_ != nullptr;
+    const bool has_new_servers = spawn.generation != test_.run.history.generation;
+    const Pid pid = spawn.node.role == Role::Worker ? spawn_worker(site, spawn)
+                                                    : Cluster::start_child(site, spawn);
+    TestProcess& process = processes_[pid];
+    process.generation = spawn.generation;
+    process.is_main = spawn.is_main;
+    process.progressed = std::max(process.progressed, process.paused_until);
+    if (had_coordinator && pid == coordinator_pid_) {
+      expect_policy();
+      const auto& model = test_.run.history.resume;
+      fail(audit_.see_coordinator(has_new_servers,
+                                  {model, model ? hosts_.disk(site).checkpoint : nullptr}));
+    }
+    return pid;
+  }
+
+  Pid spawn_worker(Site site, const core::agent::Spawn& spawn) {
+    const Pid pid = start(new_process(), spawn.node, site);
+    const bool caches_model = spawn.local == 0;
+    start_worker(pid, caches_model);
+    if (caches_model) {
+      const core::ps::TrainerInfo& info = processes_[pid].thread.trainer->info();
+      processes_[pid].cached =
+          std::make_unique<core::ps::CachedModel>(info.tensors, info.dataset_size, info.inputs);
+    }
+    boot(pid);
+    return pid;
+  }
+
+  void on_end(Pid pid, const ProcessEnd& end) override {
+    CheckedHosts::on_end(pid, end);
+    audit_.see_end(pid);
+  }
+
+  void promote(Pid backup) override {
+    const auto pid = static_cast<Pid>(processes_.size());
+    Cluster::promote(backup);
+    TestProcess& server = processes_[pid];
+    server.generation = processes_[backup].generation;
+    const std::vector<core::agent::Shard>& shards = hosts_.map(topology_.site_of(pid)).shards;
+    if (server.node.index < shards.size()) server.takeovers = shards[server.node.index].takeovers;
+    fail(audit_.see_promotion(pid));
+  }
+
+  bool is_spared(NodeId node) const override {
+    return is_last_copy(node) || Cluster::is_spared(node);
+  }
+
+  bool is_last_copy(NodeId node) const {
+    if (test_.backups == 0 || !test_.hosts.empty()) return false;
+    const bool has_server = !topology_.processes_at(server_node(node.index)).empty();
+    if (node.role != Role::Server) return node.role == Role::Backup && !has_server;
+    const std::vector<core::agent::Shard>& shards = hosts_.map(0).shards;
+    const std::vector<Pid> backups = topology_.processes_at(backup_node(node.index));
+    return !has_server || node.index >= shards.size() || shards[node.index].synced == 0 ||
+           backups.empty() || !answers(backups.back());
+  }
+
+  // ---- inputs and outputs
+
+  void perform(Pid pid, const core::Input& input) override {
+    Cluster::perform(pid, input);
+    // The input may have brought the lease that a script waits for.
+    if (is_alive(pid) && processes_[pid].is_blocked && !script_blocks(pid)) unblock(pid);
+  }
+
+  void step_role(Pid pid, const core::Input& input) override {
+    TestProcess& process = processes_[pid];
+    const auto* received = std::get_if<core::Received>(&input);
+    if (process.cached && std::holds_alternative<core::SaveNow>(input)) save_cache(pid);
+    if (process.cached && received != nullptr) process.cached->note(*received);
+    if (const auto* main = std::get_if<core::MainChanged>(&input)) {
+      process.is_main = main->is_main;
+      if (process.is_main && process.script != nullptr && process.script->has_ended())
+        hosts_.say(pid, core::agent::ScriptEnded{});
+    }
+    audit_.see_input(pid, input);
+    if (options_.keep_log) log_input(pid, input);
+    Cluster::step_role(pid, input);
+    if (process.node.role == Role::Server) fail(audit_.see_step(pid));
+  }
+
+  void log_input(Pid pid, const core::Input& input) {
+    static constexpr const char* kNames[] = {"Started",       "Received",        "PeerUp",
+                                             "PeerDown",      "TimerFired",      "GradientComputed",
+                                             "Measured",      "ProcessDied",     "StopRequested",
+                                             "MoreComputed",  "Saved",           "TakeOver",
+                                             "SaveNow",       "MachinesChanged", "LeaseRenewed",
+                                             "BackupDropped", "MainChanged"};
+    static_assert(std::size(kNames) == std::variant_size_v<core::Input>);
+    if (const auto* received = std::get_if<core::Received>(&input)) {
+      log(pid, cat("<- ", to_string(received->from), " ", protocol::name_of(received->message)));
+    } else if (!std::holds_alternative<core::TimerFired>(input)) {
+      log(pid, kNames[input.index()]);
+    }
+  }
+
+  void on_output(Pid pid, core::Output& output) override {
+    TestProcess& process = processes_[pid];
+    if (const auto* send = std::get_if<core::Send>(&output)) {
+      fail(audit_.see_send(pid, *send));
+    } else if (const auto* compute = std::get_if<core::Compute>(&output)) {
+      fail(audit_.see_compute(pid, *compute, network_.lost() + network_.breaks() > 0));
+    } else if (const auto* record = std::get_if<core::Record>(&output)) {
+      if (is_decision(pid, *record)) see_decision(record->line);
+    } else if (const auto* save = std::get_if<core::Save>(&output)) {
+      see_checkpoint(save->checkpoint);
+    } else if (const auto* cancel = std::get_if<core::Cancel>(&output);
+               cancel && process.is_blocked) {
+      // A script that waits for its loader notices nothing.
+      process.thread.is_cancelled |= process.thread.job->step == cancel->step;
+      return;
+    }
+    CheckedHosts::on_output(pid, output);
+  }
+
+  void see_decision(const std::string& line) {
+    result_.decisions.push_back(line);
+    fail(audit_.see_decision(line));
+    log(coordinator_pid_, line);
+  }
+
+  void see_checkpoint(const core::Checkpoint& checkpoint) {
+    std::uint64_t settled = 0;
+    for (const protocol::Range& range : checkpoint.settled) settled += range.count;
+    if (settled != checkpoint.samples + checkpoint.samples_skipped) {
+      fail("promise 6: a checkpoint miscounts its samples");
+    }
+  }
+
+  core::GradientComputed compute_gradient(Pid pid) override {
+    TestProcess& process = processes_[pid];
+    if (const std::optional<BadWorker>& bad = test_.bad_worker) {
+      const Step made = batches_begun(process.node.index);
+      const bool is_bad = process.node == worker_node(bad->worker) && made > bad->from &&
+                          made - bad->from <= bad->steps;
+      scaled_.set_factor(is_bad ? bad->factor : 1);
+    }
+    core::GradientComputed computed = Cluster::compute_gradient(pid);
+    if (!computed.parts.empty()) process.made = computed;
+    return computed;
+  }
+
+  // ---- scripts
+
+  std::unique_ptr<core::ps::Trainer> make_trainer(Pid pid) override {
+    if (!test_.script) return Cluster::make_trainer(pid);
+    auto script = std::make_unique<Script>(test_, node_of(pid).index, scaled_);
+    processes_[pid].script = script.get();
+    return script;
+  }
+
+  void begin_compute(Pid pid) override {
+    if (!script_blocks(pid)) return unblock(pid);
+    TestProcess& process = processes_[pid];
+    process.is_blocked = true;
+    if (!test_.script->patience || process.script->has_ended()) return;
+    world_.plan(world_.now() + *test_.script->patience,
+                [this, pid, serial = process.thread.serial] {
+                  const TestProcess& later = processes_[pid];
+                  if (later.is_alive && later.is_blocked && later.thread.serial == serial)
+                    unblock(pid);
+                });
+  }
+
+  void unblock(Pid pid) {
+    processes_[pid].is_blocked = false;
+    Cluster::begin_compute(pid);
+  }
+
+  // A script never answers once it has ended.
+  bool script_blocks(Pid pid) {
+    const TestProcess& process = processes_[pid];
+    Script* const script = process.script;
+    const core::Compute& job = *process.thread.job;
+    if (script == nullptr) return false;
+    if (!script->has_ended() && script->ends_before(job.begin)) end_script(pid);
+    if (script->has_ended()) return true;
+    return !script->can_begin(job.begin,
+                              std::get<std::unique_ptr<core::ps::Worker>>(process.role)->samples());
+  }
+
+  // This follows Connection._end_script in the Python package. The worker and the agent learn of
+  // the script's end by different paths, so either may be first. The main script's worker stays
+  // until the run ends.
+  void end_script(Pid pid) {
+    processes_[pid].script->end();
+    log(pid, "its script has ended");
+    const Time soon = world_.now() + Duration{rng_.between(0, kDeathNoticed.count())};
+    if (processes_[pid].is_main) {
+      return world_.plan(soon, [this, pid] { hosts_.say(pid, core::agent::ScriptEnded{}); });
+    }
+    const core::StopRequested stop{ExitCode::Ok, "the script has ended"};
+    world_.plan(soon, [this, pid, stop] { deliver(pid, stop); });
+  }
+
+  void save_cache(Pid pid) {
+    if (auto checkpoint = processes_[pid].cached->checkpoint()) {
+      hosts_.disk(topology_.site_of(pid)).cached =
+          std::make_shared<const core::Checkpoint>(std::move(*checkpoint));
+    }
+    hosts_.say(pid, core::agent::CacheSaved{});
+  }
+
+  TestScenario& test_;  // The driver's scenario is its base.
+  ScaledSource& scaled_;
+  std::deque<TestProcess> processes_;
+  Audit audit_;
+};
+
+}  // namespace
+
+SimResult run(TestScenario scenario, const SimOptions& options) {
+  scenario.agent.is_script = scenario.script.has_value();
+  if (scenario.backups > 0) scenario.agent.backups = core::agent::Backups::On;
+  Quadratic quadratic(scenario.parameter_count);
+  LayeredQuadratic layered(scenario.tensors);
+  core::GradientSource& builtin =
+      scenario.tensors.empty() ? static_cast<core::GradientSource&>(quadratic) : layered;
+  core::GradientSource& source = options.source != nullptr ? *options.source : builtin;
+  ScaledSource scaled(source);
+  SimResult result;
+  CheckedCluster(scenario, options, source, scaled, result).run_checked();
+  return result;
+}
+
+}  // namespace paceline::sim

@@ -1,0 +1,87 @@
+#pragma once
+
+#include <algorithm>
+#include <cstdint>
+#include <optional>
+#include <vector>
+
+#include "paceline/sim/scenario.h"
+
+namespace paceline::sim {
+
+struct HostFault {
+  enum class Kind : std::uint8_t {
+    SwitchOff,  // No link is closed, so the others hear only silence.
+    Pause,      // The agent and all its processes freeze for `length`.
+    Leave,      // Its agent gets SIGTERM.
+    Remove,     // The owner expels it.
+    Save,       // The owner asks for a checkpoint.
+  };
+  Kind kind = Kind::SwitchOff;
+  std::optional<Site> site = {};  // Without it, the fault hits the host that leads then.
+  Time at{};
+  Duration length{};
+  bool is_ruthless = false;  // Otherwise it does not happen if it takes the majority for good.
+};
+
+// A worker's gradients are multiplied by `factor`, which may be NaN. Steps count as in Fault.
+struct BadWorker {
+  WorkerId worker;
+  Step from = 0;
+  Step steps = 1;
+  float factor = 1e12F;
+};
+
+// The workers are scripts (ps/script.h) that behave like this.
+struct ScriptOptions {
+  std::uint64_t reads_ahead = 0;  // Batches that the loader reads before they are trained.
+  // Longest wait of a script with a `for` loop for its loader. One that calls next() waits for
+  // ever.
+  std::optional<Duration> patience = {};
+  std::uint64_t epochs = 1;
+  std::uint64_t max_steps = 0;  // Steps of all scripts together. 0 sets no limit.
+  // Own batches after which each worker's script leaves its loop, without telling anybody before.
+  std::vector<std::optional<std::uint64_t>> breaks_after = {};
+  optim::OptimizerConfig optimizer = {};
+  float lr = 0.1F;
+  std::uint64_t positions = 1;  // Of a batch, as in core::BatchSplit. An epoch has a multiple.
+
+  // Returns the first position that no script trains.
+  std::uint64_t end(std::uint64_t epoch_size) const {
+    return max_steps > 0 ? std::min(max_steps * positions, epochs * epoch_size)
+                         : epochs * epoch_size;
+  }
+};
+
+// A scenario with the parts that only a checked run (checked_run.h) carries out.
+struct TestScenario : Scenario {
+  std::uint32_t backups = 0;  // For each server. A Fault then spares the last copy of a shard.
+  std::vector<TensorShape> tensors;     // Without tensors, the model is one vector.
+  std::optional<ScriptOptions> script;  // Set by run_as_script().
+  std::vector<HostFault> host_faults;
+  std::optional<BadWorker> bad_worker;
+  // If true, the faults may be too severe for any run to survive. If false, a run that exits with a
+  // code other than 0 breaks promise 5.
+  bool may_fail = false;
+
+  // After this time no new fault hits a host, and none joins.
+  Time hosts_calm_from() const {
+    Time calm{};
+    for (const HostSpec& host : hosts) calm = std::max(calm, host.joins);
+    for (const HostCut& cut : host_cuts) calm = std::max(calm, cut.end);
+    for (const HostFault& fault : host_faults) calm = std::max(calm, fault.at + fault.length);
+    return calm;
+  }
+
+  // A calm run has the same workers from beginning to end. Under bsp its result depends on the seed
+  // alone (promise 4).
+  bool is_calm() const {
+    const auto matters = [](const Cut& cut) {
+      return cut.from != kEvaluator && cut.to.role != Role::Backup;
+    };
+    return !script && !bad_worker && faults.empty() && start_at.empty() && hosts.empty() &&
+           std::ranges::none_of(cuts, matters);
+  }
+};
+
+}  // namespace paceline::sim
