@@ -24,7 +24,7 @@ Driver::Driver(Scenario& scenario, const core::agent::Options& agents, const Sim
       result_(result),
       rng_(Rng(scenario.seed).stream("cluster")),
       topology_(world_, scenario_),
-      network_(world_, *this, topology_, scenario_, is_checked),
+      network_(world_, *this, topology_, scenario_),
       hosts_(world_, scenario_, agents, topology_, network_, *this) {}
 
 bool Driver::run_events() {

@@ -420,7 +420,6 @@ class Listener final : public Endpoints {
   bool answers(Pid) const override { return true; }
   void deliver(Pid, core::Input) override {}
   void receive(Pid, core::Input&) override { ++came; }
-  void fail(const std::string& what) override { ADD_FAILURE() << what; }
   std::uint64_t came = 0;
 };
 
@@ -430,7 +429,7 @@ TEST(Network, EachMessageHasAFateOfItsOwn) {
   World world;
   Listener listener;
   Topology topology(world, scenario);
-  Network network(world, listener, topology, scenario, false);
+  Network network(world, listener, topology, scenario);
   network.process_started(0, kCoordinator, 0);
   network.process_started(1, worker_node({0}), 0);
   network.connect(1, kCoordinator);

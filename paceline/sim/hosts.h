@@ -36,6 +36,7 @@ class Children : public Endpoints {
   virtual std::optional<Pid> spawn(Site site, const core::agent::Spawn& spawn) = 0;
   virtual void kill(Pid pid, const std::string& why) = 0;  // Calls Hosts::ended().
   virtual void pause(Pid pid, Duration length) = 0;
+  virtual void fail(const std::string& what) = 0;
   virtual void note(Site site, const std::string& text) = 0;
   // Workers come and go as Scenario::start_at and the faults say, as if a job scheduler ran them.
   // The laboratory and many tests need such exact times, which no agent keeps.

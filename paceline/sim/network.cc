@@ -5,7 +5,6 @@
 #include <set>
 #include <utility>
 
-#include "paceline/base/text.h"
 #include "paceline/protocol/codec.h"
 
 namespace paceline::sim {
@@ -29,13 +28,11 @@ std::size_t head_bytes(const protocol::Message& message) {
 
 }  // namespace
 
-Network::Network(World& world, Endpoints& endpoints, Topology& topology, const Scenario& scenario,
-                 bool encodes)
+Network::Network(World& world, Endpoints& endpoints, Topology& topology, const Scenario& scenario)
     : world_(world),
       endpoints_(endpoints),
       topology_(topology),
       scenario_(scenario),
-      encodes_(encodes),
       is_plain_(scenario.network.loss.of == 0 && scenario.network.duplication.of == 0 &&
                 scenario.network.reordering.of == 0 && scenario.network.jitter == Duration{} &&
                 scenario.losses.empty() && scenario.cuts.empty() && scenario.host_cuts.empty()),
@@ -288,14 +285,6 @@ void Network::send(Pid pid, core::Send& send) {
   const LinkPointer link = link_of(pid, send.to);
   if (!link) return;  // The message is lost, as in net/.
   const int way = link->ways[0].from == pid ? 0 : 1;
-  if (encodes_) {
-    const std::string head = protocol::encode(send.message);
-    auto message = protocol::decode(protocol::type_of(send.message),
-                                    std::as_bytes(std::span(head.data(), head.size())));
-    if (!message)
-      return endpoints_.fail(cat("a message does not decode: ", to_string(message.error())));
-    send.message = std::move(*message);
-  }
   const NodeId from = topology_.node_of(pid);
   if (!is_plain_ && !link->is_sure) {
     if (is_lost(send.message)) {

@@ -26,16 +26,14 @@ class Endpoints {
   virtual bool answers(Pid pid) const = 0;  // It is alive and not paused.
   virtual void deliver(Pid pid, core::Input input) = 0;
   virtual void receive(Pid pid, core::Input& received) = 0;  // Delivers what a link has carried.
-  virtual void fail(const std::string& what) = 0;
 };
 
 // The Network gives links as net/ does (core/io.h). A link keeps its order. It breaks when it has
 // carried nothing for core::kLinkTimeout, and the side that gave Connect then makes it again.
 class Network {
  public:
-  // The arguments outlive the network. With `encodes`, every message is encoded and decoded.
-  Network(World& world, Endpoints& endpoints, Topology& topology, const Scenario& scenario,
-          bool encodes);
+  // The arguments outlive the network.
+  Network(World& world, Endpoints& endpoints, Topology& topology, const Scenario& scenario);
 
   void process_started(Pid pid, NodeId node, Site site);  // Pids count from 0.
   void connect(Pid pid, NodeId node);
@@ -127,7 +125,6 @@ class Network {
   Endpoints& endpoints_;
   Topology& topology_;
   const Scenario& scenario_;
-  bool encodes_;
   bool is_plain_;  // No message is lost, repeated, late or cut off.
   Rng rng_;
   Rng shares_;                        // For the weights of transfers.

@@ -4,6 +4,8 @@
 #include <string>
 #include <utility>
 
+#include "paceline/base/text.h"
+#include "paceline/protocol/codec.h"
 #include "paceline/sim/driver.h"
 #include "tests/sim/host_faults.h"
 
@@ -12,7 +14,8 @@ namespace paceline::sim {
 // Python's exit code after an exception, however its worker has ended.
 inline constexpr int kExceptionExitCode = 1;
 
-// Adds the faults of whole hosts and the HostChecker to the Driver of either engine.
+// Adds the faults of whole hosts and the HostChecker to the Driver of either engine. Each message
+// passes the codec, as on a real link.
 template <typename Engine>
 class CheckedHosts : public Engine {
  protected:
@@ -37,8 +40,18 @@ class CheckedHosts : public Engine {
 
   void on_output(Pid pid, core::Output& output) override {
     Engine::on_output(pid, output);
-    if (const auto* send = std::get_if<core::Send>(&output))
-      this->fail(host_checker_.see_send(pid, send->message));
+    auto* const send = std::get_if<core::Send>(&output);
+    if (send == nullptr) return;
+    this->fail(host_checker_.see_send(pid, send->message));
+    encode_and_decode(*send);
+  }
+
+  void encode_and_decode(core::Send& send) {
+    const std::string head = protocol::encode(send.message);
+    auto message = protocol::decode(protocol::type_of(send.message),
+                                    std::as_bytes(std::span(head.data(), head.size())));
+    if (!message) return this->fail(cat("a message does not decode: ", to_string(message.error())));
+    send.message = std::move(*message);
   }
 
   void on_agent_step(Site site) override {
