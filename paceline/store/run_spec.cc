@@ -188,33 +188,23 @@ std::string advice(const Limits& limits, const T& value) {
              std::isfinite(max) ? cat(" and at most ", round_number(max)) : "");
 }
 
-// These functions parse the names of enum values.
-Result<SplitBatches> parse_split_batches(std::string_view name) {
-  for (const SplitBatches each : {SplitBatches::Auto, SplitBatches::On, SplitBatches::Off}) {
-    if (name == to_string(each)) return each;
+template <typename T>
+Result<T> parse_one_of(const Key& key, std::string_view word, std::initializer_list<T> values) {
+  std::vector<std::string> names;
+  for (const T value : values) {
+    if (word == names.emplace_back(to_string(value))) return value;
   }
-  return wrong(cat("sync.split_batches = \"", name, "\" is unknown"), "use auto, on or off");
-}
-Result<core::Transport> parse_transport(std::string_view name) {
-  using enum core::Transport;
-  for (const core::Transport each : {Auto, Collective, Tls}) {
-    if (name == to_string(each)) return each;
-  }
-  return wrong(cat("sync.exchange = \"", name, "\" is unknown"), "use auto, collective or tls");
+  return wrong(cat(key.name, " = \"", word, "\" is unknown"),
+               cat("use ", join(std::span(names).first(names.size() - 1)), " or ", names.back()));
 }
 template <typename T>
-Result<T> parse_either(std::string_view name, T one, T other) {
-  if (name == to_string(one)) return one;
-  if (name == to_string(other)) return other;
-  return wrong(cat("\"", name, "\" is unknown"),
-               cat("use ", to_string(one), " or ", to_string(other)));
-}
-template <typename T>
-Result<T> parse_word(std::string_view word) {
-  if constexpr (std::same_as<T, Trust>) return parse_either(word, Trust::All, Trust::Owner);
-  if constexpr (std::same_as<T, TwoHosts>) return parse_either(word, T::Both, T::First);
-  if constexpr (std::same_as<T, SplitBatches>) return parse_split_batches(word);
-  if constexpr (std::same_as<T, core::Transport>) return parse_transport(word);
+Result<T> parse_word([[maybe_unused]] const Key& key, std::string_view word) {
+  if constexpr (std::same_as<T, Trust>) return parse_one_of(key, word, {T::All, T::Owner});
+  if constexpr (std::same_as<T, TwoHosts>) return parse_one_of(key, word, {T::Both, T::First});
+  if constexpr (std::same_as<T, SplitBatches>)
+    return parse_one_of(key, word, {T::Auto, T::On, T::Off});
+  if constexpr (std::same_as<T, core::Transport>)
+    return parse_one_of(key, word, {T::Auto, T::Collective, T::Tls});
   if constexpr (std::same_as<T, Compression>) return compression::parse_compression(word);
   if constexpr (std::same_as<T, optim::LrScale>) return optim::parse_lr_scale(word);
   if constexpr (std::same_as<T, optim::MomentumScale>) return optim::parse_momentum_scale(word);
@@ -228,7 +218,7 @@ Status set(const Key& key, T& member, const toml::node& node) {
   if constexpr (std::is_enum_v<Type>) {
     std::string word;
     if (!read(node, word)) return wrong(cat(key.name, " is ", type_of_node(node)), "give text");
-    const auto value = parse_word<Type>(word);
+    const auto value = parse_word<Type>(key, word);
     if (!value) return wrong(value.error().what, value.error().fix);
     member = *value;
   } else {
