@@ -4,6 +4,7 @@
 #include <fstream>
 #include <iterator>
 
+#include "paceline/algo/sync/bsp.h"
 #include "paceline/sim/quadratic.h"
 #include "tests/sim/draw.h"
 #include "tests/sim/testing.h"
@@ -56,6 +57,25 @@ TEST(Script, BspMakesOneUpdateOfEachBatchWhoeverLeavesOrSendsGarbage) {
   EXPECT_EQ(result.stats.version, 10U);
   EXPECT_EQ(result.stats.alerts.size(), 1U);
   EXPECT_TRUE(result.stats.pushes.differences.empty());
+}
+
+class RenamedBSP final : public sync::SyncPolicy {
+ public:
+  std::string spec() const override { return "renamed"; }
+  sync::Decision step(const sync::Event& event) override { return bsp_.step(event); }
+  bool reserves_slots() const override { return true; }
+  bool applies_whole_supersteps() const override { return true; }
+
+ private:
+  sync::BSP bsp_;
+};
+
+TEST(Script, AnyPolicyThatAppliesWholeSuperstepsMakesTheStepsOfOneMachine) {
+  const TestScenario scenario = scripts("bsp", {.positions = 5});
+  const SimResult own = run(scenario, {.policy = [] { return std::make_unique<RenamedBSP>(); }});
+  EXPECT_EQ(own.failure, "");
+  EXPECT_EQ(own.parameters, run_well(scenario).parameters);
+  EXPECT_TRUE(own.stats.pushes.differences.empty());
 }
 
 TEST(Script, AStragglerGetsNoPartForWhichTheOthersWouldWaitAtTheEnd) {

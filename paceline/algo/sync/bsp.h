@@ -35,6 +35,7 @@ namespace paceline::sync {
 class BSP final : public PolicyBase {
  public:
   std::string spec() const override { return "bsp"; }
+  bool applies_whole_supersteps() const override { return true; }
   bool reserves_slots() const override { return true; }
 
  private:

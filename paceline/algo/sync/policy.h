@@ -89,6 +89,9 @@ class SyncPolicy {
   virtual bool reserves_slots() const { return false; }
   // Does it drop a push that was computed before the last update?
   virtual bool drops_late_pushes() const { return false; }
+  // Is each update the mean over all samples of its superstep? Then a superstep can be one batch of
+  // a script, and the run makes the steps of one machine.
+  virtual bool applies_whole_supersteps() const { return false; }
 };
 
 }  // namespace paceline::sync

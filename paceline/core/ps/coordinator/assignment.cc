@@ -259,7 +259,8 @@ std::unique_ptr<Assignment> make_assignment(const CoordinatorOptions& options,
   }
   if (!split.is_split())
     return std::make_unique<WholeBatches>(options.batch_size, roster, slots, ledger);
-  if (strategy.policy().spec() == "bsp") return std::make_unique<OneBatchAtATime>(roster, ledger);
+  if (strategy.policy().applies_whole_supersteps())
+    return std::make_unique<OneBatchAtATime>(roster, ledger);
   return std::make_unique<PartsOnDemand>(roster, stats, ledger);
 }
 

@@ -10,6 +10,7 @@ Strategy::Strategy(const CoordinatorOptions& options, std::unique_ptr<sync::Sync
     : options_(options), policy_(std::move(policy)) {
   PACELINE_CHECK(policy_ != nullptr, "a coordinator has a policy");
   if (!options.code.empty()) {
+    // The code replaces the policy with its own BSP, so any other rule would be lost.
     PACELINE_CHECK(policy_->spec() == "bsp", "a gradient code goes with bsp");
     regroup({options, Machines(options.machines, options.workers).present_workers()});
   }

@@ -147,7 +147,7 @@ void Training::compare_with_one_machine(const protocol::Update& update) {
     metrics_.differs({"whole_batches",
                       "each worker trains whole batches, so the run makes fewer steps than one "
                       "machine. More epochs or a higher learning rate may make up for that"});
-  } else if (update.share < 1 && strategy_.policy().spec() != "bsp") {
+  } else if (update.share < 1 && !strategy_.policy().applies_whole_supersteps()) {
     add_reason(metrics_.stats().pushes.differences,
                {"policy", "the policy has applied parts of a batch one by one"});
   }

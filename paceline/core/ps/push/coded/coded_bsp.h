@@ -32,6 +32,7 @@ class CodedBSP final : public sync::PolicyBase {
   explicit CodedBSP(std::shared_ptr<const coding::GradientCode> code, protocol::Coding coding = {})
       : code_(std::move(code)), coding_(std::move(coding)) {}
   std::string spec() const override { return "bsp"; }
+  bool applies_whole_supersteps() const override { return true; }
 
  private:
   sync::Decision joined(WorkerId worker, Time now) override;
