@@ -26,8 +26,8 @@ Json listed(const store::RunFolder& run) {
   Json out;
   out["run"] = run.name();
   out["path"] = run.path.string();
-  for (const char* name : {"exit", "policy", "model", "seed", "workers", "seconds", "batches",
-                           "samples", "test_accuracy", "seconds_to_target"}) {
+  for (const char* name : {"exit", "mode", "policy", "model", "seed", "workers", "seconds",
+                           "batches", "samples", "test_accuracy", "seconds_to_target"}) {
     out[name] = report::field(known, name);
   }
   if (summary) return out;
@@ -51,6 +51,7 @@ std::string runs_text(const std::vector<Json>& runs) {
                {"policy"},
                {"model"},
                {"workers", Table::Align::Right},
+               {"steps", Table::Align::Right},
                {"batches", Table::Align::Right},
                {"samples", Table::Align::Right},
                {"seconds", Table::Align::Right},
@@ -59,10 +60,14 @@ std::string runs_text(const std::vector<Json>& runs) {
   for (const Json& run : runs) {
     const std::string exit = report::text(run, "exit");
     const std::string policy = report::text(run, "policy");
+    // In lockstep, the field `batches` counts steps.
+    const bool counts_steps = !report::field(run, "mode").is_null();
+    const std::string count = cell(run, "batches", 0);
     table.add({report::text(run, "run"), exit.empty() ? "no summary" : exit,
                policy.empty() ? "-" : policy, report::text(run, "model"), cell(run, "workers", 0),
-               cell(run, "batches", 0), cell(run, "samples", 0), cell(run, "seconds", 1),
-               cell(run, "seconds_to_target", 1), cell(run, "test_accuracy", 4)});
+               counts_steps ? count : "-", counts_steps ? "-" : count, cell(run, "samples", 0),
+               cell(run, "seconds", 1), cell(run, "seconds_to_target", 1),
+               cell(run, "test_accuracy", 4)});
   }
   return table.text();
 }

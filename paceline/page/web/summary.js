@@ -103,7 +103,8 @@ function measureOf(runs) {
   }
   for (const unit of ["samples", "batches"]) {
     const value = (run) => meanRate(run.summary, unit);
-    if (runs.every((run) => isNumber(value(run)))) return { value, text: rate, note: `${unit} per second`, sign: 1 };
+    const word = unit === "batches" && runs.every(of("mode")) ? "steps" : unit;
+    if (runs.every((run) => isNumber(value(run)))) return { value, text: rate, note: `${word} per second`, sign: 1 };
   }
   return { value: (run) => run.seconds, text: durationText, note: "training time", sign: 0 };
 }
