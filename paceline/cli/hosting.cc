@@ -250,6 +250,8 @@ void say_result_of_script(const store::RunSpec& config, const HostResult& result
   if (result.setup_seconds) {
     if (lacks_shared_metrics(result))
       notify("a training loss that the script prints covers one worker. paceline.log() covers all");
+    if (result.saved.is_complete && !result.saved.model.empty())
+      notify("if your script saves its own model, use that one. Otherwise use the model below");
     const std::string model = where_the_model_is(result, "");
     for (const std::string& line : report::outcome_lines(config, result.stats, model)) notify(line);
   } else if (has_ended_well && !config.run.resume.empty() && !result.saved.model.empty()) {
