@@ -33,7 +33,8 @@ import json, os, pathlib, sys, torch, paceline
 
 shared, name = pathlib.Path(sys.argv[1]), sys.argv[2]
 text = pathlib.Path(name).read_text()
-pathlib.Path("download").touch()
+if not os.path.exists("download"):  # A long cut restarts the script, and a file that it writes again counts as a result.
+    pathlib.Path("download").touch()
 model = torch.nn.Linear(4, 1)
 optimizer = torch.optim.SGD(model.parameters(), lr=0.001)
 model, optimizer, loader = paceline.prepare(model, optimizer, torch.utils.data.DataLoader(torch.ones(80, 4), batch_size=8))
@@ -43,7 +44,9 @@ for epoch in paceline.epochs(100_000):
         model(batch).square().mean().backward()
         optimizer.step()
     (shared / f"trains-{paceline.rank()}").touch()
-    if paceline.is_main() and (shared / "enough").exists():
+    if not paceline.is_main():
+        (shared / "follows").touch()
+    elif (shared / "enough").exists():
         break
 pathlib.Path("result").write_text(json.dumps([name, text, os.environ["SECRET"]]))
 """
@@ -102,7 +105,7 @@ def start(project, hosts, name, *options):
 
 def test_a_host_survives_a_cut_and_the_first_machine_and_fetch_brings_its_results(project, tmp_path):
     first, said = start(project, "box,stranger", ODD, "--min-machines", "2", "--split-batches", "on", "--local-steps", "1")
-    trains = tmp_path / "trains-1"
+    trains = tmp_path / "follows"  # After a long cut, the host first trains a fork, which the first machine may overrule.
     wait_for("steps on the host", trains.exists)
     wait_for("the check of the host key", lambda: "stranger does not train: Host key verification failed" in said())
     token = (project / "runs/latest/join-token").read_text().split()[0].partition("/")[2]
