@@ -90,8 +90,7 @@ std::vector<protocol::Finding> Audits::take_stray_update() {
 }
 
 std::vector<protocol::Finding> Audits::follow(Ruling ruling) {
-  using enum protocol::Verdict;
-  if (!ruling.doubt.empty() || ruling.verdict > Undecided) stats_.doubt = ruling.doubt;
+  run_.metrics.count_audit(ruling.verdict, ruling.doubt);
   if (ruling.next == Ruling::Next::Extend) {
     attempt_->extend();
     return {};
@@ -104,9 +103,6 @@ std::vector<protocol::Finding> Audits::follow(Ruling ruling) {
   protocol::PartRule rule = run_.progress.rule();
   rule.verdict = std::max(rule.verdict, ruling.verdict);
   run_.progress.set_rule(rule);
-  if (ruling.verdict > Undecided) stats_.shared.reset();
-  if (ruling.verdict == Mean || ruling.verdict == Sum) ++stats_.passed;
-  if (ruling.verdict == Close || ruling.verdict >= Differs) ++stats_.failed;
   return std::move(ruling.findings);
 }
 
@@ -218,8 +214,8 @@ std::optional<WholeStep> Audits::next_round(std::uint64_t step, bool is_at_barri
   if (!shares_steps(plan)) return std::nullopt;
   schedule_.start_at(step);
   const std::optional<WorkerId> trainer = fastest(plan);
-  if (!job_.script.auditing.is_possible) stats_.doubt = judge_.give_up(kOutOfSight).doubt;
-  if (!trainer && can_compare() && is_required_) stats_.doubt = judge_.give_up(kTooLarge).doubt;
+  if (!job_.script.auditing.is_possible) run_.metrics.set_doubt(judge_.give_up(kOutOfSight).doubt);
+  if (!trainer && can_compare() && is_required_) run_.metrics.set_doubt(judge_.give_up(kTooLarge).doubt);
   if (!trainer || plan.mode == protocol::Mode::Coded) return std::nullopt;
   if (merges(plan.mode) || !can_compare()) {
     // Such a step only serves the stopwatch, and a short run would feel more than one.
@@ -245,7 +241,7 @@ void Audits::note_shared(std::uint64_t begin, std::uint64_t end) {
   if (!shares_steps(job_.plan) || end <= begin) return;
   has_shared_ = true;
   if (stats_.shared) begin = std::min(begin, stats_.shared->begin);
-  stats_.shared = {begin, end - begin};
+  run_.metrics.set_shared({begin, end - begin});
 }
 
 // ---- apart ----

@@ -81,7 +81,7 @@ class Audits {
 
   RunState& run_;
   const Job& job_;
-  AuditStats& stats_ = run_.stats.split->audits;
+  const AuditStats& stats_ = run_.stats.split->audits;
   AuditSchedule schedule_{job_.script.last_step};
   AuditJudge judge_;
   std::optional<AuditAttempt> attempt_;

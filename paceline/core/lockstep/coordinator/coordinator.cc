@@ -66,7 +66,7 @@ Outputs Coordinator::step(Time now, const Input& input) {
   if (!is_finished_) std::visit([this](const auto& what) { on(what); }, input);
   // After a freeze the run first reads what has waited.
   if (!is_finished_ && !std::holds_alternative<LeaseRenewed>(input)) advance();
-  run_.stats.now = stepped_ = now;
+  run_.metrics.set_time(stepped_ = now);
   // A Commit wakes a script, which may take this process's core. So its next round goes first.
   // An Abandon must not overtake a Commit.
   if (!is_finished_ && std::ranges::none_of(outputs, sends<protocol::Abandon>)) {
@@ -157,7 +157,8 @@ void Coordinator::follow_phases() {
     });
     for (const WorkerId member : run_.roster.present()) run_.remove(member, std::nullopt);
     run_.step_times.clear();
-    run_.findings.begin_phase(assess(run_.stats));
+    run_.metrics.end_phase();
+    run_.findings.begin_phase();
     run_.progress.begin_phase(phases_.current().step, arrived.at(*first).script.units);
     run_.out.log(Level::Info, cat("the script begins a new phase at step ", run_.progress.step()));
     script_.reset();
@@ -188,7 +189,7 @@ void Coordinator::enroll(WorkerId worker, const protocol::Enroll& script) {
                  cat("refused ", to_string(node), ": ", why));
     return run_.out.send(node, protocol::Expelled{0, why});
   }
-  note_profile(run_.stats, run_.out, worker, script.profile, script_->profile);
+  note_profile(run_.metrics.for_alerts(), run_.out, worker, script.profile, script_->profile);
   run_.enroll(worker, script);
   if (decisions_) run_.out.send(node, protocol::Decisions{}, decisions_);
 }

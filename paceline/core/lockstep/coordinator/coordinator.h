@@ -56,7 +56,7 @@ class Coordinator {
   RunState run_;
   Startup startup_{run_};
   Phases phases_{run_};
-  HangDetector hangs_{run_.options.timeouts.hang, run_.out, run_.stats};
+  HangDetector hangs_{run_.options.timeouts.hang, run_.out, run_.metrics.for_alerts()};
   std::optional<protocol::Enroll> script_;  // As described by the first worker of this host.
   std::optional<Training> training_;        // Null until `script_` is known. One for each phase.
   std::optional<Shutdown> shutdown_;

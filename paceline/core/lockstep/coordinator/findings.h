@@ -6,7 +6,7 @@
 #include <utility>
 
 #include "paceline/core/lockstep/verdict.h"
-#include "paceline/core/outbox.h"
+#include "paceline/core/lockstep/coordinator/metrics.h"
 
 namespace paceline::core::lockstep {
 
@@ -15,7 +15,7 @@ namespace paceline::core::lockstep {
 // Some findings also limit the run: it must wait for stragglers, or must not merge.
 class Findings {
  public:
-  Findings(Outbox& out, SplitStats& stats) : out_(out), stats_(stats) {}
+  Findings(Outbox& out, Metrics& metrics) : out_(out), metrics_(metrics) {}
 
   void take(const protocol::Finding& finding);
   void take_if_any(const std::optional<protocol::Finding>& finding) {
@@ -29,12 +29,11 @@ class Findings {
   void note_lost_change();
   bool has_merged() const { return has_merged_; }
   void judge(const protocol::Position& position);  // The run has this replica now.
-  void add(Difference difference);
-  void begin_phase(const Assessment& so_far);
+  void begin_phase();
 
  private:
   Outbox& out_;
-  SplitStats& stats_;
+  Metrics& metrics_;
   std::set<std::pair<protocol::Finding::Effect, std::string>> seen_;
   std::optional<std::string> waits_;  // Why the run waits. Empty once the user knows.
   std::optional<protocol::Finding> harm_of_merges_;

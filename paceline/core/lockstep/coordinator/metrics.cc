@@ -7,16 +7,70 @@
 #include "paceline/base/text.h"
 #include "paceline/core/failures.h"
 #include "paceline/core/lockstep/replica.h"
+#include "paceline/core/lockstep/verdict.h"
 #include "paceline/core/memory_limit.h"
 
 namespace paceline::core::lockstep {
 
+Metrics::Metrics(const RunHistory& history, Outbox& out)
+    : stats_(history.before.value_or(RunStats{})), out_(out) {
+  stats_.phase = Phase::Starting;
+  stats_.training = false;
+  stats_.model.saved.reset();
+  for (WorkerStats& worker : stats_.workers) worker.state = WorkerStats::State::Out;
+  if (!stats_.split) {
+    stats_.split.emplace();
+    if (history.resume) inherit_reasons(*history.resume, *stats_.split);
+  }
+  if (history.term == 0 && history.resume) {
+    stats_.start = history.resume->start;
+    stats_.samples.before = stats_.samples.applied = history.resume->samples;
+  }
+}
+
 void Metrics::begin_phase(const protocol::Enroll& script) {
+  stats_.split->units = script.units;
   const bool is_uniform = script.phase.training == 0 || stats_.split->samples == script.samples;
   stats_.split->samples = is_uniform ? script.samples : 0;
   stats_.model.parameter_count = model_bytes_of(script) / sizeof(float);
   stats_.samples.budget = script.last_step;
   stats_.start = start_of(script).dump();
+}
+
+// The next audit covers only its own phase, so the doubts of this one become final.
+void Metrics::end_phase() {
+  SplitStats& split = *stats_.split;
+  split.unchecked = assess(stats_).unchecked;
+  split.audits = {split.audits.passed, split.audits.failed};
+  split.has_sliced = false;
+}
+
+void Metrics::begin_training(Time started, Time advanced, std::uint64_t earlier_batches) {
+  stats_.training = true;
+  stats_.phase = Phase::Training;
+  stats_.started = started;
+  stats_.last_applied = advanced;
+  stats_.samples.before = earlier_batches;
+}
+
+void Metrics::set_position(std::uint64_t step, std::uint64_t batches) {
+  if (batches > stats_.samples.applied) stats_.last_applied = stats_.supplied_until = out_.now();
+  stats_.samples.applied = batches;
+  stats_.version = step;
+}
+
+void Metrics::set_times(const RunTimes& times, std::optional<double> speedup) {
+  stats_.split->times = times;
+  stats_.split->speedup = speedup;
+}
+
+void Metrics::count_audit(protocol::Verdict verdict, const std::string& doubt) {
+  using enum protocol::Verdict;
+  AuditStats& audits = stats_.split->audits;
+  if (!doubt.empty() || verdict > Undecided) audits.doubt = doubt;
+  if (verdict > Undecided) audits.shared.reset();
+  if (verdict == Mean || verdict == Sum) ++audits.passed;
+  if (verdict == Close || verdict >= Differs) ++audits.failed;
 }
 
 void Metrics::set_phase(Phase phase, std::string failure) {

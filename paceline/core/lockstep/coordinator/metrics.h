@@ -1,6 +1,7 @@
 #pragma once
 
 #include "paceline/core/lockstep/planner/plan.h"
+#include "paceline/core/options.h"
 #include "paceline/core/outbox.h"
 
 namespace paceline::core::lockstep {
@@ -8,16 +9,27 @@ namespace paceline::core::lockstep {
 // Records what the run has done, for the page, the summary and the next coordinator. The other
 // parts name an event, and this class knows which numbers it changes. If each part wrote those
 // numbers itself, each would need the right to change the run.
-//
-// Progress, Findings, Speedometer, Audits and the guard each fill their own section of RunStats.
 class Metrics {
  public:
   using State = WorkerStats::State;
 
-  Metrics(RunStats& stats, Outbox& out) : stats_(stats), out_(out) {}
+  Metrics(const RunHistory& history, Outbox& out);  // It goes on from the history's totals.
+
+  const RunStats& stats() const { return stats_; }
+  // The detectors that both engines share append their own alerts (core/alerts.h).
+  RunStats& for_alerts() { return stats_; }
 
   // ---- the run
   void begin_phase(const protocol::Enroll& script);
+  void end_phase();
+  void set_time(Time now) { stats_.now = now; }
+  void begin_training(Time started, Time advanced, std::uint64_t earlier_batches);
+  void set_position(std::uint64_t step, std::uint64_t batches);
+  void set_backlog(std::uint64_t positions) { stats_.split->backlog = positions; }
+  void count_lost(std::uint64_t batches) { stats_.samples.again.worker += batches; }
+  void set_repeats(std::uint64_t steps) { stats_.split->repeated_steps = steps; }
+  void set_times(const RunTimes& times, std::optional<double> speedup);
+  void set_mode(protocol::Mode mode) { stats_.split->mode = mode; }
   void set_phase(Phase phase, std::string failure = {});
   void set_plan(const Plan& plan, std::span<const Candidate> candidates, std::string code);
   void set_reason(std::string reason) { stats_.split->reason = std::move(reason); }
@@ -29,6 +41,16 @@ class Metrics {
   void set_saved_step(std::uint64_t step) { stats_.model.saved = step; }
   void count_checkpoint(const Saved& saved, bool is_final);
   void write_line();  // Adds a line to metrics.jsonl.
+
+  // ---- the verdict
+  void set_rule(protocol::PartRule rule) { stats_.split->rule = rule; }
+  void set_shared(protocol::Range steps) { stats_.split->audits.shared = steps; }
+  void note_sliced() { stats_.split->has_sliced = true; }
+  void set_doubt(std::string doubt) { stats_.split->audits.doubt = std::move(doubt); }
+  void count_audit(protocol::Verdict verdict, const std::string& doubt);
+  void add_unchecked(Difference why) { add_reason(stats_.split->unchecked, std::move(why)); }
+  void add_difference(Difference why) { add_reason(stats_.split->differences, std::move(why)); }
+  void drop_differences(const auto& is_over) { std::erase_if(stats_.split->differences, is_over); }
 
   // ---- exchanges
   void count_push(WorkerId worker, std::uint64_t bytes, std::uint64_t plain_bytes);
@@ -54,7 +76,7 @@ class Metrics {
  private:
   WorkerStats& of(WorkerId worker) { return stats_.workers[worker.value]; }
 
-  RunStats& stats_;
+  RunStats stats_;
   Outbox& out_;
 };
 

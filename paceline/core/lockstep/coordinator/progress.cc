@@ -5,7 +5,7 @@
 
 namespace paceline::core::lockstep {
 
-Progress::Progress(RunStats& stats, const RunHistory& history) : stats_(stats) {
+Progress::Progress(Metrics& metrics, const RunHistory& history) : metrics_(metrics) {
   if (history.before) inherited_at_ = history.before->now;
 }
 
@@ -13,17 +13,18 @@ Progress::Progress(RunStats& stats, const RunHistory& history) : stats_(stats) {
 // without its time.
 void Progress::begin(Time now) {
   PACELINE_CHECK(!has_begun_, "training begins once");
-  stats_.training = has_begun_ = true;
-  stats_.phase = Phase::Training;
-  if (started_ != Time{}) return;
-  stats_.started = started_ = new_batches() > 0 ? inherited_at_.value_or(now) : now;
-  stats_.last_applied = advanced_ = now;
-  if (!inherited_at_) stats_.samples.before = first_batch_ += new_batches();
+  has_begun_ = true;
+  if (started_ == Time{}) {
+    started_ = new_batches() > 0 ? inherited_at_.value_or(now) : now;
+    advanced_ = now;
+    if (!inherited_at_) first_batch_ += new_batches();
+  }
+  metrics_.begin_training(started_, advanced_, first_batch_);
 }
 
 // The same batches still have the same limits for parts, but the new loss needs a new audit.
 void Progress::begin_phase(std::uint64_t step, std::uint64_t units) {
-  stats_.version = step_ = step;
+  metrics_.set_position(step_ = step, batches_);
   set_rule(units == units_ ? protocol::PartRule{rule_.least, rule_.multiple}
                            : protocol::PartRule{});
   loop_ = {};
@@ -32,15 +33,13 @@ void Progress::begin_phase(std::uint64_t step, std::uint64_t units) {
 
 void Progress::move_to(const protocol::Position& position, Time now) {
   const std::uint64_t batches = count_of(position.trained) / units_;
-  if (batches > batches_) stats_.last_applied = stats_.supplied_until = advanced_ = now;
-  if (has_begun_ && !failure_)
-    stats_.samples.again.worker += batches_ - std::min(batches_, batches);
-  stats_.samples.applied = batches_ = batches;
-  stats_.version = step_ = position.step;
+  if (batches > batches_) advanced_ = now;
+  if (batches < batches_ && has_begun_ && !failure_) metrics_.count_lost(batches_ - batches);
+  metrics_.set_position(step_ = position.step, batches_ = batches);
 }
 
 void Progress::count_backlog(const protocol::Position& position) {
-  stats_.split->backlog = backlog_ = count_of(gaps(position.trained, position.step * units_));
+  metrics_.set_backlog(backlog_ = count_of(gaps(position.trained, position.step * units_)));
 }
 
 }  // namespace paceline::core::lockstep

@@ -6,8 +6,7 @@
 #include <string>
 #include <utility>
 
-#include "paceline/core/options.h"
-#include "paceline/core/run_stats.h"
+#include "paceline/core/lockstep/coordinator/metrics.h"
 
 namespace paceline::core::lockstep {
 
@@ -19,14 +18,14 @@ struct Loop {
 };
 
 // Knows how far the run has come, and may also go back with it. Decisions read this class and not
-// the statistics, so that a change to what people see cannot change the training. It copies each
-// change to the statistics, and reads them only once, to inherit from an earlier coordinator or a
+// the statistics, so that a change to what people see cannot change the training. It reports each
+// change to Metrics, and reads the statistics only once, to inherit from an earlier coordinator or a
 // checkpoint.
 //
 // Invariants: (1) training begins once; (2) the first failure of a phase stays.
 class Progress {
  public:
-  Progress(RunStats& stats, const RunHistory& history);
+  Progress(Metrics& metrics, const RunHistory& history);
 
   bool has_begun() const { return has_begun_; }  // This coordinator has assigned a round.
   std::uint64_t step() const { return step_; }
@@ -44,28 +43,28 @@ class Progress {
 
   void begin(Time now);
   void begin_phase(std::uint64_t step, std::uint64_t units);
-  void set_units(std::uint64_t units) { stats_.split->units = units_ = units; }
+  void set_units(std::uint64_t units) { units_ = units; }
   void move_to(const protocol::Position& position, Time now);  // The run may also go back.
   void count_backlog(const protocol::Position& position);
-  void count_repeat() { stats_.split->repeated_steps = ++repeats_; }
+  void count_repeat() { metrics_.set_repeats(++repeats_); }
   void enter(Loop loop) { loop_ = loop; }
-  void set_rule(protocol::PartRule rule) { stats_.split->rule = rule_ = rule; }
-  void set_mode(protocol::Mode mode) { stats_.split->mode = mode_ = mode; }
+  void set_rule(protocol::PartRule rule) { metrics_.set_rule(rule_ = rule); }
+  void set_mode(protocol::Mode mode) { metrics_.set_mode(mode_ = mode); }
   void fail(std::string why) { failure_ = failure_.value_or(std::move(why)); }
 
  private:
-  RunStats& stats_;
+  Metrics& metrics_;
   bool has_begun_ = false;
-  std::uint64_t units_ = stats_.split->units;
-  std::uint64_t step_ = stats_.version;
-  std::uint64_t batches_ = stats_.samples.applied;
-  std::uint64_t first_batch_ = stats_.samples.before;
-  std::uint64_t backlog_ = stats_.split->backlog;
-  std::uint64_t repeats_ = stats_.split->repeated_steps;
-  protocol::PartRule rule_ = stats_.split->rule;
-  protocol::Mode mode_ = stats_.split->mode;
-  Time started_ = stats_.started;
-  Time advanced_ = stats_.last_applied;
+  std::uint64_t units_ = metrics_.stats().split->units;
+  std::uint64_t step_ = metrics_.stats().version;
+  std::uint64_t batches_ = metrics_.stats().samples.applied;
+  std::uint64_t first_batch_ = metrics_.stats().samples.before;
+  std::uint64_t backlog_ = metrics_.stats().split->backlog;
+  std::uint64_t repeats_ = metrics_.stats().split->repeated_steps;
+  protocol::PartRule rule_ = metrics_.stats().split->rule;
+  protocol::Mode mode_ = metrics_.stats().split->mode;
+  Time started_ = metrics_.stats().started;
+  Time advanced_ = metrics_.stats().last_applied;
   std::optional<Time> inherited_at_;
   Loop loop_;
   std::optional<std::string> failure_;

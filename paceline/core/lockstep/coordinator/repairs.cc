@@ -76,7 +76,7 @@ void Repairs::discard_replica(WorkerId worker, const Error& why) {
         ". If its loss is undefined on a part of a batch, add --split-batches off, whose merges "
         "change the training";
   run_.progress.fail(text);
-  run_.findings.add({"divergence", "the weights are not finite"});
+  run_.metrics.add_difference({"divergence", "the weights are not finite"});
 }
 
 // Whole micro-batches would not help a script that divides by its own count of tokens.
@@ -104,7 +104,7 @@ void Repairs::repair(const std::map<WorkerId, Drift>& drifts) {
   for (const auto& [worker, drift] : drifts) {
     std::string text = cat("the weights of ", name_of(run_.stats, worker),
                            " differ from the others by ", fixed(100 * drift.distance, 4), " %");
-    if (!drift.is_gross()) run_.findings.add({drift.is_rounding() ? "rounding" : "drift", text});
+    if (!drift.is_gross()) run_.metrics.add_difference({drift.is_rounding() ? "rounding" : "drift", text});
     if (!run_.roster.find(worker) || !drift.needs_copy(price, to_seconds(elapsed))) continue;
     condemn(worker, Health::Drifted);
     rounds_.drain();
@@ -117,7 +117,7 @@ void Repairs::repair(const std::map<WorkerId, Drift>& drifts) {
     text +=
         ". If the script changes its weights or gradients at random, pass --split-batches off, "
         "whose merges change the training";
-    raise_alert(run_.stats, run_.out, AlertKind::Drift, worker, text);
+    raise_alert(run_.metrics.for_alerts(), run_.out, AlertKind::Drift, worker, text);
   }
 }
 

@@ -9,23 +9,6 @@
 namespace paceline::core::lockstep {
 namespace {
 
-RunStats first_stats(const RunHistory& history) {
-  RunStats stats = history.before.value_or(RunStats{});
-  stats.phase = Phase::Starting;
-  stats.training = false;
-  stats.model.saved.reset();
-  for (WorkerStats& worker : stats.workers) worker.state = WorkerStats::State::Out;
-  if (!stats.split) {
-    stats.split.emplace();
-    if (history.resume) inherit_reasons(*history.resume, *stats.split);
-  }
-  if (history.term == 0 && history.resume) {
-    stats.start = history.resume->start;
-    stats.samples.before = stats.samples.applied = history.resume->samples;
-  }
-  return stats;
-}
-
 Situation situation_of(const Options& options, const protocol::Enroll& script,
                        const protocol::PartRule& rule) {
   const Layout layout(script.tensors);
@@ -56,9 +39,6 @@ Situation situation_of(const Options& options, const protocol::Enroll& script,
 
 Job::Job(const protocol::Enroll& first, const RunState& run)
     : script(first), situation(situation_of(run.options, first, run.progress.rule())) {}
-
-RunState::RunState(Options run_options, BufferPool& buffers)
-    : options(std::move(run_options)), pool(buffers), stats(first_stats(options.history)) {}
 
 void RunState::enroll(WorkerId worker, const protocol::Enroll& script) {
   liveness.enroll(worker, script.process_id);

@@ -47,7 +47,7 @@ struct Options {
 // outputs. Eight types apply the results, and README.md says which of them changes what. If any
 // part could change the run, a reader would have to know all parts to predict one of them.
 struct RunState {
-  RunState(Options run_options, BufferPool& buffers);
+  RunState(Options given, BufferPool& buffers) : options(std::move(given)), pool(buffers) {}
   RunState(const RunState&) = delete;  // Its parts refer to each other.
 
   void enroll(WorkerId worker, const protocol::Enroll& script);
@@ -60,16 +60,16 @@ struct RunState {
   Options options;
   BufferPool& pool;
   mutable Outbox out;
-  RunStats stats;  // For people, the next coordinator, and the detectors of garbage and hangs.
-  mutable Metrics metrics{stats, out};
+  mutable Metrics metrics{options.history, out};
+  const RunStats& stats = metrics.stats();
   Machines machines{options.machines, options.workers};
-  Progress progress{stats, options.history};
+  Progress progress{metrics, options.history};
   Roster roster{machines, options.history.term, out};
   Links links{out, pool};
   StepTimes step_times;
   Liveness liveness{*this};
-  GradientGuard guard{out, stats};
-  Findings findings{out, *stats.split};
+  GradientGuard guard{out, metrics.for_alerts()};
+  Findings findings{out, metrics};
 };
 
 // What one phase of the script trains, and how. Only the Scheduler changes it.

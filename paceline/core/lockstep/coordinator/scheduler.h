@@ -86,7 +86,7 @@ class Scheduler {
   WarmUps warm_ups_{run_, job_};
   CodeAdvisor advisor_{run_, job_};
   LowRank low_rank_{run_, job_};
-  Speedometer speedometer_{run_.progress, *run_.stats.split};
+  Speedometer speedometer_{run_.progress, run_.metrics};
   Fallback fallback_;
   Time chosen_at_{};
   std::optional<Time> provisional_since_;

@@ -22,7 +22,8 @@ double reported_seconds(std::uint64_t nanoseconds) { return to_seconds(duration_
 // Inherited totals are some seconds old. The fastest worker of the steps since may be lost now.
 void Speedometer::begin(Time now) {
   if (batches() == 0 && progress_.started() == Time{}) {
-    stats_.times.joining = earlier_.joining = to_seconds(now - asked_.value_or(now));
+    earlier_.joining = to_seconds(now - asked_.value_or(now));
+    metrics_.set_times(earlier_, std::nullopt);
   } else if (earlier_.steps > 0) {
     whole_ = earlier_.alone / static_cast<double>(earlier_.steps);
     settled_ = {steps(), whole_seconds()};
@@ -137,12 +138,11 @@ Speedometer::Sums Speedometer::sums() {
 
 void Speedometer::publish() {
   if (!progress_.has_begun() || steps() <= 0 || seconds() <= 0) return;
-  RunTimes& times = stats_.times = earlier_;
+  RunTimes times = earlier_;
   // After the last step, the script waits for the closing merge and gives its snapshot.
   const double closing = std::max(0.0, to_seconds(returned_ - progress_.started()) - seconds());
   times.run = times.joining + seconds() + closing;
-  stats_.speedup.reset();
-  if (whole_ == 0) return;
+  if (whole_ == 0) return metrics_.set_times(times, std::nullopt);
   double warm_up = 0;
   for (const auto& [worker, script] : scripts_)
     warm_up = std::max(warm_up, script.speed * script.warm_up);
@@ -156,7 +156,7 @@ void Speedometer::publish() {
   times.start += std::max(0.0, start.seconds - share * (warm_up + start.steps * whole_));
   times.exchange += exchange_ + std::max(0.0, closing - scripts_[main_].new_side);
   times.script += (1 - share) * all.side() + (timed_ ? scripts_[*timed_].fixed : 0);
-  stats_.speedup = times.alone / times.run;
+  metrics_.set_times(times, times.alone / times.run);
 }
 
 std::optional<double> Fallback::review(const Speedometer& speedometer, bool is_joint,

@@ -14,11 +14,11 @@ namespace paceline::core::lockstep {
 struct ClosedRound;
 
 // Compares the time of the main script's loop with the time that the fastest worker would need
-// alone, for as many whole steps and the script's side work (stopwatch.h). It copies its totals to
-// the statistics. A new phase and a new coordinator go on from them.
+// alone, for as many whole steps and the script's side work (stopwatch.h). It reports its totals to
+// Metrics. A new phase and a new coordinator go on from them.
 class Speedometer {
  public:
-  Speedometer(const Progress& progress, SplitStats& stats) : progress_(progress), stats_(stats) {}
+  Speedometer(const Progress& progress, Metrics& totals) : progress_(progress), metrics_(totals) {}
 
   // The Fallback compares differences of these. A lone worker's step is that of the planner, which
   // follows a change of speed between two whole steps.
@@ -67,8 +67,8 @@ class Speedometer {
   void publish();
 
   const Progress& progress_;
-  SplitStats& stats_;
-  RunTimes earlier_ = stats_.times;
+  Metrics& metrics_;
+  RunTimes earlier_ = metrics_.stats().split->times;
   std::map<WorkerId, Script> scripts_;
   WorkerId main_{};
   WorkerId fastest_{};

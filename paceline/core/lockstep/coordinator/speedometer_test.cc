@@ -13,9 +13,11 @@ constexpr std::uint64_t kSecond = 1'000'000'000;
 
 // One worker makes a step in each second from second 10 on. A new leader begins after 30 steps.
 double speedup_after(const std::optional<RunStats>& inherited) {
-  RunStats stats = inherited.value_or(RunStats{.split = SplitStats{}});
-  Progress progress(stats, {.term = 1, .before = inherited});
-  Speedometer speedometer(progress, *stats.split);
+  const RunHistory history{.term = 1, .before = inherited};
+  Outbox out;
+  Metrics metrics(history, out);
+  Progress progress(metrics, history);
+  Speedometer speedometer(progress, metrics);
   progress.set_units(1);
   progress.move_to({.trained = {{0, 30}}}, seconds(40));
   speedometer.begin(seconds(40));
@@ -24,7 +26,7 @@ double speedup_after(const std::optional<RunStats>& inherited) {
   const Candidate workers[] = {{.time = sync::StepTime{0, 1}}};
   speedometer.take({0}, {0}, {}, {.alone = {1, kSecond}}, seconds(70));
   speedometer.update({.batch = {.samples = 1}}, workers, {}, false);
-  return stats.split->speedup.value();
+  return metrics.stats().split->speedup.value();
 }
 
 TEST(Speedometer, ANewLeaderCountsNoBatchWithoutItsTime) {
@@ -63,10 +65,12 @@ struct TimedRun : ::testing::Test {
 
   Time now = seconds(10);
   std::uint64_t step = 0;
-  RunStats stats{.split = SplitStats{}};
+  Outbox out;
+  Metrics metrics{{}, out};
+  const RunStats& stats = metrics.stats();
   const RunTimes& times = stats.split->times;
-  Progress progress{stats, {}};
-  Speedometer speedometer{progress, *stats.split};
+  Progress progress{metrics, {}};
+  Speedometer speedometer{progress, metrics};
   Stopwatch stopwatch{{.units = 8}};
   std::optional<protocol::Report> reported;
   std::vector<Candidate> workers{{.id = {0}, .time = {{0, 0.1}}, .largest_part = 4},
