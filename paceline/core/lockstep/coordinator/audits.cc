@@ -201,7 +201,7 @@ bool Audits::is_intact(std::uint64_t step) const {
 }
 
 void Audits::begin(AuditTeam team, std::uint64_t step) {
-  attempt_.emplace(run_.roster.next_round(), std::move(team), judge_.is_noisy());
+  attempt_.emplace(run_.progress.next_round(), std::move(team), judge_.is_noisy());
   steps_ = {step, 0};
   is_required_ = true;
   schedule_.start_at(step);

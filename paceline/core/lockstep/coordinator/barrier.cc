@@ -60,7 +60,7 @@ bool Barrier::perform(const BarrierAction& action, BarrierView& view) {
   if (action.kind == Kind::EndEpoch && !action.workers.empty() && snapshots_.is_cheap() &&
       !outlasts_main_script(*view.best))
     snapshots_.fetch(worker());
-  run_.roster.tell(action.epoch_ends);
+  members_.end_epochs(action.epoch_ends);
   switch (action.kind) {
     case Kind::Accept:
       accept(view);
@@ -85,11 +85,11 @@ bool Barrier::perform(const BarrierAction& action, BarrierView& view) {
       view.stage = Stage::Main;
       return true;
     case Kind::Follow:
-      catch_up_.follow(worker());
+      members_.follow(worker());
       view.stage = std::min(view.stage, Stage::Plan);  // The others need a plan without it.
       return true;
     case Kind::Join:
-      catch_up_.join(worker(), *view.best->worker);
+      members_.join(worker(), *view.best->worker);
       view.stage = Stage::Plan;
       return true;
     case Kind::Proceed:
@@ -114,25 +114,25 @@ void Barrier::conclude(const BarrierAction& action, const BarrierView& view) {
       awaited_ = action.workers;
       return;
     case Kind::Recall:
-      return catch_up_.recall(action.workers);
+      return members_.recall(action.workers);
     case Kind::FetchSpare:
       return replication_.transfers.recover(view.copies.spare);
     case Kind::Restart:
       return restart(action.workers);
     case Kind::Revive:
       scheduler_.restart_with(std::nullopt);
-      if (action.workers.empty()) return catch_up_.recall(away(run_.roster));
+      if (action.workers.empty()) return members_.recall(away(run_.roster));
       if (!fetch(*view.best)) return;
       scheduler_.restart_with(worker());
-      run_.roster.apply(worker(), MemberEvent::Rejoin);
-      catch_up_.restore(worker(), *snapshots_.replica());
+      members_.rejoin(worker());
+      members_.restore(worker(), *snapshots_.replica());
       return;
     case Kind::ServeMain:
       run_.findings.take_if_any(sync_points_.note(view.main_needs));
       [[fallthrough]];
     case Kind::Restore:
       if (!action.workers.empty() && fetch(*view.best))
-        catch_up_.restore(worker(), *snapshots_.replica());
+        members_.restore(worker(), *snapshots_.replica());
       return;
     case Kind::Broadcast:
       scheduler_.adopt(*view.proposal->broadcast, view.proposal->candidates);
@@ -148,7 +148,7 @@ void Barrier::conclude(const BarrierAction& action, const BarrierView& view) {
 void Barrier::accept(BarrierView& view) {
   const BestReplica& best = *view.best;
   replication_.transfers.recover(std::nullopt);
-  if (best.worker) run_.roster.heal(*best.worker);  // Nothing better is left.
+  if (best.worker) members_.heal(*best.worker);  // Nothing better is left.
   run_.move_to(best.position);
   run_.progress.count_backlog(best.position);
   replication_.journal.move_to(id_of(best.position));
@@ -198,7 +198,7 @@ void Barrier::begin(const BarrierAction& action, const BarrierView& view) {
   if (!action.workers.empty() && copy == nullptr) return;
   scheduler_.adopt(*proposal.plan, proposal.candidates);
   for (const WorkerId worker : action.workers) {
-    catch_up_.restore(worker, *copy, action.needs_optimizer);
+    members_.restore(worker, *copy, action.needs_optimizer);
     if (run_.roster.at(worker).is_idle())
       scheduler_.expel(worker, FailureCause::Error,
                        {0, "it has reported rounds that it never got"});
@@ -206,7 +206,7 @@ void Barrier::begin(const BarrierAction& action, const BarrierView& view) {
   awaited_ = unsettled(run_.roster);
   if (!awaited_.empty() || !action.workers.empty()) return;
   for (const Candidate& worker : proposal.candidates)
-    run_.roster.apply(worker.id, MemberEvent::Rejoin);
+    members_.rejoin(worker.id);
   if (!run_.progress.has_begun()) {
     scheduler_.speedometer().begin(run_.out.now());
     run_.progress.begin(run_.out.now());
@@ -250,7 +250,7 @@ const Replica* Barrier::fetch_for(const BarrierAction& begin, const BestReplica&
 // The workers of the last plan have made all its steps, so no awaited worker has a better replica.
 std::optional<Wait> Barrier::wait() const {
   if (awaited_.empty() || awaited_.contains(run_.roster.main())) return std::nullopt;
-  Wait wait{.place = {run_.roster.last_round()}, .awaited = awaited_};
+  Wait wait{.place = {run_.progress.last_round()}, .awaited = awaited_};
   for (const auto& [worker, share] : job_.plan.shares) {
     const Member* const member = run_.roster.find(worker);
     if (member == nullptr || awaited_.contains(worker) || member->has_left_loop()) continue;

@@ -17,9 +17,9 @@ namespace paceline::core::lockstep {
 // barrier.
 class Barrier {
  public:
-  Barrier(RunState& run, const Job& job, Replication& replication, Rounds& rounds,
+  Barrier(RunState& run, const Job& job, Replication& replication, Membership& members, Rounds& rounds,
           Scheduler& scheduler)
-      : run_(run), job_(job), replication_(replication), rounds_(rounds), scheduler_(scheduler) {}
+      : run_(run), job_(job), replication_(replication), members_(members), rounds_(rounds), scheduler_(scheduler) {}
 
   const ScriptEnds& ends() const { return ends_; }
   std::uint64_t sync_step() const { return sync_points_.limit(); }
@@ -50,8 +50,8 @@ class Barrier {
   const Job& job_;
   Replication& replication_;
   Snapshots& snapshots_ = replication_.snapshots;
+  Membership& members_;
   Rounds& rounds_;
-  CatchUp catch_up_{run_, replication_};
   Scheduler& scheduler_;
   SyncPoints sync_points_{run_, job_};
   ScriptEnds ends_;

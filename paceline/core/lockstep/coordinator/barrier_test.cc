@@ -9,10 +9,11 @@ using namespace testing;
 class BarrierTest : public PartsTest {
  protected:
   Replication replication{run, job, {run, job.script, std::nullopt}};
-  Rounds rounds{run, job, replication};
+  Membership members{run, replication};
+  Rounds rounds{run, job, replication, members};
   Stragglers stragglers{run, job, replication};
-  Scheduler scheduler{run, job, replication, rounds, stragglers};
-  Barrier barrier{run, job, replication, rounds, scheduler};
+  Scheduler scheduler{run, job, replication, members, rounds, stragglers};
+  Barrier barrier{run, job, replication, members, rounds, scheduler};
 };
 
 TEST_F(BarrierTest, AWorkerThatReportsRoundsAheadCannotHoldTheRun) {
@@ -32,9 +33,9 @@ TEST_F(BarrierTest, TheLastStepHasASnapshotOnlyIfNoOtherScriptStays) {
     Training training(run, script, std::nullopt);
     wait(std::chrono::seconds(1));
     for (const WorkerId worker : {kMain, kSecond, kThird}) {
-      run.remove(worker, std::nullopt);
-      run.enroll(worker, script);
-      run.roster.take(worker, at_step(10));
+      roster.remove(worker);
+      enroll(worker, script);
+      set_report(worker, at_step(10));
     }
     training.advance();
     EXPECT_EQ(sent_to<protocol::FetchReplica>(kMain).empty(), lingers);
@@ -43,14 +44,14 @@ TEST_F(BarrierTest, TheLastStepHasASnapshotOnlyIfNoOtherScriptStays) {
 
 TEST_F(BarrierTest, NoRoundBeginsUntilAllItsWorkersHaveTheSameWeights) {
   run.options.choose = [&](auto&&...) { return job.plan; };
-  run.roster.take(kThird, at_step(4));
+  set_report(kThird, at_step(4));
   barrier.advance();
   ASSERT_TRUE(replication.snapshots.take(kMain, {1, best}));
   replication.snapshots.take(kMain, {1}, payload_of(std::vector<float>(10)));
   for (int i = 0; i < 2; ++i) barrier.advance();
   EXPECT_TRUE(rounds.is_empty());
   EXPECT_EQ(sent_to<protocol::ReplicaOffer>(kThird).size(), 1U);
-  run.roster.take(kThird, at_step(5, run.roster.last_round()));
+  set_report(kThird, at_step(5, run.progress.last_round()));
   barrier.advance();
   EXPECT_EQ(sent_to<protocol::Assign>(kThird).at(0).step, 5U);
 }

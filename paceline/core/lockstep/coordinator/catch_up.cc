@@ -187,7 +187,7 @@ CatchUpStep Replayer::next_for_replay(WorkerId worker, Follower& follower) {
                                                    : !journal_.lag(id_of(report.position));
   const std::optional<std::size_t> steps = journal_.lag(*follower.replica);
   if (has_strayed || !steps) return Fail;
-  return follower.rounds.size()<kReplayWindow&& * steps> 0 ? Replay : Wait;
+  return *steps > 0 && follower.rounds.size() < kReplayWindow ? Replay : Wait;
 }
 
 void Replayer::await_copy(WorkerId follower, std::uint64_t round) {
@@ -200,77 +200,6 @@ void Replayer::send_step(WorkerId follower, std::uint64_t round) {
   its.replica = journal_.replay(*its.replica, follower, round, run_.out);
   ++its.replayed;
   run_.metrics.count_replayed_step(follower);
-}
-
-// ---- carrying it out ----
-
-void CatchUp::excuse(WorkerId straggler) {
-  run_.roster.apply(straggler, MemberEvent::Excuse);
-  run_.out.send(worker_node(straggler), protocol::RollCall{new_round(straggler)});
-  run_.out.log(Level::Info, cat("worker ", straggler, " is late at step ", run_.progress.step(),
-                                ", and the others go on without it"));
-}
-
-void CatchUp::recall(const std::set<WorkerId>& workers) {
-  for (const WorkerId worker : workers) {
-    if (run_.roster.at(worker).state == MemberState::Late)
-      run_.out.send(worker_node(worker), protocol::Abandon{0});
-    run_.roster.apply(worker, MemberEvent::Recall);
-  }
-}
-
-void CatchUp::follow(WorkerId worker) {
-  replication_.replay.follow(worker);
-  run_.roster.apply(worker, MemberEvent::Follow);
-  advance_followers();
-}
-
-void CatchUp::join(WorkerId worker, WorkerId source) {
-  run_.roster.apply(worker, MemberEvent::Join);
-  serve_joiner(worker, replication_.joiners.join(worker, source));
-}
-
-// The transfer depends on what the worker has now, so the roster changes after it.
-std::uint64_t CatchUp::restore(WorkerId worker, const Replica& replica, bool needs_optimizer) {
-  if (run_.progress.has_begun()) {
-    run_.out.log(Level::Info, cat("worker ", worker, " gets a state transfer, because ",
-                                  replication_.replay.obstacle(worker)));
-  }
-  const std::uint64_t round = run_.roster.next_round();
-  replication_.transfers.send(worker, replica, needs_optimizer, round);
-  run_.roster.restore(worker);
-  return run_.roster.assign(worker, round);
-}
-
-void CatchUp::advance() {
-  // The means reach a straggler's process even while its script stalls.
-  for (const WorkerId worker : run_.roster.behind()) replication_.merge_log.feed(worker, run_.out);
-  advance_followers();
-  for (const WorkerId id : run_.roster.present()) serve_joiner(id, replication_.joiners.next(id));
-  replication_.joiners.pin_merges();
-}
-
-void CatchUp::advance_followers() {
-  Replayer& replay = replication_.replay;
-  for (const WorkerId id : run_.roster.present()) {
-    CatchUpStep step = replay.next(id);
-    for (; step == CatchUpStep::Replay; step = replay.next(id)) replay.send_step(id, new_round(id));
-    if (step == CatchUpStep::Copy)
-      replay.await_copy(id, restore(id, *replication_.snapshots.replica()));
-    if (step != CatchUpStep::Fail) continue;
-    replay.forget(id);
-    run_.roster.apply(id, MemberEvent::FailToFollow);
-  }
-}
-
-void CatchUp::serve_joiner(WorkerId worker, CatchUpStep step) {
-  if (step == CatchUpStep::Copy) restore(worker, *replication_.snapshots.replica(), false);
-  if (step == CatchUpStep::RollCall)
-    run_.out.send(worker_node(worker), protocol::RollCall{new_round(worker)});
-  if (step != CatchUpStep::Arrive) return;
-  // While somebody is behind, a run that does not merge yet would not begin to.
-  using enum MemberEvent;
-  run_.roster.apply(worker, merges(run_.progress.mode()) ? Arrive : Rejoin);
 }
 
 }  // namespace paceline::core::lockstep

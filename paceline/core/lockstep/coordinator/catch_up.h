@@ -86,29 +86,4 @@ struct Replication {
   Joiners joiners{run, job, snapshots, merge_log};
 };
 
-// Leads a worker from being late to training again. It carries out what Stragglers, Replayer and
-// Joiners decide, and notes each step in the roster. Each message counts as a round, so that an
-// older report of the worker cannot pass for its answer.
-class CatchUp {
- public:
-  CatchUp(RunState& run, Replication& replication) : run_(run), replication_(replication) {}
-
-  void excuse(WorkerId straggler);  // The others go on, and it reports when it is back.
-  // The run cannot go on without these workers, so it waits as for any other.
-  void recall(const std::set<WorkerId>& workers);
-  void follow(WorkerId worker);
-  void join(WorkerId worker, WorkerId source);
-  // Sends the replica, and returns the round that this counts as.
-  std::uint64_t restore(WorkerId worker, const Replica& replica, bool needs_optimizer = true);
-  void advance();
-
- private:
-  void advance_followers();
-  void serve_joiner(WorkerId worker, CatchUpStep step);
-  std::uint64_t new_round(WorkerId id) { return run_.roster.assign(id, run_.roster.next_round()); }
-
-  RunState& run_;
-  Replication& replication_;
-};
-
 }  // namespace paceline::core::lockstep

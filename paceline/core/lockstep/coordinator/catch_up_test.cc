@@ -19,7 +19,7 @@ TEST_F(CatchUpTest, TheMainWorkerReplaysExactStepsButNoMerges) {
   EXPECT_FALSE(replication.replay.can_follow(kMain));
   run.progress.set_mode(protocol::Mode::Exact);
   ASSERT_TRUE(replication.replay.can_follow(kMain));
-  CatchUp(run, replication).follow(kMain);
+  Membership(run, replication).follow(kMain);
   EXPECT_EQ(sent_to<protocol::Assign>(kMain).size(), 3U)
       << "the others follow when it has made these";
 }

@@ -117,7 +117,7 @@ void Coordinator::from_member(WorkerId worker, const protocol::Message& message,
     std::optional<Failure> hang = hangs_.take(worker, ping->activity);
     if (!hang) return;
     run_.liveness.note(std::move(*hang));
-    run_.roster.mark_leaving(worker);
+    training_->members().mark_leaving(worker);
     training_->scheduler().drop(worker);
   } else if (const auto* failed = std::get_if<protocol::Failed>(&message)) {
     remove(worker, failure_of(node, FailureCause::Error, failed->why));
@@ -155,7 +155,7 @@ void Coordinator::follow_phases() {
     std::map<WorkerId, Member> arrived = phases_.follow(*first, [&](WorkerId member) {
       return training_->replication().transfers.is_sending(member);
     });
-    for (const WorkerId member : run_.roster.present()) run_.remove(member, std::nullopt);
+    for (const WorkerId id : run_.roster.present()) training_->members().remove(id, std::nullopt);
     run_.step_times.clear();
     run_.metrics.end_phase();
     run_.findings.begin_phase();
@@ -190,7 +190,7 @@ void Coordinator::enroll(WorkerId worker, const protocol::Enroll& script) {
     return run_.out.send(node, protocol::Expelled{0, why});
   }
   note_profile(run_.metrics.for_alerts(), run_.out, worker, script.profile, script_->profile);
-  run_.enroll(worker, script);
+  training_->members().enroll(worker, script);
   if (decisions_) run_.out.send(node, protocol::Decisions{}, decisions_);
 }
 

@@ -31,9 +31,9 @@ TEST_F(DecideTest, AsksTheStragglersBeforeTheRunGoesBack) {
 }
 
 TEST_F(DecideTest, AWorkerWithTheOnlyReplicaGivesItBeforeItGoes) {
-  run.roster.mark_leaving(kThird);
+  roster.edit(kThird).is_leaving = true;
   EXPECT_EQ(at(Stage::Departures), (BarrierAction{Kind::Release, {kThird}}));
-  run.roster.take(kThird, at_step(6));
+  set_report(kThird, at_step(6));
   EXPECT_EQ(at(Stage::Departures), (BarrierAction{Kind::Fetch, {kThird}}));
   view.copies.is_fetching = true;
   EXPECT_EQ(at(Stage::Departures).kind, Kind::Wait);
@@ -58,7 +58,7 @@ TEST_F(DecideTest, AnEpochEndsOnlyWithoutABacklog) {
 TEST_F(DecideTest, OnlyExactStepsNeedEqualOptimizers) {
   protocol::Report report = at_step(5);
   report.position.optimizer = 99;
-  run.roster.take(kThird, report);
+  set_report(kThird, report);
   view.proposal = Proposal{job.plan};
   EXPECT_EQ(at(Stage::Start), (BarrierAction{Kind::Begin, {kThird}}));
   view.proposal->plan->mode = protocol::Mode::Local;
@@ -68,7 +68,7 @@ TEST_F(DecideTest, OnlyExactStepsNeedEqualOptimizers) {
 TEST_F(DecideTest, AnEndedScriptThatStaysGivesItsReplicaOnlyIfTheRunStops) {
   protocol::Report report = at_step(5);
   report.has_ended = true;
-  run.roster.take(kThird, report);
+  set_report(kThird, report);
   EXPECT_EQ(at(Stage::Departures), (BarrierAction{Kind::Enter, {kThird}}));
   EXPECT_EQ(find_prompt_source(run.roster, *view.best).worker, kThird);
 }

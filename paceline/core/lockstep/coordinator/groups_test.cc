@@ -9,9 +9,9 @@ class GroupsTest : public PartsTest {
  protected:
   // The first two workers have a GPU each, on the machine "a".
   std::string backend(const std::string& cluster, const protocol::Placement& third) {
-    run.roster.add(kMain, {.profile = {.placement = {cluster, "a", "NCCL", "0"}}});
-    run.roster.add(kSecond, {.profile = {.placement = {cluster, "a", "NCCL", "1"}}});
-    run.roster.add(kThird, {.profile = {.placement = third}});
+    roster.add(kMain, {.profile = {.placement = {cluster, "a", "NCCL", "0"}}});
+    roster.add(kSecond, {.profile = {.placement = {cluster, "a", "NCCL", "1"}}});
+    roster.add(kThird, {.profile = {.placement = third}});
     return backend_of_all();
   }
 

@@ -7,10 +7,10 @@ using namespace testing;
 class JoinersTest : public PartsTest {
  protected:
   void join(WorkerId worker) {
-    run.roster.take(worker, at_step(0));
+    set_report(worker, at_step(0));
     run.links.slow_down(worker, 1e9);
     ASSERT_TRUE(joiners.can_join(worker, kMain));
-    run.roster.apply(worker, MemberEvent::Join);
+    roster.apply(worker, MemberEvent::Join);
     joiners.join(worker, kMain);
   }
 
@@ -21,7 +21,7 @@ class JoinersTest : public PartsTest {
 
 TEST_F(JoinersTest, NobodyWaitsForAJoiner) {
   join(kSecond);
-  run.roster.assign(kSecond, run.roster.next_round());
+  roster.assign(kSecond, run.progress.next_round());
   EXPECT_TRUE(unsettled(run.roster).empty());
   EXPECT_TRUE(run.roster.behind().empty());
 }
@@ -36,7 +36,7 @@ TEST_F(JoinersTest, AJoinerWhoseSnapshotIsLostGoesToTheBarrier) {
 
 TEST_F(JoinersTest, ALaterJoinerWaitsForItsTurn) {
   join(kSecond);
-  run.roster.take(kMain, at_step(6));
+  set_report(kMain, at_step(6));
   join(kThird);
   EXPECT_EQ(sent_to<protocol::FetchReplica>(kMain).size(), 1U);
   snapshots.forget(kMain);

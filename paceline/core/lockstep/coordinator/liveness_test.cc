@@ -10,9 +10,10 @@ using LivenessTest = PartsTest;
 
 TEST_F(LivenessTest, CountsTheBrokenLinkOfAStragglerOnlyIfItsProcessDoesNotComeBack) {
   for (const std::uint64_t process : {1U, 1U, 2U}) {
-    run.enroll(kSecond, {.process_id = process});
-    run.roster.apply(kSecond, MemberEvent::Excuse);
-    run.remove(kSecond, Failure{.node = worker_node(kSecond), .cause = FailureCause::Connection});
+    enroll(kSecond, {.process_id = process});
+    roster.apply(kSecond, MemberEvent::Excuse);
+    run.liveness.remove(kSecond, Failure{.node = worker_node(kSecond), .cause = FailureCause::Connection});
+    roster.remove(kSecond);
     run.liveness.tick(0);
     EXPECT_EQ(run.stats.failures.size(), process - 1);
   }

@@ -12,7 +12,7 @@ TEST_F(PhasesTest, OnlyTheMainScriptLeadsTheRunIntoANewPhase) {
   Phases phases(run);
   for (const WorkerId worker : {kThird, kMain}) {
     EXPECT_FALSE(phases.first_in_next());
-    run.remove(worker, std::nullopt);
+    roster.remove(worker);
     EXPECT_TRUE(phases.keeps_out(worker, {.phase = {.growth = 1, .step = 5}}, 0));
   }
   EXPECT_EQ(phases.first_in_next(), kMain);

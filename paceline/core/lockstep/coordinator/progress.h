@@ -33,6 +33,7 @@ class Progress {
   std::uint64_t new_batches() const { return batches_ - std::min(batches_, first_batch_); }
   std::uint64_t backlog() const { return backlog_; }  // Untrained positions of earlier steps.
   std::uint64_t repeats() const { return repeats_; }  // Aborted steps.
+  std::uint64_t last_round() const { return round_; }
   const Loop& loop() const { return loop_; }
   const protocol::PartRule& rule() const { return rule_; }
   protocol::Mode mode() const { return mode_; }  // The mode when all stragglers are back.
@@ -47,6 +48,7 @@ class Progress {
   void move_to(const protocol::Position& position, Time now);  // The run may also go back.
   void count_backlog(const protocol::Position& position);
   void count_repeat() { metrics_.set_repeats(++repeats_); }
+  std::uint64_t next_round() { return ++round_; }
   void enter(Loop loop) { loop_ = loop; }
   void set_rule(protocol::PartRule rule) { metrics_.set_rule(rule_ = rule); }
   void set_mode(protocol::Mode mode) { metrics_.set_mode(mode_ = mode); }
@@ -54,6 +56,7 @@ class Progress {
 
  private:
   Metrics& metrics_;
+  std::uint64_t round_;  // Number of the newest round. It is unique among all coordinators.
   bool has_begun_ = false;
   std::uint64_t units_ = metrics_.stats().split->units;
   std::uint64_t step_ = metrics_.stats().version;

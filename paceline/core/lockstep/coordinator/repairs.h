@@ -2,37 +2,38 @@
 
 #include <map>
 
-#include "paceline/core/lockstep/coordinator/scheduler.h"
+#include "paceline/core/lockstep/coordinator/rounds.h"
 
 namespace paceline::core::lockstep {
 
 // Exact steps exchange only gradients, so a replica that has gone wrong would stay wrong for ever.
 // This class acts on evidence against a worker's weights or gradients (ADR 16). It marks such
 // workers, and the barrier then gives them a good replica.
-//
-// Invariant: no snapshot or spare of a replica outlives the finding that it is wrong.
 class Repairs {
  public:
-  Repairs(RunState& run, const Job& job, Replication& replication, Rounds& rounds,
-          Scheduler& scheduler)
-      : run_(run), job_(job), replication_(replication), rounds_(rounds), scheduler_(scheduler) {}
+  // What the caller must see to.
+  struct Needs {
+    bool audit_ruling = false;  // The auditors have made another update than the trainer.
+    std::optional<protocol::Finding> rule = {};
+    bool barrier = false;
+  };
 
-  void take(const ClosedRound& closed);
+  Repairs(RunState& run, const Job& job, Replication& replication, Membership& members)
+      : run_(run), job_(job), replication_(replication), members_(members) {}
+
+  Needs take(const ClosedRound& closed, bool audit_explains_drift);
   // The worker's weights are not finite. The run fails if no other replica is left.
   void discard_replica(WorkerId worker, const Error& why);
-  void bench_suspects();
 
  private:
-  void condemn(WorkerId worker, Health health);
   bool undo_stray_update(const ClosedRound& closed);
-  void keep_steps_whole();
-  void repair(const std::map<WorkerId, Drift>& drifts);
+  std::optional<protocol::Finding> keep_steps_whole();
+  bool repair(const std::map<WorkerId, Drift>& drifts);  // True: somebody needs a copy.
 
   RunState& run_;
   const Job& job_;
   Replication& replication_;
-  Rounds& rounds_;
-  Scheduler& scheduler_;
+  Membership& members_;
   Time repaired_at_{};
 };
 

@@ -95,32 +95,9 @@ bool Roster::can_train(const protocol::PartRule& rule) const {
   return covers_a_batch(rule) || std::ranges::any_of(present(), can_accumulate);
 }
 
-void Roster::take(WorkerId member, const protocol::Report& report) {
-  edit(member).report = report;
-  if (at(member).is_idle()) apply(member, MemberEvent::Idle);
-}
-
-void Roster::worsen(WorkerId worker, Health found) {
-  if (find(worker) != nullptr) edit(worker).health = std::max(at(worker).health, found);
-}
-
-void Roster::restore(WorkerId member) {
-  heal(member);
-  edit(member).told.reset();
-}
-
 std::uint64_t Roster::assign(WorkerId member, std::uint64_t round) {
   PACELINE_CHECK(round > at(member).assigned, "a worker's rounds are numbered upwards");
   return edit(member).assigned = round;
-}
-
-void Roster::tell(const EpochEnds& ends) {
-  for (const auto& [worker, run_epoch] : ends) {
-    Member& member = edit(worker);
-    if (member.has_left_loop()) continue;
-    member.told = {member.report->epoch, member.report->until, run_epoch};
-    out_.send(worker_node(worker), *member.told);
-  }
 }
 
 }  // namespace paceline::core::lockstep

@@ -7,8 +7,7 @@
 #include <vector>
 
 #include "paceline/core/machines.h"
-#include "paceline/core/options.h"
-#include "paceline/core/outbox.h"
+#include "paceline/protocol/lockstep_messages.h"
 
 namespace paceline::core::lockstep {
 
@@ -78,13 +77,12 @@ using EpochEnds = std::vector<std::pair<WorkerId, std::uint64_t>>;
 // Knows who is in the run, and which replica each member has. A report and an order may cross on
 // the link, so the last report alone does not say that. Each order therefore gets the number of a
 // round, and a report counts only once it has released that number (is_idle). Without this rule, a
-// barrier could choose a replica that has changed since. Only the roster changes a Member.
+// barrier could choose a replica that has changed since. Only Membership changes the roster.
 //
 // Invariants: (1) a state changes only by the table; (2) a worker's rounds are numbered upwards.
 class Roster {
  public:
-  Roster(const Machines& machines, std::uint64_t term, Outbox& out)
-      : machines_(machines), out_(out), round_(first_incarnation(term)) {}
+  explicit Roster(const Machines& machines) : machines_(machines) {}
 
   bool is_remote(WorkerId worker) const { return !machines_.is_local(worker); }
   WorkerId main() const { return machines_.main(); }  // Its script prints, validates and saves.
@@ -96,28 +94,16 @@ class Roster {
   bool has_main_ended() const;
   bool covers_a_batch(const protocol::PartRule& rule) const;  // with one pass of each worker
   bool can_train(const protocol::PartRule& rule) const;
-  std::uint64_t last_round() const { return round_; }
 
   void add(WorkerId worker, const protocol::Enroll& script) { members_[worker] = {script}; }
   void remove(WorkerId worker) { members_.erase(worker); }
-  void take(WorkerId member, const protocol::Report& report);
   void apply(WorkerId member, MemberEvent event);
-  void mark_leaving(WorkerId member) { edit(member).is_leaving = true; }
-  void bench(WorkerId member, bool is_benched) { edit(member).is_benched = is_benched; }
-  void worsen(WorkerId worker, Health found);  // The worker may have left.
-  void heal(WorkerId member) { edit(member).health = Health::Sound; }
-  void restore(WorkerId member);  // It gets a replica.
-  std::uint64_t next_round() { return ++round_; }
   std::uint64_t assign(WorkerId member, std::uint64_t round);  // Returns `round`.
-  void tell(const EpochEnds& ends);  // A worker hears of each end only once.
-
- private:
   Member& edit(WorkerId member) { return const_cast<Member&>(at(member)); }
 
+ private:
   const Machines& machines_;
-  Outbox& out_;
   std::map<WorkerId, Member> members_;
-  std::uint64_t round_;  // Number of the newest round.
 };
 
 }  // namespace paceline::core::lockstep

@@ -29,7 +29,7 @@ void Rounds::assign(std::uint64_t until, std::span<const Candidate> workers,
                     std::optional<WholeStep> whole) {
   const Plan& plan = parts_.job.plan;
   PACELINE_CHECK(is_empty() || open_.all.back().assign.mode == plan.mode, "rounds have one mode");
-  Round round{.assign = {.round = run_.roster.next_round(),
+  Round round{.assign = {.round = run_.progress.next_round(),
                          .mode = plan.mode,
                          .encoding = plan.encoding,
                          .rule = run_.progress.rule()},
@@ -66,8 +66,7 @@ void Rounds::send(Round& round) {
     if (round.whole && own.encoding.compression == Compression::Sparse)
       own.merge_weight = parts_.job.plan.shares.at(worker);
     own.overflow.is_allowed |= !run_.guard.suspect() && run_.roster.at(worker).script.scales_loss;
-    run_.roster.assign(worker, own.round);
-    run_.out.send(worker_node(worker), std::move(own));
+    members_.assign(worker, std::move(own));
   }
 }
 
@@ -117,7 +116,7 @@ void Rounds::lose_work() {
 
 // The worker has ended its step without a mean that the others have. Its position does not say so.
 void Rounds::drop_skipper(WorkerId worker, Round& round) {
-  run_.roster.worsen(worker, Health::Drifted);
+  members_.worsen(worker, Health::Drifted);
   round.shares[worker].evidence = {};
   open_.drop(worker, round.assign.round + 1);
 }
@@ -139,7 +138,7 @@ void Rounds::take(WorkerId worker, const protocol::RollCall& call) {
 void Rounds::take(WorkerId worker, const protocol::Report& report) {
   // Its script has skipped a step that the others make again.
   if (aborted_ > 0 && round_of(report.position.weights) == aborted_)
-    run_.roster.worsen(worker, Health::Corrupt);
+    members_.worsen(worker, Health::Corrupt);
   for (Round& round : open_.all) {
     const std::uint64_t number = round.assign.round;
     if (!round.is_working(worker) || number > report.released) continue;
@@ -214,7 +213,7 @@ void Rounds::screen(Round& round) {
     if (!is_refused && round.assign.steps > 0) run_.guard.learn(measure, pushes);
   } else if (const std::optional<WorkerId> outlier = run_.guard.screen(measure, pushes)) {
     doubt(*outlier, round);
-    if (traits_.has_unsent_steps) run_.roster.worsen(*outlier, Health::Corrupt);
+    if (traits_.has_unsent_steps) members_.worsen(*outlier, Health::Corrupt);
     open_.drop(*outlier, round.assign.round);
   }
   parts_.all_reduce.accept(round, pushes);
@@ -223,7 +222,7 @@ void Rounds::screen(Round& round) {
 void Rounds::doubt(WorkerId worker, const Round& round) {
   const Ranges& covers = round.assign.covers;
   doubted_ = covers.empty() ? 0 : covers.back().begin + covers.back().count;
-  run_.roster.bench(worker, true);
+  members_.bench(worker);
 }
 
 // A script that ends its step without a gradient has skipped its samples on purpose.

@@ -7,6 +7,7 @@
 #include <utility>
 #include <vector>
 
+#include "paceline/core/lockstep/coordinator/membership.h"
 #include "paceline/core/lockstep/coordinator/round_rules.h"
 
 namespace paceline::core::lockstep {
@@ -20,8 +21,8 @@ namespace paceline::core::lockstep {
 // the mean lacks.
 class Rounds {
  public:
-  Rounds(RunState& run, const Job& job, Replication& replication)
-      : run_(run), parts_{run, job, replication} {}
+  Rounds(RunState& run, const Job& job, Replication& replication, Membership& members)
+      : run_(run), members_(members), parts_{run, job, replication} {}
 
   bool is_empty() const { return open_.all.empty(); }
   std::uint64_t next_step() const { return parts_.assigner.next_step(); }
@@ -67,6 +68,7 @@ class Rounds {
   void review(const Round& closed);
 
   RunState& run_;
+  Membership& members_;
   RoundParts parts_;
   MergeGuard merge_guard_{run_.out};
   OpenRounds& open_ = parts_.open;

@@ -17,7 +17,7 @@ class RoundsTest : public PartsTest {
     const auto reroutes = sent_to<protocol::Reroute>(worker);
     const protocol::Route route = reroutes.empty() ? protocol::Route{0, 3} : reroutes.back().route;
     const BucketFormat format = Layout(job.script.tensors).format(0, Compression::Float32);
-    const protocol::Bucket bucket{.exchange = {run.roster.last_round()},
+    const protocol::Bucket bucket{.exchange = {run.progress.last_round()},
                                   .weight = 4,
                                   .steps = 1,
                                   .attempt = route.attempt,
@@ -39,7 +39,8 @@ class RoundsTest : public PartsTest {
   }
 
   Replication replication{run, job, {run, job.script, std::nullopt}};
-  Rounds rounds{run, job, replication};
+  Membership members{run, replication};
+  Rounds rounds{run, job, replication, members};
 };
 
 TEST_F(RoundsTest, TheNextExactStepFollowsTheCommit) {

@@ -1,10 +1,8 @@
 #include "paceline/core/lockstep/coordinator/run_state.h"
 
 #include <algorithm>
-#include <utility>
 
 #include "paceline/algo/coding/low_rank_options.h"
-#include "paceline/base/text.h"
 
 namespace paceline::core::lockstep {
 namespace {
@@ -39,29 +37,6 @@ Situation situation_of(const Options& options, const protocol::Enroll& script,
 
 Job::Job(const protocol::Enroll& first, const RunState& run)
     : script(first), situation(situation_of(run.options, first, run.progress.rule())) {}
-
-void RunState::enroll(WorkerId worker, const protocol::Enroll& script) {
-  liveness.enroll(worker, script.process_id);
-  roster.add(worker, script);
-  step_times.enroll(worker);
-  metrics.set_state(worker, Metrics::State::Waiting);
-  out.log(Level::Info, cat("worker ", worker, " is in"));
-  if (!roster.is_remote(worker)) return links.add_local(worker);
-  // After a takeover the whole run stands still, so the awaited workers do not wait for their turn.
-  links.measure(worker, liveness.is_awaited(worker));
-}
-
-void RunState::remove(WorkerId id, std::optional<Failure> failure) {
-  const Member& member = roster.at(id);
-  // The summary names the workers that sat out until the end.
-  const bool has_stayed = !failure && member.has_ended() && member.report->is_sound;
-  if (!has_stayed || stats_of(id).state != Metrics::State::SitsOut)
-    metrics.set_state(id, Metrics::State::Out);
-  metrics.clear_share(id);
-  liveness.remove(id, std::move(failure));
-  links.cancel(id);
-  roster.remove(id);
-}
 
 void RunState::move_to(const protocol::Position& position) {
   progress.move_to(position, out.now());

@@ -50,8 +50,6 @@ struct RunState {
   RunState(Options given, BufferPool& buffers) : options(std::move(given)), pool(buffers) {}
   RunState(const RunState&) = delete;  // Its parts refer to each other.
 
-  void enroll(WorkerId worker, const protocol::Enroll& script);
-  void remove(WorkerId member, std::optional<Failure> failure);  // Null: it leaves in order.
   void move_to(const protocol::Position& position);              // The run has this replica now.
   // Returns null until the worker's link is measured.
   std::optional<Candidate> candidate(WorkerId member, const sync::Batching& batch) const;
@@ -64,7 +62,13 @@ struct RunState {
   const RunStats& stats = metrics.stats();
   Machines machines{options.machines, options.workers};
   Progress progress{metrics, options.history};
-  Roster roster{machines, options.history.term, out};
+
+ private:
+  friend class Membership;  // No other part can change the roster.
+  Roster roster_{machines};
+
+ public:
+  const Roster& roster = roster_;
   Links links{out, pool};
   StepTimes step_times;
   Liveness liveness{*this};

@@ -142,13 +142,9 @@ void Scheduler::drop(WorkerId worker) {
 }
 
 void Scheduler::remove(WorkerId member, std::optional<Failure> failure) {
-  run_.remove(member, std::move(failure));
+  members_.remove(member, std::move(failure));
   audits_.forget(member);
   warm_ups_.forget(member);
-  replication_.transfers.forget(member);
-  replication_.replay.forget(member);
-  replication_.joiners.forget(member);
-  replication_.merge_log.set_base(member, 0);
   drop(member);
 }
 
@@ -173,7 +169,7 @@ void Scheduler::begin_rounds(const protocol::Position& position, std::uint64_t u
 }
 
 void Scheduler::continue_rounds(std::uint64_t until) {
-  run_.roster.tell(skipped_epochs(run_.roster, plan_, run_.progress.loop().epoch));
+  members_.end_epochs(skipped_epochs(run_.roster, plan_, run_.progress.loop().epoch));
   if (is_anybody_due()) rounds_.drain();
   while (rounds_.has_room() && rounds_.next_step() < until && can_continue()) assign(until);
 }

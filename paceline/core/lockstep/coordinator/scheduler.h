@@ -23,9 +23,9 @@ namespace paceline::core::lockstep {
 // Invariant: while rounds are open, the plan keeps its mode, and gains no worker.
 class Scheduler {
  public:
-  Scheduler(RunState& run, Job& job, Replication& replication, Rounds& rounds,
+  Scheduler(RunState& run, Job& job, Replication& replication, Membership& members, Rounds& rounds,
             const Stragglers& stragglers)
-      : run_(run), job_(job), replication_(replication), rounds_(rounds), stragglers_(stragglers) {}
+      : run_(run), job_(job), replication_(replication), members_(members), rounds_(rounds), stragglers_(stragglers) {}
 
   const Audits& audits() const { return audits_; }
   LowRank& low_rank() { return low_rank_; }
@@ -80,6 +80,7 @@ class Scheduler {
   Plan& plan_ = job_.plan;
   Situation& situation_ = job_.situation;
   Replication& replication_;
+  Membership& members_;
   Rounds& rounds_;
   const Stragglers& stragglers_;
   Audits audits_{run_, job_};

@@ -9,9 +9,10 @@ using namespace testing;
 class SchedulerTest : public PartsTest {
  protected:
   Replication replication{run, job, {run, job.script, std::nullopt}};
-  Rounds rounds{run, job, replication};
+  Membership members{run, replication};
+  Rounds rounds{run, job, replication, members};
   Stragglers stragglers{run, job, replication};
-  Scheduler scheduler{run, job, replication, rounds, stragglers};
+  Scheduler scheduler{run, job, replication, members, rounds, stragglers};
 };
 
 TEST_F(SchedulerTest, ANewRuleForPartsEndsTheRoundsAndShapesTheNextPlan) {
@@ -22,7 +23,7 @@ TEST_F(SchedulerTest, ANewRuleForPartsEndsTheRoundsAndShapesTheNextPlan) {
   scheduler.take(kSecond, {.effect = protocol::Finding::Effect::Multiple, .number = 6});
   EXPECT_FALSE(rounds.has_room());
   rounds.cancel();
-  for (const WorkerId worker : run.roster.present()) run.roster.take(worker, at_step(5, 1));
+  for (const WorkerId worker : run.roster.present()) set_report(worker, at_step(5, 1));
   const Plan plan = scheduler.propose({best, kMain}).value().plan.value();
   for (const auto& [worker, share] : plan.shares) EXPECT_EQ(share, 6U);
 }

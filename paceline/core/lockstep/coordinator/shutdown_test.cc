@@ -24,7 +24,7 @@ TEST_F(ShutdownTest, OnlyACompletedScriptGivesNoOptimizer) {
   const auto fetched = [&](ExitCode exit_code, std::uint64_t step) {
     protocol::Report report = at_step(step);
     report.has_ended = true;
-    run.roster.take(kMain, report);
+    set_report(kMain, report);
     Training training(run, job.script, std::nullopt);
     outputs.clear();
     Shutdown(run, {exit_code, ""}).advance(training);
@@ -33,8 +33,8 @@ TEST_F(ShutdownTest, OnlyACompletedScriptGivesNoOptimizer) {
   EXPECT_EQ(fetched(ExitCode::Ok, 10), Kind::Whole) << "more epochs may be left";
   protocol::Enroll script = job.script;
   script.last_step = 10;
-  run.roster.remove(kMain);
-  run.enroll(kMain, script);
+  roster.remove(kMain);
+  enroll(kMain, script);
   EXPECT_EQ(fetched(ExitCode::Ok, 9), Kind::Whole);
   EXPECT_EQ(fetched(ExitCode::Interrupted, 10), Kind::Whole);
   EXPECT_EQ(fetched(ExitCode::Ok, 10), Kind::Result);

@@ -9,7 +9,7 @@
 
 namespace paceline::core::lockstep {
 
-// What a worker that is behind needs next. Replayer and Joiners decide it, and CatchUp carries it
+// What a worker that is behind needs next. Replayer and Joiners decide it, and Membership carries it
 // out.
 enum class CatchUpStep : std::uint8_t { Wait, Copy, Replay, RollCall, Arrive, Fail };
 

@@ -17,9 +17,9 @@ TEST_F(SyncPointsTest, TheMainScriptGetsTheReplicaAndTimeWhereItValidates) {
   points.take({.sync_step = 7});
   EXPECT_EQ(need_at(6).kind, Kind::Nothing);
   EXPECT_EQ(need_at(7).kind, Kind::Replica);
-  run.roster.take(kMain, at_step(7));
+  set_report(kMain, at_step(7));
   EXPECT_EQ(need_at(7).kind, Kind::Time);
-  run.remove(kMain, std::nullopt);
+  roster.remove(kMain);
   EXPECT_FALSE(points.note(need_at(7)));
   wait(run.options.timeouts.start);
   EXPECT_EQ(points.note(need_at(7)).value().kind, "main_absent");

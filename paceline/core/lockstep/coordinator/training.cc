@@ -51,6 +51,7 @@ bool Training::take(WorkerId worker, const protocol::Chunk& chunk, const Payload
   const Snapshots::Taken taken = replication_.snapshots.take(worker, chunk, payload);
   if (taken.finite) return taken.fits;
   repairs_.discard_replica(worker, taken.finite.error());
+  rounds_.drain();
   if (run_.progress.failure()) wind_down(StopMode::Cancel);
   return taken.fits;
 }
@@ -63,15 +64,14 @@ bool Training::take(WorkerId worker, const protocol::Chunk& chunk, const Payload
 //      A worker that has ended is dropped only after its last round has counted;
 //   5. the run's position. Without open rounds the barrier moves it, and compares all replicas.
 void Training::take(WorkerId worker, const protocol::Report& report) {
-  Roster& roster = run_.roster;
+  const Roster& roster = run_.roster;
   const Member& member = roster.at(worker);
   scheduler_.speedometer().take(worker, roster.main(), member.report, report, run_.out.now());
   if (report.alone.whole_steps > (member.report ? member.report->alone.whole_steps : 0)) {
     run_.step_times.calibrate(worker, job_.script.units,
                               to_seconds(duration_of(report.alone.whole_nanoseconds)));
   }
-  roster.take(worker, report);
-  replication_.merge_log.take(worker, report);
+  members_.take(worker, report);
   stragglers_.reported(worker);
   scheduler_.low_rank().take(report);
   barrier_.take(worker, report);
@@ -91,7 +91,7 @@ void Training::take(WorkerId worker, const protocol::Report& report) {
 
 void Training::take(WorkerId worker, const protocol::Goodbye&) {
   run_.out.log(Level::Info, cat("worker ", worker, " leaves"));
-  run_.roster.mark_leaving(worker);
+  members_.mark_leaving(worker);
   rounds_.drain();
   if (job_.plan.shares.contains(worker)) rounds_.worker_leaves();
 }
@@ -134,7 +134,7 @@ void Training::advance() {
     close_rounds();
     // The run ends with the main script, so the others must not make a step without it.
     if (stop_mode_ || run_.roster.has_main_ended()) return;
-    catch_up_.advance();
+    members_.advance();
     if (rounds_.is_empty()) barrier_.advance();
     if (!rounds_.is_empty()) scheduler_.continue_rounds(barrier_.sync_step());
     checkpoint_if_due();
@@ -145,14 +145,19 @@ void Training::close_rounds() {
   const bool had_failed = run_.progress.failure().has_value();
   for (const ClosedRound& closed : rounds_.advance()) {
     scheduler_.learn(closed);
-    repairs_.take(closed);
+    const Repairs::Needs needs = repairs_.take(closed, scheduler_.audits().explains_drift());
+    if (closed.verdict.corrupt) rounds_.drop(*closed.verdict.corrupt);
+    if (needs.audit_ruling) scheduler_.take_stray_update();
+    if (needs.rule) scheduler_.take(run_.roster.main(), *needs.rule);
+    if (needs.barrier) rounds_.drain();
     if (closed.trainer) scheduler_.review_audit();
   }
   if (!had_failed && run_.progress.failure()) {
     rounds_.lose_work();
     wind_down(StopMode::Cancel);
   }
-  repairs_.bench_suspects();
+  for (const WorkerId id : members_.follow_guard())
+    scheduler_.expel(id, FailureCause::Outlier, {0, "its gradients were garbage again and again"});
   scheduler_.remove_dropouts();
 }
 
@@ -166,7 +171,7 @@ bool Training::excuse_stragglers() {
   if (wait->ready.empty() || !run_.findings.allow_taking_over()) return false;
   rounds_.lose_work();
   stragglers_.begin_stall(*wait);
-  for (const WorkerId worker : wait->awaited) catch_up_.excuse(worker);
+  for (const WorkerId worker : wait->awaited) members_.excuse(worker);
   for (const WorkerId worker : wait->awaited) {
     rounds_.rules().excuse(worker);
     replication_.snapshots.forget(worker);

@@ -23,6 +23,7 @@ class Training {
   const Job& job() const { return job_; }
   const ScriptEnds& ends() const { return barrier_.ends(); }
   Replication& replication() { return replication_; }
+  Membership& members() { return members_; }
   Scheduler& scheduler() { return scheduler_; }
 
   // False: the message does not fit, so its sender is broken.
@@ -44,12 +45,12 @@ class Training {
   RunState& run_;
   Job job_;
   Replication replication_;
-  CatchUp catch_up_{run_, replication_};
-  Rounds rounds_{run_, job_, replication_};
+  Membership members_{run_, replication_};
+  Rounds rounds_{run_, job_, replication_, members_};
   Stragglers stragglers_{run_, job_, replication_};
-  Scheduler scheduler_{run_, job_, replication_, rounds_, stragglers_};
-  Barrier barrier_{run_, job_, replication_, rounds_, scheduler_};
-  Repairs repairs_{run_, job_, replication_, rounds_, scheduler_};
+  Scheduler scheduler_{run_, job_, replication_, members_, rounds_, stragglers_};
+  Barrier barrier_{run_, job_, replication_, members_, rounds_, scheduler_};
+  Repairs repairs_{run_, job_, replication_, members_};
   std::optional<StopMode> stop_mode_;
 };
 
