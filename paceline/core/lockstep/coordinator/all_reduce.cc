@@ -53,13 +53,13 @@ void AllReduce::route(Round& round, std::span<const Candidate> workers, bool nee
 }
 
 // choose_code() has made this code before, so it exists.
-const ScriptCode& AllReduce::use_code(Round& round) {
+const coding::GradientCode& AllReduce::use_code(Round& round) {
   const protocol::Coding& coding = round.assign.coding = job_.plan.code.coding;
   if (!code_ || code_->coding() != coding) {
     PACELINE_CHECK(open_.all.empty(), "the code changes only at a barrier");
     code_ = ScriptCode::make(coding, job_.script.tensors).value();
   }
-  return *code_;
+  return code_->linear();
 }
 
 // ---- what the workers send ----
@@ -70,8 +70,8 @@ bool AllReduce::take(WorkerId worker, const protocol::Bucket& bucket, const Payl
   if (round == nullptr) return true;
   const protocol::Assign& assign = round->assign;
   if (bucket.exchange.index > round->committed) return false;
-  if (bucket.index == kCodeWord) return take_word(worker, *round, bucket, payload);
-  if (bucket.index >= round->layout.buckets() || round->exchange.reducer) return false;
+  if (bucket.index == kCodeWord) return take_word(worker, *round, offer_of(bucket), payload);
+  if (bucket.index >= round->layout.buckets() || round->exchange.is_coded) return false;
   // A new attempt repeats the last bucket, and the first copy has served as the offer.
   const bool is_offer =
       bucket.index == 0 && !is_spread(assign.route) && !round->exchange.vectors.contains(worker);
@@ -98,7 +98,7 @@ bool AllReduce::take(WorkerId worker, const protocol::Offer& offer, const Payloa
   if (round == nullptr) return true;
   if (offer.exchange.index > round->committed || offer.steps > round->assign.steps) return false;
   if (offer.is_closing) round->expect_closing();
-  return !round->exchange.reducer && add_vector(worker, *round, offer, nullptr);
+  return !round->exchange.is_coded && add_vector(worker, *round, offer, nullptr);
 }
 
 bool AllReduce::add_vector(WorkerId worker, Round& round, const protocol::Offer& offer,
@@ -122,20 +122,13 @@ bool AllReduce::take(WorkerId worker, const protocol::Mean& mean, const Payload&
   return true;
 }
 
-bool AllReduce::take_word(WorkerId worker, Round& round, const protocol::Bucket& bucket,
-                          const Payload& word) {
-  Round::Exchange& exchange = round.exchange;
-  if (round.assign.coding.spec.empty()) return false;
-  if (!exchange.reducer) {
-    if (!exchange.vectors.empty()) return false;
-    std::vector<WorkerId> workers;
-    for (const auto& [member, share] : round.shares) workers.push_back(member);
-    exchange.reducer = code_->reducer(round.assign, workers, run_.pool);
-    for (const auto& [member, share] : round.shares) {
-      if (share.state != Round::State::Working) exchange.reducer->drop(member);
-    }
-  }
-  return add_vector(worker, round, offer_of(bucket), word);
+bool AllReduce::take_word(WorkerId worker, Round& round, const protocol::Offer& offer,
+                          Payload word) {
+  const bool is_plain = !round.exchange.is_coded && !round.exchange.vectors.empty();
+  if (round.assign.coding.spec.empty() || is_plain) return false;
+  if (size_of(word) != code_->word_bytes(round.assign, round.shares.at(worker).slot)) return false;
+  round.exchange.is_coded = true;
+  return add_vector(worker, round, offer, std::move(word));
 }
 
 void AllReduce::count_push(WorkerId worker, const protocol::Vote& vote, std::uint64_t bytes) {
@@ -232,9 +225,9 @@ std::vector<GradientGuard::Push> AllReduce::unscreened(const Round& round, bool 
     pushes.push_back({worker, offer.weight > 0 ? offer.norm : 0, offer.weight});
     weight += offer.weight;
   }
-  const bool can_compare = exchange.reducer && (has_history || pushes.size() > 1);
+  const bool can_compare = exchange.is_coded && (has_history || pushes.size() > 1);
   if (pushes.size() < round.count(Round::State::Working) && !can_compare) return {};
-  if (exchange.reducer) weight = static_cast<double>(round.shares.size());
+  if (exchange.is_coded) weight = static_cast<double>(round.shares.size());
   for (GradientGuard::Push& push : pushes) push.share = weight > 0 ? push.share / weight : 0;
   return pushes;
 }
@@ -243,22 +236,25 @@ void AllReduce::accept(Round& round, std::span<const GradientGuard::Push> screen
   for (const GradientGuard::Push& push : screened) {
     Round::Vector& vector = round.exchange.vectors[push.worker];
     vector.is_screened = true;
-    if (!round.exchange.reducer || !round.is_working(push.worker)) continue;
-    const protocol::Bucket head{.exchange = vector.offer.exchange, .index = kCodeWord};
-    if (!round.exchange.reducer->take(push.worker, head, std::exchange(vector.word, nullptr)))
-      open_.drop(push.worker, round.assign.round);
+    if (!round.is_working(push.worker)) vector.word = nullptr;  // The guard has refused it.
   }
 }
 
 bool AllReduce::needs_everybody(const Round& round) const {
   const auto counts = [&](const auto& entry) { return round.is_working(entry.first); };
-  return !round.exchange.reducer && std::ranges::any_of(round.exchange.vectors, counts);
+  return !round.exchange.is_coded && std::ranges::any_of(round.exchange.vectors, counts);
 }
 
-std::optional<AllReduce::Result> AllReduce::decode(Round& round) {
-  Reducer::Means means;
-  const std::optional<Result> result = round.exchange.reducer->advance(means, run_.out);
-  for (const auto& [index, payload] : means) {
+std::optional<Reduced> AllReduce::decode(Round& round) {
+  const auto& vectors = round.exchange.vectors;
+  std::vector<ScriptCode::Slot> slots;
+  for (const auto& [worker, share] : round.shares) {
+    const bool has_word = vectors.contains(worker) && vectors.at(worker).is_screened;
+    slots.push_back({has_word ? vectors.at(worker).word : nullptr, !round.is_working(worker)});
+  }
+  const std::optional<Reduced> result = code_->decode(round.assign, slots, run_.pool, run_.out);
+  for (std::uint32_t index = 0; result && index < result->decoded.size(); ++index) {
+    const Payload& payload = result->decoded[index];
     run_.metrics.count_pull(round.count(Round::State::Working) * size_of(payload));
     round.tell_all(run_.out, protocol::Mean{{round.assign.round, round.committed}, index}, payload);
     if (round.forwarder) round.exchange.means[index] = payload;
@@ -267,9 +263,9 @@ std::optional<AllReduce::Result> AllReduce::decode(Round& round) {
 }
 
 // A round only loses workers, so their number tells whether the attempt has the right ones.
-std::optional<AllReduce::Result> AllReduce::advance(Round& round) {
+std::optional<Reduced> AllReduce::advance(Round& round) {
   Round::Exchange& exchange = round.exchange;
-  if (exchange.reducer) return decode(round);
+  if (exchange.is_coded) return decode(round);
   const protocol::Route& route = round.assign.route;
   std::erase_if(exchange.vectors,
                 [&](const auto& entry) { return !round.is_working(entry.first); });
@@ -280,7 +276,7 @@ std::optional<AllReduce::Result> AllReduce::advance(Round& round) {
   const bool has_lost_group = route.group != 0 && route.group != groups_.id();
   if (has_lost_group || route.workers != round.count(Round::State::Working)) reroute(round);
   if (exchange.vectors.size() < route.workers) return std::nullopt;
-  Result result;
+  Reduced result;
   bool have_gathered = true;
   for (const auto& [worker, vector] : exchange.vectors) {
     PACELINE_CHECK(vector.is_screened, "the guard has seen each vector of a mean");

@@ -21,8 +21,6 @@ namespace paceline::core::lockstep {
 // before a later message; (2) no result has a vector that the guard has not seen.
 class AllReduce {
  public:
-  using Result = Reducer::Result;
-
   AllReduce(const RunState& run, const Job& job, OpenRounds& open)
       : run_(run), job_(job), open_(open) {}
 
@@ -31,9 +29,7 @@ class AllReduce {
   Backends backends() const { return groups_.backends(); }
   // With `needs_means`, the coordinator must be able to see the means.
   void route(Round& round, std::span<const Candidate> workers, bool needs_means);
-  const ScriptCode& use_code(Round& round);  // The vectors travel under the plan's code.
-  // Whether the coordinator sees the means only if a forwarder passes them on.
-  static bool needs_forwarding(const Round& round) { return !round.assign.route.owners.empty(); }
+  const coding::GradientCode& use_code(Round& round);  // The vectors travel under the plan's code.
 
   // False: the message does not fit, so its sender is broken.
   bool take(WorkerId worker, const protocol::Bucket& bucket, const Payload& payload);
@@ -49,14 +45,13 @@ class AllReduce {
   std::vector<GradientGuard::Push> unscreened(const Round& round, bool has_history) const;
   void accept(Round& round, std::span<const GradientGuard::Push> screened);
   bool needs_everybody(const Round& round) const;  // An exchange without redundancy is under way.
-  std::optional<Result> advance(Round& round);     // Null until the exchange is over.
+  std::optional<Reduced> advance(Round& round);    // Null until the exchange is over.
   void repeat(Round& round, const std::string& why);  // The next attempt trusts no aggregator.
 
  private:
-  bool take_word(WorkerId worker, Round& round, const protocol::Bucket& bucket,
-                 const Payload& word);
+  bool take_word(WorkerId worker, Round& round, const protocol::Offer& offer, Payload word);
   bool add_vector(WorkerId worker, Round& round, const protocol::Offer& offer, Payload word);
-  std::optional<Result> decode(Round& round);
+  std::optional<Reduced> decode(Round& round);
   void count_push(WorkerId worker, const protocol::Vote& vote, std::uint64_t bytes);
   void reroute(Round& round);
   void take_slices_from(const std::function<bool(NodeId)>& is_lost);

@@ -215,7 +215,8 @@ std::optional<WholeStep> Audits::next_round(std::uint64_t step, bool is_at_barri
   schedule_.start_at(step);
   const std::optional<WorkerId> trainer = fastest(plan);
   if (!job_.script.auditing.is_possible) run_.metrics.set_doubt(judge_.give_up(kOutOfSight).doubt);
-  if (!trainer && can_compare() && is_required_) run_.metrics.set_doubt(judge_.give_up(kTooLarge).doubt);
+  if (!trainer && can_compare() && is_required_)
+    run_.metrics.set_doubt(judge_.give_up(kTooLarge).doubt);
   if (!trainer || plan.mode == protocol::Mode::Coded) return std::nullopt;
   if (merges(plan.mode) || !can_compare()) {
     // Such a step only serves the stopwatch, and a short run would feel more than one.

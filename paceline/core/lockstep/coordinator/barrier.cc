@@ -205,8 +205,7 @@ void Barrier::begin(const BarrierAction& action, const BarrierView& view) {
   }
   awaited_ = unsettled(run_.roster);
   if (!awaited_.empty() || !action.workers.empty()) return;
-  for (const Candidate& worker : proposal.candidates)
-    members_.rejoin(worker.id);
+  for (const Candidate& worker : proposal.candidates) members_.rejoin(worker.id);
   if (!run_.progress.has_begun()) {
     scheduler_.speedometer().begin(run_.out.now());
     run_.progress.begin(run_.out.now());

@@ -17,9 +17,14 @@ namespace paceline::core::lockstep {
 // barrier.
 class Barrier {
  public:
-  Barrier(RunState& run, const Job& job, Replication& replication, Membership& members, Rounds& rounds,
-          Scheduler& scheduler)
-      : run_(run), job_(job), replication_(replication), members_(members), rounds_(rounds), scheduler_(scheduler) {}
+  Barrier(RunState& run, const Job& job, Replication& replication, Membership& members,
+          Rounds& rounds, Scheduler& scheduler)
+      : run_(run),
+        job_(job),
+        replication_(replication),
+        members_(members),
+        rounds_(rounds),
+        scheduler_(scheduler) {}
 
   const ScriptEnds& ends() const { return ends_; }
   std::uint64_t sync_step() const { return sync_points_.limit(); }

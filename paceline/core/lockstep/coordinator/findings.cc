@@ -49,7 +49,8 @@ void Findings::note_merge() {
 }
 
 void Findings::note_lost_change() {
-  metrics_.add_difference({kLostChange,
+  metrics_.add_difference(
+      {kLostChange,
        "a worker was lost or late, so the model lacks the change that it had not sent yet"});
 }
 
@@ -60,9 +61,11 @@ void Findings::judge(const protocol::Position& position) {
     });
   } else {
     if (has_merged_)
-      metrics_.add_difference({kMerged, "the workers have made steps of their own, and merged their models"});
+      metrics_.add_difference(
+          {kMerged, "the workers have made steps of their own, and merged their models"});
     if (std::ranges::all_of(metrics_.stats().split->differences, is_statistical))
-      metrics_.add_difference({kIncomplete, "a step lacked the part of a worker, and could not be repeated"});
+      metrics_.add_difference(
+          {kIncomplete, "a step lacked the part of a worker, and could not be repeated"});
   }
 }
 

@@ -5,8 +5,8 @@
 #include <string>
 #include <utility>
 
-#include "paceline/core/lockstep/verdict.h"
 #include "paceline/core/lockstep/coordinator/metrics.h"
+#include "paceline/core/lockstep/verdict.h"
 
 namespace paceline::core::lockstep {
 

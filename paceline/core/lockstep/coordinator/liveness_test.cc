@@ -12,7 +12,8 @@ TEST_F(LivenessTest, CountsTheBrokenLinkOfAStragglerOnlyIfItsProcessDoesNotComeB
   for (const std::uint64_t process : {1U, 1U, 2U}) {
     enroll(kSecond, {.process_id = process});
     roster.apply(kSecond, MemberEvent::Excuse);
-    run.liveness.remove(kSecond, Failure{.node = worker_node(kSecond), .cause = FailureCause::Connection});
+    run.liveness.remove(kSecond,
+                        Failure{.node = worker_node(kSecond), .cause = FailureCause::Connection});
     roster.remove(kSecond);
     run.liveness.tick(0);
     EXPECT_EQ(run.stats.failures.size(), process - 1);

@@ -1,6 +1,6 @@
 #pragma once
 
-#include "paceline/core/lockstep/planner/plan.h"
+#include "paceline/core/lockstep/planner/situation.h"
 #include "paceline/core/options.h"
 #include "paceline/core/outbox.h"
 

@@ -5,7 +5,8 @@
 
 namespace paceline::core::lockstep {
 
-Progress::Progress(Metrics& metrics, const RunHistory& history) : metrics_(metrics), round_(first_incarnation(history.term)) {
+Progress::Progress(Metrics& metrics, const RunHistory& history)
+    : metrics_(metrics), round_(first_incarnation(history.term)) {
   if (history.before) inherited_at_ = history.before->now;
 }
 

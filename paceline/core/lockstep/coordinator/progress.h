@@ -19,8 +19,8 @@ struct Loop {
 
 // Knows how far the run has come, and may also go back with it. Decisions read this class and not
 // the statistics, so that a change to what people see cannot change the training. It reports each
-// change to Metrics, and reads the statistics only once, to inherit from an earlier coordinator or a
-// checkpoint.
+// change to Metrics, and reads the statistics only once, to inherit from an earlier coordinator or
+// a checkpoint.
 //
 // Invariants: (1) training begins once; (2) the first failure of a phase stays.
 class Progress {

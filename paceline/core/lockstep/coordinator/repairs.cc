@@ -40,10 +40,10 @@ bool Repairs::undo_stray_update(const ClosedRound& closed) {
   const DriftCheck::Verdict& verdict = closed.verdict;
   const auto is_stray = [](const auto& entry) { return !entry.second.is_rounding(); };
   if (!verdict.has_unequal_norms && std::ranges::none_of(verdict.drift, is_stray)) return false;
-  if (!closed.trainer || verdict.corrupt || !closed.parts.contains(*closed.trainer))
-    return false;
+  if (!closed.trainer || verdict.corrupt || !closed.parts.contains(*closed.trainer)) return false;
   for (const auto& [worker, positions] : closed.parts) {
-    if (worker != closed.trainer && run_.roster.find(worker)) members_.condemn(worker, Health::Drifted);
+    if (worker != closed.trainer && run_.roster.find(worker))
+      members_.condemn(worker, Health::Drifted);
   }
   return true;
 }
@@ -96,7 +96,8 @@ bool Repairs::repair(const std::map<WorkerId, Drift>& drifts) {
   for (const auto& [worker, drift] : drifts) {
     std::string text = cat("the weights of ", name_of(run_.stats, worker),
                            " differ from the others by ", fixed(100 * drift.distance, 4), " %");
-    if (!drift.is_gross()) run_.metrics.add_difference({drift.is_rounding() ? "rounding" : "drift", text});
+    if (!drift.is_gross())
+      run_.metrics.add_difference({drift.is_rounding() ? "rounding" : "drift", text});
     if (!run_.roster.find(worker) || !drift.needs_copy(price, to_seconds(elapsed))) continue;
     members_.condemn(worker, Health::Drifted);
     needs_copy = true;

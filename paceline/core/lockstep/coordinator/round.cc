@@ -16,7 +16,6 @@ bool Round::is_working(WorkerId worker) const {
 void Round::retire(WorkerId worker, State state) {
   State& own = shares.at(worker).state;
   if (own == State::Working || own == State::Late) own = state;
-  if (exchange.reducer) exchange.reducer->drop(worker);
 }
 
 void Round::tell_all(Outbox& out, const protocol::Message& message, const Payload& payload) const {

@@ -3,7 +3,6 @@
 #include <cstdint>
 #include <deque>
 #include <map>
-#include <memory>
 #include <optional>
 #include <vector>
 
@@ -22,6 +21,7 @@ struct Round {
   struct Share {
     std::vector<protocol::Part> parts;
     State state = State::Working;
+    std::uint32_t slot = 0;
     bool has_begun = false;
     Time began{};  // Earliest start of its work on the open exchange.
     std::uint64_t exchange_nanoseconds = 0;
@@ -32,15 +32,15 @@ struct Round {
     protocol::Offer offer;
     Duration worked{};
     bool is_screened = false;
-    Payload word = {};  // The guard must see a code word before the reducer gets it.
+    Payload word = {};  // The guard must see a code word before it is decoded.
     bool has_gathered = false;
   };
   // AllReduce fills it.
   struct Exchange {
     std::map<WorkerId, Vector> vectors;
-    std::unique_ptr<Reducer> reducer = {};  // Null without a code.
-    std::uint32_t averaged = 0;             // Means that the coordinator has sent in this attempt.
-    std::optional<Time> offered = {};       // Time at which the attempt had all vectors.
+    bool is_coded = false;
+    std::uint32_t averaged = 0;        // Means that the coordinator has sent in this attempt.
+    std::optional<Time> offered = {};  // Time at which the attempt had all vectors.
     std::map<std::uint32_t, Payload> means = {};  // Kept only with a forwarder.
     float largest_mean = 0;                       // of a merge, in this attempt
   };

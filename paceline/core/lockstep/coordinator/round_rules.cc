@@ -64,7 +64,7 @@ class GradientRules : public RoundRules {
                  const protocol::Commit& commit) override {
     Replication& replication = parts_.replication;
     replication.merge_log.clear();
-    const bool has_means = exchange.reducer || exchange.means.size() == round.layout.buckets();
+    const bool has_means = exchange.is_coded || exchange.means.size() == round.layout.buckets();
     if (!has_means || round.recorded.size() == replication.journal.capacity())
       round.forwarder.reset();
     if (round.forwarder) round.recorded.push_back({exchange.means, commit});
@@ -180,7 +180,7 @@ class MergeRules : public RoundRules {
     round.measures_mean = true;
     const WorkerId nearest = parts_.replication.transfers.nearest();
     // A remote forwarder would send the means over its link again.
-    if (!AllReduce::needs_forwarding(round) || !run_.roster.is_remote(nearest))
+    if (!is_spread(round.assign.route) || !run_.roster.is_remote(nearest))
       round.forwarder = nearest;
   }
 

@@ -55,11 +55,11 @@ void Rounds::send(Round& round) {
     for (const protocol::Part& part : share.parts) add(round.assign.covers, part.range);
   }
   std::uint32_t slot = 0;
-  for (const auto& [worker, share] : round.shares) {
+  for (auto& [worker, share] : round.shares) {
     protocol::Assign own = round.assign;
-    own.slot = slot++;
+    own.slot = share.slot = slot++;
     if (share.state == Round::State::Vacant) continue;
-    own.forwards_means = AllReduce::needs_forwarding(round) && worker == round.forwarder;
+    own.forwards_means = is_spread(own.route) && worker == round.forwarder;
     own.parts = share.parts;
     if (round.whole) own.audit = round.whole->orders[worker];
     // A sparse message also carries changes of earlier steps, which need their usual weight.
@@ -183,7 +183,7 @@ std::vector<ClosedRound> Rounds::advance() {
 void Rounds::advance_exchange(Round& round) {
   screen(round);
   if (parts_.all_reduce.needs_everybody(round) && rules_->must_abort(round)) return abort(round);
-  const std::optional<AllReduce::Result> result = parts_.all_reduce.advance(round);
+  const std::optional<Reduced> result = parts_.all_reduce.advance(round);
   if (!result) return;
   if (result->is_failed) return abort(round);
   if (!round.measures_mean || admits_merge(round)) commit(round, result->weight);
@@ -235,7 +235,7 @@ void Rounds::commit(Round& round, double weight) {
   for (auto& [worker, share] : round.shares) {
     share.began = now;
     if (share.state == Round::State::Finished) drop_skipper(worker, round);
-    if (share.state == Round::State::Finished || exchange.reducer) continue;
+    if (share.state == Round::State::Finished || exchange.is_coded) continue;
     const auto vector = exchange.vectors.find(worker);
     std::uint64_t steps = vector == exchange.vectors.end() ? 0 : 1;
     if (steps > 0 && traits_.has_unsent_steps) steps = vector->second.offer.steps;

@@ -50,7 +50,7 @@ struct RunState {
   RunState(Options given, BufferPool& buffers) : options(std::move(given)), pool(buffers) {}
   RunState(const RunState&) = delete;  // Its parts refer to each other.
 
-  void move_to(const protocol::Position& position);              // The run has this replica now.
+  void move_to(const protocol::Position& position);  // The run has this replica now.
   // Returns null until the worker's link is measured.
   std::optional<Candidate> candidate(WorkerId member, const sync::Batching& batch) const;
   const WorkerStats& stats_of(WorkerId worker) const { return stats.workers[worker.value]; }

@@ -84,7 +84,8 @@ void SampleAssigner::assign_batches(Round& round, std::uint64_t until) {
 }
 
 // The partitions are equal. If the backlog is small, the last partitions stay empty.
-void SampleAssigner::assign_partitions(Round& round, std::uint64_t until, const ScriptCode& code) {
+void SampleAssigner::assign_partitions(Round& round, std::uint64_t until,
+                                       const coding::GradientCode& code) {
   take_steps(round, until, true);
   const std::uint64_t step = round.assign.step;
   protocol::Range all{step * units_, round.assign.is_extra ? 0 : units_};
@@ -92,7 +93,8 @@ void SampleAssigner::assign_partitions(Round& round, std::uint64_t until, const 
     all = backlog_front();
     remove(backlog_, all);
   }
-  const auto filled = std::clamp<std::uint64_t>(all.count / batch_.least, 1, code.partitions());
+  const auto filled =
+      std::clamp<std::uint64_t>(all.count / batch_.least, 1, code.shape().partitions);
   const auto boundary = [&](std::uint64_t p) {
     return p >= filled ? all.count : p * (all.count / batch_.multiple) / filled * batch_.multiple;
   };

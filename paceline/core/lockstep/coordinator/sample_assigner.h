@@ -24,7 +24,7 @@ class SampleAssigner {
   // the backlog. Under a code, such steps come first.
   void split_batches(Round& round, std::uint64_t until);
   void assign_batches(Round& round, std::uint64_t until);
-  void assign_partitions(Round& round, std::uint64_t until, const ScriptCode& code);
+  void assign_partitions(Round& round, std::uint64_t until, const coding::GradientCode& code);
 
  private:
   void take_steps(Round& round, std::uint64_t until, bool is_backlog_first = false);

@@ -25,7 +25,12 @@ class Scheduler {
  public:
   Scheduler(RunState& run, Job& job, Replication& replication, Membership& members, Rounds& rounds,
             const Stragglers& stragglers)
-      : run_(run), job_(job), replication_(replication), members_(members), rounds_(rounds), stragglers_(stragglers) {}
+      : run_(run),
+        job_(job),
+        replication_(replication),
+        members_(members),
+        rounds_(rounds),
+        stragglers_(stragglers) {}
 
   const Audits& audits() const { return audits_; }
   LowRank& low_rank() { return low_rank_; }

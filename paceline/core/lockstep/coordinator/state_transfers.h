@@ -9,8 +9,8 @@
 
 namespace paceline::core::lockstep {
 
-// What a worker that is behind needs next. Replayer and Joiners decide it, and Membership carries it
-// out.
+// What a worker that is behind needs next. Replayer and Joiners decide it, and Membership carries
+// it out.
 enum class CatchUpStep : std::uint8_t { Wait, Copy, Replay, RollCall, Arrive, Fail };
 
 // Decides when the coordinator fetches a replica, and passes the snapshot on to workers.

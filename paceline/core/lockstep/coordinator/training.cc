@@ -12,7 +12,8 @@ Training::Training(RunState& run, const protocol::Enroll& script, std::optional<
   run.metrics.begin_phase(script);
   const std::optional<Replica>& resumed = replication_.snapshots.replica();
   if (run.options.history.term == 0 && resumed && !resumed->position.is_exact)
-    run.metrics.add_difference({"checkpoint", "the run has resumed from a checkpoint that was not exact"});
+    run.metrics.add_difference(
+        {"checkpoint", "the run has resumed from a checkpoint that was not exact"});
   if (run.options.history.term == 0 && resumed && !resumed->has_optimizer &&
       resumed->position.step != script.last_step) {
     run.findings.take({protocol::Finding::Effect::Difference, "new_optimizer",

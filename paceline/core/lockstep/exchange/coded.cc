@@ -3,7 +3,6 @@
 #include <algorithm>
 #include <cmath>
 #include <map>
-#include <optional>
 #include <utility>
 
 #include "paceline/algo/coding/encode.h"
@@ -12,42 +11,32 @@
 #include "paceline/base/text.h"
 
 namespace paceline::core::lockstep {
-
-struct ScriptCode::State {
-  protocol::Coding coding;
-  coding::RunCode code;
-  std::vector<Tensor> tensors;
-  bool has_warned = false;  // The user knows that fingerprints differ.
-
-  std::uint32_t components() const { return code.linear->shape().components; }
-  std::size_t length_of(protocol::Range segment) const {
-    return coding::component_length(segment.count, components());
-  }
-};
-
 namespace {
-
-using CodeState = std::shared_ptr<ScriptCode::State>;
 
 // A code word has a fingerprint of each of the worker's partitions, and then the encoded segments.
 //
 // Decoding mixes the rounding errors of a segment's components. So the flags, the weight and each
 // tensor are segments of their own: a large or infinite gradient then spoils no other number.
 struct WordFormat {
-  WordFormat(const ScriptCode::State& code, const protocol::Assign& round)
-      : layout(code.tensors, round.ranks) {
+  WordFormat(const coding::GradientCode& code, std::span<const Tensor> tensors,
+             const protocol::Assign& round)
+      : layout(tensors, round.ranks), components(code.shape().components) {
     std::size_t begin = layout.header();
     segments = {{0, begin - 1}, {begin - 1, 1}, {layout.size(), 1}};
     const SketchShapes& sketches = layout.sketches();
-    for (std::uint32_t i = 0; i < code.tensors.size(); ++i) {
-      segments.push_back(
-          {begin, sketches.contains(i) ? sketches.at(i).size() : code.tensors[i].size()});
+    for (std::uint32_t i = 0; i < tensors.size(); ++i) {
+      segments.push_back({begin, sketches.contains(i) ? sketches.at(i).size() : tensors[i].size()});
       begin += segments.back().count;
     }
-    for (const protocol::Range segment : segments) floats += code.length_of(segment);
+    for (const protocol::Range segment : segments) floats += length_of(segment);
+  }
+
+  std::size_t length_of(protocol::Range segment) const {
+    return coding::component_length(segment.count, components);
   }
 
   Layout layout;
+  std::uint32_t components;
   std::vector<protocol::Range> segments;  // The weight follows the vector.
   std::size_t floats = 0;                 // without the fingerprints
 };
@@ -65,13 +54,12 @@ float fingerprint_of(std::span<const float> values) {
 
 class CodedEncoder final : public Encoder {
  public:
-  CodedEncoder(CodeState code, const protocol::Assign& round, std::uint32_t exchange,
-               BufferPool& pool)
-      : code_(std::move(code)),
-        exchange_{round.round, exchange},
-        format_(*code_, round),
+  CodedEncoder(const coding::GradientCode& code, std::span<const Tensor> tensors,
+               const protocol::Assign& round, std::uint32_t exchange, BufferPool& pool)
+      : exchange_{round.round, exchange},
+        format_(code, tensors, round),
         passes_(round.parts.size()),
-        encoding_(code_->code.linear->encoding_of(round.slot)),
+        encoding_(code.encoding_of(round.slot).begin(), code.encoding_of(round.slot).end()),
         word_(pool.take((passes_ + format_.floats) * sizeof(float))) {
     std::ranges::fill(floats(word_), 0.0F);
   }
@@ -83,7 +71,7 @@ class CodedEncoder final : public Encoder {
     // Without a weight the vector may hold anything, even NaN.
     if (weight > 0) {
       floats(word_)[pass] = fingerprint_of(vector.subspan(format_.layout.header()));
-      add(vector, encoding_.subspan(pass * code_->components(), code_->components()), weight);
+      add(vector, {&encoding_[pass * format_.components], format_.components}, weight);
     }
     if (!is_sent()) return;
     out.send(kCoordinator,
@@ -116,19 +104,18 @@ class CodedEncoder final : public Encoder {
                                                : segment.begin == vector.size()
                                                    ? one
                                                    : vector.subspan(segment.begin, segment.count)};
-      encoded.resize(code_->length_of(segment));
-      coding::encode<float>(is_flags ? encoding : weighted, code_->components(), values, encoded);
+      encoded.resize(format_.length_of(segment));
+      coding::encode<float>(is_flags ? encoding : weighted, format_.components, values, encoded);
       for (std::size_t i = 0; i < encoded.size(); ++i) word[i] += encoded[i];
       word = word.subspan(encoded.size());
     }
   }
 
-  CodeState code_;
   protocol::ExchangeId exchange_;
   WordFormat format_;
   std::size_t passes_;
   std::size_t done_ = 0;  // passes
-  std::span<const double> encoding_;
+  std::vector<double> encoding_;
   MutablePayload word_;
 };
 
@@ -139,118 +126,53 @@ constexpr const char* kMismatch =
     "cannot give the exact one; draw data, augmentation and noise from the global random "
     "generators, and draw each batch after the optimizer's step";
 
-class CodedReducer final : public Reducer {
- public:
-  CodedReducer(CodeState code, const protocol::Assign& round, std::span<const WorkerId> workers,
-               BufferPool& pool)
-      : code_(std::move(code)), pool_(pool), format_(*code_, round) {
-    for (const WorkerId worker : workers) slots_.push_back({worker});
-  }
+using CodeSlots = std::span<const ScriptCode::Slot>;
 
-  bool take(WorkerId worker, const protocol::Bucket& bucket, const Payload& payload) override {
-    Slot* const slot = slot_of(worker);
-    if (slot == nullptr || slot->word || bucket.index != kCodeWord) return false;
-    const auto partitions =
-        code_->code.linear->partitions_of(static_cast<std::uint32_t>(slot - slots_.data()));
-    if (size_of(payload) != (partitions.size() + format_.floats) * sizeof(float)) return false;
-    for (std::size_t h = 0; h < partitions.size(); ++h) compare(partitions[h], floats(payload)[h]);
-    slot->word = payload;
-    return true;
-  }
-
-  void drop(WorkerId worker) override {
-    if (Slot* const slot = slot_of(worker)) slot->is_lost = true;
-  }
-
-  std::optional<Result> advance(Means& means, Outbox& out) override {
-    if (result_) return result_;
-    if (has_mismatch_ && !std::exchange(code_->has_warned, true))
-      out.log(Level::Warning, kMismatch);
-    const coding::GradientCode& code = *code_->code.linear;
-    const auto answered = slots_where([](const Slot& slot) { return slot.word != nullptr; });
-    if (code.can_decode(answered)) {
-      if (const Status decoded = decode(answered); !decoded) {
-        out.log(Level::Warning, to_string(decoded.error()));
-        return result_ = Result{.is_failed = true};
-      }
-      return result_ = finish(means);
+bool have_equal_fingerprints(const coding::GradientCode& code, CodeSlots slots,
+                             coding::Survivors answered) {
+  std::map<std::uint32_t, float> seen;  // by partition
+  for (const std::uint32_t slot : answered) {
+    const float* own = floats(slots[slot].word).data();
+    for (const std::uint32_t partition : code.partitions_of(slot)) {
+      const float first = seen.emplace(partition, *own).first->second;
+      if (std::abs(*own++ - first) > 0.05F * first) return false;
     }
-    const auto left = slots_where([](const Slot& slot) { return slot.word || !slot.is_lost; });
-    if (!code.can_decode(left)) return result_ = Result{.is_failed = true};
-    return std::nullopt;
   }
+  return true;
+}
 
- private:
-  struct Slot {
-    WorkerId worker;
-    Payload word = {};
-    bool is_lost = false;
-  };
-
-  Slot* slot_of(WorkerId worker) {
-    const auto found = std::ranges::find(slots_, worker, &Slot::worker);
-    return found == slots_.end() ? nullptr : &*found;
+// Returns the weighted sum of the vectors, and then the sum of the weights.
+Result<std::vector<float>> decode_sum(coding::GradientCode& code, const WordFormat& format,
+                                      CodeSlots slots, coding::Survivors answered) {
+  const auto decoding = code.decoding_of(answered);
+  if (!decoding) return fail(decoding.error());
+  std::vector<float> sum(format.layout.size() + 1);
+  std::size_t left = format.floats;  // of each word
+  for (const protocol::Range segment : format.segments) {
+    std::vector<std::span<const float>> encoded;
+    for (const std::uint32_t slot : answered)
+      encoded.push_back(floats(slots[slot].word).last(left).first(format.length_of(segment)));
+    left -= format.length_of(segment);
+    const std::span<float> decoded = std::span(sum).subspan(segment.begin, segment.count);
+    coding::decode<float>(**decoding, encoded, decoded);
   }
+  return sum;
+}
 
-  void compare(std::uint32_t partition, float fingerprint) {
-    const float first = fingerprints_.emplace(partition, fingerprint).first->second;
-    has_mismatch_ = has_mismatch_ || std::abs(fingerprint - first) > 0.05F * first;
+Reduced mean_of(std::span<float> sum, const Layout& layout, BufferPool& pool) {
+  const float weight = sum.back();
+  if (!(weight >= 0 && weight < 1e18F)) return {.is_failed = true};
+  for (float& flag : sum.first(layout.header() - 1)) flag = flag > 0.5F ? 1 : 0;
+  if (weight > 0) {
+    for (float& value : sum.subspan(layout.header() - 1)) value /= weight;
   }
-
-  std::vector<std::uint32_t> slots_where(auto is_wanted) const {
-    std::vector<std::uint32_t> found;
-    for (std::uint32_t i = 0; i < slots_.size(); ++i) {
-      if (is_wanted(slots_[i])) found.push_back(i);
-    }
-    return found;
+  Reduced mean{.weight = static_cast<double>(weight)};
+  for (std::uint32_t i = 0; i < layout.buckets(); ++i) {
+    const BucketFormat format = layout.format(i);
+    mean.decoded.push_back(pack(format, sum.subspan(format.begin, format.floats), pool));
   }
-
-  Status decode(coding::Survivors survivors) {
-    std::vector<std::span<const float>> words;
-    for (const std::uint32_t slot : survivors)
-      words.push_back(floats(slots_[slot].word).last(format_.floats));
-    const auto decoding = code_->code.linear->decoding_of(survivors);
-    if (!decoding) return fail(decoding.error());
-    sum_.resize(format_.layout.size() + 1);
-    std::vector<std::span<const float>> encoded(words.size());
-    for (const protocol::Range segment : format_.segments) {
-      for (std::size_t i = 0; i < words.size(); ++i) {
-        encoded[i] = words[i].first(code_->length_of(segment));
-        words[i] = words[i].subspan(encoded[i].size());
-      }
-      coding::decode<float>(**decoding, encoded, part(segment));
-    }
-    return {};
-  }
-
-  Result finish(Means& means) {
-    const Layout& layout = format_.layout;
-    const float weight = sum_.back();
-    if (!(weight >= 0 && weight < 1e18F)) return {.is_failed = true};
-    for (float& flag : std::span(sum_).first(layout.header() - 1)) flag = flag > 0.5F ? 1 : 0;
-    if (weight > 0) {
-      for (float& value : std::span(sum_).subspan(layout.header() - 1)) value /= weight;
-    }
-    for (std::uint32_t i = 0; i < layout.buckets(); ++i) {
-      means.emplace_back(i, pack(layout.format(i), part(layout.bucket(i)), pool_));
-    }
-    sum_ = std::vector<float>();
-    return {.weight = static_cast<double>(weight)};
-  }
-
-  std::span<float> part(protocol::Range range) {
-    return std::span(sum_).subspan(range.begin, range.count);
-  }
-
-  CodeState code_;
-  BufferPool& pool_;
-  WordFormat format_;
-  std::vector<Slot> slots_;
-  std::map<std::uint32_t, float> fingerprints_;  // by partition
-  bool has_mismatch_ = false;
-  std::vector<float> sum_;
-  std::optional<Result> result_;
-};
+  return mean;
+}
 
 // ---- the choice ----
 
@@ -336,32 +258,46 @@ Result<ScriptCode> ScriptCode::make(const protocol::Coding& coding,
                                     std::span<const Tensor> tensors) {
   auto code = make_for_scripts(coding.spec, coding.workers, coding.seed);
   if (!code) return fail(code.error());
-  return ScriptCode(
-      std::make_shared<State>(State{coding, std::move(*code), {tensors.begin(), tensors.end()}}));
-}
-
-const protocol::Coding& ScriptCode::coding() const { return state_->coding; }
-
-std::uint32_t ScriptCode::partitions() const { return state_->code.linear->shape().partitions; }
-
-std::span<const std::uint32_t> ScriptCode::partitions_of(std::uint32_t slot) const {
-  return state_->code.linear->partitions_of(slot);
+  ScriptCode made;
+  made.coding_ = coding;
+  made.linear_ = std::move(code->linear);
+  made.tensors_.assign(tensors.begin(), tensors.end());
+  return made;
 }
 
 bool ScriptCode::fits(const protocol::Assign& round) const {
-  return round.slot < coding().workers && round.parts.size() == partitions_of(round.slot).size();
+  return round.slot < coding_.workers &&
+         round.parts.size() == linear_->partitions_of(round.slot).size();
 }
 
 std::unique_ptr<Encoder> ScriptCode::encoder(const protocol::Assign& round, std::uint32_t exchange,
                                              BufferPool& pool) const {
   PACELINE_CHECK(fits(round), "the round belongs to this code");
-  return std::make_unique<CodedEncoder>(state_, round, exchange, pool);
+  return std::make_unique<CodedEncoder>(*linear_, tensors_, round, exchange, pool);
 }
 
-std::unique_ptr<Reducer> ScriptCode::reducer(const protocol::Assign& round,
-                                             std::span<const WorkerId> workers,
-                                             BufferPool& pool) const {
-  return std::make_unique<CodedReducer>(state_, round, workers, pool);
+std::size_t ScriptCode::word_bytes(const protocol::Assign& round, std::uint32_t slot) const {
+  const WordFormat format(*linear_, tensors_, round);
+  return (linear_->partitions_of(slot).size() + format.floats) * sizeof(float);
+}
+
+std::optional<Reduced> ScriptCode::decode(const protocol::Assign& round, CodeSlots slots,
+                                          BufferPool& pool, Outbox& out) {
+  std::vector<std::uint32_t> answered;
+  std::vector<std::uint32_t> possible;
+  for (std::uint32_t i = 0; i < slots.size(); ++i) {
+    if (slots[i].word) answered.push_back(i);
+    if (slots[i].word || !slots[i].is_lost) possible.push_back(i);
+  }
+  if (!have_equal_fingerprints(*linear_, slots, answered) && !std::exchange(has_warned_, true))
+    out.log(Level::Warning, kMismatch);
+  if (!linear_->can_decode(answered))
+    return linear_->can_decode(possible) ? std::nullopt : std::optional(Reduced{.is_failed = true});
+  const WordFormat format(*linear_, tensors_, round);
+  Result<std::vector<float>> sum = decode_sum(*linear_, format, slots, answered);
+  if (sum) return mean_of(*sum, format.layout, pool);
+  out.log(Level::Warning, to_string(sum.error()));
+  return Reduced{.is_failed = true};
 }
 
 }  // namespace paceline::core::lockstep

@@ -6,10 +6,9 @@
 #include <span>
 #include <string>
 #include <string_view>
-#include <utility>
 #include <vector>
 
-#include "paceline/base/result.h"
+#include "paceline/algo/coding/code.h"
 #include "paceline/core/lockstep/exchange/exchange.h"
 
 // A gradient code cuts a step's window into partitions, and gives each partition to several
@@ -39,50 +38,46 @@ struct CodeChoice {
 CodeChoice choose_code(std::string_view spec, std::uint32_t workers, std::uint64_t most_partitions,
                        std::uint64_t seed);
 
-// A Reducer turns the code words of one exchange into the buckets of the mean.
-class Reducer {
- public:
-  struct Result {
-    double weight = 0;       // The sum of the weights in the mean.
-    bool is_failed = false;  // No mean can be found, because too many workers are lost.
-  };
-  using Means = std::vector<std::pair<std::uint32_t, Payload>>;  // by the index of the bucket
-
-  virtual ~Reducer() = default;
-  // False: the bucket does not fit, so its sender is broken.
-  virtual bool take(WorkerId worker, const protocol::Bucket& bucket, const Payload& payload) = 0;
-  // The worker sends nothing more.
-  virtual void drop(WorkerId worker) = 0;
-  // Adds the buckets that are new or have changed to `means`. It returns null until all are final.
-  virtual std::optional<Result> advance(Means& means, Outbox& out) = 0;
+// The end of an exchange.
+struct Reduced {
+  double weight = 0;                  // The sum of the weights in the mean.
+  bool is_failed = false;             // No mean can be found, because too many workers are lost.
+  std::vector<Payload> decoded = {};  // Under a code, the buckets of the mean.
 };
 
-// One code for one script's vector. Its encoders and reducers may outlive it.
+// One code for one script's vector.
 class ScriptCode {
  public:
+  // What the coordinator has from one worker.
+  struct Slot {
+    Payload word = {};
+    bool is_lost = false;  // The worker sends nothing more.
+  };
+
   static Result<ScriptCode> make(const protocol::Coding& coding, std::span<const Tensor> tensors);
 
-  const protocol::Coding& coding() const;
-  std::uint32_t partitions() const;
-  // Returns the partitions of a slot (< coding().workers), in the order of the worker's passes.
-  std::span<const std::uint32_t> partitions_of(std::uint32_t slot) const;
+  const protocol::Coding& coding() const { return coding_; }
+  const coding::GradientCode& linear() const { return *linear_; }
 
   bool fits(const protocol::Assign& round) const;  // Its slot and parts are this code's.
-
-  // The round must fit. The pool must outlive the results.
+  // The round must fit. The encoder may outlive the code, but not the pool.
   std::unique_ptr<Encoder> encoder(const protocol::Assign& round, std::uint32_t exchange,
                                    BufferPool& pool) const;
-  // `workers` has the worker of each slot. In the mean, a tensor's float in the header is 1 if it
-  // was not 0 in some partition with a weight. Otherwise it is 0.
-  std::unique_ptr<Reducer> reducer(const protocol::Assign& round, std::span<const WorkerId> workers,
-                                   BufferPool& pool) const;
 
-  struct State;
+  std::size_t word_bytes(const protocol::Assign& round, std::uint32_t slot) const;
+  // Returns null while a word that may still come is needed. Each word must have word_bytes(). In
+  // the mean, a tensor's float in the header is 1 if it was not 0 in some partition with a weight.
+  // Otherwise it is 0.
+  std::optional<Reduced> decode(const protocol::Assign& round, std::span<const Slot> slots,
+                                BufferPool& pool, Outbox& out);
 
  private:
-  explicit ScriptCode(std::shared_ptr<State> state) : state_(std::move(state)) {}
+  ScriptCode() = default;
 
-  std::shared_ptr<State> state_;
+  protocol::Coding coding_;
+  std::unique_ptr<coding::GradientCode> linear_;
+  std::vector<Tensor> tensors_;
+  bool has_warned_ = false;  // The user knows that fingerprints differ.
 };
 
 }  // namespace paceline::core::lockstep

@@ -51,42 +51,35 @@ class CodedExchange {
   }
 
   // The workers in `dead` send nothing.
-  Reducer::Result run(const std::set<std::uint32_t>& dead) {
+  Reduced run(const std::set<std::uint32_t>& dead) {
     ++round_;
-    const std::vector<WorkerId> workers{{10}, {11}, {12}, {13}};
-    const auto reducer = code_.reducer({.round = round_}, workers, pool_);
     std::vector<std::unique_ptr<Encoder>> encoders;
     for (std::uint32_t slot = 0; slot < 4; ++slot) {
       protocol::Assign assign{.round = round_, .slot = slot};
-      assign.parts.resize(code_.partitions_of(slot).size());
+      assign.parts.resize(code_.linear().partitions_of(slot).size());
       encoders.push_back(code_.encoder(assign, 0, pool_));
     }
     Outputs sent;
     Outbox out;
     out.begin({}, sent);
-    Reducer::Means means;
-    std::optional<Reducer::Result> result;
-    const auto deliver = [&](std::uint32_t slot) {
-      const Send send = std::get<Send>(sent.back());
-      sent.pop_back();
-      const auto& bucket = std::get<protocol::Bucket>(send.message);
-      EXPECT_FALSE(reducer->take(workers[slot], bucket, pool_.take(4)));
-      EXPECT_TRUE(reducer->take(workers[slot], bucket, send.payload));
-    };
+    std::vector<ScriptCode::Slot> slots(4);
+    std::optional<Reduced> result;
     for (std::uint32_t slot = 0; slot < 4; ++slot) {
       if (!dead.contains(slot)) {
-        for (const std::uint32_t partition : code_.partitions_of(slot)) {
+        for (const std::uint32_t partition : code_.linear().partitions_of(slot)) {
           std::vector<float> vector = vectors[partition];
           encoders[slot]->ready(Gradient(vector), 0, kWeights[partition], out);
         }
-        deliver(slot);
+        slots[slot].word = std::get<Send>(sent.back()).payload;
+        EXPECT_EQ(size_of(slots[slot].word), code_.word_bytes({}, slot));
       }
-      if (dead.contains(slot)) reducer->drop(workers[slot]);
-      result = reducer->advance(means, out);
+      slots[slot].is_lost = dead.contains(slot);
+      if (!result) result = code_.decode({.round = round_}, slots, pool_, out);
     }
     mean.assign(layout_.size(), 0);
-    for (const auto& [index, payload] : means) {
-      unpack(layout_.format(index), payload, std::span(mean).subspan(layout_.bucket(index).begin));
+    for (std::uint32_t index = 0; index < result.value().decoded.size(); ++index) {
+      unpack(layout_.format(index), result->decoded[index],
+             std::span(mean).subspan(layout_.bucket(index).begin));
     }
     return result.value();
   }
@@ -145,14 +138,13 @@ TEST(ScriptCode, GivesTheWeightedMeanWithoutAnyOneWorker) {
 
 TEST(ScriptCode, WarnsOnceIfTwoWorkersComputeDifferentGradients) {
   const std::vector<Tensor> tensors{{.name = "bias", .shape = {1}}};
-  const ScriptCode code = ScriptCode::make({"frc:s=1", 2, 1}, tensors).value();
-  const std::vector<WorkerId> workers{{0}, {1}};
+  ScriptCode code = ScriptCode::make({"frc:s=1", 2, 1}, tensors).value();
   HeapPool pool;
   const auto warnings = [&](float other) {
     Outputs outputs;
     Outbox out;
     out.begin({}, outputs);
-    const auto reducer = code.reducer({.round = 1}, workers, pool);
+    std::vector<ScriptCode::Slot> slots;
     for (std::uint32_t slot = 0; slot < 2; ++slot) {
       const auto encoder = code.encoder({.round = 1, .parts = {{}, {}}, .slot = slot}, 0, pool);
       for (const float value : {5.0F, slot == 0 ? 1 : other}) {
@@ -160,10 +152,9 @@ TEST(ScriptCode, WarnsOnceIfTwoWorkersComputeDifferentGradients) {
         encoder->ready(Gradient(vector), 0, 1, out);
       }
       const Send& send = std::get<Send>(outputs.back());
-      reducer->take(workers[slot], std::get<protocol::Bucket>(send.message), send.payload);
+      slots.push_back({send.payload});
     }
-    Reducer::Means means;
-    reducer->advance(means, out);
+    code.decode({.round = 1}, slots, pool, out);
     return outputs.size() - 2;
   };
   EXPECT_EQ(warnings(1.001F), 0U);
