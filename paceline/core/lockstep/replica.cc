@@ -137,13 +137,10 @@ Result<Replica> from_checkpoint(const Checkpoint& checkpoint, const protocol::En
   const auto has = [&](const char* key) { return start.is_object() && start.contains(key); };
   const auto damaged = fail(Code::Corruption, "the checkpoint does not say where the run stands",
                             "delete it, so that the run takes the one before");
-  if (!has("epoch") || !has("units") || !has("backlog") || !has("is_exact")) return damaged;
+  const auto keys = {"epoch", "units", "backlog", "is_exact", "phase", "has_optimizer"};
+  if (!std::ranges::all_of(keys, has)) return damaged;
   if (!start["epoch"].is_number_unsigned() || checkpoint.version > protocol::kMaxSteps) {
     return damaged;
-  }
-  if (!has("phase")) {
-    return fail(Code::InvalidArgument, "the checkpoint comes from an older Paceline",
-                "resume with that version, or load its weights in the script");
   }
   if (start["units"] != script.units) {
     return fail(Code::InvalidArgument,
@@ -157,7 +154,7 @@ Result<Replica> from_checkpoint(const Checkpoint& checkpoint, const protocol::En
                                .weights = 1,
                                .optimizer = 1},
                   .state = checkpoint.optimizer,
-                  .has_optimizer = !has("has_optimizer") || start["has_optimizer"] == true};
+                  .has_optimizer = start["has_optimizer"] == true};
   add(replica.position.trained, {0, checkpoint.version * script.units});
   for (const auto& backlog : start["backlog"]) {
     const auto is_position = [](const auto& value) {

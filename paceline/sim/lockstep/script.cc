@@ -234,7 +234,7 @@ bool Script::rebuild_gradient() {
 bool Script::send_half() {
   const auto weight = static_cast<double>(count_of(parts_of_pass()));
   if (worker_.script().turn.mode == protocol::Mode::Exact)
-    worker_.open_step().ready(worker_.script().vector.size() / 2, weight);
+    worker_.rounds().gradient_step()->ready(worker_.script().vector.size() / 2, weight);
   return go(&Script::end_pass, half_);
 }
 
@@ -244,16 +244,16 @@ bool Script::end_pass() {
     if (weight > 0) update(weight);
     return go(&Script::end_exchange);
   }
-  worker_.open_step().vote(vote());
-  worker_.open_step().ready(0, weight);
+  worker_.rounds().gradient_step()->vote(vote());
+  worker_.rounds().gradient_step()->ready(0, weight);
   return next_pass();
 }
 
 bool Script::next_pass() {
   const core::lockstep::Turn& turn = worker_.script().turn;
   const bool has_more = turn.mode == protocol::Mode::Coded && ++passes_ < turn.parts.size();
-  return go(has_more && !worker_.open_step().has_outcome() ? &Script::begin_pass
-                                                           : &Script::await_mean);
+  return go(has_more && !worker_.rounds().gradient_step()->has_outcome() ? &Script::begin_pass
+                                                                         : &Script::await_mean);
 }
 
 bool Script::await_mean() {
@@ -275,10 +275,10 @@ protocol::Vote Script::vote() const {
 
 void Script::update(double weight) {
   const bool is_screened = worker_.script().turn.is_screened;
-  is_void_ = is_screened &&
-             !worker_.open_step().may_apply(std::sqrt(sum_of_squares(worker_.script().model())));
+  is_void_ = is_screened && !worker_.rounds().step()->may_apply(
+                                std::sqrt(sum_of_squares(worker_.script().model())));
   if (is_void_) return;
-  worker_.open_step().pin();
+  worker_.rounds().step()->pin();
   learner_.update(model_, worker_.script().model(), weight, worker_.script().turn.step);
 }
 

@@ -137,6 +137,22 @@ class SharedWorker {
     use_locked(call);
   }
 
+  // Returns an empty answer if the question has failed. The worker then ends.
+  template <typename Ask>
+  auto get(const Ask& ask) PACELINE_EXCLUDES(mutex_) {
+    std::invoke_result_t<Ask, Worker&> answer{};
+    use([&](Worker& worker) { answer = ask(worker); });
+    return answer;
+  }
+
+  // Does nothing unless the script is in a step that exchanges gradients.
+  template <typename Call>
+  void use_exchange(const Call& call) PACELINE_EXCLUDES(mutex_) {
+    use([&](Worker& worker) {
+      if (auto* step = worker.rounds().gradient_step()) call(*step);
+    });
+  }
+
   // Repeats the question until its answer is not Wait, or until `limit` has passed.
   template <typename Answer, typename Ask>
   Answer await(Answer at_the_end, const Ask& ask, Duration limit = kLongestWait)
@@ -160,7 +176,7 @@ class SharedWorker {
       const std::size_t from = std::min(ready_from_, worker_->script().vector.size());
       const std::size_t next = std::max(offset, from - std::min(from, kFloatsAtOnce));
       use_locked([&](Worker& worker) {
-        worker.open_step().ready(next, weight);
+        if (auto* step = worker.rounds().gradient_step()) step->ready(next, weight);
         // Earlier calls may run while a device computes, so only the caller knows their cost.
         if (offset == 0) count_overhead(worker);
       });
@@ -171,7 +187,7 @@ class SharedWorker {
 
   void offer(double weight, double norm) PACELINE_EXCLUDES(mutex_) {
     await_floor(true);
-    use([&](Worker& worker) { worker.open_step().offer(weight, norm); });
+    use_exchange([&](auto& step) { step.offer(weight, norm); });
   }
 
   void end_step(std::span<const float> sample) PACELINE_EXCLUDES(mutex_) {
@@ -272,8 +288,10 @@ class SharedWorker {
   // Under a gradient code the others may complete the exchange without this worker.
   void await_floor(bool is_in_exchange) PACELINE_EXCLUDES(mutex_) {
     const MutexLock lock(mutex_);
-    while (!ended_ && !(is_in_exchange && worker_->open_step().has_outcome())) {
-      const Duration left = worker_->open_step().floor(step_floor_) - process_.now();
+    while (!ended_ && worker_->rounds().step()) {
+      const auto* exchange = worker_->rounds().gradient_step();
+      if (is_in_exchange && exchange && exchange->has_outcome()) return;
+      const Duration left = worker_->rounds().step()->floor(step_floor_) - process_.now();
       if (left <= Duration{}) return;
       changed_.wait_for(mutex_, left);
     }
@@ -415,14 +433,11 @@ int paceline_lockstep_join(const char* description, char* error, std::size_t siz
 }
 
 float* paceline_lockstep_vector() {
-  float* vector = nullptr;
-  shared->use([&](Worker& worker) { vector = worker.script().vector.data(); });
-  return vector;
+  return shared->get([](Worker& worker) { return worker.script().vector.data(); });
 }
 
 void paceline_lockstep_discard_vector() {
-  std::span<float> vector;
-  shared->use([&](Worker& worker) { vector = worker.script().vector; });
+  const auto vector = shared->get([](Worker& worker) { return worker.script().vector; });
   paceline::os::discard(std::as_writable_bytes(vector));
 }
 
@@ -451,9 +466,7 @@ void paceline_lockstep_end_task(double base_norm, std::uint64_t hash,
 }
 
 int paceline_lockstep_base_role() {
-  int role = 0;
-  shared->use([&](Worker& worker) { role = static_cast<int>(worker.script().base_role); });
-  return role;
+  return shared->get([](Worker& worker) { return static_cast<int>(worker.script().base_role); });
 }
 
 void paceline_lockstep_count_overhead(double seconds) {
@@ -501,8 +514,7 @@ const char* paceline_lockstep_turn() {
 }
 
 paceline::script::StateBuffer* paceline_lockstep_restoring(int wants_model) {
-  paceline::core::lockstep::Replica replica;
-  shared->use([&](Worker& worker) { replica = worker.loop().restoring(); });
+  const auto replica = shared->get([](Worker& worker) { return worker.loop().restoring(); });
   return paceline::script::state_buffer_of(wants_model != 0 ? replica.model : replica.state);
 }
 
@@ -511,8 +523,7 @@ void paceline_lockstep_share_decisions(const paceline::script::StateBuffer* deci
 }
 
 paceline::script::StateBuffer* paceline_lockstep_take_decisions() {
-  paceline::Payload decisions;
-  shared->use([&](Worker& worker) { decisions = worker.link().take_decisions(); });
+  const auto decisions = shared->get([](Worker& worker) { return worker.link().take_decisions(); });
   return paceline::script::state_buffer_of(decisions);
 }
 
@@ -521,12 +532,11 @@ void paceline_lockstep_vote(const void* vote) {
   static_assert(sizeof(Vote) == 16 && offsetof(Vote, certainty) == 5, "see _VOTE in lockstep.py");
   Vote copy;
   std::memcpy(&copy, vote, sizeof copy);
-  shared->use([&](Worker& worker) { worker.open_step().vote(copy); });
+  shared->use_exchange([&](auto& step) { step.vote(copy); });
 }
 
 int paceline_lockstep_tally(void* result) {
-  paceline::protocol::Tally tally;
-  shared->use([&](Worker& worker) { tally = worker.script().commit.tally; });
+  const auto tally = shared->get([](Worker& worker) { return worker.script().commit.tally; });
   std::memcpy(result, &tally.result, sizeof tally.result);
   return tally.skips_differ ? 1 : 0;
 }
@@ -539,12 +549,12 @@ void paceline_lockstep_set_precision(std::size_t offset, int precision) {
 
 int paceline_lockstep_lend(std::size_t offset, const float* tensor, std::size_t count) {
   bool is_lent = false;
-  shared->use([&](Worker& worker) { is_lent = worker.open_step().lend(offset, {tensor, count}); });
+  shared->use_exchange([&](auto& step) { is_lent = step.lend(offset, {tensor, count}); });
   return is_lent ? 1 : 0;
 }
 
 void paceline_lockstep_read_mean(std::size_t offset, float* tensor, std::size_t count) {
-  shared->use([&](Worker& worker) { worker.open_step().read_mean(offset, {tensor, count}); });
+  shared->use_exchange([&](auto& step) { step.mean().read_mean(offset, {tensor, count}); });
 }
 
 void paceline_lockstep_ready(std::size_t offset, double weight) {
@@ -560,7 +570,9 @@ void paceline_lockstep_end_step(const float* sample, std::size_t count) {
 void paceline_lockstep_abort_step() { shared->abort_step(); }
 
 void paceline_lockstep_pin_step() {
-  shared->use([](Worker& worker) { worker.open_step().pin(); });
+  shared->use([](Worker& worker) {
+    if (auto* step = worker.rounds().step()) step->pin();
+  });
 }
 
 void paceline_lockstep_finding(int effect, const char* kind, const char* text,
@@ -582,13 +594,16 @@ void paceline_lockstep_high_rank(std::uint32_t tensor) {
 
 int paceline_lockstep_may_apply(double norm) {
   bool may_apply = true;
-  shared->use([&](Worker& worker) { may_apply = worker.open_step().may_apply(norm); });
+  shared->use([&](Worker& worker) {
+    auto* const step = worker.rounds().step();
+    may_apply = step && step->may_apply(norm);
+  });
   return may_apply ? 1 : 0;
 }
 
 int paceline_lockstep_has_outcome() {
   bool has_outcome = true;
-  shared->use([&](Worker& worker) { has_outcome = worker.open_step().has_outcome(); });
+  shared->use_exchange([&](auto& step) { has_outcome = step.has_outcome(); });
   return has_outcome ? 1 : 0;
 }
 
@@ -606,7 +621,7 @@ int paceline_lockstep_await_mean(double* weight, double seconds) {
 
 int paceline_lockstep_begin_collective() {
   bool has_begun = false;
-  shared->use([&](Worker& worker) { has_begun = worker.open_step().begin_collective(); });
+  shared->use_exchange([&](auto& step) { has_begun = step.begin_collective(); });
   return has_begun ? 1 : 0;
 }
 
@@ -616,7 +631,7 @@ void paceline_lockstep_offer(double weight, double norm) {
 }
 
 void paceline_lockstep_gathered() {
-  shared->use([](Worker& worker) { worker.open_step().gathered(); });
+  shared->use_exchange([](auto& step) { step.gathered(); });
 }
 
 const char* paceline_lockstep_group() {

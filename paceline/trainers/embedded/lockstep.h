@@ -57,7 +57,7 @@ paceline::script::StateBuffer* paceline_lockstep_restoring(int wants_model);  //
 void paceline_lockstep_share_decisions(const paceline::script::StateBuffer* decisions);
 paceline::script::StateBuffer* paceline_lockstep_take_decisions();
 
-// These two sleep for the step floor, as OpenStep::floor() says.
+// These two sleep for the step floor, as Stepper::floor() says.
 void paceline_lockstep_ready(std::size_t offset, double weight);
 void paceline_lockstep_set_precision(std::size_t offset, int precision);
 int paceline_lockstep_lend(std::size_t offset, const float* tensor, std::size_t count);

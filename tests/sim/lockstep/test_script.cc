@@ -276,7 +276,8 @@ Duration TestScript::compile(std::uint64_t size) {
 bool TestScript::send_half() {
   const auto weight = static_cast<double>(count_of(parts_of_pass()));
   const core::lockstep::Turn& turn = worker_.script().turn;
-  sum_ = worker_.open_step().begin_collective() ? std::make_shared<std::vector<double>>() : nullptr;
+  auto* const step = worker_.rounds().gradient_step();
+  sum_ = step && step->begin_collective() ? std::make_shared<std::vector<double>>() : nullptr;
   if (sum_) {
     start_collective(weight);
   } else {
@@ -290,10 +291,10 @@ bool TestScript::send_half() {
 bool TestScript::end_pass() {
   if (!sum_ || !is_shared()) return Script::end_pass();
   const auto weight = static_cast<double>(count_of(parts_of_pass()));
-  worker_.open_step().vote(vote());
-  worker_.open_step().offer(weight,
-                            weight > 0 ? std::sqrt(sum_of_squares(worker_.script().model())) : 0);
-  if (!sum_->empty()) worker_.open_step().gathered();
+  worker_.rounds().gradient_step()->vote(vote());
+  worker_.rounds().gradient_step()->offer(
+      weight, weight > 0 ? std::sqrt(sum_of_squares(worker_.script().model())) : 0);
+  if (!sum_->empty()) worker_.rounds().gradient_step()->gathered();
   return next_pass();
 }
 
@@ -305,7 +306,7 @@ void TestScript::start_collective(double weight) {
     if (sum.empty()) {
       worker_.link().out().send(kCoordinator, protocol::Group{.id = group.id, .problem = "fault"});
     } else if (state_ == &TestScript::await_outcome) {
-      worker_.open_step().gathered();
+      if (auto* step = worker_.rounds().gradient_step()) step->gathered();
     }
   });
 }

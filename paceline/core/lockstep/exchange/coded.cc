@@ -56,7 +56,7 @@ class CodedEncoder final : public Encoder {
  public:
   CodedEncoder(const coding::GradientCode& code, std::span<const Tensor> tensors,
                const protocol::Assign& round, std::uint32_t exchange, BufferPool& pool)
-      : exchange_{round.round, exchange},
+      : Encoder({.exchange = {round.round, exchange}, .index = kCodeWord, .weight = 1, .steps = 1}),
         format_(code, tensors, round),
         passes_(round.parts.size()),
         encoding_(code.encoding_of(round.slot).begin(), code.encoding_of(round.slot).end()),
@@ -73,16 +73,7 @@ class CodedEncoder final : public Encoder {
       floats(word_)[pass] = fingerprint_of(vector.subspan(format_.layout.header()));
       add(vector, {&encoding_[pass * format_.components], format_.components}, weight);
     }
-    if (!is_sent()) return;
-    out.send(kCoordinator,
-             protocol::Bucket{.exchange = exchange_,
-                              .index = kCodeWord,
-                              .weight = 1,
-                              .steps = 1,
-                              .norm = norm,
-                              .is_pinned = is_pinned,
-                              .vote = vote},
-             std::move(word_));
+    if (is_sent()) out.send(kCoordinator, head, std::move(word_));
   }
 
  private:
@@ -111,7 +102,6 @@ class CodedEncoder final : public Encoder {
     }
   }
 
-  protocol::ExchangeId exchange_;
   WordFormat format_;
   std::size_t passes_;
   std::size_t done_ = 0;  // passes

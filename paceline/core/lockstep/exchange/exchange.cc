@@ -107,14 +107,14 @@ std::vector<NodeId> AggregatorLinks::overdue() const {
 
 // ---- sending ----
 
-PlainEncoder::PlainEncoder(const protocol::Assign& round, Layout layout, protocol::Bucket head,
+PlainEncoder::PlainEncoder(const protocol::Assign& round, Layout layout, protocol::Bucket first,
                            const AggregatorLinks& links, BufferPool& pool)
-    : layout_(std::move(layout)),
+    : Encoder(first),
+      layout_(std::move(layout)),
       route_(round.route),
       window_(is_spread(route_)
                   ? std::min(round.slicing.window, round.slicing.stripes) * layout_.slices()
                   : layout_.buckets()),
-      head_(head),
       encoding_(round.encoding),
       links_(links),
       pool_(pool),
@@ -126,35 +126,32 @@ PlainEncoder::PlainEncoder(const protocol::Assign& round, Layout layout, protoco
 
 void PlainEncoder::ready(const Gradient& gradient, std::size_t offset, double weight, Outbox& out) {
   if (packed_ == 0) return;
-  head_.weight = weight;
-  head_.norm = norm;
-  head_.is_pinned = is_pinned;
-  head_.vote = vote;
+  head.weight = weight;
   while (packed_ > 0 && layout_.bucket(packed_ - 1).begin >= offset) {
     const BucketFormat format = layout_.format(--packed_, encoding_.compression);
     buckets_[packed_] = gradient.pack(format, pool_);
   }
-  if (packed_ == 0 && is_spread(route_)) out.send(kCoordinator, protocol::offer_of(head_));
+  if (packed_ == 0 && is_spread(route_)) out.send(kCoordinator, protocol::offer_of(head));
   send(out);
 }
 
 void PlainEncoder::ready(std::vector<Payload> buckets, Outbox& out) {
   buckets_ = std::move(buckets);
   packed_ = 0;
-  if (is_spread(route_)) out.send(kCoordinator, protocol::offer_of(head_));
+  if (is_spread(route_)) out.send(kCoordinator, protocol::offer_of(head));
   send(out);
 }
 
 // A message without a link would be lost, so a bucket waits for the link to its owner.
 void PlainEncoder::send(Outbox& out) {
-  head_.attempt = route_.attempt;
-  head_.workers = route_.workers;
+  head.attempt = route_.attempt;
+  head.workers = route_.workers;
   while (sent_ > packed_ && gathered_ - sent_ < window_) {
     const NodeId owner = owner_of(route_, sent_ - 1);
     if (!links_.is_up(owner)) return;
-    head_.index = --sent_;
-    head_.format = layout_.format(sent_, encoding_.compression);
-    out.send(owner, head_, head_.weight > 0 ? buckets_[sent_] : nullptr);
+    head.index = --sent_;
+    head.format = layout_.format(sent_, encoding_.compression);
+    out.send(owner, head, head.weight > 0 ? buckets_[sent_] : nullptr);
   }
 }
 
@@ -167,7 +164,7 @@ void PlainEncoder::reroute(const protocol::Route& route, Outbox& out) {
 }
 
 bool PlainEncoder::awaits(const protocol::Mean& mean) const {
-  return mean.exchange == head_.exchange && mean.attempt == route_.attempt && mean.index >= sent_ &&
+  return mean.exchange == head.exchange && mean.attempt == route_.attempt && mean.index >= sent_ &&
          mean.index < gathered_ && !has_mean_[mean.index];
 }
 
@@ -182,7 +179,7 @@ void PlainEncoder::note(const protocol::Mean& mean, Outbox& out) {
   has_mean_[mean.index] = true;
   while (gathered_ > 0 && has_mean_[gathered_ - 1]) --gathered_;
   if (gathered_ == 0 && is_spread(route_)) {
-    out.send(kCoordinator, protocol::Gathered{head_.exchange, route_.attempt, largest_mean_});
+    out.send(kCoordinator, protocol::Gathered{head.exchange, route_.attempt, largest_mean_});
   }
   send(out);
 }

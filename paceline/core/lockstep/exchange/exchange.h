@@ -81,14 +81,14 @@ class AggregatorLinks {
 // An Encoder turns a worker's vectors into messages, for one exchange.
 class Encoder {
  public:
+  explicit Encoder(protocol::Bucket first) : head(first) {}
   virtual ~Encoder() = default;
   // The floats from `offset` on are final. The offset falls from call to call, and 0
   // completes the vector of one pass. `weight` is the same in all calls of a pass.
   virtual void ready(const Gradient& gradient, std::size_t offset, double weight, Outbox& out) = 0;
 
-  double norm = 0;  // Sent with the buckets. The owner sets it before it completes the last pass.
-  bool is_pinned = false;  // Sent with the buckets, like the vote.
-  protocol::Vote vote;
+  // It travels with each bucket. The owner sets its norm, vote and pin before the last ready().
+  protocol::Bucket head;
 };
 
 // Sends a vector without a gradient code, from its last bucket to its first one. It keeps the
@@ -97,9 +97,9 @@ class Encoder {
 // Invariant: at most a window of buckets is sent and has no mean yet.
 class PlainEncoder final : public Encoder {
  public:
-  // `layout` is sliced for the round. `head` has the fields that the round does not give. The last
+  // `layout` is sliced for the round. `first` has the fields that the round does not give. The last
   // two must outlive the encoder.
-  PlainEncoder(const protocol::Assign& round, Layout layout, protocol::Bucket head,
+  PlainEncoder(const protocol::Assign& round, Layout layout, protocol::Bucket first,
                const AggregatorLinks& links, BufferPool& pool);
 
   void ready(const Gradient& gradient, std::size_t offset, double weight, Outbox& out) override;
@@ -110,14 +110,12 @@ class PlainEncoder final : public Encoder {
   void measure(const protocol::Mean& mean, const Payload& payload);  // for Gathered::largest_mean
   void note(const protocol::Mean& mean, Outbox& out);                // It must await this mean.
 
-  const protocol::ExchangeId& exchange() const { return head_.exchange; }
   const Payload& bucket(std::uint32_t index) const { return buckets_[index]; }
 
  private:
   Layout layout_;
   protocol::Route route_;
   std::uint32_t window_;  // buckets
-  protocol::Bucket head_;
   Encoding encoding_;
   const AggregatorLinks& links_;
   BufferPool& pool_;

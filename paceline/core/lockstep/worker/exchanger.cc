@@ -78,8 +78,8 @@ bool Exchanger::take(const protocol::Reroute& reroute) {
   if (reroute.route.owners.size() != round.assign_.route.owners.size()) return false;
   round.assign_.route = reroute.route;
   links_.keep(owners());
-  if (round.encoder_ && round.committed(round.encoder_->exchange().index) == nullptr) {
-    round.inbound_.erase(round.encoder_->exchange().index);
+  if (round.encoder_ && round.committed(round.encoder_->head.exchange.index) == nullptr) {
+    round.inbound_.erase(round.encoder_->head.exchange.index);
     round.encoder_->reroute(reroute.route, out_);
   }
   return true;

@@ -11,7 +11,7 @@ TEST_F(ExchangerTest, ANewRouteGetsTheBucketAgainAndOldMeansDoNotCount) {
   assign.route.owners = {aggregator};
   receive(assign);
   ASSERT_EQ(next(), Action::Train);
-  worker.open_step().ready(0, 1);
+  worker.rounds().gradient_step()->ready(0, 1);
   EXPECT_TRUE(sent<protocol::Bucket>().empty());
   input(PeerUp{aggregator});
   input(PeerDown{aggregator});

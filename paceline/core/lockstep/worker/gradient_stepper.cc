@@ -56,12 +56,12 @@ void GradientStepper::measure(std::size_t offset, double weight) {
   if (offset > 0) return;
   const double norm = script_.screen.excuse_overflow(std::sqrt(std::exchange(open_.squares, 0)),
                                                      assign().overflow.is_allowed);
-  open_.encoder->norm = larger_norm(open_.encoder->norm, norm);
+  open_.encoder->head.norm = larger_norm(open_.encoder->head.norm, norm);
 }
 
 void GradientStepper::send(std::size_t offset, double weight) {
-  open_.encoder->is_pinned = step_->is_pinned;
-  open_.encoder->vote = open_.vote;
+  open_.encoder->head.is_pinned = step_->is_pinned;
+  open_.encoder->head.vote = open_.vote;
   open_.encoder->ready(gradient_, offset, weight, out_);
 }
 
@@ -92,7 +92,7 @@ void GradientStepper::gathered() {
 
 bool GradientStepper::has_outcome() const {
   if (script_.turn.is_replay && means_ >= assign().replayed_exchanges) return true;
-  return Stepper::has_outcome() || exchange_->committed(means_) != nullptr;
+  return step_->is_void || is_abandoned_ || exchange_->committed(means_) != nullptr;
 }
 
 Outcome GradientStepper::await_mean() {

@@ -4,6 +4,14 @@
 
 namespace paceline::core::lockstep {
 
+// The outcome of an exchange of gradients.
+enum class Outcome : std::uint8_t {
+  Wait,
+  Mean,    // The vector has the weighted mean, and ScriptState::commit describes it.
+  Void,    // There is no mean. The script makes no update, and aborts the step unless it is pinned.
+  Resend,  // The collective has failed. The script gives the same gradient to ready().
+};
+
 // Mode::Exact. The workers average their gradients after each backward pass.
 //
 // Invariants:
@@ -14,17 +22,22 @@ class GradientStepper : public Stepper {
   using Stepper::Stepper;
 
   Action begin_step() override;
-  void ready(std::size_t offset, double weight) override;
-  bool lend(std::size_t offset, std::span<const float> tensor) override;
-  void read_mean(std::size_t offset, std::span<float> tensor) const override {
-    mean_.read_mean(offset, tensor);
-  }
-  void vote(const protocol::Vote& vote) override { open_.vote = vote; }
-  bool has_outcome() const override;
-  Outcome await_mean() override;
-  bool begin_collective() override;
-  void offer(double weight, double norm) override;
-  void gathered() override;
+
+  // The script exchanges its vector after each backward pass. It calls ready() as Encoder::ready()
+  // says, and then await_mean() until that does not say Wait.
+  virtual void ready(std::size_t offset, double weight);
+  // As in Gradient. False: the script must copy the tensor into the vector.
+  bool lend(std::size_t offset, std::span<const float> tensor);
+  const Gradient& mean() const { return mean_; }
+  void vote(const protocol::Vote& vote) { open_.vote = vote; }  // Before the vector is complete.
+  bool has_outcome() const;
+  virtual Outcome await_mean();  // Drivers call it through ScriptLoop.
+  // True: the script all-reduces this exchange itself, in ScriptState::group. In place of ready(),
+  // it calls offer() when its gradient is complete, and gathered() when it has the sum.
+  bool begin_collective();
+  void offer(double weight, double norm);
+  void gathered();
+
   bool may_apply(double norm) override;
   bool end_step(std::vector<float> sample) override;
   bool withdraw_step() override;
@@ -55,6 +68,10 @@ class GradientStepper : public Stepper {
 };
 
 // Mode::Coded. Each part is a pass of its own, and the mean may come before the last one.
+//
+// A step has one such exchange. The script calls await_mean() after the last pass, or after any
+// pass if has_outcome(). Before its first pass, it may exchange a vote without the code: it gives
+// the vector's size as `offset`.
 class CodedStepper final : public GradientStepper {
  public:
   using GradientStepper::GradientStepper;

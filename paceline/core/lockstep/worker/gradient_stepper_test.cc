@@ -6,8 +6,8 @@ struct GradientStepperTest : WorkerFixture {
   void SetUp() override {
     receive(round(1, Mode::Exact));
     ASSERT_EQ(next(), Action::Train);
-    worker.open_step().vote({.needs_resend = true});
-    worker.open_step().ready(0, 1);
+    worker.rounds().gradient_step()->vote({.needs_resend = true});
+    worker.rounds().gradient_step()->ready(0, 1);
   }
 };
 
@@ -30,7 +30,7 @@ TEST_F(GradientStepperTest, AStepThatSkipsItsMeanTrainsNothing) {
 TEST_F(GradientStepperTest, AVoteCountsForOneExchange) {
   commit(1, 5);
   worker.loop().await_mean();
-  worker.open_step().ready(0, 1);
+  worker.rounds().gradient_step()->ready(0, 1);
   EXPECT_TRUE(sent<protocol::Bucket>().at(0).vote.needs_resend);
   EXPECT_FALSE(sent<protocol::Bucket>().at(1).vote.needs_resend);
 }

@@ -20,12 +20,10 @@ class MergeStepper : public Stepper {
   bool abandon() override { return !is_committed() && Stepper::abandon(); }
   bool needs_base() const;
   bool has_unmerged_steps() const { return passed_ > 0 || is_cut_; }
-  bool is_pushed() const {
-    return stage_ >= Stage::Pushed;
-  }  // The script may train the next round.
-  void cut() {
-    is_cut_ |= passed_ > 0;
-  }              // Ends a round that has begun, so that its steps are merged.
+  // The script may then train the next round.
+  bool is_pushed() const { return stage_ >= Stage::Pushed; }
+  // Ends a round that has begun, so that its steps are merged.
+  void cut() { is_cut_ |= passed_ > 0; }
   void close();  // Ends the first round even before its steps, if changes are unsent.
   void on_commit();
   bool advance();  // False: the script's model is not finite.
@@ -56,7 +54,7 @@ class MergeStepper : public Stepper {
 class WholeBatchStepper final : public MergeStepper {
  public:
   using MergeStepper::MergeStepper;
-  void skip_steps_of_others(std::uint64_t until) override;
+  void skip_steps_of_others(std::uint64_t until);
   Action begin_step() override;
 };
 

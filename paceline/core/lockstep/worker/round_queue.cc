@@ -1,7 +1,6 @@
 #include "paceline/core/lockstep/worker/round_queue.h"
 
 #include "paceline/base/check.h"
-#include "paceline/core/lockstep/worker/gradient_stepper.h"
 
 namespace paceline::core::lockstep {
 
@@ -110,7 +109,8 @@ Action RoundQueue::begin_step(std::uint64_t until) {
     script_.merger.adopt(position.weights);
     return Action::Merge;
   }
-  round->skip_steps_of_others(until);
+  if (auto* whole = dynamic_cast<WholeBatchStepper*>(round.get()))
+    whole->skip_steps_of_others(until);
   const bool is_past_end = position.step >= until && !assign.is_extra;
   // The round reaches past the end of a stream. The barrier after it ends the epoch.
   if (is_past_end && script_.is_open_ended) {

@@ -3,11 +3,12 @@
 #include <algorithm>
 #include <deque>
 
+#include "paceline/core/lockstep/worker/gradient_stepper.h"
 #include "paceline/core/lockstep/worker/merge_stepper.h"
 
 namespace paceline::core::lockstep {
 
-// Keeps a Stepper for each round that the worker has been assigned, and gives them their turns.
+// Keeps a Stepper for each round that the worker has been assigned, and runs them in order.
 //
 // Invariants:
 //   (1) rounds finish in the order of their numbers;
@@ -31,7 +32,9 @@ class RoundQueue {
   void cut();
   // Returns Train, Wait, Return if the next step is not before `until`, or Merge.
   Action begin_step(std::uint64_t until);
-  OpenStep& open_step() { return stepping_ ? *stepping_ : no_step_; }
+  // These return null unless the script is in such a step. A result lasts until the step ends.
+  Stepper* step() { return stepping_.get(); }
+  GradientStepper* gradient_step() { return dynamic_cast<GradientStepper*>(step()); }
   void end_step(std::vector<float> sample);
   void withdraw_step();
   void abort_step();
@@ -58,7 +61,6 @@ class RoundQueue {
   Outbox& out_;
   std::deque<std::shared_ptr<Stepper>> rounds_;
   std::shared_ptr<Stepper> stepping_;
-  OpenStep no_step_;
   std::uint64_t assigned_ = 0;  // The newest round.
   protocol::Report finished_;   // Report of the round that was finished last.
 };

@@ -42,9 +42,15 @@ TEST_F(RoundQueueTest, SurvivesCallsInAnyOrder) {
       [&] { worker.loop().await_mean(); },
       [&] { worker.loop().end_step(); },
       [&] { worker.loop().abort_step(); },
-      [&] { worker.open_step().ready(random.next() % 4, 1); },
-      [&] { worker.open_step().may_apply(1); },
-      [&] { worker.open_step().pin(); }};
+      [&] {
+        if (auto* step = worker.rounds().gradient_step()) step->ready(random.next() % 4, 1);
+      },
+      [&] {
+        if (auto* step = worker.rounds().step()) step->may_apply(1);
+      },
+      [&] {
+        if (auto* step = worker.rounds().step()) step->pin();
+      }};
   for (int i = 0; i < 100'000; ++i) {
     shared() = 0;
     calls[random.next() % calls.size()]();

@@ -185,7 +185,8 @@ void ScriptLoop::give_replica(Action snapshot, Replica replica) {
 
 Outcome ScriptLoop::await_mean() {
   stopwatch_.stop(now());
-  const Outcome outcome = rounds_.open_step().await_mean();
+  GradientStepper* const step = rounds_.gradient_step();
+  const Outcome outcome = step ? step->await_mean() : Outcome::Void;
   if (outcome != Outcome::Wait) stopwatch_.start(now());
   return outcome;
 }

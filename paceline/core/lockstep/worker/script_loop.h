@@ -60,7 +60,7 @@ class ScriptLoop {
     return orders_.over ? orders_.over->run_epoch : script_.position.epoch;
   }
 
-  // ---- in a step. OpenStep has the other calls.
+  // ---- in a step. RoundQueue::step() has the other calls.
   Outcome await_mean();
   // `sample` has the same few weights on all workers, or is empty.
   void end_step(std::vector<float> sample = {});

@@ -14,7 +14,7 @@ TEST_F(StepperTest, AnAbortedStepCountsOnlyIfItIsPinned) {
   ++assign.round;
   receive(assign);
   ASSERT_EQ(next(), Action::Train);
-  worker.open_step().pin();
+  worker.rounds().step()->pin();
   worker.loop().abort_step();
   EXPECT_EQ(position().step, 1U);
   EXPECT_TRUE(position().trained.empty() && !position().is_exact);
@@ -26,8 +26,8 @@ TEST_F(StepperTest, TheScreenExcusesElevenOverflowsAndReportsTheNext) {
   assign.overflow.is_allowed = true;
   receive(assign);
   ASSERT_EQ(next(), Action::Train);
-  for (int i = 0; i < 11; ++i) EXPECT_TRUE(worker.open_step().may_apply(HUGE_VAL));
-  EXPECT_FALSE(worker.open_step().may_apply(HUGE_VAL));
+  for (int i = 0; i < 11; ++i) EXPECT_TRUE(worker.rounds().step()->may_apply(HUGE_VAL));
+  EXPECT_FALSE(worker.rounds().step()->may_apply(HUGE_VAL));
   worker.loop().abort_step();
   EXPECT_EQ(sent<protocol::Report>().back().refused_norm, HUGE_VAL);
 }

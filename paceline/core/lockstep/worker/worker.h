@@ -27,7 +27,6 @@ class Worker {
   const ScriptState& script() const { return phase_->script; }
   ScriptLoop& loop() { return phase_->loop; }
   RoundQueue& rounds() { return phase_->rounds; }
-  OpenStep& open_step() { return rounds().open_step(); }  // Valid until the next call of loop().
 
  private:
   struct PhaseParts {
