@@ -59,7 +59,7 @@ struct ScriptPhase {
 // What an Audit can do with a script.
 struct Auditing {
   bool is_possible = false;   // The run chooses the script's samples, and holds its optimizer.
-  bool rehearses = false;     // A framework's adapter can run further turns before a step.
+  bool rehearses = false;     // A framework's adapter can run further accumulation windows.
   bool may_count = false;     // The script's own loop may depend on its position.
   bool cuts_batches = false;  // This worker cannot compute one of the script's batches at once.
   bool has_private_samples = false;  // No seed gives two workers the same augmentation.
@@ -216,7 +216,7 @@ struct Sketch {
   };
   std::uint64_t audit = 0;
   std::uint32_t task = 0;
-  std::vector<Entry> entries = {};  // One for each exchange that the turn would have had.
+  std::vector<Entry> entries = {};  // One for each exchange that the window would have had.
   double tolerance = 0;             // Relative error that the worker's rounding explains.
   bool is_noisy = false;            // Only a controlled audit can compare this script's gradients.
   std::uint64_t draws = 0;          // Hash of the random generators after a controlled pass.

@@ -176,13 +176,13 @@ void Script::reset_step() {
 }
 
 core::lockstep::Ranges Script::parts_of_pass() const {
-  const core::lockstep::Turn& turn = worker_.script().turn;
-  if (turn.mode != protocol::Mode::Coded || turn.parts.empty()) return turn.parts;
-  return {turn.parts[passes_]};
+  const core::lockstep::Assignment& assignment = worker_.script().assignment;
+  if (assignment.mode != protocol::Mode::Coded || assignment.parts.empty()) return assignment.parts;
+  return {assignment.parts[passes_]};
 }
 
 std::uint64_t Script::size_of_pass() const {
-  return worker_.script().turn.is_replay ? options_.enroll.least : count_of(parts_of_pass());
+  return worker_.script().assignment.is_replay ? options_.enroll.least : count_of(parts_of_pass());
 }
 
 bool Script::begin_pass() {
@@ -201,7 +201,7 @@ void Script::compute_gradient() {
 
 void Script::sketch_gradient() {
   std::span<float> rest = worker_.script().model();
-  const core::lockstep::SketchShapes& shapes = worker_.script().turn.sketches;
+  const core::lockstep::SketchShapes& shapes = worker_.script().assignment.sketches;
   for (std::uint32_t i = 0; i < options_.enroll.tensors.size(); ++i) {
     const TensorShape tensor = options_.enroll.tensors[i].matrix();
     if (shapes.contains(i)) {
@@ -218,8 +218,8 @@ bool Script::rebuild_gradient() {
   std::span<float> rest = state.model();
   for (std::uint32_t i = 0; i < options_.enroll.tensors.size(); ++i) {
     const TensorShape tensor = options_.enroll.tensors[i].matrix();
-    if (state.turn.sketches.contains(i)) {
-      coding::LayerSketch layer(tensor, state.turn.sketches.at(i));
+    if (state.assignment.sketches.contains(i)) {
+      coding::LayerSketch layer(tensor, state.assignment.sketches.at(i));
       std::vector<float> mean(tensor.size());
       if (!layer.rebuild(rest, coding::kTolerance, mean)) state.high_ranks.insert(i);
       std::shift_right(rest.begin(), rest.end(),
@@ -233,7 +233,7 @@ bool Script::rebuild_gradient() {
 
 bool Script::send_half() {
   const auto weight = static_cast<double>(count_of(parts_of_pass()));
-  if (worker_.script().turn.mode == protocol::Mode::Exact)
+  if (worker_.script().assignment.mode == protocol::Mode::Exact)
     worker_.rounds().gradient_step()->ready(worker_.script().vector.size() / 2, weight);
   return go(&Script::end_pass, half_);
 }
@@ -250,8 +250,9 @@ bool Script::end_pass() {
 }
 
 bool Script::next_pass() {
-  const core::lockstep::Turn& turn = worker_.script().turn;
-  const bool has_more = turn.mode == protocol::Mode::Coded && ++passes_ < turn.parts.size();
+  const core::lockstep::Assignment& assignment = worker_.script().assignment;
+  const bool has_more =
+      assignment.mode == protocol::Mode::Coded && ++passes_ < assignment.parts.size();
   return go(has_more && !worker_.rounds().gradient_step()->has_outcome() ? &Script::begin_pass
                                                                          : &Script::await_mean);
 }
@@ -267,19 +268,20 @@ bool Script::await_mean() {
 
 // The seeds name the exchange. The skips make the tally depend on whose votes count.
 protocol::Vote Script::vote() const {
-  const std::uint64_t exchange = worker_.script().turn.step * options_.exchanges + exchanges_ + 1;
+  const std::uint64_t exchange =
+      worker_.script().assignment.step * options_.exchanges + exchanges_ + 1;
   return {.skips = {.update = (exchange + options_.id.value) % 5 == 0},
           .certainty = protocol::Certainty::Counted,
           .seeds = static_cast<double>(exchange)};
 }
 
 void Script::update(double weight) {
-  const bool is_screened = worker_.script().turn.is_screened;
+  const bool is_screened = worker_.script().assignment.is_screened;
   is_void_ = is_screened && !worker_.rounds().step()->may_apply(
                                 std::sqrt(sum_of_squares(worker_.script().model())));
   if (is_void_) return;
   worker_.rounds().step()->pin();
-  learner_.update(model_, worker_.script().model(), weight, worker_.script().turn.step);
+  learner_.update(model_, worker_.script().model(), weight, worker_.script().assignment.step);
 }
 
 bool Script::end_exchange() {

@@ -67,7 +67,9 @@ class Script {
   void reset_step();
   std::uint64_t size_of_pass() const;
   bool next_pass();
-  bool is_shared() const { return core::lockstep::exchanges_gradients(worker_.script().turn.mode); }
+  bool is_shared() const {
+    return core::lockstep::exchanges_gradients(worker_.script().assignment.mode);
+  }
   core::lockstep::Ranges parts_of_pass() const;
   protocol::Vote vote() const;
   void sketch_gradient();

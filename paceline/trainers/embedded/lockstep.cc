@@ -378,35 +378,36 @@ protocol::Sketch sketch_of(const char* text) {
   return sketch;
 }
 
-std::string turn_json(Worker& worker) {
-  const core::lockstep::Turn& turn = worker.script().turn;
+std::string assignment_json(Worker& worker) {
+  const core::lockstep::Assignment& assignment = worker.script().assignment;
   json parts = json::array();
-  for (const protocol::Range& part : turn.parts) parts.push_back({part.begin, part.count});
+  for (const protocol::Range& part : assignment.parts) parts.push_back({part.begin, part.count});
   json tasks = json::array();
-  for (const auto& [index, range] : turn.audit.tasks)
+  for (const auto& [index, range] : assignment.audit.tasks)
     tasks.push_back({index, range.begin, range.begin + range.count});
   json sketches = json::array();
-  for (const auto& [tensor, shape] : turn.sketches)
+  for (const auto& [tensor, shape] : assignment.sketches)
     sketches.push_back({tensor, shape.columns, shape.rows});
-  return json{{"step", turn.step},
-              {"sketches", std::move(sketches)},
-              {"floats", worker.script().vector.size()},
-              {"mode", report::to_string(turn.mode)},
-              {"is_extra", turn.is_extra},
-              {"is_screened", turn.is_screened},
-              {"is_compared", turn.is_compared},
-              {"has_scaler", turn.has_scaler},
-              {"is_replay", turn.is_replay},
-              {"rule",
-               {turn.rule.least, turn.rule.multiple, static_cast<int>(turn.rule.verdict),
-                turn.rule.exchanges_each_batch}},
-              {"audit", {turn.audit.number, turn.audit.is_controlled, std::move(tasks)}},
-              {"share", turn.share},
-              {"group", turn.group},
-              {"parts", std::move(parts)},
-              {"next_step", worker.script().position.step},
-              {"run_epoch", worker.loop().run_epoch()},
-              {"is_exact", worker.script().position.is_exact}}
+  return json{
+      {"step", assignment.step},
+      {"sketches", std::move(sketches)},
+      {"floats", worker.script().vector.size()},
+      {"mode", report::to_string(assignment.mode)},
+      {"is_extra", assignment.is_extra},
+      {"is_screened", assignment.is_screened},
+      {"is_compared", assignment.is_compared},
+      {"has_scaler", assignment.has_scaler},
+      {"is_replay", assignment.is_replay},
+      {"rule",
+       {assignment.rule.least, assignment.rule.multiple, static_cast<int>(assignment.rule.verdict),
+        assignment.rule.exchanges_each_batch}},
+      {"audit", {assignment.audit.number, assignment.audit.is_controlled, std::move(tasks)}},
+      {"share", assignment.share},
+      {"group", assignment.group},
+      {"parts", std::move(parts)},
+      {"next_step", worker.script().position.step},
+      {"run_epoch", worker.loop().run_epoch()},
+      {"is_exact", worker.script().position.is_exact}}
       .dump();
 }
 
@@ -507,9 +508,9 @@ void paceline_lockstep_done(const paceline::script::StateBuffer* model,
   });
 }
 
-const char* paceline_lockstep_turn() {
+const char* paceline_lockstep_assignment() {
   static std::string text;
-  shared->use([](Worker& worker) { text = paceline::script::turn_json(worker); });
+  shared->use([](Worker& worker) { text = paceline::script::assignment_json(worker); });
   return text.c_str();
 }
 

@@ -49,10 +49,10 @@ int paceline_lockstep_base_role();
 //    "is_replay": false, "rule": [1, 1, 0],
 //    "share": 1, "next_step": 7, "run_epoch": 0, "is_exact": true}
 //
-// The keys up to `share` describe the last turn, and `next_step` is the step of position(). The
-// modes are "alone", "exact", "coded", "local" and "whole". `run_epoch` is 2^63 when the training
-// is over.
-const char* paceline_lockstep_turn();
+// The keys up to `share` describe the last assignment, and `next_step` is the step of position().
+// The modes are "alone", "exact", "coded", "local" and "whole". `run_epoch` is 2^63 when the
+// training is over.
+const char* paceline_lockstep_assignment();
 paceline::script::StateBuffer* paceline_lockstep_restoring(int wants_model);  // or else the state
 void paceline_lockstep_share_decisions(const paceline::script::StateBuffer* decisions);
 paceline::script::StateBuffer* paceline_lockstep_take_decisions();

@@ -59,7 +59,7 @@ _SIGNATURES: Signatures = {
     "end_task": (None, [c_double, c_uint64, c_uint64]),
     "base_role": (c_int, []),
     "count_overhead": (None, [c_double]),
-    "turn": (c_char_p, []),
+    "assignment": (c_char_p, []),
     "restoring": (c_void_p, [c_int]),
     "share_decisions": (None, [c_void_p]),
     "take_decisions": (c_void_p, []),
@@ -156,7 +156,7 @@ class LockstepBackend:
         action = self._ask(lambda: self._library.paceline_lockstep_next(epoch, until, sync_step))
         if action != _Action.TRAIN:
             return self._pause(action)
-        turn = json.loads(self._library.paceline_lockstep_turn())
+        turn = json.loads(self._library.paceline_lockstep_assignment())
         self._stride = max(1, turn["step"] - self._last_step) if turn["mode"] == "whole" else 1
         self._last_step = turn["step"]
         parts = [part for first, count in turn["parts"] for part in self._by_step(first, first + count)]
@@ -373,7 +373,7 @@ class LockstepBackend:
         self._library.paceline_lockstep_end_task(base.norm, *hashes)
 
     def _position(self) -> dict[str, Any]:
-        return dict(json.loads(self._library.paceline_lockstep_turn()))
+        return dict(json.loads(self._library.paceline_lockstep_assignment()))
 
     def _pause(self, action: int) -> Pause:
         if action == _Action.OVER:

@@ -99,7 +99,7 @@ bool TestScript::ask() {
   if (is_due()) return go(&TestScript::validate);
   const Action action = worker_.loop().next(loop_.epoch, until, sync);
   if (action == Action::Return && is_due()) return go(&TestScript::validate);
-  if (action == Action::Train) return take_turn();
+  if (action == Action::Train) return take_assignment();
   if (action == Action::Audit) return go(&TestScript::end_audit, begin_readings());
   if (action != Action::Return && action != Action::Behind) return serve(action);
   listener_.note(cat(action == Action::Return ? "ends" : "passes", " epoch ", loop_.epoch));
@@ -151,8 +151,8 @@ void TestScript::begin_phase() {
 // A sketch depends on the audited weights, so an audit fails if its workers have different ones.
 // Returns the time of the readings.
 Duration TestScript::begin_readings() {
-  const core::lockstep::Turn& turn = worker_.script().turn;
-  const protocol::Audit& audit = turn.audit;
+  const core::lockstep::Assignment& assignment = worker_.script().assignment;
+  const protocol::Audit& audit = assignment.audit;
   if (audit.number != 0 && audit.number != audited_.first) {
     const double squares = program_.garbage ? 0 : sum_of_squares(model_.weights());
     audited_ = {audit.number, static_cast<float>(1 + std::sqrt(squares))};
@@ -161,7 +161,7 @@ Duration TestScript::begin_readings() {
   Duration total{};
   for (const auto& [index, range] : audit.tasks) {
     const auto size = static_cast<float>(range.count);
-    const bool is_real = !turn.parts.empty() && !audit.is_controlled;
+    const bool is_real = !assignment.parts.empty() && !audit.is_controlled;
     const Duration took =
         is_real ? Duration{} : clock_.next(now_, size / static_cast<double>(program_.units));
     total += took + (audit.number == 0 ? compile(range.count) : Duration{});
@@ -206,24 +206,24 @@ void TestScript::restore() {
 
 // ---- in a step ----
 
-bool TestScript::take_turn() {
-  const core::lockstep::Turn& turn = worker_.script().turn;
-  if (!turn.is_extra && is_past_break(turn.step)) return go(&TestScript::flush);
+bool TestScript::take_assignment() {
+  const core::lockstep::Assignment& assignment = worker_.script().assignment;
+  if (!assignment.is_extra && is_past_break(assignment.step)) return go(&TestScript::flush);
   // With whole batches a script that counts its steps may be given one after its last.
-  if (!turn.is_extra && turn.step >= program_.steps) return go(&TestScript::finish);
+  if (!assignment.is_extra && assignment.step >= program_.steps) return go(&TestScript::finish);
   std::string parts;
-  for (const protocol::Range& part : turn.parts) {
+  for (const protocol::Range& part : assignment.parts) {
     parts += cat(" ", part.begin, "+", part.count);
     if (program_.multiple > 0 && part.count % program_.multiple != 0)
       check(cat("promise 4: the script forbids a part of ", part.count, " positions"));
-    if (turn.mode == protocol::Mode::Coded || part.count >= program_.least) continue;
+    if (assignment.mode == protocol::Mode::Coded || part.count >= program_.least) continue;
     check(cat("promise 4: a part has only ", part.count, " positions"));
   }
-  listener_.note(cat(turn.is_replay ? "replays " : "", turn.is_extra ? "extra step " : "step ",
-                     turn.step, ":", parts));
-  if (turn.mode != protocol::Mode::Coded &&
-      count_of(turn.parts) > capacity_of(setup_, options_.id)) {
-    check(cat("promise 4: a step has ", count_of(turn.parts), " positions"));
+  listener_.note(cat(assignment.is_replay ? "replays " : "",
+                     assignment.is_extra ? "extra step " : "step ", assignment.step, ":", parts));
+  if (assignment.mode != protocol::Mode::Coded &&
+      count_of(assignment.parts) > capacity_of(setup_, options_.id)) {
+    check(cat("promise 4: a step has ", count_of(assignment.parts), " positions"));
   }
   began_ = now_;
   ++steps_;
@@ -232,16 +232,17 @@ bool TestScript::take_turn() {
   const auto workers = static_cast<std::uint32_t>(setup_.cluster.speeds.size());
   const std::optional<Hang>& hang = program_.hang;
   // The run only names a loader that is busy with its first batch.
-  if (hang && hang->worker == options_.id.value && turn.step >= hang->step &&
+  if (hang && hang->worker == options_.id.value && assignment.step >= hang->step &&
       (!hang->is_busy || longest_load_ > Duration{}) && listener_.may_hang()) {
     hung_since_ = now_;
     return go(&TestScript::rest);
   }
-  if (!program_.skips(turn.step, options_.id.value, workers)) {
-    const bool is_slow = turn.step % 7 == 6 && turn.step / 7 % workers == options_.id.value;
+  if (!program_.skips(assignment.step, options_.id.value, workers)) {
+    const bool is_slow =
+        assignment.step % 7 == 6 && assignment.step / 7 % workers == options_.id.value;
     return go(&TestScript::load, is_slow ? program_.slow_load : Duration{});
   }
-  skip(turn.parts);
+  skip(assignment.parts);
   begin_readings();
   return go(&TestScript::end_step, std::chrono::milliseconds(1));
 }
@@ -275,7 +276,7 @@ Duration TestScript::compile(std::uint64_t size) {
 
 bool TestScript::send_half() {
   const auto weight = static_cast<double>(count_of(parts_of_pass()));
-  const core::lockstep::Turn& turn = worker_.script().turn;
+  const core::lockstep::Assignment& assignment = worker_.script().assignment;
   auto* const step = worker_.rounds().gradient_step();
   sum_ = step && step->begin_collective() ? std::make_shared<std::vector<double>>() : nullptr;
   if (sum_) {
@@ -284,7 +285,7 @@ bool TestScript::send_half() {
     Script::send_half();
   }
   const auto& fails = program_.fails;
-  has_failed_ = fails && fails->first == options_.id.value && turn.step >= fails->second;
+  has_failed_ = fails && fails->first == options_.id.value && assignment.step >= fails->second;
   return go(has_failed_ ? &TestScript::finish : &TestScript::end_pass, half_);
 }
 

@@ -13,7 +13,7 @@
 
 namespace paceline::sim::lockstep {
 
-// A Script that does all that its Program says, and checks the turns that it gets.
+// A Script that does all that its Program says, and checks the assignments that it gets.
 class TestScript final : public Script {
  public:
   class Listener {
@@ -72,7 +72,7 @@ class TestScript final : public Script {
   void send_sketches();
   std::uint64_t sync_step() const;
   bool after_validation(State next);
-  bool take_turn();
+  bool take_assignment();
   bool is_past_break(std::uint64_t step) const;
   void start_collective(double weight);
   void spoil(bool is_after_exchange);

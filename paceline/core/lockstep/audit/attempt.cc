@@ -35,10 +35,10 @@ AuditAttempt::AuditAttempt(std::uint64_t number, AuditTeam team, bool is_noisy)
   const std::uint64_t most = std::ranges::min(auditors, {}, &AuditTeam::Auditor::capacity).capacity;
   if (team_.reads_alone()) {
     for (const AuditTeam::Auditor& auditor : auditors) {
-      turns_ = 0;
-      readings_.push_back({Reference, auditor.id, {0, size}, turns_++});
+      windows_ = 0;
+      readings_.push_back({Reference, auditor.id, {0, size}, windows_++});
       for (const protocol::Range part : cut_for_audit(size, 2, most, team_.batch))
-        readings_.push_back({Part, auditor.id, part, turns_++});
+        readings_.push_back({Part, auditor.id, part, windows_++});
     }
     return;
   }
@@ -53,10 +53,10 @@ AuditAttempt::AuditAttempt(std::uint64_t number, AuditTeam team, bool is_noisy)
   }
   readings_.push_back({Reference, team_.trainer, {0, size}});
   for (std::size_t p = 0; p < parts.size(); ++p) {
-    turns_ = static_cast<std::uint32_t>(p / auditors.size() + 1);
-    readings_.push_back({Part, auditors[p % auditors.size()].id, parts[p], turns_ - 1});
+    windows_ = static_cast<std::uint32_t>(p / auditors.size() + 1);
+    readings_.push_back({Part, auditors[p % auditors.size()].id, parts[p], windows_ - 1});
   }
-  if (needs_substitute) readings_.front().turn = turns_++;
+  if (needs_substitute) readings_.front().window = windows_++;
   if (needs_substitute && !substitute_) readings_.front().worker = auditors.front().id;
 }
 
@@ -75,20 +75,20 @@ std::uint64_t AuditAttempt::choose_size() const {
 
 bool AuditAttempt::awaits(WorkerId worker) const {
   return std::ranges::any_of(readings_, [&](const Reading& reading) {
-    return reading.worker == worker && reading.turn < turn_ && !reading.sketch;
+    return reading.worker == worker && reading.window < window_ && !reading.sketch;
   });
 }
 
 WholeStep AuditAttempt::next_step() {
   const bool takes_all = team_.rehearses || team_.is_apart;
-  const std::uint32_t first = std::exchange(turn_, takes_all ? turns_ : turn_ + 1);
-  WholeStep step{substitute_ && first == readings_.front().turn ? *substitute_ : team_.trainer};
+  const std::uint32_t first = std::exchange(window_, takes_all ? windows_ : window_ + 1);
+  WholeStep step{substitute_ && first == readings_.front().window ? *substitute_ : team_.trainer};
   const protocol::Audit empty{.number = number_, .is_controlled = is_controlled_};
   if (!team_.is_apart) step.orders[team_.trainer] = empty;
   for (const AuditTeam::Auditor& auditor : team_.auditors) step.orders[auditor.id] = empty;
   for (std::uint32_t index = 0; index < readings_.size(); ++index) {
     const Reading& reading = readings_[index];
-    if (reading.turn >= first && reading.turn < turn_)
+    if (reading.window >= first && reading.window < window_)
       step.orders[reading.worker].tasks.push_back({index, reading.range});
   }
   return step;
@@ -97,7 +97,7 @@ WholeStep AuditAttempt::next_step() {
 std::uint64_t AuditAttempt::take(WorkerId worker, const protocol::Sketch& sketch) {
   if (sketch.audit != number_ || sketch.task >= readings_.size()) return 0;
   Reading& reading = readings_[sketch.task];
-  if (reading.worker != worker || reading.sketch || reading.turn >= turn_) return 0;
+  if (reading.worker != worker || reading.sketch || reading.window >= window_) return 0;
   reading.sketch = sketch;
   return reading.range.count;
 }
@@ -121,8 +121,8 @@ void AuditAttempt::extend() {
   is_extended_ = true;
   std::map<WorkerId, std::uint32_t> added;
   const auto add = [&](Reading::Role role, WorkerId worker, protocol::Range range) {
-    readings_.push_back({role, worker, range, turn_ + added[worker]++});
-    turns_ = std::max(turns_, readings_.back().turn + 1);
+    readings_.push_back({role, worker, range, window_ + added[worker]++});
+    windows_ = std::max(windows_, readings_.back().window + 1);
   };
   const std::vector<Reading> before = readings_;
   // In reverse order the repeats have different distances, so no period of the loss hides from all.

@@ -19,8 +19,8 @@ struct AuditTeam {
   WorkerId trainer;
   std::vector<Auditor> auditors = {};  // At least one, and the fastest one first.
   sync::Batching batch = {};
-  // A framework's adapter can add any number of turns to a step. A script's own loop may count its
-  // iterations, so it makes one reading in each step.
+  // A framework's adapter can add any number of accumulation windows to a step. A script's own loop
+  // may count its iterations, so it makes one reading in each step.
   bool rehearses = false;
   bool has_private_samples = false;  // As in protocol::Auditing.
   // The auditors take no part in the steps, and need not have the trainer's weights. This
@@ -52,7 +52,7 @@ class AuditAttempt {
   const std::vector<Reading>& readings() const { return readings_; }
   bool is_controlled() const { return is_controlled_; }
   bool is_extended() const { return is_extended_; }
-  std::uint32_t turns_left() const { return turns_ - turn_; }
+  std::uint32_t windows_left() const { return windows_ - window_; }
   bool awaits(WorkerId worker) const;  // It has orders, and has not sent all their sketches.
 
   WholeStep next_step();  // Hands out the readings of one step, or all if the team is apart.
@@ -71,8 +71,8 @@ class AuditAttempt {
   bool is_extended_ = false;
   std::optional<WorkerId> substitute_;  // It trains while the trainer reads the reference.
   std::vector<Reading> readings_;
-  std::uint32_t turn_ = 0;  // First turn that is not handed out.
-  std::uint32_t turns_ = 0;
+  std::uint32_t window_ = 0;  // First window that is not handed out.
+  std::uint32_t windows_ = 0;
 };
 
 }  // namespace paceline::core::lockstep

@@ -12,7 +12,7 @@ constexpr Field kGradient = &protocol::Sketch::Entry::gradient;
 // A gradient counts as at least this share of the largest one so far. Each group of its tensors
 // counts as at least this share of the whole.
 constexpr double kLeastSize = 0.02;
-// Share of the movement between two turns that a straight line may fail to explain.
+// Share of the movement between two windows that a straight line may fail to explain.
 constexpr double kCurvature = 0.25;
 
 // Sums of squares.
@@ -50,7 +50,8 @@ struct Comparer {
 };
 
 // A loop may compute the parts in later iterations than the reference, and a factor of its loss may
-// follow its counter. So the line through a part and its repeat gives the value at the right turn.
+// follow its counter. So the line through a part and its repeat gives the value at the right
+// window.
 Squares Comparer::number(Field field, std::size_t entry, std::size_t index, bool is_sum) const {
   const auto value = [&](const Reading& reading) -> double {
     const std::vector<float>& values = reading.sketch->entries[entry].*field;
@@ -67,9 +68,9 @@ Squares Comparer::number(Field field, std::size_t entry, std::size_t index, bool
     const double share = is_sum ? 1 : weight / weights;
     const double first = value(*parts[p]);
     const double change = value(*repeats[p]) - first;
-    const double turn = parts[p]->turn;
-    const double slope = change / std::max(1.0, repeats[p]->turn - turn);
-    sum += share * (first + slope * (reference.turn - turn));
+    const double window = parts[p]->window;
+    const double slope = change / std::max(1.0, repeats[p]->window - window);
+    sum += share * (first + slope * (reference.window - window));
     size += share * std::abs(first);
     movement += share * std::abs(change);
   }

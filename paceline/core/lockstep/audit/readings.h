@@ -26,7 +26,7 @@ struct Reading {
   Role role = Role::Part;
   WorkerId worker;
   protocol::Range range;
-  std::uint32_t turn = 0;  // Iterations of the worker's loop since the audit began.
+  std::uint32_t window = 0;  // Accumulation windows of the worker since the audit began.
   std::optional<protocol::Sketch> sketch = {};
 };
 

@@ -13,17 +13,17 @@ using Found = Comparison::Result;
 constexpr protocol::Range kAll{0, 4}, kSmall{0, 1}, kLarge{1, 3};
 
 // The gradient has two groups of tensors.
-Reading reading(Reading::Role role, protocol::Range range, std::uint32_t turn, float first,
+Reading reading(Reading::Role role, protocol::Range range, std::uint32_t window, float first,
                 float second = 0) {
   std::vector<float> gradient(2 * protocol::kSketchColumns);
   gradient.front() = first;
   gradient.back() = second;
-  return {role, WorkerId{role == Reference ? 0U : 1U}, range, turn,
+  return {role, WorkerId{role == Reference ? 0U : 1U}, range, window,
           protocol::Sketch{.entries = {{static_cast<double>(range.count), gradient}},
                            .tolerance = 1e-3}};
 }
 
-// The parts are 8 and `large`, in turns 0 and 1.
+// The parts are 8 and `large`, in windows 0 and 1.
 Found judged(float whole, float large, const std::vector<Reading>& more = {},
              double earlier_norm = 0) {
   std::vector all{reading(Reference, kAll, 0, whole), reading(Part, kSmall, 0, 8),
@@ -52,7 +52,7 @@ TEST(Readings, RepeatsAndTwinsShowTheCause) {
     return std::vector{reading(Repeat, kSmall, 2, small), reading(Repeat, kLarge, 3, large),
                        reading(Twin, kAll, 4, twin)};
   };
-  EXPECT_EQ(judged(5, 5, again(10, 7, 9)), Found::Mean) << "the loss grows by 1 in each turn";
+  EXPECT_EQ(judged(5, 5, again(10, 7, 9)), Found::Mean) << "the loss grows by 1 in each window";
   EXPECT_EQ(judged(5, 5, again(8, 5, 5)), Found::PartsDiffer);
   EXPECT_EQ(judged(5, 5, again(8, 5, 5.75F)), Found::WorkersDiffer);
   EXPECT_EQ(judged(5, 5, again(3, 1, 9)), Found::Moves);

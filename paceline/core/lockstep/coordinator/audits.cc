@@ -195,7 +195,7 @@ bool Audits::is_intact(std::uint64_t step) const {
   const auto is_ready = [&](WorkerId worker) {
     return job_.plan.shares.contains(worker) && !attempt_->awaits(worker);
   };
-  return !team.is_apart && step == steps_.begin + steps_.count && attempt_->turns_left() > 0 &&
+  return !team.is_apart && step == steps_.begin + steps_.count && attempt_->windows_left() > 0 &&
          is_ready(team.trainer) &&
          std::ranges::all_of(team.auditors, is_ready, &AuditTeam::Auditor::id);
 }
@@ -282,10 +282,10 @@ void Audits::begin_apart(const Plan& plan, std::span<const Candidate> candidates
   order_apart(step);
 }
 
-// The trainer makes as many steps as the auditors have turns, so that all loops count alike.
+// The trainer makes as many steps as the auditors have windows, so that all loops count alike.
 void Audits::order_apart(std::uint64_t step) {
-  if (!is_apart() || attempt_->turns_left() == 0) return;
-  const std::uint64_t steps = attempt_->team().rehearses ? 1 : attempt_->turns_left();
+  if (!is_apart() || attempt_->windows_left() == 0) return;
+  const std::uint64_t steps = attempt_->team().rehearses ? 1 : attempt_->windows_left();
   apart_ = {.trainer = apart_.trainer,
             .level = apart_.level,
             .began = run_.out.now(),

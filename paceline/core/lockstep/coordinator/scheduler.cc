@@ -327,7 +327,7 @@ std::optional<Proposal> Scheduler::propose(const BestReplica& best) {
     plan->mode = protocol::Mode::Exact;  // A code has no whole steps.
     plan->slots.clear();
   } else if (likely && audits_.is_due_apart(*likely)) {
-    // The main script must not run the turns of an audit with old weights.
+    // The main script must not run the windows of an audit with old weights.
     const WorkerId main = run_.roster.main();
     if (has_begun && likely->shares.contains(main) &&
         !run_.roster.at(main).has_weights(best.position))

@@ -4,7 +4,6 @@
 #include <utility>
 
 #include "paceline/base/check.h"
-#include "paceline/base/text.h"
 
 namespace paceline::core::lockstep {
 namespace {

@@ -6,7 +6,6 @@
 #include <vector>
 
 #include "paceline/base/check.h"
-#include "paceline/base/text.h"
 
 namespace paceline::core::lockstep {
 namespace {

@@ -7,14 +7,14 @@
 namespace paceline::core::lockstep {
 namespace {
 
-constexpr std::uint32_t kWarmUpTurns = 2;
+constexpr std::uint32_t kWarmUpWindows = 2;
 
 }  // namespace
 
-// The turns stand for steps that the script has missed. The main script would print their losses.
+// The windows stand for steps that the script has missed. The main script would print their losses.
 bool WarmUps::begin(const Plan& plan, std::span<const Candidate> candidates, std::uint64_t step) {
   const bool is_under_way = run_.progress.has_begun() &&
-                            step >= job_.script.phase.step + kWarmUpTurns &&
+                            step >= job_.script.phase.step + kWarmUpWindows &&
                             std::ranges::any_of(candidates, &Candidate::has_weights);
   bool has_begun = false;
   for (const Candidate& worker : candidates) {
@@ -37,15 +37,15 @@ protocol::Audit WarmUps::order_for(WorkerId worker) const {
   const std::uint64_t most = std::min(batch.samples, run_.roster.at(worker).script.capacity);
   protocol::Audit order{.rule = run_.progress.rule()};
   std::uint64_t size = batch.least;
-  for (std::uint32_t turn = 0; turn < kWarmUpTurns; ++turn) {
-    if (const std::uint64_t wanted = batch.small_part() << turn; wanted <= most) size = wanted;
-    order.tasks.push_back({turn, {0, size}});
+  for (std::uint32_t window = 0; window < kWarmUpWindows; ++window) {
+    if (const std::uint64_t wanted = batch.small_part() << window; wanted <= most) size = wanted;
+    order.tasks.push_back({window, {0, size}});
   }
   return order;
 }
 
 void WarmUps::take(WorkerId worker, const protocol::Sketch& sketch) {
-  if (sketch.audit == 0 && sketch.task + 1 == kWarmUpTurns) deadlines_[worker] = {};
+  if (sketch.audit == 0 && sketch.task + 1 == kWarmUpWindows) deadlines_[worker] = {};
 }
 
 bool WarmUps::is_busy(WorkerId worker) const {

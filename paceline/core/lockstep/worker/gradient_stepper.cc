@@ -17,7 +17,7 @@ Action GradientStepper::begin_step() {
   step_->began = std::max(script_.step_ended, assigned_);
   open_ = {};
   gradient_ = new_gradient();
-  script_.turn.is_compared = assign().mode == protocol::Mode::Exact && exchange_->has_peers();
+  script_.assignment.is_compared = assign().mode == protocol::Mode::Exact && exchange_->has_peers();
   means_ = 0;
   pass_began_ = out_.now();
   return Action::Train;
@@ -25,7 +25,7 @@ Action GradientStepper::begin_step() {
 
 Gradient GradientStepper::new_gradient() const {
   return Gradient(script_.vector,
-                  script_.turn.sketches.empty() ? script_.precisions : Precisions{});
+                  script_.assignment.sketches.empty() ? script_.precisions : Precisions{});
 }
 
 bool GradientStepper::lend(std::size_t offset, std::span<const float> tensor) {
@@ -36,7 +36,7 @@ bool GradientStepper::lend(std::size_t offset, std::span<const float> tensor) {
 }
 
 void GradientStepper::ready(std::size_t offset, double weight) {
-  if (script_.turn.is_replay) return;
+  if (script_.assignment.is_replay) return;
   open_.is_collective = false;
   mean_ = Gradient();
   if (!has_outcome()) {
@@ -91,7 +91,7 @@ void GradientStepper::gathered() {
 }
 
 bool GradientStepper::has_outcome() const {
-  if (script_.turn.is_replay && means_ >= assign().replayed_exchanges) return true;
+  if (script_.assignment.is_replay && means_ >= assign().replayed_exchanges) return true;
   return step_->is_void || is_abandoned_ || exchange_->committed(means_) != nullptr;
 }
 
@@ -128,12 +128,12 @@ bool GradientStepper::may_apply(double norm) {
   return true;
 }
 
-bool GradientStepper::record_step(const Ranges& window) {
+bool GradientStepper::record_step(const Ranges& batch) {
   const Ranges missing = means_ > 0 ? script_.commit.missing : Ranges{};
   script_.add_trained(assign().covers, missing);
   script_.position.weights = script_.position.optimizer =
-      common_id(script_.turn.is_replay ? assign().replays : assign().round, means_);
-  return missing.empty() && assign().covers == window;
+      common_id(script_.assignment.is_replay ? assign().replays : assign().round, means_);
+  return missing.empty() && assign().covers == batch;
 }
 
 bool GradientStepper::end_step(std::vector<float> sample) {
@@ -158,13 +158,13 @@ Action CodedStepper::begin_step() {
 }
 
 void CodedStepper::ready(std::size_t offset, double weight) {
-  if (script_.turn.is_replay) return;
+  if (script_.assignment.is_replay) return;
   if (offset == script_.vector.size()) {  // A vote needs no code.
     if (has_outcome()) return;
     if (!open_.encoder) open_.encoder = exchange_->send_gradient(means_);
     return send(0, weight);
   }
-  if (passes_ >= script_.turn.parts.size()) step_->is_void = true;
+  if (passes_ >= script_.assignment.parts.size()) step_->is_void = true;
   if (has_outcome()) {
     step_->units = 0;  // The step ends early, so its time says nothing about the worker's speed.
   } else {
@@ -181,7 +181,7 @@ Outcome CodedStepper::await_mean() {
   // Nobody could decode a mean if all scripts waited before their last pass.
   if (passes_ > 0 && needs_pass()) step_->is_void = true;
   const Outcome outcome = GradientStepper::await_mean();
-  if (outcome == Outcome::Mean && passes_ > 0) passes_ = script_.turn.parts.size();
+  if (outcome == Outcome::Mean && passes_ > 0) passes_ = script_.assignment.parts.size();
   return outcome;
 }
 
@@ -193,7 +193,7 @@ bool CodedStepper::may_apply(double norm) {
 
 Time CodedStepper::floor(Duration of_a_batch) const {
   if (!needs_pass()) return {};
-  return pass_began_ + share_of(of_a_batch, script_.turn.parts[passes_].count);
+  return pass_began_ + share_of(of_a_batch, script_.assignment.parts[passes_].count);
 }
 
 }  // namespace paceline::core::lockstep

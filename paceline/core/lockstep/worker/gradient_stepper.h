@@ -57,7 +57,7 @@ class GradientStepper : public Stepper {
   Gradient new_gradient() const;
   void measure(std::size_t offset, double weight);
   void send(std::size_t offset, double weight);
-  bool record_step(const Ranges& window) override;
+  bool record_step(const Ranges& batch) override;
 
   const Time assigned_ = out_.now();
   OpenExchange open_;
@@ -83,7 +83,7 @@ class CodedStepper final : public GradientStepper {
   Time floor(Duration of_a_batch) const override;
 
  private:
-  bool needs_pass() const { return passes_ < script_.turn.parts.size() && !has_outcome(); }
+  bool needs_pass() const { return passes_ < script_.assignment.parts.size() && !has_outcome(); }
 
   std::size_t passes_ = 0;  // Number of complete vectors.
 };

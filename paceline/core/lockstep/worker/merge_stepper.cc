@@ -106,7 +106,8 @@ void WholeBatchStepper::skip_steps_of_others(std::uint64_t until) {
 Action WholeBatchStepper::begin_step() {
   MergeStepper::begin_step();
   const auto own_steps = static_cast<double>(assign().parts.size());
-  if (!assign().is_extra) script_.turn.share = own_steps / static_cast<double>(assign().steps);
+  if (!assign().is_extra)
+    script_.assignment.share = own_steps / static_cast<double>(assign().steps);
   return Action::Train;
 }
 

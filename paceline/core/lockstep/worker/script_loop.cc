@@ -91,7 +91,8 @@ Action ScriptLoop::answer(Action action) {
   report();
   const bool needs_done =
       action == Action::Merge || is_snapshot(action) || action == Action::Restore;
-  if (action == Action::Train) stopwatch_.begin_step(script_.turn.step, script_.turn.parts);
+  if (action == Action::Train)
+    stopwatch_.begin_step(script_.assignment.step, script_.assignment.parts);
   if (action == Action::Train || action == Action::Return) stopwatch_.start(now());
   if (needs_done && std::exchange(doing_, action) != action) doing_since_ = now();
   script_.is_behind = action == Action::Behind || (script_.is_behind && action != Action::Restore);
@@ -109,7 +110,7 @@ Action ScriptLoop::next(std::uint64_t epoch, std::uint64_t until, std::uint64_t 
   const bool is_flushed = !rounds_.empty() && rounds_.released() < orders_.flush;
   if (const auto action = is_flushed ? wind_down() : duty()) return answer(*action);
   if (const auto audit = std::exchange(orders_.audit, std::nullopt); audit && rounds_.empty()) {
-    script_.turn = {.rule = audit->rule, .audit = *audit};
+    script_.assignment = {.rule = audit->rule, .audit = *audit};
     return answer(Action::Audit);
   }
   if (is_over) return answer(over->run_epoch > epoch ? Action::Behind : Action::Return);

@@ -17,14 +17,14 @@ namespace paceline::core::lockstep {
 // What the script does next.
 enum class Action : std::uint8_t {
   Wait,            // It asks again when something has happened.
-  Train,           // It trains its Turn, and calls end_step().
+  Train,           // It trains its Assignment, and calls end_step().
   Return,          // Its epoch is complete, or flush() is. The model has the steps of all workers.
   Behind,          // The others have trained this epoch. They are in run_epoch().
   Merge,           // It carries out the Merger's task(), and calls end_task().
   Snapshot,        // It calls done() with its model and its state.
   Restore,         // It loads restoring(), goes on at `position`, and calls done().
   Over,            // The run has ended for this worker.
-  Audit,           // It computes the tasks of Turn::audit in turns that change nothing.
+  Audit,           // It computes the tasks of Assignment::audit without changing anything.
   BriefSnapshot,   // It calls done() with the essential part of its state.
   ResultSnapshot,  // The same with its model.
 };
@@ -41,8 +41,8 @@ enum class BaseRole : std::uint8_t {
   Target,  // The restored model becomes the base too.
 };
 
-// A turn is one optimizer step of one worker.
-struct Turn {
+// One worker's work in one step. Python has a class of the same name.
+struct Assignment {
   std::uint64_t step = 0;  // With whole batches it may skip steps of other workers.
   protocol::Mode mode = protocol::Mode::Alone;
   bool is_extra = false;     // It trains the backlog. Neither the step nor a schedule moves on.
@@ -99,7 +99,7 @@ struct ScriptState {
   Rng ids;
   protocol::Position position;
   bool is_behind = false;  // The script passes epochs, and its position stays where it was.
-  Turn turn;
+  Assignment assignment;
   protocol::Commit commit;  // Of the last mean gradient.
   protocol::Group group;    // The last invitation.
   // A group in which the script has begun an all-reduce that is not committed. The backend would

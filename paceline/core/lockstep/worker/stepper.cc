@@ -14,25 +14,25 @@ bool Stepper::abandon() {
 Action Stepper::begin_step() {
   PACELINE_CHECK(!step_ && !is_over() && !is_abandoned_, "the round has room for a step");
   const protocol::Assign& round = assign();
-  Turn& turn = script_.turn;
-  turn = {.step = script_.position.step,
-          .mode = round.mode,
-          .is_extra = round.is_extra,
-          .is_screened = round.limit.has_value(),
-          .has_scaler = round.overflow.has_scaler,
-          .is_replay = round.replays > 0,
-          .rule = round.rule,
-          .group = round.route.group,
-          .audit = round.audit,
-          .sketches = exchange_->layout().sketches()};
+  Assignment& assignment = script_.assignment;
+  assignment = {.step = script_.position.step,
+                .mode = round.mode,
+                .is_extra = round.is_extra,
+                .is_screened = round.limit.has_value(),
+                .has_scaler = round.overflow.has_scaler,
+                .is_replay = round.replays > 0,
+                .rule = round.rule,
+                .group = round.route.group,
+                .audit = round.audit,
+                .sketches = exchange_->layout().sketches()};
   script_.vector = {script_.vector.data(), exchange_->layout().size()};
   std::erase_if(script_.high_ranks,
-                [&](std::uint32_t tensor) { return !turn.sketches.contains(tensor); });
-  auto part = std::ranges::lower_bound(round.parts, turn.step, {}, &protocol::Part::step);
-  for (; part != round.parts.end() && part->step == turn.step; ++part) {
-    turn.parts.push_back(part->range);
+                [&](std::uint32_t tensor) { return !assignment.sketches.contains(tensor); });
+  auto part = std::ranges::lower_bound(round.parts, assignment.step, {}, &protocol::Part::step);
+  for (; part != round.parts.end() && part->step == assignment.step; ++part) {
+    assignment.parts.push_back(part->range);
   }
-  step_ = Step{out_.now(), count_of(turn.parts)};
+  step_ = Step{out_.now(), count_of(assignment.parts)};
   return Action::Train;
 }
 
@@ -45,10 +45,11 @@ bool Stepper::may_apply(double norm) {
     return !step_->is_void;
   }
   norm = script_.screen.excuse_overflow(norm, assign().overflow.is_allowed);
-  const Turn& turn = script_.turn;
+  const Assignment& assignment = script_.assignment;
   const double share =
-      static_cast<double>(count_of(turn.parts)) / static_cast<double>(script_.units);
-  step_->is_void = limit > 0 && !(norm * (turn.is_replay ? 1 : std::min(share, 1.0)) <= limit);
+      static_cast<double>(count_of(assignment.parts)) / static_cast<double>(script_.units);
+  step_->is_void =
+      limit > 0 && !(norm * (assignment.is_replay ? 1 : std::min(share, 1.0)) <= limit);
   if (step_->is_void) script_.screen.refusal = {assign().round, norm};
   if (!step_->is_void) note_applied(norm);
   return !step_->is_void;
@@ -73,20 +74,21 @@ void Stepper::count_overhead(Duration overhead) {
   if (step_) step_->overhead += overhead;
 }
 
-bool Stepper::record_step(const Ranges& window) {
-  script_.add_trained(script_.turn.parts, {});
-  return script_.turn.parts == window;
+bool Stepper::record_step(const Ranges& batch) {
+  script_.add_trained(script_.assignment.parts, {});
+  return script_.assignment.parts == batch;
 }
 
 bool Stepper::end_step(std::vector<float> sample) {
   PACELINE_CHECK(step_.has_value(), "a step is open");
   const Step step = *std::exchange(step_, std::nullopt);
-  const Turn& turn = script_.turn;
+  const Assignment& assignment = script_.assignment;
   script_.step_ended = out_.now();
   script_.after_exchange = {};
-  if (!turn.is_extra) script_.position.step = turn.step + 1;
+  if (!assignment.is_extra) script_.position.step = assignment.step + 1;
   script_.make_private();
-  const bool is_exact = !step.is_void && record_step({{turn.step * script_.units, script_.units}});
+  const bool is_exact =
+      !step.is_void && record_step({{assignment.step * script_.units, script_.units}});
   script_.position.is_exact &= is_exact;
   if (step.is_void || is_abandoned_) return false;
   ++passed_;

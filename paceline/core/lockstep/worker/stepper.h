@@ -32,8 +32,9 @@ class Stepper {
   virtual Action begin_step();  // Returns Train or Merge.
 
   // ---- in a step
-  // If Turn::is_screened, the script gives the norm of its gradient before each update, and without
-  // an exchange also after the backward pass. False: the script ends the step without an update.
+  // If Assignment::is_screened, the script gives the norm of its gradient before each update, and
+  // without an exchange also after the backward pass. False: the script ends the step without an
+  // update.
   virtual bool may_apply(double norm);
   // The script can no longer undo the step. It calls this before an update at the latest.
   void pin() { step_->is_pinned = true; }
@@ -56,8 +57,8 @@ class Stepper {
     bool is_pinned = false;
   };
 
-  // Adds a step that counts to the position. Returns whether it has trained just `window`.
-  virtual bool record_step(const Ranges& window);
+  // Adds a step that counts to the position. Returns whether it has trained just `batch`.
+  virtual bool record_step(const Ranges& batch);
   void note_applied(double norm);
   Duration share_of(Duration of_a_batch, std::uint64_t units) const;
 
