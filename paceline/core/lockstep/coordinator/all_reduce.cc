@@ -32,9 +32,7 @@ void AllReduce::route(Round& round, std::span<const Candidate> workers, bool nee
   const Plan& plan = job_.plan;
   round.assign.route.workers = round.count(Round::State::Working);
   std::vector<WorkerId> members;
-  if (plan.suits_collective() && !needs_means) {
-    for (const auto& [worker, share] : plan.shares) members.push_back(worker);
-  }
+  if (plan.suits_collective() && !needs_means) members = plan.workers();
   round.assign.route.group = groups_.form(members, round.assign.round);
   if (round.assign.route.group != 0) {
     double seconds = 0;

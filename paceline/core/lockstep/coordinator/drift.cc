@@ -42,16 +42,13 @@ double relative_distance(const std::vector<float>& sample, const std::vector<flo
 // Returns the worker whose value is above `least` and far above those of all other workers,
 // if there are any.
 std::optional<WorkerId> far_above(const std::map<WorkerId, double>& values, double least) {
-  for (const auto& [worker, value] : values) {
-    bool is_far = false;
-    for (const auto& [other, usual] : values) {
-      if (other == worker) continue;
-      is_far = value > std::max(least, kFarMore * usual);
-      if (!is_far) break;
-    }
-    if (is_far) return worker;
+  if (values.size() < 2) return std::nullopt;
+  const auto top =
+      *std::ranges::max_element(values, {}, [](const auto& entry) { return entry.second; });
+  for (const auto& [worker, usual] : values) {
+    if (worker != top.first && top.second <= std::max(least, kFarMore * usual)) return std::nullopt;
   }
-  return std::nullopt;
+  return top.first;
 }
 
 bool have_unequal_norms(const std::map<WorkerId, DriftCheck::Evidence>& workers) {

@@ -26,12 +26,7 @@ void Journal::fit(double vector_bytes) {
 
 void Journal::move_to(ReplicaId replica) {
   if (replica == replicas_.back()) return;
-  clear();
-  replicas_.back() = replica;
-}
-
-void Journal::clear() {
-  replicas_.erase(replicas_.begin(), replicas_.end() - 1);
+  replicas_ = {replica};
   steps_.clear();
   size_ = 0;
 }

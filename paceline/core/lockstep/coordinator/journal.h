@@ -44,7 +44,6 @@ class Journal {
   // The run has this replica now. Steps that do not lead to it are dropped.
   void move_to(ReplicaId replica);
   void append(Step step);
-  void clear();
 
   std::size_t capacity() const { return capacity_; }  // exchanges
   // Returns the steps from `replica` to the run's, or null if the journal lacks some.

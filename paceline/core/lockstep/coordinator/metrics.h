@@ -35,9 +35,7 @@ class Metrics {
   void set_reason(std::string reason) { stats_.split->reason = std::move(reason); }
   void set_advice(std::string advice) { stats_.split->advice = std::move(advice); }
   void set_local_steps(std::uint64_t steps) { stats_.local_steps = steps; }
-  void set_layers(decltype(RunStats{}.model.layers) layers) {
-    stats_.model.layers = std::move(layers);
-  }
+  void set_layers(std::vector<LayerStats> layers) { stats_.model.layers = std::move(layers); }
   void set_saved_step(std::uint64_t step) { stats_.model.saved = step; }
   void count_checkpoint(const Saved& saved, bool is_final);
   void write_line();  // Adds a line to metrics.jsonl.

@@ -42,10 +42,6 @@ void OpenRounds::drop(WorkerId worker, std::uint64_t from_round) {
   dropouts.push_back(worker);
 }
 
-void OpenRounds::flush() {
-  if (!all.empty()) all.back().tell_all(run.out, protocol::Flush{all.back().assign.round});
-}
-
 // The workers stay in the plan, so the barrier waits for their reports.
 void OpenRounds::cancel() {
   if (all.empty()) return;

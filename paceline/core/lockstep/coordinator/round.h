@@ -77,7 +77,6 @@ struct OpenRounds {
   // Returns null if the worker's message comes too late.
   Round* find(WorkerId worker, const protocol::ExchangeId& exchange);
   void drop(WorkerId worker, std::uint64_t from_round);
-  void flush();   // The rounds end after their present step.
   void cancel();  // All workers abandon all rounds.
 
   const RunState& run;

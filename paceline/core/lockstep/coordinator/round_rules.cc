@@ -127,10 +127,10 @@ class GradientRules : public RoundRules {
   }
 
   // Between two steps the main script may validate and save, and then end the training. In an
-  // epoch's first step it tells the others the order of the data.
-  virtual bool is_main_stalled(const Round& round) const {
+  // epoch's first step it tells the others the order of the data. A code never goes on without it.
+  bool is_main_stalled(const Round& round) const {
     const WorkerId main = run_.roster.main();
-    return round.assign.step > parts_.assigner.epoch_start() &&
+    return round.assign.coding.spec.empty() && round.assign.step > parts_.assigner.epoch_start() &&
            (round.shares.at(main).has_begun || run_.liveness.is_quiet(main, 0));
   }
 };
@@ -162,9 +162,6 @@ class CodedRules final : public GradientRules {
     wait.awaited.erase(run_.roster.main());
     return wait.awaited.empty() ? std::nullopt : std::optional(wait);
   }
-
- private:
-  bool is_main_stalled(const Round&) const override { return false; }
 };
 
 // Each worker makes the round's steps on its part, and a merge follows.

@@ -97,7 +97,8 @@ std::optional<Wait> Rounds::wait() const {
 // ---- early ends ----
 
 void Rounds::flush() {
-  if (!traits_.is_one_step) open_.flush();
+  if (traits_.is_one_step || is_empty()) return;
+  open_.all.back().tell_all(run_.out, protocol::Flush{open_.all.back().assign.round});
 }
 
 // Workers that merge complete their rounds, because they do not need the one that leaves.

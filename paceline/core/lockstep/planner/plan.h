@@ -36,6 +36,11 @@ struct Plan {
   bool is_provisional = false;       // An inexact plan seems better, but that needs more evidence.
 
   bool is_lossy() const { return merges(mode); }
+  std::vector<WorkerId> workers() const {
+    std::vector<WorkerId> found;
+    for (const auto& [worker, share] : shares) found.push_back(worker);
+    return found;
+  }
   bool suits_collective() const { return mode == protocol::Mode::Exact; }
   // Returns the positions that a worker of the plan computes in one of its steps.
   std::uint64_t part_of(WorkerId worker, std::uint64_t units) const {

@@ -96,12 +96,6 @@ std::string Situation::backend(std::span<const Candidate> workers) const {
   return backends.of(members);
 }
 
-std::string Situation::backend(const Plan& plan) const {
-  std::vector<WorkerId> members;
-  for (const auto& [worker, share] : plan.shares) members.push_back(worker);
-  return backends.of(members);
-}
-
 // Small parts say little about a whole batch. So the worker with the largest parts gives the time
 // of a whole batch, and the others are compared with it on parts that they have really had.
 std::optional<double> seconds_alone(const Situation& situation,

@@ -113,7 +113,7 @@ struct Situation {
   double saved_bytes = 0;                 // The part of `float32_bytes` that these ranks save.
 
   std::string backend(std::span<const Candidate> workers) const;
-  std::string backend(const Plan& plan) const;
+  std::string backend(const Plan& plan) const { return backends.of(plan.workers()); }
 
   double bytes(Encoding encoding) const;  // of an exchange
   Encoding lossless() const;              // The smallest such encoding of the gradients.

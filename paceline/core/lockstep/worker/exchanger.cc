@@ -54,18 +54,15 @@ std::optional<RoundExchange::Committed> RoundExchange::end(std::uint32_t index) 
   return inbound ? std::move(inbound.mapped().committed) : std::nullopt;
 }
 
-bool Exchanger::prepare_code(const protocol::Assign& assign) {
-  if (!code_ || code_->coding() != assign.coding) {
+std::shared_ptr<RoundExchange> Exchanger::open(const protocol::Assign& assign) {
+  const bool needs_code = assign.mode == protocol::Mode::Coded && assign.replays == 0;
+  if (needs_code && (!code_ || code_->coding() != assign.coding)) {
     Result<ScriptCode> code = ScriptCode::make(assign.coding, tensors_);
-    if (!code || !rounds_.empty()) return false;
+    if (!code || !rounds_.empty()) return nullptr;
     code_ = std::move(*code);
   }
-  return code_->fits(assign);
-}
-
-std::shared_ptr<RoundExchange> Exchanger::open(const protocol::Assign& assign) {
   std::optional<Layout> layout = Layout(tensors_, assign.ranks).sliced(assign.slicing);
-  if (!layout) return nullptr;
+  if (!layout || (needs_code && !code_->fits(assign))) return nullptr;
   rounds_[assign.round] = std::make_shared<RoundExchange>(*this, assign, std::move(*layout));
   links_.keep(owners());
   return rounds_[assign.round];

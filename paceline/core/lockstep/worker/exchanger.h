@@ -65,7 +65,6 @@ class Exchanger {
       : out_(out), pool_(pool), tensors_(std::move(tensors)) {}
 
   // False or null: the message does not fit.
-  bool prepare_code(const protocol::Assign& assign);  // before open()
   std::shared_ptr<RoundExchange> open(const protocol::Assign& assign);
   void close(std::uint64_t round) { rounds_.erase(round); }
   bool take(const protocol::Reroute& reroute);

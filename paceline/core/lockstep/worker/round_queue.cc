@@ -4,26 +4,21 @@
 
 namespace paceline::core::lockstep {
 
-template <typename Kind>
-std::shared_ptr<Stepper> RoundQueue::open(const protocol::Assign& assign) {
-  const std::shared_ptr<RoundExchange> exchange = exchanger_.open(assign);
-  return exchange ? std::make_shared<Kind>(exchange, script_, out_) : nullptr;
-}
-
 std::shared_ptr<Stepper> RoundQueue::make_stepper(const protocol::Assign& assign) {
+  const std::shared_ptr<RoundExchange> exchange = exchanger_.open(assign);
+  if (!exchange) return nullptr;
   switch (assign.mode) {
     case protocol::Mode::Alone:
       exchanger_.forget_rounding_errors();
-      return open<SoloStepper>(assign);
+      return std::make_shared<SoloStepper>(exchange, script_, out_);
     case protocol::Mode::Exact:
-      return open<GradientStepper>(assign);
+      return std::make_shared<GradientStepper>(exchange, script_, out_);
     case protocol::Mode::Coded:
-      if (assign.replays == 0 && !exchanger_.prepare_code(assign)) return nullptr;
-      return open<CodedStepper>(assign);
+      return std::make_shared<CodedStepper>(exchange, script_, out_);
     case protocol::Mode::Local:
-      return open<MergeStepper>(assign);
+      return std::make_shared<MergeStepper>(exchange, script_, out_);
     case protocol::Mode::Whole:
-      return open<WholeBatchStepper>(assign);
+      return std::make_shared<WholeBatchStepper>(exchange, script_, out_);
   }
   return nullptr;
 }

@@ -49,8 +49,6 @@ class RoundQueue {
   protocol::Report report() const;  // ScriptLoop adds what it knows of the script.
 
  private:
-  template <typename Kind>
-  std::shared_ptr<Stepper> open(const protocol::Assign& assign);
   std::shared_ptr<Stepper> make_stepper(const protocol::Assign& assign);
   std::shared_ptr<Stepper> current() const;  // The first round that is not pushed.
   MergeStepper* merging() const;  // The first round if it ends with a merge, or else null.
