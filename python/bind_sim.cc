@@ -26,7 +26,6 @@
 #include "paceline/lab/training.h"
 #include "python/errors.h"
 #include "python/module.h"
-#include "python/policy.h"
 
 namespace nb = nanobind;
 
@@ -102,8 +101,7 @@ lab::Training training_of(const cli::ConfigArgs& args) {
              "take softmax, mlp_small or mlp, or `paceline sim --train` with a policy in C++",
              "model.name"));
   });
-  if (!training) raise(training.error());
-  return *std::move(training);
+  return value_of(std::move(training));
 }
 
 lab::Comparison compare(const lab::ClusterSpec& cluster, const std::vector<Named>& candidates,
@@ -181,7 +179,7 @@ void bind_sim(nb::module_& module) {
     const auto profiles = lab::profiles();
     return std::vector<lab::ClusterSpec>(profiles.begin(), profiles.end());
   });
-  module.def("equal_cluster", [](std::uint32_t workers) { return lab::equal_cluster(workers); });
+  module.def("equal_cluster", &lab::equal_cluster);
   module.def("parse_cluster", [](const std::string& text, const std::string& where) {
     return value_of(lab::parse_cluster(text, where));
   });

@@ -1,5 +1,6 @@
 #include <algorithm>
 #include <cmath>
+#include <deque>
 #include <tuple>
 #include <vector>
 
@@ -10,13 +11,13 @@
 #include <nanobind/stl/vector.h>
 
 #include "paceline/algo/sync/contract.h"
+#include "paceline/algo/sync/policy_base.h"
 #include "paceline/algo/sync/registry.h"
 #include "paceline/algo/sync/transcript.h"
 #include "paceline/algo/sync/zipline.h"
 #include "paceline/base/text.h"
 #include "python/errors.h"
 #include "python/module.h"
-#include "python/policy.h"
 
 namespace nb = nanobind;
 
@@ -105,60 +106,83 @@ std::tuple<double, double, double, std::vector<std::uint32_t>> choose(
   return {superstep.barrier, superstep.wait, superstep.total_wait, std::move(superstep.index)};
 }
 
-}  // namespace
-
 // ---- rules in Python ----
 
-std::string PythonRule::spec() const { return nb::cast<std::string>(rule_.attr("spec")); }
-bool PythonRule::reserves_slots() const { return nb::cast<bool>(rule_.attr("reserves_slots")); }
+// A policy written in Python is an object with `spec` and the methods `_joined`, `_pushed`, `_left`
+// and `_away` of paceline/sync.py, which give a decision as a tuple. Their exceptions come out as
+// nb::python_error, with a note of the events that led to them. The caller holds the interpreter's
+// lock.
+class PythonRule final : public sync::PolicyBase {
+ public:
+  explicit PythonRule(nb::object rule) : rule_(std::move(rule)) {}
+  std::string spec() const override { return nb::cast<std::string>(rule_.attr("spec")); }
+  bool reserves_slots() const override { return nb::cast<bool>(rule_.attr("reserves_slots")); }
 
-sync::Decision PythonRule::joined(WorkerId worker, Time now) {
-  return ask({now, sync::Joined{worker}}, "_joined", worker.value);
-}
-sync::Decision PythonRule::pushed(const PushId& push, Time now) {
-  return ask({now, sync::Pushed{push}}, "_pushed", push.worker.value, push.incarnation, push.step);
-}
-sync::Decision PythonRule::left(WorkerId worker, Time now) {
-  return ask({now, sync::Left{worker}}, "_left", worker.value);
-}
-sync::Decision PythonRule::away(WorkerId worker, Time now) {
-  return ask({now, sync::Left{worker, true}}, "_away", worker.value);
-}
-
-template <typename... Arguments>
-sync::Decision PythonRule::ask(const sync::Event& event, const char* method,
-                               Arguments... arguments) {
-  events_.push_back(event);
-  if (events_.size() > kRemembered) events_.pop_front();
-  try {
-    const nb::object answer = rule_.attr(method)(arguments..., seconds_of(event.now));
-    DecisionTuple decision;
-    if (!nb::try_cast(answer, decision)) {
-      decision = nb::cast<DecisionTuple>(rule_.attr("_checked")(method, answer));
-    }
-    return from_python(std::move(decision));
-  } catch (nb::python_error& error) {
-    if (nb::hasattr(error.value(), "add_note")) error.value().attr("add_note")(told());
-    throw;
+ private:
+  sync::Decision joined(WorkerId worker, Time now) override {
+    return ask({now, sync::Joined{worker}}, "_joined", worker.value);
   }
-}
+  sync::Decision pushed(const PushId& push, Time now) override {
+    return ask({now, sync::Pushed{push}}, "_pushed", push.worker.value, push.incarnation,
+               push.step);
+  }
+  sync::Decision left(WorkerId worker, Time now) override {
+    return ask({now, sync::Left{worker}}, "_left", worker.value);
+  }
+  sync::Decision away(WorkerId worker, Time now) override {
+    return ask({now, sync::Left{worker, true}}, "_away", worker.value);
+  }
 
-std::string PythonRule::told() const {
-  std::string text = "the last events that the policy was told of:";
-  for (const sync::Event& event : events_) text += cat("\n    ", to_string(event));
-  return text;
-}
+  template <typename... Arguments>
+  sync::Decision ask(const sync::Event& event, const char* method, Arguments... arguments) {
+    events_.push_back(event);
+    if (events_.size() > kRemembered) events_.pop_front();
+    try {
+      const nb::object answer = rule_.attr(method)(arguments..., seconds_of(event.now));
+      DecisionTuple decision;
+      if (!nb::try_cast(answer, decision)) {
+        decision = nb::cast<DecisionTuple>(rule_.attr("_checked")(method, answer));
+      }
+      return from_python(std::move(decision));
+    } catch (nb::python_error& error) {
+      if (nb::hasattr(error.value(), "add_note")) error.value().attr("add_note")(told());
+      throw;
+    }
+  }
 
-sync::Decision WatchedRule::step(const sync::Event& event) {
-  sync::PolicyBase::Answer answer = rule_.try_step(event);
-  const Status kept = answer.status ? rule_.check_progress() : answer.status;
-  if (kept) return std::move(answer.decision);
-  Error error = kept.error();
-  error.what = cat("policy '", spec(), "' breaks the contract: ", error.what, "\n",
-                   sync::exchange_text(to_string(event), answer.decision));
-  error.fix = "paceline.sync.check_contract() shows the shortest conversation that does";
-  raise_contract(error);
-}
+  std::string told() const {
+    std::string text = "the last events that the policy was told of:";
+    for (const sync::Event& event : events_) text += cat("\n    ", to_string(event));
+    return text;
+  }
+
+  nb::object rule_;
+  std::deque<sync::Event> events_;  // the last kRemembered
+};
+
+// The same, but a broken contract raises paceline.ContractError instead of ending the process.
+class WatchedRule final : public sync::SyncPolicy {
+ public:
+  explicit WatchedRule(nb::object rule) : rule_(std::move(rule)) {}
+  std::string spec() const override { return rule_.spec(); }
+  bool reserves_slots() const override { return rule_.reserves_slots(); }
+
+  sync::Decision step(const sync::Event& event) override {
+    sync::PolicyBase::Answer answer = rule_.try_step(event);
+    const Status kept = answer.status ? rule_.check_progress() : answer.status;
+    if (kept) return std::move(answer.decision);
+    Error error = kept.error();
+    error.what = cat("policy '", spec(), "' breaks the contract: ", error.what, "\n",
+                     sync::exchange_text(to_string(event), answer.decision));
+    error.fix = "paceline.sync.check_contract() shows the shortest conversation that does";
+    raise_contract(error);
+  }
+
+ private:
+  PythonRule rule_;
+};
+
+}  // namespace
 
 std::unique_ptr<sync::SyncPolicy> adopt(nb::object made) {
   if (!nb::isinstance<nb::str>(made)) return std::make_unique<WatchedRule>(std::move(made));
