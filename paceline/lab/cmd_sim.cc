@@ -114,7 +114,9 @@ std::string staleness_text(const PolicyOutcome& policy) {
 
 std::string target_text(const PolicyOutcome& policy) {
   const Spread spread = spread_of(policy, &Outcome::seconds_to_target);
-  if (spread.count == 0) return was_measured(policy) ? "never" : "never measured";
+  // Without a measured accuracy, the target was neither reached nor missed.
+  const bool was_measured = spread_of(policy, &Outcome::test_accuracy).count > 0;
+  if (spread.count == 0) return was_measured ? "never" : "never measured";
   std::string text = with_spread(spread, 1);
   if (spread.count < policy.outcomes.size()) {
     text += cat(", ", spread.count, " of ", policy.outcomes.size());

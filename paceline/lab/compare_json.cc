@@ -13,6 +13,7 @@ namespace paceline::lab {
 namespace {
 
 using report::Json;
+using report::list_of;
 using report::or_null;
 using Metric = std::function<std::optional<double>(const Outcome&)>;
 
@@ -52,28 +53,24 @@ Json by_worker(const PolicyOutcome& policy, std::vector<Value> Outcome::*metric)
   return list;
 }
 
-Json by_seed(const PolicyOutcome& policy) {
-  Json list = Json::array();
-  for (const Outcome& outcome : policy.outcomes) {
-    Json evaluations = Json::array();
-    for (const core::EvaluationStats& each : outcome.evaluations) {
-      evaluations.push_back({{"seconds", to_seconds(each.at)},
-                             {"samples", each.samples},
-                             {"test_accuracy", each.accuracy},
-                             {"test_loss", each.loss}});
-    }
-    list.push_back({{"seed", outcome.seed},
-                    {"seconds", outcome.seconds},
-                    {"pushes", outcome.pushes},
-                    {"batches_per_second", outcome.batches_per_second},
-                    {"samples_per_second", or_null(outcome.samples_per_second)},
-                    {"wait_share_mean", outcome.wait_share_mean},
-                    {"seconds_to_target", or_null(outcome.seconds_to_target)},
-                    {"test_accuracy", or_null(outcome.test_accuracy)},
-                    {"param_sha256", or_null(outcome.param_sha256)},
-                    {"evaluations", std::move(evaluations)}});
-  }
-  return list;
+Json evaluation_json(const core::EvaluationStats& each) {
+  return {{"seconds", to_seconds(each.at)},
+          {"samples", each.samples},
+          {"test_accuracy", each.accuracy},
+          {"test_loss", each.loss}};
+}
+
+Json seed_json(const Outcome& outcome) {
+  return {{"seed", outcome.seed},
+          {"seconds", outcome.seconds},
+          {"pushes", outcome.pushes},
+          {"batches_per_second", outcome.batches_per_second},
+          {"samples_per_second", or_null(outcome.samples_per_second)},
+          {"wait_share_mean", outcome.wait_share_mean},
+          {"seconds_to_target", or_null(outcome.seconds_to_target)},
+          {"test_accuracy", or_null(outcome.test_accuracy)},
+          {"param_sha256", or_null(outcome.param_sha256)},
+          {"evaluations", list_of(outcome.evaluations, evaluation_json)}};
 }
 
 double events_per_second(const PolicyOutcome& policy) {
@@ -81,12 +78,8 @@ double events_per_second(const PolicyOutcome& policy) {
   return seconds > 0 ? spread_of(policy, &Outcome::events).mean / seconds : 0;
 }
 
-Json failed_json(const std::vector<FailedPolicy>& failed) {
-  Json json = Json::array();
-  for (const FailedPolicy& each : failed) {
-    json.push_back({{"policy", each.policy}, {"error", report::error_json(each.error)["error"]}});
-  }
-  return json;
+Json failed_json(const FailedPolicy& failed) {
+  return {{"policy", failed.policy}, {"error", report::error_json(failed.error)["error"]}};
 }
 
 Json winner_json(const Comparison& comparison) {
@@ -119,9 +112,9 @@ Json to_json(const PolicyOutcome& policy) {
   if (spread_of(policy, &Outcome::seconds_to_target).count < policy.outcomes.size())
     json["seconds_to_target"] = nullptr;
   json["local_steps"] = mean_of(policy, &Outcome::local_steps);
-  const std::string& reason = policy.outcomes.front().local_steps_reason;
-  json["local_steps_reason"] = or_null(reason);
-  json["advice"] = or_null(policy.outcomes.front().advice);
+  const Outcome& first = policy.outcomes.front();
+  json["local_steps_reason"] = or_null(first.local_steps_reason);
+  json["advice"] = or_null(first.advice);
   json["steps"] = by_worker(policy, &Outcome::steps);
   json["wait_share"] = by_worker(policy, &Outcome::wait_share);
   const auto tell = [&](const char* group, const char* name, const Metric& metric) {
@@ -139,9 +132,8 @@ Json to_json(const PolicyOutcome& policy) {
   json["events_per_second"] = events_per_second(policy);
   json["compute_seconds"] = mean_of(policy, &Outcome::compute_seconds);
   json["spread"] = std::move(spread);
-  json["by_seed"] = by_seed(policy);
-  const std::string& sha256 = policy.outcomes.front().decisions_sha256;
-  json["decisions_sha256"] = or_null(sha256);
+  json["by_seed"] = list_of(policy.outcomes, seed_json);
+  json["decisions_sha256"] = or_null(first.decisions_sha256);
   return json;
 }
 
@@ -166,12 +158,6 @@ Spread throughput_of(const PolicyOutcome& policy) {
   });
 }
 
-bool was_measured(const PolicyOutcome& policy) {
-  return std::ranges::any_of(policy.outcomes, [](const Outcome& outcome) {
-    return outcome.test_accuracy.has_value() || outcome.seconds_to_target.has_value();
-  });
-}
-
 Json to_json(const Comparison& comparison) {
   double compute_seconds = 0;
   Json policies = Json::array();
@@ -187,7 +173,7 @@ Json to_json(const Comparison& comparison) {
           {"compute_seconds", compute_seconds},
           {"target_accuracy", or_null(comparison.target_accuracy)},
           {"policies", std::move(policies)},
-          {"failed", failed_json(comparison.failed)},
+          {"failed", list_of(comparison.failed, failed_json)},
           {"winner", winner_json(comparison)}};
 }
 

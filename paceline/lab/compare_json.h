@@ -23,8 +23,4 @@ Spread spread_of(const PolicyOutcome& policy,
 // The unit is samples per second with training, and batches per second without.
 Spread throughput_of(const PolicyOutcome& policy);
 
-// Returns true if some seed measured an accuracy. Otherwise the target was neither reached nor
-// missed.
-bool was_measured(const PolicyOutcome& policy);
-
 }  // namespace paceline::lab

@@ -20,6 +20,13 @@ Json or_null(const std::optional<T>& value) {
 }
 inline Json or_null(std::string_view text) { return text.empty() ? Json(nullptr) : Json(text); }
 
+template <typename Items, typename Make>
+Json list_of(const Items& items, Make make) {
+  Json out = Json::array();
+  for (const auto& item : items) out.push_back(make(item));
+  return out;
+}
+
 // Returns one line. It never throws, because it replaces invalid UTF-8.
 inline std::string json_line(const Json& json) {
   return json.dump(-1, ' ', false, Json::error_handler_t::replace);

@@ -68,10 +68,10 @@ TEST(TableTest, ColumnsAreAsWideAsTheirWidestCell) {
   Table table({{"name"}, {"n", Table::Align::Right}, {"doc"}});
   table.add({"é", "10", "x"});
   table.add({"longer"});
-  EXPECT_EQ(table.text(1),
-            " name     n  doc\n"
-            " é       10  x\n"
-            " longer\n");
+  EXPECT_EQ(table.text(),
+            "name     n  doc\n"
+            "é       10  x\n"
+            "longer\n");
 }
 
 std::string text_of(const Json& summary) {

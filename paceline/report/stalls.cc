@@ -21,12 +21,10 @@ std::string ranks_text(std::vector<std::string> ranks) {
 }  // namespace
 
 Json stall_json(const core::Stall& stall) {
-  Json substitutes = Json::array();
-  for (const WorkerId worker : stall.substitutes) substitutes.push_back(worker.value);
   return {{"rank", stall.worker.value},
           {"at_seconds", to_seconds(stall.at)},
           {"step", stall.step},
-          {"substitutes", std::move(substitutes)},
+          {"substitutes", list_of(stall.substitutes, [](WorkerId worker) { return worker.value; })},
           {"late_seconds", stall.away ? Json(to_seconds(*stall.away)) : Json()},
           {"cost_seconds", to_seconds(stall.cost)}};
 }

@@ -84,13 +84,6 @@ Json evaluation_json(const core::EvaluationStats& evaluation) {
           {"loss", evaluation.loss}};
 }
 
-template <typename Items, typename Make>
-Json list_of(const Items& items, Make make) {
-  Json out = Json::array();
-  for (const auto& item : items) out.push_back(make(item));
-  return out;
-}
-
 // Under a policy, this compares the samples a second of the run with those of its fastest worker.
 // Parts, stale gradients and fewer steps all have a price, so that is only an upper bound.
 std::optional<double> speedup_of(const store::RunSpec& config, const core::RunStats& stats) {

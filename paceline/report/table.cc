@@ -14,6 +14,12 @@ std::size_t columns_of(std::string_view text) {
       text, [](char c) { return (static_cast<unsigned char>(c) & 0xC0U) != 0x80U; }));
 }
 
+Table::Table(std::vector<Column> columns) : columns_(std::move(columns)) {
+  std::vector<std::string> heads;
+  for (const Column& column : columns_) heads.push_back(column.head);
+  if (!std::ranges::all_of(heads, &std::string::empty)) rows_.push_back(std::move(heads));
+}
+
 void Table::add(std::vector<std::string> cells) {
   PACELINE_CHECK(cells.size() <= columns_.size(), "a row has no more cells than columns");
   for (std::string& cell : cells) cell = printable(cell);
@@ -21,20 +27,16 @@ void Table::add(std::vector<std::string> cells) {
   rows_.push_back(std::move(cells));
 }
 
-std::string Table::text(std::size_t indent) const {
-  std::vector<std::string> heads;
-  for (const Column& column : columns_) heads.push_back(column.head);
+std::string Table::text() const {
   std::vector<std::size_t> widths(columns_.size());
-  const auto widen = [&](const std::vector<std::string>& cells) {
+  for (const std::vector<std::string>& cells : rows_) {
     for (std::size_t i = 0; i < cells.size(); ++i)
       widths[i] = std::max(widths[i], columns_of(cells[i]));
-  };
-  widen(heads);
-  std::ranges::for_each(rows_, widen);
+  }
 
   std::string out;
-  const auto line = [&](const std::vector<std::string>& cells) {
-    std::string text(indent, ' ');
+  for (const std::vector<std::string>& cells : rows_) {
+    std::string text;
     for (std::size_t i = 0; i < cells.size(); ++i) {
       const std::string fill(widths[i] - columns_of(cells[i]), ' ');
       if (i > 0) text += "  ";
@@ -42,11 +44,7 @@ std::string Table::text(std::size_t indent) const {
     }
     text.erase(text.find_last_not_of(' ') + 1);
     out += text + '\n';
-  };
-  const bool headed =
-      std::ranges::any_of(heads, [](const std::string& head) { return !head.empty(); });
-  if (headed) line(heads);
-  std::ranges::for_each(rows_, line);
+  }
   return out;
 }
 

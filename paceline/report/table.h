@@ -17,12 +17,12 @@ class Table {
     std::string head;
     Align align = Align::Left;
   };
-  explicit Table(std::vector<Column> columns) : columns_(std::move(columns)) {}
+  explicit Table(std::vector<Column> columns);
 
   // Adds a row. It may have fewer cells than the table has columns, but not more.
   void add(std::vector<std::string> cells);
-  // Returns the table, with `indent` spaces before each line and none at its end.
-  std::string text(std::size_t indent = 0) const;
+  // Returns the table, without spaces at the ends of its lines.
+  std::string text() const;
 
  private:
   std::vector<Column> columns_;

@@ -115,14 +115,12 @@ void EventLog::compare(const Json& before, const Json& status, double now, doubl
 }
 
 Json EventLog::to_json() const {
-  Json events = Json::array();
-  for (const Event& event : events_) {
-    events.push_back({{"seconds", round_seconds(event.seconds)},
-                      {"kind", kEventKinds[static_cast<std::size_t>(event.kind)].name},
-                      {"rank", event.rank ? Json(*event.rank) : Json()},
-                      {"text", event.text}});
-  }
-  return events;
+  return list_of(events_, [&](const Event& event) -> Json {
+    return {{"seconds", round_seconds(event.seconds)},
+            {"kind", kEventKinds[static_cast<std::size_t>(event.kind)].name},
+            {"rank", or_null(event.rank)},
+            {"text", event.text}};
+  });
 }
 
 EventLog EventLog::from_json(const Json& json, const Json& status, double now) {

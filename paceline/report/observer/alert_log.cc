@@ -148,18 +148,16 @@ Json AlertLog::to_json(double seconds, const core::RunStats& stats,
     const auto over = std::ranges::find(alerts, false, &StatusAlert::is_active);
     alerts.erase(over == alerts.end() ? alerts.begin() : over);
   }
-  Json all = Json::array();
-  for (const StatusAlert& alert : alerts) {
+  return list_of(alerts, [&](const StatusAlert& alert) -> Json {
     const bool is_known = alert.rank && *alert.rank < workers.size();
-    all.push_back({{"kind", alert.kind},
-                   {"rank", or_null(alert.rank)},
-                   {"machine", is_known ? or_null(workers[*alert.rank].machine) : Json()},
-                   {"text", alert.text},
-                   {"fix", alert.fix},
-                   {"at_seconds", alert.at},
-                   {"active", alert.is_active}});
-  }
-  return all;
+    return {{"kind", alert.kind},
+            {"rank", or_null(alert.rank)},
+            {"machine", is_known ? or_null(workers[*alert.rank].machine) : Json()},
+            {"text", alert.text},
+            {"fix", alert.fix},
+            {"at_seconds", alert.at},
+            {"active", alert.is_active}};
+  });
 }
 
 }  // namespace paceline::report

@@ -3,14 +3,7 @@
 #include <algorithm>
 #include <utility>
 
-#include "paceline/report/observer/lane.h"
-
 namespace paceline::report {
-
-Lanes::Lanes() : timeline_(std::make_unique<Timeline>()) {}
-Lanes::Lanes(Lanes&&) noexcept = default;
-Lanes& Lanes::operator=(Lanes&&) noexcept = default;
-Lanes::~Lanes() = default;
 
 Lane* Lanes::find(NodeId node) {
   return node.role == Role::Worker && node.index < lanes_.size() ? lanes_[node.index].get()
@@ -21,7 +14,7 @@ Lane& Lanes::lane_of(std::uint32_t worker, bool is_lockstep, Time now) {
   if (!known_) known_ = now;
   if (worker >= lanes_.size()) lanes_.resize(std::size_t{worker} + 1);
   std::unique_ptr<Lane>& lane = lanes_[worker];
-  if (!lane) lane = (is_lockstep ? make_lockstep_lane : make_policy_lane)(*timeline_, worker);
+  if (!lane) lane = (is_lockstep ? make_lockstep_lane : make_policy_lane)(timeline_, worker);
   lane->set_present(now, true);
   return *lane;
 }
@@ -57,7 +50,7 @@ void Lanes::on_decide(Time now, const protocol::Decide& decide) {
   if (decide.number <= decided_) return;
   decided_ = decide.number;
   const auto is_shared = [](const protocol::Update& update) { return update.pushes.size() > 1; };
-  if (std::ranges::any_of(decide.updates, is_shared)) timeline_->add_barrier(to_seconds(now));
+  if (std::ranges::any_of(decide.updates, is_shared)) timeline_.add_barrier(to_seconds(now));
   for (const protocol::Recipient& each : decide.recipients) {
     if (each.node.role == Role::Worker)
       lane_of(each.node.index, false, now).on_release(now, each.step);
@@ -66,7 +59,7 @@ void Lanes::on_decide(Time now, const protocol::Decide& decide) {
 
 void Lanes::on_commit(Time now, const protocol::Commit& commit) {
   if (std::exchange(committed_, commit.exchange) != commit.exchange) commits_ = 0;
-  if (++commits_ == 2) timeline_->add_barrier(to_seconds(now));
+  if (++commits_ == 2) timeline_.add_barrier(to_seconds(now));
 }
 
 void Lanes::drain_into(Frame& frame, const core::RunStats& stats) {
@@ -85,7 +78,7 @@ void Lanes::drain_into(Frame& frame, const core::RunStats& stats) {
   }
   known_ = now;
   Frame drained{.seconds = to_seconds(now)};
-  timeline_->drain_into(drained);
+  timeline_.drain_into(drained);
   const auto in_frame = [&](double at) {
     return std::clamp(to_seconds(from_seconds(at) - stats.started), 0.0,
                       std::max(frame.seconds, 0.0));
@@ -101,11 +94,9 @@ void Lanes::drain_into(Frame& frame, const core::RunStats& stats) {
 
 Json Lanes::aborts_json(const core::RunStats& stats) const {
   const auto in_frame = [&](double at) { return round_seconds(at - to_seconds(stats.started)); };
-  Json all = Json::array();
-  for (const Span& step : timeline_->aborts()) {
-    all.push_back({step.worker, in_frame(step.begin), in_frame(step.end)});
-  }
-  return all;
+  return list_of(timeline_.aborts(), [&](const Span& step) -> Json {
+    return {step.worker, in_frame(step.begin), in_frame(step.end)};
+  });
 }
 
 }  // namespace paceline::report

@@ -7,11 +7,10 @@
 
 #include "paceline/core/io.h"
 #include "paceline/core/run_stats.h"
+#include "paceline/report/observer/lane.h"
 #include "paceline/report/observer/timeline.h"
 
 namespace paceline::report {
-
-class Lane;  // lane.h
 
 // Lanes reads from a coordinator's messages what each worker does. It serves both families of
 // roles, live and simulated. The coordinator's loop owns it.
@@ -20,10 +19,8 @@ class Lane;  // lane.h
 // measured. Where a frame ends inside a step, the split follows the worker's step before.
 class Lanes {
  public:
-  Lanes();
-  Lanes(Lanes&&) noexcept;
-  Lanes& operator=(Lanes&&) noexcept;
-  ~Lanes();
+  Lanes() = default;
+  Lanes(Lanes&&) = delete;  // Each lane refers to the timeline.
 
   // Call these with each input and output of the coordinator.
   void on_input(Time now, const core::Input& input);
@@ -33,7 +30,7 @@ class Lanes {
   // describe the present. The lanes begin and end with the training.
   void drain_into(Frame& frame, const core::RunStats& stats);
   // Returns the worker's seconds under this coordinator, up to the last drain_into().
-  Timeline::Totals totals(std::uint32_t worker) const { return timeline_->totals(worker); }
+  Timeline::Totals totals(std::uint32_t worker) const { return timeline_.totals(worker); }
   // Returns [rank, begin, end] for the newest aborted steps, in the seconds of frames.
   Json aborts_json(const core::RunStats& stats) const;
 
@@ -43,7 +40,7 @@ class Lanes {
   void on_decide(Time now, const protocol::Decide& decide);
   void on_commit(Time now, const protocol::Commit& commit);
 
-  std::unique_ptr<Timeline> timeline_;        // In seconds of the run's clock.
+  Timeline timeline_;                         // In seconds of the run's clock.
   std::vector<std::unique_ptr<Lane>> lanes_;  // [workers] Null until the worker takes part.
   std::optional<Time> known_;  // Start of the wait of a worker that a drain finds without a lane.
   bool has_ended_ = false;

@@ -10,11 +10,6 @@ namespace {
 
 constexpr std::uint64_t kMaxByteCount = 1ULL << 62U;
 
-std::uint64_t bytes_in(const Json& worker, const char* name) {
-  const Json& bytes = field(worker, name);
-  return bytes.is_number_unsigned() ? bytes.get<std::uint64_t>() : 0;
-}
-
 Json null_if_zero(std::uint64_t count) { return count > 0 ? Json(count) : Json(); }
 
 }  // namespace
@@ -29,10 +24,10 @@ WorkerWatch::WorkerWatch(double seconds, const Json& before)
     : added_(before.is_null() ? seconds : 0),
       former_host_(text(before, "host")),
       device_(text(before, "device")),
-      memory_bytes_(bytes_in(before, "memory_bytes")),
-      memory_total_bytes_(bytes_in(before, "memory_total_bytes")),
-      sent_{bytes_in(before, "sent_bytes"), {}},
-      received_{bytes_in(before, "received_bytes"), {}} {
+      memory_bytes_(whole_number(before, "memory_bytes")),
+      memory_total_bytes_(whole_number(before, "memory_total_bytes")),
+      sent_{whole_number(before, "sent_bytes"), {}},
+      received_{whole_number(before, "received_bytes"), {}} {
   for (std::size_t i = 0; i < kOccupations; ++i) {
     earlier_[i] = number(field(before, "seconds"), kOccupationNames[i]).value_or(0);
   }
