@@ -121,6 +121,13 @@ class Fields {
             meant.empty() ? cat("there are ", join(known_)) : cat("did you mean ", meant, "?"));
     }
   }
+  // Returns what `make` reads from this object, and refuses all other fields.
+  template <typename T>
+  T read(T (*make)(Fields&)) {
+    T made = make(*this);
+    finish();
+    return made;
+  }
 
  private:
   std::string path_of(const std::string& name) const {
@@ -147,104 +154,89 @@ class Fields {
   std::vector<std::string> known_;
 };
 
-LinkSpec link_of(Fields fields, LinkSpec link) {
-  link.latency = fields.number("latency", kSeconds, link.latency);
-  const auto bandwidth = fields.number("bandwidth", kBandwidth);
-  if (fields.has("bandwidth")) link.bandwidth = bandwidth;
-  const auto upload = fields.number("upload", kBandwidth);
-  if (fields.has("upload")) link.upload = upload;
+sim::LinkOptions link_of(Fields fields, sim::LinkOptions link) {
+  if (const auto seconds = fields.number("latency", kSeconds))
+    link.latency = from_seconds(*seconds);
+  const auto bandwidth = std::llround(fields.number("bandwidth", kBandwidth, 0));
+  if (fields.has("bandwidth")) link.bytes_per_second = static_cast<std::uint64_t>(bandwidth);
+  const auto upload = std::llround(fields.number("upload", kBandwidth, 0));
+  if (fields.has("upload")) link.upload = static_cast<std::uint64_t>(upload);
   link.uneven = fields.number("uneven", {0, 5, "0 to 5"}, link.uneven);
   fields.finish();
   return link;
 }
 
-sim::Distribution distribution_of(Fields fields) {
+sim::Distribution distribution_of(Fields& fields) {
   const std::string kind = fields.text("distribution", "");
-  sim::Distribution made = sim::Constant{};
   if (kind == "constant") {
-    made = sim::Constant{fields.duration("value", kStep)};
-  } else if (kind == "uniform") {
+    return sim::Constant{fields.duration("value", kStep)};
+  }
+  if (kind == "uniform") {
     const sim::Uniform uniform{fields.duration("low", kStep), fields.duration("high", kStep)};
     if (uniform.high < uniform.low) fields.wrong("high", "is below low", "give low <= high");
-    made = uniform;
-  } else if (kind == "normal") {
-    made = sim::Normal{fields.duration("mean", kStep), fields.duration("sigma", kSpread)};
-  } else if (kind == "lognormal") {
-    made = sim::Lognormal{fields.duration("mean", kStep),
+    return uniform;
+  }
+  if (kind == "normal") {
+    return sim::Normal{fields.duration("mean", kStep), fields.duration("sigma", kSpread)};
+  }
+  if (kind == "lognormal") {
+    return sim::Lognormal{fields.duration("mean", kStep),
                           fields.needed("sigma", {0, 5, "0 to 5, of the step's logarithm"})};
-  } else if (kind == "exponential") {
+  }
+  if (kind == "exponential") {
     const sim::Exponential tail{fields.duration("mean", kStep),
                                 from_seconds(fields.number("min", kSpread, 0))};
     if (tail.min > tail.mean) fields.wrong("min", "is above mean", "give min <= mean");
-    made = tail;
-  } else if (kind == "pareto") {
-    made =
-        sim::Pareto{fields.duration("scale", kStep),
-                    fields.needed("alpha", {1.01, 1000, "1.01 to 1000, for there to be a mean"})};
-  } else if (kind == "trace") {
-    made = sim::trace_of(fields.durations("steps", kStep));
-  } else {
-    fields.wrong("distribution", kind.empty() ? "is missing" : cat("is '", kind, "'"),
-                 "take constant, uniform, normal, lognormal, exponential, pareto or trace");
+    return tail;
   }
-  fields.finish();
-  return made;
-}
-
-std::vector<sim::SlowPhase> slow_of(Fields& worker) {
-  std::vector<sim::SlowPhase> phases;
-  for (Fields& fields : worker.objects("slow")) {
-    const sim::SlowPhase phase{.factor = fields.needed("factor", kFactor),
-                               .from = from_seconds(fields.number("from", kSeconds, 0)),
-                               .until = from_seconds(fields.number("until", kSeconds, kLongest))};
-    if (phase.until <= phase.from) fields.wrong("until", "is not above from", "give from < until");
-    fields.finish();
-    phases.push_back(phase);
+  if (kind == "pareto") {
+    return sim::Pareto{
+        fields.duration("scale", kStep),
+        fields.needed("alpha", {1.01, 1000, "1.01 to 1000, for there to be a mean"})};
   }
-  return phases;
+  if (kind == "trace") {
+    return sim::trace_of(fields.durations("steps", kStep));
+  }
+  fields.wrong("distribution", kind.empty() ? "is missing" : cat("is '", kind, "'"),
+               "take constant, uniform, normal, lognormal, exponential, pareto or trace");
 }
 
-sim::Straggler straggler_of(Fields fields) {
-  const sim::Straggler straggler{.probability = fields.needed("probability", {0, 1, "0 to 1"}),
-                                 .factor = fields.needed("factor", kFactor),
-                                 .steps = static_cast<std::uint64_t>(fields.number(
-                                     "steps", {1, 1e9, "a whole number, 1 to 1e9", true}, 1))};
-  fields.finish();
-  return straggler;
+sim::SlowPhase slow_of(Fields& fields) {
+  const sim::SlowPhase phase{.factor = fields.needed("factor", kFactor),
+                             .from = from_seconds(fields.number("from", kSeconds, 0)),
+                             .until = from_seconds(fields.number("until", kSeconds, kLongest))};
+  if (phase.until <= phase.from) fields.wrong("until", "is not above from", "give from < until");
+  return phase;
 }
 
-sim::Stalls stalls_of(Fields fields) {
-  const sim::Stalls stalls{.every = fields.duration("every", kStep),
-                           .length = fields.duration("length", kStep)};
-  fields.finish();
-  return stalls;
+sim::Straggler straggler_of(Fields& fields) {
+  return {.probability = fields.needed("probability", {0, 1, "0 to 1"}),
+          .factor = fields.needed("factor", kFactor),
+          .steps = static_cast<std::uint64_t>(
+              fields.number("steps", {1, 1e9, "a whole number, 1 to 1e9", true}, 1))};
 }
 
-sim::Drift drift_of(Fields fields) {
-  const sim::Drift drift{
-      .sigma = fields.needed("sigma", {0, 5, "0 to 5, of the speed's logarithm"}),
-      .over = fields.duration("over", kStep)};
-  fields.finish();
-  return drift;
+sim::Stalls stalls_of(Fields& fields) {
+  return {.every = fields.duration("every", kStep), .length = fields.duration("length", kStep)};
 }
 
-sim::Together together_of(Fields fields) {
-  const sim::Together together{.group = fields.text("group", "all"),
-                               .factor = fields.needed("factor", kFactor),
-                               .every = fields.duration("every", kPhase),
-                               .lasts = fields.duration("lasts", kPhase)};
-  fields.finish();
-  return together;
+sim::Drift drift_of(Fields& fields) {
+  return {.sigma = fields.needed("sigma", {0, 5, "0 to 5, of the speed's logarithm"}),
+          .over = fields.duration("over", kStep)};
 }
 
-PreemptionSpec preemption_of(Fields fields) {
-  const PreemptionSpec preempted{
-      .every = fields.needed("every", kPhase),
-      .lasts = fields.needed("lasts", kPhase),
-      .dies = fields.number("dies", {0, 1, "1 if it goes without a word, or 0", true}, 0) == 1,
-      .group = fields.text("group", "")};
-  fields.finish();
-  return preempted;
+sim::Together together_of(Fields& fields) {
+  return {.group = fields.text("group", "all"),
+          .factor = fields.needed("factor", kFactor),
+          .every = fields.duration("every", kPhase),
+          .lasts = fields.duration("lasts", kPhase)};
+}
+
+PreemptionSpec preemption_of(Fields& fields) {
+  return {.every = fields.needed("every", kPhase),
+          .lasts = fields.needed("lasts", kPhase),
+          .dies = fields.number("dies", {0, 1, "1 if it goes without a word, or 0", true}, 0) == 1,
+          .group = fields.text("group", "")};
 }
 
 PresenceSpec stay_of(Fields& fields) {
@@ -292,27 +284,27 @@ class Groups {
   std::map<std::string, std::pair<double, double>> means_;
 };
 
-WorkerSpec worker_of(Fields& fields, const LinkSpec& network, Groups& groups) {
+WorkerSpec worker_of(Fields& fields, const sim::LinkOptions& network, Groups& groups) {
   WorkerSpec worker;
   const FileJson* step = fields.find("step");
   worker.speed.step = step != nullptr && step->is_object()
-                          ? distribution_of(*fields.object("step"))
+                          ? fields.object("step")->read(distribution_of)
                           : sim::Constant{fields.duration("step", kStep)};
   worker.speed.jitter = fields.number("jitter", {0, 0.999, "0 to 0.999"}, 0);
   const double mean = to_seconds(sim::mean_of(worker.speed.step));
   worker.speed.fixed =
       from_seconds(fields.number("fixed", {0, mean, "0 to the time of a step"}, 0));
-  worker.speed.slow = slow_of(fields);
-  if (const auto given = fields.object("straggler")) worker.speed.straggler = straggler_of(*given);
-  if (const auto given = fields.object("stalls")) worker.speed.stalls = stalls_of(*given);
-  if (const auto given = fields.object("drift")) worker.speed.drift = drift_of(*given);
-  for (const Fields& given : fields.objects("together")) {
-    const sim::Together& made = worker.speed.together.emplace_back(together_of(given));
+  for (Fields& given : fields.objects("slow")) worker.speed.slow.push_back(given.read(slow_of));
+  if (auto given = fields.object("straggler")) worker.speed.straggler = given->read(straggler_of);
+  if (auto given = fields.object("stalls")) worker.speed.stalls = given->read(stalls_of);
+  if (auto given = fields.object("drift")) worker.speed.drift = given->read(drift_of);
+  for (Fields& given : fields.objects("together")) {
+    const sim::Together& made = worker.speed.together.emplace_back(given.read(together_of));
     groups.add(given, cat("together ", made.group), to_seconds(made.every), to_seconds(made.lasts));
   }
   if (const auto given = fields.object("network")) worker.link = link_of(*given, network);
-  if (const auto given = fields.object("preempted")) {
-    const PreemptionSpec& made = worker.preempted.emplace(preemption_of(*given));
+  if (auto given = fields.object("preempted")) {
+    const PreemptionSpec& made = worker.preempted.emplace(given->read(preemption_of));
     if (!made.group.empty())
       groups.add(*given, cat("preempted ", made.group), made.every, made.lasts);
   }
@@ -325,7 +317,7 @@ WorkerSpec worker_of(Fields& fields, const LinkSpec& network, Groups& groups) {
   return worker;
 }
 
-std::vector<WorkerSpec> workers_of(Fields& cluster, const LinkSpec& network) {
+std::vector<WorkerSpec> workers_of(Fields& cluster, const sim::LinkOptions& network) {
   std::vector<WorkerSpec> workers;
   Groups groups;
   for (Fields& fields : cluster.objects("workers")) {
@@ -357,7 +349,7 @@ ClusterSpec cluster_of(Fields fields, const std::string& file) {
   spec.parameters = static_cast<std::uint64_t>(
       fields.number("parameters", {1, 1e12, "a whole number, 1 to 1e12", true},
                     static_cast<double>(spec.parameters)));
-  if (const auto network = fields.object("network")) spec.network = link_of(*network, {});
+  if (const auto network = fields.object("network")) spec.network = link_of(*network, spec.network);
   const std::string at = fields.text("server_host", "own");
   if (at != "own" && at != "first")
     fields.wrong("server_host", cat("is '", at, "'"), "take own or first");

@@ -8,10 +8,6 @@
 namespace paceline::lab {
 namespace {
 
-std::uint64_t bytes_per_second(const std::optional<double>& bandwidth) {
-  return bandwidth ? static_cast<std::uint64_t>(std::llround(*bandwidth)) : 0;
-}
-
 constexpr std::size_t kMaxPreemptions = 1'000'000;  // For all workers together.
 constexpr std::size_t kUsualPreemptions = 1000;  // Limit for one worker in a run of unknown length.
 constexpr double kLongestRun = 1e7;              // Seconds.
@@ -56,9 +52,9 @@ ClusterSpec equal_cluster(std::uint32_t workers) {
 Time put(const ClusterSpec& cluster, sim::Scenario& scenario) {
   scenario.run.workers = static_cast<std::uint32_t>(cluster.workers.size());
   scenario.run.servers = cluster.servers;
-  scenario.network = {.latency = from_seconds(cluster.network.latency),
-                      .bytes_per_second = bytes_per_second(cluster.network.bandwidth),
-                      .upload = bytes_per_second(cluster.network.upload),
+  scenario.network = {.latency = cluster.network.latency,
+                      .bytes_per_second = cluster.network.bytes_per_second,
+                      .upload = cluster.network.upload,
                       .uneven = cluster.network.uneven};
   scenario.servers_at_first = cluster.servers_at_first;
   scenario.service_time = from_seconds(cluster.service_time);
@@ -76,11 +72,7 @@ Time put(const ClusterSpec& cluster, sim::Scenario& scenario) {
     is_late = is_late || worker.presence.front().joins > 0;
     if (worker.link) {
       scenario.links.resize(cluster.workers.size());
-      scenario.links[w] =
-          sim::LinkOptions{.latency = from_seconds(worker.link->latency),
-                           .bytes_per_second = bytes_per_second(worker.link->bandwidth),
-                           .upload = bytes_per_second(worker.link->upload),
-                           .uneven = worker.link->uneven};
+      scenario.links[w] = worker.link;
     }
     if (!worker.preempted) {
       put_presence(worker.presence, node, scenario);

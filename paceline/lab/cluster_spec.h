@@ -14,14 +14,6 @@
 // A ClusterSpec says how fast each worker computes, which links it has, and when it comes and goes.
 namespace paceline::lab {
 
-// A worker's LinkSpec applies to its links to every server and to the coordinator.
-struct LinkSpec {
-  double latency = 0;               // Seconds, one way.
-  std::optional<double> bandwidth;  // Bytes a second, in each direction.
-  std::optional<double> upload;     // Limit for what the worker sends, if set.
-  double uneven = 1.6;              // How unevenly TCP shares a link (sim::LinkOptions).
-};
-
 // The worker is there from `joins` on; it may go and come back.
 struct PresenceSpec {
   double joins = 0;
@@ -39,7 +31,8 @@ struct PreemptionSpec {
 
 struct WorkerSpec {
   sim::Speed speed;
-  std::optional<LinkSpec> link;               // The default is ClusterSpec::network.
+  // Its links to every server and to the coordinator.
+  std::optional<sim::LinkOptions> link;       // The default is ClusterSpec::network.
   std::vector<PresenceSpec> presence = {{}};  // At least one, in order, without overlap.
   std::optional<PreemptionSpec> preempted;    // Replaces `presence` with times drawn from the seed.
 };
@@ -48,9 +41,9 @@ struct ClusterSpec {
   std::string name;
   std::string doc;  // One sentence, or empty.
   std::uint32_t servers = 2;
-  double service_time = 0;               // Seconds that a server needs for each push.
-  std::uint64_t parameters = 1'000'000;  // The model's size decides how many bytes travel.
-  LinkSpec network;
+  double service_time = 0;                     // Seconds that a server needs for each push.
+  std::uint64_t parameters = 1'000'000;        // The model's size decides how many bytes travel.
+  sim::LinkOptions network = {.uneven = 1.6};  // TCP shares a link unevenly.
   // The servers are on the first worker's machine, as `paceline run --open` has them, and share its
   // link. Else each has a machine of its own.
   bool servers_at_first = false;

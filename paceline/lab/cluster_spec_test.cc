@@ -48,8 +48,8 @@ TEST(ClusterFile, TheExampleOfTheInterface) {
                         .slow = {{.factor = 4, .from = seconds(100), .until = seconds(200)}}};
   EXPECT_EQ(cluster.workers[1].speed, slow);
   EXPECT_EQ(cluster.workers[3].speed, slow);
-  EXPECT_EQ(cluster.network.latency, 0);
-  EXPECT_EQ(cluster.network.bandwidth, std::nullopt);
+  EXPECT_EQ(cluster.network.latency, Duration{});
+  EXPECT_EQ(cluster.network.bytes_per_second, 0U);
   EXPECT_EQ(cluster.workers[0].link.has_value(), false);
 }
 
@@ -101,7 +101,7 @@ TEST(ClusterFile, WhatIsNotSaidIsFree) {
   EXPECT_EQ(cluster.servers, 2U);
   EXPECT_EQ(cluster.service_time, 0);
   EXPECT_EQ(cluster.parameters, 1'000'000U);
-  EXPECT_EQ(cluster.network.latency, 0);
+  EXPECT_EQ(cluster.network.latency, Duration{});
   EXPECT_EQ(cluster.workers.at(0).speed, sim::Speed{.step = seconds(2)});
 }
 
@@ -140,8 +140,8 @@ TEST(ClusterFile, EverythingAWorkerCanHave) {
               ElementsAre(sim::SlowPhase{.factor = 2, .until = seconds(10)},
                           sim::SlowPhase{
                               .factor = 0.5, .from = seconds(30), .until = seconds(100'000'000)}));
-  EXPECT_EQ(first.link->latency, 0.04);
-  EXPECT_EQ(first.link->bandwidth, 1e9);
+  EXPECT_EQ(first.link->latency, milliseconds(40));
+  EXPECT_EQ(first.link->bytes_per_second, 1'000'000'000U);
   ASSERT_EQ(first.presence.size(), 3U);
   EXPECT_EQ(first.presence[0].leaves, 50);
   EXPECT_FALSE(first.presence[0].dies);
@@ -152,8 +152,8 @@ TEST(ClusterFile, EverythingAWorkerCanHave) {
   const WorkerSpec& second = cluster.workers.at(1);
   EXPECT_EQ(second.presence.at(0).joins, 20);
   EXPECT_EQ(second.presence.at(0).leaves, 40);
-  EXPECT_EQ(second.link->latency, 0.001);
-  EXPECT_EQ(second.link->bandwidth, std::nullopt);
+  EXPECT_EQ(second.link->latency, milliseconds(1));
+  EXPECT_EQ(second.link->bytes_per_second, 0U);
 }
 
 struct Bad {

@@ -120,21 +120,16 @@ Speed measure(GradientCode& code, std::uint64_t size, const std::vector<std::uin
   std::vector<double> decode;
   std::vector<double> copy;
   for (int round = 0; round < 6; ++round) {
-    const double encoding =
-        seconds_of([&] { coding::encode<float>(code, worker, parts, payload); });
-    const double decoding_took =
-        seconds_of([&] { coding::decode<float>(**decoding, payloads, sum); });
-    const double copying = seconds_of([&] {
+    encode.push_back(seconds_of([&] { coding::encode<float>(code, worker, parts, payload); }));
+    decode.push_back(seconds_of([&] { coding::decode<float>(**decoding, payloads, sum); }));
+    copy.push_back(seconds_of([&] {
       for (const std::size_t i : used) {
         std::memcpy(copies[i].data(), sent[i].data(), length * sizeof(float));
       }
-    });
-    if (round == 0) continue;  // The first call warms the caches.
-    encode.push_back(encoding);
-    decode.push_back(decoding_took);
-    copy.push_back(copying);
+    }));
   }
-  const auto per_second = [](std::size_t floats, const std::vector<double>& took) {
+  const auto per_second = [](std::size_t floats, std::vector<double> took) {
+    took.erase(took.begin());  // The first call warms the caches.
     return static_cast<double>(floats * sizeof(float)) / std::max(1e-9, median(took));
   };
   return {per_second(held * count, encode), per_second(used.size() * length, decode),

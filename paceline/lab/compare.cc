@@ -111,10 +111,9 @@ class Job {
       auto made = experiment_.training->make(seed_);
       if (!made) return fail(made.error());
       sources = std::move(*made);
-      const Candidate& candidate = experiment_.candidates[candidate_];
-      if (!candidate.make && is_code(candidate.policy)) {
+      if (is_coded()) {
         const auto workers = static_cast<std::uint32_t>(experiment_.cluster.workers.size());
-        const auto plan = core::ps::coded::library().plan({candidate.policy, workers, seed_});
+        const auto plan = core::ps::coded::library().plan({candidate().policy, workers, seed_});
         if (!plan) return fail(plan.error());
         if (auto ok = (*plan)->check(sources.gradients->tensors()); !ok) return fail(ok.error());
       }
@@ -124,7 +123,7 @@ class Job {
     if (pushes != nullptr) observer.emplace(pushes);
     Sha256 hash;
     sim::SimOptions options = options_with(sources, observer ? &*observer : nullptr, hash);
-    SimObserver frames({.policy = experiment_.candidates[candidate_].policy,
+    SimObserver frames({.policy = candidate().policy,
                         .batch_size = scenario.run.batch_size,
                         .seconds = experiment_.seconds,
                         .is_trained = experiment_.training.has_value(),
@@ -148,12 +147,10 @@ class Job {
   double told() const { return told_; }
 
  private:
+  const Candidate& candidate() const { return experiment_.candidates[candidate_]; }
   bool is_first() const { return seed_ == experiment_.first_seed; }
-
-  bool splits() const {
-    const Candidate& candidate = experiment_.candidates[candidate_];
-    return !candidate.make && is_split(candidate.policy);
-  }
+  bool splits() const { return !candidate().make && is_split(candidate().policy); }
+  bool is_coded() const { return !candidate().make && is_code(candidate().policy); }
 
   Result<sim::SimResult> simulate(const sim::Scenario& scenario,
                                   const sim::SimOptions& options) const {
@@ -168,26 +165,16 @@ class Job {
   sim::Scenario scenario_with(const Sources& sources) {
     sim::Scenario scenario;
     scenario.seed = seed_;
-    const Candidate& candidate = experiment_.candidates[candidate_];
-    const bool coded = !candidate.make && is_code(candidate.policy);
-    scenario.policy = coded ? "bsp" : with_colon(candidate.policy);
+    scenario.policy = is_coded() ? "bsp" : with_colon(candidate().policy);
     if (experiment_.seconds) scenario.stop_at = from_seconds(*experiment_.seconds);
+    if (experiment_.training) scenario.run = experiment_.training->run;
     known_until_ = put(experiment_.cluster, scenario);
     core::ps::CoordinatorOptions& run = scenario.run;
     std::uint32_t components = 1;
     if (experiment_.training) {
-      const std::uint32_t workers = run.workers;
-      const std::uint32_t servers = run.servers;
-      run = experiment_.training->run;
-      run.workers = workers;
-      run.servers = servers;
       run.evaluation.enabled = sources.evaluation != nullptr;
       scenario.parameter_count = sources.gradients->parameter_count();
       scenario.dataset_size = experiment_.training->dataset_size;
-      scenario.payload_scale = experiment_.training->is_example
-                                   ? static_cast<double>(experiment_.cluster.parameters) /
-                                         static_cast<double>(scenario.parameter_count)
-                                   : 1;
     } else {
       run.samples = kUnbounded;
       run.batch_size = splits() ? kPartsOfWorker * run.workers : 1;
@@ -196,13 +183,13 @@ class Job {
     }
     run.seed = seed_;
     run.code.clear();  // The candidate replaces the configuration's code and policy.
-    if (coded) {
-      run.code = candidate.policy;
+    if (is_coded()) {
+      run.code = candidate().policy;
       const auto code = coding::make_run_code(run.code, run.workers, run.seed);
       if (code) components = code->linear->shape().components;
     }
-    if (!experiment_.training) {
-      scenario.parameter_count = std::uint64_t{run.servers} * components;
+    if (!experiment_.training) scenario.parameter_count = std::uint64_t{run.servers} * components;
+    if (!experiment_.training || experiment_.training->is_example) {
       scenario.payload_scale = static_cast<double>(experiment_.cluster.parameters) /
                                static_cast<double>(scenario.parameter_count);
     }
@@ -215,7 +202,7 @@ class Job {
   sim::SimOptions options_with(const Sources& sources, sim::Observer* observer, Sha256& hash) {
     sim::SimOptions options{.source = sources.gradients.get(),
                             .evaluation = sources.evaluation.get(),
-                            .policy = experiment_.candidates[candidate_].make,
+                            .policy = candidate().make,
                             .observer = observer};
     if (experiment_.progress) {
       options.progress = [this](double share) {
@@ -233,8 +220,8 @@ class Job {
   }
 
   Status failure_of(const sim::SimResult& result) const {
-    const std::string where = cat(experiment_.cluster.name, ", ",
-                                  experiment_.candidates[candidate_].policy, ", seed ", seed_);
+    const std::string where =
+        cat(experiment_.cluster.name, ", ", candidate().policy, ", seed ", seed_);
     if (!result.error.empty()) {
       return fail(Code::Unavailable, result.error, "a live run would end like this too", where);
     }

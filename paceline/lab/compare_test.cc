@@ -162,7 +162,7 @@ double shown(const PolicyOutcome& policy, std::size_t worker, const char* occupa
 
 TEST(Compare, TheLanesAgreeWithTheMeasuredWaits) {
   Experiment experiment = plain({"bsp", "ssp:3", "elastic_bsp", "asp"});
-  experiment.cluster.network.latency = 0.01;
+  experiment.cluster.network.latency = from_seconds(0.01);
   experiment.steps.reset();  // Nobody runs out of samples, which wait_share does not count.
   experiment.seconds = 100;
   experiment.history = true;
@@ -192,7 +192,8 @@ TEST(Compare, ALinkCostsTimeAndBytesAreThoseOfTheModel) {
   experiment.cluster.parameters = 1000;
   const Outcome free = compared(experiment).policies[0].outcomes[0];
   EXPECT_EQ(free.pushed_bytes, 240U * 4000);
-  experiment.cluster.network = {.latency = 0.1, .bandwidth = 4000};
+  experiment.cluster.network.latency = from_seconds(0.1);
+  experiment.cluster.network.bytes_per_second = 4000;
   const Outcome dear = compared(experiment).policies[0].outcomes[0];
   // A step more: release and pull, push and report: four ways, and two half models each way.
   EXPECT_GT(dear.seconds, 1.8 * free.seconds);
@@ -293,7 +294,7 @@ TEST(Split, RecommendsACodeOnlyWhereItWins) {
     experiment.steps = 40;
     experiment.cluster = equal_cluster(12);
     experiment.cluster.parameters = 100;
-    experiment.cluster.network.latency = each.round_trip / 2;
+    experiment.cluster.network.latency = from_seconds(each.round_trip / 2);
     for (WorkerSpec& worker : experiment.cluster.workers) {
       worker.speed = {.step = from_seconds(1.2),
                       .stalls = {from_seconds(each.every), from_seconds(each.length)}};

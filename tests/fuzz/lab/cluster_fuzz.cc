@@ -25,7 +25,8 @@ void check(const Result<lab::ClusterSpec>& cluster) {
   for (const lab::WorkerSpec& worker : cluster->workers) {
     PACELINE_CHECK(sim::mean_of(worker.speed.step) > Duration{}, "a step takes time");
     PACELINE_CHECK(!worker.presence.empty(), "a worker is there at some time");
-    PACELINE_CHECK(!worker.link || worker.link->latency >= 0, "latency is no time machine");
+    PACELINE_CHECK(!worker.link || worker.link->latency >= Duration{},
+                   "latency is no time machine");
   }
   sim::Scenario scenario;
   put(*cluster, scenario);
