@@ -136,13 +136,12 @@ int cmd_doctor(const DoctorArgs& args) {
   }
   const bool is_good = std::ranges::all_of(findings, &Finding::is_good);
   if (args.json) {
-    Json list = Json::array();
-    for (const Finding& each : findings) {
-      list.push_back({{"good", each.is_good},
-                      {"what", each.what},
-                      {"fix", report::or_null(each.fix)},
-                      {"trainings", each.trainings}});
-    }
+    const Json list = report::list_of(findings, [](const Finding& each) -> Json {
+      return {{"good", each.is_good},
+              {"what", each.what},
+              {"fix", report::or_null(each.fix)},
+              {"trainings", each.trainings}};
+    });
     print_json({{"good", is_good}, {"findings", list}, {"patches", list_patches()}});
   } else {
     if (!has_run && !args.train) print_patches(list_patches());

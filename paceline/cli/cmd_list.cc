@@ -12,6 +12,7 @@
 #include "paceline/base/text.h"
 #include "paceline/cli/commands.h"
 #include "paceline/cli/output.h"
+#include "paceline/report/json_field.h"
 #include "paceline/report/table.h"
 #include "paceline/trainers/catalog/catalog.h"
 #include "paceline/trainers/catalog/data.h"
@@ -54,16 +55,10 @@ bool is_there(const train::DataSource& source) {
 template <typename Entries>
 int list_entries(const char* what, const Entries& list, bool json) {
   if (json) {
-    auto out = Json::array();
-    for (const auto& each : list) {
-      out.push_back({{"name", each.name},
-                     {"spec", each.spec},
-                     {"example", each.example},
-                     {"doc", each.doc},
-                     {"source", each.source},
-                     {"file", each.file}});
-    }
-    print_json(out);
+    print_json(report::list_of(list, [](const auto& each) -> Json {
+      return {{"name", each.name}, {"spec", each.spec},     {"example", each.example},
+              {"doc", each.doc},   {"source", each.source}, {"file", each.file}};
+    }));
     return 0;
   }
   Table table({{what}, {"for example"}, {"source"}, {"file"}});
@@ -81,21 +76,19 @@ int list_codes(bool json) {
 
 int list_models(bool json) {
   if (json) {
-    Json out = Json::array();
-    for (const train::Model& model : train::models()) {
+    print_json(report::list_of(train::models(), [](const train::Model& model) -> Json {
       const train::DataSource& data = **train::find_data(model.data);
-      out.push_back({{"name", model.name},
-                     {"spec", model.name},
-                     {"parameters", parameters_of(model)},
-                     {"data", model.data},
-                     {"image", {data.shape.channels, data.shape.height, data.shape.width}},
-                     {"classes", data.classes},
-                     {"batch_norm", tensors_of(model).back().kind == TensorKind::Buffer},
-                     {"doc", model.doc},
-                     {"source", model.source},
-                     {"file", kCatalogFile}});
-    }
-    print_json(out);
+      return {{"name", model.name},
+              {"spec", model.name},
+              {"parameters", parameters_of(model)},
+              {"data", model.data},
+              {"image", {data.shape.channels, data.shape.height, data.shape.width}},
+              {"classes", data.classes},
+              {"batch_norm", tensors_of(model).back().kind == TensorKind::Buffer},
+              {"doc", model.doc},
+              {"source", model.source},
+              {"file", kCatalogFile}};
+    }));
     return 0;
   }
   Table table({{"model"}, {"parameters", Table::Align::Right}, {"made for"}, {"source"}});
@@ -112,23 +105,20 @@ int list_models(bool json) {
 
 int list_datasets(bool json) {
   if (json) {
-    Json out = Json::array();
-    for (const train::DataSource& data : train::data_sources()) {
-      const bool has_place = !data.default_path.empty();
-      out.push_back({{"name", data.name},
-                     {"spec", data.name},
-                     {"image", {data.shape.channels, data.shape.height, data.shape.width}},
-                     {"classes", data.classes},
-                     {"train_samples", data.train_samples},
-                     {"test_samples", data.test_samples},
-                     {"path", has_place ? Json(data.default_path) : Json(nullptr)},
-                     {"installed", is_there(data)},
-                     {"doc", data.doc},
-                     {"source", data.source},
-                     {"fix", data.fix},
-                     {"file", kDataFile}});
-    }
-    print_json(out);
+    print_json(report::list_of(train::data_sources(), [](const train::DataSource& data) -> Json {
+      return {{"name", data.name},
+              {"spec", data.name},
+              {"image", {data.shape.channels, data.shape.height, data.shape.width}},
+              {"classes", data.classes},
+              {"train_samples", data.train_samples},
+              {"test_samples", data.test_samples},
+              {"path", report::or_null(data.default_path)},
+              {"installed", is_there(data)},
+              {"doc", data.doc},
+              {"source", data.source},
+              {"fix", data.fix},
+              {"file", kDataFile}};
+    }));
     return 0;
   }
   Table table({{"data set"},

@@ -24,16 +24,13 @@
 namespace paceline::cli {
 namespace {
 
-Result<JobScheduler> scheduler_or_none() {
-  const auto found = find_job_scheduler();
-  if (!found) return fail(found.error());
+void warn_of_unused_machines() {
   const std::string machines = variable("SLURM_JOB_NUM_NODES");
-  if (!*found && !machines.empty() && machines != "1") {
+  if (!machines.empty() && machines != "1") {
     notify(cat("this Slurm job has ", machines,
                " machines, and trains on one. To use all of them, ",
                "type `srun --no-kill paceline run ...`"));
   }
-  return found->value_or(JobScheduler{});
 }
 
 // Returns the spec of the run that --resume names, if any.
@@ -73,9 +70,8 @@ Result<runtime::NewRun> port_of(const RunArgs& args, const store::RunSpec& confi
     return run;
   }
   if (!config.is_lockstep()) {
-    Status fits = sync::check_workers(config.sync.policy, config.cluster.workers);
-    if (!fits) fits.error().where = args.sync ? "--sync" : "sync.policy";
-    if (!fits) return fail(fits.error());
+    const Status fits = sync::check_workers(config.sync.policy, config.cluster.workers);
+    if (!fits) return fail_at(fits.error(), args.sync ? "--sync" : "sync.policy");
   }
   return runtime::NewRun{};
 }
@@ -203,8 +199,9 @@ Result<Hosting> plan_job(const RunArgs& args, const JobScheduler& scheduler,
 }
 
 Result<Hosting> plan_script(RunArgs args, const Session& session) {
-  const auto scheduler = scheduler_or_none();
+  const auto scheduler = find_job_scheduler();
   if (!scheduler) return fail(scheduler.error());
+  if (scheduler->name.empty()) warn_of_unused_machines();
   if (scheduler->locals > 1 && !args.workers) args.workers = 1;  // Each process brings one worker.
   const std::string scheduled = job_of_scheduler();
   hide_job_scheduler(*scheduler);

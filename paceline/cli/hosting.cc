@@ -369,7 +369,7 @@ Result<runtime::NewRun> open_run(const OpenArgs& args) {
   net::Address address{.port = kOpenPort};
   if (const std::string given = variable(kJoinVariable); !given.empty()) {
     const auto key = net::parse_join_token(trim(given));
-    if (!key) return fail(key.error().code, key.error().what, key.error().fix, kJoinVariable);
+    if (!key) return fail_at(key.error(), kJoinVariable);
     if (key->token.size() < kShortestToken) {
       return fail(Code::InvalidArgument, "the token is too short to be a secret",
                   cat("make one of ", kShortestToken, " letters: openssl rand -hex 16"),

@@ -67,7 +67,7 @@ std::uint32_t processes_here(const std::string& list) {
   return number_in(list, 1);  // The other schedulers give one number.
 }
 
-Result<std::optional<JobScheduler>> look_for(const Variables& its) {
+Result<JobScheduler> look_for(const Variables& its) {
   const std::string rank = variable(its.rank);
   const std::string size = variable(its.size);
   const bool is_here = !variable(its.mark).empty();
@@ -75,7 +75,7 @@ Result<std::optional<JobScheduler>> look_for(const Variables& its) {
   const auto count = parse_uint(size);
   // A shell inside a Slurm job has a rank too, and is no step of it.
   if (!is_here && (std::string_view(its.name) == "Slurm" || (rank.empty() && size.empty())))
-    return std::nullopt;
+    return JobScheduler{};
   const std::string they_say = cat(its.rank, "=", rank, " and ", its.size, "=", size);
   if (!number || !count || *number >= *count || *count > (1U << 16U)) {
     return fail(Code::InvalidArgument,
@@ -112,12 +112,12 @@ Status check_master(const JobScheduler& scheduler) {
 
 }  // namespace
 
-Result<std::optional<JobScheduler>> find_job_scheduler() {
+Result<JobScheduler> find_job_scheduler() {
   for (const Variables& its : kSchedulers) {
     auto scheduler = look_for(its);
     if (!scheduler) return scheduler;
-    if (!*scheduler) continue;
-    if (const Status found = check_master(**scheduler); !found) return fail(found.error());
+    if (scheduler->name.empty()) continue;
+    if (const Status found = check_master(*scheduler); !found) return fail(found.error());
     return scheduler;
   }
   // The mpirun of MPICH or Intel sets no variable that tells its jobs apart.
@@ -127,7 +127,7 @@ Result<std::optional<JobScheduler>> find_job_scheduler() {
                 "use Open MPI's, or unset PMI_SIZE and start the others with `paceline join`",
                 "PMI_SIZE");
   }
-  return std::nullopt;
+  return JobScheduler{};
 }
 
 std::string job_of_scheduler() {

@@ -1,7 +1,6 @@
 #pragma once
 
 #include <cstdint>
-#include <optional>
 #include <string>
 
 #include "paceline/base/result.h"
@@ -11,7 +10,7 @@
 namespace paceline::cli {
 
 struct JobScheduler {
-  std::string name;  // "Slurm", "Open MPI", "torchrun"
+  std::string name;  // "Slurm", "Open MPI", "torchrun", or empty without a scheduler.
   std::string job;   // Id that all processes of one job share.
   std::uint32_t rank = 0;
   std::uint32_t size = 1;
@@ -24,7 +23,7 @@ struct JobScheduler {
 // Returns the job scheduler that has started this process, if the environment names one. Variables
 // that contradict each other give Code::InvalidArgument, because training alone would hide the
 // mistake. So does a master whose name cannot be resolved.
-Result<std::optional<JobScheduler>> find_job_scheduler();
+Result<JobScheduler> find_job_scheduler();
 
 // Returns a name that stays the same when the scheduler starts this job again, or an empty text.
 std::string job_of_scheduler();

@@ -18,11 +18,6 @@
 namespace paceline::cli {
 namespace {
 
-Status at(Error error, std::string_view key) {
-  error.where = key;
-  return fail(std::move(error));
-}
-
 // Only a user's own program knows its model and its data.
 Status check_own_program(const store::RunSpec& config) {
   if (config.train.samples) return {};
@@ -69,7 +64,7 @@ Status check_shards(const store::RunSpec& config, std::span<const Tensor> tensor
   if (config.code.scheme == "none") return {};
   const auto plan = plan_code(config, workers);
   if (!plan) return fail(plan.error());
-  if (auto ok = (*plan)->check(tensors); !ok) return at(ok.error(), "code.scheme");
+  if (auto ok = (*plan)->check(tensors); !ok) return fail_at(ok.error(), "code.scheme");
   const bool fits = !(*plan)->needs_whole_tensors() || tensors.size() >= servers;
   return fits ? Status{} : too_many(tensors.size(), "tensors");
 }
@@ -84,11 +79,11 @@ Status check_names(const store::RunSpec& config, Workers workers) {
   }
   if (!config.model.program.empty()) return check_own_program(config);
   const auto model = train::find_model(config.model.name);
-  if (!model) return at(model.error(), "model.name");
+  if (!model) return fail_at(model.error(), "model.name");
   const auto data = train::find_data(config.data.name);
-  if (!data) return at(data.error(), "data.name");
+  if (!data) return fail_at(data.error(), "data.name");
   const auto layers = (*model)->layers((*data)->shape, (*data)->classes);
-  if (!layers) return at(layers.error(), "model.name");
+  if (!layers) return fail_at(layers.error(), "model.name");
   if (auto ok = check_shards(config, train::tensors(*layers), workers); !ok) return ok;
   if ((*data)->has_files() && config.data.path.empty() && (*data)->default_path.empty()) {
     return fail(Code::InvalidArgument,
@@ -142,7 +137,7 @@ Status check_data(const store::RunSpec& config) {
   const train::DataSource& data = **train::find_data(config.data.name);
   const std::string& path = config.data.path.empty() ? data.default_path : config.data.path;
   const Status ok = train::check_files(config.data.name, path);
-  return ok ? ok : at(ok.error(), "data.path");
+  return ok ? ok : fail_at(ok.error(), "data.path");
 }
 
 Result<store::RunSpec> load_config(const ConfigArgs& args, bool with_data, Workers workers) {
@@ -155,7 +150,7 @@ Result<store::RunSpec> load_config(const ConfigArgs& args, bool with_data, Worke
     if (auto ok = check_names(config, workers); !ok) return ok;
     if (config.is_lockstep()) return {};
     const Status fits = sync::check_workers(config.sync.policy, config.cluster.workers);
-    if (!fits && workers == Workers::Fixed) return at(fits.error(), "sync.policy");
+    if (!fits && workers == Workers::Fixed) return fail_at(fits.error(), "sync.policy");
     return with_data ? check_data(config) : Status{};
   };
   std::string file = args.config;

@@ -54,10 +54,9 @@ Status check_writable(const std::string& file) {
     return store::write_file(file, {});  // This call fails, and says why.
   }
   const std::string beside = file + ".paceline-try";
-  Status ok = store::write_file(beside, {});
-  if (!ok) ok.error().where = file;
-  if (ok) std::filesystem::remove(beside, error);
-  return ok;
+  if (auto ok = store::write_file(beside, {}); !ok) return fail_at(ok.error(), file);
+  std::filesystem::remove(beside, error);
+  return {};
 }
 
 }  // namespace paceline::cli

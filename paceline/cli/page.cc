@@ -52,7 +52,7 @@ Result<std::string> open_page(monitor::Monitor& monitor, const std::optional<std
   const std::string hosts = variable("PACELINE_PAGE_HOSTS");
   for (const std::string_view host : split(hosts, ',')) options.hosts.emplace_back(trim(host));
   auto url = monitor.serve(std::move(options));
-  if (!url && page) return fail(url.error().code, url.error().what, url.error().fix, "--page");
+  if (!url && page) return fail_at(url.error(), "--page");
   if (!url) {
     notify(url.error().what);
     return "";

@@ -99,12 +99,10 @@ Result<Script> find_script(const ScriptArgs& args) {
   }
   const auto python = find_python();
   if (!python && !args.no_python) return fail(python.error());
-  auto workers = no_script(args);
-  if (!workers) return workers;
   Script script{.program = python.value_or(""),
                 .arguments = args.script,
                 .python = python.value_or("python3"),
-                .workers = workers->workers};
+                .workers = no_script(args).workers};
   const std::string& name = args.script.front();
   std::error_code error;
   const Status found = args.is_module ? find_module(name, script)
@@ -116,7 +114,7 @@ Result<Script> find_script(const ScriptArgs& args) {
   return script;
 }
 
-Result<Script> no_script(const ScriptArgs& args) {
+Script no_script(const ScriptArgs& args) {
   if (args.workers.value_or(2) > 1) list_gpus();
   const auto gpus = static_cast<std::uint32_t>(os::visible_gpus().size());
   return Script{.workers = args.workers.value_or(std::max(1U, gpus))};

@@ -30,11 +30,6 @@ namespace fs = std::filesystem;
 using report::Json;
 using report::Table;
 
-Error in_compare(Error error) {
-  error.where = "--compare";
-  return error;
-}
-
 // Returns `file`, or one file per policy if there are several: d.bsp.jsonl, d.ssp_3.jsonl.
 std::vector<std::string> decision_files(const std::string& file,
                                         const std::vector<std::string>& policies) {
@@ -181,13 +176,13 @@ std::string heading(const Comparison& comparison) {
 Result<Comparison> simulate(const SimArgs& args, const Laboratory& laboratory,
                             std::vector<std::string>& names) {
   const auto policies = split_candidates(args.compare);
-  if (!policies) return fail(in_compare(policies.error()));
+  if (!policies) return fail_at(policies.error(), "--compare");
   auto experiment = make_experiment(args, laboratory);
   if (!experiment) return fail(experiment.error());
   for (const std::string& policy : *policies) experiment->candidates.push_back({.policy = policy});
   const auto workers = static_cast<std::uint32_t>(experiment->cluster.workers.size());
   const auto spellings = spellings_of(experiment->candidates, workers);
-  if (!spellings) return fail(in_compare(spellings.error()));
+  if (!spellings) return fail_at(spellings.error(), "--compare");
   experiment->history = !args.report.empty();
   if (!args.report.empty()) {
     if (auto ok = check_writable(args.report); !ok) return fail(ok.error());

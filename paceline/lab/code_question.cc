@@ -41,20 +41,16 @@ std::string spelling(std::string scheme, const CodeArgs& args) {
 }
 
 Status read_scheme(const CodeArgs& args, CodeQuestion& question) {
-  const auto wrong_scheme = [](Error error) {
-    error.where = "--scheme";
-    return fail(std::move(error));
-  };
   question.low_rank.inner = args.scheme;
   const bool is_low_rank = coding::is_low_rank(args.scheme);
   if (is_low_rank) {
     auto options = coding::parse_low_rank(args.scheme);
-    if (!options) return wrong_scheme(options.error());
+    if (!options) return fail_at(options.error(), "--scheme");
     question.low_rank = std::move(*options);
   }
   const std::string inner = spelling(question.low_rank.inner, args);
   auto code = coding::make_code(inner, args.workers, args.seed);
-  if (!code) return wrong_scheme(code.error());
+  if (!code) return fail_at(code.error(), "--scheme");
   question.code = std::move(*code);
   question.low_rank.inner = question.code->spec();
   question.spec = is_low_rank ? question.low_rank.spec() : question.low_rank.inner;
