@@ -40,9 +40,8 @@ struct RunFolder {
   std::filesystem::path checkpoints() const { return path / "checkpoints"; }
   // A host's first worker writes the newest merged model here when the leader or a server is lost.
   std::filesystem::path cached_model() const { return path / "cached-model"; }
-  std::filesystem::path join_token() const {
-    return path / "join-token";
-  }                                              // Holds the net::JoinToken while the run lasts.
+  // Holds the net::JoinToken while the run lasts.
+  std::filesystem::path join_token() const { return path / "join-token"; }
   std::filesystem::path log(NodeId node) const;  // logs/worker-2.log, logs/coordinator-0.log
 };
 

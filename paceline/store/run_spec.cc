@@ -286,10 +286,6 @@ class Reader {
   std::string location(const toml::node& node) const {
     return option_.empty() ? cat(name_, ":", node.source().begin.line) : option_;
   }
-  Status check_train() const;
-  Status check_parameter_server() const;
-  Status check_lockstep() const;
-  Status check_cluster() const;
 
   RunSpec config_;
   std::string name_;
@@ -310,8 +306,7 @@ Status Reader::take(const std::string& name, const toml::node& node) {
                                                : cat("write [", name, "] and its keys below"));
   }
   if (!taken) return take_table(name + ".", *node.as_table());
-  if (!*taken) taken->error().where = location(node);
-  return *taken;
+  return *taken ? *taken : fail_at(taken->error(), location(node));
 }
 
 Status Reader::take_table(const std::string& prefix, const toml::table& table) {
@@ -388,18 +383,18 @@ Status Reader::read_override(const Override& override) {
 
 // ---- what cannot be together: `where` is the key ----
 
-Status Reader::check_train() const {
-  const RunSpec::Train& train = config_.train;
+Status check_train(const RunSpec& config) {
+  const RunSpec::Train& train = config.train;
   if (!train.samples && !train.epochs) {
     return wrong("the run has no budget", "set train.samples (150000, say) or train.epochs");
   }
   if (train.samples && train.epochs) {
     return wrong("train.samples and train.epochs are both set", "keep one of them", "train.epochs");
   }
-  if (train.samples == 0 && config_.model.program.empty()) {
+  if (train.samples == 0 && config.model.program.empty()) {
     return wrong("train.samples = 0 has no end", "give a whole number from 1 on", "train.samples");
   }
-  if (config_.is_script() && train.batch_size != 1) {
+  if (config.is_script() && train.batch_size != 1) {
     return wrong("train.batch_size must be 1 for a script",
                  "leave it out, and set the batch size in the script's loader", "train.batch_size");
   }
@@ -418,33 +413,33 @@ bool compresses(const RunSpec::Sync& given) {
   return given.compression.value_or(Compression::Float32) != Compression::Float32;
 }
 
-Status Reader::check_parameter_server() const {
-  const RunSpec::Sync& given = config_.sync;
+Status check_parameter_server(const RunSpec& config) {
+  const RunSpec::Sync& given = config.sync;
   if (const auto policy = sync::make_policy(given.policy); !policy) {
     return wrong(policy.error().what, policy.error().fix, "sync.policy");
   }
   const auto lacks = [&](const char* feature, const char* key) {
     return wrong(cat("the parameter server pushes every gradient, and has no ", feature),
-                 cat("leave this setting out, or ", config_.is_script()
+                 cat("leave this setting out, or ", config.is_script()
                                                         ? "leave out --sync in a new run"
                                                         : "train a script with `paceline run`"),
                  key);
   };
   if (given.local_steps.count > 1) return lacks("local steps", "sync.local_steps");
-  if (given.split_batches == SplitBatches::On && !config_.is_script())
+  if (given.split_batches == SplitBatches::On && !config.is_script())
     return lacks("split batches", "sync.split_batches");
   if (!given.take_over) return lacks("takeovers", "sync.take_over");
   if (given.exchange == core::Transport::Collective) return lacks("all-reduce", "sync.exchange");
   if (given.exact) return lacks("exact steps", "sync.exact");
   if (compresses(given)) return lacks("compression", "sync.compression");
-  if (config_.code.scheme == "none" || given.policy == "bsp") return {};
+  if (config.code.scheme == "none" || given.policy == "bsp") return {};
   return wrong(cat("a gradient code goes with bsp, not with '", given.policy, "'"),
                "set sync.policy = \"bsp\", or code.scheme = \"none\"", "code.scheme");
 }
 
-Status Reader::check_lockstep() const {
-  const RunSpec::Sync& given = config_.sync;
-  const bool has_code = config_.code.scheme != "none";
+Status check_lockstep(const RunSpec& config) {
+  const RunSpec::Sync& given = config.sync;
+  const bool has_code = config.code.scheme != "none";
   if (given.split_batches == SplitBatches::Off && (has_code || given.local_steps.count == 1)) {
     return wrong(
         cat(has_code ? "a gradient code" : "--local-steps 1", " needs split batches"),
@@ -477,13 +472,13 @@ Status Reader::check_lockstep() const {
   return {};
 }
 
-Status Reader::check_cluster() const {
-  const RunSpec::Cluster& cluster = config_.cluster;
-  if (cluster.workers == 0 && !config_.is_script()) {
+Status check_cluster(const RunSpec& config) {
+  const RunSpec::Cluster& cluster = config.cluster;
+  if (cluster.workers == 0 && !config.is_script()) {
     return wrong("cluster.workers = 0 is not possible", "give a whole number from 1",
                  "cluster.workers");
   }
-  if (cluster.backups.count > 0 && !can_have_backups(config_)) {
+  if (cluster.backups.count > 0 && !can_have_backups(config)) {
     return wrong("a low-rank code does not go with backups",
                  "set cluster.backups = 0, or use its inner code alone", "cluster.backups");
   }
@@ -505,17 +500,16 @@ Result<RunSpec> Reader::finish(std::span<const Override> overrides, const SpecCh
   for (const Override& override : overrides) {
     if (auto ok = read_override(override); !ok) return fail(ok.error());
   }
-  Status ok = check_train();
+  Status ok = check_train(config_);
   if (ok) ok = optim::check(config_.optimizer.config);
   if (ok) ok = optim::check(config_.optimizer.schedule);
-  if (ok) ok = config_.is_lockstep() ? check_lockstep() : check_parameter_server();
-  if (ok) ok = check_cluster();
+  if (ok) ok = config_.is_lockstep() ? check_lockstep(config_) : check_parameter_server(config_);
+  if (ok) ok = check_cluster(config_);
   if (ok && check) ok = check(config_);
   if (ok) return std::move(config_);
   // The error's `where` is a key, and the user gets that key's location.
   const auto found = locations_.find(ok.error().where);
-  ok.error().where = found == locations_.end() ? name_ : found->second;
-  return fail(ok.error());
+  return fail_at(ok.error(), found == locations_.end() ? name_ : found->second);
 }
 
 }  // namespace
