@@ -254,8 +254,8 @@ std::unique_ptr<Assignment> make_assignment(const CoordinatorOptions& options,
   if (const GradientCode* const code = strategy.code()) {
     const std::uint64_t size =
         split.is_split() ? split.partition_size(code->partitions()) : options.batch_size;
-    return std::make_unique<SharedSuperstep>(size, code->partitions(),
-                                             strategy.superstep_size(roster), ledger, superstep);
+    return std::make_unique<SharedSuperstep>(size, code->partitions(), roster.superstep_size(),
+                                             ledger, superstep);
   }
   if (!split.is_split())
     return std::make_unique<WholeBatches>(options.batch_size, roster, slots, ledger);

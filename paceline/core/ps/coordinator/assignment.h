@@ -8,7 +8,7 @@
 #include <vector>
 
 #include "paceline/core/ps/coordinator/push_tracker.h"
-#include "paceline/core/ps/coordinator/strategy.h"
+#include "paceline/core/ps/coordinator/roster.h"
 #include "paceline/core/ps/coordinator/worker_slots.h"
 #include "paceline/core/run_stats.h"
 

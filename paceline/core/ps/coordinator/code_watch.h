@@ -4,7 +4,7 @@
 #include <vector>
 
 #include "paceline/core/outbox.h"
-#include "paceline/core/ps/coordinator/strategy.h"
+#include "paceline/core/ps/coordinator/roster.h"
 
 namespace paceline::core::ps {
 

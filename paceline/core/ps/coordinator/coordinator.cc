@@ -15,22 +15,6 @@ constexpr const char* kBadGradients =
 constexpr const char* kUnreadable =
     "its messages cannot be read; install the same build of Paceline on all machines";
 
-RosterOptions roster_options(const CoordinatorOptions& options, const Strategy& strategy) {
-  return {.workers = options.workers,
-          .servers = options.servers,
-          .seed = options.seed,
-          .optimizer = options.optimizer,
-          .code = strategy.group() ? strategy.group()->code() : nullptr,
-          .is_resumed = options.history.resume != nullptr,
-          .after = first_incarnation(options.history.term),
-          .start = options.history.before   ? options.history.before->start
-                   : options.history.resume ? options.history.resume->start
-                                            : "",
-          .coding = strategy.group() ? strategy.group()->coding() : protocol::Coding{},
-          .machines = options.machines,
-          .batch_size = options.batch_size};
-}
-
 // Empty: the run is complete, or somebody has stopped it.
 std::string why_it_failed(const Stop& stop) {
   const bool is_on_purpose = stop.exit_code == ExitCode::Ok ||
@@ -45,7 +29,7 @@ Coordinator::Coordinator(CoordinatorOptions options, std::unique_ptr<sync::SyncP
     : options_(std::move(options)),
       strategy_(options_, std::move(policy)),
       metrics_(options_, out_),
-      roster_(roster_options(options_, strategy_)),
+      roster_(options_, strategy_),
       log_(options_.servers),
       evaluations_(options_.evaluation.every_samples),
       failures_(out_, roster_, metrics_),

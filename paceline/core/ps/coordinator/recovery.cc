@@ -215,7 +215,7 @@ void Recovery::publish_first(std::vector<PushId> drop) {
 // size.
 void Recovery::plan_superstep() {
   if (state_.ledger.leased_count() == 0) return;
-  const Batch superstep = state_.ledger.plan_with_the_leased(strategy_.superstep_size(roster_));
+  const Batch superstep = state_.ledger.plan_with_the_leased(roster_.superstep_size());
   const auto put_in = [&](Batch& batch) {
     batch.planned = superstep.planned;
     batch.superstep = superstep.superstep;

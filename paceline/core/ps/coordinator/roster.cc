@@ -32,15 +32,19 @@ tl::unexpected<Error> misfit(std::string why) {
 
 }  // namespace
 
-Roster::Roster(RosterOptions options)
-    : options_(std::move(options)),
+Roster::Roster(const CoordinatorOptions& options, const Strategy& strategy)
+    : options_(options),
+      strategy_(strategy),
+      is_resumed_(options.history.resume != nullptr),
       machines_(options_.machines, options_.workers),
       workers_(machines_.ranks()),
       servers_(options_.servers) {
-  members_.begin_after(options_.after);
+  members_.begin_after(first_incarnation(options.history.term));
+  if (options.history.resume) start_ = options.history.resume->start;
+  if (options.history.before) start_ = options.history.before->start;
   for (WorkerId id{0}; id.value < slots(); ++id.value) {
     workers_[id.value].is_dead = !machines_.is_present(id);
-    await(id, !is_remote(id) || options_.after > 0);
+    await(id, !is_remote(id) || options_.history.term > 0);
   }
 }
 
@@ -86,7 +90,7 @@ void Roster::connected(NodeId node, Time now) {
   if (node.role == Role::Evaluator) evaluator_.up = true;
   if (node.role == Role::Server) {
     servers_[node.index].up = true;
-    servers_[node.index].is_foreign = options_.after > 0;
+    servers_[node.index].is_foreign = options_.history.term > 0;
     servers_[node.index].since = now;
   }
   // A server of another generation may link again and again. That is no sign of life.
@@ -158,7 +162,7 @@ Status Roster::fits(NodeId from, const protocol::Join& join) {
         cat("its training set has ", join.dataset_size, " samples",
             first_.dataset_size == 0 ? "" : cat(", the run's has ", first_.dataset_size)));
   }
-  if (options_.code && join.reads_ahead > 0) {
+  if (strategy_.code() && join.reads_ahead > 0) {
     return fail(Code::InvalidArgument,
                 "it reads ahead, but a gradient code leases one step at a time");
   }
@@ -167,7 +171,7 @@ Status Roster::fits(NodeId from, const protocol::Join& join) {
   }
   if (has_model()) return {};
   first_ = join;
-  start_ = options_.start.empty() ? join.start : options_.start;
+  if (start_.empty()) start_ = join.start;
   split_ = split;
   last_position_ =
       split.positions * (join.max_steps - std::min(join.max_steps, first_step(start_)));
@@ -176,16 +180,16 @@ Status Roster::fits(NodeId from, const protocol::Join& join) {
 }
 
 Status Roster::fits(const std::vector<Tensor>& tensors) const {
-  if (!options_.code) return {};
-  if (options_.code->needs_whole_tensors() && tensors.size() < options_.servers) {
+  if (!strategy_.code()) return {};
+  if (strategy_.code()->needs_whole_tensors() && tensors.size() < options_.servers) {
     return misfit(cat("a model of ", tensors.size(), " tensors cannot be cut between them over ",
-                      options_.servers, " servers, as ", options_.code->spec(), " wants"));
+                      options_.servers, " servers, as ", strategy_.code()->spec(), " wants"));
   }
-  return options_.code->check(tensors);
+  return strategy_.code()->check(tensors);
 }
 
 std::vector<std::uint64_t> Roster::cuts() const {
-  return options_.code && options_.code->needs_whole_tensors()
+  return strategy_.code() && strategy_.code()->needs_whole_tensors()
              ? cut_between(first_.tensors, options_.servers)
              : cut_anywhere(parameter_count_, options_.servers);
 }
@@ -229,16 +233,16 @@ std::optional<protocol::Configure> Roster::configure(std::uint32_t index) const 
                                 .optimizer_configs = optimizer_configs(),
                                 .parts = parts_in(first_.tensors, begin, end),
                                 .initialiser = initialiser_};
-  if (!options_.code) return configure;
-  configure.coding = options_.coding;
-  if (options_.code->needs_whole_tensors()) {
+  if (!strategy_.code()) return configure;
+  configure.coding = strategy_.group()->coding();
+  if (strategy_.code()->needs_whole_tensors()) {
     configure.tensors = tensors_in(first_.tensors, begin, end);
     // A position of a script may be a whole batch.
     auto start = parse_json_or_null(first_.start, kPeerJson);
     const bool has_size = start.is_object() && start["batch_size"].is_number_unsigned();
     configure.batch = has_size ? start["batch_size"].get<std::uint64_t>() : options_.batch_size;
     if (split_.is_split()) {
-      configure.batch = split_.partition_size(options_.code->partitions()) *
+      configure.batch = split_.partition_size(strategy_.code()->partitions()) *
                         std::max<std::uint64_t>(configure.batch / split_.positions, 1);
     }
   }
@@ -247,11 +251,6 @@ std::optional<protocol::Configure> Roster::configure(std::uint32_t index) const 
 
 bool Roster::initialised(std::uint32_t index) {
   return !std::exchange(servers_[index].initialised, true);
-}
-
-void Roster::use(std::shared_ptr<const GradientCode> code, protocol::Coding coding) {
-  options_.code = std::move(code);
-  options_.coding = std::move(coding);
 }
 
 // ---- workers ----
@@ -313,6 +312,11 @@ void Roster::ready(WorkerId worker) {
   set_state(state, true, state.ended);
 }
 
+std::uint64_t Roster::superstep_size() const {
+  if (split_.is_split()) return split_.positions;
+  return (strategy_.code() ? strategy_.code()->partitions() : ready_) * options_.batch_size;
+}
+
 // Workers of other hosts cannot begin a run, but they can go on with one.
 bool Roster::all_ended() const {
   return std::ranges::all_of(workers_, has_model() ? &Worker::is_dead : &Worker::ended);
@@ -336,7 +340,7 @@ std::optional<protocol::Welcome> Roster::welcome(NodeId node) {
       .initialise = is_worker && initialiser_ == WorkerId{node.index} && !all_initialised(),
       .seed = options_.seed,
       .start = start_};
-  welcome.coding = options_.coding;
+  if (strategy_.group()) welcome.coding = strategy_.group()->coding();
   const auto cut = cuts();
   for (std::uint32_t s = 0; s < options_.servers; ++s) {
     welcome.shards.push_back({s, servers_[s].address, cut[s], cut[s + 1] - cut[s]});
@@ -346,7 +350,7 @@ std::optional<protocol::Welcome> Roster::welcome(NodeId node) {
 
 // All models begin alike, so any trusted worker will do. This prefers one of this host.
 std::optional<WorkerId> Roster::choose_initialiser() {
-  if (all_initialised() || options_.is_resumed) return {};
+  if (all_initialised() || is_resumed_) return {};
   if (initialiser_ && members_.is_in(*initialiser_)) return initialiser_;
   auto members = members_.members();
   std::erase_if(members, [&](WorkerId id) {

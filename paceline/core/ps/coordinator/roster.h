@@ -1,37 +1,21 @@
 #pragma once
 
 #include <cstdint>
-#include <memory>
 #include <optional>
 #include <string>
 #include <vector>
 
-#include "paceline/algo/optim/optimizer.h"
 #include "paceline/core/batch_split.h"
 #include "paceline/core/machines.h"
 #include "paceline/core/ps/coordinator/ledger.h"
 #include "paceline/core/ps/coordinator/membership.h"
-#include "paceline/core/ps/push/codes.h"
+#include "paceline/core/ps/coordinator/strategy.h"
 #include "paceline/protocol/messages.h"
 
 // Processes start in any order, die and come back, and the coordinator has no model of its own. So
 // the roster learns the model from the first worker, and gives each stay of a worker a number, its
 // incarnation. Without that number, a late message of a dead process could count for its successor.
 namespace paceline::core::ps {
-
-struct RosterOptions {
-  std::uint32_t workers = 1;  // Workers on this host, if `machines` is empty.
-  std::uint32_t servers = 1;
-  std::uint64_t seed = 1;
-  optim::OptimizerConfig optimizer;
-  std::shared_ptr<const GradientCode> code;  // Null without a code.
-  bool is_resumed = false;  // The first parameters come from a checkpoint, not from a worker.
-  Incarnation after = 0;    // Last incarnation that earlier coordinators have numbered.
-  std::string start = {};   // The run's Join::start. If empty, the first worker sets it.
-  protocol::Coding coding = {};
-  std::vector<Machine> machines = {};
-  std::uint64_t batch_size = 1;
-};
 
 // The roster tracks the link, the process id and the silence of every process of the run. It also
 // knows their common model, and how it is cut over the servers.
@@ -59,7 +43,7 @@ class Roster {
   };
   using Verdict = Membership::Verdict;
 
-  explicit Roster(RosterOptions options);
+  Roster(const CoordinatorOptions& options, const Strategy& strategy);
 
   // ---- machines
   const Machines& machines() const { return machines_; }
@@ -82,9 +66,7 @@ class Roster {
   // the run's model and data.
   Status fits(NodeId from, const protocol::Join& join);
   bool has_model() const { return !first_.tensors.empty(); }
-  bool has_workers_optimizers() const {
-    return !first_.optimizer_configs.empty();
-  }  // For the servers.
+  bool has_workers_optimizers() const { return !first_.optimizer_configs.empty(); }
   const BatchSplit& split() const { return split_; }
   Epochs epochs() const { return {first_.dataset_size, last_position_}; }
   std::uint64_t parameter_count() const { return parameter_count_; }
@@ -107,8 +89,7 @@ class Roster {
   // Returns null if the server is up to date, or if the model is not known yet.
   std::optional<protocol::Configure> configure(std::uint32_t server) const;
 
-  void use(std::shared_ptr<const GradientCode> code, protocol::Coding coding);
-  void forget_checkpoint() { options_.is_resumed = false; }  // The servers have a newer state.
+  void forget_checkpoint() { is_resumed_ = false; }  // The servers have a newer state.
 
   // ---- workers
   Membership::Admission admit(WorkerId worker, const protocol::Join& join, Time now);
@@ -139,6 +120,7 @@ class Roster {
   std::size_t count() const { return members_.count(); }
   std::uint32_t ready_count() const { return ready_; }
   std::uint32_t awaited_count() const { return awaited_; }  // See is_awaited().
+  std::uint64_t superstep_size() const;  // The samples of one step of every worker that is ready.
   bool all_ended() const;
   std::vector<WorkerId> silent(Time now, Duration limit);
 
@@ -167,7 +149,9 @@ class Roster {
   std::vector<std::uint64_t> cuts() const;
   Status fits(const std::vector<Tensor>& tensors) const;
 
-  RosterOptions options_;
+  const CoordinatorOptions& options_;
+  const Strategy& strategy_;
+  bool is_resumed_;  // The first parameters come from a checkpoint, not from a worker.
   Machines machines_;
   Membership members_;
   std::vector<Worker> workers_;
@@ -182,7 +166,7 @@ class Roster {
   std::uint64_t parameter_count_ = 0;  // Floats. 0 until a worker has joined.
   std::uint64_t last_position_ = 0;    // See Epochs::last.
   protocol::Join first_;               // The first worker's request. Empty until it comes.
-  std::string start_;
+  std::string start_;                  // If the history has none, the first worker sets it.
   BatchSplit split_;
 };
 

@@ -3,6 +3,8 @@
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
 
+#include "paceline/algo/sync/registry.h"
+
 namespace paceline::core::ps {
 namespace roster_test {
 
@@ -21,7 +23,6 @@ protocol::Join join(std::uint64_t process_id, const std::vector<Tensor>& tensors
 
 class RosterTest : public ::testing::Test {
  protected:
-  RosterTest() : roster_({.workers = 2, .servers = 2, .seed = 7}) {}
   void come_in() {
     for (std::uint32_t s = 0; s < 2; ++s) roster_.registered(s, {10 + s, "s"});
     for (std::uint32_t w = 0; w < 2; ++w) {
@@ -29,7 +30,9 @@ class RosterTest : public ::testing::Test {
       roster_.admit({w}, join(w + 1), Time{});
     }
   }
-  Roster roster_;
+  CoordinatorOptions options_{.workers = 2, .servers = 2, .seed = 7};
+  Strategy strategy_{options_, sync::make_policy("bsp").value()};
+  Roster roster_{options_, strategy_};
 };
 
 TEST_F(RosterTest, CutsTheModelAndSaysWhatEachPartIs) {

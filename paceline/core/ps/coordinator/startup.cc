@@ -126,7 +126,6 @@ void Startup::regroup(CodeGroup group) {
     roster_.await(id, false);
   }
   recovery_.recode();
-  roster_.use(group.code(), group.coding());
   strategy_.regroup(std::move(group));
   admission_.readmit_all("the run has a new gradient code");
   waits_since_ = out_.now();

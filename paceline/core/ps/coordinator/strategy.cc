@@ -3,11 +3,12 @@
 #include <utility>
 
 #include "paceline/base/check.h"
+#include "paceline/core/machines.h"
 
 namespace paceline::core::ps {
 
 Strategy::Strategy(const CoordinatorOptions& options, std::unique_ptr<sync::SyncPolicy> policy)
-    : options_(options), policy_(std::move(policy)) {
+    : policy_(std::move(policy)) {
   PACELINE_CHECK(policy_ != nullptr, "a coordinator has a policy");
   if (!options.code.empty()) {
     // The code replaces the policy with its own BSP, so any other rule would be lost.
@@ -19,11 +20,6 @@ Strategy::Strategy(const CoordinatorOptions& options, std::unique_ptr<sync::Sync
 void Strategy::regroup(CodeGroup group) {
   group_ = std::move(group);
   policy_ = code()->make_policy();
-}
-
-std::uint64_t Strategy::superstep_size(const Roster& roster) const {
-  if (roster.split().is_split()) return roster.split().positions;
-  return (code() ? code()->partitions() : roster.ready_count()) * options_.batch_size;
 }
 
 }  // namespace paceline::core::ps

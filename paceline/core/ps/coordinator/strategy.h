@@ -1,12 +1,10 @@
 #pragma once
 
-#include <cstdint>
 #include <memory>
 #include <optional>
 
 #include "paceline/core/ps/coordinator/code_group.h"
 #include "paceline/core/ps/coordinator/options.h"
-#include "paceline/core/ps/coordinator/roster.h"
 
 namespace paceline::core::ps {
 
@@ -25,11 +23,7 @@ class Strategy {
   bool is_spare(WorkerId worker) const { return group_ && !group_->has(worker); }
   void regroup(CodeGroup group);
 
-  // The samples of one step of every worker that is ready.
-  std::uint64_t superstep_size(const Roster& roster) const;
-
  private:
-  const CoordinatorOptions& options_;
   std::optional<CodeGroup> group_;
   std::unique_ptr<sync::SyncPolicy> policy_;
 };
