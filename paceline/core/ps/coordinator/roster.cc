@@ -17,6 +17,7 @@ namespace {
 constexpr std::uint64_t kMaxDatasetSize = std::uint64_t{1} << 48U;  // No data set is larger.
 
 constexpr std::uint64_t kMaxReadAhead = 1U << 20U;  // samples
+constexpr std::size_t kMaxReplaced = 16;
 
 // `start` is the JSON text of protocol::Join::start.
 std::uint64_t first_step(const std::string& start) {
@@ -39,7 +40,6 @@ Roster::Roster(const CoordinatorOptions& options, const Strategy& strategy)
       machines_(options_.machines, options_.workers),
       workers_(machines_.ranks()),
       servers_(options_.servers) {
-  members_.begin_after(first_incarnation(options.history.term));
   if (options.history.resume) start_ = options.history.resume->start;
   if (options.history.before) start_ = options.history.before->start;
   for (WorkerId id{0}; id.value < slots(); ++id.value) {
@@ -110,7 +110,7 @@ void Roster::disconnected(NodeId node, Time now) {
 
 void Roster::heard(NodeId node, Time now) {
   if (!has(node)) return;
-  if (node.role == Role::Worker) members_.heard(WorkerId{node.index}, now);
+  if (node.role == Role::Worker) workers_[node.index].heard = now;
   if (node.role == Role::Server) {
     servers_[node.index].heard = now;
     servers_[node.index].has_spoken = true;
@@ -119,7 +119,7 @@ void Roster::heard(NodeId node, Time now) {
 }
 
 void Roster::forgive_silence(Time now) {
-  for (const WorkerId worker : members_.members()) members_.heard(worker, now);
+  for (Worker& worker : workers_) worker.heard = now;
   for (Server& server : servers_) server.since = server.heard = now;
   evaluator_.heard = empty_since_ = now;
 }
@@ -264,28 +264,40 @@ void Roster::set_state(Worker& worker, bool ready, bool ended) {
   if (!worker.ready && !worker.ended) ++awaited_;
 }
 
-Membership::Admission Roster::admit(WorkerId id, const protocol::Join& join, Time now) {
-  const auto admission = members_.admit(id, join.process_id, join.attempt, now);
-  if (admission.verdict == Verdict::Admitted) {
-    Worker& worker = workers_[id.value];
-    set_state(worker, false, false);
-    worker.is_dead = false;
-    worker.attempt = join.attempt;
-    worker.caches_model = join.caches_model;
-    worker.reads_ahead = std::min(join.reads_ahead, kMaxReadAhead);
+Roster::Answer Roster::admit(WorkerId id, const protocol::Join& join, Time now) {
+  Worker& worker = workers_[id.value];
+  if (std::ranges::count(worker.replaced, join.process_id) > 0) return {Verdict::Replaced};
+  if (worker.process_id == join.process_id && join.attempt <= worker.attempt) {
+    if (join.attempt < worker.attempt || !is_in(id)) return {Verdict::Stale};
+    worker.heard = now;
+    return {Verdict::Repeated, worker.incarnation};
   }
-  return admission;
+  if (worker.process_id != join.process_id && worker.process_id != 0) {
+    worker.replaced.push_back(worker.process_id);
+    if (worker.replaced.size() > kMaxReplaced) worker.replaced.erase(worker.replaced.begin());
+  }
+  if (!is_in(id)) ++count_;
+  set_state(worker, false, false);
+  worker.is_dead = false;
+  worker.incarnation = ++last_incarnation_;
+  worker.process_id = join.process_id;
+  worker.attempt = join.attempt;
+  worker.heard = now;
+  worker.caches_model = join.caches_model;
+  worker.reads_ahead = std::min(join.reads_ahead, kMaxReadAhead);
+  return {Verdict::Admitted, worker.incarnation};
 }
 
 void Roster::adopt(WorkerId worker, Incarnation earlier) {
-  members_.adopt(worker, earlier);
+  workers_[worker.value].incarnation = earlier;
   ready(worker);
 }
 
 bool Roster::leave(WorkerId worker, Time now) {
   Worker& state = workers_[worker.value];
   set_state(state, false, state.ended || is_remote(worker));  // Nobody waits for its return.
-  if (!members_.leave(worker)) return false;
+  if (std::exchange(state.incarnation, 0) == 0) return false;
+  --count_;
   empty_since_ = now;
   return true;
 }
@@ -299,6 +311,18 @@ void Roster::ended(WorkerId worker) {
 void Roster::await(WorkerId worker, bool is_awaited) {
   Worker& state = workers_[worker.value];
   if (!state.is_dead) set_state(state, state.ready, !is_awaited);
+}
+
+Incarnation Roster::incarnation(WorkerId worker) const {
+  return worker.value < slots() ? workers_[worker.value].incarnation : 0;
+}
+
+std::vector<WorkerId> Roster::members() const {
+  std::vector<WorkerId> found;
+  for (WorkerId id{0}; id.value < slots(); ++id.value) {
+    if (is_in(id)) found.push_back(id);
+  }
+  return found;
 }
 
 std::vector<WorkerId> Roster::ready_workers() const {
@@ -322,11 +346,10 @@ bool Roster::all_ended() const {
   return std::ranges::all_of(workers_, has_model() ? &Worker::is_dead : &Worker::ended);
 }
 
-std::vector<WorkerId> Roster::silent(Time now, Duration limit) {
-  if (now - oldest_heard_ <= limit) return {};
-  std::vector<WorkerId> silent = members_.silent(now, limit);
-  oldest_heard_ = members_.oldest_heard(now);
-  return silent;
+std::vector<WorkerId> Roster::silent(Time now, Duration limit) const {
+  std::vector<WorkerId> found = members();
+  std::erase_if(found, [&](WorkerId id) { return now - workers_[id.value].heard <= limit; });
+  return found;
 }
 
 // ---- joining ----
@@ -336,7 +359,7 @@ std::optional<protocol::Welcome> Roster::welcome(NodeId node) {
   const bool is_worker = node.role == Role::Worker;
   protocol::Welcome welcome{
       .attempt = is_worker ? workers_[node.index].attempt : evaluator_.attempt,
-      .incarnation = is_worker ? members_.incarnation(WorkerId{node.index}) : 0,
+      .incarnation = is_worker ? incarnation(WorkerId{node.index}) : 0,
       .initialise = is_worker && initialiser_ == WorkerId{node.index} && !all_initialised(),
       .seed = options_.seed,
       .start = start_};
@@ -351,14 +374,14 @@ std::optional<protocol::Welcome> Roster::welcome(NodeId node) {
 // All models begin alike, so any trusted worker will do. This prefers one of this host.
 std::optional<WorkerId> Roster::choose_initialiser() {
   if (all_initialised() || is_resumed_) return {};
-  if (initialiser_ && members_.is_in(*initialiser_)) return initialiser_;
-  auto members = members_.members();
-  std::erase_if(members, [&](WorkerId id) {
+  if (initialiser_ && is_in(*initialiser_)) return initialiser_;
+  auto candidates = members();
+  std::erase_if(candidates, [&](WorkerId id) {
     return !machines_.is_trusted(id) && !machines_.begins_the_run(id);
   });
-  std::stable_partition(members.begin(), members.end(),
+  std::stable_partition(candidates.begin(), candidates.end(),
                         [&](WorkerId id) { return !is_remote(id); });
-  initialiser_ = members.empty() ? std::nullopt : std::optional(members.front());
+  initialiser_ = candidates.empty() ? std::nullopt : std::optional(candidates.front());
   return initialiser_;
 }
 

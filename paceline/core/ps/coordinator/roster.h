@@ -8,7 +8,6 @@
 #include "paceline/core/batch_split.h"
 #include "paceline/core/machines.h"
 #include "paceline/core/ps/coordinator/ledger.h"
-#include "paceline/core/ps/coordinator/membership.h"
 #include "paceline/core/ps/coordinator/strategy.h"
 #include "paceline/protocol/messages.h"
 
@@ -20,8 +19,12 @@ namespace paceline::core::ps {
 // The roster tracks the link, the process id and the silence of every process of the run. It also
 // knows their common model, and how it is cut over the servers.
 //
-// Invariants: (1) the first worker's model and data are the run's, and whoever has others is
-// refused; (2) one worker at a time is asked to give the servers their first parameters.
+// Invariants:
+//   (1) the first worker's model and data are the run's, and whoever has others is refused;
+//   (2) one worker at a time is asked to give the servers their first parameters;
+//   (3) incarnations are handed out in rising order, each once, over all workers;
+//   (4) a process whose slot another one took never gets it back: two processes started for one
+//       slot do not take turns.
 class Roster {
  public:
   struct Server {
@@ -41,7 +44,16 @@ class Roster {
     std::uint64_t attempt = 0;  // The Join::attempt with which it joined.
     Time heard{};
   };
-  using Verdict = Membership::Verdict;
+  enum class Verdict : std::uint8_t {
+    Admitted,  // The worker begins a new incarnation.
+    Repeated,  // The current incarnation has repeated its request.
+    Stale,     // An earlier request of the current process has arrived late.
+    Replaced,  // The process has lost its slot to another one.
+  };
+  struct Answer {
+    Verdict verdict = Verdict::Stale;
+    Incarnation incarnation = 0;  // 0 if the verdict is Stale or Replaced.
+  };
 
   Roster(const CoordinatorOptions& options, const Strategy& strategy);
 
@@ -92,7 +104,9 @@ class Roster {
   void forget_checkpoint() { is_resumed_ = false; }  // The servers have a newer state.
 
   // ---- workers
-  Membership::Admission admit(WorkerId worker, const protocol::Join& join, Time now);
+  // A process draws its id when it starts, and raises Join::attempt with each request to join. A
+  // new request of a member ends its current incarnation.
+  Answer admit(WorkerId worker, const protocol::Join& join, Time now);
   // The worker was just admitted, and goes on in an incarnation of an earlier coordinator.
   void adopt(WorkerId worker, Incarnation earlier);
   bool leave(WorkerId worker, Time now);         // Returns false if it was not in.
@@ -105,7 +119,7 @@ class Roster {
   bool caches_model(WorkerId worker) const { return workers_[worker.value].caches_model; }
   Time empty_since() const { return empty_since_; }  // Valid if count() is 0.
   void ready(WorkerId worker);
-  bool is_in(WorkerId worker) const { return members_.is_in(worker); }
+  bool is_in(WorkerId worker) const { return incarnation(worker) != 0; }
   bool is_ready(WorkerId worker) const { return workers_[worker.value].ready; }
   bool is_remote(WorkerId worker) const { return !machines_.is_local(worker); }
   // Whether the run expects the worker, which is not ready yet.
@@ -113,16 +127,16 @@ class Roster {
     return !workers_[worker.value].ready && !workers_[worker.value].ended;
   }
   bool is_current(WorkerId worker, Incarnation incarnation) const {
-    return members_.is_current(worker, incarnation);
+    return incarnation != 0 && this->incarnation(worker) == incarnation;
   }
-  Incarnation incarnation(WorkerId worker) const { return members_.incarnation(worker); }
-  std::vector<WorkerId> members() const { return members_.members(); }
-  std::size_t count() const { return members_.count(); }
+  Incarnation incarnation(WorkerId worker) const;  // 0 if the worker is not in.
+  std::vector<WorkerId> members() const;           // Sorted by id.
+  std::size_t count() const { return count_; }
   std::uint32_t ready_count() const { return ready_; }
   std::uint32_t awaited_count() const { return awaited_; }  // See is_awaited().
   std::uint64_t superstep_size() const;  // The samples of one step of every worker that is ready.
   bool all_ended() const;
-  std::vector<WorkerId> silent(Time now, Duration limit);
+  std::vector<WorkerId> silent(Time now, Duration limit) const;  // Members, sorted by id.
 
   // ---- the evaluator
   Evaluator& evaluator() { return evaluator_; }
@@ -142,8 +156,12 @@ class Roster {
     bool is_dead = false;  // Its process has ended for good, or its machine is absent.
     bool ready = false;
     bool caches_model = false;
+    Incarnation incarnation = 0;  // 0 while the slot is empty.
+    std::uint64_t process_id = 0;
     std::uint64_t attempt = 0;  // The Join::attempt that began this incarnation.
     std::uint64_t reads_ahead = 0;
+    Time heard{};
+    std::vector<std::uint64_t> replaced = {};  // The last processes that lost this slot.
   };
   void set_state(Worker& worker, bool ready, bool ended);
   std::vector<std::uint64_t> cuts() const;
@@ -153,13 +171,13 @@ class Roster {
   const Strategy& strategy_;
   bool is_resumed_;  // The first parameters come from a checkpoint, not from a worker.
   Machines machines_;
-  Membership members_;
+  Incarnation last_incarnation_ = first_incarnation(options_.history.term);
   std::vector<Worker> workers_;
   std::vector<Server> servers_;
   Evaluator evaluator_;
+  std::size_t count_ = 0;  // members
   std::uint32_t ready_ = 0;
   std::uint32_t awaited_ = 0;
-  Time oldest_heard_{};  // Time since which every member has sent something.
   Time empty_since_{};
   std::optional<WorkerId> initialiser_;
 

@@ -10,6 +10,8 @@ namespace roster_test {
 
 using ::testing::ElementsAre;
 using ::testing::HasSubstr;
+using namespace std::chrono_literals;
+using Verdict = Roster::Verdict;
 
 const std::vector<Tensor> kTensors = {
     {.name = "weight", .shape = {2, 3}},
@@ -87,6 +89,64 @@ TEST_F(RosterTest, NamesWhoIsMissingAndWhoIsSilent) {
   roster_.heard(worker_node({0}), std::chrono::seconds(20));
   EXPECT_THAT(roster_.silent(std::chrono::seconds(21), std::chrono::seconds(15)),
               ElementsAre(WorkerId{1}));
+}
+
+constexpr WorkerId kFirst{0};
+constexpr WorkerId kSecond{1};
+
+TEST_F(RosterTest, EachAdmissionGivesANewIncarnation) {
+  EXPECT_EQ(roster_.admit(kSecond, {70, 1}, 0s).incarnation, 1U);
+  EXPECT_EQ(roster_.admit(kFirst, {71, 1}, 0s).incarnation, 2U);
+  EXPECT_TRUE(roster_.leave(kSecond, 0s));
+  EXPECT_EQ(roster_.admit(kSecond, {70, 2}, 0s).incarnation, 3U);
+  EXPECT_FALSE(roster_.is_current(kSecond, 1));
+  EXPECT_TRUE(roster_.is_current(kSecond, 3));
+  EXPECT_EQ(roster_.members(), (std::vector{kFirst, kSecond}));
+}
+
+TEST_F(RosterTest, ARepeatedRequestChangesNothing) {
+  roster_.admit(kFirst, {70, 2}, 0s);
+  EXPECT_EQ(roster_.admit(kFirst, {70, 2}, 0s).verdict, Verdict::Repeated);
+  EXPECT_EQ(roster_.admit(kFirst, {70, 1}, 0s).verdict, Verdict::Stale);
+  roster_.leave(kFirst, 0s);
+  // The request of the incarnation that is over, late: it must not bring that incarnation back.
+  EXPECT_EQ(roster_.admit(kFirst, {70, 2}, 0s).verdict, Verdict::Stale);
+  EXPECT_FALSE(roster_.is_in(kFirst));
+}
+
+TEST_F(RosterTest, AReplacedProcessDoesNotGetItsSlotBack) {
+  roster_.admit(kFirst, {70, 1}, 0s);
+  EXPECT_EQ(roster_.admit(kFirst, {71, 1}, 0s).verdict, Verdict::Admitted);
+  EXPECT_EQ(roster_.admit(kFirst, {70, 2}, 0s).verdict, Verdict::Replaced);
+  EXPECT_EQ(roster_.incarnation(kFirst), 2U);
+}
+
+TEST_F(RosterTest, LeavingTwiceIsLeavingOnce) {
+  EXPECT_FALSE(roster_.leave(kFirst, 0s));
+  roster_.admit(kFirst, {70, 1}, 0s);
+  EXPECT_TRUE(roster_.leave(kFirst, 0s));
+  EXPECT_FALSE(roster_.leave(kFirst, 0s));
+}
+
+TEST_F(RosterTest, TheSilentAreFoundOnlyWhileTheyAreIn) {
+  roster_.admit(kFirst, {70, 1}, 0s);
+  roster_.admit(kSecond, {71, 1}, 0s);
+  roster_.heard(worker_node(kSecond), 8s);
+  EXPECT_TRUE(roster_.silent(10s, 10s).empty());
+  EXPECT_EQ(roster_.silent(11s, 10s), (std::vector{kFirst}));
+  roster_.leave(kFirst, 0s);
+  EXPECT_TRUE(roster_.silent(11s, 10s).empty());
+}
+
+TEST_F(RosterTest, CountsEachSlotOnce) {
+  EXPECT_EQ(roster_.count(), 0U);
+  roster_.admit(kSecond, {1, 1}, 0s);
+  roster_.admit(kFirst, {2, 1}, 0s);
+  roster_.admit(kFirst, {2, 2}, 0s);
+  EXPECT_EQ(roster_.count(), 2U);
+  roster_.leave(kFirst, 0s);
+  roster_.leave(kFirst, 0s);
+  EXPECT_EQ(roster_.count(), 1U);
 }
 
 }  // namespace roster_test
