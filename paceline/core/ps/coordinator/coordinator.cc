@@ -30,7 +30,7 @@ Coordinator::Coordinator(CoordinatorOptions options, std::unique_ptr<sync::SyncP
       strategy_(options_, std::move(policy)),
       metrics_(options_, out_),
       roster_(options_, strategy_),
-      log_(options_.servers),
+      log_(options_.servers, out_),
       evaluations_(options_.evaluation.every_samples),
       failures_(out_, roster_, metrics_),
       detector_(options_, out_, roster_),
@@ -362,7 +362,7 @@ void Coordinator::tick() {
   }
   for (std::uint32_t s = 0; s < options_.servers; ++s) {
     const Roster::Server& server = roster_.servers()[s];
-    if (server.process_id != 0 && server.up) log_.send_overdue(s, out_);
+    if (server.process_id != 0 && server.up) log_.send_overdue(s);
   }
   remove_silent();
   admit_deferred();
@@ -468,7 +468,7 @@ void Coordinator::from_server(std::uint32_t server, const protocol::Register& me
     if (const std::optional<Stop> stop = startup_->take(server, message)) return finish(*stop);
   }
   admission_.configure(server);
-  log_.send_missing(server, out_);
+  log_.send_missing(server);
   if (is_new) admission_.welcome_all();
   admit_deferred();
 }
@@ -478,7 +478,7 @@ void Coordinator::from_server(std::uint32_t server, const protocol::Initialised&
 }
 
 void Coordinator::from_server(std::uint32_t server, const protocol::Held& held) {
-  log_.done(server, held.decided, held.repeated, out_.now());
+  log_.done(server, held.decided, held.repeated);
   if (!training_) return recovery()->take(server, held);
   if (training_->take(server, held)) detector_.forgive(held.push.worker);
 }
@@ -488,7 +488,7 @@ void Coordinator::from_server(std::uint32_t, const protocol::Decide& decide) {
 }
 
 void Coordinator::from_server(std::uint32_t server, const protocol::Decided& decided) {
-  log_.done(server, decided.number, decided.repeated, out_.now());
+  log_.done(server, decided.number, decided.repeated);
 }
 
 void Coordinator::from_server(std::uint32_t server, const protocol::Pong& pong) {

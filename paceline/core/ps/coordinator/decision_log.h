@@ -1,7 +1,7 @@
 #pragma once
 
 #include <cstdint>
-#include <span>
+#include <deque>
 #include <vector>
 
 #include "paceline/base/time.h"
@@ -21,32 +21,27 @@ class DecisionLog {
  public:
   static constexpr Duration kRepeat = std::chrono::milliseconds(1500);
 
-  explicit DecisionLog(std::uint32_t servers) : servers_(servers) {}
+  DecisionLog(std::uint32_t servers, Outbox& out) : out_(out), servers_(servers) {}
 
-  // Numbers the decision. The caller must send it to all servers now.
-  const protocol::Decide& add(protocol::Decide decide, Time now);
+  // Numbers the decision, and sends it to all servers.
+  const protocol::Decide& publish(protocol::Decide decide);
   std::uint64_t last() const { return last_; }  // 0 before the first decision.
 
   // An earlier coordinator has numbered the decisions up to `last`. `done` has the last decision of
   // each server, and `missing` has the decisions that some server has not carried out.
   void take_over(std::uint64_t last, const std::vector<std::uint64_t>& done,
-                 std::vector<protocol::Decide> missing, Time now);
+                 std::deque<protocol::Decide> missing);
 
   // The server has carried out all decisions up to `number`, and seen `repeated` pushes twice.
-  void done(std::uint32_t server, std::uint64_t number, std::uint64_t repeated, Time now);
+  void done(std::uint32_t server, std::uint64_t number, std::uint64_t repeated);
   std::uint64_t done(std::uint32_t server) const { return servers_[server].done; }
   std::uint64_t done() const;      // Last decision that all servers have carried out.
   std::uint64_t repeated() const;  // Number of pushes that servers saw twice.
 
-  // Both return the decisions that the server lacks. overdue() does so only when it is time to
-  // repeat them. Use missing() for a server that has just connected.
-  std::span<const protocol::Decide> overdue(std::uint32_t server, Time now);
-  std::span<const protocol::Decide> missing(std::uint32_t server, Time now);
-
-  // These do the same as add(), overdue() and missing(), and send the result.
-  const protocol::Decide& publish(protocol::Decide decide, Outbox& out);
-  void send_overdue(std::uint32_t server, Outbox& out);
-  void send_missing(std::uint32_t server, Outbox& out);
+  // Both send the decisions that the server lacks. send_overdue() does so only when it is time to
+  // repeat them. Use send_missing() for a server that has just connected.
+  void send_overdue(std::uint32_t server);
+  void send_missing(std::uint32_t server);
 
  private:
   struct Server {
@@ -54,9 +49,9 @@ class DecisionLog {
     std::uint64_t repeated = 0;
     Time sent{};  // Last time that it got its missing decisions, or carried one out.
   };
+  Outbox& out_;
   std::vector<Server> servers_;
-  std::vector<protocol::Decide> kept_;  // The newest decisions.
-  std::size_t forgotten_ = 0;           // Cleared entries at the front of kept_.
+  std::deque<protocol::Decide> kept_;  // The newest decisions.
   std::uint64_t last_ = 0;
 };
 

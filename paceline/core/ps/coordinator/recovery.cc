@@ -1,6 +1,7 @@
 #include "paceline/core/ps/coordinator/recovery.h"
 
 #include <algorithm>
+#include <deque>
 #include <utility>
 
 #include "paceline/base/text.h"
@@ -182,7 +183,7 @@ bool Recovery::complete_decisions() {
   std::vector<std::uint64_t> done;
   for (const protocol::Register& server : servers_) done.push_back(server.decided);
   const std::uint64_t last = furthest_server().decided;
-  std::vector<protocol::Decide> missing;
+  std::deque<protocol::Decide> missing;
   for (std::uint64_t number = std::ranges::min(done) + 1; number <= last; ++number) {
     const auto found = decisions_.find(number);
     if (found == decisions_.end()) return false;
@@ -196,8 +197,8 @@ bool Recovery::complete_decisions() {
       decided.insert(update.pushes.begin(), update.pushes.end());
     }
   }
-  log_.take_over(last, done, std::move(missing), out_.now());
-  for (std::uint32_t s = 0; s < options_.servers; ++s) log_.send_missing(s, out_);
+  log_.take_over(last, done, std::move(missing));
+  for (std::uint32_t s = 0; s < options_.servers; ++s) log_.send_missing(s);
   read_servers();
   out_.log(Level::Info,
            cat("took the run over after ", state_.ledger.applied_units(), " ", options_.unit()));
@@ -208,7 +209,7 @@ bool Recovery::complete_decisions() {
 void Recovery::publish_first(std::vector<PushId> drop) {
   protocol::Decide decide{.drop = std::move(drop), .progress = state_.progress()};
   if (recodes_) decide.recode = strategy_.group()->coding();
-  log_.publish(std::move(decide), out_);
+  log_.publish(std::move(decide));
 }
 
 // Now it is known who takes part. The samples of the adopted workers begin a superstep of that

@@ -226,7 +226,7 @@ protocol::RunProgress Training::progress() const {
 void Training::publish(protocol::Decide decide) {
   if (decide.updates.empty() && decide.drop.empty() && decide.recipients.empty()) return;
   decide.progress = progress();
-  const protocol::Decide& numbered = log_.publish(std::move(decide), out_);
+  const protocol::Decide& numbered = log_.publish(std::move(decide));
   for (const protocol::Recipient& each : numbered.recipients) {
     if (each.node.role != Role::Worker || !roster_.caches_model({each.node.index})) continue;
     out_.send(each.node, protocol::CommitMarker{version_, numbered.progress});
