@@ -5,7 +5,6 @@
 #include <gtest/gtest.h>
 
 #include "paceline/base/random.h"
-#include "paceline/core/ps/coordinator/server_set.h"
 
 namespace paceline::core::ps {
 namespace loss_mean_test {
@@ -48,18 +47,6 @@ TEST(LossMean, GetsOverALossThatIsNoNumber) {
   EXPECT_FALSE(std::isfinite(mean.value()));
   mean.note({1}, 3.0);
   EXPECT_DOUBLE_EQ(mean.value(), 2.0);
-}
-
-TEST(ServerSet, HasAllOnceEachWasThere) {
-  for (const std::uint32_t servers : {1U, 2U, 64U, 65U, 200U}) {
-    ServerSet set(servers);
-    for (std::uint32_t s = servers; s-- > 0;) {
-      EXPECT_FALSE(set.has_all());
-      set.insert(s);
-      set.insert(s);
-    }
-    EXPECT_TRUE(set.has_all()) << servers;
-  }
 }
 
 }  // namespace loss_mean_test

@@ -1,5 +1,6 @@
 #pragma once
 
+#include <algorithm>
 #include <cstdint>
 #include <map>
 #include <optional>
@@ -8,7 +9,6 @@
 #include <vector>
 
 #include "paceline/core/ps/coordinator/ledger.h"
-#include "paceline/core/ps/coordinator/server_set.h"
 
 // A push travels as one message for each server, and its worker may die between two of them.
 // Applying such a push would change only some shards. So the tracker collects the servers' reports,
@@ -21,7 +21,7 @@ struct PendingPush {
   PushId id;
   Version version = 0;                // of the parameters that the worker got
   std::uint64_t samples_applied = 0;  // by the run, at the release
-  ServerSet holders;
+  std::vector<bool> is_held;          // [servers]
   // Known once all servers hold the push.
   std::vector<Batch> trained = {};  // Samples that the push stands for.
   std::vector<Batch> failed = {};   // Samples that gave no gradient.
@@ -30,11 +30,11 @@ struct PendingPush {
   protocol::Reduction reduction = {};
   std::map<PushId, std::map<std::uint32_t, double>> products = {};  // By other push and server.
 
-  bool is_complete() const { return holders.has_all(); }
+  bool is_complete() const { return std::ranges::find(is_held, false) == is_held.end(); }
   // The server holds the push. True: this report completes it, which happens once.
   bool hold(std::uint32_t server) {
     if (is_complete()) return false;
-    holders.insert(server);
+    is_held[server] = true;
     return is_complete();
   }
 };

@@ -11,7 +11,7 @@ using ::testing::ElementsAre;
 TEST(PushTracker, APushBecomesCompleteOnce) {
   PushTracker pushes(0);
   const PushId id{{3}, 1, 0};
-  pushes.expect({.id = id, .holders = ServerSet(2)});
+  pushes.expect({.id = id, .is_held = std::vector<bool>(2)});
   EXPECT_EQ(pushes.find({{3}, 2, 0}), nullptr);
   EXPECT_EQ(pushes.find({{9}, 1, 0}), nullptr);
   EXPECT_FALSE(pushes.find(id)->hold(1));

@@ -157,7 +157,7 @@ bool Recovery::adopt(WorkerId id, const protocol::InFlight& in_flight) {
   state_.pushes.expect({.id = push,
                         .version = grant->version,
                         .samples_applied = state_.ledger.applied_count(),
-                        .holders = ServerSet(options_.servers)});
+                        .is_held = std::vector<bool>(options_.servers)});
   return true;
 }
 

@@ -209,7 +209,7 @@ void Training::release(WorkerId id, protocol::Decide& decide) {
   pushes_.expect({.id = push,
                   .version = version_,
                   .samples_applied = ledger_.applied_count(),
-                  .holders = ServerSet(options_.servers),
+                  .is_held = std::vector<bool>(options_.servers),
                   .first = {.planned = worker.samples.batches().front().planned}});
   decide.recipients.push_back({worker_node(id), push.incarnation, push.step});
 }
