@@ -14,7 +14,7 @@
 #include "paceline/base/result.h"
 #include "paceline/base/tensor.h"
 #include "paceline/base/worker_table.h"
-#include "paceline/core/io.h"
+#include "paceline/core/outbox.h"
 #include "paceline/core/ps/push/trainer.h"
 #include "paceline/protocol/messages.h"
 
@@ -151,7 +151,7 @@ class PushMerger {
   virtual Status take(const ServerView&, const protocol::Extension&, const Payload&) { return {}; }
   // The server calls this after each push, answer and decision, and on each tick. The merger looks
   // at everything again and asks workers for what is missing. An error ends the server.
-  virtual Status follow(const ServerView&, Outputs&) { return {}; }
+  virtual Status follow(const ServerView&, Outbox&) { return {}; }
   // While this is true, the server does not report new pushes to the coordinator.
   virtual bool holds_back() const { return false; }
 };

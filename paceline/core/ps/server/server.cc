@@ -19,31 +19,25 @@ Server::Server(ServerOptions options, BufferPool& pool)
     : options_(std::move(options)), pool_(pool), shard_(pool) {}
 
 Outputs Server::step(Time now, const Input& input, Outputs outputs) {
-  out_.swap(outputs);
-  now_ = now;
+  out_.begin(now, outputs);
   if (!stopped_) std::visit([this](const auto& what) { on(what); }, input);
-  out_.swap(outputs);
   return outputs;
 }
 
-void Server::send(NodeId to, protocol::Message message, Payload payload) {
-  out_.emplace_back(Send{to, std::move(message), std::move(payload)});
-}
-
 void Server::fail(ExitCode exit_code, const std::string& why) {
-  if (coordinator_.is_up) send(kCoordinator, protocol::Failed{exit_code, why});
+  if (coordinator_.is_up) out_.send(kCoordinator, protocol::Failed{exit_code, why});
   on(StopRequested{exit_code, why});
 }
 
 void Server::on(const Started&) {
-  out_.emplace_back(Connect{kCoordinator, options_.coordinator});
-  out_.emplace_back(SetTimer{TimerId::Tick, now_ + kServerTick});
+  out_.emit(Connect{kCoordinator, options_.coordinator});
+  out_.emit(SetTimer{TimerId::Tick, out_.now() + kServerTick});
 }
 
 void Server::on(const PeerUp& up) {
   if (bool* const is_served = served_flag(up.node)) *is_served = false;
   if (up.node != kCoordinator) return;
-  coordinator_ = {.is_up = true, .heard = now_, .steady_since = now_};
+  coordinator_ = {.is_up = true, .heard = out_.now(), .steady_since = out_.now()};
   introduce();
 }
 
@@ -62,15 +56,15 @@ void Server::take(NodeId from, const protocol::Lead& lead) {
 
 // Workers cannot answer while the run stands still, so that time does not count.
 ServerView Server::view() const {
-  const bool is_steady = now_ - coordinator_.heard <= kFrozen;
-  return {now_,           version_,         workers_,
-          options_.retry, options_.give_up, is_steady ? coordinator_.steady_since : now_};
+  const bool is_steady = out_.now() - coordinator_.heard <= kFrozen;
+  return {out_.now(),     version_,         workers_,
+          options_.retry, options_.give_up, is_steady ? coordinator_.steady_since : out_.now()};
 }
 
 void Server::on(const PeerDown& down) {
   if (down.node != kCoordinator) return;
   coordinator_.is_up = false;
-  out_.emplace_back(Log{Level::Warning, cat("lost the coordinator: ", down.why)});
+  out_.log(Level::Warning, cat("lost the coordinator: ", down.why));
 }
 
 void Server::take(NodeId from, const protocol::Configure& configure) {
@@ -79,7 +73,7 @@ void Server::take(NodeId from, const protocol::Configure& configure) {
   const bool is_known =
       shard_.is_configured() &&
       (configure.optimizer_configs == configure_.optimizer_configs || version_ > 0);
-  if (is_known && initialised_) send(kCoordinator, protocol::Initialised{});
+  if (is_known && initialised_) out_.send(kCoordinator, protocol::Initialised{});
   if (!initialised_) configure_.initialiser = configure.initialiser;
   if (is_known) return;
   std::uint64_t floats = 0;
@@ -95,7 +89,7 @@ void Server::take(NodeId from, const protocol::Configure& configure) {
   }
   merger_ = std::move(*merger);
   configure_ = configure;
-  if (initialised_) send(kCoordinator, protocol::Initialised{});
+  if (initialised_) out_.send(kCoordinator, protocol::Initialised{});
 }
 
 void Server::take(NodeId from, const protocol::Initialise& initialise, const Payload& payload) {
@@ -112,12 +106,11 @@ void Server::take(NodeId from, const protocol::Initialise& initialise, const Pay
     const auto state = values.subspan(std::min(size, values.size()));
     const bool fits = state.empty() || shard_.set_state(state, initialise.scalars);
     if (!fits && !is_checkpoint) {  // The parameters are still good.
-      out_.emplace_back(
-          Log{Level::Warning, cat(to_string(from), " sent another optimizer's state")});
+      out_.log(Level::Warning, cat(to_string(from), " sent another optimizer's state"));
     }
     if (values.size() < size || (!fits && is_checkpoint)) {
-      out_.emplace_back(Log{Level::Warning, cat(to_string(from), " sent first parameters of ",
-                                                size_of(payload), " bytes for ", size, " floats")});
+      out_.log(Level::Warning, cat(to_string(from), " sent first parameters of ", size_of(payload),
+                                   " bytes for ", size, " floats"));
       return;
     }
     shard_.set_parameters(values);
@@ -127,8 +120,8 @@ void Server::take(NodeId from, const protocol::Initialise& initialise, const Pay
     }
     initialised_ = true;
   }
-  if (!is_checkpoint) send(from, protocol::Initialised{});
-  send(kCoordinator, protocol::Initialised{});
+  if (!is_checkpoint) out_.send(from, protocol::Initialised{});
+  out_.send(kCoordinator, protocol::Initialised{});
 }
 
 // ---- pushes ----
@@ -170,7 +163,7 @@ void Server::take(NodeId from, const protocol::Push& message, const Payload& pay
   worker->last_come = push;
   if (worker->is_decided(push)) return;  // It was cancelled while it travelled.
   if (const Status fits = merger_->check(message, size_of(payload), version_); !fits) {
-    return send(from, protocol::PushRefused{push, to_string(fits.error())});
+    return out_.send(from, protocol::PushRefused{push, to_string(fits.error())});
   }
   worker->held.push_back({push, message.samples, payload, message.rates, message.failed,
                           message.norm, worker->version, message.reduction});
@@ -218,21 +211,21 @@ void Server::follow() {
 }
 
 void Server::report(HeldPush& held) {
-  held.reported = now_;
+  held.reported = out_.now();
   held.wait =
       held.wait == Duration::zero() ? options_.retry : std::min(2 * held.wait, kMaxReportWait);
-  report_due_ = std::min(report_due_, now_ + held.wait);
+  report_due_ = std::min(report_due_, out_.now() + held.wait);
   told_ = decided_;
-  send(kCoordinator, protocol::Held{held.push, held.samples, decided_, repeated_, held.failed,
-                                    held.norm, held.reduction, held.products});
+  out_.send(kCoordinator, protocol::Held{held.push, held.samples, decided_, repeated_, held.failed,
+                                         held.norm, held.reduction, held.products});
 }
 
 void Server::report_again() {
-  if (now_ < report_due_) return;
+  if (out_.now() < report_due_) return;
   report_due_ = Time::max();
   for (HeldPush* held : held_in_order()) {
     if (held->wait == Duration::zero()) continue;
-    if (now_ - held->reported >= held->wait) report(*held);
+    if (out_.now() - held->reported >= held->wait) report(*held);
     report_due_ = std::min(report_due_, held->reported + held->wait);
   }
 }
@@ -243,16 +236,16 @@ void Server::take(NodeId from, const protocol::PushQuery& query) {
   const bool is_here =
       worker != nullptr && (worker->find(query.push) != nullptr || worker->is_decided(query.push));
   if (is_here) {
-    send(from, protocol::PushAck{query.push});
+    out_.send(from, protocol::PushAck{query.push});
   } else {
-    send(from, protocol::PushMissing{query.push});
+    out_.send(from, protocol::PushMissing{query.push});
   }
 }
 
 void Server::take(NodeId from, const protocol::Extension& extension, const Payload& payload) {
   if (from != worker_node(extension.push.worker) || !initialised_) return;
   if (const Status taken = merger_->take(view(), extension, payload); !taken) {
-    out_.emplace_back(Log{Level::Warning, cat(to_string(from), ": ", to_string(taken.error()))});
+    out_.log(Level::Warning, cat(to_string(from), ": ", to_string(taken.error())));
   }
   follow();
 }
@@ -270,7 +263,7 @@ void Server::take(NodeId from, const protocol::Decide& decide) {
 // tick, or when the coordinator repeats a decision.
 void Server::tell_decided() {
   told_ = decided_;
-  send(kCoordinator, protocol::Decided{decided_, repeated_});
+  out_.send(kCoordinator, protocol::Decided{decided_, repeated_});
 }
 
 // Returns false if the server has failed.
@@ -322,8 +315,8 @@ void Server::introduce() {
 }
 
 void Server::introduce_state() {
-  send(kCoordinator, registration());
-  for (const protocol::Decide& decide : last_) send(kCoordinator, decide);
+  out_.send(kCoordinator, registration());
+  for (const protocol::Decide& decide : last_) out_.send(kCoordinator, decide);
 }
 
 protocol::Register Server::registration() const {
@@ -367,9 +360,9 @@ bool Server::apply(const protocol::Update& update, bool is_sent) {
 void Server::serve(const protocol::Recipient& recipient) {
   if (recipient.node == kCoordinator) return give_checkpoint(recipient.step);
   *served_flag(recipient.node) = true;
-  send(recipient.node,
-       protocol::Parameters{recipient.incarnation, recipient.step, version_, merger_->ranks()},
-       shard_.snapshot());
+  out_.send(recipient.node,
+            protocol::Parameters{recipient.incarnation, recipient.step, version_, merger_->ranks()},
+            shard_.snapshot());
 }
 
 // Returns null for a node that never got parameters.
@@ -384,8 +377,8 @@ bool* Server::served_flag(NodeId node) {
 
 void Server::give_checkpoint(Step number) {
   if (!coordinator_.is_up) return;  // A backup would build the copy, and throw it away.
-  send(kCoordinator, protocol::ShardState{number, version_, shard_.scalars()},
-       shard_.parameters_and_state());
+  out_.send(kCoordinator, protocol::ShardState{number, version_, shard_.scalars()},
+            shard_.parameters_and_state());
 }
 
 // ---- for a backup ----
@@ -474,7 +467,7 @@ void Server::take(NodeId from, const protocol::Pull& pull) {
 void Server::on(const TimerFired& fired) {
   if (fired.id == TimerId::Wake && initialised_) follow();
   if (fired.id != TimerId::Tick) return;
-  out_.emplace_back(SetTimer{TimerId::Tick, now_ + kServerTick});
+  out_.emit(SetTimer{TimerId::Tick, out_.now() + kServerTick});
   if (initialised_) follow();
   if (!coordinator_.is_up || stopped_) return;
   if (!coordinator_.is_led) introduce_state();
@@ -484,7 +477,7 @@ void Server::on(const TimerFired& fired) {
 
 void Server::take(NodeId from, const protocol::Ping& ping) {
   if (bool* const is_served = served_flag(from)) *is_served = false;
-  send(from, protocol::Pong{ping.number});
+  out_.send(from, protocol::Pong{ping.number});
 }
 
 void Server::take(NodeId from, const protocol::Finish& finish) {
@@ -492,14 +485,15 @@ void Server::take(NodeId from, const protocol::Finish& finish) {
 }
 
 void Server::on(const StopRequested& stop) {
-  out_.emplace_back(Stop{stop.exit_code, stop.why});
+  out_.emit(Stop{stop.exit_code, stop.why});
   stopped_ = true;
 }
 
 void Server::on(const Received& received) {
   if (ignores(received)) return;
-  if (received.from == kCoordinator && now_ - std::exchange(coordinator_.heard, now_) > kFrozen) {
-    coordinator_.steady_since = now_;
+  if (received.from == kCoordinator &&
+      out_.now() - std::exchange(coordinator_.heard, out_.now()) > kFrozen) {
+    coordinator_.steady_since = out_.now();
   }
   std::visit(
       [&](const auto& message) {

@@ -11,6 +11,7 @@
 
 #include "paceline/base/bytes.h"
 #include "paceline/base/worker_table.h"
+#include "paceline/core/outbox.h"
 #include "paceline/core/ps/push/push.h"
 #include "paceline/core/ps/server/parameter_shard.h"
 
@@ -105,12 +106,10 @@ class Server {
   void introduce();
   void introduce_state();
   void fail(ExitCode exit_code, const std::string& why);
-  void send(NodeId to, protocol::Message message, Payload payload = nullptr);
 
   ServerOptions options_;
   BufferPool& pool_;
-  Outputs out_;
-  Time now_{};
+  Outbox out_;
   bool stopped_ = false;
   struct Link {
     bool is_up = false;

@@ -15,39 +15,34 @@ constexpr Duration kEvaluatorTick = std::chrono::milliseconds(500);
 Evaluator::Evaluator(EvaluatorOptions options) : options_(std::move(options)) {}
 
 Outputs Evaluator::step(Time now, const Input& input, Outputs outputs) {
-  out_.swap(outputs);
-  now_ = now;
+  out_.begin(now, outputs);
   if (!stopped_) std::visit([this](const auto& what) { on(what); }, input);
-  out_.swap(outputs);
   return outputs;
-}
-
-void Evaluator::send(NodeId to, protocol::Message message, Payload payload) {
-  out_.emplace_back(Send{to, std::move(message), std::move(payload)});
 }
 
 void Evaluator::stop(ExitCode exit_code, const std::string& why) {
   if (exit_code != ExitCode::Ok && coordinator_up_) {
-    send(kCoordinator, protocol::Failed{exit_code, why});
+    out_.send(kCoordinator, protocol::Failed{exit_code, why});
   }
-  out_.emplace_back(Stop{exit_code, why});
+  out_.emit(Stop{exit_code, why});
   stopped_ = true;
 }
 
 void Evaluator::on(const Started&) {
-  out_.emplace_back(Connect{kCoordinator, options_.coordinator});
-  out_.emplace_back(SetTimer{TimerId::Tick, now_ + kEvaluatorTick});
+  out_.emit(Connect{kCoordinator, options_.coordinator});
+  out_.emit(SetTimer{TimerId::Tick, out_.now() + kEvaluatorTick});
 }
 
 void Evaluator::join() {
-  asked_ = now_;
-  send(kCoordinator, protocol::Join{options_.process_id, attempt_, options_.parameter_count, 0});
+  asked_ = out_.now();
+  out_.send(kCoordinator,
+            protocol::Join{options_.process_id, attempt_, options_.parameter_count, 0});
 }
 
 void Evaluator::on(const PeerUp& up) {
   if (up.node.role == Role::Server && up.node.index < shards_.size()) {
     for (const Task& task : tasks_) {  // Parameters that were sent without a link are lost.
-      if (!task.parameters[up.node.index]) send(up.node, protocol::Pull{0, task.what.number});
+      if (!task.parameters[up.node.index]) out_.send(up.node, protocol::Pull{0, task.what.number});
     }
   }
   if (up.node != kCoordinator) return;
@@ -65,7 +60,7 @@ void Evaluator::take(NodeId from, const protocol::Welcome& welcome) {
   std::ranges::sort(shards, {}, &protocol::Shard::server);
   if (from != kCoordinator || shards == shards_) return;
   for (std::size_t s = shards.size(); s < shards_.size(); ++s) {
-    out_.emplace_back(Disconnect{server_node(static_cast<std::uint32_t>(s))});
+    out_.emit(Disconnect{server_node(static_cast<std::uint32_t>(s))});
   }
   shards_ = std::move(shards);  // Other shards mean new servers.
   tasks_.clear();
@@ -73,7 +68,7 @@ void Evaluator::take(NodeId from, const protocol::Welcome& welcome) {
   for (std::uint32_t s = 0; s < shards_.size(); ++s) {
     if (shards_[s].server != s)
       return stop(ExitCode::Bug, "the coordinator's shards are not in order");
-    out_.emplace_back(Connect{server_node(s), shards_[s].address});
+    out_.emit(Connect{server_node(s), shards_[s].address});
   }
 }
 
@@ -88,7 +83,7 @@ void Evaluator::take(NodeId from, const protocol::Evaluate& evaluate) {
     std::erase_if(tasks_, [&](const Task& task) { return task.what.number < skipped_; });
   }
   if (evaluate.number < skipped_) return;
-  if (answer_ && answer_->number == evaluate.number) return send(kCoordinator, *answer_);
+  if (answer_ && answer_->number == evaluate.number) return out_.send(kCoordinator, *answer_);
   if (answer_ && answer_->number > evaluate.number) return;
   if (measuring_ && measuring_->number == evaluate.number) return;
   const bool known = std::ranges::any_of(
@@ -113,7 +108,7 @@ void Evaluator::take(NodeId from, const protocol::Parameters& parameters, const 
   }
   if (task != tasks_.end()) {  // The model has moved while the link was down.
     tasks_.erase(task);
-    return send(kCoordinator, protocol::Evaluated{parameters.step, parameters.version});
+    return out_.send(kCoordinator, protocol::Evaluated{parameters.step, parameters.version});
   }
   if (answer_ && answer_->number >= parameters.step) return;
   if (measuring_ && measuring_->number >= parameters.step) return;
@@ -131,7 +126,7 @@ void Evaluator::measure_next() {
   tasks_.erase(tasks_.begin(), gathered);
   Task& task = tasks_.front();
   measuring_ = task.what;
-  out_.emplace_back(Measure{task.what.number, std::move(task.parameters)});
+  out_.emit(Measure{task.what.number, std::move(task.parameters)});
   tasks_.pop_front();
 }
 
@@ -142,25 +137,25 @@ void Evaluator::on(const Measured& measured) {
   answer_ =
       protocol::Evaluated{measured.number, measuring_->version, measured.accuracy, measured.loss};
   measuring_.reset();
-  send(kCoordinator, *answer_);
+  out_.send(kCoordinator, *answer_);
   measure_next();
 }
 
 void Evaluator::on(const TimerFired& fired) {
   if (fired.id != TimerId::Tick) return;
-  out_.emplace_back(SetTimer{TimerId::Tick, now_ + kEvaluatorTick});
-  if (now_ - asked_ < options_.retry || !coordinator_up_) return;
-  asked_ = now_;
+  out_.emit(SetTimer{TimerId::Tick, out_.now() + kEvaluatorTick});
+  if (out_.now() - asked_ < options_.retry || !coordinator_up_) return;
+  asked_ = out_.now();
   if (shards_.empty()) return join();
   for (const Task& task : tasks_) {
     for (std::uint32_t s = 0; s < shards_.size(); ++s) {
-      if (!task.parameters[s]) send(server_node(s), protocol::Ping{task.what.number});
+      if (!task.parameters[s]) out_.send(server_node(s), protocol::Ping{task.what.number});
     }
   }
 }
 
 void Evaluator::take(NodeId from, const protocol::Ping& ping) {
-  send(from, protocol::Pong{ping.number});
+  out_.send(from, protocol::Pong{ping.number});
 }
 
 // A link keeps its order: what was on its way when we asked is here.
@@ -168,7 +163,7 @@ void Evaluator::take(NodeId from, const protocol::Pong& pong) {
   if (from.role != Role::Server || from.index >= shards_.size()) return;
   for (const Task& task : tasks_) {
     if (task.what.number == pong.number && !task.parameters[from.index]) {
-      send(from, protocol::Pull{0, pong.number});
+      out_.send(from, protocol::Pull{0, pong.number});
     }
   }
 }

@@ -6,7 +6,7 @@
 #include <string>
 #include <vector>
 
-#include "paceline/core/io.h"
+#include "paceline/core/outbox.h"
 
 namespace paceline::core::ps {
 
@@ -61,11 +61,9 @@ class Evaluator {
   void join();
   void measure_next();
   void stop(ExitCode exit_code, const std::string& why);
-  void send(NodeId to, protocol::Message message, Payload payload = nullptr);
 
   EvaluatorOptions options_;
-  Outputs out_;
-  Time now_{};
+  Outbox out_;
   bool stopped_ = false;
   bool coordinator_up_ = false;
   Time asked_{};

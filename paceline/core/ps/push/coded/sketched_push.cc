@@ -173,7 +173,7 @@ class SketchMerger final : public PushMerger {
     return {};
   }
 
-  Status follow(const ServerView& view, Outputs& out) override {
+  Status follow(const ServerView& view, Outbox& out) override {
     // If this process was frozen, it has not read the answers yet.
     if (view.now - std::exchange(looked_, view.now) > kFrozen) heard_ = view.now;
     Words pushes = held_words(view);
@@ -218,10 +218,10 @@ class SketchMerger final : public PushMerger {
   }
 
   // The job may outlive the merger.
-  void decode(const std::shared_ptr<coding::LayeredWord>& word, Words words, Outputs& out) {
+  void decode(const std::shared_ptr<coding::LayeredWord>& word, Words words, Outbox& out) {
     stage_ = Stage::Decoding;
     sum_->is_busy = true;
-    out.emplace_back(Decode{[word, sum = sum_, code = code_, all = std::move(words)] {
+    out.emit(Decode{[word, sum = sum_, code = code_, all = std::move(words)] {
       sum->decode(*word, *code, all);
     }});
   }
@@ -236,7 +236,7 @@ class SketchMerger final : public PushMerger {
   }
 
   // Every worker that got this version can send more of its gradients.
-  Status ask(const ServerView& view, Outputs& out) {
+  Status ask(const ServerView& view, Outbox& out) {
     if (view.now - asked_ >= wait_) {
       asked_ = view.now;
       wait_ = std::min(2 * wait_, kMaxAskAgain);
@@ -247,8 +247,7 @@ class SketchMerger final : public PushMerger {
       if (worker.is_computing()) heard_ = view.now;
       const PushId push = push_of(*worker.released);
       if (answers_.contains(slot_of(push)) || !told_.insert(push).second) return;
-      out.emplace_back(Send{worker.released->node,
-                            protocol::Extend{push, *sum_->missing, view.version}, nullptr});
+      out.send(worker.released->node, protocol::Extend{push, *sum_->missing, view.version});
     });
     if (view.now - std::max(heard_, view.led_since) <= view.give_up) return {};
     return fail(
