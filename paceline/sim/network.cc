@@ -377,17 +377,13 @@ void Network::depart(const LinkPointer& link, int way, PacketPointer packet, Dur
   const NetworkOptions& options = scenario_.network;
   Direction& direction = link->ways[way];
   Time at = world_.now() + takes + options_[link->options].latency;
-  if (is_plain_) {
-    at = direction.last = std::max(at, direction.last);
+  if (!is_plain_) at += Duration{rng_.between(0, options.jitter.count())};
+  const bool is_late = !is_plain_ && !packet->is_end && !link->is_sure && faults_are_on() &&
+                       rng_.chance(options.reordering.of, options.reordering.in);
+  if (is_late) {
+    at += Duration{rng_.between(0, options.reordering_delay.count())};
   } else {
-    at += Duration{rng_.between(0, options.jitter.count())};
-    const bool is_late = !packet->is_end && !link->is_sure && faults_are_on() &&
-                         rng_.chance(options.reordering.of, options.reordering.in);
-    if (is_late) {
-      at += Duration{rng_.between(0, options.reordering_delay.count())};
-    } else {
-      at = direction.last = std::max(at, direction.last);
-    }
+    at = direction.last = std::max(at, direction.last);
   }
   world_.plan(at, [this, link, way, packet = std::move(packet)] { arrive(link, way, *packet); });
 }

@@ -66,8 +66,7 @@ Verdict verdict_on(const ClusterMap& map, const Child& coordinator,
                                              : "the coordinator ended before it was saved");
   verdict.exit.error = std::move(error);
   verdict.exit.culprit = culprit;
-  const bool is_stopped = map.stopping && is_stop_request(map.stopping->exit_code);
-  verdict.exit.grace = options.is_script && is_stopped ? kLastWork : kEndGrace;
+  verdict.exit.grace = options.is_script && is_asked ? kLastWork : kEndGrace;
   return verdict;
 }
 

@@ -16,12 +16,7 @@ constexpr const char* kUnreadable =
     "its messages cannot be read; install the same build of Paceline on all machines";
 
 // Empty: the run is complete, or somebody has stopped it.
-std::string why_it_failed(const Stop& stop) {
-  const bool is_on_purpose = stop.exit_code == ExitCode::Ok ||
-                             stop.exit_code == ExitCode::Interrupted ||
-                             stop.exit_code == ExitCode::Terminated;
-  return is_on_purpose ? "" : stop.why;
-}
+std::string why_it_failed(const Stop& stop) { return is_failure(stop.exit_code) ? stop.why : ""; }
 
 }  // namespace
 
@@ -31,7 +26,7 @@ Coordinator::Coordinator(CoordinatorOptions options, std::unique_ptr<sync::SyncP
       metrics_(options_, out_),
       roster_(options_, strategy_),
       log_(options_.servers, out_),
-      evaluations_(options_.evaluation.every_samples),
+      evaluations_(options_.evaluation.every_samples, first_incarnation(options_.history.term)),
       failures_(out_, roster_, metrics_),
       detector_(options_, out_, roster_),
       checkpointer_(options_, out_, roster_, strategy_, log_, metrics_.stats()),
@@ -39,8 +34,6 @@ Coordinator::Coordinator(CoordinatorOptions options, std::unique_ptr<sync::SyncP
   metrics_.resize(roster_.slots());
   startup_.emplace(
       Startup::Parts{options_, out_, roster_, strategy_, log_, admission_, metrics_, failures_});
-  evaluations_.begin_after(
-      first_incarnation(options_.history.term));  // The evaluator may know earlier numbers.
 }
 
 Outputs Coordinator::step(Time now, const Input& input, Outputs outputs) {

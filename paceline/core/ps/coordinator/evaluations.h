@@ -18,10 +18,9 @@ class Evaluations {
   static constexpr std::size_t kWaitingMax = 4;
 
   // An evaluation is due after each `every` samples. With 0 only the final model is measured.
-  explicit Evaluations(std::uint64_t every) : every_(every), next_at_(every) {}
-
-  // Numbers further requests from `number` + 1.
-  void begin_after(std::uint64_t number) { number_ = number; }
+  // Requests are numbered from `after` + 1, because the evaluator may know earlier numbers.
+  explicit Evaluations(std::uint64_t every, std::uint64_t after = 0)
+      : every_(every), next_at_(every), number_(after) {}
 
   // Returns true once for each `every` applied samples.
   bool is_due(std::uint64_t samples);
@@ -45,7 +44,7 @@ class Evaluations {
   };
   std::uint64_t every_;
   std::uint64_t next_at_;  // samples
-  std::uint64_t number_ = 0;
+  std::uint64_t number_;
   std::deque<Open> open_;
 };
 
