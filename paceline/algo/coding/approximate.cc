@@ -15,11 +15,9 @@ namespace {
 class Approximate : public GradientCode {
  public:
   Approximate(std::string spec, CodeShape shape, std::vector<std::vector<std::uint32_t>> assignment)
-      : GradientCode(shape, std::move(assignment),
-                     std::vector(shape.workers, std::vector<double>(shape.load, 1))),
-        spec_(std::move(spec)) {}
+      : GradientCode(std::move(spec), shape, std::move(assignment),
+                     std::vector(shape.workers, std::vector<double>(shape.load, 1))) {}
 
-  std::string spec() const override { return spec_; }
   bool is_approximate() const override { return true; }
   bool can_decode(Survivors survivors) const override {
     return survivors.size() + shape().stragglers >= shape().workers || is_exact(survivors);
@@ -28,8 +26,6 @@ class Approximate : public GradientCode {
  private:
   // Returns whether the sum is in the span of the survivors' payloads.
   virtual bool is_exact(Survivors survivors) const = 0;
-
-  std::string spec_;
 };
 
 class ScaledGroups final : public Approximate {

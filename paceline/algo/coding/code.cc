@@ -17,9 +17,13 @@ std::string list_of(Survivors survivors) {
 
 }  // namespace
 
-GradientCode::GradientCode(CodeShape shape, std::vector<std::vector<std::uint32_t>> assignment,
+GradientCode::GradientCode(std::string spec, CodeShape shape,
+                           std::vector<std::vector<std::uint32_t>> assignment,
                            std::vector<std::vector<double>> encoding)
-    : shape_(shape), assignment_(std::move(assignment)), encoding_(std::move(encoding)) {
+    : spec_(std::move(spec)),
+      shape_(shape),
+      assignment_(std::move(assignment)),
+      encoding_(std::move(encoding)) {
   PACELINE_CHECK(assignment_.size() == shape_.workers, "a code assigns to each worker");
   PACELINE_CHECK(encoding_.size() == shape_.workers, "a code encodes for each worker");
   for (std::size_t w = 0; w < assignment_.size(); ++w) {

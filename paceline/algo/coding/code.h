@@ -55,14 +55,15 @@ using Survivors = std::span<const std::uint32_t>;
 class GradientCode {
  public:
   // `assignment` lists each worker's partitions. `encoding` has the layout of encoding_of().
-  GradientCode(CodeShape shape, std::vector<std::vector<std::uint32_t>> assignment,
+  GradientCode(std::string spec, CodeShape shape,
+               std::vector<std::vector<std::uint32_t>> assignment,
                std::vector<std::vector<double>> encoding);
   virtual ~GradientCode() = default;
   GradientCode(const GradientCode&) = delete;
   GradientCode& operator=(const GradientCode&) = delete;
 
   // Returns the spec with all options, as the registry parses it: "ye_abbe:s=1,d=3".
-  virtual std::string spec() const = 0;
+  std::string spec() const { return spec_; }
   // Returns whether the sum is in the span of the survivors' payloads. This costs O(n) if the
   // placement alone decides it. Otherwise it costs a rank computation.
   virtual bool can_decode(Survivors survivors) const = 0;
@@ -106,6 +107,7 @@ class GradientCode {
     std::shared_ptr<const Coefficients> coefficients;
   };
 
+  std::string spec_;
   CodeShape shape_;
   std::vector<std::vector<std::uint32_t>> assignment_;
   std::vector<std::vector<double>> encoding_;

@@ -20,12 +20,15 @@ Made make_uncoded(Options& options, std::uint32_t workers, std::uint64_t seed);
 // With m = 1 a payload is the plain sum and the decoder uses one survivor of each group. The result
 // then has the same bits whichever workers answered.
 Made make_grouped(Options& options, std::uint32_t workers, std::uint64_t seed);
+// The same code under the name `spec`. The numbers must have passed check_load().
+Made grouped_code(std::string spec, std::uint32_t workers, std::uint32_t stragglers,
+                  std::uint32_t load);
 
 // Makes a fractional repetition code (Tandon et al. 2017) with n / (s + 1) groups of s + 1 workers.
 // A group has s + 1 partitions. Each of its workers computes them all and sends their plain sum, in
 // partition order. The decoder only adds the payloads of each group's lowest survivor, so the
 // result has the same bits whichever workers answered. More than s workers may be missing, as long
-// as every group has a survivor.
+// as every group has a survivor. This is the grouped code with m = 1 and equal groups.
 Made make_frc(Options& options, std::uint32_t workers, std::uint64_t seed);
 
 // Makes a cyclic repetition code (Tandon et al. 2017) with as many partitions as workers. Each

@@ -292,7 +292,7 @@ TEST(YeAbbe, OfFourIsAsPublished) {
       -4 / 3.0, 3 / 2.0, -1 / 6.0, 1 / 3.0, -1 / 2.0, 1 / 6.0,  //
       -3 / 2.0, 2, -1 / 2.0, 1 / 2.0, -1, 1 / 2.0;
   for (std::uint32_t missing = 0; missing < 4; ++missing) {
-    const auto survivors = without(4, {missing});
+    const auto survivors = without(4, Missing{missing});
     const Eigen::MatrixXd weights = decode_matrix(*code, survivors);
     EXPECT_TRUE(weights.isApprox(published.middleRows(2 * missing, 2), 1e-9)) << weights;
     EXPECT_LE(decode_error<double>(*code, survivors, gradients), 1e-12);
@@ -487,7 +487,7 @@ TEST(SurvivorSets, AreAllOfThemOrRunsAndRandomOnes) {
   for (const Missing& set : some) {
     EXPECT_EQ(std::ranges::adjacent_find(set, std::greater_equal<>{}), set.end());
   }
-  EXPECT_THAT(without(4, {1, 2}), ElementsAre(0, 3));
+  EXPECT_THAT(without(4, Missing{1, 2}), ElementsAre(0, 3));
 }
 
 }  // namespace codes_test

@@ -15,6 +15,7 @@ namespace {
 // Largest amplification in a group. It keeps float32 rounding (at most 6e-8, mean 2e-8) below 1e-6.
 constexpr double kMaxOfGroup = 30;
 constexpr double kMaxWeights = 1e7;  // for all workers together: 80 MB
+constexpr double kPlainSum[] = {1};
 
 // Maps each place in the inner code to the first of the group's survivors that has this place. A
 // worker beyond the first d has the same place as the worker d positions before it.
@@ -29,17 +30,15 @@ class Grouped final : public GradientCode {
  public:
   // The members of a group encode the group's sum with `inner`. If `inner` is null (m = 1), they
   // send the sum itself.
-  Grouped(CodeShape shape, std::vector<std::vector<std::uint32_t>> groups,
+  Grouped(std::string spec, CodeShape shape, std::vector<std::vector<std::uint32_t>> groups,
           std::vector<std::vector<double>> encoding, std::unique_ptr<LinearCode> inner)
-      : GradientCode(shape, grouped_assignment(groups, shape.load), std::move(encoding)),
+      : GradientCode(std::move(spec), shape, grouped_assignment(groups, shape.load),
+                     std::move(encoding)),
         groups_(std::move(groups)),
         inner_(std::move(inner)) {
     if (inner_) set_worst_amplification(std::max(1.0, inner_->worst_amplification()));
   }
 
-  std::string spec() const override {
-    return cat("grouped:s=", shape().stragglers, ",d=", shape().load);
-  }
   std::span<const std::vector<std::uint32_t>> groups() const override { return groups_; }
 
   // Each group needs m different places, and any m suffice. The check costs O(n).
@@ -107,8 +106,13 @@ Made make_grouped(Options& options, std::uint32_t workers, std::uint64_t) {
   if (auto status = check_load("grouped", workers, stragglers, load); !status) {
     return fail(status.error());
   }
+  return grouped_code(cat("grouped:s=", stragglers, ",d=", load), workers, stragglers, load);
+}
+
+Made grouped_code(std::string spec, std::uint32_t workers, std::uint32_t stragglers,
+                  std::uint32_t load) {
   const std::uint32_t components = load - stragglers;
-  const std::string what = cat("grouped:s=", stragglers, ",d=", load, " of ", workers, " workers");
+  const std::string what = cat(spec, " of ", workers, " workers");
   if (1.0 * workers * load * components > kMaxWeights) {
     return fail(Code::InvalidArgument,
                 cat(what, " has ", fixed(1.0 * workers * load * components, 0),
@@ -129,20 +133,17 @@ Made make_grouped(Options& options, std::uint32_t workers, std::uint64_t) {
   std::vector<std::vector<double>> encoding;
   for (const auto& group : groups) {
     for (std::uint32_t i = 0; i < group.size(); ++i) {
+      const auto of_sum = inner ? inner->encoding_of(i % load) : std::span<const double>(kPlainSum);
       std::vector<double>& weights = encoding.emplace_back();
       for (std::uint32_t p = 0; p < load; ++p) {
-        if (!inner) {
-          weights.push_back(1);
-          continue;
-        }
-        const auto of_sum = inner->encoding_of(i % load);
         weights.insert(weights.end(), of_sum.begin(), of_sum.end());
       }
     }
   }
   const CodeShape shape{workers, static_cast<std::uint32_t>(groups.size()) * load, stragglers, load,
                         components};
-  return std::make_unique<Grouped>(shape, std::move(groups), std::move(encoding), std::move(inner));
+  return std::make_unique<Grouped>(std::move(spec), shape, std::move(groups), std::move(encoding),
+                                   std::move(inner));
 }
 
 }  // namespace paceline::coding

@@ -22,8 +22,7 @@ constexpr double kExact = 1e-9;
 LinearCode::LinearCode(std::string spec, CodeShape shape,
                        std::vector<std::vector<std::uint32_t>> assignment,
                        std::vector<std::vector<double>> encoding, Dual dual)
-    : GradientCode(shape, std::move(assignment), std::move(encoding)),
-      spec_(std::move(spec)),
+    : GradientCode(std::move(spec), shape, std::move(assignment), std::move(encoding)),
       dual_(std::move(dual)),
       everybody_norm_(dual_.everybody.norm()),
       payload_squares_(shape.workers) {
@@ -57,34 +56,17 @@ std::optional<Eigen::MatrixXd> LinearCode::mix_without(const Missing& missing) c
   return mix;
 }
 
-namespace {
-
-std::vector<std::uint32_t> missing_of(Survivors survivors, std::uint32_t workers) {
-  std::vector<std::uint32_t> missing;
-  auto next = survivors.begin();
-  for (std::uint32_t w = 0; w < workers; ++w) {
-    if (next != survivors.end() && *next == w) {
-      ++next;
-    } else {
-      missing.push_back(w);
-    }
-  }
-  return missing;
-}
-
-}  // namespace
-
 bool LinearCode::can_decode(Survivors survivors) const {
   const std::uint32_t workers = shape().workers;
   if (survivors.size() + shape().stragglers >= workers) return true;  // promise (1)
-  return mix_without(missing_of(survivors, workers)).has_value();
+  return mix_without(without(workers, survivors)).has_value();
 }
 
 Result<Coefficients> LinearCode::solve(Survivors survivors) const {
   Eigen::MatrixXd weights = dual_.everybody;  // [m, n]; missing workers end up with about 0
-  const auto mix = mix_without(missing_of(survivors, shape().workers));
+  const auto mix = mix_without(without(shape().workers, survivors));
   if (!mix) {
-    return fail(Code::Unavailable, cat(spec_, ": these survivors are too near singular"),
+    return fail(Code::Unavailable, cat(spec(), ": these survivors are too near singular"),
                 "any other set decodes, or one more of them");
   }
   weights -= (dual_.relations * *mix).transpose();

@@ -38,7 +38,6 @@ class LinearCode final : public GradientCode {
   LinearCode(std::string spec, CodeShape shape, std::vector<std::vector<std::uint32_t>> assignment,
              std::vector<std::vector<double>> encoding, Dual dual);
 
-  std::string spec() const override { return spec_; }
   bool can_decode(Survivors survivors) const override;
 
   // Returns the worst amplification over these sets, or infinity if a set cannot be decoded. Stops
@@ -51,7 +50,6 @@ class LinearCode final : public GradientCode {
   // Returns the combination of relations [r, m], or nothing if the others cannot give the sum.
   std::optional<Eigen::MatrixXd> mix_without(const Missing& missing) const;
 
-  std::string spec_;
   Dual dual_;
   double everybody_norm_;
   Eigen::VectorXd payload_squares_;  // |encoding|^2 of each worker

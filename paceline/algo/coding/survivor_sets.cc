@@ -48,10 +48,10 @@ std::vector<Missing> missing_sets(std::uint32_t workers, std::uint32_t missing, 
   return sets;
 }
 
-std::vector<std::uint32_t> without(std::uint32_t workers, const Missing& missing) {
+std::vector<std::uint32_t> without(std::uint32_t workers, std::span<const std::uint32_t> others) {
   std::vector<std::uint32_t> there;
   for (std::uint32_t w = 0; w < workers; ++w) {
-    if (!std::ranges::binary_search(missing, w)) there.push_back(w);
+    if (!std::ranges::binary_search(others, w)) there.push_back(w);
   }
   return there;
 }

@@ -2,6 +2,7 @@
 
 #include <cstddef>
 #include <cstdint>
+#include <span>
 #include <vector>
 
 #include "paceline/base/random.h"
@@ -22,7 +23,7 @@ std::size_t count_sets(std::uint32_t workers, std::uint32_t missing, std::size_t
 std::vector<Missing> missing_sets(std::uint32_t workers, std::uint32_t missing, std::size_t limit,
                                   Rng rng);
 
-// Returns the workers that are not in `missing`.
-std::vector<std::uint32_t> without(std::uint32_t workers, const Missing& missing);
+// Returns the workers that are not in `others`, which is sorted.
+std::vector<std::uint32_t> without(std::uint32_t workers, std::span<const std::uint32_t> others);
 
 }  // namespace paceline::coding

@@ -9,7 +9,6 @@ class Uncoded final : public GradientCode {
  public:
   using GradientCode::GradientCode;
 
-  std::string spec() const override { return cat("uncoded:d=", shape().load); }
   bool can_decode(Survivors survivors) const override {
     return survivors.size() == shape().workers;
   }
@@ -26,7 +25,8 @@ Made make_uncoded(Options& options, std::uint32_t workers, std::uint64_t) {
   const std::uint32_t load = options.number("d", 1, 1, kMaxWorkers);
   options.expect("s", 0);
   if (auto status = options.finish(); !status) return fail(status.error());
-  return std::make_unique<Uncoded>(CodeShape{workers, workers * load, 0, load, 1},
+  return std::make_unique<Uncoded>(cat("uncoded:d=", load),
+                                   CodeShape{workers, workers * load, 0, load, 1},
                                    grouped_assignment(make_groups(workers, 1), load),
                                    std::vector(workers, std::vector<double>(load, 1)));
 }
