@@ -1,7 +1,6 @@
 #pragma once
 
 #include <cstdint>
-#include <map>
 #include <set>
 #include <string>
 
@@ -36,9 +35,9 @@ class KSync final : public PolicyBase {
   Decision close_if_due(std::string reason);
 
   std::uint32_t k_;
-  std::map<WorkerId, bool> waits_;  // Whether each member has pushed in this superstep.
-  std::size_t waiting_ = 0;         // number of true entries in waits_
-  std::set<PushId> pushes_;         // of this superstep, also of workers that have left since
+  std::set<WorkerId> computing_;
+  std::set<WorkerId> waiting_;
+  std::set<PushId> pushes_;  // of this superstep, also of workers that have left since
 };
 
 }  // namespace paceline::sync
