@@ -21,47 +21,25 @@ constexpr std::string_view kHelp =
     "\n"
     "Started by `paceline train`, which hands it the job on standard input.\n";
 
-struct WorkerArguments {
-  std::string folder;
-  std::optional<std::uint64_t> index;
-  bool evaluate = false;
-};
-
-std::optional<WorkerArguments> parse_worker_arguments(const std::vector<std::string>& words) {
-  WorkerArguments arguments;
-  for (std::size_t i = 0; i < words.size(); ++i) {
-    if (words[i] == "--evaluate") {
-      arguments.evaluate = true;
-    } else if (words[i] == "--index" && i + 1 < words.size()) {
-      arguments.index = parse_uint(words[++i]);
-      if (!arguments.index || *arguments.index > ~std::uint32_t{0}) return std::nullopt;
-    } else if (arguments.folder.empty() && !words[i].starts_with("--")) {
-      arguments.folder = words[i];
-    } else {
-      return std::nullopt;
-    }
-  }
-  const bool one_role = arguments.evaluate != arguments.index.has_value();
-  if (arguments.folder.empty() || !one_role) return std::nullopt;
-  return arguments;
-}
-
 }  // namespace
 
 int run_worker_program(int argc, char** argv, const WorkerProgram& program) {
   os::keep_freed_memory();  // Each step asks for the same large blocks, and fresh pages are slow.
-  const auto arguments = parse_worker_arguments({argv + 1, argv + argc});
-  if (!arguments) {
-    const bool asked = argc == 2 && std::string_view(argv[1]) == "--help";
-    (asked ? std::cout : std::cerr) << kHelp;
-    return asked ? 0 : 2;
-  }
-  if (arguments->evaluate) {
+  const std::vector<std::string> words(argv + 1, argv + argc);
+  const bool has_folder = !words.empty() && !words[0].empty() && !words[0].starts_with("--");
+  if (has_folder && words.size() == 2 && words[1] == "--evaluate") {
     (void)!nice(kNicer);
-    return run_evaluator(arguments->folder, program.make_evaluation);
+    return run_evaluator(words[0], program.make_evaluation);
   }
-  return run_worker(arguments->folder, static_cast<std::uint32_t>(*arguments->index),
-                    program.make_worker);
+  if (has_folder && words.size() == 3 && words[1] == "--index") {
+    const std::optional<std::uint64_t> index = parse_uint(words[2]);
+    if (index && *index <= ~std::uint32_t{0}) {
+      return run_worker(words[0], static_cast<std::uint32_t>(*index), program.make_worker);
+    }
+  }
+  const bool asked = words.size() == 1 && words[0] == "--help";
+  (asked ? std::cout : std::cerr) << kHelp;
+  return asked ? 0 : 2;
 }
 
 }  // namespace paceline::runtime
