@@ -4,15 +4,15 @@
 
 #include <boost/algorithm/hex.hpp>
 #include <openssl/rand.h>
-#include <openssl/sha.h>
 
+#include "paceline/base/hash.h"
 #include "paceline/net/keys.h"
 #include "paceline/protocol/handshake.h"
 
 namespace paceline::net {
 namespace {
 
-// A private key, a public key and a fingerprint all have the size of a protocol::Secret.
+// A private key and a public key both have the size of a protocol::Secret.
 unsigned char* data_of(protocol::Secret& bytes) {
   return reinterpret_cast<unsigned char*>(bytes.data());
 }
@@ -38,9 +38,7 @@ std::string fingerprint_of(const EVP_PKEY* key) {
       EVP_PKEY_get_raw_public_key(key, data_of(raw), &size) != 1) {
     return {};
   }
-  protocol::Secret digest{};
-  SHA256(data_of(raw), size, data_of(digest));
-  return protocol::secret_hex(digest);
+  return sha256_hex(raw);
 }
 
 Result<Identity> Identity::draw() {

@@ -101,12 +101,6 @@ class Transport::Impl final : public Connection::Owner, public std::enable_share
     ConnectionPtr link;  // Authenticated. May be closed, with on_closed still to come.
     std::unique_ptr<Dialer> dialer;
   };
-  struct Flush {
-    explicit Flush(asio::io_context& io) : timer(io) {}
-    asio::steady_timer timer;
-    std::function<void()> done;
-    Clock::time_point deadline;
-  };
 
   asio::io_context& io() { return loop_.context(); }
   void log(LogLevel level, const std::string& text) {
@@ -129,7 +123,7 @@ class Transport::Impl final : public Connection::Owner, public std::enable_share
   void link_lost_on_loop(NodeId peer, const Error& why);
   void report_down(NodeId peer, const Error& why);
   void sweep_on_loop();
-  void check_flush_on_loop(const std::shared_ptr<Flush>& flush);
+  void check_flush_on_loop(Clock::time_point until, const std::function<void()>& done);
 
   EventLoop& loop_;
   TransportOptions options_;
@@ -476,13 +470,12 @@ void Transport::Impl::sweep_on_loop() {
 }
 
 void Transport::Impl::flush(Duration deadline, std::function<void()> done) {
-  auto flush = std::make_shared<Flush>(io());
-  flush->done = std::move(done);
-  flush->deadline = Clock::now() + deadline;
-  asio::post(io(), [self = shared_from_this(), flush] { self->check_flush_on_loop(flush); });
+  asio::post(io(), [self = shared_from_this(), until = Clock::now() + deadline,
+                    done = std::move(done)] { self->check_flush_on_loop(until, done); });
 }
 
-void Transport::Impl::check_flush_on_loop(const std::shared_ptr<Flush>& flush) {
+void Transport::Impl::check_flush_on_loop(Clock::time_point until,
+                                          const std::function<void()>& done) {
   if (closed_) return;
   const auto is_sent = [](const ConnectionPtr& link) {
     return !link || link->queued_messages() == 0;
@@ -490,10 +483,10 @@ void Transport::Impl::check_flush_on_loop(const std::shared_ptr<Flush>& flush) {
   const bool empty =
       std::ranges::all_of(peers_, is_sent, [](auto& one) { return one.second.link; }) &&
       std::ranges::all_of(leaving_, is_sent, [](auto& one) { return one.second; });
-  if (empty || Clock::now() >= flush->deadline) return flush->done();
-  flush->timer.expires_after(std::chrono::milliseconds(1));
-  flush->timer.async_wait([self = shared_from_this(), flush](const std::error_code&) {
-    self->check_flush_on_loop(flush);
+  if (empty || Clock::now() >= until) return done();
+  const auto timer = std::make_shared<asio::steady_timer>(io(), std::chrono::milliseconds(1));
+  timer->async_wait([self = shared_from_this(), timer, until, done](const std::error_code&) {
+    self->check_flush_on_loop(until, done);
   });
 }
 

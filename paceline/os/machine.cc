@@ -1,6 +1,7 @@
 #include "paceline/os/machine.h"
 
 #include <algorithm>
+#include <ctime>
 #include <fstream>
 #include <optional>
 
@@ -70,6 +71,13 @@ Memory memory(const std::string& root) {
 }
 
 std::uint64_t memory_kills() { return number_in("/proc/vmstat", "oom_kill").value_or(0); }
+
+Duration time_slept() {
+  timespec boot{};
+  clock_gettime(CLOCK_BOOTTIME, &boot);
+  return std::chrono::seconds(boot.tv_sec) + Duration(boot.tv_nsec) -
+         std::chrono::steady_clock::now().time_since_epoch();
+}
 
 Status draw_random(std::span<std::byte> bytes) {
   if (getentropy(bytes.data(), bytes.size()) == 0) return {};

@@ -6,6 +6,7 @@
 #include <string>
 
 #include "paceline/base/result.h"
+#include "paceline/base/time.h"
 
 namespace paceline::os {
 
@@ -21,6 +22,10 @@ Memory memory(const std::string& root = "");  // A test puts its own /proc and /
 inline std::uint64_t free_memory() { return memory().free; }
 // Returns how many processes the kernel has killed for lack of memory since it booted.
 std::uint64_t memory_kills();
+
+// Returns the total time for which this machine was suspended. The steady clock omits that time.
+// The result may be too small by the duration of the call.
+Duration time_slept();
 
 // Fills at most 256 bytes with numbers that are good enough for a secret.
 Status draw_random(std::span<std::byte> bytes);

@@ -24,6 +24,8 @@
 
 #include "paceline/base/exit_code.h"
 #include "paceline/base/text.h"
+#include "paceline/os/events.h"
+#include "paceline/os/file.h"
 #include "paceline/os/private_folder.h"
 
 namespace paceline::os {
@@ -125,18 +127,11 @@ std::vector<std::string> LineReader::read() {
 bool write_line(int fd, std::string_view line, int timeout_ms) {
   const std::string text = cat(line, "\n");
   std::string_view rest = text;
-  while (!rest.empty()) {
-    const ssize_t n = write(fd, rest.data(), rest.size());
-    if (n >= 0) {
-      rest.remove_prefix(static_cast<std::size_t>(n));
-    } else if (errno == EAGAIN || errno == EWOULDBLOCK) {
-      pollfd ready{fd, POLLOUT, 0};
-      if (poll(&ready, 1, timeout_ms) <= 0) return false;
-    } else if (errno != EINTR) {
-      return false;
-    }
+  while (true) {
+    rest.remove_prefix(write_all(fd, rest));
+    if (rest.empty()) return true;
+    if (errno != EAGAIN || !await_room(fd, std::chrono::milliseconds(timeout_ms))) return false;
   }
-  return true;
 }
 
 Result<Child> Child::start(const ProcessSpec& command) {
@@ -148,7 +143,7 @@ Result<Child> Child::start(const ProcessSpec& command) {
   if (pipe2(out, O_CLOEXEC) != 0) return cannot_start(command, errno);
   Fd out_read(out[0]);
   Fd out_write(out[1]);
-  Fd log(open(command.log.c_str(), O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC, 0644));
+  Fd log = open_to_append(command.log);
   if (!log.is_open()) log = Fd(open("/dev/null", O_WRONLY | O_CLOEXEC));  // The disk has failed.
   if (!log.is_open()) return cannot_start(command, errno);
   std::vector<char*> arguments;

@@ -1,7 +1,6 @@
 #include "paceline/runtime/requests.h"
 
 #include <algorithm>
-#include <cctype>
 
 #include <boost/algorithm/hex.hpp>
 
@@ -93,12 +92,7 @@ Result<Request> parse_join(const Json& json) {
 }
 
 std::optional<net::Address> parse_tcp(std::string_view address) {
-  const auto is_allowed = [](unsigned char c) {
-    return std::isalnum(c) != 0 ||
-           std::string_view(".-_:[]%").find(static_cast<char>(c)) != std::string_view::npos;
-  };
-  if (address.size() > kMaxAddress || !std::ranges::all_of(address, is_allowed))
-    return std::nullopt;
+  if (address.size() > kMaxAddress) return std::nullopt;
   const auto parsed = net::parse_tcp_address(address);
   return parsed ? std::optional(*parsed) : std::nullopt;
 }

@@ -20,7 +20,7 @@
 #include "paceline/core/ps/worker/cached_model.h"
 #include "paceline/core/ps/worker/evaluator.h"
 #include "paceline/core/ps/worker/worker.h"
-#include "paceline/os/sleep.h"
+#include "paceline/os/machine.h"
 #include "paceline/report/observer/observer.h"
 #include "paceline/report/summary.h"
 #include "paceline/runtime/frame_outbox.h"
