@@ -42,11 +42,12 @@ void alexnet_small(Network& net, std::int64_t classes) {
 }
 
 // He et al. 2016, section 4.2: 6n + 2 layers, three stages of n blocks, 16, 32 and 64 channels.
-void resnet(Network& net, std::int64_t classes, int blocks) {
+template <int kBlocks>
+void resnet(Network& net, std::int64_t classes) {
   net.conv("conv1", 16, 3, 1, 1, false).batch_norm("norm1").relu();
   for (int stage = 0; stage < 3; ++stage) {
     const std::int64_t channels = std::int64_t{16} << stage;
-    for (int block = 0; block < blocks; ++block) {
+    for (int block = 0; block < kBlocks; ++block) {
       const std::int64_t stride = stage > 0 && block == 0 ? 2 : 1;
       const std::string at = cat("stage", stage + 1, ".", block, ".");
       Network body(net.shape());
@@ -57,9 +58,6 @@ void resnet(Network& net, std::int64_t classes, int blocks) {
   }
   net.mean_pool().flatten().dense("dense", classes);
 }
-void resnet20(Network& net, std::int64_t classes) { resnet(net, classes, 3); }
-void resnet50(Network& net, std::int64_t classes) { resnet(net, classes, 8); }
-void resnet110(Network& net, std::int64_t classes) { resnet(net, classes, 18); }
 
 // Simonyan and Zisserman 2015, configuration D. The dense layers have 512 units because the images
 // are small.
@@ -115,7 +113,7 @@ Network& Network::add(Layer layer, const Shape& out) {
   return *this;
 }
 
-void Network::slide(Layer layer, std::int64_t channels) {
+Network& Network::slide(Layer layer, std::int64_t channels) {
   const auto along = [&](std::int64_t size) {
     const std::int64_t room = size + 2 * layer.padding - layer.kernel;
     return room < 0 ? std::int64_t{0} : room / layer.stride + 1;
@@ -124,25 +122,23 @@ void Network::slide(Layer layer, std::int64_t channels) {
   if (out.size() == 0 && error_.empty()) {
     error_ = cat(layer.name.empty() ? "a pooling layer" : layer.name, " gets ", to_string(shape_));
   }
-  add(std::move(layer), out);
+  return add(std::move(layer), out);
 }
 
 Network& Network::conv(std::string name, std::int64_t out, std::int64_t kernel, std::int64_t stride,
                        std::int64_t padding, bool bias) {
-  slide({.op = Op::Conv,
-         .name = std::move(name),
-         .kernel = kernel,
-         .stride = stride,
-         .padding = padding,
-         .bias = bias},
-        out);
-  return *this;
+  return slide({.op = Op::Conv,
+                .name = std::move(name),
+                .kernel = kernel,
+                .stride = stride,
+                .padding = padding,
+                .bias = bias},
+               out);
 }
 
 Network& Network::max_pool(std::int64_t kernel, std::int64_t stride, std::int64_t padding) {
-  slide({.op = Op::MaxPool, .kernel = kernel, .stride = stride, .padding = padding},
-        shape_.channels);
-  return *this;
+  return slide({.op = Op::MaxPool, .kernel = kernel, .stride = stride, .padding = padding},
+               shape_.channels);
 }
 
 Network& Network::dense(std::string name, std::int64_t out) {
@@ -163,14 +159,6 @@ Network& Network::residual(Network body, std::int64_t stride) {
   return add({.op = Op::Residual, .stride = stride, .body = std::move(body.layers_)}, body.shape_);
 }
 
-Result<std::vector<Layer>> Network::finish() && {
-  if (!error_.empty()) {
-    return fail(Code::InvalidArgument, "the images are too small for the model: " + error_,
-                "take a smaller model or larger images");
-  }
-  return std::move(layers_);
-}
-
 Result<std::vector<Layer>> Model::layers(const Shape& image, std::int64_t classes) const {
   constexpr std::int64_t kMax = 1 << 14;  // Beyond any real model, yet nothing overflows.
   const auto sane = [](std::int64_t n) { return n >= 1 && n <= kMax; };
@@ -181,13 +169,11 @@ Result<std::vector<Layer>> Model::layers(const Shape& image, std::int64_t classe
   }
   Network network(image);
   build(network, classes);
-  auto layers = std::move(network).finish();
-  if (!layers) {
-    return fail(Code::InvalidArgument,
-                cat(name, " on images of ", to_string(image), ": ", layers.error().what),
-                layers.error().fix);
-  }
-  return layers;
+  if (network.error().empty()) return network.layers();
+  return fail(Code::InvalidArgument,
+              cat(name, " on images of ", to_string(image),
+                  ": the images are too small for the model: ", network.error()),
+              "take a smaller model or larger images");
 }
 
 std::span<const Model> models() {
@@ -210,13 +196,13 @@ std::span<const Model> models() {
        "give no widths, these are cuda-convnet's for CIFAR-10",
        "Krizhevsky, Sutskever and Hinton 2012; Zhao et al. 2019", "cifar10", alexnet_small},
       {"resnet20", "CIFAR ResNet of 6n+2 layers, n = 3, shortcuts without parameters",
-       "He et al. 2016, section 4.2", "cifar10", resnet20},
+       "He et al. 2016, section 4.2", "cifar10", resnet<3>},
       {"resnet50",
        "CIFAR ResNet of 6n+2 layers, n = 8: not the ImageNet network of bottlenecks that bears the "
        "same number",
-       "He et al. 2016, section 4.2", "cifar100", resnet50},
+       "He et al. 2016, section 4.2", "cifar100", resnet<8>},
       {"resnet110", "CIFAR ResNet of 6n+2 layers, n = 18, shortcuts without parameters",
-       "He et al. 2016, section 4.2", "cifar100", resnet110},
+       "He et al. 2016, section 4.2", "cifar100", resnet<18>},
       {"vgg16",
        "13 convolutions (3x3) with batch norm, three dense layers (512, 512, classes); no dropout",
        "Simonyan and Zisserman 2015, configuration D; Ioffe and Szegedy 2015", "cifar10", vgg16},
@@ -235,6 +221,12 @@ Result<const Model*> find_model(std::string_view name) {
               near.empty() ? cat("there are ", join(names)) : cat("did you mean ", near, "?"));
 }
 
+Result<std::vector<Layer>> layers_of(std::string_view model, const Shape& image,
+                                     std::int64_t classes) {
+  const auto found = find_model(model);
+  return found ? (*found)->layers(image, classes) : fail(found.error());
+}
+
 std::vector<Tensor> tensors(std::span<const Layer> layers) {
   std::vector<Tensor> out;
   collect(layers, out);
@@ -244,11 +236,7 @@ std::vector<Tensor> tensors(std::span<const Layer> layers) {
 
 Result<std::vector<Tensor>> tensors(std::string_view model, const Shape& image,
                                     std::int64_t classes) {
-  const auto found = find_model(model);
-  if (!found) return fail(found.error());
-  return (*found)->layers(image, classes).map([](const std::vector<Layer>& layers) {
-    return tensors(layers);
-  });
+  return layers_of(model, image, classes).map([](const auto& layers) { return tensors(layers); });
 }
 
 std::uint64_t float_count(std::span<const Tensor> tensors) {
@@ -284,8 +272,7 @@ std::vector<float> initial_values(std::span<const Tensor> tensors, std::uint64_t
 }
 
 bool is_native(std::string_view model, const Shape& image, std::int64_t classes) {
-  const auto layers =
-      find_model(model).and_then([&](const Model* found) { return found->layers(image, classes); });
+  const auto layers = layers_of(model, image, classes);
   return layers && std::ranges::all_of(*layers, [](const Layer& layer) {
            return layer.op == Op::Flatten || layer.op == Op::Dense || layer.op == Op::Relu;
          });

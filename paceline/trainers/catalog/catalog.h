@@ -69,11 +69,12 @@ class Network {
   Network& residual(Network body, std::int64_t stride);
 
   const Shape& shape() const { return shape_; }
-  Result<std::vector<Layer>> finish() &&;
+  const std::vector<Layer>& layers() const { return layers_; }
+  const std::string& error() const { return error_; }
 
  private:
   Network& add(Layer layer, const Shape& out);
-  void slide(Layer layer, std::int64_t channels);
+  Network& slide(Layer layer, std::int64_t channels);
 
   Shape shape_;
   std::vector<Layer> layers_;
@@ -83,6 +84,8 @@ class Network {
 std::span<const Model> models();
 // An error suggests the nearest name.
 Result<const Model*> find_model(std::string_view name);
+Result<std::vector<Layer>> layers_of(std::string_view model, const Shape& image,
+                                     std::int64_t classes);
 
 // Lists the tensors in the order of the flat vector: first the trained ones, then batch norm's
 // running statistics. Their names are those of PyTorch's state_dict().

@@ -101,7 +101,7 @@ TEST(Catalog, RefusesImagesThatAreTooSmallAndNonsense) {
   Network body(net.shape());
   body.conv("conv", 1, 5, 1, 0, false);
   net.residual(std::move(body), 1);
-  EXPECT_THAT(std::move(net).finish().error().what, HasSubstr("conv gets 1 x 3 x 3"));
+  EXPECT_THAT(net.error(), HasSubstr("conv gets 1 x 3 x 3"));
 }
 
 // Other machines' runs begin with the same numbers: they are part of the contract.

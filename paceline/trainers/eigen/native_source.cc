@@ -40,17 +40,16 @@ struct DenseLayer {
   bool relu = false;  // A ReLU follows this layer.
 };
 
-// Returns an empty list if the model has other kinds of layers.
+// The layers are those of a model that is_native().
 std::vector<DenseLayer> dense_layers(std::span<const Layer> layers) {
   std::vector<DenseLayer> out;
   Index at = 0;
   for (const Layer& layer : layers) {
-    if (layer.op == Op::Flatten) continue;
-    if (layer.op == Op::Relu && !out.empty()) {
+    if (layer.op == Op::Relu) {
+      PACELINE_CHECK(!out.empty(), "a ReLU follows a dense layer");
       out.back().relu = true;
-      continue;
     }
-    if (layer.op != Op::Dense || !layer.bias) return {};
+    if (layer.op != Op::Dense) continue;
     const Index weights = layer.in.channels * layer.out.channels;
     out.push_back(
         {.in = layer.in.channels, .out = layer.out.channels, .weight = at, .bias = at + weights});
@@ -59,14 +58,10 @@ std::vector<DenseLayer> dense_layers(std::span<const Layer> layers) {
   return out;
 }
 
-Result<std::vector<DenseLayer>> native_layers(std::string_view model, const Shape& image,
-                                              std::int64_t classes) {
-  const auto found = find_model(model);
-  if (!found) return fail(found.error());
-  const auto layers = (*found)->layers(image, classes);
-  if (!layers) return fail(layers.error());
-  auto dense = dense_layers(*layers);
-  if (!dense.empty()) return dense;
+Result<std::vector<Layer>> native_layers(std::string_view model, const Shape& image,
+                                         std::int64_t classes) {
+  auto layers = layers_of(model, image, classes);
+  if (!layers || is_native(model, image, classes)) return layers;
   return fail(Code::InvalidArgument, cat("the model ", model, " is not of dense layers alone"),
               "take mlp, or train with LibTorch");
 }
@@ -79,10 +74,10 @@ void fix_block_sizes() {
 // Holds the layers, a data set and the work buffers. Only one thread at a time may use it.
 class DenseNetwork final : public core::GradientSource, public core::Evaluation {
  public:
-  DenseNetwork(std::vector<DenseLayer> layers, std::vector<Tensor> tensors,
-               std::shared_ptr<const Dataset> data, std::uint64_t seed)
-      : layers_(std::move(layers)),
-        tensors_(std::move(tensors)),
+  DenseNetwork(std::span<const Layer> layers, std::shared_ptr<const Dataset> data,
+               std::uint64_t seed)
+      : layers_(dense_layers(layers)),
+        tensors_(train::tensors(layers)),
         samples_(std::move(data)),
         seed_(seed),
         size_(layers_.back().bias + layers_.back().out),
@@ -121,12 +116,12 @@ class DenseNetwork final : public core::GradientSource, public core::Evaluation 
     set_parameters({&parameters, 1});
     const std::uint64_t samples = samples_.data().size();
     double loss = 0;
-    std::uint64_t right = 0;
+    std::int64_t right = 0;
     for (std::uint64_t from = 0; from < samples; from += kRows) {
       const auto count = static_cast<Index>(std::min<std::uint64_t>(samples - from, kRows));
       for (Index row = 0; row < count; ++row) take(from + static_cast<std::uint64_t>(row), row);
       loss += forward(count);
-      right += count_right(count);
+      right += std::count(is_right_.begin(), is_right_.begin() + count, true);
     }
     return core::EvaluationResult{
         .accuracy = static_cast<double>(right) / static_cast<double>(samples),
@@ -201,10 +196,11 @@ class DenseNetwork final : public core::GradientSource, public core::Evaluation 
     for (Index row = 0; row < rows; ++row) {
       const std::span<float> logits(values + row * classes, static_cast<std::size_t>(classes));
       const auto largest = static_cast<std::size_t>(arg_max(logits));
-      best_[static_cast<std::size_t>(row)] = static_cast<std::int64_t>(largest);
+      const std::size_t label = chosen_[static_cast<std::size_t>(row)];
+      is_right_[static_cast<std::size_t>(row)] = largest == label;
       const float most = logits[largest];
       for (float& logit : logits) logit -= most;
-      loss -= static_cast<double>(logits[chosen_[static_cast<std::size_t>(row)]]);
+      loss -= static_cast<double>(logits[label]);
     }
     auto all = Eigen::Map<Buffer, Eigen::AlignedMax>(values, padded(rows * classes));
     all = all.exp();
@@ -263,14 +259,6 @@ class DenseNetwork final : public core::GradientSource, public core::Evaluation 
     for (Index k = 0; k < rows * layer.in; ++k) values[k] = out[k] <= 0 ? 0 : values[k];
   }
 
-  std::uint64_t count_right(Index rows) const {
-    std::uint64_t right = 0;
-    for (std::size_t row = 0; row < static_cast<std::size_t>(rows); ++row) {
-      right += best_[row] == chosen_[row] ? 1U : 0U;
-    }
-    return right;
-  }
-
   std::vector<DenseLayer> layers_;
   std::vector<Tensor> tensors_;
   Images samples_;
@@ -284,7 +272,7 @@ class DenseNetwork final : public core::GradientSource, public core::Evaluation 
   Buffer logs_;
   std::array<Buffer, 2> deltas_;              // of a layer's output and of the one below
   std::array<std::uint8_t, kRows> chosen_{};  // labels
-  std::array<std::int64_t, kRows> best_{};    // predicted
+  std::array<bool, kRows> is_right_{};        // of the predictions
 };
 
 }  // namespace
@@ -293,10 +281,8 @@ Result<core::Sources> make_native(std::string_view model, std::shared_ptr<const 
                                   std::shared_ptr<const Dataset> test, std::uint64_t seed) {
   const auto layers = native_layers(model, train->shape, train->classes);
   if (!layers) return fail(layers.error());
-  const auto list = tensors(model, train->shape, train->classes);
-  if (!list) return fail(list.error());
-  return core::Sources{std::make_unique<DenseNetwork>(*layers, *list, std::move(train), seed),
-                       std::make_unique<DenseNetwork>(*layers, *list, std::move(test), seed)};
+  return core::Sources{std::make_unique<DenseNetwork>(*layers, std::move(train), seed),
+                       std::make_unique<DenseNetwork>(*layers, std::move(test), seed)};
 }
 
 Result<core::SourcesFactory> native_sources(std::string_view model, std::string_view data,

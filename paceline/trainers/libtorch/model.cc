@@ -158,9 +158,7 @@ Result<std::shared_ptr<const Images>> load_images(const Builtin& builtin, Split 
 
 // Returns a task that trains or evaluates the model on these images.
 Result<Task> task_on(const Builtin& builtin, std::shared_ptr<const Images> images) {
-  const auto found = find_model(builtin.model);
-  if (!found) return fail(found.error());
-  const auto layers = (*found)->layers(images->data().shape, images->data().classes);
+  const auto layers = layers_of(builtin.model, images->data().shape, images->data().classes);
   if (!layers) return fail(layers.error());
   return try_make([&]() -> Task {
     const auto model = std::make_shared<CatalogModel>(*layers, builtin.seed);

@@ -69,12 +69,6 @@ bool holds(const at::Tensor& tensor, std::span<const float> values) {
   return std::ranges::equal(have, values);
 }
 
-// Returns whether all numbers are finite.
-bool read_finite(const at::Tensor& from, std::span<float> values) {
-  read(from.is_sparse() ? from.to_dense() : from, values);
-  return is_finite(values);
-}
-
 // Calls visit(piece) for each piece of [begin, begin + size) that lies within one shard.
 template <typename Shards, typename Visit>
 void for_each_piece(const Shards& shards, std::size_t begin, std::size_t size, Visit visit) {
@@ -104,14 +98,11 @@ class FlatModel {
       if (tensor.value.defined()) add(tensor, places);
     }
     std::ranges::stable_sort(parts_, {}, [](const Part& part) { return part.what.kind; });
-    std::uint64_t buffers = 0;
     for (Part& part : parts_) {
       part.begin = size_;
       size_ += part.what.size();
-      part.in_buffers = buffers;
-      if (part.what.kind == TensorKind::Buffer) buffers += part.what.size();
+      if (part.what.kind == TensorKind::Buffer) part.before.resize(part.what.size());
     }
-    buffers_.resize(buffers);
   }
 
   std::uint64_t size() const { return size_; }
@@ -135,7 +126,7 @@ class FlatModel {
   void set(std::span<const std::span<const float>> shards) {
     PACELINE_CHECK(total(shards) == size_, "the vector is the model's");
     const at::NoGradGuard no_grad;
-    for (const Part& part : parts_) {
+    for (Part& part : parts_) {
       const std::size_t size = part.what.size();
       if (part.what.kind == TensorKind::Trained) part.value.mutable_grad() = at::Tensor();
       if (is_plain(part.value) && part.what.kind != TensorKind::Buffer) {
@@ -157,8 +148,7 @@ class FlatModel {
       }
       // We do not write unchanged values, so that float32 does not round them.
       if (!holds(part.value, values)) write(values, part.value);
-      if (part.what.kind == TensorKind::Frozen) continue;
-      read(part.value, std::span(buffers_).subspan(part.in_buffers, size));
+      if (part.what.kind == TensorKind::Buffer) read(part.value, part.before);
     }
   }
 
@@ -195,14 +185,14 @@ class FlatModel {
       }
       if (part.what.kind == TensorKind::Buffer) {
         read(part.value, values);
-        const auto buffers = std::span(buffers_).subspan(part.in_buffers);
-        for (std::size_t i = 0; i < size;
-             ++i) {  // An infinity that stays infinite has not changed.
-          values[i] = buffers[i] == values[i] ? 0 : buffers[i] - values[i];
+        // An infinity that stays infinite has not changed.
+        for (std::size_t i = 0; i < size; ++i) {
+          values[i] = part.before[i] == values[i] ? 0 : part.before[i] - values[i];
         }
         finite &= is_finite(values);
       } else if (part.what.kind == TensorKind::Trained && gradient.defined()) {
-        finite &= read_finite(gradient, values);
+        read(gradient.is_sparse() ? gradient.to_dense() : gradient, values);
+        finite &= is_finite(values);
       } else {
         std::ranges::fill(values, 0.0F);
       }
@@ -219,8 +209,8 @@ class FlatModel {
   struct Part {
     Tensor what;
     at::Tensor value;
-    std::uint64_t begin = 0;  // in the flat vector
-    std::uint64_t in_buffers = 0;
+    std::uint64_t begin = 0;         // in the flat vector
+    std::vector<float> before = {};  // a buffer's values at the last set()
   };
 
   void add(const NamedTensor& tensor, std::map<const void*, std::size_t>& places) {
@@ -251,8 +241,7 @@ class FlatModel {
   std::vector<Part> parts_;
   std::size_t unread_ = 0;  // parts
   std::uint64_t size_ = 0;
-  std::vector<float> buffers_;  // values of all buffers at the last set()
-  std::vector<float> copy_;     // scratch space for a tensor that spans shards
+  std::vector<float> copy_;  // scratch space for a tensor that spans shards
 };
 
 // ---- calls into LibTorch ----

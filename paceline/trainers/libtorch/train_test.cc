@@ -168,7 +168,8 @@ std::vector<Layer> tiny_layers() {
   Network body(net.shape());
   body.conv("block.0.conv", 4, 3, 2, 1, false).batch_norm("block.0.norm");
   net.residual(std::move(body), 2).relu().mean_pool().flatten().dense("dense", 3);
-  return std::move(net).finish().value();
+  EXPECT_EQ(net.error(), "");
+  return net.layers();
 }
 
 struct Tiny {
