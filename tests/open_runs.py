@@ -30,7 +30,7 @@ with open(folder / f"seen-{paceline.rank()}", "w", buffering=1) as seen:
             optimizer.zero_grad()
             torch.nn.functional.cross_entropy(model(inputs), labels).backward()
             optimizer.step()
-            if session.turn.parts and not session.step.is_aborted:
+            if session.window.parts and not session.step.is_aborted:
                 print(epoch, *indices.tolist(), file=seen)
             if (fault := folder / f"fails-{paceline.rank()}").exists():
                 fault.unlink()

@@ -26,7 +26,7 @@ from paceline._data.order import can_share
 from paceline._data.stream import is_stream
 from paceline._run import saving
 from paceline._step import telemetry
-from paceline._step.cursor import Turn
+from paceline._step.cursor import Window
 from paceline._step.session import Session, current
 from paceline._step.step import Step
 from paceline.errors import InvalidArgument
@@ -347,10 +347,10 @@ class _Fit:
         session, feeder, loop, trainer = self._session, self.feeder, self._loop, self._trainer
         end, is_cut = self._seen, False
         while not is_cut and (work := feeder.next_work(own_data, self._make_up)):
-            first = min(work.turn.index, session.setup.epoch_steps - 1) * feeder.accumulation if feeder.is_shared else end
-            end = min(first + work.window, feeder.length or sys.maxsize)
+            first = min(work.window.index, session.setup.epoch_steps - 1) * feeder.accumulation if feeder.is_shared else end
+            end = min(first + work.accumulation, feeder.length or sys.maxsize)
             is_cut = not self._train(work, first, end)
-            if not is_cut and feeder.end_work(work.turn) and end < trainer.num_training_batches:
+            if not is_cut and feeder.end_work(work.window) and end < trainer.num_training_batches:
                 if not loop.wants_to_stop:
                     self._end_step(end, is_last=False)
                 is_cut = loop.wants_to_stop
@@ -376,31 +376,31 @@ class _Fit:
             raise InvalidArgument("accumulate_grad_batches has changed during the training", "use one value for all epochs")
         for number, (one, batch) in enumerate(zip(work.iterations, work.batches)):
             index = end - 1 if one.exchanges else min(first + number, end - 1)
-            is_last = one.exchanges and work.turn.counts and end == (self.feeder.length or self._trainer.num_training_batches)
+            is_last = one.exchanges and work.window.counts and end == (self.feeder.length or self._trainer.num_training_batches)
             self._loop.set_batches(index, self._epoch_start + index, is_last)
             self._set_steps()
             step = self._session.begin_iteration(one)
             if one.exchanges and self._is_automatic:
                 step.require_exchange()  # The others wait for this worker even if training_step returns None.
             self._iteration = work, number, step
-            with self._hiding(work.turn, one):
+            with self._hiding(work.window, one):
                 if not self._loop.train(batch, zeroes=number == 0, accumulates=not one.exchanges):
                     return False
         self._iteration = None
         return True
 
     @contextlib.contextmanager
-    def _hiding(self, turn: Turn, one: Iteration) -> Iterator[None]:
+    def _hiding(self, window: Window, one: Iteration) -> Iterator[None]:
         """Hides a rehearsal from the callbacks, and keeps rehearsals and dummies out of the logged values.
 
-        The hooks that may take part in the gradient still run. A turn that stands for missed steps stays visible, so that
+        The hooks that may take part in the gradient still run. A window that stands for missed steps stays visible, so that
         callbacks can save there.
         """
         trainer, module = self._trainer, self._trainer.lightning_module
         with contextlib.ExitStack() as stack:
-            if turn.is_rehearsal or (turn.assignment and not one.weight):
+            if window.is_rehearsal or (window.assignment and not one.weight):
                 stack.callback(_patches.LIGHTNING.replace(module, "log", functools.partial(_declare, trainer.callback_metrics)))
-            if turn.is_rehearsal:
+            if window.is_rehearsal:
                 starts = [LambdaCallback(on_train_batch_start=own.on_train_batch_start) for own in trainer.callbacks]  # type: ignore[attr-defined, unused-ignore]
                 stack.callback(_patches.LIGHTNING.replace(trainer, "callbacks", starts))
                 stack.callback(_patches.LIGHTNING.replace(module, "on_train_batch_end", lambda *_: None))

@@ -192,8 +192,8 @@ model, sent, norms = tensors.FlatModel([weights]), collections.Counter(), []
 engine, group = mock.Mock(tally=Tally, await_sum=lambda count_open: None if count_open() else 6.0), mock.Mock(calls=[])
 group.backend.allreduce = lambda values: sent.update({values[0].mul_(2).dtype: values[0].nbytes})
 exchange, gradients = collective.CollectiveExchange(engine, group, model, weights[0].device, False), GradientAverager(model, [], False)
-turn = Assignment(0, "exact", [], collective=lambda: (exchange, exchange.flat), flat=mock.Mock(), is_compared=True)
-gradients.begin(engine, screen=norms.append, assignment=turn)
+assignment = Assignment(0, "exact", [], collective=lambda: (exchange, exchange.flat), flat=mock.Mock(), is_compared=True)
+gradients.begin(engine, screen=norms.append, assignment=assignment)
 gradients.weight = 3
 loss = sum(own.float().sum() for own in weights)
 sim_device.waits.clear()

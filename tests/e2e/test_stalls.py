@@ -21,7 +21,7 @@ frozen, back, killed = map(pathlib.Path, ["frozen", "back", "killed"])
 parts = epochs_without = 0
 for epoch in paceline.epochs(globals().get("EPOCHS", 10**6)):
     for samples in loader:
-        if paceline.rank() == 1 and paceline.Session.current().turn.weight:
+        if paceline.rank() == 1 and paceline.Session.current().window.weight:
             parts += 1
             if parts == 15:
                 frozen.symlink_to(str(os.getpid()))

@@ -24,13 +24,13 @@ session = paceline.Session.current()
 for epoch in paceline.epochs(3):
     loader.dataset.epoch = epoch
     for batch in loader:
-        if case == "dies" and rank and epoch and session.turn.index >= 19 and not os.path.exists("died"):
+        if case == "dies" and rank and epoch and session.window.index >= 19 and not os.path.exists("died"):
             pathlib.Path("died").touch()
             os.kill(os.getpid(), signal.SIGKILL)
         model(batch[:, None].float().sin()).square().mean().backward()
         optimizer.step()
         optimizer.zero_grad()
-        if session.turn.parts and not session.step.is_aborted:
+        if session.window.parts and not session.step.is_aborted:
             with open("seen", "a") as file:
                 file.write("".join(f"{sample}\\n" for sample in batch.tolist()))
     paceline.save(epoch, "epoch.pt")

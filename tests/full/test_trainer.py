@@ -310,7 +310,7 @@ def test_nobody_trains_from_the_start_in_place_of_a_missing_checkpoint(tmp_path,
     with pytest.raises(Exception, match=problem):
         accelerator.load_state(accelerate.Accelerator.load_state, accelerate.Accelerator(cpu=True), tmp_path / "missing")
         session.begin_epoch()
-        session.next_turn()
+        session.next_window()
 
 
 @pytest.mark.parametrize("data", [None, Stream])

@@ -60,7 +60,7 @@ class FakeRun:
 
     `aborts` maps a step to the exchange that fails in its first try. `replays` maps a step to the worker that only replays it.
     With `audits_apart`, the other workers make an audit before they join. `audit` is "direct" or "controlled" for one in the first steps.
-    With `warms_up`, they make two turns that measure nothing.
+    With `warms_up`, they make two windows that measure nothing.
     """
 
     def __init__(self, shares, aborts=(), replays=(), audits_apart=False, audit=None, exact=False, warms_up=False):
@@ -268,7 +268,7 @@ class FakeBackend:
 
 
 class SparseBackend:
-    """Gives one worker these whole steps, as if others made the rest. It also gives one extra turn before the step `extra_before`."""
+    """Gives one worker these whole steps, as if others made the rest. It also gives one extra window before the step `extra_before`."""
 
     replicates = True
 

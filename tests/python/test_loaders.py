@@ -113,7 +113,7 @@ def test_a_framework_ends_an_epoch_at_the_estimated_length():
     def count_steps(session):
         session.add(torch.nn.Linear(1, 1))
         session.use_loader(DataLoader(range(40), batch_sampler=Estimate()))
-        return [session.begin_epoch() or len(list(iter(session.next_turn, None))) for _ in range(3)]
+        return [session.begin_epoch() or len(list(iter(session.next_window, None))) for _ in range(3)]
 
     assert FakeRun(lambda _: [8]).train(count_steps, 1) == [[5, 3, 5]]
 

@@ -222,7 +222,7 @@ def test_a_wrapper_that_hides_its_loop_is_refused():
 
 @pytest.mark.parametrize("is_steered", [True, False])
 def test_an_audit_that_outlasts_the_first_steps_does_not_end_the_loop_unseen(monkeypatch, is_steered):
-    """The second worker has three turns of an audit while the first worker makes one step."""
+    """The second worker has three windows of an audit while the first worker makes one step."""
 
     class Accelerator:
         gradient_accumulation_steps, sync_gradients = 2, True

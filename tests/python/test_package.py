@@ -28,7 +28,7 @@ def test_importing_loads_neither_torch_nor_numpy():
 
 def test_adapters_write_no_field_of_the_session():
     package = pathlib.Path(script.__file__).parent
-    parts = {"session", "current", "setup", "cursor", "step", "turn", "progress", "gradients", "recorder", "replica", "components"}
+    parts = {"session", "current", "setup", "cursor", "step", "window", "progress", "gradients", "recorder", "replica", "components"}
     writes = []
     for path in [package / "script.py", package / "lightning.py", *package.glob("_adapters/*.py")]:
         for node in ast.walk(ast.parse(path.read_text())):

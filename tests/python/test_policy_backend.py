@@ -87,10 +87,10 @@ def test_a_late_worker_follows_the_stream(monkeypatch, own_epoch, run_epoch):
     seen = []
     for epoch in range(own_epoch, run_epoch + 4):
         session.begin_epoch(epoch)
-        while turn := session.next_turn():
-            (only,) = turn.iterations
+        while window := session.next_window():
+            (only,) = window.iterations
             session.begin_iteration(only)
-            expected = [later.indices[0] for later in session.cursor.iterations_after(turn, only)]
+            expected = [later.indices[0] for later in session.cursor.iterations_after(window, only)]
             optimizer.step()
             scheduler.step()
             seen.append((epoch - run_epoch, only.indices[0], expected, scheduler.last_epoch - 10 * run_epoch))
@@ -101,30 +101,30 @@ def test_a_late_worker_follows_the_stream(monkeypatch, own_epoch, run_epoch):
 def test_a_loop_that_was_left_goes_on_with_the_same_stream(monkeypatch):
     session, _, optimizer, _ = join(monkeypatch, [0, 2, 11, 20])
     session.begin_epoch()
-    session.next_turn()
+    session.next_window()
     optimizer.step()
     session.begin_epoch()
-    assert [turn.iterations[0].indices for turn in iter(session.next_turn, None)] == [[2], [1]]
+    assert [window.iterations[0].indices for window in iter(session.next_window, None)] == [[2], [1]]
 
 
 def test_the_main_worker_may_save_the_last_epoch_of_a_resumed_run(monkeypatch):
     session, *_ = join(monkeypatch, [30], rank=0)
     for epoch in range(3):
         session.begin_epoch(epoch)
-        assert session.next_turn() is None
+        assert session.next_window() is None
         assert session.cursor.is_behind == (epoch < 2)
 
 
 def test_accumulated_gradients_are_not_dropped_silently(monkeypatch):
     session, model, _, _ = join(monkeypatch, [0, 1, 2])
     session.begin_epoch()
-    session.next_turn()
+    session.next_window()
     (model.weight.sum() * torch.inf).backward()  # GradScaler skips such a step.
-    session.next_turn()
+    session.next_window()
     model.zero_grad()
     model.weight.sum().backward()
     with pytest.raises(InvalidArgument, match="give gradient_accumulation_steps"):
-        session.next_turn()
+        session.next_window()
 
 
 def test_under_a_code_a_batch_has_the_same_random_numbers_on_all_workers(monkeypatch):
@@ -133,8 +133,8 @@ def test_under_a_code_a_batch_has_the_same_random_numbers_on_all_workers(monkeyp
     def draws(rank, positions):
         session, *_ = join(monkeypatch, positions, rank=rank, code="frc:s=1")
         session.begin_epoch()
-        while turn := session.next_turn():
-            session.begin_iteration(turn.iterations[0])
+        while window := session.next_window():
+            session.begin_iteration(window.iterations[0])
             yield torch.rand(1).item()
 
     first, second = list(draws(0, [0, 1, 10])), list(draws(1, [1, 2, 10]))
@@ -158,9 +158,9 @@ def test_each_part_has_the_rate_of_its_step_also_on_a_late_worker(monkeypatch):
     optimizer = torch.optim.SGD(model.parameters(), lr=1)
     scheduler = torch.optim.lr_scheduler.ExponentialLR(optimizer, 0.5)
     session, library = connect(monkeypatch, [4, 5, 6, 11, 14, 20], model, optimizer, scheduler, batch_size=2)
-    while turn := session.next_turn():
-        session.begin_iteration(turn.iterations[0])
-        if turn.step != 7 and session.should_step():
+    while window := session.next_window():
+        session.begin_iteration(window.iterations[0])
+        if window.step != 7 and session.should_step():
             optimizer.step()
             scheduler.step()
     assert library.pushes == [*(([0.5**step], 0.5, 0, 0) for step in (2, 2, 3, 5)), ([0], 0, 0, 0)]
@@ -174,7 +174,7 @@ def test_a_push_overlaps_the_backward_pass_and_has_the_gradient_that_the_step_se
     model.register_buffer("mask", torch.tensor([0, -torch.inf]))
     groups = [{"params": model[::2].parameters()}, {"params": model[1].parameters(), "lr": 0.25}]
     session, library = connect(monkeypatch, [0, 1], model, optimizer := torch.optim.SGD(groups, lr=0.5))
-    session.begin_iteration(session.next_turn().iterations[0])
+    session.begin_iteration(session.next_window().iterations[0])
     session.backend._push.note_buffers()
     flat, early = session.replica.model, []
     model[0].weight.register_hook(lambda _: early.extend(library.offsets))

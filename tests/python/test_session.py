@@ -211,11 +211,11 @@ def test_an_adapter_that_owns_the_loop_gets_whole_micro_batches():
         session.add(model, optimizer)
         session.use_loader(loader, 3, keeps_iterations=False)
         session.begin_epoch()
-        while turn := session.next_turn():
-            for iteration in turn.iterations:
+        while window := session.next_window():
+            for iteration in window.iterations:
                 batch = session.read(iteration)
                 session.begin_iteration(iteration)
-                (model(batch).square().mean() * turn.scale(iteration)).backward()
+                (model(batch).square().mean() * window.scale(iteration)).backward()
                 sizes.append(len(batch))
             optimizer.step()
             optimizer.zero_grad()
@@ -439,7 +439,7 @@ def test_adam_makes_larger_local_steps_on_a_part_and_keeps_its_rate(kind, change
     session.use_loader(DataLoader(torch.zeros(8, 2), 8))
     session.begin_epoch()
     session.backend.next = lambda *_: assignment
-    session.begin_iteration(session.next_turn().iterations[0])
+    session.begin_iteration(session.next_window().iterations[0])
     before = model.bias.item()
     model.bias.sum().backward()
     optimizer.step()

@@ -75,12 +75,12 @@ def test_workers_train_the_batches_of_the_script_alone(kind, options, accumulati
                 loader.dataset.set_epoch(epoch)
             for number, batch in enumerate(loader):
                 (model(batch[:, None].float().sin()) - 1).square().mean().backward()
-                if not session or session.turn.iterations[number % accumulation].weight:
-                    seen[epoch, session.turn.index * accumulation + number % accumulation if session else number] = batch.tolist()
+                if not session or session.window.iterations[number % accumulation].weight:
+                    seen[epoch, session.window.index * accumulation + number % accumulation if session else number] = batch.tolist()
                 if (number + 1) % accumulation == 0:
                     optimizer.step()
                     optimizer.zero_grad()
-                if stops_at == (session.turn.index if session else number):
+                if stops_at == (session.window.index if session else number):
                     break
             optimizer.zero_grad()
             if not session or session.settings.rank == 0:

@@ -86,8 +86,8 @@ def steer(kind: type, has_micro_batches: bool) -> None:
                 current().follow_windows()
                 accelerator.sync_gradients = step.ends_window
             yield
-        if step and not step.turn.is_rehearsal:  # Such turns stand for the steps that this worker misses meanwhile.
-            accelerator.sync_gradients &= current().should_step() and step.turn.counts
+        if step and not step.window.is_rehearsal:  # Such windows stand for the steps that this worker misses meanwhile.
+            accelerator.sync_gradients &= current().should_step() and step.window.counts
 
     current().cleanup.callback(_patches.ACCELERATE.wrap(kind, "accumulate", accumulate))
     _compat.refresh_scaled_steps(current().components.wrappers.values())

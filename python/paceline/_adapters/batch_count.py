@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from paceline._state.replica import Progress
-from paceline._step.cursor import Turn
+from paceline._step.cursor import Window
 
 _MAX_DUMMIES = 256  # The other workers wait while this worker counts up to them.
 
@@ -19,7 +19,7 @@ class BatchCount:
     def __init__(self, accumulation: int) -> None:
         self._accumulation = accumulation
         self._count = 0
-        self._length, self._window = 0, 1  # Batches in an epoch, and between two updates.
+        self._length, self._period = 0, 1  # Batches in an epoch, and between two updates.
         self._has_stepped = False  # on the last batch
         self._steps_at_end: bool | None = None
         self._steps_past_end: bool | None = None
@@ -30,38 +30,38 @@ class BatchCount:
     def add(self, has_stepped: bool) -> None:
         """The script has run its loop's body once."""
         self._count, self._has_stepped = self._count + 1, has_stepped
-        if self._count % self._window and self._count == self._length and self._steps_at_end is None:
+        if self._count % self._period and self._count == self._length and self._steps_at_end is None:
             self._steps_at_end = has_stepped
-        if self._count % self._window and self._count > self._length and self._steps_past_end is None:
+        if self._count % self._period and self._count > self._length and self._steps_past_end is None:
             self._steps_past_end = has_stepped
 
-    def steps_too_often(self, turn: Turn) -> bool:
-        """Says whether the script will call its optimizer inside this turn's window, whatever dummies come before it."""
-        is_whole = turn.counts and turn.iterations[0].ends_batch is None
-        return is_whole and bool(self._steps_past_end) and self._window > 1 and self._count + len(turn.iterations) > self._length
+    def steps_too_often(self, window: Window) -> bool:
+        """Says whether the script will call its optimizer inside this window's window, whatever dummies come before it."""
+        is_whole = window.counts and window.iterations[0].ends_batch is None
+        return is_whole and bool(self._steps_past_end) and self._period > 1 and self._count + len(window.iterations) > self._length
 
-    def dummies_before(self, turn: Turn, progress: Progress, length: int) -> int:
-        """Returns how many dummies must come before this turn at least. Ask again after them."""
+    def dummies_before(self, window: Window, progress: Progress, length: int) -> int:
+        """Returns how many dummies must come before this window at least. Ask again after them."""
         count, accumulation = self._count, self._accumulation
-        window, position = max(1, progress.period) * accumulation, turn.index * accumulation
-        self._length, self._window = length, 1
-        if turn.assignment is None or turn.assignment.mode in ("whole", "coded"):
+        period, position = max(1, progress.period) * accumulation, window.index * accumulation
+        self._length, self._period = length, 1
+        if window.assignment is None or window.assignment.mode in ("whole", "coded"):
             return 0
-        if turn.assignment.is_extra:  # The script must step after its last batch.
-            return -(count + len(turn.iterations)) % window
+        if window.assignment.is_extra:  # The script must step after its last batch.
+            return -(count + len(window.iterations)) % period
         missed = position - count
-        if turn.iterations[0].ends_batch is None:  # Pieces fill whole windows, and suit a step on any batch.
-            self._window = window
+        if window.iterations[0].ends_batch is None:  # Pieces fill whole windows, and suit a step on any batch.
+            self._period = period
         if not progress.period and missed >= 0:
             return min(missed, progress.open_steps * accumulation)
         if not progress.period and not progress.open_steps and not self._has_stepped and count < _MAX_DUMMIES:
             return 1  # The first step has aborted, and only the script's next update shows where its window ends.
-        if self._window == 1 or not missed:
-            return missed % window
-        if length % window and 0 < missed <= _MAX_DUMMIES and self._steps_at_end is None:
+        if self._period == 1 or not missed:
+            return missed % period
+        if length % period and 0 < missed <= _MAX_DUMMIES and self._steps_at_end is None:
             return missed
-        end = count + len(turn.iterations)
-        if missed < 0 and ((length % window and count < length <= end) or (end > length and self._steps_past_end is None)):
-            return missed % window or window
-        is_last = position >= length - length % window
-        return (missed - length if is_last and self._steps_at_end else missed) % window
+        end = count + len(window.iterations)
+        if missed < 0 and ((length % period and count < length <= end) or (end > length and self._steps_past_end is None)):
+            return missed % period or period
+        is_last = position >= length - length % period
+        return (missed - length if is_last and self._steps_at_end else missed) % period

@@ -19,7 +19,7 @@ from paceline._base.process import logger
 from paceline._data.division import Iteration
 from paceline._data.generators import seed_apart
 from paceline._data.order import Order
-from paceline._step.cursor import Turn
+from paceline._step.cursor import Window
 from paceline._step.session import Session
 from paceline.errors import InvalidArgument
 
@@ -28,26 +28,26 @@ LATE_VALIDATION = "the main worker has validated or saved at other steps than al
 
 @dataclasses.dataclass
 class Work:
-    """This worker's micro-batches in one turn.
+    """This worker's micro-batches in one window.
 
     Attributes
     ----------
-    window
+    accumulation
         Number of micro-batches that the framework accumulates in this step when it trains alone.
     shares
         For each micro-batch, the part of the script's micro-batch that it has.
     """
 
-    turn: Turn
+    window: Window
     iterations: list[Iteration]
     batches: list[Any]
-    window: int
+    accumulation: int
     shares: list[float]
 
     def factor(self, number: int) -> float:
         """Returns the factor for a micro-batch's loss that makes this worker's gradient as large as that of the whole window."""
         total = sum(self.shares)
-        return self.window * self.shares[number] / total if total else 0.0
+        return self.accumulation * self.shares[number] / total if total else 0.0
 
 
 class Feeder:
@@ -73,7 +73,7 @@ class Feeder:
         self._steps_after: Callable[[int], Iterable[int]] = lambda _: ()
         self._synced = -1  # Last step inside an epoch at which the run has waited for the main worker.
         self._is_ahead = False  # Whether the session has begun an epoch that the framework has not.
-        self.before_turn: Callable[[], None] = lambda: None  # Called after each wait for a turn, before a record applies.
+        self.before_window: Callable[[], None] = lambda: None  # Called after each wait for a window, before a record applies.
         self._start: tuple[int, int] | None = None  # Step and epoch with which this script has begun.
         session.configure(phase=session.setup.phase._replace(lingers=True))
         if loader is not None:
@@ -106,19 +106,19 @@ class Feeder:
         self._shown, self._steps_after = self.session.progress.step, steps_after
         self.session.configure(sync_step=sync_step)
 
-    def end_work(self, turn: Turn) -> bool:
-        """Ends the turn, and says whether the framework may validate and save now.
+    def end_work(self, window: Window) -> bool:
+        """Ends the window, and says whether the framework may validate and save now.
 
         After the last step of an epoch or of the training it must wait for the epoch's end, when the model has the steps of all workers.
         """
         session, progress = self.session, self.session.progress
-        session.end_turn()
+        session.end_window()
         if is_due := session.cursor.is_at_sync_step:
             session.cursor.flush()
             self.decisions.note_change()
             self._synced = progress.step
         self._shown = max(self._shown, progress.step)
-        return not self._is_after_last_step() and (is_due or (turn.counts and progress.step > turn.step))
+        return not self._is_after_last_step() and (is_due or (window.counts and progress.step > window.step))
 
     def expect(self, scheduler: object, interval: str) -> None:
         """The framework steps this scheduler after each "step" or "epoch". This joins the run."""
@@ -127,7 +127,7 @@ class Feeder:
                 schedule.expect(interval)
 
     def begin_epoch(self) -> None:
-        """Waits for the first turn of the next epoch. Afterwards `session.cursor.epoch` is the true one."""
+        """Waits for the first window of the next epoch. Afterwards `session.cursor.epoch` is the true one."""
         session = self.session
         if self._start and self.is_main:
             self.decisions.publish(session.progress.step, session.cursor.epoch + self.is_shared)
@@ -143,15 +143,15 @@ class Feeder:
         self._is_ahead = False
         if isinstance(session.setup.order, Order) and session.progress.step == session.progress.epoch_start:
             session.setup.order.forget(session.progress.epoch)
-        while not session.await_turn() and session.cursor.is_behind:
+        while not session.await_window() and session.cursor.is_behind:
             self._enter_epoch()
-        self.before_turn()
+        self.before_window()
         self.decisions.follow()
 
     def await_main(self, has_news: Callable[[], bool], ends_epoch: bool, ends_training: bool) -> None:
         """Waits for a record where the run waits for the main worker anyway.
 
-        The worker asks for its next turn meanwhile. So it serves the run as usual, and the wait ends if the run goes on without a record.
+        The worker asks for its next window meanwhile. So it serves the run as usual, and the wait ends if the run goes on without a record.
         """
         session, progress = self.session, self.session.progress
         is_sync_point = ends_training or (self.is_shared and (ends_epoch or self._synced == progress.step))
@@ -164,7 +164,7 @@ class Feeder:
             self._enter_epoch()
             self._is_ahead = True
         with session.expecting(has_news):
-            session.backend.linger() if ends_training else session.await_turn()
+            session.backend.linger() if ends_training else session.await_window()
 
     def end_training(self) -> None:
         """Other workers go on only if the main script trains again. Then its files are written. Otherwise this raises SystemExit."""
@@ -180,7 +180,7 @@ class Feeder:
             self.decisions.finish()
 
     def next_work(self, own_data: Iterator[Any], make_up: Callable[[bool], bool]) -> Work | None:
-        """Ends the open turn, and waits for the next one. Returns None at the end of the epoch.
+        """Ends the open window, and waits for the next one. Returns None at the end of the epoch.
 
         It reads `own_data` only if no loader is shared. `make_up` validates and saves for a main worker that was lost while it did so.
         It learns whether the last step has ended an epoch, and returns False if the training stops.
@@ -189,26 +189,26 @@ class Feeder:
         if decisions.has_changed and self.is_main and not self._is_after_last_step():
             decisions.publish(session.progress.step, session.cursor.epoch)
         batches = [] if self.is_shared else list(itertools.islice(watchdog.watched(own_data), self.accumulation))
-        turn = session.next_turn(or_dummy=True) if self.is_shared or batches else None
-        self.before_turn()
+        window = session.next_window(or_dummy=True) if self.is_shared or batches else None
+        self.before_window()
         decisions.follow()
-        if decisions.is_inherited and self.is_main and not (turn and turn.is_rehearsal) and not self._take_over(make_up):
+        if decisions.is_inherited and self.is_main and not (window and window.is_rehearsal) and not self._take_over(make_up):
             return None
-        if turn is None:
+        if window is None:
             return None
         if self.is_shared:
-            window = turn.window(session.setup)
+            accumulation = window.accumulation(session.setup)
             return Work(
-                turn,
-                turn.iterations,
-                [session.read(iteration) for iteration in turn.iterations],
                 window,
-                [iteration.weight for iteration in turn.iterations],
+                window.iterations,
+                [session.read(iteration) for iteration in window.iterations],
+                accumulation,
+                [iteration.weight for iteration in window.iterations],
             )
         iterations = [
-            Iteration(None, turn.weight, number == len(batches), turn.iterations[-1].updates) for number in range(1, len(batches) + 1)
+            Iteration(None, window.weight, number == len(batches), window.iterations[-1].updates) for number in range(1, len(batches) + 1)
         ]
-        return Work(turn, iterations, batches, len(batches), [1.0] * len(batches))
+        return Work(window, iterations, batches, len(batches), [1.0] * len(batches))
 
     def _enter_epoch(self) -> None:
         cursor = self.session.cursor

@@ -21,7 +21,7 @@ from paceline._data.division import Division, Iteration
 from paceline._data.generators import mix_seed, seed_all
 from paceline._data.order import Order
 from paceline._data.prefetcher import Prefetcher, loader_inside
-from paceline._step.cursor import Turn
+from paceline._step.cursor import Window
 from paceline._step.session import Session
 from paceline._step.step import Step
 from paceline.errors import InvalidArgument
@@ -41,7 +41,7 @@ class _Reading:
     def add(self, step: Step, one: Iteration) -> None:
         self._has_trained |= step.has_trained
         self._batches += 1
-        self._whole_batches += step.turn.counts and one.weight == 1
+        self._whole_batches += step.window.counts and one.weight == 1
 
     def end(self, is_early: bool) -> None:
         """Refuses the script if that loses no training. A look at a few batches only gets a finding."""
@@ -55,12 +55,12 @@ class _Reading:
 
 
 class LoaderLoop:
-    """Follows `for batch in loader`. A turn ends when the script asks for the batch after it, or leaves the loop."""
+    """Follows `for batch in loader`. A window ends when the script asks for the batch after it, or leaves the loop."""
 
     def __init__(self, session: Session, loader: Any, accumulation: int, keeps_iterations: bool = True) -> None:
         self._session = session
         self._loop: object = None  # Token of the newest loop. Python may close an older loop late.
-        self._first_turn: Turn | None = None
+        self._first_window: Window | None = None
         self._next_epoch: int | None = None
         self._skipped = 0  # Epochs that `enter` has left out since the last loop.
         self._error: BaseException | None = None  # Error for the next loop to raise.
@@ -81,7 +81,7 @@ class LoaderLoop:
             order.watch_set_epoch(session.cleanup)
         self._accumulation = accumulation
         self._count = BatchCount(accumulation)
-        self._has_one_backward = True  # Whether each iteration of the last turn has had one backward pass.
+        self._has_one_backward = True  # Whether each iteration of the last window has had one backward pass.
         self._is_advised = False
         self._stream_length = operator.length_hint(loader) if session.setup.stream else 0
         if run := session.setup.run_batching:  # Scripts compute schedules and the end of an epoch from the length.
@@ -109,12 +109,12 @@ class LoaderLoop:
     def _look_at(self, epoch: int) -> None:
         if self._session.setup.stream:  # The script has not called `set_epoch` yet.
             self._session.begin_epoch(epoch)
-            self._session.await_turn()
+            self._session.await_window()
         else:
             self._begin(epoch)
 
-    def _begin(self, epoch: int | None = None) -> Turn | None:
-        """Begins an epoch, and returns its first turn. If the script has only looked at that turn, it comes again."""
+    def _begin(self, epoch: int | None = None) -> Window | None:
+        """Begins an epoch, and returns its first window. If the script has only looked at that window, it comes again."""
         session = self._session
         if error := self._error:
             self._error = None
@@ -123,14 +123,14 @@ class LoaderLoop:
         if not self._is_looking() or epoch not in (None, session.cursor.epoch):
             if not session.cursor.awaited or epoch != session.cursor.epoch:
                 session.begin_epoch(epoch)
-            self._first_turn = session.next_turn(or_dummy=True)
+            self._first_window = session.next_window(or_dummy=True)
         elif session.step:
             session.step.keep_changes()
-        return self._first_turn
+        return self._first_window
 
     def _is_looking(self) -> bool:
-        """The script has an epoch's first turn and has not trained on it, as after `next(iter(loader))`."""
-        return self._first_turn is not None and self._first_turn is self._session.turn and not self._session.has_trained
+        """The script has an epoch's first window and has not trained on it, as after `next(iter(loader))`."""
+        return self._first_window is not None and self._first_window is self._session.window and not self._session.has_trained
 
     def _accelerated_batches(self, loader: Any) -> Iterator[Any]:
         """Does what Accelerate's loader does: it moves batches to the device, and ends the accumulation with the epoch."""
@@ -146,8 +146,8 @@ class LoaderLoop:
             with contextlib.closing(self._batches()) as batches:
                 for batch in batches:
                     assert session.step
-                    turn = session.step.turn
-                    ends_early = turn.index + 1 >= session.setup.epoch_steps or len(turn.iterations) != self._accumulation
+                    window = session.step.window
+                    ends_early = window.index + 1 >= session.setup.epoch_steps or len(window.iterations) != self._accumulation
                     loader.end_of_dataloader = ends_early and session.step.ends_window
                     yield batch if device is None else send_to_device(batch, device)
             loader.iteration += session.setup.stream is not None
@@ -159,8 +159,8 @@ class LoaderLoop:
         loop = self._loop = object()
         reading = _Reading(session)
         try:
-            for turn in self._turns():
-                for iteration in turn.iterations:
+            for window in self._windows():
+                for iteration in window.iterations:
                     batch = session.read(iteration)
                     step = self._begin_iteration(iteration)
                     yield batch
@@ -170,7 +170,7 @@ class LoaderLoop:
                     self._end_iteration(step)
             reading.end(is_early=False)
         except GeneratorExit:
-            # An exception in the loop's body comes here too. So a turn that is half trained stays open.
+            # An exception in the loop's body comes here too. So a window that is half trained stays open.
             is_whole = session.step is not None and (session.step.has_updated or not session.has_trained)
             if self._loop is loop and is_whole and not self._is_looking():
                 try:
@@ -186,53 +186,53 @@ class LoaderLoop:
     def _end_iteration(self, step: Step) -> None:
         self._count.add(step.has_stepped)
 
-    def _turns(self) -> Iterator[Turn]:
-        session, turn = self._session, self._begin()
+    def _windows(self) -> Iterator[Window]:
+        session, window = self._session, self._begin()
         self._count.begin_epoch()
         if session.setup.prefetcher:  # timm's loop divides by zero after two repeated steps.
             text = "the run waits for late workers, so that the prefetcher gives no more than len(loader) batches"
             session.backend.report(Effect.WAITS, "prefetcher", text)
-        while turn:
+        while window:
             if not session.cursor.follows_windows:
-                turn = self._align(turn)
-            yield turn
-            self._has_one_backward = session.gradients.backward_passes == len(turn.iterations)
-            if turn.counts and not self._is_advised and session.progress.period:
+                window = self._align(window)
+            yield window
+            self._has_one_backward = session.gradients.backward_passes == len(window.iterations)
+            if window.counts and not self._is_advised and session.progress.period:
                 self._advise()
-            turn = session.next_turn()
+            window = session.next_window()
 
-    def _align(self, turn: Turn) -> Turn:
-        """Returns the turn, or dummies that bring the script's own count of its batches to the start of that turn."""
+    def _align(self, window: Window) -> Window:
+        """Returns the window, or dummies that bring the script's own count of its batches to the start of that window."""
         session = self._session
-        if dummies := self._count.dummies_before(turn, session.progress, self._stream_length or session.setup.epoch_batches):
-            return session.dummy_turn(min(dummies, self._accumulation))
-        if session.step and self._count.steps_too_often(turn):
+        if dummies := self._count.dummies_before(window, session.progress, self._stream_length or session.setup.epoch_batches):
+            return session.dummy_window(min(dummies, self._accumulation))
+        if session.step and self._count.steps_too_often(window):
             if session.setup.can_cut and session.setup.division.keeps_iterations and self._has_one_backward and self._accumulation > 1:
                 return session.step.hold_until_last_iteration()
             text = "after a repeated step, the loop's own count has made it step too often. Use paceline.should_step()"
             session.backend.report(Effect.DIFFERENCE, "batch_count", text)
-        return turn
+        return window
 
     def _advise(self) -> None:
         session, setup, division = self._session, self._session.setup, self._session.setup.division
-        window = division.accumulation * session.progress.period
+        accumulation = division.accumulation * session.progress.period
         least = max(division.least, session.cursor.rule.multiple)
         is_too_small = 0 < division.batch_size < max(2, setup.settings.size) * least
         is_slow = session.cursor.pads_windows or (division.keeps_iterations and is_too_small)
-        if window > 1 and is_slow and advice.caller == "script" and not (setup.is_indivisible or setup.settings.policy):
+        if accumulation > 1 and is_slow and advice.caller == "script" and not (setup.is_indivisible or setup.settings.policy):
             self._is_advised = True
-            text = f"the workers would be faster if they shared the {window} batches of a step. That needs `if paceline.should_step():`"
-            text += f", and paceline.prepare(..., gradient_accumulation_steps={window}, keeps_count=False)"
+            text = f"the workers would be faster if they shared the {accumulation} batches of a step. That needs "
+            text += f"`if paceline.should_step():`, and paceline.prepare(..., gradient_accumulation_steps={accumulation}, keeps_count=False)"
             session.backend.report(Effect.NOTE, "should_step", text)
 
 
 class OwnDataLoop:
-    """Follows a script that draws its own data. A turn ends with the step of its last optimizer."""
+    """Follows a script that draws its own data. A window ends with the step of its last optimizer."""
 
     def __init__(self, session: Session, accumulation: int) -> None:
         self._session = session
         self._is_stale = False  # Whether the gradient belongs to a model that the run has replaced.
-        self._draws = 0  # Batches drawn in this turn.
+        self._draws = 0  # Batches drawn in this window.
         session.configure(division=Division(accumulation=accumulation), has_own_loop=True)
         session.watch_updates(self._on_update)
 
@@ -247,17 +247,17 @@ class OwnDataLoop:
         if torch.is_grad_enabled():
             self._seed_draw()
             session.recorder.follow_step(False)
-        assert session.turn
+        assert session.window
         division = session.setup.division
-        size = sum(division.boundary(part.end, whole) - division.boundary(part.begin, whole) for part in session.turn.parts)
+        size = sum(division.boundary(part.end, whole) - division.boundary(part.begin, whole) for part in session.window.parts)
         return min(whole, max(size, division.least), session.setup.cutter.limit or whole)
 
     def _seed_draw(self) -> None:
         """Under a gradient code, all workers of a partition must draw the same batch, whatever one of them has drawn since its step."""
         session, accumulation = self._session, self._session.setup.division.accumulation
-        if session.turn and session.turn.iterations[0].seed is not None and session.gradients.backward_passes >= accumulation:
-            self._next_turn()  # A GradScaler has left out the optimizer's step.
-        if session.turn and (seed := session.turn.iterations[0].seed) is not None:
+        if session.window and session.window.iterations[0].seed is not None and session.gradients.backward_passes >= accumulation:
+            self._next_window()  # A GradScaler has left out the optimizer's step.
+        if session.window and (seed := session.window.iterations[0].seed) is not None:
             self._draws += 1
             seed_all(mix_seed(seed, self._draws))
 
@@ -269,15 +269,15 @@ class OwnDataLoop:
                 "between the workers. Add paceline.rank() to the seed of others. To split batches, draw paceline.batch_size(n) samples"
             )
         session.begin_epoch()
-        self._next_turn()
+        self._next_window()
         for schedule in session.replica.schedules if session.setup.division.batch_size else ():
             schedule.complete_step()
 
-    def _next_turn(self) -> None:
+    def _next_window(self) -> None:
         session = self._session
-        turn = session.next_turn() or session.dummy_turn()
+        window = session.next_window() or session.dummy_window()
         self._draws = 0
-        session.begin_iteration(turn.iterations[0]).defer_exchange(session.setup.division.accumulation - 1)
+        session.begin_iteration(window.iterations[0]).defer_exchange(session.setup.division.accumulation - 1)
 
     def _on_update(self, optimizer: Optimizer, is_after: bool) -> bool:
         session = self._session
@@ -286,7 +286,7 @@ class OwnDataLoop:
             self._is_stale = session.cursor.restores > 0
         if is_after and optimizer is session.components.optimizers[-1]:
             if not self._is_stale:
-                self._next_turn()
+                self._next_window()
                 session.recorder.follow_step(True)
             self._is_stale = False
         return not self._is_stale

@@ -99,7 +99,7 @@ class _Loss:
 
     def reset(self) -> None:
         self.means = {"loss": _Mean(), "train_loss": _Mean()}
-        self._kept: dict[str, int] = {}  # Lengths of TRL's lists of metrics before the open turn.
+        self._kept: dict[str, int] = {}  # Lengths of TRL's lists of metrics before the open window.
         self._factor = 1.0
         self._own: float | torch.Tensor = 0.0  # This worker's loss in the open step, on the device.
         self._sum: SupportsFloat = 0.0  # The same on its way to the host, and then the mean of all workers.
@@ -114,7 +114,7 @@ class _Loss:
         The backward pass multiplies the loss by a factor, and the loss gets a count that has the same factor. So the gradient is right
         whether the loss divides by that count, by the accumulation steps or by nothing.
         """
-        trainer, session, assignment = self._trainer, self._session, work.turn.assignment
+        trainer, session, assignment = self._trainer, self._session, work.window.assignment
         self._factor, self._own = work.factor(number), self._own if number else 0.0
         if number == 0:
             self._kept = {name: len(values) for name, values in _compat.trl_metrics(trainer).items()}
@@ -124,7 +124,7 @@ class _Loss:
         if work.iterations[number].exchanges:
             is_token_mean = items is not None and getattr(trainer, "loss_is_scaled_for_ga", None) is not False
             session.weigh(items.sum() if is_token_mean and items is not None else sum(work.shares))
-        trainer.current_gradient_accumulation_steps = work.window
+        trainer.current_gradient_accumulation_steps = work.accumulation
         self._count, self._shares = None if items is None else items.clamp(min=1) * (self._factor or 1.0), sum(work.shares)
         has_usual_loss = type(trainer).compute_loss is Trainer.compute_loss and torch.is_tensor(work.batches[number].get("labels"))
         session.losses.count_labels(by_adapter=items is not None or has_usual_loss)
@@ -145,13 +145,13 @@ class _Loss:
 
     def end_step(self, work: Work) -> None:
         """Records the loss of a step, unless this worker has had only a dummy. Under a code the last partition brings it."""
-        if not (work.turn.assignment and work.turn.weight) or self._session.gradients.is_void:
+        if not (work.window.assignment and work.window.weight) or self._session.gradients.is_void:
             metrics = _compat.trl_metrics(self._trainer)
             for name in metrics.keys() - {"num_tokens"}:
                 del metrics[name][self._kept.get(name, 0) :]
                 if not metrics[name]:
                     del metrics[name]
-        if not work.turn.counts or not (self._is_shared or any(work.shares)):
+        if not work.window.counts or not (self._is_shared or any(work.shares)):
             return
         recorder, loss = self._session.recorder, float(self._sum)
         samples = sum(map(self._session.setup.division.samples_of, work.iterations))
@@ -321,11 +321,11 @@ class _Training:
             trainer.control.should_epoch_stop = True
             return [], None
         trainer.state.global_step = self._session.progress.step
-        if work.window < feeder.accumulation and length_of(self._loader) is None and versions.is_before("transformers", "5.27"):
+        if work.accumulation < feeder.accumulation and length_of(self._loader) is None and versions.is_before("transformers", "5.27"):
             text = "the run steps at the end of the stream. Alone, Transformers before 5.27 may carry those gradients into the next epoch"
             self._session.backend.report(Effect.DIFFERENCE, "stream_end", text)
         work.batches, items = usual(iter(work.batches), len(work.batches), device)
-        self._counters.begin_turn(work)
+        self._counters.begin_window(work)
         if items is None and type(trainer).compute_loss is Trainer.compute_loss and not (self._session.step and self._session.step.is_sum):
             self._share_by_tokens(work)
         # The Trainer steps after a fixed number of micro-batches. So it gets empty ones instead of those of other workers.
@@ -343,7 +343,7 @@ class _Training:
             first : None if self._calls == self._trainer.args.gradient_accumulation_steps else self._calls
         ]
         total = torch.zeros((), device=self._trainer.args.device)
-        with keeping_counters([self._trainer] if self._work.turn.is_rehearsal else []):
+        with keeping_counters([self._trainer] if self._work.window.is_rehearsal else []):
             for number in numbers:
                 total += self._loss.train(self._work, number, items, functools.partial(usual, model))
         return total
@@ -360,7 +360,7 @@ class _Training:
         self._feeder.sync_at(lambda step: (next_multiple(step, period) for period in periods))
         decisions, folder = self._feeder.decisions, str(args.output_dir)
         self._events, self._counters = Events(trainer, session), Counters(trainer, session, self._read)
-        decisions.events, self._feeder.before_turn = lambda: self._events.texts, self._catch_up
+        decisions.events, self._feeder.before_window = lambda: self._events.texts, self._catch_up
         self._undo.callback(_patches.TRAINER.wrap(trainer.callback_handler, "call_event", self._call_event))
         if args.metric_for_best_model:
             decisions.add("TrainerState", _BestModel(state, folder))
@@ -373,8 +373,8 @@ class _Training:
         assert self._work
         work = self._work
         self._loss.end_step(work)
-        self._counters.end_turn(work)
-        may_evaluate = self._feeder.end_work(work.turn)
+        self._counters.end_window(work)
+        may_evaluate = self._feeder.end_work(work.window)
         control = self._show_step(control)
         _add_requests(control, self._deferred)
         self._deferred = TrainerControl()
@@ -398,7 +398,7 @@ class _Training:
         return control
 
     def _call_event(self, usual: Callable[..., Any], name: str, args: Any, state: Any, control: TrainerControl, **values: Any) -> Any:
-        """The callbacks see each step once, however many turns it takes.
+        """The callbacks see each step once, however many windows it takes.
 
         A rehearsal gets its step's `on_step_begin` early, because a callback may set up the loss there.
         """
@@ -406,11 +406,11 @@ class _Training:
         if name in ARGUMENTS:
             self._events.add(name, values[ARGUMENTS[name]])
         elif step and name == "on_step_begin":
-            key = step.turn.step, self._session.cursor.restores
-            if is_visible := key != self._begun and (step.turn.counts or step.turn.is_partial or step.turn.is_rehearsal):
+            key = step.window.step, self._session.cursor.restores
+            if is_visible := key != self._begun and (step.window.counts or step.window.is_partial or step.window.is_rehearsal):
                 self._begun, self._substeps = key, 0
         elif step and self._work and name == "on_substep_end":
-            is_visible = step.turn.counts and self._substeps < self._work.window - 1
+            is_visible = step.window.counts and self._substeps < self._work.accumulation - 1
             self._substeps += is_visible
         elif step and name in ("on_pre_optimizer_step", "on_optimizer_step"):
             is_visible = step.may_commit
@@ -479,8 +479,8 @@ class _Training:
         last = ENDLESS if cursor.is_behind or self._is_cut_short() else cursor.progress.step - is_open
         if missed := self._events.new_in(self._recorded(), last):
             self._events.replay_past(missed)
-            if self._work and self._work.turn.counts:
-                self._events.report_delay([event for event in missed if event.step <= self._work.turn.step])
+            if self._work and self._work.window.counts:
+                self._events.report_delay([event for event in missed if event.step <= self._work.window.step])
 
     def _recorded(self) -> Sequence[Any]:
         return record.events if (record := self._feeder.decisions.record) else ()
@@ -517,8 +517,8 @@ class _Training:
         """The model takes the mean over the tokens of each micro-batch. So a part of a micro-batch counts by its share of these tokens."""
         model = self._trainer.model
         for number, (one, batch) in enumerate(zip(work.iterations, work.batches)):
-            if one.weight and (work.window == 1 or one.whole) and (own := _count_tokens(model, batch)) is not None:
-                whole = 1 if work.window == 1 else _count_tokens(model, self._read(one.whole))
+            if one.weight and (work.accumulation == 1 or one.whole) and (own := _count_tokens(model, batch)) is not None:
+                whole = 1 if work.accumulation == 1 else _count_tokens(model, self._read(one.whole))
                 work.shares[number] = own / (whole or 1)
 
     def _read(self, indices: Any) -> Any:

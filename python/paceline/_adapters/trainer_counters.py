@@ -17,7 +17,7 @@ from paceline._step.session import Session
 
 
 class Counters:
-    """Replaces what the `Trainer` counts in a turn: `total_flos`, `num_input_tokens_seen` and TRL's `num_tokens`, in this order.
+    """Replaces what the `Trainer` counts in a window: `total_flos`, `num_input_tokens_seen` and TRL's `num_tokens`, in this order.
 
     A part has less padding than its batch, so the workers' counts would not add up. If the script counts tokens, each worker reads
     the whole step. Otherwise it scales the counts of its own samples. A step that it skips counts as much as its last one.
@@ -26,27 +26,27 @@ class Counters:
     def __init__(self, trainer: Trainer, session: Session, read: Callable[[Any], Any]) -> None:
         self._trainer, self._session, self._read = trainer, session, read
         self._step = trainer.state.global_step  # Steps that the counts cover.
-        self._before = self._totals()  # Counts before the open turn.
+        self._before = self._totals()  # Counts before the open window.
         self._of_step = [0.0, 0.0, 0.0]
         self._mode = trainer.args.include_num_input_tokens_seen
         has_cheap_data = isinstance(trainer.processing_class, PreTrainedTokenizerBase) and not trainer.args.dataloader_num_workers
         self._reads_all = self._mode not in ("no", False) or (has_cheap_data and _compat.trl_tokens(trainer) is not None)
         self._is_divided = bool(session.setup.order and session.setup.division.batch_size)
 
-    def begin_turn(self, work: Work) -> None:
+    def begin_window(self, work: Work) -> None:
         self._before = self._totals()
-        if not (self._is_divided and work.turn.counts):
+        if not (self._is_divided and work.window.counts):
             return
-        window = work.turn.batches(self._session.setup)
+        batches = work.window.batches(self._session.setup)
         if self._reads_all:
             with Generators().preserved():  # A collator may draw random masks.
-                self._of_step = self._count([self._whole(work, indices) for indices in window])
+                self._of_step = self._count([self._whole(work, indices) for indices in batches])
         else:
-            scale = sum(map(len, window)) / sum(len(one.indices) for one in work.iterations)
+            scale = sum(map(len, batches)) / sum(len(one.indices) for one in work.iterations)
             self._of_step = [count * scale for count in self._count(work.batches)]
 
-    def end_turn(self, work: Work) -> None:
-        if not self._is_divided and work.turn.counts and work.turn.weight:
+    def end_window(self, work: Work) -> None:
+        if not self._is_divided and work.window.counts and work.window.weight:
             self._of_step = [now - before for now, before in zip(self._totals(), self._before)]
         self._set(self._before)
 

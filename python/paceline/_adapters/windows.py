@@ -18,7 +18,7 @@ from paceline._base.backend import Effect
 from paceline._base.clock import clock
 from paceline._data.division import Iteration
 from paceline._data.stream import is_stream
-from paceline._step.cursor import Turn
+from paceline._step.cursor import Window
 from paceline._step.session import Session
 from paceline._step.step import Step
 from paceline.errors import InvalidArgument
@@ -39,25 +39,25 @@ class MicroBatchLoop(LoaderLoop):
     def weigh(self, step: Step, tokens: float) -> None:
         """Keeps the micro-batches whole. Their tokens do not matter then, because all micro-batches weigh the same alone."""
         self._report(Effect.MULTIPLE, "sliced_loss", "", self._session.setup.division.batch_size)
-        if step.turn.is_reading:
+        if step.window.is_reading:
             step.weigh(tokens)
-        elif step.turn.assignment and any(0 < one.weight < 1 for one in step.turn.iterations):
+        elif step.window.assignment and any(0 < one.weight < 1 for one in step.window.iterations):
             text = "a worker has had a part of a micro-batch, and paceline.weight() needs whole ones. Call it from the first step on"
             self._report(Effect.DIFFERENCE, "sliced_loss", text)
 
     def _must_follow(self, step: Step) -> bool:
         """Says whether the script's own count cannot tell where this window ends."""
         setup = self._session.setup
-        is_cut = len(step.turn.iterations) > step.turn.window(setup)
+        is_cut = len(step.window.iterations) > step.window.accumulation(setup)
         return self._session.cursor.follows_windows or is_cut
 
     @clock.overhead
     def _begin_iteration(self, one: Iteration) -> Step:
         step = self._session.begin_iteration(one)
-        step.accumulate(self._factor(step.turn, one))
+        step.accumulate(self._factor(step.window, one))
         if self._must_follow(step):  # The workers have different numbers of iterations.
             step.defer_exchange(0 if step.ends_window else sys.maxsize)
-            if one is step.turn.iterations[0]:  # The script may clear its gradients by its own count.
+            if one is step.window.iterations[0]:  # The script may clear its gradients by its own count.
                 self._kept_gradient = None
                 for parameter in self._session.replica.model.parameters:
                     parameter.grad = None
@@ -76,9 +76,9 @@ class MicroBatchLoop(LoaderLoop):
             if 0 < sum(float(gradient.norm()) for _, gradient in gradients) < float("inf"):  # A script may drop a bad gradient.
                 raise _misuse("goes on accumulating after the end of a window")
 
-    def _factor(self, turn: Turn, one: Iteration) -> float:
+    def _factor(self, window: Window, one: Iteration) -> float:
         """Makes this worker's gradient as large as that of the whole window."""
-        return turn.window(self._session.setup) * turn.scale(one)
+        return window.accumulation(self._session.setup) * window.scale(one)
 
     def _on_update(self, optimizer: Optimizer, is_after: bool) -> bool:
         if (step := self._session.step) and not step.has_updated and self._must_follow(step):

@@ -168,7 +168,7 @@ class Exchange(Protocol):
         """Returns the tally that came with the last mean. All workers get the same, also without weight or in a replay."""
 
     def ready(self, offset: int, weight: float) -> None:
-        """The vector is final from `offset` on. Offsets fall from call to call, and 0 completes a pass.
+        """The vector is final from `offset` on. Offsets fall from call to call, and 0 completes the vector.
 
         Under a code, the vector's length as the offset makes an exchange without the code.
         """
@@ -203,7 +203,7 @@ class Assignment:
     is_compared: bool = False  # Whether the norm for `screen` is only compared with those of the other workers, after the step.
     audit: Audit = Audit()
     # With these two, servers apply the gradient, and the script's optimizer must not. The first gets the index of each tensor that
-    # the turn's last backward pass completes. The second gets the weight of the final gradient, and waits for the new parameters.
+    # the window's last backward pass completes. The second gets the weight of the final gradient, and waits for the new parameters.
     on_gradient: Callable[[int], None] | None = None
     push: Callable[[float], None] | None = None
     sketches: Sketches = ()  # They replace their gradients in the vector of `exchange`.

@@ -1,4 +1,4 @@
-"""Turns the positions that the run assigns into the samples of forward and backward passes."""
+"""Converts the positions that the run assigns into the samples of forward and backward passes."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ class Iteration:
     whole
         The indices of the script's batch, if `keeps_iterations` is false and the iteration has only some of them.
     ends_batch
-        Whether this is the last piece of a batch. It is None unless `memory.Accumulator` adds up the turn's iterations.
+        Whether this is the last iteration of a batch. It is None unless `memory.Accumulator` adds up the window's iterations.
     """
 
     indices: Any
@@ -99,13 +99,13 @@ class Division:
         """Returns a small dummy. Many scripts fail on a single sample, for example after `squeeze()`."""
         return batch[: max(2, self.least)] if self.batch_size else batch
 
-    def partition(self, part: Part, seed: int, window: Callable[[int], Sequence[Any]], dummy: Any) -> list[Iteration]:
+    def partition(self, part: Part, seed: int, batches_of: Callable[[int], Sequence[Any]], dummy: Any) -> list[Iteration]:
         """Returns the iterations of a code's partition. All workers that compute it have the same `seed`."""
-        iterations = self.iterations(Assignment(part.step, "coded", [part]), window, dummy)
+        iterations = self.iterations(Assignment(part.step, "coded", [part]), batches_of, dummy)
         if self.keeps_iterations:
             missing = self.accumulation - len(iterations)  # Dummies fill a short window, because the script counts its batches.
             iterations = self.as_one_gradient(
-                iterations + [Iteration(iterations[0].indices[: max(2, self.least)], 0.0)] * missing, len(window(part.step))
+                iterations + [Iteration(iterations[0].indices[: max(2, self.least)], 0.0)] * missing, len(batches_of(part.step))
             )
         seeds = [mix_seed(seed, number) for number in range(len(iterations))]
         return [
@@ -120,54 +120,54 @@ class Division:
             for number, iteration in enumerate(slices, 1)
         ]
 
-    def iterations(self, assignment: Assignment, window: Callable[[int], Sequence[Any]], dummy: Any) -> list[Iteration]:
-        """Returns at least one iteration. `window` gives the batches of a step, and `dummy` is any batch."""
+    def iterations(self, assignment: Assignment, batches_of: Callable[[int], Sequence[Any]], dummy: Any) -> list[Iteration]:
+        """Returns at least one iteration. `batches_of` gives the batches of a step, and `dummy` is any batch."""
         dummy = self.shrink(dummy)
         if self.keeps_iterations and self.batch_size:
-            return self._slices(assignment, window, dummy)
-        pieces = [piece for part in assignment.parts for piece in self._pieces(part, window(part.step))]
+            return self._slices(assignment, batches_of, dummy)
+        iterations = [one for part in assignment.parts for one in self._micro_batches(part, batches_of(part.step))]
         if self.pads_window:
-            pieces = self._padded(pieces, assignment, window, dummy)
-        if not pieces:
-            pieces = [Iteration(dummy, 0.0)] * (self.accumulation if self.keeps_iterations else 1)
-        return [dataclasses.replace(piece, exchanges=number == len(pieces)) for number, piece in enumerate(pieces, 1)]
+            iterations = self._padded(iterations, assignment, batches_of, dummy)
+        if not iterations:
+            iterations = [Iteration(dummy, 0.0)] * (self.accumulation if self.keeps_iterations else 1)
+        return [dataclasses.replace(one, exchanges=number == len(iterations)) for number, one in enumerate(iterations, 1)]
 
     def _padded(
-        self, pieces: list[Iteration], assignment: Assignment, window: Callable[[int], Sequence[Any]], dummy: Any
+        self, iterations: list[Iteration], assignment: Assignment, batches_of: Callable[[int], Sequence[Any]], dummy: Any
     ) -> list[Iteration]:
-        """Each piece keeps the place of its batch in the window."""
-        batches = [] if assignment.is_extra else window(assignment.step)
-        missing = (len(batches) or self.accumulation) - len(pieces)
+        """Each iteration keeps the place of its batch in the window."""
+        batches = [] if assignment.is_extra else batches_of(assignment.step)
+        missing = (len(batches) or self.accumulation) - len(iterations)
         end = assignment.parts[-1].end if assignment.parts else 0
-        before = min(missing, max(0, len(self._pieces(Part(assignment.step, 0, end), batches)) - len(pieces)))
-        return [Iteration(dummy, 0.0)] * before + pieces + [Iteration(dummy, 0.0)] * (missing - before)
+        before = min(missing, max(0, len(self._micro_batches(Part(assignment.step, 0, end), batches)) - len(iterations)))
+        return [Iteration(dummy, 0.0)] * before + iterations + [Iteration(dummy, 0.0)] * (missing - before)
 
-    def _slices(self, assignment: Assignment, window: Callable[[int], Sequence[Any]], dummy: Any) -> list[Iteration]:
-        own = [] if assignment.is_extra else window(assignment.step)
+    def _slices(self, assignment: Assignment, batches_of: Callable[[int], Sequence[Any]], dummy: Any) -> list[Iteration]:
+        own = [] if assignment.is_extra else batches_of(assignment.step)
         count = len(own) or self.accumulation
         indices: list[list[Any]] = [[] for _ in range(count)]
         weights = [0.0] * count
         for part in assignment.parts:
-            for number, batch in enumerate(window(part.step)):
-                piece = batch[self.boundary(part.begin, len(batch)) : self.boundary(part.end, len(batch))]
-                indices[number % count].extend(piece)
-                weights[number % count] += len(piece) / max(1, len(batch))
+            for number, batch in enumerate(batches_of(part.step)):
+                taken = batch[self.boundary(part.begin, len(batch)) : self.boundary(part.end, len(batch))]
+                indices[number % count].extend(taken)
+                weights[number % count] += len(taken) / max(1, len(batch))
         # One exchange serves all batches only if this worker has the same share of each.
         is_even = len({len(own_batch) for own_batch in own}) == 1
         return [Iteration(indices[index] or dummy, weights[index], exchanges=not is_even or index == count - 1) for index in range(count)]
 
-    def _pieces(self, part: Part, batches: Sequence[Any]) -> list[Iteration]:
+    def _micro_batches(self, part: Part, batches: Sequence[Any]) -> list[Iteration]:
         """Cuts a part where the script's batches end."""
         if not self.batch_size:
             return [Iteration(whole_batch, 1.0) for whole_batch in batches]
         samples = sum(map(len, batches))
         begin, end = (self._snapped(self.boundary(unit, samples), batches) for unit in (part.begin, part.end))
-        pieces = []
+        iterations = []
         for batch in batches:
-            if len(piece := batch[max(begin, 0) : max(end, 0)]):
-                pieces.append(Iteration(piece, len(piece) / len(batch), whole=batch if len(piece) < len(batch) else None))
+            if len(taken := batch[max(begin, 0) : max(end, 0)]):
+                iterations.append(Iteration(taken, len(taken) / len(batch), whole=batch if len(taken) < len(batch) else None))
             begin, end = begin - len(batch), end - len(batch)
-        return pieces
+        return iterations
 
     def _snapped(self, sample: int, batches: Sequence[Any]) -> int:
         """Moves a boundary to the end of a batch if it would cut off less than `least` samples."""

@@ -156,45 +156,45 @@ class LockstepBackend:
         action = self._ask(lambda: self._library.paceline_lockstep_next(epoch, until, sync_step))
         if action != _Action.TRAIN:
             return self._pause(action)
-        turn = json.loads(self._library.paceline_lockstep_assignment())
-        self._stride = max(1, turn["step"] - self._last_step) if turn["mode"] == "whole" else 1
-        self._last_step = turn["step"]
-        parts = [part for first, count in turn["parts"] for part in self._by_step(first, first + count)]
-        if turn["mode"] == "coded":  # Each part is a partition, even if it is empty.
-            parts = [Part(first // self._units, first % self._units, first % self._units + count) for first, count in turn["parts"]]
-        exchange = self if turn["mode"] in ("exact", "coded") else None
-        if turn["floats"] != len(self.vector):
-            self.vector = _floats_at(self.vector.data_ptr(), turn["floats"])
-        audit = Audit(*turn["audit"])
+        fields = json.loads(self._library.paceline_lockstep_turn())
+        self._stride = max(1, fields["step"] - self._last_step) if fields["mode"] == "whole" else 1
+        self._last_step = fields["step"]
+        parts = [part for first, count in fields["parts"] for part in self._by_step(first, first + count)]
+        if fields["mode"] == "coded":  # Each part is a partition, even if it is empty.
+            parts = [Part(first // self._units, first % self._units, first % self._units + count) for first, count in fields["parts"]]
+        exchange = self if fields["mode"] in ("exact", "coded") else None
+        if fields["floats"] != len(self.vector):
+            self.vector = _floats_at(self.vector.data_ptr(), fields["floats"])
+        audit = Audit(*fields["audit"])
         if exchange and not audit.number:
             self._replica.base.drop()
-        elif exchange or turn["mode"] == "alone":
+        elif exchange or fields["mode"] == "alone":
             self._replica.base.rest()
-        if turn["group"] != self._group_id:
+        if fields["group"] != self._group_id:
             self._leave_group()
-            self._join_group(turn["group"])
+            self._join_group(fields["group"])
         used_vector, self._uses_vector = self._uses_vector, bool(exchange) and not self._collective
         if used_vector and not self._uses_vector:
             self._library.paceline_lockstep_discard_vector()
         self._flat.end_exchange()  # An exception may have ended the last backward pass.
-        screen = self._library.paceline_lockstep_may_apply if turn["is_screened"] else None
-        rule = PartRule(*turn["rule"])
+        screen = self._library.paceline_lockstep_may_apply if fields["is_screened"] else None
+        rule = PartRule(*fields["rule"])
         return Assignment(
-            turn["step"],
-            turn["mode"],
+            fields["step"],
+            fields["mode"],
             parts,
-            turn["is_extra"],
+            fields["is_extra"],
             exchange,
-            turn["is_replay"],
+            fields["is_replay"],
             screen,
             rule,
-            turn["has_scaler"],
-            share=turn["share"],
+            fields["has_scaler"],
+            share=fields["share"],
             collective=self._begin_collective if self._collective else None,
             audit=audit,
-            sketches=turn["sketches"],
-            flat=None if turn["has_scaler"] else self._flat,  # The search for an overflow reads the vector.
-            is_compared=turn["is_compared"],
+            sketches=fields["sketches"],
+            flat=None if fields["has_scaler"] else self._flat,  # The search for an overflow reads the vector.
+            is_compared=fields["is_compared"],
         )
 
     def upcoming(self, after: Assignment) -> Iterator[Assignment]:

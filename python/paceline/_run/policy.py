@@ -121,8 +121,8 @@ class PolicyBackend:
         self._has_position = False
         self._is_restored = False  # Whether the run has replaced some state, and the session does not know it yet.
         self._trained_epoch: int | None = None  # Epoch of this worker's last batch.
-        self._is_pushed = False  # Whether the servers have the gradient of the open turn.
-        self._owes_end = False  # Whether the script has ended a turn without a step, and the run does not know that yet.
+        self._is_pushed = False  # Whether the servers have the gradient of the open window.
+        self._owes_end = False  # Whether the script has ended a window without a step, and the run does not know that yet.
         self._is_over = False
         self._servers = ServerOptimizer(replica.model.modules, replica.optimizers)
         replica.set_model(self._servers.model)
@@ -185,7 +185,7 @@ class PolicyBackend:
         if not self._is_pushed:
             if self._replica.progress.open_steps:
                 self._servers.check_skipped()
-            self._owes_end = True  # If an exception has ended the turn, the batch must go back to the run.
+            self._owes_end = True  # If an exception has ended the window, the batch must go back to the run.
         self._is_pushed = False
 
     def abort_step(self) -> None:

@@ -20,7 +20,7 @@ _CHANGED = "the script changes its gradients after the backward pass, where a wo
 
 
 class Push:
-    """The gradient of one turn, on its way to the servers.
+    """The gradient of one window, on its way to the servers.
 
     A bucket leaves as soon as the backward pass has completed it. But the script may change its gradients until its step, and no
     hook shows that. So the push compares each tensor's sum at the step. After a change it writes all again, and no longer overlaps.
@@ -28,13 +28,13 @@ class Push:
     Attributes
     ----------
     max_norm, max_value
-        The clipping that the script has asked for in this turn, or 0. The servers apply it to the mean of the pushes.
+        The clipping that the script has asked for in this window, or 0. The servers apply it to the mean of the pushes.
     """
 
     def __init__(self, library: ctypes.CDLL, replica: Replica, report: Callable[[str, str], None], overlaps: bool) -> None:
         self._library, self._replica, self._model, self._report = library, replica, replica.model, report
         self._overlaps = overlaps
-        self._sums: dict[int, torch.Tensor] = {}  # By the tensors' indices, after the turn's last backward pass.
+        self._sums: dict[int, torch.Tensor] = {}  # By the tensors' indices, after the window's last backward pass.
         self._unsent = len(self._model.buckets)
         self._buffers: list[torch.Tensor] = []  # The servers' values.
         self._is_euclidean = False  # Whether a norm that the script has computed has proved to be the servers' kind.
@@ -56,7 +56,7 @@ class Push:
         self._sums, self.max_norm, self.max_value = {}, 0.0, 0.0
 
     def add(self, index: int) -> None:
-        """A backward pass that seems to be the turn's last has completed the gradient of this tensor."""
+        """A backward pass that seems to be the window's last has completed the gradient of this tensor."""
         model = self._model
         if self.max_norm or self.max_value:
             self._report("changed_gradients", "the script clips its gradients before its last backward pass, and the servers clip after it")

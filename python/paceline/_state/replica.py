@@ -50,7 +50,7 @@ class Progress:
     calls: int = 0  # Calls of all optimizers, each counted by itself. It is an estimate for skipped steps.
     open_steps: int = 0  # Steps that have accumulated gradients since the last update.
     period: int = 0  # Steps between two updates, or 0 before the first update.
-    is_aligned: bool = True  # Whether the script's last update came at the end of a step's last pass.
+    is_aligned: bool = True  # Whether the script's last update came at the end of a step's last iteration.
     foreign_seeds: int = 0  # `Seeds.foreign_seeds` of the latest epoch that has a step.
     lacks_checkpoint: bool = False  # As in the setup, until the replica of a script with that checkpoint arrives.
 

@@ -57,7 +57,7 @@ class Schedule:
         return self._missed > 0 and not (self._interval or self._updates or self._is_probed)
 
     def begin_probe(self) -> None:
-        """A dummy turn shows now whether the script calls the scheduler in each step."""
+        """A dummy window shows now whether the script calls the scheduler in each step."""
         self._is_probed = True
 
     def note_update(self, counts: bool) -> None:

@@ -37,7 +37,7 @@ _BUFFER_SHARE = 0.01  # Share of a buffer that is added to its change, because a
 
 
 class _Reading:
-    """Sketches what one turn would send in each of its exchanges."""
+    """Sketches what one window would send in each of its exchanges."""
 
     def __init__(
         self, replica: Replica, gradients: GradientAverager, stash: WeightStash | None, has_all_iterations: bool, is_seeded: bool
@@ -109,7 +109,7 @@ class _Reading:
 
 
 class Auditor(Watcher):
-    """Sends a `Sketch` for each turn that has a task. A turn that trains is only observed.
+    """Sends a `Sketch` for each window that has a task. A window that trains is only observed.
 
     A reading runs the loop's body without compiling, so that its size costs no compilation. It has the weights with which the audit
     began. In a controlled audit, its random draws have fixed values, and its batch norms treat each sample by itself.
@@ -127,7 +127,7 @@ class Auditor(Watcher):
         self._iteration = contextlib.ExitStack()
 
     def close(self) -> None:
-        self._close_turn()
+        self._close_window()
         if self._reader:
             self._reader.end_epoch()
         self._audit, self._stash, self._reader = 0, None, None
@@ -143,12 +143,12 @@ class Auditor(Watcher):
             self._reader = self._reader or Reader(repeatable(self._setup.loader), prefetcher=self._setup.prefetcher)
             return self._reader.read(one.indices, iter(()))
 
-    def begin_turn(self, step: Step) -> None:
-        turn, audit = step.turn, step.turn.audit
-        if audit.number != self._audit and (audit.number or turn.assignment):
+    def begin_window(self, step: Step) -> None:
+        window, audit = step.window, step.window.audit
+        if audit.number != self._audit and (audit.number or window.assignment):
             self.close()
-            self._audit, self._step = audit.number, turn.step
-        if turn.task is not None:
+            self._audit, self._step = audit.number, window.step
+        if window.task is not None:
             self._gradients.on_backward = self._after_backward
 
     def begin_read(self, step: Step, one: Iteration) -> None:
@@ -156,16 +156,17 @@ class Auditor(Watcher):
         self._begin_reading(step)
 
     def begin_iteration(self, step: Step, one: Iteration) -> None:
-        turn, stack = step.turn, self._iteration
+        window, stack = step.window, self._iteration
         self._begin_reading(step)
-        if (turn.is_reading and not turn.is_warm_up) or (turn.assignment and not turn.assignment.parts and not turn.assignment.is_replay):
+        is_idle = window.assignment and not window.assignment.parts and not window.assignment.is_replay
+        if is_idle or (window.is_reading and not window.is_warm_up):
             stack.enter_context(_compat.without_compiling())
-        if turn.is_rehearsal and not self._setup.has_own_loop:
+        if window.is_rehearsal and not self._setup.has_own_loop:
             stack.enter_context(keeping_counters(layer for model in self._replica.model.modules for layer in model.modules()))
         if reading := self._reading:
             reading.begin_iteration()
-        if reading and turn.is_reading:
-            stack.enter_context(self._watching_noise(reading, turn.audit.is_controlled, one))
+        if reading and window.is_reading:
+            stack.enter_context(self._watching_noise(reading, window.audit.is_controlled, one))
             stack.enter_context(torch.nn.modules.module.register_module_forward_pre_hook(reading.on_forward))
             if reading.stash:
                 stack.enter_context(reading.stash.in_forward_passes())
@@ -177,7 +178,7 @@ class Auditor(Watcher):
     def before_update(self, step: Step) -> None:
         if self._reading:
             self._reading.before_update()
-            self._reading.is_updating = step.turn.assignment is not None and step.has_trained
+            self._reading.is_updating = step.window.assignment is not None and step.has_trained
 
     def count_update(self, step: Step, optimizer: torch.optim.Optimizer) -> None:
         """The reading ends with the last update, because the script may then validate or sample."""
@@ -190,55 +191,56 @@ class Auditor(Watcher):
     def end_iteration(self, step: Step) -> None:
         self._iteration.close()
 
-    def pause_turn(self, step: Step) -> None:
-        self._close_turn()
+    def pause_window(self, step: Step) -> None:
+        self._close_window()
 
     def leave_loop(self) -> None:
         self._iteration.close()
 
-    def end_turn(self, step: Step) -> None:
+    def end_window(self, step: Step) -> None:
         self._send(step)
-        if step.turn.is_warm_up:
-            self._backend.send_sketch(Sketch(0, step.turn.task or 0))
+        if step.window.is_warm_up:
+            self._backend.send_sketch(Sketch(0, step.window.task or 0))
             self._cursor.end_rehearsal(0.0, is_last=False)
             clock.take()
 
     def _begin_reading(self, step: Step) -> None:
-        turn = step.turn
-        if not turn.audit.number or step.has_trained or self._reading:
+        window = step.window
+        if not window.audit.number or step.has_trained or self._reading:
             return
-        may_read_later = not self._cursor.is_trainer or (turn.audit.is_controlled and self._setup.has_own_loop)
+        may_read_later = not self._cursor.is_trainer or (window.audit.is_controlled and self._setup.has_own_loop)
         if not self._stash and may_read_later and not self._cursor.is_apart:
             self._stash = WeightStash(self._replica.model)
-        if turn.task is not None:
-            may_move = turn.step != self._step or (turn.audit.is_controlled and turn.assignment is not None)
-            if stash := self._stash if turn.is_reading and may_move else None:
+        if window.task is not None:
+            may_move = window.step != self._step or (window.audit.is_controlled and window.assignment is not None)
+            if stash := self._stash if window.is_reading and may_move else None:
                 stash.rewind()
-            self._reading = _Reading(self._replica, self._gradients, stash, self._setup.division.keeps_iterations, turn.audit.is_controlled)
+            has_all_iterations = self._setup.division.keeps_iterations
+            self._reading = _Reading(self._replica, self._gradients, stash, has_all_iterations, window.audit.is_controlled)
 
     def _after_backward(self, is_exchanged: bool) -> None:
         if self._reading:
             self._reading.after_backward(is_exchanged)
 
-    def _close_turn(self) -> None:
+    def _close_window(self) -> None:
         self._iteration.close()
         self._reading = None
 
     def _send(self, step: Step) -> None:
-        turn, reading = step.turn, self._reading
-        self._close_turn()
-        if reading is None or turn.task is None:
+        window, reading = step.window, self._reading
+        self._close_window()
+        if reading is None or window.task is None:
             return
         result, seconds = reading.result, time.perf_counter() - reading.began
-        if turn.assignment:  # A reading inside a step has also waited for the trainer.
+        if window.assignment:  # A reading inside a step has also waited for the trainer.
             seconds = clock.total - reading.script_began
         step.has_strayed = bool(reading.stash and reading.stash.has_caught_write)
         result.is_noisy |= self._setup.is_augmented
-        result.audit, result.task, result.nanoseconds = turn.audit.number, turn.task, round(1e9 * seconds)
+        result.audit, result.task, result.nanoseconds = window.audit.number, window.task, round(1e9 * seconds)
         self._backend.send_sketch(result)
-        if turn.assignment is None:
-            self._cursor.end_rehearsal(seconds, is_last=result.is_noisy and not turn.audit.is_controlled)
-            clock.take()  # The script alone would not have made this turn.
+        if window.assignment is None:
+            self._cursor.end_rehearsal(seconds, is_last=result.is_noisy and not window.audit.is_controlled)
+            clock.take()  # The script alone would not have made this window.
 
     @contextlib.contextmanager
     def _watching_noise(self, reading: _Reading, is_controlled: bool, one: Iteration) -> Iterator[None]:

@@ -10,14 +10,14 @@ from paceline._base import advice, transfers
 from paceline._base.backend import Exchange, Tally, Vote
 from paceline._state.savepoint import Savepoint
 from paceline._state.tensors import FlatModel
-from paceline._step.cursor import Turn
+from paceline._step.cursor import Window
 from paceline.errors import InvalidArgument
 
 
 class CodedExchange:
-    """The `Exchange` of all turns of a coded step. The last turn gets the decoded gradient, and the others get zeros."""
+    """The `Exchange` of all windows of a coded step. The last window gets the decoded gradient, and the others get zeros."""
 
-    _turn: Turn
+    _window: Window
 
     def __init__(self, run: Exchange, model: FlatModel, savepoint: Savepoint) -> None:
         self.vector = run.vector
@@ -25,8 +25,8 @@ class CodedExchange:
         self._buffers = [transfers.Download(savepoint.buffers[name]) for name in model.names[: model.buffer_count]]
         self._sent = 0  # Partitions sent.
 
-    def begin_turn(self, turn: Turn) -> None:
-        self._turn = turn
+    def begin_window(self, window: Window) -> None:
+        self._window = window
         for parameter in self._model.parameters:
             parameter.grad = None
 
@@ -34,11 +34,11 @@ class CodedExchange:
         self._run.vote(vote)
 
     def tally(self) -> Tally:
-        return Tally() if self._turn.is_partial else self._run.tally()
+        return Tally() if self._window.is_partial else self._run.tally()
 
     def ready(self, offset: int, weight: float) -> None:
         assert offset == 0
-        if self._sent > self._turn.partition:
+        if self._sent > self._window.partition:
             raise InvalidArgument(
                 "a gradient code allows one exchange of gradients for each optimizer step, and this script needs several",
                 "add the losses and call backward() once, or leave out --code. If the script accumulates gradients, "
@@ -48,7 +48,7 @@ class CodedExchange:
         for view, before in self._buffer_views():
             view.copy_(torch.where(view == before, 0, view - before))
         self._run.ready(0, weight)
-        self._sent = self._turn.partition + 1
+        self._sent = self._window.partition + 1
 
     def count_overhead(self, seconds: float) -> None:
         self._run.count_overhead(seconds)
@@ -58,10 +58,10 @@ class CodedExchange:
         return False  # The gradients of the earlier partitions are gone.
 
     def has_outcome(self) -> bool:
-        return self._turn.is_partial or self._run.has_outcome()
+        return self._window.is_partial or self._run.has_outcome()
 
     def await_mean(self) -> float | None:
-        if self._turn.is_partial:
+        if self._window.is_partial:
             return 0.0
         total = self._run.await_mean()
         self._savepoint.restore_generators()  # A validation after the step draws what it would draw alone.
@@ -69,13 +69,13 @@ class CodedExchange:
             view.add_(before)
         return total
 
-    def end_turn(self, has_called_optimizer: bool) -> bool:
+    def end_window(self, has_called_optimizer: bool) -> bool:
         """Refuses a script that a code would get wrong. Returns False if the step turns out to be void."""
-        turn = self._turn
-        assert turn.assignment
-        if self._sent > turn.partition:
+        window = self._window
+        assert window.assignment
+        if self._sent > window.partition:
             # A script may refuse a bad gradient. If it does not step on zeros or on its only partition, it means to accumulate.
-            if not has_called_optimizer and (turn.is_partial or (len(turn.assignment.parts) == 1 and self.vector.isfinite().all())):
+            if not has_called_optimizer and (window.is_partial or (len(window.assignment.parts) == 1 and self.vector.isfinite().all())):
                 raise InvalidArgument(
                     "under a gradient code, optimizer.step() must follow each backward pass",
                     f"if the script accumulates gradients, {advice.accumulation()}. Otherwise "

@@ -73,13 +73,13 @@ class CounterWatch(Watcher):
         self._step: Step | None = None
         self._next_step = replica.progress.step
         self._last_mode: Mode | None = None
-        self._rehearsals = 0  # Turns of an audit since the last step. They stand for the steps that the run has made meanwhile.
+        self._rehearsals = 0  # Windows of an audit since the last step. They stand for the steps that the run has made meanwhile.
         self._has_rehearsed = False
         self._settings: list[object] = []
         self._aborted: tuple[int, list[object]] | None = None  # The last aborted step, and the settings of its update.
-        self._weights: list[torch.Tensor] = []  # Some weights at the start of the turn.
-        self._copies: list[object] | None = None  # Result of `_sample_copies` at the first turn.
-        self._knows_steps = False  # Whether the script has called `steps` in this turn.
+        self._weights: list[torch.Tensor] = []  # Some weights at the start of the window.
+        self._copies: list[object] | None = None  # Result of `_sample_copies` at the first window.
+        self._knows_steps = False  # Whether the script has called `steps` in this window.
         self._has_asked = False  # Whether the script has called `should_step` in this iteration.
         self._uses_should_step = False
         if setup.settings.exact:
@@ -106,13 +106,13 @@ class CounterWatch(Watcher):
 
     # ---- the session ----
 
-    def begin_turn(self, step: Step) -> None:
+    def begin_window(self, step: Step) -> None:
         self._step, self._settings, self._knows_steps = step, self._read_settings(), False
         if self._copies is None:
             self._copies = self._sample_copies()
         if self._weights is not self._replica.trained_sample():
             self._weights = self._replica.model.sample(2)
-        self._replica.averages.have_moved()  # An update between two turns belongs to a whole step or to an epoch.
+        self._replica.averages.have_moved()  # An update between two windows belongs to a whole step or to an epoch.
 
     def before_update(self, step: Step) -> None:
         self._check_settings()
@@ -120,16 +120,16 @@ class CounterWatch(Watcher):
     def after_update(self, step: Step) -> None:
         """Two attempts at a step must have the same settings. Some optimizers keep their state among their settings."""
         if step.is_aborted:
-            self._aborted = step.turn.step, self._settings
+            self._aborted = step.window.step, self._settings
         elif step.counts and self._aborted:
-            if self._aborted[0] == step.turn.step and self._aborted[1] != self._settings:
+            if self._aborted[0] == step.window.step and self._aborted[1] != self._settings:
                 self._dependencies.add(_SETTINGS)
             self._aborted = None
         self._settings = self._read_settings()
 
     def end_iteration(self, step: Step) -> None:
-        # Without a loader a turn ends inside optimizer.step(), so the update of an average falls into the next turn.
-        if self._replica.averages.have_moved() and self._setup.order and not step.turn.is_rehearsal:
+        # Without a loader a window ends inside optimizer.step(), so the update of an average falls into the next window.
+        if self._replica.averages.have_moved() and self._setup.order and not step.window.is_rehearsal:
             if not step.ends_window:
                 self._dependencies.add(_AVERAGE_OF_ITERATIONS)
             elif not (self._has_asked and step.may_commit):
@@ -138,39 +138,39 @@ class CounterWatch(Watcher):
             self._dependencies.add(_GRADIENTS)
         self._has_asked = False
 
-    def end_turn(self, step: Step) -> None:
+    def end_window(self, step: Step) -> None:
         """The finding must reach the run before the step does, because the run may end with it."""
-        turn = step.turn
+        window = step.window
         self._check_settings()
-        if turn.is_rehearsal:
+        if window.is_rehearsal:
             self._rehearsals += self._setup.has_own_loop
             self._has_rehearsed |= self._setup.has_own_loop
             return
-        if turn.assignment:
-            self._note_position(turn.step)
-            self._last_mode = turn.assignment.mode
-        if not turn.counts:
+        if window.assignment:
+            self._note_position(window.step)
+            self._last_mode = window.assignment.mode
+        if not window.counts:
             self._shift(Shift.EXTRA)
-        elif self._setup.order and len(turn.iterations) != turn.window(self._setup):
+        elif self._setup.order and len(window.iterations) != window.accumulation(self._setup):
             self._shift(Shift.EXTRA if self._setup.division.keeps_iterations else Shift.MICRO_BATCHES)
-        if turn.trains:
+        if window.trains:
             self._contribute()
 
-    def after_turn(self, step: Step) -> None:
+    def after_window(self, step: Step) -> None:
         self._step = None
         if step.is_aborted:
             self._shift(Shift.REPEAT)
-        if step.turn.assignment:
+        if step.window.assignment:
             if not step.may_commit and not self._replica.model.still_has(self._weights):
                 self._dependencies.add(_WEIGHTS)
-            self._next_step += step.turn.counts and not step.is_aborted
+            self._next_step += step.window.counts and not step.is_aborted
             self._report_dependencies()
-        # Inside its own loop, no code of the script runs between two turns.
+        # Inside its own loop, no code of the script runs between two windows.
         self._weights = self._replica.trained_sample() if step.may_commit and self._setup.has_own_loop else []
 
     def end_loop(self, left: Step | None = None) -> None:
         """`left` is the step in which the script has left its loop early. That decision holds for all workers."""
-        if left and left.turn.counts:
+        if left and left.window.counts:
             self._contribute()
             if left.has_updated:  # An exception leaves a loop too.
                 self._wait("the script leaves its loop early, perhaps by its own counter")
@@ -180,7 +180,7 @@ class CounterWatch(Watcher):
         if cause := next((shift for shift in (Shift.SKIP, *Shift) if shift in self._shifts), None):
             self._check_private_state(cause)
 
-    def leave_dummy_turn(self) -> None:
+    def leave_dummy_window(self) -> None:
         """The script has sat out an epoch, and now leaves its loop. If the others have not left theirs, the decision may be late."""
         setup, progress = self._setup, self._replica.progress
         if setup.has_own_loop and setup.settings.is_main_now and progress.step - progress.epoch_start == setup.epoch_steps:
@@ -207,11 +207,11 @@ class CounterWatch(Watcher):
             self._say(Effect.WAITS, "own_count", f"the run waits for late workers, because {reason}. {_fix()}")
 
     def _note_position(self, step: int) -> None:
-        turns, self._rehearsals = self._rehearsals, 0
-        sits_out = step > self._next_step + turns and self._last_mode not in (None, "whole")
-        if turns and step < self._next_step + turns:
+        windows, self._rehearsals = self._rehearsals, 0
+        sits_out = step > self._next_step + windows and self._last_mode not in (None, "whole")
+        if windows and step < self._next_step + windows:
             self._shift(Shift.EXTRA)
-        elif step != self._next_step + turns:
+        elif step != self._next_step + windows:
             self._shift(Shift.SKIP if step > self._next_step else Shift.REPEAT)
         self._next_step = step
         if sits_out and self._setup.has_own_loop and self._setup.settings.is_main_now:
@@ -228,7 +228,7 @@ class CounterWatch(Watcher):
     def _check_settings(self) -> None:
         """Looks at what the script has changed since the last call. A change in an epoch's first step belongs to the epoch."""
         before, self._settings = self._settings, self._read_settings()
-        if self._step and self._step.turn.index > 0 and not self._knows_steps and before != self._settings:
+        if self._step and self._step.window.index > 0 and not self._knows_steps and before != self._settings:
             self._wait("the script seems to set its optimizer by its own counter")
 
     def _sample_copies(self) -> list[object]:
@@ -272,16 +272,16 @@ class SkipWatch(Watcher):
 
     def __init__(self, backend: Backend) -> None:
         self._report = functools.cache(backend.report)
-        self._skipped_part = False  # Whether the script has skipped its part in the last turn.
+        self._skipped_part = False  # Whether the script has skipped its part in the last window.
         self._skips_by_size = False  # Whether it has ever trained a whole batch whose part it had skipped.
         self._has_lost_batch = False  # Whether all workers have skipped their parts of a batch.
 
-    def after_turn(self, step: Step) -> None:
-        if step.turn.assignment is None:
+    def after_window(self, step: Step) -> None:
+        if step.window.assignment is None:
             return
-        self._skips_by_size |= step.turn.is_whole_repeat and self._skipped_part and not step.has_skipped
-        self._skipped_part = step.has_skipped and not step.turn.is_whole_repeat and step.turn.trains
-        self._has_lost_batch |= self._skipped_part and not step.is_aborted and step.turn.iterations[0].weight < 1
+        self._skips_by_size |= step.window.is_whole_repeat and self._skipped_part and not step.has_skipped
+        self._skipped_part = step.has_skipped and not step.window.is_whole_repeat and step.window.trains
+        self._has_lost_batch |= self._skipped_part and not step.is_aborted and step.window.iterations[0].weight < 1
         if self._skips_by_size and self._has_lost_batch:
             text = "all workers have skipped their parts of a batch that the script alone may have trained"
             self._report(Effect.UNCHECKED, "skipped_batch", f"{text}. {advice.WHOLE_BATCHES}")

@@ -19,13 +19,15 @@ from paceline._step.shuffle import SeedVote
 from paceline._step.skips import report_disagreement
 from paceline.errors import NotFound
 
-_REHEARSAL = Assignment(0, "alone", [])  # Stands for the next rehearsal, or for the turn that has waited for the last one.
-_SYNC = Assignment(0, "alone", [])  # Stands for a dummy turn in place of the last step, after which the framework validates or saves.
+_REHEARSAL = Assignment(0, "alone", [])  # Stands for the next rehearsal, or for the window that has waited for the last one.
+_SYNC = Assignment(0, "alone", [])  # Stands for a dummy window in place of the last step, after which the framework validates or saves.
 
 
 @dataclasses.dataclass(frozen=True)
-class Turn:
-    """This worker's iterations up to one call of the optimizer. A step has one turn, or under a code one for each partition.
+class Window:
+    """An accumulation window as this worker runs it: its iterations up to one call of the optimizer.
+
+    A step has one window, or under a code one for each partition.
 
     Attributes
     ----------
@@ -36,7 +38,7 @@ class Turn:
     iterations
         One iteration or more.
     assignment
-        The run's assignment, or None in a dummy turn, which changes nothing.
+        The run's assignment, or None in a dummy window, which changes nothing.
     """
 
     step: int
@@ -47,18 +49,18 @@ class Turn:
     is_void: bool = False  # Whether an exchange has failed before the first iteration.
     is_repeatable: bool = False  # Whether the step can abort until its first update.
     partition: int = 0
-    is_partial: bool = False  # Whether more turns of the same step follow.
+    is_partial: bool = False  # Whether more windows of the same step follow.
     is_whole_repeat: bool = False  # Whether it repeats a step in which only some workers have skipped their parts.
     rule: PartRule = PartRule()
     audit: Audit = Audit()
-    task: int | None = None  # Index of the audit's task that this turn answers.
+    task: int | None = None  # Index of the audit's task that this window answers.
     is_reading: bool = False  # Whether its iterations have samples of an audit. They have weights, but the run does not train on them.
     is_probe: bool = False  # Whether it is a dummy in which the script is to call its optimizer and schedulers, which are held.
     audited_batches: int = 0  # Batches in the window of a rehearsal.
 
     @property
     def is_rehearsal(self) -> bool:
-        """Whether it is a reading outside the run's steps. It changes nothing, like a dummy turn."""
+        """Whether it is a reading outside the run's steps. It changes nothing, like a dummy window."""
         return self.is_reading and self.assignment is None
 
     @property
@@ -73,7 +75,7 @@ class Turn:
 
     @property
     def counts(self) -> bool:
-        """Whether its commit moves the step count and the schedulers. Dummy and extra turns and a code's earlier partitions do not."""
+        """Whether its commit moves the step count and the schedulers. Dummy and extra windows and a code's earlier partitions do not."""
         return self.assignment is not None and not self.assignment.is_extra and not self.is_partial
 
     @functools.cached_property
@@ -87,15 +89,19 @@ class Turn:
             return []
         return [self.assignment.parts[self.partition]] if self.assignment.mode == "coded" else self.assignment.parts
 
-    def window(self, setup: Setup) -> int:
-        """Returns the number of batches that the script has in this step alone. A dummy or an extra turn stands for a whole window."""
+    def accumulation(self, setup: Setup) -> int:
+        """Returns the number of micro-batches that the script has in this step alone. A dummy or an extra window stands for a full step."""
         count = self.audited_batches or setup.division.accumulation
         if (own := self.assignment) and own.is_extra and own.push and setup.order:  # A push belongs to one step, which may be short.
             return min(count, setup.epoch_batches - (self.index - own.step + own.parts[0].step) % setup.epoch_steps * count)
         return count if self.assignment is None or self.assignment.is_extra else min(count, setup.epoch_batches - self.index * count)
 
+    def is_last(self, setup: Setup) -> bool:
+        """Says whether its step ends an epoch or the training."""
+        return self.index + 1 == setup.epoch_steps or self.step + 1 == setup.last_step
+
     def batches(self, setup: Setup) -> Sequence[Any]:
-        """Returns the indices of the batches that the script has in this step alone. The turn must count, and share a loader."""
+        """Returns the indices of the batches that the script has in this step alone. The window must count, and share a loader."""
         assert setup.order
         if isinstance(setup.order, Stream):
             return setup.order.window(self.index)
@@ -103,24 +109,24 @@ class Turn:
         return setup.order.batches(self.epoch)[self.index * count : (self.index + 1) * count]
 
     def scale(self, one: Iteration) -> float:
-        """Returns the factor for an iteration's mean loss with which the accumulated gradient is the mean over this turn."""
+        """Returns the factor for an iteration's mean loss with which the accumulated gradient is the mean over this window."""
         return one.weight / self.weight if self.weight else 1.0
 
 
 @dataclasses.dataclass
 class _Audited:
-    """The batches of an audit, and the turns that it still needs."""
+    """The batches of an audit, and the windows that it still needs."""
 
     number: int = 0
-    window: Sequence[Any] = ()
+    batches: Sequence[Any] = ()
     is_trainer: bool = False  # Whether this worker has trained these batches.
     is_apart: bool = False
-    rehearsals: list[Turn] = dataclasses.field(default_factory=list)
-    waiting: Turn | None = None  # The step's own turn, which follows the rehearsals.
+    rehearsals: list[Window] = dataclasses.field(default_factory=list)
+    waiting: Window | None = None  # The step's own window, which follows the rehearsals.
 
 
 class Cursor:
-    """Moves through the epochs and their data, and makes a `Turn` of each assignment. It needs `attach` before the first turn."""
+    """Moves through the epochs and their data, and makes a `Window` of each assignment. It needs `attach` before the first window."""
 
     _setup: Setup
     _backend: Backend
@@ -132,8 +138,8 @@ class Cursor:
         self.run_epoch = 0  # Lower bound for the run's epoch.
         self.restores = 0  # Number of times that the run has replaced this worker's state.
         self.is_in_epoch = False
-        self.has_had_turn = False  # in this epoch
-        self.awaited: Assignment | None = None  # Result of `await_turn`, until its turn begins.
+        self.has_had_window = False  # in this epoch
+        self.awaited: Assignment | None = None  # Result of `await_window`, until its window begins.
         self.rule = PartRule()
         self.follows_windows = False  # Whether the script asks where its windows end, and does not count their batches.
         self._audited = _Audited()
@@ -183,7 +189,7 @@ class Cursor:
             self._advance_epoch(self.progress.epoch + 1, skipped=0)  # A script that is ahead must not make the run skip epochs.
         elif epoch > self.progress.epoch:
             self._advance_epoch(epoch, skipped=epoch - 1 - max(self.epoch, self.progress.epoch - 1))
-        self.epoch, self.is_in_epoch, self.has_had_turn = epoch, True, False
+        self.epoch, self.is_in_epoch, self.has_had_window = epoch, True, False
         self._rehearsed = 0
 
     def leave_epoch(self) -> None:
@@ -197,7 +203,7 @@ class Cursor:
             self._setup.order.enter_loop()
 
     def end_loop(self) -> None:
-        if self._setup.order and self.has_had_turn and not self.is_behind and self.progress.step > self.progress.epoch_start:
+        if self._setup.order and self.has_had_window and not self.is_behind and self.progress.step > self.progress.epoch_start:
             self._vote.end_epoch(self.progress.foreign_seeds, self._setup.order.shuffles)
         if self._setup.reader:
             self._setup.reader.end_epoch()
@@ -216,13 +222,13 @@ class Cursor:
         """Ends the epoch without a word to the run."""
         self.is_in_epoch, self.awaited = False, None
 
-    def await_turn(self) -> bool:
+    def await_window(self) -> bool:
         self.awaited = self._ask(may_read=False)
         return self.awaited is not None
 
-    def next_turn(self) -> Turn | None:
-        """Returns the first turn of the next step."""
-        if self._setup.order and not self.has_had_turn:
+    def next_window(self) -> Window | None:
+        """Returns the first window of the next step."""
+        if self._setup.order and not self.has_had_window:
             seeds = self._setup.order.count_foreign_seeds()
             self._vote.begin_epoch(seeds, self._setup.settings.is_main_now and not self.is_behind)
             if seeds and self._setup.order.shuffles and not self._backend.replicates:
@@ -233,22 +239,22 @@ class Cursor:
             if assignment is _REHEARSAL:
                 return self._next_of_audit()
             if assignment is _SYNC:
-                return dataclasses.replace(self.dummy_turn(0), index=self.progress.step - self.progress.epoch_start - 1)
-            if not self._is_past_stream(assignment) and (turn := self._turn(assignment)):
-                return self._with_audit(turn, assignment)
+                return dataclasses.replace(self.dummy_window(0), index=self.progress.step - self.progress.epoch_start - 1)
+            if not self._is_past_stream(assignment) and (window := self._window(assignment)):
+                return self._with_audit(window, assignment)
         return None
 
-    def partition(self, turn: Turn, number: int) -> Turn:
-        """Returns a turn of the same coded step. Once the step has its outcome, one dummy replaces the partitions that are left."""
-        assignment = turn.assignment
+    def partition(self, window: Window, number: int) -> Window:
+        """Returns a window of the same coded step. Once the step has its outcome, one dummy replaces the partitions that are left."""
+        assignment = window.assignment
         assert assignment and assignment.exchange
         left = [] if assignment.exchange.has_outcome() else assignment.parts[number:]
         iterations = self._partition_iterations(left[0] if left else Part(assignment.step, 0, 0))
-        return dataclasses.replace(turn, iterations=iterations, partition=number, is_partial=len(left) > 1)
+        return dataclasses.replace(window, iterations=iterations, partition=number, is_partial=len(left) > 1)
 
-    def whole_repeat(self, turn: Turn) -> Turn:
+    def whole_repeat(self, window: Window) -> Window:
         """Each script gets the whole window, and so takes the same path. Only the worker of the first part has weight, and decides."""
-        assignment, division = turn.assignment, self._setup.division
+        assignment, division = window.assignment, self._setup.division
         assert assignment
         decides = any(part.step == assignment.step and part.begin == 0 < part.end for part in assignment.parts)
         parts: Sequence[Part] = [Part(assignment.step, 0, division.units)]
@@ -258,9 +264,9 @@ class Cursor:
                 report_disagreement(self._backend, "a worker has skipped its part, and the whole batch does not fit into memory")
         iterations = self._iterations(dataclasses.replace(assignment, parts=parts))
         iterations = [dataclasses.replace(iteration, weight=iteration.weight * decides) for iteration in iterations]
-        return dataclasses.replace(turn, iterations=iterations, is_whole_repeat=True, task=None, is_reading=False)
+        return dataclasses.replace(window, iterations=iterations, is_whole_repeat=True, task=None, is_reading=False)
 
-    def dummy_turn(self, iterations: int) -> Turn:
+    def dummy_window(self, iterations: int) -> Window:
         order, division, cutter = self._setup.order, self._setup.division, self._setup.cutter
         batch = order.any_batch(self.progress.epoch) if order else None
         takes_parts = iterations or self.rule.has_passed_audit
@@ -268,9 +274,9 @@ class Cursor:
             batch = division.shrink(batch)
         if batch is not None and cutter.limit and division.batch_size:
             batch = batch[: cutter.limit]
-        iterations = iterations or ((cutter.window or division.accumulation) if division.keeps_iterations or self.pads_windows else 1)
-        self.has_had_turn = True
-        return Turn(self.progress.step, self.epoch, 0, [Iteration(batch, 0.0, updates=False) for _ in range(iterations)], None)
+        iterations = iterations or (division.accumulation if division.keeps_iterations or self.pads_windows else 1)
+        self.has_had_window = True
+        return Window(self.progress.step, self.epoch, 0, [Iteration(batch, 0.0, updates=False) for _ in range(iterations)], None)
 
     def end_rehearsal(self, seconds: float, is_last: bool) -> None:
         audited = self._audited
@@ -279,15 +285,15 @@ class Cursor:
         if audited.waiting and audited.waiting.assignment and audited.waiting.assignment.exchange:
             audited.waiting.assignment.exchange.count_overhead(seconds)
 
-    def iterations_after(self, turn: Turn, one: Iteration) -> Iterator[Iteration]:
-        own = itertools.islice(itertools.dropwhile(lambda iteration: iteration is not one, turn.iterations), 1, None)
-        if turn.is_rehearsal:
+    def iterations_after(self, window: Window, one: Iteration) -> Iterator[Iteration]:
+        own = itertools.islice(itertools.dropwhile(lambda iteration: iteration is not one, window.iterations), 1, None)
+        if window.is_rehearsal:
             return itertools.chain(own, *(later.iterations for later in self._audited.rehearsals[1:]))
-        later = self._backend.upcoming(turn.assignment) if turn.assignment else iter(())
+        later = self._backend.upcoming(window.assignment) if window.assignment else iter(())
         steps = itertools.takewhile(lambda upcoming: upcoming.step < self._until(), later)
-        if turn.assignment is None or turn.assignment.mode != "coded":
+        if window.assignment is None or window.assignment.mode != "coded":
             return itertools.chain(own, itertools.chain.from_iterable(map(self._iterations, steps)))
-        left = turn.assignment.parts[turn.partition + 1 :] if turn.is_partial else []
+        left = window.assignment.parts[window.partition + 1 :] if window.is_partial else []
         parts = itertools.chain(left, (part for upcoming in steps for part in upcoming.parts or [Part(upcoming.step, 0, 0)]))
         return itertools.chain(own, itertools.chain.from_iterable(map(self._partition_iterations, parts)))
 
@@ -344,48 +350,49 @@ class Cursor:
             self._audited = _Audited(audit.number, [setup.order.any_batch(self.progress.epoch)] * count, is_apart=True)
         self._rehearse(audit)
 
-    def _with_audit(self, turn: Turn, assignment: Assignment) -> Turn | None:
+    def _with_audit(self, window: Window, assignment: Assignment) -> Window | None:
         """Under a framework, the readings come before the step. In a script's own loop, one reading replaces the step's dummies."""
         if not (audit := assignment.audit).number:
-            return turn
-        turn, window = dataclasses.replace(turn, audit=audit), self._window(assignment.step)
+            return window
+        window, batches = dataclasses.replace(window, audit=audit), self._batches_of(assignment.step)
         if audit.number != self._audited.number:
-            self._audited = _Audited(audit.number, window, is_trainer=bool(assignment.parts))
+            self._audited = _Audited(audit.number, batches, is_trainer=bool(assignment.parts))
         if assignment.parts and not audit.is_controlled:
-            return dataclasses.replace(turn, task=audit.tasks[0][0] if audit.tasks else None)
+            return dataclasses.replace(window, task=audit.tasks[0][0] if audit.tasks else None)
         if not self._setup.has_own_loop:
             self._rehearse(audit)
-            self._audited.waiting = turn
+            self._audited.waiting = window
             return self._next_of_audit()
         for task in audit.tasks:
-            if iterations := self._reading_iterations(task, window):
-                return dataclasses.replace(turn, iterations=iterations, task=task[0], is_reading=True)
-        return turn if assignment.parts else dataclasses.replace(turn, iterations=self._filled(turn.iterations, len(window)))
+            if iterations := self._reading_iterations(task, batches):
+                return dataclasses.replace(window, iterations=iterations, task=task[0], is_reading=True)
+        return window if assignment.parts else dataclasses.replace(window, iterations=self._filled(window.iterations, len(batches)))
 
     def _rehearse(self, audit: Audit) -> None:
-        like = Turn(0, 0, 0, [], None, rule=self.rule, audit=audit, is_reading=True, audited_batches=len(self._audited.window))
+        like = Window(0, 0, 0, [], None, rule=self.rule, audit=audit, is_reading=True, audited_batches=len(self._audited.batches))
         for task in audit.tasks:
-            if iterations := [dataclasses.replace(one, updates=False) for one in self._reading_iterations(task, self._audited.window)]:
+            if iterations := [dataclasses.replace(one, updates=False) for one in self._reading_iterations(task, self._audited.batches)]:
                 self._audited.rehearsals.append(dataclasses.replace(like, iterations=iterations, task=task[0]))
 
-    def _next_of_audit(self) -> Turn | None:
-        audited, self.has_had_turn = self._audited, True
-        turn = audited.waiting
+    def _next_of_audit(self) -> Window | None:
+        audited, self.has_had_window = self._audited, True
+        window = audited.waiting
         if audited.rehearsals:
-            return dataclasses.replace(audited.rehearsals[0], step=self.progress.step, epoch=self.epoch, index=turn.index if turn else 0)
+            index = window.index if window else 0
+            return dataclasses.replace(audited.rehearsals[0], step=self.progress.step, epoch=self.epoch, index=index)
         audited.waiting = None
-        return turn
+        return window
 
-    def _reading_iterations(self, task: tuple[int, int, int], window: Sequence[Any]) -> list[Iteration]:
+    def _reading_iterations(self, task: tuple[int, int, int], batches: Sequence[Any]) -> list[Iteration]:
         """Returns the iterations of a task, in a step that has these batches. If the task does not fit, it answers with an empty sketch."""
-        (index, begin, end), audited, division = task, self._audited.window, self._setup.division
+        (index, begin, end), audited, division = task, self._audited.batches, self._setup.division
         iterations = division.iterations(Assignment(0, "exact", [Part(0, begin, end)]), lambda _: audited, audited[0]) if audited else []
         # All workers of a step must exchange equally often. And a short batch may be too small for two parts.
-        has_same_shape = window is audited or (len(window), len(set(map(len, window)))) == (len(audited), len(set(map(len, audited))))
+        has_same_shape = batches is audited or (len(batches), len(set(map(len, batches)))) == (len(audited), len(set(map(len, audited))))
         if not has_same_shape or (end - begin < division.units and sum(one.weight for one in iterations) == len(audited)) or not iterations:
             self._backend.send_sketch(Sketch(self._audited.number, index))
             return []
-        return self._filled(self._cut(iterations), len(window))
+        return self._filled(self._cut(iterations), len(batches))
 
     def _filled(self, iterations: list[Iteration], count: int) -> list[Iteration]:
         """Dummies fill a window of a script's own loop. They come last, so a loop that picks its data by position fails the audit."""
@@ -447,7 +454,7 @@ class Cursor:
         stream.advance(steps)
         return steps
 
-    def _turn(self, assignment: Assignment) -> Turn | None:
+    def _window(self, assignment: Assignment) -> Window | None:
         """Returns None if the step aborts before the script has seen it."""
         progress, order = self.progress, self._setup.order
         if progress.lacks_checkpoint:
@@ -468,15 +475,15 @@ class Cursor:
         if isinstance(order, Order) and step == progress.epoch_start and not is_void and self._backend.replicates:
             order.move_script_generators(progress.epoch)
         iterations = [] if assignment.mode == "coded" else self._iterations(assignment)
-        turn = Turn(step, progress.epoch, step - progress.epoch_start, iterations, assignment, is_void, is_repeatable, rule=self.rule)
-        turn = turn if iterations else self.partition(turn, 0)
+        window = Window(step, progress.epoch, step - progress.epoch_start, iterations, assignment, is_void, is_repeatable, rule=self.rule)
+        window = window if iterations else self.partition(window, 0)
         if self._setup.stream and not assignment.is_extra and step + 1 != self._setup.last_step:
-            self._setup.stream.window(turn.index + 1)  # The adapters must know whether this step is the epoch's last.
-        if isinstance(order, Order) and turn.index + 1 in (2, self._setup.epoch_steps):  # A script may look at its first batch early.
+            self._setup.stream.window(window.index + 1)  # The adapters must know whether this step is the epoch's last.
+        if isinstance(order, Order) and window.index + 1 in (2, self._setup.epoch_steps):  # A script may look at its first batch early.
             for kind, text in order.differences(progress.epoch, self._setup.division.accumulation):
                 self._backend.report(Effect.DIFFERENCE, kind, text)
-        self.has_had_turn = True
-        return turn
+        self.has_had_window = True
+        return window
 
     def _agree_on_order(self, order: Order | Stream, assignment: Assignment) -> bool:
         """Returns False if the step is void."""
@@ -492,26 +499,26 @@ class Cursor:
     def _partition_iterations(self, part: Part) -> list[Iteration]:
         setup, seed = self._setup, mix_seed(self._setup.settings.seed, *part)
         if setup.order:
-            return self._division().partition(part, seed, self._window, setup.order.any_batch(self.progress.epoch))
+            return self._division().partition(part, seed, self._batches_of, setup.order.any_batch(self.progress.epoch))
         return [Iteration(None, (part.end - part.begin) / setup.division.units, seed=seed)]
 
     def _iterations(self, assignment: Assignment) -> list[Iteration]:
-        if self._setup.settings.code and not self._backend.replicates:  # On the parameter server, each turn is one partition.
+        if self._setup.settings.code and not self._backend.replicates:  # On the parameter server, each window is one partition.
             return self._partition_iterations(assignment.parts[0])
         division = self._division()
         if self._setup.order:
-            iterations = division.iterations(assignment, self._window, self._setup.order.any_batch(self.progress.epoch))
+            iterations = division.iterations(assignment, self._batches_of, self._setup.order.any_batch(self.progress.epoch))
             if assignment.push and division.keeps_iterations and division.accumulation > 1:
-                iterations = division.as_one_gradient(iterations, len(self._window(assignment.parts[0].step)))
+                iterations = division.as_one_gradient(iterations, len(self._batches_of(assignment.parts[0].step)))
             return self._cut(iterations)
         weight = sum(part.end - part.begin for part in assignment.parts) / division.units
         return [Iteration(None, weight)]
 
     def _cut(self, iterations: list[Iteration]) -> list[Iteration]:
         division, cutter = self._setup.division, self._setup.cutter
-        return cutter.cut(iterations, division.accumulation, division.least) if cutter.limit and self._setup.can_cut else iterations
+        return cutter.cut(iterations, division.least) if cutter.limit and self._setup.can_cut else iterations
 
-    def _window(self, run_step: int) -> Sequence[Any]:
+    def _batches_of(self, run_step: int) -> Sequence[Any]:
         assert self._setup.order
         progress, count = self.progress, self._setup.division.accumulation
         if isinstance(self._setup.order, Stream):

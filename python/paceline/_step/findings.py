@@ -28,28 +28,28 @@ class UnknownParameterWatch(Watcher):
     def __init__(self, setup: Setup, backend: Backend, model: FlatModel) -> None:
         self._setup, self._model, self._report = setup, model, functools.cache(backend.report)
         self._thread: threading.Thread | None = None  # The script's thread, while it trains a share.
-        self._turns = 0  # Turns with a share.
-        self._norms: dict[torch.Tensor, torch.Tensor] = {}  # Unknown parameters in this turn's graphs.
+        self._windows = 0  # Windows with a share.
+        self._norms: dict[torch.Tensor, torch.Tensor] = {}  # Unknown parameters in this window's graphs.
         self._hook = register_optimizer_step_post_hook(self._on_step)
 
-    def begin_turn(self, step: Step) -> None:
-        turn = step.turn
-        is_shared = self._setup.checked_batch and turn.weight and turn.assignment and turn.assignment.mode != "alone"
+    def begin_window(self, step: Step) -> None:
+        window = step.window
+        is_shared = self._setup.checked_batch and window.weight and window.assignment and window.assignment.mode != "alone"
         self._thread = threading.current_thread() if is_shared else None
-        self._turns += bool(is_shared)
+        self._windows += bool(is_shared)
 
     def before_backward(self, roots: Sequence[Any]) -> None:
         """A script may update a parameter by hand. Reading a graph takes milliseconds, so the pauses double."""
-        for node in _compat.graph_nodes(roots) if self._thread and self._turns.bit_count() == 1 else ():
+        for node in _compat.graph_nodes(roots) if self._thread and self._windows.bit_count() == 1 else ():
             if isinstance(leaf := getattr(node, "variable", None), torch.nn.Parameter) and not self._model.knows(leaf):
                 self._norms.setdefault(leaf, leaf.detach().norm())
 
-    def end_turn(self, step: Step) -> None:
+    def end_window(self, step: Step) -> None:
         if any(tensor.detach().norm() != before for tensor, before in self._norms.items()):
             self._report_unknown()
         self._thread, self._norms = None, {}
 
-    pause_turn = end_turn
+    pause_window = end_window
 
     def close(self) -> None:
         self._hook.remove()
@@ -67,7 +67,7 @@ class UnknownParameterWatch(Watcher):
 
 
 def check_skipped_push(setup: Setup, backend: Backend, step: Step) -> None:
-    if step.turn.trains and not (step.has_stepped or step.has_updated) and setup.settings.policy and setup.checked_batch:
+    if step.window.trains and not (step.has_stepped or step.has_updated) and setup.settings.policy and setup.checked_batch:
         backend.report(Effect.DIFFERENCE, "skipped_part", "a worker has skipped its part, and under --sync the other parts still count")
 
 
@@ -86,6 +86,6 @@ def check_update_outside_loop(backend: Backend, model: FlatModel) -> None:
 def advise_on_failure(setup: Setup, step: Step, error: BaseException) -> None:
     """A script may rely on the size of its batches, as in `x.view(32, -1)`."""
     may_depend_on_size = isinstance(error, Exception) and not isinstance(error, (OSError, ImportError, Error))
-    if may_depend_on_size and setup.checked_batch and any(one.weight < 1 for one in step.turn.iterations):
+    if may_depend_on_size and setup.checked_batch and any(one.weight < 1 for one in step.window.iterations):
         text = "paceline: the script has raised %s, and its last batch was split. If it needs whole batches, add --split-batches off"
         logger.warning(text, type(error).__name__)

@@ -12,18 +12,17 @@ from paceline._step.watcher import Watcher
 class FrozenWatch(Watcher):
     """Reads their bits, because a version counter misses writes through `.data` and those of custom kernels.
 
-    That takes an iteration over the buffers. So it happens after 1, 2, 4, ... turns, and when a loop ends.
+    That reads all buffers. So it happens after 1, 2, 4, ... windows, and when a loop ends.
     """
 
     def __init__(self, setup: Setup, backend: Backend, model: FlatModel) -> None:
         self._setup, self._backend, self._model = setup, backend, model
         self._sums = model.frozen_buffer_sums()
-        self._turns = 0
+        self._windows = 0
 
-    def end_turn(self, step: Step) -> None:
-        setup, turn = self._setup, step.turn
-        self._turns += 1
-        if self._turns.bit_count() == 1 or turn.index + 1 == setup.epoch_steps or turn.step + 1 == setup.last_step:
+    def end_window(self, step: Step) -> None:
+        self._windows += 1
+        if self._windows.bit_count() == 1 or step.window.is_last(self._setup):
             self._check()
 
     def leave_loop(self) -> None:

@@ -35,7 +35,7 @@ def _norm(tensors: Sequence[torch.Tensor], scale: SupportsFloat = 1.0) -> float:
 
 
 class _Route:
-    """Chooses the way of each gradient of one turn: a collective while the run offers one, or else the run's own exchange.
+    """Chooses the way of each gradient of one window: a collective while the run offers one, or else the run's own exchange.
 
     Invariant: all buckets of a gradient take one route. `exchange` and `flat` are those of the last gradient.
     """
@@ -78,7 +78,7 @@ class GradientAverager:
     factor
         Factor for new gradients, after `apply_factors`.
     accumulator
-        Sum of the pieces, while the script computes its part in pieces.
+        Sum of the gradients, while a lack of memory cuts the iterations.
     vote
         The step's vote on skipped iterations, if it has one.
     loss
@@ -105,7 +105,7 @@ class GradientAverager:
         self._screen: Callable[[float], object] | None = None
         self._screened: int | None = None  # Count of writes when the gradients passed the screen.
         self._assignment: Assignment | None = None
-        self._compared: list[Norm] = []  # Norms that the run gets at the end of the turn.
+        self._compared: list[Norm] = []  # Norms that the run gets at the end of the window.
         self._lock = threading.Lock()  # Each device has its own thread for the backward pass.
         self._complete: set[int] = set()  # Tensors that have their gradients from the running backward pass.
         self._unsent = len(model.buckets)
@@ -330,7 +330,7 @@ class GradientAverager:
         return not failed or (exchange.refuse_sketches(failed) and self._send_plainly(failed, flat, exchange))
 
     def _send_plainly(self, tensors: list[int], flat: SketchedView, exchange: Exchange) -> bool:
-        """The vector has no room for these gradients, so they pass through it piece by piece."""
+        """The vector has no room for these gradients, so they pass through it chunk by chunk."""
         model, kept = self._model, exchange.vector.clone()
         sizes = [model.shapes[index].numel() for index in tensors]
         values = kept.new_zeros(sum(sizes))
@@ -339,13 +339,13 @@ class GradientAverager:
             if (gradient := model.parameters[index - model.buffer_count].grad) is not None:
                 mean.copy_(gradient.to_dense()).div_(float(self._scale))
         room = flat.span(range(model.buffer_count, len(model.names)))
-        for piece in values.split(len(room)):
-            room[: len(piece)] = piece
+        for chunk in values.split(len(room)):
+            room[: len(chunk)] = chunk
             exchange.vote(Vote(needs_resend=True))
             exchange.ready(0, float(self._sent_weight))
             if exchange.await_mean() is None:
                 return False
-            piece.copy_(room[: len(piece)])
+            chunk.copy_(room[: len(chunk)])
         exchange.vector.copy_(kept)
         return True
 

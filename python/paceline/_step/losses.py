@@ -21,7 +21,7 @@ from paceline._step.watcher import Watcher
 _CROSS_ENTROPY = "paceline.cross_entropy"  # Key in the metadata of a node of the autograd graph.
 _UNEVEN = "the run cannot combine the parts of a batch for this loss, which has class weights or ignored labels"
 _NO_LABELS = 1e-9  # Weight of a part without labels. A total of 0 would clear the gradients of earlier batches.
-_FIRST_TURNS = 8  # Turns that may wait for the device, and read the whole graph.
+_FIRST_WINDOWS = 8  # Windows that may wait for the device, and read the whole graph.
 
 _thread = threading.local()  # Its `weigher` is set during an iteration.
 
@@ -53,9 +53,9 @@ class LossWeigher(Watcher):
         self._can_advise = setup.has_own_loop or setup.division.accumulation == 1  # Whether a call of `paceline.weight` could help.
         self._seen: list[
             tuple[Iteration, int, list[_Mean], bool]
-        ] = []  # This turn's iterations, their samples and terms, and `_is_weighed`.
-        self._weights: list[torch.Tensor] = []  # Weights of this turn's pieces.
-        self._turns = 0
+        ] = []  # This window's iterations, their samples and terms, and `_is_weighed`.
+        self._weights: list[torch.Tensor] = []  # Weights of this window's cut iterations.
+        self._windows = 0
         self._is_mixed = False  # Whether the loss has other terms that depend on the samples.
         _install()
 
@@ -90,7 +90,7 @@ class LossWeigher(Watcher):
                 inputs.register_hook(lambda gradient: None if gradient is None else gradient.masked_fill(is_empty & gradient.isnan(), 0))
         node: Any = loss.grad_fn
         if node:
-            is_compiled = self._step.turn.is_reading and _compat.is_in_compiled_function()
+            is_compiled = self._step.window.is_reading and _compat.is_in_compiled_function()
             node.metadata[_CROSS_ENTROPY] = _Mean(
                 denominator, transfers.number(denominator), labels.numel(), weights is not None, is_compiled
             )
@@ -104,20 +104,20 @@ class LossWeigher(Watcher):
         for read in self._graph_readers:
             read(roots)
 
-    def pause_turn(self, step: Step) -> None:
+    def pause_window(self, step: Step) -> None:
         self._judge(step)
 
-    def end_turn(self, step: Step) -> None:
+    def end_window(self, step: Step) -> None:
         self._judge(step)
-        if step.turn.rule.verdict == Verdict.DIFFERS:
+        if step.window.rule.verdict == Verdict.DIFFERS:
             self._advise()
 
     def _judge(self, step: Step) -> None:
-        """Judges the turn's weights. An exchange has waited for the device already."""
+        """Judges the window's weights. An exchange has waited for the device already."""
         seen, self._seen, self._weights, _thread.weigher = self._seen, [], [], None
-        self._turns += bool(seen)
-        assignment = step.turn.assignment
-        if self._setup.checked_batch and (self._turns <= _FIRST_TURNS or assignment is None or assignment.exchange or assignment.push):
+        self._windows += bool(seen)
+        assignment = step.window.assignment
+        if self._setup.checked_batch and (self._windows <= _FIRST_WINDOWS or assignment is None or assignment.exchange or assignment.push):
             for one, samples, terms, is_weighed in seen:
                 is_simple = not self._is_mixed and all(float(term.on_host) == float(terms[0].on_host) for term in terms[1:])
                 if not (is_weighed and is_simple) and not all(term.is_even(samples if self._setup.order else 1) for term in terms):
@@ -130,7 +130,7 @@ class LossWeigher(Watcher):
             step.weigh(one.weight)
         if not terms or (self._are_labels_counted and not any(term.has_class_weights for term in terms)):
             return
-        if self._turns < _FIRST_TURNS or self._turns.bit_count() == 1 or step.turn.audit.number:
+        if self._windows < _FIRST_WINDOWS or self._windows.bit_count() == 1 or step.window.audit.number:
             self._is_mixed |= _has_other_terms(nodes)
         self._is_weighed = self._weigh(terms)
         if one.weight:
@@ -142,14 +142,14 @@ class LossWeigher(Watcher):
         if any(term.is_compiled for term in terms) or (self._setup.settings.policy and self._setup.settings.code):
             return False
         if division.accumulation > 1:  # Each batch has its own mean, and so needs its own exchange.
-            is_needed = step.turn.rule.exchanges_each_batch or any(term.has_class_weights for term in terms)
+            is_needed = step.window.rule.exchanges_each_batch or any(term.has_class_weights for term in terms)
             if not is_needed or not division.keeps_iterations or self._setup.has_one_exchange:
                 return False
             step.defer_exchange(0)
         mean = torch.stack([term.denominator.to(terms[0].denominator.device, torch.float32) for term in terms]).mean()
         weight = (mean * (one.weight / self._samples)).clamp(min=_NO_LABELS)
-        if division.accumulation == 1 and len(step.turn.iterations) > 1 and one.ends_batch is None:
-            self._weights.append(weight)  # An adapter adds up these pieces by their samples.
+        if division.accumulation == 1 and len(step.window.iterations) > 1 and one.ends_batch is None:
+            self._weights.append(weight)  # An adapter adds up these cut iterations by their samples.
             step.weigh(torch.stack(self._weights).sum())
             return False
         step.weigh(weight)
@@ -157,8 +157,8 @@ class LossWeigher(Watcher):
 
     def _handle_uneven(self, step: Step, one: Iteration, is_weighed: bool) -> None:
         """The samples of this iteration weigh differently, and its weight has not made up for that."""
-        setup, division, turn = self._setup, self._setup.division, step.turn
-        is_sliced = turn.trains and one.weight < 1 and not step.is_aborted
+        setup, division, window = self._setup, self._setup.division, step.window
+        is_sliced = window.trains and one.weight < 1 and not step.is_aborted
         # If each worker can get a micro-batch, whole ones leave nobody idle.
         prefers_slices = not setup.settings.exact and (division.keeps_iterations or division.accumulation < max(2, setup.settings.size))
         if (
@@ -170,7 +170,7 @@ class LossWeigher(Watcher):
             return
         if not division.keeps_iterations:  # The workers still share the micro-batches.
             self._report(Effect.MULTIPLE, "sliced_loss", "", division.batch_size)
-        elif division.accumulation > 1 and not (is_weighed or turn.rule.exchanges_each_batch or setup.has_one_exchange):
+        elif division.accumulation > 1 and not (is_weighed or window.rule.exchanges_each_batch or setup.has_one_exchange):
             self._report(Effect.EACH_BATCH, "sliced_loss", "")
         elif one.weight < 1:
             if not (setup.split_batches or setup.settings.split_batches == "on"):

@@ -54,38 +54,38 @@ def report_out_of_memory(settings: Settings, error: BaseException, samples: int)
 
 @dataclasses.dataclass(frozen=True)
 class Cutter:
-    """Cuts the iterations of a turn into pieces that this worker's script can compute.
+    """Cuts the iterations of a window into smaller ones that this worker's script can compute.
 
     Attributes
     ----------
     limit
-        Maximum number of samples in a piece, or 0 for no limit.
-    window
-        Pieces between two optimizer calls of the script. With 0 an adapter accumulates any number of pieces by itself.
+        Maximum number of samples in an iteration, or 0 for no limit.
+    accumulation
+        Iterations between two optimizer calls of the script. With 0 an adapter accumulates any number of iterations by itself.
     """
 
     limit: int = 0
-    window: int = 0
+    accumulation: int = 0
 
-    def cut(self, iterations: list[Iteration], accumulation: int, least: int) -> list[Iteration]:
-        """The run's window has `accumulation` batches, and a piece should have `least` samples."""
+    def cut(self, iterations: list[Iteration], least: int) -> list[Iteration]:
+        """Each new iteration should have `least` samples or more."""
         sizes = [len(iteration.indices) for iteration in iterations]
         counts = [-(-size // self.limit) for size in sizes]
-        if max(counts) == 1 and (not self.window or self.window == accumulation == len(iterations)):
+        if max(counts) == 1 and self.accumulation in (0, len(iterations)):
             return iterations
-        while self.window and sum(counts) % self.window:
+        while self.accumulation and sum(counts) % self.accumulation:
             largest = max(range(len(sizes)), key=lambda index: sizes[index] // (counts[index] + 1))
             if sizes[largest] // (counts[largest] + 1) < least:
                 break
             counts[largest] += 1
-        pieces = [piece for iteration, count in zip(iterations, counts) for piece in self._pieces(iteration, count)]
-        if not self.window:
-            return pieces
+        smaller = [one for iteration, count in zip(iterations, counts) for one in self._split(iteration, count)]
+        if not self.accumulation:
+            return smaller
         dummy = Iteration(iterations[0].indices[:least], 0.0, exchanges=False, updates=False, ends_batch=False)
-        held = [dataclasses.replace(piece, updates=False) for piece in pieces[:-1]]
-        return [*(dataclasses.replace(dummy) for _ in range(-len(pieces) % self.window)), *held, pieces[-1]]
+        held = [dataclasses.replace(one, updates=False) for one in smaller[:-1]]
+        return [*(dataclasses.replace(dummy) for _ in range(-len(smaller) % self.accumulation)), *held, smaller[-1]]
 
-    def _pieces(self, one: Iteration, count: int) -> list[Iteration]:
+    def _split(self, one: Iteration, count: int) -> list[Iteration]:
         size = len(one.indices)
         bounds = itertools.pairwise(size * number // count for number in range(count + 1))
         return [
@@ -95,31 +95,31 @@ class Cutter:
                 weight=one.weight * (end - begin) / size,
                 exchanges=one.exchanges and end == size,
                 whole=one.whole or (one.indices if count > 1 else None),
-                ends_batch=end == size if self.window else None,
+                ends_batch=end == size if self.accumulation else None,
             )
             for begin, end in bounds
         ]
 
 
 class Accumulator:
-    """Adds up the gradients of a turn's pieces for a script with its own loop, which knows nothing of pieces.
+    """Adds up the gradients of cut iterations for a script with its own loop, which knows nothing of the cuts.
 
-    The script sees zeros after each piece but the last one, and its optimizer does nothing then. After the last piece it finds the
+    The script sees zeros after each iteration but the last one, and its optimizer does nothing then. After the last iteration it finds the
     gradient of the uncut iterations. The sums are kept in the host's memory, because the device has none to spare.
     """
 
     def __init__(self, parameters: Sequence[torch.Tensor], loss_scale: Callable[[], float]) -> None:
         self._parameters, self._loss_scale = parameters, loss_scale
         self._done: dict[int, torch.Tensor] = {}  # Gradients of the complete batches.
-        self._open: dict[int, torch.Tensor] = {}  # Weighted sums over the pieces of the current batch.
-        self._weight = 0.0  # Weight of the current batch's pieces.
-        self._is_new = True  # Whether the piece has had no backward pass yet.
+        self._open: dict[int, torch.Tensor] = {}  # Weighted sums over the iterations of the current batch.
+        self._weight = 0.0  # Weight of the current batch's iterations.
+        self._is_new = True  # Whether the iteration has had no backward pass yet.
         self._ends_batch = self._is_last = False
 
-    def begin(self, piece: Iteration) -> None:
+    def begin(self, one: Iteration) -> None:
         if self._ends_batch:
             self._open, self._weight = {}, 0.0
-        self._ends_batch, self._is_last, self._is_new = bool(piece.ends_batch), piece.updates, True
+        self._ends_batch, self._is_last, self._is_new = bool(one.ends_batch), one.updates, True
         for parameter in self._parameters:
             parameter.grad = None
 

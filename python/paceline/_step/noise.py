@@ -15,14 +15,14 @@ from paceline._data.generators import Generators, global_states
 from paceline._data.order import Order
 from paceline._data.stream import Stream
 from paceline._state.replica import Replica
-from paceline._step.cursor import Turn
+from paceline._step.cursor import Window
 from paceline._step.setup import Setup
 from paceline._step.step import Step
 from paceline._step.watcher import Watcher
 
 
 class NoiseWatch(Watcher):
-    """Compares the global generators before a turn's first read and after its update."""
+    """Compares the global generators before a window's first read and after its update."""
 
     def __init__(self, setup: Setup, backend: Backend, replica: Replica) -> None:
         self._setup, self._replica = setup, replica
@@ -34,20 +34,20 @@ class NoiseWatch(Watcher):
         self._watches_draws = backend.replicates
         self._is_lone = setup.settings.rank == 0  # Whether this worker has had exactly the iterations of the script alone.
         self._optimizers = len(replica.optimizers)
-        self._turns = self._updates = 0  # `_updates` counts from the start of the iteration.
+        self._windows = self._updates = 0  # `_updates` counts from the start of the iteration.
         self._first_states: list[object] = []
         self._scalers = replica.scalers  # Empty after the first overflow in a divided step.
-        self._scales: list[SupportsFloat] = []  # Their scales at the start of the turn.
-        self._unread: list[tuple[SupportsFloat, SupportsFloat]] = []  # Their scales before and after the last divided turn.
-        self._may_be_last = False  # Whether the loop may end with this turn.
+        self._scales: list[SupportsFloat] = []  # Their scales at the start of the window.
+        self._unread: list[tuple[SupportsFloat, SupportsFloat]] = []  # Their scales before and after the last divided window.
+        self._may_be_last = False  # Whether the loop may end with this window.
 
-    def begin_turn(self, step: Step) -> None:
-        setup, turn = self._setup, step.turn
-        self._may_be_last = not isinstance(setup.order, Order) or turn.index + 1 == setup.epoch_steps or turn.step + 1 == setup.last_step
+    def begin_window(self, step: Step) -> None:
+        setup, window = self._setup, step.window
+        self._may_be_last = not isinstance(setup.order, Order) or window.is_last(setup)
         self._scales = self._fetch_scales()
         if isinstance(setup.order, Stream) and setup.order.has_lost_samples:
             self._report(Effect.DIFFERENCE, "lost_samples", "the run has not trained some samples of the stream")
-        if turn.assignment and turn.assignment.sketches and any(type(own) is not torch.optim.SGD for own in self._replica.optimizers):
+        if window.assignment and window.assignment.sketches and any(type(own) is not torch.optim.SGD for own in self._replica.optimizers):
             text = "a rebuilt gradient has rounding errors in its tiny entries too, and an optimizer such as Adam scales them up"
             self._report(Effect.DIFFERENCE, "rounding", text)
         if self._replica.has_other_texts:
@@ -57,15 +57,15 @@ class NoiseWatch(Watcher):
         self.end_iteration(step)
         if isinstance(one.indices, SeededBatch):  # The reader does the same, and that is no draw.
             Generators().seed(one.indices.seed)
-        self._mark(step.turn, one)
+        self._mark(step.window, one)
 
     def begin_iteration(self, step: Step, one: Iteration) -> None:
         self._updates = 0
-        if one.seed is None or step.turn.is_partial:  # The exchange of a code's last partition restores the generators.
-            self._mark(step.turn, one)
+        if one.seed is None or step.window.is_partial:  # The exchange of a code's last partition restores the generators.
+            self._mark(step.window, one)
 
     def end_iteration(self, step: Step) -> None:
-        if step.turn.iterations[0].seed is not None:  # A code seeds the generators before each read and each iteration.
+        if step.window.iterations[0].seed is not None:  # A code seeds the generators before each read and each iteration.
             self._compare()
 
     def after_update(self, step: Step) -> None:
@@ -73,16 +73,16 @@ class NoiseWatch(Watcher):
         self._updates += 1
         if self._updates >= self._optimizers:
             self._compare()
-        self._check_norms(step.turn)
+        self._check_norms(step.window)
 
-    def pause_turn(self, step: Step) -> None:
+    def pause_window(self, step: Step) -> None:
         self._compare()
 
-    def end_turn(self, step: Step) -> None:
+    def end_window(self, step: Step) -> None:
         self._compare()
-        self._check_norms(step.turn)
-        self._note_scales(step.turn)
-        self._turns += 1
+        self._check_norms(step.window)
+        self._note_scales(step.window)
+        self._windows += 1
 
     def leave_loop(self) -> None:
         self._may_be_last = True
@@ -94,17 +94,17 @@ class NoiseWatch(Watcher):
     def _has_norm(self) -> bool:
         return self._has_own_norm or any(norm.training or not norm.track_running_stats for norm in self._norms)
 
-    def _check_norms(self, turn: Turn) -> None:
-        if self._has_norm() and turn.trains and not self._is_whole(turn):
+    def _check_norms(self, window: Window) -> None:
+        if self._has_norm() and window.trains and not self._is_whole(window):
             self._report(Effect.DIFFERENCE, "batch_norm", "batch norm has taken its statistics from each worker's share")
 
     def _fetch_scales(self) -> list[SupportsFloat]:
         return [transfers.number(_compat.loss_scale(scaler)) for scaler in self._scalers]
 
-    def _note_scales(self, turn: Turn) -> None:
-        """Reading a new scale would wait for the device. So the next turn reads it, unless this one may be the last."""
+    def _note_scales(self, window: Window) -> None:
+        """Reading a new scale would wait for the device. So the next window reads it, unless this one may be the last."""
         self._check_scales()
-        if turn.trains and not self._is_whole(turn):
+        if window.trains and not self._is_whole(window):
             self._unread = list(zip(self._scales, self._fetch_scales()))
         if self._may_be_last:
             self._check_scales()
@@ -119,15 +119,16 @@ class NoiseWatch(Watcher):
             self._scalers = []
             self._report(Effect.DIFFERENCE, "overflow", "a GradScaler has skipped a divided step, which the script alone may have trained")
 
-    def _is_whole(self, turn: Turn) -> bool:
-        return len(turn.iterations) == turn.weight == (turn.window(self._setup) if self._setup.order else 1)
+    def _is_whole(self, window: Window) -> bool:
+        return len(window.iterations) == window.weight == (window.accumulation(self._setup) if self._setup.order else 1)
 
-    def _mark(self, turn: Turn, one: Iteration) -> None:
+    def _mark(self, window: Window, one: Iteration) -> None:
         if self._states or not self._watches_draws:
             return
-        self._is_lone &= turn.assignment is not None and turn.assignment.step == self._turns and self._is_whole(turn) and one.seed is None
-        merges = turn.assignment is not None and turn.assignment.mode in ("local", "whole")  # The result differs anyway.
-        if turn.trains and not merges:
+        is_next = window.assignment is not None and window.assignment.step == self._windows
+        self._is_lone &= is_next and self._is_whole(window) and one.seed is None
+        merges = window.assignment is not None and window.assignment.mode in ("local", "whole")  # The result differs anyway.
+        if window.trains and not merges:
             self._states = global_states(self._devices)
             self._first_states = self._first_states or self._states
             if self._has_drawn_between_iterations():

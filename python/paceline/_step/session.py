@@ -7,11 +7,11 @@ An adapter that owns its loop does this:
     session.use_loader(loader, accumulation=4, keeps_iterations=False)
     for epoch in range(epochs):
         session.begin_epoch(epoch)
-        while turn := session.next_turn():
-            for iteration in turn.iterations:
+        while window := session.next_window():
+            for iteration in window.iterations:
                 batch = session.read(iteration)
                 session.begin_iteration(iteration)
-                (loss_of(batch) * turn.scale(iteration)).backward()
+                (loss_of(batch) * window.scale(iteration)).backward()
             optimizer.step()
             scheduler.step()
             optimizer.zero_grad()
@@ -48,7 +48,7 @@ from paceline._state.tensors import FlatModel
 from paceline._step import findings, telemetry, updates
 from paceline._step.audit import Auditor, EvaluationWatch
 from paceline._step.counters import CounterWatch, SkipWatch
-from paceline._step.cursor import Cursor, Turn
+from paceline._step.cursor import Cursor, Window
 from paceline._step.frozen import FrozenWatch
 from paceline._step.gradients import GradientAverager
 from paceline._step.losses import LossWeigher
@@ -75,8 +75,8 @@ def connect(setup: Setup, enrollment: Enrollment, replica: Replica) -> Backend:
 class Session:
     """Leads a script through a run, with a frozen `setup`, a `cursor` over epochs and data, and the open `step`.
 
-    It joins the run at the first `next_turn`. It wraps `optimizer.step` and `scheduler.step`, and hooks into the backward pass. So the
-    adapter calls these as it would alone. The run reads and writes the script's state only inside `next_turn` and `leave_epoch`.
+    It joins the run at the first `next_window`. It wraps `optimizer.step` and `scheduler.step`, and hooks into the backward pass. So the
+    adapter calls these as it would alone. The run reads and writes the script's state only inside `next_window` and `leave_epoch`.
     These two raise SystemExit or KeyboardInterrupt when the run has ended for this worker.
     An adapter may read the fields of the session and its parts, but changes them only through methods.
     """
@@ -105,8 +105,8 @@ class Session:
         self._watchers: list[Watcher] = []
         self._joined: tuple[Backend, Replica, GradientAverager] | None = None
         self._on_update: Callable[[Optimizer, bool], bool] | None = None
-        self._paused: Step | None = None  # Step that is between two turns, or has given way to a dummy.
-        self._has_committed = True  # Whether the last turn has moved the replica.
+        self._paused: Step | None = None  # Step that is between two windows, or has given way to a dummy.
+        self._has_committed = True  # Whether the last window has moved the replica.
         self._left: Step | None = None  # Step in which the script has left its loop, perhaps by an exception.
 
     @staticmethod
@@ -114,7 +114,7 @@ class Session:
         """Returns this process's session, or None without a run."""
         return current() if environment.settings else None
 
-    # ---- before the first turn ----
+    # ---- before the first window ----
 
     def begin_training(self) -> None:
         """Ends the last training, if there is one. Afterwards the session takes other objects, and counts its steps from 0."""
@@ -200,15 +200,15 @@ class Session:
         return self.cursor.progress
 
     @property
-    def turn(self) -> Turn | None:
-        return self.step.turn if self.step else None
+    def window(self) -> Window | None:
+        return self.step.window if self.step else None
 
     @property
     def moment(self) -> saving.Moment:
         """The script's position, for `paceline.save`."""
         epoch = self.setup.phase.training * ENDLESS + self.cursor.epoch
-        if self.turn:
-            return saving.Moment(epoch, self.turn.step)
+        if self.window:
+            return saving.Moment(epoch, self.window.step)
         return saving.Moment(epoch, self.progress.step if self.cursor.is_in_epoch else saving.AFTER_LOOP)
 
     @property
@@ -238,8 +238,8 @@ class Session:
         saving.show(self.moment.epoch, -1)
 
     @clock.overhead
-    def await_turn(self) -> bool:
-        """Waits until `next_turn` would return at once, and says whether the run has a step for this worker.
+    def await_window(self) -> bool:
+        """Waits until `next_window` would return at once, and says whether the run has a step for this worker.
 
         It does not read from a stream, so the script can still call `set_epoch`.
         """
@@ -247,57 +247,57 @@ class Session:
         if self._paused:
             return True
         self._follow_growth()
-        return self.cursor.await_turn()
+        return self.cursor.await_window()
 
     @clock.overhead
-    def next_turn(self, or_dummy: bool = False) -> Turn | None:
-        """Ends the open turn, and waits for the next one. Returns None at the end of the epoch.
+    def next_window(self, or_dummy: bool = False) -> Window | None:
+        """Ends the open window, and waits for the next one. Returns None at the end of the epoch.
 
-        With `or_dummy`, an epoch without a turn for this worker gets one dummy turn, because scripts expect a batch.
+        With `or_dummy`, an epoch without a window for this worker gets one dummy window, because scripts expect a batch.
         """
         self._join()
         if last := self.step:
             findings.check_skipped_push(self.setup, self.backend, last)
-        self.end_turn()
+        self.end_window()
         if step := self._paused:
             self._paused = None
             return self._open(step)
         try:
             self._follow_growth()
-            turn = self.cursor.next_turn()
-        except process.Preempted:  # The loop gets one more turn, in which it can see its handler's flag and save.
-            return self.dummy_turn()
-        if turn:
-            step = Step(turn, self.setup, *self._join())
+            window = self.cursor.next_window()
+        except process.Preempted:  # The loop gets one more window, in which it can see its handler's flag and save.
+            return self.dummy_window()
+        if window:
+            step = Step(window, self.setup, *self._join())
             self._open(step)
-            return self._probe_schedulers(step) or turn
+            return self._probe_schedulers(step) or window
         return self._end_loop(last, or_dummy)
 
-    def dummy_turn(self, iterations: int = 0) -> Turn:
-        """Begins a turn that changes neither the model, nor an optimizer, nor a scheduler. By default it has the iterations of a window.
+    def dummy_window(self, iterations: int = 0) -> Window:
+        """Begins a window that changes neither the model, nor an optimizer, nor a scheduler. By default it is as long as a real one.
 
-        If the script has not begun to train the open turn, `next_turn` returns that one again.
+        If the script has not begun to train the open window, `next_window` returns that one again.
         """
         self._join()
-        if self.step and (self.step.turn.assignment or self.step.turn.is_rehearsal) and not self.step.has_trained:
-            self._pause(self.step, self.step.turn)
-        self.end_turn()
-        return self._open(Step(self.cursor.dummy_turn(iterations), self.setup, *self._join()))
+        if self.step and (self.step.window.assignment or self.step.window.is_rehearsal) and not self.step.has_trained:
+            self._pause(self.step, self.step.window)
+        self.end_window()
+        return self._open(Step(self.cursor.dummy_window(iterations), self.setup, *self._join()))
 
     @clock.overhead
     def read(self, one: Iteration) -> Any:
-        """Returns the batch of an iteration of the open turn, as the loader collates it. Read the iterations in their order."""
+        """Returns the batch of an iteration of the open window, as the loader collates it. Read the iterations in their order."""
         assert self.setup.reader
         if self.step:
             for watcher in self._watchers:
                 watcher.begin_read(self.step, one)
-        if self.turn and self.turn.is_reading and self.turn.audit.is_controlled:
+        if self.window and self.window.is_reading and self.window.audit.is_controlled:
             return watchdog.load(self._auditor.read, one)
         return watchdog.load(self.setup.reader.read, one.indices, (later.indices for later in self._iterations_after(one)))
 
     @clock.overhead
     def begin_iteration(self, one: Iteration) -> Step:
-        """The script runs its loop's body on this iteration of the open turn now. It ends with the next one, or with the turn."""
+        """The script runs its loop's body on this iteration of the open window now. It ends with the next one, or with the window."""
         assert self.step
         for watcher in self._watchers:
             watcher.end_iteration(self.step)
@@ -321,28 +321,28 @@ class Session:
 
     @clock.overhead
     def should_step(self) -> bool:
-        """Says whether this iteration ends a window, and its update counts. After a turn it answers for that turn."""
+        """Says whether this iteration ends a window, and its update counts. After a window it answers for that window."""
         if self.has_joined:
             self.follow_windows()
             self.counters.on_should_step()
         return self.step.should_step() if self.step and (self.setup.order or self.has_trained) else self._has_committed
 
     @clock.overhead
-    def end_turn(self) -> None:
-        """The script has completed the open turn, if there is one. `next_turn` calls this too."""
+    def end_window(self) -> None:
+        """The script has completed the open window, if there is one. `next_window` calls this too."""
         if step := self.step:
             self.step = None
             for watcher in self._watchers:
                 watcher.end_iteration(step)
-                watcher.end_turn(step)
-            step.end_turn(self.recorder.end_turn)
+                watcher.end_window(step)
+            step.end_window(self.recorder.end_window)
             for watcher in self._watchers:
-                watcher.after_turn(step)
+                watcher.after_window(step)
             self._has_committed = step.may_commit
-            if step.turn.is_partial:
-                self._pause(step, self.cursor.partition(step.turn, step.turn.partition + 1))
+            if step.window.is_partial:
+                self._pause(step, self.cursor.partition(step.window, step.window.partition + 1))
             elif step.needs_whole_repeat:
-                self._paused = Step(self.cursor.whole_repeat(step.turn), self.setup, *self._join())
+                self._paused = Step(self.cursor.whole_repeat(step.window), self.setup, *self._join())
 
     @clock.overhead
     def leave_epoch(self) -> None:
@@ -350,22 +350,22 @@ class Session:
         for watcher in self._watchers:
             watcher.leave_loop()
         if self._paused:
-            self.next_turn()
+            self.next_window()
         step = self.step
         self._left = step
         is_untrained = not self.has_trained
-        if step and is_untrained and step.turn.is_rehearsal:  # The turn has shown nothing, and comes again.
-            self._pause(step, step.turn)
-        if step and is_untrained and (step.turn.counts or step.turn.is_partial) and self.backend.replicates:
-            self._pause(step, step.turn)
-        self.end_turn()
+        if step and is_untrained and step.window.is_rehearsal:  # The window has shown nothing, and comes again.
+            self._pause(step, step.window)
+        if step and is_untrained and (step.window.counts or step.window.is_partial) and self.backend.replicates:
+            self._pause(step, step.window)
+        self.end_window()
         self._paused = None  # `Backend.flush` withdraws the step.
         if step:
             findings.check_early_exit(self.backend, step)
         if step and self.cursor.is_in_epoch:
             self.counters.end_loop(left=step)
         elif step and not self.cursor.is_behind:
-            self.counters.leave_dummy_turn()
+            self.counters.leave_dummy_window()
         self.cursor.leave_epoch()
 
     def finish(self, error: BaseException | None = None) -> None:
@@ -388,7 +388,7 @@ class Session:
         if not has_failed:
             self._warn_if_never_updated()
         if self.step and self.step.has_updated and not has_failed:  # The script calls next() on its loader by itself.
-            self.end_turn()
+            self.end_window()
         self.step = None
         if not has_failed:
             self.counters.finish(left)
@@ -442,7 +442,7 @@ class Session:
         return self.step.rate_factor(optimizer) if self.step else 1.0
 
     def mean_loss(self, loss: torch.Tensor) -> torch.Tensor:
-        return loss.new_tensor(self.gradients.mean_loss(loss.item() * self.gradients.factor)) if self.turn else loss
+        return loss.new_tensor(self.gradients.mean_loss(loss.item() * self.gradients.factor)) if self.window else loss
 
     @clock.overhead
     def after_update(self, optimizer: Optimizer, was_allowed: bool) -> None:
@@ -531,7 +531,7 @@ class Session:
             setup.order.count_foreign_seeds()  # What was drawn so far does not count.
 
     def _schedule(self, scheduler: Scheduler) -> Schedule:
-        return Schedule(scheduler, self._holds_schedulers, lambda: self.turn is not None, self._scheduling)
+        return Schedule(scheduler, self._holds_schedulers, lambda: self.window is not None, self._scheduling)
 
     def _enroll(self, replica: Replica) -> Backend:
         enrollment = self.setup.enrollment(self._profile, replica)
@@ -585,17 +585,17 @@ class Session:
 
     # ---- private: the loop ----
 
-    def _open(self, step: Step) -> Turn:
+    def _open(self, step: Step) -> Window:
         self.step = step
         self.cursor.enter_loop()
-        step.begin_turn()
+        step.begin_window()
         for watcher in self._watchers:
-            watcher.begin_turn(step)
+            watcher.begin_window(step)
         saving.show(*self.moment)
-        return step.turn
+        return step.window
 
-    def _probe_schedulers(self, step: Step) -> Turn | None:
-        """Under a policy no replica brings the learning rate. Returns a dummy turn that comes before the step, if that finds the rate."""
+    def _probe_schedulers(self, step: Step) -> Window | None:
+        """Under a policy no replica brings the learning rate. Returns a dummy window that comes before the step, if that finds the rate."""
         setup, schedules = self.setup, self.replica.schedules
         if not (self.settings.policy and setup.checked_batch and any(schedule.may_lag for schedule in schedules)):
             return None
@@ -605,21 +605,21 @@ class Session:
             return None
         for schedule in schedules:
             schedule.begin_probe()
-        self._pause(step, step.turn)
-        return self._open(Step(dataclasses.replace(self.cursor.dummy_turn(0), is_probe=True), setup, *self._join()))
+        self._pause(step, step.window)
+        return self._open(Step(dataclasses.replace(self.cursor.dummy_window(0), is_probe=True), setup, *self._join()))
 
-    def _pause(self, step: Step, following: Turn) -> None:
+    def _pause(self, step: Step, following: Window) -> None:
         for watcher in self._watchers:
             watcher.end_iteration(step)
-            watcher.pause_turn(step)
+            watcher.pause_window(step)
         step.pause(following)
         self._paused, self.step = step, None
 
-    def _end_loop(self, last: Step | None, or_dummy: bool) -> Turn | None:
-        if last and last.is_aborted and last.turn.step == self.progress.step and not (self.cursor.is_behind or self.cursor.is_done):
+    def _end_loop(self, last: Step | None, or_dummy: bool) -> Window | None:
+        if last and last.is_aborted and last.window.step == self.progress.step and not (self.cursor.is_behind or self.cursor.is_done):
             report_disagreement(self.backend, "only some workers have left their loop, and that has ended the epoch for all")
-        if or_dummy and not self.cursor.has_had_turn:
-            return self.dummy_turn()
+        if or_dummy and not self.cursor.has_had_window:
+            return self.dummy_window()
         self.cursor.end_loop()
         self.counters.end_loop()
         self.recorder.flush()
@@ -627,10 +627,10 @@ class Session:
         return None
 
     def _iterations_after(self, one: Iteration) -> Iterator[Iteration]:
-        """Returns the iterations that will probably follow an iteration of the open turn, to the end of the epoch."""
-        turn = self._paused.turn if self._paused and (one.updates or one.weight) else self.turn
-        assert turn
-        return self.cursor.iterations_after(turn, one)
+        """Returns the iterations that will probably follow an iteration of the open window, to the end of the epoch."""
+        window = self._paused.window if self._paused and (one.updates or one.weight) else self.window
+        assert window
+        return self.cursor.iterations_after(window, one)
 
     # ---- private: the end of the script ----
 
@@ -667,7 +667,7 @@ class Session:
         if self.step and self.has_trained:
             self.step.count_scaler_update()
             return self.step.may_commit
-        return self._has_committed  # The optimizer has ended the turn that the call belongs to.
+        return self._has_committed  # The optimizer has ended the window that the call belongs to.
 
     def _scheduling(self, has_arguments: bool) -> contextlib.AbstractContextManager[None]:
         return self.counters.scheduling(has_arguments)
@@ -675,7 +675,7 @@ class Session:
     def _holds_schedulers(self) -> bool:
         if self.step is None:
             return self.cursor.epoch < self.progress.epoch  # The replica has passed the end of this epoch.
-        if self.setup.order is None and self.step.turn.assignment:  # The optimizer has ended the turn that the call belongs to.
+        if self.setup.order is None and self.step.window.assignment:  # The optimizer has ended the window that the call belongs to.
             return False
         return not self.step.counts
 

@@ -57,7 +57,7 @@ class Setup:
     lacks_checkpoint: bool = False  # Whether the script has gone on without a checkpoint that only the first machine has.
     division: Division = Division()  # Division of the run's batches.
     cutter: Cutter = Cutter()
-    can_cut: bool = False  # Whether the script can compute a part in pieces.
+    can_cut: bool = False  # Whether the script can compute a part in several iterations.
     is_augmented: bool = False  # Whether a trial has shown random samples, also in a loader's processes.
 
     def __post_init__(self) -> None:
@@ -80,7 +80,7 @@ class Setup:
 
     @property
     def has_one_exchange(self) -> bool:
-        """Whether a turn's gradient travels only once, however many batches it has."""
+        """Whether a window's gradient travels only once, however many batches it has."""
         return bool(self.settings.code or self.settings.policy)
 
     @property
@@ -113,17 +113,17 @@ class Setup:
         return -(-self.epoch_batches // self.division.accumulation)
 
     def with_loader(self, loader: DataLoader[Any], accumulation: int, keeps_iterations: bool, limit: int | None) -> Setup:
-        window = accumulation if keeps_iterations else 0
+        per_update = accumulation if keeps_iterations else 0
         if is_stream(loader):
             stream = Stream(loader, accumulation, limit)
             setup = dataclasses.replace(self, loader=loader, order=stream, reader=stream)
-            setup = setup._meet_run(Batching(stream.batch_size, accumulation, limit or ENDLESS), window)
+            setup = setup._meet_run(Batching(stream.batch_size, accumulation, limit or ENDLESS), per_update)
             return setup.with_division(stream.batch_size, stream.accumulation, keeps_iterations)
         size = 0
         if loader.batch_sampler is not None:
             size = getattr(loader.batch_sampler, "batch_size", loader.batch_size) or -(-len(loader.dataset) // max(1, len(loader)))  # type: ignore[arg-type]
         length = min(len(loader), limit or len(loader))
-        setup = self._meet_run(Batching(size, accumulation, length), window)
+        setup = self._meet_run(Batching(size, accumulation, length), per_update)
         if setup.run_batching:
             limit = setup.run_batching.length
         if not self.has_own_loop:  # A framework ends an epoch at the loader's length.
@@ -188,15 +188,15 @@ class Setup:
     def _has_own_data(self) -> bool:
         return "data" in self.settings.accept_difference.split(",")
 
-    def _meet_run(self, own: Batching, window: int) -> Setup:
-        """Learns the run's batches, and how many samples this worker takes at once. `Cutter` explains `window`."""
+    def _meet_run(self, own: Batching, per_update: int) -> Setup:
+        """Learns the run's batches, and how many samples this worker takes at once. `per_update` is `Cutter.accumulation`."""
         run, limit = ask_run(self.settings, self.phase.training)
         run_origin = run.origin if run and self.has_own_loop and not (self.phase.training or self.settings.policy) else None
         if run:
             run.require_same_steps(own)
         if not (run and self._has_own_data and not self.stream and run.differs_only_in_length(own)):
             run = None
-        return dataclasses.replace(self, own_batching=own, run_batching=run, run_origin=run_origin, cutter=Cutter(limit, window))
+        return dataclasses.replace(self, own_batching=own, run_batching=run, run_origin=run_origin, cutter=Cutter(limit, per_update))
 
     def _batching(self) -> Batching:
         division = self.division
@@ -206,7 +206,7 @@ class Setup:
     def _capacity(self) -> int:
         """Returns how many positions of a step the script computes without further runs of its loop."""
         division, cutter = self.division, self.cutter
-        if not cutter.limit or not division.batch_size or (self.can_cut and not cutter.window):
+        if not cutter.limit or not division.batch_size or (self.can_cut and not cutter.accumulation):
             return division.units
         if self.order and not self.can_cut and cutter.limit < division.batch_size and (self.settings.policy or self.is_indivisible):
             raise InvalidArgument(

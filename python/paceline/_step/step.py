@@ -18,7 +18,7 @@ from paceline._state.replica import Replica
 from paceline._state.savepoint import Savepoint
 from paceline._step import updates
 from paceline._step.coded import CodedExchange
-from paceline._step.cursor import Turn
+from paceline._step.cursor import Window
 from paceline._step.gradients import GradientAverager
 from paceline._step.memory import Accumulator
 from paceline._step.setup import Setup
@@ -30,16 +30,16 @@ _SETTLED_AFTER = 8  # Updates after which steps without an update mean accumulat
 
 
 class Step:
-    """Runs a list of iterations, turn by turn, and then commits or aborts. Only a commit moves the replica.
+    """Runs a list of iterations, window by window, and then commits or aborts. Only a commit moves the replica.
 
-    The optimizers, schedulers and scalers are held in each iteration that cannot commit: a dummy, a piece or a partition before the last
-    one, and the rest of a step whose exchange has failed. A `Savepoint` undoes what such iterations change by themselves.
+    The optimizers, schedulers and scalers are held in each iteration that cannot commit: a dummy, a cut iteration or a partition
+    before the last one, and the rest of a step whose exchange has failed. A `Savepoint` undoes what such iterations change by themselves.
     The first update pins the step. A pinned step commits even if it is void, and the run trains its samples later.
     """
 
-    def __init__(self, turn: Turn, setup: Setup, backend: Backend, replica: Replica, gradients: GradientAverager) -> None:
-        self.turn = turn
-        self.has_updated = False  # Whether the script has called an optimizer in this turn.
+    def __init__(self, window: Window, setup: Setup, backend: Backend, replica: Replica, gradients: GradientAverager) -> None:
+        self.window = window
+        self.has_updated = False  # Whether the script has called an optimizer in this window.
         self.has_stepped = False  # Whether it has called an optimizer or a scaler in this iteration, even in vain.
         self.has_skipped = False  # Whether the script has left out a backward pass in the exact step that has ended.
         self.has_strayed = False  # Whether this replica lacks a change that the others have made in the step.
@@ -48,16 +48,16 @@ class Step:
         self._iteration: Iteration | None = None
         self._is_weighed = False  # Whether an iteration counts by something else than its samples.
         self._held_updates = 0  # Optimizer calls in iterations that must not update.
-        self._is_pinned = not turn.is_repeatable
+        self._is_pinned = not window.is_repeatable
         self._was_void: bool | None = None  # Outcome of a step that has ended.
-        self._exchange = turn.assignment.exchange if turn.assignment else None
-        self._has_gradient = turn.trains or self._exchange is not None
-        self._is_refused = turn.rule.verdict == Verdict.DIFFERS
-        self.is_sum = setup.loss_reduction == "sum" or turn.rule.verdict == Verdict.SUM  # Whether the loss adds up its samples.
+        self._exchange = window.assignment.exchange if window.assignment else None
+        self._has_gradient = window.trains or self._exchange is not None
+        self._is_refused = window.rule.verdict == Verdict.DIFFERS
+        self.is_sum = setup.loss_reduction == "sum" or window.rule.verdict == Verdict.SUM  # Whether the loss adds up its samples.
         self._roll_back: Callable[[], None] = lambda: None
         self._vote = SkipVote(backend, False, False)
         self._code: CodedExchange | None = None
-        if self._exchange and turn.assignment and turn.assignment.mode == "coded":
+        if self._exchange and window.assignment and window.assignment.mode == "coded":
             savepoint = Savepoint(replica.model)
             self._code, self._roll_back = CodedExchange(self._exchange, replica.model, savepoint), savepoint.roll_back
 
@@ -74,12 +74,12 @@ class Step:
     @property
     def may_commit(self) -> bool:
         """Whether the present iteration may move the replica."""
-        return self.turn.assignment is not None and self.allows_update and not self.turn.is_partial and not self.is_aborted
+        return self.window.assignment is not None and self.allows_update and not self.window.is_partial and not self.is_aborted
 
     @property
     def counts(self) -> bool:
         """Whether the present iteration moves the step count and the schedulers."""
-        return self.turn.counts and self.may_commit
+        return self.window.counts and self.may_commit
 
     @property
     def has_trained(self) -> bool:
@@ -89,7 +89,7 @@ class Step:
     @property
     def needs_earlier_gradients(self) -> bool:
         """Whether an abort would drop gradients that the script has kept."""
-        return self.turn.is_repeatable and self._gradients.adds_to_earlier_step
+        return self.window.is_repeatable and self._gradients.adds_to_earlier_step
 
     @property
     def allows_update(self) -> bool:
@@ -97,21 +97,22 @@ class Step:
 
     @property
     def ends_window(self) -> bool:
-        """Whether the present iteration is the turn's last. Without a shared loader an adapter makes its own iterations."""
-        return self._iteration is None or (self._iteration is self.turn.iterations[-1] if self._setup.order else self._iteration.exchanges)
+        """Whether the present iteration is the window's last. Without a shared loader an adapter makes its own iterations."""
+        one = self._iteration
+        return one is None or (one is self.window.iterations[-1] if self._setup.order else one.exchanges)
 
-    def begin_turn(self) -> None:
-        turn = self.turn
+    def begin_window(self) -> None:
+        window = self.window
         self.has_updated, self._iteration = False, None
-        screen = turn.assignment.screen if turn.assignment and self._has_gradient else None
-        self._gradients.begin(self._code or self._exchange, turn.is_void, screen, turn.assignment)
-        self._gradients.is_muted = turn.is_reading
-        self._gradients.on_gradient = turn.assignment.on_gradient if turn.assignment and self._has_gradient else None
+        screen = window.assignment.screen if window.assignment and self._has_gradient else None
+        self._gradients.begin(self._code or self._exchange, window.is_void, screen, window.assignment)
+        self._gradients.is_muted = window.is_reading
+        self._gradients.on_gradient = window.assignment.on_gradient if window.assignment and self._has_gradient else None
         if self._exchange and not self._code:
             lacks_update = self._replica.progress.open_steps > 0
-            self._gradients.vote = self._vote = SkipVote(self._backend, lacks_update, turn.counts and not self._is_pinned)
+            self._gradients.vote = self._vote = SkipVote(self._backend, lacks_update, window.counts and not self._is_pinned)
         if self._code:
-            self._code.begin_turn(turn)
+            self._code.begin_window(window)
         elif not self._has_gradient:
             self._roll_back = self._replica.model.set_aside()
         self.keep_changes()
@@ -127,14 +128,14 @@ class Step:
             self._is_pinned, self._vote.can_repeat = True, False
             self._backend.pin_step()
 
-    def hold_until_last_iteration(self) -> Turn:
-        """Treats the turn's batches as pieces, so that the script may step and zero its gradients after each one."""
+    def hold_until_last_iteration(self) -> Window:
+        """Treats the window's batches as pieces, so that the script may step and zero its gradients after each one."""
         iterations = [
-            dataclasses.replace(iteration, updates=iteration is self.turn.iterations[-1], ends_batch=True)
-            for iteration in self.turn.iterations
+            dataclasses.replace(iteration, updates=iteration is self.window.iterations[-1], ends_batch=True)
+            for iteration in self.window.iterations
         ]
-        self.turn = dataclasses.replace(self.turn, iterations=iterations)
-        return self.turn
+        self.window = dataclasses.replace(self.window, iterations=iterations)
+        return self.window
 
     def begin_iteration(self, one: Iteration) -> None:
         if self._setup.order and one is not self._iteration:  # A script may look at its first batch before it trains.
@@ -148,13 +149,13 @@ class Step:
             schedule.begin_iteration()
         gradients.weight = one.weight + (gradients.weight if gradients.is_pending and one.ends_batch is None else 0)
         if one.ends_batch is not None:
-            self._begin_piece(one)
+            self._begin_cut_iteration(one)
         gradients.deferred = 0 if one.exchanges or not self._replica.progress.is_aligned else sys.maxsize
         gradients.factor = one.factor
-        if 0 < one.weight < 1 and self.turn.trains:
-            self._backend.report(Effect.SLICED, "slicing", "", self.turn.rule.verdict)
-        if self._is_refused and self.turn.trains and one.whole is not None and self._setup.cutter.limit:
-            text = "a batch does not fit into memory, and its pieces give another result than the whole batch"
+        if 0 < one.weight < 1 and self.window.trains:
+            self._backend.report(Effect.SLICED, "slicing", "", self.window.rule.verdict)
+        if self._is_refused and self.window.trains and one.whole is not None and self._setup.cutter.limit:
+            text = "a batch does not fit into memory, and its parts give another result than the whole batch"
             self._backend.report(Effect.DIFFERENCE, "sliced_loss", text)
         if self.is_sum and one.weight:  # The gradient becomes that of a whole batch.
             gradients.apply_factors()
@@ -168,15 +169,15 @@ class Step:
             self._is_weighed = True
 
     def accumulate(self, factor: float) -> None:
-        """Multiplies the gradient of this iteration. Each exchange of the turn has the weight of all its iterations."""
+        """Multiplies the gradient of this iteration. Each exchange of the window has the weight of all its iterations."""
         self._gradients.factor *= factor
-        self._gradients.weight = self.turn.weight
+        self._gradients.weight = self.window.weight
 
     def drop_padding(self) -> None:
-        """Leaves out the dummies between this iteration and the turn's last one. An audit needs them, so that all loops count alike."""
-        if self.turn.audit.number:
+        """Leaves out the dummies between this iteration and the window's last one. An audit needs them, so that all loops count alike."""
+        if self.window.audit.number:
             return
-        iterations = self.turn.iterations
+        iterations = self.window.iterations
         first = next(number for number, one in enumerate(iterations, 1) if one is self._iteration)
         iterations[first:-1] = [one for one in iterations[first:-1] if one.weight]
 
@@ -184,7 +185,7 @@ class Step:
         """Says whether an update would count now. A script that leaves out a held update has done as well as one that calls it."""
         if not self.may_commit and not self.has_stepped and (self.ends_window or not self.allows_update):
             self.count_update(self.allows_update)
-        return self.ends_window and (self.may_commit or self.turn.is_rehearsal or self.turn.is_probe)  # These stand for steps.
+        return self.ends_window and (self.may_commit or self.window.is_rehearsal or self.window.is_probe)  # These stand for steps.
 
     def defer_exchange(self, backward_passes: int) -> None:
         """Lets the next `backward_passes` only accumulate their gradients."""
@@ -196,10 +197,10 @@ class Step:
 
     def may_update(self, optimizer: Optimizer) -> bool:
         """Completes the gradients, and says whether the optimizer applies them."""
-        if self.turn.assignment is None:
+        if self.window.assignment is None:
             return False
         gradients = self._gradients
-        has_one_factor = len({one.weight for one in self.turn.iterations}) == 1 and not (
+        has_one_factor = len({one.weight for one in self.window.iterations}) == 1 and not (
             self.has_updated or self._replica.progress.open_steps
         )
         if not gradients.scale_own(has_one_factor):
@@ -209,13 +210,13 @@ class Step:
             gradients.average()
         if not self.may_commit:
             return False
-        self._replica.progress.is_aligned = self._iteration is None or self._iteration is self.turn.iterations[-1]
+        self._replica.progress.is_aligned = self._iteration is None or self._iteration is self.window.iterations[-1]
         if not self._has_gradient or gradients.is_void:
             return False
-        if push := self.turn.assignment.push:
+        if push := self.window.assignment.push:
             push(self._pushed_weight())
             return False
-        if self.turn.assignment.has_scaler and not self._replica.scales_loss and gradients.has_overflow(optimizer):
+        if self.window.assignment.has_scaler and not self._replica.scales_loss and gradients.has_overflow(optimizer):
             self.is_call_dropped = not _compat.skips_overflow_itself(optimizer)
             if not self.is_call_dropped:
                 self.pin()
@@ -227,7 +228,7 @@ class Step:
         return not gradients.is_void
 
     def rate_factor(self, optimizer: Optimizer) -> float:
-        assignment = self.turn.assignment
+        assignment = self.window.assignment
         if assignment and assignment.mode == "whole":
             return updates.whole_rate_factor(optimizer, assignment.share)
         if assignment is None or assignment.mode != "local":
@@ -244,38 +245,38 @@ class Step:
             for schedule in self._replica.schedules:
                 schedule.note_update(counts)
         progress.calls += counts
-        self.has_updated |= was_allowed or self.turn.assignment is None
+        self.has_updated |= was_allowed or self.window.assignment is None
 
     def count_scaler_update(self) -> None:
         self.has_stepped, self.is_call_dropped = True, False  # After an overflow the scaler does not call the optimizer.
 
-    def end_turn(self, record: Callable[[Step, bool], None]) -> None:
-        """Completes the turn's exchange. After the last turn the step commits or aborts. `record` learns whether it is void."""
-        turn, gradients = self.turn, self._gradients
+    def end_window(self, record: Callable[[Step, bool], None]) -> None:
+        """Completes the window's exchange. After the last window the step commits or aborts. `record` learns whether it is void."""
+        window, gradients = self.window, self._gradients
         if self._vote.can_repeat and self.ends_window and self._vote.skips(gradients.backward_passes):
             gradients.is_pending = True  # The other workers must learn of the skip, also if it concerns only a dummy.
-            if not gradients.backward_passes and not turn.is_whole_repeat:
+            if not gradients.backward_passes and not window.is_whole_repeat:
                 gradients.weight = 1.0
         if gradients.is_pending:
             gradients.average()
         gradients.report_norms()
         self.has_skipped = gradients.vote is not None and self._vote.has_skipped(gradients.backward_passes)
-        is_void = gradients.is_void or (self._code is not None and not self._code.end_turn(self.has_updated))
-        self._iteration, self._was_void = None, None if turn.is_partial else is_void
+        is_void = gradients.is_void or (self._code is not None and not self._code.end_window(self.has_updated))
+        self._iteration, self._was_void = None, None if window.is_partial else is_void
         if not self.may_commit or not self._has_gradient:
             self._roll_back()
         if self.counts:
             self._move_position(is_void)
         record(self, is_void)
-        if turn.assignment and not turn.is_partial:
+        if window.assignment and not window.is_partial:
             self._tell_run()
         gradients.begin(None)
 
-    def pause(self, following: Turn) -> None:
-        """Gives way to a dummy, or to the end of the loop. `begin_turn` goes on with `following`."""
-        if following is self.turn and (self._code or not self._has_gradient):
+    def pause(self, following: Window) -> None:
+        """Gives way to a dummy, or to the end of the loop. `begin_window` goes on with `following`."""
+        if following is self.window and (self._code or not self._has_gradient):
             self._roll_back()
-        self.turn = following
+        self.window = following
         self._gradients.begin(None)
 
     def samples_at_once(self) -> int:
@@ -283,8 +284,8 @@ class Step:
         if self.has_updated or not self._setup.division.batch_size:
             return 0
         if self._setup.order:
-            return max(len(iteration.indices) for iteration in self.turn.iterations)
-        samples = round(self.turn.weight * self._setup.division.batch_size)
+            return max(len(iteration.indices) for iteration in self.window.iterations)
+        samples = round(self.window.weight * self._setup.division.batch_size)
         return min(samples, self._setup.cutter.limit or samples)
 
     def _pushed_weight(self) -> float:
@@ -295,21 +296,21 @@ class Step:
         if self._is_weighed and setup.checked_batch and not setup.settings.code:
             text = "the run has weighted the slices of a step's batches by samples, and not by tokens. Leave out --sync"
             self._backend.report(Effect.DIFFERENCE, "sliced_loss", text)
-        return self.turn.weight / (self.turn.window(setup) if setup.order else 1)
+        return self.window.weight / (self.window.accumulation(setup) if setup.order else 1)
 
     def _move_position(self, is_void: bool) -> None:
         progress, order = self._replica.progress, self._setup.order
         is_closed = self.has_updated or self._code is not None  # No gradient outlasts a coded step.
         is_closed |= self.has_stepped and self._backend.replicates  # A scaler has dropped the gradients.
-        progress.count_step(self.turn.step, is_closed, self._gradients.backward_passes > 0, self._setup.epoch_steps)
+        progress.count_step(self.window.step, is_closed, self._gradients.backward_passes > 0, self._setup.epoch_steps)
         if self._exchange and progress.period > 1 and progress.updates >= _SETTLED_AFTER:
             text = f"the script accumulates gradients, so no step can be repeated. To allow that, {advice.accumulation()}"
             self._backend.report(Effect.WAITS, "accumulation", text)
-        if order and self.turn.index == 0:  # In a void step, some workers may not have heard the number.
+        if order and self.window.index == 0:  # In a void step, some workers may not have heard the number.
             progress.foreign_seeds = order.foreign_seeds = 0 if is_void else order.foreign_seeds
 
     def _tell_run(self) -> None:
-        replica, index = self._replica, self.turn.index
+        replica, index = self._replica, self.window.index
         for schedule in replica.schedules:
             schedule.end_step(self.is_aborted)
         replica.mark_trained()
@@ -324,17 +325,18 @@ class Step:
             if self._setup.order and index == 0:  # The repeat agrees on the number again.
                 self._setup.order.foreign_seeds = 0
             return self._backend.abort_step()
-        is_sampled = self._exchange is not None and (index % _SAMPLE_EVERY == 0 or self.turn.audit.number > 0)
+        is_sampled = self._exchange is not None and (index % _SAMPLE_EVERY == 0 or self.window.audit.number > 0)
         self._backend.end_step(replica.drift_sample(with_order=index == 0) if is_sampled else [])
 
-    def _begin_piece(self, one: Iteration) -> None:
+    def _begin_cut_iteration(self, one: Iteration) -> None:
         setup, replica = self._setup, self._replica
-        gradients, window, count = self._gradients, setup.cutter.window, len(self.turn.iterations)
-        if one is self.turn.iterations[0] or gradients.accumulator is None:
+        gradients, accumulation, count = self._gradients, setup.cutter.accumulation, len(self.window.iterations)
+        if one is self.window.iterations[0] or gradients.accumulator is None:
             gradients.accumulator, self._held_updates = Accumulator(replica.model.parameters, gradients.loss_scale), 0
         gradients.accumulator.begin(one)
-        if one.updates and count > window:
-            is_missing = self._held_updates < count // window - 1 and gradients.backward_passes >= count - 1 and not replica.scales_loss
+        if one.updates and count > accumulation:
+            has_few_updates = self._held_updates < count // accumulation - 1
+            is_missing = has_few_updates and gradients.backward_passes >= count - 1 and not replica.scales_loss
             if is_missing or replica.progress.period > 1 or (self._held_updates and not gradients.backward_passes):
                 raise InvalidArgument(
                     "this worker computes its part in several iterations, which needs backward() and optimizer.step() in each step",

@@ -129,7 +129,7 @@ class Recorder:
         self._logged_outside: dict[bytes, tuple[float, float]] = {}  # For each name, `_samples` at its last value, and its weight.
         self._open: list[tuple[bytes, SupportsFloat, _Weight]] = []  # Values whose step is not made yet.
         self._ready: list[tuple[bytes, int, SupportsFloat, float]] = []
-        self._before: tuple[_Weight, int | None] | None = None  # Weight and optimizer step of the turn before.
+        self._before: tuple[_Weight, int | None] | None = None  # Weight and optimizer step of the window before.
         self._first_epoch: tuple[int, int] | None = None  # The epoch and its first step.
         self._due = 0.0
         self._offset = 0  # Optimizer steps of earlier trainings.
@@ -154,11 +154,11 @@ class Recorder:
         self._last_epoch = end
 
     def follow_step(self, follows: bool) -> None:
-        """While this is on, values belong to the turn before: the open turn has begun inside `optimizer.step()`, and has no batch yet."""
+        """While this is on, values belong to the window before: the open one has begun inside `optimizer.step()`, and has no batch yet."""
         self._follows_step = follows
 
     def log(self, values: Values, samples: float | None = None) -> None:
-        """Records the values. Inside a turn, `samples` replaces the weight of the iteration."""
+        """Records the values. Inside a window, `samples` replaces the weight of the iteration."""
         session = self._session
         if (step := session.step) is None:
             if not session.cursor.is_behind:
@@ -167,12 +167,12 @@ class Recorder:
             if self._before:
                 self._hold(values, *self._before)
                 self._send(waits=False)
-        elif step.turn.assignment and (not step.turn.assignment.is_replay or session.setup.settings.is_main_now):  # It may validate.
+        elif step.window.assignment and (not step.window.assignment.is_replay or session.setup.settings.is_main_now):  # It may validate.
             self._hold(values, self._weight if samples is None else _Weight(samples), None)
 
     def begin_iteration(self, step: Step, one: Iteration) -> None:
-        self._weight = _Weight(0 if step.turn.is_reading else self._session.setup.division.samples_of(one))
-        if step.turn.assignment:
+        self._weight = _Weight(0 if step.window.is_reading else self._session.setup.division.samples_of(one))
+        if step.window.assignment:
             self._samples += self._weight.samples
 
     def weigh(self, tokens: float) -> None:
@@ -180,25 +180,25 @@ class Recorder:
         if self._weight.samples:
             self._weight.samples = tokens
 
-    def end_turn(self, step: Step, is_void: bool) -> None:
-        """The session has counted the turn, and has not told the run yet."""
-        session, turn, self._before = self._session, step.turn, None
-        if turn.assignment is None:
+    def end_window(self, step: Step, is_void: bool) -> None:
+        """The session has counted the window, and has not told the run yet."""
+        session, window, self._before = self._session, step.window, None
+        if window.assignment is None:
             return
         if is_void:  # The run trains these samples again. A value that is not finite may be the reason, so people must see it.
             self._open = [metric for metric in self._open if not math.isfinite(metric[1])]
             self._samples = self._committed_samples
-        if not turn.is_partial:
+        if not window.is_partial:
             self._committed_samples = self._samples
         if step.is_aborted:
             self._open = []
             return
-        is_made = not turn.is_partial and (step.has_updated or is_void)
-        if not is_void and not turn.assignment.is_replay:
+        is_made = not window.is_partial and (step.has_updated or is_void)
+        if not is_void and not window.assignment.is_replay:
             self._before = self._weight, session.progress.updates if is_made else None
         if is_made:
             self._close(session.progress.updates)
-        if turn.index + 1 == session.setup.epoch_steps or turn.step + 1 == session.setup.last_step:
+        if window.is_last(session.setup):
             self.flush()
         else:
             self._send(waits=False)

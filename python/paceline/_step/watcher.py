@@ -9,8 +9,8 @@ from paceline._step.step import Step
 class Watcher:
     """Gets the events of a `Session`, in the order of these methods. A subclass overrides those that it needs."""
 
-    def begin_turn(self, step: Step) -> None:
-        """A turn begins, or goes on after a pause."""
+    def begin_window(self, step: Step) -> None:
+        """A window begins, or goes on after a pause."""
 
     def begin_read(self, step: Step, one: Iteration) -> None:
         """The session reads the batch of an iteration. The iteration before may still be open."""
@@ -27,17 +27,17 @@ class Watcher:
     def end_iteration(self, step: Step) -> None:
         """The open iteration is over, if there is one."""
 
-    def pause_turn(self, step: Step) -> None:
+    def pause_window(self, step: Step) -> None:
         """The step gives way to a dummy, to its next partition or to the end of the loop."""
 
-    def end_turn(self, step: Step) -> None:
-        """The script has completed the turn. The step has not committed or aborted yet."""
+    def end_window(self, step: Step) -> None:
+        """The script has completed the window. The step has not committed or aborted yet."""
 
-    def after_turn(self, step: Step) -> None:
-        """The turn's outcome is known."""
+    def after_window(self, step: Step) -> None:
+        """The window's outcome is known."""
 
     def leave_loop(self) -> None:
-        """The script leaves its loop, or begins another one. A turn may still be open."""
+        """The script leaves its loop, or begins another one. A window may still be open."""
 
     def close(self) -> None:
         """The phase or the process ends. The watcher removes its hooks."""
