@@ -13,7 +13,7 @@ from paceline._base.environment import Settings
 from paceline.errors import InvalidArgument
 from paceline._run.server_optimizer import ServerOptimizer
 from paceline._step.session import Session
-from paceline._step.updates import warn_of_step_outside_loop
+from paceline._step.gate import warn_of_step_outside_loop
 
 
 class Library:

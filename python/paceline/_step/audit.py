@@ -180,7 +180,7 @@ class Auditor(Watcher):
             self._reading.before_update()
             self._reading.is_updating = step.window.assignment is not None and step.has_trained
 
-    def count_update(self, step: Step, optimizer: torch.optim.Optimizer) -> None:
+    def after_update(self, step: Step, optimizer: torch.optim.Optimizer) -> None:
         """The reading ends with the last update, because the script may then validate or sample."""
         if reading := self._reading:
             reading.is_updating = False
@@ -280,12 +280,17 @@ class EvaluationWatch(Watcher):
 
     _all: weakref.WeakSet[EvaluationWatch] = weakref.WeakSet()
 
-    def __init__(self, backend: Backend, replica: Replica) -> None:
+    def __init__(self, setup: Setup, backend: Backend, replica: Replica) -> None:
+        self._has_own_loop = setup.has_own_loop
         self._report, self._replica, self._first = functools.cache(backend.report), replica, replica.progress.updates
         self._all.add(self)
         self._install()
 
-    def note(self, kind: str) -> None:
+    def begin_epoch(self) -> None:
+        if self._has_own_loop:  # A script may evaluate without `model.eval()`.
+            self._note("epoch")
+
+    def _note(self, kind: str) -> None:
         if self._replica.progress.updates > self._first:
             self._report(Effect.EVALUATED, kind, "")
 
@@ -298,7 +303,7 @@ class EvaluationWatch(Watcher):
         def evaluate(usual: Callable[..., Any], module: torch.nn.Module) -> Any:
             for watch in () if torch.compiler.is_compiling() else list(cls._all):
                 if any(_compat.unwrap(module) is model for model in watch._replica.model.modules):
-                    watch.note("evaluation")
+                    watch._note("evaluation")
             return usual(module)
 
         _patches.EVAL.wrap(torch.nn.Module, "eval", evaluate)

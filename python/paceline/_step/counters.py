@@ -15,6 +15,7 @@ from paceline._base.backend import Backend, Effect, Mode
 from paceline._state import instances
 from paceline._state.averages import may_hold_weights
 from paceline._state.replica import Replica
+from paceline._step.cursor import Cursor
 from paceline._step.setup import Setup
 from paceline._step.step import Step
 from paceline._step.watcher import Watcher
@@ -63,8 +64,8 @@ class CounterWatch(Watcher):
     The watcher pins no step, because the workers may notice these at different times.
     """
 
-    def __init__(self, setup: Setup, backend: Backend, replica: Replica, earlier: CounterWatch | None) -> None:
-        self._setup, self._replica = setup, replica
+    def __init__(self, setup: Setup, backend: Backend, replica: Replica, cursor: Cursor, earlier: CounterWatch | None) -> None:
+        self._setup, self._replica, self._cursor = setup, replica, cursor
         self._say = functools.cache(backend.report) if backend.replicates else lambda *_: None
         self._may_count = setup.has_own_loop and setup.keeps_count
         self._shifts: set[Shift] = set()
@@ -117,7 +118,7 @@ class CounterWatch(Watcher):
     def before_update(self, step: Step) -> None:
         self._check_settings()
 
-    def after_update(self, step: Step) -> None:
+    def after_update(self, step: Step, optimizer: torch.optim.Optimizer) -> None:
         """Two attempts at a step must have the same settings. Some optimizers keep their state among their settings."""
         if step.is_aborted:
             self._aborted = step.window.step, self._settings
@@ -180,19 +181,28 @@ class CounterWatch(Watcher):
         if cause := next((shift for shift in (Shift.SKIP, *Shift) if shift in self._shifts), None):
             self._check_private_state(cause)
 
-    def leave_dummy_window(self) -> None:
-        """The script has sat out an epoch, and now leaves its loop. If the others have not left theirs, the decision may be late."""
-        setup, progress = self._setup, self._replica.progress
-        if setup.has_own_loop and setup.settings.is_main_now and progress.step - progress.epoch_start == setup.epoch_steps:
-            text = "the main script has left its loop after it sat out the epoch, so alone it may stop earlier. Stop on all workers"
-            self._say(Effect.UNCHECKED, "late_stop", text)
+    def break_loop(self, step: Step) -> None:
+        if step.is_aborted:
+            text = "the script has left its loop in a step that the run had to repeat"
+            self._say(Effect.DIFFERENCE, "left_loop", f"{text}. End the loop by paceline.steps(), not by its own count")
+        if self._cursor.is_in_epoch:
+            self.end_loop(left=step)
+        elif not self._cursor.is_behind:
+            self._leave_dummy_window()
 
-    def finish(self, left: Step | None = None) -> None:
+    def end_training(self, left: Step | None = None) -> None:
         self.end_loop(left)
         if self._shifts:
             self._report_dependencies()
 
     # ---- private ----
+
+    def _leave_dummy_window(self) -> None:
+        """The script has sat out an epoch, and now leaves its loop. If the others have not left theirs, the decision may be late."""
+        setup, progress = self._setup, self._replica.progress
+        if setup.has_own_loop and setup.settings.is_main_now and progress.step - progress.epoch_start == setup.epoch_steps:
+            text = "the main script has left its loop after it sat out the epoch, so alone it may stop earlier. Stop on all workers"
+            self._say(Effect.UNCHECKED, "late_stop", text)
 
     def _shift(self, shift: Shift) -> None:
         self._shifts.add(shift)

@@ -12,10 +12,11 @@ from torch.optim import Optimizer
 from torch.optim.optimizer import register_optimizer_step_post_hook
 
 from paceline import _compat
-from paceline._base import advice
 from paceline._base.backend import Backend, Effect
 from paceline._base.process import logger
+from paceline._state.replica import Replica
 from paceline._state.tensors import FlatModel
+from paceline._step.memory import is_out_of_memory, report_out_of_memory
 from paceline._step.setup import Setup
 from paceline._step.step import Step
 from paceline._step.watcher import Watcher
@@ -71,19 +72,24 @@ def check_skipped_push(setup: Setup, backend: Backend, step: Step) -> None:
         backend.report(Effect.DIFFERENCE, "skipped_part", "a worker has skipped its part, and under --sync the other parts still count")
 
 
-def check_early_exit(backend: Backend, step: Step) -> None:
-    if step.is_aborted:
-        text = "the script has left its loop in a step that the run had to repeat. End the loop by paceline.steps(), not by its own count"
-        backend.report(Effect.DIFFERENCE, "left_loop", text)
+def warn_if_never_updated(setup: Setup, replica: Replica) -> None:
+    if replica.progress.step > 1 and replica.optimizers and not replica.progress.updates and setup.settings.is_main_now:
+        logger.warning("paceline: the script has never called optimizer.step(). If it skips short batches, use drop_last=True instead")
 
 
-def check_update_outside_loop(backend: Backend, model: FlatModel) -> None:
-    if any(parameter.grad is not None for parameter in model.parameters):
-        text = "the script has stepped outside its loop over the loader. If a prefetcher reads ahead, "
-        backend.report(Effect.DIFFERENCE, "outside_loop", text + advice.choose("give it to paceline.prepare()", "leave it out"))
+def restarts_after(setup: Setup, step: Step | None, error: BaseException) -> bool:
+    """Asks for a new process if a smaller share may fit into memory. Any other failure only gets advice."""
+    if is_out_of_memory(error):
+        if step and (samples := step.samples_at_once()) > setup.division.least:
+            report_out_of_memory(setup.settings, error, samples)
+            return True
+        logger.warning("paceline: a smaller part of the batch would not help. Start fewer workers on this machine, or free some memory")
+    elif step:
+        _advise_on_failure(setup, step, error)
+    return False
 
 
-def advise_on_failure(setup: Setup, step: Step, error: BaseException) -> None:
+def _advise_on_failure(setup: Setup, step: Step, error: BaseException) -> None:
     """A script may rely on the size of its batches, as in `x.view(32, -1)`."""
     may_depend_on_size = isinstance(error, Exception) and not isinstance(error, (OSError, ImportError, Error))
     if may_depend_on_size and setup.checked_batch and any(one.weight < 1 for one in step.window.iterations):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import functools
 import threading
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any, NamedTuple, SupportsFloat
 
 import torch
@@ -47,8 +47,8 @@ class LossWeigher(Watcher):
     the weight is that of any other loss. Where no weight is right, the weigher asks the run to keep each batch whole.
     """
 
-    def __init__(self, setup: Setup, backend: Backend, *graph_readers: Callable[[list[Any]], None]) -> None:
-        self._setup, self._graph_readers = setup, graph_readers
+    def __init__(self, setup: Setup, backend: Backend, watchers: Callable[[], Sequence[Watcher]]) -> None:
+        self._setup, self._watchers = setup, watchers
         self._report = functools.cache(backend.report)
         self._can_advise = setup.has_own_loop or setup.division.accumulation == 1  # Whether a call of `paceline.weight` could help.
         self._seen: list[
@@ -97,12 +97,14 @@ class LossWeigher(Watcher):
             self._has_terms = True
 
     @clock.overhead
-    def before_backward(self, losses: Iterable[object]) -> None:
-        step, roots = self._step, [getattr(loss, "grad_fn", None) for loss in losses]
-        if self._has_terms and not self._is_left_to_script and not step.is_sum:
+    def announce_backward(self, losses: Iterable[object]) -> None:
+        roots = [getattr(loss, "grad_fn", None) for loss in losses]
+        for watcher in self._watchers():
+            watcher.before_backward(roots)
+
+    def before_backward(self, roots: Sequence[Any]) -> None:
+        if self._has_terms and not self._is_left_to_script and not self._step.is_sum:
             self._weigh_backward(_reached(roots))
-        for read in self._graph_readers:
-            read(roots)
 
     def pause_window(self, step: Step) -> None:
         self._judge(step)
@@ -204,7 +206,7 @@ def _install() -> None:
 
     def backward(usual: Callable[..., None], tensors: Any, *args: Any, **kwargs: Any) -> None:
         if not torch.compiler.is_compiling() and (weigher := getattr(_thread, "weigher", None)) and not _compat.is_in_backward():
-            weigher.before_backward(tensors if isinstance(tensors, (list, tuple)) else [tensors])
+            weigher.announce_backward(tensors if isinstance(tensors, (list, tuple)) else [tensors])
         usual(tensors, *args, **kwargs)
 
     _compat.watch_cross_entropy(on_loss)

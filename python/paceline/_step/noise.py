@@ -68,7 +68,7 @@ class NoiseWatch(Watcher):
         if step.window.iterations[0].seed is not None:  # A code seeds the generators before each read and each iteration.
             self._compare()
 
-    def after_update(self, step: Step) -> None:
+    def after_update(self, step: Step, optimizer: torch.optim.Optimizer) -> None:
         """The script may switch its model to evaluation after this, and its validation draws a seed."""
         self._updates += 1
         if self._updates >= self._optimizers:

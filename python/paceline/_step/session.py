@@ -23,7 +23,6 @@ import contextlib
 import dataclasses
 import functools
 import json
-import weakref
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -31,29 +30,23 @@ import torch
 from torch.optim import Optimizer
 from torch.utils.data import DataLoader
 
-from paceline._base import environment, process, transfers, watchdog
-from paceline import _compat
+from paceline._base import environment, process, watchdog
 from paceline._base.backend import ENDLESS, Backend, Decided, Effect, Enrollment, Phase
 from paceline._base.clock import clock
 from paceline._base.environment import Settings
-from paceline._base.process import logger
 from paceline._data.division import Iteration
-from paceline._data.generators import seed_apart
-from paceline._run import facts, files, origin, saving, torchrun
-from paceline._run.samples import AUGMENTED
+from paceline._run import files, saving
 from paceline._state.components import Components
 from paceline._state.replica import Framework, Progress, Record, Replica
-from paceline._state.schedules import Schedule, Scheduler
 from paceline._state.tensors import FlatModel
-from paceline._step import findings, telemetry, updates
-from paceline._step.audit import Auditor, EvaluationWatch
-from paceline._step.counters import CounterWatch, SkipWatch
+from paceline._step import findings, telemetry
+from paceline._step.counters import CounterWatch
 from paceline._step.cursor import Cursor, Window
-from paceline._step.frozen import FrozenWatch
+from paceline._step.gate import UpdateGate
 from paceline._step.gradients import GradientAverager
 from paceline._step.losses import LossWeigher
-from paceline._step.memory import is_out_of_memory, report_out_of_memory
-from paceline._step.noise import NoiseWatch
+from paceline._step.membership import Connect, Membership, connect
+from paceline._step.phase import OpenPhase
 from paceline._step.setup import Setup
 from paceline._step.skips import report_disagreement
 from paceline._step.step import Step
@@ -61,52 +54,36 @@ from paceline._step.watcher import Watcher
 from paceline.errors import InvalidArgument
 
 
-def connect(setup: Setup, enrollment: Enrollment, replica: Replica) -> Backend:
-    """Joins the run with the back end of the run's engine."""
-    if not setup.settings.policy:
-        from paceline._run.lockstep import LockstepBackend
-
-        return LockstepBackend(setup.settings, enrollment, replica)
-    from paceline._run.policy import PolicyBackend
-
-    return PolicyBackend(setup.settings, enrollment, replica)
-
-
 class Session:
     """Leads a script through a run, with a frozen `setup`, a `cursor` over epochs and data, and the open `step`.
 
-    It joins the run at the first `next_window`. It wraps `optimizer.step` and `scheduler.step`, and hooks into the backward pass. So the
-    adapter calls these as it would alone. The run reads and writes the script's state only inside `next_window` and `leave_epoch`.
+    Its `Membership` joins the run at the first `next_window`. Its `UpdateGate` wraps `optimizer.step` and `scheduler.step`, and its
+    `phase` hooks into the backward pass and has the watchers. So the adapter makes these calls as it would alone.
+    The run reads and writes the script's state only inside `next_window` and `leave_epoch`.
     These two raise SystemExit or KeyboardInterrupt when the run has ended for this worker.
     An adapter may read the fields of the session and its parts, but changes them only through methods.
     """
 
     counters: CounterWatch  # It exists once the session has joined.
-    losses: LossWeigher
-    _auditor: Auditor
-    _evaluations: EvaluationWatch
 
-    def __init__(self, settings: Settings, connect: Callable[[Setup, Enrollment, Replica], Backend] = connect) -> None:
+    def __init__(self, settings: Settings, connect: Connect = connect) -> None:
         self.settings = settings
         self.setup = Setup(settings)
         self.recorder = telemetry.Recorder(self)
         self.cleanup = contextlib.ExitStack()  # Undoes the changes to the script's objects before the next training.
         self.search: dict[str, Any] = {}  # State of a search for hyperparameters. Other workers read it before they join a training.
-        self._connect = connect
-        self._guarded: weakref.WeakSet[Optimizer] = weakref.WeakSet()
-        self._enrolled: tuple[Backend, Replica] | None = None  # The run has this replica until the next phase begins.
-        self._profile: dict[str, Any] = {}
+        self._membership = Membership(connect)
+        self._gate = UpdateGate(self)
         self._reset()
 
     def _reset(self) -> None:
         self.cursor = Cursor(Progress())
         self.step: Step | None = None
         self.components = Components()
-        self._watchers: list[Watcher] = []
-        self._joined: tuple[Backend, Replica, GradientAverager] | None = None
-        self._on_update: Callable[[Optimizer, bool], bool] | None = None
+        self.phase: OpenPhase | None = None  # None until the training has joined the run.
+        self._gate.on_update = None
         self._paused: Step | None = None  # Step that is between two windows, or has given way to a dummy.
-        self._has_committed = True  # Whether the last window has moved the replica.
+        self.has_committed = True  # Whether the last window has moved the replica.
         self._left: Step | None = None  # Step in which the script has left its loop, perhaps by an exception.
 
     @staticmethod
@@ -121,8 +98,9 @@ class Session:
         if not self.has_joined:
             return
         self.leave_epoch()
-        self.counters.finish()
-        self._end_phase()
+        for watcher in self._watchers:
+            watcher.end_training()
+        self._join().close()
         for schedule in self.replica.schedules:
             schedule.release()
         self.cleanup.close()
@@ -142,7 +120,7 @@ class Session:
         self._check_not_joined()
         for component in objects:
             self.components.add(component)
-        self._guard_optimizers()
+        self._gate.guard_optimizers()
 
     def add_average(self, average: object) -> None:
         """Makes averaged weights a part of the replica."""
@@ -170,7 +148,7 @@ class Session:
 
     def watch_updates(self, on_update: Callable[[Optimizer, bool], bool]) -> None:
         """Serves an adapter that cannot see the loop. `on_update` gets False before a step, which it may forbid, and True after it."""
-        self._on_update = on_update
+        self._gate.on_update = on_update
 
     def start_at(self, step: int, epoch: int | None = None, index: int | None = None, calls: int = 0) -> None:
         """The script goes on from a checkpoint of its own. Call it after `use_loader`. A run that has begun keeps its own position.
@@ -193,7 +171,7 @@ class Session:
 
     @property
     def has_joined(self) -> bool:
-        return self._joined is not None
+        return self.phase is not None
 
     @property
     def progress(self) -> Progress:
@@ -217,23 +195,27 @@ class Session:
 
     @property
     def backend(self) -> Backend:
-        return self._join()[0]
+        return self._join().backend
 
     @property
     def replica(self) -> Replica:
-        return self._join()[1]
+        return self._join().replica
 
     @property
     def gradients(self) -> GradientAverager:
-        return self._join()[2]
+        return self._join().gradients
+
+    @property
+    def losses(self) -> LossWeigher:
+        return self._join().losses
 
     # ---- the loop ----
 
     def begin_epoch(self, epoch: int | None = None) -> None:
         """The script begins a loop over its data: by default the next one. The schedulers make up for epochs that it leaves out."""
         self.leave_epoch()
-        if self.has_joined and self.setup.has_own_loop:  # A script may evaluate without `model.eval()`.
-            self._evaluations.note("epoch")
+        for watcher in self._watchers:
+            watcher.begin_epoch()
         self.cursor.begin_epoch(self.cursor.epoch + 1 if epoch is None else epoch)
         saving.show(self.moment.epoch, -1)
 
@@ -268,7 +250,7 @@ class Session:
         except process.Preempted:  # The loop gets one more window, in which it can see its handler's flag and save.
             return self.dummy_window()
         if window:
-            step = Step(window, self.setup, *self._join())
+            step = self._join().new_step(window)
             self._open(step)
             return self._probe_schedulers(step) or window
         return self._end_loop(last, or_dummy)
@@ -282,7 +264,7 @@ class Session:
         if self.step and (self.step.window.assignment or self.step.window.is_rehearsal) and not self.step.has_trained:
             self._pause(self.step, self.step.window)
         self.end_window()
-        return self._open(Step(self.cursor.dummy_window(iterations), self.setup, *self._join()))
+        return self._open(self._join().new_step(self.cursor.dummy_window(iterations)))
 
     @clock.overhead
     def read(self, one: Iteration) -> Any:
@@ -292,7 +274,7 @@ class Session:
             for watcher in self._watchers:
                 watcher.begin_read(self.step, one)
         if self.window and self.window.is_reading and self.window.audit.is_controlled:
-            return watchdog.load(self._auditor.read, one)
+            return watchdog.load(self._join().auditor.read, one)
         return watchdog.load(self.setup.reader.read, one.indices, (later.indices for later in self._iterations_after(one)))
 
     @clock.overhead
@@ -325,7 +307,7 @@ class Session:
         if self.has_joined:
             self.follow_windows()
             self.counters.on_should_step()
-        return self.step.should_step() if self.step and (self.setup.order or self.has_trained) else self._has_committed
+        return self.step.should_step() if self.step and (self.setup.order or self.has_trained) else self.has_committed
 
     @clock.overhead
     def end_window(self) -> None:
@@ -338,11 +320,11 @@ class Session:
             step.end_window(self.recorder.end_window)
             for watcher in self._watchers:
                 watcher.after_window(step)
-            self._has_committed = step.may_commit
+            self.has_committed = step.may_commit
             if step.window.is_partial:
                 self._pause(step, self.cursor.partition(step.window, step.window.partition + 1))
             elif step.needs_whole_repeat:
-                self._paused = Step(self.cursor.whole_repeat(step.window), self.setup, *self._join())
+                self._paused = self._join().new_step(self.cursor.whole_repeat(step.window))
 
     @clock.overhead
     def leave_epoch(self) -> None:
@@ -361,38 +343,30 @@ class Session:
         self.end_window()
         self._paused = None  # `Backend.flush` withdraws the step.
         if step:
-            findings.check_early_exit(self.backend, step)
-        if step and self.cursor.is_in_epoch:
-            self.counters.end_loop(left=step)
-        elif step and not self.cursor.is_behind:
-            self.counters.leave_dummy_window()
+            for watcher in self._watchers:
+                watcher.break_loop(step)
         self.cursor.leave_epoch()
 
     def finish(self, error: BaseException | None = None) -> None:
         """Leaves the run. The process calls this at exit, with the exception of a script that has failed."""
-        has_failed = error is not None
-        if self._joined is None:
-            if self._enrolled:
-                self._enrolled[0].finish(not has_failed and self._enrolled[1].is_as_trained(), has_failed)
-            return
-        backend, replica, _ = self._joined
+        if not self.has_joined:
+            return self._membership.leave(has_failed=error is not None)
         saving.show(saving.AFTER_LOOP, saving.AFTER_LOOP)
         for watcher in self._watchers:
             watcher.close()
         self.recorder.finish()
-        left = self.step if self.cursor.is_in_epoch else None
+        step, left = self.step, self.step if self.cursor.is_in_epoch else None
         self.cursor.stop()
-        if error and self._restarts_after(error):
-            self.step = None
-            return backend.abandon()
-        if not has_failed:
-            self._warn_if_never_updated()
-        if self.step and self.step.has_updated and not has_failed:  # The script calls next() on its loader by itself.
-            self.end_window()
+        if error is None:
+            findings.warn_if_never_updated(self.setup, self.replica)
+            if step and step.has_updated:  # The script calls next() on its loader by itself.
+                self.end_window()
+            for watcher in self._watchers:
+                watcher.end_training(left)
         self.step = None
-        if not has_failed:
-            self.counters.finish(left)
-        backend.finish(not has_failed and replica.is_as_trained(), has_failed)
+        if error and findings.restarts_after(self.setup, step or self._left, error):
+            return self.backend.abandon()
+        self._membership.leave(has_failed=error is not None)
 
     # ---- what a framework shares with other workers ----
 
@@ -420,87 +394,29 @@ class Session:
         self.replica.decisions = record
         self.backend.share_decisions()
 
-    # ---- the optimizers call these (updates.UpdateListener) ----
-
-    @clock.overhead
-    def before_update(self, optimizer: Optimizer) -> bool:
-        if self._on_update and not self._on_update(optimizer, False):
-            return False
-        if self.step:
-            for watcher in self._watchers:
-                watcher.before_update(self.step)
-        return self.step is None or self.step.allows_update
-
-    @clock.overhead
-    def may_update(self, optimizer: Optimizer) -> bool:
-        if self.step:  # A closure may have changed the settings.
-            for watcher in self._watchers:
-                watcher.before_update(self.step)
-        return self.step is None or self.step.may_update(optimizer)
-
-    def rate_factor(self, optimizer: Optimizer) -> float:
-        return self.step.rate_factor(optimizer) if self.step else 1.0
-
-    def mean_loss(self, loss: torch.Tensor) -> torch.Tensor:
-        return loss.new_tensor(self.gradients.mean_loss(loss.item() * self.gradients.factor)) if self.window else loss
-
-    @clock.overhead
-    def after_update(self, optimizer: Optimizer, was_allowed: bool) -> None:
-        _compat.mark_skipped(self.components.wrappers.get(optimizer), bool(self.step and self.step.is_call_dropped))
-        if self.step and self.step.is_call_dropped:
-            return self.step.count_scaler_update()
-        if self.step:
-            self.step.count_update(was_allowed)
-            for watcher in self._watchers:
-                watcher.after_update(self.step)
-            self._auditor.count_update(self.step, optimizer)
-        else:
-            self._count_update_outside_loop(optimizer)
-        if self._on_update:
-            self._on_update(optimizer, True)
-
     # ---- private: joining the run ----
 
     def _check_not_joined(self) -> None:
         if self.has_joined:
             raise InvalidArgument("the training has begun already", "set up its models, optimizers and data before the first batch")
 
-    def _guard_optimizers(self) -> None:
-        for optimizer in self.components.optimizers:
-            if optimizer not in self._guarded:
-                updates.guard(optimizer, self)
-                self._guarded.add(optimizer)
-
-    def _join(self) -> tuple[Backend, Replica, GradientAverager]:
-        if self._joined:
-            return self._joined
+    def _join(self) -> OpenPhase:
+        if self.phase:
+            return self.phase
         clock.begin_training(self.settings.agent)
         if not self.setup.has_all_components:
             self.components.complete()
-        doubt = self._compare_checkpoints()
-        self._describe_script()
-        self._guard_optimizers()
+        self.configure(search=json.dumps(self.search, default=str))
+        self.setup = self._membership.describe(self.setup, self.components, self.progress.epoch)
+        self._gate.guard_optimizers()
         replica = self._make_replica()
-        self._begin_order()
-        backend, setup = self._enroll(replica), self.setup
-        if doubt:
-            backend.report(Effect.UNCHECKED, "own_checkpoint", doubt)
-        torchrun.report_batch(backend, setup.division.batch_size * setup.division.accumulation)
-        if setup.order and not backend.replicates:
-            setup.order.run_seed = self.settings.seed
+        backend = self._membership.join(self.setup, replica)
         for scaler in replica.scalers:
-            updates.guard_scaler(scaler, self._may_update_scale)
-        self.counters = CounterWatch(setup, backend, replica, earlier=self.counters if setup.phase.training else None)
-        return self._begin_phase(backend, replica)
-
-    def _compare_checkpoints(self) -> str:
-        self.configure(origin=origin.describe(self.components))
-        return origin.compare(self.setup.origin, self.setup.run_origin, bool(self.setup.order) and not self.setup.lacks_checkpoint)
-
-    def _describe_script(self) -> None:
-        self._profile = self.setup.profile(self.components, self.progress.epoch)
-        is_augmented = any(fact["name"].startswith(AUGMENTED) for fact in self._profile["facts"])
-        self.configure(is_augmented=is_augmented, search=json.dumps(self.search, default=str))
+            self._gate.guard_scaler(scaler)
+        earlier = self.counters if self.setup.phase.training else None
+        self.counters = CounterWatch(self.setup, backend, replica, self.cursor, earlier)
+        self.phase = OpenPhase(self.setup, backend, replica, self.cursor, self.counters)
+        return self.phase
 
     def _make_replica(self) -> Replica:
         components = self.components
@@ -511,7 +427,7 @@ class Session:
         return Replica(
             model,
             components.optimizers,
-            [self._schedule(scheduler) for scheduler in components.schedulers],
+            [self._gate.guard_scheduler(scheduler) for scheduler in components.schedulers],
             components.scalers,
             setup.order,
             self.progress,
@@ -520,70 +436,29 @@ class Session:
             list(components.wrappers.values()),
         )
 
-    def _begin_order(self) -> None:
-        setup = self.setup
-        if setup.order:
-            setup.order.begin(self.progress.epoch)
-            if setup.stream and "data" not in self._profile["accepted"]:
-                self._profile["facts"] += facts.of_stream(setup.stream)
-            if self.settings.rank:
-                seed_apart(setup.seed_offset)
-            setup.order.count_foreign_seeds()  # What was drawn so far does not count.
-
-    def _schedule(self, scheduler: Scheduler) -> Schedule:
-        return Schedule(scheduler, self._holds_schedulers, lambda: self.window is not None, self._scheduling)
-
-    def _enroll(self, replica: Replica) -> Backend:
-        enrollment = self.setup.enrollment(self._profile, replica)
-        if self._enrolled:
-            (backend := self._enrolled[0]).begin_phase(enrollment, replica)
-        else:
-            backend = self._connect(self.setup, enrollment, replica)
-        self._enrolled = backend, replica
-        return backend
-
-    # ---- private: phases, in each of which the same parameters train ----
-
     def _follow_growth(self) -> None:
         """Begins a phase if further parameters train. The training goes on, and no parameter stops travelling."""
         replica, components, progress, old = self.replica, self.components, self.progress, self.replica.model
         if not old.has_grown():
             return
         self.cursor.flush()
-        self._end_phase()
-        for parameter in () if self._has_committed else old.added:  # The step that was undone did not know them.
+        self._join().close()
+        for parameter in () if self.has_committed else old.added:  # The step that was undone did not know them.
             parameter.grad = None
         components.add_newer()
-        self._guard_optimizers()
-        replica.schedules += map(self._schedule, components.schedulers[len(replica.schedules) :])
+        self._gate.guard_optimizers()
+        replica.schedules += map(self._gate.guard_scheduler, components.schedulers[len(replica.schedules) :])
         replica.grow(FlatModel(components.models, components.optimizers, trained={*old.parameters, *old.added}))
         growth, step = self.setup.phase.growth + len(old.added), progress.step - progress.run_start
         phase = self.setup.phase._replace(growth=growth, step=step, epoch=progress.epoch)
         self.setup = dataclasses.replace(self.setup, phase=phase).with_model(replica.model, components.optimizers)
-        self._begin_phase(self._enroll(replica), replica)
-
-    def _end_phase(self) -> None:
-        for watcher in self._watchers:
-            watcher.close()
-        self.gradients.hooks.close()
-
-    def _begin_phase(self, backend: Backend, replica: Replica) -> tuple[Backend, Replica, GradientAverager]:
-        setup, components = self.setup, self.components
-        scales = setup.loss_reduction == "sum" or (setup.has_one_exchange and setup.division.accumulation > 1)
-        scales |= setup.has_own_loop and not setup.division.keeps_iterations
-        self._joined = backend, replica, GradientAverager(replica.model, components.scalers, scales)
-        noise = NoiseWatch(setup, backend, replica)
-        self._auditor = Auditor(setup, *self._joined, self.cursor, noise)
-        self._evaluations = EvaluationWatch(backend, replica)
-        unknown = findings.UnknownParameterWatch(setup, backend, replica.model)
-        self.losses = LossWeigher(setup, backend, self._auditor.before_backward, unknown.before_backward)
-        self._watchers = [self.counters, SkipWatch(backend), self.losses, noise, self._auditor, self._evaluations]
-        self._watchers += FrozenWatch(setup, backend, replica.model), unknown
-        clock.is_device_busy = functools.partial(transfers.is_busy, replica.model.accelerators())
-        self.cursor.attach(setup, backend, replica)
-        return self._joined
+        self.phase = OpenPhase(self.setup, self._membership.enroll(self.setup, replica), replica, self.cursor, self.counters)
 
     # ---- private: the loop ----
+
+    @property
+    def _watchers(self) -> list[Watcher]:
+        return self.phase.watchers if self.phase else []
 
     def _open(self, step: Step) -> Window:
         self.step = step
@@ -606,7 +481,7 @@ class Session:
         for schedule in schedules:
             schedule.begin_probe()
         self._pause(step, step.window)
-        return self._open(Step(dataclasses.replace(self.cursor.dummy_window(0), is_probe=True), setup, *self._join()))
+        return self._open(self._join().new_step(dataclasses.replace(self.cursor.dummy_window(0), is_probe=True)))
 
     def _pause(self, step: Step, following: Window) -> None:
         for watcher in self._watchers:
@@ -621,7 +496,8 @@ class Session:
         if or_dummy and not self.cursor.has_had_window:
             return self.dummy_window()
         self.cursor.end_loop()
-        self.counters.end_loop()
+        for watcher in self._watchers:
+            watcher.end_loop()
         self.recorder.flush()
         saving.show(*self.moment)
         return None
@@ -631,53 +507,6 @@ class Session:
         window = self._paused.window if self._paused and (one.updates or one.weight) else self.window
         assert window
         return self.cursor.iterations_after(window, one)
-
-    # ---- private: the end of the script ----
-
-    def _restarts_after(self, error: BaseException) -> bool:
-        """Asks for a new process if a smaller share may fit into memory. Any other failure only gets advice."""
-        step = self.step or self._left
-        if is_out_of_memory(error):
-            if step and (samples := step.samples_at_once()) > self.setup.division.least:
-                report_out_of_memory(self.settings, error, samples)
-                return True
-            logger.warning("paceline: a smaller part of the batch would not help. Start fewer workers on this machine, or free some memory")
-        elif step:
-            findings.advise_on_failure(self.setup, step, error)
-        return False
-
-    def _warn_if_never_updated(self) -> None:
-        if self.progress.step > 1 and self.components.optimizers and not self.progress.updates and self.settings.is_main_now:
-            logger.warning("paceline: the script has never called optimizer.step(). If it skips short batches, use drop_last=True instead")
-
-    # ---- private: optimizers, scalers and schedulers ----
-
-    def _count_update_outside_loop(self, optimizer: Optimizer) -> None:
-        progress = self.progress
-        if progress.open_steps:  # After its loop, the script applies the gradients of the last batches. All workers have the same.
-            if optimizer is self.components.optimizers[-1]:
-                progress.updates, progress.open_steps = progress.updates + 1, 0
-                self.replica.mark_trained()
-        elif (self.has_joined or self.setup.order) and not self.cursor.is_behind:
-            updates.warn_of_step_outside_loop()
-            if self.has_joined and self.setup.order:
-                findings.check_update_outside_loop(self.backend, self.replica.model)
-
-    def _may_update_scale(self) -> bool:
-        if self.step and self.has_trained:
-            self.step.count_scaler_update()
-            return self.step.may_commit
-        return self._has_committed  # The optimizer has ended the window that the call belongs to.
-
-    def _scheduling(self, has_arguments: bool) -> contextlib.AbstractContextManager[None]:
-        return self.counters.scheduling(has_arguments)
-
-    def _holds_schedulers(self) -> bool:
-        if self.step is None:
-            return self.cursor.epoch < self.progress.epoch  # The replica has passed the end of this epoch.
-        if self.setup.order is None and self.step.window.assignment:  # The optimizer has ended the window that the call belongs to.
-            return False
-        return not self.step.counts
 
 
 @functools.cache

@@ -16,10 +16,8 @@ from paceline._data.order import Order, OwnDataOrder
 from paceline._data.prefetcher import Prefetcher
 from paceline._data.reader import Reader
 from paceline._data.stream import Stream, is_stream
-from paceline._run import facts
 from paceline._run.batching import Batching, ask_run
 from paceline._run.samples import UNSEEDED
-from paceline._state.components import Components
 from paceline._state.replica import Replica
 from paceline._state.tensors import FlatModel
 from paceline._step import updates
@@ -149,10 +147,6 @@ class Setup:
         can_cut = is_simple and self.order is not None and division.batch_size > 0 and not self.settings.code and not self.is_indivisible
         last_step = self.run_batching.last_step if self.run_batching and self.last_step else self.last_step
         return dataclasses.replace(self, division=division, can_cut=can_cut, last_step=last_step)
-
-    def profile(self, components: Components, epoch: int) -> dict[str, Any]:
-        """Describes the script as it would train alone."""
-        return facts.collect(components, self.loader, epoch, self.optimizer_settings, self.settings.accept_difference.split(","))
 
     def enrollment(self, profile: dict[str, Any], replica: Replica) -> Enrollment:
         division = self.division

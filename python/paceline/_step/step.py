@@ -197,35 +197,12 @@ class Step:
 
     def may_update(self, optimizer: Optimizer) -> bool:
         """Completes the gradients, and says whether the optimizer applies them."""
-        if self.window.assignment is None:
-            return False
-        gradients = self._gradients
-        has_one_factor = len({one.weight for one in self.window.iterations}) == 1 and not (
-            self.has_updated or self._replica.progress.open_steps
-        )
-        if not gradients.scale_own(has_one_factor):
-            text = "the run cannot weight the gradients that the script sets by hand. Use torch.autograd.backward(parameters, gradients)"
-            self._backend.report(Effect.DIFFERENCE, "manual_gradients", text)
-        if gradients.is_pending or not gradients.backward_passes:  # A script may set its gradients by hand.
-            gradients.average()
+        if self.window.assignment:
+            self._complete_gradients()
         if not self.may_commit:
             return False
         self._replica.progress.is_aligned = self._iteration is None or self._iteration is self.window.iterations[-1]
-        if not self._has_gradient or gradients.is_void:
-            return False
-        if push := self.window.assignment.push:
-            push(self._pushed_weight())
-            return False
-        if self.window.assignment.has_scaler and not self._replica.scales_loss and gradients.has_overflow(optimizer):
-            self.is_call_dropped = not _compat.skips_overflow_itself(optimizer)
-            if not self.is_call_dropped:
-                self.pin()
-            return False
-        if not self._replica.scales_loss:  # A GradScaler may have unscaled only some gradients so far.
-            gradients.screen(is_scaled=False)
-        if not gradients.is_void:
-            self.pin()
-        return not gradients.is_void
+        return self._has_gradient and not self._gradients.is_void and self._hand_over(optimizer)
 
     def rate_factor(self, optimizer: Optimizer) -> float:
         assignment = self.window.assignment
@@ -287,6 +264,41 @@ class Step:
             return max(len(iteration.indices) for iteration in self.window.iterations)
         samples = round(self.window.weight * self._setup.division.batch_size)
         return min(samples, self._setup.cutter.limit or samples)
+
+    def _complete_gradients(self) -> None:
+        """Exchanges what no backward pass has exchanged. A script may set its gradients by hand."""
+        gradients = self._gradients
+        may_be_older = self.has_updated or self._replica.progress.open_steps
+        has_one_factor = len({one.weight for one in self.window.iterations}) == 1
+        if not gradients.scale_own(has_one_factor and not may_be_older):
+            text = "the run cannot weight the gradients that the script sets by hand. Use torch.autograd.backward(parameters, gradients)"
+            self._backend.report(Effect.DIFFERENCE, "manual_gradients", text)
+        if gradients.is_pending or not gradients.backward_passes:
+            gradients.average()
+
+    def _hand_over(self, optimizer: Optimizer) -> bool:
+        """The gradients go to the servers, to nobody after an overflow, or to the optimizer. Returns True in the last case."""
+        assignment = self.window.assignment
+        assert assignment
+        if assignment.push:
+            assignment.push(self._pushed_weight())
+        elif assignment.has_scaler and not self._replica.scales_loss and self._gradients.has_overflow(optimizer):
+            self._skip_like_scaler(optimizer)
+        elif self._passes_screen():
+            self.pin()
+            return True
+        return False
+
+    def _skip_like_scaler(self, optimizer: Optimizer) -> None:
+        """Another worker's GradScaler skips this update. It still calls a fused optimizer, and that call pins the step."""
+        self.is_call_dropped = not _compat.skips_overflow_itself(optimizer)
+        if not self.is_call_dropped:
+            self.pin()
+
+    def _passes_screen(self) -> bool:
+        if not self._replica.scales_loss:  # A GradScaler may have unscaled only some gradients so far.
+            self._gradients.screen(is_scaled=False)
+        return not self._gradients.is_void
 
     def _pushed_weight(self) -> float:
         """One weight must serve all iterations of a push. A code fixes the weights in advance, so it gets the share of the samples."""

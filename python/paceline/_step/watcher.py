@@ -2,12 +2,20 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from typing import Any
+
+import torch
+
 from paceline._data.division import Iteration
 from paceline._step.step import Step
 
 
 class Watcher:
     """Gets the events of a `Session`, in the order of these methods. A subclass overrides those that it needs."""
+
+    def begin_epoch(self) -> None:
+        """The script begins a further loop over its data."""
 
     def begin_window(self, step: Step) -> None:
         """A window begins, or goes on after a pause."""
@@ -18,10 +26,13 @@ class Watcher:
     def begin_iteration(self, step: Step, one: Iteration) -> None:
         """The script runs its loop's body now."""
 
+    def before_backward(self, roots: Sequence[Any]) -> None:
+        """A backward pass begins at these nodes. Only a script whose batches have a known size gets the event."""
+
     def before_update(self, step: Step) -> None:
         """The script has called an optimizer. The event comes again after the optimizer's closure."""
 
-    def after_update(self, step: Step) -> None:
+    def after_update(self, step: Step, optimizer: torch.optim.Optimizer) -> None:
         """The optimizer's call has ended, with or without an update."""
 
     def end_iteration(self, step: Step) -> None:
@@ -36,8 +47,17 @@ class Watcher:
     def after_window(self, step: Step) -> None:
         """The window's outcome is known."""
 
+    def end_loop(self) -> None:
+        """The epoch has no further window for this worker."""
+
     def leave_loop(self) -> None:
         """The script leaves its loop, or begins another one. A window may still be open."""
+
+    def break_loop(self, step: Step) -> None:
+        """The script has left its loop inside this step, whose window has ended now."""
+
+    def end_training(self, left: Step | None = None) -> None:
+        """The training has ended without an error, perhaps inside the step `left`. At exit, this follows `close`."""
 
     def close(self) -> None:
         """The phase or the process ends. The watcher removes its hooks."""

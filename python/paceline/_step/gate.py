@@ -1,0 +1,184 @@
+"""Decides whether a call of an optimizer, a scheduler or a scaler takes effect.
+
+A script makes these calls in each window, also in a dummy or in a step that the run repeats. They must change nothing there.
+"""
+
+from __future__ import annotations
+
+import functools
+import weakref
+from collections.abc import Callable
+from typing import Any, Protocol
+
+import torch
+from torch.optim import Optimizer
+
+from paceline import _compat, _patches
+from paceline._base import advice
+from paceline._base.backend import Effect
+from paceline._base.clock import clock
+from paceline._base.process import logger
+from paceline._state.schedules import Schedule, Scheduler
+from paceline._step.counters import CounterWatch
+from paceline._step.phase import OpenPhase
+from paceline._step.telemetry import SessionState
+from paceline._step.updates import needs_closure
+
+
+class _Session(SessionState, Protocol):
+    phase: OpenPhase | None
+    counters: CounterWatch
+    has_committed: bool
+
+
+class _NoUpdate(Exception):
+    """Leaves an optimizer's step from inside its closure."""
+
+
+class UpdateGate:
+    """Wraps the script's objects, and asks the open step about each call. An optimizer keeps its wrapper for all trainings."""
+
+    def __init__(self, session: _Session) -> None:
+        self._session = session
+        self._guarded: weakref.WeakSet[Optimizer] = weakref.WeakSet()
+        self.on_update: Callable[[Optimizer, bool], bool] | None = None  # See `Session.watch_updates`.
+
+    def guard_optimizers(self) -> None:
+        for optimizer in self._session.components.optimizers:
+            if optimizer not in self._guarded:
+                _compat.wrap_step(optimizer, functools.partial(self._step, optimizer, needs_closure(optimizer)))
+                self._guarded.add(optimizer)
+
+    def guard_scheduler(self, scheduler: Scheduler) -> Schedule:
+        session = self._session
+        return Schedule(scheduler, self._holds_schedulers, lambda: bool(session.step), lambda given: session.counters.scheduling(given))
+
+    def guard_scaler(self, scaler: torch.amp.GradScaler) -> None:
+        """An update that is left out still forgets what the scaler has unscaled."""
+        inner = type(scaler).update
+
+        def update(own: torch.amp.GradScaler, *args: Any, **kwargs: Any) -> None:
+            before = None if self._may_update_scale() else own.state_dict()
+            inner(own, *args, **kwargs)
+            if before:
+                own.load_state_dict(before)
+
+        _patches.OPTIMIZER.override(scaler, "update", update)
+
+    def _step(self, optimizer: Optimizer, reads_loss: bool, inner: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+        """Stands in for the `step` of any optimizer. A step that is left out still runs its closure once.
+
+        An optimizer that cannot do without a closure decides by its loss, as LBFGS does. So it gets the loss of the whole batch.
+        """
+        session = self._session
+        closure = args[0] if args and callable(args[0]) else kwargs.get("closure")
+        result: Any = None
+        rates: list[tuple[dict[str, Any], Any]] = []  # The script never sees a rate times its factor.
+
+        def begin_update() -> bool:
+            if not self._may_update(optimizer):
+                return False
+            if session.step and (factor := session.step.rate_factor(optimizer)) != 1:
+                for group in optimizer.param_groups:
+                    rates.append((group, group["lr"]))
+                    group["lr"] = group["lr"] * factor
+            return True
+
+        def checked_closure() -> Any:
+            nonlocal result
+            assert closure
+            result = closure()
+            if reads_loss and result is not None and session.phase and session.step:
+                loss, gradients = torch.as_tensor(result), session.phase.gradients
+                result = loss.new_tensor(gradients.mean_loss(loss.item() * gradients.factor))
+            if not begin_update():
+                raise _NoUpdate
+            return result
+
+        is_allowed = self._before_update(optimizer)
+        try:
+            if not is_allowed:
+                with torch.enable_grad():
+                    result = closure() if closure else None
+            elif closure is None:
+                result = inner(*args, **kwargs) if begin_update() else None
+            else:
+                result = inner(checked_closure, *args[1:], **kwargs) if args else inner(**kwargs | {"closure": checked_closure})
+        except _NoUpdate:
+            pass
+        finally:
+            for group, rate in reversed(rates):
+                group["lr"] = rate
+        self._after_update(optimizer, is_allowed)
+        return result
+
+    @clock.overhead
+    def _before_update(self, optimizer: Optimizer) -> bool:
+        """Returns False if it is clear already that the step must change nothing."""
+        if self.on_update and not self.on_update(optimizer, False):
+            return False
+        self._announce_update()
+        return self._session.step is None or self._session.step.allows_update
+
+    @clock.overhead
+    def _may_update(self, optimizer: Optimizer) -> bool:
+        """The gradients are complete. Returns whether the optimizer applies them."""
+        self._announce_update()  # A closure may have changed the settings.
+        return self._session.step is None or self._session.step.may_update(optimizer)
+
+    def _announce_update(self) -> None:
+        if (phase := self._session.phase) and (step := self._session.step):
+            for watcher in phase.watchers:
+                watcher.before_update(step)
+
+    @clock.overhead
+    def _after_update(self, optimizer: Optimizer, was_allowed: bool) -> None:
+        phase, step = self._session.phase, self._session.step
+        _compat.mark_skipped(self._session.components.wrappers.get(optimizer), bool(step and step.is_call_dropped))
+        if step and step.is_call_dropped:
+            return step.count_scaler_update()
+        if phase and step:
+            step.count_update(was_allowed)
+            for watcher in phase.watchers:
+                watcher.after_update(step, optimizer)
+        else:
+            self._count_update_outside_loop(optimizer)
+        if self.on_update:
+            self.on_update(optimizer, True)
+
+    def _count_update_outside_loop(self, optimizer: Optimizer) -> None:
+        session, phase, progress = self._session, self._session.phase, self._session.progress
+        if phase and progress.open_steps:  # The script applies the gradients of its last batches. All workers have the same.
+            if optimizer is session.components.optimizers[-1]:
+                progress.updates, progress.open_steps = progress.updates + 1, 0
+                phase.replica.mark_trained()
+        elif (phase or session.setup.order) and not session.cursor.is_behind:
+            warn_of_step_outside_loop()
+            if phase and session.setup.order and any(parameter.grad is not None for parameter in phase.replica.model.parameters):
+                text = "the script has stepped outside its loop over the loader. If a prefetcher reads ahead, "
+                text += advice.choose("give it to paceline.prepare()", "leave it out")
+                phase.backend.report(Effect.DIFFERENCE, "outside_loop", text)
+
+    def _may_update_scale(self) -> bool:
+        if (step := self._session.step) and step.has_trained:
+            step.count_scaler_update()
+            return step.may_commit
+        return self._session.has_committed  # The optimizer has ended the window that the call belongs to.
+
+    def _holds_schedulers(self) -> bool:
+        session = self._session
+        if session.step is None:
+            return session.cursor.epoch < session.progress.epoch  # The replica has passed the end of this epoch.
+        if session.setup.order is None and session.step.window.assignment:  # The optimizer has ended the window that the call belongs to.
+            return False
+        return not session.step.counts
+
+
+@functools.cache  # It warns once.
+def warn_of_step_outside_loop() -> None:
+    """The script trains without the run."""
+    logger.warning(
+        "paceline: optimizer.step() was called outside the loop over the prepared loader, so the workers do not share this training. "
+        "Instead of itertools.cycle(loader), which stores the batches, write `while True: yield from loader`. Instead of "
+        "skipping batches with another loader, use `paceline run --resume latest`"
+    )

@@ -1,0 +1,54 @@
+"""The parts of a session that depend on which parameters train. The session makes them anew when that changes."""
+
+from __future__ import annotations
+
+import functools
+
+from paceline._base import transfers
+from paceline._base.backend import Backend
+from paceline._base.clock import clock
+from paceline._state.replica import Replica
+from paceline._step.audit import Auditor, EvaluationWatch
+from paceline._step.counters import CounterWatch, SkipWatch
+from paceline._step.cursor import Cursor, Window
+from paceline._step.findings import UnknownParameterWatch
+from paceline._step.frozen import FrozenWatch
+from paceline._step.gradients import GradientAverager
+from paceline._step.losses import LossWeigher
+from paceline._step.noise import NoiseWatch
+from paceline._step.setup import Setup
+from paceline._step.step import Step
+from paceline._step.watcher import Watcher
+
+
+class OpenPhase:
+    """Owns the hooks into the model and the watchers, until `close`. Only `counters` outlasts a phase."""
+
+    def __init__(self, setup: Setup, backend: Backend, replica: Replica, cursor: Cursor, counters: CounterWatch) -> None:
+        self._setup, self.backend, self.replica = setup, backend, replica
+        scales = setup.loss_reduction == "sum" or (setup.has_one_exchange and setup.division.accumulation > 1)
+        scales |= setup.has_own_loop and not setup.division.keeps_iterations
+        self.gradients = GradientAverager(replica.model, replica.scalers, scales)
+        noise = NoiseWatch(setup, backend, replica)
+        self.auditor = Auditor(setup, backend, replica, self.gradients, cursor, noise)
+        self.losses = LossWeigher(setup, backend, lambda: self.watchers)
+        self.watchers: list[Watcher] = [
+            counters,
+            SkipWatch(backend),
+            self.losses,
+            noise,
+            self.auditor,
+            EvaluationWatch(setup, backend, replica),
+            FrozenWatch(setup, backend, replica.model),
+            UnknownParameterWatch(setup, backend, replica.model),
+        ]
+        clock.is_device_busy = functools.partial(transfers.is_busy, replica.model.accelerators())
+        cursor.attach(setup, backend, replica)
+
+    def new_step(self, window: Window) -> Step:
+        return Step(window, self._setup, self.backend, self.replica, self.gradients)
+
+    def close(self) -> None:
+        for watcher in self.watchers:
+            watcher.close()
+        self.gradients.hooks.close()
