@@ -197,14 +197,8 @@ class Feeder:
         if window is None:
             return None
         if self.is_shared:
-            accumulation = window.accumulation(session.setup)
-            return Work(
-                window,
-                window.iterations,
-                [session.read(iteration) for iteration in window.iterations],
-                accumulation,
-                [iteration.weight for iteration in window.iterations],
-            )
+            batches, shares = list(map(session.read, window.iterations)), [one.weight for one in window.iterations]
+            return Work(window, window.iterations, batches, window.accumulation(session.setup), shares)
         iterations = [
             Iteration(None, window.weight, number == len(batches), window.iterations[-1].updates) for number in range(1, len(batches) + 1)
         ]

@@ -18,7 +18,6 @@ from paceline._base.backend import Effect
 from paceline._base.clock import clock
 from paceline._data.division import Iteration
 from paceline._data.stream import is_stream
-from paceline._step.cursor import Window
 from paceline._step.session import Session
 from paceline._step.step import Step
 from paceline.errors import InvalidArgument
@@ -54,7 +53,7 @@ class MicroBatchLoop(LoaderLoop):
     @clock.overhead
     def _begin_iteration(self, one: Iteration) -> Step:
         step = self._session.begin_iteration(one)
-        step.accumulate(self._factor(step.window, one))
+        step.accumulate(one)
         if self._must_follow(step):  # The workers have different numbers of iterations.
             step.defer_exchange(0 if step.ends_window else sys.maxsize)
             if one is step.window.iterations[0]:  # The script may clear its gradients by its own count.
@@ -75,10 +74,6 @@ class MicroBatchLoop(LoaderLoop):
         elif step.may_commit and not step.has_stepped:
             if 0 < sum(float(gradient.norm()) for _, gradient in gradients) < float("inf"):  # A script may drop a bad gradient.
                 raise _misuse("goes on accumulating after the end of a window")
-
-    def _factor(self, window: Window, one: Iteration) -> float:
-        """Makes this worker's gradient as large as that of the whole window."""
-        return window.accumulation(self._session.setup) * window.scale(one)
 
     def _on_update(self, optimizer: Optimizer, is_after: bool) -> bool:
         if (step := self._session.step) and not step.has_updated and self._must_follow(step):

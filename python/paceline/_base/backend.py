@@ -232,7 +232,6 @@ class Effect(enum.IntEnum):
     NOTE = 0  # The run shows the text once.
     WAITS = 1  # The run waits for late workers, and shows the text when it first does so.
     DIFFERENCE = 2  # The result is not that of the script alone.
-    LEAST = 3  # A part needs `number` positions or more. The run shows the text once.
     MULTIPLE = 4  # A part must be a multiple of `number` positions. The run shows the text once.
     EVALUATED = 5  # The script has evaluated its model, or has ended an epoch of its own loop.
     NO_MERGES = 6  # Merges would harm the script. The text is the difference that they make.

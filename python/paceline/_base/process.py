@@ -101,10 +101,8 @@ def watch(drain: Callable[[], None], finish: Callable[[BaseException | None], No
 
     def on_exit() -> None:
         if os.getpid() == process:
-            try:
+            with contextlib.suppress(SystemExit, KeyboardInterrupt):
                 finish(_FailingExit.cause or getattr(sys, "last_value", None))  # Python sets it when it prints a traceback.
-            except (SystemExit, KeyboardInterrupt):
-                pass
 
     atexit.register(on_exit)
     if threading.current_thread() is threading.main_thread():

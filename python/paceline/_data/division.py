@@ -6,7 +6,6 @@ import dataclasses
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
-
 from paceline._base.backend import Assignment, Part
 from paceline._data.generators import mix_seed
 

@@ -69,6 +69,10 @@ class Generators:
                     if all(attribute is not old for old in found):
                         found.append(attribute)
 
+    @classmethod
+    def of_dataset(cls, dataset: object) -> Generators:
+        return cls.of_dataset(dataset.dataset) if isinstance(dataset, torch.utils.data.Subset) else cls(dataset)
+
     def states(self) -> list[Any]:
         """Returns the states in a form that `state.pack` takes."""
         return [_state_of(generator) for generator in self._all]
@@ -87,6 +91,9 @@ class Generators:
                 generator.setstate(state)
             else:
                 generator.set_state(state)
+
+    def load_some(self, states: dict[int, Any]) -> None:
+        self.load([states.get(place, own) for place, own in enumerate(self.states())])
 
     def seed(self, seed: int) -> None:
         for generator in self._all:

@@ -228,11 +228,8 @@ class Order(Seeds):
         So workers without a common replica all have the order of that script alone, apart from foreign seeds.
         """
         with self._generators.preserved():
-            self._load_some(states)  # This checks them.
+            self._generators.load_some(states)  # This checks them.
         self._shared, self._drawn = {epoch: states} if states else {}, None
-
-    def _load_some(self, states: dict[int, Any]) -> None:
-        self._generators.load([states.get(place, own) for place, own in enumerate(self._generators.states())])
 
     def batches(self, epoch: int) -> list[Any]:
         """Returns the indices of each batch. Without `run_seed`, only the current epoch can be asked for."""
@@ -253,7 +250,7 @@ class Order(Seeds):
                     self._generators.load(self._states)
                 else:
                     self._generators.seed(self.run_seed * 1_000_003 + epoch)
-                    self._load_some(self._shared.get(epoch, {}))
+                    self._generators.load_some(self._shared.get(epoch, {}))
                 self.skip_seeds(self.foreign_seeds)
                 unused = Generators().digest()
                 unshuffled = torch.Generator(self._generator.device).set_state(self._generator.get_state())
@@ -329,7 +326,7 @@ class Order(Seeds):
             self._replace({place: lent for place, (_, lent) in self._lent.items()})
 
     def _replace(self, states: dict[int, Any]) -> None:
-        Generators().load([states.get(place, current) for place, current in enumerate(Generators().states())])
+        Generators().load_some(states)
         if 0 in states and self._generator is torch.default_generator:
             self._mark = self._generator.get_state()
 

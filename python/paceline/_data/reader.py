@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 import torch
-from torch.utils.data import DataLoader, Subset
+from torch.utils.data import DataLoader
 
 from paceline import _compat, _patches
 from paceline._base.backend import ENDLESS
@@ -49,10 +49,7 @@ class _CachedDataset(_SeededDataset):
         self._samples: dict[str, Any] = {}
 
     def __getitems__(self, indices: Any) -> Any:
-        inner = self._dataset
-        while isinstance(inner, Subset):
-            inner = inner.dataset
-        with (generators := Generators(inner)).preserved():
+        with (generators := Generators.of_dataset(self._dataset)).preserved():
             for index in (index for index in indices if repr(index) not in self._samples):
                 generators.seed(mix_seed(index))
                 samples = super().__getitems__([index])

@@ -7,7 +7,6 @@ import json
 import time
 from typing import Any
 
-
 from paceline._base import environment
 from paceline._base.environment import Settings
 from paceline.errors import InvalidArgument, Unavailable
@@ -42,11 +41,6 @@ class Batching:
     last_step: int = 0
     origin: Any = None
     search: str | None = None
-
-    @property
-    def samples(self) -> int:
-        """Samples in a whole step."""
-        return self.batch_size * self.accumulation
 
     def require_same_steps(self, own: Batching) -> None:
         """Refuses a script with other batches. It would derive another learning rate and schedule from them."""

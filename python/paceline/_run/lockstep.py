@@ -15,7 +15,7 @@ from typing import Any
 
 import torch
 
-from paceline._base import process
+from paceline._base import process, transfers
 from paceline._base.backend import (
     Assignment,
     Audit,
@@ -100,10 +100,6 @@ _WAIT_SECONDS = 0.1  # Python looks for signals between two waits.
 _POLL_SECONDS = 0.0003  # For each open all-reduce. No backend can wait for those and for the run at once.
 
 
-def _floats_at(address: int, count: int) -> torch.Tensor:
-    return torch.frombuffer((c_float * count).from_address(address), dtype=torch.float32)
-
-
 class LockstepBackend:
     """Joins the run when it is made. It is a `Backend` and its own `Exchange`.
 
@@ -144,7 +140,7 @@ class LockstepBackend:
             raise InvalidArgument(problem.value.decode(errors="replace"))
         self._units, self._replica = enrollment.units, replica
         header = len(model.names) + 1
-        self.vector = _floats_at(self._library.paceline_lockstep_vector(), header + model.size)
+        self.vector = transfers.floats_at(self._library.paceline_lockstep_vector(), header + model.size)
         self._uses_vector = False
         self._flat = LendingView(self._library, model, self.vector)
         for offset, earlier, dtype in zip(model.offsets[model.buffer_count :], [torch.float32, *types], types):
@@ -156,7 +152,7 @@ class LockstepBackend:
         action = self._ask(lambda: self._library.paceline_lockstep_next(epoch, until, sync_step))
         if action != _Action.TRAIN:
             return self._pause(action)
-        fields = json.loads(self._library.paceline_lockstep_turn())
+        fields = self._position()
         self._stride = max(1, fields["step"] - self._last_step) if fields["mode"] == "whole" else 1
         self._last_step = fields["step"]
         parts = [part for first, count in fields["parts"] for part in self._by_step(first, first + count)]
@@ -164,7 +160,7 @@ class LockstepBackend:
             parts = [Part(first // self._units, first % self._units, first % self._units + count) for first, count in fields["parts"]]
         exchange = self if fields["mode"] in ("exact", "coded") else None
         if fields["floats"] != len(self.vector):
-            self.vector = _floats_at(self.vector.data_ptr(), fields["floats"])
+            self.vector = transfers.floats_at(self.vector.data_ptr(), fields["floats"])
         audit = Audit(*fields["audit"])
         if exchange and not audit.number:
             self._replica.base.drop()
@@ -367,8 +363,8 @@ class LockstepBackend:
         elif kind == _Task.MOVE_BASE:
             base.merge(task, moves_weights=False)
         else:
-            with self._replica.merging():
-                base.load() if kind == _Task.LOAD_BASE else base.merge(task)
+            base.load() if kind == _Task.LOAD_BASE else base.merge(task)
+            self._replica.mark_refreshed()
         hashes = (base.hash(), self._replica.optimizer_hash()) if kind == _Task.ADOPT_ORIGIN else (0, 0)
         self._library.paceline_lockstep_end_task(base.norm, *hashes)
 

@@ -342,15 +342,11 @@ class PolicyBackend:
         """Returns views of the memory that the worker offers now. The first parameters have one shard."""
         addresses, counts = (c_void_p * _MAX_SHARDS)(), (c_uint64 * _MAX_SHARDS)()
         offered = range(self._library.paceline_policy_views(addresses, counts, _MAX_SHARDS))
-        return [
-            torch.frombuffer((c_float * counts[index]).from_address(addresses[index] or 0), dtype=torch.float32)
-            for index in offered
-            if counts[index]
-        ]
+        return [transfers.floats_at(addresses[index], counts[index]) for index in offered if counts[index]]
 
     def _write_model(self) -> None:
-        with self._replica.merging():
-            _store(self._shards(), self._replica.model)
+        _store(self._shards(), self._replica.model)
+        self._replica.mark_refreshed()
         if not self._has_position:  # A script without a loader has computed a gradient of its own weights by now.
             self._is_restored |= not self._replica.model.still_has(self._own_weights)
         self._push.note_buffers()

@@ -80,10 +80,7 @@ def read_some(loader: DataLoader[Any]) -> dict[str, Content]:
 
 
 def _read(dataset: Any, collate: Callable[[Any], object] = list) -> Iterator[tuple[int, dict[str, Content]]]:
-    deadline, inner = time.monotonic() + _SECONDS, dataset
-    while isinstance(inner, torch.utils.data.Subset):
-        inner = inner.dataset
-    generators = Generators(inner)
+    deadline, generators = time.monotonic() + _SECONDS, Generators.of_dataset(dataset)
     devices = [torch.cuda.current_device()] if torch.cuda.is_initialized() else []
     # The script meets an error of its data set soon enough, and its sampler may use other keys than numbers.
     with contextlib.suppress(Exception), generators.preserved(), torch.random.fork_rng(devices):

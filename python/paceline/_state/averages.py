@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import types
 import weakref
 from collections.abc import Iterator, Mapping, Sequence
@@ -15,6 +14,7 @@ from torch.utils.data import DataLoader, Dataset
 from paceline import _compat
 from paceline._base import transfers
 from paceline._state import instances, state
+from paceline._state.tensors import sample_of
 
 _COMPARED = 32  # Values of a tensor that stand for it.
 _WATCHED = 4  # Tensors of each registered average.
@@ -52,8 +52,7 @@ class Averages:
         for average in self.registered:
             tensors = sorted(_tensors(_state_of(average)), key=lambda tensor: (tensor.shape in self._trained_shapes, tensor.dim()))
             watched += tensors[-_WATCHED:]
-        samples = transfers.gather([_sample(tensor) for tensor in watched])
-        before, self._seen = self._seen, [sample.nan_to_num().tolist() for sample in samples]
+        before, self._seen = self._seen, _samples(watched)
         has_moved = len(before) == len(self._seen) and before != self._seen
         self._has_moved |= has_moved
         return has_moved
@@ -71,8 +70,7 @@ class Averages:
 
     def sample_copies(self, matrices: Sequence[torch.Tensor]) -> list[object]:
         """Returns some values of each matrix that has the shape of a trained one."""
-        copies = [matrix for matrix in matrices if matrix.is_floating_point() and matrix.shape in self._trained_shapes]
-        return [sample.nan_to_num().tolist() for sample in transfers.gather(list(map(_sample, copies)))]
+        return _samples([matrix for matrix in matrices if matrix.is_floating_point() and matrix.shape in self._trained_shapes])
 
     def state_dict(self) -> dict[str, Any]:
         self.have_moved()
@@ -113,10 +111,8 @@ def _addresses(holders: Sequence[Any]) -> set[int]:
     return {tensor.data_ptr() for tensor in _tensors(list(map(_state_of, holders))) if _is_plain(tensor)}
 
 
-def _sample(tensor: torch.Tensor) -> torch.Tensor:
-    """Returns a copy of some values, without waiting for their device."""
-    stride = max(1, math.ceil(tensor.numel() / _COMPARED))
-    return tensor.data.contiguous().as_strided((math.ceil(tensor.numel() / stride),), (stride,)).clone().float()
+def _samples(tensors: Sequence[torch.Tensor]) -> list[object]:
+    return [sample.nan_to_num().tolist() for sample in transfers.gather([sample_of(tensor, _COMPARED) for tensor in tensors])]
 
 
 def _state_of(average: Any) -> Any:

@@ -5,13 +5,10 @@ from __future__ import annotations
 import bisect
 import collections
 import contextlib
-import ctypes
 import dataclasses
-import hashlib
 import itertools
 import math
 import mmap
-import zlib
 from collections.abc import Callable, Iterator, Sequence
 
 import torch
@@ -19,7 +16,7 @@ from torch import Tensor
 
 from paceline import _compat
 from paceline._base import transfers
-from paceline._state import sparse
+from paceline._state import sparse, state
 from paceline._state.tensors import Chunk, FlatModel, chunks_of
 from paceline.errors import Corruption, InvalidArgument
 
@@ -95,8 +92,7 @@ class Base:
 
     def hash(self) -> int:
         """Returns 64 bits that are not all 0. Checksums are three times as fast as SHA-256, and no peer chooses these weights."""
-        sums = [zlib.crc32((ctypes.c_char * values.nbytes).from_address(values.data_ptr())) for values in self.values()]
-        return int.from_bytes(hashlib.sha256(repr(sums).encode()).digest()[:8], "little") | 1
+        return state.checksum([state.checksum(values) for values in self.values()])
 
     def equals_model(self) -> bool:
         return bool(self._segments) and all(chunk.pack().to(values).equal(values) for chunk, values in self._pairs())

@@ -7,7 +7,7 @@ import dataclasses
 import enum
 import io
 import math
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any, Protocol
 
 import torch
@@ -139,11 +139,12 @@ class Replica:
         self.set_model(model)
         self.mark_trained()
 
-    @contextlib.contextmanager
-    def merging(self) -> Iterator[None]:
-        """The block changes the weights through their base, or gives them the servers' values."""
-        yield
-        self._refreshed()
+    def mark_refreshed(self) -> None:
+        """The run has written the weights: in a restore or a merge, or from the servers."""
+        if self.after_refresh:
+            with torch.no_grad():
+                self.after_refresh()
+        self.mark_trained()
 
     def skip_to(self, step: int) -> None:
         """Other workers have made the steps before `step`."""
@@ -202,7 +203,7 @@ class Replica:
                 f"the run's state does not fit this script: {problem}",
                 "start the same script with the same arguments on all machines",
             ) from problem
-        self._refreshed()
+        self.mark_refreshed()
 
     def optimizer_hash(self) -> int:
         """Returns a checksum of what a brief snapshot lacks."""
@@ -295,9 +296,3 @@ class Replica:
         record = Record(int(values["training"]), int(values["step"]), int(values["epochs"]), dict(values["entries"]), events, ending)
         if self.decisions is None or record.position > self.decisions.position:
             self.decisions = record
-
-    def _refreshed(self) -> None:
-        if self.after_refresh:
-            with torch.no_grad():
-                self.after_refresh()
-        self.mark_trained()

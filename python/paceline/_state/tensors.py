@@ -46,10 +46,10 @@ def _bit_sums(tensor: torch.Tensor) -> list[int]:
     return [sum(int(piece.sum(dtype=torch.int64)) for piece in part.split(_HASHED)) for part in (bits, bits[::7], bits[::11])]
 
 
-def sample_of(tensor: torch.Tensor) -> torch.Tensor:
+def sample_of(tensor: torch.Tensor, count: int = _SAMPLED_VALUES) -> torch.Tensor:
     """Returns a copy of a few fixed values, without waiting for their device."""
     row = tensor.data if tensor.is_contiguous() else tensor.data[(0,) * (tensor.ndim - 1)].contiguous()
-    return row.as_strided((min(row.numel(), _SAMPLED_VALUES),), (max(1, row.numel() // _SAMPLED_VALUES),)).clone()
+    return row.as_strided((min(row.numel(), count),), (max(1, row.numel() // count),)).clone()
 
 
 class Chunk:
@@ -233,6 +233,13 @@ class FlatModel:
         """Maps a float32 vector of `size` floats. Keep the result, because making it takes time."""
         return FlatView(self.shapes, vector)
 
+    def layers(self, *kinds: type) -> list[Any]:
+        """Returns the modules of these classes at any depth, or by default all."""
+        return [layer for model in self.modules for layer in model.modules() if isinstance(layer, kinds or object)]
+
+    def sparse_weights(self) -> set[torch.Tensor]:
+        return {layer.weight for layer in self.layers(torch.nn.Embedding, torch.nn.EmbeddingBag) if layer.sparse}
+
     def all_buffers(self) -> dict[str, torch.Tensor]:
         """Returns all buffers but the frozen ones. Autograd does not notice writes to them, so a pending backward pass still works."""
         return {name: getattr(*owner).data for name, owner in self._owners.items()}
@@ -333,9 +340,9 @@ class FlatModel:
     @torch.no_grad()
     def reset_broken_statistics(self) -> None:
         """A forward pass on a bad machine leaves NaN in the running statistics, and no later batch removes it."""
-        for layer in (inner for module in self.modules for inner in module.modules()):
+        for layer in self.layers():
             if hasattr(layer, "reset_running_stats") and not all(buffer.is_meta or buffer.isfinite().all() for buffer in layer.buffers()):
-                layer.reset_running_stats()  # type: ignore[operator]
+                layer.reset_running_stats()
 
     def frozen_hash(self) -> str:
         """Returns a hash of the frozen parameters and buffers, which all machines must share. It is empty if there are none."""
@@ -362,6 +369,6 @@ class FlatModel:
 
         A convolution's norm also averages over pixels. But a deep network may have only one pixel left, as BatchNorm1d has.
         """
-        norms = [layer for model in self.modules for layer in model.modules() if isinstance(layer, _compat.BatchNorm)]
+        norms = self.layers(_compat.BatchNorm)
         has_few_pixels = len(norms) > 3 or any(isinstance(norm, torch.nn.BatchNorm1d) for norm in norms)
         return 8 if has_few_pixels else 2 if norms else 1

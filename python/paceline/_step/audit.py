@@ -162,7 +162,7 @@ class Auditor(Watcher):
         if is_idle or (window.is_reading and not window.is_warm_up):
             stack.enter_context(_compat.without_compiling())
         if window.is_rehearsal and not self._setup.has_own_loop:
-            stack.enter_context(keeping_counters(layer for model in self._replica.model.modules for layer in model.modules()))
+            stack.enter_context(keeping_counters(self._replica.model.layers()))
         if reading := self._reading:
             reading.begin_iteration()
         if reading and window.is_reading:

@@ -239,7 +239,7 @@ class Cursor:
             if assignment is _REHEARSAL:
                 return self._next_of_audit()
             if assignment is _SYNC:
-                return dataclasses.replace(self.dummy_window(0), index=self.progress.step - self.progress.epoch_start - 1)
+                return dataclasses.replace(self.dummy_window(), index=self.progress.step - self.progress.epoch_start - 1)
             if not self._is_past_stream(assignment) and (window := self._window(assignment)):
                 return self._with_audit(window, assignment)
         return None
@@ -266,7 +266,7 @@ class Cursor:
         iterations = [dataclasses.replace(iteration, weight=iteration.weight * decides) for iteration in iterations]
         return dataclasses.replace(window, iterations=iterations, is_whole_repeat=True, task=None, is_reading=False)
 
-    def dummy_window(self, iterations: int) -> Window:
+    def dummy_window(self, iterations: int = 0) -> Window:
         order, division, cutter = self._setup.order, self._setup.division, self._setup.cutter
         batch = order.any_batch(self.progress.epoch) if order else None
         takes_parts = iterations or self.rule.has_passed_audit

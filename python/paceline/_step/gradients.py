@@ -111,8 +111,7 @@ class GradientAverager:
         self._unsent = len(model.buckets)
         self._overlaps = len(model.buckets) > 1
         self._needs_resend = False
-        layers = (layer for module in model.modules for layer in module.modules())
-        self._sparse = {layer.weight for layer in layers if isinstance(layer, (torch.nn.Embedding, torch.nn.EmbeddingBag)) and layer.sparse}
+        self._sparse = model.sparse_weights()
         self.accumulator: Accumulator | None = None
         self._weight: SupportsFloat = 1.0
         self._scale: SupportsFloat = 1.0  # Loss scale of the open exchange.

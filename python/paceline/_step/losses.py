@@ -51,9 +51,8 @@ class LossWeigher(Watcher):
         self._setup, self._watchers = setup, watchers
         self._report = functools.cache(backend.report)
         self._can_advise = setup.has_own_loop or setup.division.accumulation == 1  # Whether a call of `paceline.weight` could help.
-        self._seen: list[
-            tuple[Iteration, int, list[_Mean], bool]
-        ] = []  # This window's iterations, their samples and terms, and `_is_weighed`.
+        # This window's iterations, their samples and terms, and `_is_weighed`.
+        self._seen: list[tuple[Iteration, int, list[_Mean], bool]] = []
         self._weights: list[torch.Tensor] = []  # Weights of this window's cut iterations.
         self._windows = 0
         self._is_mixed = False  # Whether the loss has other terms that depend on the samples.
@@ -106,15 +105,12 @@ class LossWeigher(Watcher):
         if self._has_terms and not self._is_left_to_script and not self._step.is_sum:
             self._weigh_backward(_reached(roots))
 
-    def pause_window(self, step: Step) -> None:
-        self._judge(step)
-
     def end_window(self, step: Step) -> None:
-        self._judge(step)
+        self.pause_window(step)
         if step.window.rule.verdict == Verdict.DIFFERS:
             self._advise()
 
-    def _judge(self, step: Step) -> None:
+    def pause_window(self, step: Step) -> None:
         """Judges the window's weights. An exchange has waited for the device already."""
         seen, self._seen, self._weights, _thread.weigher = self._seen, [], [], None
         self._windows += bool(seen)
@@ -163,9 +159,8 @@ class LossWeigher(Watcher):
         is_sliced = window.trains and one.weight < 1 and not step.is_aborted
         # If each worker can get a micro-batch, whole ones leave nobody idle.
         prefers_slices = not setup.settings.exact and (division.keeps_iterations or division.accumulation < max(2, setup.settings.size))
-        if (
-            is_weighed and prefers_slices and setup.order and not setup.settings.policy
-        ):  # The audits measure the error, and refuse a large one.
+        if is_weighed and prefers_slices and setup.order and not setup.settings.policy:
+            # The audits measure the error, and refuse a large one.
             if is_sliced:
                 text = "the terms of the loss are means over different labels, so slicing has changed the gradient"
                 self._report(Effect.DIFFERENCE, "small_error", f"{text}. With --exact, such batches stay whole")

@@ -22,9 +22,7 @@ _SIGNS = ("can't allocate memory", "not enough memory", "out of memory", "std::b
 
 def training_bytes(model: FlatModel, optimizers: Sequence[torch.optim.Optimizer]) -> int:
     """Returns the host memory that gradients and optimizers' state will need. What is not certain does not count."""
-    layers = (layer for module in model.modules for layer in module.modules())
-    sparse = {layer.weight for layer in layers if isinstance(layer, (torch.nn.Embedding, torch.nn.EmbeddingBag)) and layer.sparse}
-    dense = {parameter for parameter in model.parameters if parameter.is_cpu} - sparse
+    dense = {parameter for parameter in model.parameters if parameter.is_cpu} - model.sparse_weights()
     total = 0
     for optimizer in optimizers:
         for group in optimizer.param_groups:

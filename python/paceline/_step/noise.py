@@ -28,7 +28,7 @@ class NoiseWatch(Watcher):
         self._setup, self._replica = setup, replica
         self._report = functools.cache(backend.report)
         self._devices = replica.model.accelerators()
-        self._norms = [layer for model in replica.model.modules for layer in model.modules() if isinstance(layer, _compat.BatchNorm)]
+        self._norms = replica.model.layers(_compat.BatchNorm)
         self._has_own_norm = False  # Whether an audit has seen batch statistics while none of these layers took any.
         self._states: list[object] = []  # Empty between two comparisons.
         self._watches_draws = backend.replicates

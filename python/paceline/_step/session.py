@@ -481,7 +481,7 @@ class Session:
         for schedule in schedules:
             schedule.begin_probe()
         self._pause(step, step.window)
-        return self._open(self._join().new_step(dataclasses.replace(self.cursor.dummy_window(0), is_probe=True)))
+        return self._open(self._join().new_step(dataclasses.replace(self.cursor.dummy_window(), is_probe=True)))
 
     def _pause(self, step: Step, following: Window) -> None:
         for watcher in self._watchers:

@@ -111,33 +111,25 @@ class Setup:
         return -(-self.epoch_batches // self.division.accumulation)
 
     def with_loader(self, loader: DataLoader[Any], accumulation: int, keeps_iterations: bool, limit: int | None) -> Setup:
-        per_update = accumulation if keeps_iterations else 0
         if is_stream(loader):
             stream = Stream(loader, accumulation, limit)
             setup = dataclasses.replace(self, loader=loader, order=stream, reader=stream)
-            setup = setup._meet_run(Batching(stream.batch_size, accumulation, limit or ENDLESS), per_update)
-            return setup.with_division(stream.batch_size, stream.accumulation, keeps_iterations)
+            return setup._with_batching(Batching(stream.batch_size, accumulation, limit or ENDLESS), keeps_iterations)
         size = 0
         if loader.batch_sampler is not None:
             size = getattr(loader.batch_sampler, "batch_size", loader.batch_size) or -(-len(loader.dataset) // max(1, len(loader)))  # type: ignore[arg-type]
         length = min(len(loader), limit or len(loader))
-        setup = self._meet_run(Batching(size, accumulation, length), per_update)
+        setup = self._with_batching(Batching(size, accumulation, length), keeps_iterations)
         if setup.run_batching:
             limit = setup.run_batching.length
         if not self.has_own_loop:  # A framework ends an epoch at the loader's length.
             limit = limit or len(loader)
         order = (OwnDataOrder if self._has_own_data else Order)(loader, limit)
         reader = Reader(loader, is_seeded=bool(self.settings.code), prefetcher=self.prefetcher)
-        setup = dataclasses.replace(setup, loader=loader, order=order, reader=reader)
-        return setup.with_division(size, accumulation, keeps_iterations)
+        return dataclasses.replace(setup, loader=loader, order=order, reader=reader)
 
     def with_own_data(self, batch_size: int) -> Setup:
-        accumulation = self.division.accumulation
-        setup = self._meet_run(Batching(batch_size, accumulation), accumulation)
-        return setup.with_division(batch_size, accumulation)
-
-    def with_division(self, batch_size: int, accumulation: int, keeps_iterations: bool = True) -> Setup:
-        return dataclasses.replace(self, division=Division(batch_size, accumulation, keeps_iterations or accumulation == 1))
+        return self._with_batching(Batching(batch_size, self.division.accumulation), keeps_iterations=True)
 
     def with_model(self, model: FlatModel, optimizers: Sequence[Optimizer]) -> Setup:
         """Returns the final setup. It never cuts the partitions of a code, because all workers must compute them alike."""
@@ -182,15 +174,17 @@ class Setup:
     def _has_own_data(self) -> bool:
         return "data" in self.settings.accept_difference.split(",")
 
-    def _meet_run(self, own: Batching, per_update: int) -> Setup:
-        """Learns the run's batches, and how many samples this worker takes at once. `per_update` is `Cutter.accumulation`."""
+    def _with_batching(self, own: Batching, keeps_iterations: bool) -> Setup:
+        """Learns the run's batches, and how many samples this worker takes at once."""
         run, limit = ask_run(self.settings, self.phase.training)
         run_origin = run.origin if run and self.has_own_loop and not (self.phase.training or self.settings.policy) else None
         if run:
             run.require_same_steps(own)
         if not (run and self._has_own_data and not self.stream and run.differs_only_in_length(own)):
             run = None
-        return dataclasses.replace(self, own_batching=own, run_batching=run, run_origin=run_origin, cutter=Cutter(limit, per_update))
+        division = Division(own.batch_size, own.accumulation, keeps_iterations or own.accumulation == 1)
+        cutter = Cutter(limit, own.accumulation if keeps_iterations else 0)
+        return dataclasses.replace(self, own_batching=own, run_batching=run, run_origin=run_origin, division=division, cutter=cutter)
 
     def _batching(self) -> Batching:
         division = self.division

@@ -168,9 +168,9 @@ class Step:
             self._gradients.weight = weight if self._iteration.weight else 0.0
             self._is_weighed = True
 
-    def accumulate(self, factor: float) -> None:
-        """Multiplies the gradient of this iteration. Each exchange of the window has the weight of all its iterations."""
-        self._gradients.factor *= factor
+    def accumulate(self, one: Iteration) -> None:
+        """Makes this worker's gradient as large as that of the whole step. Each exchange has the weight of all its iterations."""
+        self._gradients.factor *= self.window.accumulation(self._setup) * self.window.scale(one)
         self._gradients.weight = self.window.weight
 
     def drop_padding(self) -> None:
