@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 import torch
-from fake_run import FakeRun
+from fake_run import FakeRun, SparseBackend, sparse_session
 from paceline._adapters.loops import LoaderLoop
 from paceline._run.policy import PolicyBackend
 from paceline._state import instances
@@ -37,7 +37,9 @@ class BareScheduler(lr_scheduler.LRScheduler):
         ("owner averages", "averaged_weights"),
         ("callback averages", "averaged_weights"),
         ("owner callback averages registers", None),
+        ("owner averages flat", "averaged_weights"),
         ("owner", None),
+        ("owner flat", None),
         ("wraps", "optimizer_state"),
         ("imports_late", "late_import"),
         ("by_hand", "unknown_parameters"),
@@ -48,6 +50,8 @@ def test_the_run_admits_state_outside_the_replica(habits, kind, event):
         has, scale = habits.split().__contains__, nn.Parameter(torch.ones(()))
         session.add(model := nn.Linear(4, 4), optimizer := SGD(model.parameters(), 0.1, momentum=0.5))
         shadow = copy.deepcopy(model.state_dict())
+        if has("flat"):
+            shadow = {"weight": shadow["weight"].flatten()}
         owner = SimpleNamespace(ema=SimpleNamespace(shadow=shadow), model=model, optimizer=optimizer)
         session.configure(keeps_count=False, callbacks=lambda: [SimpleNamespace(ema=owner.ema)] * has("callback"))
         session.add_average(list(shadow.values()) if has("registers") else [torch.ones(1)])
@@ -63,12 +67,25 @@ def test_the_run_admits_state_outside_the_replica(habits, kind, event):
             (scale * model(batch)).mean().backward()
             if session.should_step():
                 optimizer.step()
-                shadow["weight"].lerp_(model.weight.data, 0.5 * has("averages"))
+                shadow["weight"].lerp_(model.weight.data.view_as(shadow["weight"]), 0.5 * has("averages"))
                 scale.data -= has("by_hand") * scale.grad
 
     run = FakeRun(lambda step: [8] if step < 2 and event == "join" else [5, 3], aborts={1: 0} if event == "repeat" else {})
     run.train(script, 2)
     assert {found for _, found in run.findings} == ({kind} if kind and (event != "nothing" or habits == "by_hand") else set())
+
+
+@pytest.mark.parametrize("steps", [[0, 1, 2], [0, 2]])
+def test_a_main_worker_that_skips_steps_says_what_the_verdict_leaves_out(monkeypatch, steps):
+    kinds, session = [], sparse_session(steps)
+    monkeypatch.setattr(SparseBackend, "report", lambda _, effect, kind, *rest: kinds.append(kind))
+    session.add(model := nn.Linear(4, 4), optimizer := SGD(model.parameters(), 0.1))
+    session.configure(keeps_count=False)
+    LoaderLoop(session, loader := torch.utils.data.DataLoader(torch.ones(24, 4), 8), 1)
+    for batch in loader:
+        model(batch).mean().backward()
+        optimizer.step()
+    assert ("main_skips" in kinds) == (1 not in steps)
 
 
 def test_a_copy_of_a_registered_average_counts_from_its_first_update():

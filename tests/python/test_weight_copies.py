@@ -3,7 +3,7 @@
 import pytest
 import torch
 from fake_run import FakeRun
-from paceline._adapters.loops import LoaderLoop
+from paceline._adapters.loops import LoaderLoop, OwnDataLoop
 from paceline._base.backend import Effect
 from paceline._state.components import Components
 from paceline._state.replica import BaseRole, Progress, Replica, essential_bytes
@@ -96,6 +96,28 @@ def test_a_copy_that_does_not_reach_a_joiner_leaves_the_result_unchecked(kind):
 
     (run := FakeRun(lambda step: [8] if step < 2 else [5, 3])).train(script, 2)
     assert ((Effect.UNCHECKED, "optimizer_state") in run.findings) == (kind is Lookahead)
+
+
+@pytest.mark.parametrize("has_loader", [True, False])
+@pytest.mark.parametrize("joins_at, is_wrapped", [(2, True), (0, True), (2, False)])
+def test_a_wrapper_that_the_run_has_not_got_shows_by_its_writes(has_loader, joins_at, is_wrapped):
+    def script(session):
+        wrapper = Lookahead((model := nn.Linear(4, 4)).parameters())
+        session.add(model, wrapper.optimizer)
+        session.configure(keeps_count=False)
+        if has_loader:
+            LoaderLoop(session, batches := torch.utils.data.DataLoader(torch.ones(64, 4), 8), 1)
+        else:
+            loop = OwnDataLoop(session, 1)
+            batches = (torch.ones(loop.batch_size(8), 4) for _ in iter(lambda: session.progress.step, 8))
+        for batch in batches:
+            wrapper.zero_grad()
+            model(batch).mean().backward()
+            (wrapper if is_wrapped else wrapper.optimizer).step()
+        session.finish()
+
+    (run := FakeRun(lambda step: [8] if step < joins_at else [5, 3])).train(script, 2)
+    assert list(run.findings) == [(Effect.UNCHECKED, "optimizer_state")] * (is_wrapped and joins_at > 0)
 
 
 @pytest.mark.parametrize("is_brief", [False, True])

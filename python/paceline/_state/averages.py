@@ -29,6 +29,7 @@ class Averages:
     def __init__(self, registered: Sequence[Any], parameters: Sequence[torch.Tensor]) -> None:
         self.registered = registered
         self._trained_shapes = {parameter.shape for parameter in parameters}
+        self._largest = max(map(torch.numel, parameters), default=0)
         self._came_unmoved = False  # Whether the source of the last replica had never updated its averages.
         self._seen: list[object] = []
         self._has_moved = False
@@ -66,11 +67,16 @@ class Averages:
             found |= new
             level = [child for value in new.values() for child in _children(value)] if depth < _DEPTH else []
         shared = _addresses([*self.registered, *([*model.parameters(), *model.buffers()] for model in models)])
-        return [one for one in found.values() if _is_plain(one) and one.dim() > 1 and one.data_ptr() not in shared]
+        return [one for one in found.values() if _is_plain(one) and self._is_matrix(one) and one.data_ptr() not in shared]
 
     def sample_copies(self, matrices: Sequence[torch.Tensor]) -> list[object]:
-        """Returns some values of each matrix that has the shape of a trained one."""
-        return _samples([matrix for matrix in matrices if matrix.is_floating_point() and matrix.shape in self._trained_shapes])
+        """Returns some values of each matrix that is flat, or has the shape of a trained one."""
+        return _samples([one for one in matrices if one.is_floating_point() and (one.dim() == 1 or one.shape in self._trained_shapes)])
+
+    def may_hold_weights(self, owner: object, apart_from: Sequence[str] = ()) -> bool:
+        """Says whether the object has matrices, or something with a `state_dict`, among its attributes."""
+        attributes = [value for name, value in getattr(owner, "__dict__", {}).items() if name not in apart_from]
+        return any(hasattr(type(value), "state_dict") for value in attributes) or any(map(self._is_matrix, _tensors(attributes)))
 
     def state_dict(self) -> dict[str, Any]:
         self.have_moved()
@@ -89,11 +95,9 @@ class Averages:
                 _compat.copy_all(list(_tensors(average)), list(_tensors(values)))
         self._has_moved, self._seen = bool(received["has_moved"]), []
 
-
-def may_hold_weights(owner: object, apart_from: Sequence[str] = ()) -> bool:
-    """Says whether the object has matrices, or something with a `state_dict`, among its attributes."""
-    attributes = [value for name, value in getattr(owner, "__dict__", {}).items() if name not in apart_from]
-    return any(hasattr(type(value), "state_dict") for value in attributes) or any(tensor.dim() > 1 for tensor in _tensors(attributes))
+    def _is_matrix(self, tensor: torch.Tensor) -> bool:
+        """A vector with room for the largest parameter counts as a flat matrix."""
+        return tensor.dim() > 1 or (tensor.dim() == 1 and len(tensor) >= self._largest)
 
 
 def _children(value: Any) -> list[Any]:

@@ -13,7 +13,6 @@ import torch
 from paceline._base import advice
 from paceline._base.backend import Backend, Effect, Mode
 from paceline._state import instances
-from paceline._state.averages import may_hold_weights
 from paceline._state.replica import Replica
 from paceline._step.cursor import Cursor
 from paceline._step.setup import Setup
@@ -21,6 +20,10 @@ from paceline._step.step import Step
 from paceline._step.watcher import Watcher
 
 _MAIN_SITS_OUT = "the main worker sits out steps, so the script cannot validate or save there. It still does so after each epoch"
+_MAIN_SKIPS = (
+    "the main worker has skipped steps. If the script averages its weights, the average needs paceline.register_average(ema). "
+    "Otherwise it lacks these steps, whatever the verdict says"
+)
 
 
 def _fix() -> str:
@@ -57,6 +60,24 @@ _AVERAGE_OF_UPDATES = _AVERAGE_OF_ITERATIONS._replace(shifts=(Shift.REPEAT, Shif
 _UNSHARED_AVERAGE = _AVERAGE_OF_ITERATIONS._replace(shifts=(Shift.SKIP,))
 
 
+class _OwnWrites:
+    """Notices weights that change outside `optimizer.step()`. A wrapper such as Lookahead changes them from a state of its own."""
+
+    def __init__(self, replica: Replica) -> None:
+        self._replica = replica
+        self.expected: list[torch.Tensor] = []  # Result of `FlatModel.sample(2)`, for the next `compare`.
+        self._differs: dict[torch.device, torch.Tensor] = {}  # These flags stay on their devices, so that no step waits.
+
+    def compare(self) -> None:
+        if self.expected:
+            for old, new in zip(self.expected, self._replica.model.sample(2)):
+                self._differs[old.device] = (old != new.to(old)).any() | self._differs.get(old.device, False)
+        self.expected = []
+
+    def has_any(self) -> bool:
+        return any(self._differs.values())
+
+
 class CounterWatch(Watcher):
     """If a worker contributes after a shift, the result is unchecked, unless the script has declared that it keeps no count.
 
@@ -79,6 +100,7 @@ class CounterWatch(Watcher):
         self._settings: list[object] = []
         self._aborted: tuple[int, list[object]] | None = None  # The last aborted step, and the settings of its update.
         self._weights: list[torch.Tensor] = []  # Some weights at the start of the window.
+        self._writes = _OwnWrites(replica)
         self._copies: list[object] | None = None  # Result of `_sample_copies` at the first window.
         self._knows_steps = False  # Whether the script has called `steps` in this window.
         self._has_asked = False  # Whether the script has called `should_step` in this iteration.
@@ -113,10 +135,13 @@ class CounterWatch(Watcher):
             self._copies = self._sample_copies()
         if self._weights is not self._replica.trained_sample():
             self._weights = self._replica.model.sample(2)
+        # Without a loader the window begins inside optimizer.step(), so a wrapper's write is still to come.
+        self._writes.expected = [] if self._setup.order else self._weights
         self._replica.averages.have_moved()  # An update between two windows belongs to a whole step or to an epoch.
 
     def before_update(self, step: Step) -> None:
         self._check_settings()
+        self._writes.compare()
 
     def after_update(self, step: Step, optimizer: torch.optim.Optimizer) -> None:
         """Two attempts at a step must have the same settings. Some optimizers keep their state among their settings."""
@@ -126,6 +151,8 @@ class CounterWatch(Watcher):
             if self._aborted[0] == step.window.step and self._aborted[1] != self._settings:
                 self._dependencies.add(_SETTINGS)
             self._aborted = None
+        if not step.window.is_reading:  # An audit swaps the weights.
+            self._writes.expected = self._replica.model.sample(2)
         self._settings = self._read_settings()
 
     def end_iteration(self, step: Step) -> None:
@@ -143,6 +170,7 @@ class CounterWatch(Watcher):
         """The finding must reach the run before the step does, because the run may end with it."""
         window = step.window
         self._check_settings()
+        self._writes.compare()
         if window.is_rehearsal:
             self._rehearsals += self._setup.has_own_loop
             self._has_rehearsed |= self._setup.has_own_loop
@@ -247,7 +275,9 @@ class CounterWatch(Watcher):
 
     def _check_private_state(self, cause: Shift) -> None:
         """State outside the replica follows this worker's iterations. A copy that stays the same, such as a teacher, does no harm."""
-        replica, has_skipped = self._replica, cause is Shift.SKIP
+        replica, has_skipped, may_hold_weights = self._replica, cause is Shift.SKIP, self._replica.averages.may_hold_weights
+        if has_skipped and self._setup.settings.is_main_now and not self._may_count:
+            self._say(Effect.NOTE, "main_skips", _MAIN_SKIPS)
         holders = list(filter(may_hold_weights, self._setup.callbacks())) if has_skipped else []  # They may have missed each update.
         has_moved = not replica.averages.has_unregistered and self._sample_copies() != (self._copies or [])
         if has_moved or replica.averages.private_matrices(holders, replica.model.modules):
@@ -258,6 +288,9 @@ class CounterWatch(Watcher):
         hides_weights = any(may_hold_weights(one, apart_from=("state", "param_groups")) for one in replica.unknown_optimizers)
         if replica.unknown_wrappers or (has_skipped and hides_weights):
             text = "the optimizer may have state that does not travel. Use one without a wrapper, which keeps its tensors in self.state"
+            self._say(Effect.UNCHECKED, "optimizer_state", f"{cause.value}, and {text}")
+        if self._writes.has_any():
+            text = "the weights change outside optimizer.step(), perhaps by a wrapper whose state does not travel"
             self._say(Effect.UNCHECKED, "optimizer_state", f"{cause.value}, and {text}")
         if any(map(instances.has_missed, replica.optimizers)):
             text = "the run may have missed a scheduler, a scaler or an average. Import paceline before you make the optimizer"
