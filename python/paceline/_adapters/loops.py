@@ -221,8 +221,8 @@ class LoaderLoop:
         is_slow = session.cursor.pads_windows or (division.keeps_iterations and is_too_small)
         if accumulation > 1 and is_slow and advice.caller == "script" and not (setup.is_indivisible or setup.settings.policy):
             self._is_advised = True
-            text = f"the workers would be faster if they shared the {accumulation} batches of a step. That needs "
-            text += f"`if paceline.should_step():`, and paceline.prepare(..., gradient_accumulation_steps={accumulation}, keeps_count=False)"
+            text = f"the workers would be faster if they shared the {accumulation} batches of a step. That needs `if "
+            text += f"paceline.should_step():`, and paceline.prepare(..., gradient_accumulation_steps={accumulation}, keeps_count=False)"
             session.backend.report(Effect.NOTE, "should_step", text)
 
 

@@ -342,7 +342,7 @@ class PolicyBackend:
         """Returns views of the memory that the worker offers now. The first parameters have one shard."""
         addresses, counts = (c_void_p * _MAX_SHARDS)(), (c_uint64 * _MAX_SHARDS)()
         offered = range(self._library.paceline_policy_views(addresses, counts, _MAX_SHARDS))
-        return [transfers.floats_at(addresses[index], counts[index]) for index in offered if counts[index]]
+        return [transfers.floats_at(addresses[index] or 0, counts[index]) for index in offered if counts[index]]
 
     def _write_model(self) -> None:
         _store(self._shards(), self._replica.model)
