@@ -43,7 +43,7 @@ def test_workers_train_what_the_first_script_trains_alone(monkeypatch, name):
 
 
 @pytest.mark.parametrize("first", [Script(accumulation=3, is_told=False), Script(sets_gradients=True)])
-def test_a_script_that_cannot_make_several_passes_hears_why(monkeypatch, first):
+def test_a_script_that_cannot_make_several_iterations_hears_why(monkeypatch, first):
     with pytest.raises(InvalidArgument, match="several iterations"):
         train(monkeypatch, first, limit=2)
 

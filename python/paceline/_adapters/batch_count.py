@@ -1,4 +1,8 @@
-"""Keeps a loop's own count of its batches in step with the run's windows."""
+"""Keeps a loop's own count of its batches in step with the run's windows.
+
+Without this, one repeated step or one new worker makes the workers call their optimizers after different batches. Their weights then
+drift apart. Frameworks, and loops that ask `should_step`, do not need it.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +40,7 @@ class BatchCount:
             self._steps_past_end = has_stepped
 
     def steps_too_often(self, window: Window) -> bool:
-        """Says whether the script will call its optimizer inside this window's window, whatever dummies come before it."""
+        """Says whether the script will call its optimizer inside this window, whatever dummies come before it."""
         is_whole = window.counts and window.iterations[0].ends_batch is None
         return is_whole and bool(self._steps_past_end) and self._period > 1 and self._count + len(window.iterations) > self._length
 
@@ -50,7 +54,7 @@ class BatchCount:
         if window.assignment.is_extra:  # The script must step after its last batch.
             return -(count + len(window.iterations)) % period
         missed = position - count
-        if window.iterations[0].ends_batch is None:  # Pieces fill whole windows, and suit a step on any batch.
+        if window.iterations[0].ends_batch is None:  # Cut iterations fill whole windows, and suit a step on any batch.
             self._period = period
         if not progress.period and missed >= 0:
             return min(missed, progress.open_steps * accumulation)

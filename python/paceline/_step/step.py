@@ -129,7 +129,7 @@ class Step:
             self._backend.pin_step()
 
     def hold_until_last_iteration(self) -> Window:
-        """Treats the window's batches as pieces, so that the script may step and zero its gradients after each one."""
+        """Treats the window's batches as cut iterations, so that the script may step and zero its gradients after each one."""
         iterations = [
             dataclasses.replace(iteration, updates=iteration is self.window.iterations[-1], ends_batch=True)
             for iteration in self.window.iterations
