@@ -129,7 +129,7 @@ def to_accelerate(module: ModuleType) -> None:
     def collect(usual: Callable[..., Any], owner: Any, *args: Any, **kwargs: Any) -> Any:
         result = usual(owner, *args, **kwargs)
         if not hasattr(owner, "belongs_to_trainer"):
-            trainings = Trainings(lambda: [*_compat.models_of(owner), *_compat.loaders_of(owner), owner.scaler], prepare)
+            trainings = Trainings(lambda: [*_compat.models_and_loaders_of(owner), owner.scaler], prepare)
             vars(owner).setdefault("paceline_trainings", trainings).add(result if isinstance(result, tuple) else (result,))
         return result
 

@@ -348,9 +348,9 @@ class LightningLoop:
         _patches.LIGHTNING.replace(loop.automatic_optimization, "_make_zero_grad_fn", zero_grad)
 
     @property
-    def batches(self) -> tuple[int, int]:
-        """Batches begun in this epoch, and in all epochs."""
-        return self._loop.batch_progress.current.ready, self._loop.batch_progress.total.ready
+    def total_batches(self) -> int:
+        """Batches begun in all epochs."""
+        return int(self._loop.batch_progress.total.ready)
 
     @property
     def batches_of_open_epoch(self) -> int:
@@ -468,12 +468,8 @@ def has_custom_objects(accelerator: Any) -> bool:
     return bool(accelerator._custom_objects)
 
 
-def models_of(accelerator: Any) -> list[torch.nn.Module]:
-    return list(accelerator._models)
-
-
-def loaders_of(accelerator: Any) -> list[Any]:
-    return list(accelerator._dataloaders)
+def models_and_loaders_of(accelerator: Any) -> list[Any]:
+    return [*accelerator._models, *accelerator._dataloaders]
 
 
 def skips_overflow_itself(optimizer: object) -> bool:

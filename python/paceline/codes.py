@@ -85,8 +85,7 @@ class Code:
         self._code = _paceline.make_code(_text("spec", spec), _count("workers", workers, 1, 1024), _count("seed", seed, 0, 2**64 - 1))
         self.spec: str = self._code.spec
         self.is_exact = not self._code.is_approximate
-        shape = self._code.shape
-        self.workers, self.partitions, self.stragglers, self.load, self.components = shape
+        self.workers, self.partitions, self.stragglers, self.load, self.components = self._code.shape
         self.assignment = numpy.zeros((self.workers, self.partitions), bool)
         self.encoding = numpy.zeros((self.workers, self.partitions, self.components))
         for worker in range(self.workers):
@@ -101,7 +100,9 @@ class Code:
         `gradients` has the shape `[k, size]`. Only the rows of the worker's own partitions matter.
         """
         worker = _count("worker", worker, 0, self.workers - 1)
-        gradients = self._gradients(gradients)
+        gradients = _real("gradients", gradients)
+        if gradients.ndim != 2 or len(gradients) != self.partitions:
+            raise InvalidArgument(f"gradients has the shape {gradients.shape}", f"({self.partitions}, size): a row a partition")
         held = self.assignment[worker]
         mine = gradients[held]
         length = -(-mine.shape[1] // self.components)
@@ -141,12 +142,6 @@ class Code:
     def sketch(self, shape: tuple[int, int], rank: int, seed: int = 1) -> Sketch:
         """Returns this code for one layer with weights `[rows, columns]`, whose summed gradient has at most this `rank`."""
         return Sketch(self, shape, rank, seed)
-
-    def _gradients(self, gradients: Any) -> NDArray[Any]:
-        array = _real("gradients", gradients)
-        if array.ndim != 2 or len(array) != self.partitions:
-            raise InvalidArgument(f"gradients has the shape {array.shape}", f"({self.partitions}, size): a row a partition")
-        return array
 
     def __repr__(self) -> str:
         return f"<code {self.spec} of {self.workers} workers>"

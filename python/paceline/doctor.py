@@ -96,9 +96,7 @@ def examine(program: str, has_all_cases: bool) -> dict[str, object]:
         *_trial.table(rows),
         "The error is the distance from one worker's weights, over the distance that they have moved.",
     ]
-    if device().type == "cpu":
-        return finding | {"what": "\n       ".join(lines)}
-    for traffic in ("gradients", "merges"):
+    for traffic in ("gradients", "merges") if device().type != "cpu" else ():
         usual, blocking = compare_copies(traffic, False), compare_copies(traffic, True)
         lines.append(f"{traffic}, mixed dtypes: usual copies {usual}, blocking copies {blocking}")
         if (usual, blocking) != ("right", "right"):

@@ -247,7 +247,7 @@ class _Fit:
         self._validated: set[str] = set()  # Names of the metrics that a validation has logged.
         self._has_validated_late = False
         self._seen = 0  # Batches of the script's epoch that the loop has passed.
-        self._epoch_start = self._loop.batches[1]  # Batches before this epoch.
+        self._epoch_start = self._loop.total_batches  # Batches before this epoch.
         limit = int(trainer.num_training_batches) if is_shared and trainer.num_training_batches < ENDLESS else None
         self.feeder = Feeder(session, loader if is_shared else None, trainer.accumulate_grad_batches, limit, not self._is_automatic)
         if session.setup.run_batching:
@@ -340,7 +340,7 @@ class _Fit:
             self._epoch_start = self._batches_before(cursor.epoch)
             self._seen = self._trained_batches()
         else:
-            self._epoch_start, self._seen = self._loop.batches[1], 0
+            self._epoch_start, self._seen = self._loop.total_batches, 0
         self._set_steps()
 
     def _run_epoch(self, own_data: Iterator[Any]) -> None:

@@ -9,7 +9,6 @@ import codecs
 import contextlib
 import ctypes
 import linecache
-import logging
 import marshal
 import os
 import pathlib
@@ -27,6 +26,7 @@ import cloudpickle
 
 import paceline
 from paceline._base import environment
+from paceline._base.process import logger
 from paceline.errors import Cancelled, Corruption, Error, InvalidArgument, Refused, Unavailable
 
 __all__ = ["notebook_launcher"]
@@ -36,7 +36,6 @@ _TAIL = 2000  # Characters of the output of `paceline run` that an error quotes 
 _PR_SET_PDEATHSIG = 1
 # The exit codes are in paceline/base/exit_code.h.
 _ERRORS: dict[int, type[Error]] = {2: InvalidArgument, 3: Corruption, 5: Refused, 130: Cancelled, 143: Cancelled}
-_logger = logging.getLogger("paceline")
 
 
 def notebook_launcher(
@@ -186,7 +185,7 @@ def _work(folder: pathlib.Path) -> None:
             cloudpickle.dump(result, file)
         (folder / "unfinished").rename(folder / "result")
     except Exception as error:
-        _logger.warning("paceline: the notebook does not get the function's result: %s; return model.state_dict() instead", error)
+        logger.warning("paceline: the notebook does not get the function's result: %s; return model.state_dict() instead", error)
 
 
 if __name__ == "__main__":

@@ -155,16 +155,14 @@ class Comparison:
         self.failed: dict[str, str] = {asked[index]: why for index, why in result.failed}
         # The spellings of `policies` as they were given.
         self._asked = [name for name in asked if name not in self.failed]
-        self._dict: dict[str, Any] = json.loads(result.json)
+        values = self.to_dict()
         names = {field.name for field in fields(PolicyOutcome)}
-        self.policies = [
-            PolicyOutcome(**{key: value for key, value in policy.items() if key in names}) for policy in self._dict["policies"]
-        ]
-        self.cluster: str = self._dict["cluster"]
-        self.workers: int = self._dict["workers"]
-        self.servers: int = self._dict["servers"]
-        self.seed: int = self._dict["seed"]
-        self.seeds: int = self._dict["seeds"]
+        self.policies = [PolicyOutcome(**{key: value for key, value in policy.items() if key in names}) for policy in values["policies"]]
+        self.cluster: str = values["cluster"]
+        self.workers: int = values["workers"]
+        self.servers: int = values["servers"]
+        self.seed: int = values["seed"]
+        self.seeds: int = values["seeds"]
 
     def to_dict(self) -> dict[str, Any]:
         """Returns what `paceline sim --json` prints."""

@@ -50,19 +50,21 @@ class PushId(NamedTuple):
     step: int
 
 
-@dataclass(frozen=True)
-class Joined:
-    """A worker comes in, or comes back."""
-
-    worker: int
-    now: float = 0.0
-
+class _Event:
     def __str__(self) -> str:
         return _paceline.event_text(*_told(self))
 
 
 @dataclass(frozen=True)
-class Pushed:
+class Joined(_Event):
+    """A worker comes in, or comes back."""
+
+    worker: int
+    now: float = 0.0
+
+
+@dataclass(frozen=True)
+class Pushed(_Event):
     """Every server holds this gradient. A second push without a release is ignored."""
 
     worker: int
@@ -74,12 +76,9 @@ class Pushed:
     def push(self) -> PushId:
         return PushId(self.worker, self.incarnation, self.step)
 
-    def __str__(self) -> str:
-        return _paceline.event_text(*_told(self))
-
 
 @dataclass(frozen=True)
-class Left:
+class Left(_Event):
     """A worker is gone, or there is no batch left for it. What it pushed before still counts.
 
     With `may_return` its process may start again; then it comes back as `Joined`. If it is given up
@@ -89,9 +88,6 @@ class Left:
     worker: int
     now: float = 0.0
     may_return: bool = False
-
-    def __str__(self) -> str:
-        return _paceline.event_text(*_told(self))
 
 
 Event = Joined | Pushed | Left
@@ -129,7 +125,7 @@ class Decision:
         return _paceline.decision_text(_plain_fields("Decision", fields))
 
 
-def _told(event: Event) -> tuple[str, tuple[int, int, int], float]:
+def _told(event: _Event) -> tuple[str, tuple[int, int, int], float]:
     if not isinstance(event, (Joined, Pushed, Left)):
         raise TypeError(f"{event!r} is no event; give a Joined, Pushed or Left")
     worker = _count("worker", event.worker, 0, 2**32 - 1)
@@ -166,8 +162,6 @@ def _text(name: str, value: Any) -> str:
 
 class SyncPolicy:
     """A policy that can be told events. `make_policy` gives the library's own."""
-
-    _machine: Any
 
     def __init__(self, machine: Any) -> None:
         self._machine = machine

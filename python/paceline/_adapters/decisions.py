@@ -70,11 +70,6 @@ class Decisions:
         return record if record and record.training == self._session.setup.phase.training else None
 
     @property
-    def is_inherited(self) -> bool:
-        """Whether this worker leads, and has not made the last record."""
-        return self.leads and (self._own is None or self.record is not self._own)
-
-    @property
     def is_foreign(self) -> bool:
         """Whether another process has made the last record."""
         return self.record is not None and self.record is not self._own

@@ -192,7 +192,8 @@ class Feeder:
         window = session.next_window(or_dummy=True) if self.is_shared or batches else None
         self.before_window()
         decisions.follow()
-        if decisions.is_inherited and self.is_main and not (window and window.is_rehearsal) and not self._take_over(make_up):
+        lacks_own_record = decisions.record is None or decisions.is_foreign
+        if self.is_main and lacks_own_record and not (window and window.is_rehearsal) and not self._take_over(make_up):
             return None
         if window is None:
             return None

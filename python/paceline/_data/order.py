@@ -159,6 +159,7 @@ class Order(Seeds):
         self._most = self.length if is_endless or limit else None  # Batches after which the loop ends, whatever the sampler has left.
         self._limit = self.length if is_endless or self.length < len(loader) else self.length + 1  # One more runs a sampler to its end.
         self._is_estimate = False
+        self._keeps_length = False  # Whether each epoch repeats or drops batches to have `length`.
         # Each epoch starts the sampler anew. That is right for a kept iterator only if the sampler repeats whole epochs.
         if is_endless and _compat.kept_iterators(loader) and not repeats_epochs:
             raise InvalidArgument("the loader keeps one iterator for all epochs, and the workers cannot share it", "use a plain DataLoader")
@@ -283,14 +284,11 @@ class Order(Seeds):
 
     def _fit(self, batches: list[Any]) -> None:
         """With `run_seed` all epochs must have one length."""
-        if self.run_seed is None:
+        if self._keeps_length or self.run_seed is not None:
+            batches[:] = list(itertools.islice(itertools.cycle(batches), self.length))
+        else:
             self._is_estimate |= len(batches) != self._own_length
             self.length = len(batches)
-        else:
-            self._repeat_or_cut(batches)
-
-    def _repeat_or_cut(self, batches: list[Any]) -> None:
-        batches[:] = list(itertools.islice(itertools.cycle(batches), self.length))
 
     def move_script_generators(self, epoch: int) -> None:
         """Lets the script's own generators make the epoch's draws, if they are level with the copy.
@@ -378,9 +376,7 @@ class OwnDataOrder(Order):
     def __init__(self, loader: DataLoader[Any], length: int | None) -> None:
         super().__init__(loader, length)
         self.length = min(length or self.length, _MAX_BATCHES)
-
-    def _fit(self, batches: list[Any]) -> None:
-        self._repeat_or_cut(batches)
+        self._keeps_length = True
 
     def digest(self, epoch: int) -> None:
         """Other data have another order, so there is nothing to compare."""

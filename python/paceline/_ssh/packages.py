@@ -85,8 +85,8 @@ def paceline() -> Files:
     package = Path(__file__).parents[1]
     files: Files = {"paceline/bin/paceline": Path(program())}
     for folder in [package, *package.parent.glob("paceline.libs"), *package.parent.glob("paceline-*.dist-info/licenses")]:
-        files |= _tree(folder, folder.name)
-    return files
+        files |= {str(path.relative_to(folder.parent)): path for path in folder.rglob("*") if path.is_file()}
+    return {name: path for name, path in files.items() if "/." not in name and "/__pycache__/" not in name}
 
 
 def from_hugging_face(name: str) -> dict[str, dict[str, Path]]:
@@ -106,11 +106,6 @@ def _cached_files(folder: Path) -> dict[str, Path]:
     """Snapshots are links to blobs. A data set's locks and results of map() change with each run."""
     files = {str(path.relative_to(folder)): path.resolve() for path in sorted(folder.rglob("*")) if path.is_file()}
     return {name: path for name, path in files.items() if not re.search(r"^blobs/|\.lock$|/cache-\w+\.arrow$", name)}
-
-
-def _tree(folder: Path, to: str) -> dict[str, Path]:
-    files = {f"{to}/{path.relative_to(folder)}": path for path in folder.rglob("*") if path.is_file()}
-    return {name: path for name, path in files.items() if "/." not in name and "/__pycache__/" not in name}
 
 
 def _without_secrets(source: Path, to: str, project: Path) -> dict[str, Path]:
