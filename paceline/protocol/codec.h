@@ -9,7 +9,7 @@
 #include "paceline/protocol/messages.h"
 
 // The codec turns messages into bytes and back. It finds the fields of each struct by itself, so
-// A message's struct is its only definition. A field may be a bool, an unsigned integer, an
+// a message's struct is its only definition. A field may be a bool, an unsigned integer, an
 // enum, a float, a double, a std::string, a std::optional, a std::vector or another plain struct.
 // docs/reference/wire-format.md describes the bytes.
 namespace paceline::protocol {

@@ -31,10 +31,6 @@ constexpr std::uint32_t kProofMagic = 0x504C4350;
 constexpr std::size_t kStartBytes = 8;
 constexpr std::size_t kMacBytes = 32;
 
-std::span<const std::byte> bytes_of(const std::string& text) {
-  return std::as_bytes(std::span(text));
-}
-
 std::string digest(std::string_view text) {
   std::string out(SHA256_DIGEST_LENGTH, '\0');
   SHA256(reinterpret_cast<const unsigned char*>(text.data()), text.size(),
@@ -43,7 +39,7 @@ std::string digest(std::string_view text) {
 }
 
 std::uint32_t word(const std::string& message, std::size_t at) {
-  return detail::load<std::uint32_t>(bytes_of(message), at);
+  return detail::load<std::uint32_t>(std::as_bytes(std::span(message)), at);
 }
 void set_word(std::string& message, std::size_t at, std::uint32_t value) {
   detail::store<std::uint32_t>(std::as_writable_bytes(std::span(message)), at, value);
@@ -147,14 +143,13 @@ Handshake::Outcome Handshake::failed(Error error, std::string send) {
 
 // Checks the magic and the version as soon as they arrive. The hello of another version may have
 // another size, so the reader must not wait for all of it.
-std::optional<Error> Handshake::check_start(std::span<const std::byte> start) const {
+std::optional<Error> Handshake::check_start() const {
   const bool hello = state_ == State::AwaitHello;
-  const std::uint32_t magic = detail::load<std::uint32_t>(start, 0);
-  if (magic != (hello ? kHelloMagic : kProofMagic)) {
+  if (word(received_, 0) != (hello ? kHelloMagic : kProofMagic)) {
     return Error{Code::Corruption, cat(name_of_peer(), " does not speak Paceline's protocol"),
                  "is this the right address?"};
   }
-  const std::uint32_t version = detail::load<std::uint32_t>(start, 4);
+  const std::uint32_t version = word(received_, 4);
   if (hello && version != identity_.version) {
     return Error{Code::Refused,
                  cat(name_of_peer(), " speaks version ", version, " of the protocol, this is ",
@@ -168,7 +163,7 @@ Handshake::Outcome Handshake::receive(std::span<const std::byte> bytes) {
   PACELINE_CHECK(bytes.size() <= wanted(), "no more bytes than were asked for");
   received_.append(reinterpret_cast<const char*>(bytes.data()), bytes.size());
   if (bytes.empty() || received_.size() < kStartBytes) return {};
-  if (auto error = check_start(bytes_of(received_))) {
+  if (auto error = check_start()) {
     // A peer of another version can read the start of our hello, and so learns of the mismatch.
     const bool answer = error->code == Code::Refused && side_ == Side::Acceptor;
     return failed(std::move(*error), answer ? hello() : std::string{});

@@ -92,7 +92,7 @@ class Handshake {
   std::string proof(Side side) const;
   std::string verdict(Verdict verdict) const;
   Outcome failed(Error error, std::string send = {});
-  std::optional<Error> check_start(std::span<const std::byte> start) const;
+  std::optional<Error> check_start() const;
   Outcome on_hello();
   Outcome on_proof();
   Error refused_by_peer(std::uint32_t verdict) const;

@@ -3,19 +3,16 @@
 #include <algorithm>
 #include <array>
 #include <optional>
-#include <type_traits>
 #include <utility>
 
 #include "paceline/protocol/codec.h"
+#include "paceline/protocol/reflect.h"
 
 namespace paceline::protocol {
 namespace {
 
 // Bytes that each message with a payload may have, whatever the model.
 constexpr std::uint64_t kAnyModelBytes = 64U << 20U;
-
-template <typename T, typename... Others>
-constexpr bool kIsOneOf = (std::is_same_v<T, Others> || ...);
 
 // Returns how many more bytes each float of the model allows, or null if T has no payload.
 template <typename T>

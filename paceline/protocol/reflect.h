@@ -21,6 +21,9 @@ inline constexpr bool kIsOptional = false;
 template <typename T>
 inline constexpr bool kIsOptional<std::optional<T>> = true;
 
+template <typename T, typename... Others>
+inline constexpr bool kIsOneOf = (std::is_same_v<T, Others> || ...);
+
 namespace detail {
 
 // This type converts to the type of any field. Nothing ever calls the conversion.

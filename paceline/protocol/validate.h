@@ -6,6 +6,7 @@
 
 #include "paceline/protocol/codec.h"
 #include "paceline/protocol/messages.h"
+#include "paceline/protocol/reflect.h"
 
 // The limits of the values in messages. decode() calls validate() for every struct and enum that it
 // reads, at any depth, so no role has to check these limits again.
@@ -17,21 +18,8 @@ namespace paceline::protocol {
 // decode() refuses infinity and NaN, except in the fields of these structs. A run that diverges
 // must still report its loss.
 template <typename T>
-inline constexpr bool kMayBeNonFinite = false;
-template <>
-inline constexpr bool kMayBeNonFinite<Progress> = true;
-template <>
-inline constexpr bool kMayBeNonFinite<Evaluated> = true;
-template <>
-inline constexpr bool kMayBeNonFinite<Report> = true;
-template <>
-inline constexpr bool kMayBeNonFinite<Bucket> = true;
-template <>
-inline constexpr bool kMayBeNonFinite<Offer> = true;
-template <>
-inline constexpr bool kMayBeNonFinite<Metric> = true;
-template <>
-inline constexpr bool kMayBeNonFinite<Sketch::Entry> = true;
+inline constexpr bool kMayBeNonFinite =
+    kIsOneOf<T, Progress, Evaluated, Report, Bucket, Offer, Metric, Sketch::Entry>;
 
 constexpr std::string_view require(bool holds, std::string_view problem) {
   return holds ? std::string_view() : problem;
