@@ -9,11 +9,12 @@
 #include "paceline/base/tensor.h"
 #include "paceline/core/memory_need.h"
 #include "paceline/protocol/messages.h"
+#include "paceline/runtime/role_process.h"
 
-// The C functions of both engines read a script's description, and write texts for it.
+// The C functions of both engines read a script's description, and write texts for it. Each
+// reader throws if the description is wrong.
 namespace paceline::script {
 
-// Throws if the description is wrong.
 inline std::vector<Tensor> tensors_of(const nlohmann::json& description) {
   std::vector<Tensor> tensors;
   for (const nlohmann::json& each : description.at("tensors")) {
@@ -26,7 +27,6 @@ inline std::vector<Tensor> tensors_of(const nlohmann::json& description) {
   return tensors;
 }
 
-// Throws if the description is wrong.
 inline protocol::Profile profile_of(const nlohmann::json& description) {
   const nlohmann::json given = description.value("profile", nlohmann::json::object());
   protocol::Profile profile{.machine = given.value("machine", ""),
@@ -47,6 +47,14 @@ inline protocol::Profile profile_of(const nlohmann::json& description) {
 inline core::OwnMemory memory_of(const nlohmann::json& description) {
   return {description.value("weight_bytes", std::uint64_t{0}),
           description.value("training_bytes", std::uint64_t{0})};
+}
+
+inline runtime::EmbeddedWorker worker_of(const nlohmann::json& description) {
+  return {.folder = description.at("folder"),
+          .index = description.at("rank"),
+          .local = description.at("local"),
+          .from_agent = description.at("from_agent"),
+          .to_agent = description.at("to_agent")};
 }
 
 // Copies as much of the text as fits into `size` bytes, with a zero at its end.

@@ -61,18 +61,18 @@ core::ps::TrainerInfo info_of(const nlohmann::json& description) {
 // A Member runs the worker on a thread of its own.
 class Member {
  public:
-  Member(runtime::EmbeddedWorker worker, std::shared_ptr<script::Exchange> exchange)
-      : exchange_(std::move(exchange)) {
+  Member(runtime::EmbeddedWorker worker, core::ps::TrainerInfo info, core::ps::OptimizerStart start)
+      : exchange_(std::move(info), std::move(start)) {
     worker.news = &news_;
-    worker.on_samples = [this](const protocol::Lease& samples) { exchange_->leased(samples); };
-    worker.on_message = [this](const protocol::Message& message) { exchange_->heard(message); };
-    worker.on_end = [this](const core::Stop& stop) { exchange_->end(stop); };
+    worker.on_samples = [this](const protocol::Lease& samples) { exchange_.leased(samples); };
+    worker.on_message = [this](const protocol::Message& message) { exchange_.heard(message); };
+    worker.on_end = [this](const core::Stop& stop) { exchange_.end(stop); };
     thread_ = std::thread(
-        [this, worker = std::move(worker)] { runtime::run_embedded_worker(worker, *exchange_); });
+        [this, worker = std::move(worker)] { runtime::run_embedded_worker(worker, exchange_); });
   }
   ~Member() {
     news_.add(core::StopRequested{ExitCode::Ok, "the script has ended"});
-    exchange_->leave();
+    exchange_.leave();
     thread_.join();
   }
   void drain() {
@@ -86,15 +86,15 @@ class Member {
         news_.add(core::agent::ScriptEnded{has_failed ? ExitCode::Failed : ExitCode::Ok});
       }
     }
-    return is_main_ ? exchange_->await_end() : script::Exchange::Answer::Return;
+    return is_main_ ? exchange_.await_end() : script::Exchange::Answer::Return;
   }
   Member(const Member&) = delete;
   Member& operator=(const Member&) = delete;
 
-  script::Exchange& exchange() { return *exchange_; }
+  script::Exchange& exchange() { return exchange_; }
 
  private:
-  std::shared_ptr<script::Exchange> exchange_;
+  script::Exchange exchange_;
   bool has_finished_ = false;
   bool is_main_ = false;  // The script was the main one when it finished.
   std::atomic<bool> drains_ = false;
@@ -119,15 +119,9 @@ int paceline_policy_join(const char* description, const float* vectors, std::siz
                          char* error, std::size_t size) {
   try {
     const nlohmann::json given = parse_json<nlohmann::json>(description, kLocalJson).value();
-    const auto exchange = std::make_shared<script::Exchange>(
-        info_of(given),
+    member = std::make_unique<Member>(
+        script::worker_of(given), info_of(given),
         core::ps::OptimizerStart{payload_of({vectors, count}), given.at("scalars")});
-    member = std::make_unique<Member>(runtime::EmbeddedWorker{.folder = given.at("folder"),
-                                                              .index = given.at("rank"),
-                                                              .local = given.at("local"),
-                                                              .from_agent = given.at("from_agent"),
-                                                              .to_agent = given.at("to_agent")},
-                                      exchange);
     return 0;
   } catch (const std::exception& problem) {
     put(problem.what(), error, size);

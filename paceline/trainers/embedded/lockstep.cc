@@ -347,12 +347,7 @@ Status join(const char* text) {
     shared->begin_phase(std::move(script));
     return {};
   }
-  auto worker = std::make_unique<SharedWorker>(
-      runtime::EmbeddedWorker{.folder = description->at("folder"),
-                              .index = description->at("rank"),
-                              .local = description->at("local"),
-                              .from_agent = description->at("from_agent"),
-                              .to_agent = description->at("to_agent")});
+  auto worker = std::make_unique<SharedWorker>(worker_of(*description));
   if (auto ok = worker->start(std::move(script), memory_of(*description)); !ok) return ok;
   shared = std::move(worker);
   return {};
@@ -406,8 +401,7 @@ std::string assignment_json(Worker& worker) {
       {"group", assignment.group},
       {"parts", std::move(parts)},
       {"next_step", worker.script().position.step},
-      {"run_epoch", worker.loop().run_epoch()},
-      {"is_exact", worker.script().position.is_exact}}
+      {"run_epoch", worker.loop().run_epoch()}}
       .dump();
 }
 

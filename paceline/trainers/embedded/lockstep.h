@@ -47,7 +47,7 @@ int paceline_lockstep_base_role();
 //
 //   {"step": 7, "mode": "exact", "is_extra": false, "is_screened": true, "parts": [[224, 10]],
 //    "is_replay": false, "rule": [1, 1, 0],
-//    "share": 1, "next_step": 7, "run_epoch": 0, "is_exact": true}
+//    "share": 1, "next_step": 7, "run_epoch": 0}
 //
 // The keys up to `share` describe the last assignment, and `next_step` is the step of position().
 // The modes are "alone", "exact", "coded", "local" and "whole". `run_epoch` is 2^63 when the
