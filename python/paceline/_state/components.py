@@ -68,21 +68,15 @@ class Components:
         self.schedulers += [scheduler for scheduler in found.schedulers if getattr(scheduler, "optimizer", None) in newer]
 
     def _find(self) -> list[Any]:
-        found = instances.of(Optimizer, torch.amp.GradScaler, LRScheduler)
-        numbers = {
-            parameter: number for number, parameter in enumerate(parameter for model in self.models for parameter in model.parameters())
-        }
+        parameters = (parameter for model in self.models for parameter in model.parameters())
+        numbers = {parameter: number for number, parameter in enumerate(parameters)}
 
         def first_parameter(optimizer: Optimizer) -> int:
-            return min(
-                (numbers[parameter] for group in optimizer.param_groups for parameter in group["params"] if parameter in numbers),
-                default=-1,
-            )
+            own = (parameter for group in optimizer.param_groups for parameter in group["params"])
+            return min((numbers[parameter] for parameter in own if parameter in numbers), default=-1)
 
-        optimizers = [
-            candidate for candidate in found if isinstance(candidate, Optimizer) and not self.optimizers and first_parameter(candidate) >= 0
-        ]
-        schedulers = [candidate for candidate in found if isinstance(candidate, LRScheduler) and not self.schedulers]
+        optimizers = [] if self.optimizers else [optimizer for optimizer in instances.of(Optimizer) if first_parameter(optimizer) >= 0]
+        schedulers = [] if self.schedulers else instances.of(LRScheduler)
         schedulers = [scheduler for scheduler in schedulers if hasattr(getattr(scheduler, "optimizer", None), "param_groups")]
         inner = [scheduler for outer in schedulers for scheduler in _compat.inner_schedulers(outer)]
         groups = {id(optimizer.param_groups[0]) for optimizer in (*self.optimizers, *optimizers)}  # Fabric's wrapper has the same groups.
@@ -90,5 +84,5 @@ class Components:
         return [
             *sorted(optimizers, key=first_parameter),
             *sorted(schedulers, key=lambda scheduler: (first_parameter(scheduler.optimizer), type(scheduler).__name__)),
-            *(candidate for candidate in found if isinstance(candidate, torch.amp.GradScaler) and not self.scalers),
+            *([] if self.scalers else instances.of(torch.amp.GradScaler)),
         ]

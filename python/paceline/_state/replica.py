@@ -134,11 +134,6 @@ class Replica:
     def set_model(self, model: FlatModel) -> None:
         self.model, self.base = model, Base(model)
 
-    def grow(self, model: FlatModel) -> None:
-        """Further parameters train from now on, perhaps with further optimizers."""
-        self.set_model(model)
-        self.mark_trained()
-
     def mark_refreshed(self) -> None:
         """The run has written the weights: in a restore or a merge, or from the servers."""
         if self.after_refresh:

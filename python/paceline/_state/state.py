@@ -145,7 +145,7 @@ def unpack(file: File, optional: Collection[str] = ()) -> Any:
     file.readinto(text := memoryview(bytearray(length)))
     offset = 8 + length
 
-    def decode(value: Any, source: File) -> Any:
+    def decode(value: Any, source: File) -> Any:  # It refers to itself, so a captured file would wait for the garbage collector.
         nonlocal offset
         if not isinstance(value, dict):
             return printable(value) if isinstance(value, str) else value

@@ -205,11 +205,11 @@ class Auditor(Watcher):
             clock.take()
 
     def _begin_reading(self, step: Step) -> None:
-        window = step.window
+        window, audited = step.window, self._cursor.audited
         if not window.audit.number or step.has_trained or self._reading:
             return
-        may_read_later = not self._cursor.is_trainer or (window.audit.is_controlled and self._setup.has_own_loop)
-        if not self._stash and may_read_later and not self._cursor.is_apart:
+        may_read_later = not audited.is_trainer or (window.audit.is_controlled and self._setup.has_own_loop)
+        if not self._stash and may_read_later and not audited.is_apart:
             self._stash = WeightStash(self._replica.model)
         if window.task is not None:
             may_move = window.step != self._step or (window.audit.is_controlled and window.assignment is not None)

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 import torch
 
 from paceline._base import advice, transfers
-from paceline._base.backend import Exchange, Tally, Vote
+from paceline._base.backend import Exchange, Tally
 from paceline._state.savepoint import Savepoint
 from paceline._state.tensors import FlatModel
 from paceline._step.cursor import Window
@@ -20,7 +20,7 @@ class CodedExchange:
     _window: Window
 
     def __init__(self, run: Exchange, model: FlatModel, savepoint: Savepoint) -> None:
-        self.vector = run.vector
+        self.vector, self.vote, self.count_overhead = run.vector, run.vote, run.count_overhead
         self._run, self._model, self._savepoint = run, model, savepoint
         self._buffers = [transfers.Download(savepoint.buffers[name]) for name in model.names[: model.buffer_count]]
         self._sent = 0  # Partitions sent.
@@ -29,9 +29,6 @@ class CodedExchange:
         self._window = window
         for parameter in self._model.parameters:
             parameter.grad = None
-
-    def vote(self, vote: Vote) -> None:
-        self._run.vote(vote)
 
     def tally(self) -> Tally:
         return Tally() if self._window.is_partial else self._run.tally()
@@ -49,9 +46,6 @@ class CodedExchange:
             view.copy_(torch.where(view == before, 0, view - before))
         self._run.ready(0, weight)
         self._sent = self._window.partition + 1
-
-    def count_overhead(self, seconds: float) -> None:
-        self._run.count_overhead(seconds)
 
     def refuse_sketches(self, tensors: Sequence[int]) -> bool:
         self._run.refuse_sketches(tensors)

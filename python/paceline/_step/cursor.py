@@ -114,13 +114,13 @@ class Window:
 
 
 @dataclasses.dataclass
-class _Audited:
+class Audited:
     """The batches of an audit, and the windows that it still needs."""
 
     number: int = 0
     batches: Sequence[Any] = ()
     is_trainer: bool = False  # Whether this worker has trained these batches.
-    is_apart: bool = False
+    is_apart: bool = False  # Whether this worker makes no step during the audit, so its weights stay.
     rehearsals: list[Window] = dataclasses.field(default_factory=list)
     waiting: Window | None = None  # The step's own window, which follows the rehearsals.
 
@@ -142,7 +142,7 @@ class Cursor:
         self.awaited: Assignment | None = None  # Result of `await_window`, until its window begins.
         self.rule = PartRule()
         self.follows_windows = False  # Whether the script asks where its windows end, and does not count their batches.
-        self._audited = _Audited()
+        self.audited = Audited()
         self._rehearsed = 0  # Rehearsals in this epoch.
         self._is_attached = False
 
@@ -150,7 +150,7 @@ class Cursor:
         if not self._is_attached:
             self._vote = SeedVote(backend)
         self._setup, self._backend, self._replica, self._is_attached = setup, backend, replica, True
-        self._audited, self.rule, self.awaited = _Audited(), PartRule(), None
+        self.audited, self.rule, self.awaited = Audited(), PartRule(), None
 
     @property
     def is_behind(self) -> bool:
@@ -171,16 +171,6 @@ class Cursor:
     def pads_windows(self) -> bool:
         """Whether dummies stand in for the other workers' micro-batches."""
         return self._setup.has_own_loop and not (self._setup.division.keeps_iterations or self.follows_windows)
-
-    @property
-    def is_trainer(self) -> bool:
-        """Whether this worker trains the batch of the open audit."""
-        return self._audited.is_trainer
-
-    @property
-    def is_apart(self) -> bool:
-        """Whether this worker makes no step during the open audit, so its weights stay."""
-        return self._audited.is_apart
 
     def begin_epoch(self, epoch: int) -> None:
         if not self._is_attached:
@@ -212,8 +202,8 @@ class Cursor:
 
     def flush(self) -> None:
         """Withdraws a step that has not begun, and merges the local steps."""
-        if self._audited.waiting:
-            self._audited = _Audited()
+        if self.audited.waiting:
+            self.audited = Audited()
         while (answer := self._backend.flush()).reason is Reason.RESTORED:
             self._take(answer)
         self._take(answer)
@@ -279,7 +269,7 @@ class Cursor:
         return Window(self.progress.step, self.epoch, 0, [Iteration(batch, 0.0, updates=False) for _ in range(iterations)], None)
 
     def end_rehearsal(self, seconds: float, is_last: bool) -> None:
-        audited = self._audited
+        audited = self.audited
         del audited.rehearsals[: None if is_last else 1]
         self._rehearsed += 1
         if audited.waiting and audited.waiting.assignment and audited.waiting.assignment.exchange:
@@ -288,7 +278,7 @@ class Cursor:
     def iterations_after(self, window: Window, one: Iteration) -> Iterator[Iteration]:
         own = itertools.islice(itertools.dropwhile(lambda iteration: iteration is not one, window.iterations), 1, None)
         if window.is_rehearsal:
-            return itertools.chain(own, *(later.iterations for later in self._audited.rehearsals[1:]))
+            return itertools.chain(own, *(later.iterations for later in self.audited.rehearsals[1:]))
         later = self._backend.upcoming(window.assignment) if window.assignment else iter(())
         steps = itertools.takewhile(lambda upcoming: upcoming.step < self._until(), later)
         if window.assignment is None or window.assignment.mode != "coded":
@@ -304,7 +294,7 @@ class Cursor:
             return awaited
         # A script may count its iterations, so its rehearsals go on in the next epoch if this one is short.
         is_full = self._setup.has_own_loop and self._rehearsed >= self._setup.epoch_steps
-        if self.is_in_epoch and (self._audited.rehearsals or self._audited.waiting) and not is_full:
+        if self.is_in_epoch and (self.audited.rehearsals or self.audited.waiting) and not is_full:
             return _REHEARSAL
         while self.is_in_epoch and self.epoch >= max(self.progress.epoch, self.run_epoch):
             if may_read:
@@ -314,7 +304,7 @@ class Cursor:
             sync_step = self._setup.sync_step()
             answer = self._backend.next(self.progress.epoch, self._until(), sync_step - self.progress.run_start if sync_step else 0)
             if isinstance(answer, Assignment):
-                self._audited.rehearsals.clear()
+                self.audited.rehearsals.clear()
                 self._obey(answer.rule)
                 return answer
             if answer.reason is Reason.AUDIT:
@@ -345,9 +335,9 @@ class Cursor:
         """This worker may not know the run's order of the data, so any batch serves."""
         setup = self._setup
         assert setup.order
-        if audit.number != self._audited.number or not audit.number:
+        if audit.number != self.audited.number or not audit.number:
             count = min(setup.division.accumulation, setup.epoch_batches)
-            self._audited = _Audited(audit.number, [setup.order.any_batch(self.progress.epoch)] * count, is_apart=True)
+            self.audited = Audited(audit.number, [setup.order.any_batch(self.progress.epoch)] * count, is_apart=True)
         self._rehearse(audit)
 
     def _with_audit(self, window: Window, assignment: Assignment) -> Window | None:
@@ -355,13 +345,13 @@ class Cursor:
         if not (audit := assignment.audit).number:
             return window
         window, batches = dataclasses.replace(window, audit=audit), self._batches_of(assignment.step)
-        if audit.number != self._audited.number:
-            self._audited = _Audited(audit.number, batches, is_trainer=bool(assignment.parts))
+        if audit.number != self.audited.number:
+            self.audited = Audited(audit.number, batches, is_trainer=bool(assignment.parts))
         if assignment.parts and not audit.is_controlled:
             return dataclasses.replace(window, task=audit.tasks[0][0] if audit.tasks else None)
         if not self._setup.has_own_loop:
             self._rehearse(audit)
-            self._audited.waiting = window
+            self.audited.waiting = window
             return self._next_of_audit()
         for task in audit.tasks:
             if iterations := self._reading_iterations(task, batches):
@@ -369,13 +359,13 @@ class Cursor:
         return window if assignment.parts else dataclasses.replace(window, iterations=self._filled(window.iterations, len(batches)))
 
     def _rehearse(self, audit: Audit) -> None:
-        like = Window(0, 0, 0, [], None, rule=self.rule, audit=audit, is_reading=True, audited_batches=len(self._audited.batches))
+        like = Window(0, 0, 0, [], None, rule=self.rule, audit=audit, is_reading=True, audited_batches=len(self.audited.batches))
         for task in audit.tasks:
-            if iterations := [dataclasses.replace(one, updates=False) for one in self._reading_iterations(task, self._audited.batches)]:
-                self._audited.rehearsals.append(dataclasses.replace(like, iterations=iterations, task=task[0]))
+            if iterations := [dataclasses.replace(one, updates=False) for one in self._reading_iterations(task, self.audited.batches)]:
+                self.audited.rehearsals.append(dataclasses.replace(like, iterations=iterations, task=task[0]))
 
     def _next_of_audit(self) -> Window | None:
-        audited, self.has_had_window = self._audited, True
+        audited, self.has_had_window = self.audited, True
         window = audited.waiting
         if audited.rehearsals:
             index = window.index if window else 0
@@ -385,12 +375,12 @@ class Cursor:
 
     def _reading_iterations(self, task: tuple[int, int, int], batches: Sequence[Any]) -> list[Iteration]:
         """Returns the iterations of a task, in a step that has these batches. If the task does not fit, it answers with an empty sketch."""
-        (index, begin, end), audited, division = task, self._audited.batches, self._setup.division
+        (index, begin, end), audited, division = task, self.audited.batches, self._setup.division
         iterations = division.iterations(Assignment(0, "exact", [Part(0, begin, end)]), lambda _: audited, audited[0]) if audited else []
         # All workers of a step must exchange equally often. And a short batch may be too small for two parts.
         has_same_shape = batches is audited or (len(batches), len(set(map(len, batches)))) == (len(audited), len(set(map(len, audited))))
         if not has_same_shape or (end - begin < division.units and sum(one.weight for one in iterations) == len(audited)) or not iterations:
-            self._backend.send_sketch(Sketch(self._audited.number, index))
+            self._backend.send_sketch(Sketch(self.audited.number, index))
             return []
         return self._filled(self._cut(iterations), len(batches))
 

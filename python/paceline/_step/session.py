@@ -448,7 +448,8 @@ class Session:
         components.add_newer()
         self._gate.guard_optimizers()
         replica.schedules += map(self._gate.guard_scheduler, components.schedulers[len(replica.schedules) :])
-        replica.grow(FlatModel(components.models, components.optimizers, trained={*old.parameters, *old.added}))
+        replica.set_model(FlatModel(components.models, components.optimizers, trained={*old.parameters, *old.added}))
+        replica.mark_trained()
         growth, step = self.setup.phase.growth + len(old.added), progress.step - progress.run_start
         phase = self.setup.phase._replace(growth=growth, step=step, epoch=progress.epoch)
         self.setup = dataclasses.replace(self.setup, phase=phase).with_model(replica.model, components.optimizers)

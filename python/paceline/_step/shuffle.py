@@ -42,18 +42,15 @@ class SeedVote:
             return 0
         if vote.certainty == Certainty.KNOWN:
             self._known = int(vote.seeds)
-        return self._guess(last, shuffles) if vote.certainty == Certainty.NONE else int(vote.seeds)
+        elif vote.certainty == Certainty.NONE and last and shuffles:
+            self._report_guess()
+        return last if vote.certainty == Certainty.NONE else int(vote.seeds)
 
     def _cast(self, last: int) -> Vote:
         if self._known is not None:
             return Vote(certainty=Certainty.KNOWN, seeds=self._known)
         validates = self._earlier_count == last or self._count >= last  # Otherwise it has counted too few before.
         return Vote(certainty=Certainty.COUNTED, seeds=self._count) if validates else Vote()
-
-    def _guess(self, last: int, shuffles: bool) -> int:
-        if last and shuffles:
-            self._report_guess()
-        return last
 
     def _report_guess(self) -> None:
         text = "an epoch began without the worker that validates, so its shuffle may be another than alone"
