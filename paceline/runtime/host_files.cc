@@ -21,8 +21,10 @@ std::uint64_t shorten(const std::filesystem::path& path) {
   if (std::filesystem::file_size(path, error) < kMaxLog || error) return 0;
   const auto text = store::read_file(path);
   if (!text || text->size() < kMaxLog) return 0;
+  // A progress bar may never end its line. Then find() gives npos, and npos + 1 is 0.
+  const std::size_t tail = text->size() - kLogKept;
   const std::size_t begin = text->rfind('\n', kLogKept) + 1;
-  const std::size_t end = text->find('\n', text->size() - kLogKept) + 1;
+  const std::size_t end = std::max(text->find('\n', tail) + 1, tail);
   const std::string_view middle = std::string_view(*text).substr(begin, end - begin);
   const auto lines = static_cast<std::uint64_t>(std::ranges::count(middle, '\n'));
   // The writers append, so they go on at the new end.
@@ -84,7 +86,7 @@ void HostFiles::note(store::SavedFiles saved) {
 // The disk decides what is saved, because a coordinator may end between writing and saying so.
 void HostFiles::revoke_final() {
   const std::filesystem::path place =
-      saved_.elsewhere.empty() ? folder().checkpoints() : std::filesystem::path(saved_.elsewhere);
+      (saved_.elsewhere.empty() ? folder() : store::RunFolder{saved_.elsewhere}).checkpoints();
   for (const char* part : store::kCheckpointParts) {
     std::error_code error;
     std::filesystem::rename(place / cat("final", part), place / cat("last", part), error);
