@@ -58,9 +58,10 @@ Preview make_preview(const store::RunSpec& config) {
   for (const sync::PolicyEntry& policy : sync::policies()) {
     if (policy.name == name) preview.policy = &policy;
   }
-  if (config.code.scheme != "none") {  // load_config() has checked that the code exists.
-    preview.code = std::move(*core::ps::coded::library().plan(
-        {config.code.scheme, config.cluster.workers, config.run.seed}));
+  if (config.code.scheme != "none") {  // A script's code may need workers that join later.
+    auto code = core::ps::coded::library().plan(
+        {config.code.scheme, config.cluster.workers, config.run.seed});
+    if (code) preview.code = std::move(*code);
   }
   if (!config.model.program.empty()) return preview;
   preview.data = *train::find_data(config.data.name);

@@ -135,3 +135,9 @@ def test_the_table_of_keys_is_the_same_in_both_forms(paceline):
     table = paceline("check", "--keys").out
     assert [k["key"] for k in keys] == re.findall(r"^\| `([a-z_.0-9]+)` \|", table, re.M)
     assert {k["key"] for k in keys} >= {"run.seed", "optimizer.schedule.name", "cluster.workers"}
+
+
+def test_a_scripts_code_may_need_more_workers_than_this_machine_has(paceline, config):
+    text = '[model]\nprogram = "python3"\nscript = "a.py"\n[train]\nsamples = 0\nbatch_size = 1\n[sync]\npolicy = ""\n'
+    done = paceline("check", config(text + '[code]\nscheme = "grouped:s=1"\n[cluster]\nworkers = 1\n'))
+    assert tomli.loads(done.out)["code"]["scheme"] == "grouped:s=1"
