@@ -1,6 +1,6 @@
 """Every use of a private name of PyTorch or a framework.
 
-tests/python/test_compat.py has a test for each function, so a new version of PyTorch fails there first.
+tests/python/test_compat.py tests many of these functions, so look there first if a new version of PyTorch fails.
 """
 
 from __future__ import annotations

@@ -246,7 +246,7 @@ class _Machine:
         self._joins: str | None = None
 
     def run(self, options: list[str]) -> _State:
-        address = ray.util.get_node_ip_address()
+        address = _own_host()
         self._start(["run", f"--open={address}:0", *options], f"{address}:0/{secrets.token_hex(16)}")
         return self.poll()
 
@@ -320,8 +320,7 @@ class _Machine:
             port_and_token = (self._own / "latest/join-token").read_text().partition("\n")[0].rpartition(":")[2]
         except OSError:
             return None
-        host = ray.util.get_node_ip_address()
-        return f"[{host}]:{port_and_token}" if ":" in host else f"{host}:{port_and_token}"
+        return f"{_own_host()}:{port_and_token}"
 
     def _terminate(self) -> None:
         if self._process and self._process.poll() is None:
@@ -329,3 +328,8 @@ class _Machine:
 
     def __del__(self) -> None:
         self._terminate()
+
+
+def _own_host() -> str:
+    address: str = ray.util.get_node_ip_address()
+    return f"[{address}]" if ":" in address else address

@@ -130,7 +130,7 @@ function showSummary(page) {
   const { runs } = page;
   fill(byId("summary"), runs.length === 1 ? runSummary(runs[0], page) : runs.length > 1 && comparisonSummary(runs));
   fill(byId("run-name"), runs.length === 1 && runs[0].name);
-  const progress = page.live && isNumber(runs[0]?.status.progress) && percentText(Math.floor(100 * runs[0].status.progress) / 100);
+  const progress = page.live && isNumber(runs[0]?.status.progress) && percentText(Math.floor(100 * runs[0].status.progress + 1e-9) / 100);
   document.title = [progress, runs.length === 1 ? runs[0].name : runs.map((run) => run.label).join(" vs "), "Paceline"].filter(Boolean).join(" · ");
 }
 

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import contextlib
-import importlib
+import importlib.util
 import json
 import os
 import random
@@ -69,7 +68,7 @@ def _run_hidden_file() -> None:
     sys.path[:] = [folder for folder in sys.path if folder != os.path.dirname(__file__)]
     own = sys.modules.pop(__name__)
     try:
-        with contextlib.suppress(ModuleNotFoundError):
+        if importlib.util.find_spec(__name__):
             importlib.import_module(__name__)
     finally:
         sys.modules.setdefault(__name__, own)

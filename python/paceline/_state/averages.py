@@ -116,7 +116,8 @@ def _addresses(holders: Sequence[Any]) -> set[int]:
 
 
 def _samples(tensors: Sequence[torch.Tensor]) -> list[object]:
-    return [sample.nan_to_num().tolist() for sample in transfers.gather([sample_of(tensor, _COMPARED) for tensor in tensors])]
+    samples = [sample_of(tensor.data.contiguous(), _COMPARED) for tensor in tensors]
+    return [sample.nan_to_num().tolist() for sample in transfers.gather(samples)]
 
 
 def _state_of(average: Any) -> Any:

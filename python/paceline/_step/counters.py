@@ -71,7 +71,7 @@ class _OwnWrites:
     def compare(self) -> None:
         if self.expected:
             for old, new in zip(self.expected, self._replica.model.sample(2)):
-                self._differs[old.device] = (old != new.to(old)).any() | self._differs.get(old.device, False)
+                self._differs[old.device] = (old.nan_to_num() != new.to(old).nan_to_num()).any() | self._differs.get(old.device, False)
         self.expected = []
 
     def has_any(self) -> bool:
