@@ -30,13 +30,11 @@ void put_presence(const std::vector<PresenceSpec>& presence, NodeId node, sim::S
   for (std::size_t i = 0; i < presence.size(); ++i) {
     const PresenceSpec& stay = presence[i];
     if (!stay.leaves) return;
-    sim::Fault fault{.kind = stay.dies ? sim::Fault::Kind::Kill : sim::Fault::Kind::Stop,
-                     .node = node,
-                     .at = from_seconds(*stay.leaves)};
+    sim::Departure departure{node, from_seconds(*stay.leaves), stay.dies};
     if (i + 1 < presence.size()) {
-      fault.restart_after = from_seconds(presence[i + 1].joins - *stay.leaves);
+      departure.restart_after = from_seconds(presence[i + 1].joins - *stay.leaves);
     }
-    scenario.faults.push_back(fault);
+    scenario.departures.push_back(departure);
   }
 }
 

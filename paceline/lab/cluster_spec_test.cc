@@ -67,13 +67,15 @@ TEST(ClusterFile, SlownessAsItComes) {
   other.seed = one.seed + 1;
   put(cluster, one);
   put(cluster, other);
-  EXPECT_NE(one.faults[0].at, other.faults[0].at);
-  EXPECT_EQ(one.faults[0].kind, sim::Fault::Kind::Kill);
-  ASSERT_EQ(one.faults.size() % 2, 0U);
-  EXPECT_EQ(one.faults[0].at, one.faults[one.faults.size() / 2].at) << "they go together";
+  EXPECT_NE(one.departures[0].at, other.departures[0].at);
+  EXPECT_TRUE(one.departures[0].dies);
+  ASSERT_EQ(one.departures.size() % 2, 0U);
+  EXPECT_EQ(one.departures[0].at, one.departures[one.departures.size() / 2].at)
+      << "they go together";
   double away = 0;
-  for (const sim::Fault& fault : one.faults) away += to_seconds(fault.restart_after.value());
-  EXPECT_NEAR(away / static_cast<double>(one.faults.size()), 100, 10);
+  for (const sim::Departure& departure : one.departures)
+    away += to_seconds(departure.restart_after.value());
+  EXPECT_NEAR(away / static_cast<double>(one.departures.size()), 100, 10);
 }
 
 // A model of 4 MB at 1 MB/s. Two workers elsewhere push through the first one's link: 8 s in, and
@@ -390,13 +392,13 @@ TEST(Put, EverythingReachesTheScenario) {
   EXPECT_EQ(scenario.links.at(1)->upload, 50U);
   EXPECT_EQ(scenario.links.at(1)->uneven, 1.5);
   EXPECT_THAT(scenario.start_at, ElementsAre(Duration{}, seconds(1)));
-  ASSERT_EQ(scenario.faults.size(), 2U);
-  EXPECT_EQ(scenario.faults[0].kind, sim::Fault::Kind::Stop);
-  EXPECT_EQ(scenario.faults[0].at, seconds(5));
-  EXPECT_EQ(scenario.faults[0].restart_after, seconds(3));
-  EXPECT_EQ(scenario.faults[1].kind, sim::Fault::Kind::Kill);
-  EXPECT_EQ(scenario.faults[1].restart_after, std::nullopt);
-  EXPECT_EQ(scenario.faults[1].node, (NodeId{Role::Worker, 1}));
+  ASSERT_EQ(scenario.departures.size(), 2U);
+  EXPECT_FALSE(scenario.departures[0].dies);
+  EXPECT_EQ(scenario.departures[0].at, seconds(5));
+  EXPECT_EQ(scenario.departures[0].restart_after, seconds(3));
+  EXPECT_TRUE(scenario.departures[1].dies);
+  EXPECT_EQ(scenario.departures[1].restart_after, std::nullopt);
+  EXPECT_EQ(scenario.departures[1].node, (NodeId{Role::Worker, 1}));
 }
 
 TEST(Put, AClusterWithoutWaysToLoseIsCalm) {

@@ -141,15 +141,23 @@ void Driver::pause(Pid pid, Duration length) {
   log(pid, cat("is paused for ", fixed(to_seconds(length), 3), " s"));
 }
 
-void Driver::hit(Pid pid, const Fault& fault, const core::StopRequested& request) {
-  if (fault.kind == Fault::Kind::Pause) return pause(pid, fault.length);
-  if (fault.kind == Fault::Kind::Stop) {
-    deliver(pid, request);
-  } else {
-    end_process(pid, -9, "killed by signal 9 (SIGKILL)", fault.restart_after.has_value());
+void Driver::plan_departures(const core::StopRequested& request) {
+  for (const Departure& departure : scenario_.departures) {
+    world_.plan(departure.at, [this, &departure, request] {
+      const std::vector<Pid> processes = topology_.processes_at(departure.node);
+      if (!ended_ && !processes.empty()) depart(processes.back(), departure, request);
+    });
   }
-  if (fault.restart_after && scheduled_.contains(fault.node))
-    schedule(fault.node, topology_.site_of(pid), kDeathNoticed + *fault.restart_after);
+}
+
+void Driver::depart(Pid pid, const Departure& departure, const core::StopRequested& request) {
+  if (departure.dies) {
+    end_process(pid, -9, "killed by signal 9 (SIGKILL)", departure.restart_after.has_value());
+  } else {
+    deliver(pid, request);
+  }
+  if (departure.restart_after && scheduled_.contains(departure.node))
+    schedule(departure.node, topology_.site_of(pid), kDeathNoticed + *departure.restart_after);
 }
 
 void Driver::schedule(NodeId worker, Site site, Duration after) {

@@ -58,8 +58,9 @@ class Driver : public Children {
   void end_process(Pid pid, int exit_code, const std::string& why, bool returns = false);
   void kill(Pid pid, const std::string& why) override { end_process(pid, -9, why); }
   void pause(Pid pid, Duration length) override;
-  // Pauses, stops or kills the process. A Stop delivers `request`.
-  void hit(Pid pid, const Fault& fault, const core::StopRequested& request = {});
+  // A worker that says goodbye gets `request`.
+  void plan_departures(const core::StopRequested& request);
+  void depart(Pid pid, const Departure& departure, const core::StopRequested& request);
   NodeId node_of(Pid pid) const { return states_[pid]->node; }
   bool is_alive(Pid pid) const final { return states_[pid]->is_alive; }
   bool answers(Pid pid) const final {

@@ -76,9 +76,9 @@ TEST_P(Unchecked, DecidesAsTheCheckedRunDoes) {
                       .jitter = milliseconds(2),
                       .bytes_per_second = 100'000,
                       .loss = {2, 100}};
-  scenario.faults = {
-      {.kind = Kind::Kill, .node = worker_node({1}), .step = 4, .restart_after = seconds(1)}};
+  scenario.departures = {{worker_node({1}), milliseconds(500), true, seconds(1)}};
   const SimResult checked = run_well(scenario);
+  EXPECT_FALSE(checked.stats.failures.empty());
   std::vector<std::string> lines;
   const SimResult result =
       simulate(scenario, {.decisions = [&](std::string_view line) { lines.emplace_back(line); }});
@@ -185,17 +185,6 @@ TEST(Engine, APolicyThatReleasesNobodyIsSeenSoon) {
   EXPECT_THAT(result.endless, HasSubstr("no worker has computed anything since 2.0 s of virtual "
                                         "time: 0 pushes are applied, 0 of 2 workers compute"));
   EXPECT_LT(result.ended, std::chrono::hours(2));
-}
-
-TEST(Engine, WhoIsPausedKeepsNoRunOpen) {
-  TestScenario scenario = ideal("asp", {seconds(1), seconds(1)}, 8);
-  scenario.faults = {{.kind = Fault::Kind::Pause,
-                      .node = worker_node({1}),
-                      .at = milliseconds(1500),
-                      .length = std::chrono::hours(24)}};
-  const SimResult result = simulate(scenario);
-  EXPECT_EQ(result.exit_code, 0) << result.why;
-  EXPECT_LT(result.ended, std::chrono::hours(1));
 }
 
 TEST(Engine, TheGapOfTheClocksIsThatOfThePolicy) {

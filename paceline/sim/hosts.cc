@@ -64,12 +64,6 @@ bool Hosts::is_running() const {
   return std::ranges::any_of(sites_, [](const Place& it) { return it.agent && !it.is_gone; });
 }
 
-bool Hosts::is_too_early_to_kill(Pid pid) const {
-  const Role role = topology_.node_of(pid).role;
-  return (role == Role::Coordinator || role == Role::Server) &&
-         map(topology_.site_of(pid)).stage == agent::Stage::New;
-}
-
 // ---- what people do to hosts ----
 
 agent::Offer Hosts::offer_of(Site site) const {

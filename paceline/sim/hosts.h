@@ -38,7 +38,7 @@ class Children : public Endpoints {
   virtual void pause(Pid pid, Duration length) = 0;
   virtual void fail(const std::string& what) = 0;
   virtual void note(Site site, const std::string& text) = 0;
-  // Workers come and go as Scenario::start_at and the faults say, as if a job scheduler ran them.
+  // Workers come and go as Scenario::start_at and `departures` say, as if a job scheduler ran them.
   // The laboratory and many tests need such exact times, which no agent keeps.
   virtual bool has_timetable() const { return true; }
   virtual void on_agent_step(Site) {}  // Its outputs follow.
@@ -77,9 +77,6 @@ class Hosts {
   const core::agent::Agent& agent_at(Site site) const { return *sites_[site].agent; }
   Disk& disk(Site site) { return sites_[site].disk; }
   const core::agent::ClusterMap& map(Site site) const { return sites_[site].agent->map(); }
-  // An agent ends a run whose coordinator or server dies before the first step, because the next
-  // one would fail too. So a fault that kills such a process waits.
-  bool is_too_early_to_kill(Pid pid) const;
 
   struct End {
     core::agent::RunEnd how;

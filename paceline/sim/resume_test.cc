@@ -63,7 +63,7 @@ TEST(Resume, ThePolicyGoesOnWhereItWas) {
   ASSERT_GT(then.policy_state.behind, 0);
   // Stopped before its first push, the run saves what it began with.
   scenario.speeds = {{.step = seconds(60)}};
-  scenario.faults = {{.kind = Fault::Kind::Stop, .node = kCoordinator, .at = seconds(1)}};
+  scenario.departures = {{kCoordinator, seconds(1)}};
   scenario.run.history.resume = std::make_shared<const core::Checkpoint>(then);
   const auto saved_by = [&](const std::string& policy) {
     scenario.policy = policy;

@@ -55,25 +55,12 @@ struct Cut {
   Time end{};
 };
 
-struct Fault {
-  enum class Kind : std::uint8_t {
-    Kill,       // Like SIGKILL.
-    Pause,      // Like SIGSTOP for `length`. The links stay up.
-    BreakLink,  // The link to `peer` breaks once, and is dialled again.
-    Twin,       // A second process starts for the same node.
-    Stop,       // Like Ctrl+C. A worker says goodbye.
-    Hang,       // A worker's loader hangs. When the run interrupts it, this acts as Kill.
-  };
-  Kind kind = Kind::Kill;
+// A worker says goodbye, or dies as by SIGKILL.
+struct Departure {
   NodeId node;
-  // The fault hits in the middle of the worker's gradient number `step`, counted from 0 over all
-  // its processes. Without a step, it hits at the time `at`.
-  std::optional<Step> step;
   Time at{};
-  // Time until a worker on a timetable comes back. For any other process its agent decides.
-  std::optional<Duration> restart_after;
-  Duration length{};  // For Pause.
-  NodeId peer;        // For BreakLink.
+  bool dies = false;
+  std::optional<Duration> restart_after = {};
 };
 
 // A Site is a host's index in Scenario::hosts. The run gives the host its id and its ranks when it
@@ -134,7 +121,7 @@ struct Scenario {
   // Factor on the size of each payload, as if the model were larger.
   double payload_scale = 1;
   std::vector<Cut> cuts;
-  std::vector<Fault> faults;
+  std::vector<Departure> departures;
   std::vector<Lose> losses;
   Time calm_from = std::chrono::hours(24);  // End of the message faults.
   bool reports_deaths = true;  // The coordinator is told when a worker on a timetable ends.

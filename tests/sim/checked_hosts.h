@@ -61,6 +61,21 @@ class CheckedHosts : public Engine {
 
   void on_agent_exit(Site site) override { host_faults_.see_exit(site); }
 
+  // An agent ends a run whose coordinator or server dies before the first step, because the next
+  // one would fail too. So a fault that kills such a process waits.
+  bool is_too_early_to_kill(Pid pid) const {
+    const Role role = this->node_of(pid).role;
+    return (role == Role::Coordinator || role == Role::Server) &&
+           this->hosts_.map(this->topology_.site_of(pid)).stage == core::agent::Stage::New;
+  }
+
+  // Pauses, stops or kills the process. A Stop delivers `request`.
+  void hit(Pid pid, const Fault& fault, const core::StopRequested& request = {}) {
+    if (fault.kind == Fault::Kind::Pause) return this->pause(pid, fault.length);
+    const bool dies = fault.kind != Fault::Kind::Stop;
+    this->depart(pid, {fault.node, fault.at, dies, fault.restart_after}, request);
+  }
+
   HostChecker host_checker_;
   HostFaults host_faults_;
 };

@@ -9,6 +9,27 @@
 
 namespace paceline::sim {
 
+struct Fault {
+  enum class Kind : std::uint8_t {
+    Kill,       // Like SIGKILL.
+    Pause,      // Like SIGSTOP for `length`. The links stay up.
+    BreakLink,  // The link to `peer` breaks once, and is dialled again.
+    Twin,       // A second process starts for the same node.
+    Stop,       // Like Ctrl+C. A worker says goodbye.
+    Hang,       // A worker's loader hangs. When the run interrupts it, this acts as Kill.
+  };
+  Kind kind = Kind::Kill;
+  NodeId node;
+  // The fault hits in the middle of the worker's gradient number `step`, counted from 0 over all
+  // its processes. Without a step, it hits at the time `at`.
+  std::optional<Step> step;
+  Time at{};
+  // Time until a worker on a timetable comes back. For any other process its agent decides.
+  std::optional<Duration> restart_after;
+  Duration length{};  // For Pause.
+  NodeId peer;        // For BreakLink.
+};
+
 struct HostFault {
   enum class Kind : std::uint8_t {
     SwitchOff,  // No link is closed, so the others hear only silence.
@@ -58,6 +79,7 @@ struct TestScenario : Scenario {
   std::uint32_t backups = 0;  // For each server. A Fault then spares the last copy of a shard.
   std::vector<TensorShape> tensors;     // Without tensors, the model is one vector.
   std::optional<ScriptOptions> script;  // Set by run_as_script().
+  std::vector<Fault> faults;
   std::vector<HostFault> host_faults;
   std::optional<BadWorker> bad_worker;
   // If true, the faults may be too severe for any run to survive. If false, a run that exits with a
@@ -79,8 +101,8 @@ struct TestScenario : Scenario {
     const auto matters = [](const Cut& cut) {
       return cut.from != kEvaluator && cut.to.role != Role::Backup;
     };
-    return !script && !bad_worker && faults.empty() && start_at.empty() && hosts.empty() &&
-           std::ranges::none_of(cuts, matters);
+    return !script && !bad_worker && faults.empty() && departures.empty() && start_at.empty() &&
+           hosts.empty() && std::ranges::none_of(cuts, matters);
   }
 };
 

@@ -41,7 +41,7 @@ void Run::run() {
 }
 
 std::optional<Hosts::End> Run::run_to_end() {
-  for (const Fault& fault : scenario_.faults) world_.plan(fault.at, [&] { inject(fault); });
+  plan_departures({.exit_code = ExitCode::Terminated, .why = "SIGTERM", .drains = true});
   const bool is_cut = !run_events() || learner_.is_done() || !result_.endless.empty();
   if (coordinator_ != nullptr) sum_up(coordinator_->stats());
   if (is_cut) return std::nullopt;
@@ -96,23 +96,6 @@ void Run::start_coordinator(Pid pid, const core::agent::Spawn& spawn) {
 // A long run on a timetable starts thousands of scripts, and each one has a model.
 void Run::on_end(Pid pid, const ProcessEnd&) {
   if (has_timetable()) world_.plan(world_.now(), [this, pid] { processes_[pid].script.reset(); });
-}
-
-void Run::inject(const Fault& fault) {
-  const std::vector<Pid> victims = topology_.processes_at(fault.node);
-  if (hosts_.end() || victims.empty()) return;
-  const Pid pid = victims.back();
-  if (fault.kind == Fault::Kind::Kill && hosts_.is_too_early_to_kill(pid))
-    return world_.plan(world_.now() + kWrite, [this, &fault] { inject(fault); });
-  strike(pid, fault);
-}
-
-void Run::strike(Pid pid, const Fault& fault) {
-  if (fault.kind == Fault::Kind::BreakLink) return network_.break_link(fault.node, fault.peer);
-  if (fault.kind == Fault::Kind::Stop && fault.node == kCoordinator) {
-    return hosts_.signal(0, ExitCode::Interrupted, "Ctrl+C");
-  }
-  hit(pid, fault, {.exit_code = ExitCode::Terminated, .why = "SIGTERM", .drains = true});
 }
 
 // ---- inputs and outputs ----

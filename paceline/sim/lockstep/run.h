@@ -16,7 +16,7 @@
 namespace paceline::sim::lockstep {
 
 struct Workload {
-  // The run uses the seed, the speeds, the network, the hosts and the faults. Each worker has a
+  // The run uses the seed, the speeds, the network, the hosts and the departures. Each worker has a
   // speed and its own host.
   Scenario cluster;
   core::lockstep::Options run;
@@ -43,7 +43,6 @@ class Run : protected Driver {
   };
 
   // A checked run (tests/sim/lockstep/checked_run.cc) extends these steps.
-  virtual void strike(Pid pid, const Fault& fault);
   virtual void exit(Pid pid, const core::Stop& stop);
 
   Pid start_child(Site site, const core::agent::Spawn& spawn) override;
@@ -62,7 +61,6 @@ class Run : protected Driver {
   bool is_over() override { return !hosts_.is_running() || learner_.is_done(); }
   void start_scheduled(NodeId worker, Site site) override;
   void start_coordinator(Pid pid, const core::agent::Spawn& spawn);
-  void inject(const Fault& fault);
   void receive(Pid pid, core::Input& input) override { deliver(pid, std::move(input)); }
   void perform_script(Pid pid, const core::Input& input);
   void carry_out(Pid pid, core::Outputs outputs) { carry_out_all(pid, outputs); }

@@ -65,7 +65,7 @@ std::unique_ptr<sync::SyncPolicy> Cluster::make_policy() const {
 
 void Cluster::run() {
   hosts_.begin();
-  plan_faults();
+  plan_departures({ExitCode::Interrupted, "Ctrl+C"});
   if (run_events() && !ended_ && result_.error.empty() && result_.endless.empty()) fail(kNoEnd);
   sum_up_run();
 }
@@ -78,7 +78,7 @@ void Cluster::sum_up_run() {
                          activity_.computing, " of ", scenario_.run.workers, " workers compute");
 }
 
-// The run does not wait for a process that is still paused.
+// The run does not wait for a process that is still starting.
 bool Cluster::is_over() {
   if (!result_.error.empty()) return true;
   if (!ended_) return false;
@@ -136,7 +136,6 @@ void Cluster::receive(Pid pid, core::Input& input) {
 }
 
 void Cluster::perform(Pid pid, const core::Input& input) {
-  Process& process = process_of(pid);
   const bool is_event = std::holds_alternative<core::Received>(input) ||
                         std::holds_alternative<core::TimerFired>(input) ||
                         std::holds_alternative<core::GradientComputed>(input) ||
@@ -144,11 +143,6 @@ void Cluster::perform(Pid pid, const core::Input& input) {
                         std::holds_alternative<core::Measured>(input);
   if (is_event) ++result_.events;
   if (std::holds_alternative<core::TimerFired>(input)) give_up_if_stuck();
-  const auto* received = std::get_if<core::Received>(&input);
-  if (received != nullptr && std::holds_alternative<protocol::Interrupt>(received->message)) {
-    const Fault* const hang = process.thread.hang;
-    return hang != nullptr ? hit(pid, *hang) : fail("a healthy worker is interrupted");
-  }
   hosts_.took(pid, input);
   step_role(pid, input);
   carry_out_all(pid, outputs_);
@@ -182,7 +176,7 @@ void Cluster::step_role(Pid pid, const core::Input& input) {
 
 void Cluster::on_output(Pid pid, core::Output& output) {
   if (auto* send = std::get_if<core::Send>(&output)) {
-    on_send(pid, *send);
+    if (watch_ && pid == coordinator_pid_) watch_->sent(*send, since_release());
   } else if (auto* compute = std::get_if<core::Compute>(&output)) {
     carry_out(pid, *compute);
   } else if (const auto* more = std::get_if<core::ComputeMore>(&output)) {
@@ -210,16 +204,6 @@ void Cluster::on_output(Pid pid, core::Output& output) {
   }
 }
 
-void Cluster::on_send(Pid pid, core::Send& send) {
-  auto* const pong = std::get_if<protocol::Pong>(&send.message);
-  if (pong != nullptr && process_of(pid).thread.hang != nullptr) {
-    const Duration lasted = world_.now() - process_of(pid).thread.hung_since;
-    const auto nanoseconds = static_cast<std::uint64_t>(lasted.count());
-    pong->activity = {protocol::Activity::Kind::Loading, nanoseconds, nanoseconds, 1};
-  }
-  if (watch_ && pid == coordinator_pid_) watch_->sent(send, since_release());
-}
-
 void Cluster::carry_out(Pid pid, core::Compute& compute) {
   ComputeThread& thread = process_of(pid).thread;
   if (thread.job) return fail("a worker computes two gradients at once");
@@ -231,21 +215,18 @@ void Cluster::carry_out(Pid pid, core::Compute& compute) {
 }
 
 void Cluster::begin_compute(Pid pid) {
+  world_.plan(world_.now() + draw_compute_time(pid),
+              [this, pid, serial = process_of(pid).thread.serial] { finish_compute(pid, serial); });
+}
+
+Duration Cluster::draw_compute_time(Pid pid) {
   ComputeThread& thread = process_of(pid).thread;
   Slot& slot = slot_of(node_of(pid).index);
   const bool is_batch = thread.job->gradients > 0;  // Under a code all its partitions may be empty.
-  const Step step = slot.computed;
   if (is_batch) ++slot.computed;
   // A partition takes as long as a batch. A slow step is slow for all its partitions.
   thread.batch_takes = is_batch ? slot.clock.next(world_.now()) : Duration{};
-  const Duration took = thread.batch_takes * thread.job->gradients;
-  std::erase_if(slot.faults, [&](const Fault* fault) {
-    if (fault->step != step) return false;
-    world_.plan(world_.now() + took / 2, [this, fault] { carry_out(*fault); });
-    return true;
-  });
-  world_.plan(world_.now() + took,
-              [this, pid, serial = thread.serial] { finish_compute(pid, serial); });
+  return thread.batch_takes * thread.job->gradients;
 }
 
 void Cluster::carry_out(Pid pid, const core::ComputeMore& more) {
@@ -269,7 +250,7 @@ void Cluster::carry_out(Pid pid, const core::Cancel& cancel) {
 void Cluster::finish_compute(Pid pid, std::uint32_t serial) {
   Process& process = process_of(pid);
   ComputeThread& thread = process.thread;
-  if (!process.is_alive || thread.serial != serial || thread.hang != nullptr) return;
+  if (!process.is_alive || thread.serial != serial) return;
   --activity_.computing;
   activity_.last = world_.now();
   core::GradientComputed computed = compute_gradient(pid);
@@ -330,7 +311,7 @@ void Cluster::carry_out(Pid pid, const core::Save& save) {
   if (options_.saved) options_.saved(save);
   const bool is_last = save.when != core::Save::When::Running;
   const bool is_full = !is_last && rng_.chance(1, 8);
-  const Duration takes = is_last && scenario_.faults.empty() ? Duration{} : scenario_.evaluation;
+  const Duration takes = is_last && !has_faults() ? Duration{} : scenario_.evaluation;
   const auto written = std::make_shared<const core::Checkpoint>(checkpoint);
   const auto write = [this, pid, written] {
     Disk& disk = hosts_.disk(topology_.site_of(pid));

@@ -27,22 +27,24 @@ class Cluster : protected Driver {
   virtual std::unique_ptr<core::ps::Trainer> make_trainer(Pid pid);
   virtual void step_role(Pid pid, const core::Input& input);  // Fills outputs_.
   virtual void begin_compute(Pid pid);
+  virtual Duration draw_compute_time(Pid pid);
+  virtual void finish_compute(Pid pid, std::uint32_t serial);
   virtual core::GradientComputed compute_gradient(Pid pid);
   virtual void promote(Pid backup);
-  virtual bool is_spared(NodeId node) const;  // A fault that kills this node must wait.
+  virtual bool has_faults() const { return !scenario_.departures.empty(); }
 
   Pid start_child(Site site, const core::agent::Spawn& spawn) override;
+  void start_scheduled(NodeId worker, Site site) override;
   void perform(Pid pid, const core::Input& input) override;
   void on_output(Pid pid, core::Output& output) override;
   void on_end(Pid pid, const ProcessEnd& end) override;
   bool is_over() override;
   std::unique_ptr<sync::SyncPolicy> make_policy() const;
   void start_worker(Pid pid, bool caches_model);
-  void plan_faults();
   core::ps::Coordinator& coordinator() { return *coordinator_; }
   void boot(Pid pid);
   void sum_up_run();
-  Step batches_begun(std::uint32_t rank) const { return slots_[rank].computed; }
+  Step batches_begun(std::uint32_t rank) { return slot_of(rank).computed; }
   bool is_decision(Pid pid, const core::Record& record) const {
     return pid == coordinator_pid_ && record.file == core::Record::File::Decisions;
   }
@@ -54,7 +56,6 @@ class Cluster : protected Driver {
   struct Slot {
     StepClock clock;
     Step computed = 0;
-    std::vector<const Fault*> faults = {};  // Faults that wait for a step of this worker.
   };
   // A server takes its pushes one after the other.
   struct Queue {
@@ -71,7 +72,6 @@ class Cluster : protected Driver {
 
   // cluster.cc feeds the roles and carries out their outputs.
   void receive(Pid pid, core::Input& received) override;
-  void on_send(Pid pid, core::Send& send);
   void carry_out(Pid pid, core::Compute& compute);
   void carry_out(Pid pid, const core::ComputeMore& more);
   void carry_out(Pid pid, const core::Cancel& cancel);
@@ -79,7 +79,6 @@ class Cluster : protected Driver {
   void carry_out(core::MakeInitial& initial);
   void carry_out(Pid pid, const core::Save& save);
   void carry_out(Pid pid, const core::Stop& stop);
-  void finish_compute(Pid pid, std::uint32_t serial);
 
   void give_up_if_stuck();
   void sum_up_queues();
@@ -89,10 +88,8 @@ class Cluster : protected Driver {
   Slot& slot_of(std::uint32_t rank);
 
   // cluster_processes.cc starts and ends the processes.
-  void start_scheduled(NodeId worker, Site site) override;
   void start_coordinator(Pid pid, const core::agent::Spawn& spawn);
   void await_first_workers();
-  void carry_out(const Fault& fault);
 
   core::GradientSource& source_;
   std::deque<Process> storage_;

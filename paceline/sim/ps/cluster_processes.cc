@@ -5,11 +5,10 @@
 #include "paceline/core/ps/push/model_trainer.h"
 #include "paceline/sim/ps/cluster.h"
 
-// This file starts and ends the simulated processes, and injects their faults.
+// This file starts and ends the simulated processes.
 namespace paceline::sim {
 namespace {
 
-constexpr Duration kSpared = std::chrono::milliseconds(20);
 constexpr Duration kStatsEvery = std::chrono::milliseconds(250);
 
 }  // namespace
@@ -115,43 +114,6 @@ void Cluster::await_first_workers() {
   times.resize(scenario_.run.workers);
   scenario_.run.start_workers =
       static_cast<std::uint32_t>(std::ranges::count(times, std::ranges::min(times)));
-}
-
-// ---- faults ----
-
-void Cluster::plan_faults() {
-  for (const Fault& fault : scenario_.faults) {
-    if (!fault.step) {
-      world_.plan(fault.at, [this, &fault] { carry_out(fault); });
-    } else if (fault.node.role == Role::Worker) {
-      slot_of(fault.node.index).faults.push_back(&fault);
-    }
-  }
-}
-
-void Cluster::carry_out(const Fault& fault) {
-  if (ended_) return;
-  if (fault.kind == Fault::Kind::BreakLink) return network_.break_link(fault.node, fault.peer);
-  if (fault.kind == Fault::Kind::Twin) return start_scheduled(fault.node, 0);
-  if (fault.kind == Fault::Kind::Stop && fault.node == kCoordinator)
-    return hosts_.signal(0, ExitCode::Interrupted, "Ctrl+C");
-  const std::vector<Pid> victims = topology_.processes_at(fault.node);
-  if (fault.kind == Fault::Kind::Kill && is_spared(fault.node))
-    return world_.plan(world_.now() + kSpared, [this, &fault] { carry_out(fault); });
-  for (const Pid pid : victims) {
-    Process& process = process_of(pid);
-    if (fault.kind == Fault::Kind::Hang) {
-      if (std::exchange(process.thread.hang, &fault) == nullptr)
-        process.thread.hung_since = world_.now();
-    } else if (fault.kind != Fault::Kind::Pause || answers(pid)) {
-      hit(pid, fault, {ExitCode::Interrupted, "Ctrl+C"});
-    }
-  }
-}
-
-bool Cluster::is_spared(NodeId node) const {
-  return std::ranges::any_of(topology_.processes_at(node),
-                             [this](Pid pid) { return hosts_.is_too_early_to_kill(pid); });
 }
 
 }  // namespace paceline::sim

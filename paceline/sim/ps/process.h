@@ -21,8 +21,6 @@ struct ComputeThread {
   Duration batch_takes{};
   std::unique_ptr<core::ps::Trainer> trainer;
   std::optional<core::Compute> job;
-  const Fault* hang = nullptr;  // The thread has been stuck since `hung_since`.
-  Time hung_since{};
 };
 
 struct Process : ProcessState {

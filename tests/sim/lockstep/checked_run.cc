@@ -56,6 +56,7 @@ class CheckedRun final : CheckedHosts<Run>, TestScript::Listener {
   std::optional<Setup> run_checked() {
     hosts_.begin();
     host_faults_.plan();
+    for (const Fault& fault : setup_.cluster.faults) world_.plan(fault.at, [&] { inject(fault); });
     const std::optional<Hosts::End> end = run_to_end();
     if (!end) return std::nullopt;
     outcome_.saved = saved_[end->site];
@@ -132,14 +133,23 @@ class CheckedRun final : CheckedHosts<Run>, TestScript::Listener {
     return pid;
   }
 
-  void strike(Pid pid, const Fault& fault) override {
+  void inject(const Fault& fault) {
+    constexpr Duration kLater = std::chrono::milliseconds(30);
+    const std::vector<Pid> victims = topology_.processes_at(fault.node);
+    if (hosts_.end() || victims.empty()) return;
+    const Pid pid = victims.back();
+    if (fault.kind == Fault::Kind::Kill && is_too_early_to_kill(pid))
+      return world_.plan(world_.now() + kLater, [this, &fault] { inject(fault); });
     calm_from_ = std::max(calm_from_, world_.now());
     log(pid, cat("fault ", static_cast<int>(fault.kind)));
     if (fault.kind == Fault::Kind::Stop && fault.node == kCoordinator)
       resumes_ = fault.restart_after.has_value();
     records_[pid].is_killed |= fault.kind == Fault::Kind::Kill;
     records_[pid].is_told_to_leave |= fault.kind == Fault::Kind::Stop;
-    Run::strike(pid, fault);
+    if (fault.kind == Fault::Kind::BreakLink) return network_.break_link(fault.node, fault.peer);
+    if (fault.kind == Fault::Kind::Stop && fault.node == kCoordinator)
+      return hosts_.signal(0, ExitCode::Interrupted, "Ctrl+C");
+    hit(pid, fault, {.exit_code = ExitCode::Terminated, .why = "SIGTERM", .drains = true});
   }
 
   void interrupt(Pid pid, const protocol::Interrupt& order) {

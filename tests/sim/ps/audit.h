@@ -22,6 +22,8 @@ namespace paceline::sim {
 
 struct TestProcess : Process {
   bool is_main = false;
+  const Fault* hang = nullptr;  // Its loader has been stuck since `hung_since`.
+  Time hung_since{};
   Script* script = nullptr;                       // The trainer, if that is a script.
   bool is_blocked = false;                        // The script does not begin the batch yet.
   std::unique_ptr<core::ps::CachedModel> cached;  // Only for the first worker of a host.

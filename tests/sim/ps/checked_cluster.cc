@@ -12,6 +12,7 @@ namespace paceline::sim {
 namespace {
 
 constexpr std::uint64_t kMaxEvents = 20'000'000;
+constexpr Duration kSpared = std::chrono::milliseconds(20);
 
 // A Cluster that shows each event to an Audit. Its agents may start the workers, and those may be
 // scripts.
@@ -31,6 +32,7 @@ class CheckedCluster final : CheckedHosts<Cluster> {
   void run_checked() {
     hosts_.begin();
     host_faults_.plan();
+    plan_departures({ExitCode::Interrupted, "Ctrl+C"});
     plan_faults();
     if (run_events()) {
       if (!ended_) fail(kNoEnd);
@@ -113,8 +115,58 @@ class CheckedCluster final : CheckedHosts<Cluster> {
     fail(audit_.see_promotion(pid));
   }
 
-  bool is_spared(NodeId node) const override {
-    return is_last_copy(node) || Cluster::is_spared(node);
+  // ---- faults
+
+  void plan_faults() {
+    for (const Fault& fault : test_.faults) {
+      if (!fault.step) {
+        world_.plan(fault.at, [this, &fault] { inject(fault); });
+      } else if (fault.node.role == Role::Worker) {
+        waiting_faults_.push_back(&fault);
+      }
+    }
+  }
+
+  void inject(const Fault& fault) {
+    if (ended_) return;
+    if (fault.kind == Fault::Kind::BreakLink) return network_.break_link(fault.node, fault.peer);
+    if (fault.kind == Fault::Kind::Twin) return start_scheduled(fault.node, 0);
+    if (fault.kind == Fault::Kind::Stop && fault.node == kCoordinator)
+      return hosts_.signal(0, ExitCode::Interrupted, "Ctrl+C");
+    const std::vector<Pid> victims = topology_.processes_at(fault.node);
+    if (fault.kind == Fault::Kind::Kill && is_spared(fault.node))
+      return world_.plan(world_.now() + kSpared, [this, &fault] { inject(fault); });
+    for (const Pid pid : victims) {
+      TestProcess& process = processes_[pid];
+      if (fault.kind == Fault::Kind::Hang) {
+        if (std::exchange(process.hang, &fault) == nullptr) process.hung_since = world_.now();
+      } else if (fault.kind != Fault::Kind::Pause || answers(pid)) {
+        hit(pid, fault, {ExitCode::Interrupted, "Ctrl+C"});
+      }
+    }
+  }
+
+  bool is_spared(NodeId node) const {
+    return is_last_copy(node) || std::ranges::any_of(topology_.processes_at(node), [this](Pid pid) {
+             return is_too_early_to_kill(pid);
+           });
+  }
+
+  bool has_faults() const override { return !test_.faults.empty() || Cluster::has_faults(); }
+
+  Duration draw_compute_time(Pid pid) override {
+    const Step step = batches_begun(node_of(pid).index);
+    const Duration took = Cluster::draw_compute_time(pid);
+    std::erase_if(waiting_faults_, [&](const Fault* fault) {
+      if (fault->node != node_of(pid) || fault->step != step) return false;
+      world_.plan(world_.now() + took / 2, [this, fault] { inject(*fault); });
+      return true;
+    });
+    return took;
+  }
+
+  void finish_compute(Pid pid, std::uint32_t serial) override {
+    if (processes_[pid].hang == nullptr) Cluster::finish_compute(pid, serial);
   }
 
   bool is_last_copy(NodeId node) const {
@@ -130,6 +182,12 @@ class CheckedCluster final : CheckedHosts<Cluster> {
   // ---- inputs and outputs
 
   void perform(Pid pid, const core::Input& input) override {
+    const auto* received = std::get_if<core::Received>(&input);
+    if (received != nullptr && std::holds_alternative<protocol::Interrupt>(received->message)) {
+      ++result_.events;
+      const Fault* const hang = processes_[pid].hang;
+      return hang != nullptr ? hit(pid, *hang) : fail("a healthy worker is interrupted");
+    }
     Cluster::perform(pid, input);
     // The input may have brought the lease that a script waits for.
     if (is_alive(pid) && processes_[pid].is_blocked && !script_blocks(pid)) unblock(pid);
@@ -168,8 +226,12 @@ class CheckedCluster final : CheckedHosts<Cluster> {
 
   void on_output(Pid pid, core::Output& output) override {
     TestProcess& process = processes_[pid];
-    if (const auto* send = std::get_if<core::Send>(&output)) {
+    if (auto* send = std::get_if<core::Send>(&output)) {
       fail(audit_.see_send(pid, *send));
+      if (auto* pong = std::get_if<protocol::Pong>(&send->message); pong && process.hang) {
+        const auto lasted = static_cast<std::uint64_t>((world_.now() - process.hung_since).count());
+        pong->activity = {protocol::Activity::Kind::Loading, lasted, lasted, 1};
+      }
     } else if (const auto* compute = std::get_if<core::Compute>(&output)) {
       fail(audit_.see_compute(pid, *compute, network_.lost() + network_.breaks() > 0));
     } else if (const auto* record = std::get_if<core::Record>(&output)) {
@@ -276,6 +338,7 @@ class CheckedCluster final : CheckedHosts<Cluster> {
   TestScenario& test_;  // The driver's scenario is its base.
   ScaledSource& scaled_;
   std::deque<TestProcess> processes_;
+  std::vector<const Fault*> waiting_faults_;  // They wait for a step of their worker.
   Audit audit_;
 };
 
