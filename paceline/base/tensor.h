@@ -1,6 +1,7 @@
 #pragma once
 
 #include <cstdint>
+#include <span>
 #include <string>
 #include <vector>
 
@@ -45,6 +46,13 @@ struct Tensor {
   }
   bool operator==(const Tensor&) const = default;
 };
+
+// The codec bounds a peer's tensors and their number, so their sum cannot overflow.
+inline std::uint64_t float_count(std::span<const Tensor> tensors) {
+  std::uint64_t count = 0;
+  for (const Tensor& tensor : tensors) count += tensor.size();
+  return count;
+}
 
 // The servers treat all numbers in one part of a shard alike.
 struct ShardPart {

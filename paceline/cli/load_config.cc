@@ -46,7 +46,7 @@ Result<std::unique_ptr<core::ps::GradientCode>> plan_code(const store::RunSpec& 
 Status check_shards(const store::RunSpec& config, std::span<const Tensor> tensors,
                     Workers workers) {
   const std::uint64_t servers = config.cluster.servers;
-  const std::uint64_t floats = train::float_count(tensors);
+  const std::uint64_t floats = float_count(tensors);
   const auto too_many = [&](std::uint64_t pieces, std::string_view of) {
     return fail(
         Code::InvalidArgument,

@@ -48,7 +48,7 @@ Result<ClusterSpec> cluster_of_folder(const fs::path& path) {
   const train::DataSource* data = train::find_data(config->data.name).value_or(nullptr);
   if (data != nullptr && config->model.program.empty()) {
     const auto tensors = train::tensors(config->model.name, data->shape, data->classes);
-    if (tensors) cluster->parameters = train::float_count(*tensors);
+    if (tensors) cluster->parameters = float_count(*tensors);
   }
   return cluster;
 }

@@ -29,12 +29,6 @@ constexpr auto bytes_per_float_by_type(std::index_sequence<Index...>) {
   return std::array{bytes_per_float<std::variant_alternative_t<Index, MessageVariant>>()...};
 }
 
-std::uint64_t floats_of(const Enroll& enroll) {
-  std::uint64_t floats = 0;
-  for (const Tensor& tensor : enroll.tensors) floats += std::min(tensor.size(), kMaxFloats);
-  return floats;
-}
-
 }  // namespace
 
 std::uint64_t max_payload_bytes(std::uint32_t type, const Limits& limits,
@@ -53,7 +47,7 @@ void ModelSize::raise_to(std::uint64_t floats) {
 
 void ModelSize::note_sent(NodeId to, const Message& message) {
   if (const auto* join = std::get_if<Join>(&message)) raise_to(join->parameter_count);
-  if (const auto* enroll = std::get_if<Enroll>(&message)) raise_to(floats_of(*enroll));
+  if (const auto* enroll = std::get_if<Enroll>(&message)) raise_to(float_count(enroll->tensors));
   if (const auto* welcome = std::get_if<Welcome>(&message)) {
     for (const Shard& shard : welcome->shards) raise_to(shard.begin + shard.count);
   }
@@ -63,7 +57,8 @@ void ModelSize::note_sent(NodeId to, const Message& message) {
 }
 
 void ModelSize::note_received(NodeId from, const Message& message) {
-  if (const auto* enroll = std::get_if<Enroll>(&message)) claimed_[from] = floats_of(*enroll);
+  if (const auto* enroll = std::get_if<Enroll>(&message))
+    claimed_[from] = float_count(enroll->tensors);
   const auto* configure = std::get_if<Configure>(&message);
   if (configure != nullptr && from == kCoordinator) raise_to(configure->count);
 }

@@ -353,8 +353,7 @@ Result<core::Checkpoint> read_checkpoint(const fs::path& manifest_path) {
   const auto state = open(kState);
   if (!state) return fail(state.error());
 
-  std::size_t size = 0;
-  for (const Tensor& tensor : checkpoint.tensors) size += tensor.size();
+  std::size_t size = float_count(checkpoint.tensors);
   std::size_t vectors = 1;
   while (state->tensors.contains(cat("optimizer.", vectors))) ++vectors;
   if (size > model->file->bytes().size() + state->file->bytes().size()) size = 0;

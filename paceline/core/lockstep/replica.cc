@@ -56,9 +56,7 @@ Ranges gaps(std::span<const protocol::Range> set, std::uint64_t end) {
 }
 
 std::uint64_t model_bytes_of(const protocol::Enroll& script) {
-  std::uint64_t bytes = 0;
-  for (const Tensor& tensor : script.tensors) bytes += tensor.size() * sizeof(float);
-  return bytes;
+  return float_count(script.tensors) * sizeof(float);
 }
 
 Sender send_replica(NodeId to, std::uint64_t number, std::uint64_t round, const Replica& replica,

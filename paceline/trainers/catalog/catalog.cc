@@ -239,12 +239,6 @@ Result<std::vector<Tensor>> tensors(std::string_view model, const Shape& image,
   return layers_of(model, image, classes).map([](const auto& layers) { return tensors(layers); });
 }
 
-std::uint64_t float_count(std::span<const Tensor> tensors) {
-  std::uint64_t count = 0;
-  for (const Tensor& tensor : tensors) count += tensor.size();
-  return count;
-}
-
 Result<std::uint64_t> parameter_count(std::string_view model, const Shape& image,
                                       std::int64_t classes) {
   return tensors(model, image, classes).map([](const auto& list) { return float_count(list); });

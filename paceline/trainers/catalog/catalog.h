@@ -93,7 +93,6 @@ std::vector<Tensor> tensors(std::span<const Layer> layers);
 Result<std::vector<Tensor>> tensors(std::string_view model, const Shape& image,
                                     std::int64_t classes);
 // Numbers in all of them, running statistics included.
-std::uint64_t float_count(std::span<const Tensor> tensors);
 Result<std::uint64_t> parameter_count(std::string_view model, const Shape& image,
                                       std::int64_t classes);
 

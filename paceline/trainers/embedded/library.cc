@@ -15,7 +15,6 @@
 
 #include <nlohmann/json.hpp>
 
-#include "paceline/base/copy.h"
 #include "paceline/base/json.h"
 #include "paceline/base/text.h"
 #include "paceline/core/ps/push/push.h"
@@ -103,10 +102,8 @@ class Member {
 };
 
 Payload payload_of(std::span<const float> numbers) {
-  if (numbers.empty()) return nullptr;
-  const MutablePayload payload = HeapPool().take(numbers.size_bytes());
-  copy_to(numbers, floats(payload).begin());
-  return payload;
+  HeapPool pool;
+  return numbers.empty() ? nullptr : copy_of(std::as_bytes(numbers), pool);
 }
 
 std::unique_ptr<Member> member;

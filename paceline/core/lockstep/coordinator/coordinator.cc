@@ -200,10 +200,8 @@ void Coordinator::stop_awaiting_outsiders() {
 
 Status Coordinator::admit(const protocol::Enroll& script) {
   if (script_) return same_training(script, *script_);
-  std::uint64_t floats = 0;
-  for (const Tensor& tensor : script.tensors)
-    floats = std::min(floats + tensor.size(), protocol::kMaxFloats);
-  if (floats == 0 || floats == protocol::kMaxFloats) {
+  const std::uint64_t floats = float_count(script.tensors);
+  if (floats == 0 || floats >= protocol::kMaxFloats) {
     return fail(Code::InvalidArgument, "its model is empty or too large");
   }
   RunHistory& history = run_.options.history;

@@ -145,10 +145,7 @@ Status Roster::fits(NodeId from, const protocol::Join& join) {
     parameter_count_ = join.parameter_count;
     return {};
   }
-  std::uint64_t floats = 0;
-  for (const Tensor& tensor : join.tensors) {
-    floats += std::min(tensor.size(), join.parameter_count + 1);
-  }
+  const std::uint64_t floats = float_count(join.tensors);
   if (floats != join.parameter_count) {
     return misfit(cat("its ", join.tensors.size(), " tensors have ", floats, " numbers, not ",
                       join.parameter_count));

@@ -30,11 +30,7 @@ struct TrainerInfo {
   protocol::Profile profile = {};
   OwnMemory memory = {};  // Not sent.
 
-  std::uint64_t parameter_count() const {
-    std::uint64_t count = 0;
-    for (const Tensor& tensor : tensors) count += tensor.size();
-    return count;
-  }
+  std::uint64_t parameter_count() const { return float_count(tensors); }
 };
 
 // The servers' optimizer starts from this state, in the layout of optim::ShardOptimizer.
