@@ -179,7 +179,6 @@ enum class Verdict : std::uint8_t {
 
 // What the run has learned about the parts of the script's batches.
 struct PartRule {
-  std::uint64_t least = 1;     // Fewest positions in a part.
   std::uint64_t multiple = 1;  // Each part is a multiple of this.
   Verdict verdict = Verdict::None;
   bool exchanges_each_batch = false;  // Each micro-batch of a window needs its own weights.
@@ -419,7 +418,6 @@ struct Finding {
     Note,        // The run shows the text once.
     Waits,       // No step may be repeated or missed, so the run waits for late workers.
     Difference,  // The result is not that of the script alone.
-    Least,       // A part needs `number` positions or more. The run shows the text once.
     Multiple,    // A part must be a multiple of `number` positions. The run shows the text once.
     Evaluated,   // The script has evaluated its model, or has ended an epoch of its own loop.
     NoMerges,    // Merges would harm the script. The text is the difference that they make.

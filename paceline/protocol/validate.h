@@ -55,6 +55,9 @@ inline std::string_view validate(FetchReplica::Kind kind) {
 inline std::string_view validate(Verdict verdict) {
   return require(verdict <= Verdict::Varies, "an unknown verdict");
 }
+inline std::string_view validate(const PartRule& rule) {
+  return require(rule.multiple > 0, "parts that are a multiple of 0");
+}
 inline std::string_view validate(Certainty certainty) {
   return require(certainty <= Certainty::Known, "an unknown certainty");
 }

@@ -245,7 +245,7 @@ void Agent::Impl::start_anew() {
   if (ending_.is_closing()) return;
   const std::uint64_t shared = std::min(progress_.shared.value_or(0), progress_.applied);
   turn_.notify(cat("the other machine has trained more since the two lost each other. The last ",
-                   progress_.applied - shared, options_.is_script ? " batches" : " samples",
+                   progress_.applied - shared, options_.is_script ? " steps" : " samples",
                    " here do not count"));
   progress_ = {};
   consensus_.set_progress(0);

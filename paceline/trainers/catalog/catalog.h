@@ -92,7 +92,6 @@ Result<std::vector<Layer>> layers_of(std::string_view model, const Shape& image,
 std::vector<Tensor> tensors(std::span<const Layer> layers);
 Result<std::vector<Tensor>> tensors(std::string_view model, const Shape& image,
                                     std::int64_t classes);
-// Numbers in all of them, running statistics included.
 Result<std::uint64_t> parameter_count(std::string_view model, const Shape& image,
                                       std::int64_t classes);
 

@@ -394,7 +394,7 @@ std::string assignment_json(Worker& worker) {
       {"has_scaler", assignment.has_scaler},
       {"is_replay", assignment.is_replay},
       {"rule",
-       {assignment.rule.least, assignment.rule.multiple, static_cast<int>(assignment.rule.verdict),
+       {assignment.rule.multiple, static_cast<int>(assignment.rule.verdict),
         assignment.rule.exchanges_each_batch}},
       {"audit", {assignment.audit.number, assignment.audit.is_controlled, std::move(tasks)}},
       {"share", assignment.share},

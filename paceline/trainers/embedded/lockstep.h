@@ -46,7 +46,7 @@ int paceline_lockstep_base_role();
 // Returns JSON that is valid until the next call:
 //
 //   {"step": 7, "mode": "exact", "is_extra": false, "is_screened": true, "parts": [[224, 10]],
-//    "is_replay": false, "rule": [1, 1, 0],
+//    "is_replay": false, "rule": [1, 0, false],
 //    "share": 1, "next_step": 7, "run_epoch": 0}
 //
 // The keys up to `share` describe the last assignment, and `next_step` is the step of position().

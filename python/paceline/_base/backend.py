@@ -84,7 +84,6 @@ class Verdict(enum.IntEnum):
 class PartRule(NamedTuple):
     """What the run has learned about parts. It has the fields of `protocol::PartRule`."""
 
-    least: int = 1
     multiple: int = 1
     verdict: int = Verdict.NONE
     exchanges_each_batch: bool = False
@@ -232,12 +231,12 @@ class Effect(enum.IntEnum):
     NOTE = 0  # The run shows the text once.
     WAITS = 1  # The run waits for late workers, and shows the text when it first does so.
     DIFFERENCE = 2  # The result is not that of the script alone.
-    MULTIPLE = 4  # A part must be a multiple of `number` positions. The run shows the text once.
-    EVALUATED = 5  # The script has evaluated its model, or has ended an epoch of its own loop.
-    NO_MERGES = 6  # Merges would harm the script. The text is the difference that they make.
-    UNCHECKED = 7  # The result may differ from that of the script alone, and no check can tell.
-    SLICED = 8  # The worker has trained less than one of the script's batches at once. `number` is the `Verdict` of that step.
-    EACH_BATCH = 9  # The script needs `PartRule.exchanges_each_batch`.
+    MULTIPLE = 3  # A part must be a multiple of `number` positions. The run shows the text once.
+    EVALUATED = 4  # The script has evaluated its model, or has ended an epoch of its own loop.
+    NO_MERGES = 5  # Merges would harm the script. The text is the difference that they make.
+    UNCHECKED = 6  # The result may differ from that of the script alone, and no check can tell.
+    SLICED = 7  # The worker has trained less than one of the script's batches at once. `number` is the `Verdict` of that step.
+    EACH_BATCH = 8  # The script needs `PartRule.exchanges_each_batch`.
 
 
 class Backend(Protocol):

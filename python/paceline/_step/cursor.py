@@ -327,7 +327,7 @@ class Cursor:
         """The run divides full windows. The division carries its rule over to short ones."""
         if rule != self.rule:
             self.rule, division = rule, self._setup.division
-            least = -(-max(division.least, rule.least) // rule.multiple) * rule.multiple
+            least = -(-division.least // rule.multiple) * rule.multiple
             division = dataclasses.replace(division, least=min(least, max(1, division.batch_size)))
             self._setup = dataclasses.replace(self._setup, division=division)
 

@@ -26,8 +26,7 @@ void Progress::begin(Time now) {
 // The same batches still have the same limits for parts, but the new loss needs a new audit.
 void Progress::begin_phase(std::uint64_t step, std::uint64_t units) {
   metrics_.set_position(step_ = step, batches_);
-  set_rule(units == units_ ? protocol::PartRule{rule_.least, rule_.multiple}
-                           : protocol::PartRule{});
+  set_rule(units == units_ ? protocol::PartRule{rule_.multiple} : protocol::PartRule{});
   loop_ = {};
   failure_.reset();
 }

@@ -32,7 +32,6 @@ protocol::PartRule tightened(protocol::PartRule rule, const protocol::Finding& f
                              std::uint64_t units) {
   using enum protocol::Finding::Effect;
   const std::uint64_t size = std::clamp<std::uint64_t>(finding.number, 1, units);
-  if (finding.effect == Least) rule.least = std::max(rule.least, size);
   if (finding.effect == Multiple) rule.multiple = std::min(std::lcm(rule.multiple, size), units);
   rule.exchanges_each_batch |= finding.effect == EachBatch;
   return rule;

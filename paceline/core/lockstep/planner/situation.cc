@@ -28,7 +28,7 @@ double median_or(std::vector<double> recent, double guess) {
 
 sync::Batching batching_of(const protocol::Enroll& script, const protocol::PartRule& rule) {
   const std::uint64_t multiple = script.units % rule.multiple == 0 ? rule.multiple : script.units;
-  const std::uint64_t least = std::min(std::max(script.least, rule.least), script.units);
+  const std::uint64_t least = std::min(script.least, script.units);
   return {script.units, (least + multiple - 1) / multiple * multiple, script.grain, multiple,
           script.checked_batch > 1};
 }
