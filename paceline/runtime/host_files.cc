@@ -24,7 +24,7 @@ std::uint64_t shorten(const std::filesystem::path& path) {
   // A progress bar may never end its line. Then find() gives npos, and npos + 1 is 0.
   const std::size_t tail = text->size() - kLogKept;
   const std::size_t begin = text->rfind('\n', kLogKept) + 1;
-  const std::size_t end = std::max(text->find('\n', tail) + 1, tail);
+  const std::size_t end = tail + (text->substr(tail, kLogKept / 2).find('\n') + 1);
   const std::string_view middle = std::string_view(*text).substr(begin, end - begin);
   const auto lines = static_cast<std::uint64_t>(std::ranges::count(middle, '\n'));
   // The writers append, so they go on at the new end.

@@ -22,13 +22,13 @@ class HostFilesTest : public ::testing::Test {
 
 TEST_F(HostFilesTest, ALogShrinksEvenIfAProgressBarNeverEndsItsLine) {
   for (const char end : {'\n', '\r'}) {
-    std::ofstream(root / "log") << "first\n" << std::string(33U << 20U, end) << "last";
+    std::ofstream(root / "log") << "first\n" << std::string(33U << 20U, end) << "last\n";
     HostFiles files({root});
     files.shorten_soon({root / "log"});
     files.flush();
     const std::string text = store::read_file(root / "log").value();
     EXPECT_LT(text.size(), 3U << 20U);
-    EXPECT_TRUE(text.starts_with("first\n") && text.ends_with("last"));
+    EXPECT_TRUE(text.starts_with("first\n") && text.ends_with("last\n"));
   }
 }
 

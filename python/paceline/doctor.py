@@ -96,7 +96,8 @@ def examine(program: str, has_all_cases: bool) -> dict[str, object]:
         *_trial.table(rows),
         "The error is the distance from one worker's weights, over the distance that they have moved.",
     ]
-    for traffic in ("gradients", "merges") if device().type != "cpu" else ():
+    copied = () if device().type == "cpu" else ("gradients", "merges")
+    for traffic in copied:
         usual, blocking = compare_copies(traffic, False), compare_copies(traffic, True)
         lines.append(f"{traffic}, mixed dtypes: usual copies {usual}, blocking copies {blocking}")
         if (usual, blocking) != ("right", "right"):

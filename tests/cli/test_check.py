@@ -141,3 +141,4 @@ def test_a_scripts_code_may_need_more_workers_than_this_machine_has(paceline, co
     text = '[model]\nprogram = "python3"\nscript = "a.py"\n[train]\nsamples = 0\nbatch_size = 1\n[sync]\npolicy = ""\n'
     done = paceline("check", config(text + '[code]\nscheme = "grouped:s=1"\n[cluster]\nworkers = 1\n'))
     assert tomli.loads(done.out)["code"]["scheme"] == "grouped:s=1"
+    assert done.code == 2 and "paceline run --resume" in done.err, "`train` does not take a script's configuration"

@@ -134,7 +134,7 @@ Result<Replica> from_checkpoint(const Checkpoint& checkpoint, const protocol::En
   const auto start = parse_json_or_null(checkpoint.start, kLocalJson);
   const auto has = [&](const char* key) { return start.is_object() && start.contains(key); };
   const auto damaged = fail(Code::Corruption, "the checkpoint does not say where the run stands",
-                            "delete it, so that the run takes the one before");
+                            "resume from another one, or load its weights in the script");
   const auto keys = {"epoch", "units", "backlog", "is_exact", "phase", "has_optimizer"};
   if (!std::ranges::all_of(keys, has)) return damaged;
   if (!start["epoch"].is_number_unsigned() || checkpoint.version > protocol::kMaxSteps) {

@@ -111,10 +111,6 @@ std::string to_json(const sync::Event& event, const sync::Decision& decision, Ve
   return out;
 }
 
-std::string to_json(const DecisionLine& line) {
-  return to_json(line.event, line.decision, line.version);
-}
-
 Result<DecisionLine> parse_decision(std::string_view text) {
   const auto parsed = parse_json(text, kLocalJson);
   if (!parsed)

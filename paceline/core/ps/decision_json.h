@@ -20,7 +20,6 @@ struct DecisionLine {
 //  "apply": [[[1, 2, 0]]], "drop": [], "cancel": [], "release": [1], "reason": "..."}
 // `now` is in nanoseconds. A push is [worker, incarnation, step]. Instead of "push", the events
 // "joined" and "left" have "worker", and "left" has "may_return".
-std::string to_json(const DecisionLine& line);
 std::string to_json(const sync::Event& event, const sync::Decision& decision, Version version);
 Result<DecisionLine> parse_decision(std::string_view json);
 

@@ -5,6 +5,7 @@
 
 #include "paceline/base/random.h"
 #include "paceline/base/text.h"
+#include "tests/fixtures/core/ps/decision_line.h"
 
 namespace paceline::core::ps {
 namespace decision_json_test {

@@ -116,7 +116,7 @@ def _addresses(holders: Sequence[Any]) -> set[int]:
 
 
 def _samples(tensors: Sequence[torch.Tensor]) -> list[object]:
-    samples = [sample_of(tensor.data.contiguous(), _COMPARED) for tensor in tensors]
+    samples = [sample_of(tensor.data.contiguous(), _COMPARED) for tensor in tensors]  # One row of a kernel would be too few values.
     return [sample.nan_to_num().tolist() for sample in transfers.gather(samples)]
 
 

@@ -53,11 +53,6 @@ void keep_for_later(Member& held, const protocol::Message& message) {
   if (finding != nullptr && held.findings.size() < kMaxFindings) held.findings.push_back(*finding);
 }
 
-bool is_on_purpose(const Stop& stop) {
-  return stop.exit_code == ExitCode::Ok || stop.exit_code == ExitCode::Interrupted ||
-         stop.exit_code == ExitCode::Terminated;
-}
-
 }  // namespace
 
 Outputs Coordinator::step(Time now, const Input& input) {
@@ -66,7 +61,8 @@ Outputs Coordinator::step(Time now, const Input& input) {
   if (!is_finished_) std::visit([this](const auto& what) { on(what); }, input);
   // After a freeze the run first reads what has waited.
   if (!is_finished_ && !std::holds_alternative<LeaseRenewed>(input)) advance();
-  run_.metrics.set_time(stepped_ = now);
+  stepped_ = now;
+  run_.metrics.set_time(now);
   // A Commit wakes a script, which may take this process's core. So its next round goes first.
   // An Abandon must not overtake a Commit.
   if (!is_finished_ && std::ranges::none_of(outputs, sends<protocol::Abandon>)) {
@@ -368,7 +364,7 @@ void Coordinator::end(Stop reason) {
 void Coordinator::finish(const Stop& stop) {
   if (std::exchange(is_finished_, true)) return;
   if (run_.progress.has_begun()) run_.metrics.write_line();
-  run_.metrics.set_phase(Phase::Done, is_on_purpose(stop) ? "" : stop.why);
+  run_.metrics.set_phase(Phase::Done, is_failure(stop.exit_code) ? stop.why : "");
   for (WorkerId worker{0}; worker.value < run_.liveness.ranks(); ++worker.value) {
     run_.liveness.give_up(worker);
     run_.out.send(worker_node(worker), protocol::Finish{stop.exit_code, stop.why});

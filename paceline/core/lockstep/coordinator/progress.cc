@@ -25,7 +25,8 @@ void Progress::begin(Time now) {
 
 // The same batches still have the same limits for parts, but the new loss needs a new audit.
 void Progress::begin_phase(std::uint64_t step, std::uint64_t units) {
-  metrics_.set_position(step_ = step, batches_);
+  step_ = step;
+  metrics_.set_position(step_, batches_);
   set_rule(units == units_ ? protocol::PartRule{rule_.multiple} : protocol::PartRule{});
   loop_ = {};
   failure_.reset();
@@ -35,11 +36,14 @@ void Progress::move_to(const protocol::Position& position, Time now) {
   const std::uint64_t batches = count_of(position.trained) / units_;
   if (batches > batches_) advanced_ = now;
   if (batches < batches_ && has_begun_ && !failure_) metrics_.count_lost(batches_ - batches);
-  metrics_.set_position(step_ = position.step, batches_ = batches);
+  step_ = position.step;
+  batches_ = batches;
+  metrics_.set_position(step_, batches_);
 }
 
 void Progress::count_backlog(const protocol::Position& position) {
-  metrics_.set_backlog(backlog_ = count_of(gaps(position.trained, position.step * units_)));
+  backlog_ = count_of(gaps(position.trained, position.step * units_));
+  metrics_.set_backlog(backlog_);
 }
 
 }  // namespace paceline::core::lockstep

@@ -23,8 +23,9 @@ Repairs::Needs Repairs::take(const ClosedRound& closed, bool audit_explains_drif
         "has corrupted its own weights after an exchange. It gets a copy from a healthy "
         "worker, and no garbage has reached the others");
   }
-  Needs needs{.rule = verdict.has_own_gradients ? keep_steps_whole() : std::nullopt,
-              .barrier = !verdict.drift.empty() && repair(verdict.drift)};
+  Needs needs;
+  if (verdict.has_own_gradients) needs.rule = keep_steps_whole();
+  if (!verdict.drift.empty()) needs.barrier = repair(verdict.drift);
   // The script may have skipped that update, so only the whole model shows whether it has diverged.
   Snapshots& snapshots = replication_.snapshots;
   if (!closed.is_finite && !verdict.corrupt && !job_.plan.shares.empty() &&

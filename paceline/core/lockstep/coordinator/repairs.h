@@ -11,7 +11,7 @@ namespace paceline::core::lockstep {
 // workers, and the barrier then gives them a good replica.
 class Repairs {
  public:
-  // What the caller must see to.
+  // What the caller must see to. It also drops a corrupt worker from the open rounds.
   struct Needs {
     bool audit_ruling = false;  // The auditors have made another update than the trainer.
     std::optional<protocol::Finding> rule = {};
@@ -22,7 +22,8 @@ class Repairs {
       : run_(run), job_(job), replication_(replication), members_(members) {}
 
   Needs take(const ClosedRound& closed, bool audit_explains_drift);
-  // The worker's weights are not finite. The run fails if no other replica is left.
+  // The worker's weights are not finite, so a barrier must follow. The run fails if no other
+  // replica is left.
   void discard_replica(WorkerId worker, const Error& why);
 
  private:

@@ -122,10 +122,11 @@ bool have_equal_fingerprints(const coding::GradientCode& code, CodeSlots slots,
                              coding::Survivors answered) {
   std::map<std::uint32_t, float> seen;  // by partition
   for (const std::uint32_t slot : answered) {
-    const float* own = floats(slots[slot].word).data();
-    for (const std::uint32_t partition : code.partitions_of(slot)) {
-      const float first = seen.emplace(partition, *own).first->second;
-      if (std::abs(*own++ - first) > 0.05F * first) return false;
+    const auto partitions = code.partitions_of(slot);
+    for (std::size_t pass = 0; pass < partitions.size(); ++pass) {
+      const float own = floats(slots[slot].word)[pass];
+      const float first = seen.emplace(partitions[pass], own).first->second;
+      if (std::abs(own - first) > 0.05F * first) return false;
     }
   }
   return true;
