@@ -3,7 +3,7 @@
 import collections
 
 import pytest
-from conftest import run_script
+from conftest import NO_TAKEOVER, run_script
 
 SCRIPT = '''
 import os, pathlib, random, signal, sys
@@ -45,8 +45,9 @@ if rank == 0:
     "options, case",
     [
         (["--local-steps", 1], "dies"),
-        pytest.param(["--split-batches", "on", "--local-steps", 4], "lives", marks=pytest.mark.full),
-        pytest.param(["--split-batches", "on"], "ready-made", marks=pytest.mark.full),
+        # The others would train a late worker's unmerged samples again, and its script has counted them already.
+        pytest.param(["--split-batches", "on", "--local-steps", 4, *NO_TAKEOVER], "lives", marks=pytest.mark.full),
+        pytest.param(["--split-batches", "on", *NO_TAKEOVER], "ready-made", marks=pytest.mark.full),
         pytest.param(["--sync", "bsp"], "lives", marks=pytest.mark.full),
     ],
 )
