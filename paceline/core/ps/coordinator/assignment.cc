@@ -51,15 +51,17 @@ class Disjoint : public Assignment {
 // Each worker takes a whole batch, as in the papers. So a superstep grows with the workers.
 class WholeBatches final : public Disjoint {
  public:
-  WholeBatches(std::uint64_t batch_size, const Roster& roster, const WorkerSlots& slots,
-               Ledger& ledger)
-      : Disjoint(roster, ledger), batch_size_(batch_size), slots_(slots) {}
+  WholeBatches(std::uint64_t batch_size, const Strategy& strategy, const Roster& roster,
+               const WorkerSlots& slots, Ledger& ledger)
+      : Disjoint(roster, ledger), batch_size_(batch_size), strategy_(strategy), slots_(slots) {}
 
   std::uint64_t step_size() const override { return batch_size_; }
 
   std::optional<Batch> lease(WorkerId worker) override {
     const std::uint64_t workers = roster_.ready_count() + slots_.away().size();
-    return ledger_.lease(worker, batch_size_, workers * batch_size_, has_others());
+    const std::uint64_t planned =
+        strategy_.planned_size(std::max(workers * batch_size_, batch_size_), ledger_.free_count());
+    return ledger_.lease(worker, batch_size_, planned, has_others());
   }
 
   // A gradient weighs as much as its samples.
@@ -80,6 +82,7 @@ class WholeBatches final : public Disjoint {
 
  private:
   std::uint64_t batch_size_;
+  const Strategy& strategy_;
   const WorkerSlots& slots_;
 };
 
@@ -213,7 +216,8 @@ class SharedSuperstep final : public Assignment {
 
   std::optional<Batch> lease(WorkerId worker) override {
     const std::uint64_t size = size_ - ledger_.peek(worker, false).begin % ledger_.unit();
-    if (!superstep_) superstep_ = ledger_.lease(worker, size, size_, false);
+    const std::uint64_t planned = std::min(size_, ledger_.free_count());
+    if (!superstep_) superstep_ = ledger_.lease(worker, size, planned, false);
     return superstep_;
   }
 
@@ -258,7 +262,7 @@ std::unique_ptr<Assignment> make_assignment(const CoordinatorOptions& options,
                                              ledger, superstep);
   }
   if (!split.is_split())
-    return std::make_unique<WholeBatches>(options.batch_size, roster, slots, ledger);
+    return std::make_unique<WholeBatches>(options.batch_size, strategy, roster, slots, ledger);
   if (strategy.policy().applies_whole_supersteps())
     return std::make_unique<OneBatchAtATime>(roster, ledger);
   return std::make_unique<PartsOnDemand>(roster, stats, ledger);

@@ -26,7 +26,7 @@ std::optional<Batch> Ledger::lease(WorkerId worker, std::uint64_t size, std::uin
   if (!has_free_for(worker, others)) return std::nullopt;
   if (plan_left_ == 0) {
     ++superstep_;
-    planned_ = plan_left_ = std::min(std::max(whole, size), free_count());
+    planned_ = plan_left_ = whole;
   }
   Batch batch;
   if (const auto found = returned_for(worker, others); found != returned_.end()) {
@@ -182,7 +182,7 @@ bool Ledger::lease_these(const std::vector<protocol::Range>& ranges) {
 }
 
 Batch Ledger::plan_with_the_leased(std::uint64_t whole) {
-  planned_ = std::min(whole, free_count() + leased_);
+  planned_ = whole;
   plan_left_ = planned_ - std::min(planned_, leased_);
   return {.planned = planned_, .superstep = ++superstep_};
 }

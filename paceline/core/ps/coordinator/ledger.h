@@ -40,14 +40,14 @@ struct Epochs {
 //   (3) a batch on which a worker failed goes to another one, if there is one; the second failure
 //       skips it.
 //
-// Supersteps: the planned size M of a superstep is the sum of the batch sizes of all workers, or
-// what is left of the budget. An update of m samples moves the model by m/M of a full step. A
-// superstep begins when the one before is leased, and whenever begin_superstep() says so.
+// Supersteps: each batch remembers the planned size M of its superstep (Strategy::planned_size).
+// An update of m samples moves the model by m/M of a full step. A superstep begins when the one
+// before is leased, and whenever begin_superstep() says so.
 class Ledger {
  public:
   explicit Ledger(std::uint64_t samples) : samples_(samples) {}
 
-  // Leases at most `size` consecutive samples. All workers together take `whole` samples at once.
+  // Leases at most `size` consecutive samples. A new superstep gets the planned size `whole`.
   // `others` says whether another worker could take a batch on which `worker` has failed.
   std::optional<Batch> lease(WorkerId worker, std::uint64_t size, std::uint64_t whole, bool others);
   // Returns the consecutive samples from which lease() would take. The count may be 0.

@@ -34,15 +34,14 @@ TEST(Ledger, LeasesInOrderAndWhatCameBackFirst) {
   EXPECT_FALSE(ledger.lease(kOne, 1, 1, true).has_value());
 }
 
-// A superstep is planned to have a batch of each worker, or what is left.
 TEST(Ledger, SaysHowManySamplesASuperstepWasPlannedToHave) {
   Ledger ledger(33);
   EXPECT_EQ(lease(ledger).planned, 20U);
   const Batch second = lease(ledger);
   EXPECT_EQ(second.planned, 20U);
   ledger.give_back(second);
-  EXPECT_EQ(lease(ledger).planned, 20U) << "the same superstep";
-  EXPECT_EQ(lease(ledger).planned, 13U);
+  EXPECT_EQ(ledger.lease(kOne, 10, 13, true)->planned, 20U) << "the same superstep";
+  EXPECT_EQ(ledger.lease(kOne, 10, 13, true)->planned, 13U);
   EXPECT_EQ(lease(ledger).planned, 13U);
   Ledger other(100);
   lease(other);

@@ -216,7 +216,9 @@ void Recovery::publish_first(std::vector<PushId> drop) {
 // size.
 void Recovery::plan_superstep() {
   if (state_.ledger.leased_count() == 0) return;
-  const Batch superstep = state_.ledger.plan_with_the_leased(roster_.superstep_size());
+  const std::uint64_t left = state_.ledger.free_count() + state_.ledger.leased_count();
+  const Batch superstep =
+      state_.ledger.plan_with_the_leased(strategy_.planned_size(roster_.superstep_size(), left));
   const auto put_in = [&](Batch& batch) {
     batch.planned = superstep.planned;
     batch.superstep = superstep.superstep;

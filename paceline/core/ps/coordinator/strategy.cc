@@ -1,5 +1,6 @@
 #include "paceline/core/ps/coordinator/strategy.h"
 
+#include <algorithm>
 #include <utility>
 
 #include "paceline/base/check.h"
@@ -20,6 +21,10 @@ Strategy::Strategy(const CoordinatorOptions& options, std::unique_ptr<sync::Sync
 void Strategy::regroup(CodeGroup group) {
   group_ = std::move(group);
   policy_ = code()->make_policy();
+}
+
+std::uint64_t Strategy::planned_size(std::uint64_t whole, std::uint64_t left) const {
+  return policy_->applies_whole_supersteps() ? std::min(whole, left) : whole;
 }
 
 }  // namespace paceline::core::ps

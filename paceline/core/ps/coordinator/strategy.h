@@ -23,6 +23,12 @@ class Strategy {
   bool is_spare(WorkerId worker) const { return group_ && !group_->has(worker); }
   void regroup(CodeGroup group);
 
+  // Returns the planned samples of a superstep, if all workers together take `whole` samples and
+  // the budget has `left` more. Under BSP a short last superstep is a full step, as a short last
+  // batch is on one machine. Other policies apply late pushes one by one. A smaller plan would give
+  // each of the last pushes up to n times its usual rate, and spoil the final model.
+  std::uint64_t planned_size(std::uint64_t whole, std::uint64_t left) const;
+
  private:
   std::optional<CodeGroup> group_;
   std::unique_ptr<sync::SyncPolicy> policy_;
