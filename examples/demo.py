@@ -35,7 +35,7 @@ torch.manual_seed(args.seed)
 loader = DataLoader(TensorDataset(*load(args.data, "train")[:args.images]), batch_size=128, shuffle=True)
 model = nn.Sequential(nn.Linear(784, 64), nn.ReLU(), nn.Linear(64, 10))
 probe = copy.deepcopy(model)
-optimizer = torch.optim.SGD(model.parameters(), lr=0.3)
+optimizer = torch.optim.SGD(model.parameters(), lr=0.05, momentum=0.9)
 scheduler = torch.optim.lr_scheduler.CosineAnnealingLR(optimizer, args.epochs * len(loader))
 
 model, optimizer, loader, scheduler = paceline.prepare(model, optimizer, loader, scheduler, keeps_count=False)
