@@ -56,8 +56,9 @@ std::size_t usable_vectors(const Checkpoint& checkpoint, std::span<const Tensor>
     const Tensor& then = *locations.at(tensor.name).tensor;
     return then.group == tensor.group && then.kind == tensor.kind;
   };
-  const bool has_state = optimizer_configs == checkpoint.optimizer_configs &&
-                         std::ranges::all_of(tensors, is_moved_as_before);
+  const bool has_state =
+      std::ranges::equal(optimizer_configs, checkpoint.optimizer_configs, keep_same_state) &&
+      std::ranges::all_of(tensors, is_moved_as_before);
   return has_state ? checkpoint.shards.front().vectors() : 1;
 }
 
@@ -133,6 +134,10 @@ Status fits(const Checkpoint& checkpoint, std::span<const Tensor> tensors,
   if (tensors.size() == locations.size()) return {};
   return other(cat("the model has ", tensors.size(), " tensors, and the checkpoint's has ",
                    locations.size()));
+}
+
+bool keep_same_state(const protocol::OptimizerConfig& one, const protocol::OptimizerConfig& other) {
+  return one.name == other.name && (one.momentum > 0) == (other.momentum > 0);
 }
 
 Payload part_of(const Checkpoint& checkpoint, std::span<const Tensor> tensors, std::uint64_t begin,

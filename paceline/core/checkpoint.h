@@ -78,9 +78,13 @@ Status check_finite(std::span<const Tensor> tensors, std::uint64_t begin,
 
 std::string sha256_of(const Checkpoint& checkpoint);  // Hashes only the parameters.
 
+// Whether one optimizer can go on from the state of the other. Their hyperparameters may differ,
+// because a scheduler changes them.
+bool keep_same_state(const protocol::OptimizerConfig& one, const protocol::OptimizerConfig& other);
+
 // Returns a server's part of the checkpoint: `count` parameters from `begin` on, followed by the
 // optimizer's vectors. The run's `tensors` must fit the checkpoint, but may have another order. If
-// `optimizer_configs` differ from the checkpoint's, the result has only the parameters.
+// `optimizer_configs` keep other state than the checkpoint's, the result has only the parameters.
 Payload part_of(const Checkpoint& checkpoint, std::span<const Tensor> tensors, std::uint64_t begin,
                 std::uint64_t count,
                 const std::vector<protocol::OptimizerConfig>& optimizer_configs,

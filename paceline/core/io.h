@@ -77,10 +77,10 @@ struct GradientComputed {
   std::uint64_t samples = 0;    // Samples in the push. If 0, `problem` says why.
   std::vector<PushPart> parts;  // [shards]
   std::string problem;
-  std::string error;              // Why the worker cannot go on, or empty.
-  Duration took{};                // With 0 the worker takes the time since its Compute.
-  std::vector<float> rates = {};  // Factor on the learning rate of each parameter group.
-  double norm = 0;                // See protocol::Push::norm.
+  std::string error;  // Why the worker cannot go on, or empty.
+  Duration took{};    // With 0 the worker takes the time since its Compute.
+  std::vector<protocol::Hyperparameters> hyperparameters = {};  // [groups], or empty
+  double norm = 0;                                              // See protocol::Push::norm.
   protocol::Reduction reduction = {};
   std::vector<protocol::Finding> findings = {};  // All of the trainer's, oldest first.
 };
@@ -153,9 +153,10 @@ struct StopRequested {
   std::optional<ExitCode> run_exit_code = {};  // Set if the whole run has ended.
 };
 
-using Input = std::variant<Started, Received, PeerUp, PeerDown, TimerFired, GradientComputed,
-                           Measured, ProcessDied, StopRequested, MoreComputed, Saved, TakeOver,
-                           SaveNow, MachinesChanged, LeaseRenewed, BackupDropped, MainChanged>;
+using Input =
+    std::variant<Started, Received, PeerUp, PeerDown, TimerFired, GradientComputed, Measured,
+                 ProcessDied, StopRequested, MoreComputed, protocol::ScriptTiming, Saved, TakeOver,
+                 SaveNow, MachinesChanged, LeaseRenewed, BackupDropped, MainChanged>;
 
 // ---- outputs ----
 

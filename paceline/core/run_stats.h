@@ -93,7 +93,8 @@ struct WorkerStats {
   std::string machine = {};  // Name of its host. Empty until the worker joins.
   std::uint64_t limit = 0;   // Most samples that fit into its memory at once. 0 means unknown.
   Lateness late = {};
-  std::uint64_t pushed_bytes = 0;  // Its part of ByteCounts::pushed.
+  std::uint64_t pushed_bytes = 0;      // Its part of ByteCounts::pushed.
+  protocol::ScriptTiming timing = {};  // Its script's latest report, under a policy.
   bool operator==(const WorkerStats&) const = default;
 };
 

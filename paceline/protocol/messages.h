@@ -19,7 +19,7 @@
 namespace paceline::protocol {
 
 // Raise this number when a message changes. The handshake refuses a peer with another version.
-inline constexpr std::uint32_t kProtocolVersion = 34;
+inline constexpr std::uint32_t kProtocolVersion = 35;
 
 // A message's position in this list, from 1, is its type number on the wire.
 using MessageVariant =
@@ -30,7 +30,7 @@ using MessageVariant =
                  Assign, Bucket, Mean, Commit, Abandon, Report, EpochOver, FetchReplica,
                  ReplicaOffer, Notice, Interrupt, Telemetry, Offer, Gathered, Unreachable, Reroute,
                  Lead, Spare, Chunk, ChunksTaken, ShardState, Flush, RollCall, Finding, Audit,
-                 Merged, Decisions, Rebase, Group, Sketch, PushBucket>;
+                 Merged, Decisions, Rebase, Group, Sketch, PushBucket, ScriptTiming>;
 
 // Returns the position of T in a variant, or the variant's size if T is not in it.
 template <typename T, typename... Types>

@@ -119,6 +119,13 @@ struct OptimizerConfig {
   bool operator==(const OptimizerConfig&) const = default;
 };
 
+// A script's hyperparameters for one parameter group in one step. A scheduler may change them all.
+struct Hyperparameters {
+  float rate = 0;  // Factor on the update's learning rate. 0 if the script has skipped its step.
+  OptimizerConfig optimizer = {};
+  bool operator==(const Hyperparameters&) const = default;
+};
+
 // A worker was computing this when it lost its coordinator. The next one may let it go on.
 struct InFlight {
   Incarnation incarnation = 0;
@@ -247,8 +254,8 @@ struct Push {
   // payload, and Progress says why.
   std::uint64_t samples = 0;
   std::uint64_t mixing = 0;  // Hash of the ranks of its sketches. 0 for other pushes.
-  // Factor on the update's learning rate for each group of parameters. May be empty.
-  std::vector<float> rates;
+  // One entry for each parameter group. If empty, the server uses those of Configure.
+  std::vector<Hyperparameters> hyperparameters;
   std::uint64_t failed = 0;  // Further samples that were used and gave no result.
   double norm = 0;           // Over all shards, without buffers. 0 under a code.
   Reduction reduction = {};
@@ -305,14 +312,12 @@ struct Held {
   bool operator==(const Held&) const = default;
 };
 
-// Coefficients that replace the configured momentum for one update (algo/optim/momentum.h). With
-// the gradient d: w <- w - lr (carried v + displaced d), and v <- kept v + entered d.
-struct Momentum {
-  float carried = 0;
-  float displaced = 1;
-  float kept = 0;
-  float entered = 1;
-  bool operator==(const Momentum&) const = default;
+// The fields of optim::Backdating. The server corrects each group's momentum with them.
+struct Backdating {
+  double share = 1;
+  double rate = 1;
+  double behind = 0;
+  bool operator==(const Backdating&) const = default;
 };
 // An update moves the shard by the weighted mean of these pushes, summed in the given order. Under
 // a code, the server decodes the sum over all partitions from the pushes.
@@ -323,14 +328,13 @@ struct Update {
   std::vector<PushId> pushes;
   // The total weight. An update of weight 0 changes nothing, but counts as a version.
   std::uint64_t weight = 0;
-  std::uint64_t largest = 0;         // The largest weight of one push.
-  float lr = 0;                      // The learning rate of a whole superstep, times `share`.
-  float share = 0;                   // The update's share of its superstep's planned samples.
-  std::optional<Momentum> momentum;  // Without it, the configured momentum applies.
+  std::uint64_t largest = 0;             // The largest weight of one push.
+  float lr = 0;                          // The learning rate of a whole superstep, times `share`.
+  float share = 0;                       // The update's share of its superstep's planned samples.
+  std::optional<Backdating> backdating;  // Without it, the update is a usual step.
   std::vector<std::uint64_t> weights = {};  // [pushes] Empty under a code.
-  float gradient_scale = 1;                 // With the next two, the fields of optim::Adjustments.
+  float gradient_scale = 1;                 // With the next one, the fields of optim::Clipping.
   float max_value = 0;
-  float adam_gain = 1;
   bool operator==(const Update&) const = default;
 };
 // The coordinator sends each decision to all servers, numbered from 1. Servers carry decisions out
@@ -367,6 +371,15 @@ struct Progress {
   std::string problem;                    // Why the batch gave no result, or empty.
   std::vector<std::uint32_t> ranks = {};  // The Parameters::ranks of all shards.
   bool operator==(const Progress&) const = default;
+};
+
+// A script's worker tells the coordinator now and then how long its script would take alone. Only
+// the run's speed-up depends on this.
+struct ScriptTiming {
+  double step_seconds = 0;  // Time of a step with the whole batch. 0 means unknown.
+  double side_seconds = 0;  // Total of the work beside the steps, such as validating and saving.
+  double run_seconds = 0;   // Time since the main script's first batch. 0 on other workers.
+  bool operator==(const ScriptTiming&) const = default;
 };
 
 // An idle worker asks the coordinator for the lease of its next step.

@@ -146,6 +146,17 @@ inline std::string_view validate(const Join& join) {
 inline std::string_view validate(const Configure& configure) {
   return require(is_within(configure.begin, configure.count, kMaxFloats), "a shard out of range");
 }
+inline std::string_view validate(const Backdating& backdating) {
+  const auto is_share = [](double value) { return value > 0 && value <= 1; };
+  return require(is_share(backdating.share) && is_share(backdating.rate) && backdating.behind >= 0,
+                 "a backdating out of range");
+}
+inline std::string_view validate(const ScriptTiming& timing) {
+  for (const double seconds : {timing.step_seconds, timing.side_seconds, timing.run_seconds}) {
+    if (seconds < 0 || seconds > 1e9) return "a time out of range";
+  }
+  return {};
+}
 inline std::string_view validate(const Update& update) {
   if (update.share < 0 || update.share > 1) return "a share outside 0 to 1";
   return require(update.largest <= update.weight && (update.largest > 0) == (update.weight > 0),

@@ -9,7 +9,6 @@
 #include "paceline/base/json.h"
 #include "paceline/base/printable.h"
 #include "paceline/base/text.h"
-#include "paceline/core/batch_split.h"
 #include "paceline/core/lockstep/verdict.h"
 #include "paceline/report/json_field.h"
 #include "paceline/report/stalls.h"
@@ -84,20 +83,41 @@ Json evaluation_json(const core::EvaluationStats& evaluation) {
           {"loss", evaluation.loss}};
 }
 
-// Under a policy, this compares the samples a second of the run with those of its fastest worker.
-// Parts, stale gradients and fewer steps all have a price, so that is only an upper bound.
+// Returns the seconds that a user's stopwatch shows for a script's training.
+double script_seconds(const core::RunStats& stats) {
+  double seconds =
+      std::max(seconds_of(stats).value_or(0), stats.split ? stats.split->times.run : 0);
+  for (const core::WorkerStats& worker : stats.workers)
+    seconds = std::max(seconds, worker.timing.run_seconds);
+  return seconds;
+}
+
+// Alone, the fastest machine would make all steps, and also validate and save. Perhaps only one
+// script does that in the run, so the longest side work counts, at the fastest machine's speed.
+std::optional<double> script_speedup_of(const core::RunStats& stats) {
+  std::optional<double> fastest_step;
+  double side_steps = 0;
+  for (const core::WorkerStats& worker : stats.workers) {
+    const double step = worker.timing.step_seconds;
+    if (step == 0) continue;
+    fastest_step = std::min(fastest_step.value_or(step), step);
+    side_steps = std::max(side_steps, worker.timing.side_seconds / step);
+  }
+  const double seconds = script_seconds(stats);
+  if (!fastest_step || seconds <= 0 || stats.samples.applied <= stats.samples.before) return {};
+  const auto steps = static_cast<double>(stats.samples.applied - stats.samples.before);
+  return (steps + side_steps) * *fastest_step / seconds;
+}
+
+// Under a policy, this compares the times for the same samples. Stale gradients and fewer steps
+// may cost learning, so that is only an upper bound.
 std::optional<double> speedup_of(const store::RunSpec& config, const core::RunStats& stats) {
   if (stats.split) return stats.split->speedup;
+  if (config.is_script()) return script_speedup_of(stats);
   const double seconds = seconds_of(stats).value_or(0);
-  const core::BatchSplit split = core::BatchSplit::of(stats.start);
   double fastest = 0;
   for (const core::WorkerStats& worker : stats.workers) {
-    const double step_size = split.is_split() && worker.applied.pushes > 0
-                                 ? static_cast<double>(worker.applied.samples) /
-                                       static_cast<double>(worker.applied.pushes)
-                                 : static_cast<double>(config.train.batch_size);
-    const double samples =
-        static_cast<double>(worker.steps) * step_size / static_cast<double>(split.positions);
+    const auto samples = static_cast<double>(worker.steps * config.train.batch_size);
     // `busy` also counts steps that the run has not applied.
     const double busy = std::min(to_seconds(worker.busy), seconds);
     if (busy > 0) fastest = std::max(fastest, samples / busy);
@@ -175,8 +195,7 @@ std::string work_text(const core::RunStats& stats) {
     if (worker.steps > 0) ++active;
   }
   const core::SampleCounts& counts = stats.samples;
-  const double seconds =
-      std::max(seconds_of(stats).value_or(0), stats.split ? stats.split->times.run : 0);
+  const double seconds = script_seconds(stats);
   // A worker's steps count when its round ends, so a short run may know none.
   std::string line = cat(active > 0 && active < workers ? cat(active, " of ") : "", workers,
                          workers == 1 ? " worker" : " workers", " trained ",

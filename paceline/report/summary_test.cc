@@ -199,7 +199,9 @@ TEST(SummaryTest, TheSpeedUpIsAFactOnlyForExactSteps) {
   stats.phase = core::Phase::Training;
   stats.training = true;
   stats.samples = {.applied = 20};
-  stats.workers = {{.steps = 15, .busy = 9s}, {.steps = 5, .busy = 9s}};
+  // The slower main script has validated for 4 s. Alone, the faster one needs 20 * 0.8 + 2 s.
+  stats.workers = {{.timing = {.step_seconds = 1.6, .side_seconds = 4, .run_seconds = 15}},
+                   {.timing = {.step_seconds = 0.8}}};
   EXPECT_EQ(speedup_text(summary_json(script, stats, {})),
             "at most 1.20 times as fast as the fastest machine alone");
 

@@ -97,9 +97,8 @@ void each_key(C& config, const Visit& visit) {
             "`per_update`: each update has the full rate."},
         optimizer.lr_scale);
   visit(Key{"optimizer.momentum_scale",
-            "sgd: `backdated` corrects the momentum for late gradients, and `none` does not.",
-            {},
-            is_sgd},
+            "`backdated` corrects the momentum of sgd and the moments of adam for late gradients. "
+            "`none` does not."},
         optimizer.momentum_scale);
   visit(Key{"optimizer.schedule.name", "constant, step or cosine."}, optimizer.schedule.name);
   visit(

@@ -1,4 +1,4 @@
-"""Under `--sync bsp` the workers divide each batch, and make the steps of one machine."""
+"""Under `--sync bsp` the workers divide each batch, and make the steps of one machine. Other policies learn about as much."""
 
 import runpy
 
@@ -17,7 +17,7 @@ loader = torch.utils.data.DataLoader(torch.utils.data.TensorDataset(x, y), batch
 model = nn.Sequential(nn.Linear(8, 32), nn.Tanh(), nn.Linear(32, 4))
 start = nn.utils.parameters_to_vector(model.parameters()).detach()
 optimizer = torch.optim.SGD(model.parameters(), lr=0.5, momentum=0.5)
-scheduler = torch.optim.lr_scheduler.OneCycleLR(optimizer, 0.5, total_steps=40, cycle_momentum=False)
+scheduler = torch.optim.lr_scheduler.OneCycleLR(optimizer, 0.5, total_steps=40, base_momentum=0.2, max_momentum=0.6)
 paceline.prepare(model, optimizer, loader, scheduler, gradient_accumulation_steps={accumulation}, keeps_count={keeps_count})
 for epoch in paceline.epochs(3):
     for inputs, labels in loader:

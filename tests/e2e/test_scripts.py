@@ -50,7 +50,7 @@ if readers < 0:
 model = torch.nn.Sequential(
     torch.nn.Linear(8, 16), torch.nn.BatchNorm1d(16), torch.nn.ReLU(), torch.nn.Linear(16, 2))
 optimizer = torch.optim.Adam(model.parameters(), lr=0.01)
-scheduler = torch.optim.lr_scheduler.OneCycleLR(optimizer, 0.02, total_steps=360, cycle_momentum=False)
+scheduler = torch.optim.lr_scheduler.OneCycleLR(optimizer, 0.02, total_steps=360)
 model, optimizer, loader, scheduler = paceline.prepare(model, optimizer, loader, scheduler)
 assert len(loader) == 120
 

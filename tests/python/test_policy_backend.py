@@ -12,6 +12,7 @@ from paceline._run import policy
 from paceline._base.environment import Settings
 from paceline.errors import InvalidArgument
 from paceline._run.server_optimizer import ServerOptimizer
+from paceline._run.stopwatch import Stopwatch
 from paceline._step.session import Session
 from paceline._step.gate import warn_of_step_outside_loop
 
@@ -41,9 +42,9 @@ class Library:
     def write(self, offset, address, count):
         self.vector[offset : offset + count] = torch.tensor((ctypes.c_float * count).from_address(address)[:]) if address else 0
 
-    def end_step(self, rates, _, *reduction):
+    def end_step(self, groups, *reduction):
         self.positions.pop(0)
-        self.pushes.append((list(rates), *reduction))
+        self.pushes.append(([group["lr"] for group in json.loads(groups)], *reduction))
 
 
 @pytest.fixture(autouse=True)
@@ -203,6 +204,30 @@ def test_what_the_servers_cannot_apply_is_refused(make, sentence):
     model = torch.nn.Linear(1, 1)
     with pytest.raises(InvalidArgument, match=f"{sentence}.*leave out --sync"):
         ServerOptimizer([model], make(model))
+
+
+def test_a_momentum_may_rise_from_zero_only_if_the_servers_keep_a_velocity():
+    model = torch.nn.Linear(1, 1)
+
+    def warm_up(default):
+        optimizer = torch.optim.SGD([{"params": model.parameters(), "momentum": 0}], momentum=default)
+        servers = ServerOptimizer([model], [optimizer])
+        optimizer.param_groups[0]["momentum"] = torch.tensor(0.5)
+        return json.loads(json.dumps(servers.hyperparameters()))[0]["momentum"]
+
+    assert warm_up(default=0.9) == 0.5
+    with pytest.raises(InvalidArgument, match="a momentum above 0"):
+        warm_up(default=0)
+
+
+def test_the_time_alone_counts_parts_by_their_share_and_other_work_once():
+    """A whole batch takes 4 s, and the rest of the loop's body 1 s."""
+    stopwatch = Stopwatch()
+    for lap, share in enumerate([0.25, 0.5] * 10):
+        stopwatch.add_part(4 * share + {0: 2, 7: 30}.get(lap, 0), share)  # a cold start, and a validation before a step
+        stopwatch.add_rest(1 + {12: 400}.get(lap, 0))
+    stopwatch.add_outside(5000)
+    assert (stopwatch.step_seconds, stopwatch.side_seconds) == (5, 5432)
 
 
 def test_a_script_that_reads_through_another_loader_is_told_what_to_do(monkeypatch, caplog):

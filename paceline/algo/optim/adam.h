@@ -16,6 +16,13 @@
 //   w <- w - lr / (1 - beta1^t) * m / (sqrt(v) / sqrt(1 - beta2^t) + eps),  t = 1, 2, ...
 // The factors that depend only on t are computed in double, once per step.
 //
+// An update may have only the share s of a batch, and come late (momentum.h). Then:
+//   - it counts as s steps, so t grows by s, and the moments decay by beta^s;
+//   - m is backdated, as the velocity of SGD is;
+//   - the step falls only with the root of s, because a part's gradient is noisier and makes v
+//     larger (Malladi et al., "On the SDEs and Scaling Rules for Adaptive Gradient Algorithms",
+//     2022). The weight decay falls with s.
+//
 // Deviation: a rate of 1e-5 and a decay of 0.01 shrink a weight by 1e-7 of itself per step. Floats
 // are too coarse for that. So adamw accumulates the decay of several steps and applies it when it
 // reaches kLeastDecay. A weight without a gradient then shrinks by the right amount within 0.4 %,
@@ -31,7 +38,8 @@ class Adam final : public Optimizer {
   // 128 times the relative value of a weight's last bit.
   static constexpr double kLeastDecay = 0x1p-16;
 
-  void begin(float lr, const Momentum* momentum = nullptr, float adam_gain = 1) override;
+  void set_config(const OptimizerConfig& config) override { config_ = config; }
+  void begin(float lr, const Backdating& backdating = {}) override;
   void move(std::size_t first, std::span<float> parameters,
             std::span<const float> gradient) override;
   std::size_t size() const override { return size_; }
@@ -42,7 +50,7 @@ class Adam final : public Optimizer {
   // Holds the factors of the current update. One loop serves both rules: adam has shrink = 1, and
   // adamw has l2 = 0.
   struct Factors {
-    float beta1 = 0, one_minus_beta1 = 0;
+    Momentum mean;  // The rule of m. Its factors on g include 1 - beta1.
     float beta2 = 0, one_minus_beta2 = 0;
     float l2 = 0;           // l2 * w is added to the gradient.
     float shrink = 1;       // Factor on w before the step.
@@ -54,15 +62,12 @@ class Adam final : public Optimizer {
                      std::size_t size, Factors factors);
 
   std::size_t size_;
-  double beta1_;
-  double beta2_;
-  double weight_decay_;
-  bool decoupled_;
+  OptimizerConfig config_;
   Factors factors_;
   std::vector<float> mean_;         // m
   std::vector<float> mean_square_;  // v
-  // Holds t and the pending decay. Like all state, t is a float. It stops growing at 2^24, long
-  // after both bias corrections have reached 1.
+  // Holds t and the pending decay. Like all state, t is a float. It stops growing after 2^24
+  // updates, long after both bias corrections have reached 1.
   std::vector<float> scalars_;
 };
 

@@ -31,6 +31,32 @@ TEST(Adam, TheFirstTwoSteps) {
   EXPECT_FLOAT_EQ(w[0], first - kLr * (0.5F / 0.875F) / (std::sqrt(1 / 0.578125F) + 0.25F));
 }
 
+// The second implementation keeps all gradients. It sums how far each one moves during an update,
+// if it had come 3 * `behind` steps earlier. A new gradient also makes up for these steps.
+TEST(Adam, LatePartsAgreeWithTheSumOverAllGradients) {
+  const OptimizerConfig config{.name = "adam", .beta1 = 0.9, .beta2 = 0.95};
+  const Backdating part{.share = 0.25, .rate = 0.25, .behind = 0.75};
+  const auto left = [&](double updates) {
+    return updates == 0 ? 1 : std::pow(config.beta1, updates * part.share + 3 * part.behind);
+  };
+  const std::vector<float> gradients = testing::some_floats(Rng(1), 60);
+  Adam adam(config, 1);
+  for (std::size_t now = 0; now < gradients.size(); ++now) {
+    double sum = 0, weights = 0, squares = 0, square_weights = 0;
+    for (std::size_t then = 0; then <= now; ++then) {
+      const auto age = static_cast<double>(now - then);
+      const auto gradient = static_cast<double>(gradients[then]);
+      sum += (left(age) - left(age + 1)) * gradient;
+      weights += left(age) - left(age + 1);
+      squares += std::pow(config.beta2, age * part.share) * gradient * gradient;
+      square_weights += std::pow(config.beta2, age * part.share);
+    }
+    float w[] = {0};
+    adam.step(w, std::vector{gradients[now]}, 0.25F, part);
+    ASSERT_NEAR(-w[0], 0.5 * sum / weights / std::sqrt(squares / square_weights), 1e-5) << now;
+  }
+}
+
 // Asynchronous training of four workers with a small rate: 1 - lr * decay is 1 in float.
 TEST(AdamW, DecayDoesNotVanishHoweverSmallTheSteps) {
   for (const double lr : {1e-5 / 4, 1e-4, 1e-3}) {

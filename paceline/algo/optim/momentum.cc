@@ -19,21 +19,20 @@ std::string_view to_string(MomentumScale scale) {
   return name_of<MomentumScale>(scale, kMomentumScales);
 }
 
-std::optional<Momentum> scale_momentum(MomentumScale scale, double momentum, bool nesterov,
-                                       const UpdateFacts& facts) {
-  if (momentum == 0 || scale == MomentumScale::None) return std::nullopt;
-  const double kept = std::pow(momentum, facts.share);
-  const double late = std::pow(momentum, kBackdating * facts.behind);
-  if (kept == momentum && late == 1 && facts.rate == 1) return std::nullopt;
+std::optional<Momentum> backdate(double momentum, bool nesterov, const Backdating& update) {
+  if (momentum == 0) return std::nullopt;
+  const double kept = std::pow(momentum, update.share);
+  const double late = std::pow(momentum, kBackdating * update.behind);
+  if (kept == momentum && late == 1 && update.rate == 1) return std::nullopt;
   double carried = (1 - kept) * momentum / (1 - momentum);
-  double displaced = (1 - late * kept) / (1 - momentum) * facts.rate;
-  const double entered = late * kept / momentum * facts.rate;
+  double displaced = (1 - late * kept) / (1 - momentum) * update.rate;
+  const double entered = late * kept / momentum * update.rate;
   if (nesterov) {
     carried -= momentum * (1 - kept);
     displaced += momentum * entered;
   }
-  return Momentum{.carried = static_cast<float>(carried / facts.rate),
-                  .displaced = static_cast<float>(displaced / facts.rate),
+  return Momentum{.carried = static_cast<float>(carried / update.rate),
+                  .displaced = static_cast<float>(displaced / update.rate),
                   .kept = static_cast<float>(kept),
                   .entered = static_cast<float>(entered)};
 }

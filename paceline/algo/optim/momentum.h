@@ -36,8 +36,8 @@ struct Momentum {
   bool operator==(const Momentum&) const = default;
 };
 
-// Holds what the caller knows about an update when it makes the update.
-struct UpdateFacts {
+// Says how an update differs from a step of one machine. The defaults describe such a step.
+struct Backdating {
   double share = 1;   // m/M: its samples / the samples planned for its superstep
   double rate = 1;    // its learning rate / the schedule's; equals `share` with PerSample
   double behind = 0;  // mean staleness of recent pushes, in supersteps
@@ -75,7 +75,6 @@ class MeanStaleness {
 // where e is the momentum over the backdated time. The velocity, in the usual units, is the
 // remaining distance times (1 - momentum) / (momentum lr). So a run can mix updates of one push and
 // of many. With Nesterov, the parameters are one superstep's share ahead.
-std::optional<Momentum> scale_momentum(MomentumScale scale, double momentum, bool nesterov,
-                                       const UpdateFacts& facts);
+std::optional<Momentum> backdate(double momentum, bool nesterov, const Backdating& update);
 
 }  // namespace paceline::optim

@@ -7,47 +7,37 @@
 
 #include "paceline/algo/optim/optimizer.h"
 #include "paceline/base/random.h"
+#include "tests/fixtures/algo/optim/rules_test.h"
 
 namespace paceline::optim {
 namespace momentum_test {
 
-constexpr MomentumScale kAll[] = {MomentumScale::None, MomentumScale::Backdated};
-
-std::optional<Momentum> scaled(MomentumScale scale, double momentum, const UpdateFacts& facts) {
-  return scale_momentum(scale, momentum, false, facts);
-}
-
 // One push of a superstep that has `workers` pushes.
-UpdateFacts alone(double workers) { return {.share = 1 / workers, .rate = 1 / workers}; }
+Backdating alone(double workers) { return {.share = 1 / workers, .rate = 1 / workers}; }
 
 // Bit for bit what it was.
 TEST(Momentum, NothingChangesUnderBsp) {
-  for (const MomentumScale scale : kAll) {
-    for (const double momentum : {0.0, 0.1, 0.5, 0.9, 0.99}) {
-      for (const bool nesterov : {false, true}) {
-        EXPECT_EQ(scale_momentum(scale, momentum, nesterov, {}), std::nullopt);
-      }
+  for (const double momentum : {0.0, 0.1, 0.5, 0.9, 0.99}) {
+    for (const bool nesterov : {false, true}) {
+      EXPECT_EQ(backdate(momentum, nesterov, {}), std::nullopt);
     }
   }
 }
 
 TEST(Momentum, WithoutAnyNothingIsScaled) {
-  for (const MomentumScale scale : kAll) {
-    const UpdateFacts late{.share = 0.25, .rate = 0.25, .behind = 0.75};
-    EXPECT_EQ(scaled(scale, 0, late), std::nullopt);
-  }
+  EXPECT_EQ(backdate(0, false, {.share = 0.25, .rate = 0.25, .behind = 0.75}), std::nullopt);
 }
 
 TEST(Momentum, SamplesForgetAsFastWhateverTheUpdate) {
   // Four updates of one push forget as much as one of four.
-  const auto one = scaled(MomentumScale::Backdated, 0.9, alone(4));
+  const auto one = backdate(0.9, false, alone(4));
   EXPECT_NEAR(std::pow(one->kept, 4), 0.9, 1e-6);
 }
 
 TEST(Momentum, ABackdatedGradientHasMovedAsFarAsIfOnTime) {
   // One worker: a push is an update. Two updates late, entered as six.
   static_assert(kBackdating == 3);
-  const auto late = scaled(MomentumScale::Backdated, 0.5, {.behind = 2});
+  const auto late = backdate(0.5, false, {.behind = 2});
   EXPECT_EQ(late->kept, 0.5F);
   EXPECT_EQ(late->carried, 0.5F);
   EXPECT_EQ(late->entered, 0.015625F);
@@ -59,27 +49,24 @@ TEST(Momentum, AGradientMovesAsFarInTheEndAmongAllUpdates) {
   Rng rng(1);
   const auto draw = [&](std::int64_t n) {
     const double share = static_cast<double>(rng.between(1, n)) / static_cast<double>(n);
-    return UpdateFacts{
+    return Backdating{
         .share = share, .rate = share, .behind = 20 * rng.unit() / static_cast<double>(n)};
   };
   for (int i = 0; i < 40; ++i) {
     const double momentum = 0.3 + 0.6 * rng.unit();
     const std::int64_t n = rng.between(1, 12);
-    const auto scale = MomentumScale::Backdated;
     for (const bool nesterov : {false, true}) {
       const auto optimizer =
           std::move(*make_optimizer({.momentum = momentum, .nesterov = nesterov}, 1));
       std::vector<float> w{0};
-      const auto move = [&](float gradient, const UpdateFacts& facts) {
-        const auto scaled = scale_momentum(scale, momentum, nesterov, facts);
+      const auto move = [&](float gradient, const Backdating& facts) {
         optimizer->step(w, std::vector<float>{gradient}, static_cast<float>(0.01 * facts.rate),
-                        scaled ? &*scaled : nullptr);
+                        facts);
       };
-      const UpdateFacts its = draw(n);
+      const Backdating its = draw(n);
       move(1, its);
       for (int step = 0; step < 3000; ++step) move(0, draw(n));
-      EXPECT_NEAR(-w[0], 0.01 * its.rate / (1 - momentum), 2e-5)
-          << to_string(scale) << (nesterov ? " nesterov" : "");
+      EXPECT_NEAR(-w[0], 0.01 * its.rate / (1 - momentum), 2e-5) << nesterov;
     }
   }
 }
@@ -89,9 +76,8 @@ TEST(Momentum, AGradientMovesAsFarInTheEndAmongAllUpdates) {
 TEST(Momentum, AgreesWithTheSum) {
   for (const bool nesterov : {false, true}) {
     const auto optimizer = std::move(*make_optimizer({.momentum = 0.8, .nesterov = nesterov}, 1));
-    const auto late = scale_momentum(MomentumScale::Backdated, 0.8, nesterov, {.behind = 2});
     std::vector<float> w{0};
-    optimizer->step(w, std::vector<float>{1}, 1, &*late);
+    optimizer->step(w, std::vector<float>{1}, 1, {.behind = 2});
     double velocity = 0;
     double moved = 0;
     for (int step = 0; step <= 6; ++step) {  // the gradient comes at step 0; it is seen at step 6
@@ -104,21 +90,18 @@ TEST(Momentum, AgreesWithTheSum) {
   }
 }
 
-TEST(Momentum, TheUsualRuleIsASpecialCase) {
+TEST(Momentum, AnUpdateThatIsBarelyLateIsAUsualOne) {
   Rng rng(2);
-  for (const bool nesterov : {false, true}) {
-    const OptimizerConfig config{.momentum = 0.9, .nesterov = nesterov, .weight_decay = 0.01};
+  for (const OptimizerConfig& config : testing::all_rules()) {
     const auto usual = std::move(*make_optimizer(config, 100));
     const auto given = std::move(*make_optimizer(config, 100));
     std::vector<float> a(100, 1);
     std::vector<float> b(100, 1);
-    const Momentum momentum = nesterov ? Momentum{.carried = 0.81F, .displaced = 1.9F, .kept = 0.9F}
-                                       : Momentum{.carried = 0.9F, .kept = 0.9F};
     for (int i = 0; i < 50; ++i) {
       std::vector<float> gradient(100);
       for (float& g : gradient) g = static_cast<float>(rng.unit() - 0.5);
       usual->step(a, gradient, 0.1F);
-      given->step(b, gradient, 0.1F, &momentum);
+      given->step(b, gradient, 0.1F, {.behind = 1e-9});
       for (std::size_t k = 0; k < 100; ++k) ASSERT_NEAR(a[k], b[k], 2e-5);
     }
   }

@@ -71,10 +71,21 @@ Status check(const OptimizerConfig& config) {
   return (*check_rule)(config);
 }
 
+Status check_change(const OptimizerConfig& first, const OptimizerConfig& later) {
+  if (later.name != first.name) {
+    return bad_key("name", cat("the run has begun with ", first.name), "keep one optimizer");
+  }
+  if (first.momentum == 0 && later.momentum > 0) {
+    return bad_key("momentum", "the run has begun without a momentum, so it keeps no velocity",
+                   "make the optimizer with a momentum above 0");
+  }
+  return check(later);
+}
+
 void Optimizer::step(std::span<float> parameters, std::span<const float> gradient, float lr,
-                     const Momentum* momentum) {
+                     const Backdating& backdating) {
   PACELINE_CHECK(parameters.size() == size(), "the shard has the optimizer's size");
-  begin(lr, momentum);
+  begin(lr, backdating);
   move(0, parameters, gradient);
 }
 

@@ -40,17 +40,20 @@ class Optimizer {
 
   // Applies one update in place, in one pass over memory. `parameters` and `gradient` are [size]
   // and must not overlap. A wrong size is a bug, because the caller has checked the network input.
-  // If `momentum` is not null, it replaces the configured one. A rule without momentum ignores it.
   void step(std::span<float> parameters, std::span<const float> gradient, float lr,
-            const Momentum* momentum = nullptr);
+            const Backdating& backdating = {});
 
   // Applies the same update in pieces, for a gradient that is decoded in blocks that stay in the
   // cache. Call begin(), then move() each element once, in ranges of any order. The result has the
-  // same bits as that of step(). `adam_gain` multiplies Adam's step, but not its weight decay.
-  virtual void begin(float lr, const Momentum* momentum = nullptr, float adam_gain = 1) = 0;
+  // same bits as that of step().
+  virtual void begin(float lr, const Backdating& backdating = {}) = 0;
   // Both spans start at element `first` of the shard. They must end at or before size().
   virtual void move(std::size_t first, std::span<float> parameters,
                     std::span<const float> gradient) = 0;
+
+  // Sets the hyperparameters of the following updates, as a scheduler does. The state stays, so
+  // `config` must have passed check_change().
+  virtual void set_config(const OptimizerConfig& config) = 0;
 
   virtual std::size_t size() const = 0;
 
@@ -64,5 +67,7 @@ Result<std::unique_ptr<Optimizer>> make_optimizer(const OptimizerConfig& config,
 
 // Only checks the config, for a program that has no shard.
 Status check(const OptimizerConfig& config);
+// Checks that an optimizer which was made with `first` has the state that `later` needs.
+Status check_change(const OptimizerConfig& first, const OptimizerConfig& later);
 
 }  // namespace paceline::optim

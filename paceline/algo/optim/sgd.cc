@@ -55,27 +55,27 @@ void with_scaled(float* __restrict w, float* __restrict velocity, const float* _
 
 SGD::SGD(const OptimizerConfig& config, std::size_t size)
     : size_(size),
-      momentum_(static_cast<float>(config.momentum)),
-      weight_decay_(static_cast<float>(config.weight_decay)),
-      nesterov_(config.nesterov),
-      velocity_(config.momentum > 0 ? size : 0) {}
+      config_(config),
+      has_velocity_(config.momentum > 0),
+      velocity_(has_velocity_ ? size : 0) {}
 
-void SGD::begin(float lr, const Momentum* momentum, float) {
+void SGD::begin(float lr, const Backdating& backdating) {
   lr_ = lr;
-  scaled_ = momentum != nullptr ? std::optional(*momentum) : std::nullopt;
+  scaled_ = backdate(config_.momentum, config_.nesterov, backdating);
 }
 
 void SGD::move(std::size_t first, std::span<float> parameters, std::span<const float> gradient) {
   const std::size_t size = parameters.size();
   PACELINE_CHECK(gradient.size() == size, "a gradient for each parameter");
   PACELINE_CHECK(first <= size_ && size <= size_ - first, "the range lies in the shard");
-  const Factors factors{lr_, momentum_, weight_decay_};
+  const Factors factors{lr_, static_cast<float>(config_.momentum),
+                        static_cast<float>(config_.weight_decay)};
   float* const velocity = velocity_.data() + (velocity_.empty() ? 0 : first);
-  if (velocity_.empty()) {
+  if (velocity_.empty() || config_.momentum == 0) {
     plain(parameters.data(), gradient.data(), size, factors);
   } else if (scaled_) {
     with_scaled(parameters.data(), velocity, gradient.data(), size, factors, *scaled_);
-  } else if (nesterov_) {
+  } else if (config_.nesterov) {
     with_nesterov(parameters.data(), velocity, gradient.data(), size, factors);
   } else {
     with_momentum(parameters.data(), velocity, gradient.data(), size, factors);
@@ -83,7 +83,7 @@ void SGD::move(std::size_t first, std::span<float> parameters, std::span<const f
 }
 
 OptimizerState SGD::state() {
-  if (momentum_ == 0) return {};
+  if (!has_velocity_) return {};
   return {{velocity_}, {}};  // The velocity is empty if the shard has no trained parameters.
 }
 

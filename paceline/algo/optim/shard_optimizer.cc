@@ -41,26 +41,39 @@ Result<ShardOptimizer> ShardOptimizer::make(std::span<const OptimizerConfig> con
     const auto [first, last] = ranges[g];
     auto optimizer = make_optimizer(configs[g], last - std::min(first, last));
     if (!optimizer) return fail(optimizer.error());
-    shard.groups_.push_back({first, std::move(*optimizer)});
+    shard.groups_.push_back({first, configs[g], std::move(*optimizer)});
   }
   return shard;
 }
 
-void ShardOptimizer::begin(float lr, float share, const Momentum* momentum,
-                           std::span<const float> rates, const Adjustments& adjustments) {
+Status ShardOptimizer::check(std::span<const Hyperparameters> scheduled) const {
+  if (!scheduled.empty() && scheduled.size() != groups_.size()) {
+    return fail(Code::InvalidArgument, cat("it has ", scheduled.size(),
+                                           " parameter groups, the run has ", groups_.size()));
+  }
+  for (std::size_t g = 0; g < scheduled.size(); ++g) {
+    if (auto ok = check_change(groups_[g].config, scheduled[g].config); !ok) return ok;
+  }
+  return {};
+}
+
+void ShardOptimizer::begin(float lr, float share, const Backdating& backdating,
+                           std::span<const Hyperparameters> scheduled, const Clipping& clipping) {
   for (std::size_t g = 0; g < groups_.size(); ++g) {
-    groups_[g].optimizer->begin(g < rates.size() ? lr * rates[g] : lr, momentum,
-                                adjustments.adam_gain);
+    const auto [rate, config] =
+        g < scheduled.size() ? scheduled[g] : Hyperparameters{1, groups_[g].config};
+    groups_[g].optimizer->set_config(config);
+    groups_[g].optimizer->begin(lr * rate, backdating);
   }
   share_ = share;
-  adjustments_ = adjustments;
+  clipping_ = clipping;
 }
 
 std::span<const float> ShardOptimizer::clip(std::span<const float> gradient) {
-  const float scale = adjustments_.gradient_scale;
-  const bool has_limit = adjustments_.max_value > 0;
+  const float scale = clipping_.gradient_scale;
+  const bool has_limit = clipping_.max_value > 0;
   if (scale == 1 && !has_limit) return gradient;
-  const float limit = has_limit ? adjustments_.max_value : std::numeric_limits<float>::infinity();
+  const float limit = has_limit ? clipping_.max_value : std::numeric_limits<float>::infinity();
   clipped_.resize(gradient.size());
   std::ranges::transform(gradient, clipped_.begin(), [=](float value) {
     return std::min(std::max(value * scale, -limit), limit);

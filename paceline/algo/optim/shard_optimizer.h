@@ -10,11 +10,16 @@
 
 namespace paceline::optim {
 
-// These affect only the trained parameters of one update.
-struct Adjustments {
+// Clipping affects only the trained parameters of one update.
+struct Clipping {
   float gradient_scale = 1;
   float max_value = 0;  // Limit for the magnitude of each number of the gradient, unless it is 0.
-  float adam_gain = 1;  // See Optimizer::begin().
+};
+
+// What a script's scheduler has set for one parameter group.
+struct Hyperparameters {
+  float rate = 1;  // Factor on the update's learning rate.
+  OptimizerConfig config;
 };
 
 // Updates one shard of a model. The rule for each part depends on its kind:
@@ -30,11 +35,14 @@ class ShardOptimizer {
   static Result<ShardOptimizer> make(std::span<const OptimizerConfig> configs, std::size_t size,
                                      std::span<const ShardPart> parts);
 
+  // Fails unless `scheduled` is empty, or has a possible entry for each group.
+  Status check(std::span<const Hyperparameters> scheduled) const;
+
   // Starts one update. Then move() each element once, in ranges of any order. `share` (0 to 1) is
-  // the share of its planned samples that the update has. `momentum` goes to Optimizer::begin().
-  // rates[g] multiplies lr for group g, and a missing rate counts as 1.
-  void begin(float lr, float share, const Momentum* momentum = nullptr,
-             std::span<const float> rates = {}, const Adjustments& adjustments = {});
+  // the share of its planned samples that the update has. `scheduled` must have passed check().
+  // If it is empty, each group has its first config and the rate `lr`.
+  void begin(float lr, float share, const Backdating& backdating = {},
+             std::span<const Hyperparameters> scheduled = {}, const Clipping& clipping = {});
   // Both spans start at element `first` of the shard.
   void move(std::size_t first, std::span<float> parameters, std::span<const float> mean);
 
@@ -63,14 +71,15 @@ class ShardOptimizer {
     std::uint32_t group = 0;
   };
   struct Group {
-    std::size_t first = 0;  // Start of the optimizer's range, which ends with the group.
+    std::size_t first = 0;   // Start of the optimizer's range, which ends with the group.
+    OptimizerConfig config;  // As given to make().
     std::unique_ptr<Optimizer> optimizer;
   };
 
   std::vector<Part> parts_;  // Neighbouring parts differ in kind or group.
   std::vector<Group> groups_;
   float share_ = 1;
-  Adjustments adjustments_;
+  Clipping clipping_;
   std::vector<float> clipped_;
 };
 

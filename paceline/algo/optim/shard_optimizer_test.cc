@@ -114,30 +114,42 @@ TEST(ShardOptimizer, StateGoesOnInShardsThatAreCutInAnotherWay) {
 }
 
 // As PyTorch does with parameter groups: each moves as if it were alone.
-TEST(ShardOptimizer, MovesEachGroupByItsOwnRule) {
-  const std::vector<OptimizerConfig> configs{{.momentum = 0.9, .weight_decay = 0.5},
-                                             {.name = "adamw"}};
+TEST(ShardOptimizer, MovesEachGroupByItsScheduledRule) {
+  const Backdating late{.share = 0.5, .rate = 0.5, .behind = 1};
+  const std::vector<OptimizerConfig> configs{
+      {.momentum = 0.9, .nesterov = true, .weight_decay = 0.5}, {.name = "adamw"}};
   const std::vector<ShardPart> parts{{2, TensorKind::Trained, 1},
                                      {3, TensorKind::Trained, 0},
                                      {1, TensorKind::Buffer, 0},
                                      {1, TensorKind::Trained, 1}};
-  ShardOptimizer together = make(configs, 7, parts);
+  ShardOptimizer together = make({{.momentum = 0.1}, {.name = "adamw", .beta1 = 0.1}}, 7, parts);
   ShardOptimizer first = make({configs[0]}, 3, {});
   ShardOptimizer second = make({configs[1]}, 3, {});
   std::vector<float> w{1, 2, 3, 4, 5, 6, 7};
   std::vector<float> a{3, 4, 5};
   std::vector<float> b{1, 2, 7};
   for (int step = 0; step < 3; ++step) {
-    together.begin(0.1F, 1, nullptr, std::vector<float>{1, 0.5F});
+    together.begin(0.1F, 1, late,
+                   std::vector<Hyperparameters>{{1, configs[0]}, {0.5F, configs[1]}});
     together.move(0, w, std::vector<float>{1, -2, 3, 4, -5, 0, 7});
-    first.begin(0.1F, 1);
+    first.begin(0.1F, 1, late);
     first.move(0, a, std::vector<float>{3, 4, -5});
-    second.begin(0.05F, 1);
+    second.begin(0.05F, 1, late);
     second.move(0, b, std::vector<float>{1, -2, 7});
   }
   EXPECT_THAT(w, ElementsAre(b[0], b[1], a[0], a[1], a[2], 6, b[2]));
   EXPECT_FALSE(
       ShardOptimizer::make(configs, 1, std::vector<ShardPart>{{1, TensorKind::Trained, 2}}));
+}
+
+TEST(ShardOptimizer, RefusesHyperparametersThatItCannotApply) {
+  using Groups = std::vector<Hyperparameters>;
+  const ShardOptimizer shard = make({{}}, 2, {});
+  EXPECT_TRUE(shard.check(Groups{{1, {.weight_decay = 1}}}));
+  EXPECT_FALSE(shard.check(Groups{{1, {.weight_decay = -1}}}));
+  EXPECT_FALSE(shard.check(Groups{{1, {.momentum = 0.5}}})) << "it has no velocity";
+  EXPECT_FALSE(shard.check(Groups{{1, {.name = "adam"}}}));
+  EXPECT_FALSE(shard.check(Groups(2)));
 }
 
 TEST(ShardOptimizer, WithoutPartsAllIsTrained) {

@@ -150,14 +150,12 @@ TEST_F(ObserverTest, KnowsTheSpeedAlthoughTheLastBatchIsShort) {
   EXPECT_EQ(status("samples_per_second"), 80);
 }
 
-TEST_F(ObserverTest, TwoWorkersAreAtMostTwiceAsFast) {
+TEST_F(ObserverTest, UnderAPolicyTheSpeedUpComesFromTheScriptsOwnTimes) {
   stats_.split.reset();
   begin_training();
   pass(2s);
-  for (core::WorkerStats& each : stats_.workers) {
-    each.steps = 10;
-    each.busy = 3s;  // This includes steps that were not applied.
-  }
+  EXPECT_EQ(status("speedup"), nullptr);
+  for (core::WorkerStats& each : stats_.workers) each.timing.step_seconds = 0.2;
   look();
   EXPECT_EQ(status("speedup"), 2);
 }

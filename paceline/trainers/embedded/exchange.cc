@@ -90,9 +90,10 @@ void Exchange::report(protocol::Finding finding) {
     last_.findings.push_back(std::move(finding));
 }
 
-void Exchange::end_step(std::vector<float> rates, const protocol::Reduction& reduction) {
+void Exchange::end_step(std::vector<protocol::Hyperparameters> hyperparameters,
+                        const protocol::Reduction& reduction) {
   const MutexLock lock(mutex_);
-  last_.rates = std::move(rates);
+  last_.hyperparameters = std::move(hyperparameters);
   last_.reduction = reduction;
   const auto now = Clock::now();
   last_.took = std::max<Duration>(now - began_.value_or(now) - waited_, Duration{1});
@@ -193,7 +194,7 @@ Result<core::ps::BatchResult> Exchange::compute_gradient(const core::ps::BatchRe
   on_final_ = {};
   if (over_) return fail(Code::Cancelled, "the script has ended");
   if (batch.cancelled) return fail(Code::Cancelled, "nobody wants this gradient any more");
-  if (!last_.rates.empty()) return last_;
+  if (!last_.hyperparameters.empty()) return last_;
   return fail(Code::InvalidArgument, "the gradient is not finite",
               "a smaller learning rate may help");
 }

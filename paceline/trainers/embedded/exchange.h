@@ -51,9 +51,9 @@ class Exchange final : public core::ps::Trainer {
       PACELINE_EXCLUDES(mutex_);
   void announce(std::uint64_t offset) PACELINE_EXCLUDES(mutex_);
   // The script has trained the batch of next(), and has written its whole gradient. It gives the
-  // learning rate of each parameter group, or none if the gradient is not finite.
-  void end_step(std::vector<float> rates, const protocol::Reduction& reduction)
-      PACELINE_EXCLUDES(mutex_);
+  // hyperparameters of each parameter group, or none if the gradient is not finite.
+  void end_step(std::vector<protocol::Hyperparameters> hyperparameters,
+                const protocol::Reduction& reduction) PACELINE_EXCLUDES(mutex_);
   void report(protocol::Finding finding)
       PACELINE_EXCLUDES(mutex_);  // It leaves with the next push.
   // The script makes no more steps and waits for the run's end.

@@ -66,7 +66,7 @@ TEST_F(ExchangeTest, TheWorkerWaitsForTheScriptAndTheScriptForTheWorker) {
   EXPECT_EQ(next(), Answer::Train);
   EXPECT_EQ(position_.begin, 13U);
   EXPECT_THAT(model_, ElementsAre(10, 20, 30));
-  exchange_.end_step({0.25F}, {});
+  exchange_.end_step({{.rate = 0.25F}}, {});
   EXPECT_EQ(next(), Answer::Over);
   worker.join();
   EXPECT_EQ(exchange_.ending().why, "enough");
@@ -79,14 +79,14 @@ TEST_F(ExchangeTest, AGradientComesWithItsLearningRates) {
     const std::span<const float> from(first);
     const std::vector into{std::span(gradient).first(2), std::span(gradient).last(1)};
     const auto result = exchange_.compute_gradient({0, 0, 1, cancelled_}, {&from, 1}, into);
-    EXPECT_THAT(result.value().rates, ElementsAre(0.25F));
+    EXPECT_THAT(result.value().hyperparameters, ElementsAre(protocol::Hyperparameters{0.25F}));
     exchange_.end({ExitCode::Ok, "enough"});
   });
   EXPECT_EQ(next(), Answer::Train);
   EXPECT_THAT(first, ElementsAre(1, 2, 3));
   exchange_.write(1, model_.data(), 2);
   exchange_.write(0, nullptr, 1);
-  exchange_.end_step({0.25F}, {});
+  exchange_.end_step({{.rate = 0.25F}}, {});
   EXPECT_EQ(next(), Answer::Over);
   worker.join();
   EXPECT_THAT(gradient, ElementsAre(0, 1, 2));
@@ -103,7 +103,7 @@ TEST_F(ExchangeTest, TheLoaderLearnsWhichBatchesComeAfterTheCurrentOne) {
   exchange_.leased({});
   EXPECT_THAT(upcoming(9), ElementsAre()) << "the coordinator is gone";
   cancelled_ = true;
-  exchange_.end_step({0.25F}, {});
+  exchange_.end_step({{.rate = 0.25F}}, {});
   worker.join();
 }
 

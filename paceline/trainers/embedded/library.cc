@@ -33,6 +33,17 @@ using namespace paceline;
 using runtime::Watchdog;
 using script::put;
 
+protocol::OptimizerConfig optimizer_of(const nlohmann::json& group) {
+  const optim::OptimizerConfig usual;
+  return {.name = group.at("name"),
+          .momentum = group.value("momentum", usual.momentum),
+          .nesterov = group.value("nesterov", usual.nesterov),
+          .weight_decay = group.value("weight_decay", usual.weight_decay),
+          .beta1 = group.value("beta1", usual.beta1),
+          .beta2 = group.value("beta2", usual.beta2),
+          .eps = group.value("eps", usual.eps)};
+}
+
 // Throws if the description is wrong.
 core::ps::TrainerInfo info_of(const nlohmann::json& description) {
   core::ps::TrainerInfo info{.tensors = script::tensors_of(description),
@@ -43,17 +54,8 @@ core::ps::TrainerInfo info_of(const nlohmann::json& description) {
                              .max_steps = description.at("last_step")};
   info.profile = script::profile_of(description);
   info.memory = script::memory_of(description);
-  for (const nlohmann::json& each : description.at("optimizers")) {
-    const optim::OptimizerConfig usual;
-    info.optimizer_configs.push_back(
-        core::ps::to_protocol({.name = each.at("name"),
-                               .momentum = each.value("momentum", usual.momentum),
-                               .nesterov = each.value("nesterov", usual.nesterov),
-                               .weight_decay = each.value("weight_decay", usual.weight_decay),
-                               .beta1 = each.value("beta1", usual.beta1),
-                               .beta2 = each.value("beta2", usual.beta2),
-                               .eps = each.value("eps", usual.eps)}));
-  }
+  for (const nlohmann::json& group : description.at("optimizers"))
+    info.optimizer_configs.push_back(optimizer_of(group));
   return info;
 }
 
@@ -77,6 +79,7 @@ class Member {
   void drain() {
     if (!drains_.exchange(true)) news_.add(runtime::drain_request());
   }
+  void report(const protocol::ScriptTiming& timing) { news_.add(timing); }
   // The run ends with its main script, whose worker answers until the model is saved.
   script::Exchange::Answer finish(bool has_failed) {
     if (!std::exchange(has_finished_, true)) {
@@ -152,9 +155,16 @@ void paceline_policy_announce(std::uint64_t offset) {
   if (member) member->exchange().announce(offset);
 }
 
-void paceline_policy_end_step(const float* rates, std::size_t count, double weight, float max_norm,
-                              float max_value) {
-  member->exchange().end_step({rates, rates + count}, {weight, max_norm, max_value});
+// JSON has no NaN. So a hyperparameter that is not finite gives an empty list, and fails the step.
+void paceline_policy_end_step(const char* groups, double weight, float max_norm, float max_value) {
+  std::vector<protocol::Hyperparameters> hyperparameters;
+  for (const auto& group : parse_json<nlohmann::json>(groups, kLocalJson).value_or(nullptr))
+    hyperparameters.push_back({group.at("lr").get<float>(), optimizer_of(group)});
+  member->exchange().end_step(std::move(hyperparameters), {weight, max_norm, max_value});
+}
+
+void paceline_policy_timing(double step_seconds, double side_seconds, double run_seconds) {
+  if (member) member->report({step_seconds, side_seconds, run_seconds});
 }
 
 void paceline_policy_report(const char* kind, const char* text) {

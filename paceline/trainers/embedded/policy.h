@@ -28,9 +28,11 @@ int paceline_policy_next(std::uint64_t until, std::uint64_t* batch);
 std::size_t paceline_policy_upcoming(std::uint64_t* batches, std::size_t most);
 void paceline_policy_write(std::uint64_t offset, const float* values, std::uint64_t count);
 void paceline_policy_announce(std::uint64_t offset);
-// The last three arguments are the fields of protocol::Reduction.
-void paceline_policy_end_step(const float* rates, std::size_t count, double weight, float max_norm,
-                              float max_value);
+// `groups` is JSON like `optimizers` above, with an "lr" in each entry. An empty list says that the
+// step is not finite. The last three arguments are the fields of protocol::Reduction.
+void paceline_policy_end_step(const char* groups, double weight, float max_norm, float max_value);
+// The arguments are the fields of protocol::ScriptTiming.
+void paceline_policy_timing(double step_seconds, double side_seconds, double run_seconds);
 void paceline_policy_report(const char* kind, const char* text);  // A difference from one machine.
 // The script has ended. `has_failed` says that the script has raised an exception.
 // Returns Return if the script need not wait for the run.

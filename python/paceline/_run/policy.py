@@ -17,16 +17,19 @@ import math
 import zlib
 from collections.abc import Callable, Iterator, Sequence
 from ctypes import POINTER, c_char_p, c_double, c_float, c_int, c_size_t, c_uint64, c_void_p
+from typing import Any
 
 import torch
 
 from paceline._base import advice, process, transfers
 from paceline._base.backend import ENDLESS, Assignment, Effect, Enrollment, Part, Pause, Reason
+from paceline._base.clock import clock
 from paceline._base.environment import Settings, Signatures, declare
 from paceline._data.order import Order
 from paceline._run import saving
 from paceline._run.push import Push
 from paceline._run.server_optimizer import ServerOptimizer
+from paceline._run.stopwatch import Stopwatch
 from paceline._state import state
 from paceline._state.replica import Replica
 from paceline._state.tensors import FlatModel, chunks_of
@@ -38,7 +41,8 @@ _SIGNATURES: Signatures = {
     "upcoming": (c_size_t, [POINTER(c_uint64), c_size_t]),
     "write": (None, [c_uint64, c_void_p, c_uint64]),
     "announce": (None, [c_uint64]),
-    "end_step": (None, [POINTER(c_float), c_size_t, c_double, c_float, c_float]),
+    "end_step": (None, [c_char_p, c_double, c_float, c_float]),
+    "timing": (None, [c_double, c_double, c_double]),
     "report": (None, [c_char_p, c_char_p]),
     "finish": (c_int, [c_int]),
     "views": (c_size_t, [POINTER(c_void_p), POINTER(c_uint64), c_size_t]),
@@ -116,7 +120,9 @@ class PolicyBackend:
         self._replica = replica
         self._step_positions = enrollment.units if 2 * enrollment.least <= enrollment.units <= _MAX_POSITIONS else 1
         self._batch = (c_uint64 * 2)()  # First position and count of what the run gives this worker now.
-        self._rates: list[float] = []  # Learning rates of the last step that this worker has counted.
+        self._groups: list[dict[str, Any]] = []  # Hyperparameters of the last step that this worker has counted.
+        self._stopwatch = Stopwatch()
+        self._is_in_loop = False  # Whether the last answer to the script was a part.
         self._warn = functools.cache(functools.partial(process.logger.warning, "paceline: %s"))
         self._has_position = False
         self._is_restored = False  # Whether the run has replaced some state, and the session does not know it yet.
@@ -138,6 +144,7 @@ class PolicyBackend:
 
     def next(self, epoch: int, until: int, sync_step: int) -> Assignment | Pause:
         answer = self._await_position(until)
+        self._report_timing()
         progress, part = self._replica.progress, self._part(*self._batch)
         if not self._has_position:
             self._has_position = True
@@ -152,8 +159,9 @@ class PolicyBackend:
                 self._warn(_OWN_COUNT)
             if part.step >= progress.step - progress.run_start:  # A part without samples moves the schedulers too, and pushes no rate.
                 self._replica.skip_to(progress.run_start + part.step)
-                self._rates = self._servers.rates()
+                self._groups = self._servers.hyperparameters()
             self._push.begin()
+            self._is_in_loop = True
             return self._assignment(part, progress.step - progress.run_start)
         # At an epoch's first position the main worker has the model of the epoch before, and may save it as that.
         is_at_end = self._settings.is_main_now or progress.run_start + reached == self._last_step
@@ -208,6 +216,7 @@ class PolicyBackend:
 
     def flush(self) -> Pause:
         """The script's next loop goes on where the stream is."""
+        self._report_timing()
         return Pause(Reason.COMPLETE, self._replica.progress.step - self._replica.progress.run_start)
 
     def begin_phase(self, enrollment: Enrollment, replica: Replica) -> None:
@@ -296,24 +305,34 @@ class PolicyBackend:
     def _send(self, is_extra: bool, weight: float) -> None:
         self._servers.check_update(is_first=not self._is_pushed)
         self._is_pushed = True
-        if not (is_extra and self._rates):
-            self._rates = self._servers.rates()
+        self._stopwatch.add_part(clock.take(), self._batch[1] / self._step_positions)
+        if not (is_extra and self._groups):
+            self._groups = self._servers.hyperparameters()
         if (unscaling := self._servers.unscaling()) is None:
             self._skip()
         else:
             # A code weights a part by its positions, but a short batch has other shares.
             correction = round(weight * self._step_positions / self._batch[1], 9) if self._settings.code else 1
-            self._end_step(self._rates if self._push.complete(unscaling, correction) and math.isfinite(weight) else [], weight)
+            self._end_step(self._groups if self._push.complete(unscaling, correction) and math.isfinite(weight) else [], weight)
         self._await_position(ENDLESS)  # The script finds the new weights after its step, as it does alone.
 
     def _skip(self) -> None:
         self._push.skip()
-        self._end_step([0.0] * len(self._servers.configs), weight=0)
+        self._end_step([config | {"lr": 0.0} for config in self._servers.configs], weight=0)
 
-    def _end_step(self, rates: list[float], weight: float) -> None:
-        self._library.paceline_policy_end_step(
-            (c_float * len(rates))(*rates), len(rates), weight, self._push.max_norm, self._push.max_value
-        )
+    def _end_step(self, groups: list[dict[str, Any]], weight: float) -> None:
+        self._library.paceline_policy_end_step(json.dumps(groups).encode(), weight, self._push.max_norm, self._push.max_value)
+
+    def _report_timing(self) -> None:
+        """The script asks for its next batch, or leaves its loop."""
+        stopwatch, seconds = self._stopwatch, clock.take()
+        if self._is_in_loop:
+            stopwatch.add_rest(seconds)
+        elif self._has_position:
+            stopwatch.add_outside(seconds)
+        self._is_in_loop = False
+        age = clock.age() if self._settings.is_main_now else 0.0
+        self._library.paceline_policy_timing(stopwatch.step_seconds, stopwatch.side_seconds, age)
 
     def _await_position(self, until: int) -> int:
         answer = self._ask(lambda: self._library.paceline_policy_next(until * self._step_positions, self._batch))

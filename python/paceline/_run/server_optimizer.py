@@ -26,7 +26,7 @@ class ServerOptimizer:
         Its parameters are sorted by their groups, because the servers keep each group in one piece. The largest group comes
         last, so that a backward pass completes the vector from its end.
     configs
-        Each group's options, with the keys of `[optimizer]`.
+        Each group's options at the start, with the keys of `[optimizer]`. They decide which state the servers keep.
 
     Raises
     ------
@@ -46,7 +46,10 @@ class ServerOptimizer:
             name for name, parameter in zip(model.names[model.buffer_count :], model.parameters) if parameter not in self._groups
         ]:
             raise InvalidArgument(f"the optimizer does not train {', '.join(untrained[:5])}", f"set requires_grad = False, or {_WAY_OUT}")
-        self.configs = self._read_configs()
+        self.configs = [_config_of(self._optimizer, group) for group in self._optimizer.param_groups]
+        for config in self.configs:
+            if config.get("momentum") == 0:  # A scheduler may raise it from 0, and then the servers need a velocity.
+                config["momentum"] = float(self._optimizer.defaults["momentum"])
         self._has_warned = False
 
     def describe(self) -> list[dict[str, Any]]:
@@ -74,8 +77,23 @@ class ServerOptimizer:
             optimizer.register_load_state_dict_post_hook(self._warn_of_state)
         return vectors, scalars
 
-    def rates(self) -> list[float]:
-        return [float(group["lr"]) for group in self._optimizer.param_groups]
+    def hyperparameters(self) -> list[dict[str, Any]]:
+        """Returns each group's options and `lr`, as the script and its schedulers have set them by now.
+
+        Raises
+        ------
+        InvalidArgument
+            They need state that the servers do not keep.
+        """
+        groups = [_config_of(self._optimizer, group) | {"lr": float(group["lr"])} for group in self._optimizer.param_groups]
+        if [group["name"] for group in groups] != [config["name"] for config in self.configs]:
+            raise InvalidArgument("under --sync the optimizer's groups of parameters may not change", _WAY_OUT)
+        if any(group.get("momentum") and not config["momentum"] for group, config in zip(groups, self.configs)):
+            raise InvalidArgument(
+                "the script has raised SGD's momentum from 0, but under --sync the servers keep no velocity for that optimizer",
+                f"give SGD() a momentum above 0 and set it to 0 afterwards, or {_WAY_OUT}",
+            )
+        return groups
 
     def unscaling(self) -> float | None:
         """GradScaler leaves it to a fused optimizer to unscale the gradients. Returns the factor, or None to skip the step."""
@@ -86,11 +104,6 @@ class ServerOptimizer:
         """Raises InvalidArgument if the servers cannot make the step that the script asks for. `is_first`: of its batch."""
         if not is_first:
             raise InvalidArgument("under --sync a batch has one optimizer.step(), and this one has more", _WAY_OUT)
-        if self._read_configs() != self.configs:
-            raise InvalidArgument(
-                "under --sync only the learning rate may change, and not momentum, weight decay or the groups",
-                f"give OneCycleLR cycle_momentum=False, or {_WAY_OUT}",
-            )
 
     def check_skipped(self) -> None:
         """The script has made a backward pass without a step. That is right only if it drops the gradient, as GradScaler does."""
@@ -100,9 +113,6 @@ class ServerOptimizer:
                 "under --sync each batch needs an optimizer.step(), and this script accumulates gradients",
                 f"{advice.accumulation()} and step after each epoch's last batch too, or {_WAY_OUT}",
             )
-
-    def _read_configs(self) -> list[dict[str, Any]]:
-        return [_config_of(self._optimizer, group) for group in self._optimizer.param_groups]
 
     def _warn_of_state(self, _: Optimizer) -> None:
         if not self._has_warned:
@@ -127,7 +137,7 @@ def _config_of(optimizer: Optimizer, group: dict[str, Any]) -> dict[str, Any]:
     if name is None or unknown:
         kind = type(optimizer).__name__ + (f" with {unknown[0]}" if name else "")
         raise InvalidArgument(f"under --sync the servers apply SGD, Adam and AdamW, and not {kind}", _WAY_OUT)
-    config = {"name": "adamw" if group.get("decoupled_weight_decay") else name, "weight_decay": group["weight_decay"]}
+    config = {"name": "adamw" if group.get("decoupled_weight_decay") else name, "weight_decay": float(group["weight_decay"])}
     if name == "sgd":
-        return config | {"momentum": group["momentum"], "nesterov": group["nesterov"]}
-    return config | {"beta1": float(group["betas"][0]), "beta2": float(group["betas"][1]), "eps": group["eps"]}
+        return config | {"momentum": float(group["momentum"]), "nesterov": bool(group["nesterov"] and group["momentum"])}
+    return config | {"beta1": float(group["betas"][0]), "beta2": float(group["betas"][1]), "eps": float(group["eps"])}

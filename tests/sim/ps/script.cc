@@ -67,7 +67,7 @@ Result<core::ps::BatchResult> Script::compute_gradient(const core::ps::BatchRequ
                  "a script trains one batch at a time");
   ++trained_;
   auto result = trainer_.compute_gradient(batch, parameters, gradient);
-  if (result) result->rates = {options_.lr};
+  if (result) result->hyperparameters = {{options_.lr, info_.optimizer_configs.front()}};
   return result;
 }
 

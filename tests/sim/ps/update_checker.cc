@@ -484,6 +484,10 @@ std::string UpdateChecker::check_rate(const protocol::Update& update) const {
                       static_cast<double>(std::max<std::uint64_t>(scenario_.run.samples, 1));
   const double base = optim::lr_at(scenario_.run.schedule, scenario_.run.lr, std::min(done, 1.0));
   const auto share = static_cast<double>(update.share);
+  const protocol::Backdating backdating = update.backdating.value_or(protocol::Backdating{});
+  const bool is_corrected = scenario_.run.momentum_scale == optim::MomentumScale::Backdated;
+  if (share > 0 && !is_near(backdating.share, is_corrected ? share : 1))
+    return cat("promise 2: a share of ", share, " is backdated as ", backdating.share);
   if (unit() > 1) return check_part(update);
   const bool may_be_rest = code_ && is_recoded_ && had_takeover_;
   const std::uint64_t whole =
@@ -512,7 +516,7 @@ std::string UpdateChecker::check_part(const protocol::Update& update) const {
     return cat("promise 4: version ", version_ + 1, " is not a step of one machine");
   const bool per_update = scenario_.run.lr_scale == optim::LrScale::PerUpdate;
   const double rate = per_update ? 1 : std::min(1.0F, ratio(update.weight, unit()));
-  if (is_near(update.lr, rate) && is_near(update.lr * update.adam_gain, std::sqrt(rate))) return {};
+  if (is_near(update.lr, rate)) return {};
   return cat("promise 2: an update of ", update.weight, " samples has the rate ", update.lr);
 }
 
@@ -582,19 +586,21 @@ std::string UpdateChecker::check_sum(const protocol::Update& update, std::vector
 
 void UpdateChecker::move(const std::vector<float>& mean, const protocol::Update& update) {
   const float lr = scenario_.script ? update.lr * scenario_.script->lr : update.lr;
+  const auto [share, rate, behind] = update.backdating.value_or(protocol::Backdating{});
   if (adam_) {
-    adam_->begin(lr, nullptr, update.adam_gain);
+    adam_->begin(lr, {share, rate, behind});
     return adam_->move(0, parameters_, mean);
   }
   const optim::OptimizerConfig& config = optimizer();
   const auto momentum = static_cast<float>(config.momentum);
   const auto decay = static_cast<float>(config.weight_decay);
+  const auto backdated = optim::backdate(config.momentum, config.nesterov, {share, rate, behind});
   for (std::size_t i = 0; i < parameters_.size(); ++i) {
     const float d = mean[i] + decay * parameters_[i];
-    if (update.momentum) {
+    if (backdated) {
       const float v = velocity_[i];
-      velocity_[i] = update.momentum->kept * v + update.momentum->entered * d;
-      parameters_[i] -= lr * (update.momentum->carried * v + update.momentum->displaced * d);
+      velocity_[i] = backdated->kept * v + backdated->entered * d;
+      parameters_[i] -= lr * (backdated->carried * v + backdated->displaced * d);
       continue;
     }
     velocity_[i] = momentum * velocity_[i] + d;

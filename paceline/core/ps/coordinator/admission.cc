@@ -37,8 +37,9 @@ void Admission::restore(std::uint32_t server, const protocol::Configure& configu
                                configure.optimizer_configs, options_.make_draft);
   const bool has_state = size_of(part) > configure.count * sizeof(float);
   const bool had_state = !checkpoint.optimizer_configs.empty();
-  if (had_state && !has_state && configure.optimizer_configs != checkpoint.optimizer_configs &&
-      server == 0) {
+  if (had_state && server == 0 &&
+      !std::ranges::equal(configure.optimizer_configs, checkpoint.optimizer_configs,
+                          keep_same_state)) {
     out_.log(Level::Warning, "the optimizer differs from the checkpoint's, and starts afresh");
   }
   out_.send(server_node(server),

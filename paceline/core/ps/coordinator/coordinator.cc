@@ -563,6 +563,10 @@ void Coordinator::from_worker(WorkerId worker, const protocol::Progress& progres
   if (lease != nullptr && lease->note_report(progress.step)) metrics_.stepped(worker, progress);
 }
 
+void Coordinator::from_worker(WorkerId worker, const protocol::ScriptTiming& timing) {
+  metrics_.stats().workers[worker.value].timing = timing;
+}
+
 void Coordinator::from_worker(WorkerId, const protocol::Finding& finding) {
   metrics_.differs({finding.kind, finding.text});
 }

@@ -70,6 +70,7 @@ class Coordinator {
   void from_worker(WorkerId worker, const protocol::Ready& ready);
   void from_worker(WorkerId worker, const protocol::Ask& ask);
   void from_worker(WorkerId worker, const protocol::Progress& progress);
+  void from_worker(WorkerId worker, const protocol::ScriptTiming& timing);
   void from_worker(WorkerId worker, const protocol::Goodbye& goodbye);
   // Messages from anybody.
   void from_node(NodeId node, const protocol::Join& join);

@@ -15,7 +15,7 @@ TEST_F(RecoveryTest, ARunGoesOnFromACheckpoint) {
   checkpoint->version = 7;
   checkpoint->samples = 6;
   checkpoint->settled = {{0, 4}, {6, 2}};
-  options_.optimizer.momentum = 0.9;
+  options_.optimizer.momentum = 0.85;  // A scheduler has changed it, and the velocity stays.
   options_.history.resume = checkpoint;
   make("bsp", 1, 12);
   servers_in();

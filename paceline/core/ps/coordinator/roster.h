@@ -78,7 +78,6 @@ class Roster {
   // the run's model and data.
   Status fits(NodeId from, const protocol::Join& join);
   bool has_model() const { return !first_.tensors.empty(); }
-  bool has_workers_optimizers() const { return !first_.optimizer_configs.empty(); }
   const BatchSplit& split() const { return split_; }
   Epochs epochs() const { return {first_.dataset_size, last_position_}; }
   std::uint64_t parameter_count() const { return parameter_count_; }

@@ -149,7 +149,10 @@ void Training::compare_with_one_machine(const protocol::Update& update) {
                       "machine. More epochs or a higher learning rate may make up for that"});
   } else if (update.share < 1 && !strategy_.policy().applies_whole_supersteps()) {
     add_reason(metrics_.stats().pushes.differences,
-               {"policy", "the policy has applied parts of a batch one by one"});
+               {"policy",
+                "the policy has applied parts of a batch one by one, computed on older weights, so "
+                "the model may have learned less than on one machine: compare the final losses. "
+                "--sync bsp makes the steps of one machine"});
   }
 }
 

@@ -1,7 +1,6 @@
 #include "paceline/core/ps/coordinator/update_rule.h"
 
 #include <algorithm>
-#include <cmath>
 
 #include "paceline/core/ps/coordinator/clipping.h"
 
@@ -21,27 +20,16 @@ protocol::Update UpdateRule::make(std::span<const PendingPush> pushes, const Wei
                           .lr = static_cast<float>(lr * rate),
                           .share = static_cast<float>(share),
                           .weights = weights.each};
-  // A part's gradient is noisier than that of its batch, so Adam divides it by more. Adam's rate
-  // therefore falls only with the root of the share (Malladi et al., "On the SDEs and Scaling Rules
-  // for Adaptive Gradient Algorithms", 2022).
-  if (roster_.split().is_split() && rate > 0)
-    update.adam_gain = static_cast<float>(1 / std::sqrt(rate));
   add_clipping(update, pushes);
   for (const PendingPush& push : pushes) {
     update.pushes.push_back(push.id);
     behind_.note(static_cast<double>(ledger_.applied_count() - push.samples_applied) /
                  static_cast<double>(push.first.planned));
   }
-
-  const optim::OptimizerConfig& optimizer = options_.optimizer;
-  // The run does not correct the momentum of the workers' own optimizers.
-  if (optimizer.name != "sgd" || share == 0 || roster_.has_workers_optimizers()) return update;
-  const auto momentum =
-      optim::scale_momentum(options_.momentum_scale, optimizer.momentum, optimizer.nesterov,
-                            {.share = share, .rate = rate, .behind = behind_.value()});
-  if (momentum) {
-    update.momentum = {momentum->carried, momentum->displaced, momentum->kept, momentum->entered};
-  }
+  const protocol::Backdating backdating{.share = share, .rate = rate, .behind = behind_.value()};
+  if (options_.momentum_scale == optim::MomentumScale::Backdated && share > 0 &&
+      backdating != protocol::Backdating{})
+    update.backdating = backdating;
   return update;
 }
 

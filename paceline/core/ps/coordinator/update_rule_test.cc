@@ -5,38 +5,34 @@ namespace paceline::core::ps::coordinator_test {
 using UpdateRuleTest = CoordinatorTest;
 
 // Rates of a half, as each push is one of two workers'; the second comes one push late.
-TEST_F(UpdateRuleTest, AnUpdateSaysWhatBecomesOfTheMomentum) {
-  options_.optimizer.momentum = 0.9;
+TEST_F(UpdateRuleTest, AnUpdateSaysHowLateItsGradientsAre) {
   for (const auto scale : {optim::MomentumScale::None, optim::MomentumScale::Backdated}) {
     options_.momentum_scale = scale;
     make("asp", 2);
     start();
-    const auto momentum_of = [&](const PushId& push) {
-      return sent<protocol::Decide>(held(push)).at(0).updates.at(0).momentum;
+    const auto backdating_of = [&](const PushId& push) {
+      return sent<protocol::Decide>(held(push)).at(0).updates.at(0).backdating;
     };
-    const auto first = momentum_of({{0}, 1, 0});
-    const auto second = momentum_of({{1}, 2, 0});
+    const auto first = backdating_of({{0}, 1, 0});
+    const auto second = backdating_of({{1}, 2, 0});
     if (scale == optim::MomentumScale::None) {
       EXPECT_EQ(first, std::nullopt);
       EXPECT_EQ(second, std::nullopt);
       continue;
     }
-    EXPECT_FLOAT_EQ(first->kept, 0.9486833F);
-    EXPECT_FLOAT_EQ(first->entered, 0.9486833F / 0.9F / 2);
-    // Half a push behind in the mean, of two workers, threefold: 0.9^(3/4).
-    EXPECT_FLOAT_EQ(second->entered, 0.9486833F / 0.9F / 2 * 0.9240211F);
+    EXPECT_EQ(first, (protocol::Backdating{.share = 0.5, .rate = 0.5}));
+    EXPECT_EQ(second, (protocol::Backdating{.share = 0.5, .rate = 0.5, .behind = 0.25}));
   }
 }
 
 TEST_F(UpdateRuleTest, UnderBspTheMomentumIsTheConfiguredOne) {
-  options_.optimizer.momentum = 0.9;
   options_.momentum_scale = optim::MomentumScale::Backdated;
   make("bsp", 2);
   start();
   held({{0}, 1, 0});
   const auto decides = sent<protocol::Decide>(held({{1}, 2, 0}));
   ASSERT_EQ(decides.at(0).updates.at(0).pushes.size(), 2U);
-  EXPECT_EQ(decides[0].updates[0].momentum, std::nullopt);
+  EXPECT_EQ(decides[0].updates[0].backdating, std::nullopt);
 }
 
 // An update of m samples moves by m/M of a step, M being what its superstep was planned to have.
@@ -55,10 +51,18 @@ TEST_F(UpdateRuleTest, AShortLastBatchMovesAsItsSamplesDo) {
   EXPECT_EQ(last.share, 1.0F);
 }
 
-TEST_F(UpdateRuleTest, APushAloneMovesAsItsShareOfTheSuperstep) {
-  make("asp", 4, 100);
-  start();
-  EXPECT_FLOAT_EQ(sent<protocol::Decide>(held({{0}, 1, 0})).at(0).updates.at(0).lr, 0.025F);
+TEST_F(UpdateRuleTest, APushAloneMovesAsItsShareOfAWholeSuperstepUpToTheLastOne) {
+  for (std::uint32_t budget = 1; budget <= 24; ++budget) {
+    make("asp", 4, budget);  // A batch has 2 samples.
+    start();
+    for (std::uint32_t push = 0; 2 * push < budget; ++push) {
+      const std::uint32_t samples = std::min(2U, budget - 2 * push);
+      const Outputs outputs = held({{push % 4}, push % 4 + 1, push / 4}, samples);
+      EXPECT_FLOAT_EQ(sent<protocol::Decide>(outputs).at(0).updates.at(0).lr,
+                      0.1F * static_cast<float>(samples) / 8)
+          << "push " << push << " of " << budget << " samples";
+    }
+  }
 }
 
 // Three of four push and all die: once they had moved the model four times too far.

@@ -58,7 +58,7 @@ class PlainMaker final : public PushMaker {
     computed.norm =
         norm_of(std::vector<std::span<const float>>(gradient.begin(), gradient.end()), tensors_);
     computed.took = result->took;
-    computed.rates = std::move(result->rates);
+    computed.hyperparameters = std::move(result->hyperparameters);
     computed.reduction = result->reduction;
     computed.findings = std::move(result->findings);
     return computed;
@@ -121,6 +121,14 @@ class PlainMerger final : public PushMerger {
 protocol::OptimizerConfig to_protocol(const optim::OptimizerConfig& config) {
   return {config.name,  config.momentum, config.nesterov, config.weight_decay,
           config.beta1, config.beta2,    config.eps};
+}
+
+void merge_hyperparameters(std::vector<protocol::Hyperparameters>& chosen,
+                           std::span<const protocol::Hyperparameters> other) {
+  for (std::size_t g = 0; g < other.size(); ++g) {
+    if (g == chosen.size()) chosen.push_back(other[g]);
+    if (other[g].rate > chosen[g].rate) chosen[g] = other[g];
+  }
 }
 
 optim::OptimizerConfig from_protocol(const protocol::OptimizerConfig& optimizer) {

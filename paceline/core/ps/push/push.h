@@ -29,6 +29,11 @@ namespace paceline::core::ps {
 
 class CodeLibrary;  // codes.h
 
+// Merges the hyperparameters of another gradient of the same update into `chosen`. All workers
+// follow one schedule. The highest rate counts, because a skipped step has a rate of 0.
+void merge_hyperparameters(std::vector<protocol::Hyperparameters>& chosen,
+                           std::span<const protocol::Hyperparameters> other);
+
 // ---- the worker's side ----
 
 // A worker knows this once the coordinator has welcomed it.
@@ -84,7 +89,7 @@ struct HeldPush {
   PushId push;
   std::uint64_t samples = 0;
   Payload payload;  // Without a code, null if the push has no samples.
-  std::vector<float> rates;
+  std::vector<protocol::Hyperparameters> hyperparameters;
   std::uint64_t failed = 0;
   double norm = 0;
   Version version = 0;  // Version from which its worker started.

@@ -52,9 +52,8 @@ struct BatchRequest {
 struct BatchResult {
   float loss = 0;   // The mean over the batch, before any update.
   Duration took{};  // The trainer's own timing. With 0, the worker times the batch.
-  // A trainer with its own schedule gives the learning rate of each parameter group with a
-  // gradient.
-  std::vector<float> rates = {};
+  // A trainer with its own schedule gives an entry for each parameter group.
+  std::vector<protocol::Hyperparameters> hyperparameters = {};
   protocol::Reduction reduction = {};
   std::vector<protocol::Finding> findings = {};  // All so far, oldest first.
 };

@@ -8,17 +8,12 @@
 namespace paceline::core::ps {
 namespace {
 
-// All workers follow one schedule. The highest rate counts, because a worker that skips its step
-// pushes a rate of 0.
-std::vector<float> rates_of(std::span<const HeldPush* const> pushes) {
-  std::vector<float> rates;
-  for (const HeldPush* push : pushes) {
-    if (push->rates.size() > rates.size()) rates.resize(push->rates.size());
-    for (std::size_t g = 0; g < push->rates.size(); ++g) {
-      rates[g] = std::max(rates[g], push->rates[g]);
-    }
-  }
-  return rates;
+std::vector<optim::Hyperparameters> for_optimizer(
+    std::span<const protocol::Hyperparameters> groups) {
+  std::vector<optim::Hyperparameters> converted;
+  for (const auto& [rate, optimizer] : groups)
+    converted.push_back({rate, from_protocol(optimizer)});
+  return converted;
 }
 
 }  // namespace
@@ -46,16 +41,19 @@ Payload ParameterShard::parameters_and_state() {
   return all;
 }
 
+Status ParameterShard::check(std::span<const protocol::Hyperparameters> hyperparameters) const {
+  return optimizer_->check(for_optimizer(hyperparameters));
+}
+
 Status ParameterShard::apply(const protocol::Update& update,
                              std::span<const HeldPush* const> pushes, PushMerger& merger,
                              bool will_be_sent) {
   if (update.weight == 0) return {};
-  std::optional<optim::Momentum> momentum;
-  if (const auto& given = update.momentum) {
-    momentum = {given->carried, given->displaced, given->kept, given->entered};
-  }
-  optimizer_->begin(update.lr, update.share, momentum ? &*momentum : nullptr, rates_of(pushes),
-                    {update.gradient_scale, update.max_value, update.adam_gain});
+  std::vector<protocol::Hyperparameters> scheduled;
+  for (const HeldPush* push : pushes) merge_hyperparameters(scheduled, push->hyperparameters);
+  const auto [share, rate, behind] = update.backdating.value_or(protocol::Backdating{});
+  optimizer_->begin(update.lr, update.share, {share, rate, behind}, for_optimizer(scheduled),
+                    {update.gradient_scale, update.max_value});
   const MutablePayload copy =
       will_be_sent ? pool_->take(parameters_.size() * sizeof(float)) : MutablePayload();
   Status merged = merger.merge(update, pushes, [&](std::size_t first, std::span<const float> mean) {

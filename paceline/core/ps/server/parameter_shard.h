@@ -32,6 +32,8 @@ class ParameterShard {
   std::vector<float> scalars() { return optimizer_->scalars(); }
   Payload parameters_and_state();
 
+  // Fails if the optimizers cannot make a step with the hyperparameters of a push.
+  Status check(std::span<const protocol::Hyperparameters> hyperparameters) const;
   // Merges the pushes and moves the parameters in one pass over memory. With `will_be_sent`, the
   // same pass makes the next snapshot.
   Status apply(const protocol::Update& update, std::span<const HeldPush* const> pushes,

@@ -162,10 +162,10 @@ void Server::take(NodeId from, const protocol::Push& message, const Payload& pay
   if (push != push_of(*worker->released)) return;
   worker->last_come = push;
   if (worker->is_decided(push)) return;  // It was cancelled while it travelled.
-  if (const Status fits = merger_->check(message, size_of(payload), version_); !fits) {
-    return out_.send(from, protocol::PushRefused{push, to_string(fits.error())});
-  }
-  worker->held.push_back({push, message.samples, payload, message.rates, message.failed,
+  Status fits = shard_.check(message.hyperparameters);
+  if (fits) fits = merger_->check(message, size_of(payload), version_);
+  if (!fits) return out_.send(from, protocol::PushRefused{push, to_string(fits.error())});
+  worker->held.push_back({push, message.samples, payload, message.hyperparameters, message.failed,
                           message.norm, worker->version, message.reduction});
   ++held_count_;
   multiply(worker->held.back());
@@ -398,7 +398,7 @@ std::vector<std::pair<protocol::Push, Payload>> Server::held_pushes() {
   for (const HeldPush* held : held_in_order()) {
     all.push_back({{.push = held->push,
                     .samples = held->samples,
-                    .rates = held->rates,
+                    .hyperparameters = held->hyperparameters,
                     .failed = held->failed,
                     .norm = held->norm,
                     .reduction = held->reduction},

@@ -214,6 +214,13 @@ void Worker::on(const GradientComputed& computed) {
   finish_batch();
 }
 
+// The step floor imitates a slower machine, and the script's own clock does not see it.
+void Worker::on(const protocol::ScriptTiming& timing) {
+  protocol::ScriptTiming floored = timing;
+  floored.step_seconds = std::max(timing.step_seconds, to_seconds(options_.step_floor));
+  if (stay_) out_.send(kCoordinator, floored);
+}
+
 void Worker::finish_batch() {
   std::optional<GradientComputed> finished = slot_.release(out_.now());
   if (!finished) return;
@@ -225,7 +232,7 @@ void Worker::finish_batch() {
   const std::uint64_t used = stay_->steps.last_count();
   stay_->shards.push({.push = {options_.id, stay_->incarnation, computed.step},
                       .samples = computed.samples,
-                      .rates = std::move(computed.rates),
+                      .hyperparameters = std::move(computed.hyperparameters),
                       .failed = used - std::min(used, computed.samples),
                       .norm = computed.norm,
                       .reduction = computed.reduction},

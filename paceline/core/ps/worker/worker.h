@@ -81,6 +81,7 @@ class Worker {
   void on(const TimerFired& fired);
   void on(const GradientComputed& computed);
   void on(const MoreComputed& computed);
+  void on(const protocol::ScriptTiming& timing);
   void on(const StopRequested& stop);
   template <typename Other>
   void on(const Other&) {}  // The other inputs are for other roles.

@@ -62,9 +62,8 @@ GradientComputed Partitions::compute(Trainer& trainer, const Compute& compute,
       return computed;
     }
     computed.findings = result->findings;
-    // The servers take the highest rate too, so the result does not depend on who is late.
-    computed.rates.resize(result->rates.size());
-    std::ranges::transform(result->rates, computed.rates, computed.rates.begin(), std::ranges::max);
+    // The servers merge them alike, so the result does not depend on who is late.
+    merge_hyperparameters(computed.hyperparameters, result->hyperparameters);
     const double weight =
         static_cast<double>(optim::weight_of(size, std::min(compute.batch, compute.count)));
     for (std::uint32_t c = 0; c < components_; ++c) weights_[h * components_ + c] *= weight;
