@@ -34,8 +34,11 @@ inline std::optional<SketchShape> sketch_shape(const TensorShape& tensor, std::u
   const auto [q, p] = std::minmax(tensor.rows, tensor.columns);
   if (rank == 0 || rank >= q) return std::nullopt;
   if (kind == SketchKind::Square) return SketchShape{p, q, rank, rank};
-  const std::uint64_t columns = rank + std::max<std::uint64_t>(2, rank / 4);
-  const SketchShape shape{p, q, columns, columns + std::max<std::uint64_t>(4, rank / 4)};
+  // Small ranks need more than an eighth to spare. At rank 16, real gradients sometimes fail the
+  // check with two spare columns.
+  const std::uint64_t columns =
+      rank + std::max(std::clamp<std::uint64_t>(rank / 4, 2, 4), rank / 8);
+  const SketchShape shape{p, q, columns, columns + std::max<std::uint64_t>(4, rank / 8)};
   return 4 * shape.size() <= 3 * tensor.size() ? std::optional(shape) : std::nullopt;
 }
 
