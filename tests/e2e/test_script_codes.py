@@ -4,7 +4,7 @@ import runpy
 
 import pytest
 import torch
-from conftest import NO_TAKEOVER
+from conftest import NO_TAKEOVER, run_script
 from test_split_batches import run
 
 SCRIPT = '''
@@ -77,6 +77,31 @@ def test_a_layer_whose_rank_grows_travels_plainly_and_the_result_stays_exact(tmp
     torch.testing.assert_close(weights, runpy.run_path(str(tmp_path / "train.py"))["model"].state_dict(), rtol=0, atol=1e-6)
     assert {layer["name"]: layer["rank"] for layer in summary["layers"]} == {"0.weight": 12, "1.weight": None, "3.weight": 12}
     assert summary["exact"] and summary["bytes"]["saved"] > 0
+
+
+AUTOCAST = """
+import torch, paceline
+
+model = torch.nn.Linear(100, 200)
+loader = torch.utils.data.DataLoader(torch.randn(12 * 120, 100), batch_size=12)  # The sketches fail again after 100 steps.
+optimizer = torch.optim.SGD(model.parameters(), lr=0.1)
+paceline.prepare(model, optimizer, loader)
+for inputs in loader:
+    optimizer.zero_grad()
+    with torch.autocast("cpu"):
+        loss = model(inputs).square().mean()
+    loss.backward()
+    optimizer.step()
+"""
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("engine", [(), ("--sync", "bsp")])
+def test_a_run_says_once_why_its_sketches_save_nothing(tmp_path, engine):
+    (tmp_path / "train.py").write_text(AUTOCAST)
+    done = run_script("train.py", options=["-n", 2, "--code", "lowrank", *engine], cwd=tmp_path)
+    assert done.returncode == 0, done.stderr
+    assert done.stderr.count("saves little or nothing") == 1 and "autocast" in done.stderr
 
 
 ON_SERVERS = """

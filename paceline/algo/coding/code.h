@@ -75,6 +75,10 @@ class GradientCode {
   // Each group has its own partitions. The decoding weights of a group's members decode the sum
   // over that group's partitions alone.
   virtual std::span<const std::vector<std::uint32_t>> groups() const { return {}; }
+  // A code without groups counts as one group.
+  std::uint32_t partitions_in_group() const {
+    return groups().empty() ? shape().partitions : shape().load;
+  }
 
   const CodeShape& shape() const { return shape_; }
   // Returns the partitions that `worker` (< n) computes, in ascending order.

@@ -117,6 +117,20 @@ TEST(LowRank, HasNoRankThatNoLayerHas) {
   EXPECT_THAT(to_string(check("lowrank(frc:s=1),rank=65").error()), HasSubstr("from 1 to 64"));
 }
 
+TEST(LowRank, SaysWhyItSavesNothing) {
+  std::vector<Tensor> tensors{{.shape = {200, 100}}, {.shape = {40, 40}}};
+  const auto warning = [&](std::uint64_t first_rank, const std::vector<std::uint32_t>& ranks) {
+    return no_saving_warning(tensors, first_rank, ranks).value_or("");
+  };
+  EXPECT_EQ(warning(8, {8, 0}), "");
+  EXPECT_THAT(warning(8, {0, 8}), HasSubstr("a rank above 8"));
+  EXPECT_THAT(warning(64, {0, 0}), HasSubstr("too small for sketches of rank 64"));
+  tensors[0].shape = {200, 100, 3, 3};
+  EXPECT_THAT(warning(8, {0, 8}), HasSubstr("few of this model's weights"));
+  tensors[0].kind = TensorKind::Frozen;
+  EXPECT_EQ(warning(8, {0, 8}), "");
+}
+
 TEST(LowRank, ReadsItsSpelling) {
   const auto options = parse_low_rank("lowrank(grouped:s=1,d=3),rank=auto");
   ASSERT_TRUE(options);

@@ -1,5 +1,7 @@
 #include "paceline/core/lockstep/coordinator/low_rank.h"
 
+#include <utility>
+
 #include "paceline/algo/coding/low_rank_options.h"
 #include "paceline/base/text.h"
 #include "paceline/core/lockstep/planner/choice.h"
@@ -7,12 +9,15 @@
 namespace paceline::core::lockstep {
 namespace {
 
-coding::RankTracker first_ranks(const std::string& code, const protocol::Enroll& script) {
+std::uint64_t first_rank(const std::string& code, const protocol::Enroll& script) {
+  const auto options = coding::parse_low_rank(code);
+  return options && options->rank ? *options->rank : std::max(script.samples, script.units);
+}
+
+std::vector<TensorShape> matrices_of(const protocol::Enroll& script) {
   std::vector<TensorShape> shapes;
   for (const Tensor& tensor : script.tensors) shapes.push_back(tensor.matrix());
-  const auto options = coding::parse_low_rank(code);
-  return {shapes,
-          options && options->rank ? *options->rank : std::max(script.samples, script.units)};
+  return shapes;
 }
 
 }  // namespace
@@ -21,7 +26,8 @@ LowRank::LowRank(const RunState& run, Job& job)
     : run_(run),
       script_(job.script),
       situation_(job.situation),
-      tracker_(first_ranks(run.options.code, job.script)) {
+      first_rank_(first_rank(run.options.code, job.script)),
+      tracker_(matrices_of(job.script), first_rank_) {
   publish();
 }
 
@@ -66,6 +72,12 @@ void LowRank::publish() {
   situation_.ranks = tracker_.at(steps_);
   situation_.saved_bytes = saved_bytes();
   run_.metrics.set_layers(largest_layers(script_.tensors, situation_.ranks));
+  warn_without_saving();
+}
+
+void LowRank::warn_without_saving() {
+  const auto warning = coding::no_saving_warning(script_.tensors, first_rank_, situation_.ranks);
+  if (warning && !std::exchange(has_warned_, true)) run_.out.log(Level::Warning, *warning);
 }
 
 void LowRank::advise(std::span<const Candidate> workers) {

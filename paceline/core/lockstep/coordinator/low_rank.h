@@ -26,14 +26,17 @@ class LowRank {
   bool can_fail() const;
   double saved_bytes() const;
   void publish();
+  void warn_without_saving();
   void advise(std::span<const Candidate> workers);
 
   const RunState& run_;
   const protocol::Enroll& script_;
   Situation& situation_;
+  std::uint64_t first_rank_;
   coding::RankTracker tracker_;
   std::uint64_t steps_ = 0;  // The tracker's clock.
   bool is_promising_ = false;
+  bool has_warned_ = false;
 };
 
 }  // namespace paceline::core::lockstep

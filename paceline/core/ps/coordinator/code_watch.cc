@@ -50,4 +50,13 @@ bool CodeWatch::could_grow() {
   return group_.is_worse_than({options_, ready_}, ready_);
 }
 
+void CodeWatch::take_ranks(const std::vector<std::uint32_t>& ranks) {
+  if (has_warned_ || ranks == ranks_) return;
+  ranks_ = ranks;
+  const auto warning =
+      group_.code()->no_saving_warning(roster_.tensors(), roster_.partition_samples(), ranks);
+  has_warned_ = warning.has_value();
+  if (warning) out_.log(Level::Warning, *warning);
+}
+
 }  // namespace paceline::core::ps

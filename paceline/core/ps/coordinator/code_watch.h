@@ -14,25 +14,30 @@ namespace paceline::core::ps {
 // Invariant: a superstep that cannot be decoded waits at most options.timeouts.workers.
 class CodeWatch {
  public:
-  CodeWatch(const CoordinatorOptions& options, const Outbox& out, const Roster& roster,
+  CodeWatch(const CoordinatorOptions& options, Outbox& out, const Roster& roster,
             const CodeGroup& group)
       : options_(options), out_(out), roster_(roster), group_(group), owed_at_(out.now()) {}
 
   // Call it on each tick. expects_push: some worker has a step. Null: the code stays.
   std::optional<Stop> tick(bool expects_push);
   void postpone(Duration time) { owed_at_ += time; }  // The coordinator was frozen for `time`.
+  // Takes the ranks of a worker's sketches, and warns once if they save almost nothing.
+  void take_ranks(const std::vector<std::uint32_t>& ranks);
 
  private:
   bool could_grow();
 
   const CoordinatorOptions& options_;
-  const Outbox& out_;
+  Outbox& out_;
   const Roster& roster_;
   const CodeGroup& group_;
   Time owed_at_;                 // Last time at which a worker owed a push.
   std::vector<WorkerId> ready_;  // Workers that are ready.
   Time ready_since_{};           // Time at which `ready_` last changed.
   bool is_examined_ = false;     // The workers in `ready_` give no better code.
+
+  std::vector<std::uint32_t> ranks_;  // Last reported rank of each tensor.
+  bool has_warned_ = false;
 };
 
 }  // namespace paceline::core::ps

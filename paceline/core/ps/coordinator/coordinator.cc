@@ -558,6 +558,7 @@ void Coordinator::from_worker(WorkerId worker, const protocol::Progress& progres
   if (!roster_.is_current(worker, progress.incarnation)) return;
   metrics_.reported(worker, progress);
   metrics_.stats().model.layers = largest_layers(roster_.tensors(), progress.ranks);
+  if (code_watch_) code_watch_->take_ranks(progress.ranks);
   if (!progress.problem.empty()) return;
   WorkerLease* const lease = training_ ? &training_->lease_of(worker) : recovery()->adopted(worker);
   if (lease != nullptr && lease->note_report(progress.step)) metrics_.stepped(worker, progress);

@@ -234,16 +234,20 @@ std::optional<protocol::Configure> Roster::configure(std::uint32_t index) const 
   configure.coding = strategy_.group()->coding();
   if (strategy_.code()->needs_whole_tensors()) {
     configure.tensors = tensors_in(first_.tensors, begin, end);
-    // A position of a script may be a whole batch.
-    auto start = parse_json_or_null(first_.start, kPeerJson);
-    const bool has_size = start.is_object() && start["batch_size"].is_number_unsigned();
-    configure.batch = has_size ? start["batch_size"].get<std::uint64_t>() : options_.batch_size;
-    if (split_.is_split()) {
-      configure.batch = split_.partition_size(strategy_.code()->partitions()) *
-                        std::max<std::uint64_t>(configure.batch / split_.positions, 1);
-    }
+    configure.batch = partition_samples();
   }
   return configure;
+}
+
+// A position of a script may be a whole batch.
+std::uint64_t Roster::partition_samples() const {
+  auto start = parse_json_or_null(first_.start, kPeerJson);
+  const bool has_size = start.is_object() && start["batch_size"].is_number_unsigned();
+  const std::uint64_t batch =
+      has_size ? start["batch_size"].get<std::uint64_t>() : options_.batch_size;
+  if (!split_.is_split()) return batch;
+  return split_.partition_size(strategy_.code()->partitions()) *
+         std::max<std::uint64_t>(batch / split_.positions, 1);
 }
 
 bool Roster::initialised(std::uint32_t index) {

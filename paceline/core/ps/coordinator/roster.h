@@ -99,6 +99,7 @@ class Roster {
   bool all_initialised() const;  // All have parameters.
   // Returns null if the server is up to date, or if the model is not known yet.
   std::optional<protocol::Configure> configure(std::uint32_t server) const;
+  std::uint64_t partition_samples() const;  // Requires a gradient code.
 
   void forget_checkpoint() { is_resumed_ = false; }  // The servers have a newer state.
 

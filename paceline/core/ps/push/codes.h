@@ -26,6 +26,11 @@ class GradientCode {
   virtual bool needs_whole_tensors() const = 0;  // Shards end between tensors.
   virtual Status check(
       std::span<const Tensor> tensors) const = 0;  // Fails for a model that does not fit.
+  // Returns a warning if sketches of these ranks save almost nothing. A partition has `batch`
+  // samples.
+  virtual std::optional<std::string> no_saving_warning(
+      std::span<const Tensor> tensors, std::uint64_t batch,
+      std::span<const std::uint32_t> ranks) const = 0;
   // Makes a BSP policy whose superstep ends when its pushes can be decoded.
   virtual std::unique_ptr<sync::SyncPolicy> make_policy() const = 0;
 };

@@ -30,6 +30,12 @@ class LibraryCode final : public GradientCode {
     for (const Tensor& tensor : tensors) shapes.push_back(tensor.matrix());
     return coding::check_rank(*low_rank_, shapes);
   }
+  std::optional<std::string> no_saving_warning(
+      std::span<const Tensor> tensors, std::uint64_t batch,
+      std::span<const std::uint32_t> ranks) const override {
+    if (!low_rank_) return std::nullopt;
+    return coding::no_saving_warning(tensors, first_rank(*low_rank_, *code_, batch), ranks);
+  }
   std::unique_ptr<sync::SyncPolicy> make_policy() const override {
     return std::make_unique<CodedBSP>(code_, coding_);
   }

@@ -117,18 +117,11 @@ struct ShardSum {
   }
 };
 
-// The server can rebuild the sum of each group by itself.
-std::uint64_t first_rank(const coding::RunCode& code, std::uint64_t batch) {
-  if (code.low_rank->rank) return *code.low_rank->rank;
-  const coding::CodeShape& shape = code.linear->shape();
-  return batch * (code.linear->groups().empty() ? shape.partitions : shape.load);
-}
-
 class SketchMerger final : public PushMerger {
  public:
   SketchMerger(const protocol::Configure& configure, coding::RunCode code)
       : coding_(configure.coding),
-        tracker_(configure.tensors, first_rank(code, configure.batch)),
+        tracker_(configure.tensors, first_rank(*code.low_rank, *code.linear, configure.batch)),
         code_(std::move(code.linear)),
         shard_{configure.tensors} {
     shard_.begin(0, tracker_.at(0));
@@ -273,6 +266,12 @@ class SketchMerger final : public PushMerger {
 };
 
 }  // namespace
+
+// The server can rebuild the sum of each group by itself.
+std::uint64_t first_rank(const coding::LowRankOptions& options, const coding::GradientCode& code,
+                         std::uint64_t batch) {
+  return options.rank ? *options.rank : batch * code.partitions_in_group();
+}
 
 Result<std::shared_ptr<PushMaker>> make_sketch_maker(const MakerOptions& options,
                                                      const coding::GradientCode& code) {

@@ -7,6 +7,10 @@
 
 namespace paceline::core::ps::coded {
 
+// Returns the rank of a run's first sketches. A partition has `batch` samples.
+std::uint64_t first_rank(const coding::LowRankOptions& options, const coding::GradientCode& code,
+                         std::uint64_t batch);
+
 // Unlike a code word (code_word.h), this push encodes sketches of the layers' gradients: the
 // servers rebuild a layer of low rank from few numbers. If a layer's rank was too high, a server
 // asks the workers for that layer itself. It tells the coordinator of the last pushes only when it
