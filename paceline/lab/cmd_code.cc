@@ -46,19 +46,37 @@ std::uint32_t fewest_holders(const GradientCode& code) {
   return std::ranges::min(holders);
 }
 
-// Returns the fewest numbers that a linear scheme can send with this assignment. If the `s` workers
-// that send most are missing, the other holders of a partition must still determine its gradient
-// (docs/explanation/low-rank.md, proposition 1). Returns null for an approximate code, which need
-// not give the exact sum.
+// Returns the least that a worker must send of `numbers` independent numbers with this assignment.
+// If the `s` workers that send most are missing, the other holders of a partition must still
+// determine its gradient (docs/explanation/low-rank.md, proposition 1). Returns null for an
+// approximate code, which need not give the exact sum.
+std::optional<std::uint64_t> least_share(const GradientCode& code, std::uint64_t numbers) {
+  if (code.is_approximate()) return std::nullopt;
+  return coding::component_length(numbers, fewest_holders(code) - code.shape().stragglers);
+}
+
 std::optional<std::uint64_t> lower_bound(const CodeQuestion& question) {
-  if (question.code->is_approximate()) return std::nullopt;
-  std::uint64_t numbers = question.size;
-  if (question.rank) {
-    const std::uint64_t rank = *question.rank;
-    numbers = rank * (question.layer->rows + question.layer->columns - rank);
-  }
-  return coding::component_length(
-      numbers, fewest_holders(*question.code) - question.code->shape().stragglers);
+  if (!question.rank) return least_share(*question.code, question.size);
+  const std::uint64_t rank = *question.rank;
+  return least_share(*question.code,
+                     rank * (question.layer->rows + question.layer->columns - rank));
+}
+
+// The code of Ye and Abbe reaches the bound for gradients of full rank.
+std::optional<std::uint64_t> numbers_ignoring_rank(const CodeQuestion& question) {
+  return question.rank ? least_share(*question.code, question.size) : std::nullopt;
+}
+
+// Plain factors are the layer's input and output gradient for each sample. Each sample goes to
+// s + 1 workers, as under frc. The rank counts as the samples of one group, as on the parameter
+// server.
+std::optional<std::uint64_t> numbers_of_factors(const CodeQuestion& question) {
+  if (!question.rank) return std::nullopt;
+  const CodeShape& shape = question.code->shape();
+  const std::uint64_t groups = shape.partitions / question.code->partitions_in_group();
+  const std::uint64_t samples = groups * *question.rank * (shape.stragglers + 1);
+  return coding::component_length(samples * (question.layer->rows + question.layer->columns),
+                                  shape.workers);
 }
 
 // Counts what a worker sends of one gradient.
@@ -162,6 +180,8 @@ Json code_json(const CodeQuestion& question, const std::optional<coding::Trial>&
           {"rank", report::or_null(question.rank)},
           {"numbers_sent", numbers_sent(question)},
           {"numbers_full", question.size},
+          {"numbers_ignoring_rank", report::or_null(numbers_ignoring_rank(question))},
+          {"numbers_of_factors", report::or_null(numbers_of_factors(question))},
           {"lower_bound", report::or_null(lower_bound(question))},
           {"survivor_sets", trial ? Json(trial->survivor_sets.size()) : Json()},
           {"exhaustive", trial ? Json(trial->exhaustive) : Json()},
@@ -200,6 +220,53 @@ std::string error_text(std::optional<double> error) {
   return text;
 }
 
+std::string percent_text(std::uint64_t part, std::uint64_t whole, int decimals) {
+  return cat(fixed(100.0 * static_cast<double>(part) / static_cast<double>(whole), decimals), " %");
+}
+
+// Compares this code with its rivals and with the bound.
+std::string comparison_text(const CodeQuestion& question) {
+  using enum report::Table::Align;
+  const CodeShape& shape = question.code->shape();
+  report::Table table({{"for one worker"},
+                       {"numbers sent", Right},
+                       {"of the gradient", Right},
+                       {"batch computed", Right}});
+  const auto add = [&](const char* name, std::optional<std::uint64_t> sent,
+                       const std::string& work) {
+    if (sent) table.add({name, cat(*sent), percent_text(*sent, question.size, 2), work});
+  };
+  const std::string work = percent_text(shape.load, shape.partitions, 1);
+  add("no code", question.size, percent_text(1, shape.workers, 1));
+  add("best code that ignores rank", numbers_ignoring_rank(question), work);
+  add("plain factors", numbers_of_factors(question),
+      percent_text(shape.stragglers + 1, shape.workers, 1));
+  add("this code", numbers_sent(question), work);
+  add("lower bound", lower_bound(question), work);
+  return table.text();
+}
+
+std::string rank_notes(const CodeQuestion& question) {
+  if (!question.rank) return {};
+  const std::uint32_t rank = *question.rank;
+  std::string out =
+      cat("\nPlain factors are the layer's inputs and output gradients, for ", rank, " samples in ",
+          question.code->groups().size() > 1 ? "each group" : "the batch",
+          ".\nThe bound holds for codes that carry any gradients whose sum has rank ", rank, ".\n");
+  if (!question.sketch) {
+    out += "At this rank a sketch would save too little, so this code sends the whole layer.\n";
+  } else if (question.sketch->rows > rank) {
+    out += cat("This code's sketch has ", question.sketch->columns, " columns and ",
+               question.sketch->rows, " rows, where ", rank,
+               " of each would suffice.\nThe spare ones damp rounding errors and check the sum.\n");
+  }
+  return out;
+}
+
+std::string speed_text(double bytes_per_second) {
+  return cat(fixed(bytes_per_second / 1e9, 1), " GB/s");
+}
+
 std::string text_of(const CodeQuestion& question, const std::optional<coding::Trial>& trial,
                     const Speed& speed) {
   const GradientCode& code = *question.code;
@@ -208,37 +275,23 @@ std::string text_of(const CodeQuestion& question, const std::optional<coding::Tr
       cat(question.spec, " of ", shape.workers, " workers, ", shape.partitions, " partitions: any ",
           shape.workers - shape.stragglers,
           code.is_approximate() ? " give an estimate of the sum\n\n" : " give the exact sum\n\n");
-  out += drawn(code);
-  const std::uint64_t sent = numbers_sent(question);
-  const double share = static_cast<double>(sent) / static_cast<double>(question.size);
+  out += cat(drawn(code), "\n", comparison_text(question), rank_notes(question));
   report::Table table({{""}, {"", report::Table::Align::Right}});
-  table.add(
-      {"a worker computes, at most", cat(shape.load, " of ", shape.partitions, " partitions")});
-  table.add(
-      {"of the whole batch that is", cat(fixed(100.0 * shape.load / shape.partitions, 1), " %")});
-  table.add({"numbers a worker sends", cat(sent)});
-  table.add({"numbers of the gradient", cat(question.size)});
-  table.add({"of which it sends", cat(fixed(100 * share, 2), " %")});
-  if (const auto least = lower_bound(question)) {
-    const std::string at_rank = question.rank ? cat(" at rank ", *question.rank) : std::string();
-    table.add({cat("the least possible", at_rank, " with that work"), cat(*least)});
-  }
   if (trial) {
-    table.add({cat("worst error, float32, of ", trial->survivor_sets.size(),
-                   trial->exhaustive ? " survivor sets (all)" : " survivor sets"),
-               error_text(trial->error_float)});
-    if (!question.sketch) table.add({"worst error, float64", error_text(trial->error_double)});
-    table.add({"worst magnification of rounding", fixed(trial->amplification, 1)});
+    table.add({cat("sets of ", shape.workers - shape.stragglers, " workers tried"),
+               cat(trial->exhaustive ? "all " : "", trial->survivor_sets.size())});
+    table.add({"worst relative error in float32", error_text(trial->error_float)});
+    if (!question.sketch)
+      table.add({"worst relative error in float64", error_text(trial->error_double)});
+    table.add({"decoding magnifies rounding up to", cat(fixed(trial->amplification, 1), " times")});
   } else {
     table.add({"worst error", "not tried: the layer is too large"});
   }
-  table.add({"encode, of memcpy's bytes a second", cat(fixed(speed.encode / speed.copy, 2), " x")});
-  table.add({"decode, of memcpy's bytes a second", cat(fixed(speed.decode / speed.copy, 2), " x")});
-  out += cat("\n", table.text());
-  if (question.rank && !question.sketch) {
-    out += "\nAt that rank a sketch would not be smaller: the layer is sent in full.\n";
-  }
-  return out;
+  const char* const scope = question.sketch ? ", without the sketch" : "";
+  table.add({cat("encoding speed", scope), speed_text(speed.encode)});
+  table.add({cat("decoding speed", scope), speed_text(speed.decode)});
+  table.add({"memory copy, for comparison", speed_text(speed.copy)});
+  return cat(out, "\n", table.text());
 }
 
 }  // namespace

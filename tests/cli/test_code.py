@@ -10,7 +10,7 @@ CODES = [("uncoded:d=2", 4), ("grouped:s=1,d=3", 7), ("grouped:s=2", 6), ("frc:s
          ("crc:s=2", 7), ("cyclic_mds:s=1", 6), ("ye_abbe:s=1,d=3", 6), ("ye_abbe:s=2,d=4", 9),
          ("heterogeneous:s=1,speeds=1/1/2/4", 4)]
 FIELDS = ["scheme", "spec", "n", "k", "s", "d", "m", "exact", "assignment", "load", "rank",
-          "numbers_sent", "numbers_full", "lower_bound", "survivor_sets", "exhaustive",
+          "numbers_sent", "numbers_full", "numbers_ignoring_rank", "numbers_of_factors", "lower_bound", "survivor_sets", "exhaustive",
           "worst_relative_error", "worst_condition", "encode_bytes_per_second",
           "decode_bytes_per_second", "memcpy_bytes_per_second"]
 
@@ -42,7 +42,7 @@ def test_the_least_possible_follows_from_who_computes_what(paceline):
     code = paceline(*words, "--json").json
     assert (code["numbers_sent"], code["lower_bound"]) == (500, 200)
     text = " ".join(paceline(*words).out.split())
-    assert "a worker computes, at most 4 of 4 partitions" in text and "of the whole batch that is 100.0 %" in text
+    assert "this code 500 50.00 % 100.0 % lower bound 200 20.00 % 100.0 %" in text
 
 
 def test_the_assignment_is_drawn(paceline):
@@ -66,6 +66,15 @@ def test_sketches_send_few_numbers(paceline):
     assert code["lower_bound"] == 4 * (64 + 48 - 4) // 2
     assert code["numbers_full"] == 64 * 48
     assert code["worst_relative_error"]["float32"] < 1e-4 and code["worst_relative_error"]["float64"] is None
+
+
+@pytest.mark.parametrize("load,most", [(2, 1.20), (3, 0.90), (6, 0.72)])
+def test_more_work_makes_sketches_shorter_than_plain_factors(paceline, load, most):
+    code = paceline("code", "--scheme", "grouped:s=1", "-d", load, "-n", 6, "--shape", "120,120", "--rank", 32, "--json").json
+    assert code["numbers_ignoring_rank"] == 120 * 120 / (load - 1)
+    assert code["numbers_of_factors"] == 2 * 32 * (120 + 120) / load, "two workers of a group send each of its 32 samples"
+    assert code["lower_bound"] < code["numbers_sent"] <= most * code["numbers_of_factors"]
+    assert code["worst_relative_error"]["float32"] < 2e-5
 
 
 def test_a_square_sketch_reaches_the_lower_bound(paceline, tmp_path):
