@@ -1,0 +1,115 @@
+"""Decides the claims about the low-rank code, and compares that code with its rivals. `paceline code` computes all figures."""
+
+import functools
+import json
+import subprocess
+from pathlib import Path
+
+import live
+from claims import Case, Claim
+from matplotlib.figure import Figure
+from matplotlib.ticker import LogLocator
+
+EXACT = 1e-3  # Largest relative error that counts as rounding.
+WORKERS = 6
+SIDE = 1024  # Inputs and outputs of the layer.
+SAMPLES = 16  # Samples in one partition of the batch.
+LOADS = (2, 3, 4, 5, 6)  # Values of the work d.
+FIELDS = {
+    "our code": "numbers_sent",
+    "best code that ignores rank": "numbers_ignoring_rank",
+    "plain factors (always d = 2)": "numbers_of_factors",
+    "lower bound": "lower_bound",
+}
+STYLES = [("#2563eb", "o-"), ("#6b7280", "s-"), ("#d97706", "-"), ("#1f2328", ":")]  # In the order of FIELDS.
+HEAD = ["work d", *FIELDS, "our code / plain factors"]
+SETTING = f"""The figures count the numbers that one worker sends for a dense layer of {SIDE} × {SIDE} weights. Any one worker may be missing.
+A group of d workers computes the same d partitions of {SAMPLES} samples each, so the group's sum has rank {SAMPLES} d."""
+
+
+@functools.cache
+def try_code(scheme: str, workers: int, rank: int) -> dict:
+    options = ["--scheme", scheme, "-n", str(workers), "--rank", str(rank), "--shape", f"{SIDE},{SIDE}"]
+    return json.loads(subprocess.check_output([live.PACELINE, "code", *options, "--json"]))
+
+
+def try_group(load: int) -> dict:
+    """One group is enough, because further groups do not change what a worker sends."""
+    return try_code(f"grouped:s=1,d={load}", load, load * SAMPLES)
+
+
+def error_of(trial: dict) -> float:
+    error = trial["worst_relative_error"]["float32"]
+    return float("inf") if error is None else error
+
+
+def ratio(load: int, rival: str) -> float:
+    trial = try_group(load)
+    return trial["numbers_sent"] / trial[rival]
+
+
+def tolerates(stragglers: int) -> Case:
+    trial = try_code(f"grouped:s={stragglers},d=3", WORKERS, 3 * SAMPLES)
+    holds = trial["exhaustive"] and error_of(trial) <= EXACT
+    return Case(f"without any {stragglers} of {WORKERS} workers", f"error {error_of(trial):.0e}", [holds])
+
+
+def sends_less(name: str, load: int, rival: str) -> Case:
+    if error_of(try_group(load)) > EXACT:
+        return Case(name, "no exact result", [False])
+    return Case(name, f"{ratio(load, rival):.2f} times the numbers", [ratio(load, rival) < 1])
+
+
+def reaches_bound() -> Case:
+    trial = try_code("lowrank(ye_abbe:s=1,d=3),sketch=square", WORKERS, 8)
+    sent, bound = trial["numbers_sent"], trial["lower_bound"]
+    holds = sent == bound and error_of(trial) <= EXACT
+    return Case("smallest sketch at rank 8, which runs do not use", f"{sent:,} numbers, and the proven bound is {bound:,}", [holds])
+
+
+def of_codes() -> list[Claim]:
+    """Tests Paceline's code. We have only the abstract of the thesis, so we cannot test its code as printed."""
+    rivals = [
+        sends_less("against the best code that ignores rank, at equal work", 2, "numbers_ignoring_rank"),
+        sends_less("against plain factors, at equal work", 2, "numbers_of_factors"),
+        sends_less("against plain factors, at three times their work", 6, "numbers_of_factors"),
+    ]
+    return [
+        Claim("The code gives the gradient without some stragglers", [tolerates(1), tolerates(2)]),
+        Claim("The code sends less than the state of the art", rivals),
+        Claim("In some regimes no code can send less", [reaches_bound()]),
+    ]
+
+
+def table() -> tuple[list[str], list[list[str]]]:
+    """Returns the head and the rows. SETTING explains them."""
+    rows = []
+    for load in LOADS:
+        counts = [f"{try_group(load)[field]:,}" for field in FIELDS.values()]
+        rows.append([str(load), *counts, f"{ratio(load, 'numbers_of_factors'):.2f}"])
+    return HEAD, rows
+
+
+def draw(file: Path) -> None:
+    figure = Figure(figsize=(7, 4), dpi=160, layout="constrained")
+    axes = figure.subplots()
+    for (name, field), (colour, style) in zip(FIELDS.items(), STYLES):
+        axes.semilogy(LOADS, [try_group(load)[field] for load in LOADS], style, color=colour, label=name)
+    axes.set_title(f"A {SIDE} × {SIDE} layer, if any one worker may be missing")
+    axes.set(xlabel=f"work d: partitions of {SAMPLES} samples that a worker computes", xticks=LOADS)
+    axes.set_ylabel("numbers that a worker sends (log scale)")
+    axes.yaxis.set_major_locator(LogLocator(subs=(1, 2, 5)))
+    axes.yaxis.set_major_formatter("{x:,.0f}")
+    axes.minorticks_off()
+    axes.spines[["top", "right"]].set_visible(False)
+    axes.grid(axis="y", color="#e4e7eb")
+    axes.legend(framealpha=1, edgecolor="none")
+    figure.savefig(file, pil_kwargs={"lossless": True})
+
+
+def finding() -> str:
+    return (
+        f"Our low-rank code sends {ratio(2, 'numbers_ignoring_rank'):.2f} times the numbers of the best code that ignores rank, "
+        f"but beats plain factors only with more work: {ratio(2, 'numbers_of_factors'):.2f} times their numbers at equal work, "
+        f"and {ratio(6, 'numbers_of_factors'):.2f} times at triple work ({SIDE} × {SIDE} layer, {SAMPLES} samples per partition)."
+    )
