@@ -23,7 +23,7 @@ FIELDS = {
 }
 STYLES = [("#2563eb", "o-"), ("#6b7280", "s-"), ("#d97706", "-"), ("#1f2328", ":")]  # In the order of FIELDS.
 HEAD = ["work d", *FIELDS, "our code / plain factors"]
-SETTING = f"""The figures count the numbers that one worker sends for a dense layer of {SIDE} × {SIDE} weights. Any one worker may be missing.
+SETTING = f"""Numbers that one worker sends for a dense layer of {SIDE} × {SIDE} weights. Any one worker may be missing.
 A group of d workers computes the same d partitions of {SAMPLES} samples each, so the group's sum has rank {SAMPLES} d."""
 
 
