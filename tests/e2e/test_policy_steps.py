@@ -54,6 +54,54 @@ def test_bsp_has_the_weights_of_one_machine_although_a_worker_is_killed(tmp_path
     assert [failure["rank"] for failure in summary["failures"]] == [2]
 
 
+SCHEDULED = """
+import torch, paceline
+
+torch.manual_seed(0)
+loader = torch.utils.data.DataLoader(torch.randn(8, 4), batch_size=4)
+model = torch.nn.Linear(4, 4)
+start = torch.nn.utils.parameters_to_vector(model.parameters()).detach()
+optimizer = torch.optim.AdamW([{"params": [model.weight]}, {"params": [model.bias]}])
+scheduler = torch.optim.lr_scheduler.OneCycleLR(optimizer, [0.1, 0.03], total_steps=20)
+paceline.prepare(model, optimizer, loader, scheduler)
+for epoch in paceline.epochs(10):
+    optimizer.param_groups[0].update(weight_decay=epoch / 10, eps=0.1**epoch)
+    for inputs in loader:
+        optimizer.zero_grad()
+        (model(inputs) - inputs).square().mean().backward()
+        optimizer.step()
+        scheduler.step()
+"""
+
+
+@pytest.mark.full
+def test_each_scheduled_hyperparameter_reaches_the_servers(tmp_path):
+    _, summary, weights = run(tmp_path, SCHEDULED, "-n", 2, engine=["--sync", "bsp"])
+    assert error_of(weights, tmp_path) < 1e-4 and summary["speedup"] > 0
+
+
+# One machine finds the minimum at 0. Without the correction, late gradients make both groups oscillate and grow.
+QUADRATIC = """
+import torch, paceline
+
+model = torch.nn.ParameterDict({"plain": torch.ones(4), "nesterov": torch.ones(4)})
+groups = [{"params": [model["plain"]]}, {"params": [model["nesterov"]], "momentum": 0.95, "nesterov": True}]
+optimizer = torch.optim.SGD(groups, lr=0.2, momentum=0.9)
+loader = torch.utils.data.DataLoader(torch.ones(4 * 150, 1), batch_size=4)
+paceline.prepare(model, optimizer, loader)
+for curvature in loader:
+    optimizer.zero_grad()
+    sum((curvature * weights.square() / 2).sum(1).mean() for weights in model.values()).backward()
+    optimizer.step()
+"""
+
+
+@pytest.mark.full
+def test_late_gradients_do_not_make_a_script_with_momentum_diverge(tmp_path):
+    _, _, weights = run(tmp_path, QUADRATIC, "-n", 4, "--step-floor-ms", 40, engine=["--sync", "ssp:1"])
+    assert all(tensor.abs().max() < 0.01 for tensor in weights.values()), weights
+
+
 TRAINER = """
 import tempfile, torch
 from transformers import LlamaConfig, LlamaForCausalLM, Trainer, TrainingArguments

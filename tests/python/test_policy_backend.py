@@ -220,14 +220,15 @@ def test_a_momentum_may_rise_from_zero_only_if_the_servers_keep_a_velocity():
         warm_up(default=0)
 
 
-def test_the_time_alone_counts_parts_by_their_share_and_other_work_once():
-    """A whole batch takes 4 s, and the rest of the loop's body 1 s."""
+def test_the_time_alone_counts_the_fixed_time_of_parts_and_other_work_once():
+    """A whole batch takes 1 + 4 s, and the rest of the loop's body 2 s."""
     stopwatch = Stopwatch()
-    for lap, share in enumerate([0.25, 0.5] * 10):
-        stopwatch.add_part(4 * share + {0: 2, 7: 30}.get(lap, 0), share)  # a cold start, and a validation before a step
-        stopwatch.add_rest(1 + {12: 400}.get(lap, 0))
+    for lap, share in enumerate(([0.25] * 7 + [0.125]) * 4):
+        stopwatch.add_part(1 + 4 * share + {0: 2, 5: 30}.get(lap, 0), share)  # a cold start, and a validation before a step
+        stopwatch.add_rest(2 + {12: 400}.get(lap, 0))
     stopwatch.add_outside(5000)
-    assert (stopwatch.step_seconds, stopwatch.side_seconds) == (5, 5432)
+    assert stopwatch.step_seconds == pytest.approx(7)
+    assert stopwatch.side_seconds == pytest.approx(5432, abs=0.5)
 
 
 def test_a_script_that_reads_through_another_loader_is_told_what_to_do(monkeypatch, caplog):

@@ -178,6 +178,8 @@ class Feeder:
             self.decisions.follow_ending()
         if session.settings.is_main_now and session.has_joined:
             self.decisions.finish()
+            if not session.backend.replicates:  # Under a policy the last evaluation follows the loop, and the run's time must cover it.
+                session.backend.flush()
 
     def next_work(self, own_data: Iterator[Any], make_up: Callable[[bool], bool]) -> Work | None:
         """Ends the open window, and waits for the next one. Returns None at the end of the epoch.

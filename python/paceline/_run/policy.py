@@ -57,6 +57,7 @@ _MAX_POSITIONS = 2**24  # core::BatchSplit has the same limit.
 _MAX_START = 16384  # Bytes of a text in a message.
 _MAX_SHUFFLING = 12000  # Bytes for the states of two generators.
 _ENDLESS_EPOCH = 2**40  # Length of the run's epochs if the workers share no loader, or one of unknown length.
+_TIMING_EVERY = 0.5  # Seconds between two reports of the script's times.
 _OWN_COUNT = "this worker's loop does not run once for each step. If the script counts its steps, it must use paceline.steps()"
 
 # Values of paceline/trainers/embedded/exchange.h.
@@ -122,6 +123,7 @@ class PolicyBackend:
         self._batch = (c_uint64 * 2)()  # First position and count of what the run gives this worker now.
         self._groups: list[dict[str, Any]] = []  # Hyperparameters of the last step that this worker has counted.
         self._stopwatch = Stopwatch()
+        self._timing_due = 0.0  # Age of the training at which the run gets the next times.
         self._is_in_loop = False  # Whether the last answer to the script was a part.
         self._warn = functools.cache(functools.partial(process.logger.warning, "paceline: %s"))
         self._has_position = False
@@ -144,7 +146,7 @@ class PolicyBackend:
 
     def next(self, epoch: int, until: int, sync_step: int) -> Assignment | Pause:
         answer = self._await_position(until)
-        self._report_timing()
+        self._end_lap(stays_in_loop=answer == _Answer.TRAIN)
         progress, part = self._replica.progress, self._part(*self._batch)
         if not self._has_position:
             self._has_position = True
@@ -161,7 +163,6 @@ class PolicyBackend:
                 self._replica.skip_to(progress.run_start + part.step)
                 self._groups = self._servers.hyperparameters()
             self._push.begin()
-            self._is_in_loop = True
             return self._assignment(part, progress.step - progress.run_start)
         # At an epoch's first position the main worker has the model of the epoch before, and may save it as that.
         is_at_end = self._settings.is_main_now or progress.run_start + reached == self._last_step
@@ -216,7 +217,7 @@ class PolicyBackend:
 
     def flush(self) -> Pause:
         """The script's next loop goes on where the stream is."""
-        self._report_timing()
+        self._end_lap(stays_in_loop=False)
         return Pause(Reason.COMPLETE, self._replica.progress.step - self._replica.progress.run_start)
 
     def begin_phase(self, enrollment: Enrollment, replica: Replica) -> None:
@@ -323,16 +324,17 @@ class PolicyBackend:
     def _end_step(self, groups: list[dict[str, Any]], weight: float) -> None:
         self._library.paceline_policy_end_step(json.dumps(groups).encode(), weight, self._push.max_norm, self._push.max_value)
 
-    def _report_timing(self) -> None:
-        """The script asks for its next batch, or leaves its loop."""
-        stopwatch, seconds = self._stopwatch, clock.take()
+    def _end_lap(self, stays_in_loop: bool) -> None:
+        """The script has asked for its next batch, or has left its loop."""
+        stopwatch, seconds, age = self._stopwatch, clock.take(), clock.age()
         if self._is_in_loop:
             stopwatch.add_rest(seconds)
         elif self._has_position:
             stopwatch.add_outside(seconds)
-        self._is_in_loop = False
-        age = clock.age() if self._settings.is_main_now else 0.0
-        self._library.paceline_policy_timing(stopwatch.step_seconds, stopwatch.side_seconds, age)
+        self._is_in_loop = stays_in_loop
+        if not stays_in_loop or age >= self._timing_due:
+            self._timing_due = age + _TIMING_EVERY
+            self._library.paceline_policy_timing(stopwatch.step_seconds, stopwatch.side_seconds, age if self._settings.is_main_now else 0)
 
     def _await_position(self, until: int) -> int:
         answer = self._ask(lambda: self._library.paceline_policy_next(until * self._step_positions, self._batch))

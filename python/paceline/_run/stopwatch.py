@@ -3,45 +3,67 @@
 from __future__ import annotations
 
 import collections
+import math
 import statistics
 
 _REMEMBERED = 32  # Laps from which the usual time of a lap is taken.
+_SMALL = 0.7  # A lap below this share of the usual size calibrates the fixed time.
 _OUTLIER = 3  # A lap that takes this many times as long as usual contains other work than training.
 
 
 class _Laps:
-    """Separates the time that comes with each lap from rare work, such as warming up, validating and saving."""
+    """Separates the time that comes with each lap from rare work, such as warming up, validating and saving.
+
+    A usual lap takes a fixed time, and a time in proportion to its size. A lap that is much smaller than its neighbours shows how large
+    the fixed time is.
+    """
 
     def __init__(self) -> None:
-        self._recent: collections.deque[float] = collections.deque(maxlen=_REMEMBERED)
-        self._seconds = self._usual_seconds = 0.0
-        self._size = self._usual_size = 0.0
+        self._recent: collections.deque[tuple[float, float]] = collections.deque(maxlen=_REMEMBERED)  # size, seconds
+        self._fixed: collections.deque[float] = collections.deque(maxlen=_REMEMBERED)  # Estimates of the fixed time, in seconds.
+        self._seconds = self._size = 0.0
+        self._usual_seconds = self._usual_size = self._usual_laps = 0.0
 
     def add(self, seconds: float, size: float = 1.0) -> None:
-        self._recent.append(seconds / size)
-        is_first = len(self._recent) == 1
-        if not is_first and seconds / size <= _OUTLIER * statistics.median_low(self._recent):
-            self._usual_seconds += seconds
-            self._usual_size += size
+        is_cold = not self._size
         self._seconds += seconds
         self._size += size
+        if is_cold:
+            return
+        self._recent.append((size, seconds))
+        slowest = _OUTLIER * statistics.median_low(took / own for own, took in self._recent)
+        if seconds / size > slowest:
+            return
+        self._usual_seconds += seconds
+        self._usual_size += size
+        self._usual_laps += 1
+        usual_size = statistics.median_high(own for own, _ in self._recent)
+        if size < _SMALL * usual_size and (usual := [took for own, took in self._recent if own == usual_size and took / own <= slowest]):
+            slope = (statistics.fmean(usual) - seconds) / (usual_size - size)
+            self._fixed.append(seconds - slope * size)
 
     @property
-    def mean(self) -> float:
-        """Seconds of a usual lap of size 1."""
-        return self._usual_seconds / self._usual_size if self._usual_size else 0.0
+    def whole(self) -> float:
+        """Seconds of a usual lap of size 1, or 0 before the second lap."""
+        if not self._usual_laps:
+            return 0.0
+        fixed = 0.0
+        if len(self._fixed) > 2:  # Samples may differ in cost, so only the time above the standard error counts.
+            sure = statistics.fmean(self._fixed) - statistics.stdev(self._fixed) / math.sqrt(len(self._fixed))
+            fixed = min(max(sure, 0.0), self._usual_seconds / self._usual_laps)
+        return fixed + (self._usual_seconds - self._usual_laps * fixed) / self._usual_size
 
     @property
     def excess(self) -> float:
         """Seconds that all laps together have taken beyond the usual."""
-        return max(0.0, self._seconds - self._size * self.mean)
+        return max(0.0, self._seconds - self._size * self._usual_seconds / self._usual_size) if self._usual_laps else 0.0
 
 
 class Stopwatch:
     """Takes the script's own seconds, without Paceline's work and waits.
 
-    The time up to `optimizer.step()` grows with the samples, so a quarter of a batch counts four times. The rest of the loop's body
-    runs once for each step alone. A device that a part does not fill would be faster alone, so the estimate is an upper bound.
+    The time up to `optimizer.step()` grows with the samples, and the rest of the loop's body does not. Under `bsp` all parts are equal.
+    Their fixed time then stays unknown, and the estimate is an upper bound.
     """
 
     def __init__(self) -> None:
@@ -63,7 +85,7 @@ class Stopwatch:
     @property
     def step_seconds(self) -> float:
         """Time of a step with the whole batch, or 0 before the second part."""
-        return self._parts.mean and self._parts.mean + self._rests.mean
+        return self._parts.whole and self._parts.whole + self._rests.whole
 
     @property
     def side_seconds(self) -> float:

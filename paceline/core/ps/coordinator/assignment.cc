@@ -97,7 +97,7 @@ class EqualParts : public Disjoint {
     if (!has_more_for(worker)) return std::nullopt;
     const Batch free = ledger_.peek(worker, has_others());
     const std::uint64_t size =
-        roster_.split().part_size(free.begin, free.count, roster_.ready_count());
+        roster_.split().part_size(free.begin, free.count, parts_in(free.begin / step_size()));
     return ledger_.lease(worker, size, step_size(), has_others());
   }
 
@@ -118,6 +118,9 @@ class EqualParts : public Disjoint {
     }
     return weights;
   }
+
+ private:
+  virtual std::uint64_t parts_in(std::uint64_t /*step*/) const { return roster_.ready_count(); }
 };
 
 // Under the other policies a worker takes the next part whenever it is released. But all meet at
@@ -146,6 +149,16 @@ class PartsOnDemand final : public EqualParts {
   }
 
  private:
+  // Some of a part's time is fixed, so four quarters take longer than the whole batch would. Eight
+  // early steps have parts of half the size. From the two sizes, the scripts calibrate their time
+  // alone (_run/stopwatch.py). A whole batch would show it too, but its gradient would be very
+  // late.
+  std::uint64_t parts_in(std::uint64_t step) const override {
+    constexpr std::uint64_t kEvery = 16;
+    const bool calibrates = has_others() && step < 8 * kEvery && step % kEvery == kEvery / 2;
+    return std::uint64_t{roster_.ready_count()} * (calibrates ? 2 : 1);
+  }
+
   std::uint64_t usual_size() const {
     return step_size() / roster_.split().parts(roster_.ready_count());
   }
