@@ -173,6 +173,7 @@ class UpdateChecker {
   void go_back_to(const Moment& then);
   std::string let_go_on(WorkerId worker, const protocol::InFlight& in_flight);
   std::uint64_t unit() const { return scenario_.script ? scenario_.script->positions : 1; }
+  bool has_rate(const protocol::Update& update, double usual) const;
   std::string check_part(const protocol::Update& update) const;
   std::string check_rate(const protocol::Update& update) const;
   std::string decode(const protocol::Update& update, std::vector<float>& mean);

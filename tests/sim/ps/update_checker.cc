@@ -501,9 +501,22 @@ std::string UpdateChecker::check_rate(const protocol::Update& update) const {
     return cat("promise 2: an update that weighs ", update.weight, " has a share of ", share);
   }
   const bool per_update = scenario_.run.lr_scale == optim::LrScale::PerUpdate;
-  if (is_near(static_cast<double>(update.lr), per_update ? base : base * share)) return {};
+  if (has_rate(update, per_update ? base : base * share)) return {};
   return cat("promise 2: an update with the learning rate ", update.lr, ", base ", base, ", share ",
              share);
+}
+
+// Late gradients cool down before the run or an epoch ends. The ramp covers at most 5 % of it.
+bool UpdateChecker::has_rate(const protocol::Update& update, double usual) const {
+  const auto rate = static_cast<double>(update.lr);
+  if (!update.backdating || update.backdating->behind == 0) return is_near(rate, usual);
+  const std::uint64_t done = samples_ + skipped_;
+  const std::uint64_t span = scenario_.script ? scenario_.dataset_size : scenario_.run.samples;
+  std::uint64_t left = span - done % span;
+  const std::uint64_t last = scenario_.script ? scenario_.script->max_steps * unit() : 0;
+  if (last > done) left = std::min(left, last - done);
+  const double least = usual * std::min(1.0, static_cast<double>(ratio(20 * left, span)));
+  return is_near(rate, std::clamp(rate, least, usual));
 }
 
 // Under bsp, each update is the script's next batch, whoever comes and goes.
@@ -516,7 +529,7 @@ std::string UpdateChecker::check_part(const protocol::Update& update) const {
     return cat("promise 4: version ", version_ + 1, " is not a step of one machine");
   const bool per_update = scenario_.run.lr_scale == optim::LrScale::PerUpdate;
   const double rate = per_update ? 1 : std::min(1.0F, ratio(update.weight, unit()));
-  if (is_near(update.lr, rate)) return {};
+  if (has_rate(update, rate)) return {};
   return cat("promise 2: an update of ", update.weight, " samples has the rate ", update.lr);
 }
 

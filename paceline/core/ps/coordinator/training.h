@@ -132,7 +132,7 @@ class Training {
   std::unique_ptr<Assignment> assignment_;
   Leases leases_;
   PushTracker pushes_;
-  UpdateRule update_rule_{options_, ledger_, metrics_.stats()};
+  UpdateRule update_rule_{options_, roster_, ledger_, metrics_.stats()};
   Quarantine quarantine_;
 
   std::deque<Event> events_;  // The first one is being decided.

@@ -28,9 +28,28 @@ protocol::Update UpdateRule::make(std::span<const PendingPush> pushes, const Wei
   }
   const protocol::Backdating backdating{.share = share, .rate = rate, .behind = behind_.value()};
   if (options_.momentum_scale == optim::MomentumScale::Backdated && share > 0 &&
-      backdating != protocol::Backdating{})
+      backdating != protocol::Backdating{}) {
     update.backdating = backdating;
+    update.lr *= static_cast<float>(cooldown(pushes.front().first.planned));
+  }
   return update;
+}
+
+// A very late gradient throws the model off for a moment. In mid-run, the next fresh gradients
+// repair that. But a run ends with its latest gradients, and so does each epoch of a script. At a
+// constant rate that has cost up to ten points on CIFAR-10. So the rate falls linearly over the
+// last few supersteps. This returns the factor, which is always 1 if no gradient is late.
+double UpdateRule::cooldown(std::uint64_t superstep_size) const {
+  constexpr double kLengthOverStaleness = 5;
+  constexpr double kLargestShare = 0.05;  // of the budget, or of a script's epoch
+  const std::uint64_t span = options_.samples > 0
+                                 ? ledger_.samples()
+                                 : std::min(ledger_.samples(), roster_.dataset_size());
+  const double length =
+      std::min(kLengthOverStaleness * behind_.value() * static_cast<double>(superstep_size),
+               kLargestShare * static_cast<double>(span));
+  const auto left = static_cast<double>(ledger_.free_count() + ledger_.leased_count());
+  return left < length ? left / length : 1;
 }
 
 }  // namespace paceline::core::ps

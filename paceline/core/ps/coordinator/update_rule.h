@@ -15,8 +15,9 @@ namespace paceline::core::ps {
 // switch these two corrections off.
 class UpdateRule {
  public:
-  UpdateRule(const CoordinatorOptions& options, const Ledger& ledger, RunStats& stats)
-      : options_(options), ledger_(ledger), stats_(stats) {}
+  UpdateRule(const CoordinatorOptions& options, const Roster& roster, const Ledger& ledger,
+             RunStats& stats)
+      : options_(options), roster_(roster), ledger_(ledger), stats_(stats) {}
 
   // Call it before the ledger settles the pushes, because the schedule reads the ledger.
   protocol::Update make(std::span<const PendingPush> pushes, const Weights& weights);
@@ -25,7 +26,10 @@ class UpdateRule {
   void resume(double mean_staleness, Version version) { behind_ = {mean_staleness, version}; }
 
  private:
+  double cooldown(std::uint64_t superstep_size) const;
+
   const CoordinatorOptions& options_;
+  const Roster& roster_;
   const Ledger& ledger_;
   RunStats& stats_;
   optim::MeanStaleness behind_;

@@ -65,6 +65,21 @@ TEST_F(UpdateRuleTest, APushAloneMovesAsItsShareOfAWholeSuperstepUpToTheLastOne)
   }
 }
 
+// The mean staleness is 0.75 supersteps of 8 samples, so the cooldown has 30 samples.
+TEST_F(UpdateRuleTest, LateGradientsCoolDownAtTheEndForAtMostATwentiethOfTheBudget) {
+  options_.momentum_scale = optim::MomentumScale::Backdated;
+  for (const auto& [budget, length] : {std::pair(1000U, 30.0), std::pair(200U, 10.0)}) {
+    make("asp", 4, budget);
+    start();
+    for (std::uint32_t push = 0; 2 * push < budget; ++push) {
+      const Outputs outputs = held({{push % 4}, push % 4 + 1, push / 4});
+      ASSERT_NEAR(sent<protocol::Decide>(outputs).at(0).updates.at(0).lr,
+                  0.025 * std::min(1.0, (budget - 2 * push) / length), 1e-4)
+          << push;
+    }
+  }
+}
+
 // Three of four push and all die: once they had moved the model four times too far.
 TEST_F(UpdateRuleTest, NoUpdateMovesFurtherThanAWholeSuperstep) {
   make("bsp", 4, 100);
