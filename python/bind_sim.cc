@@ -18,7 +18,6 @@
 #include <nanobind/stl/vector.h>
 
 #include "paceline/base/text.h"
-#include "paceline/cli/load_config.h"
 #include "paceline/lab/cluster_spec.h"
 #include "paceline/lab/compare.h"
 #include "paceline/lab/compare_json.h"
@@ -87,7 +86,7 @@ using Named = std::tuple<std::string, std::optional<nb::callable>>;
 using Config = std::optional<std::tuple<std::string, std::vector<std::string>>>;
 
 lab::Training training_of(const cli::ConfigArgs& args) {
-  const auto loaded = args.config.empty() ? lab::example_config(args) : cli::load_config(args);
+  const auto loaded = args.config.empty() ? lab::example_config(args) : lab::load_task(args);
   if (!loaded) {
     Error error = loaded.error();
     constexpr std::string_view kOption = "--set ";
@@ -95,7 +94,7 @@ lab::Training training_of(const cli::ConfigArgs& args) {
     raise(error);
   }
   auto training = lab::training_of(*loaded, args, [](const store::RunSpec& its) {
-    return Result<core::SourcesFactory>(
+    return Result<lab::MakeSources>(
         fail(Code::InvalidArgument,
              cat(its.model.name, " needs LibTorch, which the laboratory in Python lacks"),
              "take softmax, mlp_small or mlp, or `paceline sim --train` with a policy in C++",

@@ -139,6 +139,11 @@ std::string table_of(const Comparison& comparison) {
       columns.push_back({cat("s to ", *comparison.target_accuracy), Align::Right});
     }
   }
+  const bool are_validated =
+      std::ranges::any_of(comparison.policies, [](const PolicyOutcome& policy) {
+        return spread_of(policy, &Outcome::validation_accuracy).count > 0;
+      });
+  if (are_validated) columns.push_back({"validation", Align::Right});
   Table table(std::move(columns));
   for (const PolicyOutcome& policy : comparison.policies) {
     const auto mean = [&](const auto& figure) { return spread_of(policy, figure).mean; };
@@ -157,6 +162,9 @@ std::string table_of(const Comparison& comparison) {
     if (comparison.trained) {
       cells.push_back(with_spread(spread_of(policy, &Outcome::test_accuracy), 4));
       if (comparison.target_accuracy) cells.push_back(target_text(policy));
+    }
+    if (are_validated) {
+      cells.push_back(with_spread(spread_of(policy, &Outcome::validation_accuracy), 4));
     }
     table.add(std::move(cells));
   }

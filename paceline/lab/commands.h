@@ -24,6 +24,7 @@ struct SimArgs {
   std::string cluster;                   // A profile, a file or a run. Empty means equal workers.
   std::optional<std::uint32_t> workers;  // The default is the configuration's, or kDefaultWorkers.
   cli::ConfigArgs train;                 // Without a configuration, nothing is trained.
+  bool validate = false;
   std::optional<std::uint64_t> steps;
   std::optional<double> seconds;
   std::optional<std::uint64_t> seed;  // The default is the configuration's, or 1.

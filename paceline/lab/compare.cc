@@ -78,6 +78,23 @@ class Recorder final : public sim::Observer {
   Version version_ = 0;
 };
 
+// Evaluates as usual, and copies the evaluated weights to `weights`.
+class RecordedEvaluation final : public core::Evaluation {
+ public:
+  RecordedEvaluation(std::unique_ptr<core::Evaluation> inner, std::vector<float>* weights)
+      : inner_(std::move(inner)), weights_(weights) {}
+
+  std::uint64_t parameter_count() const override { return inner_->parameter_count(); }
+  Result<core::EvaluationResult> evaluate(std::span<const float> parameters) override {
+    weights_->assign(parameters.begin(), parameters.end());
+    return inner_->evaluate(parameters);
+  }
+
+ private:
+  std::unique_ptr<core::Evaluation> inner_;
+  std::vector<float>* weights_;
+};
+
 // Returns the stream positions that each worker trained per second while there was work for all. So
 // the wait for the last slow step does not count. A worker's time ends with its last push, unless
 // it was then silent for longer than a usual push takes. `cut` is the time at which the run was
@@ -111,6 +128,10 @@ class Job {
       auto made = experiment_.training->make(seed_);
       if (!made) return fail(made.error());
       sources = std::move(*made);
+      if (experiment_.training->make_validation) {
+        sources.evaluation = std::make_unique<RecordedEvaluation>(std::move(sources.evaluation),
+                                                                  &weights_to_validate_);
+      }
       if (is_coded()) {
         const auto workers = static_cast<std::uint32_t>(experiment_.cluster.workers.size());
         const auto plan = core::ps::coded::library().plan({candidate().policy, workers, seed_});
@@ -141,6 +162,7 @@ class Job {
     Outcome outcome = outcome_of(result, scenario.run);
     outcome.compute_seconds = took;
     if (is_first() && !splits()) outcome.decisions_sha256 = hash.hex();
+    if (auto ok = validate(outcome); !ok) return fail(ok.error());
     return outcome;
   }
 
@@ -217,6 +239,16 @@ class Job {
       };
     }
     return options;
+  }
+
+  Status validate(Outcome& outcome) const {
+    if (weights_to_validate_.empty()) return {};
+    const auto sources = experiment_.training->make_validation(seed_);
+    if (!sources) return fail(sources.error());
+    const auto result = sources->evaluation->evaluate(weights_to_validate_);
+    if (!result) return fail(result.error());
+    outcome.validation_accuracy = result->accuracy;
+    return {};
   }
 
   Status failure_of(const sim::SimResult& result) const {
@@ -307,6 +339,7 @@ class Job {
   const Machine& machine_;
   std::size_t candidate_;
   std::uint64_t seed_;
+  std::vector<float> weights_to_validate_;
   Time known_until_{};  // Time up to which preemptions are drawn.
   double told_ = 0;     // Share of the run that has been reported.
 };

@@ -56,11 +56,12 @@ struct Outcome {
   std::uint64_t events = 0;         // Messages and timers.
   double compute_seconds = 0;       // Processor time of the simulation.
   std::optional<double> seconds_to_target;
-  std::optional<double> test_accuracy;  // From the last evaluation.
-  std::uint64_t local_steps = 1;        // Mean steps of a worker between two merges.
-  std::string local_steps_reason;       // What split has chosen, and why.
-  std::string advice;                   // The gradient code that split recommends.
-  std::string param_sha256;             // A live run's summary has the same hash.
+  std::optional<double> test_accuracy;        // From the last evaluation.
+  std::optional<double> validation_accuracy;  // Of the same weights.
+  std::uint64_t local_steps = 1;              // Mean steps of a worker between two merges.
+  std::string local_steps_reason;             // What split has chosen, and why.
+  std::string advice;                         // The gradient code that split recommends.
+  std::string param_sha256;                   // A live run's summary has the same hash.
   std::vector<core::EvaluationStats> evaluations;
   std::string decisions_sha256;  // Only for the first seed.
 };
@@ -98,6 +99,8 @@ struct Training {
   core::ps::CoordinatorOptions run;
   std::uint64_t dataset_size = 0;
   core::SourcesFactory make;  // Each simulating thread calls it once.
+  // Like `make`, but its evaluation uses validation data. May be empty.
+  core::SourcesFactory make_validation = {};
   // The model stands in for a larger one, so ClusterSpec::parameters decides how many bytes travel.
   bool is_example = false;
 };

@@ -69,6 +69,7 @@ Json seed_json(const Outcome& outcome) {
           {"wait_share_mean", outcome.wait_share_mean},
           {"seconds_to_target", or_null(outcome.seconds_to_target)},
           {"test_accuracy", or_null(outcome.test_accuracy)},
+          {"validation_accuracy", or_null(outcome.validation_accuracy)},
           {"param_sha256", or_null(outcome.param_sha256)},
           {"evaluations", list_of(outcome.evaluations, evaluation_json)}};
 }

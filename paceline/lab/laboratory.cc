@@ -8,7 +8,6 @@
 #include <utility>
 
 #include "paceline/base/text.h"
-#include "paceline/cli/load_config.h"
 #include "paceline/lab/cluster_spec.h"
 #include "paceline/lab/split.h"
 #include "paceline/lab/training.h"
@@ -86,7 +85,7 @@ ClusterSpec cluster_of_config(const store::RunSpec& config) {
   ClusterSpec cluster = equal_cluster(config.cluster.workers);
   cluster.servers = config.cluster.servers;
   if (config.cluster.step_floor_ms.empty()) return cluster;
-  cluster.name = "of the configuration";
+  cluster.name = "the configuration's cluster";
   for (std::uint32_t w = 0; w < config.cluster.workers; ++w) {
     cluster.workers[w] = {.speed = {.step = store::step_floor(config, {w})}};
   }
@@ -173,6 +172,9 @@ Status check(const SimArgs& args) {
     return wrong("there is no configuration to set anything in", "give --train CONFIG.toml",
                  "--set");
   }
+  if (args.train.config.empty() && args.validate) {
+    return wrong("there is no model to validate", "give --train CONFIG.toml", "--validate");
+  }
   return check_set(args);
 }
 
@@ -188,7 +190,7 @@ Result<Experiment> make_experiment(const SimArgs& args, const Laboratory& labora
   if (auto ok = check(args); !ok) return fail(ok.error());
   std::optional<store::RunSpec> config;
   if (!args.train.config.empty()) {
-    auto loaded = cli::load_config(args.train);
+    auto loaded = load_task(args.train);
     if (!loaded) return fail(loaded.error());
     config = std::move(*loaded);
   }
@@ -200,9 +202,11 @@ Result<Experiment> make_experiment(const SimArgs& args, const Laboratory& labora
                         .first_seed = args.seed.value_or(config ? config->run.seed : 1),
                         .seeds = args.seeds};
   if (config) {
-    auto training = training_of(*config, args.train, [&](const store::RunSpec& its) {
-      return laboratory.torch_sources ? laboratory.torch_sources(its) : fail(hand_over(laboratory));
-    });
+    const auto find_torch = [&](const store::RunSpec&) -> Result<MakeSources> {
+      if (laboratory.make_torch) return laboratory.make_torch;
+      return fail(hand_over(laboratory));
+    };
+    auto training = training_of(*config, args.train, find_torch, args.validate);
     if (!training) return fail(training.error());
     experiment.training = std::move(*training);
   } else if (!args.steps && !args.seconds) {

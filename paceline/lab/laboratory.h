@@ -16,7 +16,7 @@ namespace paceline::lab {
 struct Laboratory {
   std::vector<std::string> words;  // The command line, which the handover repeats.
   // Computes gradients with LibTorch. Empty in paceline-lab.
-  TorchSources torch_sources;
+  MakeSources make_torch;
 };
 
 // Parses the command line, runs the command and returns the exit code.

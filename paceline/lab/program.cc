@@ -23,8 +23,12 @@ std::vector<Option> sim_options(SimArgs& args) {
        .choices = cluster_names()},
       {"--workers N", "Simulates N equal workers instead (the configuration's, or 4)",
        &args.workers},
-      {"--train CONFIG.toml", "Trains this model with real gradients", &args.train.config},
+      {"--train CONFIG.toml",
+       "Trains this model with real gradients. `fashion_mnist` is built in, with one slow worker "
+       "of four",
+       &args.train.config},
       cli::set_option(args.train.set),
+      {"--validate", "Uses half of the test set as validation data, for tuning", &args.validate},
       {"--steps N", "Mean steps per worker (the configuration's budget, or 1000)", &args.steps},
       {"--seconds T", "Runs for T virtual seconds instead", &args.seconds},
       {"--seed S", "First seed (the configuration's, or 1)", &args.seed},

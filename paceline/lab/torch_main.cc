@@ -7,9 +7,5 @@
 int main(int argc, char** argv) {
   using namespace paceline;
   os::keep_freed_memory();
-  const auto torch_sources = [](const store::RunSpec& config) {
-    return train::torch_sources(
-        {.model = config.model.name, .data = config.data.name, .path = config.data.path});
-  };
-  return lab::run_laboratory(argc, argv, {.torch_sources = torch_sources});
+  return lab::run_laboratory(argc, argv, {.make_torch = train::make_torch});
 }

@@ -4,6 +4,7 @@
 #include <atomic>
 #include <ctime>
 #include <future>
+#include <span>
 #include <system_error>
 #include <thread>
 #include <utility>
@@ -32,6 +33,47 @@ lr = 0.4
 momentum = 0.0
 schedule = { name = "cosine", warmup = 0.05 }
 )";
+
+// The setting of `make reproduce` with one slow worker. The learning rate is BSP's best.
+constexpr const char* kFashionMnist = R"(
+[model]
+name = "mlp_small"
+[data]
+name = "fashion_mnist"
+[train]
+epochs = 3
+batch_size = 128
+target_accuracy = 0.84
+eval_every_samples = 10000
+[optimizer]
+lr = 0.064
+momentum = 0.9
+weight_decay = 0.0005
+schedule = { name = "cosine", warmup = 0.05 }
+[cluster]
+workers = 4
+step_floor_ms = [1000, 1000, 1000, 3000]
+)";
+
+// Both halves have all classes, even if the samples are sorted by class.
+SharedData every_second_sample(const train::Dataset& all, std::size_t first) {
+  train::Dataset half{
+      .shape = all.shape, .classes = all.classes, .mean = all.mean, .deviation = all.deviation};
+  const auto pixels = static_cast<std::size_t>(all.shape.size());
+  for (std::size_t i = first; i < all.size(); i += 2) {
+    const auto image = std::span(all.images).subspan(i * pixels, pixels);
+    half.images.insert(half.images.end(), image.begin(), image.end());
+    half.labels.push_back(all.labels[i]);
+  }
+  return std::make_shared<const train::Dataset>(std::move(half));
+}
+
+Result<SharedData> load_shared(const train::DataSource& source, const std::string& path,
+                               train::Split split) {
+  auto data = train::load(source, path, split);
+  if (!data) return fail(data.error());
+  return std::make_shared<const train::Dataset>(std::move(*data));
+}
 
 // Returns whether --set changes `key`, which may also be a table such as "model".
 bool sets(const cli::ConfigArgs& args, std::string_view key) {
@@ -72,22 +114,39 @@ double thread_seconds() {
 }  // namespace
 
 Result<Training> training_of(const store::RunSpec& config, const cli::ConfigArgs& args,
-                             const TorchSources& others) {
+                             const FindTorch& find_torch, bool validates) {
   if (!config.model.program.empty()) {
     return fail(Code::InvalidArgument, "a program of one's own cannot train in the laboratory",
                 "name one of `paceline list models`", "model.program");
   }
   if (auto ok = cli::check_data(config); !ok) return fail(ok.error());
   const train::DataSource& data = **train::find_data(config.data.name);
-  auto make = train::is_native(config.model.name, data.shape, data.classes)
-                  ? train::native_sources(config.model.name, config.data.name, config.data.path)
-                  : others(config);
+  const auto make = train::is_native(config.model.name, data.shape, data.classes)
+                        ? Result<MakeSources>(train::make_native)
+                        : find_torch(config);
   if (!make) return fail(make.error());
-  return Training{.run = store::coordinator_options(config),
-                  .dataset_size = data.train_samples,
-                  .make = std::move(*make),
-                  // A model that the user names also sets the size of the transfers.
-                  .is_example = args.config.empty() && !sets(args, "model")};
+  const auto train_data = load_shared(data, config.data.path, train::Split::Train);
+  if (!train_data) return fail(train_data.error());
+  const auto test_data = load_shared(data, config.data.path, train::Split::Test);
+  if (!test_data) return fail(test_data.error());
+  const auto evaluated_on = [&](const SharedData& samples) {
+    return std::bind_front(*make, config.model.name, *train_data, samples);
+  };
+  Training training{.run = store::coordinator_options(config),
+                    .dataset_size = data.train_samples,
+                    .make = evaluated_on(*test_data),
+                    // A model that the user names also sets the size of the transfers.
+                    .is_example = args.config.empty() && !sets(args, "model")};
+  if (validates) {
+    training.make = evaluated_on(every_second_sample(**test_data, 0));
+    training.make_validation = evaluated_on(every_second_sample(**test_data, 1));
+  }
+  return training;
+}
+
+Result<store::RunSpec> load_task(const cli::ConfigArgs& args) {
+  if (args.config == "fashion_mnist") return cli::load_config_text(kFashionMnist, args);
+  return cli::load_config(args);
 }
 
 Result<store::RunSpec> example_config(const cli::ConfigArgs& args) {

@@ -151,6 +151,25 @@ def test_training_gives_accuracy(paceline, tmp_path):
     assert short["policies"][0]["pushes"] == 30
 
 
+@pytest.mark.parametrize("policy", ["asp", "split:local_steps=1"])
+def test_validation_and_test_data_are_the_two_halves_of_the_test_set(paceline, tmp_path, policy):
+    (tmp_path / "c.toml").write_text(CONFIG)
+    words = ["sim", "--train", "c.toml", "--compare", policy, "--json"]
+    (whole,) = paceline(*words).json["policies"][0]["by_seed"]
+    (halves,) = paceline(*words, "--validate").json["policies"][0]["by_seed"]
+    assert whole["validation_accuracy"] is None
+    assert halves["validation_accuracy"] != halves["test_accuracy"]
+    assert halves["validation_accuracy"] + halves["test_accuracy"] == pytest.approx(2 * whole["test_accuracy"])
+
+
+def test_the_built_in_task_needs_only_its_data(paceline, refused):
+    words = ["sim", "--train", "fashion_mnist", "--steps", 1]
+    policies = paceline(*words, "--json").json["policies"]
+    assert [policy["policy"].partition(":")[0] for policy in policies] == ["bsp", "asp", "ssp", "dssp", "elastic_bsp"]
+    assert all(policy["test_accuracy"] for policy in policies)
+    assert "--set data.path=FOLDER" in refused(3, *words, "--set", "data.path=nowhere")["fix"]
+
+
 def test_two_workers_learn_as_well_without_waiting(paceline, tmp_path):
     (tmp_path / "c.toml").write_text(CONFIG)
     words = ["--set", "cluster.workers=2", "--set", "cluster.step_floor_ms=[10, 20]"]
@@ -172,6 +191,7 @@ def test_two_workers_learn_as_well_without_waiting(paceline, tmp_path):
     (["--workers", "2", "--steps", "5", "--seconds", "5"], "--seconds"),
     (["--workers", "2", "--compare", "bsp,bps"], "--compare"),
     (["--workers", "2", "--set", "train.samples=3"], "--set"),
+    (["--validate"], "--validate"),
 ])
 def test_wrong_words(refused, words, where):
     assert where in refused(2, "sim", *words)["where"]

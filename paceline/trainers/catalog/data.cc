@@ -60,7 +60,9 @@ DataSource fashion_mnist() {
       .name = "fashion_mnist",
       .doc = "articles of clothing, 28 x 28 grey, 10 classes",
       .source = "Xiao, Rasul and Vollgraf 2017",
-      .fix = "apt-get install dataset-fashion-mnist",
+      .fix =
+          "apt-get install dataset-fashion-mnist, or download the four files from "
+          "https://github.com/zalandoresearch/fashion-mnist and add --set data.path=FOLDER",
       .default_path = "/usr/share/datasets/fashion-mnist",
       .format = Format::Idx,
       .shape = {1, 28, 28},

@@ -138,7 +138,7 @@ TEST_F(DataTest, NamesTheMissingFileFolderAndTheWayOut) {
   ASSERT_FALSE(nowhere);
   EXPECT_EQ(nowhere.error().code, Code::NotFound);
   EXPECT_THAT(nowhere.error().what, HasSubstr("nowhere does not exist"));
-  EXPECT_EQ(nowhere.error().fix, "apt-get install dataset-fashion-mnist");
+  EXPECT_TRUE(nowhere.error().fix.starts_with("apt-get install dataset-fashion-mnist"));
   EXPECT_EQ(load(*find_data("mnist").value(), "", Split::Test).error().code, Code::InvalidArgument);
   EXPECT_THAT(check_files("mnist", path() + "/t10k-labels-idx1-ubyte").error().what,
               HasSubstr("is not a folder"));

@@ -3,9 +3,11 @@
 #include <cstdint>
 #include <memory>
 #include <string>
+#include <string_view>
 
 #include "paceline/base/result.h"
 #include "paceline/core/gradient_source.h"
+#include "paceline/trainers/catalog/data.h"
 
 // The catalogue's models on its data sets, computed by LibTorch, which is not in this header.
 namespace paceline::train {
@@ -22,8 +24,8 @@ Result<std::unique_ptr<core::GradientSource>> make_source(const Builtin& builtin
 // Reads the test set.
 Result<std::unique_ptr<core::Evaluation>> make_evaluation(const Builtin& builtin);
 
-// Makes a factory for the laboratory, whose sources share the data. LibTorch computes on the
-// calling thread alone. builtin.seed is ignored.
-Result<core::SourcesFactory> torch_sources(const Builtin& builtin);
+// Makes sources for the laboratory. LibTorch computes on the calling thread alone.
+Result<core::Sources> make_torch(std::string_view model, std::shared_ptr<const Dataset> train,
+                                 std::shared_ptr<const Dataset> test, std::uint64_t seed);
 
 }  // namespace paceline::train

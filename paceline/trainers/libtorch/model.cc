@@ -202,23 +202,15 @@ Result<std::unique_ptr<core::Evaluation>> make_evaluation(const Builtin& builtin
   return evaluation_on(builtin, std::move(*images));
 }
 
-Result<core::SourcesFactory> torch_sources(const Builtin& builtin) {
-  const auto train = load_images(builtin, Split::Train);
-  if (!train) return fail(train.error());
-  const auto test = load_images(builtin, Split::Test);
-  if (!test) return fail(test.error());
-  return core::SourcesFactory{
-      [builtin, train = *train, test = *test](std::uint64_t seed) -> Result<core::Sources> {
-        Builtin seeded = builtin;
-        seeded.seed = seed;
-        // Training and evaluation each get their own model, because they set different values and
-        // modes.
-        auto gradients = source_on(seeded, train);
-        if (!gradients) return fail(gradients.error());
-        auto evaluation = evaluation_on(seeded, test);
-        if (!evaluation) return fail(evaluation.error());
-        return core::Sources{std::move(*gradients), std::move(*evaluation)};
-      }};
+Result<core::Sources> make_torch(std::string_view model, std::shared_ptr<const Dataset> train,
+                                 std::shared_ptr<const Dataset> test, std::uint64_t seed) {
+  const Builtin builtin{.model = std::string(model), .seed = seed};
+  // Training and evaluation each get their own model, because they set different values and modes.
+  auto gradients = source_on(builtin, std::make_shared<const Images>(std::move(train)));
+  if (!gradients) return fail(gradients.error());
+  auto evaluation = evaluation_on(builtin, std::make_shared<const Images>(std::move(test)));
+  if (!evaluation) return fail(evaluation.error());
+  return core::Sources{std::move(*gradients), std::move(*evaluation)};
 }
 
 }  // namespace paceline::train

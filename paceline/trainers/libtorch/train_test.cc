@@ -286,10 +286,17 @@ std::vector<std::string> native_models() {
   return names;
 }
 
+core::SourcesFactory torch_sources(const std::string& model, const std::string& data) {
+  const auto read = [&](Split split) {
+    return std::make_shared<const Dataset>(load(*find_data(data).value(), "", split).value());
+  };
+  return std::bind_front(make_torch, model, read(Split::Train), read(Split::Test));
+}
+
 // Losses, gradients, accuracy, from the same beginning and after some training.
 void expect_same(const std::string& model, const std::string& data) {
   const auto native = native_sources(model, data, "").value()(3).value();
-  const auto torch = torch_sources({.model = model, .data = data}).value()(3).value();
+  const auto torch = torch_sources(model, data)(3).value();
   std::vector<float> parameters = initial_of(*native.gradients);
   ASSERT_EQ(parameters, initial_of(*torch.gradients));
   for (std::uint64_t step = 0; step < 40; ++step) {
@@ -319,7 +326,7 @@ TEST(Native, EqualsLibTorchOnTheGeneratedData) {
 
 // Each thread of the laboratory has a pair; what it gets must not depend on which thread it is.
 TEST(Builtin, PairsShareDataAndGiveTheSameBitsOnEveryThread) {
-  const auto make = torch_sources({.data = "synthetic"}).value();
+  const auto make = torch_sources("cnn", "synthetic");
   const auto work = [&make](std::uint64_t seed, Answer& got) {
     const auto pair = make(seed).value();
     std::vector<float> parameters = initial_of(*pair.gradients);
@@ -343,7 +350,6 @@ TEST(Builtin, PairsShareDataAndGiveTheSameBitsOnEveryThread) {
   EXPECT_EQ(got[1], got[0]);
   EXPECT_EQ(got[2], got[0]);
   EXPECT_NE(got[3].gradient, got[0].gradient);
-  EXPECT_EQ(torch_sources({.path = "/nowhere"}).error().code, Code::NotFound);
 }
 
 TEST(Builtin, MeasuresFashionMnistAndNamesWhatIsMissing) {
