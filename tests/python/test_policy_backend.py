@@ -220,6 +220,15 @@ def test_a_momentum_may_rise_from_zero_only_if_the_servers_keep_a_velocity():
         warm_up(default=0)
 
 
+@pytest.mark.parametrize("key, value", [("momentum", 1.0), ("lr", torch.nan), ("weight_decay", -1.0)])
+def test_an_impossible_hyperparameter_is_named(key, value):
+    model = torch.nn.Linear(1, 1)
+    servers = ServerOptimizer([model], [optimizer := torch.optim.SGD(model.parameters(), momentum=0.9)])
+    optimizer.param_groups[0][key] = value
+    with pytest.raises(InvalidArgument, match=f"{key} = {value}"):
+        servers.hyperparameters()
+
+
 def test_the_time_alone_counts_the_fixed_time_of_parts_and_other_work_once():
     """A whole batch takes 1 + 4 s, and the rest of the loop's body 2 s."""
     stopwatch = Stopwatch()

@@ -334,7 +334,9 @@ class PolicyBackend:
         self._is_in_loop = stays_in_loop
         if not stays_in_loop or age >= self._timing_due:
             self._timing_due = age + _TIMING_EVERY
-            self._library.paceline_policy_timing(stopwatch.step_seconds, stopwatch.side_seconds, age if self._settings.is_main_now else 0)
+            # A stall looks like side work. The main script does all that the script would do alone, so only its times count.
+            totals = (stopwatch.side_seconds, age) if self._settings.is_main_now else (0, 0)
+            self._library.paceline_policy_timing(stopwatch.step_seconds, *totals)
 
     def _await_position(self, until: int) -> int:
         answer = self._ask(lambda: self._library.paceline_policy_next(until * self._step_positions, self._batch))

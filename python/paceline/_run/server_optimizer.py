@@ -15,6 +15,17 @@ from paceline.errors import InvalidArgument
 
 _WAY_OUT = "leave out --sync: the workers then run the script's own optimizer"
 _NAMES = {torch.optim.SGD: "sgd", torch.optim.Adam: "adam", torch.optim.AdamW: "adamw"}
+_FLOAT = torch.finfo(torch.float32)
+_DECAY = (0, 1 - _FLOAT.eps / 4)  # Larger values round to 1.
+# The servers refuse a push with other values (optim::check).
+_RANGES = {
+    "lr": (_FLOAT.min, _FLOAT.max),
+    "weight_decay": (0, _FLOAT.max),
+    "momentum": _DECAY,
+    "beta1": _DECAY,
+    "beta2": _DECAY,
+    "eps": (_FLOAT.tiny, _FLOAT.max),
+}
 
 
 class ServerOptimizer:
@@ -83,7 +94,7 @@ class ServerOptimizer:
         Raises
         ------
         InvalidArgument
-            They need state that the servers do not keep.
+            A value is out of range, or needs state that the servers do not keep.
         """
         groups = [_config_of(self._optimizer, group) | {"lr": float(group["lr"])} for group in self._optimizer.param_groups]
         if [group["name"] for group in groups] != [config["name"] for config in self.configs]:
@@ -93,6 +104,10 @@ class ServerOptimizer:
                 "the script has raised SGD's momentum from 0, but under --sync the servers keep no velocity for that optimizer",
                 f"give SGD() a momentum above 0 and set it to 0 afterwards, or {_WAY_OUT}",
             )
+        for group in groups:
+            for key, (least, limit) in _RANGES.items():
+                if not least <= group.get(key, least) < limit:
+                    raise InvalidArgument(f"under --sync the servers cannot apply {key} = {group[key]}", f"check the scheduler, or {_WAY_OUT}")
         return groups
 
     def unscaling(self) -> float | None:
