@@ -92,8 +92,8 @@ double script_seconds(const core::RunStats& stats) {
   return seconds;
 }
 
-// Alone, the fastest machine would make all steps, and also validate and save. Perhaps only one
-// script does that in the run, so the longest side work counts, at the fastest machine's speed.
+// Alone, the fastest machine would make all steps, and also validate and save. The main script
+// reports that side work, which counts at the fastest machine's speed.
 std::optional<double> script_speedup_of(const core::RunStats& stats) {
   std::optional<double> fastest_step;
   double side_steps = 0;

@@ -97,8 +97,8 @@ void each_key(C& config, const Visit& visit) {
             "`per_update`: each update has the full rate."},
         optimizer.lr_scale);
   visit(Key{"optimizer.momentum_scale",
-            "`backdated` corrects the momentum of sgd and the moments of adam for late gradients. "
-            "`none` does not."},
+            "`backdated` corrects sgd and adam for late and partial updates, and cools late ones "
+            "down at the end. `none` does neither."},
         optimizer.momentum_scale);
   visit(Key{"optimizer.schedule.name", "constant, step or cosine."}, optimizer.schedule.name);
   visit(
