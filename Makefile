@@ -17,7 +17,7 @@ compile_early = sh -ec '[ -f build/quick/build.ninja ] || cmake --preset demo --
 help:
 	@echo "make demo       train one script alone and on four unequal workers, and compare: five minutes"
 	@echo "make build      build all programs, optimised: build/release/bin/paceline"
-	@echo "make reproduce  test the claims of both theses on Fashion-MNIST, or with DATA=FOLDER on CIFAR-10; EPOCHS=N trains longer"
+	@echo "make reproduce  test the claims of both theses on Fashion-MNIST, and with DATA=FOLDER also on CIFAR-10; EPOCHS=N trains longer"
 	@echo "make wheel      build one file in dist/, which pip installs on other machines"
 	@echo "make docs       build the documentation site in build/docs"
 	@echo "make pictures   make the pictures of README.md again, from real runs"

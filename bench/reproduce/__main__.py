@@ -2,42 +2,45 @@
 
 # ruff: noqa: E402
 import argparse
-import dataclasses
 import sys
 from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parents[1]))
-import live
-
-sys.path.insert(0, str(live.PACELINE.parents[1] / "python"))
 import cifar
-import claims
+import live
+import plan
 import report
-from trainings import Laboratory, Task
-
-FASHION = Task("Fashion-MNIST", "mlp", "fashion_mnist", images=60_000, epochs=8, seeds=3, evaluations=24, rate_factor=2)
-CIFAR = Task("CIFAR-10", "alexnet_small", "cifar10_copy", images=50_000, epochs=1.5, seeds=2, evaluations=8, rate_factor=4)
+import tables
+from trainings import Laboratory
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--data", type=Path, help="a folder with CIFAR-10 (default: Fashion-MNIST)")
-    parser.add_argument("--epochs", type=float, help=f"(default: {FASHION.epochs}, and {CIFAR.epochs} for CIFAR-10)")
+    parser.add_argument("--data", type=Path, help="a folder with CIFAR-10, which is then trained after Fashion-MNIST")
+    parser.add_argument("--epochs", type=float, help=f"(default: {plan.FASHION.epochs}, and {plan.CIFAR.epochs} for CIFAR-10)")
     parser.add_argument("--jobs", type=int, default=1, help="trainings at once (default: 1)")
-    parser.add_argument("--out", type=Path, default=live.ROOT / "build/reproduce", help="the folder for trainings and reports")
+    parser.add_argument("--out", type=Path, default=live.ROOT / "build/reproduce", help="the folder for trainings and the report")
     parser.add_argument("--write", action="store_true", help="also put the results into the documentation")
     args = parser.parse_args()
-    folder = args.out.resolve() / ("cifar10" if args.data else "fashion_mnist")
-    task = dataclasses.replace(CIFAR, path=str(cifar.convert(args.data.expanduser(), folder))) if args.data else FASHION
-    task = dataclasses.replace(task, epochs=args.epochs or task.epochs)
-    print(f"{report.setting(task)}. Each line is one training. After an interruption, the same command continues.", flush=True)
-    results = Laboratory(task, folder / "trainings").run(args.jobs)
-    decided = claims.of_policies(results) + claims.of_codes()
-    report.write(task, decided, results, folder)
+    if args.write and not args.data:
+        parser.error("the documentation shows both data sets, so --write needs --data")
+    folder = args.out.resolve()
+    tasks = [plan.FASHION]
+    if args.data:
+        tasks.append(plan.CIFAR._replace(path=str(cifar.convert(args.data.expanduser(), folder))))
+    if args.epochs:
+        tasks = [task._replace(epochs=args.epochs) for task in tasks]
+
+    print("Each line is one training, with its validation accuracy. After an interruption, the same command continues.")
+    trials = {}
+    for task in tasks:
+        print(tables.setting(task), flush=True)
+        trials[task] = Laboratory(task, folder / "trainings").run(args.jobs)
+    report.write(trials, folder)
     if args.write:
-        report.publish(task, decided, folder)
-    for number, claim in enumerate(decided, 1):
-        print(f"{number}. {claim.text}: {claim.verdict()}")
+        report.publish(trials, folder)
+    for claim, printed, default in tables.verdicts(trials).rows:
+        print(f"{claim}\n     as printed: {printed}\n     in Paceline: {default}")
     print(f"report: {folder / 'report.html'}")
 
 

@@ -3,125 +3,140 @@
 import hashlib
 import json
 import subprocess
+import tempfile
 import threading
-from dataclasses import dataclass
+from collections.abc import Callable
 from multiprocessing.pool import ThreadPool
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import live
+from plan import Setup, Task
 
-HERE = Path(__file__).resolve().parent
-PAPER_RATE = 0.001
+RECIPE = Path(__file__).resolve().parent / "recipe.toml"
 GUESSING = 10.0  # percent
-
-
-class Cluster(NamedTuple):
-    name: str
-    steps: tuple[float, ...]  # seconds
-    policies: tuple[str, ...]
-    searches_rates: bool
-    jitter: float = 0.05
-
-
-TWO_GPUS = Cluster("two unequal workers", (1, 1.9), ("ssp:15", "dssp_literal:3-15", "dssp:3-15"), False)
-# With more jitter, the printed DSSP sooner or later stops its fast worker until the whole lead is gone. Long trainings show this.
-STEADY_GPUS = Cluster("two unequal, steady workers", (1, 1.9), ("ssp:15", "dssp_literal:3-15"), False, jitter=0.01)
-EQUAL = Cluster("four equal workers", (1, 1, 1, 1), ("bsp", "elastic_bsp:15"), True)
-ONE_SLOW = Cluster("one slow worker of four", (1, 1, 1, 3), ("bsp", "elastic_bsp:15"), True)
+MAX_RATES = 12
 
 
 class Curve(NamedTuple):
     seconds: list[float]
-    accuracy: list[float]  # percent
+    accuracy: list[float]  # Test accuracy in percent.
+    validation: float  # Final validation accuracy in percent.
 
 
-# One policy's curves on one cluster, by rate and then by seed.
-Series = dict[float, list[Curve]]
-Results = dict[tuple[Cluster, str], Series]
+class Series(NamedTuple):
+    grid: dict[float, Curve]  # The first seed's curves, by rate.
+    rate: float
+    curves: list[Curve]  # The curves at `rate`, by seed.
 
 
-def best_rate(series: Series) -> float:
-    return max(series, key=lambda rate: series[rate][0].accuracy[-1])
+Results = dict[Setup, Series]
 
 
-@dataclass(frozen=True)
-class Task:
-    title: str
-    model: str
-    data: str
-    images: int
-    epochs: float
-    seeds: int
-    evaluations: int
-    rate_factor: int  # between two rates of the search
-    path: str = ""
+def best_rate(grid: dict[float, Curve]) -> float:
+    """The lowest rate wins a tie, so a search among diverged trainings moves down."""
+    return max(sorted(grid), key=lambda rate: grid[rate].validation)
 
-    def clusters(self) -> list[Cluster]:
-        return [TWO_GPUS, *([STEADY_GPUS] if self.epochs >= 2 else []), EQUAL, ONE_SLOW]
+
+def search(train: Callable[[float], Curve], first_rate: float) -> dict[float, Curve]:
+    """Halves and doubles the rate until the best rate has both neighbours."""
+    grid = {first_rate: train(first_rate)}
+    while len(grid) <= MAX_RATES:
+        best = best_rate(grid)
+        missing = [rate for rate in (best / 2, best * 2) if rate not in grid]
+        if not missing:
+            return grid
+        grid[missing[0]] = train(missing[0])
+    raise ChildProcessError(f"No rate from {min(grid):g} to {max(grid):g} is the best. Train for more epochs.")
 
 
 class Laboratory:
     def __init__(self, task: Task, folder: Path) -> None:
         self.task = task
         self.folder = folder
+        self.seeds = range(1, task.seeds + 1)
         self.locks: dict[Path, threading.Lock] = {}
+        self.probes: dict[tuple[Setup, int, int], Any] = {}
         folder.mkdir(parents=True, exist_ok=True)
-        for cluster in self.task.clusters():
-            workers = [{"step": step, "jitter": cluster.jitter} for step in cluster.steps]
-            (folder / f"{cluster.name}.json").write_text(json.dumps({"workers": workers}))
 
-    def simulate(self, cluster: Cluster, policy: str, seed: int, settings: dict[str, Any]) -> Any:
+    def simulate(self, setup: Setup, samples: int, seed: int, settings: list[str]) -> Any:
         """Returns the simulator's result, or None if the training has diverged."""
-        samples = round(self.task.epochs * self.task.images)
-        budget = {"train.samples": samples, "train.eval_every_samples": samples // self.task.evaluations}
-        command = [live.PACELINE, "sim", "--train", HERE / "papers.toml", "--cluster", self.folder / f"{cluster.name}.json"]
-        options = ["--compare", policy, "--seed", str(seed), "--jobs", "1", "--json"]
-        for key, value in (budget | settings).items():
-            options += ["--set", f"{key}={value}"]
-        run = subprocess.run([*map(str, command), *options], capture_output=True, text=True, check=False)
+        command = [str(live.PACELINE), "sim", "--train", str(RECIPE), "--validate", "--json"]
+        command += ["--compare", setup.policy, "--seed", str(seed), "--jobs", "1"]
+        budget = [f"train.samples={samples}", f"train.eval_every_samples={samples // self.task.evaluations}"]
+        for setting in (*budget, f"train.batch_size={setup.batch}", *setup.recipe.settings, *settings):
+            command += ["--set", setting]
+        with tempfile.NamedTemporaryFile("w", suffix=".json") as cluster:
+            json.dump(setup.cluster.spec(setup.batch), cluster)
+            cluster.flush()
+            run = subprocess.run([*command, "--cluster", cluster.name], capture_output=True, text=True, check=False)
         if run.returncode == 0:
             return json.loads(run.stdout)["policies"][0]["by_seed"][0]
         if "not finite" in run.stdout:
             return None
-        raise ChildProcessError(f"{policy} has failed with status {run.returncode}: {run.stderr or run.stdout}")
+        raise ChildProcessError(f"{setup.policy} has failed with status {run.returncode}: {run.stderr or run.stdout}")
 
-    def train(self, cluster: Cluster, policy: str, rate: float, seed: int) -> Curve:
-        # Virtual time does not depend on the model, so a tiny model gives the times. Its final weights also identify the sequence
-        # of updates. So BSP trains once for both clusters, and a changed policy or optimizer trains again.
+    def probe(self, setup: Setup, samples: int, seed: int) -> Any:
+        """Trains a tiny model. If transfers are free, its virtual times are those of any model."""
+        key = (setup, samples, seed)
+        if key not in self.probes:
+            self.probes[key] = self.simulate(*key, ["model.name=softmax", "data.name=synthetic"])
+        return self.probes[key]
+
+    def budget(self, setup: Setup) -> int:
+        """Returns the samples to train. No seed needs more than the setup's share of BSP's time for them."""
+        samples = round(self.task.epochs * self.task.images)
+        if setup.time_share is None:
+            return samples
+        bsp = Setup(setup.cluster, "bsp")
+        limits = {seed: setup.time_share * self.probe(bsp, samples, seed)["seconds"] for seed in self.seeds}
+        batches = int(samples / setup.batch * limits[1] / self.probe(setup, samples, 1)["seconds"])
+        while any(self.probe(setup, batches * setup.batch, seed)["seconds"] > limit for seed, limit in limits.items()):
+            batches -= 1
+        return batches * setup.batch
+
+    def train(self, setup: Setup, rate: float, seed: int) -> Curve:
         task = self.task
-        probe = self.simulate(cluster, policy, seed, {"model.name": "softmax", "data.name": "synthetic"})
-        seconds = [point["seconds"] for point in probe["evaluations"]]
-        key = repr((probe["param_sha256"], task.model, task.data, Path(task.path).name, rate, len(seconds)))
+        samples = self.budget(setup)
+        probe = self.probe(setup, samples, seed)
+        # The probe's losses identify the sequence of updates. So BSP trains once for several clusters, and a changed policy or
+        # optimizer trains again.
+        losses = [point["test_loss"] for point in probe["evaluations"]]
+        key = repr((losses, setup.cluster.bandwidth, task.model, task.data, Path(task.path).name, rate))
         file = self.folder / f"{hashlib.sha256(key.encode()).hexdigest()[:16]}.json"
+        settings = [f"model.name={task.model}", f"data.name={task.data}", f"data.path={json.dumps(task.path)}", f"optimizer.lr={rate}"]
         with self.locks.setdefault(file, threading.Lock()):
             note = " (trained before)" if file.exists() else ""
             if not file.exists():
-                settings = {"model.name": task.model, "data.name": task.data, "data.path": json.dumps(task.path), "optimizer.lr": rate}
-                file.with_suffix(".part").write_text(json.dumps(self.simulate(cluster, policy, seed, settings)))
+                file.with_suffix(".part").write_text(json.dumps(self.simulate(setup, samples, seed, settings)))
                 file.with_suffix(".part").rename(file)
         run = json.loads(file.read_text())
-        accuracy = [100 * point["test_accuracy"] for point in run["evaluations"]] if run else [GUESSING] * len(seconds)
-        assert len(accuracy) == len(seconds)
-        print(f"  {cluster.name}, {policy}, rate {rate:g}, seed {seed}: {accuracy[-1]:.1f} %{note}", flush=True)
-        return Curve([0, *seconds], [GUESSING, *accuracy])
+        if run is None:
+            curve = Curve([0, probe["seconds"]], [GUESSING, GUESSING], GUESSING)
+        else:
+            timed = run if setup.cluster.bandwidth else probe
+            seconds = [point["seconds"] for point in timed["evaluations"]]
+            accuracy = [100 * point["test_accuracy"] for point in run["evaluations"]]
+            assert len(accuracy) == len(seconds)
+            curve = Curve([0, *seconds], [GUESSING, *accuracy], 100 * run["validation_accuracy"])
+        print(f"  {setup.cluster.name}, {setup.name()}, rate {rate:g}, seed {seed}: {curve.validation:.1f} %{note}", flush=True)
+        return curve
 
-    def series(self, cluster: Cluster, policy: str) -> Series:
-        """The first seed raises the rate until the accuracy falls. The other seeds repeat the paper's rate and the best one."""
-        rate = PAPER_RATE
-        series = {rate: [self.train(cluster, policy, rate, 1)]}
-        while cluster.searches_rates and best_rate(series) == rate:
-            rate *= self.task.rate_factor
-            series[rate] = [self.train(cluster, policy, rate, 1)]
-        for rate in sorted({PAPER_RATE, best_rate(series)}):
-            series[rate] += [self.train(cluster, policy, rate, seed) for seed in range(2, self.task.seeds + 1)]
-        return series
+    def series(self, setup: Setup) -> Series:
+        """The first seed finds the best rate, and the other seeds use that rate."""
+        if setup.rate:
+            grid = {setup.rate: self.train(setup, setup.rate, 1)}
+        else:
+            grid = search(lambda rate: self.train(setup, rate, 1), self.task.first_rate * setup.recipe.first_rate_factor)
+        rate = best_rate(grid)
+        others = [self.train(setup, rate, seed) for seed in self.seeds[1:]]
+        return Series(grid, rate, [grid[rate], *others])
 
     def run(self, jobs: int) -> Results:
-        pairs = [(cluster, policy) for cluster in self.task.clusters() for policy in cluster.policies]
+        setups = self.task.setups
         results = {}
         with ThreadPool(jobs) as pool:  # Unlike an executor, it does not wait for its threads after Ctrl+C.
-            for pair, series in zip(pairs, pool.imap(lambda pair: self.series(*pair), pairs)):
-                results[pair] = series
-                print(f"{len(results)} of {len(pairs)} series are done.", flush=True)
+            for setup, series in zip(setups, pool.imap(self.series, setups)):
+                results[setup] = series
+                print(f"{len(results)} of {len(setups)} series are done.", flush=True)
         return results

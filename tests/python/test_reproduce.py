@@ -18,13 +18,42 @@ def load(monkeypatch):
     return importlib.import_module
 
 
-def test_a_claim_needs_all_seeds(load):
-    claims = load("claims")
-    slow, fast, diverged = (claims.Curve([0, 4, 8], accuracy) for accuracy in ([10, 20, 30], [10, 50, 60], [10, 50, 10]))
-    yes, mixed, no = (claims.Contest("", ours, [slow, slow]).speed(1.77) for ours in ([fast, fast], [fast, diverged], [slow, slow]))
-    assert mixed.measured == "4.00×, diverged"
+def test_a_claim_needs_the_mean_and_no_losing_seed(load):
+    claims, trainings = load("claims"), load("trainings")
+    accuracies = ([10, 15, 20], [10, 20, 30], [10, 50, 60], [10, 50, 10])
+    slow, usual, fast, diverged = (trainings.Curve([0, 4, 8], accuracy, 0) for accuracy in accuracies)
+
+    def case(*curves):
+        results = {"ours": trainings.Series({}, 1, curves), "rival": trainings.Series({}, 1, [usual, usual])}
+        return claims.SPEED.case(results, load("plan").Contest("", "ours", "rival"), 1.77)
+
+    yes, mixed, no = case(fast, usual), case(fast, slow), case(usual, usual)
+    assert mixed.measured == "2.25× (4.00, 0.50)"
+    assert case(fast, diverged).answer() == "no"
     verdicts = [claims.Claim("", cases).verdict() for cases in ([yes], [yes, no], [mixed, no], [no])]
     assert verdicts == ["reproduced", "in part", "open", "refuted"]
+
+
+@pytest.mark.parametrize("first_rate", [1, 8, 256])
+def test_the_best_rate_comes_from_validation_data_and_lies_at_no_edge(load, first_rate):
+    trainings = load("trainings")
+
+    def train(rate):
+        validation = 80 - abs(rate - 8) if rate < 32 else trainings.GUESSING
+        return trainings.Curve([0, 1], [10, 100 - validation], validation)
+
+    grid = trainings.search(train, first_rate)
+    assert trainings.best_rate(grid) == 8
+    assert {4, 16} <= set(grid)
+
+
+def test_a_shorter_training_uses_its_share_of_the_time_and_no_more(load, tmp_path):
+    plan = load("plan")
+    task = plan.FASHION._replace(model="softmax", data="synthetic", epochs=0.3, evaluations=2)
+    laboratory = load("trainings").Laboratory(task, tmp_path)
+    for seed in laboratory.seeds:
+        bsp, elastic = (laboratory.train(setup, 0.1, seed) for setup in plan.setups_of(plan.LESS_TIME))
+        assert 1.77 <= bsp.seconds[-1] / elastic.seconds[-1] < 2
 
 
 def test_images_and_pickles_give_the_same_records(load, tmp_path):
@@ -39,5 +68,5 @@ def test_images_and_pickles_give_the_same_records(load, tmp_path):
 
 @pytest.mark.full
 def test_the_code_is_exact_and_meets_its_bound(load):
-    tolerant, _, least = load("claims").of_codes()
+    tolerant, _, least = load("code_claims").of_codes()
     assert tolerant.verdict() == least.verdict() == "reproduced"

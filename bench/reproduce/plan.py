@@ -1,0 +1,137 @@
+"""Says what the trial trains: the clusters, the policies and the data sets."""
+
+from typing import Any, NamedTuple
+
+BATCH = 128  # Samples of one worker's step, as in recipe.toml.
+PAPER_RATE = 0.001
+CLAIMED_SPEEDUP = 1.77
+CLAIMED_GAIN = 12.6  # points
+ELASTIC = "elastic_bsp:15"
+
+
+class Cluster(NamedTuple):
+    name: str
+    description: str
+    steps: tuple[tuple[float, ...], ...]  # Each worker's repeating step times, in seconds for BATCH samples.
+    jitter: float = 0.05
+    bandwidth: float | None = None  # bytes per second
+
+    def spec(self, batch: int) -> dict[str, Any]:
+        """Returns the content of a cluster file, for steps of `batch` samples."""
+        traces = [[seconds * batch / BATCH for seconds in steps] for steps in self.steps]
+        workers = [{"step": {"distribution": "trace", "steps": trace}, "jitter": self.jitter} for trace in traces]
+        return {"workers": workers, "servers": 1, "network": {"bandwidth": self.bandwidth}}
+
+
+def constant(name: str, *steps: float) -> Cluster:
+    return Cluster(name, f"steps of {', '.join(map(str, steps))} s", tuple((step,) for step in steps))
+
+
+def slow_turn(worker: int) -> tuple[float, ...]:
+    return tuple(3 if step // 5 == worker else 1 for step in range(20))
+
+
+ONE_SLOW = constant("one slow worker", 1, 1, 1, 3)
+GRADED = constant("graded workers", 1, 1.5, 2.3, 4)
+EQUAL = constant("equal workers", 1, 1, 1, 1)
+LIMITED_LINK = Cluster("limited link", "four equal workers, 10 Mbit/s for each machine", EQUAL.steps, bandwidth=1.25e6)
+TWO_GPUS = constant("two unequal workers", 1, 1.9)
+# With more jitter, the printed DSSP sooner or later stops its fast worker until the whole lead is gone.
+STEADY_GPUS = constant("two unequal, steady workers", 1, 1.9)._replace(jitter=0.01)
+IN_TURNS = Cluster("workers slow in turns", "four workers, each with 5 steps of 3 s and 15 of 1 s", tuple(map(slow_turn, range(4))))
+
+
+class Recipe(NamedTuple):
+    suffix: str  # Text after the policy's name.
+    settings: tuple[str, ...] = ()
+    first_rate_factor: float = 1  # Factor on the rate at which the search begins.
+
+
+DEFAULT = Recipe("")
+# In the papers, each update has the full rate, and nothing corrects a late gradient. BSP is the same under both rules.
+PRINTED = Recipe(" as printed", ("optimizer.lr_scale=per_update", "optimizer.momentum_scale=none"), 1 / 16)
+COSINE = Recipe(" with cosine", ("optimizer.schedule.name=cosine", "optimizer.schedule.warmup=0.05"))
+
+
+class Setup(NamedTuple):
+    """All that defines a training, except the data and the seed."""
+
+    cluster: Cluster
+    policy: str
+    recipe: Recipe = DEFAULT
+    batch: int = BATCH
+    rate: float | None = None  # None for the best rate.
+    time_share: float | None = None  # Budget as a share of BSP's time. None for the task's epochs.
+
+    def name(self) -> str:
+        return self.policy + self.recipe.suffix
+
+
+class Contest(NamedTuple):
+    name: str
+    ours: Setup
+    rival: Setup
+
+
+def against_bsp(cluster: Cluster, recipe: Recipe) -> Contest:
+    return Contest(cluster.name, Setup(cluster, ELASTIC, recipe), Setup(cluster, "bsp"))
+
+
+def against_ssp(cluster: Cluster, policy: str, recipe: Recipe) -> Contest:
+    return Contest(cluster.name, Setup(cluster, policy, recipe), Setup(cluster, "ssp:15", recipe))
+
+
+def rivals(cluster: Cluster) -> list[Setup]:
+    # `split` divides one batch among all workers, so it gets the samples of one BSP update.
+    split = Setup(cluster, "split:local_steps=1", batch=BATCH * len(cluster.steps))
+    return [Setup(cluster, "asp"), Setup(cluster, "backup:1"), split]
+
+
+DYNAMIC_PRINTED = [against_ssp(cluster, "dssp_literal:3-15", PRINTED) for cluster in (TWO_GPUS, STEADY_GPUS, IN_TURNS)]
+DYNAMIC_DEFAULT = [against_ssp(cluster, "dssp:3-15", DEFAULT) for cluster in (TWO_GPUS, IN_TURNS)]
+ELASTIC_PRINTED = [against_bsp(cluster, PRINTED) for cluster in (ONE_SLOW, GRADED, LIMITED_LINK, EQUAL)]
+ELASTIC_DEFAULT = [against_bsp(cluster, DEFAULT) for cluster in (ONE_SLOW, GRADED, LIMITED_LINK, EQUAL)]
+UNTUNED = Contest(ONE_SLOW.name, Setup(ONE_SLOW, ELASTIC, PRINTED, rate=PAPER_RATE), Setup(ONE_SLOW, "bsp", rate=PAPER_RATE))
+LESS_TIME = Contest(ONE_SLOW.name, Setup(ONE_SLOW, ELASTIC, COSINE, time_share=1 / CLAIMED_SPEEDUP), Setup(ONE_SLOW, "bsp", COSINE))
+RIVALS = [*rivals(ONE_SLOW), *rivals(GRADED), *rivals(LIMITED_LINK), Setup(IN_TURNS, "ssp:3")]
+
+
+def setups_of(*contests: Contest) -> tuple[Setup, ...]:
+    return tuple(dict.fromkeys(setup for contest in contests for setup in (contest.rival, contest.ours)))
+
+
+class Task(NamedTuple):
+    title: str
+    model: str
+    data: str
+    images: int
+    epochs: float
+    seeds: int
+    evaluations: int
+    first_rate: float
+    setups: tuple[Setup, ...]
+    path: str = ""
+
+
+FASHION = Task(
+    "Fashion-MNIST",
+    "mlp_small",
+    "fashion_mnist",
+    images=60_000,
+    epochs=3,
+    seeds=3,
+    evaluations=15,
+    first_rate=0.064,
+    setups=(*setups_of(*ELASTIC_DEFAULT, *ELASTIC_PRINTED, *DYNAMIC_DEFAULT, *DYNAMIC_PRINTED, LESS_TIME, UNTUNED), *RIVALS),
+)
+CIFAR = Task(
+    "CIFAR-10",
+    "alexnet_small",
+    "cifar10_copy",
+    images=50_000,
+    epochs=1.5,
+    seeds=2,
+    evaluations=8,
+    first_rate=0.032,
+    setups=setups_of(against_bsp(ONE_SLOW, DEFAULT), LESS_TIME),
+)
