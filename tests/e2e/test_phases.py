@@ -43,7 +43,8 @@ def is_as_alone(folder, weights):
 
 
 def test_both_workers_train_all_phases_and_a_later_training_cannot_be_resumed(tmp_path):
-    _, summary, weights = run(tmp_path, "TRIALS = 2" + SCRIPT, *OPTIONS, "--set", "sync.take_over=false")
+    # Without a floor, a step is shorter than a busy host's delays. A worker may then seem too slow for any part, and sit out.
+    _, summary, weights = run(tmp_path, "TRIALS = 2" + SCRIPT, *OPTIONS, "--step-floor-ms", 150, "--set", "sync.take_over=false")
     assert is_as_alone(tmp_path, weights) and summary["verdict"] in ("same", "similar")
     assert summary["batches"] == 80 and min(summary["steps"]) > 40 and not summary["failures"]
     again = run_script("train.py", options=["-n", 1, "--resume", "latest"], cwd=tmp_path)
