@@ -9,7 +9,7 @@ import numpy
 import plan
 from claims import ACCURACY, FASTER, HIGHER, QUESTIONS, SPEED, Claim, Question, seconds_to
 from plan import Cluster, Contest, Task
-from trainings import Results
+from trainings import GUESSING, Results
 
 Trials = dict[Task, Results]
 
@@ -59,7 +59,8 @@ def verdicts(trials: Trials) -> Table:
     rows = policy_rows(trials, short_verdict)
     for number, claim in enumerate(code_claims.of_codes(), len(QUESTIONS) + 1):
         rows.append([f"{number}. {claim.text}", "not tested", short_verdict(claim)])
-    caption = f"""Each policy has its best learning rate. "As printed" uses the papers' update rule, and Paceline corrects late gradients.
+    caption = f"""Each policy has its best learning rate. "As printed" uses the papers' update rule.
+Paceline corrects late gradients, and cools the last few updates down.
 The verdicts hold for our short trainings: {" and ".join(map(setting, trials))}."""
     return Table(caption, ["claim", "as printed", "in Paceline"], rows)
 
@@ -103,10 +104,10 @@ def comparable(results: Results, cluster: Cluster) -> Results:
 
 
 def ranking(task: Task, results: Results, cluster: Cluster) -> Table:
-    """Compares all policies on a cluster, at an accuracy and a time that all their trainings reach."""
+    """Compares all policies on a cluster, at an accuracy and a time that all their trainings reach, unless they have diverged."""
     results = comparable(results, cluster)
     curves = [curve for series in results.values() for curve in series.curves]
-    target = int(min(max(curve.accuracy) for curve in curves))
+    target = min((peak for curve in curves if (peak := int(max(curve.accuracy))) > GUESSING), default=100)
     deadline = int(min(curve.seconds[-1] for curve in curves))
     rows = []
     for setup, series in results.items():
