@@ -52,7 +52,7 @@ def test_scripts_and_the_laboratory_work_with_the_wheel_alone(tmp_path):
     for words, expected in [
         (["sim", "--workers", 8, "--compare", "bsp,elastic_bsp", "--steps", 50], "elastic_bsp"),
         (["code", "--scheme", "ye_abbe", "-n", 6, "-s", 1, "-d", 3, "--size", 1000], "ye_abbe"),
-        (["sim", "--train", *demo, "--compare", "dssp"], "accuracy"),
+        (["sim", "--train", "fashion_mnist", "--set", "train.epochs=0.1", "--report", "theses.html"], "accuracy"),
         (["train", *demo], "accuracy"),
     ]:
         assert expected in run(paceline, *words, cwd=tmp_path, env=bare)

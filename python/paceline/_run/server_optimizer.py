@@ -107,7 +107,9 @@ class ServerOptimizer:
         for group in groups:
             for key, (least, limit) in _RANGES.items():
                 if not least <= group.get(key, least) < limit:
-                    raise InvalidArgument(f"under --sync the servers cannot apply {key} = {group[key]}", f"check the scheduler, or {_WAY_OUT}")
+                    raise InvalidArgument(
+                        f"under --sync the servers cannot apply {key} = {group[key]}", f"check the scheduler, or {_WAY_OUT}"
+                    )
         return groups
 
     def unscaling(self) -> float | None:
