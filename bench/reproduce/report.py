@@ -104,7 +104,7 @@ def findings(trials: Trials) -> str:
     corrected = " and ".join(f"{SPEED.mean(results, CORRECTED)} on {task.title}" for task, results in trials.items())
     fashion = next(iter(trials.values()))
     return f"""- With one slow worker of four, ElasticBSP converges faster than tuned BSP in short trainings ({corrected}),
-  but this gain needs our correction and final cooldown of late gradients ({SPEED.mean(fashion, UNCORRECTED)} on Fashion-MNIST without them).
+  but this gain needs our correction and cooldown of late gradients ({SPEED.mean(fashion, UNCORRECTED)} on Fashion-MNIST without them).
 - {code_claims.finding()}"""
 
 

@@ -30,7 +30,8 @@ protocol::Update UpdateRule::make(std::span<const PendingPush> pushes, const Wei
   if (options_.momentum_scale == optim::MomentumScale::Backdated && share > 0 &&
       backdating != protocol::Backdating{}) {
     update.backdating = backdating;
-    update.lr *= static_cast<float>(cooldown(pushes.front().first.planned));
+    if (options_.lr_scale == optim::LrScale::PerSample)
+      update.lr *= static_cast<float>(cooldown(pushes.front().first.planned));
   }
   return update;
 }
