@@ -141,6 +141,7 @@ TEST(Codec, RefusesValuesOutsideTheirLimits) {
       Push{.hyperparameters = {{std::numeric_limits<float>::infinity()}}},
       Decide{.updates = {{.backdating = Backdating{.rate = 0}}}},
       ScriptTiming{.step_seconds = -1},
+      Costs{.micro_batches = {1, 0}},
       Assign{.encoding = {static_cast<Compression>(5)}},
       Configure{.optimizer_configs = {{"sgd"}}, .tensors = {{0, 1}}},
       Welcome{.shards = {{kMaxIndex, "", 0, 1}}},

@@ -113,7 +113,16 @@ enum class Mode : std::uint8_t {
 struct Part {
   std::uint64_t step = 0;
   Range range;
+  float cost = 1;  // Mean of the Costs of its positions.
   bool operator==(const Part&) const = default;
+};
+
+// A script says how long its next micro-batches take, relative to an average one. A micro-batch has
+// Enroll::grain positions.
+struct Costs {
+  std::uint64_t step = 0;  // The step of the first micro-batch.
+  std::vector<float> micro_batches;
+  bool operator==(const Costs&) const = default;
 };
 
 // A round spreads its vectors over aggregators like this. A vector consists of stripes, and each
@@ -186,7 +195,8 @@ struct PartRule {
 };
 
 // A worker computes parts of the audited batch without training on them, and sends a Sketch for
-// each (core/lockstep/audit). The batch and the weights are those at the first order of a number.
+// each (core/lockstep/audit). It switches random draws and batch norm off for them. The batch is
+// that at the first order of a number. A script's own loop also keeps the weights of that moment.
 // The order comes with a round, or as a message for a worker that has none.
 struct Audit {
   struct Task {
@@ -194,9 +204,7 @@ struct Audit {
     Range range;  // Positions in the window.
     bool operator==(const Task&) const = default;
   };
-  std::uint64_t number = 0;    // 0: no audit. Tasks then only warm a newcomer up.
-  bool is_controlled = false;  // Random draws and batch norm are switched off.
-  // Without control, the task of the worker that trains the round is its real step.
+  std::uint64_t number = 0;  // 0: no audit. Tasks then only warm a worker up, and time it.
   std::vector<Task> tasks = {};
   PartRule rule = {};  // Set only in a message.
   bool operator==(const Audit&) const = default;
@@ -217,8 +225,7 @@ struct Sketch {
   std::uint32_t task = 0;
   std::vector<Entry> entries = {};  // One for each exchange that the window would have had.
   double tolerance = 0;             // Relative error that the worker's rounding explains.
-  bool is_noisy = false;            // Only a controlled audit can compare this script's gradients.
-  std::uint64_t draws = 0;          // Hash of the random generators after a controlled pass.
+  std::uint64_t draws = 0;          // Hash of the random generators after the pass.
   std::uint64_t nanoseconds = 0;
   bool has_low_rank = false;  // Most weights are in layers that get one row for each sample.
   bool operator==(const Sketch&) const = default;
@@ -419,7 +426,6 @@ struct Finding {
     Waits,       // No step may be repeated or missed, so the run waits for late workers.
     Difference,  // The result is not that of the script alone.
     Multiple,    // A part must be a multiple of `number` positions. The run shows the text once.
-    Evaluated,   // The script has evaluated its model, or has ended an epoch of its own loop.
     NoMerges,    // Merges would harm the script. The text is the difference that they make.
     Unchecked,   // The result may differ from that of the script alone, and no check can tell.
     Sliced,      // The worker has trained less than one of the script's batches at once.
@@ -457,6 +463,7 @@ struct Report {
     std::uint64_t warm_up_nanoseconds = 0;  // Excess of the first step, if that was whole.
     std::uint64_t side_nanoseconds = 0;     // Total of other work, such as validation.
     std::uint64_t fixed_nanoseconds = 0;    // Total excess of parts over their share of a step.
+    std::uint64_t own_nanoseconds = 0;      // Total of its committed parts and its other work.
     // Time since the script has first asked for a batch, and since it has last waited for one.
     std::uint64_t since_first_nanoseconds = 0;
     std::uint64_t since_last_nanoseconds = 0;
@@ -516,5 +523,12 @@ struct Spare {
 struct Decisions {
   bool operator==(const Decisions&) const = default;
 };
+
+// The payload lets scripts share the batches of an evaluation. The coordinator passes it from the
+// main worker to the other workers of exact steps, and back. It may get lost. Only scripts read it.
+struct SharedEvaluation {
+  bool operator==(const SharedEvaluation&) const = default;
+};
+inline constexpr std::size_t kMaxEvaluationBytes = 4U << 20U;
 
 }  // namespace paceline::protocol

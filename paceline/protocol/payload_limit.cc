@@ -17,7 +17,7 @@ constexpr std::uint64_t kAnyModelBytes = 64U << 20U;
 // Returns how many more bytes each float of the model allows, or null if T has no payload.
 template <typename T>
 constexpr std::optional<std::uint64_t> bytes_per_float() {
-  if (kIsOneOf<T, Probe, Chunk, Merged, Decisions, PushBucket>) return 0;
+  if (kIsOneOf<T, Probe, Chunk, Merged, Decisions, SharedEvaluation, PushBucket>) return 0;
   // These hold the parameters and up to seven vectors of an optimizer, or a code word.
   if (kIsOneOf<T, Initialise, Parameters, ShardState, Copy, Push, Extension, Bucket, Mean>)
     return 32;

@@ -122,6 +122,8 @@ class SharedWorker {
       const MutexLock lock(mutex_);
       outputs = worker_->step(process_.now(), input);
       is_posted_ = false;
+      if (const auto* received = std::get_if<core::Received>(&input))
+        has_evaluation_ |= std::holds_alternative<protocol::SharedEvaluation>(received->message);
       const bool stops = std::ranges::any_of(
           outputs, [](const auto& output) { return std::holds_alternative<core::Stop>(output); });
       if (gives_up_ && !stops) outputs.emplace_back(*gives_up_);
@@ -164,6 +166,7 @@ class SharedWorker {
       use_locked([&](Worker& worker) { answer = ask(worker); });
       if (answer != Answer::Wait) return answer;
       if (ended_) break;
+      if (std::exchange(has_evaluation_, false)) return Answer::Wait;
       if (changed_.wait_until(mutex_, deadline) == std::cv_status::timeout) return Answer::Wait;
     }
     return at_the_end;
@@ -305,7 +308,8 @@ class SharedWorker {
   Mutex mutex_;
   Condition changed_;
   std::unique_ptr<Worker> worker_ PACELINE_GUARDED_BY(mutex_);
-  bool is_posted_ PACELINE_GUARDED_BY(mutex_) = false;  // The loop will fetch the outputs.
+  bool is_posted_ PACELINE_GUARDED_BY(mutex_) = false;       // The loop will fetch the outputs.
+  bool has_evaluation_ PACELINE_GUARDED_BY(mutex_) = false;  // One has come since the last wait.
   std::size_t ready_from_ PACELINE_GUARDED_BY(mutex_) = kNothingReady;
   std::optional<core::Stop> gives_up_ PACELINE_GUARDED_BY(mutex_);
   std::optional<core::Stop> ended_ PACELINE_GUARDED_BY(mutex_);  // The driver's result.
@@ -364,7 +368,6 @@ protocol::Sketch sketch_of(const char* text) {
   protocol::Sketch sketch{.audit = fields.at("audit"),
                           .task = fields.at("task"),
                           .tolerance = fields.at("tolerance"),
-                          .is_noisy = fields.at("is_noisy"),
                           .draws = fields.at("draws"),
                           .nanoseconds = fields.at("nanoseconds"),
                           .has_low_rank = fields.at("has_low_rank")};
@@ -383,25 +386,24 @@ std::string assignment_json(Worker& worker) {
   json sketches = json::array();
   for (const auto& [tensor, shape] : assignment.sketches)
     sketches.push_back({tensor, shape.columns, shape.rows});
-  return json{
-      {"step", assignment.step},
-      {"sketches", std::move(sketches)},
-      {"floats", worker.script().vector.size()},
-      {"mode", report::to_string(assignment.mode)},
-      {"is_extra", assignment.is_extra},
-      {"is_screened", assignment.is_screened},
-      {"is_compared", assignment.is_compared},
-      {"has_scaler", assignment.has_scaler},
-      {"is_replay", assignment.is_replay},
-      {"rule",
-       {assignment.rule.multiple, static_cast<int>(assignment.rule.verdict),
-        assignment.rule.exchanges_each_batch}},
-      {"audit", {assignment.audit.number, assignment.audit.is_controlled, std::move(tasks)}},
-      {"share", assignment.share},
-      {"group", assignment.group},
-      {"parts", std::move(parts)},
-      {"next_step", worker.script().position.step},
-      {"run_epoch", worker.loop().run_epoch()}}
+  return json{{"step", assignment.step},
+              {"sketches", std::move(sketches)},
+              {"floats", worker.script().vector.size()},
+              {"mode", report::to_string(assignment.mode)},
+              {"is_extra", assignment.is_extra},
+              {"is_screened", assignment.is_screened},
+              {"is_compared", assignment.is_compared},
+              {"has_scaler", assignment.has_scaler},
+              {"is_replay", assignment.is_replay},
+              {"rule",
+               {assignment.rule.multiple, static_cast<int>(assignment.rule.verdict),
+                assignment.rule.exchanges_each_batch}},
+              {"audit", {assignment.audit.number, std::move(tasks)}},
+              {"share", assignment.share},
+              {"group", assignment.group},
+              {"parts", std::move(parts)},
+              {"next_step", worker.script().position.step},
+              {"run_epoch", worker.loop().run_epoch()}}
       .dump();
 }
 
@@ -520,6 +522,26 @@ void paceline_lockstep_share_decisions(const paceline::script::StateBuffer* deci
 paceline::script::StateBuffer* paceline_lockstep_take_decisions() {
   const auto decisions = shared->get([](Worker& worker) { return worker.link().take_decisions(); });
   return paceline::script::state_buffer_of(decisions);
+}
+
+void paceline_lockstep_send_evaluation(const paceline::script::StateBuffer* payload) {
+  shared->use([&](Worker& worker) {
+    worker.link().send(paceline::protocol::SharedEvaluation{}, payload_in(payload));
+  });
+}
+
+paceline::script::StateBuffer* paceline_lockstep_take_evaluation() {
+  const auto payload = shared->get([](Worker& worker) { return worker.link().take_evaluation(); });
+  return paceline::script::state_buffer_of(payload);
+}
+
+void paceline_lockstep_count_saved(double seconds) {
+  shared->use([&](Worker& worker) { worker.loop().count_saved(seconds); });
+}
+
+void paceline_lockstep_costs(std::uint64_t step, const float* micro_batches, std::size_t count) {
+  const paceline::protocol::Costs costs{step, {micro_batches, micro_batches + count}};
+  if (validate(costs).empty()) shared->use([&](Worker& worker) { worker.link().send(costs); });
 }
 
 void paceline_lockstep_vote(const void* vote) {

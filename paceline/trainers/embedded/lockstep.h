@@ -56,6 +56,11 @@ const char* paceline_lockstep_assignment();
 paceline::script::StateBuffer* paceline_lockstep_restoring(int wants_model);  // or else the state
 void paceline_lockstep_share_decisions(const paceline::script::StateBuffer* decisions);
 paceline::script::StateBuffer* paceline_lockstep_take_decisions();
+// These carry the payloads of protocol::SharedEvaluation. A new one also ends a wait, with Wait.
+void paceline_lockstep_send_evaluation(const paceline::script::StateBuffer* payload);
+paceline::script::StateBuffer* paceline_lockstep_take_evaluation();
+void paceline_lockstep_count_saved(double seconds);
+void paceline_lockstep_costs(std::uint64_t step, const float* micro_batches, std::size_t count);
 
 // These two sleep for the step floor, as Stepper::floor() says.
 void paceline_lockstep_ready(std::size_t offset, double weight);

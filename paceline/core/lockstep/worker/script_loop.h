@@ -46,6 +46,7 @@ class ScriptLoop {
   // Before these two, the script may say how long its own code has run since the last answer,
   // and how long ago it has asked for its first batch.
   void end_lap(double seconds, Duration age) { stopwatch_.end_lap(now(), seconds, age); }
+  void count_saved(double seconds) { stopwatch_.count_saved(seconds); }
   // The script has ended. Its replica stays available until Over.
   Action finish(bool is_sound);
   // Like finish(), but it answers Return if the main script begins another training.

@@ -56,6 +56,7 @@ struct Assignment {
   protocol::Audit audit = {};
   SketchShapes sketches = {};
   bool is_compared = false;  // The norm for may_apply() is only compared with those of the others.
+  double cost = 1;           // Mean of protocol::Part::cost over its positions.
 };
 
 // What a script shares with its worker, and what one round leaves to the next. Drivers write only

@@ -28,11 +28,14 @@ Action Stepper::begin_step() {
   script_.vector = {script_.vector.data(), exchange_->layout().size()};
   std::erase_if(script_.high_ranks,
                 [&](std::uint32_t tensor) { return !assignment.sketches.contains(tensor); });
+  double cost = 0;
   auto part = std::ranges::lower_bound(round.parts, assignment.step, {}, &protocol::Part::step);
   for (; part != round.parts.end() && part->step == assignment.step; ++part) {
     assignment.parts.push_back(part->range);
+    cost += part->cost * static_cast<double>(part->range.count);
   }
   step_ = Step{out_.now(), count_of(assignment.parts)};
+  if (cost > 0) assignment.cost = cost / static_cast<double>(step_->units);
   return Action::Train;
 }
 
@@ -61,8 +64,8 @@ void Stepper::note_applied(double norm) {
 }
 
 Duration Stepper::share_of(Duration of_a_batch, std::uint64_t units) const {
-  return from_seconds(to_seconds(of_a_batch) * static_cast<double>(units) /
-                      static_cast<double>(script_.units));
+  return from_seconds(to_seconds(of_a_batch) * script_.assignment.cost *
+                      static_cast<double>(units) / static_cast<double>(script_.units));
 }
 
 // The floor is the time of a whole step, so it includes the work after the exchange.
@@ -94,7 +97,8 @@ bool Stepper::end_step(std::vector<float> sample) {
   ++passed_;
   overhead_ += step.overhead;
   exchange_time_ = step.waited;
-  times_.emplace_back(out_.now() - step.began - step.waited - step.overhead, step.units);
+  const Duration took = out_.now() - step.began - step.waited - step.overhead;
+  times_.emplace_back(from_seconds(to_seconds(took) / assignment.cost), step.units);
   sample_ = std::move(sample);
   return true;
 }

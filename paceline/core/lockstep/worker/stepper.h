@@ -72,7 +72,8 @@ class Stepper {
   Duration exchange_time_{};
 
  private:
-  std::vector<std::pair<Duration, std::uint64_t>> times_;  // Each step's time and positions.
+  // Each step's positions, and the time that it would have taken with samples of average cost.
+  std::vector<std::pair<Duration, std::uint64_t>> times_;
   double largest_norm_ = 0;
   std::vector<float> sample_;
 };

@@ -25,22 +25,28 @@ class Stopwatch {
   void stop(Time now);                    // The script waits for the run.
   // Call it at least once in a second. A longer gap means that the process was frozen.
   void tick(Time now);
-  void begin_step(std::uint64_t step, std::span<const protocol::Range> parts);
+  void begin_step(std::uint64_t step, std::span<const protocol::Range> parts, double cost = 1);
   void end_step() { lap_.is_complete = true; }
   // Of the lap, the script's own code has taken at most `seconds`. It has asked for its first batch
   // at least `age` ago.
   void end_lap(Time now, double seconds = HUGE_VAL, Duration age = {});
+  // Other workers have done side work for which this script would have needed that long.
+  void count_saved(double seconds);
   protocol::Report::ScriptTimes times(Time now) const;
 
  private:
   struct Lap {
     std::optional<std::uint64_t> step;
     std::uint64_t units = 0;
+    double cost = 1;  // As in Assignment.
     bool is_whole = false;
     bool is_complete = false;
     double seconds = 0;
-    double usual = 0;   // seconds of a step of its size
+    double usual = 0;   // seconds of a step of its size, with samples of average cost
     double excess = 0;  // seconds
+
+    // The script alone would have had no dummy, and no step that was aborted.
+    double own_seconds() const { return !step || (units > 0 && is_complete) ? seconds : 0; }
   };
 
   void count_step(Lap lap);
@@ -64,6 +70,7 @@ class Stopwatch {
   double part_seconds_ = 0;
   double part_shares_ = 0;
   double side_seconds_ = 0;
+  double own_seconds_ = 0;
 };
 
 }  // namespace paceline::core::lockstep

@@ -39,8 +39,7 @@ void WorkerLink::enroll(const protocol::Enroll& script, const std::optional<Repl
 
 void WorkerLink::begin_phase(const protocol::Enroll& script, bool is_same_training) {
   std::erase_if(findings_, [&](const protocol::Finding& finding) {
-    using enum protocol::Finding::Effect;
-    return !is_same_training || finding.effect == Evaluated || finding.effect == Sliced;
+    return !is_same_training || finding.effect == protocol::Finding::Effect::Sliced;
   });
   decisions_ = new_decisions_ = nullptr;
   if (is_up_ && !ending_) enroll(script, std::nullopt);
@@ -71,6 +70,23 @@ bool WorkerLink::admit(const protocol::Message& message) {
 void WorkerLink::share_decisions(Payload decisions) {
   decisions_ = std::move(decisions);
   if (is_up_) out_.send(kCoordinator, protocol::Decisions{}, decisions_);
+}
+
+void WorkerLink::receive_evaluation(const Payload& payload) {
+  constexpr std::size_t kMostMessages = 1024;
+  constexpr std::size_t kMostBytes = 64U << 20U;
+  if (!payload) return;
+  evaluations_.push_back(payload);
+  evaluation_bytes_ += size_of(payload);
+  while (evaluations_.size() > kMostMessages || evaluation_bytes_ > kMostBytes) take_evaluation();
+}
+
+Payload WorkerLink::take_evaluation() {
+  if (evaluations_.empty()) return nullptr;
+  Payload oldest = std::move(evaluations_.front());
+  evaluations_.pop_front();
+  evaluation_bytes_ -= size_of(oldest);
+  return oldest;
 }
 
 void WorkerLink::add_finding(protocol::Finding finding) {

@@ -1,5 +1,6 @@
 #pragma once
 
+#include <deque>
 #include <optional>
 #include <string>
 #include <utility>
@@ -33,15 +34,18 @@ class WorkerLink {
   bool is_up() const { return is_up_; }
   bool admit(const protocol::Message& message);  // False: it belongs to an old phase.
 
-  // The script may call these four at any time.
-  void send(protocol::Sketch sketch) {
-    if (is_up_) out_.send(kCoordinator, std::move(sketch));
+  // The script may call these at any time. A message is lost while the link is down.
+  void send(protocol::Message message, const Payload& payload = {}) {
+    if (is_up_) out_.send(kCoordinator, std::move(message), payload);
   }
   void add_finding(protocol::Finding finding);
   void share_decisions(Payload decisions);
   // Returns the last payload of protocol::Decisions, or null if the script has it already.
   Payload take_decisions() { return std::exchange(new_decisions_, nullptr); }
   void receive_decisions(const Payload& decisions) { decisions_ = new_decisions_ = decisions; }
+  // The payloads of protocol::SharedEvaluation wait in a queue. A full queue drops the oldest one.
+  void receive_evaluation(const Payload& payload);
+  Payload take_evaluation();  // Returns null if the queue is empty.
 
   void request_save() { wants_save_ = true; }
   bool wants_save() const { return wants_save_; }
@@ -64,6 +68,8 @@ class WorkerLink {
   std::vector<protocol::Finding> findings_;
   Payload decisions_;  // The last ones that it has sent or received.
   Payload new_decisions_;
+  std::deque<Payload> evaluations_;
+  std::size_t evaluation_bytes_ = 0;
   bool wants_save_ = false;
   std::optional<StopRequested> leaving_;
   Time leaves_since_{};
