@@ -107,6 +107,7 @@ struct Reporting {
   std::function<void()> send_frame;
   const Coordinator& coordinator = leased.inner();
   std::string reason = coordinator.stats().split.value_or(core::SplitStats{}).reason;
+  std::string shown_plan = {};  // Its mode and its workers.
   Time quiet_until = {};
   decltype(milestones({})) told = {};
 
@@ -123,16 +124,25 @@ struct Reporting {
       send_frame();  // The lanes end here.
     const auto reached = milestones(stats);
     if (std::exchange(told, reached) != reached) process.send(stats_event(stats));
-    if (stats.split) show(now, stats.split->reason);
+    if (stats.split) show(now, stats);
     return outputs;
   }
 
   // On a busy machine the choice may change often. That must not hide the script's own output.
-  void show(Time now, const std::string& chosen) {
+  // New shares alone are no news.
+  void show(Time now, const core::RunStats& stats) {
+    const std::string& chosen = stats.split->reason;
     if (chosen.empty() || chosen == reason || now < quiet_until - kChoicesAtOnce * kChoiceEvery)
       return;
+    reason = chosen;
+    std::string plan = cat(static_cast<int>(stats.split->mode), stats.split->code);
+    for (const core::WorkerStats& worker : stats.workers)
+      plan += worker.share > 0                                    ? '+'
+              : worker.state == core::WorkerStats::State::SitsOut ? '-'
+                                                                  : ' ';
+    if (std::exchange(shown_plan, plan) == plan) return;
     quiet_until = std::max(quiet_until, now) + kChoiceEvery;
-    process.send(Notice{reason = chosen});
+    process.send(Notice{chosen});
   }
 };
 

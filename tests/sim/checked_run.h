@@ -38,7 +38,8 @@ namespace lockstep {
 //  (10) only a merge, or a step that cannot be repeated, makes a replica inexact;
 //  (11) a worker that only stalls causes no failure and no alert;
 //  (12) without a fault, the main script validates the run's replica at each sync point;
-//  (13) no sound merge is refused.
+//  (13) no sound merge is refused;
+//  (14) the run is hardly slower than its main worker alone. Only a FleetCheck tests this.
 // The HostChecker adds the promises about leaders.
 Outcome run(const Setup& setup, const SimOptions& options = {});
 

@@ -75,10 +75,11 @@ PACELINE_STRUCT(TestScenario, seed, policy, run, backups, parameter_count, tenso
                 bad_worker, calm_from, reports_deaths, torn, may_fail, limit)
 PACELINE_STRUCT(lockstep::Garbage, worker, from, steps, value, is_after_exchange)
 PACELINE_STRUCT(lockstep::Hang, worker, step, is_busy, gives_replica)
+PACELINE_STRUCT(lockstep::Effort, cold, per_pass, spread, reports_costs, evaluation, reading, dummy)
 PACELINE_STRUCT(lockstep::Program, units, least, grain, steps, epoch_steps, names_last_step,
                 breaks_after, breaks_in_step, exchanges, skips_every, skips_alone, fails, garbage,
                 spike_every, spike, hang, slow_load, is_slow_load_busy, validation, copy, padding,
-                multiple, sets_seed, validates_every, main_stops_at, rehearses, is_noisy)
+                multiple, sets_seed, validates_every, main_stops_at, rehearses, effort)
 PACELINE_STRUCT(lockstep::SecondPhase, epoch, is_new_training)
 PACELINE_STRUCT(lockstep::Setup, cluster, run, program, capacities, second_phase, collective_faults)
 PACELINE_STRUCT(SavedRun, about, ps, lockstep)

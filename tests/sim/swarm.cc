@@ -6,6 +6,7 @@
 //   paceline-swarm --lockstep --seeds 1-1000    runs scripts with split batches (lockstep/run.h)
 //   paceline-swarm --hosts --seeds 1-10000      runs both back ends on up to seven hosts (hosts.h)
 //   paceline-swarm --rough --seeds 1-20000      runs exact steps with stalls, deaths and joins
+//   paceline-swarm --fleets --seeds 1-1000      times unequal hosts (lockstep/fleet.h)
 //   paceline-swarm --seed 17 --save       prints the seed's run as a file (saved.h)
 //   paceline-swarm --hashes               prints the hash of each run's log, for refactorings
 //   paceline-swarm --saved FILE           runs such a file, or a folder of them
@@ -25,6 +26,7 @@
 #include "paceline/sim/simulate.h"
 #include "tests/sim/checked_run.h"
 #include "tests/sim/draw.h"
+#include "tests/sim/lockstep/fleet.h"
 #include "tests/sim/saved.h"
 
 namespace paceline::sim {
@@ -34,7 +36,7 @@ struct Arguments {
   std::uint64_t first = 1;
   std::uint64_t last = 100;
   bool verbose = false;
-  std::string kind;  // "--lockstep", "--hosts", "--rough" or empty.
+  std::string kind;  // "--lockstep", "--hosts", "--rough", "--fleets" or empty.
   bool saves = false;
   bool prints_hashes = false;
   bool are_files_saved = false;
@@ -46,7 +48,8 @@ std::optional<Arguments> parse(const std::vector<std::string_view>& words) {
   for (std::size_t i = 0; i < words.size(); ++i) {
     if (words[i] == "--verbose") {
       arguments.verbose = true;
-    } else if (words[i] == "--lockstep" || words[i] == "--hosts" || words[i] == "--rough") {
+    } else if (words[i] == "--lockstep" || words[i] == "--hosts" || words[i] == "--rough" ||
+               words[i] == "--fleets") {
       arguments.kind = words[i];
     } else if (words[i] == "--save") {
       arguments.saves = true;
@@ -90,6 +93,7 @@ struct Sum {
   std::uint64_t stalls = 0;
   std::uint64_t replayed_steps = 0;
   std::uint64_t events = 0;
+  lockstep::FleetCheck fleets;
 };
 
 // `how` holds the arguments that repeat this run.
@@ -99,7 +103,10 @@ void run_one(SavedRun saved, const std::string& how, const Arguments& arguments,
     std::puts(to_text(saved).c_str());
     return;
   }
-  const SimResult result = run(saved, {.keep_log = arguments.verbose || arguments.prints_hashes});
+  const SimOptions options{.keep_log = arguments.verbose || arguments.prints_hashes};
+  const bool is_fleet = arguments.kind == "--fleets" && saved.lockstep;
+  const SimResult result =
+      is_fleet ? sum.fleets.run(*saved.lockstep, options) : run(saved, options);
   if (arguments.prints_hashes) std::puts(cat(how, ": ", sha256_hex(join(result.log))).c_str());
   sum.events += result.events;
   sum.forked += result.is_forked;
@@ -124,6 +131,7 @@ void run_one(SavedRun saved, const std::string& how, const Arguments& arguments,
 SavedRun draw(const Arguments& arguments, std::uint64_t seed) {
   if (arguments.kind == "--hosts" && seed % 2 == 0) return {.lockstep = lockstep::draw_hosts(seed)};
   if (arguments.kind == "--hosts") return {.ps = draw_hosts(seed)};
+  if (arguments.kind == "--fleets") return {.lockstep = lockstep::draw_fleet(seed)};
   if (arguments.kind == "--rough") return {.lockstep = lockstep::draw_rough(seed)};
   if (arguments.kind == "--lockstep") return {.lockstep = lockstep::draw_setup(seed)};
   return {.ps = draw_scenario(seed)};
@@ -175,6 +183,11 @@ int swarm(const Arguments& arguments) {
                   " events, ", fixed(static_cast<double>(sum->events) / took.count() / 1000, 0),
                   " thousand events/s, ", fixed(took.count(), 1), " s")
                   .c_str());
+  if (arguments.kind == "--fleets") {
+    constexpr std::uint64_t kFleetsForAMedian = 500;
+    std::puts(sum->fleets.summary().c_str());
+    if (runs >= kFleetsForAMedian && !sum->fleets.has_gained()) return 1;
+  }
   return sum->failed == 0 ? 0 : 1;
 }
 
@@ -185,7 +198,7 @@ int main(int argc, char** argv) {
   const auto arguments = paceline::sim::parse({argv + 1, argv + argc});
   if (!arguments) {
     std::fprintf(stderr,
-                 "usage: paceline-swarm [FILE|FOLDER|--lockstep|--hosts|--rough] [--seeds "
+                 "usage: paceline-swarm [FILE|FOLDER|--lockstep|--hosts|--rough|--fleets] [--seeds "
                  "FIRST-LAST | --seed "
                  "SEED [--save] | --saved] [--verbose] [--hashes]\n");
     return 2;

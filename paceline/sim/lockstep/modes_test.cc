@@ -70,7 +70,6 @@ Situation forcing(Setting setting, Situation situation) {
   const auto [mode, compression] = setting;
   situation.user.compression = compression;
   situation.user.local_steps = core::lockstep::merges(mode) ? 2 : mode == Mode::Exact ? 1 : 0;
-  if (mode == Mode::Alone) situation.failed_speedup = 1;
   if (mode == Mode::Coded) situation.user.code = "frc:s=1";
   if (mode == Mode::Whole) situation.batch.least = kUnits;
   return situation;
@@ -82,6 +81,7 @@ struct Modes : ::testing::TestWithParam<std::uint32_t> {
     setup.cluster.speeds.assign(GetParam(), {.step = milliseconds(1000) * GetParam()});
     setup.cluster.hosts.assign(GetParam(), {.link = LinkOptions{milliseconds(1), 10'000}});
     setup.run.quorum.machines = GetParam();
+    setup.run.must_split = true;  // The time budget must not overrule the settings.
   }
 
   // Trains with the first setting, the second one, and the first one again.
@@ -91,6 +91,7 @@ struct Modes : ::testing::TestWithParam<std::uint32_t> {
     std::uint64_t step = 0;
     setup.run.choose = [&](const Situation& situation, auto workers, const auto&) {
       const Setting setting = step / kStepsPerSetting == 1 ? second : first;
+      if (setting.first == Mode::Alone && !workers.empty()) workers = workers.first(1);
       auto plan = core::lockstep::choose(forcing(setting, situation), workers, {});
       if (plan) plan->is_trial = true;  // The run leaves a trial without delay.
       if (plan && setting.second == Compression::Sparse) plan->encoding.bits = bits;

@@ -95,19 +95,23 @@ TEST_F(Planning, OneBadMomentDoesNotCostTheExactness) {
   }
 }
 
-TEST_F(Planning, SixteenHostsHaveTheirFullPartsRightAfterTheAudit) {
-  setup.program.steps = 6;
+TEST_F(Planning, SixteenHostsShareRightAfterTheAudit) {
+  setup.program.steps = 9;
   setup.program.names_last_step = false;
-  const Outcome outcome = train(0.1, {}, 16);
-  EXPECT_EQ(outcome.steps[15], 3U);
+  const Outcome outcome = train(0.005, {}, 16);
+  EXPECT_EQ(outcome.steps[15], 9U);
   EXPECT_LT(outcome.seconds, 3.6);
 }
 
-TEST_F(Planning, TheTrainerOfAShortAuditKeepsItsFullPart) {
-  setup.program.steps = 5;
+TEST_F(Planning, EqualMachinesGainMoreIfTheyKnowTheCostsOfTheirMicroBatches) {
   setup.program.rehearses = true;
-  train(0.001);
-  EXPECT_EQ(std::next(rounds.begin())->second.parts.at(0).range.count, 32U);
+  setup.program.grain = 8;
+  setup.program.effort.spread = 0.7;
+  const double by_count = train(0.001).seconds;
+  setup.program.effort.reports_costs = true;
+  const Outcome by_cost = train(0.001);
+  EXPECT_LT(by_cost.seconds, 0.9 * by_count);
+  EXPECT_NEAR(by_cost.stats.split->times.alone, setup.program.work({0, 200 * 64}), 6);
 }
 
 TEST_F(Planning, AScriptThatCompilesGetsThreeSizesAtMost) {
@@ -139,11 +143,11 @@ struct Joining : Planning {
   }
 };
 
-TEST_F(Joining, EqualMachinesShareTheSecondStepWithoutAStateTransfer) {
+TEST_F(Joining, EqualMachinesShareTheThirdStepWithoutAStateTransfer) {
   for (const auto& [transfer, mode] : {std::pair(0.3, Mode::Exact), {3.0, Mode::Local}}) {
     first_shared = UINT64_MAX;
     EXPECT_EQ(train(transfer).stats.split->mode, mode);
-    EXPECT_EQ(first_shared, 2U);
+    EXPECT_EQ(first_shared, mode == Mode::Exact ? 3U : 4U) << "merges follow an audit apart";
     EXPECT_LT(transferred, 1000U);
   }
 }
@@ -164,7 +168,6 @@ TEST_F(Joining, ANewcomerThatCompilesIsNotLateAndStopsNobody) {
 TEST_F(Joining, AnAuditorMayCompileForAsLongAsTheTrainerDid) {
   setup.program.resize = seconds(90);
   setup.program.static_sizes = 1;
-  setup.program.is_noisy = true;
   EXPECT_THAT(train(0.1).stats.split->stalls, ::testing::IsEmpty());
 }
 

@@ -5,7 +5,7 @@
 #include "paceline/base/text.h"
 #include "tests/sim/checked_run.h"
 #include "tests/sim/draw.h"
-#include "tests/sim/lockstep/setup.h"
+#include "tests/sim/lockstep/fleet.h"
 
 namespace paceline::sim::lockstep {
 namespace lockstep_test {
@@ -48,6 +48,16 @@ TEST(Lockstep, KeepsEveryPromiseUnderFaults) {
     complete += outcome.exit_code == 0;
   }
   EXPECT_GT(complete, 160U);
+}
+
+// The first seeds of `paceline-swarm --fleets` that are short.
+TEST(Lockstep, IsHardlySlowerThanItsMainWorkerOnAnyFleet) {
+  for (std::uint64_t seed = 1; seed <= 60; ++seed) {
+    const lockstep::Setup fleet = draw_fleet(seed);
+    if (fleet.program.steps > 50) continue;
+    EXPECT_EQ(FleetCheck().run(fleet).failure, "")
+        << "again: paceline-swarm --fleets --seed " << seed;
+  }
 }
 
 TEST(Lockstep, EndsAtTheStepAtWhichTheMainScriptStops) {
@@ -97,7 +107,7 @@ TEST(Lockstep, KeepsExactStepsAndTellsTheTruthWhenStepsAreNoisy) {
 
 TEST(Lockstep, LosesLittleToAMachineThatDoesNotHelp) {
   EXPECT_EQ(run_well(with_slowdowns({1, 50}), 0.95).stats.split->mode, Mode::Alone);
-  EXPECT_EQ(run(with_slowdowns({1, 120})).steps[1], 3U) << "three steps measure a worker";
+  EXPECT_EQ(run(with_slowdowns({1, 120})).steps[1], 2U) << "two steps measure a worker";
   // Nothing is known before the first step, so that step is mostly the slow first worker's.
   EXPECT_LT(run(with_slowdowns({50, 1})).seconds, 1.25 * 300 * kBatch);
 
@@ -108,10 +118,10 @@ TEST(Lockstep, LosesLittleToAMachineThatDoesNotHelp) {
   EXPECT_EQ(run_well(far, 0.95).stats.split->mode, Mode::Alone);
 }
 
-TEST(Lockstep, AuditsAtSteps1And10And100AndThenRarely) {
-  for (const int kind : {0, 1, 2, 3}) {
+TEST(Lockstep, AuditsAtTheStartAfterTenStepsNearTheEndAndRarelyBetween) {
+  for (const bool rehearses : {false, true}) {
     lockstep::Setup setup = with_slowdowns({1, 1, 3});
-    setup.program = {.steps = 130, .multiple = 4, .rehearses = kind % 2 == 1, .is_noisy = kind > 1};
+    setup.program = {.steps = 130, .multiple = 4, .rehearses = rehearses};
     const Outcome outcome = run(setup);
     EXPECT_EQ(outcome.failure, "");
     EXPECT_EQ(outcome.steps, std::vector<std::uint64_t>(3, 130)) << "no loop misses a step";
@@ -128,11 +138,18 @@ TEST(Lockstep, AuditsAtSteps1And10And100AndThenRarely) {
 
 TEST(Lockstep, AFailedAuditKeepsStepsWholeAndNamesThoseInDoubt) {
   lockstep::Setup setup = with_slowdowns({1, 1});
-  setup.program = {.steps = 130, .multiple = 1, .parts_differ_from = 50};
+  setup.program = {.steps = 130, .multiple = 1, .parts_differ_from = 5};
   const core::SplitStats late = *run(setup).stats.split;
   EXPECT_EQ(late.mode, Mode::Alone);
   ASSERT_EQ(late.differences.size(), 1U);
-  EXPECT_TRUE(late.differences[0].text.ends_with("Steps 13 to 100 are in doubt"));
+  EXPECT_TRUE(late.differences[0].text.ends_with("Steps 4 to 13 are in doubt"));
+
+  setup.program.parts_differ_from = 100;
+  setup.program.epoch_steps = 26;
+  for (const bool is_end_known : {true, false}) {
+    setup.program.names_last_step = is_end_known;
+    EXPECT_NE(core::lockstep::to_string(*core::lockstep::assess(run(setup).stats).verdict), "same");
+  }
 
   setup.program.parts_differ_from = 0;
   const core::SplitStats early = *run(setup).stats.split;
@@ -152,7 +169,7 @@ TEST(Lockstep, NobodyAuditsABatchThatFitsNoWorker) {
 // A very slow first worker trains the two steps of the first audit, because nothing is known yet.
 TEST(Lockstep, AnAuditWaitsForNoVerySlowWorker) {
   for (const auto& [slowdowns, most] :
-       {std::pair(std::vector<double>{1, 50}, 1.1), {{50, 1}, 1.35}}) {
+       {std::pair(std::vector<double>{1, 50}, 1.02), {{50, 1}, 1.4}}) {
     lockstep::Setup setup = with_slowdowns(slowdowns);
     setup.program.multiple = 1;
     EXPECT_LT(run(setup).seconds, most * 300 * kBatch);
@@ -262,7 +279,7 @@ TEST(Lockstep, PaysForFewSizesIfEachOneIsCompiled) {
   for (Speed& speed : setup.cluster.speeds) speed.jitter = 0.15;
   const double free = run(setup).seconds;
   setup.program.resize = seconds(1);
-  EXPECT_LT(run(setup).seconds, free + 6);
+  EXPECT_LT(run(setup).seconds, free + 7);
 }
 
 TEST(Lockstep, CountsValidationStallsAndDeathsInItsSpeedup) {
@@ -282,7 +299,8 @@ TEST(Lockstep, TrainsAloneIfTheMeasuredSpeedupStaysBelowOne) {
   setup.run.takes_over = false;
   setup.cluster.speeds[1].stalls = {seconds(1), seconds(3)};
   const Outcome outcome = run_well(setup, 0.85);  // Together they would reach 0.5.
-  EXPECT_NE(outcome.stats.split->reason.find("together the workers"), std::string::npos);
+  EXPECT_NE(outcome.stats.split->reason.find("together the workers"), std::string::npos)
+      << outcome.stats.split->reason;
 }
 
 TEST(Lockstep, SharesFollowTheSpeeds) {

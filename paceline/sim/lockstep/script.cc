@@ -188,10 +188,13 @@ std::uint64_t Script::size_of_pass() const {
 bool Script::begin_pass() {
   compute_gradient();
   sketch_gradient();
-  const double part =
-      static_cast<double>(size_of_pass()) / static_cast<double>(options_.enroll.units);
-  half_ = clock_.next(now_, part) / (2 * options_.exchanges);
+  half_ = time_of_pass() / (2 * options_.exchanges);
   return go(&Script::send_half, half_);
+}
+
+Duration Script::time_of_pass() {
+  return clock_.next(
+      now_, static_cast<double>(size_of_pass()) / static_cast<double>(options_.enroll.units));
 }
 
 void Script::compute_gradient() {

@@ -55,6 +55,7 @@ class Script {
   virtual void update(double weight);
   virtual void compute_gradient();
   virtual void restore();
+  virtual Duration time_of_pass();
 
   bool end_epoch();
   bool copy();

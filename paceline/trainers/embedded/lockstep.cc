@@ -206,6 +206,18 @@ class SharedWorker {
     use([&](Worker& worker) { worker.loop().end_lap(seconds, from_seconds(age)); });
   }
 
+  // No rehearsal sleeps for the floor, but its time must predict that of a step.
+  void send(protocol::Sketch sketch) PACELINE_EXCLUDES(mutex_) {
+    use([&](Worker& worker) {
+      const auto of_one = static_cast<std::uint64_t>(step_floor_.count()) / worker.script().units;
+      for (const auto& [index, range] : worker.script().assignment.audit.tasks) {
+        if (index == sketch.task)
+          sketch.nanoseconds = std::max(sketch.nanoseconds, of_one * range.count);
+      }
+      worker.link().send(std::move(sketch));
+    });
+  }
+
   void abort_step() PACELINE_EXCLUDES(mutex_) {
     const MutexLock lock(mutex_);
     ready_from_ = kNothingReady;
@@ -541,7 +553,8 @@ void paceline_lockstep_count_saved(double seconds) {
 
 void paceline_lockstep_costs(std::uint64_t step, const float* micro_batches, std::size_t count) {
   const paceline::protocol::Costs costs{step, {micro_batches, micro_batches + count}};
-  if (validate(costs).empty()) shared->use([&](Worker& worker) { worker.link().send(costs); });
+  if (validate(costs).empty())
+    shared->use([&](Worker& worker) { worker.link().share_costs(costs); });
 }
 
 void paceline_lockstep_vote(const void* vote) {
@@ -601,8 +614,7 @@ void paceline_lockstep_finding(int effect, const char* kind, const char* text,
 }
 
 void paceline_lockstep_sketch(const char* fields) {
-  const auto sketch = paceline::script::sketch_of(fields);
-  shared->use([&](Worker& worker) { worker.link().send(sketch); });
+  shared->send(paceline::script::sketch_of(fields));
 }
 
 void paceline_lockstep_high_rank(std::uint32_t tensor) {

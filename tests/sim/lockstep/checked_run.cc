@@ -84,6 +84,9 @@ class CheckedRun final : CheckedHosts<Run>, TestScript::Listener {
     Duration limit = checker_->has_hung() ? kStuck + kHung : kStuck;
     if (hosts_.end() || host_checker_.has_lost_majority())
       limit += scenario_.agent.minority_timeout;
+    // The main script may validate twice in a row.
+    limit += from_seconds(2 * setup_.program.effort.evaluation *
+                          to_seconds(mean_of(scenario_.speeds[0].step)));
     if (world_.now() - std::max(progressed_, calm_from_) > limit)
       fail("promise 5: the run is stuck");
     if (outcome_.events > kEndless) fail("promise 5: the run does not end");
@@ -235,7 +238,9 @@ class CheckedRun final : CheckedHosts<Run>, TestScript::Listener {
     progressed_ = world_.now();
     if (has_trained) outcome_.steps_ended.emplace_back(topology_.site_of(running_), progressed_);
     first_step_ = std::min(first_step_, began);
-    outcome_.seconds = to_seconds(progressed_ - first_step_);
+    // A straggler may end an old step after the run has made its last one.
+    if (position.step >= last_step_) outcome_.seconds = to_seconds(progressed_ - first_step_);
+    last_step_ = std::max(last_step_, position.step);
     fail(checker_->see_step(position));
   }
 
@@ -296,6 +301,7 @@ class CheckedRun final : CheckedHosts<Run>, TestScript::Listener {
   std::map<Site, std::optional<protocol::Position>> saved_{{0, outcome_.saved}};
   bool resumes_ = false;
   Time first_step_ = Time::max();
+  std::uint64_t last_step_ = 0;
   Time progressed_{};
   Time calm_from_ = setup_.cluster.hosts_calm_from();
 };

@@ -108,7 +108,8 @@ class SetupDrawer {
     Program& program = setup_.program;
     program.multiple = std::gcd(program.units, 1 + rng_.below(program.units));
     program.rehearses = setup_.cluster.seed % 3 == 0;
-    program.is_noisy = setup_.cluster.seed % 4 == 0;
+    if (program.rehearses && setup_.cluster.seed % 4 < 2)
+      program.effort = {.spread = 0.3, .reports_costs = true};
   }
 
   void draw_workers() {

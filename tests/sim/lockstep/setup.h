@@ -29,6 +29,17 @@ struct Hang {
   bool gives_replica = true;  // Otherwise it holds Python's lock.
 };
 
+// What makes the passes of real scripts unequal. Times are in steps of the worker itself.
+struct Effort {
+  double cold = 0;      // Extra time of a process's first pass.
+  double per_pass = 0;  // Share of a micro-batch's time that even its smallest slice takes.
+  double spread = 0;    // Standard deviation of the logarithm of a micro-batch's cost.
+  bool reports_costs = false;
+  double evaluation = 0;    // Time of a validation. In a script's own loop, all workers validate.
+  double reading = 1;       // Time of an audit's reading, relative to a real pass.
+  std::uint64_t dummy = 0;  // Positions in the pass of a worker without a part.
+};
+
 // All workers run this script.
 struct Program {
   std::uint64_t units = 32;  // As in protocol::Enroll, like the next two fields.
@@ -64,8 +75,10 @@ struct Program {
   std::uint64_t validates_every = 0;  // Steps between two validations inside an epoch. 0: none.
   std::uint64_t main_stops_at = 0;    // The main script ends after its validation at this step.
   bool rehearses = false;             // As in protocol::Auditing.
-  bool is_noisy = false;              // As in protocol::Sketch.
   std::optional<std::uint64_t> parts_differ_from = {};  // First step whose parts do not add up.
+  Effort effort = {};
+
+  double work(protocol::Range positions) const;  // Relative to an average batch.
 
   bool skips(std::uint64_t step, std::uint32_t worker, std::uint32_t workers) const {
     if (skips_every == 0 || (step + 1) % skips_every != 0) return false;

@@ -37,6 +37,22 @@ protocol::Enroll enroll_of(const Setup& setup, WorkerId id, std::uint64_t proces
 
 }  // namespace
 
+// The costs are log-uniform, with a mean of 1.
+double Program::work(protocol::Range positions) const {
+  const double width = std::sqrt(3.0) * effort.spread;
+  double sum = 0;
+  for (std::uint64_t at = positions.begin, end = at + positions.count; at < end;) {
+    const std::uint64_t count = std::min(end - at, grain - at % grain);
+    const double cost =
+        width == 0 ? 1
+                   : std::exp(width * (2 * Rng(at / grain).unit() - 1)) * width / std::sinh(width);
+    sum += effort.per_pass * static_cast<double>(grain) +
+           (1 - effort.per_pass) * cost * static_cast<double>(count);
+    at += count;
+  }
+  return sum / static_cast<double>(units);
+}
+
 TestScript::TestScript(const Setup& setup, WorkerId id, std::uint64_t process_id, StepClock& clock,
                        Learner& learner, Listener& listener, BufferPool& pool)
     : Script({.id = id,
@@ -97,6 +113,7 @@ bool TestScript::ask() {
   const std::uint64_t sync = sync_step();
   const auto is_due = [&] { return sync > 0 && worker_.script().position.step >= sync; };
   if (is_due()) return go(&TestScript::validate);
+  send_costs();
   const Action action = worker_.loop().next(loop_.epoch, until, sync);
   if (action == Action::Return && is_due()) return go(&TestScript::validate);
   if (action == Action::Train) return take_assignment();
@@ -109,7 +126,33 @@ bool TestScript::ask() {
   }
   const bool is_over = worker_.loop().run_epoch() == core::lockstep::kAfterTraining;
   if (options_.id.value == 0 && !is_over) listener_.missed(cat("the end of epoch ", loop_.epoch));
-  return go(is_over ? &TestScript::finish : &TestScript::end_epoch, program_.copy);
+  return go(is_over ? &TestScript::finish : &TestScript::end_epoch,
+            program_.copy + (is_over ? Duration{} : evaluation()));
+}
+
+void TestScript::send_costs() {
+  constexpr std::uint64_t kStepsAhead = 32;
+  protocol::Costs costs{worker_.script().position.step};
+  if (!program_.effort.reports_costs || costs.step + kStepsAhead / 2 < costs_until_) return;
+  costs_until_ = costs.step + kStepsAhead;
+  const double count = static_cast<double>(program_.units) / static_cast<double>(program_.grain);
+  for (std::uint64_t at = costs.step * program_.units; at < costs_until_ * program_.units;
+       at += program_.grain)
+    costs.micro_batches.push_back(static_cast<float>(count * program_.work({at, program_.grain})));
+  worker_.link().share_costs(std::move(costs));
+}
+
+Duration TestScript::own_steps(double count) const {
+  const std::vector<Speed>& speeds = setup_.cluster.speeds;
+  return from_seconds(count * to_seconds(mean_of(speeds[options_.id.value % speeds.size()].step)));
+}
+
+Duration TestScript::warm_up() {
+  return own_steps(std::exchange(is_warm_, true) ? 0 : program_.effort.cold);
+}
+
+Duration TestScript::evaluation() const {
+  return own_steps(options_.id.value == 0 || !program_.rehearses ? program_.effort.evaluation : 0);
 }
 
 std::uint64_t TestScript::sync_step() const {
@@ -127,9 +170,9 @@ bool TestScript::validate() {
 
 bool TestScript::after_validation(State next) {
   validated_ = worker_.script().position.step;
-  if (options_.id.value != 0) return go(next);
+  if (options_.id.value != 0) return go(next, evaluation());
   const bool stops = program_.main_stops_at > 0 && validated_ >= program_.main_stops_at;
-  return go(stops ? &TestScript::finish : next, program_.validation);
+  return go(stops ? &TestScript::finish : next, program_.validation + evaluation());
 }
 
 // The model stays the same, so that the Judge can follow it through both phases.
@@ -153,7 +196,7 @@ void TestScript::begin_phase() {
 Duration TestScript::begin_readings() {
   const core::lockstep::Assignment& assignment = worker_.script().assignment;
   const protocol::Audit& audit = assignment.audit;
-  if (audit.number != 0 && audit.number != audited_.first) {
+  if (audit.number != 0 && (audit.number != audited_.first || program_.rehearses)) {
     const double squares = program_.garbage ? 0 : sum_of_squares(model_.weights());
     audited_ = {audit.number, static_cast<float>(1 + std::sqrt(squares))};
   }
@@ -161,15 +204,15 @@ Duration TestScript::begin_readings() {
   Duration total{};
   for (const auto& [index, range] : audit.tasks) {
     const auto size = static_cast<float>(range.count);
-    const bool is_real = !assignment.parts.empty() && !audit.is_controlled;
+    const double pass = to_seconds(clock_.next(now_, program_.work(range)));
     const Duration took =
-        is_real ? Duration{} : clock_.next(now_, size / static_cast<double>(program_.units));
-    total += took + (audit.number == 0 ? compile(range.count) : Duration{});
+        warm_up() + (audit.number == 0 ? from_seconds(pass) + compile(range.count)
+                                       : from_seconds(pass * program_.effort.reading));
+    total += took;
     sketches_.push_back({.audit = audit.number,
                          .task = index,
                          .entries = {{size, {audited_.second / (differs ? size : 1)}}},
                          .tolerance = 1e-4,
-                         .is_noisy = program_.is_noisy,
                          .nanoseconds = static_cast<std::uint64_t>(took.count())});
   }
   return total;
@@ -180,7 +223,7 @@ void TestScript::send_sketches() {
 }
 
 bool TestScript::end_audit() {
-  listener_.note("has audited apart");
+  listener_.note("has rehearsed");
   send_sketches();
   return go(&TestScript::ask);
 }
@@ -253,9 +296,19 @@ void TestScript::skip(const core::lockstep::Ranges& parts) {
 
 bool TestScript::load() {
   longest_load_ = std::max({longest_load_, busy_until_ - busy_since_, Duration{1}});
-  const Duration readings = begin_readings();
-  worker_.rounds().count_overhead(readings);
-  return go(&TestScript::begin_pass, readings);
+  readings_ = begin_readings();
+  worker_.rounds().count_overhead(readings_);
+  return go(&TestScript::begin_pass, readings_);
+}
+
+// In a script's own loop, a reading takes the place of the dummy.
+Duration TestScript::time_of_pass() {
+  if (size_of_pass() == 0 && readings_ > Duration{} && !program_.rehearses) return {};
+  core::lockstep::Ranges parts = parts_of_pass();
+  if (parts.empty()) parts = {{0, std::max(size_of_pass(), program_.effort.dummy)}};
+  double work = 0;
+  for (const protocol::Range part : parts) work += program_.work(part);
+  return warm_up() + clock_.next(now_, work);
 }
 
 bool TestScript::begin_pass() {
@@ -349,6 +402,8 @@ void TestScript::update(double weight) {
 bool TestScript::end_step() {
   send_sketches();
   Script::end_step();
+  if (std::exchange(readings_, {}) > Duration{})  // The script alone would have made none.
+    worker_.loop().end_lap(to_seconds(2 * options_.exchanges * half_), {});
   const protocol::Position& position = worker_.script().position;
   const bool has_trained = std::exchange(had_, position).trained != position.trained;
   Judge* const judge = listener_.judge();

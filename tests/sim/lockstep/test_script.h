@@ -59,6 +59,7 @@ class TestScript final : public Script {
   void update(double weight) override;
   void compute_gradient() override;
   void restore() override;
+  Duration time_of_pass() override;
 
   bool await_outcome();
   bool validate();
@@ -69,6 +70,10 @@ class TestScript final : public Script {
   void begin_phase();
   Duration begin_readings();
   Duration compile(std::uint64_t size);
+  Duration own_steps(double count) const;
+  Duration warm_up();
+  Duration evaluation() const;
+  void send_costs();
   void send_sketches();
   std::uint64_t sync_step() const;
   bool after_validation(State next);
@@ -92,6 +97,9 @@ class TestScript final : public Script {
   std::vector<protocol::Sketch> sketches_;
   std::set<std::uint64_t> sizes_;
   std::shared_ptr<std::vector<double>> sum_;  // Null unless the open exchange is a collective.
+  std::uint64_t costs_until_ = 0;             // First step whose costs it has not sent.
+  Duration readings_{};                       // Their time in the open step.
+  bool is_warm_ = false;
   bool has_ended_ = false;
   bool has_failed_ = false;
 };

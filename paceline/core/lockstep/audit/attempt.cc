@@ -1,140 +1,145 @@
 #include "paceline/core/lockstep/audit/attempt.h"
 
 #include <algorithm>
-#include <cmath>
 #include <utility>
 
 namespace paceline::core::lockstep {
-namespace {
 
-constexpr double kSlowestSubstitute = 4;
-constexpr double kMostPartsForSpeed = 8;
-
-// Returns the time in which the auditors compute the whole batch, in steps of the trainer.
-double joint_slowdown(const AuditTeam& team) {
-  return team.auditors.back().slowdown / static_cast<double>(team.auditors.size());
-}
-
-}  // namespace
-
-// Slow auditors must not hold up the trainer. So they get smaller parts in more steps, or under a
-// framework only some of the batch.
-AuditAttempt::AuditAttempt(std::uint64_t number, AuditTeam team, bool is_noisy)
-    : number_(number),
-      team_(std::move(team)),
-      is_controlled_(is_noisy || team_.reads_alone() ||
-                     (team_.rehearses && joint_slowdown(team_) > 2)) {
-  using enum Reading::Role;
-  const std::vector<AuditTeam::Auditor>& auditors = team_.auditors;
-  const auto substitute = std::ranges::find_if(auditors, [&](const AuditTeam::Auditor& auditor) {
-    return auditor.capacity >= team_.batch.samples && auditor.slowdown <= kSlowestSubstitute;
-  });
-  const bool needs_substitute = is_controlled_ && !team_.rehearses && !team_.reads_alone();
-  if (needs_substitute && substitute != auditors.end()) substitute_ = substitute->id;
-  const std::uint64_t size = choose_size();
-  const std::uint64_t most = std::ranges::min(auditors, {}, &AuditTeam::Auditor::capacity).capacity;
-  if (team_.reads_alone()) {
-    for (const AuditTeam::Auditor& auditor : auditors) {
-      windows_ = 0;
-      readings_.push_back({Reference, auditor.id, {0, size}, windows_++});
-      for (const protocol::Range part : cut_for_audit(size, 2, most, team_.batch))
-        readings_.push_back({Part, auditor.id, part, windows_++});
-    }
-    return;
-  }
-  const double slowdown = team_.rehearses ? 1 : std::round(auditors.back().slowdown);
-  const auto count = static_cast<std::size_t>(std::clamp(slowdown, 2.0, kMostPartsForSpeed));
-  auto parts = cut_for_audit(size, std::max(count, auditors.size()), most, team_.batch);
-  // An auditor stops after its first part if that shows noise, so this part is small.
-  if (team_.rehearses && !is_controlled_ && auditors.size() == 1 && parts.size() == 2 &&
-      most >= size) {
-    const std::uint64_t first = cut_for_audit(size, 4, most, team_.batch).front().count;
-    parts = {{0, first}, {first, size - first}};
-  }
-  readings_.push_back({Reference, team_.trainer, {0, size}});
-  for (std::size_t p = 0; p < parts.size(); ++p) {
-    windows_ = static_cast<std::uint32_t>(p / auditors.size() + 1);
-    readings_.push_back({Part, auditors[p % auditors.size()].id, parts[p], windows_ - 1});
-  }
-  if (needs_substitute) readings_.front().window = windows_++;
-  if (needs_substitute && !substitute_) readings_.front().worker = auditors.front().id;
-}
-
-std::uint64_t AuditAttempt::choose_size() const {
+// The script puts samples that differ at the start of the batch. Three units give unequal parts.
+AuditAttempt::AuditAttempt(std::uint64_t number, AuditTeam team, bool is_large)
+    : number_(number), team_(std::move(team)) {
   const sync::Batching& batch = team_.batch;
-  if (!is_controlled_ || substitute_) return batch.samples;
-  std::uint64_t size = batch.samples;
-  if (team_.rehearses) {
-    const double share = std::min(0.25, 1 / joint_slowdown(team_));
-    size = static_cast<std::uint64_t>(share * static_cast<double>(size));
-    size = std::max({size - size % (2 * batch.grain), 2 * batch.grain, std::uint64_t{4}});
+  const std::uint64_t few =
+      batch.grain > 1 && batch.grain >= batch.least && batch.grain % batch.multiple == 0
+          ? 2 * batch.grain
+          : 3 * std::max<std::uint64_t>(batch.least, batch.prefers_pairs ? 2 : 1);
+  lay_out(std::min(is_large ? batch.samples : few, largest_size()));
+}
+
+std::uint64_t AuditAttempt::largest_size() const {
+  const sync::Batching& batch = team_.batch;
+  const std::uint64_t fits = team_.capacity - team_.capacity % batch.multiple;
+  return std::min(batch.samples, std::max(2 * batch.least, fits));
+}
+
+// Most auditors read only the first part, which is the smallest. An auditor of unknown speed reads
+// all parts, because the others may be too slow, and because its readings give it a first time.
+void AuditAttempt::lay_out(std::uint64_t size) {
+  using enum Reading::Role;
+  constexpr double kSlow = 1.5;
+  size_ = size;
+  parts_ = cut_for_audit(size, team_.batch);
+  is_extended_ = false;
+  readings_.clear();
+  const AuditTeam::Auditor& fastest = team_.auditors.front();
+  const bool trainer_helps = team_.rehearses && fastest.slowdown > kSlow && !team_.reads_alone;
+  for (const auto& [id, slowdown] : team_.auditors) {
+    const bool reads_all = team_.reads_alone || slowdown == 0;
+    const bool reads_last = id == fastest.id && !trainer_helps;
+    if (reads_all || !reads_last || team_.auditors.size() == 1)
+      add(Part, id, parts_.front(), window_);
+    if (reads_all || reads_last) add(Part, id, parts_.back(), window_);
+    if (team_.reads_alone) add(Reference, id, {0, size}, window_);
   }
-  for (const AuditTeam::Auditor& auditor : team_.auditors) size = std::min(size, auditor.capacity);
-  return std::min(batch.samples, std::max(2 * batch.least, size - size % batch.multiple));
+  if (trainer_helps) add(Part, team_.trainer, parts_.back(), window_);
+  if (!team_.reads_alone) add(Reference, reference_reader_, {0, size}, windows_);
 }
 
-bool AuditAttempt::awaits(WorkerId worker) const {
-  return std::ranges::any_of(readings_, [&](const Reading& reading) {
-    return reading.worker == worker && reading.window < window_ && !reading.sketch;
-  });
+void AuditAttempt::add(Reading::Role role, WorkerId worker, protocol::Range range,
+                       std::uint32_t from_window) {
+  for (const auto& [task, other] : readings_) {
+    if (other.worker == worker) from_window = std::max(from_window, other.window + 1);
+  }
+  readings_[tasks_++] = {role, worker, range, from_window};
+  windows_ = std::max(windows_, from_window + 1);
 }
 
-WholeStep AuditAttempt::next_step() {
+// A framework keeps no old weights, so its workers also make the first readings again.
+void AuditAttempt::extend() {
+  using enum Reading::Role;
+  if (team_.rehearses) lay_out(size_);
+  is_extended_ = true;
+  const std::map<std::uint32_t, Reading> before = readings_;
+  // In reverse order the repeats have different distances, so no period of the loss hides from all.
+  for (auto entry = before.rbegin(); entry != before.rend(); ++entry) {
+    const Reading& part = entry->second;
+    if (part.role == Part) add(Repeat, part.worker, part.range, window_);
+  }
+  for (const auto& [id, slowdown] : team_.auditors) {
+    if (!team_.reads_alone && id != reference_reader_) add(Twin, id, {0, size_}, window_);
+  }
+}
+
+AuditOrders AuditAttempt::next_orders() {
   const bool takes_all = team_.rehearses || team_.is_apart;
   const std::uint32_t first = std::exchange(window_, takes_all ? windows_ : window_ + 1);
-  WholeStep step{substitute_ && first == readings_.front().window ? *substitute_ : team_.trainer};
-  const protocol::Audit empty{.number = number_, .is_controlled = is_controlled_};
-  if (!team_.is_apart) step.orders[team_.trainer] = empty;
-  for (const AuditTeam::Auditor& auditor : team_.auditors) step.orders[auditor.id] = empty;
-  for (std::uint32_t index = 0; index < readings_.size(); ++index) {
-    const Reading& reading = readings_[index];
+  AuditOrders orders;
+  if (!team_.is_apart) orders[team_.trainer] = {number_};
+  for (const AuditTeam::Auditor& auditor : team_.auditors) orders[auditor.id] = {number_};
+  for (const auto& [task, reading] : readings_) {
     if (reading.window >= first && reading.window < window_)
-      step.orders[reading.worker].tasks.push_back({index, reading.range});
+      orders[reading.worker].tasks.push_back({task, reading.range});
   }
-  return step;
+  return orders;
+}
+
+void AuditAttempt::spare_trainer() {
+  reference_reader_ = team_.auditors.front().id;
+  for (auto& [task, reading] : readings_) {
+    if (reading.worker == team_.trainer) reading.worker = reference_reader_;
+  }
+}
+
+bool AuditAttempt::drop(WorkerId auditor) {
+  std::erase_if(team_.auditors, [&](const auto& each) { return each.id == auditor; });
+  std::erase_if(readings_, [&](const auto& entry) { return entry.second.worker == auditor; });
+  return auditor != team_.trainer && !team_.auditors.empty() &&
+         !readings_for(team_.auditors.front().id).empty();
 }
 
 std::uint64_t AuditAttempt::take(WorkerId worker, const protocol::Sketch& sketch) {
-  if (sketch.audit != number_ || sketch.task >= readings_.size()) return 0;
+  if (sketch.audit != number_ || !readings_.contains(sketch.task)) return 0;
   Reading& reading = readings_[sketch.task];
   if (reading.worker != worker || reading.sketch || reading.window >= window_) return 0;
   reading.sketch = sketch;
   return reading.range.count;
 }
 
-std::vector<Reading> AuditAttempt::complete() const {
-  for (const AuditTeam::Auditor& auditor : team_.auditors) {
-    const auto counts = [&](const Reading& one) {
-      return !team_.reads_alone() || one.worker == auditor.id;
-    };
-    const auto is_missing = [&](const Reading& one) { return counts(one) && !one.sketch; };
-    if (std::ranges::any_of(readings_, is_missing)) continue;
-    std::vector<Reading> found;
-    std::ranges::copy_if(readings_, std::back_inserter(found), counts);
-    return found;
+// Other workers' readings stand in for those that the auditor has not made.
+std::vector<Reading> AuditAttempt::readings_for(WorkerId auditor) const {
+  using enum Reading::Role;
+  std::vector<Reading> found;
+  const auto pick = [&](Reading::Role role, protocol::Range range, WorkerId worker) {
+    const Reading* best = nullptr;
+    for (const auto& [task, one] : readings_) {
+      if (one.role == role && one.range == range && (!best || one.worker == worker)) best = &one;
+    }
+    if (best != nullptr) found.push_back(*best);
+    return best != nullptr;
+  };
+  if (!pick(Reference, {0, size_}, auditor)) return {};
+  for (const protocol::Range part : parts_) {
+    if (!pick(Part, part, auditor)) return {};
+    pick(Repeat, part, found.back().worker);
   }
-  return {};
+  for (const auto& [task, one] : readings_) {
+    if (one.role == Twin) found.push_back(one);
+  }
+  return found;
 }
 
-void AuditAttempt::extend() {
-  using enum Reading::Role;
-  is_extended_ = true;
-  std::map<WorkerId, std::uint32_t> added;
-  const auto add = [&](Reading::Role role, WorkerId worker, protocol::Range range) {
-    readings_.push_back({role, worker, range, window_ + added[worker]++});
-    windows_ = std::max(windows_, readings_.back().window + 1);
-  };
-  const std::vector<Reading> before = readings_;
-  // In reverse order the repeats have different distances, so no period of the loss hides from all.
-  for (auto part = before.rbegin(); part != before.rend(); ++part) {
-    if (part->role == Part) add(Repeat, part->worker, part->range);
-  }
-  const Reading& reference = before.front();
+// Apart from the steps, the first auditor that is done decides.
+std::vector<std::vector<Reading>> AuditAttempt::complete() const {
+  std::vector<std::vector<Reading>> sets;
   for (const AuditTeam::Auditor& auditor : team_.auditors) {
-    const bool is_other = !team_.reads_alone() && auditor.id != reference.worker;
-    if (is_other && auditor.capacity >= reference.range.count)
-      add(Twin, auditor.id, reference.range);
+    std::vector<Reading> set = readings_for(auditor.id);
+    if (std::ranges::all_of(set, [](const Reading& one) { return one.sketch.has_value(); })) {
+      sets.push_back(std::move(set));
+    } else if (!team_.is_apart) {
+      return {};
+    }
   }
+  return sets;
 }
 
 }  // namespace paceline::core::lockstep

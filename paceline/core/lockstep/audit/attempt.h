@@ -2,7 +2,6 @@
 
 #include <cstdint>
 #include <map>
-#include <optional>
 #include <vector>
 
 #include "paceline/core/lockstep/audit/readings.h"
@@ -13,64 +12,68 @@ namespace paceline::core::lockstep {
 struct AuditTeam {
   struct Auditor {
     WorkerId id;
-    std::uint64_t capacity = 1;  // Most positions that it computes at once.
-    double slowdown = 1;         // relative to the trainer
+    double slowdown = 0;  // Relative to the trainer, or 0 if that is unknown.
   };
-  WorkerId trainer;
+  WorkerId trainer;                    // The fastest worker.
   std::vector<Auditor> auditors = {};  // At least one, and the fastest one first.
+  std::uint64_t capacity = 1;          // Most positions that each worker computes at once.
   sync::Batching batch = {};
   // A framework's adapter can add any number of accumulation windows to a step. A script's own loop
-  // may count its iterations, so it makes one reading in each step.
+  // may count its iterations, so there a reading replaces the worker's part of a step.
   bool rehearses = false;
-  bool has_private_samples = false;  // As in protocol::Auditing.
-  // The auditors take no part in the steps, and need not have the trainer's weights. This
-  // sends no gradient over a slow link.
-  bool is_apart = false;
-
-  // Whether each auditor makes all readings by itself, because no two workers can be compared.
-  bool reads_alone() const { return is_apart || has_private_samples; }
+  bool reads_alone = false;  // No two workers can be compared, so each auditor makes all readings.
+  bool is_apart = false;     // The auditors take no part in the steps, and have other weights.
 };
 
-// One worker trains the whole batch. The others get no part, and may make readings instead.
-struct WholeStep {
-  WorkerId trainer;
-  std::map<WorkerId, protocol::Audit> orders = {};
+using AuditOrders = std::map<WorkerId, protocol::Audit>;
+
+// A step in which some workers make readings. The others take over their parts.
+struct AuditStep {
+  std::map<WorkerId, std::uint64_t> shares;
+  AuditOrders orders = {};
+  double seconds = 0;  // Estimate, without the exchange.
 };
 
-// Says who makes which reading of one batch in which step, and collects the sketches.
-//
-// The reference is the trainer's real step. With dropout or batch norm, that step differs from its
-// parts by chance. A *controlled* attempt therefore switches both off, and its reference is a
-// reading too. A script's own loop can make that reading only while an auditor trains.
+// Says who makes which reading of one batch in which step, and collects the sketches. The trainer
+// reads a few samples at once, and the auditors read them in two parts. So one comparison tests
+// both the slicing and the workers.
 //
 // Invariant: no worker trains on a reading, so a step has the gradient of the script alone.
 class AuditAttempt {
  public:
-  AuditAttempt(std::uint64_t number, AuditTeam team, bool is_noisy);
+  AuditAttempt(std::uint64_t number, AuditTeam team, bool is_large);
 
   const AuditTeam& team() const { return team_; }
-  const std::vector<Reading>& readings() const { return readings_; }
-  bool is_controlled() const { return is_controlled_; }
+  bool is_large() const { return size_ == largest_size(); }  // Its parts are like real ones.
   bool is_extended() const { return is_extended_; }
-  std::uint32_t windows_left() const { return windows_ - window_; }
-  bool awaits(WorkerId worker) const;  // It has orders, and has not sent all their sketches.
+  bool is_handed_out() const { return window_ == windows_; }
+  bool spares_trainer() const { return reference_reader_ != team_.trainer; }
 
-  WholeStep next_step();  // Hands out the readings of one step, or all if the team is apart.
+  AuditOrders next_orders();    // Hands out the readings of one step, or all if the team is apart.
+  void spare_trainer();         // The fastest auditor reads the reference in its place.
+  bool drop(WorkerId auditor);  // False: the attempt cannot do without it.
   // Returns the positions of the reading, or 0 if nobody has asked for this sketch.
   std::uint64_t take(WorkerId worker, const protocol::Sketch& sketch);
-  // Returns readings that compare() can judge, or none if a sketch is missing.
-  std::vector<Reading> complete() const;
+  // Returns readings for compare(), one set for each auditor. It is empty if a sketch is missing.
+  std::vector<std::vector<Reading>> complete() const;
+
   void extend();  // Adds the repeats and twins, which show why the parts differ.
+  void enlarge() { lay_out(largest_size()); }  // Begins again with the whole batch.
 
  private:
-  std::uint64_t choose_size() const;
+  std::uint64_t largest_size() const;
+  void lay_out(std::uint64_t size);
+  void add(Reading::Role role, WorkerId worker, protocol::Range range, std::uint32_t from_window);
+  std::vector<Reading> readings_for(WorkerId auditor) const;
 
   std::uint64_t number_;
   AuditTeam team_;
-  bool is_controlled_;
+  WorkerId reference_reader_ = team_.trainer;
+  std::uint64_t size_ = 0;  // Positions of the reference.
+  std::vector<protocol::Range> parts_;
   bool is_extended_ = false;
-  std::optional<WorkerId> substitute_;  // It trains while the trainer reads the reference.
-  std::vector<Reading> readings_;
+  std::map<std::uint32_t, Reading> readings_;  // by the index of the task
+  std::uint32_t tasks_ = 0;
   std::uint32_t window_ = 0;  // First window that is not handed out.
   std::uint32_t windows_ = 0;
 };

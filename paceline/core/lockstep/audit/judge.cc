@@ -12,6 +12,9 @@ using FindingEffect = protocol::Finding::Effect;
 constexpr double kSmallError = 0.01;  // Largest relative error with which the run still slices.
 constexpr double kClearError = 0.03;  // Least relative error that needs no second batch.
 constexpr int kMostRetries = 4;
+constexpr const char* kNotCompared =
+    "the last audit has not compared the fastest worker with the others, because they are too slow "
+    "or too small to make a step without it";
 constexpr const char* kUnconfirmed = "an audit has found a difference, and could not confirm it";
 
 }  // namespace
@@ -19,12 +22,13 @@ constexpr const char* kUnconfirmed = "an audit has found a difference, and could
 std::optional<Ruling> AuditJudge::judge(const AuditAttempt& attempt, std::uint64_t step,
                                         bool may_overflow) {
   using enum Comparison::Result;
-  for (const Reading& reading : attempt.readings())
-    is_noisy_ |= reading.sketch && reading.sketch->is_noisy;
-  if (is_noisy_ && !attempt.is_controlled()) return Ruling{Ruling::Next::Retry};
-  const std::vector<Reading> readings = attempt.complete();
-  if (readings.empty()) return std::nullopt;
-  Comparison found = compare(readings, largest_norm_, may_overflow);
+  const std::vector<std::vector<Reading>> sets = attempt.complete();
+  if (sets.empty()) return std::nullopt;
+  Comparison found;
+  for (const std::vector<Reading>& readings : sets) {
+    const Comparison own = compare(readings, largest_norm_, may_overflow);
+    if (own.result > found.result) found = own;
+  }
   if (found.result == Blind) {
     const std::string why = "the gradients of its batches were missing, zero or not finite";
     return attempt.team().is_apart ? give_up(why) : retry(why);
@@ -33,14 +37,19 @@ std::optional<Ruling> AuditJudge::judge(const AuditAttempt& attempt, std::uint64
     return give_up("the script draws random numbers for each sample outside PyTorch");
   // The workers have treated the earlier steps as means.
   if (found.result == Sum && stats_.audits.shared) found = {PartsDiffer, 1};
+  const double known_error = attempt.is_large() ? kSmallError : 2 * harmless_error_;
   const bool is_known = stats_.rule.verdict == protocol::Verdict::Close &&
-                        found.result == PartsDiffer && found.error <= kSmallError;
-  if (found.result == Mean || found.result == Sum || is_known) return pass(found);
-  if (!attempt.is_extended()) return Ruling{.next = Ruling::Next::Extend, .doubt = kUnconfirmed};
-  is_noisy_ |= found.result == Moves;  // A loader's process may have drawn unseen.
+                        found.result == PartsDiffer && found.error <= known_error;
+  if (found.result == Mean || found.result == Sum || is_known) return pass(found, attempt);
+  if (!attempt.is_extended() && (!suspicion_ || suspicion_->has_schedule))
+    return Ruling{.next = Ruling::Next::Extend, .doubt = kUnconfirmed};
+  if (found.result == PartsDiffer && !attempt.is_large()) {
+    suspicion_ = found;
+    return Ruling{.next = Ruling::Next::Enlarge, .doubt = kUnconfirmed};
+  }
   // A script may initialise itself from its first batch, or switch a term on during an attempt.
-  const bool is_clear =
-      found.result != Moves && found.error >= kClearError && step > script_.phase.step;
+  const bool is_clear = found.result != Moves && found.error >= kClearError &&
+                        (suspicion_ || step > script_.phase.step);
   if (++failures_ > 1 || is_clear || attempt.team().is_apart) return fail(found, attempt.team());
   return Ruling{.next = Ruling::Next::Retry, .doubt = kUnconfirmed};
 }
@@ -67,13 +76,15 @@ Ruling AuditJudge::give_up(const std::string& why) {
 
 Ruling AuditJudge::end(Ruling ruling) {
   failures_ = retries_ = 0;
+  if (suspicion_) harmless_error_ = std::exchange(suspicion_, std::nullopt)->error;
   return ruling;
 }
 
-Ruling AuditJudge::pass(const Comparison& found) {
+Ruling AuditJudge::pass(const Comparison& found, const AuditAttempt& attempt) {
   largest_norm_ = std::max(largest_norm_, found.norm);
   const bool is_sum = found.result == Comparison::Result::Sum;
-  return end({.verdict = is_sum ? protocol::Verdict::Sum : protocol::Verdict::Mean});
+  return end({.verdict = is_sum ? protocol::Verdict::Sum : protocol::Verdict::Mean,
+              .doubt = attempt.spares_trainer() ? kNotCompared : ""});
 }
 
 Ruling AuditJudge::fail(const Comparison& found, const AuditTeam& team) {

@@ -13,9 +13,10 @@ namespace paceline::core::lockstep {
 // What follows from an attempt.
 struct Ruling {
   enum class Next : std::uint8_t {
-    Extend,  // The attempt goes on with repeats and twins.
-    Retry,   // A new attempt takes the next batch.
-    End,     // The audit is over.
+    Extend,   // The attempt goes on with repeats and twins.
+    Enlarge,  // It goes on with the whole batch, and with parts like the real ones.
+    Retry,    // A new attempt takes the next batch.
+    End,      // The audit is over.
   };
   Next next = Next::End;
   protocol::Verdict verdict = protocol::Verdict::None;
@@ -24,6 +25,9 @@ struct Ruling {
 };
 
 // Turns the sketches of an audit into rules for the parts, and into reasons for the verdict.
+//
+// A few samples show most faults better than a whole batch does, but they exaggerate the error. So
+// parts of real size must confirm it.
 //
 // A wrong refusal costs the whole speed-up, so a small or doubtful error must show in two batches.
 // A single ReLU whose input is rounded to the other side of 0 can cause such an error.
@@ -37,7 +41,7 @@ class AuditJudge {
   AuditJudge(const protocol::Enroll& script, const SplitStats& stats, Options options)
       : script_(script), stats_(stats), options_(options) {}
 
-  bool is_noisy() const { return is_noisy_; }  // The script needs controlled attempts.
+  bool wants_large_parts() const { return suspicion_.has_value(); }
   // Returns null while sketches are missing. `step` is the first step of the attempt.
   std::optional<Ruling> judge(const AuditAttempt& attempt, std::uint64_t step, bool may_overflow);
   // The auditors have got the trainer's gradient, and have still reached other weights.
@@ -48,7 +52,7 @@ class AuditJudge {
 
  private:
   Ruling end(Ruling ruling);
-  Ruling pass(const Comparison& found);
+  Ruling pass(const Comparison& found, const AuditAttempt& attempt);
   Ruling fail(const Comparison& found, const AuditTeam& team);
   Ruling fail_parts(double error, const AuditTeam& team);
   Ruling keep_to_one_worker(const std::string& kind, const std::string& found,
@@ -59,7 +63,8 @@ class AuditJudge {
   const protocol::Enroll& script_;
   const SplitStats& stats_;
   Options options_;
-  bool is_noisy_ = false;
+  std::optional<Comparison> suspicion_;  // A difference of small parts in this audit.
+  double harmless_error_ = 0;  // Error of small parts for which the real parts were close.
   double largest_norm_ = 0;
   int failures_ = 0;  // Attempts of this audit that have failed.
   int retries_ = 0;   // Attempts of this audit that have shown nothing.

@@ -142,32 +142,23 @@ Comparison compare(std::span<const Reading> readings, double earlier_norm, bool 
   }
   if (!mean.is_explained && std::sqrt(mean.total.movement) > kCurvature * error)
     found.result = Moves;
+  found.has_schedule = std::sqrt(mean.total.movement) > comparer.tolerance * norm;
   return found;
 }
 
-std::vector<protocol::Range> cut_for_audit(std::uint64_t size, std::uint64_t count,
-                                           std::uint64_t most, const sync::Batching& batch) {
+std::vector<protocol::Range> cut_for_audit(std::uint64_t size, const sync::Batching& batch) {
   // Some scripts need even parts. But if the run may slice micro-batches, the audit must do so too.
   const bool takes_pairs = batch.prefers_pairs && batch.multiple % 2 == 1 && batch.grain != 2 &&
-                           std::min(size / 2, most) >= batch.least + batch.multiple;
+                           size / 2 >= batch.least + batch.multiple;
   const std::uint64_t unit = batch.multiple * (takes_pairs ? 2 : 1);
   const std::uint64_t units = size / unit;
   const std::uint64_t least = (batch.least + unit - 1) / unit;
-  const std::uint64_t largest = std::max(least, most / unit);
-  count = std::min(std::max(count, (units + largest - 1) / largest), units / least);
-  if (count < 2) return {{0, size}};
-  std::vector<std::uint64_t> ends;
-  for (std::uint64_t part = 1; part <= count; ++part) ends.push_back(units * part / count);
-  const bool is_edge = batch.grain > unit && ends[0] * unit % batch.grain == 0;
-  const std::uint64_t shift = is_edge ? least : 2 * ends[0] == ends[1] ? 1 : 0;
-  if (ends[0] >= least + shift && ends[1] - ends[0] + shift <= largest) ends[0] -= shift;
-  std::vector<protocol::Range> parts;
-  std::uint64_t begin = 0;
-  for (const std::uint64_t end : ends) {
-    parts.push_back({begin, (end == units ? size : end * unit) - begin});
-    begin = end * unit;
-  }
-  return parts;
+  if (units < 2 * least) return {{0, size}};
+  std::uint64_t first = units / 2;
+  const bool is_edge = batch.grain > unit && first * unit % batch.grain == 0;
+  const std::uint64_t shift = is_edge ? least : 1 - units % 2;
+  if (first >= least + shift) first -= shift;
+  return {{0, first * unit}, {first * unit, size - first * unit}};
 }
 
 }  // namespace paceline::core::lockstep

@@ -44,15 +44,15 @@ struct Comparison {
   double error = 0;  // Error of the mean, relative to the reference.
   double norm = 0;   // of the reference
   WorkerId deviant = {};
+  bool has_schedule = false;  // The repeats differ from their parts.
 };
 
 // All readings have sketches, and the first one is the reference. A gradient far below
 // `earlier_norm` consists of rounding errors. With `may_overflow`, only finite numbers count.
 Comparison compare(std::span<const Reading> readings, double earlier_norm, bool may_overflow);
 
-// Cuts `size` positions into about `count` parts that the batching allows. It makes more parts if
-// one would exceed `most`. The parts are unequal, because equal ones hide wrong weights.
-std::vector<protocol::Range> cut_for_audit(std::uint64_t size, std::uint64_t count,
-                                           std::uint64_t most, const sync::Batching& batch);
+// Cuts `size` positions into two parts that the batching allows, or returns them whole. The first
+// part is the smaller one, because equal parts hide wrong weights.
+std::vector<protocol::Range> cut_for_audit(std::uint64_t size, const sync::Batching& batch);
 
 }  // namespace paceline::core::lockstep

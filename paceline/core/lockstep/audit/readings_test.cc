@@ -64,7 +64,7 @@ TEST(Readings, PartsCoverTheBatchAndObeyItsRules) {
       for (std::uint64_t least = multiple; size % multiple == 0 && 2 * least <= size;
            least += multiple) {
         const sync::Batching batch{size, least, size % 4 == 0 ? 4U : 1U, multiple, true};
-        const auto parts = cut_for_audit(size, 3, size, batch);
+        const auto parts = cut_for_audit(size, batch);
         std::uint64_t end = 0;
         for (const protocol::Range part : parts) {
           EXPECT_TRUE(part.begin == end && batch.allows(part.count)) << size << " " << least;
@@ -74,10 +74,8 @@ TEST(Readings, PartsCoverTheBatchAndObeyItsRules) {
       }
     }
   }
-  EXPECT_EQ(cut_for_audit(16, 2, 16, {16, 1, 1, 1, true})[0].count, 6U) << "even and unequal";
-  EXPECT_EQ(cut_for_audit(12, 3, 12, {12, 1, 4, 1, true})[0].count, 2U)
-      << "a micro-batch is sliced";
-  EXPECT_EQ(cut_for_audit(16, 2, 4, {16}).size(), 4U);
+  EXPECT_EQ(cut_for_audit(16, {16, 1, 1, 1, true})[0].count, 6U) << "even and unequal";
+  EXPECT_EQ(cut_for_audit(8, {12, 1, 4, 1, true})[0].count, 2U) << "a micro-batch is sliced";
 }
 
 }  // namespace readings_test

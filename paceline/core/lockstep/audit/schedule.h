@@ -1,55 +1,38 @@
 #pragma once
 
 #include <cstdint>
-#include <optional>
 
 #include "paceline/base/time.h"
 
 namespace paceline::core::lockstep {
 
-// Says when the next audit is due. Some faults are zero at the start, and some begin with a
-// callback. So audits come 10 and 100 steps after the first shared one, and after the first
-// evaluation. Later ones take at most 1 % of the time. A long gap before a known end gets one too.
+// Says when the audits after the first one are due. Some faults are zero at the start, and some
+// begin with a callback. An audit near the end brings each lasting fault into the verdict.
+// Regular audits find it sooner: one after ten steps, and then some in 1 % of the time.
 class AuditSchedule {
  public:
-  explicit AuditSchedule(std::uint64_t last_step) : last_step_(last_step) {}  // 0: unknown
+  bool is_regular_due(std::uint64_t step, Time now) const {
+    return step >= step_ + kLeastGap && now >= next_;
+  }
+  // Any epoch may be the last one, but short epochs cannot all have an audit. So wherever the run
+  // ends, an audit lies in its last fifth.
+  bool wants_epoch_end(std::uint64_t end, Time now) const {
+    return end >= step_ + kLeastGap && (5 * step_ <= 4 * end || now >= next_);
+  }
+  std::uint64_t last_step() const { return step_; }
 
-  bool is_due(std::uint64_t step, Time now) const {
-    if (!first_ || has_evaluated_) return has_evaluated_;
-    if (last_step_ >= end_ + kLongGap && step + kStepsToConfirm >= last_step_) return true;
-    for (const std::uint64_t milestone : {*first_ + 10, *first_ + 100}) {
-      if (end_ <= milestone) return step >= milestone;
-    }
-    return now >= next_;
+  // An audit has ended before this step.
+  void end(std::uint64_t step, Time now, Duration took) {
+    if (step_ > 0) next_ = now + kPauseOverAudit * took;
+    step_ = step;
   }
-
-  void note_evaluation() { has_evaluated_ = true; }
-  // The run shares this step. Only the first call counts.
-  void start_at(std::uint64_t step) { first_ = first_.value_or(step); }
-  // An attempt begins.
-  void begin(Time now) {
-    began_ = began_.value_or(now);
-    has_evaluated_ = false;
-  }
-  // The audit ends before this step.
-  void end(std::uint64_t step, Time now) {
-    end_ = step;
-    next_ = now + kPauseOverAudit * (now - began_.value_or(now));
-    began_.reset();
-  }
-  void interrupt() { began_.reset(); }
 
  private:
   static constexpr int kPauseOverAudit = 100;
-  static constexpr std::uint64_t kLongGap = 50;  // steps
-  static constexpr std::uint64_t kStepsToConfirm = 6;
+  static constexpr std::uint64_t kLeastGap = 10;  // steps
 
-  std::uint64_t last_step_;
-  std::optional<std::uint64_t> first_;
-  std::uint64_t end_ = 0;
-  std::optional<Time> began_;
+  std::uint64_t step_ = 0;
   Time next_{};
-  bool has_evaluated_ = false;  // since the last attempt began
 };
 
 }  // namespace paceline::core::lockstep

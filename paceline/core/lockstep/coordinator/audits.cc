@@ -6,12 +6,10 @@
 namespace paceline::core::lockstep {
 namespace {
 
-constexpr Duration kWarmUp = std::chrono::seconds(1);  // Usual spread of the scripts' first steps.
-constexpr Duration kWaitIfForced = std::chrono::seconds(10);
 constexpr double kMainBonus = 1.25;  // The main script prints its losses, so it wins a close race.
 constexpr std::uint64_t kShortRun = 100;  // steps
-constexpr double kVerySlow = 10;
 constexpr const char* kOutOfSight = "it lacks the script's DataLoader or optimizer";
+constexpr const char* kOftenLate = "its workers were late again and again";
 constexpr const char* kTooLarge = "no worker can compute a whole batch at once";
 
 bool holds_batch(const protocol::Enroll& script) {
@@ -32,9 +30,7 @@ Audits::Audits(RunState& run, const Job& job)
 
 // ---- what the run learns ----
 
-void Audits::take(WorkerId worker, const protocol::Finding& finding) {
-  if (finding.effect == protocol::Finding::Effect::Evaluated && worker == run_.roster.main())
-    schedule_.note_evaluation();
+void Audits::take(const protocol::Finding& finding) {
   // The statistics of a lost coordinator may be older than its last audit.
   protocol::PartRule rule = run_.progress.rule();
   if (finding.effect != protocol::Finding::Effect::Sliced ||
@@ -48,35 +44,19 @@ void Audits::take(WorkerId worker, const protocol::Finding& finding) {
 
 void Audits::take(WorkerId worker, const protocol::Sketch& sketch) {
   const std::uint64_t positions = attempt_ ? attempt_->take(worker, sketch) : 0;
-  if (positions > 0 && worker != attempt_->team().trainer)
-    run_.step_times.observe_reading(worker, positions, duration_of(sketch.nanoseconds));
+  if (positions > 0) run_.step_times.observe(worker, positions, sketch);
 }
 
 void Audits::forget(WorkerId worker) {
-  apart_.level.erase(worker);
-  if (apart_.trainer == worker) apart_.trainer.reset();
-  if (attempt_ && (attempt_->awaits(worker) || attempt_->team().trainer == worker)) restart();
-}
-
-void Audits::restart() {
-  attempt_.reset();
-  schedule_.interrupt();
+  if (!attempt_ || attempt_->drop(worker)) return;
+  // The next plan has measured its workers, so a slow newcomer does not count against the audit.
+  run_.step_times.of(worker) ? void(follow(judge_.retry(kOftenLate))) : restart();
 }
 
 std::vector<protocol::Finding> Audits::review() {
-  if (!attempt_ || (is_apart() && !apart_.is_over)) return {};
+  if (!attempt_) return {};
   const bool may_overflow = std::ranges::any_of(
       run_.roster.all(), [](const auto& member) { return member.second.script.scales_loss; });
-  const AuditTeam& team = attempt_->team();
-  run_.step_times.compare_readings(team.trainer);
-  // A GPU's cold step may take as long as a CPU's warm one.
-  const auto device = [&](WorkerId id) {
-    return run_.roster.at(id).script.profile.placement.backend;
-  };
-  for (const WorkerId worker : apart_.level) {
-    if (team.is_apart && device(worker) == device(team.trainer))
-      run_.step_times.confirm_first_step(team.trainer, worker);
-  }
   const std::optional<Ruling> ruling = judge_.judge(*attempt_, steps_.begin, may_overflow);
   return ruling ? follow(*ruling) : std::vector<protocol::Finding>();
 }
@@ -85,19 +65,19 @@ bool Audits::explains_drift() const {
   return attempt_ && !stats_.shared && !job_.situation.user.must_split;
 }
 
-std::vector<protocol::Finding> Audits::take_stray_update() {
-  return follow(judge_.judge_stray_update());
-}
-
 std::vector<protocol::Finding> Audits::follow(Ruling ruling) {
+  using enum Ruling::Next;
   run_.metrics.count_audit(ruling.verdict, ruling.doubt);
-  if (ruling.next == Ruling::Next::Extend) {
-    attempt_->extend();
+  if (ruling.next == Extend || ruling.next == Enlarge) {
+    ruling.next == Extend ? attempt_->extend() : attempt_->enlarge();
     return {};
   }
-  if (ruling.next == Ruling::Next::End) {
+  if (ruling.next == End) {
     is_required_ = is_apart();  // Such an audit has compared no two workers.
-    schedule_.end(std::max(run_.progress.step(), steps_.begin + 1), run_.out.now());
+    unaudited_ = 0;
+    has_doubt_ = !ruling.doubt.empty();
+    const Time now = run_.out.now();
+    schedule_.end(std::max(run_.progress.step(), steps_.begin + 1), now, now - began_);
   }
   attempt_.reset();
   protocol::PartRule rule = run_.progress.rule();
@@ -106,60 +86,66 @@ std::vector<protocol::Finding> Audits::follow(Ruling ruling) {
   return std::move(ruling.findings);
 }
 
-// ---- rounds ----
+// ---- when ----
 
 bool Audits::can_compare() const {
   return job_.script.auditing.is_possible &&
          run_.progress.rule().verdict < protocol::Verdict::Differs;
 }
 
+// The trainer's first step is cold. A second whole one shows the time of one machine.
 bool Audits::is_due(const Plan& plan, std::uint64_t step) const {
   if (!shares_steps(plan) || !exchanges_gradients(plan.mode)) return false;
-  if (!(can_compare() && is_required_) && !is_scheduled(plan, step)) return false;
-  return fastest(plan).has_value();
+  const std::optional<WorkerId> trainer = fastest(plan);
+  return trainer && ((can_compare() && (is_required_ || !run_.step_times.of(*trainer))) ||
+                     is_scheduled(plan, step));
+}
+
+// The audit leaves enough steps for its repeats.
+bool Audits::is_near_end(std::uint64_t step) const {
+  const std::uint64_t lead = job_.script.auditing.rehearses ? 3 : 7;
+  const std::uint64_t end = job_.next_end(run_.progress.loop());
+  if (!can_compare() || step + lead < end || schedule_.last_step() + lead >= end) return false;
+  return job_.script.last_step > 0 || schedule_.wants_epoch_end(end, run_.out.now());
 }
 
 bool Audits::is_scheduled(const Plan& plan, std::uint64_t step) const {
+  constexpr std::uint64_t kSoon = 30;  // steps
   const protocol::Enroll& script = job_.script;
   // A short batch would spoil the time of a whole step, and a code would lose its late workers.
   const bool may_be_short =
       script.samples == 0 && script.epoch_steps > 1 && step + 1 == run_.progress.loop().until;
-  if (may_be_short || plan.slots.size() > plan.shares.size()) return false;
-  if (!schedule_.is_due(step, run_.out.now())) return false;
-  // A worker on trial may be so slow that it will sit out.
-  const std::optional<WorkerId> trainer = fastest(plan);
-  const auto is_measured = [&](const auto& share) {
-    return run_.step_times.of(share.first).has_value();
-  };
-  const auto keeps_up = [](const auto& auditor) { return auditor.slowdown < kVerySlow; };
-  return !plan.is_trial || !run_.options.code.empty() ||
-         (trainer && std::ranges::all_of(plan.shares, is_measured) &&
-          std::ranges::all_of(team_of(plan, *trainer).auditors, keeps_up));
+  if (unaudited_ == 0 || may_be_short || plan.slots.size() > plan.shares.size()) return false;
+  if (merges(plan.mode) || !can_compare()) return schedule_.is_regular_due(step, run_.out.now());
+  const std::uint64_t end = job_.next_end(run_.progress.loop());
+  if (end > 0 && end < step + kSoon) return is_near_end(step);
+  return schedule_.is_regular_due(step, run_.out.now()) && is_affordable(2 * last_cost(plan));
+}
+
+// Less than half a step is within the error of the estimates.
+bool Audits::is_affordable(double seconds) const {
+  return seconds <= std::max(job_.budget.credit(), job_.budget.step_alone() / 2);
+}
+
+bool Audits::order_last() {
+  constexpr std::uint64_t kFewSteps = 7;  // As many may follow the audit near an end.
+  const Plan& plan = job_.plan;
+  if (!shares_steps(plan) || merges(plan.mode) || !can_compare() || !fastest(plan)) return false;
+  if (unaudited_ <= (has_doubt_ ? 0 : kFewSteps) || !is_affordable(last_cost(plan))) return false;
+  is_required_ = true;
+  return true;
 }
 
 bool Audits::needs_barrier(std::uint64_t step) const {
-  if (is_apart()) return apart_.is_over ? !attempt_->complete().empty() : step >= apart_.end;
-  return lone_plan() || is_due(job_.plan, step);
+  return is_apart() ? !attempt_->complete().empty() : is_due(job_.plan, step);
 }
 
-// A first step includes the warm-up. Unless a reading confirms its time, the planner needs another.
-std::optional<Plan> Audits::lone_plan() const {
-  if (!apart_.trainer) return std::nullopt;
-  const std::optional<sync::StepTime> time = run_.step_times.of(*apart_.trainer);
-  const bool is_cold = !time && run_.step_times.steps(*apart_.trainer) == 1;
-  if (!is_cold && (!is_apart() || apart_.is_over)) return std::nullopt;
-  return Plan{.shares = {{*apart_.trainer, job_.script.units}},
-              .is_trial = true,
-              .step_seconds = time.value_or(sync::StepTime{}).of(job_.script.units)};
+bool Audits::keeps_plan(std::uint64_t step) const {
+  if (is_apart() || step != steps_.begin + steps_.count || !is_due(job_.plan, step)) return false;
+  return attempt_ ? !attempt_->is_handed_out() : !run_.step_times.of(*fastest(job_.plan));
 }
 
-std::optional<Plan> Audits::plan(std::span<const Candidate> candidates) const {
-  const auto plan = attempt_ && is_intact(run_.progress.step()) ? job_.plan : lone_plan();
-  const auto is_there = [&](const auto& share) {
-    return std::ranges::count(candidates, share.first, &Candidate::id) > 0;
-  };
-  return plan && std::ranges::all_of(plan->shares, is_there) ? plan : std::nullopt;
-}
+// ---- who does what ----
 
 std::optional<WorkerId> Audits::fastest(const Plan& plan) const {
   std::optional<std::pair<double, WorkerId>> best;
@@ -167,7 +153,9 @@ std::optional<WorkerId> Audits::fastest(const Plan& plan) const {
     const Member* const member = run_.roster.find(worker);
     if (member == nullptr || !holds_batch(member->script)) continue;
     const std::optional<sync::StepTime> time = run_.step_times.of(worker);
-    const double speed = time ? static_cast<double>(share) / time->of(share) : 1e-9;
+    // The budget needs the main worker's time, so that worker trains until it is measured.
+    const bool is_first = !has_shared_ && worker == run_.roster.main();
+    const double speed = time ? 1 / time->of(job_.script.units) : is_first ? HUGE_VAL : 1e-9;
     const double merit = speed * (worker == run_.roster.main() ? kMainBonus : 1);
     if (!best || merit > best->first) best = {merit, worker};
   }
@@ -175,72 +163,121 @@ std::optional<WorkerId> Audits::fastest(const Plan& plan) const {
 }
 
 AuditTeam Audits::team_of(const Plan& plan, WorkerId trainer) const {
+  const sync::Batching& batch = job_.situation.batch;
   AuditTeam team{.trainer = trainer,
-                 .batch = job_.situation.batch,
+                 .capacity = batch.samples,
+                 .batch = batch,
                  .rehearses = job_.script.auditing.rehearses,
-                 .has_private_samples = job_.script.auditing.has_private_samples};
+                 .reads_alone = job_.script.auditing.has_private_samples};
   const std::optional<sync::StepTime> best = run_.step_times.of(trainer);
   for (const auto& [worker, share] : plan.shares) {
     if (worker == trainer || run_.roster.find(worker) == nullptr) continue;
     const std::optional<sync::StepTime> time = run_.step_times.of(worker);
-    team.auditors.push_back({worker, run_.roster.at(worker).script.capacity,
-                             time && best ? time->of(share) / best->of(share) : 1});
+    team.auditors.push_back({worker, time && best ? time->of(share) / best->of(share) : 0});
+    team.capacity = std::min(team.capacity, run_.roster.at(worker).script.capacity);
   }
   std::ranges::stable_sort(team.auditors, {}, &AuditTeam::Auditor::slowdown);
   return team;
 }
 
-bool Audits::is_intact(std::uint64_t step) const {
-  const AuditTeam& team = attempt_->team();
-  const auto is_ready = [&](WorkerId worker) {
-    return job_.plan.shares.contains(worker) && !attempt_->awaits(worker);
+// Divides the batch around the readings. The step has no shares if nobody is free to train it.
+AuditStep Audits::step_for(AuditOrders orders, WorkerId trainer, bool may_share) const {
+  AuditStep step{.orders = std::move(orders)};
+  sync::Batching batch = job_.situation.batch;
+  const auto is_free = [&](WorkerId id) {
+    return job_.script.auditing.rehearses || step.orders.at(id).tasks.empty();
   };
-  return !team.is_apart && step == steps_.begin + steps_.count && attempt_->windows_left() > 0 &&
-         is_ready(team.trainer) &&
-         std::ranges::all_of(team.auditors, is_ready, &AuditTeam::Auditor::id);
+  std::vector<WorkerId> workers;
+  std::vector<sync::Capability> abilities;
+  for (const auto& [worker, order] : step.orders) {
+    const std::optional<sync::StepTime> known = run_.step_times.bound(worker);
+    sync::StepTime time = known.value_or(sync::StepTime{0, 1e-9});
+    double reading = 0;
+    for (const protocol::Audit::Task& task : order.tasks) reading += time.of(task.range.count);
+    step.seconds = std::max(step.seconds, reading + (is_free(worker) ? time.of(batch.least) : 0));
+    const protocol::Enroll& script = run_.roster.at(worker).script;
+    const bool may_help = known && (may_share || (!is_free(trainer) && holds_batch(script)));
+    if (!is_free(worker) || (worker != trainer && !may_help)) continue;
+    time.fixed += reading;
+    workers.push_back(worker);
+    abilities.push_back({time, script.capacity});
+  }
+  if (!may_share) batch.least = batch.samples;
+  const std::optional<sync::Shares> shares = sync::divide(batch, abilities);
+  for (std::size_t w = 0; shares && w < workers.size(); ++w) {
+    if (shares->samples[w] > 0) step.shares[workers[w]] = shares->samples[w];
+  }
+  step.seconds = shares ? std::max(step.seconds, shares->seconds) : HUGE_VAL;
+  return step;
+}
+
+double Audits::cost(const Plan& plan, bool is_last) const {
+  const std::optional<WorkerId> trainer = fastest(plan);
+  if (!shares_steps(plan) || merges(plan.mode) || !can_compare() || !trainer) return 0;
+  AuditTeam team = team_of(plan, *trainer);
+  if (team.auditors.empty()) return 0;
+  AuditAttempt attempt(0, std::move(team), judge_.wants_large_parts());
+  if (!is_last && !attempt.team().rehearses) attempt.spare_trainer();
+  double seconds = 0;
+  while (!attempt.is_handed_out()) {
+    const AuditStep step = step_for(attempt.next_orders(), *trainer, is_last);
+    if (!step.shares.empty())
+      seconds += step.seconds + plan.exchange_seconds - job_.budget.step_alone();
+  }
+  return std::max(0.0, seconds);
 }
 
 void Audits::begin(AuditTeam team, std::uint64_t step) {
-  attempt_.emplace(run_.progress.next_round(), std::move(team), judge_.is_noisy());
+  attempt_.emplace(run_.progress.next_round(), std::move(team), judge_.wants_large_parts());
   steps_ = {step, 0};
+  began_ = run_.out.now();
   is_required_ = true;
-  schedule_.start_at(step);
-  schedule_.begin(run_.out.now());
 }
 
-std::optional<WholeStep> Audits::next_round(std::uint64_t step, bool is_at_barrier) {
+// A regular audit begins with a whole step, which also times one machine. While the trainer of a
+// script's own loop reads, slower workers make the step. Only a known end is worth any price.
+AuditStep Audits::continue_attempt(std::uint64_t step) {
+  const bool is_last = is_near_end(step);
+  const bool has_difference = judge_.wants_large_parts();
+  const bool may_share = unaudited_ > 0 && !has_difference && (is_last || steps_.count > 0);
+  const WorkerId trainer = attempt_->team().trainer;
+  const AuditStep next = step_for(AuditAttempt(*attempt_).next_orders(), trainer, may_share);
+  const bool is_worth_it = (is_last && may_share && job_.script.last_step > 0) ||
+                           is_affordable(next.seconds - job_.budget.step_alone());
+  const bool is_away = !attempt_->team().rehearses && !next.orders.at(trainer).tasks.empty();
+  if (is_away && (next.shares.empty() || !is_worth_it)) attempt_->spare_trainer();
+  ++steps_.count;
+  return step_for(attempt_->next_orders(), trainer, may_share);
+}
+
+std::optional<AuditStep> Audits::next_round(std::uint64_t step, bool is_at_barrier) {
   const Plan& plan = job_.plan;
-  const Time now = run_.out.now();
   if (!shares_steps(plan)) return std::nullopt;
-  schedule_.start_at(step);
   const std::optional<WorkerId> trainer = fastest(plan);
   if (!job_.script.auditing.is_possible) run_.metrics.set_doubt(judge_.give_up(kOutOfSight).doubt);
   if (!trainer && can_compare() && is_required_)
     run_.metrics.set_doubt(judge_.give_up(kTooLarge).doubt);
   if (!trainer || plan.mode == protocol::Mode::Coded) return std::nullopt;
+  const double seconds = static_cast<double>(plan.shares.size()) * plan.step_seconds;
+  const AuditStep whole{.shares = {{*trainer, job_.script.units}}, .seconds = seconds};
   if (merges(plan.mode) || !can_compare()) {
     // Such a step only serves the stopwatch, and a short run would feel more than one.
     const bool is_timed = run_.stats.split->speedup && step < job_.script.phase.step + kShortRun;
     if ((is_timed && merges(plan.mode)) || !is_scheduled(plan, step)) return std::nullopt;
-    const auto workers = static_cast<double>(plan.shares.size());
-    schedule_.begin(now);
-    schedule_.end(step + 1, now + from_seconds(workers * plan.step_seconds));
-    return WholeStep{*trainer};
+    schedule_.end(step + 1, run_.out.now(), from_seconds(seconds));
+    return whole;
   }
   if (!is_at_barrier || !is_due(plan, step)) return std::nullopt;
-  if (attempt_ && !is_intact(step)) {
-    restart();
-    follow(judge_.retry("its workers were late again and again"));
-    if (!is_required_) return WholeStep{*trainer};
-  }
+  if (attempt_ && !keeps_plan(step)) follow(judge_.retry(kOftenLate));
+  if (!is_required_ && !is_scheduled(plan, step)) return whole;
   if (!attempt_) begin(team_of(plan, *trainer), step);
-  ++steps_.count;
-  return attempt_->next_step();
+  return continue_attempt(step);
 }
 
 void Audits::note_shared(std::uint64_t begin, std::uint64_t end) {
   if (!shares_steps(job_.plan) || end <= begin) return;
   has_shared_ = true;
+  unaudited_ += end - begin;
   if (stats_.shared) begin = std::min(begin, stats_.shared->begin);
   run_.metrics.set_shared({begin, end - begin});
 }
@@ -256,64 +293,18 @@ bool Audits::is_due_apart(const Plan& plan) const {
 }
 
 // The main script prints and saves, so it should make the real steps.
-void Audits::begin_apart(const Plan& plan, std::span<const Candidate> candidates,
-                         std::uint64_t step) {
-  const bool is_start = !run_.progress.has_begun() || step == job_.script.phase.step;
-  const auto is_current = [&](const Candidate& worker) { return worker.has_weights || is_start; };
-  const auto holds = [&](const Candidate& worker) {
-    return holds_batch(run_.roster.at(worker.id).script);
-  };
-  struct Rank {
-    bool holds_batch, needs_no_transfer, is_main;
-    auto operator<=>(const Rank&) const = default;
-  };
-  const Candidate trainer = std::ranges::max(candidates, {}, [&](const Candidate& worker) {
-    return Rank{holds(worker), is_current(worker), worker.is_main};
-  });
-  AuditTeam team = team_of(plan, trainer.id);
-  team.is_apart = true;
+void Audits::begin_apart(const Plan& plan, std::uint64_t step) {
+  const WorkerId main = run_.roster.main();
+  const bool main_trains = plan.shares.contains(main) && holds_batch(run_.roster.at(main).script);
+  const std::optional<WorkerId> trainer = main_trains ? main : fastest(plan);
+  AuditTeam team = team_of(plan, trainer.value_or(main));
+  team.is_apart = team.reads_alone = true;
   begin(std::move(team), step);
-  if (!holds(trainer)) return void(follow(judge_.give_up(kTooLarge)));
-  apart_ = {trainer.id};
-  for (const Candidate& worker : candidates) {
-    if (worker.id != trainer.id && plan.shares.contains(worker.id) && is_current(worker))
-      apart_.level.insert(worker.id);
-  }
-  order_apart(step);
+  if (!trainer) follow(judge_.give_up(kTooLarge));
 }
 
-// The trainer makes as many steps as the auditors have windows, so that all loops count alike.
-void Audits::order_apart(std::uint64_t step) {
-  if (!is_apart() || attempt_->windows_left() == 0) return;
-  const std::uint64_t steps = attempt_->team().rehearses ? 1 : attempt_->windows_left();
-  apart_ = {.trainer = apart_.trainer,
-            .level = apart_.level,
-            .began = run_.out.now(),
-            .end = step + steps,
-            .is_over = false};
-  for (auto& [worker, order] : attempt_->next_step().orders) {
-    order.rule = run_.progress.rule();
-    if (run_.roster.find(worker) != nullptr) run_.out.send(worker_node(worker), std::move(order));
-  }
-}
-
-bool Audits::holds_barrier(std::uint64_t step) {
-  if (!is_apart() || apart_.is_over || step < apart_.end) return false;
-  const Time now = run_.out.now();
-  const bool must_wait = !run_.options.takes_over || run_.findings.must_wait();
-  const Duration patience = must_wait                    ? kLongestStall
-                            : job_.situation.is_forced() ? kWaitIfForced
-                                                         : kWarmUp;
-  // A framework's loop can join at any later step, so it is worth less waiting.
-  const Duration spread = (now - apart_.began) / (attempt_->team().rehearses ? 4 : 1);
-  if (!apart_.deadline) apart_.deadline = now + spread + patience;
-  const auto is_awaited = [&](WorkerId worker) {
-    const Member& member = run_.roster.at(worker);
-    return member.is_willing() &&
-           (is_busy(worker) || member.report->epoch + 1 < run_.progress.loop().epoch);
-  };
-  apart_.is_over = now >= *apart_.deadline || std::ranges::none_of(apart_.level, is_awaited);
-  return !apart_.is_over;
+AuditOrders Audits::orders_apart() {
+  return is_apart() && !attempt_->is_handed_out() ? attempt_->next_orders() : AuditOrders();
 }
 
 bool Audits::cancel_apart() {

@@ -2,8 +2,6 @@
 
 #include <cstdint>
 #include <optional>
-#include <set>
-#include <span>
 #include <vector>
 
 #include "paceline/core/lockstep/audit/judge.h"
@@ -15,10 +13,9 @@ namespace paceline::core::lockstep {
 // Shared steps are those of one machine only if the parts of a batch add up to the whole, and if
 // all scripts compute alike. Nobody can tell that from a script, so the run measures it (ADR 26).
 //
-// An audit turns some steps of the plan into whole steps. One worker trains the batch, the others
-// compute it in parts, and all apply the trainer's gradient. A run that merges has no equal weights
-// to compare, and its links are too slow for gradients. So its auditors work *apart*, once, while
-// the trainer makes steps alone. Later it only has whole steps, for the Speedometer.
+// In the steps of an audit, some workers make small readings, and the others take over their parts.
+// A run that merges has no equal weights to compare. So its auditors work *apart*, once, while one
+// worker trains alone. Later such a run only has a few whole steps, for the Speedometer.
 //
 // Invariants: (1) no step is shared before the first audit has ended; (2) the steps of an attempt
 // follow each other, with a barrier before each.
@@ -27,68 +24,63 @@ class Audits {
   Audits(RunState& run, const Job& job);
 
   // ---- what the run learns
-  void take(WorkerId worker, const protocol::Finding& finding);
+  void take(const protocol::Finding& finding);
   void take(WorkerId worker, const protocol::Sketch& sketch);
-  void forget(WorkerId worker);
-  void restart();  // The rule for parts has changed.
+  void forget(WorkerId worker);  // It has left the run or the plan.
+  void restart() { attempt_.reset(); }
   // Call it after each round and at each barrier. The caller must follow the findings.
   std::vector<protocol::Finding> review();
   // Whether a worker may differ from the trainer only because it has computed an audit's part.
   bool explains_drift() const;
-  std::vector<protocol::Finding> take_stray_update();
+  std::vector<protocol::Finding> take_stray_update() { return follow(judge_.judge_stray_update()); }
+
+  // ---- the seconds by which a plan's audits delay the main worker
+  double first_cost(const Plan& plan) const { return is_required_ ? cost(plan, false) : 0; }
+  double last_cost(const Plan& plan) const { return cost(plan, true); }
 
   // ---- rounds
   bool needs_barrier(std::uint64_t step) const;
-  // Returns the plan that an open attempt needs, or null.
-  std::optional<Plan> plan(std::span<const Candidate> candidates) const;
+  bool keeps_plan(std::uint64_t step) const;  // An audit needs the present plan's workers.
   bool is_due(const Plan& plan, std::uint64_t step) const;
-  // Call it for each round of the plan. Null: the workers get their shares.
-  std::optional<WholeStep> next_round(std::uint64_t step, bool is_at_barrier);
+  bool order_last();  // One worker is to go on alone. True: the present plan has an audit first.
+  // Call it for each round of the plan. Null: the workers get their usual shares.
+  std::optional<AuditStep> next_round(std::uint64_t step, bool is_at_barrier);
   void note_shared(std::uint64_t begin, std::uint64_t end);  // The plan has got these steps.
   bool has_shared() const { return has_shared_; }
 
   // ---- apart, at a barrier
   bool is_due_apart(const Plan& plan) const;
-  void begin_apart(const Plan& plan, std::span<const Candidate> candidates, std::uint64_t step);
-  void order_apart(std::uint64_t step);  // Sends the readings that review() has added.
-  bool holds_barrier(std::uint64_t step);
-  // Whether the worker's own loop has had exactly the iterations of the steps before `step`.
-  bool is_level(WorkerId worker, std::uint64_t step) const {
-    return !job_.script.auditing.rehearses && step == apart_.end && apart_.level.contains(worker);
-  }
-  bool is_busy(WorkerId worker) const { return is_apart() && attempt_->awaits(worker); }
+  void begin_apart(const Plan& plan, std::uint64_t step);
+  AuditOrders orders_apart();
   bool is_apart() const { return attempt_ && attempt_->team().is_apart; }
-  bool cancel_apart();  // Frees the auditors for training. False: there are none.
+  WorkerId trainer() const { return attempt_->team().trainer; }
+  bool cancel_apart();  // False: there is no such audit.
 
  private:
-  struct Apart {
-    std::optional<WorkerId> trainer = {};
-    std::set<WorkerId> level = {};  // Auditors that had missed no step before.
-    Time began{};
-    std::uint64_t end = 0;  // First step after those that the trainer makes meanwhile.
-    std::optional<Time> deadline = {};
-    bool is_over = true;  // Nobody waits for the auditors.
-  };
-
-  std::optional<Plan> lone_plan() const;
   bool can_compare() const;
+  bool is_near_end(std::uint64_t step) const;
   bool is_scheduled(const Plan& plan, std::uint64_t step) const;
-  AuditTeam team_of(const Plan& plan, WorkerId trainer) const;
+  bool is_affordable(double seconds) const;
   std::optional<WorkerId> fastest(const Plan& plan) const;
-  bool is_intact(std::uint64_t step) const;
+  AuditTeam team_of(const Plan& plan, WorkerId trainer) const;
+  AuditStep step_for(AuditOrders orders, WorkerId trainer, bool may_share) const;
+  double cost(const Plan& plan, bool is_last) const;
   void begin(AuditTeam team, std::uint64_t step);
+  AuditStep continue_attempt(std::uint64_t step);
   std::vector<protocol::Finding> follow(Ruling ruling);
 
   RunState& run_;
   const Job& job_;
   const AuditStats& stats_ = run_.stats.split->audits;
-  AuditSchedule schedule_{job_.script.last_step};
+  AuditSchedule schedule_;
   AuditJudge judge_;
   std::optional<AuditAttempt> attempt_;
   protocol::Range steps_;  // The attempt's steps so far.
-  Apart apart_;
+  Time began_{};
+  std::uint64_t unaudited_ = 0;  // Shared steps since the last audit.
+  bool has_doubt_ = false;
   bool has_shared_ = false;
-  bool is_required_ = true;  // No step with gradients may be shared before the next audit.
+  bool is_required_ = true;  // The plan's usual steps wait for the end of an audit.
 };
 
 }  // namespace paceline::core::lockstep

@@ -43,7 +43,7 @@ void Barrier::update(BarrierView& view) const {
       if (replication_.replay.is_near(worker)) followers.near.insert(worker);
     } else {
       if (replication_.replay.can_follow(worker)) followers.possible.insert(worker);
-      if (best->worker && !scheduler_.audits().is_level(worker, best->position.step) &&
+      if (best->worker && !scheduler_.rehearsals().is_level(worker, best->position.step) &&
           replication_.joiners.can_join(worker, *best->worker))
         followers.joiners.insert(worker);
     }
@@ -129,8 +129,6 @@ void Barrier::conclude(const BarrierAction& action, const BarrierView& view) {
       return;
     case Kind::ServeMain:
       run_.findings.take_if_any(sync_points_.note(view.main_needs));
-      [[fallthrough]];
-    case Kind::Restore:
       if (!action.workers.empty() && fetch(*view.best))
         members_.restore(worker(), *snapshots_.replica());
       return;

@@ -208,7 +208,6 @@ BarrierAction start_plan(const BarrierView& view) {
     wait.epoch_ends.emplace_back(worker, has_weights ? member.report->epoch : epoch);
   }
   if (!wait.workers.empty()) return wait;
-  if (proposal.restores_main_first) return {Next::Restore, {view.roster.main()}};
   const std::optional<WorkerId> follower = find_follower(view);
   if (follower && begin.needs_optimizer) return {Next::Follow, {*follower}};
   if (proposal.broadcast) return {Next::Broadcast};

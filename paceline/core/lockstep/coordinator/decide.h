@@ -25,7 +25,6 @@ struct Proposal {
   std::optional<Plan> plan = {};  // Null if the candidates cannot compute a batch.
   std::vector<Candidate> candidates = {};
   std::optional<Plan> broadcast = {};  // A merge that is cheaper than copies of the best replica.
-  bool restores_main_first = false;    // An audit is due, and the main worker has old weights.
 };
 
 struct ScriptEnds {
@@ -61,7 +60,7 @@ struct BarrierView {
   Followers followers = {};
   std::uint64_t sync_step = 0;  // The next sync point.
   SyncPoints::Need main_needs = {};
-  std::optional<Proposal> proposal = {};  // Null while an audit holds the barrier.
+  std::optional<Proposal> proposal = {};  // Null while a rehearsal holds the barrier.
 };
 
 struct BarrierAction {
@@ -73,7 +72,6 @@ struct BarrierAction {
     Restart,     // No replica is left, so these scripts begin anew.
     Revive,      // The worker gets the best replica, which no willing worker has.
     ServeMain,   // The main script is at a sync point. If it is named, it gets the best replica.
-    Restore,     // The worker gets the best replica.
     EndEpoch,    // The worker may give a snapshot first.
     Broadcast,   // The run assigns the proposal's broadcast.
     Begin,       // The run adopts the plan, and these workers get the best replica.

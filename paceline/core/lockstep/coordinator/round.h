@@ -20,6 +20,7 @@ struct Round {
   enum class State : std::uint8_t { Working, Finished, Dropped, Late, Vacant };
   struct Share {
     std::vector<protocol::Part> parts;
+    std::uint64_t planned = 0;  // Its share in the plan, if the parts were assigned by cost.
     State state = State::Working;
     std::uint32_t slot = 0;
     bool has_begun = false;
@@ -55,7 +56,7 @@ struct Round {
   void tell_all(Outbox& out, const protocol::Message& message, const Payload& payload = {}) const;
 
   protocol::Assign assign;              // Without parts.
-  std::optional<WholeStep> whole = {};  // Replaces the first step.
+  std::optional<AuditStep> audit = {};  // Replaces the first step.
   Layout layout = {};
   Duration patience{};  // Time limit of a spread attempt after its last Offer.
   std::map<WorkerId, Share> shares = {};

@@ -44,7 +44,7 @@ class GradientRules : public RoundRules {
     Replication& replication = parts_.replication;
     replication.journal.fit(static_cast<double>(round.layout.size() * sizeof(float)));
     // A step goes on without a late auditor, which then replays it.
-    if (round.whole || replication.replay.needs_means())
+    if (round.audit || replication.replay.needs_means())
       round.forwarder = replication.transfers.nearest();
   }
 
@@ -54,8 +54,7 @@ class GradientRules : public RoundRules {
     }
     const auto is_missed = [&](const auto& entry) {
       const auto& [worker, share] = entry;
-      const bool is_needed = !round.whole || !share.parts.empty() || worker == run_.roster.main();
-      return share.state == Round::State::Dropped && is_needed;
+      return share.state == Round::State::Dropped && is_needed(round, worker);
     };
     return std::ranges::any_of(round.shares, is_missed) && can_abort(round);
   }
@@ -84,7 +83,7 @@ class GradientRules : public RoundRules {
     }
     closed.verdict = parts_.drift.compare(evidence);
     if (round.trained.empty()) return;
-    if (round.whole && !parts_.replication.replay.needs_means()) round.forwarder.reset();
+    if (round.audit && !parts_.replication.replay.needs_means()) round.forwarder.reset();
     if (!round.forwarder) return parts_.replication.journal.move_to({});
     parts_.replication.journal.append({round.assign, std::move(round.recorded)});
   }
@@ -93,10 +92,12 @@ class GradientRules : public RoundRules {
   // shows who is late.
   std::optional<Wait> wait_in(const Round& round) const override {
     if (!can_abort(round)) return std::nullopt;
-    Wait wait{.place = {round.assign.round, round.committed}, .is_in_step = true};
-    if (round.whole) wait.trainer = round.whole->trainer;
+    Wait wait{.place = {round.assign.round, round.committed}};
+    if (round.audit) wait.audit_seconds = round.audit->seconds;
     for (const auto& [worker, share] : round.shares) {
       if (share.state != Round::State::Working) continue;
+      for (const protocol::Part& part : share.parts)
+        wait.loads[worker] += part.cost * static_cast<double>(part.range.count);
       const auto vector = round.exchange.vectors.find(worker);
       if (vector == round.exchange.vectors.end() ||
           run_.liveness.is_quiet(worker, round.layout.size() * sizeof(float))) {
@@ -105,6 +106,8 @@ class GradientRules : public RoundRules {
         wait.ready[worker] = to_seconds(vector->second.worked);
       }
     }
+    wait.is_in_step =
+        std::ranges::any_of(wait.awaited, [&](WorkerId id) { return is_needed(round, id); });
     const bool needs_main = wait.awaited.contains(run_.roster.main()) && !is_main_stalled(round);
     return needs_main ? std::nullopt : std::optional(wait);
   }
@@ -118,6 +121,10 @@ class GradientRules : public RoundRules {
   }
 
  protected:
+  bool is_needed(const Round& round, WorkerId worker) const {
+    return !round.audit || round.audit->shares.contains(worker) || worker == run_.roster.main();
+  }
+
   // A worker that has skipped the step has ended it for good.
   static bool can_abort(const Round& round) {
     for (const auto& [worker, vector] : round.exchange.vectors) {
@@ -204,7 +211,7 @@ class MergeRules : public RoundRules {
     const double bytes =
         round.count(Round::State::Working) * parts_.job.situation.bytes(round.assign.encoding);
     Wait wait{.place = {round.assign.round}, .merge_bytes = bytes};
-    if (round.whole) wait.trainer = round.whole->trainer;
+    if (round.audit) wait.audit_seconds = round.audit->seconds;
     for (const auto& [worker, share] : round.shares) {
       if (share.state != Round::State::Working) continue;
       if (round.exchange.vectors.contains(worker) &&

@@ -20,9 +20,16 @@ struct ClosedRound {
   std::map<WorkerId, std::uint64_t> parts = {};  // Positions of each worker that has finished.
   std::uint32_t gradient_exchanges = 0;
   bool is_collective = false;
-  std::optional<WorkerId> trainer = {};  // Set if the round was a WholeStep.
+  bool is_audit = false;
+  std::optional<WorkerId> trainer = {};  // Set if one worker has had the audit's whole step.
   DriftCheck::Verdict verdict = {};
   bool is_finite = true;  // False if a worker has reported a norm or a weight that is not.
+  // The work of which the others have relieved the main worker.
+  struct {
+    double positions = 0;  // Each counts with its cost.
+    double steps = 0;      // Steps in which the main worker has had no part.
+  } others = {};
+  double extra_cost = 0;  // Steps by which its samples have cost more than average ones.
 };
 
 // The parts that carry out rounds. They outlive a change of mode.

@@ -8,6 +8,33 @@
 #include "paceline/core/lockstep/votes.h"
 
 namespace paceline::core::lockstep {
+namespace {
+
+// Parts that follow their costs have another size in each step, but a timer needs equal sizes.
+protocol::Report scaled_to(std::uint64_t units, protocol::Report report) {
+  if (units == 0 || report.units == 0) return report;
+  report.step_nanoseconds = report.step_nanoseconds / report.units * units;
+  report.round_nanoseconds = report.step_nanoseconds;
+  report.units = units;
+  return report;
+}
+
+void count_work(const Round& round, WorkerId main, std::uint64_t units, ClosedRound& closed) {
+  std::map<std::uint64_t, bool> has_main;  // by step
+  for (const auto& [worker, share] : round.shares) {
+    if (share.state != Round::State::Finished) continue;
+    for (const protocol::Part& part : share.parts) {
+      const auto count = static_cast<double>(part.range.count);
+      has_main[part.step] |= worker == main;
+      if (worker != main) closed.others.positions += count * part.cost;
+      if (round.assign.mode != protocol::Mode::Coded)
+        closed.extra_cost += count * (part.cost - 1) / static_cast<double>(units);
+    }
+  }
+  for (const auto& [step, is_there] : has_main) closed.others.steps += is_there ? 0 : 1;
+}
+
+}  // namespace
 
 // ---- assigning ----
 
@@ -26,14 +53,14 @@ bool Rounds::has_room() const {
 }
 
 void Rounds::assign(std::uint64_t until, std::span<const Candidate> workers,
-                    std::optional<WholeStep> whole) {
+                    std::optional<AuditStep> audit) {
   const Plan& plan = parts_.job.plan;
   PACELINE_CHECK(is_empty() || open_.all.back().assign.mode == plan.mode, "rounds have one mode");
   Round round{.assign = {.round = run_.progress.next_round(),
                          .mode = plan.mode,
                          .encoding = plan.encoding,
                          .rule = run_.progress.rule()},
-              .whole = std::move(whole)};
+              .audit = std::move(audit)};
   // With a limit of 0 the workers only measure their gradients. A lone worker measures nothing.
   if (run_.roster.all().size() > 1) round.assign.limit = run_.guard.limit();
   round.assign.overflow.is_allowed = !run_.guard.suspect() && run_.guard.has_seen_overflow();
@@ -51,8 +78,11 @@ void Rounds::assign(std::uint64_t until, std::span<const Candidate> workers,
 }
 
 void Rounds::send(Round& round) {
-  for (const auto& [worker, share] : round.shares) {
-    for (const protocol::Part& part : share.parts) add(round.assign.covers, part.range);
+  for (auto& [worker, share] : round.shares) {
+    for (protocol::Part& part : share.parts) {
+      add(round.assign.covers, part.range);
+      part.cost = static_cast<float>(parts_.job.costs.mean(part.range));
+    }
   }
   std::uint32_t slot = 0;
   for (auto& [worker, share] : round.shares) {
@@ -61,9 +91,9 @@ void Rounds::send(Round& round) {
     if (share.state == Round::State::Vacant) continue;
     own.forwards_means = is_spread(own.route) && worker == round.forwarder;
     own.parts = share.parts;
-    if (round.whole) own.audit = round.whole->orders[worker];
+    if (round.audit) own.audit = round.audit->orders[worker];
     // A sparse message also carries changes of earlier steps, which need their usual weight.
-    if (round.whole && own.encoding.compression == Compression::Sparse)
+    if (round.audit && own.encoding.compression == Compression::Sparse)
       own.merge_weight = parts_.job.plan.shares.at(worker);
     own.overflow.is_allowed |= !run_.guard.suspect() && run_.roster.at(worker).script.scales_loss;
     members_.assign(worker, std::move(own));
@@ -161,9 +191,9 @@ void Rounds::finish(WorkerId worker, Round& round, const protocol::Report& repor
   const std::uint64_t expected = common_id(round.assign.round, round.committed);
   if (traits_.is_one_step && report.position.weights != expected) drop_skipper(worker, round);
   const std::uint64_t steps = rules_->finished(worker, round, report);
-  // The overhead of a whole step includes the audit's work.
-  run_.step_times.observe(worker, report, steps,
-                          round.whole ? Traffic::Nothing : traffic_of(round.assign.mode));
+  // The overhead of an audit's step includes its readings.
+  run_.step_times.observe(worker, scaled_to(share.planned, report), steps,
+                          round.audit ? Traffic::Nothing : traffic_of(round.assign.mode));
   run_.metrics.count_round(worker, steps, step_seconds_of(report), share.parts);
 }
 
@@ -275,7 +305,10 @@ void Rounds::abort(Round& first) {
 
 ClosedRound Rounds::close(Round& round) {
   ClosedRound closed{.mode = round.assign.mode, .encoding = round.assign.encoding};
-  if (round.whole) closed.trainer = round.whole->trainer;
+  closed.is_audit = round.audit.has_value();
+  if (round.audit && round.audit->shares.size() == 1)
+    closed.trainer = round.audit->shares.begin()->first;
+  count_work(round, run_.roster.main(), parts_.job.script.units, closed);
   std::vector<GradientGuard::Push> gradients;
   closed.is_collective = round.assign.route.group != 0;
   for (const auto& [worker, share] : round.shares) {
@@ -284,7 +317,7 @@ ClosedRound Rounds::close(Round& round) {
     for (const protocol::Part& part : share.parts) positions += part.range.count;
     gradients.push_back({worker, share.evidence.norm});
     closed.is_finite &= std::isfinite(share.evidence.norm) && is_finite(share.evidence.sample);
-    if (round.committed == 0 || round.whole) continue;
+    if (round.committed == 0 || round.audit) continue;
     closed.exchange_seconds = std::min(closed.exchange_seconds.value_or(HUGE_VAL),
                                        1e-9 * static_cast<double>(share.exchange_nanoseconds));
   }

@@ -36,7 +36,7 @@ class Rounds {
   void begin_at(const protocol::Position& position);
   // Assigns steps before `until`. The exchange may use aggregators on the hosts of `workers`.
   void assign(std::uint64_t until, std::span<const Candidate> workers,
-              std::optional<WholeStep> whole = {});
+              std::optional<AuditStep> audit = {});
   void drain() { is_draining_ = true; }  // There is no room until the next barrier.
   void flush();                          // The rounds end after their present step.
   void worker_leaves();

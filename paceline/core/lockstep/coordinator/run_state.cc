@@ -11,8 +11,7 @@ Situation situation_of(const Options& options, const protocol::Enroll& script,
                        const protocol::PartRule& rule) {
   const Layout layout(script.tensors);
   const bool has_sketches = coding::is_low_rank(options.code);
-  const std::uint64_t local_steps =
-      has_sketches ? 1 : script.local_steps.value_or(options.local_steps);
+  const std::uint64_t local_steps = script.local_steps.value_or(options.local_steps);
   const auto first = std::ranges::find(script.tensors, TensorKind::Trained, &Tensor::kind);
   const auto first_size = static_cast<double>(first == script.tensors.end() ? 0 : first->size());
   return {
@@ -23,14 +22,15 @@ Situation situation_of(const Options& options, const protocol::Enroll& script,
       .first_share = first_size / static_cast<double>(layout.size()),
       .buckets = static_cast<double>(layout.buckets()),
       .epoch_steps = script.epoch_steps,
-      .user = {
-          .local_steps = options.is_exact ? std::min<std::uint64_t>(local_steps, 1) : local_steps,
-          .must_split = script.must_split || options.must_split,
-          .is_exact = options.is_exact,
-          .compression = options.compression,
-          .code = coding::without_sketches(options.code),
-          .seed = options.seed,
-          .has_sketches = has_sketches}};
+      .user = {.local_steps = options.is_exact || has_sketches
+                                  ? std::min<std::uint64_t>(local_steps, 1)
+                                  : local_steps,
+               .must_split = script.must_split || options.must_split,
+               .is_exact = options.is_exact,
+               .compression = options.compression,
+               .code = coding::without_sketches(options.code),
+               .seed = options.seed,
+               .has_sketches = has_sketches}};
 }
 
 }  // namespace

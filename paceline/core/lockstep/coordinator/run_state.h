@@ -14,6 +14,8 @@
 #include "paceline/core/lockstep/coordinator/metrics.h"
 #include "paceline/core/lockstep/coordinator/progress.h"
 #include "paceline/core/lockstep/coordinator/step_times.h"
+#include "paceline/core/lockstep/planner/sample_costs.h"
+#include "paceline/core/lockstep/planner/time_budget.h"
 
 namespace paceline::core::lockstep {
 
@@ -80,9 +82,19 @@ struct RunState {
 struct Job {
   Job(const protocol::Enroll& first, const RunState& run);
 
+  // Returns the first step before which the script may end, or 0 if it may end anywhere.
+  std::uint64_t next_end(const Loop& loop) const {
+    return script.last_step > 0 || script.epoch_steps == 0 ? script.last_step : loop.until;
+  }
+  bool is_at_start(const Progress& progress) const {
+    return !progress.has_begun() || progress.step() == script.phase.step;
+  }
+
   const protocol::Enroll script;
   Situation situation;
   Plan plan;
+  TimeBudget budget;
+  SampleCosts costs{script.units, script.grain};
 };
 
 }  // namespace paceline::core::lockstep

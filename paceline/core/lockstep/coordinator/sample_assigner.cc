@@ -35,7 +35,7 @@ void SampleAssigner::take_steps(Round& round, std::uint64_t until, bool is_backl
   }
   assign.is_extra =
       step_ >= until || ((is_backlog_first || run_.guard.suspect()) && !backlog_.empty());
-  if (assign.is_extra) return round.whole.reset();
+  if (assign.is_extra) return round.audit.reset();
   assign.steps = std::min({job_.plan.steps, until - step_, protocol::kMaxRoundSteps});
   step_ += assign.steps;
   const std::uint64_t since = std::max(epoch_start_, closed_ < until ? closed_ : 0);
@@ -54,20 +54,41 @@ void SampleAssigner::take_steps(Round& round, std::uint64_t until, bool is_backl
 void SampleAssigner::split_batches(Round& round, std::uint64_t until) {
   take_steps(round, until);
   if (round.assign.is_extra) return assign_backlog(round);
-  std::uint64_t step = round.assign.step;
-  if (round.whole) {
-    round.shares[round.whole->trainer].parts.push_back({step, {step * units_, units_}});
-    ++step;
-  }
-  for (; step < step_; ++step) {
+  if (assign_by_cost(round)) return;
+  for (std::uint64_t step = round.assign.step; step < step_; ++step) {
+    const bool is_audit = round.audit && step == round.assign.step;
     std::uint64_t begin = step * units_;
-    for (const auto& [worker, count] : job_.plan.shares) {
+    for (const auto& [worker, count] : is_audit ? round.audit->shares : job_.plan.shares) {
       Round::Share& share = round.shares[worker];
       share.parts.push_back({step, {std::exchange(begin, begin + count), count}});
       const std::uint64_t capacity = run_.roster.at(worker).script.capacity;
-      add_backlog(share, step, std::min(count, capacity - std::min(capacity, count)));
+      if (!is_audit)
+        add_backlog(share, step, std::min(count, capacity - std::min(capacity, count)));
     }
   }
+}
+
+bool SampleAssigner::assign_by_cost(Round& round) {
+  if (job_.plan.mode != protocol::Mode::Exact || round.audit || !backlog_.empty() ||
+      !batch_.allows(batch_.grain))
+    return false;
+  std::vector<sync::StepTime> times;
+  std::vector<std::uint64_t> shares;
+  for (const auto& [worker, share] : job_.plan.shares) {
+    const std::optional<sync::StepTime> time = run_.step_times.bound(worker);
+    if (!time || run_.roster.at(worker).script.capacity < units_) return false;
+    times.push_back(*time);
+    shares.push_back(share);
+  }
+  const auto parts = job_.costs.divide(round.assign.step, times, shares);
+  if (!parts) return false;
+  auto own = parts->begin();
+  for (const auto& [worker, planned] : job_.plan.shares) {
+    Round::Share& share = round.shares[worker];
+    share.planned = planned;
+    for (const protocol::Range range : *own++) share.parts.push_back({round.assign.step, range});
+  }
+  return true;
 }
 
 // Each step goes to the worker that would end it first.

@@ -16,6 +16,7 @@ constexpr Duration kChooseEvery = std::chrono::milliseconds(50);
 constexpr Duration kPatience = std::chrono::seconds(2);
 // Time for which an inexact plan must seem better than exact steps. It lasts five steps or more.
 constexpr double kEvidenceSeconds = 5;
+constexpr double kLongStepSeconds = 0.25;
 constexpr double kLeastStepsLeft = 200;
 
 // A run that has lasted long will probably go on for as long.
@@ -41,10 +42,10 @@ protocol::PartRule tightened(protocol::PartRule rule, const protocol::Finding& f
 
 // ---- what the run learns ----
 
-void Scheduler::take(WorkerId worker, const protocol::Finding& finding) {
+void Scheduler::take(WorkerId, const protocol::Finding& finding) {
   const protocol::PartRule before = run_.progress.rule();
   run_.findings.take(finding);
-  audits_.take(worker, finding);
+  audits_.take(finding);
   run_.progress.set_rule(tightened(run_.progress.rule(), finding, job_.script.units));
   if (run_.progress.rule() != before) follow_rule();
 }
@@ -55,8 +56,9 @@ void Scheduler::follow(const std::vector<protocol::Finding>& findings) {
 
 void Scheduler::take(WorkerId worker, const protocol::Probe& answer) {
   const bool has_changed = run_.links.take(worker, answer, replication_.snapshots.model_bytes());
-  if (has_changed && (plan_.shares.size() == 1 || plan_.shares.contains(worker)))
-    situation_.corrections = {};
+  if (!has_changed || (plan_.shares.size() > 1 && !plan_.shares.contains(worker))) return;
+  situation_.corrections = {};
+  job_.budget.trust_estimates();
 }
 
 // An exchange does not show which link is slow. Later probes clear the others.
@@ -67,6 +69,7 @@ void Scheduler::blame_links(const Plan& plan) {
     if (run_.roster.is_remote(worker)) run_.links.slow_down(worker, slowdown);
   }
   situation_.corrections = {};
+  job_.budget.trust_estimates();
 }
 
 // Probes delay the exchanges, so a link in use needs a reason for them.
@@ -101,6 +104,7 @@ void Scheduler::learn(const ClosedRound& closed) {
   for (const WorkerId worker : run_.roster.present()) {
     if (auto found = run_.candidate(worker, situation_.batch)) all.push_back(std::move(*found));
   }
+  accounting_.record(closed);
   speedometer_.update(situation_, all, closed, plan_.is_trial);
   low_rank_.end_round(closed.gradient_exchanges > 0, all);
   const std::vector<Candidate> workers = trainers();
@@ -112,8 +116,7 @@ void Scheduler::learn(const ClosedRound& closed) {
     if (merges(closed.mode)) blame_links(plan_);
     review_busy_links(workers);
   }
-  if (plan_.is_trial || closed.trainer) return;
-  situation_.failed_speedup = fallback_.review(speedometer_, plan_.shares.size() > 1, all.size());
+  if (plan_.is_trial || closed.is_audit) return;
   // A code allows one exchange in a step, and runs the loop's body more often than the script does.
   if (closed.gradient_exchanges == 1 && !run_.findings.must_wait() && run_.options.code.empty())
     advisor_.observe(workers, closed.parts, closed.exchange_seconds.value_or(0));
@@ -122,13 +125,29 @@ void Scheduler::learn(const ClosedRound& closed) {
 void Scheduler::renew_trials() {
   review_idle_links();
   for (const auto& [worker, member] : run_.roster.all()) {
+    // A calibration costs the others nothing, but a trial may be as slow as the last one.
+    const double step =
+        run_.step_times.of(worker).value_or(sync::StepTime{}).of(situation_.batch.least);
+    const bool is_affordable = rehearsals_.can_calibrate(worker) || 3 * step < job_.budget.credit();
     if (plan_.shares.contains(worker) || member.state != MemberState::Current) {
       run_.step_times.takes_part(worker);
-    } else if (run_.links.is_known(worker) &&
+    } else if (run_.links.is_known(worker) && is_affordable &&
+               !rehearsals_.is_busy(worker, rounds_.next_step()) &&
                run_.step_times.sits_out(worker, run_.out.now(), situation_,
                                         run_.links.of(worker))) {
       situation_.corrections = {};
+      rehearsals_.allow_calibration(worker);
     }
+  }
+}
+
+void Scheduler::calibrate_newcomers() {
+  for (const auto& [worker, member] : run_.roster.all()) {
+    if (plan_.shares.contains(worker) || !member.is_willing() || !member.is_idle()) continue;
+    if (member.catches_up() || !rehearsals_.needs_calibration(worker)) continue;
+    if (rehearsals_.is_busy(worker, rounds_.next_step()) || audits_.is_apart()) continue;
+    members_.rejoin(worker);  // A newcomer that was too slow for its audit is no straggler.
+    rehearsals_.calibrate(worker);
   }
 }
 
@@ -143,7 +162,7 @@ void Scheduler::drop(WorkerId worker) {
 void Scheduler::remove(WorkerId member, std::optional<Failure> failure) {
   members_.remove(member, std::move(failure));
   audits_.forget(member);
-  warm_ups_.forget(member);
+  rehearsals_.forget(member);
   drop(member);
 }
 
@@ -155,6 +174,7 @@ void Scheduler::expel(WorkerId member, FailureCause cause, const protocol::Expel
 void Scheduler::remove_dropouts() {
   for (const WorkerId worker : rounds_.take_dropouts()) {
     if (plan_.shares.erase(worker) > 0) rounds_.drain();
+    audits_.forget(worker);
     run_.metrics.clear_share(worker);
   }
 }
@@ -163,12 +183,16 @@ void Scheduler::remove_dropouts() {
 
 void Scheduler::begin_rounds(const protocol::Position& position, std::uint64_t until) {
   rounds_.begin_at(position);
+  accounting_.begin_rounds();
+  calibrate_newcomers();
+  if (rehearsals_.needs_barriers(position.step + 1) && !merges(plan_.mode)) plan_.steps = 1;
   assign(until);
   review_idle_links();
 }
 
 void Scheduler::continue_rounds(std::uint64_t until) {
   members_.end_epochs(skipped_epochs(run_.roster, plan_, run_.progress.loop().epoch));
+  calibrate_newcomers();
   if (is_anybody_due()) rounds_.drain();
   while (rounds_.has_room() && rounds_.next_step() < until && can_continue()) assign(until);
 }
@@ -188,27 +212,26 @@ bool Scheduler::is_anybody_due() const {
 bool Scheduler::can_continue() {
   const std::uint64_t step = rounds_.next_step();
   const Duration age = run_.out.now() - chosen_at_;
-  if (audits_.needs_barrier(step)) return false;
+  if (audits_.needs_barrier(step) || rehearsals_.needs_barriers(step)) return false;
   // A barrier costs a lone worker next to nothing, and a newcomer would wait for a round in
   // reserve.
-  if (plan_.mode == protocol::Mode::Alone && plan_.step_seconds > to_seconds(kPatience))
-    return false;
+  const bool is_long = plan_.step_seconds > kLongStepSeconds || job_.budget.step_alone() == 0;
+  if (plan_.mode == protocol::Mode::Alone && is_long) return false;
   if (!plan_.is_trial && age < kChooseEvery) return true;
   const std::vector<Candidate> all = candidates();
-  // A new worker's first step may show that the next one needs quite other shares. The run also
-  // awaits each report of a very slow worker, because a needless step of that worker is costly.
+  // A new worker's first steps may show that the next one needs quite other shares.
   const auto is_unseen = [&](const Candidate& worker) {
-    const bool is_slow = !worker.time && worker.last_per_sample > plan_.step_seconds;
     return worker.has_weights &&
-           (worker.last_per_sample ? is_slow : !worker.keeps_pace || !merges(plan_.mode));
+           (merges(plan_.mode) ? !worker.bound
+                               : !worker.time || run_.step_times.steps(worker.id) == 0);
   };
   if (plan_.is_trial && std::ranges::any_of(all, is_unseen)) return false;
-  std::optional<Plan> plan = next_plan(all);
+  std::optional<Plan> plan = next_plan(all, step);
   const bool serves_only_journal = plan_.mode == protocol::Mode::Exact && plan_.shares.size() == 1;
   if (plan && plan->continues(plan_)) {
     adopt(std::move(*plan), all);
   } else if (!plan || plan->is_trial || plan_.is_trial || serves_only_journal ||
-             plan_.is_provisional || age >= kPatience) {
+             plan_.is_provisional || plan->is_limited || age >= kPatience) {
     rounds_.drain();
   }
   return rounds_.has_room();
@@ -216,11 +239,11 @@ bool Scheduler::can_continue() {
 
 void Scheduler::assign(std::uint64_t until) {
   const std::uint64_t step = rounds_.next_step();
-  const auto whole = step < until ? audits_.next_round(step, rounds_.is_empty()) : std::nullopt;
+  const auto audit = step < until ? audits_.next_round(step, rounds_.is_empty()) : std::nullopt;
   rounds_.assign(until, run_.machines.has_other_hosts() ? trainers() : std::vector<Candidate>(),
-                 whole);
-  if (!whole) audits_.note_shared(step, rounds_.next_step());
-  if (whole && !merges(plan_.mode)) rounds_.drain();
+                 audit);
+  if (!audit || audit->shares.size() > 1) audits_.note_shared(step, rounds_.next_step());
+  if (audit && !merges(plan_.mode)) rounds_.drain();
 }
 
 // ---- plans ----
@@ -241,7 +264,7 @@ std::vector<Candidate> Scheduler::candidates(const BestReplica* best) {
   for (const auto& [worker, member] : run_.roster.all()) {
     std::optional<Candidate> candidate = run_.candidate(worker, situation_.batch);
     if (!candidate || !member.is_willing() || member.is_benched) continue;
-    if (audits_.is_busy(worker) || warm_ups_.is_busy(worker)) continue;
+    if (rehearsals_.is_busy(worker, step)) continue;
     candidate->has_base = source && log.leads(log.base_of(worker), log.base_of(*source));
     if (best != nullptr) {
       candidate->has_weights = member.has_weights(best->position);
@@ -264,7 +287,72 @@ std::vector<Candidate> Scheduler::trainers() {
   return found;
 }
 
-std::optional<Plan> Scheduler::next_plan(std::span<const Candidate> candidates) {
+// A worker of unknown speed is calibrated first, while the others train. But workers that are ready
+// together meet in the first audit at once. It times them too, and they need no state transfer.
+bool Scheduler::may_be_planned(const Candidate& worker, std::span<const Candidate> all) const {
+  if (audits_.is_apart()) return worker.id == audits_.trainer();
+  if (!rehearsals_.needs_calibration(worker.id)) return true;
+  if (!worker.has_weights && !job_.is_at_start(run_.progress)) return false;
+  const double credit = std::max(0.0, job_.budget.credit());
+  if (worker.bound) {
+    const double step = seconds_alone(situation_, all).value_or(HUGE_VAL);
+    return worker.bound->of(situation_.batch.small_part()) < step + credit / 4;
+  }
+  // Before a new phase or coordinator, the links have carried gradients already.
+  if (!worker.is_remote || exchanges_gradients(run_.progress.mode())) return true;
+  double exchange = static_cast<double>(all.size() - 1) *
+                    worker.link.seconds(situation_.bytes(situation_.lossless()));
+  if (!situation_.backend(all).empty())
+    exchange = std::min(exchange, situation_.corrections.gradient_seconds(situation_, all));
+  return exchange * (job_.script.auditing.rehearses ? 2 : 3) < credit;
+}
+
+bool Scheduler::is_plan_present(std::span<const Candidate> candidates) const {
+  return std::ranges::all_of(plan_.shares, [&](const auto& share) {
+    return std::ranges::count(candidates, share.first, &Candidate::id) > 0;
+  });
+}
+
+// Only measured steps can justify a large model's exchange. The first audit's steps are those.
+std::optional<Plan> Scheduler::best_plan(std::span<const Candidate> candidates,
+                                         const Plan& current) const {
+  std::optional<Plan> plan = run_.options.choose(situation_, candidates, current);
+  if (!plan || plan->shares.size() == candidates.size() || !job_.is_at_start(run_.progress))
+    return plan;
+  Situation together = situation_;
+  together.user.must_split = true;
+  const std::optional<Plan> joint = choose(together, candidates, {});
+  return joint && audits_.is_due(*joint, run_.progress.step()) ? joint : plan;
+}
+
+// Leaves out one worker after the other until the budget agrees: first those that need a transfer,
+// and among them the slowest. The main worker alone is always affordable.
+std::optional<Plan> Scheduler::affordable_plan(std::vector<Candidate> candidates,
+                                               const Plan& current) {
+  const std::vector<Candidate> all = candidates;
+  std::optional<Plan> plan = best_plan(candidates, current);
+  if (!plan) return plan;
+  plan->is_limited = false;
+  situation_.avoids_merges |= !plan->is_lossy();
+  std::ranges::stable_sort(candidates, {}, [&](const Candidate& worker) {
+    const double seconds = worker.bound ? worker.bound->of(job_.script.units) : HUGE_VAL;
+    return std::tuple(!worker.is_main, !worker.has_weights, seconds);
+  });
+  while (candidates.size() > 1 && !accounting_.allows(*plan, all)) {
+    candidates.resize(candidates.size() - 1 - candidates.size() / 8);
+    std::optional<Plan> smaller = run_.options.choose(situation_, candidates, current);
+    if (!smaller) break;
+    plan = std::move(smaller);
+    plan->is_limited = true;
+  }
+  return plan;
+}
+
+std::optional<Plan> Scheduler::next_plan(std::span<const Candidate> candidates,
+                                         std::uint64_t step) {
+  if (audits_.keeps_plan(step) && is_plan_present(candidates)) return plan_;
+  accounting_.look_ahead();
+  situation_.credit = job_.budget.credit();
   situation_.late = stragglers_.late();
   situation_.keeps_exact = !run_.findings.has_merged() && !run_.roster.behind().empty();
   situation_.avoids_merges = run_.findings.forbids_merges();
@@ -276,9 +364,11 @@ std::optional<Plan> Scheduler::next_plan(std::span<const Candidate> candidates) 
       plan_.mode == protocol::Mode::Exact && plan_.shares.size() > 1 && !audits_.has_shared();
   Plan current = is_untried ? Plan{} : plan_;
   replication_.replay.expect_stragglers(candidates, situation_, current);
-  std::optional<Plan> plan = audits_.plan(candidates);
-  if (!plan) plan = low_rank_.trial(candidates);
-  if (!plan) plan = run_.options.choose(situation_, candidates, current);
+  std::vector<Candidate> ready(candidates.begin(), candidates.end());
+  std::erase_if(ready, [&](const Candidate& one) { return !may_be_planned(one, candidates); });
+  std::optional<Plan> plan = low_rank_.trial(ready);
+  if (!plan) plan = affordable_plan(std::move(ready), current);
+  if (!plan && !audits_.is_apart()) plan = run_.options.choose(situation_, candidates, current);
   if (plan) replication_.joiners.leave_room(*plan);
   // Even a lone worker sends its gradients if a straggler will replay them.
   if (plan && plan->mode == protocol::Mode::Alone && replication_.replay.needs_means()) {
@@ -289,52 +379,23 @@ std::optional<Plan> Scheduler::next_plan(std::span<const Candidate> candidates) 
   return plan;
 }
 
-// Before the first step, nobody knows whether a step is long enough to justify a slow link. The run
-// risks a few seconds, because exact steps after an audit apart would need a state transfer.
-bool Scheduler::can_send_gradients(const Plan& plan, std::vector<Candidate> workers) const {
-  const double risked_seconds = situation_.user.is_exact ? 16 : 4;
-  const double audited_steps = job_.script.auditing.rehearses ? 2 : 4;  // with dropout
-  std::erase_if(workers, [&](const Candidate& worker) { return !plan.shares.contains(worker.id); });
-  double seconds = 0;  // A wrong guess may cost each remote worker a transfer.
-  for (const Candidate& worker : workers)
-    seconds += worker.is_remote ? worker.link.seconds(situation_.bytes(situation_.lossless())) : 0;
-  if (!situation_.backend(workers).empty())
-    seconds = std::min(seconds, situation_.corrections.gradient_seconds(situation_, workers));
-  return exchanges_gradients(plan.mode) && audited_steps * seconds < risked_seconds;
-}
-
 std::optional<Proposal> Scheduler::propose(const BestReplica& best) {
   const std::uint64_t step = best.position.step;
-  const bool has_begun = run_.progress.has_begun();
-  if (audits_.holds_barrier(step)) return std::nullopt;
+  if (rehearsals_.holds_barrier(step)) return std::nullopt;
   review_audit();
-  audits_.order_apart(step);
+  for (auto& [worker, order] : audits_.orders_apart()) rehearsals_.order(worker, std::move(order));
   const std::vector<Candidate> all = candidates(&best);
-  std::optional<Plan> plan = next_plan(all);
-  if (plan && warm_ups_.begin(*plan, all, step)) return propose(best);
-  // Only measured steps can justify a large model's exchange. The audit's steps may as well be
-  // those.
-  std::optional<Plan> likely = plan;
-  if (plan && plan->shares.size() == 1 && !has_begun && !audits_.is_apart()) {
-    Situation together = situation_;
-    together.user.must_split = true;
-    likely = choose(together, all, {});
-    if (likely && audits_.is_due(*likely, step) && can_send_gradients(*likely, all)) plan = likely;
-  }
-  if (plan && audits_.is_due(*plan, step)) {
+  std::optional<Plan> plan = next_plan(all, step);
+  if (!plan) return audits_.cancel_apart() || rehearsals_.cancel(step) ? propose(best) : Proposal{};
+  if (plan->shares.size() == 1 && is_plan_present(all) && audits_.order_last()) plan = plan_;
+  if (audits_.is_due(*plan, step)) {
     plan->is_trial |= plan->mode == protocol::Mode::Coded;
-    plan->mode = protocol::Mode::Exact;  // A code has no whole steps.
+    plan->mode = protocol::Mode::Exact;  // A code cannot move a reader's part to another worker.
     plan->slots.clear();
-  } else if (likely && audits_.is_due_apart(*likely)) {
-    // The main script must not run the windows of an audit with old weights.
-    const WorkerId main = run_.roster.main();
-    if (has_begun && likely->shares.contains(main) &&
-        !run_.roster.at(main).has_weights(best.position))
-      return Proposal{.plan = likely, .restores_main_first = true};
-    audits_.begin_apart(*likely, all, step);
-    plan = next_plan(all);
+  } else if (audits_.is_due_apart(*plan)) {
+    audits_.begin_apart(*plan, step);
+    return propose(best);
   }
-  if (!plan) return warm_ups_.cancel() || audits_.cancel_apart() ? propose(best) : Proposal{};
   return Proposal{plan, all, broadcast(*plan, best, all)};
 }
 
@@ -378,6 +439,9 @@ void Scheduler::adopt(Plan plan, std::span<const Candidate> candidates) {
     if (!plan_.shares.contains(worker)) run_.links.cancel(worker);  // The rounds need its link.
   }
   const Plan before = std::exchange(plan_, std::move(plan));
+  for (const auto& [worker, share] : before.shares) {
+    if (!plan_.shares.contains(worker) && !audits_.is_apart()) audits_.forget(worker);
+  }
   chosen_at_ = run_.out.now();
   if (plan_.is_provisional && !provisional_since_) provisional_since_ = chosen_at_;
   if (!plan_.is_provisional && !plan_.is_lossy()) provisional_since_.reset();
@@ -385,7 +449,12 @@ void Scheduler::adopt(Plan plan, std::span<const Candidate> candidates) {
   if (plan_.shares.size() > 1 || !is_anybody_behind) run_.progress.set_mode(plan_.mode);
   run_.metrics.set_plan(plan_, candidates, low_rank_.around(plan_.code.coding.spec));
   const bool will_last = !plan_.is_trial && !is_anybody_behind && !run_.guard.suspect();
-  if (will_last && (plan_.shares.size() > 1 || !audits_.is_apart())) explain_plan(candidates);
+  const bool knows_all =
+      !audits_.is_apart() && std::ranges::all_of(run_.roster.present(), [&](WorkerId id) {
+        return run_.roster.at(id).report && !rehearsals_.needs_calibration(id) &&
+               !rehearsals_.is_busy(id, run_.progress.step());
+      });
+  if (will_last && (plan_.shares.size() > 1 || knows_all)) explain_plan(candidates);
   if (!exchanges_gradients(plan_.mode)) blame_links(before);
   // The others wait for the dummy batches of a main script that sits out. The rule lets it cut
   // them.

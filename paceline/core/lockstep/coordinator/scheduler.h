@@ -5,13 +5,13 @@
 #include <span>
 #include <vector>
 
-#include "paceline/core/lockstep/coordinator/audits.h"
+#include "paceline/core/lockstep/coordinator/accounting.h"
 #include "paceline/core/lockstep/coordinator/code_advisor.h"
 #include "paceline/core/lockstep/coordinator/decide.h"
 #include "paceline/core/lockstep/coordinator/low_rank.h"
+#include "paceline/core/lockstep/coordinator/rehearsals.h"
 #include "paceline/core/lockstep/coordinator/rounds.h"
 #include "paceline/core/lockstep/coordinator/speedometer.h"
-#include "paceline/core/lockstep/coordinator/warm_ups.h"
 
 namespace paceline::core::lockstep {
 
@@ -33,6 +33,7 @@ class Scheduler {
         stragglers_(stragglers) {}
 
   const Audits& audits() const { return audits_; }
+  const Rehearsals& rehearsals() const { return rehearsals_; }
   LowRank& low_rank() { return low_rank_; }
   Speedometer& speedometer() { return speedometer_; }
 
@@ -40,8 +41,11 @@ class Scheduler {
   void take(WorkerId worker, const protocol::Probe& answer);
   void take(WorkerId worker, const protocol::Sketch& sketch) {
     audits_.take(worker, sketch);
-    warm_ups_.take(worker, sketch);
+    rehearsals_.take(worker, sketch);
     low_rank_.take(sketch);
+  }
+  void take(WorkerId, const protocol::Costs& costs) {
+    job_.costs.take(costs, run_.progress.step());
   }
   void take_stray_update() { follow(audits_.take_stray_update()); }
   void review_audit() { follow(audits_.review()); }
@@ -57,7 +61,7 @@ class Scheduler {
   void continue_rounds(std::uint64_t until);
 
   // ---- at a barrier
-  // Returns null while an audit holds the barrier.
+  // Returns null while a rehearsal holds the barrier.
   std::optional<Proposal> propose(const BestReplica& best);
   void adopt(Plan plan, std::span<const Candidate> candidates);
   void restart_with(std::optional<WorkerId> worker);  // The plan has at most this worker.
@@ -66,13 +70,17 @@ class Scheduler {
  private:
   void follow(const std::vector<protocol::Finding>& findings);
   void follow_rule();
-  bool can_send_gradients(const Plan& plan, std::vector<Candidate> workers) const;
   void blame_links(const Plan& plan);
   void review_busy_links(std::span<const Candidate> workers);
   void review_idle_links();
   std::vector<Candidate> candidates(const BestReplica* best = nullptr);
   std::vector<Candidate> trainers();
-  std::optional<Plan> next_plan(std::span<const Candidate> candidates);
+  void calibrate_newcomers();
+  bool may_be_planned(const Candidate& worker, std::span<const Candidate> all) const;
+  bool is_plan_present(std::span<const Candidate> candidates) const;
+  std::optional<Plan> best_plan(std::span<const Candidate> candidates, const Plan& current) const;
+  std::optional<Plan> affordable_plan(std::vector<Candidate> candidates, const Plan& current);
+  std::optional<Plan> next_plan(std::span<const Candidate> candidates, std::uint64_t step);
   std::optional<Plan> broadcast(const Plan& plan, const BestReplica& best,
                                 std::span<const Candidate> all) const;
   bool can_continue();
@@ -89,11 +97,11 @@ class Scheduler {
   Rounds& rounds_;
   const Stragglers& stragglers_;
   Audits audits_{run_, job_};
-  WarmUps warm_ups_{run_, job_};
+  Rehearsals rehearsals_{run_, job_};
+  Accounting accounting_{run_, job_, replication_, audits_};
   CodeAdvisor advisor_{run_, job_};
   LowRank low_rank_{run_, job_};
   Speedometer speedometer_{run_.progress, run_.metrics};
-  Fallback fallback_;
   Time chosen_at_{};
   std::optional<Time> provisional_since_;
   struct {

@@ -10,10 +10,6 @@ namespace paceline::core::lockstep {
 namespace {
 
 constexpr double kAboutAsFast = 0.8;  // Least relative speed at which the main worker is fastest.
-constexpr double kWindowSeconds = 4;
-constexpr std::uint64_t kWindowBatches = 16;
-constexpr int kLeastWindows = 3;
-constexpr int kLossesInARow = 6;
 
 double reported_seconds(std::uint64_t nanoseconds) { return to_seconds(duration_of(nanoseconds)); }
 
@@ -74,9 +70,9 @@ void Speedometer::update(const Situation& situation, std::span<const Candidate> 
     const double hidden = merges(closed.mode) ? script.round : 0;  // A merge travels meanwhile.
     exchange_ += script.overhead + std::max(0.0, closed.exchange_seconds.value_or(0) - hidden);
   }
-  lone_step_ = seconds_alone(situation, workers).value_or(lone_step_);
+  extra_cost_ += closed.extra_cost;
   publish();
-  if (is_trial || lone_step_ == 0) return;
+  if (is_trial || !seconds_alone(situation, workers)) return;
   sums_ = sums();
   for (auto& [worker, script] : scripts_) script.new_side = 0;
 }
@@ -131,7 +127,6 @@ Speedometer::Sums Speedometer::sums() {
   const double added = steps() - sums_.steps;
   return {.steps = steps(),
           .ideal_steps = sums_.ideal_steps + added / possible_,
-          .lone = sums_.lone + added * lone_step_,
           .main_side = sums_.main_side + scripts_[main_].speed * scripts_[main_].new_side,
           .fastest_side = sums_.fastest_side + scripts_[fastest_].new_side};
 }
@@ -147,7 +142,7 @@ void Speedometer::publish() {
   for (const auto& [worker, script] : scripts_)
     warm_up = std::max(warm_up, script.speed * script.warm_up);
   const Sums all = sums();
-  const double alone = warm_up + whole_seconds() + all.side();
+  const double alone = warm_up + whole_seconds() + whole_ * extra_cost_ + all.side();
   const double share = all.ideal_steps / all.steps;
   const Span start = start_.value_or(Span{steps(), times.run - earlier_.run});
   times.steps = batches();
@@ -157,33 +152,6 @@ void Speedometer::publish() {
   times.exchange += exchange_ + std::max(0.0, closing - scripts_[main_].new_side);
   times.script += (1 - share) * all.side() + (timed_ ? scripts_[*timed_].fixed : 0);
   metrics_.set_times(times, times.alone / times.run);
-}
-
-std::optional<double> Fallback::review(const Speedometer& speedometer, bool is_joint,
-                                       std::size_t workers) {
-  const Times now{speedometer.seconds(), speedometer.seconds_of_lone_worker()};
-  const std::uint64_t batches = speedometer.batches();
-  if (pause_ && now.run < pause_->until && workers <= pause_->workers) return pause_->speedup;
-  if (std::exchange(pause_, std::nullopt) || !window_) window_ = {now, batches};
-  window_->is_joint |= is_joint;
-  const Times window{now.run - window_->began.run, now.alone - window_->began.alone};
-  if (window.run < kWindowSeconds || batches < window_->first_batch + kWindowBatches) return {};
-  if (!std::exchange(*window_, {now, batches}).is_joint || !fails_with(window)) return {};
-  const Times total = std::exchange(attempt_, {}).total;
-  const Times failed =
-      total.loss() > 0 ? total : Times{kLossesInARow * window.run, kLossesInARow * window.alone};
-  pause_ = {now.run + pause_over_attempt_ * failed.run, failed.alone / failed.run, workers};
-  pause_over_attempt_ *= 2;
-  return pause_->speedup;
-}
-
-// One bad window may be an accident, such as a death. Losses in a row outweigh earlier gains.
-bool Fallback::fails_with(Times window) {
-  attempt_.total = {attempt_.total.run + window.run, attempt_.total.alone + window.alone};
-  attempt_.worst_loss = std::max(attempt_.worst_loss, window.loss());
-  attempt_.losses = window.loss() > 0 ? attempt_.losses + 1 : 0;
-  if (++attempt_.windows < kLeastWindows || attempt_.losses == 0) return false;
-  return attempt_.total.loss() > attempt_.worst_loss || attempt_.losses >= kLossesInARow;
 }
 
 }  // namespace paceline::core::lockstep

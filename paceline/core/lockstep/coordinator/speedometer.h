@@ -20,12 +20,6 @@ class Speedometer {
  public:
   Speedometer(const Progress& progress, Metrics& totals) : progress_(progress), metrics_(totals) {}
 
-  // The Fallback compares differences of these. A lone worker's step is that of the planner, which
-  // follows a change of speed between two whole steps.
-  double seconds() const { return progress_.seconds(); }
-  double seconds_of_lone_worker() const { return sums_.lone + sums_.side(); }
-  std::uint64_t batches() const { return progress_.new_batches(); }
-
   void begin(Time now);  // This coordinator assigns its first round.
   void take(WorkerId worker, WorkerId main, const std::optional<protocol::Report>& before,
             const protocol::Report& report, Time now);
@@ -49,8 +43,7 @@ class Speedometer {
   struct Sums {
     double steps = 0;
     double ideal_steps = 0;  // Each step, divided by the sum of the speeds.
-    double lone = 0;
-    double main_side = 0;  // At the fastest worker's speed.
+    double main_side = 0;    // At the fastest worker's speed.
     double fastest_side = 0;
     double side() const { return std::max(main_side, fastest_side); }
   };
@@ -61,6 +54,8 @@ class Speedometer {
 
   void compare_speeds(std::uint64_t units, std::span<const Candidate> workers);
   void choose_whole(std::uint64_t units, std::span<const Candidate> workers);
+  double seconds() const { return progress_.seconds(); }
+  std::uint64_t batches() const { return progress_.new_batches(); }
   double steps() const;  // since `earlier_`
   double whole_seconds() const { return settled_.seconds + whole_ * (steps() - settled_.steps); }
   Sums sums();
@@ -74,54 +69,14 @@ class Speedometer {
   WorkerId fastest_{};
   std::optional<WorkerId> timed_;  // The source of `whole_`.
   double whole_ = 0;               // 0: no whole step is timed
-  double lone_step_ = 0;
-  double possible_ = 1;  // Sum of the speeds.
-  Span settled_;         // Steps whose time alone no later measurement changes.
+  double extra_cost_ = 0;  // Steps by which the samples so far have cost more than average ones.
+  double possible_ = 1;    // Sum of the speeds.
+  Span settled_;           // Steps whose time alone no later measurement changes.
   Sums sums_;
   std::optional<Span> start_;  // The run until the end of its first shared or regular round.
   double exchange_ = 0;
   std::optional<Time> asked_;  // Both ends of the main script's loop.
   Time returned_{};
-};
-
-// Estimates miss some costs, such as stalls for which the run must wait. If the workers keep losing
-// time together, the Fallback lets one train alone. The pause before the next attempt is ten times
-// as long as the failed one, and doubles each time. A further worker ends the pause.
-class Fallback {
- public:
-  // Call it after each round that is no trial. While one worker should train alone, it returns the
-  // speed-up that the workers have reached together.
-  std::optional<double> review(const Speedometer& speedometer, bool is_joint, std::size_t workers);
-
- private:
-  struct Times {
-    double run = 0;  // seconds
-    double alone = 0;
-    double loss() const { return 0.97 * run - alone; }  // The margin covers errors of `alone`.
-  };
-  struct Window {
-    Times began;
-    std::uint64_t first_batch = 0;
-    bool is_joint = false;  // Several workers have trained in it.
-  };
-  struct Attempt {
-    Times total;
-    double worst_loss = 0;
-    int windows = 0;
-    int losses = 0;  // in a row
-  };
-  struct Pause {
-    double until = 0;  // seconds of the run
-    double speedup = 0;
-    std::size_t workers = 0;
-  };
-
-  bool fails_with(Times window);
-
-  std::optional<Window> window_;
-  Attempt attempt_;
-  std::optional<Pause> pause_;
-  double pause_over_attempt_ = 10;
 };
 
 }  // namespace paceline::core::lockstep

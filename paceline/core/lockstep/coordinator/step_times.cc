@@ -1,5 +1,6 @@
 #include "paceline/core/lockstep/coordinator/step_times.h"
 
+#include <cmath>
 #include <utility>
 
 #include "paceline/core/run_stats.h"
@@ -11,23 +12,48 @@ constexpr std::uint64_t kStepsOnTrial = 10;
 constexpr double kLeastPause = 20;      // seconds between two trials of a worker
 constexpr double kPauseOverTrial = 50;  // So trials take a fiftieth of the time at most.
 constexpr std::uint32_t kMaxDoublings = 4;
-constexpr double kLongReading = 0.25;  // seconds. A shorter one is mostly the audit's own work.
-constexpr double kSamePace = 2;        // Largest ratio of a reading and a step on equal machines.
 
 }  // namespace
 
+void StepTimes::Trial::add(Pass pass) {
+  if (passes.size() == 3) passes.erase(passes.begin());
+  passes.push_back(pass);
+}
+
+// Any of the first passes may be cold, so the best one counts. Two sizes show a fixed time.
 std::optional<sync::StepTime> StepTimes::of(WorkerId worker) const {
-  return records_.contains(worker) ? records_.at(worker).trial.timer.model() : std::nullopt;
+  if (!records_.contains(worker)) return std::nullopt;
+  const Trial& trial = records_.at(worker).trial;
+  if (const auto model = trial.timer.model(); model || trial.passes.size() < 2) return model;
+  const Pass best = std::ranges::min(trial.passes, {}, &Pass::pace);
+  if (trial.reading && trial.reading->pace() < best.pace() &&
+      trial.steps > 0)  // All have compiled.
+    return sync::StepTime{0, trial.reading->pace()};
+  const Pass shortest = std::ranges::min(trial.passes, {}, &Pass::seconds);
+  double slope = best.pace();
+  if (2 * shortest.positions <= best.positions) {
+    slope = std::max(slope / 2,
+                     (best.seconds - shortest.seconds) / (best.positions - shortest.positions));
+  }
+  return sync::StepTime{std::max(0.0, best.seconds - slope * best.positions), slope};
+}
+
+std::optional<sync::StepTime> StepTimes::bound(WorkerId worker) const {
+  if (const auto time = of(worker); time || !records_.contains(worker)) return time;
+  const Trial& trial = records_.at(worker).trial;
+  if (!trial.passes.empty() && (!trial.reading || trial.passes[0].pace() < trial.reading->pace()))
+    return sync::StepTime{0, trial.passes[0].pace()};
+  if (!trial.reading) return std::nullopt;
+  return sync::StepTime{trial.reading->seconds / 4, trial.reading->pace()};
 }
 
 bool StepTimes::has_tried(WorkerId member, std::uint64_t positions) const {
-  return records_.at(member).last_units <= 2 * positions;
+  return std::ranges::all_of(records_.at(member).trial.passes, [&](const Pass& pass) {
+    return pass.positions <= 2 * static_cast<double>(positions);
+  });
 }
 
-void StepTimes::enroll(WorkerId worker) {
-  records_[worker].resizes = {};
-  records_[worker].keeps_pace = false;
-}
+void StepTimes::enroll(WorkerId worker) { records_[worker].resizes = {}; }
 
 void StepTimes::calibrate(WorkerId member, std::uint64_t units, double seconds) {
   Trial& trial = records_.at(member).trial;
@@ -46,7 +72,11 @@ void StepTimes::observe(WorkerId member, const protocol::Report& report, std::ui
     record.first_units = report.units;
     record.first_seconds = seconds;
   }
-  record.last_step = from_seconds(seconds);
+  trial.add({static_cast<double>(report.units), std::max(seconds, 1e-6)});
+  if (const std::optional<sync::StepTime> time = trial.timer.model()) {
+    const double error = std::min(0.5, std::abs(seconds / time->of(report.units) - 1));
+    trial.noise += (error - trial.noise) / kStepsOnTrial;
+  }
   trial.overheads[traffic].add(to_seconds(duration_of(report.overhead_nanoseconds)));
   for (std::uint64_t i = 0; i < std::min<std::uint64_t>(steps, 3); ++i)
     trial.timer.observe(report.units, std::max(seconds, 1e-6));
@@ -57,47 +87,13 @@ void StepTimes::observe(WorkerId member, const protocol::Report& report, std::ui
     trial.largest_part = std::max(trial.largest_part, report.units);
 }
 
-void StepTimes::observe_reading(WorkerId member, std::uint64_t positions, Duration took) {
+// A reading is not compiled, and the audit watches its operators. So it is only an upper bound.
+void StepTimes::observe(WorkerId member, std::uint64_t positions, const protocol::Sketch& sketch) {
+  if (sketch.nanoseconds == 0) return;  // The batch was too short for the task.
   Trial& trial = records_.at(member).trial;
-  const bool is_slower = to_seconds(took) * static_cast<double>(trial.read_positions) >
-                         trial.read_seconds * static_cast<double>(positions);
-  ++trial.readings;
-  if (is_slower) return;
-  trial.read_positions = positions;
-  trial.read_seconds = std::max(to_seconds(took), 1e-6);
-}
-
-// A reading runs neither compiled nor warmed up. So it counts as a measurement only if the worker
-// is so much slower or faster than the trainer that a trial would be costly.
-void StepTimes::compare_readings(WorkerId trainer) {
-  constexpr double kKeepsPace = 3;
-  constexpr double kFarOff = 4;
-  constexpr double kCostlyTrial = 1;  // seconds
-  Record& best = records_[trainer];
-  best.keeps_pace = true;
-  for (auto& [worker, record] : records_) {
-    Trial& trial = record.trial;
-    if (trial.readings == 0 || trial.steps > 0 || best.last_units == 0) continue;
-    const double expected = to_seconds(best.last_step) * static_cast<double>(trial.read_positions) /
-                            static_cast<double>(best.last_units);
-    trial.read_slowdown = trial.read_seconds / std::max(expected, 1e-9);
-    record.keeps_pace =
-        trial.read_slowdown < (trial.read_seconds < kLongReading ? kKeepsPace : kSamePace);
-    const auto [less, more] = std::minmax(expected, trial.read_seconds);
-    if (trial.readings < 2 || more < kFarOff * less + kCostlyTrial) continue;
-    for (int i = 0; i < 3; ++i) trial.timer.observe(trial.read_positions, trial.read_seconds);
-    trial.steps = kStepsOnTrial;
-  }
-}
-
-void StepTimes::confirm_first_step(WorkerId trainer, WorkerId auditor) {
-  Record& record = records_.at(trainer);
-  const Trial& other = records_.at(auditor).trial;
-  const bool agrees = other.read_slowdown < kSamePace && 1 < kSamePace * other.read_slowdown;
-  if (record.trial.steps != 1 || other.readings < 2 || other.read_seconds < kLongReading || !agrees)
-    return;
-  ++record.trial.steps;
-  record.trial.timer.observe(record.last_units, to_seconds(record.last_step) * other.read_slowdown);
+  const Pass pass{static_cast<double>(positions), to_seconds(duration_of(sketch.nanoseconds))};
+  if (sketch.audit == 0) return trial.add(pass);
+  if (!trial.reading || pass.pace() < trial.reading->pace()) trial.reading = pass;
 }
 
 double StepTimes::warm_up_seconds() const {
@@ -115,25 +111,26 @@ Candidate StepTimes::describe(WorkerId member, const sync::Batching& batch) cons
   const Trial& trial = record.trial;
   const std::uint64_t units = record.last_units;
   Candidate candidate{.id = member,
-                      .time = trial.timer.model(),
+                      .time = of(member),
                       .is_on_trial = trial.steps < kStepsOnTrial,
-                      .keeps_pace = record.keeps_pace && record.failed_trials == 0,
+                      .bound = bound(member),
+                      .noise = trial.noise,
                       .largest_part = trial.largest_part,
                       .resizes = record.resizes};
-  if (trial.read_seconds >= kLongReading && trial.read_slowdown >= kSamePace)
-    candidate.slowdown = trial.read_slowdown;
+  if (trial.largest_part == 0 && candidate.time) {
+    candidate.largest_part =
+        static_cast<std::uint64_t>(std::ranges::min(trial.passes, {}, &Pass::pace).positions);
+  }
   for (const auto& [traffic, cost] : trial.overheads) candidate.overheads[traffic] = cost.value();
-  if (trial.steps > 0 && units > 0)
-    candidate.last_per_sample = to_seconds(record.last_step) / static_cast<double>(units);
   // The time of the least part may be mostly fixed. Only a larger part can show that.
-  const bool knows_only_least = candidate.time && candidate.time->fixed == 0 &&
+  const bool knows_only_least = candidate.time && trial.steps > 1 && candidate.time->fixed < 1e-9 &&
                                 units >= batch.least && units <= batch.small_part() &&
                                 2 * batch.least <= batch.samples;
   if (candidate.is_on_trial && knows_only_least) {
     const double half = candidate.time->of(units) / 2;
     candidate.time = {half, half / static_cast<double>(units)};
   } else if (const auto first = of(records_.begin()->first);
-             first && candidate.time && record.keeps_pace && record.resizes.sizes().size() == 1) {
+             first && candidate.time && trial.steps > 1 && record.resizes.sizes().size() == 1) {
     // One size shows no fixed time. The first worker has also had whole batches. A larger guess
     // than its fixed time could make this worker sit out.
     const double seconds = candidate.time->of(units);
@@ -152,8 +149,9 @@ void StepTimes::takes_part(WorkerId member) {
 bool StepTimes::sits_out(WorkerId member, Time now, const Situation& situation, Link link) {
   Record& record = records_.at(member);
   if (!record.out_since) record.out_since = now;
-  if (of(member)) record.trial.steps = kStepsOnTrial;  // Its trial is over.
-  const bool knows_parts = has_tried(member, situation.batch.samples / 8);
+  if (of(member) && record.trial.steps > 0)
+    record.trial.steps = kStepsOnTrial;  // Its trial is over.
+  const bool knows_parts = record.last_units <= situation.batch.samples / 4;
   const std::uint64_t part = knows_parts ? situation.batch.least : record.last_units;
   const double step = of(member).value_or(sync::StepTime{}).of(part);
   const double models = record.trial.overheads.contains(Traffic::Merges) ? 1 : 8;

@@ -4,6 +4,7 @@
 #include <cstdint>
 #include <map>
 #include <optional>
+#include <vector>
 
 #include "paceline/core/lockstep/planner/choice.h"
 
@@ -14,9 +15,11 @@ namespace paceline::core::lockstep {
 // trial after a pause, which grows with the cost of that trial.
 class StepTimes {
  public:
-  std::optional<sync::StepTime> of(WorkerId worker) const;
+  std::optional<sync::StepTime> of(WorkerId worker) const;  // Null before its second pass.
+  // The same, or else a cautious guess from a cold pass or from an audit's readings.
+  std::optional<sync::StepTime> bound(WorkerId worker) const;
   std::uint64_t steps(WorkerId member) const { return records_.at(member).steps; }
-  // Whether the worker's last step had at most twice as many positions.
+  // Whether the worker's last steps had at most twice as many positions.
   bool has_tried(WorkerId member, std::uint64_t positions) const;
   // Returns a candidate with only the measured fields.
   Candidate describe(WorkerId member, const sync::Batching& batch) const;
@@ -29,11 +32,8 @@ class StepTimes {
   // Records `steps` steps like the one that the worker reports.
   void observe(WorkerId member, const protocol::Report& report, std::uint64_t steps,
                Traffic traffic);
-  // An audit's readings give a first idea of a new worker's speed, relative to the trainer's.
-  void observe_reading(WorkerId member, std::uint64_t positions, Duration took);
-  void compare_readings(WorkerId trainer);
-  // A long first step counts as measured if the auditor's warm readings have about its pace.
-  void confirm_first_step(WorkerId trainer, WorkerId auditor);
+  // Records a pass of a calibration, or a reading of an audit.
+  void observe(WorkerId member, std::uint64_t positions, const protocol::Sketch& sketch);
   double warm_up_seconds() const;  // Returns the largest excess of a worker's first step.
 
   // Call one of these on each tick. True: the worker's times are forgotten, for a new trial.
@@ -41,25 +41,30 @@ class StepTimes {
   void takes_part(WorkerId member);
 
  private:
+  struct Pass {
+    double positions = 0;
+    double seconds = 0;
+
+    double pace() const { return seconds / positions; }
+  };
   struct Trial {
+    void add(Pass pass);
+
     sync::StepTimer timer;
     std::map<Traffic, sync::MovingMedian> overheads;  // seconds
     std::uint64_t steps = 0;                          // Steps that the timer has seen.
     std::uint64_t largest_part = 0;
-    std::uint32_t readings = 0;
-    std::uint64_t read_positions = 0;  // Of the fastest reading, like the next field.
-    double read_seconds = 0;
-    double read_slowdown = 1;  // relative to the trainer's last step
+    std::vector<Pass> passes;     // The newest ones. They serve until the timer has a model.
+    std::optional<Pass> reading;  // The one with the best pace.
+    double noise = 0;             // Usual relative error of the model.
   };
   struct Record {
     Trial trial;
     sync::ResizeTimer resizes;
-    bool keeps_pace = false;
     std::uint64_t steps = 0;
     std::uint64_t first_units = 0;  // Positions in the first step.
     double first_seconds = 0;
     std::uint64_t last_units = 0;  // Positions in the last step.
-    Duration last_step{};
     std::optional<Time> out_since;
     std::uint32_t failed_trials = 0;  // Consecutive trials after which it sat out.
   };

@@ -17,18 +17,15 @@ TEST_F(StepTimesTest, ThePauseBetweenTwoTrialsDoubles) {
   EXPECT_THAT(trials, ::testing::ElementsAre(20, 60, 140));
 }
 
-TEST_F(StepTimesTest, ReadingsReplaceTheTrialOfAMuchSlowerWorker) {
-  protocol::Report report = at_step(1);
-  report.units = 12;
-  report.step_nanoseconds = 3'000'000'000;
-  run.step_times.observe(kMain, report, 1, Traffic::Gradients);
-  for (int reading = 0; reading < 2; ++reading) {
-    run.step_times.observe_reading(kSecond, 2, seconds(1));
-    run.step_times.observe_reading(kThird, 2, seconds(4));
+TEST_F(StepTimesTest, ACalibrationMeasuresAWorkerButReadingsOnlyBoundItsTime) {
+  for (const auto& [positions, milliseconds] : {std::pair(2U, 9000ULL), {8, 90}, {2, 30}}) {
+    run.step_times.observe(kSecond, positions, {.nanoseconds = milliseconds * 1'000'000});
+    run.step_times.observe(kThird, positions,
+                           {.audit = 1, .nanoseconds = milliseconds * 1'000'000});
   }
-  run.step_times.compare_readings(kMain);
-  EXPECT_FALSE(run.step_times.of(kSecond));
-  EXPECT_TRUE(run.step_times.of(kThird));
+  EXPECT_NEAR(run.step_times.of(kSecond).value().of(12), 0.13, 1e-6);
+  EXPECT_FALSE(run.step_times.of(kThird));
+  EXPECT_GT(run.step_times.bound(kThird).value().of(12), 0.13);
 }
 
 }  // namespace paceline::core::lockstep::step_times_test

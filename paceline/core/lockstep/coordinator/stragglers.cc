@@ -12,9 +12,10 @@ namespace {
 
 // An operating system may keep any process from its core for that long.
 constexpr Duration kLeastJitter = std::chrono::milliseconds(50);
-constexpr double kWarmUpSeconds = 5;          // Allowance for the first steps of a worker.
-constexpr double kSlowerCompiler = 3;         // Allowance relative to the longest warm-up so far.
-constexpr double kUnknownSlowdown = 10;       // Allowance for a worker that is not measured yet.
+constexpr double kWarmUpSeconds = 5;     // Allowance for the first steps of a worker.
+constexpr double kAuditSeconds = 1;      // Allowance for copying weights and restarting a loader.
+constexpr double kSlowerCompiler = 3;    // Allowance relative to the longest warm-up so far.
+constexpr double kUnknownSlowdown = 10;  // Allowance for a worker that is not measured yet.
 constexpr std::uint64_t kStepsToMeasure = 4;  // sync::StepTimer has noticed a new speed by then.
 constexpr double kLongStall = 3;              // relative to the wait at the full price
 constexpr double kLeastCaution = 0.25;
@@ -40,7 +41,10 @@ bool Stragglers::is_overdue(std::optional<Wait> wait) {
     timer_.reset();
     return false;
   }
-  if (!timer_ || timer_->wait != *wait) timer_ = {std::move(*wait), now};
+  if (!timer_ || timer_->wait != *wait) {
+    const bool goes_on = timer_ && !timer_->wait.is_in_step && timer_->wait.place == wait->place;
+    timer_ = {std::move(*wait), now, goes_on ? timer_->first_since : now};
+  }
   const Time earliest = timer_->since + jitter_;
   if (now >= earliest && !timer_->deadline) {
     timer_->deadline = earliest + from_seconds(std::min(patience(timer_->wait), kForEver));
@@ -52,26 +56,21 @@ bool Stragglers::is_overdue(std::optional<Wait> wait) {
 }
 
 // Returns the seconds until the worker's vector arrives in a usual step.
-std::optional<double> Stragglers::predicted(WorkerId worker) const {
+std::optional<double> Stragglers::predicted(WorkerId worker, const Wait& wait) const {
   const std::optional<sync::StepTime> time = run_.step_times.of(worker);
   const auto share = job_.plan.shares.find(worker);
   if (!time || share == job_.plan.shares.end()) return std::nullopt;
-  return time->of(share->second) +
+  const double load =
+      wait.loads.contains(worker) ? wait.loads.at(worker) : static_cast<double>(share->second);
+  return time->fixed + time->per_sample * load +
          run_.links.of(worker).seconds(job_.situation.bytes(job_.plan.encoding));
 }
 
-// No worker computes more than a batch, except a trainer that also reads the audit's reference.
-// Workers that begin together also warm up together.
-double Stragglers::expected_in_whole_step(WorkerId worker, const Wait& wait) const {
-  constexpr double kAuditSeconds = 1;  // Allowance for copying weights and restarting a loader.
-  const double worked = longest_work(wait);
-  const double link = run_.links.of(worker).seconds(job_.situation.bytes(job_.plan.encoding));
-  const bool is_trainer = worker == wait.trainer;
-  if (const std::optional<sync::StepTime> time = run_.step_times.of(worker))
-    return kAuditSeconds + link + (is_trainer ? 2 : 1) * time->of(job_.script.units);
-  const bool is_wanted = job_.situation.is_forced() || !run_.options.code.empty();
-  if (is_trainer || is_wanted) return kWarmUpSeconds + link + kUnknownSlowdown * worked;
-  return (run_.step_times.of(*wait.trainer) ? kWarmUpSeconds : kAuditSeconds) + link + 2 * worked;
+// Whether the worker's speed is unknown, and the others can go on without repeating anything.
+bool Stragglers::is_optional(WorkerId worker, const Wait& wait) const {
+  const bool has_begun = wait.audit_seconds || !job_.is_at_start(run_.progress);
+  return has_begun && !wait.is_in_step && wait.merge_bytes == 0 && !job_.budget.is_waived() &&
+         job_.script.auditing.is_possible && !run_.step_times.of(worker);
 }
 
 // Returns the seconds that a healthy worker may still need.
@@ -79,16 +78,21 @@ double Stragglers::expected(WorkerId worker, const Wait& wait, double stretch) c
   const Member& member = run_.roster.at(worker);
   if (member.state == MemberState::Recalled || member.is_leaving) return HUGE_VAL;
   if (member.has_left_loop()) return 0;
+  const double link = run_.links.of(worker).seconds(job_.situation.bytes(job_.plan.encoding));
+  if (is_optional(worker, wait)) {  // After the Commit, the mean is on its way to the worker.
+    const double waited = to_seconds(run_.out.now() - timer_->first_since);
+    return job_.budget.grace() - waited + (wait.audit_seconds ? 0 : 2 * link);
+  }
   // A worker that is late whenever it comes back has become slow. Only waiting can measure that.
   const auto record = records_.find(worker);
   if (record != records_.end() && record->second.is_relapse &&
       run_.step_times.steps(worker) < record->second.steps + kStepsToMeasure) {
     return 2 * to_seconds(record->second.away);
   }
-  if (wait.trainer) return expected_in_whole_step(worker, wait);
   const double worked = longest_work(wait);
   const double compiling = kSlowerCompiler * run_.step_times.warm_up_seconds();
   if (!run_.step_times.of(worker)) return kWarmUpSeconds + compiling + kUnknownSlowdown * worked;
+  if (wait.audit_seconds) return kAuditSeconds + compiling + link + 2 * *wait.audit_seconds;
   if (member.state == MemberState::Follows) return replication_.replay.seconds_left(worker);
   const auto share = job_.plan.shares.find(worker);
   const Candidate own = run_.step_times.describe(worker, job_.situation.batch);
@@ -98,19 +102,23 @@ double Stragglers::expected(WorkerId worker, const Wait& wait, double stretch) c
     const bool is_second = own.resizes.sizes().size() == 1 && own.resizes.sizes().front() != size;
     resize = is_second ? compiling : own.seconds_to_take(size);
   }
+  // A rehearsal has no update, and the first update makes the optimizer's state.
+  if (run_.step_times.steps(worker) < kStepsToMeasure)
+    resize += job_.budget.is_waived() ? kWarmUpSeconds : job_.budget.grace();
   // The others have a round of work left while they wait for a merge.
   const double round = static_cast<double>(job_.plan.steps) * job_.plan.step_seconds;
   if (wait.merge_bytes > 0) return round + resize + run_.links.of(worker).seconds(wait.merge_bytes);
-  const double step = std::max(predicted(worker).value_or(0), job_.plan.step_seconds);
-  if (!wait.is_in_step) return std::max({step, round, replication_.copy_seconds(worker)});
+  const double step = std::max(predicted(worker, wait).value_or(0), job_.plan.step_seconds);
+  if (!wait.is_in_step) return std::max({step + resize, round, replication_.copy_seconds(worker)});
   return std::max(0.0, stretch * step + resize - worked);
 }
 
 // If the ready workers have needed longer than usual, the step is long for everybody.
 double Stragglers::patience(const Wait& wait) const {
   double due = 0;
-  if (wait.is_in_step && wait.trainer && wait.ready.contains(*wait.trainer) &&
-      !wait.awaited.contains(run_.roster.main())) {  // The step needs no auditor.
+  const auto is_spare = [&](WorkerId worker) { return is_optional(worker, wait); };
+  const bool awaits_readings = wait.audit_seconds && !wait.is_in_step && wait.merge_bytes == 0;
+  if (awaits_readings || std::ranges::all_of(wait.awaited, is_spare)) {
     for (const WorkerId worker : wait.awaited) due = std::max(due, expected(worker, wait, 1));
     return due;
   }
@@ -120,8 +128,8 @@ double Stragglers::patience(const Wait& wait) const {
   std::vector<sync::Capability> substitutes;
   for (const auto& [worker, worked] : wait.ready) {
     const std::optional<Candidate> candidate = run_.candidate(worker, job_.situation.batch);
-    if (!candidate || !predicted(worker)) continue;
-    stretch = std::max(stretch, worked / *predicted(worker));
+    if (!candidate || !predicted(worker, wait)) continue;
+    stretch = std::max(stretch, worked / *predicted(worker, wait));
     ready.push_back(*candidate);
     substitutes.push_back({*candidate->time, candidate->capacity});
   }

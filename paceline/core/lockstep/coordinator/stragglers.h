@@ -17,7 +17,8 @@ struct Wait {
   std::set<WorkerId> awaited = {};
   bool is_in_step = false;  // Going on aborts the step.
   double merge_bytes = 0;   // Size of all messages of the awaited merge, if there is one.
-  std::optional<WorkerId> trainer = {};  // Set in a WholeStep.
+  std::optional<double> audit_seconds = {};  // Set in an AuditStep.
+  std::map<WorkerId, double> loads = {};     // Positions in the step, each counted with its cost.
   bool operator==(const Wait&) const = default;
 };
 
@@ -46,6 +47,7 @@ class Stragglers {
   struct Timer {
     Wait wait;
     Time since{};
+    Time first_since{};  // Start of the first wait for workers that the step does not need.
     std::optional<Time> deadline = {};  // Most waits end before it is worth computing.
   };
   struct Record {
@@ -57,9 +59,9 @@ class Stragglers {
   };
 
   double patience(const Wait& wait) const;
-  double expected_in_whole_step(WorkerId worker, const Wait& wait) const;
+  bool is_optional(WorkerId worker, const Wait& wait) const;
   double expected(WorkerId worker, const Wait& wait, double stretch) const;
-  std::optional<double> predicted(WorkerId worker) const;
+  std::optional<double> predicted(WorkerId worker, const Wait& wait) const;
 
   const RunState& run_;
   const Job& job_;

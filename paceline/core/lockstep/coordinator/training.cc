@@ -38,6 +38,8 @@ bool Training::receive(WorkerId member, const protocol::Message& message, const 
     } else if constexpr (std::same_as<Message, protocol::Report> ||
                          std::same_as<Message, protocol::Goodbye>) {
       take(member, what);
+    } else if constexpr (std::same_as<Message, protocol::SharedEvaluation>) {
+      relay_evaluation(member, payload);
     } else if constexpr (std::same_as<Message, protocol::RollCall>) {
       rounds_.take(member, what);
     } else if constexpr (requires { scheduler_.take(member, what); }) {
@@ -46,6 +48,23 @@ bool Training::receive(WorkerId member, const protocol::Message& message, const 
     return true;
   };
   return std::visit(dispatch, message);
+}
+
+// Only exact steps leave equal weights, and only a trusted machine may contribute to the metrics.
+void Training::relay_evaluation(WorkerId from, const Payload& payload) {
+  const WorkerId main = run_.roster.main();
+  const auto takes_part = [&](WorkerId id) {
+    const Member* const member = run_.roster.find(id);
+    return member != nullptr && member->health == Health::Sound && !member->is_benched &&
+           (id == main || (job_.plan.shares.contains(id) && run_.machines.is_trusted(id)));
+  };
+  if (!exchanges_gradients(job_.plan.mode) || !takes_part(from) ||
+      size_of(payload) > protocol::kMaxEvaluationBytes)
+    return;
+  for (const WorkerId to : from == main ? job_.plan.workers() : std::vector{main}) {
+    if (to != from && takes_part(to))
+      run_.out.send(worker_node(to), protocol::SharedEvaluation{}, payload);
+  }
 }
 
 bool Training::take(WorkerId worker, const protocol::Chunk& chunk, const Payload& payload) {
@@ -151,7 +170,7 @@ void Training::close_rounds() {
     if (needs.audit_ruling) scheduler_.take_stray_update();
     if (needs.rule) scheduler_.take(run_.roster.main(), *needs.rule);
     if (needs.barrier) rounds_.drain();
-    if (closed.trainer) scheduler_.review_audit();
+    if (closed.is_audit) scheduler_.review_audit();
   }
   if (!had_failed && run_.progress.failure()) {
     rounds_.lose_work();
@@ -191,7 +210,8 @@ void Training::checkpoint_if_due() {
     const bool has_time = source && run_.roster.at(*source).has_ended();
     return snapshots.fetch(has_time ? *source : replication_.transfers.nearest());
   }
-  if (!rounds_.is_empty() && !snapshots.is_near_end(run_.progress.step()))
+  if (!rounds_.is_empty() && !snapshots.is_near_end(run_.progress.step()) &&
+      job_.budget.credit() > 0)
     replication_.transfers.renew();
 }
 

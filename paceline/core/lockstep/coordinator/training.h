@@ -38,6 +38,7 @@ class Training {
   bool take(WorkerId worker, const protocol::Chunk& chunk, const Payload& payload);
   void take(WorkerId worker, const protocol::Report& report);
   void take(WorkerId worker, const protocol::Goodbye& goodbye);
+  void relay_evaluation(WorkerId from, const Payload& payload);
   void close_rounds();
   bool excuse_stragglers();
   void checkpoint_if_due();

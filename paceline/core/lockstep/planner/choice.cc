@@ -15,11 +15,14 @@ constexpr double kNewShares = 1.03;  // Least speed-up for changing the shares.
 // Least speed of merging, relative to exact steps that beat one worker, and else to one worker.
 constexpr double kMergingOverExact = 1.4;
 constexpr double kMergingOverAlone = 1.2;
+constexpr double kTrialShare = 0.05;  // Share of the credit that one step of a trial may lose.
 constexpr std::size_t kTriedCounts = 32;
 constexpr double kLeastHelp = 0.08;  // Speed relative to the fastest worker.
 
 Plan timed(const Estimator& estimator, Plan plan) {
-  plan.step_seconds = CostModel::of(plan.mode, estimator)->step_seconds(plan);
+  const auto model = CostModel::of(plan.mode, estimator);
+  plan.step_seconds = model->step_seconds(plan);
+  plan.exchange_seconds = plan.step_seconds - model->compute(plan);
   return plan;
 }
 
@@ -103,20 +106,17 @@ bool lacks_evidence(const Estimator& estimator, const Plan& plan, const Plan& cu
 std::optional<Plan> best_plan(const Estimator& estimator, const Plan& current) {
   const bool is_forced = estimator.situation.is_forced();
   const std::optional<Plan> alone = one_worker(estimator);
-  if (alone && estimator.situation.failed_speedup && !is_forced) {
-    const bool stays = current.mode == Mode::Alone && current.shares.size() == 1 &&
-                       !estimator.members(current).empty();
-    return timed(estimator, stays ? current : *alone);
-  }
-  if (auto trial = CostModel::of(current.mode, estimator)->continue_trial(current)) return trial;
   const auto has_newcomer = [&](const Plan& plan) {
     return std::ranges::any_of(estimator.members(plan), &Candidate::is_on_trial);
   };
   std::vector<Plan> plans = joint_plans(estimator, current);
-  // While the trial lasts, a small part may only seem to be slow. So the same workers go on.
-  const bool is_measuring =
-      has_newcomer(current) &&
-      std::ranges::any_of(plans, [&](const Plan& plan) { return plan.continues(current); });
+  // A worker's first parts may only seem to be slow. So the same workers go on, if that is cheap.
+  const auto is_cheap_trial = [&](const Plan& plan) {
+    if (!plan.continues(current)) return false;
+    const double loss = timed(estimator, plan).step_seconds - estimator.alone;
+    return loss <= kTrialShare * estimator.situation.credit;
+  };
+  const bool is_measuring = has_newcomer(current) && std::ranges::any_of(plans, is_cheap_trial);
   if (is_measuring)
     std::erase_if(plans, [&](const Plan& plan) { return plan.mode != current.mode; });
   const bool has_broadcast = current.steps == 0;  // The run has paid for merges with its exactness.
@@ -148,7 +148,10 @@ std::optional<Plan> best_plan(const Estimator& estimator, const Plan& current) {
   const auto model = CostModel::of(best.mode, estimator);
   const std::optional<Plan> kept = best.continues(current) ? model->renew(current) : std::nullopt;
   const bool resumes_every_step = best.steps == 1 && current.steps > 1;  // after a bad moment
-  if (kept && !resumes_every_step && model->score(best) < kNewShares * model->score(*kept))
+  // Samples of unequal cost make the times uncertain, and the shares must not follow that noise.
+  const double noise = std::ranges::max(estimator.members(best), {}, &Candidate::noise).noise;
+  if (kept && !resumes_every_step &&
+      model->score(best) < (kNewShares + noise / 2) * model->score(*kept))
     best = *kept;
   best.is_provisional = is_provisional;
   best.is_trial = is_provisional && best.mode == Mode::Alone;

@@ -143,7 +143,9 @@ TEST_F(Choice, ANewWorkerBeginsWithTheLeastPart) {
   EXPECT_THAT(shares_of(chosen()), ElementsAre(15, 1));
   situation.batch.prefers_pairs = true;
   EXPECT_THAT(shares_of(chosen()), ElementsAre(14, 2));
-  workers[1].keeps_pace = true;
+  workers[1].bound = sync::StepTime{0, 0.025};
+  EXPECT_THAT(shares_of(chosen()), ElementsAre(12, 4));
+  workers[1].bound = sync::StepTime{0, 0.008};
   EXPECT_THAT(shares_of(chosen()), ElementsAre(8, 8));
 }
 
@@ -176,6 +178,8 @@ TEST_F(Choice, NoiseDoesNotMoveTheShares) {
   EXPECT_EQ(chosen(plan).shares, plan.shares);
   workers[1].time->per_sample *= 1.2;
   EXPECT_LT(chosen(plan).shares.at({1}), 75U);
+  workers[1].noise = 0.25;
+  EXPECT_EQ(chosen(plan).shares, plan.shares);
 }
 
 }  // namespace

@@ -36,7 +36,7 @@ double fetch_seconds(const Estimator& estimator, const Plan& plan, bool needs_co
 double first_guess(const Situation& situation, std::span<const Candidate> workers) {
   double per_sample = HUGE_VAL;
   for (const Candidate& worker : workers)
-    per_sample = std::min(per_sample, worker.last_per_sample.value_or(HUGE_VAL));
+    per_sample = std::min(per_sample, worker.bound ? worker.bound->per_sample : HUGE_VAL);
   if (per_sample == HUGE_VAL) return kFirstGuess;
   return std::max(kFirstGuess, per_sample * real(situation.batch.samples));
 }
@@ -64,7 +64,10 @@ Estimator::Estimator(const Situation& given, std::span<const Candidate> candidat
 // estimate believes that only as far as the worker has shown it (seconds_alone).
 sync::StepTime Estimator::time_of(const Candidate& worker) const {
   const std::uint64_t units = situation.batch.samples;
-  if (!worker.time) return {0, alone / real(units)};
+  if (!worker.time) {
+    const bool is_faster = worker.bound && kFarFaster * worker.bound->of(units) < alone;
+    return is_faster ? *worker.bound : sync::StepTime{0, alone / real(units)};
+  }
   const std::uint64_t part = worker.largest_part;
   if (part == 0 || part >= units || worker.time->of(units) >= alone) return *worker.time;
   const double known = worker.time->of(part);
@@ -137,7 +140,7 @@ double CostModel::speed(const Plan& plan) const {
   return after_changes(plan, estimator_.alone / step_seconds(plan));
 }
 
-double CostModel::after_changes(const Plan& plan, double speedup) const {
+double CostModel::change_seconds(const Plan& plan) const {
   double copies = 0;
   double broadcast = 0;
   double resizing = 0;
@@ -151,9 +154,13 @@ double CostModel::after_changes(const Plan& plan, double speedup) const {
       (models < 1 ? broadcast : copies) += worker.link.seconds(models * situation_.float32_bytes);
   }
   copies += fetch_seconds(estimator_, plan, copies > 0);
-  copies += std::min(broadcast, situation_.unmerged_steps * estimator_.alone / speedup);
+  if (broadcast > 0) copies += std::min(broadcast, situation_.unmerged_steps * step_seconds(plan));
+  return copies + resizing;
+}
+
+double CostModel::after_changes(const Plan& plan, double speedup) const {
   const double left = estimator_.alone * std::max(situation_.steps_left, 1.0);
-  return left / (left / speedup + copies + resizing);
+  return left / (left / speedup + change_seconds(plan));
 }
 
 double CostModel::busy_seconds(const Plan& plan, const Candidate& worker) const {
@@ -217,12 +224,11 @@ Plan CostModel::with_old_sizes(Plan plan) const {
 Candidates CostModel::newcomers(const Plan& plan) const {
   Candidates workers = estimator_.members(plan);
   PACELINE_CHECK(!workers.empty(), "a trial has workers");
-  // A worker that has made a step, but is not measured, was too slow to go on alone.
   workers.erase(std::ranges::min_element(workers, {}, [](const Candidate& worker) {
-    enum Pace : std::uint8_t { Measured, Untried, Slow };
-    return std::pair(worker.time ? Measured : worker.last_per_sample ? Slow : Untried, worker.id);
+    const double pace = worker.bound ? worker.bound->per_sample : HUGE_VAL;
+    return std::tuple(!worker.time, pace * (worker.is_main ? 1 : kFarFaster), worker.id);
   }));
-  std::erase_if(workers, [](const Candidate& worker) { return worker.time || worker.keeps_pace; });
+  std::erase_if(workers, [](const Candidate& worker) { return worker.time.has_value(); });
   return workers;
 }
 
@@ -237,11 +243,13 @@ void CostModel::begin_trial(Plan& plan) const {
   const std::uint64_t least = small_part(situation_.batch, estimator_.all);
   std::map<WorkerId, std::uint64_t> shares;
   std::uint64_t left = units_;
+  const double deadline = (compute(plan) + estimator_.alone) / 2;
   for (const Candidate& worker : newcomers) {
-    const double fair =
-        real(units_) / (worker.slowdown * real(known.size()) + real(newcomers.size()));
-    const auto part = std::min(static_cast<std::uint64_t>(fair), plan.shares.at(worker.id));
-    left -= shares[worker.id] = std::max(least, worker.slowdown > 1 ? part - part % least : 0);
+    const double fits =
+        worker.bound ? (deadline - worker.bound->fixed) / worker.bound->per_sample : 0;
+    const auto part =
+        static_cast<std::uint64_t>(std::clamp(fits, 0.0, real(plan.shares.at(worker.id))));
+    left -= shares[worker.id] = std::max(least, part - part % least);
   }
   std::vector<sync::Capability> abilities;
   for (const Candidate& worker : known)
@@ -251,28 +259,6 @@ void CostModel::begin_trial(Plan& plan) const {
   if (!rest || std::ranges::count(rest->samples, 0) > 0) return;
   plan.shares = shares;
   for (std::size_t w = 0; w < known.size(); ++w) plan.shares[known[w].id] = rest->samples[w];
-}
-
-// A trial keeps its shares until the largest one is measured, because a very slow worker is
-// measured first. But that share goes at once to a worker whose small part proves it far faster.
-std::optional<Plan> CostModel::continue_trial(Plan plan) const {
-  const Candidates members = estimator_.members(plan);
-  const bool is_intact = members.size() > 1 && members.size() == plan.shares.size();
-  if (!plan.is_trial || !is_intact || !covers_its_steps(plan)) return std::nullopt;
-  const auto share_of = [&](const Candidate& worker) { return plan.shares.at(worker.id); };
-  const auto pace_of = [](const Candidate& worker) {
-    return worker.last_per_sample.value_or(HUGE_VAL);
-  };
-  const Candidate& largest = *std::ranges::max_element(members, {}, share_of);
-  const Candidate& fastest = *std::ranges::min_element(members, {}, pace_of);
-  if (!fastest.time && largest.last_per_sample &&
-      kFarFaster * pace_of(fastest) < pace_of(largest) && fastest.capacity >= share_of(largest)) {
-    std::swap(plan.shares.at(largest.id), plan.shares.at(fastest.id));
-  }
-  const auto is_unknown = [&](const Candidate& worker) {
-    return !worker.time && share_of(worker) > situation_.batch.small_part();
-  };
-  return std::ranges::any_of(members, is_unknown) ? std::optional(plan) : std::nullopt;
 }
 
 }  // namespace paceline::core::lockstep

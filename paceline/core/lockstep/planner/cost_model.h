@@ -50,10 +50,10 @@ class CostModel {
   double compute(const Plan& plan, std::optional<Traffic> traffic = {}) const;
   // Returns the expected speed-up of learning, less the time for state transfers and new sizes.
   double score(const Plan& plan) const;
-  double speed(const Plan& plan) const;  // The same for the steps, whatever they learn.
-  // A new worker may be very slow, so a trial gives it little work.
+  double speed(const Plan& plan) const;           // The same for the steps, whatever they learn.
+  double change_seconds(const Plan& plan) const;  // Time for state transfers and new sizes.
+  // A worker that is not measured gets only as much work as it surely ends in time.
   virtual void begin_trial(Plan& plan) const;
-  virtual std::optional<Plan> continue_trial(Plan plan) const;  // Null if the trial is over.
   virtual std::string explain(const Plan& plan) const = 0;
 
  protected:

@@ -23,10 +23,13 @@ constexpr double kRarerMerges = 1.2;
 constexpr double kLossOfMerging = 0.15;
 constexpr double kLossOfOneBit = 0.04;
 constexpr std::uint64_t kTrialSteps = 3;
+constexpr const char* kNoCredit =
+    "together the workers might lose more time than they gain; the run will try again later";
 
 // A guess is no reason to give up exactness.
 bool may_be_inexact(const Situation& situation, const Candidates& all) {
   return !situation.user.is_exact && !situation.keeps_exact && situation.user.local_steps != 1 &&
+         !situation.user.has_sketches &&
          std::ranges::any_of(all, [](const Candidate& worker) { return worker.time.has_value(); });
 }
 
@@ -125,7 +128,10 @@ class AloneModel final : public CostModel {
       const double steps = std::clamp(kAloneRound / compute(plan), 1.0, 1000.0);
       // An unknown step may be long, and a machine that joins waits for the open rounds.
       plan.steps = worker.time ? static_cast<std::uint64_t>(steps) : 1;
-      const double merit = score(plan) * (worker.is_main ? 1.1 : 1) * (worker.time ? 1 : 0.5);
+      const bool is_known =
+          worker.is_main ? worker.time || worker.has_weights : !worker.is_on_trial;
+      const double trust = is_known ? 1 : worker.time ? 0.7 : 0.5;
+      const double merit = score(plan) * (worker.is_main ? 1.1 : 1) * trust;
       if (!best || merit > best->first) best = {merit, std::move(plan)};
     }
     return best ? std::vector{best->second} : std::vector<Plan>();
@@ -136,17 +142,14 @@ class AloneModel final : public CostModel {
   void begin_trial(Plan&) const override {}
 
   std::string explain(const Plan& plan) const override {
-    return cat("worker ", plan.shares.begin()->first, " trains alone, because ", obstacle());
+    return cat("worker ", plan.shares.begin()->first, " trains alone, because ",
+               plan.is_limited ? kNoCredit : obstacle());
   }
 
  private:
   // Says what would let a second worker help.
   std::string obstacle() const {
     if (estimator_.all.size() == 1) return "no other worker is there";
-    if (situation_.failed_speedup) {
-      return cat("together the workers were only ", fixed(*situation_.failed_speedup, 2),
-                 " times as fast; the run will try again later");
-    }
     if (situation_.is_indivisible()) {
       if (situation_.batch.multiple > 1) return "its batches must stay whole";
       return "its batch cannot be divided; a larger batch (which changes the training), or "
@@ -333,8 +336,6 @@ class WholeBatchModel final : public MergeModel {
     for (const Candidate& worker : newcomers(plan))
       plan.steps -= std::exchange(plan.shares[worker.id], 1) - 1;
   }
-
-  std::optional<Plan> continue_trial(Plan) const override { return std::nullopt; }
 
   std::string explain(const Plan& plan) const override {
     const char* const why = situation_.is_indivisible() ? "a batch must stay whole"

@@ -36,11 +36,10 @@ struct Candidate {
   bool is_main = false;
   bool has_weights = false;  // It has the run's weights, and needs no copy.
   bool has_optimizer = false;
-  bool has_base = false;    // Merges can bring it the run's weights.
-  bool keeps_pace = false;  // It is not far slower than the others, though not measured yet.
-  double slowdown = 1;      // An audit's estimate until then, relative to the fastest worker.
-  std::uint64_t largest_part = 0;              // Most positions on which it has made a few steps.
-  std::optional<double> last_per_sample = {};  // seconds in its last step, with the fixed part
+  bool has_base = false;                     // Merges can bring it the run's weights.
+  std::optional<sync::StepTime> bound = {};  // Its time, or else a cautious guess.
+  double noise = 0;                          // Usual relative error of `time` in one step.
+  std::uint64_t largest_part = 0;            // Most positions on which it has made a few steps.
   sync::ResizeTimer resizes = {};
   std::map<Traffic, double> overheads = {};  // Seconds of copying and encoding in a round.
 
@@ -107,8 +106,7 @@ struct Situation {
   bool keeps_exact = false;     // Somebody is behind, which is no reason to give up exactness.
   bool avoids_merges = false;   // It merges only if the user asks for that.
   bool needs_evidence = false;  // The run is exact, and has not wanted another plan for long.
-  // The measured speed-up of the workers together, while one trains alone because of it.
-  std::optional<double> failed_speedup = {};
+  double credit = 0;            // Seconds, from the TimeBudget.
   std::vector<std::uint32_t> ranks = {};  // Assign::ranks of the next round.
   double saved_bytes = 0;                 // The part of `float32_bytes` that these ranks save.
 
@@ -120,10 +118,11 @@ struct Situation {
   bool is_indivisible() const { return batch.samples < 2 * batch.least; }
   bool asks_for_sparse() const { return user.compression == Compression::Sparse; }
   bool asks_for_merges() const {
-    return user.local_steps > 1 || asks_for_sparse() ||
-           (is_forced() && is_indivisible() && !user.has_sketches);
+    return !user.has_sketches &&
+           (user.local_steps > 1 || asks_for_sparse() || (is_forced() && is_indivisible()));
   }
   bool is_forced() const { return user.must_split || user.local_steps > 0 || asks_for_sparse(); }
+  bool wants_all_workers() const { return is_forced() || !user.code.empty(); }
 };
 
 // Returns the parts that both the script and the rule allow.

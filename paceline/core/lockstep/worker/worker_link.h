@@ -14,7 +14,7 @@ namespace paceline::core::lockstep {
 //
 // Invariants:
 //   (1) no message crosses from one link to the next, or from an old phase to a new one;
-//   (2) each new link gets the script's findings and decisions again;
+//   (2) each new link gets the script's findings, decisions and newest costs again;
 //   (3) the worker stops once.
 class WorkerLink {
  public:
@@ -39,6 +39,7 @@ class WorkerLink {
     if (is_up_) out_.send(kCoordinator, std::move(message), payload);
   }
   void add_finding(protocol::Finding finding);
+  void share_costs(protocol::Costs costs) { send(*(costs_ = std::move(costs))); }
   void share_decisions(Payload decisions);
   // Returns the last payload of protocol::Decisions, or null if the script has it already.
   Payload take_decisions() { return std::exchange(new_decisions_, nullptr); }
@@ -66,6 +67,7 @@ class WorkerLink {
   std::uint32_t unanswered_ = 0;  // Enrollments in later phases without their Ready.
   Time waits_until_{};            // End of the wait for a new coordinator, if the worker leaves.
   std::vector<protocol::Finding> findings_;
+  std::optional<protocol::Costs> costs_;
   Payload decisions_;  // The last ones that it has sent or received.
   Payload new_decisions_;
   std::deque<Payload> evaluations_;

@@ -1,0 +1,63 @@
+#pragma once
+
+#include <optional>
+
+namespace paceline::core::lockstep {
+
+// Keeps this promise: a run takes at most 2 %, two steps and one second longer than its main worker
+// would take alone (ADR 27). A trial, an audit or a transfer is cheap by itself, but together they
+// can cost more than a slow machine gains. So all of them draw on one account:
+//
+//   credit = allowance + time that the steps so far would take alone - elapsed time
+//
+// For example, a run of 100 steps of 0.5 s begins with a credit of about 2 s. A state transfer of
+// 5 s does not fit. But if the new worker saves 0.25 s in each step, the run may borrow the rest.
+//
+// All times are in seconds. The class has no clock, and knows nothing about workers.
+class TimeBudget {
+ public:
+  // A stretch of the run that has ended.
+  struct Interval {
+    double elapsed = 0;
+    double alone = 0;  // Time that the main worker would have needed by itself.
+    double steps = 0;
+    std::optional<double> expected_gain = {};  // For each step. Null if it has tested no plan.
+  };
+  // What a plan would cost and gain, relative to the main worker alone.
+  struct Request {
+    double cost = 0;     // Paid once, before the plan gains anything.
+    double reserve = 0;  // Paid at the plan's end, for the last audit or merge.
+    double gain = 0;     // For each step. It may be negative.
+  };
+
+  // `steps_left` counts only steps that will surely come. The step is 0 until it is measured.
+  void look_ahead(double step_alone, double steps_left);
+  void waive(bool is_waived) { is_waived_ = is_waived; }  // The credit is then infinite.
+  void record(const Interval& interval);
+  // The planner has learned of a change, which explains why its plans have missed their gains.
+  void trust_estimates() { shortfall_ = {}; }
+
+  bool is_waived() const { return is_waived_; }
+  double step_alone() const { return step_; }
+  double credit() const;
+  double grace() const;  // Returns the longest wait for a worker whose speed is unknown.
+  bool allows(const Request& request) const;
+
+ private:
+  // The time by which recent steps have missed their expected gain.
+  struct Shortfall {
+    double seconds = 0;
+    double steps = 0;
+    double largest = 0;       // One bad interval may be an accident, so it does not count.
+    bool has_gained = false;  // A plan has paid before, so a loss now comes from a change.
+  };
+
+  bool is_waived_ = false;
+  double step_ = 0;
+  double steps_left_ = 0;
+  double alone_ = 0;
+  double balance_ = 0;
+  Shortfall shortfall_;
+};
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,154 @@
+#include "tests/sim/lockstep/fleet.h"
+
+#include <algorithm>
+#include <cmath>
+#include <numeric>
+
+#include "paceline/base/text.h"
+#include "tests/sim/checked_run.h"
+
+namespace paceline::sim::lockstep {
+namespace {
+
+constexpr std::uint64_t kFleetFloats = 4000;  // The links are scaled to this small model.
+
+double log_uniform(Rng& rng, double low, double high) {
+  return low * std::pow(high / low, rng.unit());
+}
+
+// Half of the scripts are like a Trainer, and the others like the loop of a tutorial.
+Program draw_fleet_program(Rng& rng) {
+  Program program{.counts = false, .padding = kFleetFloats, .multiple = 1};
+  const double steps = rng.chance(1, 3) ? log_uniform(rng, 10, 100) : log_uniform(rng, 100, 996);
+  const std::uint64_t epochs = 1 + rng.below(4);
+  program.epoch_steps = (static_cast<std::uint64_t>(steps) + epochs - 1) / epochs;
+  program.steps = epochs * program.epoch_steps;
+  program.units = 16U << rng.below(4);
+  program.sets_seed = !rng.chance(1, 4);
+  program.rehearses = program.names_last_step = rng.chance(1, 2);
+  if (program.rehearses && rng.chance(1, 2)) program.grain = program.units / (4U << rng.below(2));
+  if (program.rehearses && rng.chance(1, 2)) program.validates_every = program.steps / 3;
+  const std::uint64_t period =
+      program.validates_every > 0 ? program.steps / 3 : program.epoch_steps;
+  program.effort = {.cold = log_uniform(rng, 0.1, 5),
+                    .per_pass = program.grain > 1 ? 0.3 * rng.unit() : 0,
+                    .spread = rng.chance(1, 2) ? 0.6 * rng.unit() : 0,
+                    .reports_costs = program.grain > 1 && !rng.chance(1, 4),
+                    .evaluation = 0.1 * rng.unit() * static_cast<double>(period),
+                    .reading = 1 + rng.unit(),
+                    .dummy = 2};
+  return program;
+}
+
+double pass_seconds(const Speed& speed, double work) {
+  const double fixed = to_seconds(speed.fixed);
+  return fixed + (to_seconds(mean_of(speed.step)) - fixed) * work;
+}
+
+// Returns the time from the first step to the last one, if these workers keep their best shares.
+// They are there from the start, make no audit, and exchange as fast as a ring allows. Only the
+// main worker evaluates.
+double fixed_plan_seconds(const Setup& fleet, const std::vector<std::size_t>& workers) {
+  const Program& program = fleet.program;
+  const std::vector<Speed>& speeds = fleet.cluster.speeds;
+  Program average = program;
+  average.effort.spread = 0;
+  std::vector<std::uint64_t> shares(speeds.size());
+  for (std::uint64_t given = 0; given < program.units; ++given) {
+    ++shares[std::ranges::min(workers, {}, [&](std::size_t w) {
+      return pass_seconds(speeds[w], average.work({0, shares[w] + 1}));
+    })];
+  }
+  const LinkOptions& link = *fleet.cluster.hosts.front().link;
+  const double ring = 2 - 2 / static_cast<double>(workers.size());
+  const double exchange = ring * 4 * kFleetFloats / static_cast<double>(link.bytes_per_second);
+  double seconds = program.effort.cold * pass_seconds(speeds[workers.front()], 1);
+  for (std::uint64_t step = 0, begin = 0; step < program.steps; ++step) {
+    double longest = 0;
+    for (std::size_t w = 0; w < shares.size(); begin += shares[w++]) {
+      if (shares[w] > 0)
+        longest = std::max(longest, pass_seconds(speeds[w], program.work({begin, shares[w]})));
+    }
+    seconds += longest + (workers.size() > 1 ? exchange + 2 * to_seconds(link.latency) : 0);
+    for (const std::uint64_t period : {program.epoch_steps, program.validates_every}) {
+      if (step > 0 && period > 0 && step % period == 0)
+        seconds += program.effort.evaluation * pass_seconds(speeds[0], 1);
+    }
+  }
+  return seconds;
+}
+
+}  // namespace
+
+Setup draw_fleet(std::uint64_t seed) {
+  Rng rng = Rng(seed).stream("fleet");
+  Setup fleet{.program = draw_fleet_program(rng)};
+  TestScenario& cluster = fleet.cluster;
+  cluster.seed = fleet.run.seed = seed;
+  if (rng.chance(1, 8)) fleet.run.code = "lowrank";
+  const double step = log_uniform(rng, 0.05, 1);
+  const double transfer = step * log_uniform(rng, 0.002, rng.chance(1, 4) ? 2 : 0.1);
+  const LinkOptions link{from_seconds(log_uniform(rng, 5e-5, 1e-3)),
+                         static_cast<std::uint64_t>(4 * kFleetFloats / transfer)};
+  fleet.program.copy = from_seconds(step * log_uniform(rng, 0.002, 0.05));
+  const double fixed_share = log_uniform(rng, 0.01, 0.4);
+  const bool start_together = rng.chance(1, 2);
+  const std::uint64_t hosts = 2 + rng.below(7);
+  const std::uint64_t fastest = seed % 2 == 0 ? 0 : 1 + rng.below(hosts - 1);
+  for (std::uint64_t host = 0; host < hosts; ++host) {
+    const double own =
+        step * (host == fastest ? 1 : log_uniform(rng, 1, rng.chance(1, 2) ? 3 : 30));
+    cluster.speeds.push_back({.step = from_seconds(own),
+                              .jitter = 0.03,
+                              .fixed = from_seconds(own * fixed_share * (0.5 + rng.unit()))});
+    const double start = host == 0 || start_together ? 0 : 3 * own * rng.unit();
+    cluster.hosts.push_back({.joins = from_seconds(start), .link = link});
+  }
+  // The hosts get their workers' numbers in the order in which they join.
+  std::ranges::sort(cluster.hosts, {}, &HostSpec::joins);
+  if (start_together) fleet.run.quorum.machines = static_cast<std::uint32_t>(hosts);
+  return fleet;
+}
+
+Outcome FleetCheck::run(const Setup& fleet, const SimOptions& options) {
+  ++fleets_;
+  Outcome outcome = lockstep::run(fleet, options);
+  const std::vector<Speed>& speeds = fleet.cluster.speeds;
+  const double alone = fixed_plan_seconds(fleet, {0});
+  const double limit = 1.02 * alone + 2 * pass_seconds(speeds[0], 1) + 1;
+  if (outcome.failure.empty() && outcome.seconds > limit) {
+    outcome.failure =
+        cat("promise 14: the run takes ", fixed(outcome.seconds, 2), " s, its main worker ",
+            fixed(alone, 2), " s, and the limit is ", fixed(limit, 2), " s");
+  }
+
+  std::vector<std::size_t> workers(speeds.size());
+  std::iota(workers.begin(), workers.end(), std::size_t{0});
+  std::ranges::sort(workers, {}, [&](std::size_t w) { return pass_seconds(speeds[w], 1); });
+  double best = HUGE_VAL;
+  for (; workers.size() > 1; workers.pop_back())
+    best = std::min(best, fixed_plan_seconds(fleet, workers));
+  if (fleet.program.steps < 100 || 1.3 * best > fixed_plan_seconds(fleet, workers)) return outcome;
+  Setup exact = fleet;
+  exact.run.is_exact = true;
+  const bool has_merged = outcome.saved && !outcome.saved->is_exact;
+  efficiencies_.push_back(best / (has_merged ? lockstep::run(exact).seconds : outcome.seconds));
+  return outcome;
+}
+
+double FleetCheck::median() const {
+  std::vector<double> sorted = efficiencies_;
+  std::ranges::sort(sorted);
+  return sorted.empty() ? 0 : sorted[(sorted.size() - 1) / 2];
+}
+
+bool FleetCheck::has_gained() const {
+  return 10 * efficiencies_.size() >= 3 * fleets_ && median() >= 0.9;
+}
+
+std::string FleetCheck::summary() const {
+  return cat(efficiencies_.size(), " of ", fleets_, " fleets can gain 1.3, and reach a median of ",
+             fixed(median(), 3), " of the best fixed plan's speed");
+}
+
+}  // namespace paceline::sim::lockstep

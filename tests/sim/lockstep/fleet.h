@@ -1,0 +1,36 @@
+#pragma once
+
+#include <cstdint>
+#include <string>
+#include <vector>
+
+#include "tests/sim/lockstep/setup.h"
+
+// This file checks the promise of core::lockstep::TimeBudget on fleets of unequal hosts.
+namespace paceline::sim::lockstep {
+
+// Draws 2 to 8 hosts with steady speeds down to 1/30, and a script of 10 to 1,000 steps with
+// default settings. With an even seed the main worker is the fastest. There are no faults.
+Setup draw_fleet(std::uint64_t seed);
+
+// Compares runs with times that it computes from their setups, without the run's own estimates.
+class FleetCheck {
+ public:
+  // Runs a fleet. The outcome fails if it takes 2 %, two steps and one second longer than its main
+  // worker alone.
+  Outcome run(const Setup& fleet, const SimOptions& options = {});
+
+  // A run that always trained alone would keep that promise. So 30 % of the fleets must have 100
+  // steps and a fixed exact plan that is 1.3 times as fast as their fastest host. There, exact
+  // steps must reach a median of 0.9 of that plan's speed.
+  bool has_gained() const;
+  std::string summary() const;
+
+ private:
+  double median() const;
+
+  std::uint64_t fleets_ = 0;
+  std::vector<double> efficiencies_;
+};
+
+}  // namespace paceline::sim::lockstep
