@@ -85,7 +85,6 @@ CLIPPING = Patch(
     "clip_grad_norm_ clip_grads_with_norm_ clip_grad_value_",
     "Under --sync only the servers have a batch's gradient.",
 )
-EVAL = Patch("torch", "torch.nn.Module", "eval", "An audit follows the first evaluation, and no hook shows that.")
 CONSTRUCTORS = Patch(
     "torch", "optimizers, schedulers, GradScaler and AveragedModel", "__new__ __init__ __setstate__", "A script need not prepare them."
 )

@@ -173,7 +173,7 @@ def test_rehearsals_shift_no_counter_of_the_module(fit_in):
             self.calls += 1
             return super().training_step(batch, number)
 
-    run = FakeRun(lambda _: [2, 2], audit="controlled")
+    run = FakeRun(lambda _: [2, 2], audit=True)
     assert run.train(lambda session: fit_in(session, Counting(), max_epochs=1, limit_train_batches=3).calls, 2) == [3, 3]
 
 

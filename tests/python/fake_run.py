@@ -9,6 +9,7 @@ import weakref
 import conftest
 import torch
 from paceline._base.backend import Assignment, Audit, Decided, Effect, Part, PartRule, Pause, Reason, Tally, Verdict, Vote
+from paceline._base.clock import clock
 from paceline._run.batching import Batching
 from paceline._state import instances
 from paceline._base.environment import Settings
@@ -59,12 +60,12 @@ class FakeRun:
     """Makes exact steps. `shares(step)` gives the positions of each worker. A worker joins at its first step with a share.
 
     `aborts` maps a step to the exchange that fails in its first try. `replays` maps a step to the worker that only replays it.
-    With `audits_apart`, the other workers make an audit before they join. `audit` is "direct" or "controlled" for one in the first steps.
-    With `warms_up`, they make two windows that measure nothing.
+    With `audits_apart`, the other workers make an audit before they join. With `audit`, all make one in the first steps.
+    `calibrations` is the number of those that the others make before they join.
     """
 
-    def __init__(self, shares, aborts=(), replays=(), audits_apart=False, audit=None, exact=False, warms_up=False):
-        self.exact, self.warms_up = exact, warms_up
+    def __init__(self, shares, aborts=(), replays=(), audits_apart=False, audit=False, exact=False, calibrations=0):
+        self.exact, self.calibrations = exact, calibrations
         self.audits_apart, self.audit, self.rule, self.sketches = audits_apart, audit, PartRule(), {}
         self.shares, self.aborts, self.replays, self.repeated = shares, dict(aborts), dict(replays), set()
         self.findings, self.votes = {}, {}
@@ -117,8 +118,10 @@ class FakeRun:
         own, hooks = Generators().states(), torch.nn.modules.module._global_forward_pre_hooks
         own_hooks, own_norm, torch.batch_norm = dict(hooks), torch.batch_norm, BATCH_NORM
         hooks.clear()
+        was_overhead = clock.switch(False)
         self.baton.notify_all()
         assert self.baton.wait_for(lambda: self.errors or is_ready(), conftest.DEADLINE) and not self.errors
+        clock.switch(was_overhead)
         hooks.update(own_hooks)
         torch.batch_norm = own_norm
         Generators().load(own)
@@ -127,12 +130,14 @@ class FakeRun:
 class FakeBackend:
     replicates = True
     has_audited = False
+    calibrations = 0
 
     def __init__(self, run, setup, enrollment, replica):
         self.run, self.rank, self.replica = run, setup.settings.rank, replica
-        units, self.rehearses = enrollment.units, enrollment.auditing.rehearses
-        cut = max(enrollment.least, units // 2 - 1)
-        self.tasks = [(0, 0, units), (1, 0, cut), (2, cut, units)]
+        self.units, self.rehearses, grain = enrollment.units, enrollment.auditing.rehearses, enrollment.grain
+        size = min(self.units, 2 * grain if grain > 1 else max(6, 2 * enrollment.least))
+        cut = max(enrollment.least, size // 3)
+        self.tasks = [(0, 0, size), (1, 0, cut), (2, cut, size)]
         header = len(replica.model.names) + 1
         self.vector = torch.zeros(header + replica.model.size)
         self.sent, self.unsent = self.vector.clone(), len(self.vector)
@@ -143,10 +148,10 @@ class FakeBackend:
         run = self.run
         if run.audits_apart and self.rank and not self.has_audited:
             self.has_audited = True
-            return Pause(Reason.AUDIT, 0, rule=run.rule, audit=Audit(1, True, self.tasks))
-        if run.warms_up and self.rank and not self.has_audited:
-            self.has_audited = True
-            return Pause(Reason.AUDIT, 0, rule=run.rule, audit=Audit(0, False, [(0, 0, 2), (1, 0, 4)]))
+            return Pause(Reason.AUDIT, 0, rule=run.rule, audit=Audit(1, self.tasks))
+        if self.rank and self.calibrations < run.calibrations:
+            self.calibrations += 1
+            return Pause(Reason.AUDIT, 0, rule=run.rule, audit=Audit(0, [(0, 0, 2), (1, 0, 4), (2, 0, 2)]))
         if not self.is_in:
             run.wait(lambda: self.step in run.snapshots)
             run_epoch, state, weights = run.snapshots[self.step]
@@ -165,8 +170,8 @@ class FakeBackend:
             run.snapshots[self.step] = epoch, self.replica.snapshot(self.step), self.replica.weights()
         if self.step < len(orders := self.audit_orders()):
             trainer, tasks = orders[self.step]
-            parts = [Part(self.step, *self.tasks[0][1:])] if self.rank == trainer else []
-            audit = Audit(1, run.audit == "controlled", [self.tasks[task] for task in tasks if min(task, 1) == self.rank])
+            parts = [Part(self.step, 0, self.units)] if self.rank == trainer else []
+            audit = Audit(1, [self.tasks[task] for task in tasks if min(task, 1) == self.rank])
             return Assignment(self.step, "exact", parts, exchange=self, audit=audit)
         if (run.audits_apart or run.audit) and len(run.shares(self.step)) > 1:
             run.wait(lambda: run.rule.verdict)
@@ -176,12 +181,12 @@ class FakeBackend:
         """Returns the trainer and the tasks of each step. Worker 0 has the reference, and worker 1 the parts."""
         if self.run.audit and self.rehearses:
             return [(0, [0, 1, 2])]
-        return {None: [], "direct": [(0, [0, 1]), (0, [2])], "controlled": [(0, [1]), (0, [2]), (1, [0])]}[self.run.audit]
+        return [(0, [1]), (0, [2]), (1, [0])] if self.run.audit else []
 
     def send_sketch(self, sketch):
         run = self.run
         run.sketches[sketch.task] = sketch
-        if len(run.sketches) == len(self.tasks):
+        if sketch.audit and len(run.sketches) == len(self.tasks):
             run.rule = run.rule._replace(verdict=judge(*map(run.sketches.get, range(len(self.tasks)))))
 
     def assignment(self, step, like):
@@ -231,7 +236,7 @@ class FakeBackend:
     def report(self, effect, kind, text, number=0):
         if effect is Effect.EACH_BATCH:
             self.run.rule = self.run.rule._replace(exchanges_each_batch=True)
-        elif effect not in (Effect.EVALUATED, Effect.SLICED):
+        elif effect is not Effect.SLICED:
             self.run.findings.setdefault((effect, kind), text)
 
     def flush(self):
@@ -387,7 +392,7 @@ class Partitions:
         pass
 
     def report(self, effect, kind, text, number=0):
-        if effect not in (Effect.EVALUATED, Effect.SLICED):
+        if effect is not Effect.SLICED:
             self.findings.setdefault((effect, kind), text)
 
 

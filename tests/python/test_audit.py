@@ -6,6 +6,8 @@ import torch
 from fake_run import FakeRun
 from paceline._adapters.loops import LoaderLoop
 from paceline._base.backend import Effect, Verdict
+from paceline._base.clock import clock
+from paceline._data import contrast
 from paceline._state.stash import WeightStash
 from paceline._state.tensors import FlatModel
 from paceline._step.sketch import sketch
@@ -15,6 +17,7 @@ from torch.utils.checkpoint import checkpoint
 from torch.utils.data import DataLoader, TensorDataset
 
 X = torch.randn(96, 8, generator=torch.Generator().manual_seed(0))
+RARE = TensorDataset(X, (torch.arange(96) % 40 == 39).long())
 OWN = torch.Generator()
 torch.rand((), generator=OWN)  # The generator is in use.
 
@@ -70,6 +73,17 @@ def contrastive(model, x):
     return F.cross_entropy(model(x) @ model(x).T, torch.arange(len(x)))
 
 
+def self_labels(model, x):
+    with torch.no_grad():
+        target = x + 3 * model(x)
+    return F.mse_loss(model(x), target)
+
+
+def weighted(model, x, labels):
+    weights = 1 + 9 * labels
+    return (model(x) - x).square().mean(1) @ (weights / weights.sum())
+
+
 def total(model, x):
     return mean(model, x) * len(x)
 
@@ -108,10 +122,10 @@ def train(session, loss=mean, layer=nn.Tanh, data=None, accumulation=1, processe
         LoaderLoop(session, loader, accumulation)
     count = 0
     for _ in range(4):
-        for (x,) in loader:
+        for batch in loader:
             count += 1
             optimizer.param_groups[0]["lr"] = 0.01 / count
-            (backward or plain)(loss(model, x), model)
+            (backward or plain)(loss(model, *batch), model)
             if count % accumulation == 0:
                 nn.utils.clip_grad_norm_(model.parameters(), 5)
                 optimizer.step()
@@ -119,17 +133,30 @@ def train(session, loss=mean, layer=nn.Tanh, data=None, accumulation=1, processe
     return nn.utils.parameters_to_vector(model.parameters())
 
 
-def audit(kind="controlled", **script):
+def audit(kind="in_steps", **script):
     is_apart = kind == "apart"
-    run = FakeRun(lambda step: [16] if step < 3 and is_apart else [10, 6], audits_apart=is_apart, audit=None if is_apart else kind)
+    run = FakeRun(lambda step: [16] if step < 3 and is_apart else [10, 6], audits_apart=is_apart, audit=not is_apart)
     return run, run.train(lambda session: train(session, **script), 2)
 
 
-def test_a_newcomers_warm_up_changes_nothing():
-    run = FakeRun(lambda step: [16] if step < 2 else [10, 6], warms_up=True)
-    for weights in run.train(train, 2):
+def test_a_calibration_changes_nothing_and_gives_the_time_of_each_window(monkeypatch):
+    def loss(model, x):
+        samples.append(len(x))
+        return mean(model, x)
+
+    samples = []
+    monkeypatch.setattr(clock, "_now", lambda: sum(samples))
+    run = FakeRun(lambda step: [16] if step < 3 else [10, 6], calibrations=1)
+    for weights in run.train(lambda session: train(session, loss), 2):
         torch.testing.assert_close(weights, train(None))
-    assert sorted(run.sketches) == [0, 1]
+    assert [own.nanoseconds for own in run.sketches.values()] == pytest.approx([2e9, 4e9, 2e9])
+    assert (Effect.UNCHECKED, "own_count") not in run.findings
+
+
+def test_a_second_calibration_does_not_stand_for_missed_steps():
+    run = FakeRun(lambda step: [16] if step < 6 else [10, 6], calibrations=2)
+    run.train(train, 2)
+    assert (Effect.UNCHECKED, "own_count") in run.findings
 
 
 def noisy():
@@ -153,6 +180,10 @@ def attention():
         ({"loss": lambda model, x: torch.autocast("cpu")(mean)(model, x)}, Verdict.MEAN),
         ({"layer": lambda: nn.utils.parametrizations.spectral_norm(nn.Linear(16, 16))}, Verdict.MEAN),
         ({"loss": lambda model, x: mean(model, x) + model(x).softmax(1).mean()}, Verdict.MEAN),
+        ({"loss": weighted, "data": RARE}, Verdict.DIFFERS),
+        ({"loss": weighted, "data": RARE, "processes": 1, "kind": "apart"}, Verdict.DIFFERS),
+        ({"loss": contrastive, "data": TensorDataset(X[:5])}, Verdict.DIFFERS),
+        ({"loss": contrastive, "data": TensorDataset(X[:2])}, Verdict.UNDECIDED),
         ({"loss": masked}, Verdict.DIFFERS),
         ({"loss": lambda model, x: 1e6 * mean(model, x), "backward": by_hand}, Verdict.DIFFERS),  # Each worker would clip its own.
         ({"layer": Count}, Verdict.DIFFERS),
@@ -175,6 +206,8 @@ def test_the_verdict(script, verdict):
         {"loss": total},
         {"loss": total, "backward": by_hand},
         {"loss": inner_gradient},
+        {"loss": self_labels},
+        {"data": TensorDataset(X[:18])},
         {"loss": lambda model, x: total(model, x) / 50, "accumulation": 2},
         {"loss": total, "loss_reduction": "sum"},
         {"data": TensorDataset(X[:16])},
@@ -182,7 +215,7 @@ def test_the_verdict(script, verdict):
         {"loss": lambda model, x: F.mse_loss(F.linear(x, model[0].weight).tanh() @ model[2].weight.T, x)},
     ],
 )
-@pytest.mark.parametrize("kind", ["direct", "controlled", "apart"])
+@pytest.mark.parametrize("kind", ["in_steps", "apart"])
 def test_an_audited_run_trains_as_alone_and_shifts_no_counter(kind, script):
     run, results = audit(kind, **script)
     assert run.rule.verdict in (Verdict.MEAN, Verdict.SUM)
@@ -191,18 +224,26 @@ def test_an_audited_run_trains_as_alone_and_shifts_no_counter(kind, script):
         torch.testing.assert_close(result, train(None, **script))
 
 
-@pytest.mark.parametrize(
-    ("script", "is_noisy"),
-    [
-        ({}, False),
-        ({"layer": nn.Dropout}, True),
-        ({"layer": lambda: nn.BatchNorm1d(16)}, True),
-        ({"data": Augmented(X), "processes": 1}, True),
-        ({"loss": lambda model, x: mean(model, x + torch.rand((), generator=OWN))}, True),
-    ],
-)
-def test_a_reading_says_whether_it_needs_control(script, is_noisy):
-    assert audit("direct", **script)[0].sketches[1].is_noisy == is_noisy
+def arranged(rows, size, group=1, turn=1):
+    batches = [rows[first : first + size] for first in range(0, len(rows), size)]
+    return contrast.arrange(batches, contrast.survey(rows), group, turn)
+
+
+def test_three_audits_see_ten_labels_and_each_sees_one_twice():
+    rows = [{"id": number, "label": number % 10} for number in range(120)]
+    fronts = [{row["label"] for row in arranged(rows, 30, turn=turn)[0][:6]} for turn in (1, 2, 3)]
+    assert list(map(len, fronts)) == [5] * 3 and len(set.union(*fronts)) == 10
+
+
+def test_pairs_stay_together_and_in_their_batch():
+    first = [number for number, _ in arranged([(number, number == 27) for number in range(36)], 12, group=2)[0]]
+    assert first == [26, 27, 24, 25, *range(28, 36)]
+
+
+def test_the_front_has_two_lengths_but_no_extreme_one():
+    masks = [torch.arange(99) < length for length in [0, 99, *[5] * 12, 9, 9]]
+    assert [mask.sum() for mask in arranged(masks, 16)[0][:6]] == [5, 5, 5, 5, 5, 9]
+    assert [mask.sum() for (mask,) in arranged(masks, 1)[:2]] == [5, 9]
 
 
 def test_an_own_generator_is_admitted_but_a_fresh_seed_keeps_its_numbers():
@@ -218,7 +259,7 @@ def test_an_own_generator_is_admitted_but_a_fresh_seed_keeps_its_numbers():
 def test_the_stash_notices_a_forward_pass_that_changes_weights():
     stash = WeightStash(FlatModel([model := nn.Linear(8, 8)]))
     for limit, is_changed in (9, False), (0.1, True):
-        with stash.in_forward_passes():
+        with stash.in_forward_passes(len(X)):
             model(X)
             model.weight.data = model.weight.data.renorm(2, 0, limit)
         assert stash.has_caught_write == is_changed
@@ -235,7 +276,7 @@ def test_outside_its_passes_an_auditor_sees_the_true_weights():
         train(session, loss, backward=lambda loss, model: (loss.backward(), seen.append(model[0].weight.data.sum())))
         return seen
 
-    torch.testing.assert_close(FakeRun(lambda _: [10, 6], audit="controlled").train(script, 2), [script(None)] * 2, atol=1e-4, rtol=0)
+    torch.testing.assert_close(FakeRun(lambda _: [10, 6], audit=True).train(script, 2), [script(None)] * 2, atol=1e-4, rtol=0)
 
 
 def test_a_sketch_is_linear_and_keeps_the_norm():

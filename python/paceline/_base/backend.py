@@ -97,7 +97,6 @@ class Audit(NamedTuple):
     """As `protocol::Audit`. Each task has its index, and the begin and end of its positions."""
 
     number: int = 0
-    is_controlled: bool = False
     tasks: Sequence[tuple[int, int, int]] = ()
 
 
@@ -109,7 +108,6 @@ class Sketch:
     task: int = 0
     entries: list[tuple[float, list[float | None], list[float | None]]] = dataclasses.field(default_factory=list)
     tolerance: float = 0.0
-    is_noisy: bool = False
     draws: int = 0
     nanoseconds: int = 0
     has_low_rank: bool = False
@@ -232,11 +230,10 @@ class Effect(enum.IntEnum):
     WAITS = 1  # The run waits for late workers, and shows the text when it first does so.
     DIFFERENCE = 2  # The result is not that of the script alone.
     MULTIPLE = 3  # A part must be a multiple of `number` positions. The run shows the text once.
-    EVALUATED = 4  # The script has evaluated its model, or has ended an epoch of its own loop.
-    NO_MERGES = 5  # Merges would harm the script. The text is the difference that they make.
-    UNCHECKED = 6  # The result may differ from that of the script alone, and no check can tell.
-    SLICED = 7  # The worker has trained less than one of the script's batches at once. `number` is the `Verdict` of that step.
-    EACH_BATCH = 8  # The script needs `PartRule.exchanges_each_batch`.
+    NO_MERGES = 4  # Merges would harm the script. The text is the difference that they make.
+    UNCHECKED = 5  # The result may differ from that of the script alone, and no check can tell.
+    SLICED = 6  # The worker has trained less than one of the script's batches at once. `number` is the `Verdict` of that step.
+    EACH_BATCH = 7  # The script needs `PartRule.exchanges_each_batch`.
 
 
 class Backend(Protocol):

@@ -29,16 +29,16 @@ _VALUES: dict[str, Callable[..., Any]] = {
 
 
 class Draws(_compat.OperatorMode):
-    """Counts or fixes the draws of this thread, also those that checkpointing repeats in the backward pass.
+    """Fixes the draws of this thread, also those that checkpointing repeats in the backward pass.
 
     Numbers from a seed that the script has just set are the same on all workers, and the script may keep them. So they stay as they are.
     """
 
-    def __init__(self, are_fixed: bool, is_paused: Callable[[], bool] = lambda: False) -> None:
+    def __init__(self, is_paused: Callable[[], bool] = lambda: False) -> None:
         super().__init__()
-        self.count = 0
+        self._count = 0
         self.has_own_generator = False  # Whether the script has drawn from a generator that it uses again and again.
-        self._are_fixed, self._is_paused = are_fixed, is_paused
+        self._is_paused = is_paused
         self._seed = torch.initial_seed()
         self._new_seeds: set[int] = set()
         self._process = os.getpid()  # A loader's processes inherit the mode.
@@ -50,9 +50,9 @@ class Draws(_compat.OperatorMode):
             return run()
         if value and name != "bernoulli_" and self._is_seeded(generator):  # Dropout calls that operator.
             return run()
-        self.count += 1
+        self._count += 1
         self.has_own_generator |= generator is not None
-        if not self._are_fixed or self.count > _MAX_DRAWS:
+        if self._count > _MAX_DRAWS:
             return run()
         if value is None:
             return run(p=0.0, dropout=0.0, dropout_p=0.0)
@@ -73,5 +73,5 @@ def fixed_draws() -> Iterator[None]:
     """Fixes the draws in the block."""
     with torch.random.fork_rng([]):
         torch.default_generator.manual_seed(SEED)
-        with Draws(are_fixed=True):
+        with Draws():
             yield

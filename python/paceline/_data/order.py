@@ -335,7 +335,15 @@ class Order(Seeds):
 
     def any_batch(self, epoch: int) -> Any:
         """Returns a batch for a dummy step, without drawing an order if there is one."""
-        return (self._drawn.batches if self._drawn else self.batches(epoch))[0]
+        return self.any_batches(epoch)[0]
+
+    def any_batches(self, epoch: int) -> list[Any]:
+        return self._drawn.batches if self._drawn else self.batches(epoch)
+
+    @property
+    def has_random_neighbours(self) -> bool:
+        """Whether the order inside a batch is known to have no meaning."""
+        return type(self._sampler) is BatchSampler and isinstance(self._sampler.sampler, torch.utils.data.RandomSampler)
 
     def advance(self, epoch: int) -> None:
         """Moves on from this epoch to the next one."""

@@ -15,6 +15,7 @@ from torch.utils.data import DataLoader
 
 from paceline import _compat, _patches
 from paceline._base.backend import ENDLESS
+from paceline._data import contrast
 from paceline._data.division import SeededBatch
 from paceline._data.draws import SEED, fixed_draws
 from paceline._data.generators import Generators, mix_seed
@@ -57,6 +58,18 @@ class _CachedDataset(_SeededDataset):
                     return super().__getitems__(indices)
                 self._samples[repr(index)] = samples[0]
         return [_copy_of(self._samples[repr(index)]) for index in indices]
+
+
+class _SurveyedDataset(_SeededDataset):
+    """Returns the traits of the samples that `_CachedDataset` gives."""
+
+    def __getitems__(self, indices: Any) -> Any:
+        def read(index: Any) -> Any:
+            generators.seed(mix_seed(index))
+            return _SeededDataset.__getitems__(self, [index])
+
+        with (generators := Generators.of_dataset(self._dataset)).preserved():
+            return contrast.survey(map(read, indices))
 
 
 def _copy_of(sample: Any) -> Any:
@@ -122,6 +135,16 @@ class Reader:
             batch = next(self._batches)
         self._requested.popleft()
         return batch
+
+    def survey(self, indices: list[Any]) -> list[contrast.Traits]:
+        """Reads in another process if the loader does, because a data set may open its files at the first read."""
+        own = self._original
+        dataset: Any = _SurveyedDataset(own.dataset)
+        options = {name: getattr(own, name) for name in ("worker_init_fn", "multiprocessing_context")}
+        options |= {"num_workers": min(1, own.num_workers), "generator": torch.Generator()}
+        loader = DataLoader(dataset, batch_sampler=[indices], collate_fn=list, **options)
+        _compat.draw_seeds_on_cpu(loader)
+        return list(*loader)
 
     def end_epoch(self) -> None:
         """Ends the processes as the loader would, so that the next ones see changes of the data set."""

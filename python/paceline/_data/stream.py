@@ -20,6 +20,7 @@ from torch.utils.data import BatchSampler, DataLoader, IterableDataset
 from paceline._base import watchdog
 from paceline._base.backend import ENDLESS
 from paceline._base.process import logger
+from paceline._data import contrast
 from paceline._data.generators import Generators, mix_seed
 from paceline._data.order import SamplerAttributes, Seeds, is_numeric, length_of
 from paceline.errors import InvalidArgument
@@ -230,6 +231,9 @@ class Stream(Seeds):
     def read(self, batch: Any, expected: object = None) -> Any:
         """Collates a batch of `window`, or a part of one."""
         return self._loader.collate_fn(_unpack(batch)) if self.batch_size else _unpack(batch)[0]
+
+    def survey(self, samples: list[Any]) -> list[contrast.Traits]:
+        return contrast.survey(_unpack([sample])[0] for sample in samples)
 
     def end_epoch(self) -> None:
         """The cursor stays open, because under a policy the script's next loop may go on with it."""

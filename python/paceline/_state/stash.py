@@ -11,6 +11,7 @@ from torch.overrides import TorchFunctionMode
 
 from paceline import _compat
 from paceline._base import transfers
+from paceline._base.clock import clock
 from paceline._state.tensors import FlatModel
 
 
@@ -27,6 +28,7 @@ class WeightStash(TorchFunctionMode):
         self.buffers = self._moved_buffers = [buffer.clone() for buffer in model.buffers()]
         self._true: tuple[list[torch.Tensor], list[torch.Tensor]] | None = None
         self._sums: list[float] = []  # Sums of the stashed weights when they went into the model.
+        self._has_recorded = False  # Whether autograd has recorded an operation in this iteration.
         self.has_caught_write = False  # Whether a forward pass has changed the stashed weights in place of the true ones.
 
     def rewind(self) -> None:
@@ -34,8 +36,26 @@ class WeightStash(TorchFunctionMode):
         self._moved_buffers, self.has_caught_write = self.buffers, False
 
     @contextlib.contextmanager
-    def in_forward_passes(self) -> Iterator[None]:
-        with torch.nn.modules.module.register_module_forward_pre_hook(lambda *_: self._swap_in()), self:
+    def in_forward_passes(self, samples: int) -> Iterator[None]:
+        """An earlier pass without gradients may compute targets. It gets the copy too, if it is in training mode and has `samples` rows."""
+        borrowers: list[torch.nn.Module] = []
+        self._has_recorded = False
+
+        def before(module: torch.nn.Module, inputs: tuple[Any, ...]) -> None:
+            if torch.is_grad_enabled():
+                self._swap_in()
+            elif module.training and not (self._true or self._has_recorded or torch.is_inference_mode_enabled()):
+                if any(torch.is_tensor(value) and value.shape[:1] == (samples,) for value in inputs):
+                    borrowers.append(module)
+                    self._swap_in()
+
+        def after(module: torch.nn.Module, *_: object) -> None:
+            if module in borrowers:
+                borrowers.clear()
+                self.swap_out()
+
+        hooks = torch.nn.modules.module
+        with hooks.register_module_forward_pre_hook(before), hooks.register_module_forward_hook(after), self:
             try:
                 yield
             finally:
@@ -50,7 +70,8 @@ class WeightStash(TorchFunctionMode):
     def __torch_function__(self, function: Any, _: Any, args: Any = (), kwargs: Any = None) -> Any:
         """A script may use a parameter before it calls any module."""
         result = function(*args, **kwargs or {})
-        if self._true or not (isinstance(result, torch.Tensor) and result.grad_fn) or any(result is argument for argument in args):
+        is_recorded = not self._true and torch.is_grad_enabled() and isinstance(result, torch.Tensor) and result.grad_fn
+        if not is_recorded or any(result is argument for argument in args):
             return result
         if not any(isinstance(getattr(node, "variable", None), torch.nn.Parameter) for node, _ in result.grad_fn.next_functions):
             if not any(isinstance(argument, torch.nn.Parameter) for argument in args):
@@ -59,15 +80,18 @@ class WeightStash(TorchFunctionMode):
         return function(*args, **kwargs or {})
 
     def _swap_in(self) -> None:
-        if not self._true and torch.is_grad_enabled():
+        if not self._true:
+            self._has_recorded |= torch.is_grad_enabled()
             weights = [old.to(parameter) for old, parameter in zip(self._weights, self._model.parameters)]
             self._true = self._swap(weights, self._moved_buffers)
             self._sums = self._measure()
 
+    @clock.overhead
     def _measure(self) -> list[float]:
         sums = [parameter.data.sum(dtype=torch.float32).reshape(1) for parameter in self._model.parameters]
         return torch.cat(transfers.gather(sums)).tolist()
 
+    @clock.overhead
     def _swap(self, weights: list[torch.Tensor], buffers: list[torch.Tensor]) -> tuple[list[torch.Tensor], list[torch.Tensor]]:
         model = self._model
         before = [parameter.data for parameter in model.parameters], [buffer.clone() for buffer in model.buffers()]

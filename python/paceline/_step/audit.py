@@ -3,11 +3,8 @@
 from __future__ import annotations
 
 import contextlib
-import functools
 import math
 import random
-import time
-import weakref
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any
 
@@ -15,11 +12,12 @@ import numpy
 import torch
 
 from paceline import _compat, _patches
-from paceline._base.backend import Backend, Effect, Sketch
+from paceline._base import transfers
+from paceline._base.backend import Backend, Sketch
 from paceline._base.clock import clock
 from paceline._data.division import Iteration
 from paceline._data.draws import SEED, Draws, fixed_draws
-from paceline._data.generators import Generators, global_states, mix_seed
+from paceline._data.generators import Generators, mix_seed
 from paceline._data.reader import Reader, repeatable
 from paceline._state.replica import Replica
 from paceline._state.stash import WeightStash
@@ -39,30 +37,20 @@ _BUFFER_SHARE = 0.01  # Share of a buffer that is added to its change, because a
 class _Reading:
     """Sketches what one window would send in each of its exchanges."""
 
-    def __init__(
-        self, replica: Replica, gradients: GradientAverager, stash: WeightStash | None, has_all_iterations: bool, is_seeded: bool
-    ) -> None:
+    def __init__(self, replica: Replica, gradients: GradientAverager, stash: WeightStash | None, has_all_iterations: bool) -> None:
         model = self._model = replica.model
         self._gradients, self._has_all_iterations = gradients, has_all_iterations
         self.stash = stash
-        self.began, self.script_began = time.perf_counter(), clock.total
         self.result = Sketch(tolerance=_TF32 if model.accelerators() else _FLOAT32)
-        self._states = None if is_seeded else global_states(model.accelerators())
         self._buffers = [*(stash.buffers if stash else map(torch.clone, model.buffers())), *map(torch.clone, self._counters())]
         self._earlier: torch.Tensor | None = None  # Sketch of the gradients before the open entry's first backward pass.
         self._closed = 0  # Entries that are final.
         self.is_updating = False
-        self.updated: set[torch.optim.Optimizer] = set()
-        self._exchanges = 0  # in this iteration
         self._dense: dict[torch.nn.Linear, bool] = {}  # Whether the layer has had one row for each sample.
         if any(weight.dtype.itemsize < 4 for module in model.modules for weight in module.parameters()):
             self.result.tolerance = _HALF
 
-    def begin_iteration(self) -> None:
-        self._exchanges = 0
-
     def before_backward(self, roots: Sequence[Any]) -> None:
-        self.result.is_noisy |= self._exchanges > 0  # The script may have changed its weights since, as for a GAN.
         if self._earlier is None:
             self._earlier = self._sketch_gradients()
             if any(_compat.may_have_16_bits(node) for node in _compat.graph_nodes(roots)):
@@ -71,7 +59,7 @@ class _Reading:
     def after_backward(self, is_exchanged: bool) -> None:
         if is_exchanged:
             self._record(1.0)
-            self._closed, self._earlier, self._exchanges = len(self.result.entries), None, self._exchanges + 1
+            self._closed, self._earlier = len(self.result.entries), None
         if self.stash:
             self.stash.swap_out()
 
@@ -91,7 +79,6 @@ class _Reading:
 
     def _record(self, factor: float) -> None:
         model, weight = self._model, self._gradients.weight
-        self.result.is_noisy |= self._states is not None and global_states(model.accelerators()) != self._states
         dense = [one for layer, has_rows in self._dense.items() if has_rows for one in layer.parameters() if one.requires_grad]
         self.result.has_low_rank |= 2 * sum(map(torch.numel, dense)) > model.size and self.result.tolerance != _HALF
         if self._closed < _MAX_ENTRIES and math.isfinite(weight):
@@ -109,10 +96,10 @@ class _Reading:
 
 
 class Auditor(Watcher):
-    """Sends a `Sketch` for each window that has a task. A window that trains is only observed.
+    """Sends a `Sketch` for each window that has a task. That of a calibration has only the time.
 
-    A reading runs the loop's body without compiling, so that its size costs no compilation. It has the weights with which the audit
-    began. In a controlled audit, its random draws have fixed values, and its batch norms treat each sample by itself.
+    A reading runs the loop's body without compiling, so that its size costs no compilation. Its random draws have fixed values, and its
+    batch norms treat each sample by itself. In a script's own loop, it has the weights with which the audit began.
     """
 
     def __init__(
@@ -120,10 +107,12 @@ class Auditor(Watcher):
     ) -> None:
         self._setup, self._backend, self._replica, self._gradients = setup, backend, replica, gradients
         self._cursor, self._noise = cursor, noise
-        self._audit = self._step = 0  # The audit's number, and its first step.
+        self._audit = 0
+        self._began: float | None = None  # The script's clock at the start of the open task.
         self._stash: WeightStash | None = None
         self._reader: Reader | None = None
         self._reading: _Reading | None = None
+        self._updated: set[torch.optim.Optimizer] = set()  # Optimizers that the script has called in this window.
         self._iteration = contextlib.ExitStack()
 
     def close(self) -> None:
@@ -133,7 +122,7 @@ class Auditor(Watcher):
         self._audit, self._stash, self._reader = 0, None, None
 
     def read(self, one: Iteration) -> Any:
-        """Gives a sample of a controlled audit the same augmentation in each reading."""
+        """Gives a sample the same augmentation in each reading."""
         with Generators().preserved():
             if stream := self._setup.stream:
                 Generators().seed(SEED)
@@ -141,13 +130,14 @@ class Auditor(Watcher):
                     return stream.read(one.indices)
             assert self._setup.loader is not None
             self._reader = self._reader or Reader(repeatable(self._setup.loader), prefetcher=self._setup.prefetcher)
-            return self._reader.read(one.indices, iter(()))
+            read = clock.overhead(self._reader.read) if self._reader.depth else self._reader.read  # A real step has read ahead.
+            return read(one.indices, iter(()))
 
     def begin_window(self, step: Step) -> None:
         window, audit = step.window, step.window.audit
         if audit.number != self._audit and (audit.number or window.assignment):
             self.close()
-            self._audit, self._step = audit.number, window.step
+            self._audit = audit.number
         if window.task is not None:
             self._gradients.on_backward = self._after_backward
 
@@ -159,17 +149,15 @@ class Auditor(Watcher):
         window, stack = step.window, self._iteration
         self._begin_reading(step)
         is_idle = window.assignment and not window.assignment.parts and not window.assignment.is_replay
-        if is_idle or (window.is_reading and not window.is_warm_up):
+        if is_idle or self._reading:
             stack.enter_context(_compat.without_compiling())
         if window.is_rehearsal and not self._setup.has_own_loop:
             stack.enter_context(keeping_counters(self._replica.model.layers()))
         if reading := self._reading:
-            reading.begin_iteration()
-        if reading and window.is_reading:
-            stack.enter_context(self._watching_noise(reading, window.audit.is_controlled, one))
+            stack.enter_context(self._without_noise(reading, one))
             stack.enter_context(torch.nn.modules.module.register_module_forward_pre_hook(reading.on_forward))
             if reading.stash:
-                stack.enter_context(reading.stash.in_forward_passes())
+                stack.enter_context(reading.stash.in_forward_passes(round(self._setup.division.samples_of(one))))
 
     def before_backward(self, roots: Sequence[Any]) -> None:
         if self._reading:
@@ -182,11 +170,11 @@ class Auditor(Watcher):
 
     def after_update(self, step: Step, optimizer: torch.optim.Optimizer) -> None:
         """The reading ends with the last update, because the script may then validate or sample."""
-        if reading := self._reading:
-            reading.is_updating = False
-            reading.updated.add(optimizer)
-            if step.ends_window and reading.updated.issuperset(self._replica.optimizers):
-                self._send(step)
+        if self._reading:
+            self._reading.is_updating = False
+        self._updated.add(optimizer)
+        if step.ends_window and step.window.is_reading and self._updated.issuperset(self._replica.optimizers):
+            self._send(step)
 
     def end_iteration(self, step: Step) -> None:
         self._iteration.close()
@@ -199,24 +187,25 @@ class Auditor(Watcher):
 
     def end_window(self, step: Step) -> None:
         self._send(step)
-        if step.window.is_warm_up:
-            self._backend.send_sketch(Sketch(0, step.window.task or 0))
-            self._cursor.end_rehearsal(0.0, is_last=False)
-            clock.take()
 
     def _begin_reading(self, step: Step) -> None:
-        window, audited = step.window, self._cursor.audited
-        if not window.audit.number or step.has_trained or self._reading:
+        window = step.window
+        if step.has_trained or self._began is not None:
             return
-        may_read_later = not audited.is_trainer or (window.audit.is_controlled and self._setup.has_own_loop)
-        if not self._stash and may_read_later and not audited.is_apart:
-            self._stash = WeightStash(self._replica.model)
-        if window.task is not None:
-            may_move = window.step != self._step or (window.audit.is_controlled and window.assignment is not None)
-            if stash := self._stash if window.is_reading and may_move else None:
-                stash.rewind()
-            has_all_iterations = self._setup.division.keeps_iterations
-            self._reading = _Reading(self._replica, self._gradients, stash, has_all_iterations, window.audit.is_controlled)
+        if window.audit.number and window.assignment and self._setup.has_own_loop:
+            self._stash = self._stash or WeightStash(self._replica.model)
+            self._stash.rewind()
+        if window.is_reading:
+            if not window.is_calibration:
+                self._reading = _Reading(self._replica, self._gradients, self._stash, self._setup.division.keeps_iterations)
+            self._began = self._script_seconds()
+
+    def _script_seconds(self) -> float:
+        clock.refresh()  # The clock runs on while a device is busy.
+        for device in self._replica.model.accelerators():
+            transfers.Mark(device).wait()
+        clock.refresh()
+        return clock.total
 
     def _after_backward(self, is_exchanged: bool) -> None:
         if self._reading:
@@ -224,26 +213,23 @@ class Auditor(Watcher):
 
     def _close_window(self) -> None:
         self._iteration.close()
-        self._reading = None
+        self._reading, self._began, self._updated = None, None, set()
 
     def _send(self, step: Step) -> None:
-        window, reading = step.window, self._reading
+        window, reading, began = step.window, self._reading, self._began
         self._close_window()
-        if reading is None or window.task is None:
+        if began is None or window.task is None:
             return
-        result, seconds = reading.result, time.perf_counter() - reading.began
-        if window.assignment:  # A reading inside a step has also waited for the trainer.
-            seconds = clock.total - reading.script_began
-        step.has_strayed = bool(reading.stash and reading.stash.has_caught_write)
-        result.is_noisy |= self._setup.is_augmented
+        result, seconds = reading.result if reading else Sketch(), self._script_seconds() - began
         result.audit, result.task, result.nanoseconds = window.audit.number, window.task, round(1e9 * seconds)
         self._backend.send_sketch(result)
-        if window.assignment is None:
-            self._cursor.end_rehearsal(seconds, is_last=result.is_noisy and not window.audit.is_controlled)
+        step.has_strayed = bool(reading and reading.stash and reading.stash.has_caught_write)
+        if window.is_rehearsal:
+            self._cursor.end_rehearsal()
             clock.take()  # The script alone would not have made this window.
 
     @contextlib.contextmanager
-    def _watching_noise(self, reading: _Reading, is_controlled: bool, one: Iteration) -> Iterator[None]:
+    def _without_noise(self, reading: _Reading, one: Iteration) -> Iterator[None]:
         result, trained = reading.result, [model for model in self._replica.model.modules if model.training]
 
         def is_paused() -> bool:
@@ -253,60 +239,23 @@ class Auditor(Watcher):
         def batch_norm(usual: Callable[..., Any], inputs: torch.Tensor, weight: Any, bias: Any, *args: Any) -> Any:
             _, _, is_training, _, epsilon, _ = args
             if is_training and len(inputs) > 1:  # Weight standardisation has a batch of one.
-                result.is_noisy = True
                 self._noise.note_batch_norm()
-                if is_controlled:  # Each sample's own statistics keep the scale of the activations.
-                    return torch.group_norm(inputs.to(inputs if weight is None else weight), 1, weight, bias, epsilon).to(inputs)
+                # Each sample's own statistics keep the scale of the activations.
+                return torch.group_norm(inputs.to(inputs if weight is None else weight), 1, weight, bias, epsilon).to(inputs)
             return usual(inputs, weight, bias, *args)
 
         with contextlib.ExitStack() as stack:
             stack.callback(_patches.BATCH_NORM.wrap(torch, "batch_norm", batch_norm))
-            if is_controlled:
-                stack.enter_context(Generators().preserved())
-                Generators().seed(SEED)
-            with Draws(is_controlled, is_paused) as draws:
+            stack.enter_context(Generators().preserved())
+            Generators().seed(SEED)
+            with Draws(is_paused) as draws:
                 yield
-            result.is_noisy |= draws.count > 0
             if draws.has_own_generator:
                 self._noise.report_draws()
-            if is_controlled and one.weight:  # The next numbers show how many the script has drawn.
+            if one.weight:  # The next numbers show how many the script has drawn.
                 result.draws = mix_seed(
                     random.getrandbits(32), int(numpy.random.randint(2**31)), int(torch.randint(2**31, (), device="cpu"))
                 )
-
-
-class EvaluationWatch(Watcher):
-    """Tells the run when the script first evaluates after a step. A callback or the loop may change the training by the result."""
-
-    _all: weakref.WeakSet[EvaluationWatch] = weakref.WeakSet()
-
-    def __init__(self, setup: Setup, backend: Backend, replica: Replica) -> None:
-        self._has_own_loop = setup.has_own_loop
-        self._report, self._replica, self._first = functools.cache(backend.report), replica, replica.progress.updates
-        self._all.add(self)
-        self._install()
-
-    def begin_epoch(self) -> None:
-        if self._has_own_loop:  # A script may evaluate without `model.eval()`.
-            self._note("epoch")
-
-    def _note(self, kind: str) -> None:
-        if self._replica.progress.updates > self._first:
-            self._report(Effect.EVALUATED, kind, "")
-
-    def close(self) -> None:
-        self._all.discard(self)
-
-    @classmethod
-    @functools.cache
-    def _install(cls) -> None:
-        def evaluate(usual: Callable[..., Any], module: torch.nn.Module) -> Any:
-            for watch in () if torch.compiler.is_compiling() else list(cls._all):
-                if any(_compat.unwrap(module) is model for model in watch._replica.model.modules):
-                    watch._note("evaluation")
-            return usual(module)
-
-        _patches.EVAL.wrap(torch.nn.Module, "eval", evaluate)
 
 
 @contextlib.contextmanager

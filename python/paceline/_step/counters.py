@@ -14,7 +14,7 @@ from paceline._base import advice
 from paceline._base.backend import Backend, Effect, Mode
 from paceline._state import instances
 from paceline._state.replica import Replica
-from paceline._step.cursor import Cursor
+from paceline._step.cursor import Cursor, Window
 from paceline._step.setup import Setup
 from paceline._step.step import Step
 from paceline._step.watcher import Watcher
@@ -97,6 +97,8 @@ class CounterWatch(Watcher):
         self._last_mode: Mode | None = None
         self._rehearsals = 0  # Windows of an audit since the last step. They stand for the steps that the run has made meanwhile.
         self._has_rehearsed = False
+        self._calibrations = 0
+        self._averaged_at: int | None = None  # `Cursor.restores` when a rehearsal last moved an average. Only a restore undoes that.
         self._settings: list[object] = []
         self._aborted: tuple[int, list[object]] | None = None  # The last aborted step, and the settings of its update.
         self._weights: list[torch.Tensor] = []  # Some weights at the start of the window.
@@ -157,8 +159,10 @@ class CounterWatch(Watcher):
 
     def end_iteration(self, step: Step) -> None:
         # Without a loader a window ends inside optimizer.step(), so the update of an average falls into the next window.
-        if self._replica.averages.have_moved() and self._setup.order and not step.window.is_rehearsal:
-            if not step.ends_window:
+        if self._replica.averages.have_moved() and self._setup.order:
+            if step.window.is_rehearsal:
+                self._averaged_at = self._cursor.restores
+            elif not step.ends_window:
                 self._dependencies.add(_AVERAGE_OF_ITERATIONS)
             elif not (self._has_asked and step.may_commit):
                 self._dependencies.add(_AVERAGE_OF_UPDATES)
@@ -172,10 +176,12 @@ class CounterWatch(Watcher):
         self._check_settings()
         self._writes.compare()
         if window.is_rehearsal:
-            self._rehearsals += self._setup.has_own_loop
-            self._has_rehearsed |= self._setup.has_own_loop
+            if self._setup.has_own_loop:
+                self._note_rehearsal(window)
             return
         if window.assignment:
+            if self._averaged_at == self._cursor.restores:
+                self._dependencies.add(_AVERAGE_OF_UPDATES)
             self._note_position(window.step)
             self._last_mode = window.assignment.mode
         if not window.counts:
@@ -243,6 +249,16 @@ class CounterWatch(Watcher):
     def _wait(self, reason: str) -> None:
         if self._may_count:
             self._say(Effect.WAITS, "own_count", f"the run waits for late workers, because {reason}. {_fix()}")
+
+    def _note_rehearsal(self, window: Window) -> None:
+        """Only a newcomer's first calibration stands for steps. Later ones may match the missed steps in number, but in other epochs."""
+        self._has_rehearsed = True
+        self._calibrations += window.is_calibration and window.task == 0
+        if window.is_calibration and (self._calibrations > 1 or self._last_mode):
+            self._rehearsals = 0
+            self._shift(Shift.EXTRA)
+        else:
+            self._rehearsals += 1
 
     def _note_position(self, step: int) -> None:
         windows, self._rehearsals = self._rehearsals, 0

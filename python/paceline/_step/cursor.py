@@ -5,10 +5,14 @@ from __future__ import annotations
 import dataclasses
 import functools
 import itertools
+import math
+import time
 from collections.abc import Iterator, Sequence
 from typing import Any
 
+from paceline._base import watchdog
 from paceline._base.backend import ENDLESS, TRAINING_OVER, Assignment, Audit, Backend, Effect, Part, PartRule, Pause, Reason, Sketch
+from paceline._data import contrast
 from paceline._data.division import Division, Iteration
 from paceline._data.generators import mix_seed, seed_apart
 from paceline._data.order import Order
@@ -19,6 +23,7 @@ from paceline._step.shuffle import SeedVote
 from paceline._step.skips import report_disagreement
 from paceline.errors import NotFound
 
+_SURVEYED_WINDOWS = 8  # Windows from which an audit chooses its batches.
 _REHEARSAL = Assignment(0, "alone", [])  # Stands for the next rehearsal, or for the window that has waited for the last one.
 _SYNC = Assignment(0, "alone", [])  # Stands for a dummy window in place of the last step, after which the framework validates or saves.
 
@@ -54,9 +59,13 @@ class Window:
     rule: PartRule = PartRule()
     audit: Audit = Audit()
     task: int | None = None  # Index of the audit's task that this window answers.
-    is_reading: bool = False  # Whether its iterations have samples of an audit. They have weights, but the run does not train on them.
     is_probe: bool = False  # Whether it is a dummy in which the script is to call its optimizer and schedulers, which are held.
     audited_batches: int = 0  # Batches in the window of a rehearsal.
+
+    @property
+    def is_reading(self) -> bool:
+        """Whether its iterations have samples of an audit. They have weights, but the run does not train on them."""
+        return self.task is not None
 
     @property
     def is_rehearsal(self) -> bool:
@@ -64,8 +73,8 @@ class Window:
         return self.is_reading and self.assignment is None
 
     @property
-    def is_warm_up(self) -> bool:
-        """Whether it is a newcomer's rehearsal, which runs like a real iteration and measures nothing."""
+    def is_calibration(self) -> bool:
+        """Whether it is a rehearsal that runs like a real window, and measures only its time."""
         return self.is_rehearsal and not self.audit.number
 
     @property
@@ -118,11 +127,12 @@ class Audited:
     """The batches of an audit, and the windows that it still needs."""
 
     number: int = 0
+    candidates: Sequence[Any] = ()  # Batches from which each worker chooses the same ones, when it gets its first task.
+    least: int = 1  # `Division.least` when the audit began.
     batches: Sequence[Any] = ()
-    is_trainer: bool = False  # Whether this worker has trained these batches.
-    is_apart: bool = False  # Whether this worker makes no step during the audit, so its weights stay.
     rehearsals: list[Window] = dataclasses.field(default_factory=list)
     waiting: Window | None = None  # The step's own window, which follows the rehearsals.
+    waits_since: float = 0.0
 
 
 class Cursor:
@@ -254,7 +264,7 @@ class Cursor:
                 report_disagreement(self._backend, "a worker has skipped its part, and the whole batch does not fit into memory")
         iterations = self._iterations(dataclasses.replace(assignment, parts=parts))
         iterations = [dataclasses.replace(iteration, weight=iteration.weight * decides) for iteration in iterations]
-        return dataclasses.replace(window, iterations=iterations, is_whole_repeat=True, task=None, is_reading=False)
+        return dataclasses.replace(window, iterations=iterations, is_whole_repeat=True, task=None)
 
     def dummy_window(self, iterations: int = 0) -> Window:
         order, division, cutter = self._setup.order, self._setup.division, self._setup.cutter
@@ -268,12 +278,9 @@ class Cursor:
         self.has_had_window = True
         return Window(self.progress.step, self.epoch, 0, [Iteration(batch, 0.0, updates=False) for _ in range(iterations)], None)
 
-    def end_rehearsal(self, seconds: float, is_last: bool) -> None:
-        audited = self.audited
-        del audited.rehearsals[: None if is_last else 1]
+    def end_rehearsal(self) -> None:
+        del self.audited.rehearsals[:1]
         self._rehearsed += 1
-        if audited.waiting and audited.waiting.assignment and audited.waiting.assignment.exchange:
-            audited.waiting.assignment.exchange.count_overhead(seconds)
 
     def iterations_after(self, window: Window, one: Iteration) -> Iterator[Iteration]:
         own = itertools.islice(itertools.dropwhile(lambda iteration: iteration is not one, window.iterations), 1, None)
@@ -332,37 +339,60 @@ class Cursor:
             self._setup = dataclasses.replace(self._setup, division=division)
 
     def _audit_apart(self, audit: Audit) -> None:
-        """This worker may not know the run's order of the data, so any batch serves."""
-        setup = self._setup
-        assert setup.order
-        if audit.number != self.audited.number or not audit.number:
-            count = min(setup.division.accumulation, setup.epoch_batches)
-            self.audited = Audited(audit.number, [setup.order.any_batch(self.progress.epoch)] * count, is_apart=True)
+        """This worker may not know the run's order of the data. It avoids the first batch, which some samplers make the longest."""
+        order, epoch = self._setup.order, self.progress.epoch
+        assert order
+        if isinstance(order, Stream):
+            self._begin_audit(audit, [order.any_batch(epoch)] * min(order.accumulation, order.length), 0)
+        else:
+            self._begin_audit(audit, order.any_batches(epoch), order.length // 2)
         self._rehearse(audit)
 
     def _with_audit(self, window: Window, assignment: Assignment) -> Window | None:
         """Under a framework, the readings come before the step. In a script's own loop, one reading replaces the step's dummies."""
         if not (audit := assignment.audit).number:
             return window
-        window, batches = dataclasses.replace(window, audit=audit), self._batches_of(assignment.step)
-        if audit.number != self.audited.number:
-            self.audited = Audited(audit.number, batches, is_trainer=bool(assignment.parts))
-        if assignment.parts and not audit.is_controlled:
-            return dataclasses.replace(window, task=audit.tasks[0][0] if audit.tasks else None)
+        window, batches, order = dataclasses.replace(window, audit=audit), self._batches_of(assignment.step), self._setup.order
+        if isinstance(order, Order):
+            self._begin_audit(audit, order.batches(window.epoch), window.index * self._setup.division.accumulation)
+        else:
+            self._begin_audit(audit, batches, 0)
         if not self._setup.has_own_loop:
+            self.audited.waiting, self.audited.waits_since = window, time.perf_counter()
             self._rehearse(audit)
-            self.audited.waiting = window
             return self._next_of_audit()
+        if assignment.parts:
+            return window
         for task in audit.tasks:
             if iterations := self._reading_iterations(task, batches):
-                return dataclasses.replace(window, iterations=iterations, task=task[0], is_reading=True)
-        return window if assignment.parts else dataclasses.replace(window, iterations=self._filled(window.iterations, len(batches)))
+                return dataclasses.replace(window, iterations=iterations, task=task[0])
+        return dataclasses.replace(window, iterations=self._filled(window.iterations, len(batches)))
+
+    def _begin_audit(self, audit: Audit, batches: Sequence[Any], first: int) -> None:
+        """Takes the candidates from `first` on. It leaves out the last batch if it can, because that one may be short."""
+        if audit.number != self.audited.number or not audit.number:
+            division = self._setup.division
+            count = len(batches) - (len(batches) > division.accumulation)
+            candidates = [batches[(first + number) % count] for number in range(min(count, _SURVEYED_WINDOWS * division.accumulation))]
+            self.audited = Audited(audit.number, candidates, division.least)
+
+    def _audited_batches(self) -> Sequence[Any]:
+        audited, setup = self.audited, self._setup
+        if not audited.batches:
+            batches = audited.candidates
+            if audited.number and setup.reader and setup.division.batch_size:
+                traits = watchdog.load(setup.reader.survey, list(itertools.islice(itertools.chain(*batches), contrast.MAX_SAMPLES)))
+                may_have_pairs = not (isinstance(setup.order, Order) and setup.order.has_random_neighbours)
+                batches = contrast.arrange(batches, traits, math.lcm(2, audited.least) if may_have_pairs else 1, audited.number)
+            audited.batches = batches[: setup.division.accumulation]
+        return audited.batches
 
     def _rehearse(self, audit: Audit) -> None:
-        like = Window(0, 0, 0, [], None, rule=self.rule, audit=audit, is_reading=True, audited_batches=len(self.audited.batches))
         for task in audit.tasks:
-            if iterations := [dataclasses.replace(one, updates=False) for one in self._reading_iterations(task, self.audited.batches)]:
-                self.audited.rehearsals.append(dataclasses.replace(like, iterations=iterations, task=task[0]))
+            batches = self._audited_batches()
+            if iterations := [dataclasses.replace(one, updates=False) for one in self._reading_iterations(task, batches)]:
+                window = Window(0, 0, 0, iterations, None, rule=self.rule, audit=audit, task=task[0], audited_batches=len(batches))
+                self.audited.rehearsals.append(window)
 
     def _next_of_audit(self) -> Window | None:
         audited, self.has_had_window = self.audited, True
@@ -370,16 +400,21 @@ class Cursor:
         if audited.rehearsals:
             index = window.index if window else 0
             return dataclasses.replace(audited.rehearsals[0], step=self.progress.step, epoch=self.epoch, index=index)
+        if window and window.assignment and window.assignment.exchange:
+            window.assignment.exchange.count_overhead(time.perf_counter() - audited.waits_since)
         audited.waiting = None
         return window
 
     def _reading_iterations(self, task: tuple[int, int, int], batches: Sequence[Any]) -> list[Iteration]:
         """Returns the iterations of a task, in a step that has these batches. If the task does not fit, it answers with an empty sketch."""
-        (index, begin, end), audited, division = task, self.audited.batches, self._setup.division
-        iterations = division.iterations(Assignment(0, "exact", [Part(0, begin, end)]), lambda _: audited, audited[0]) if audited else []
+        (index, *span), audited, division = task, self._audited_batches(), self._setup.division
+        if audited and division.batch_size:  # A small audit must not shrink with a short window.
+            samples = max(map(len, audited)) if division.keeps_iterations else sum(map(len, audited))
+            span = [max(position, min(position, contrast.FRONT, samples) * division.units // max(1, samples)) for position in span]
+        iterations = division.iterations(Assignment(0, "exact", [Part(0, *span)]), lambda _: audited, audited[0]) if audited else []
         # All workers of a step must exchange equally often. And a short batch may be too small for two parts.
-        has_same_shape = batches is audited or (len(batches), len(set(map(len, batches)))) == (len(audited), len(set(map(len, audited))))
-        if not has_same_shape or (end - begin < division.units and sum(one.weight for one in iterations) == len(audited)) or not iterations:
+        shapes = {(len(own), division.batch_size and len(set(map(len, own))) == 1) for own in (batches, audited)}
+        if len(shapes) > 1 or not any(one.weight for one in iterations):
             self._backend.send_sketch(Sketch(self.audited.number, index))
             return []
         return self._filled(self._cut(iterations), len(batches))

@@ -8,7 +8,7 @@ from paceline._base import transfers
 from paceline._base.backend import Backend
 from paceline._base.clock import clock
 from paceline._state.replica import Replica
-from paceline._step.audit import Auditor, EvaluationWatch
+from paceline._step.audit import Auditor
 from paceline._step.counters import CounterWatch, SkipWatch
 from paceline._step.cursor import Cursor, Window
 from paceline._step.findings import UnknownParameterWatch
@@ -38,7 +38,6 @@ class OpenPhase:
             self.losses,
             noise,
             self.auditor,
-            EvaluationWatch(setup, backend, replica),
             FrozenWatch(setup, backend, replica.model),
             UnknownParameterWatch(setup, backend, replica.model),
         ]

@@ -214,8 +214,6 @@ class Session:
     def begin_epoch(self, epoch: int | None = None) -> None:
         """The script begins a loop over its data: by default the next one. The schedulers make up for epochs that it leaves out."""
         self.leave_epoch()
-        for watcher in self._watchers:
-            watcher.begin_epoch()
         self.cursor.begin_epoch(self.cursor.epoch + 1 if epoch is None else epoch)
         saving.show(self.moment.epoch, -1)
 
@@ -273,7 +271,7 @@ class Session:
         if self.step:
             for watcher in self._watchers:
                 watcher.begin_read(self.step, one)
-        if self.window and self.window.is_reading and self.window.audit.is_controlled:
+        if self.window and self.window.is_reading and not self.window.is_calibration:
             return watchdog.load(self._join().auditor.read, one)
         return watchdog.load(self.setup.reader.read, one.indices, (later.indices for later in self._iterations_after(one)))
 

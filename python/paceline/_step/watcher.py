@@ -14,9 +14,6 @@ from paceline._step.step import Step
 class Watcher:
     """Gets the events of a `Session`, in the order of these methods. A subclass overrides those that it needs."""
 
-    def begin_epoch(self) -> None:
-        """The script begins a further loop over its data."""
-
     def begin_window(self, step: Step) -> None:
         """A window begins, or goes on after a pause."""
 

@@ -1,0 +1,103 @@
+"""Puts samples that differ in label and length at the front of an audit's window. Like samples would hide a wrong weighting."""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import itertools
+import math
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Any, NamedTuple
+
+import numpy
+import torch
+
+FRONT = 6  # Samples of a small audit.
+MAX_SAMPLES, _MAX_NUMBERS = 128, 4 << 20  # Limits of a survey. With a time limit, the workers would choose different samples.
+
+
+class Traits(NamedTuple):
+    """Describes one sample or several. No rounding error changes it."""
+
+    labels: list[tuple[int, float]]  # Each whole number that is a field by itself, after the place of that field.
+    length: int
+
+
+def survey(samples: Iterable[Any]) -> list[Traits]:
+    """Describes the first samples."""
+    found: list[Traits] = []
+    with contextlib.suppress(Exception):  # The script may never reach a sample that is broken.
+        for sample in itertools.islice(samples, MAX_SAMPLES):
+            fields = list(_fields(sample))
+            numbers = [(place, float(field.item())) for place, field in enumerate(fields) if math.prod(field.shape) == 1]
+            found.append(Traits([pair for pair in numbers if pair[1].is_integer()], sum(map(_length, fields))))
+            if sum(one.length for one in found) > _MAX_NUMBERS:
+                break
+    values = collections.Counter(place for place, _ in set(_joined(found).labels))  # A field with many values is an identifier.
+    return [one._replace(labels=[label for label in one.labels if 1 < values[label[0]] <= 0.75 * len(found)]) for one in found]
+
+
+def arrange(batches: Sequence[Any], traits: list[Traits], group: int, turn: int) -> list[Any]:
+    """Reorders the batches, and groups of `group` neighbours in each. No sample leaves its batch, because others may not collate with it.
+
+    The rarest label comes first. The other labels take turns from audit to audit.
+    """
+    counts = collections.Counter(_joined(traits).labels)
+    labels = collections.deque(sorted(counts))
+    labels.rotate(turn * (FRONT - 2))
+    wanted = list(dict.fromkeys([*sorted(labels, key=counts.__getitem__)[:1], *labels]))
+    arranged, of_batches, unused = [], [], iter(traits)
+    for batch in batches:
+        if own := list(itertools.islice(unused, len(batch))):
+            of_batches.append(_joined(own))
+        groups = [_joined(own[end - group : end]) for end in range(group, len(own) + 1, group)]
+        places = [number * group + offset for number in _order(groups, wanted, FRONT // group) for offset in range(group)]
+        arranged.append([batch[place] for place in places] + batch[len(places) :] if type(batch) is list else batch)
+    return [arranged[number] for number in _order(of_batches, wanted, 2)] + arranged[len(of_batches) :]
+
+
+def _order(items: list[Traits], wanted: list[tuple[int, float]], count: int) -> list[int]:
+    """Begins with short items that bring new labels. Item `count` is longer, and repeats a label, as a loss over matching samples needs.
+
+    Short and long mean the quartiles, because the shortest item may be empty, and the longest is expensive.
+    """
+    front: list[int] = []
+    rest, lengths = list(range(len(items))), sorted(item.length for item in items)
+
+    def rank(number: int) -> tuple[object, ...]:
+        (labels, length), seen = items[number], _joined([items[place] for place in front])
+        rare = sum(map(labels.count, wanted[:1]))  # Equal shares of the rarest label would give both parts the same weight.
+        if front and len(front) == count - 1:
+            return set(labels).isdisjoint(seen.labels), rare, length <= seen.length, abs(length - lengths[(len(items) - 1) * 3 // 4])
+        missing = [label not in labels for label in wanted[:FRONT] if label not in seen.labels]
+        return missing, rare, abs(length - lengths[(len(items) - 1) // 4])
+
+    while rest and len(front) < count:
+        front.append(min(rest, key=rank))
+        rest.remove(front[-1])
+    return front + rest
+
+
+def _joined(items: list[Traits]) -> Traits:
+    return Traits([label for item in items for label in item.labels], max((item.length for item in items), default=0))
+
+
+def _fields(value: Any) -> Iterator[Any]:
+    """Yields a sample's arrays. A text counts by its words, because the length of a path differs between machines."""
+    if isinstance(value, Mapping):
+        value = tuple(value[key] for key in sorted(value, key=str))
+    if isinstance(value, tuple) or (isinstance(value, list) and not set(map(type, value)) <= {int, float, bool}):
+        for element in value:
+            yield from _fields(element)
+    elif isinstance(value, str):
+        yield numpy.ones(value.count(" ") + 2)
+    elif isinstance(value, torch.Tensor):
+        yield value
+    elif isinstance(value, (list, int, float)) or hasattr(value, "__array_interface__"):
+        yield numpy.asarray(value)
+
+
+def _length(field: Any) -> int:
+    """Padding and ignored labels do not count in a row of tokens or a mask."""
+    has_tokens = field.ndim == 1 and str(field.dtype).endswith(("int32", "int64", "bool"))
+    return int((field > 0).sum() if has_tokens else math.prod(field.shape))
