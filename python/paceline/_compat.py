@@ -119,15 +119,14 @@ def before_accumulation(parameter: torch.Tensor, hook: Callable[[torch.Tensor], 
 
 
 class OperatorMode(TorchDispatchMode):
-    """A dispatch mode that gets the arguments of each operator by name. Operators such as `flex_attention` pass through."""
+    """A dispatch mode that gets the arguments of each operator that may draw, by name. All other operators pass through."""
 
     supports_higher_order_operators = True
 
     def __init__(self) -> None:
         super().__init__()  # type: ignore[no-untyped-call, unused-ignore]
         for operator in torch._ops._higher_order_ops.values():  # Older versions do not know the flag above.
-            with contextlib.suppress(RuntimeError, AssertionError):  # The operator knows this class already.
-                operator.py_impl(type(self))(lambda _, *args, usual=operator, **kwargs: usual(*args, **kwargs))
+            _pass_through(operator, type(self))
 
     @classmethod
     def is_infra_mode(cls) -> bool:
@@ -140,7 +139,7 @@ class OperatorMode(TorchDispatchMode):
 
     def __torch_dispatch__(self, operator: Any, _: Any, args: Any = (), kwargs: Any = None) -> Any:
         kwargs = kwargs or {}
-        if not isinstance(operator, torch._ops.OpOverload):
+        if not _may_draw(operator):
             return operator(*args, **kwargs)
         defaults = {argument.name: argument.default_value for argument in operator._schema.arguments}
 
@@ -148,6 +147,20 @@ class OperatorMode(TorchDispatchMode):
             return operator(*map(new.get, defaults, args), **{name: new.get(name, value) for name, value in kwargs.items()})
 
         return self.call(operator._schema.name.removeprefix("aten::"), defaults | dict(zip(defaults, args)) | kwargs, run)
+
+
+@functools.cache
+def _pass_through(operator: Any, mode: Any) -> None:
+    with contextlib.suppress(RuntimeError, AssertionError):  # The operator knows this class already.
+        operator.py_impl(mode)(lambda _, *args, **kwargs: operator(*args, **kwargs))
+
+
+@functools.cache
+def _may_draw(operator: Any) -> bool:
+    """The fused kernels of other packages lack the tag."""
+    if not isinstance(operator, torch._ops.OpOverload):
+        return False
+    return torch.Tag.nondeterministic_seeded in operator.tags or "dropout" in str(operator._schema)
 
 
 def without_operator_modes() -> contextlib.AbstractContextManager[object]:

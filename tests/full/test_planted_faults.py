@@ -12,22 +12,24 @@ from conftest import NO_TAKEOVER, run_script
 
 pytestmark = pytest.mark.full
 
-# An epoch has 32 steps, and the evaluation comes after step 18.
+# The only epoch has 60 steps. One sample in 37 has the rare class.
 SCRIPT = """
 import sys, torch, paceline
 
 loop, fault, start, noise = sys.argv[1:]
 torch.manual_seed(0)
-rows = [{"x": x, "labels": x[:4].sin()} for x in torch.randn(512, 8)]
-state = {"step": 1, "has_evaluated": False}
+rows = [{"x": x, "labels": x[:4].sin(), "kind": int(row % 37 == 36)} for row, x in enumerate(torch.randn(960, 8))]
+state = {"step": 1}
 
 class Net(torch.nn.Sequential):
-    def forward(self, x, labels):
+    def forward(self, x, labels, kind):
         out = super().forward(x)
-        is_on = state["has_evaluated"] if start == "evaluation" else state["step"] >= int(start)
+        is_on = state["step"] >= int(start)
         if is_on and fault == "statistic":
             labels = labels - labels.mean(0).detach()
         loss = (out - labels).square().mean()
+        if is_on and fault == "rare_class":
+            loss = (out - labels).square().mean(1) @ ((1 + 9 * kind) / (1 + 9 * kind).sum())
         if is_on and fault == "term":
             loss = loss + (out @ out.T).logsumexp(1).mean()
         if is_on and fault == "value":
@@ -45,9 +47,6 @@ if loop == "plain":
         optimizer.zero_grad()
         model(**batch)["loss"].backward()
         optimizer.step()
-        if state["step"] == 18:
-            model.eval().train()
-            state["has_evaluated"] = True
         state["step"] += 1
 else:
     import transformers
@@ -56,15 +55,12 @@ else:
         def on_step_end(self, *_, **__):
             state["step"] += 1
 
-        def on_evaluate(self, *_, **__):
-            state["has_evaluated"] = True
-
     args = transformers.TrainingArguments("out", num_train_epochs=1, per_device_train_batch_size=16, learning_rate=0.05, optim="sgd",
         eval_strategy="steps", eval_steps=18, save_strategy="no", use_cpu=True, report_to=[], disable_tqdm=True)
     transformers.Trainer(model, args, train_dataset=rows, eval_dataset=rows[:8], callbacks=[Follow()]).train()
 """
 
-FAULTS = {"term": "sliced_loss", "statistic": "sliced_loss", "value": "scripts_differ"}
+FAULTS = {"term": "sliced_loss", "statistic": "sliced_loss", "rare_class": "sliced_loss", "value": "scripts_differ"}
 LOOPS = ["plain", "trainer"]
 
 
@@ -83,14 +79,14 @@ def assert_weights_alone(folder, monkeypatch, *words):
 
 
 @pytest.mark.parametrize("loop", LOOPS)
-@pytest.mark.parametrize(("start", "noise"), [("5", "none"), ("evaluation", "none"), ("7", "dropout")])
+@pytest.mark.parametrize(("start", "noise"), [("20", "none"), ("7", "dropout")])
 @pytest.mark.parametrize("fault", FAULTS)
 def test_a_later_fault_names_the_steps_in_doubt(tmp_path, fault, start, noise, loop):
     summary, _ = run(tmp_path, loop, fault, start, noise)
     assert summary["verdict"] == "different" and summary["audits"]["passed"] >= 1
     (text,) = (reason["text"] for reason in summary["differences"] if reason["kind"] == FAULTS[fault])
     first, last = map(int, re.search(r"Steps (\d+) to (\d+) are in doubt", text).groups())
-    assert first <= (18 if start == "evaluation" else int(start)) <= last
+    assert first <= int(start) <= last
 
 
 @pytest.mark.parametrize("loop", LOOPS)

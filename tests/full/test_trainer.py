@@ -132,6 +132,16 @@ def test_a_trainer_gives_the_weights_and_the_log_of_one_machine(tmp_path, takes_
             assert distance(resumed.model.state_dict(), alone.model.state_dict()) < 1e-5
 
 
+def test_calibration_and_audit_change_nothing_and_copy_no_weights(tmp_path, monkeypatch):
+    monkeypatch.delattr("paceline._step.audit.WeightStash")
+    (alone := make_trainer(tmp_path / "alone", max_steps=3)).train()
+    run = fake_run(lambda _: [7, 5], audit=True, calibrations=2)
+    for trainer in run.train(lambda session: train(make_trainer(tmp_path / str(session.settings.rank), max_steps=3), session), 2):
+        assert distance(trainer.model.state_dict(), alone.model.state_dict()) < 1e-5
+        assert column(trainer.state.log_history, "loss") == pytest.approx(column(alone.state.log_history, "loss"), rel=1e-4)
+    assert run.rule.has_passed_audit and not run.findings
+
+
 class Adapt(transformers.TrainerCallback):
     """Notes its events, changes the sampler and the optimizer after each evaluation, and stops at a budget of tokens."""
 

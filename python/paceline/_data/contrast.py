@@ -26,12 +26,13 @@ class Traits(NamedTuple):
 def survey(samples: Iterable[Any]) -> list[Traits]:
     """Describes the first samples."""
     found: list[Traits] = []
+    total = 0
     with contextlib.suppress(Exception):  # The script may never reach a sample that is broken.
         for sample in itertools.islice(samples, MAX_SAMPLES):
             fields = list(_fields(sample))
             numbers = [(place, float(field.item())) for place, field in enumerate(fields) if math.prod(field.shape) == 1]
             found.append(Traits([pair for pair in numbers if pair[1].is_integer()], sum(map(_length, fields))))
-            if sum(one.length for one in found) > _MAX_NUMBERS:
+            if (total := total + found[-1].length) > _MAX_NUMBERS:
                 break
     values = collections.Counter(place for place, _ in set(_joined(found).labels))  # A field with many values is an identifier.
     return [one._replace(labels=[label for label in one.labels if 1 < values[label[0]] <= 0.75 * len(found)]) for one in found]
@@ -51,28 +52,29 @@ def arrange(batches: Sequence[Any], traits: list[Traits], group: int, turn: int)
         if own := list(itertools.islice(unused, len(batch))):
             of_batches.append(_joined(own))
         groups = [_joined(own[end - group : end]) for end in range(group, len(own) + 1, group)]
-        places = [number * group + offset for number in _order(groups, wanted, FRONT // group) for offset in range(group)]
+        places = [number * group + offset for number in _order(groups, wanted, max(1, FRONT // group), 0.75) for offset in range(group)]
         arranged.append([batch[place] for place in places] + batch[len(places) :] if type(batch) is list else batch)
-    return [arranged[number] for number in _order(of_batches, wanted, 2)] + arranged[len(of_batches) :]
+    return [arranged[number] for number in _order(of_batches, wanted, 2, 0.5)] + arranged[len(of_batches) :]
 
 
-def _order(items: list[Traits], wanted: list[tuple[int, float]], count: int) -> list[int]:
+def _order(items: list[Traits], wanted: list[tuple[int, float]], count: int, long: float) -> list[int]:
     """Begins with short items that bring new labels. Item `count` is longer, and repeats a label, as a loss over matching samples needs.
 
-    Short and long mean the quartiles, because the shortest item may be empty, and the longest is expensive.
+    It aims at the lower quartile and the quantile `long`, because the shortest item may be empty, and the longest is expensive.
     """
     front: list[int] = []
     rest, lengths = list(range(len(items))), sorted(item.length for item in items)
 
     def rank(number: int) -> tuple[object, ...]:
-        (labels, length), seen = items[number], _joined([items[place] for place in front])
+        labels, length = items[number]
         rare = sum(map(labels.count, wanted[:1]))  # Equal shares of the rarest label would give both parts the same weight.
         if front and len(front) == count - 1:
-            return set(labels).isdisjoint(seen.labels), rare, length <= seen.length, abs(length - lengths[(len(items) - 1) * 3 // 4])
+            return set(labels).isdisjoint(seen.labels), rare, length <= seen.length, abs(length - lengths[int((len(items) - 1) * long)])
         missing = [label not in labels for label in wanted[:FRONT] if label not in seen.labels]
         return missing, rare, abs(length - lengths[(len(items) - 1) // 4])
 
     while rest and len(front) < count:
+        seen = _joined([items[number] for number in front])
         front.append(min(rest, key=rank))
         rest.remove(front[-1])
     return front + rest

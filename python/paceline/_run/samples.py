@@ -138,7 +138,9 @@ def _describe(key: str, value: Any) -> Iterator[tuple[str, Content]]:
     elif isinstance(value, Mapping):
         for name in sorted(value, key=str):
             yield from _describe(f"{key}[{shorten(repr(name))}]", value[name])
-    elif isinstance(value, tuple) or (isinstance(value, list) and not all(isinstance(element, numbers.Real) for element in value)):
+    elif isinstance(value, tuple) or (
+        isinstance(value, list) and not all(issubclass(kind, numbers.Real) for kind in set(map(type, value)))
+    ):
         for number, element in enumerate(value):
             yield from _describe(f"{key}[{number}]", element)
     elif isinstance(value, torch.Tensor):

@@ -102,7 +102,9 @@ class Averages:
 
 def _children(value: Any) -> list[Any]:
     if isinstance(value, (dict, list, tuple)):
-        return list(value.values() if isinstance(value, dict) else value) if len(value) <= _MAX_ITEMS else []
+        items = value.values() if isinstance(value, dict) else value
+        holds_data = len(items) > _MAX_ITEMS or set(map(type, items)) <= {int, float, str}  # A Trainer's data may be lists of tokens.
+        return [] if holds_data else list(items)
     attributes = {} if type(value).__module__.startswith("paceline.") else getattr(value, "__dict__", {})
     return [*attributes.values(), *((*value.parameters(), *value.buffers()) if isinstance(value, torch.nn.Module) else ())]
 

@@ -265,7 +265,7 @@ def keeping_counters(owners: Iterable[object]) -> Iterator[None]:
     yield
     for owner, attributes in before:
         for name in vars(owner):
-            if type(value := attributes.get(name, getattr(type(owner), name, None))) in (int, float):
+            if type(value := attributes[name] if name in attributes else getattr(type(owner), name, None)) in (int, float):
                 vars(owner)[name] = value
 
 

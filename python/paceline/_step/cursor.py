@@ -128,7 +128,7 @@ class Audited:
 
     number: int = 0
     candidates: Sequence[Any] = ()  # Batches from which each worker chooses the same ones, when it gets its first task.
-    least: int = 1  # `Division.least` when the audit began.
+    multiple: int = 1  # `PartRule.multiple` when the audit began.
     batches: Sequence[Any] = ()
     rehearsals: list[Window] = dataclasses.field(default_factory=list)
     waiting: Window | None = None  # The step's own window, which follows the rehearsals.
@@ -374,7 +374,7 @@ class Cursor:
             division = self._setup.division
             count = len(batches) - (len(batches) > division.accumulation)
             candidates = [batches[(first + number) % count] for number in range(min(count, _SURVEYED_WINDOWS * division.accumulation))]
-            self.audited = Audited(audit.number, candidates, division.least)
+            self.audited = Audited(audit.number, candidates, self.rule.multiple)
 
     def _audited_batches(self) -> Sequence[Any]:
         audited, setup = self.audited, self._setup
@@ -383,7 +383,7 @@ class Cursor:
             if audited.number and setup.reader and setup.division.batch_size:
                 traits = watchdog.load(setup.reader.survey, list(itertools.islice(itertools.chain(*batches), contrast.MAX_SAMPLES)))
                 may_have_pairs = not (isinstance(setup.order, Order) and setup.order.has_random_neighbours)
-                batches = contrast.arrange(batches, traits, math.lcm(2, audited.least) if may_have_pairs else 1, audited.number)
+                batches = contrast.arrange(batches, traits, math.lcm(2, audited.multiple) if may_have_pairs else 1, audited.number)
             audited.batches = batches[: setup.division.accumulation]
         return audited.batches
 
@@ -410,7 +410,8 @@ class Cursor:
         (index, *span), audited, division = task, self._audited_batches(), self._setup.division
         if audited and division.batch_size:  # A small audit must not shrink with a short window.
             samples = max(map(len, audited)) if division.keeps_iterations else sum(map(len, audited))
-            span = [max(position, min(position, contrast.FRONT, samples) * division.units // max(1, samples)) for position in span]
+            front = min(samples, max(contrast.FRONT, 3 * division.least))
+            span = [max(position, min(position, front) * division.units // max(1, samples)) for position in span]
         iterations = division.iterations(Assignment(0, "exact", [Part(0, *span)]), lambda _: audited, audited[0]) if audited else []
         # All workers of a step must exchange equally often. And a short batch may be too small for two parts.
         shapes = {(len(own), division.batch_size and len(set(map(len, own))) == 1) for own in (batches, audited)}
