@@ -65,7 +65,7 @@ class FakeRun:
     """
 
     def __init__(self, shares, aborts=(), replays=(), audits_apart=False, audit=False, exact=False, calibrations=0):
-        self.exact, self.calibrations = exact, calibrations
+        self.exact, self.calibrations, self.calibrated = exact, calibrations, []
         self.audits_apart, self.audit, self.rule, self.sketches = audits_apart, audit, PartRule(), {}
         self.shares, self.aborts, self.replays, self.repeated = shares, dict(aborts), dict(replays), set()
         self.findings, self.votes = {}, {}
@@ -187,8 +187,10 @@ class FakeBackend:
 
     def send_sketch(self, sketch):
         run = self.run
+        if not sketch.audit:
+            return run.calibrated.append(sketch.nanoseconds)
         run.sketches[sketch.task] = sketch
-        if sketch.audit and len(run.sketches) == len(self.tasks):
+        if len(run.sketches) == len(self.tasks):
             run.rule = run.rule._replace(verdict=judge(*map(run.sketches.get, range(len(self.tasks)))))
 
     def assignment(self, step, like):

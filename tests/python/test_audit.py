@@ -3,9 +3,9 @@
 import numpy
 import pytest
 import torch
-from fake_run import FakeRun
+from fake_run import FakeBackend, FakeRun
 from paceline._adapters.loops import LoaderLoop
-from paceline._base.backend import Effect, Verdict
+from paceline._base.backend import Audit, Effect, Pause, Reason, Verdict
 from paceline._base.clock import clock
 from paceline._data import contrast
 from paceline._state.stash import WeightStash
@@ -149,7 +149,7 @@ def test_a_calibration_changes_nothing_and_gives_the_time_of_each_window(monkeyp
     run = FakeRun(lambda step: [16] if step < 3 else [10, 6], calibrations=1)
     for weights in run.train(lambda session: train(session, loss), 2):
         torch.testing.assert_close(weights, train(None))
-    assert [own.nanoseconds for own in run.sketches.values()] == pytest.approx([2e9, 4e9, 2e9])
+    assert run.calibrated == pytest.approx([2e9, 4e9, 2e9])
     assert (Effect.UNCHECKED, "own_count") not in run.findings
 
 
@@ -157,6 +157,20 @@ def test_a_second_calibration_does_not_stand_for_missed_steps():
     run = FakeRun(lambda step: [16] if step < 6 else [10, 6], calibrations=2)
     run.train(train, 2)
     assert (Effect.UNCHECKED, "own_count") in run.findings
+
+
+def test_a_calibration_that_moves_an_average_needs_a_restore(monkeypatch):
+    def next_or_calibration(backend, *arguments):
+        return orders.pop() if orders and backend.step == 2 else usual(backend, *arguments)
+
+    def script(session):
+        session.add_average([average := torch.zeros(2, 2)])
+        train(session, backward=lambda loss, _: (loss.backward(), average.add_(session.should_step())), keeps_count=False)
+
+    orders, usual = [Pause(Reason.AUDIT, 2, audit=Audit(0, [(0, 0, 2)]))], FakeBackend.next
+    monkeypatch.setattr(FakeBackend, "next", next_or_calibration)
+    (run := FakeRun(lambda _: [16])).train(script, 1)
+    assert (Effect.DIFFERENCE, "averaged_weights") in run.findings
 
 
 def noisy():
