@@ -564,6 +564,11 @@ def trl_metrics(trainer: Any) -> dict[str, list[float]]:
     return getattr(trainer, "_metrics", {}).get("train", {}) if is_trl else {}
 
 
+def selected_rows(dataset: Any) -> Any:
+    """Returns an index into the table of a Hugging Face `Dataset`. A shuffle, a filter or a split leaves that table as it is."""
+    return slice(None) if dataset._indices is None else dataset._indices.column(0).to_numpy()
+
+
 def avoid_data_parallel(trainer: Any) -> None:
     """A `Trainer` that sees several GPUs would multiply its batch by their number, which may differ between workers."""
     if trainer.args.n_gpu > 1:

@@ -70,6 +70,7 @@ class FakeRun:
         self.shares, self.aborts, self.replays, self.repeated = shares, dict(aborts), dict(replays), set()
         self.findings, self.votes = {}, {}
         self.decisions, self.main_step = None, -1  # The main worker's last record, and the last step that it has got.
+        self.costs = []
         self.baton = threading.Condition()
         self.snapshots, self.vectors, self.offsets, self.errors = {}, {}, [], []
 
@@ -234,6 +235,9 @@ class FakeBackend:
     def finish(self, is_sound, has_failed):
         pass
 
+    def send_costs(self, step, costs):
+        self.run.costs.append((step, costs))
+
     def share_decisions(self):
         self.run.decisions = self.replica.decisions
 
@@ -302,6 +306,9 @@ class SparseBackend:
 
     def flush(self):
         return Pause(Reason.COMPLETE, self.step)
+
+    def send_costs(self, step, costs):
+        pass
 
     def share_decisions(self):
         pass
@@ -391,6 +398,9 @@ class Partitions:
 
     def flush(self):
         return Pause(Reason.COMPLETE, self.step)
+
+    def send_costs(self, step, costs):
+        pass
 
     def share_decisions(self):
         pass

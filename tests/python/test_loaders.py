@@ -11,6 +11,7 @@ from paceline._adapters.loops import LoaderLoop
 from paceline._base.backend import Effect
 from paceline._data.order import Order
 from paceline._data.prefetcher import is_prefetcher
+from paceline._data.reader import Reader
 from torch.utils.data import DataLoader, DistributedSampler
 
 
@@ -101,6 +102,20 @@ def test_a_run_has_the_weights_and_the_iterations_of_the_script_alone(name):
     for own, _ in results:
         torch.testing.assert_close(own, weights)
     assert results[0][1] == results[1][1] == iterations
+
+
+def test_a_reader_that_skips_batches_loads_none_twice():
+    loads = torch.zeros(12).share_memory_()
+
+    def collate(indices):
+        loads[indices] += 1
+        return indices
+
+    reader = Reader(DataLoader(range(12), collate_fn=collate, num_workers=1, prefetch_factor=4))
+    for own, following in (([0, 3], 4), ([5, 7], 8), ([10, 11], 12)):
+        for place, index in enumerate(own, 1):
+            assert reader.read([index], ([later] for later in [*own[place:], *range(following, 12)])) == [index]
+    assert loads.max() == 1
 
 
 def test_the_run_says_that_it_has_not_followed_set_epoch():

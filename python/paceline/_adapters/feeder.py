@@ -15,6 +15,7 @@ from paceline._adapters import hub
 from paceline._adapters.decisions import Decisions
 from paceline._base import advice, watchdog
 from paceline._base.backend import ENDLESS, TRAINING_OVER, Effect
+from paceline._base.clock import clock
 from paceline._base.process import logger
 from paceline._data.division import Iteration
 from paceline._data.generators import seed_apart
@@ -24,6 +25,9 @@ from paceline._step.session import Session
 from paceline.errors import InvalidArgument
 
 LATE_VALIDATION = "the main worker has validated or saved at other steps than alone"
+
+_COST_STEPS = 64  # Steps whose costs the run gets at once. It gets them anew after a quarter, because its coordinator may be new.
+_MAX_COSTS = 1 << 16
 
 
 @dataclasses.dataclass
@@ -75,6 +79,7 @@ class Feeder:
         self._is_ahead = False  # Whether the session has begun an epoch that the framework has not.
         self.before_window: Callable[[], None] = lambda: None  # Called after each wait for a window, before a record applies.
         self._start: tuple[int, int] | None = None  # Step and epoch with which this script has begun.
+        self._costs_sent = range(0)  # Steps that need no further message about costs.
         session.configure(phase=session.setup.phase._replace(lingers=True))
         if loader is not None:
             session.use_loader(loader, accumulation, keeps_iterations=is_manual, limit=limit)
@@ -143,6 +148,9 @@ class Feeder:
         self._is_ahead = False
         if isinstance(session.setup.order, Order) and session.progress.step == session.progress.epoch_start:
             session.setup.order.forget(session.progress.epoch)
+        if self.is_main:  # The run assigns the epoch's first steps before the workers have agreed on its order.
+            self._send_costs()
+        self._costs_sent = range(0)
         while not session.await_window() and session.cursor.is_behind:
             self._enter_epoch()
         self.before_window()
@@ -199,6 +207,8 @@ class Feeder:
             return None
         if window is None:
             return None
+        if window.counts and window.step not in self._costs_sent:
+            self._send_costs()
         if self.is_shared:
             batches, shares = list(map(session.read, window.iterations)), [one.weight for one in window.iterations]
             return Work(window, window.iterations, batches, window.accumulation(session.setup), shares)
@@ -206,6 +216,19 @@ class Feeder:
             Iteration(None, window.weight, number == len(batches), window.iterations[-1].updates) for number in range(1, len(batches) + 1)
         ]
         return Work(window, iterations, batches, len(batches), [1.0] * len(batches))
+
+    @clock.overhead
+    def _send_costs(self) -> None:
+        setup, progress = self.session.setup, self.session.progress
+        if not (setup.costs and isinstance(setup.order, Order)):
+            return
+        steps = min(_COST_STEPS, _MAX_COSTS * setup.grain // setup.division.units)
+        first = (progress.step - progress.epoch_start) * self.accumulation
+        batches = setup.order.batches(progress.epoch)[first : first + steps * self.accumulation]
+        grains = setup.division.batch_size // setup.grain
+        if costs := [cost for cost in setup.costs.of_steps(batches, self.accumulation) for _ in range(grains)]:
+            self.session.backend.send_costs(progress.step - progress.run_start, costs)
+        self._costs_sent = range(progress.step, progress.step + steps // 4)
 
     def _enter_epoch(self) -> None:
         cursor = self.session.cursor

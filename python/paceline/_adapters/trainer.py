@@ -22,12 +22,13 @@ from paceline import _compat, _patches
 from paceline._adapters import hub, trainer_search
 from paceline._adapters.decisions import Decider, inside
 from paceline._adapters.feeder import LATE_VALIDATION, Feeder, Work, next_multiple, start_lazily
+from paceline._adapters.trainer_costs import find_costs
 from paceline._adapters.trainer_counters import Counters
 from paceline._adapters.trainer_events import ARGUMENTS, Events
 from paceline._base import refusals, transfers, versions
 from paceline._base.backend import ENDLESS, TRAINING_OVER, Effect
 from paceline._base.environment import Settings
-from paceline._data.order import can_share, length_of
+from paceline._data.order import Order, can_share, length_of
 from paceline._step import telemetry
 from paceline._step.audit import keeping_counters
 from paceline._step.session import Session
@@ -294,6 +295,9 @@ class _Training:
             # Trainers that generate their samples count their micro-batches, and compare the samples of a step.
             if hasattr(args, "num_generations") or session.setup.own_batching.batch_size > args.train_batch_size:
                 session.configure(division=dataclasses.replace(session.setup.division, batch_size=0, keeps_iterations=True))
+        if type(session.setup.order) is Order and not session.settings.policy:  # All workers have the same samples.
+            costs = find_costs(inner, session.setup.division.batch_size, self._trainer.train_dataset, args.length_column_name)
+            session.configure(costs=costs)
         if run := session.setup.run_batching:
             max_steps = run.last_step
             self._steps_in_epoch, epochs = session.setup.epoch_steps, -(-max_steps // session.setup.epoch_steps)

@@ -270,6 +270,9 @@ class Backend(Protocol):
     def send_sketch(self, sketch: Sketch) -> None:
         """Answers a task of an `Audit`."""
 
+    def send_costs(self, step: int, costs: Sequence[float]) -> None:
+        """Tells the run the relative cost of each `Enrollment.grain` positions, for full steps from this one on."""
+
     def share_decisions(self) -> None:
         """Sends `Replica.decisions` to the replicas of all other workers."""
 

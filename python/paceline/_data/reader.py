@@ -57,7 +57,7 @@ class _CachedDataset(_SeededDataset):
                 if not isinstance(samples, list) or len(samples) != 1:  # The data set makes its own batches.
                     return super().__getitems__(indices)
                 self._samples[repr(index)] = samples[0]
-        return [_copy_of(self._samples[repr(index)]) for index in indices]
+        return [copy_of(self._samples[repr(index)]) for index in indices]
 
 
 class _SurveyedDataset(_SeededDataset):
@@ -72,12 +72,12 @@ class _SurveyedDataset(_SeededDataset):
             return contrast.survey(map(read, indices))
 
 
-def _copy_of(sample: Any) -> Any:
+def copy_of(sample: Any) -> Any:
     """A collator may change its samples. `deepcopy` would copy the whole data set that a tensor is a view of."""
     if type(sample) in (list, tuple):
-        return type(sample)(map(_copy_of, sample))
+        return type(sample)(map(copy_of, sample))
     if type(sample) is dict:
-        return {key: _copy_of(field) for key, field in sample.items()}
+        return {key: copy_of(field) for key, field in sample.items()}
     return sample.clone() if isinstance(sample, torch.Tensor) else copy.copy(sample)
 
 
@@ -99,7 +99,8 @@ def repeatable(loader: DataLoader[Any]) -> DataLoader[Any]:
 class Reader:
     """Keeps the loader's class, data set, `collate_fn` and processes.
 
-    The processes read ahead what the caller expects. If that was wrong, they begin again. With `is_seeded`, a batch may bring its own seed.
+    The processes read ahead what the caller expects. The caller may skip batches. If it wants another one, the processes begin again.
+    With `is_seeded`, a batch may bring its own seed.
     """
 
     def __init__(self, loader: DataLoader[Any], is_seeded: bool = False, prefetcher: Prefetcher | None = None) -> None:
@@ -121,9 +122,7 @@ class Reader:
     def read(self, indices: Any, expected: Iterator[Any]) -> Any:
         """Returns the batch with these indices. `expected` yields the indices that will probably follow."""
         self._thread = threading.current_thread()
-        if self._requested and are_equal(self._requested[0], indices):
-            self._plan = itertools.islice(expected, len(self._requested) - 1, None)
-        else:
+        if not self._skip_to(indices, expected):
             self._plan = itertools.chain([indices], expected)
             if self._requested or self._batches is None or self.depth:
                 self._restart()
@@ -164,6 +163,19 @@ class Reader:
     def __len__(self) -> int:
         return len(self._original)
 
+    def _skip_to(self, indices: Any, expected: Iterator[Any]) -> bool:
+        """Drops the batches before these indices. Returns False if the loader has not got the indices."""
+        requested = list(self._requested)
+        place = next((place for place, other in enumerate(requested) if are_equal(other, indices)), None)
+        if place is None:
+            return False
+        assert self._batches
+        self._plan = _not_requested(expected, requested[place + 1 :])
+        for _ in range(place):
+            next(self._batches)
+            self._requested.popleft()
+        return True
+
     def _restart(self) -> None:
         if self._loader is None:
             # The seeds of the loader's processes differ between workers, and are not taken from the script's generator.
@@ -179,6 +191,12 @@ class Reader:
         for name in _compat.kept_iterators(self._loader) if self._is_endless else ():
             setattr(self._loader, name, DataLoader.__iter__(self._loader))
         self._batches = self._prefetcher(self._loader) if self._prefetcher else iter(self._loader)
+
+
+def _not_requested(expected: Iterator[Any], requested: list[Any]) -> Iterator[Any]:
+    """Leaves out the first expected batches, as far as the loader has got them in this order."""
+    rest = iter(requested)
+    return itertools.dropwhile(lambda indices: any(are_equal(indices, other) for other in rest), expected)
 
 
 def are_equal(first: Any, second: Any) -> bool:

@@ -221,6 +221,9 @@ class LockstepBackend:
     def send_sketch(self, sketch: Sketch) -> None:
         self._library.paceline_lockstep_sketch(json.dumps(vars(sketch), allow_nan=False).encode())
 
+    def send_costs(self, step: int, costs: Sequence[float]) -> None:
+        self._library.paceline_lockstep_costs(step, (c_float * len(costs))(*costs), len(costs))
+
     def share_decisions(self) -> None:
         self._library.paceline_lockstep_share_decisions(state.pack(vars(self._replica.decisions), self._create_buffer))
 

@@ -212,6 +212,9 @@ class PolicyBackend:
     def send_sketch(self, sketch: object) -> None:
         """The parameter server makes no audits."""
 
+    def send_costs(self, step: int, costs: Sequence[float]) -> None:
+        """A policy divides by count."""
+
     def share_decisions(self) -> None:
         """A run with a policy has no replicas."""
 

@@ -267,8 +267,8 @@ class Cursor:
         return dataclasses.replace(window, iterations=iterations, is_whole_repeat=True, task=None)
 
     def dummy_window(self, iterations: int = 0) -> Window:
-        order, division, cutter = self._setup.order, self._setup.division, self._setup.cutter
-        batch = order.any_batch(self.progress.epoch) if order else None
+        division, cutter = self._setup.division, self._setup.cutter
+        batch = self._setup.dummy_batch(self.progress.epoch)
         takes_parts = iterations or self.rule.has_passed_audit
         if batch is not None and takes_parts and not self._setup.settings.policy:  # The others wait for these dummies.
             batch = division.shrink(batch)
@@ -287,7 +287,9 @@ class Cursor:
         if window.is_rehearsal:
             return itertools.chain(own, *(later.iterations for later in self.audited.rehearsals[1:]))
         later = self._backend.upcoming(window.assignment) if window.assignment else iter(())
-        steps = itertools.takewhile(lambda upcoming: upcoming.step < self._until(), later)
+        steps: Iterator[Assignment] = itertools.takewhile(lambda upcoming: upcoming.step < self._until(), later)
+        if self._is_divided_by_cost(window):  # This worker may get any micro-batch, and the reader skips the others.
+            steps = (dataclasses.replace(guess, parts=[Part(guess.step, 0, self._setup.division.units)]) for guess in steps)
         if window.assignment is None or window.assignment.mode != "coded":
             return itertools.chain(own, itertools.chain.from_iterable(map(self._iterations, steps)))
         left = window.assignment.parts[window.partition + 1 :] if window.is_partial else []
@@ -519,6 +521,10 @@ class Cursor:
         order.foreign_seeds = count or 0
         return count is not None
 
+    def _is_divided_by_cost(self, window: Window) -> bool:
+        is_exact = window.assignment is not None and window.assignment.mode == "exact"
+        return is_exact and self._setup.costs is not None and all(one.weight == 1 for one in window.iterations)
+
     def _division(self) -> Division:
         return dataclasses.replace(self._setup.division, pads_window=True) if self.pads_windows else self._setup.division
 
@@ -533,7 +539,7 @@ class Cursor:
             return self._partition_iterations(assignment.parts[0])
         division = self._division()
         if self._setup.order:
-            iterations = division.iterations(assignment, self._batches_of, self._setup.order.any_batch(self.progress.epoch))
+            iterations = division.iterations(assignment, self._batches_of, self._setup.dummy_batch(self.progress.epoch))
             if assignment.push and division.keeps_iterations and division.accumulation > 1:
                 iterations = division.as_one_gradient(iterations, len(self._batches_of(assignment.parts[0].step)))
             return self._cut(iterations)

@@ -11,7 +11,8 @@ from torch.utils.data import DataLoader
 
 from paceline._base.backend import ENDLESS, Auditing, Enrollment, Phase
 from paceline._base.environment import Settings
-from paceline._data.division import Division
+from paceline._data.costs import Costs
+from paceline._data.division import Division, Iteration
 from paceline._data.order import Order, OwnDataOrder
 from paceline._data.prefetcher import Prefetcher
 from paceline._data.reader import Reader
@@ -54,6 +55,7 @@ class Setup:
     search: str | None = None  # As in `Batching`.
     lacks_checkpoint: bool = False  # Whether the script has gone on without a checkpoint that only the first machine has.
     division: Division = Division()  # Division of the run's batches.
+    costs: Costs | None = None  # None unless the samples have known, unequal lengths.
     cutter: Cutter = Cutter()
     can_cut: bool = False  # Whether the script can compute a part in several iterations.
     is_augmented: bool = False  # Whether a trial has shown random samples, also in a loader's processes.
@@ -110,6 +112,22 @@ class Setup:
     def epoch_steps(self) -> int:
         return -(-self.epoch_batches // self.division.accumulation)
 
+    @property
+    def grain(self) -> int:
+        """Positions that the run keeps together where it can."""
+        division = self.division
+        return 1 if division.keeps_iterations or division.accumulation == 1 else max(1, division.batch_size)
+
+    def relative_cost(self, iterations: Sequence[Iteration]) -> float:
+        """Returns how long a position of these iterations takes, relative to an average one."""
+        return self.costs.of_iterations(iterations) if self.costs else 1.0
+
+    def dummy_batch(self, epoch: int) -> Any:
+        """Returns the indices of a batch whose result does not count, or None without a loader."""
+        if self.costs:
+            return self.costs.short_batch
+        return self.order.any_batch(epoch) if self.order else None
+
     def with_loader(self, loader: DataLoader[Any], accumulation: int, keeps_iterations: bool, limit: int | None) -> Setup:
         if is_stream(loader):
             stream = Stream(loader, accumulation, limit)
@@ -146,7 +164,7 @@ class Setup:
         return Enrollment(
             units=division.units,
             least=division.units if self.keeps_batches_whole else division.least,
-            grain=1 if division.keeps_iterations or division.accumulation == 1 else max(1, division.batch_size),
+            grain=self.grain,
             capacity=self._capacity(),
             can_accumulate=self.can_cut,
             checked_batch=self.checked_batch,

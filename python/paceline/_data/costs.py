@@ -1,0 +1,49 @@
+"""Estimates how long batches take from the lengths of their samples."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Sequence
+from typing import Any
+
+import numpy
+from numpy.typing import NDArray
+
+from paceline._data.division import Iteration
+
+_PASS_TOKENS = 30  # Fixed cost of a forward and backward pass.
+_LEAST, _MOST = 0.01, 100.0
+
+
+class Costs:
+    """A batch costs its tokens with their padding, plus a constant. An average batch costs 1. A wrong estimate only costs time.
+
+    `order` has the indices of a typical epoch. It sets the scale, so it must be the same on all workers.
+    """
+
+    def __init__(self, lengths: NDArray[Any], batch_size: int, order: NDArray[Any], is_padded: bool) -> None:
+        self._lengths, self._batch_size = lengths, batch_size
+        self._width = numpy.max if is_padded else numpy.mean
+        batches = lengths[order[: len(order) // batch_size * batch_size]].reshape(-1, batch_size)
+        self._mean_tokens = float(self._width(batches, axis=1).mean()) * batch_size
+        first = (len(lengths) - batch_size) // 10  # The shortest samples may be empty, or lack labels.
+        self.short_batch: list[int] = lengths.argsort(kind="stable")[first : first + batch_size].tolist()
+
+    def tokens(self, indices: Any) -> float:
+        """Returns the tokens of these samples as one batch. For one sample, that is its length."""
+        return float(self._width(self._lengths.take(indices, mode="clip"))) * len(indices)  # A script may add samples later.
+
+    def of_batch(self, indices: Any) -> float:
+        """Returns the cost of a full batch of such samples."""
+        tokens = self.tokens(indices) * self._batch_size / len(indices)
+        return min(max((tokens + _PASS_TOKENS) / (self._mean_tokens + _PASS_TOKENS), _LEAST), _MOST)
+
+    def of_iterations(self, iterations: Sequence[Iteration]) -> float:
+        """Returns the mean cost of their positions."""
+        samples = sum(len(one.indices) for one in iterations)
+        return sum(self.of_batch(one.indices) * len(one.indices) for one in iterations) / samples if samples else 1.0
+
+    def of_steps(self, batches: Sequence[Any], accumulation: int) -> list[float]:
+        """Returns the cost of each batch, up to the first step that is not full."""
+        full = list(itertools.takewhile(lambda batch: len(batch) == self._batch_size, batches))
+        return list(map(self.of_batch, full[: len(full) // accumulation * accumulation]))
