@@ -558,10 +558,22 @@ def set_trl_tokens(trainer: Any, count: int) -> None:
             metrics["num_tokens"] = [count]
 
 
-def trl_metrics(trainer: Any) -> dict[str, list[float]]:
-    """Returns the values that a trainer of TRL has collected for its next training log."""
-    is_trl = any(kind.__module__.startswith("trl.") for kind in type(trainer).__mro__)
-    return getattr(trainer, "_metrics", {}).get("train", {}) if is_trl else {}
+def trl_metrics(trainer: Any, mode: str = "train") -> dict[str, list[float]]:
+    """Returns the values that a trainer of TRL has collected for its next log. `mode` may also be "eval"."""
+    return getattr(trainer, "_metrics", {}).get(mode, {}) if _is_trl(trainer) else {}
+
+
+def has_old_trl_metrics(trainer: Any) -> bool:
+    """Says whether a trainer of TRL collects values in another place than `trl_metrics`."""
+    return _is_trl(trainer) and (hasattr(trainer, "_stored_metrics") or "eval" not in getattr(trainer, "_metrics", {}))
+
+
+def _is_trl(trainer: Any) -> bool:
+    return any(kind.__module__.startswith("trl.") for kind in type(trainer).__mro__)
+
+
+def forward_hooks(model: torch.nn.Module) -> list[Any]:
+    return [hook for layer in model.modules() for hook in (*layer._forward_pre_hooks.values(), *layer._forward_hooks.values())]
 
 
 def selected_rows(dataset: Any) -> Any:

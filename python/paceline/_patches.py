@@ -118,7 +118,7 @@ TRAINER = Patch(
     "Trainer and its parts",
     "__init__ main_process_first distributed_state train set_initial_training_values create_optimizer get_batch_samples training_step "
     "log on_train_begin on_step_end on_epoch_end call_event backward hyperparameter_search save_model _maybe_log_save_evaluate "
-    "_save_checkpoint on_save _n_gpu _train_batch_size",
+    "_save_checkpoint on_save _n_gpu _train_batch_size evaluation_loop prediction_step",
     "A callback can neither choose the batches, nor weight the loss, nor bring another worker's evaluation.",
 )
 ACCELERATE = Patch(

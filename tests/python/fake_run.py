@@ -1,5 +1,6 @@
 """A run of several sessions in one process. Each has a thread, and only one of them runs at a time."""
 
+import collections
 import copy
 import itertools
 import json
@@ -70,7 +71,8 @@ class FakeRun:
         self.shares, self.aborts, self.replays, self.repeated = shares, dict(aborts), dict(replays), set()
         self.findings, self.votes = {}, {}
         self.decisions, self.main_step = None, -1  # The main worker's last record, and the last step that it has got.
-        self.costs = []
+        self.costs, self.saved, self.inboxes = [], [], collections.defaultdict(list)
+        self.shares_evaluations = False  # If it is set, a helper does all its tasks as soon as the main worker has sent them.
         self.baton = threading.Condition()
         self.snapshots, self.vectors, self.offsets, self.errors = {}, {}, [], []
 
@@ -221,11 +223,14 @@ class FakeBackend:
 
     def await_main(self, step):
         run = self.run
-        run.wait(lambda: run.main_step >= step or (run.decisions and run.decisions.ending is not None))
+        run.wait(lambda: run.inboxes[self.rank] or run.main_step >= step or (run.decisions and run.decisions.ending is not None))
+        has_tasks = bool(run.inboxes[self.rank])
         if run.decisions:
             self.replica.take_decisions(states.pack(vars(run.decisions)))
         if self.replica.has_news():
             raise Decided
+        if has_tasks:
+            self.await_main(step)
 
     def linger(self):
         if self.replica.framework:
@@ -237,6 +242,18 @@ class FakeBackend:
 
     def send_costs(self, step, costs):
         self.run.costs.append((step, costs))
+
+    def send_evaluation(self, message):
+        if self.run.shares_evaluations:
+            self.run.inboxes[1 - self.rank].append(states.pack(message))
+            if self.rank == 0:
+                self.run.wait(lambda: not self.run.inboxes[1])
+
+    def take_evaluations(self):
+        return [states.load(states.unpack(message)) for message in self.run.inboxes.pop(self.rank, [])]
+
+    def count_saved(self, seconds):
+        self.run.saved.append((self.step, seconds))
 
     def share_decisions(self):
         self.run.decisions = self.replica.decisions
@@ -306,6 +323,9 @@ class SparseBackend:
 
     def flush(self):
         return Pause(Reason.COMPLETE, self.step)
+
+    def take_evaluations(self):
+        return []
 
     def send_costs(self, step, costs):
         pass
@@ -398,6 +418,9 @@ class Partitions:
 
     def flush(self):
         return Pause(Reason.COMPLETE, self.step)
+
+    def take_evaluations(self):
+        return []
 
     def send_costs(self, step, costs):
         pass

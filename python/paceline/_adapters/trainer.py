@@ -24,6 +24,7 @@ from paceline._adapters.decisions import Decider, inside
 from paceline._adapters.feeder import LATE_VALIDATION, Feeder, Work, next_multiple, start_lazily
 from paceline._adapters.trainer_costs import find_costs
 from paceline._adapters.trainer_counters import Counters
+from paceline._adapters.trainer_evaluation import SharedEvaluation
 from paceline._adapters.trainer_events import ARGUMENTS, Events
 from paceline._base import refusals, transfers, versions
 from paceline._base.backend import ENDLESS, TRAINING_OVER, Effect
@@ -223,6 +224,7 @@ class _Training:
     _loader: DataLoader[Any]
     _events: Events
     _counters: Counters
+    _evaluation: SharedEvaluation
 
     def __init__(self, trainer: Trainer, session: Session) -> None:
         self._trainer, self._session = trainer, session
@@ -330,6 +332,8 @@ class _Training:
             self._session.backend.report(Effect.DIFFERENCE, "stream_end", text)
         work.batches, items = usual(iter(work.batches), len(work.batches), device)
         self._counters.begin_window(work)
+        if not self._follows_metric():
+            self._evaluation.offer(work.window)
         if items is None and type(trainer).compute_loss is Trainer.compute_loss and not (self._session.step and self._session.step.is_sum):
             self._share_by_tokens(work)
         # The Trainer steps after a fixed number of micro-batches. So it gets empty ones instead of those of other workers.
@@ -349,7 +353,8 @@ class _Training:
         total = torch.zeros((), device=self._trainer.args.device)
         with keeping_counters([self._trainer] if self._work.window.is_rehearsal else []):
             for number in numbers:
-                total += self._loss.train(self._work, number, items, functools.partial(usual, model))
+                with self._evaluation.timing(self._work.window, number):
+                    total += self._loss.train(self._work, number, items, functools.partial(usual, model))
         return total
 
     # ---- events of the Trainer's callbacks ----
@@ -364,6 +369,7 @@ class _Training:
         self._feeder.sync_at(lambda step: (next_multiple(step, period) for period in periods))
         decisions, folder = self._feeder.decisions, str(args.output_dir)
         self._events, self._counters = Events(trainer, session), Counters(trainer, session, self._read)
+        self._evaluation = SharedEvaluation(trainer, session)
         decisions.events, self._feeder.before_window = lambda: self._events.texts, self._catch_up
         self._undo.callback(_patches.TRAINER.wrap(trainer.callback_handler, "call_event", self._call_event))
         if args.metric_for_best_model:
@@ -449,7 +455,8 @@ class _Training:
         if self._feeder.is_main:
             if control.should_evaluate or control.should_save:
                 self._feeder.decisions.note_change()
-            serve()
+            with self._evaluation.leading():
+                serve()
         elif control.should_log or control.should_evaluate or control.should_save:
             evaluates, control.should_evaluate = control.should_evaluate, False
             with _compat.without_checkpoints(trainer):
@@ -463,6 +470,7 @@ class _Training:
         session, events, step = self._session, self._events, self._trainer.state.global_step
 
         def has_news() -> bool:
+            self._evaluation.help()
             return any(event.name == "on_evaluate" and event.step >= step for event in events.new_in(self._recorded(), ENDLESS))
 
         if not session.settings.is_main_now and not session.cursor.is_behind:

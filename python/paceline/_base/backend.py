@@ -273,6 +273,15 @@ class Backend(Protocol):
     def send_costs(self, step: int, costs: Sequence[float]) -> None:
         """Tells the run the relative cost of each `Enrollment.grain` positions, for full steps from this one on."""
 
+    def send_evaluation(self, message: object) -> None:
+        """Sends a tree for `state.pack` from the main worker to the other workers of exact steps, or back. It may get lost."""
+
+    def take_evaluations(self) -> list[Any]:
+        """Returns the messages of `send_evaluation` that have arrived. It does not wait."""
+
+    def count_saved(self, seconds: float) -> None:
+        """Other workers have done work beside the steps, which would have taken this script that time."""
+
     def share_decisions(self) -> None:
         """Sends `Replica.decisions` to the replicas of all other workers."""
 

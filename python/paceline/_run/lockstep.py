@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import ctypes
 import dataclasses
 import enum
@@ -100,6 +101,7 @@ _Outcome = enum.IntEnum("_Outcome", "WAIT MEAN VOID RESEND", start=0)
 _SNAPSHOTS = (_Action.SNAPSHOT, _Action.BRIEF_SNAPSHOT, _Action.RESULT_SNAPSHOT)
 _PRECISIONS = {torch.float16: 1, torch.bfloat16: 2, torch.float32: 3}  # Values of `compression::Precision`.
 _VOTE = struct.Struct("??B??Bd")  # Layout of `protocol::Vote` in memory.
+_MAX_EVALUATIONS = 1024  # Messages that one call takes.
 _WAIT_SECONDS = 0.1  # Python looks for signals between two waits.
 _POLL_SECONDS = 0.0003  # For each open all-reduce. No backend can wait for those and for the run at once.
 
@@ -223,6 +225,19 @@ class LockstepBackend:
 
     def send_costs(self, step: int, costs: Sequence[float]) -> None:
         self._library.paceline_lockstep_costs(step, (c_float * len(costs))(*costs), len(costs))
+
+    def send_evaluation(self, message: object) -> None:
+        self._library.paceline_lockstep_send_evaluation(state.pack(message, self._create_buffer))
+
+    def take_evaluations(self) -> list[Any]:
+        messages = []
+        for handle in itertools.islice(iter(self._library.paceline_lockstep_take_evaluation, None), _MAX_EVALUATIONS):
+            with contextlib.suppress(Exception):  # Foreign bytes can make the parsers raise anything.
+                messages.append(state.load(state.unpack(StateBuffer(handle))))
+        return messages
+
+    def count_saved(self, seconds: float) -> None:
+        self._library.paceline_lockstep_count_saved(seconds)
 
     def share_decisions(self) -> None:
         self._library.paceline_lockstep_share_decisions(state.pack(vars(self._replica.decisions), self._create_buffer))

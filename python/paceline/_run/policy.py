@@ -215,6 +215,15 @@ class PolicyBackend:
     def send_costs(self, step: int, costs: Sequence[float]) -> None:
         """A policy divides by count."""
 
+    def send_evaluation(self, message: object) -> None:
+        """Under a policy the main worker evaluates alone."""
+
+    def take_evaluations(self) -> list[Any]:
+        return []
+
+    def count_saved(self, seconds: float) -> None:
+        pass
+
     def share_decisions(self) -> None:
         """A run with a policy has no replicas."""
 

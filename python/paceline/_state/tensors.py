@@ -39,7 +39,7 @@ def _is_frozen(layer: torch.nn.Module, name: str) -> bool:
     return not any(own.requires_grad and own.ndim > 1 for own in layer.parameters(recurse=False))  # It may quantize these anew.
 
 
-def _bit_sums(tensor: torch.Tensor) -> list[int]:
+def bit_sums(tensor: torch.Tensor) -> list[int]:
     """Returns a checksum. Sums are as fast as memory."""
     words = {1: torch.int8, 2: torch.int16, 4: torch.int32, 8: torch.int64}
     bits = tensor.detach().contiguous().view(-1).view(words.get(tensor.element_size(), torch.int64))
@@ -126,9 +126,7 @@ class FlatView:
         _compat.copy_all(views, direct)
         factor = 1 / scale if scale else math.inf  # A GradScaler reaches 0 after many overflows.
         _compat.scale_all(views, factor)
-        packed = (
-            (source.pack() if scale == 1 else source.pack().float() * factor).to(source.crossing_type(scale)) for source in chunks
-        )
+        packed = ((source.pack() if scale == 1 else source.pack().float() * factor).to(source.crossing_type(scale)) for source in chunks)
         for chunk, values in zip(chunks, transfers.download(packed)):
             self.vector[chunk.span].copy_(values)
         for index, tensor in zip(bucket, tensors):
@@ -348,13 +346,13 @@ class FlatModel:
         """Returns a hash of the frozen parameters and buffers, which all machines must share. It is empty if there are none."""
         facts: list[Any] = [(name, (), sums) for name, sums in self.frozen_buffer_sums().items()]
         for names, weight in itertools.chain(((self._aliases[parameter], parameter) for parameter in self._frozen), self._offloaded()):
-            sums = _bit_sums(weight)
+            sums = bit_sums(weight)
             facts += [(name, tuple(weight.shape), sums) for name in names]  # Offloading unties weights.
         return hashlib.sha256(repr(sorted(facts)).encode()).hexdigest() if facts else ""
 
     def frozen_buffer_sums(self) -> dict[str, list[int]]:
         found = {name: getattr(module, attribute, None) for name, (module, attribute) in self._frozen_owners.items()}
-        return {name: _bit_sums(buffer) for name, buffer in found.items() if buffer is not None and has_values(buffer)}
+        return {name: bit_sums(buffer) for name, buffer in found.items() if buffer is not None and has_values(buffer)}
 
     def _offloaded(self) -> Iterator[tuple[list[str], torch.Tensor]]:
         """Loads one weight at a time. Another machine may hold the same weights on its GPU."""

@@ -1,0 +1,129 @@
+"""Checks that another worker's result for a batch of an evaluation can stand for the main worker's own."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+import torch
+from transformers import Trainer
+
+from paceline import _compat
+from paceline._base import transfers
+from paceline._data.generators import Generators, global_states
+from paceline._state import state
+from paceline._state.tensors import SMALL, bit_sums, has_values, sample_of
+
+_KNOWN_TRAINERS = ("transformers.", *(f"trl.trainer.{name}_trainer" for name in ("base", "sft", "dpo", "reward")))
+_KNOWN_HOOKS = ("torch.", "transformers.", "accelerate.", "peft.")
+_EVALUATION_METHODS = ("evaluate", "evaluation_loop", "prediction_step", "compute_loss")
+_OTHER_METHODS = ("__", "create_", "train", "get_train_", "_get_train_", "log", "save_", "_save")  # Prefixes.
+_MODULE_ATTRIBUTES = vars(torch.nn.Module()).keys() - {"training"}
+_TOLERANCE = 1e-5  # Replicas differ by rounding: in their buffers, and on unlike processors also in their weights.
+
+
+def evaluates_as_usual(trainer: Trainer) -> bool:
+    """Returns False if unknown code sees the batches. Such code may collect values, and would miss those of other workers."""
+    kinds = type(trainer).__mro__
+    base = next(kind for kind in kinds if _comes_from(kind, _KNOWN_TRAINERS))
+    overridden = (name for kind in kinds if not _comes_from(kind, _KNOWN_TRAINERS) for name in vars(kind) if hasattr(base, name))
+    listeners = (callback.on_prediction_step for callback in trainer.callback_handler.callbacks)
+    return (
+        all(name.startswith(_OTHER_METHODS) for name in overridden)
+        and all(_comes_from(getattr(trainer, name), _KNOWN_TRAINERS) for name in _EVALUATION_METHODS)
+        and all(_comes_from(hook, _KNOWN_HOOKS) for hook in (*listeners, *_compat.forward_hooks(trainer.model)))
+        and not (trainer.compute_loss_func or getattr(trainer.args, "predict_with_generate", False))
+        and not _compat.has_old_trl_metrics(trainer)
+    )
+
+
+def _comes_from(code: object, modules: tuple[str, ...]) -> bool:
+    return str(getattr(code, "__module__", "")).startswith(modules)
+
+
+class ModelState:
+    """Describes the models that a `Trainer` evaluates."""
+
+    def __init__(self, trainer: Trainer) -> None:
+        models = [model for model in (trainer.model, getattr(trainer, "ref_model", None)) if model is not None]
+        self._args, self._layers = trainer.args, [layer for model in models for layer in model.modules()]
+        self._generators = Generators(*self._layers)
+
+    def fingerprint(self) -> tuple[int, torch.Tensor]:
+        """Returns a checksum of the settings, and a row of `_summary` for each tensor. The run has compared frozen weights already."""
+        weights = [weight for layer in self._layers for weight in layer.parameters(recurse=False) if has_values(weight)]
+        tensors = [weight if weight.requires_grad else sample_of(weight) for weight in weights]
+        values = [value for name, value in self._attributes() if name != "num_batches_tracked"]
+        tensors += [value for value in values if torch.is_tensor(value) and has_values(value)]
+        numbers = [value for value in values if isinstance(value, (int, float))]
+        settings = self._args.bf16, self._args.fp16, [tensor.dtype for tensor in tensors], numbers
+        return state.checksum(repr(settings)), torch.stack(transfers.gather(list(map(_summary, tensors))))
+
+    def traces(self) -> list[object]:
+        """Returns values that change if a forward pass draws random numbers, or leaves something in the model."""
+        return [*global_states([self._args.device]), *self._generators.digest(), *(_outline(value) for _, value in self._attributes())]
+
+    def _attributes(self) -> Iterator[tuple[str, Any]]:
+        for layer in self._layers:
+            yield from layer.named_buffers(recurse=False)
+            yield from ((name, vars(layer)[name]) for name in sorted(vars(layer).keys() - _MODULE_ATTRIBUTES))
+
+
+def _outline(value: object, depth: int = 2) -> object:
+    if isinstance(value, dict) and depth:
+        return [_outline(child, depth - 1) for child in value.values()]
+    if torch.is_tensor(value):
+        return id(value), _compat.count_writes([value])
+    return len(value) if isinstance(value, (list, set, dict)) else value if isinstance(value, (int, float)) else id(value)
+
+
+def _summary(tensor: torch.Tensor) -> torch.Tensor:
+    """Returns the norm and two sums. Some updates leave the sum of all values as it is."""
+    values = tensor.detach().reshape(-1).float()
+    return torch.stack([values.dot(values).sqrt(), values.sum(), values[::17].sum()])
+
+
+def is_same_model(own: tuple[int, torch.Tensor], other: Any) -> bool:
+    """Compares two results of `ModelState.fingerprint`."""
+    if own[0] != other[0] or own[1].shape != other[1].shape:
+        return False
+    norms, sums, other_sums = own[1][:, :1], own[1][:, 1:], other[1][:, 1:]
+    limits = (_TOLERANCE * (norms + sums.abs())).nan_to_num(posinf=0)  # A mask may be infinite.
+    return bool(((sums == other_sums) | ((sums - other_sums).abs() <= limits)).all())
+
+
+def batch_checksum(batch: object) -> int:
+    """Large tensors stay on their device. Raises TypeError if the batch has other things than tensors, numbers and text."""
+    if isinstance(batch, Mapping):
+        batch = sorted(batch.items())
+    if isinstance(batch, (list, tuple)):
+        return state.checksum(repr(list(map(batch_checksum, batch))))
+    if isinstance(batch, torch.Tensor) and batch.numel() > SMALL:
+        return state.checksum([batch.dtype, batch.shape, bit_sums(batch), sample_of(batch.contiguous(), SMALL)])
+    if batch is None or isinstance(batch, (torch.Tensor, int, float, str)):
+        return state.checksum(batch)
+    raise TypeError(f"a batch has a {type(batch).__name__}")
+
+
+def fitted(received: Any, own: Any, batch: Mapping[str, Any]) -> Any:
+    """Moves a peer's outputs for a batch to the devices of `own`, the outputs for another batch. Raises ValueError if they do not fit."""
+    if received is None and own is None:
+        return None
+    if type(received) is type(own) and isinstance(own, (list, tuple)):
+        return type(own)(fitted(one, other, batch) for one, other in zip(received, own, strict=True))
+    if torch.is_tensor(received) and torch.is_tensor(own) and _layout(received) == _layout(own):
+        shapes = [value.shape for value in batch.values() if torch.is_tensor(value)]
+        has_rows = not own.ndim or received.shape[:1] in [shape[:1] for shape in shapes]
+        if has_rows and received.shape[1:2] in [shape[1:2] for shape in (own.shape, *shapes)]:
+            return received.to(own.device)
+    raise ValueError("the outputs have another form")
+
+
+def _layout(tensor: torch.Tensor) -> object:
+    return tensor.dtype, tensor.layout, tensor.ndim, tensor.shape[2:]
+
+
+def output_bytes(outputs: object) -> int:
+    if isinstance(outputs, (dict, list, tuple)):
+        return sum(map(output_bytes, outputs.values() if isinstance(outputs, dict) else outputs))
+    return outputs.nbytes if isinstance(outputs, torch.Tensor) else 0

@@ -1,0 +1,416 @@
+"""Divides the evaluations of a `Trainer` among the workers.
+
+The main worker runs its usual loop over all batches, so their order, its random draws and `compute_metrics` stay as they are alone.
+Only `prediction_step` changes: it returns a helper's result, if that helper has had the same model and the same batch.
+
+Each helper sends an `Offer` in the step before. The main worker sends `Tasks`, and gets a `Result` for each batch.
+Any message may get lost, and any helper may die. The main worker then computes the batch itself.
+"""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import copy
+import dataclasses
+import functools
+import math
+import statistics
+import time
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import torch
+from torch.utils.data import BatchSampler, DataLoader, IterableDataset
+from transformers import Trainer
+
+from paceline import _compat, _patches
+from paceline._adapters import evaluation_checks as checks
+from paceline._adapters.evaluation_schedule import Schedule
+from paceline._adapters.trainer_costs import borrowed_collator, find_costs
+from paceline._base import transfers, watchdog
+from paceline._base.clock import clock
+from paceline._base.process import logger
+from paceline._data.generators import Generators
+from paceline._data.reader import Reader
+from paceline._step.cursor import Window
+from paceline._step.session import Session
+
+_MAX_OUTPUT_BYTES = 1 << 20  # For one batch.
+_MAX_STORED_BYTES = 1 << 28  # For the results of one evaluation.
+_MAX_BATCHES = 100_000
+_MAX_RANK = 1 << 16
+_MAX_FAILURES = 2  # After this number of useless evaluations, a helper gets no more batches of that data set.
+_POLL_SECONDS = 0.0005
+_TURN_SECONDS = 5.0  # A helper serves the run's other requests at least this often, between two batches.
+
+
+@dataclasses.dataclass
+class Message:
+    sender: int
+    training: int
+    step: int
+
+
+@dataclasses.dataclass
+class Offer(Message):
+    seconds: float  # Time in which the sender trains an average micro-batch.
+
+
+@dataclasses.dataclass
+class Tasks(Message):
+    """Replaces all earlier tasks."""
+
+    evaluation: int
+    prefix: str  # Prefix of the metrics, which names the data set.
+    options: dict[str, Any]  # Arguments of `prediction_step`.
+    batches: dict[int, list[int]]  # By rank.
+
+
+@dataclasses.dataclass
+class Result(Message):
+    """A result without outputs says that the sender cannot help."""
+
+    evaluation: int
+    batch: int = 0
+    seconds: float = 0.0
+    model: Any = None  # Fingerprint of the model, in the first result.
+    inputs: int = 0  # Checksum of the batch and the options.
+    outputs: Any = None
+    metrics: Any = None  # Values that TRL has collected.
+
+
+class _Channel:
+    """Carries the messages of one training, and keeps the newest offers and tasks."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+        self.offers: dict[int, Offer] = {}
+        self.tasks: Tasks | None = None
+
+    def send(self, kind: Callable[..., Message], step: int, *fields: Any) -> None:
+        session = self._session
+        message = kind(session.settings.rank, session.setup.phase.training, step, *fields)
+        session.backend.send_evaluation([type(message).__name__, vars(message)])
+
+    def receive(self) -> list[Result]:
+        results = []
+        for message in map(_parse, self._session.backend.take_evaluations()):
+            if message is None or message.training != self._session.setup.phase.training:
+                continue
+            if isinstance(message, Offer):
+                self.offers[message.sender] = message
+            elif isinstance(message, Tasks):
+                self.tasks = message
+            elif isinstance(message, Result):
+                results.append(message)
+        return results
+
+
+def _parse(tree: Any) -> Message | None:
+    with contextlib.suppress(Exception):  # Foreign values can raise anything.
+        message: Message = {"Offer": Offer, "Tasks": Tasks, "Result": Result}[tree[0]](**tree[1])
+        types = ((str(field.type).partition("[")[0], type(getattr(message, field.name)).__name__) for field in dataclasses.fields(message))
+        has_types = all(wanted in ("Any", found) for wanted, found in types)
+        if has_types and 0 <= message.sender < _MAX_RANK and 0 <= getattr(message, "seconds", 0) < math.inf:
+            return message
+    return None
+
+
+class SharedEvaluation:
+    """This worker's part in the evaluations of one training."""
+
+    def __init__(self, trainer: Trainer, session: Session) -> None:
+        self._trainer, self._session, self._channel = trainer, session, _Channel(session)
+        self._helper = _Helper(trainer, session, self._channel)
+        self._seconds: collections.deque[float] = collections.deque(maxlen=15)  # Recent times, as in `Offer`.
+        self._failures: collections.Counter[tuple[str, int]] = collections.Counter()  # By prefix and rank.
+        self._count = 0
+
+    @contextlib.contextmanager
+    def timing(self, window: Window, number: int) -> Iterator[None]:
+        """Times an iteration of the training. The first tasks of an evaluation follow these times."""
+        clock.refresh()
+        before = clock.total
+        yield
+        clock.refresh()
+        if window.trains and self._session.setup.order and (one := window.iterations[number]).weight:
+            self._seconds.append((clock.total - before) / (one.weight * self._session.setup.relative_cost([one])))
+
+    @clock.overhead
+    def offer(self, window: Window) -> None:
+        """A window begins. If an evaluation may follow it, the main worker learns in time who will help."""
+        session, setup = self._session, self._session.setup
+        is_exact = window.counts and window.assignment and window.assignment.mode == "exact"
+        if not is_exact or self._trainer.args.eval_strategy == "no" or not (window.is_last(setup) or setup.sync_step() == window.step + 1):
+            return
+        self._channel.receive()  # Old messages must not fill the queue.
+        if self._seconds and not session.settings.is_main_now and not setup.cutter.limit and self._can_share():
+            self._channel.send(Offer, window.step + 1, statistics.median(self._seconds))
+
+    def help(self) -> None:
+        """Computes the batches that the main worker has asked for. It does not wait."""
+        self._helper.take_turn()
+
+    @contextlib.contextmanager
+    def leading(self) -> Iterator[None]:
+        """The main worker shares the evaluations in the block."""
+        with contextlib.ExitStack() as stack:
+            stack.callback(_patches.TRAINER.wrap(self._trainer, "evaluation_loop", self._evaluation_loop))
+            yield
+
+    def _evaluation_loop(self, usual: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
+        prefix = kwargs.get("metric_key_prefix", "")
+        if not (args and (lead := self._lead(_inner(args[0]), prefix))):
+            return usual(*args, **kwargs)
+        undo = _patches.TRAINER.replace(self._trainer, "prediction_step", lead.prediction_step)
+        try:
+            return usual(*args, **kwargs)
+        finally:
+            undo()
+            lead.close()
+            self._failures.update((prefix, rank) for rank in lead.dismissed)
+
+    @clock.overhead
+    def _lead(self, loader: Any, prefix: str) -> _Lead | None:
+        """Returns None if this worker evaluates alone."""
+        trainer, step, names = self._trainer, self._session.progress.step, _data_sets(self._trainer)
+        self._channel.receive()
+        offers = {rank: offer.seconds for rank, offer in self._channel.offers.items() if offer.step == step and offer.seconds}
+        offers = {rank: seconds for rank, seconds in offers.items() if self._failures[prefix, rank] < _MAX_FAILURES}
+        if not (offers and prefix in names and self._can_share() and len(batches := _batches(loader)) > 1):
+            return None
+        source = trainer.eval_dataset if names[prefix] is None else trainer.eval_dataset[names[prefix]]
+        lengths = find_costs(loader, len(batches[0]), source, trainer.args.length_column_name)
+        costs = [len(batch) * (lengths.of_batch(batch) if lengths else 1.0) for batch in batches]
+        own = statistics.median(self._seconds or [0]) or max(offers.values())  # A main worker that has only sat out is slow.
+        self._count += 1
+        schedule = Schedule(costs, {rank: seconds / own for rank, seconds in offers.items()})
+        return _Lead(trainer, self._session, self._channel, schedule, self._count, prefix)
+
+    def _can_share(self) -> bool:
+        """A schedule-free optimizer changes the weights for an evaluation. A helper that compiles could not stop in time."""
+        changes_weights = any(hasattr(optimizer, "eval") for optimizer in self._session.components.optimizers)
+        model = self._trainer.model
+        compiles = self._trainer.args.torch_compile or _compat.unwrap(model) is not model
+        return not changes_weights and not compiles and checks.evaluates_as_usual(self._trainer)
+
+
+class _Lead:
+    """The main worker's side of one loop over a data set."""
+
+    def __init__(self, trainer: Trainer, session: Session, channel: _Channel, schedule: Schedule, number: int, prefix: str) -> None:
+        self._trainer, self._session, self._channel, self._schedule = trainer, session, channel, schedule
+        self._number, self._prefix, self._usual = number, prefix, trainer.prediction_step
+        self._batch = -1
+        self._own: Any = None  # Outputs of the first batch, unless they are too large.
+        self._results: dict[int, Result] = {}
+        self._bytes = 0
+        self._verified: set[int] = set()  # Helpers that have this worker's model.
+        self.dismissed: set[int] = set()
+        self._polled = time.perf_counter()
+        self._saved = 0.0  # seconds
+
+    def prediction_step(self, model: torch.nn.Module, inputs: Any, prediction_loss_only: bool, ignore_keys: Any = None) -> Any:
+        self._batch += 1
+        options = {"prediction_loss_only": prediction_loss_only, "ignore_keys": ignore_keys}
+        if (outputs := self._from_helper(inputs, options)) is not None:
+            self._saved += self._schedule.own_seconds(self._batch)
+            return outputs
+        began = time.perf_counter()
+        outputs = self._usual(model, inputs, **options)
+        if self._schedule.helpers:
+            _await_devices(self._session)
+            self._schedule.add_own(self._batch, time.perf_counter() - began)
+        if self._batch == 0 and checks.output_bytes(outputs) <= _MAX_OUTPUT_BYTES:
+            self._own = outputs
+        return outputs
+
+    def close(self) -> None:
+        self._send({}, {})
+        self._session.backend.count_saved(self._saved)
+
+    @clock.overhead
+    def _from_helper(self, inputs: Any, options: dict[str, Any]) -> Any:
+        """Returns None if this worker must compute the batch."""
+        if self._batch:
+            self._poll()
+        if self._batch not in self._results and self._schedule.helpers:
+            self._await_result(options)
+        if not (result := self._results.pop(self._batch, None)):
+            return None
+        try:
+            if result.inputs != checks.batch_checksum([inputs, options]):
+                raise ValueError("it has another batch")
+            outputs = checks.fitted(result.outputs, self._own, inputs)
+            self._add_metrics(result.metrics)
+        except Exception as problem:  # Foreign values can raise anything.
+            self._dismiss(result.sender, problem)
+            return None
+        return outputs
+
+    def _await_result(self, options: dict[str, Any]) -> None:
+        now = time.perf_counter()
+        if self._schedule.plan(self._batch, now):
+            self._send(options, self._schedule.tasks)
+        while self._batch not in self._results and time.perf_counter() < self._schedule.deadline(self._batch, now):
+            time.sleep(_POLL_SECONDS)
+            self._poll()
+
+    def _poll(self) -> None:
+        earliest, self._polled = self._polled, time.perf_counter()
+        for result in self._channel.receive():
+            if (result.step, result.evaluation) == (self._session.progress.step, self._number) and result.sender in self._schedule.helpers:
+                try:
+                    self._verify(result)
+                    self._schedule.add_result(result.sender, result.batch, result.seconds, earliest, self._polled)
+                    self._results[result.batch] = result
+                except Exception as problem:  # Foreign values can raise anything.
+                    self._dismiss(result.sender, problem)
+
+    def _verify(self, result: Result) -> None:
+        self._bytes += checks.output_bytes(result.outputs)
+        if result.outputs is None or self._own is None or self._bytes > _MAX_STORED_BYTES:
+            raise ValueError("it has refused, or the outputs are too large")
+        if result.model is not None or result.sender not in self._verified:
+            if not checks.is_same_model(self._fingerprint, result.model):
+                raise ValueError("it has another model")
+            self._verified.add(result.sender)
+
+    @functools.cached_property
+    def _fingerprint(self) -> tuple[int, torch.Tensor]:
+        return checks.ModelState(self._trainer).fingerprint()
+
+    def _add_metrics(self, received: Any) -> None:
+        own = _compat.trl_metrics(self._trainer, "eval")
+        if received.keys() != own.keys():
+            raise ValueError("it has other metrics")
+        checked = {name: list(map(float, received[name])) for name in own.keys() - {"num_tokens"}}  # That count is of the training.
+        for name, values in checked.items():
+            own[name].extend(values)
+
+    def _dismiss(self, rank: int, problem: Exception) -> None:
+        logger.debug("paceline: worker %d does not help with this evaluation: %.200s", rank, problem)
+        self.dismissed.add(rank)
+        self._schedule.dismiss(rank)
+
+    def _send(self, options: dict[str, Any], batches: dict[int, list[int]]) -> None:
+        self._channel.send(Tasks, self._session.progress.step, self._number, self._prefix, options, batches)
+
+
+class _Withdrawn(BaseException):
+    """The main worker no longer wants the open batch. A model's own `except Exception` must not catch this."""
+
+
+class _Helper:
+    """Computes batches for the main worker. The model's mode, the random generators and TRL's metrics stay as they are."""
+
+    def __init__(self, trainer: Trainer, session: Session, channel: _Channel) -> None:
+        self._trainer, self._session, self._channel = trainer, session, channel
+        self._key: object = None  # Identifies the loop that the next fields belong to.
+        self._done: set[int] = set()
+        self._has_refused = False
+        self._loader: Any = None
+        self._shown: int | None = None  # Number of restores when the main worker got the model's fingerprint.
+
+    @clock.overhead
+    def take_turn(self) -> None:
+        self._channel.receive()
+        tasks = self._channel.tasks
+        if not tasks or tasks.step != self._session.progress.step or self._session.settings.is_main_now:
+            return
+        if self._key != _key_of(tasks):
+            self._key, self._done, self._has_refused, self._loader, self._shown = _key_of(tasks), set(), False, None, None
+        try:
+            if not self._has_refused and next(self._wanted(), None) is not None:
+                self._work(tasks)
+        except Exception as problem:  # The main worker meets a real error by itself.
+            logger.debug("paceline: this worker does not help with the evaluation: %.200s", problem)
+            self._has_refused = True
+            self._channel.send(Result, tasks.step, tasks.evaluation)
+
+    def _wanted(self) -> Iterator[int]:
+        """Yields the open batches of the newest tasks."""
+        self._channel.receive()
+        tasks = self._channel.tasks
+        own = tasks.batches.get(self._session.settings.rank, []) if tasks and _key_of(tasks) == self._key else []
+        return (batch for batch in own if batch not in self._done)
+
+    def _work(self, tasks: Tasks) -> None:
+        restores = self._session.cursor.restores
+        with self._evaluating(tasks.prefix) as reader:
+            batches, model = _batches(self._loader), checks.ModelState(self._trainer)
+            fingerprint, traces = None if self._shown == restores else model.fingerprint(), model.traces()
+            end = time.perf_counter() + _TURN_SECONDS
+            while (began := time.perf_counter()) < end and (batch := next(wanted := self._wanted(), None)) is not None:
+                inputs = watchdog.load(reader.read, batches[batch], (batches[later] for later in wanted))
+                checksum = checks.batch_checksum([inputs, tasks.options])
+                with contextlib.suppress(_Withdrawn):
+                    outputs, metrics = self._predict(batch, inputs, tasks.options)
+                    if model.traces() != traces or checks.output_bytes(outputs) > _MAX_OUTPUT_BYTES:
+                        raise ValueError("a batch draws random numbers, changes the model, or has too large outputs")
+                    fields = batch, time.perf_counter() - began, fingerprint, checksum, outputs, metrics
+                    self._channel.send(Result, tasks.step, tasks.evaluation, *fields)
+                    self._done.add(batch)
+                    fingerprint, self._shown = None, restores
+
+    @contextlib.contextmanager
+    def _evaluating(self, prefix: str) -> Iterator[Reader]:
+        trainer = self._trainer
+        with contextlib.ExitStack() as stack:
+            stack.enter_context(Generators().preserved())
+            self._loader = self._loader or _inner(trainer.get_eval_dataloader(_data_sets(trainer)[prefix]))
+            loader = copy.copy(self._loader)
+            vars(loader).update(collate_fn=stack.enter_context(borrowed_collator(loader)), persistent_workers=False)
+            stack.callback((reader := Reader(loader)).end_epoch)
+            stack.callback(trainer.model.train, trainer.model.training)
+            trainer.model.eval()
+            yield reader
+
+    def _predict(self, batch: int, inputs: Any, options: dict[str, Any]) -> tuple[Any, dict[str, list[float]]]:
+        """Raises _Withdrawn between two layers, so that a late batch does not hold up the next step."""
+
+        def check(*_: object) -> None:
+            nonlocal seen
+            if not torch.compiler.is_compiling():
+                self._channel.receive()
+                is_new, seen = self._channel.tasks is not seen, self._channel.tasks
+                if is_new and batch not in self._wanted():
+                    raise _Withdrawn
+
+        seen: Tasks | None = None
+        trainer, metrics = self._trainer, _compat.trl_metrics(self._trainer, "eval")
+        metrics.clear()
+        try:
+            with torch.nn.modules.module.register_module_forward_pre_hook(check):
+                outputs = trainer.prediction_step(trainer.model, inputs, options["prediction_loss_only"], options["ignore_keys"])
+            _await_devices(self._session)
+            return outputs, dict(metrics)
+        finally:
+            metrics.clear()
+
+
+def _key_of(tasks: Tasks) -> object:
+    return tasks.sender, tasks.step, tasks.evaluation
+
+
+def _data_sets(trainer: Trainer) -> dict[str, str | None]:
+    """Returns the argument of `get_eval_dataloader` for each prefix of metrics."""
+    return {f"eval_{name}": name for name in trainer.eval_dataset} if isinstance(trainer.eval_dataset, dict) else {"eval": None}
+
+
+def _inner(loader: Any) -> Any:
+    return getattr(loader, "base_dataloader", loader)  # Accelerate wraps PyTorch's loader.
+
+
+def _batches(loader: object) -> list[Any]:
+    """Returns the indices of each batch, or none if the workers cannot share the loader."""
+    if type(loader) is not DataLoader or isinstance(loader.dataset, IterableDataset) or type(loader.batch_sampler) is not BatchSampler:
+        return []
+    with Generators(loader).preserved():
+        return list(loader.batch_sampler) if len(loader) <= _MAX_BATCHES else []
+
+
+def _await_devices(session: Session) -> None:
+    for device in session.replica.model.accelerators():
+        transfers.Mark(device).wait()
