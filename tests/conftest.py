@@ -146,6 +146,17 @@ def wait_for(what, look, deadline=DEADLINE):
         select.select([], [], [], min(0.02 + 10 * (time.monotonic() - start), 0.25))
 
 
+def wait_for_file(run, folder, pattern):
+    """Returns a file that a script of `start_script` writes. If none comes, the test shows the run's errors."""
+    try:
+        wait_for(pattern, lambda: any(folder.glob(pattern)) or run.poll() is not None)
+        return next(folder.glob(pattern), None) or pytest.fail(f"the run has ended without {pattern}")
+    except pytest.fail.Exception:
+        run.terminate()
+        print(run.communicate(timeout=DEADLINE)[1], file=sys.stderr)
+        raise
+
+
 def processes_of(folder):
     """Pids of living processes that name this folder in their arguments."""
     found = []

@@ -13,7 +13,7 @@ import sys
 import pytest
 import safetensors.torch
 import torch
-from conftest import run_script, start_script
+from conftest import run_script, start_script, wait_for_file
 
 POLICY = ["--sync", "elastic_bsp"]
 
@@ -313,25 +313,26 @@ def test_a_script_has_its_time_after_the_training(tmp_path):
 
 
 INTERRUPTED = '''
-import itertools, torch, paceline
+import pathlib, torch, paceline
 model = torch.nn.Linear(4, 1)
 optimizer = paceline.Optimizer(torch.optim.SGD(model.parameters(), lr=0.1), model)
 try:
-    for number in itertools.count():
+    while True:
         model(torch.randn(4)).sum().backward()
         optimizer.step()
-        if number == 1000:
-            print("trains", flush=True)
+        if paceline.steps() >= 1000:  # Any worker may sit out, so each one gives the sign.
+            pathlib.Path("trains").touch()
 except KeyboardInterrupt:
     print("saves", flush=True)
 '''
 
 
 @pytest.mark.full
-def test_ctrl_c_reaches_the_first_script(tmp_path):
+@pytest.mark.parametrize("floors", ["0,0", "200,2"], ids=["equal workers", "it sits out"])
+def test_ctrl_c_reaches_the_first_script(tmp_path, floors):
     (tmp_path / "train.py").write_text(INTERRUPTED)
-    done = start_script(tmp_path / "train.py", options=["-np", 2], cwd=tmp_path)
-    assert done.stdout.readline() == "trains\n"
+    done = start_script(tmp_path / "train.py", options=["-np", 2, "--step-floor-ms", floors], cwd=tmp_path)
+    wait_for_file(done, tmp_path, "trains")
     done.send_signal(signal.SIGINT)
     output, errors = done.communicate(timeout=300)
     assert (done.returncode, output) == (130, "saves\n"), errors

@@ -6,7 +6,7 @@ import signal
 import pytest
 import safetensors.torch
 import torch
-from conftest import start_script, wait_for
+from conftest import start_script, wait_for, wait_for_file
 
 SCRIPT = """
 import os, pathlib, signal, sys, torch, paceline
@@ -41,7 +41,7 @@ finally:
 def start(folder, when, workers):
     (folder / "train.py").write_text(SCRIPT)
     run = start_script("train.py", when, options=["-np", workers, "--local-steps", 1], cwd=folder)
-    return run, int(wait_for("the first epoch", lambda: next(folder.glob("*.pid"), None)).stem)
+    return run, int(wait_for_file(run, folder, "*.pid").stem)
 
 
 def stop(run):

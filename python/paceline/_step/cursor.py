@@ -343,7 +343,8 @@ class Cursor:
     def _audit_apart(self, audit: Audit) -> None:
         """This worker may not know the run's order of the data. It avoids the first batch, which some samplers make the longest."""
         order, epoch = self._setup.order, self.progress.epoch
-        assert order
+        if order is None:  # An audit without tasks brings the rule to a main worker that sits out, also without a loader.
+            return
         if isinstance(order, Stream):
             self._begin_audit(audit, [order.any_batch(epoch)] * min(order.accumulation, order.length), 0)
         else:
