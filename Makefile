@@ -18,6 +18,7 @@ help:
 	@echo "make demo       train one script alone and on four unequal workers, and compare: five minutes"
 	@echo "make build      build all programs, optimised: build/release/bin/paceline"
 	@echo "make reproduce  test the claims of both theses on Fashion-MNIST, and with DATA=FOLDER also on CIFAR-10; EPOCHS=N trains longer"
+	@echo "make bench      time real jobs on one machine, under DDP and under Paceline, for README.md; needs root; ARGS=--help says more"
 	@echo "make wheel      build one file in dist/, which pip installs on other machines"
 	@echo "make docs       build the documentation site in build/docs"
 	@echo "make pictures   make the pictures of README.md again, from real runs"
@@ -37,6 +38,10 @@ demo:
 reproduce: build
 	@tools/setup reproduce
 	@.venv/bin/python bench/reproduce --jobs $(JOBS) $(if $(DATA),--data "$(DATA)") $(if $(EPOCHS),--epochs $(EPOCHS))
+
+bench: build
+	@tools/setup bench
+	@.venv/bin/python bench/fleet $(ARGS)
 
 pictures: build
 	@tools/setup pictures
@@ -89,4 +94,4 @@ fuzz:
 	@tools/setup clang
 	@tools/fuzz $(SECONDS)
 
-.PHONY: help demo reproduce pictures docs build wheel test test-full lint format tidy fuzz
+.PHONY: help demo reproduce bench pictures docs build wheel test test-full lint format tidy fuzz

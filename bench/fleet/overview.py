@@ -1,0 +1,109 @@
+"""Keeps the results, and makes the README's table and chart of them."""
+
+import json
+import pathlib
+import statistics
+from collections.abc import Sequence
+from fractions import Fraction
+
+import live
+import matplotlib
+from matplotlib.figure import Figure
+from matplotlib.patches import Patch
+from rows import DEFAULT_ROWS, JOBS, ROWS, WAYS, Row
+
+Results = dict[str, list[dict]]  # The runs of each cell, by `Row.key`.
+
+RESULTS = pathlib.Path(__file__).with_name("results.json")
+DDP_COLOUR = "#d4802a"
+BAR_HEIGHT = 0.27  # Share of a row.
+PICTURE = """<picture>
+  <source media="(prefers-color-scheme: dark)" srcset="docs/pictures/fleet-dark.svg">
+  <img src="docs/pictures/fleet-light.svg" alt="The table's times as bars: one machine, DDP and Paceline">
+</picture>"""
+
+
+def load() -> Results:
+    """Leaves out the results of rows that have changed."""
+    keys = {row.key(way) for row in ROWS.values() for way in row.ways}
+    return {key: runs for key, runs in json.loads(RESULTS.read_text()).items() if key in keys}
+
+
+def save(results: Results) -> None:
+    RESULTS.write_text(json.dumps(results, indent=1, sort_keys=True) + "\n")
+
+
+def publish(results: Results) -> str:
+    """Writes the README's table and chart, and returns the table."""
+    rows = shown_rows(results)
+    parts = [table(rows, results)]
+    if comparable := [row for row in rows if row.key("alone") in results]:
+        for theme in live.THEMES:
+            draw(comparable, results, theme, live.ROOT / f"docs/pictures/fleet-{theme}.svg")
+        parts.append(PICTURE)
+    live.publish("README.md", "fleet", "\n\n".join(parts))
+    return parts[0]
+
+
+def shown_rows(results: Results) -> list[Row]:
+    return [row for name, row in ROWS.items() if name in DEFAULT_ROWS or row.key("paceline") in results]
+
+
+def table(rows: Sequence[Row], results: Results) -> str:
+    lines = []
+    for row in rows:
+        runs = {way: results.get(row.key(way), []) for way in WAYS}
+        lines.append([JOBS[row.job].title, row.steps, speeds(row), *map(cell, runs.values()), promise(runs["alone"], runs["paceline"])])
+    return live.table(["job", "steps", "speeds", *WAYS.values(), "promise"], lines)
+
+
+def promise(alone: list[dict], paceline: list[dict]) -> str:
+    """From its first step to its last, a run may take 2 %, two steps and one second longer than its main worker alone."""
+    if not alone or not paceline:
+        return "not run"
+    limit = 1.02 * median(alone, "first_to_last_seconds") + 2 * median(alone, "median_step_seconds") + 1
+    excess = median(paceline, "first_to_last_seconds") - limit
+    return "held" if excess <= 0 else f"missed by {excess:.1f} s"
+
+
+def cell(runs: list[dict]) -> str:
+    if not runs:
+        return "not run"
+    modes = "/".join(sorted({run["mode"] for run in runs if run.get("mode")}))
+    return f"{median(runs, 'seconds'):.0f} s ({median(runs, 'loss'):.2f}) {modes}".strip()
+
+
+def speeds(row: Row) -> str:
+    texts = [str(Fraction(row.slowdowns[0], slowdown)) for slowdown in row.slowdowns]
+    for change in row.changes:
+        texts[change.host] += f" → {Fraction(row.slowdowns[0], change.slowdown)}"
+    return ", ".join(texts)
+
+
+def median(runs: list[dict], field: str) -> float:
+    return statistics.median(run[field] for run in runs)
+
+
+def draw(rows: Sequence[Row], results: Results, theme: str, path: pathlib.Path) -> None:
+    text, grid, alone, paceline = live.THEMES[theme]
+    colours = {"alone": alone, "ddp": DDP_COLOUR, "paceline": paceline}
+    style = dict.fromkeys(["text.color", "axes.labelcolor", "xtick.color", "ytick.color"], text)
+    with matplotlib.rc_context(style | {"svg.hashsalt": "paceline"}):
+        figure = Figure(figsize=(9, 1 + 0.7 * len(rows)), layout="constrained")
+        axes = figure.subplots()
+        for position, row in enumerate(rows):
+            seconds_alone = median(results[row.key("alone")], "seconds")
+            for offset, way in enumerate(WAYS, -1):
+                if runs := results.get(row.key(way)):
+                    seconds = median(runs, "seconds")
+                    bar = axes.barh(position + offset * BAR_HEIGHT, seconds / seconds_alone, BAR_HEIGHT, color=colours[way])
+                    axes.bar_label(bar, [f"{seconds:.0f} s, loss {median(runs, 'loss'):.2f}"], padding=4, size=9)
+        axes.set_yticks(range(len(rows)), [f"{JOBS[row.job].title.replace('`', '')}\nspeeds {speeds(row)}" for row in rows])
+        axes.set(xlabel="time over that of one machine (shorter is better)", xmargin=0.2, axisbelow=True)
+        axes.invert_yaxis()
+        axes.spines[:].set_visible(False)
+        axes.tick_params(length=0)
+        axes.grid(axis="x", color=grid)
+        handles = [Patch(color=colours[way], label=name) for way, name in WAYS.items()]
+        figure.legend(handles=handles, loc="outside upper center", ncols=len(WAYS), frameon=False)
+        figure.savefig(path, transparent=True, metadata={"Date": None})
