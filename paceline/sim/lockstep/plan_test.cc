@@ -65,7 +65,7 @@ TEST_F(Planning, ExactStepsGiveWayToMergesWhileTheLinkIsSlow) {
 }
 
 TEST_F(Planning, TheBitsFollowTheLinkDownAndBack) {
-  EXPECT_LT(train(2, {10, seconds(10), seconds(50)}).seconds, 125);
+  EXPECT_LT(train(2, {10, seconds(15), seconds(55)}).seconds, 128);
   EXPECT_LT(at(45).encoding.bits, at(10).encoding.bits / 3);
   EXPECT_EQ(at(45).route.workers, 2U);
   EXPECT_NEAR(at(100).encoding.bits, at(10).encoding.bits, 0.2);

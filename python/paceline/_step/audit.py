@@ -221,6 +221,7 @@ class Auditor(Watcher):
         if began is None or window.task is None:
             return
         result, seconds = reading.result if reading else Sketch(), self._script_seconds() - began
+        seconds /= self._setup.relative_cost(window.iterations)
         result.audit, result.task, result.nanoseconds = window.audit.number, window.task, round(1e9 * seconds)
         self._backend.send_sketch(result)
         step.has_strayed = bool(reading and reading.stash and reading.stash.has_caught_write)
