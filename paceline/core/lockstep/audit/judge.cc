@@ -42,16 +42,16 @@ std::optional<Ruling> AuditJudge::judge(const AuditAttempt& attempt, std::uint64
                         found.result == PartsDiffer && found.error <= known_error;
   if (found.result == Mean || found.result == Sum || is_known) return pass(found, attempt);
   if (!attempt.is_extended() && (!suspicion_ || suspicion_->has_schedule))
-    return Ruling{.next = Ruling::Next::Extend, .doubt = kUnconfirmed};
+    return Ruling{.next = Ruling::Next::Extend, .doubt = kUnconfirmed + steps_in_doubt()};
   if (found.result == PartsDiffer && !attempt.is_large()) {
     suspicion_ = found;
-    return Ruling{.next = Ruling::Next::Enlarge, .doubt = kUnconfirmed};
+    return Ruling{.next = Ruling::Next::Enlarge, .doubt = kUnconfirmed + steps_in_doubt()};
   }
   // A script may initialise itself from its first batch, or switch a term on during an attempt.
   const bool is_clear = found.result != Moves && found.error >= kClearError &&
                         (suspicion_ || step > script_.phase.step);
   if (++failures_ > 1 || is_clear || attempt.team().is_apart) return fail(found, attempt.team());
-  return Ruling{.next = Ruling::Next::Retry, .doubt = kUnconfirmed};
+  return Ruling{.next = Ruling::Next::Retry, .doubt = kUnconfirmed + steps_in_doubt()};
 }
 
 Ruling AuditJudge::judge_stray_update() {

@@ -40,8 +40,9 @@ void Accounting::record(const ClosedRound& closed) {
   const bool is_alone = is_main_alone(job_.plan) && run_.roster.behind().empty();
   // A script may compile each of its first sizes, which says nothing about later steps.
   const bool is_new = std::exchange(parts_, closed.parts) != closed.parts && job_.plan.is_trial;
-  const bool tests_plan =
-      !std::exchange(was_alone_, is_alone) && !is_alone && !closed.is_audit && !is_new;
+  // The first round of a plan has its transfers, and the one after an audit corrects the stopwatch.
+  const bool is_usual = !is_alone && !closed.is_audit;
+  const bool tests_plan = std::exchange(was_usual_, is_usual) && is_usual && !is_new;
   // A new main script has another stopwatch.
   if (job_.budget.is_waived() || now.main != before.main || now.own < before.own / 2) return;
   const sync::StepTime time = main_time_.value_or(sync::StepTime{});
@@ -49,6 +50,12 @@ void Accounting::record(const ClosedRound& closed) {
   TimeBudget::Interval interval{.elapsed = to_seconds(now.at - before.at),
                                 .alone = now.own - before.own + saved,
                                 .steps = real(now.batches - std::min(now.batches, before.batches))};
+  // No plan avoids Paceline's own work in a step. With tiny steps it would block all plans for
+  // good.
+  constexpr double kOwnWork = 0.003;  // seconds
+  if (is_alone)
+    interval.elapsed -=
+        std::clamp(interval.elapsed - interval.alone, 0.0, kOwnWork * interval.steps);
   if (tests_plan && main_time_)
     interval.expected_gain = job_.budget.step_alone() - job_.plan.step_seconds;
   job_.budget.record(interval);

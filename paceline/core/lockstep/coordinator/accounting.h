@@ -44,7 +44,7 @@ class Accounting {
   std::optional<Totals> recorded_;
   std::optional<sync::StepTime> main_time_;  // It outlasts a new trial of the main worker.
   std::map<WorkerId, std::uint64_t> parts_;  // of the last round
-  bool was_alone_ = true;                    // in the last round, and with no worker behind
+  bool was_usual_ = false;  // Whether that round was no audit, and had other workers.
 };
 
 }  // namespace paceline::core::lockstep

@@ -7,7 +7,8 @@ namespace paceline::core::lockstep {
 namespace {
 
 constexpr double kMainBonus = 1.25;  // The main script prints its losses, so it wins a close race.
-constexpr std::uint64_t kShortRun = 100;  // steps
+constexpr std::uint64_t kShortEpoch = 30;  // steps
+constexpr std::uint64_t kShortRun = 100;   // steps
 constexpr const char* kOutOfSight = "it lacks the script's DataLoader or optimizer";
 constexpr const char* kOftenLate = "its workers were late again and again";
 constexpr const char* kTooLarge = "no worker can compute a whole batch at once";
@@ -110,7 +111,6 @@ bool Audits::is_near_end(std::uint64_t step) const {
 }
 
 bool Audits::is_scheduled(const Plan& plan, std::uint64_t step) const {
-  constexpr std::uint64_t kSoon = 30;  // steps
   const protocol::Enroll& script = job_.script;
   // A short batch would spoil the time of a whole step, and a code would lose its late workers.
   const bool may_be_short =
@@ -118,7 +118,8 @@ bool Audits::is_scheduled(const Plan& plan, std::uint64_t step) const {
   if (unaudited_ == 0 || may_be_short || plan.slots.size() > plan.shares.size()) return false;
   if (merges(plan.mode) || !can_compare()) return schedule_.is_regular_due(step, run_.out.now());
   const std::uint64_t end = job_.next_end(run_.progress.loop());
-  if (end > 0 && end < step + kSoon) return is_near_end(step);
+  const std::uint64_t soon = script.last_step > 0 ? kShortRun : kShortEpoch;
+  if (end > 0 && end < step + soon) return is_near_end(step);
   return schedule_.is_regular_due(step, run_.out.now()) && is_affordable(2 * last_cost(plan));
 }
 

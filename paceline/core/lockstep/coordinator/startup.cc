@@ -4,6 +4,7 @@
 #include <string>
 #include <vector>
 
+#include "paceline/algo/coding/low_rank_options.h"
 #include "paceline/base/text.h"
 
 namespace paceline::core::lockstep {
@@ -12,7 +13,20 @@ namespace {
 // Time within which the running workers of other hosts find a new coordinator.
 constexpr Duration kRegather = std::chrono::seconds(2);
 
+// A machine that is still starting may be very slow. By default the first step waits only for those
+// that are ready at about the same time.
+QuorumOptions quorum_of(const Options& options) {
+  constexpr Duration kTogether = std::chrono::milliseconds(200);
+  QuorumOptions quorum = options.quorum;
+  const bool wants_all = options.must_split || options.local_steps > 0 || !options.takes_over ||
+                         !coding::without_sketches(options.code).empty();
+  if (!wants_all) quorum.grace = std::min(quorum.grace, kTogether);
+  return quorum;
+}
+
 }  // namespace
+
+Startup::Startup(const RunState& run) : run_(run), quorum_(quorum_of(run.options), run.machines) {}
 
 void Startup::begin() {
   began_ = run_.out.now();

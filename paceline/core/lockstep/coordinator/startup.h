@@ -14,7 +14,7 @@ namespace paceline::core::lockstep {
 // Invariant: time in which the coordinator was frozen counts for no deadline.
 class Startup {
  public:
-  explicit Startup(const RunState& run) : run_(run) {}
+  explicit Startup(const RunState& run);
 
   bool is_over() const { return is_over_; }
   bool awaits_a_machine() const;  // The first machine has no worker, and no other one has joined.
@@ -31,7 +31,7 @@ class Startup {
   bool has_regathered(bool is_ending) const;
 
   const RunState& run_;
-  Quorum quorum_{run_.options.quorum, run_.machines};
+  Quorum quorum_;
   Time began_{};
   Reminder reminder_;
   bool is_over_ = false;

@@ -35,7 +35,8 @@ std::optional<sync::StepTime> StepTimes::of(WorkerId worker) const {
     slope = std::max(slope / 2,
                      (best.seconds - shortest.seconds) / (best.positions - shortest.positions));
   }
-  return sync::StepTime{std::max(0.0, best.seconds - slope * best.positions), slope};
+  const double update = trial.steps == 0 ? shortest.seconds / 2 : 0;  // A rehearsal has none.
+  return sync::StepTime{update + std::max(0.0, best.seconds - slope * best.positions), slope};
 }
 
 std::optional<sync::StepTime> StepTimes::bound(WorkerId worker) const {

@@ -55,13 +55,15 @@ void Training::relay_evaluation(WorkerId from, const Payload& payload) {
   const WorkerId main = run_.roster.main();
   const auto takes_part = [&](WorkerId id) {
     const Member* const member = run_.roster.find(id);
-    return member != nullptr && member->health == Health::Sound && !member->is_benched &&
-           (id == main || (job_.plan.shares.contains(id) && run_.machines.is_trusted(id)));
+    if (member == nullptr || member->health != Health::Sound || member->is_benched) return false;
+    // The other scripts end before the evaluation that follows the last step.
+    const bool has_trained = job_.plan.shares.contains(id) || member->has_ended();
+    return id == main || (has_trained && run_.machines.is_trusted(id));
   };
   if (!exchanges_gradients(job_.plan.mode) || !takes_part(from) ||
       size_of(payload) > protocol::kMaxEvaluationBytes)
     return;
-  for (const WorkerId to : from == main ? job_.plan.workers() : std::vector{main}) {
+  for (const WorkerId to : from == main ? run_.roster.present() : std::vector{main}) {
     if (to != from && takes_part(to))
       run_.out.send(worker_node(to), protocol::SharedEvaluation{}, payload);
   }
@@ -210,8 +212,7 @@ void Training::checkpoint_if_due() {
     const bool has_time = source && run_.roster.at(*source).has_ended();
     return snapshots.fetch(has_time ? *source : replication_.transfers.nearest());
   }
-  if (!rounds_.is_empty() && !snapshots.is_near_end(run_.progress.step()) &&
-      job_.budget.credit() > 0)
+  if (!rounds_.is_empty() && !snapshots.is_near_end(run_.progress.step()))
     replication_.transfers.renew();
 }
 

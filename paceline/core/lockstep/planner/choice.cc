@@ -16,6 +16,8 @@ constexpr double kNewShares = 1.03;  // Least speed-up for changing the shares.
 constexpr double kMergingOverExact = 1.4;
 constexpr double kMergingOverAlone = 1.2;
 constexpr double kTrialShare = 0.05;  // Share of the credit that one step of a trial may lose.
+// Each further worker may come late, and needs audits. So twice as many must gain 7 %.
+constexpr double kCrowding = 0.1;
 constexpr std::size_t kTriedCounts = 32;
 constexpr double kLeastHelp = 0.08;  // Speed relative to the fastest worker.
 
@@ -130,7 +132,8 @@ std::optional<Plan> best_plan(const Estimator& estimator, const Plan& current) {
     const double score = CostModel::of(plan.mode, estimator)->score(plan);
     const bool stays =
         plan.continues(current) && (score >= 1 || plan.mode == Mode::Alone || is_measuring);
-    return score * (stays ? kNewWorkers : 1);
+    const double crowding = std::pow(std::max(1.0, real(plan.shares.size()) / 2), kCrowding);
+    return score / crowding * (stays ? kNewWorkers : 1);
   };
   Plan best = *std::ranges::max_element(plans, {}, merit);
   const bool is_provisional = lacks_evidence(estimator, best, current);

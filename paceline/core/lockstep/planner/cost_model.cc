@@ -54,9 +54,15 @@ Estimator::Estimator(const Situation& given, std::span<const Candidate> candidat
     : situation(given),
       alone(seconds_alone(given, candidates).value_or(first_guess(given, candidates))),
       all(candidates.begin(), candidates.end()) {
+  // Probes of equal links differ by a factor of two, and that must not put a slow worker first.
+  double best = HUGE_VAL;
+  for (const Candidate& worker : all) {
+    if (worker.is_remote) best = std::min(best, std::max(worker.link.seconds_per_byte, 1e-12));
+  }
   std::ranges::sort(all, {}, [&](const Candidate& worker) {
-    return std::tuple(worker.link.seconds_per_byte, time_of(worker).of(situation.batch.samples),
-                      worker.id);
+    const double ratio = std::max(1.0, worker.link.seconds_per_byte / best);
+    return std::tuple(worker.is_remote, std::floor(std::log(ratio) / std::log(kFarFaster)),
+                      time_of(worker).of(situation.batch.samples), worker.id);
   });
 }
 
@@ -150,6 +156,9 @@ double CostModel::change_seconds(const Plan& plan) const {
     resizing =
         std::max(resizing, worker.seconds_to_take(plan.part_of(worker.id, units_)) * resizes);
     const double models = transfer_size(worker);
+    // A slow machine also loads a replica slowly.
+    if (models > 0 && worker.time)
+      resizing = std::max(resizing, worker.time->of(situation_.batch.least));
     if (models > 0)
       (models < 1 ? broadcast : copies) += worker.link.seconds(models * situation_.float32_bytes);
   }
@@ -164,7 +173,11 @@ double CostModel::after_changes(const Plan& plan, double speedup) const {
 }
 
 double CostModel::busy_seconds(const Plan& plan, const Candidate& worker) const {
-  return estimator_.time_of(worker).of(plan.shares.at(worker.id));
+  const sync::StepTime time = estimator_.time_of(worker);
+  const std::uint64_t share = plan.shares.at(worker.id);
+  const bool has_slice =
+      share % situation_.batch.grain != 0 && share < units_;  // It needs a pass of its own.
+  return time.of(share) + (has_slice ? time.per_sample / 2 : 0);
 }
 
 double CostModel::transfer_size(const Candidate& worker) const {

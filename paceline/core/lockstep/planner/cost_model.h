@@ -30,7 +30,7 @@ struct Estimator {
 
   const Situation& situation;
   double alone;    // Seconds of a whole batch on the fastest worker.
-  Candidates all;  // The workers with the best links come first.
+  Candidates all;  // The workers with the best links come first, and among them the fastest.
 };
 
 // Makes and rates the plans of one mode. modes.cc has the implementations. The defaults suit a mode

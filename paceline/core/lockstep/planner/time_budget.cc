@@ -39,7 +39,8 @@ void TimeBudget::record(const Interval& interval) {
     seconds = kept * seconds + missed;
     steps = kept * steps + interval.steps;
     largest = std::max(kept * largest, missed);
-    has_gained |= steps >= kStepsOfProof && 2 * seconds < *interval.expected_gain * steps;
+    has_gained |=
+        steps >= kStepsOfProof && *interval.expected_gain - seconds / steps > kDoubtfulGain * step_;
   } else if (has_gained) {  // The change may be over.
     const double kept = std::exp(-interval.steps / kRecoverySteps);
     seconds *= kept;

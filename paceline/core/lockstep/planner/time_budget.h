@@ -35,7 +35,7 @@ class TimeBudget {
   void waive(bool is_waived) { is_waived_ = is_waived; }  // The credit is then infinite.
   void record(const Interval& interval);
   // The planner has learned of a change, which explains why its plans have missed their gains.
-  void trust_estimates() { shortfall_ = {}; }
+  void trust_estimates() { shortfall_.seconds = shortfall_.largest = 0; }
 
   bool is_waived() const { return is_waived_; }
   double step_alone() const { return step_; }
