@@ -6,6 +6,7 @@ import json
 import os
 import pathlib
 import signal
+import sys
 
 import paceline
 import pytest
@@ -163,4 +164,5 @@ def main():
 
 
 if __name__ == "__main__":
+    sys.path.append(str(pathlib.Path(__file__).parents[1]))
     main()
