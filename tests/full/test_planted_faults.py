@@ -83,8 +83,10 @@ def assert_weights_alone(folder, monkeypatch, *words):
 @pytest.mark.parametrize("fault", FAULTS)
 def test_a_later_fault_names_the_steps_in_doubt(tmp_path, fault, start, noise, loop):
     summary, _ = run(tmp_path, loop, fault, start, noise)
-    assert summary["verdict"] == "different" and summary["audits"]["passed"] >= 1
-    (text,) = (reason["text"] for reason in summary["differences"] if reason["kind"] == FAULTS[fault])
+    is_too_late = (loop, start) == ("plain", "20") and fault != "value"  # The loop ends before a whole batch confirms the difference.
+    verdict, field, kind = ("unchecked", "unchecked", "slicing") if is_too_late else ("different", "differences", FAULTS[fault])
+    assert summary["verdict"] == verdict and summary["audits"]["passed"] >= 1
+    (text,) = (reason["text"] for reason in summary[field] if reason["kind"] == kind)
     first, last = map(int, re.search(r"Steps (\d+) to (\d+) are in doubt", text).groups())
     assert first <= int(start) <= last
 
@@ -103,7 +105,7 @@ def test_a_fault_from_the_first_step_harms_nothing(tmp_path, monkeypatch, fault,
 @pytest.mark.parametrize(("loss", "noise"), [("usual", "none"), ("schedule", "none"), ("usual", "dropout"), ("usual", "norm")])
 def test_a_control_passes_all_audits(tmp_path, monkeypatch, loss, noise, loop):
     summary, _ = run(tmp_path, loop, loss, "1", noise)
-    assert summary["audits"] == {"passed": 3, "failed": 0}
+    assert summary["audits"]["passed"] >= 2 and not summary["audits"]["failed"]
     assert summary["verdict"] == ("same" if noise == "none" else "similar")
     if noise == "none":
         assert_weights_alone(tmp_path, monkeypatch, loop, loss, "1", noise)

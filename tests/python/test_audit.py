@@ -33,6 +33,11 @@ class PrivatelyAugmented(Augmented):
     noise = numpy.random.default_rng(0)
 
 
+class Streamed(torch.utils.data.IterableDataset):
+    def __iter__(self):
+        return (RARE[index] for index in range(28, 92))
+
+
 class Scale(nn.Module):
     def __init__(self):
         super().__init__()
@@ -115,7 +120,8 @@ def train(session, loss=mean, layer=nn.Tanh, data=None, accumulation=1, processe
     torch.manual_seed(1)
     model = nn.Sequential(nn.Linear(8, 16), layer(), nn.Linear(16, 8))
     optimizer = torch.optim.SGD(model.parameters(), 0.01, momentum=0.9)
-    loader = DataLoader(data or TensorDataset(X), 16, shuffle=True, generator=torch.Generator().manual_seed(2), num_workers=processes)
+    shuffles = not isinstance(data, Streamed)
+    loader = DataLoader(data or TensorDataset(X), 16, shuffles, generator=torch.Generator().manual_seed(2), num_workers=processes)
     if session:
         session.add(model, optimizer)
         session.configure(**options)
@@ -194,6 +200,7 @@ def attention():
         ({"loss": lambda model, x: torch.autocast("cpu")(mean)(model, x)}, Verdict.MEAN),
         ({"layer": lambda: nn.utils.parametrizations.spectral_norm(nn.Linear(16, 16))}, Verdict.MEAN),
         ({"loss": lambda model, x: mean(model, x) + model(x).softmax(1).mean()}, Verdict.MEAN),
+        ({"loss": weighted, "data": Streamed()}, Verdict.DIFFERS),
         ({"loss": weighted, "data": RARE}, Verdict.DIFFERS),
         ({"loss": weighted, "data": RARE, "processes": 1, "kind": "apart"}, Verdict.DIFFERS),
         ({"loss": contrastive, "data": TensorDataset(X[:5])}, Verdict.DIFFERS),
