@@ -80,8 +80,8 @@ def last_loss(*workers):
 
 
 def assert_few_waits(steps):
-    """A periodic check may add one wait each. The audits of the first steps add more."""
-    waits = sorted((step["waits"] for step in steps if step["step"] > 20), key=len)
+    """A periodic check may add one wait each. The audits of the first and the last steps add more."""
+    waits = sorted((step["waits"] for step in steps[:-8] if step["step"] > 20), key=len)
     assert len(waits[len(waits) // 2]) <= 3 and len(waits[-2]) <= 8, waits
 
 
