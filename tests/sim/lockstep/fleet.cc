@@ -25,7 +25,8 @@ Program draw_fleet_program(Rng& rng) {
   program.steps = epochs * program.epoch_steps;
   program.units = 16U << rng.below(4);
   program.sets_seed = !rng.chance(1, 4);
-  program.rehearses = program.names_last_step = rng.chance(1, 2);
+  program.rehearses = rng.chance(1, 2);
+  program.names_last_step = program.rehearses || rng.chance(1, 4);
   if (program.rehearses && rng.chance(1, 2)) program.grain = program.units / (4U << rng.below(2));
   if (program.rehearses && rng.chance(1, 2)) program.validates_every = program.steps / 3;
   const std::uint64_t period =
@@ -78,6 +79,13 @@ double fixed_plan_seconds(const Setup& fleet, const std::vector<std::size_t>& wo
   return seconds;
 }
 
+bool skips_last_audit(const Program& program, const Outcome& outcome) {
+  const core::AuditStats& audits = outcome.stats.split->audits;
+  if (!audits.shared || !audits.doubt.empty() || !outcome.saved->is_exact) return false;
+  return audits.shared->count >
+         std::max<std::uint64_t>(10, program.names_last_step ? 0 : program.steps / 5);
+}
+
 }  // namespace
 
 Setup draw_fleet(std::uint64_t seed) {
@@ -86,7 +94,7 @@ Setup draw_fleet(std::uint64_t seed) {
   TestScenario& cluster = fleet.cluster;
   cluster.seed = fleet.run.seed = seed;
   if (rng.chance(1, 8)) fleet.run.code = "lowrank";
-  const double step = log_uniform(rng, 0.05, 1);
+  const double step = log_uniform(rng, 0.05, 2);
   const double transfer = step * log_uniform(rng, 0.002, rng.chance(1, 4) ? 2 : 0.1);
   const LinkOptions link{from_seconds(log_uniform(rng, 5e-5, 1e-3)),
                          static_cast<std::uint64_t>(4 * kFleetFloats / transfer)};
@@ -106,7 +114,8 @@ Setup draw_fleet(std::uint64_t seed) {
   }
   // The hosts get their workers' numbers in the order in which they join.
   std::ranges::sort(cluster.hosts, {}, &HostSpec::joins);
-  if (start_together) fleet.run.quorum.machines = static_cast<std::uint32_t>(hosts);
+  if (start_together && rng.chance(1, 2))
+    fleet.run.quorum.machines = static_cast<std::uint32_t>(hosts);
   return fleet;
 }
 
@@ -121,6 +130,8 @@ Outcome FleetCheck::run(const Setup& fleet, const SimOptions& options) {
         cat("promise 14: the run takes ", fixed(outcome.seconds, 2), " s, its main worker ",
             fixed(alone, 2), " s, and the limit is ", fixed(limit, 2), " s");
   }
+  if (outcome.failure.empty() && skips_last_audit(fleet.program, outcome))
+    outcome.failure = "promise 14: the run saves the time of its last audit, and does not say so";
 
   std::vector<std::size_t> workers(speeds.size());
   std::iota(workers.begin(), workers.end(), std::size_t{0});
@@ -129,10 +140,12 @@ Outcome FleetCheck::run(const Setup& fleet, const SimOptions& options) {
   for (; workers.size() > 1; workers.pop_back())
     best = std::min(best, fixed_plan_seconds(fleet, workers));
   if (fleet.program.steps < 100 || 1.3 * best > fixed_plan_seconds(fleet, workers)) return outcome;
-  Setup exact = fleet;
-  exact.run.is_exact = true;
-  const bool has_merged = outcome.saved && !outcome.saved->is_exact;
-  efficiencies_.push_back(best / (has_merged ? lockstep::run(exact).seconds : outcome.seconds));
+  if (outcome.failure.empty() && !outcome.saved->is_exact) {
+    Setup exact = fleet;
+    exact.run.is_exact = true;
+    outcome = lockstep::run(exact, options);
+  }
+  efficiencies_.push_back(outcome.failure.empty() ? best / outcome.seconds : 0);
   return outcome;
 }
 

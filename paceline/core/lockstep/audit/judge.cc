@@ -15,6 +15,7 @@ constexpr int kMostRetries = 4;
 constexpr const char* kNotCompared =
     "the last audit has not compared the fastest worker with the others, because they are too slow "
     "or too small to make a step without it";
+constexpr const char* kNoAudit = "the run could not audit its shared steps, because ";
 constexpr const char* kUnconfirmed = "an audit has found a difference, and could not confirm it";
 
 }  // namespace
@@ -24,14 +25,16 @@ std::optional<Ruling> AuditJudge::judge(const AuditAttempt& attempt, std::uint64
   using enum Comparison::Result;
   const std::vector<std::vector<Reading>> sets = attempt.complete();
   if (sets.empty()) return std::nullopt;
-  Comparison found;
+  Comparison found{Mean};
   for (const std::vector<Reading>& readings : sets) {
     const Comparison own = compare(readings, largest_norm_, may_overflow);
-    if (own.result > found.result) found = own;
+    if (own.result >= found.result) found = own;
   }
   if (found.result == Blind) {
     const std::string why = "the gradients of its batches were missing, zero or not finite";
-    return attempt.team().is_apart ? give_up(why) : retry(why);
+    Ruling ruling = attempt.team().is_apart ? give_up(why) : retry(why);
+    ruling.doubt = kNoAudit + why;
+    return ruling;
   }
   if (found.result == FreeDraws)
     return give_up("the script draws random numbers for each sample outside PyTorch");
@@ -70,8 +73,7 @@ Ruling AuditJudge::retry(const std::string& why) {
 }
 
 Ruling AuditJudge::give_up(const std::string& why) {
-  return end({.verdict = protocol::Verdict::Undecided,
-              .doubt = cat("the run could not audit its shared steps, because ", why)});
+  return end({.verdict = protocol::Verdict::Undecided, .doubt = kNoAudit + why});
 }
 
 Ruling AuditJudge::end(Ruling ruling) {

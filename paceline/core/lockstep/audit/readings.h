@@ -31,10 +31,11 @@ struct Reading {
 };
 
 struct Comparison {
+  // Of the results of several auditors, the last one in this list holds.
   enum class Result : std::uint8_t {
-    Blind,          // The gradient is missing, zero or not finite.
     Mean,           // The reference is the weighted mean of the parts.
     Sum,            // It is their sum.
+    Blind,          // The gradient is missing, zero or not finite.
     PartsDiffer,    // It is neither.
     WorkersDiffer,  // The twin on `deviant` differs from it too.
     Moves,          // The same samples give another gradient each time.

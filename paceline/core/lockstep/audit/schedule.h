@@ -16,11 +16,13 @@ class AuditSchedule {
   }
   // Any epoch may be the last one, but short epochs cannot all have an audit. So wherever the run
   // ends, an audit lies in its last fifth.
-  bool wants_epoch_end(std::uint64_t end, Time now) const {
-    return end >= step_ + kLeastGap && (5 * step_ <= 4 * end || now >= next_);
+  bool wants_epoch_end(std::uint64_t end, std::uint64_t epoch_steps, Time now) const {
+    return end >= step_ + kLeastGap &&
+           (epoch_steps >= kLongEpoch || 5 * step_ <= 4 * end || now >= next_);
   }
   std::uint64_t last_step() const { return step_; }
 
+  void hurry() { next_ = {}; }  // A new worker has begun to train.
   // An audit has ended before this step.
   void end(std::uint64_t step, Time now, Duration took) {
     if (step_ > 0) next_ = now + kPauseOverAudit * took;
@@ -30,6 +32,7 @@ class AuditSchedule {
  private:
   static constexpr int kPauseOverAudit = 100;
   static constexpr std::uint64_t kLeastGap = 10;  // steps
+  static constexpr std::uint64_t kLongEpoch = 50;
 
   std::uint64_t step_ = 0;
   Time next_{};

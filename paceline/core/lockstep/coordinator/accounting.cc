@@ -42,7 +42,8 @@ void Accounting::record(const ClosedRound& closed) {
   const bool is_new = std::exchange(parts_, closed.parts) != closed.parts && job_.plan.is_trial;
   // The first round of a plan has its transfers, and the one after an audit corrects the stopwatch.
   const bool is_usual = !is_alone && !closed.is_audit;
-  const bool tests_plan = std::exchange(was_usual_, is_usual) && is_usual && !is_new;
+  const bool was_usual = std::exchange(was_usual_, is_usual);
+  const bool tests_plan = was_usual && is_usual && !is_new;
   // A new main script has another stopwatch.
   if (job_.budget.is_waived() || now.main != before.main || now.own < before.own / 2) return;
   const sync::StepTime time = main_time_.value_or(sync::StepTime{});
@@ -56,6 +57,10 @@ void Accounting::record(const ClosedRound& closed) {
   if (is_alone)
     interval.elapsed -=
         std::clamp(interval.elapsed - interval.alone, 0.0, kOwnWork * interval.steps);
+  // A lone worker waits only briefly for others, so a long loss means that the run was frozen.
+  constexpr double kLongestLoss = 2;  // seconds
+  if (is_alone && !was_usual)
+    interval.elapsed = std::min(interval.elapsed, interval.alone + kLongestLoss);
   if (tests_plan && main_time_)
     interval.expected_gain = job_.budget.step_alone() - job_.plan.step_seconds;
   job_.budget.record(interval);

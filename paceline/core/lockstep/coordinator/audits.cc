@@ -7,10 +7,11 @@ namespace paceline::core::lockstep {
 namespace {
 
 constexpr double kMainBonus = 1.25;  // The main script prints its losses, so it wins a close race.
-constexpr std::uint64_t kShortEpoch = 30;  // steps
-constexpr std::uint64_t kShortRun = 100;   // steps
+constexpr std::uint64_t kSoon = 30;  // steps
+constexpr std::uint64_t kShortRun = 100;  // steps
 constexpr const char* kOutOfSight = "it lacks the script's DataLoader or optimizer";
 constexpr const char* kOftenLate = "its workers were late again and again";
+constexpr const char* kTooSlow = "its other workers have become too slow";
 constexpr const char* kTooLarge = "no worker can compute a whole batch at once";
 
 bool holds_batch(const protocol::Enroll& script) {
@@ -45,13 +46,16 @@ void Audits::take(const protocol::Finding& finding) {
 
 void Audits::take(WorkerId worker, const protocol::Sketch& sketch) {
   const std::uint64_t positions = attempt_ ? attempt_->take(worker, sketch) : 0;
-  if (positions > 0) run_.step_times.observe(worker, positions, sketch);
+  if (positions == 0) return;
+  run_.step_times.observe(worker, positions, sketch);
+  audited_.insert(worker);
 }
 
 void Audits::forget(WorkerId worker) {
   if (!attempt_ || attempt_->drop(worker)) return;
   // The next plan has measured its workers, so a slow newcomer does not count against the audit.
-  run_.step_times.of(worker) ? void(follow(judge_.retry(kOftenLate))) : restart();
+  if (run_.step_times.of(worker)) follow(judge_.retry(kOftenLate));
+  restart();
 }
 
 std::vector<protocol::Finding> Audits::review() {
@@ -69,13 +73,12 @@ bool Audits::explains_drift() const {
 std::vector<protocol::Finding> Audits::follow(Ruling ruling) {
   using enum Ruling::Next;
   run_.metrics.count_audit(ruling.verdict, ruling.doubt);
-  if (ruling.next == Extend || ruling.next == Enlarge) {
-    ruling.next == Extend ? attempt_->extend() : attempt_->enlarge();
-    return {};
-  }
+  if (ruling.next == Extend) attempt_->extend();
+  if (ruling.next == Enlarge) attempt_->enlarge();
+  if (ruling.next == Extend || ruling.next == Enlarge) return {};
   if (ruling.next == End) {
     is_required_ = is_apart();  // Such an audit has compared no two workers.
-    unaudited_ = 0;
+    has_unaudited_ = false;
     has_doubt_ = !ruling.doubt.empty();
     const Time now = run_.out.now();
     schedule_.end(std::max(run_.progress.step(), steps_.begin + 1), now, now - began_);
@@ -107,7 +110,8 @@ bool Audits::is_near_end(std::uint64_t step) const {
   const std::uint64_t lead = job_.script.auditing.rehearses ? 3 : 7;
   const std::uint64_t end = job_.next_end(run_.progress.loop());
   if (!can_compare() || step + lead < end || schedule_.last_step() + lead >= end) return false;
-  return job_.script.last_step > 0 || schedule_.wants_epoch_end(end, run_.out.now());
+  return job_.script.last_step > 0 ||
+         schedule_.wants_epoch_end(end, job_.script.epoch_steps, run_.out.now());
 }
 
 bool Audits::is_scheduled(const Plan& plan, std::uint64_t step) const {
@@ -115,11 +119,10 @@ bool Audits::is_scheduled(const Plan& plan, std::uint64_t step) const {
   // A short batch would spoil the time of a whole step, and a code would lose its late workers.
   const bool may_be_short =
       script.samples == 0 && script.epoch_steps > 1 && step + 1 == run_.progress.loop().until;
-  if (unaudited_ == 0 || may_be_short || plan.slots.size() > plan.shares.size()) return false;
+  if (!has_unaudited_ || may_be_short || plan.slots.size() > plan.shares.size()) return false;
   if (merges(plan.mode) || !can_compare()) return schedule_.is_regular_due(step, run_.out.now());
   const std::uint64_t end = job_.next_end(run_.progress.loop());
-  const std::uint64_t soon = script.last_step > 0 ? kShortRun : kShortEpoch;
-  if (end > 0 && end < step + soon) return is_near_end(step);
+  if (end > 0 && end < step + kSoon) return is_near_end(step);
   return schedule_.is_regular_due(step, run_.out.now()) && is_affordable(2 * last_cost(plan));
 }
 
@@ -132,9 +135,11 @@ bool Audits::order_last() {
   constexpr std::uint64_t kFewSteps = 7;  // As many may follow the audit near an end.
   const Plan& plan = job_.plan;
   if (!shares_steps(plan) || merges(plan.mode) || !can_compare() || !fastest(plan)) return false;
-  if (unaudited_ <= (has_doubt_ ? 0 : kFewSteps) || !is_affordable(last_cost(plan))) return false;
-  is_required_ = true;
-  return true;
+  const bool is_recent = run_.progress.step() <= schedule_.last_step() + kFewSteps && !has_doubt_;
+  if (!has_unaudited_ || is_recent) return false;
+  is_required_ = is_affordable(last_cost(plan));
+  if (!is_required_) run_.metrics.set_doubt(judge_.give_up(kTooSlow).doubt);
+  return is_required_;
 }
 
 bool Audits::needs_barrier(std::uint64_t step) const {
@@ -235,12 +240,13 @@ void Audits::begin(AuditTeam team, std::uint64_t step) {
   is_required_ = true;
 }
 
-// A regular audit begins with a whole step, which also times one machine. While the trainer of a
-// script's own loop reads, slower workers make the step. Only a known end is worth any price.
+// In a long run, a regular audit begins with a whole step, which times one machine again.
+// While the trainer of a script's own loop reads, slower workers make the step. The budget must pay
+// for that step, except near a known end, for which it has kept a reserve.
 AuditStep Audits::continue_attempt(std::uint64_t step) {
   const bool is_last = is_near_end(step);
-  const bool has_difference = judge_.wants_large_parts();
-  const bool may_share = unaudited_ > 0 && !has_difference && (is_last || steps_.count > 0);
+  const bool is_timed = !is_last && steps_.count == 0 && step > job_.script.phase.step + kShortRun;
+  const bool may_share = has_unaudited_ && !judge_.wants_large_parts() && !is_timed;
   const WorkerId trainer = attempt_->team().trainer;
   const AuditStep next = step_for(AuditAttempt(*attempt_).next_orders(), trainer, may_share);
   const bool is_worth_it = (is_last && may_share && job_.script.last_step > 0) ||
@@ -277,8 +283,10 @@ std::optional<AuditStep> Audits::next_round(std::uint64_t step, bool is_at_barri
 
 void Audits::note_shared(std::uint64_t begin, std::uint64_t end) {
   if (!shares_steps(job_.plan) || end <= begin) return;
-  has_shared_ = true;
-  unaudited_ += end - begin;
+  has_shared_ = has_unaudited_ = true;
+  for (const auto& [worker, share] : job_.plan.shares) {
+    if (audited_.insert(worker).second) schedule_.hurry();
+  }
   if (stats_.shared) begin = std::min(begin, stats_.shared->begin);
   run_.metrics.set_shared({begin, end - begin});
 }
@@ -310,7 +318,7 @@ AuditOrders Audits::orders_apart() {
 
 bool Audits::cancel_apart() {
   const bool was_apart = is_apart();
-  if (was_apart) follow(judge_.give_up("the worker that trained meanwhile was lost"));
+  if (was_apart) follow(judge_.give_up("a worker of the audit was lost"));
   return was_apart;
 }
 

@@ -2,6 +2,7 @@
 
 #include <cstdint>
 #include <optional>
+#include <set>
 #include <vector>
 
 #include "paceline/core/lockstep/audit/judge.h"
@@ -77,7 +78,8 @@ class Audits {
   std::optional<AuditAttempt> attempt_;
   protocol::Range steps_;  // The attempt's steps so far.
   Time began_{};
-  std::uint64_t unaudited_ = 0;  // Shared steps since the last audit.
+  bool has_unaudited_ = false;  // Whether a step was shared since the last audit.
+  std::set<WorkerId> audited_;
   bool has_doubt_ = false;
   bool has_shared_ = false;
   bool is_required_ = true;  // The plan's usual steps wait for the end of an audit.

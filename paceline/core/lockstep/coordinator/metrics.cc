@@ -68,7 +68,7 @@ void Metrics::count_audit(protocol::Verdict verdict, const std::string& doubt) {
   using enum protocol::Verdict;
   AuditStats& audits = stats_.split->audits;
   if (!doubt.empty() || verdict > Undecided) audits.doubt = doubt;
-  if (verdict > Undecided) audits.shared.reset();
+  if (verdict > Undecided && doubt.empty()) audits.shared.reset();
   if (verdict == Mean || verdict == Sum) ++audits.passed;
   if (verdict == Close || verdict >= Differs) ++audits.failed;
 }

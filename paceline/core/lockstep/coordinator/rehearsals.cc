@@ -60,10 +60,11 @@ bool Rehearsals::cancel(std::uint64_t step) {
 }
 
 bool Rehearsals::is_busy(WorkerId worker, std::uint64_t step) const {
+  constexpr Duration kLongestOrder = std::chrono::minutes(20);  // A compiler may be very slow.
   if (!orders_.contains(worker) || job_.plan.shares.contains(worker)) return false;
   const Order& order = orders_.at(worker);
   return (!order.open.tasks.empty() || step < order.level_step) &&
-         run_.out.now() < order.sent + run_.options.timeouts.start;
+         run_.out.now() < order.sent + kLongestOrder;
 }
 
 bool Rehearsals::is_level(WorkerId worker, std::uint64_t step) const {

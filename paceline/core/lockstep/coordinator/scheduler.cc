@@ -313,7 +313,8 @@ bool Scheduler::is_plan_present(std::span<const Candidate> candidates) const {
   });
 }
 
-// Only measured steps can justify a large model's exchange. The first audit's steps are those.
+// At the start, the planner knows no step time, and may take the exchange for too slow. All workers
+// still meet in the first audit, whose steps show whether sharing pays.
 std::optional<Plan> Scheduler::best_plan(std::span<const Candidate> candidates,
                                          const Plan& current) const {
   std::optional<Plan> plan = run_.options.choose(situation_, candidates, current);
@@ -359,7 +360,7 @@ std::optional<Plan> Scheduler::next_plan(std::span<const Candidate> candidates,
   const double waited = to_seconds(run_.out.now() - provisional_since_.value_or(run_.out.now()));
   situation_.needs_evidence =
       !run_.findings.has_merged() && waited < kEvidenceSeconds * std::max(1.0, plan_.step_seconds);
-  // The first audit is no trial of its plan, so the planner need not go on with that plan.
+  // The first audit does not time its plan, so the planner may replace that plan at once.
   const bool is_untried =
       plan_.mode == protocol::Mode::Exact && plan_.shares.size() > 1 && !audits_.has_shared();
   Plan current = is_untried ? Plan{} : plan_;
@@ -384,6 +385,9 @@ std::optional<Proposal> Scheduler::propose(const BestReplica& best) {
   if (rehearsals_.holds_barrier(step)) return std::nullopt;
   review_audit();
   for (auto& [worker, order] : audits_.orders_apart()) rehearsals_.order(worker, std::move(order));
+  const auto is_busy = [&](WorkerId id) { return rehearsals_.is_busy(id, step); };
+  if (audits_.is_apart() && std::ranges::none_of(run_.roster.present(), is_busy))
+    audits_.cancel_apart();
   const std::vector<Candidate> all = candidates(&best);
   std::optional<Plan> plan = next_plan(all, step);
   if (!plan) return audits_.cancel_apart() || rehearsals_.cancel(step) ? propose(best) : Proposal{};

@@ -44,8 +44,8 @@ class Scheduler {
     rehearsals_.take(worker, sketch);
     low_rank_.take(sketch);
   }
-  void take(WorkerId, const protocol::Costs& costs) {
-    job_.costs.take(costs, run_.progress.step());
+  void take(WorkerId worker, const protocol::Costs& costs) {
+    if (worker == run_.roster.main()) job_.costs.take(costs, run_.progress.step());
   }
   void take_stray_update() { follow(audits_.take_stray_update()); }
   void review_audit() { follow(audits_.review()); }

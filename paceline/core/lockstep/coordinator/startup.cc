@@ -19,6 +19,7 @@ QuorumOptions quorum_of(const Options& options) {
   constexpr Duration kTogether = std::chrono::milliseconds(200);
   QuorumOptions quorum = options.quorum;
   const bool wants_all = options.must_split || options.local_steps > 0 || !options.takes_over ||
+                         options.compression == Compression::Sparse ||
                          !coding::without_sketches(options.code).empty();
   if (!wants_all) quorum.grace = std::min(quorum.grace, kTogether);
   return quorum;

@@ -26,8 +26,8 @@ std::optional<sync::StepTime> StepTimes::of(WorkerId worker) const {
   const Trial& trial = records_.at(worker).trial;
   if (const auto model = trial.timer.model(); model || trial.passes.size() < 2) return model;
   const Pass best = std::ranges::min(trial.passes, {}, &Pass::pace);
-  if (trial.reading && trial.reading->pace() < best.pace() &&
-      trial.steps > 0)  // All have compiled.
+  // If even a reading was faster, the script has compiled in each of these passes.
+  if (trial.reading && trial.reading->pace() < best.pace() && trial.steps > 0)
     return sync::StepTime{0, trial.reading->pace()};
   const Pass shortest = std::ranges::min(trial.passes, {}, &Pass::seconds);
   double slope = best.pace();

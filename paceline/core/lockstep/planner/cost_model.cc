@@ -212,7 +212,7 @@ bool CostModel::split(Plan& plan, std::span<const Candidate> workers, bool keeps
     if (!keeps_all || plan.shares.contains(worker.id)) continue;
     const double least = estimator_.time_of(worker).of(situation_.batch.least);
     std::uint64_t& largest = std::ranges::max_element(plan.shares, {}, share_of)->second;
-    if (least <= 1.1 * shares->seconds + 0.02 && largest >= 2 * small) {
+    if ((worker.is_on_trial || least <= 1.1 * shares->seconds + 0.02) && largest >= 2 * small) {
       largest -= small;
       plan.shares[worker.id] = small;
     }

@@ -24,7 +24,8 @@ constexpr double kLossOfMerging = 0.15;
 constexpr double kLossOfOneBit = 0.04;
 constexpr std::uint64_t kTrialSteps = 3;
 constexpr const char* kNoCredit =
-    "together the workers might lose more time than they gain; the run will try again later";
+    "together the workers might lose more time than they gain; the run will try again later, and "
+    "--split-batches on makes them share now";
 
 // A guess is no reason to give up exactness.
 bool may_be_inexact(const Situation& situation, const Candidates& all) {
