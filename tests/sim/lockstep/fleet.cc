@@ -10,7 +10,9 @@
 namespace paceline::sim::lockstep {
 namespace {
 
-constexpr std::uint64_t kFleetFloats = 4000;  // The links are scaled to this small model.
+// The model is small, and the links are scaled to it. But they must still carry the heartbeats.
+constexpr double kLeastModelBytes = 16'000;
+constexpr double kLeastBytesPerSecond = 50'000;
 
 double log_uniform(Rng& rng, double low, double high) {
   return low * std::pow(high / low, rng.unit());
@@ -18,7 +20,7 @@ double log_uniform(Rng& rng, double low, double high) {
 
 // Half of the scripts are like a Trainer, and the others like the loop of a tutorial.
 Program draw_fleet_program(Rng& rng) {
-  Program program{.counts = false, .padding = kFleetFloats, .multiple = 1};
+  Program program{.counts = false, .multiple = 1};
   const double steps = rng.chance(1, 3) ? log_uniform(rng, 10, 100) : log_uniform(rng, 100, 996);
   const std::uint64_t epochs = 1 + rng.below(4);
   program.epoch_steps = (static_cast<std::uint64_t>(steps) + epochs - 1) / epochs;
@@ -62,7 +64,8 @@ double fixed_plan_seconds(const Setup& fleet, const std::vector<std::size_t>& wo
   }
   const LinkOptions& link = *fleet.cluster.hosts.front().link;
   const double ring = 2 - 2 / static_cast<double>(workers.size());
-  const double exchange = ring * 4 * kFleetFloats / static_cast<double>(link.bytes_per_second);
+  const double exchange =
+      ring * 4 * static_cast<double>(program.padding) / static_cast<double>(link.bytes_per_second);
   double seconds = program.effort.cold * pass_seconds(speeds[workers.front()], 1);
   for (std::uint64_t step = 0, begin = 0; step < program.steps; ++step) {
     double longest = 0;
@@ -96,8 +99,10 @@ Setup draw_fleet(std::uint64_t seed) {
   if (rng.chance(1, 8)) fleet.run.code = "lowrank";
   const double step = log_uniform(rng, 0.05, 2);
   const double transfer = step * log_uniform(rng, 0.002, rng.chance(1, 4) ? 2 : 0.1);
+  const double bytes = std::max(kLeastModelBytes, kLeastBytesPerSecond * transfer);
+  fleet.program.padding = static_cast<std::uint64_t>(bytes / 4);
   const LinkOptions link{from_seconds(log_uniform(rng, 5e-5, 1e-3)),
-                         static_cast<std::uint64_t>(4 * kFleetFloats / transfer)};
+                         static_cast<std::uint64_t>(bytes / transfer)};
   fleet.program.copy = from_seconds(step * log_uniform(rng, 0.002, 0.05));
   const double fixed_share = log_uniform(rng, 0.01, 0.4);
   const bool start_together = rng.chance(1, 2);

@@ -9,10 +9,10 @@ namespace paceline::core::lockstep {
 AuditAttempt::AuditAttempt(std::uint64_t number, AuditTeam team, bool is_large)
     : number_(number), team_(std::move(team)) {
   const sync::Batching& batch = team_.batch;
+  const bool has_micro_batches = batch.grain > 1 || (team_.rehearses && !batch.prefers_pairs);
+  const std::uint64_t unit = std::max<std::uint64_t>(batch.least, batch.prefers_pairs ? 2 : 1);
   const std::uint64_t few =
-      batch.grain > 1 && batch.grain >= batch.least && batch.grain % batch.multiple == 0
-          ? 2 * batch.grain
-          : 3 * std::max<std::uint64_t>(batch.least, batch.prefers_pairs ? 2 : 1);
+      has_micro_batches && batch.allows(batch.grain) ? 2 * batch.grain : 3 * unit;
   lay_out(std::min(is_large ? batch.samples : few, largest_size()));
 }
 

@@ -79,6 +79,7 @@ double Accounting::entry_seconds(const Plan& plan, std::span<const Candidate> ca
     worker.has_weights = worker.has_optimizer = returns;
     // The base of merges travels while the others train.
     worker.has_base |= merges(plan.mode) && replication_.joiners.can_join(worker.id, source->id);
+    if (!main_time_) worker.time.reset();  // The credit lacks its steps, so only seconds count.
     if (!returns) snapshot = to_seconds(replication_.snapshots.cost());
   }
   const Estimator estimator(job_.situation, workers);

@@ -77,10 +77,11 @@ bool Rehearsals::needs_barriers(std::uint64_t step) const {
                              [&](const auto& entry) { return entry.second.level_step >= step; });
 }
 
-// The time counts from the order, so only a run with very short steps ever waits by default.
+// By default only a run with short steps waits. Otherwise an equal machine has had time enough.
 bool Rehearsals::holds_barrier(std::uint64_t step) const {
   constexpr Duration kWaitIfWanted = std::chrono::seconds(10);
-  Duration patience = from_seconds(job_.script.auditing.rehearses ? 0 : job_.budget.grace());
+  Duration patience = from_seconds(
+      job_.script.auditing.rehearses ? 0 : job_.budget.grace() - job_.budget.step_alone());
   if (job_.situation.wants_all_workers()) patience = kWaitIfWanted;
   if (!run_.options.takes_over || run_.findings.must_wait()) patience = kLongestStall;
   return std::ranges::any_of(orders_, [&](const auto& entry) {

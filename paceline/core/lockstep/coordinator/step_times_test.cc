@@ -23,7 +23,7 @@ TEST_F(StepTimesTest, ACalibrationMeasuresAWorkerButReadingsOnlyBoundItsTime) {
     run.step_times.observe(kThird, positions,
                            {.audit = 1, .nanoseconds = milliseconds * 1'000'000});
   }
-  EXPECT_NEAR(run.step_times.of(kSecond).value().of(12), 0.13 + 0.015, 1e-6);
+  EXPECT_NEAR(run.step_times.of(kSecond).value().of(12), 0.13 + 0.03 / 4, 1e-6);
   EXPECT_FALSE(run.step_times.of(kThird));
   EXPECT_GT(run.step_times.bound(kThird).value().of(12), 0.13);
 }

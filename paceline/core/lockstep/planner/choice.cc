@@ -16,8 +16,8 @@ constexpr double kNewShares = 1.03;  // Least speed-up for changing the shares.
 constexpr double kMergingOverExact = 1.4;
 constexpr double kMergingOverAlone = 1.2;
 constexpr double kTrialShare = 0.05;  // Share of the credit that one step of a trial may lose.
-// Each further worker may come late, and needs audits. So twice as many must gain 7 %.
-constexpr double kCrowding = 0.1;
+// Each further worker may come late, and needs audits. So twice as many must gain 4 %.
+constexpr double kCrowding = 0.06;
 constexpr std::size_t kTriedCounts = 32;
 constexpr double kLeastHelp = 0.08;  // Speed relative to the fastest worker.
 
