@@ -125,8 +125,9 @@ class OperatorMode(TorchDispatchMode):
 
     def __init__(self) -> None:
         super().__init__()  # type: ignore[no-untyped-call, unused-ignore]
+        mode: Any = type(self)
         for operator in torch._ops._higher_order_ops.values():  # Older versions do not know the flag above.
-            _pass_through(operator, type(self))
+            _pass_through(operator, mode)
 
     @classmethod
     def is_infra_mode(cls) -> bool:

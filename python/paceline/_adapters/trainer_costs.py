@@ -61,7 +61,7 @@ def _token_counts(dataset: Any) -> NDArray[Any]:
     if not _is_arrow(dataset):
         return numpy.array([len(row["input_ids"]) for row in dataset])
     counts = [chunk.value_lengths().to_numpy() for chunk in dataset.data.column("input_ids").chunks]
-    return numpy.concatenate(counts)[_compat.selected_rows(dataset)]
+    return numpy.asarray(numpy.concatenate(counts)[_compat.selected_rows(dataset)])
 
 
 def _column(dataset: Any, name: str) -> NDArray[Any]:

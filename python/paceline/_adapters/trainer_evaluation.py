@@ -369,6 +369,7 @@ class _Helper:
 
     def _predict(self, batch: int, inputs: Any, options: dict[str, Any]) -> tuple[Any, dict[str, list[float]]]:
         """Raises _Withdrawn between two layers, so that a late batch does not hold up the next step."""
+        seen: Tasks | None = None
 
         def check(*_: object) -> None:
             nonlocal seen
@@ -378,7 +379,6 @@ class _Helper:
                 if is_new and batch not in self._wanted():
                     raise _Withdrawn
 
-        seen: Tasks | None = None
         trainer, metrics = self._trainer, _compat.trl_metrics(self._trainer, "eval")
         metrics.clear()
         try:
