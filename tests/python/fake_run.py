@@ -174,8 +174,6 @@ class FakeBackend:
         if self.step < len(orders := self.audit_orders()):
             trainer, tasks = orders[self.step]
             parts = [Part(self.step, 0, self.units)] if self.rank == trainer else []
-            if self.rehearses:  # A framework can share the step of an audit.
-                parts = self.assignment(self.step, self.step).parts
             audit = Audit(1, [self.tasks[task] for task in tasks if min(task, 1) == self.rank])
             return Assignment(self.step, "exact", parts, exchange=self, audit=audit)
         if (run.audits_apart or run.audit) and len(run.shares(self.step)) > 1:
