@@ -74,7 +74,7 @@ TEST_F(Planning, TheBitsFollowTheLinkDownAndBack) {
 TEST_F(Planning, AMachineSitsOutWhileItsLinkIsSlow) {
   setup.run.is_exact = true;
   EXPECT_GT(train(0.08, {10, seconds(12), seconds(50)}).steps[1], 140U);
-  EXPECT_EQ(at(35).mode, Mode::Alone);
+  EXPECT_EQ(at(45).mode, Mode::Alone) << "after a last audit of the shared steps";
   EXPECT_EQ(at(100).route.workers, 2U);
 }
 
