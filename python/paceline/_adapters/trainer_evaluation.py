@@ -254,7 +254,7 @@ class _Lead:
         if self._schedule.plan(self._batch, now):
             self._send(options, self._schedule.tasks)
         while self._batch not in self._results and time.perf_counter() < self._schedule.deadline(self._batch, now):
-            time.sleep(_POLL_SECONDS)
+            time.sleep(_POLL_SECONDS)  # The queue of results has no call that blocks.
             self._poll()
 
     def _poll(self) -> None:
