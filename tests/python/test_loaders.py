@@ -4,6 +4,7 @@ import itertools
 import queue
 import threading
 
+import numpy
 import pytest
 import torch
 from fake_run import FakeRun
@@ -12,7 +13,7 @@ from paceline._base.backend import Effect
 from paceline._data.order import Order
 from paceline._data.prefetcher import is_prefetcher
 from paceline._data.reader import Reader
-from torch.utils.data import DataLoader, DistributedSampler
+from torch.utils.data import DataLoader, DistributedSampler, IterableDataset
 
 
 class Estimate:
@@ -40,6 +41,38 @@ class Endless:
             self.rounds += 1
             yield from torch.randperm(40, generator=torch.Generator().manual_seed(self.rounds)).tolist()
         raise MemoryError("something reads the sampler without a bound")
+
+
+class Balanced:
+    """It shuffles the arrays of its classes in place, draws lazily, and fills one list again for each batch."""
+
+    def __init__(self):
+        self.classes, self.generator = {"even": numpy.arange(0, 40, 2), "odd": numpy.arange(1, 40, 2)}, numpy.random.default_rng(0)
+
+    def __len__(self):
+        return 5
+
+    def __iter__(self):
+        batch = []
+        for _ in range(5):
+            for indices in self.classes.values():
+                self.generator.shuffle(indices)
+            batch[:] = [index for indices in self.classes.values() for index in indices[:4]]
+            yield batch
+
+
+class Reseeded:
+    def __init__(self):
+        self.generator = torch.Generator()
+
+    def set_epoch(self, epoch):
+        self.generator.manual_seed(epoch)
+
+    def __len__(self):
+        return 40
+
+    def __iter__(self):
+        return iter(torch.randperm(40, generator=self.generator))
 
 
 class Ahead:
@@ -87,6 +120,9 @@ def train(session, make_loader, epochs=3, label=None):
 CASES = {
     "a length that is an estimate": [lambda data: DataLoader(data, batch_sampler=Estimate())],
     "an endless sampler": [lambda data: DataLoader(data, 8, sampler=Endless()), 1],
+    "a reused list": [lambda data: DataLoader(data, batch_sampler=Balanced())],
+    "an own set_epoch": [lambda data: DataLoader(data, 8, sampler=Reseeded()), 3, int],
+    "an own set_epoch that nobody calls": [lambda data: DataLoader(data, 8, sampler=Reseeded())],
     "a prefetcher": [Ahead],
     "a prefetcher with a thread": [InThread],
     "DistributedSampler": [distributed, 3, int],
@@ -102,6 +138,31 @@ def test_a_run_has_the_weights_and_the_iterations_of_the_script_alone(name):
     for own, _ in results:
         torch.testing.assert_close(own, weights)
     assert results[0][1] == results[1][1] == iterations
+    assert ((Effect.UNCHECKED, "read_ahead") in run.findings) == (name == "an endless sampler"), "its count of rounds does not travel"
+
+
+@pytest.mark.parametrize("adapts", [False, True])
+@pytest.mark.parametrize("is_stream", [False, True])
+def test_the_run_names_data_that_follow_the_training(is_stream, adapts):
+    def script(session):
+        class Curriculum(IterableDataset):
+            def __len__(self):
+                return 32
+
+            def __iter__(self):
+                return (level + number for number in range(32))
+
+        loader = DataLoader(Curriculum(), 8) if is_stream else DataLoader(range(99), 8, sampler=Curriculum())
+        session.add(model := torch.nn.Linear(1, 1), optimizer := torch.optim.SGD(model.parameters(), 0.1))
+        LoaderLoop(session, loader, 1)
+        for level in range(2):
+            for batch in loader:
+                model(batch[:, None].float()).mean().backward()
+                optimizer.step()
+                level += adapts
+
+    (run := FakeRun(lambda _: [5, 3])).train(script, 2)
+    assert {effect for (effect, _), text in run.findings.items() if "Curriculum" in text} == ({Effect.UNCHECKED, Effect.NOTE} if adapts else set())
 
 
 def test_a_reader_that_skips_batches_loads_none_twice():

@@ -1,9 +1,11 @@
 """What travels between a script and the run. State from another machine is checked before it is loaded."""
 
+import collections
 import functools
 import io
 import json
 import random
+import types
 
 import conftest  # noqa: F401, it finds the package
 import numpy
@@ -244,6 +246,42 @@ def test_a_scheduler_refuses_values_of_another_type(value):
         schedule.load_state_dict(travelled(forged))
 
 
+class Remembering:
+    """A scheduler that follows a loss, so that no worker can repeat its calls."""
+
+    def __init__(self, memory):
+        self.memory, self.options = memory, types.SimpleNamespace(folder=str(id(self)), shape=lambda: 0, factor=0.5)
+
+    def step(self, loss):
+        pass
+
+
+class Saving(Remembering):
+    def state_dict(self):
+        return vars(self)
+
+    def load_state_dict(self, values):
+        vars(self).update(values)
+
+
+@pytest.mark.parametrize("kind, remember, kept", [
+    (Saving, lambda loss: collections.deque([loss, torch.tensor(loss)], 3), ""),
+    (Saving, lambda loss: numpy.array([[loss, 1], [2, 3]], "float32").T[::-1], ""),
+    (Saving, lambda loss: collections.defaultdict(set, seen={loss}), ""),
+    (Saving, lambda loss: types.SimpleNamespace(losses=numpy.array([loss])), "Saving/state/memory"),
+    (Saving, random.Random, "Saving/state/memory"),
+    (Remembering, float, "Remembering/state"),
+])
+def test_the_state_of_a_scheduler_travels_or_is_named(kind, remember, kept):
+    sender, equal, other = replicas = [stepped_replica(0) for _ in range(3)]
+    for replica, loss in zip(replicas, (0.5, 0.5, 9.0)):
+        replica.schedules.append(Schedule(kind(remember(loss)), bool, bool))
+        replica.optimizers[0].norms = collections.deque([loss])
+        replica.restore(sender.weights(), sender.snapshot(0))
+    assert (equal.kept_state, other.kept_state, *other.optimizers[0].norms) == ("", kept, 0.5)
+    assert kept or repr(other.schedules[0].scheduler.memory) == repr(remember(0.5))
+
+
 class Shuffled(torch.utils.data.Sampler):
     """Draws its order from a generator of its own."""
 
@@ -296,7 +334,7 @@ def test_a_generator_refuses_a_position_outside_its_state(generator, forge):
         generators.load([*states[:-1], forge(states[-1])])
 
 
-def test_a_peer_replaces_no_text_of_a_schedule_or_an_optimizer(caplog):
+def test_a_peer_replaces_no_text_of_a_schedule_or_an_optimizer():
     optimizer, seen = make(torch.optim.SGD), set()
     optimizer.param_groups[0]["formula"] = "own"
     scheduler = lr_scheduler.LambdaLR(optimizer, functools.partial(lambda _, formulas: seen.update(formulas) or 1, formulas=["own"]))
@@ -308,7 +346,8 @@ def test_a_peer_replaces_no_text_of_a_schedule_or_an_optimizer(caplog):
     schedule = Schedule(scheduler, lambda: False, lambda: True)
     schedule.load_state_dict(received := forged(schedule.state_dict()))
     state.load_optimizer(optimizer, forged(optimizer.state_dict()))
-    assert {*seen, scheduler.formula, optimizer.param_groups[0]["formula"]} == {"own"} and "formula stays 'own'" in caplog.text
+    assert {*seen, scheduler.formula, optimizer.param_groups[0]["formula"]} == {"own"}
+    assert list(state.kept_values(received, schedule.state_dict(), "")) == ["/state/formula"]
     with pytest.raises(ValueError, match="should be a list"):
         state.fill_in({"evil": 0}, ["own"], "formulas")
     received["state"]["_of_the_class"] = "evil"

@@ -351,7 +351,7 @@ def test_a_sampler_that_draws_from_elsewhere_is_refused():
 
     class Rotating(torch.utils.data.SequentialSampler):
         def __iter__(self):
-            return iter(torch.arange(16).roll(next(shifts)).tolist())
+            return iter(torch.arange(16).roll(next(shifts)).numpy())
 
     def script(session):
         session.add(nn.Linear(1, 1))

@@ -89,7 +89,9 @@ def test_workers_train_the_batches_of_the_script_alone(kind, options, accumulati
         return model.state_dict(), seen
 
     weights, batches = script(None)
-    results = FakeRun(lambda step: [6, 2] if step < 2 else [3, 5] if step < 9 // accumulation + 1 else [1, 4, 3]).train(script, 3)
+    run = FakeRun(lambda step: [6, 2] if step < 2 else [3, 5] if step < 9 // accumulation + 1 else [1, 4, 3])
+    results = run.train(script, 3)
+    assert (Effect.UNCHECKED, "read_ahead") not in run.findings
     assert all(seen for _, seen in results)
     together = {key: sum((seen.get(key, []) for _, seen in results), []) for _, own in results for key in own}
     assert together == batches

@@ -82,7 +82,7 @@ def test_a_text_that_a_joiner_keeps_reaches_the_verdict(stages):
             optimizer.step()
 
     (run := FakeRun(lambda _: [5, 3])).train(script, 2)
-    assert ((Effect.UNCHECKED, "other_texts") in run.findings) == ("cold" in stages)
+    assert ((Effect.UNCHECKED, "kept_state") in run.findings) == ("cold" in stages)
 
 
 @pytest.mark.parametrize("dtype", [torch.float32, torch.bfloat16])

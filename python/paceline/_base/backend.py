@@ -302,3 +302,9 @@ class Backend(Protocol):
 
     def abandon(self) -> None:
         """The script has failed in a step, and will start again. This leaves the run, which goes on."""
+
+
+def report_doubt(backend: Backend, kind: str, text: str) -> None:
+    """Makes the verdict `unchecked`, and tells the user at once."""
+    backend.report(Effect.UNCHECKED, kind, text)
+    backend.report(Effect.NOTE, kind, text)

@@ -54,20 +54,27 @@ def global_states(devices: Sequence[torch.device]) -> list[object]:
     return states
 
 
+def with_samplers(*owners: object) -> list[Any]:
+    """Returns the owners and the samplers inside them, each one once."""
+    found = list({id(owner): owner for owner in owners}.values())
+    for owner in found:
+        for name, attribute in getattr(owner, "__dict__", {}).items():
+            is_sampler = name.endswith("sampler") or isinstance(attribute, torch.utils.data.Sampler)
+            if is_sampler and all(attribute is not old for old in found):
+                found.append(attribute)
+    return found
+
+
 class Generators:
     """The global generators on the CPU, and those that `owners` and the samplers inside them have as attributes."""
 
     def __init__(self, *owners: object) -> None:
         self._all: list[Any] = [torch.default_generator, random, numpy.random]
         kinds = (torch.Generator, random.Random, numpy.random.RandomState, numpy.random.Generator)
-        found = list(owners)
-        for owner in found:
-            for name, attribute in getattr(owner, "__dict__", {}).items():
+        for owner in with_samplers(*owners):
+            for attribute in getattr(owner, "__dict__", {}).values():
                 if isinstance(attribute, kinds) and attribute not in self._all:
                     self._all.append(attribute)
-                elif name.endswith("sampler") or isinstance(attribute, torch.utils.data.Sampler):
-                    if all(attribute is not old for old in found):
-                        found.append(attribute)
 
     @classmethod
     def of_dataset(cls, dataset: object) -> Generators:

@@ -4,17 +4,18 @@ from __future__ import annotations
 
 import contextlib
 import copy
+import functools
 import itertools
 import zlib
-from collections.abc import Iterator, Sized
+from collections.abc import Callable, Iterator, Sized
 from typing import Any, NamedTuple
 
-import numpy
 import torch
 from torch.utils.data import BatchSampler, DataLoader, DistributedSampler, IterableDataset
 
 from paceline import _compat, _patches
 from paceline._data.generators import Generators
+from paceline._data.samplers import SamplerAttributes, SecondPass, copy_batch, keys_in, name_of_adaptive
 from paceline.errors import InvalidArgument
 
 _MAX_BATCHES = 10**7  # The order of an epoch is a list in memory.
@@ -46,53 +47,6 @@ def has_endless_sampler(loader: DataLoader[Any]) -> bool:
 def _draw_seed(generator: torch.Generator) -> None:
     """Draws what a DataLoader draws for each loop."""
     torch.empty((), dtype=torch.int64, device=generator.device).random_(generator=generator)
-
-
-def _numbers(value: object) -> Any:
-    """Returns a copy of a whole number or a list of indices, also a nested one, or else None."""
-    if isinstance(value, (numpy.ndarray, torch.Tensor)):
-        return _numbers(value.tolist()) if value.ndim == 1 and len(value) and isinstance(value[:1].tolist()[0], int) else None
-    if isinstance(value, list) and value and isinstance(value[0], list):
-        return None if None in (rows := [_numbers(row) for row in value]) else rows
-    if isinstance(value, list):
-        return list(value) if value and isinstance(value[0], (int, numpy.integer)) else None
-    return value if isinstance(value, int) else None
-
-
-def is_numeric(value: object) -> bool:
-    """Says whether a peer may replace this attribute, or send this value. None stands for an attribute that a first epoch sets."""
-    if isinstance(value, (list, tuple)):
-        return all(map(is_numeric, value))
-    return value is None or isinstance(value, (int, float, range, numpy.number, numpy.ndarray, torch.Tensor))
-
-
-class SamplerAttributes:
-    """Treats the attributes that a sampler changes while it draws as its state: a counter of epochs, or a list that it shuffles."""
-
-    def __init__(self, samplers: list[Any]) -> None:
-        self._own = [sampler for sampler in samplers if hasattr(sampler, "__dict__") and not type(sampler).__module__.startswith("torch.")]
-
-    def read(self) -> dict[tuple[int, str], Any]:
-        return {(number, name): _numbers(value) for number, sampler in enumerate(self._own) for name, value in vars(sampler).items()}
-
-    def check(self, received: dict[tuple[int, str], Any]) -> None:
-        for (number, name), value in received.items():
-            if not is_numeric([getattr(self._own[number], name, None), value]):
-                raise ValueError(f"the sampler's {name} must hold only numbers")
-
-    def write(self, values: dict[tuple[int, str], Any]) -> None:
-        for (number, name), value in values.items():
-            attributes = vars(self._own[number])
-            if isinstance(old := attributes.get(name), torch.Tensor):
-                attributes[name] = old.new_tensor(value)
-            else:
-                attributes[name] = numpy.array(value, old.dtype) if isinstance(old, numpy.ndarray) else _numbers(value)
-
-    @contextlib.contextmanager
-    def preserved(self) -> Iterator[None]:
-        before = self.read()
-        yield
-        self.write({name: before[name] for name, value in self.read().items() if before.get(name) not in (None, value)})
 
 
 class _Draw(NamedTuple):
@@ -169,6 +123,9 @@ class Order(Seeds):
         self._samplers: list[Any] = [self._sampler, inner, getattr(inner, "sampler", None) if is_endless else None]
         self._attributes: dict[tuple[int, str], Any] = {}  # Sampler attributes before the current epoch.
         self._drawn: _Draw | None = None
+        self.adaptive = name_of_adaptive(self._sampler)  # Name of the sampler that needs a second pass, or an empty text.
+        self._second_pass: SecondPass | None = None
+        self._first_label = 0  # The sampler's number of its epoch before any call of `set_epoch`.
         self._shared: dict[int, dict[int, Any]] = {}  # With `run_seed`, the `shuffling_states` before the first and the newest epochs.
         self._is_endless = is_endless
         self._at_start: list[object] = []  # Digest of the global generators when the script's loop began. Empty between loops.
@@ -179,15 +136,57 @@ class Order(Seeds):
             self._sampler, self._limit, self._draws_seed_again = inner, self.length + 1, False
 
     def watch_set_epoch(self, cleanup: contextlib.ExitStack) -> None:
-        """The script calls `set_epoch` of a DistributedSampler by itself. If it does not, all epochs have the same order."""
-        for sampler in self._samplers:
-            if type(sampler).__module__ != DistributedSampler.__module__ or not sampler.shuffle:
-                continue
-            self._script_epochs = []
-            cleanup.callback(_patches.LOADER.override(sampler, "set_epoch", lambda own, epoch: self._on_set_epoch(own, epoch)))
+        """The script calls `set_epoch` by itself. If it does not, the sampler stays in its first epoch."""
 
-    def _on_set_epoch(self, sampler: DistributedSampler[Any], epoch: int) -> None:
-        sampler.epoch, self._script_epochs = epoch, [epoch]
+        def set_epoch(sampler: object, usual: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+            self._script_epochs = [*args, *kwargs.values()]
+            return usual(*args, **kwargs)
+
+        for sampler in self._epoch_samplers():
+            if hasattr(sampler, "__dict__") and (type(sampler).__module__ != DistributedSampler.__module__ or sampler.shuffle):
+                self._script_epochs, self._first_label = [], getattr(sampler, "epoch", 0) or 0
+                cleanup.callback(_patches.LOADER.override(sampler, "set_epoch", functools.partialmethod(set_epoch, sampler.set_epoch)))
+
+    def agrees_until(self, epoch: int, end: int) -> bool:
+        """Says whether the sampler, if it is read only now, gives the batches before `end` that were drawn ahead."""
+        if not self.adaptive or self._keeps_length:
+            return True
+        self.batches(epoch)
+        assert self._drawn
+        if self._second_pass is None:
+            self._second_pass = SecondPass(self._draw_again(self._drawn), self._drawn.batches, self._generators, self._states)
+        with self._hiding_set_epoch():
+            return self._second_pass.agrees_until(end)
+
+    def _draw_again(self, drawn: _Draw) -> Iterator[Any]:
+        """Undoes the first pass. What the script has changed since then stays, because the sampler alone would see it."""
+        own = SamplerAttributes(self._samplers)
+        own.write({key: self._attributes[key] for key, value in own.read(drawn.attributes).items() if value == drawn.attributes[key]})
+        epoch, foreign_seeds = drawn.key
+        self.skip_seeds(foreign_seeds)
+        self._set_epoch(self._script_epochs[0] if self._script_epochs else epoch + self._epoch_shift)
+        iterator = iter(self._sampler)
+        if self._draws_seed:
+            _draw_seed(self._generator)
+        yield from itertools.islice(iterator, self._limit if self._most else len(drawn.batches) + 1)
+
+    def _end_second_pass(self) -> None:
+        if self._second_pass:
+            with self._hiding_set_epoch():
+                self._second_pass.finish()
+            self._second_pass = None
+
+    def _set_epoch(self, label: int) -> None:
+        if self._script_epochs != [] or label != self._first_label:  # Otherwise the sampler may count its epochs by itself.
+            for sampler in self._epoch_samplers():
+                sampler.set_epoch(label)
+
+    @contextlib.contextmanager
+    def _hiding_set_epoch(self) -> Iterator[None]:
+        """The calls of `set_epoch` in the block are not the script's."""
+        before = self._script_epochs
+        yield
+        self._script_epochs = before
 
     def differences(self, epoch: int, accumulation: int) -> Iterator[tuple[str, str]]:
         """Yields the kind and the text of each way in which this epoch may differ from that of the script alone."""
@@ -213,6 +212,8 @@ class Order(Seeds):
         """Copies the generators as they are now."""
         self._states = self._generators.states()
         self._epoch_shift = next((int(getattr(sampler, "epoch", 0) or epoch) - epoch for sampler in self._epoch_samplers()), 0)
+        if self._script_epochs:
+            self._epoch_shift = int(self._script_epochs[0]) - epoch
         self._drawn = None
 
     def shuffling_states(self) -> dict[int, Any]:
@@ -239,20 +240,18 @@ class Order(Seeds):
             for missed in range(max((known for known in self._shared if known <= epoch), default=epoch), epoch):
                 self.batches(missed)
             first = min(self._shared, default=epoch)
+            self._end_second_pass()
             own = SamplerAttributes(self._samplers)
             own.write(self._attributes)
-            script_epochs = self._script_epochs
-            for sampler in self._epoch_samplers():
-                sampler.set_epoch(epoch + self._epoch_shift)
-            self._script_epochs = script_epochs
-            before = own.read()
-            with self._generators.preserved():
+            with self._generators.preserved(), self._hiding_set_epoch():
                 if self.run_seed is None:
                     self._generators.load(self._states)
                 else:
                     self._generators.seed(self.run_seed * 1_000_003 + epoch)
                     self._generators.load_some(self._shared.get(epoch, {}))
                 self.skip_seeds(self.foreign_seeds)
+                self._set_epoch(epoch + self._epoch_shift)  # It may seed a generator.
+                before = own.read()
                 unused = Generators().digest()
                 unshuffled = torch.Generator(self._generator.device).set_state(self._generator.get_state())
                 iterator = iter(self._sampler)
@@ -264,7 +263,7 @@ class Order(Seeds):
                 self.used_generators |= {number for number, digest in enumerate(Generators().digest()) if digest != unused[number]}
             changed = {name: value for name, value in own.read().items() if None not in (value, before.get(name)) and value != before[name]}
             # With `run_seed` every epoch begins with these attributes, so a counter of epochs must go on by itself.
-            self._attributes |= {name: before[name] for name in changed if self.run_seed is None or isinstance(before[name], list)}
+            self._attributes |= {name: before[name] for name in changed if self.run_seed is None or isinstance(before[name], (list, dict))}
             self._drawn = _Draw(key, batches, states, changed)
             self._fit(batches)
             if epoch in self._shared:
@@ -274,7 +273,7 @@ class Order(Seeds):
 
     def _read(self, iterator: Iterator[Any]) -> list[Any]:
         bound = _ENDLESS_FACTOR * self._own_length
-        batches = list(itertools.islice(iterator, self._limit if self._most else bound))[: self._most]
+        batches = list(map(copy_batch, itertools.islice(iterator, self._limit if self._most else bound)))[: self._most]
         if not 0 < len(batches) < bound:
             raise InvalidArgument(
                 f"the loader's sampler says {self._own_length} batches, and gives {f'{bound} or more' if batches else 'none'}",
@@ -317,6 +316,7 @@ class Order(Seeds):
 
         So all workers draw the same settings, data and frozen weights for a further training.
         """
+        self._end_second_pass()
         before, self._at_start = self._at_start, []
         if before and self._drawn:
             own, pairs = Generators().states(), enumerate(zip(before, Generators().digest()))
@@ -351,13 +351,15 @@ class Order(Seeds):
             self.batches(epoch)
             assert self._drawn
             self._states, self._draws_seed, self.foreign_seeds = self._drawn.states, self._draws_seed_again, 0
-            self._attributes = dict(self._drawn.attributes)
+            self._end_second_pass()
+            now = SamplerAttributes(self._samplers).read(self._drawn.attributes)  # The script may have reset its sampler.
+            self._attributes = {key: value for key, value in now.items() if value is not None}
             self._epoch_shift -= self._script_epochs == []
 
     def digest(self, epoch: int) -> int | None:
         """Returns a checksum of some of the epoch's batches."""
         batches = self.batches(epoch)[:: max(1, self.length // 4)]
-        numbers = [int(index) for batch in batches for index in (batch if isinstance(batch, list) else [batch]) if isinstance(index, int)]
+        numbers = [key for key in keys_in(batches) if isinstance(key, int)]  # A text may be a path of this machine.
         return zlib.crc32(repr(numbers).encode())
 
     def state_dict(self, epoch: int) -> dict[str, Any]:

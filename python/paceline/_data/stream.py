@@ -22,7 +22,8 @@ from paceline._base.backend import ENDLESS
 from paceline._base.process import logger
 from paceline._data import contrast
 from paceline._data.generators import Generators, mix_seed
-from paceline._data.order import SamplerAttributes, Seeds, is_numeric, length_of
+from paceline._data.order import Seeds, length_of
+from paceline._data.samplers import SamplerAttributes, is_numeric, name_of_adaptive
 from paceline.errors import InvalidArgument
 
 # A worker keeps its latest windows, because it may have to train the parts of a lost worker. It reads older ones again.
@@ -147,8 +148,11 @@ class _Cursor:
     count: int = 0  # Windows read.
     windows: collections.deque[_Window] = dataclasses.field(default_factory=collections.deque)  # The latest windows.
     size: int = 0
+    first: list[Any] | None = None  # Batches of the first window, until `begins_alike` has compared them.
 
     def keep(self, window: _Window) -> None:
+        if not self.count:
+            self.first = window.batches
         self.windows.append(window)
         self.count, self.size = self.count + 1, self.size + window.size
         while len(self.windows) > _MAX_WINDOWS or (self.size > _MAX_BYTES and len(self.windows) > _MIN_WINDOWS):
@@ -180,6 +184,8 @@ class Stream(Seeds):
         self.batch_size = (loader.batch_size or 0) if type(self._loader).__iter__ is DataLoader.__iter__ else 0
         self.accumulation = accumulation
         self.processes = loader.num_workers
+        sources = [loader.dataset] if isinstance(loader.dataset, IterableDataset) else [loader.batch_sampler, loader.sampler]
+        self.adaptive = "" if self.processes else name_of_adaptive(*sources)  # A loader's processes read ahead in the script alone too.
         self._limit = limit or ENDLESS
         self._generators = Generators(loader, loader.dataset)
         self._attributes = _Attributes(loader.dataset)
@@ -237,6 +243,22 @@ class Stream(Seeds):
 
     def end_epoch(self) -> None:
         """The cursor stays open, because under a policy the script's next loop may go on with it."""
+
+    def begins_alike(self) -> bool:
+        """Says whether the epoch's first window is still the same. If not, the stream follows the training, and reading ahead changes it.
+
+        Call it after the script's loop, because two open loops over one stream may share a file.
+        """
+        cursor, epoch = self._cursor, copy.copy(self._epochs[-1])
+        is_repeatable = not self._consumed and self._probes[0] == self._probes[-1]
+        if not (self.adaptive and is_repeatable and cursor and cursor.first and cursor.key == (epoch.token, epoch.foreign_seeds)):
+            return True
+        if (epoch.number + 1).bit_count() > 1:  # Opening a stream may be slow, so the pauses double.
+            return True
+        first, cursor.first = cursor.first, None
+        with self._labelled(epoch.label), SamplerAttributes([self._loader.sampler, self._loader.batch_sampler]).preserved():
+            again = self._reach(self._open(epoch, copy.copy(self._loader.dataset)), epoch, 0)
+        return again is not None and again.batches == first
 
     def look_for_end(self, steps: int) -> None:
         """Finds out whether the epoch ends after `steps`. The script may have called `set_epoch` for the next one already."""

@@ -78,9 +78,12 @@ class Averages:
         attributes = [value for name, value in getattr(owner, "__dict__", {}).items() if name not in apart_from]
         return any(hasattr(type(value), "state_dict") for value in attributes) or any(map(self._is_matrix, _tensors(attributes)))
 
+    def states(self) -> list[Any]:
+        return list(map(_state_of, self.registered))
+
     def state_dict(self) -> dict[str, Any]:
         self.have_moved()
-        return {"states": [_state_of(average) for average in self.registered], "has_moved": self._has_moved}
+        return {"states": self.states(), "has_moved": self._has_moved}
 
     def load_state_dict(self, received: dict[str, Any]) -> None:
         fits = len(received["states"]) == len(self.registered)

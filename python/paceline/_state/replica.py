@@ -7,7 +7,7 @@ import dataclasses
 import enum
 import io
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any, Protocol
 
 import torch
@@ -107,7 +107,7 @@ class Replica:
     registered_averages: list[Any] = dataclasses.field(default_factory=list)
     optimizer_wrappers: list[object] = dataclasses.field(default_factory=list)
     decisions: Record | None = None
-    has_other_texts: bool = False  # Whether a restore has kept a text of this script that differs from the run's.
+    kept_state: str = ""  # Path of a value that a restore could not copy, and that differs from the run's.
     framework: Framework | None = None
     has_news: Callable[[], bool] = lambda: False  # Whether the decisions that the script waits for have arrived.
     _fingerprint: tuple[int, list[torch.Tensor]] | None = None
@@ -262,16 +262,19 @@ class Replica:
             scaler.load_state_dict(state.fill_in(values, scaler.state_dict(), "GradScaler"))
         vars(self.progress).update(vars(progress))
         self.averages.load_state_dict(received["averages"])
-        loaded = {
-            "groups": [optimizer.param_groups for optimizer in self.optimizers],
-            "attributes": [state.own_attributes(optimizer) for optimizer in self.optimizers],
-            "schedules": [schedule.state_dict() for schedule in self.schedules],
-        }
-        self.has_other_texts |= state.differs_in_text(received, loaded)
+        self.kept_state = next(self._kept_values(received), self.kept_state)
         for name, tensor in self.model.inexact_tensors().items():
             tensor.copy_(received["tensors"].get(name, tensor))
         for parameter, gradient in zip(self.model.parameters, received["gradients"] or [None] * len(self.model.parameters)):
             parameter.grad = None if gradient is None else state.laid_out_as(parameter, state.load(gradient).to(parameter))
+
+    def _kept_values(self, received: dict[str, Any]) -> Iterator[str]:
+        for optimizer, values, attributes in zip(self.optimizers, received["optimizers"], received["attributes"]):
+            own = optimizer.state_dict() | state.own_attributes(optimizer)
+            yield from state.kept_values(values | attributes, own, type(optimizer).__name__)
+        for schedule, values in zip(self.schedules, received["schedules"]):
+            yield from state.kept_values(values, schedule.state_dict(), type(schedule.scheduler).__name__)
+        yield from state.kept_values(received["averages"]["states"], self.averages.states(), "the averaged weights")
 
     def _load_weights(self, weights: state.File, role: BaseRole) -> None:
         def take(count: int) -> torch.Tensor:

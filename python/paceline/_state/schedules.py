@@ -93,7 +93,8 @@ class Schedule:
 
     def state_dict(self) -> dict[str, Any]:
         counts = [self._calls, self._updates, self._missed, self._ahead]
-        return {"counts": counts, "interval": self._interval, "state": self._own_state()}
+        own = self._own_state()  # Without one, only the scheduler's fingerprint travels.
+        return {"counts": counts, "interval": self._interval, "state": self.scheduler if own is None else own}
 
     def load_state_dict(self, received: dict[str, Any]) -> None:
         """Goes on from another worker's scheduler. Load the optimizer afterwards, because this may change its learning rate."""

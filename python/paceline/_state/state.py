@@ -10,12 +10,16 @@ past its end. So `load_optimizer` checks first.
 from __future__ import annotations
 
 import collections
+import contextlib
 import copy
 import ctypes
 import dataclasses
 import hashlib
+import inspect
 import io
+import itertools
 import json
+import logging
 import math
 import zlib
 from collections.abc import Callable, Collection, Iterable, Iterator
@@ -24,8 +28,8 @@ from typing import Any, Protocol
 import numpy
 import torch
 from torch.optim import Optimizer
+from torch.utils.data import DataLoader, Dataset
 
-from paceline._base.process import logger
 from paceline.errors import printable
 
 _PIECE = 1 << 22  # bytes
@@ -37,6 +41,9 @@ _DTYPES = {
 }
 _SEQUENCES: dict[str, type] = {"list": list, "tuple": tuple}
 _MAPPINGS: dict[str, type] = {"dict": dict, "Counter": collections.Counter}
+_MAX_PARTS = 10**4  # Parts of an object that its fingerprint covers.
+# An object may refer to these. They travel by themselves, or belong to the machine.
+_NOT_STATE = (str, type, Optimizer, torch.nn.Module, torch.nn.Parameter, torch.device, DataLoader, Dataset, logging.Logger)
 _MACHINE_OPTIONS = ("params", "param_names", "fused", "foreach", "capturable", "differentiable")
 
 
@@ -45,6 +52,7 @@ class _Opaque:
     """Stands for a value that cannot travel, such as a function."""
 
     kind: str
+    fingerprint: int
 
 
 class File(Protocol):
@@ -67,6 +75,7 @@ class _Stored:
     offset: int
     like: torch.Tensor  # Tensor with the type and the shape, but no data.
     sparse_dim: int | None
+    is_array: bool  # Whether it was an array of NumPy.
 
 
 def _pieces(tensor: torch.Tensor) -> Iterator[tuple[torch.Tensor, torch.Tensor, memoryview]]:
@@ -103,10 +112,33 @@ def _dense_bytes(tensor: torch.Tensor) -> int:
     return tensor.numel() * tensor.element_size()
 
 
-def pack(tree: object, create: Callable[[int], File] = in_memory) -> File:
-    """Serializes nested dicts, lists and tuples of tensors, numbers and text. Other values leave a mark for `fill_in`.
+def _are_numbers(values: Iterable[object]) -> bool:
+    return all(isinstance(value, (int, float, numpy.integer, numpy.floating, torch.Tensor, _Stored)) for value in values)
 
-    `create` gets the size in bytes, and returns an empty file.
+
+def _fingerprint(value: object) -> int:
+    """Returns a checksum of the numbers inside an object. It leaves out texts, because paths differ between machines."""
+    parts: list[Any] = [value]
+    numbers, seen = [], set()
+    for part in itertools.islice(parts, _MAX_PARTS):
+        with contextlib.suppress(Exception):  # Files, locks and modules show no state.
+            if isinstance(part, _NOT_STATE) or inspect.isroutine(part) or id(part) in seen:
+                continue
+            if isinstance(part, (int, float, bytes, torch.Tensor)):
+                numbers.append(checksum(part))
+                continue
+            seen.add(id(part))
+            if isinstance(part, (dict, list, tuple, collections.deque)):
+                parts += itertools.islice(part.values() if isinstance(part, dict) else part, max(0, _MAX_PARTS - len(parts)))
+            else:
+                parts += part.__reduce_ex__(4)[1:3]
+    return checksum(numbers)
+
+
+def pack(tree: object, create: Callable[[int], File] = in_memory) -> File:
+    """Serializes nested dicts, lists and tuples of tensors, arrays, numbers and text, and deques and sets of numbers.
+
+    Other values leave a mark for `fill_in`. `create` gets the size in bytes, and returns an empty file.
     """
     tensors: list[torch.Tensor] = []
 
@@ -122,7 +154,14 @@ def pack(tree: object, create: Callable[[int], File] = in_memory) -> File:
             return {"Counter" if isinstance(value, collections.Counter) else "dict": [[encode(k), encode(v)] for k, v in value.items()]}
         if isinstance(value, (list, tuple)):
             return {"list" if isinstance(value, list) else "tuple": [encode(child) for child in value]}
-        return {"opaque": type(value).__name__}
+        if type(value) is numpy.ndarray and f"torch.{value.dtype}" in _DTYPES:
+            tensors.append(torch.from_numpy(value.copy()))
+            return {"array": [f"torch.{value.dtype}", list(value.shape), None]}
+        if type(value) is collections.deque and _are_numbers(value):
+            return {"deque": [list(map(encode, value)), value.maxlen]}
+        if type(value) is set and _are_numbers(value):
+            return {"set": [list(map(encode, value)), None]}
+        return {"opaque": [type(value).__name__, _fingerprint(value)]}
 
     text = json.dumps(encode(tree)).encode()
     file = create(8 + len(text) + sum(map(_dense_bytes, tensors)))
@@ -154,10 +193,14 @@ def unpack(file: File, optional: Collection[str] = ()) -> Any:
             return _SEQUENCES[kind](decode(child, source) for child in content)
         if kind in _MAPPINGS:
             return _MAPPINGS[kind]({decode(key, source): decode(child, source) for key, child in content})
-        if kind != "tensor":
-            return _Opaque(printable(str(content)))
+        if kind in ("deque", "set"):
+            if not _are_numbers(items := [decode(child, source) for child in content[0]]):
+                raise ValueError(f"a {kind} must hold only numbers")
+            return set(items) if kind == "set" else collections.deque(items, content[1])
+        if kind == "opaque":
+            return _Opaque(printable(str(content[0])), content[1])
         dtype, shape, sparse_dim = content
-        stored = _Stored(source, offset, torch.empty(shape, dtype=_DTYPES[dtype], device="meta"), sparse_dim)
+        stored = _Stored(source, offset, torch.empty(shape, dtype=_DTYPES[dtype], device="meta"), sparse_dim, kind == "array")
         offset += _dense_bytes(stored.like)
         return stored
 
@@ -171,7 +214,7 @@ def unpack(file: File, optional: Collection[str] = ()) -> Any:
 
 def stored_bytes(tree: Any) -> int:
     """Returns the size of the tensors in a part of what `unpack` has returned."""
-    if isinstance(tree, (dict, list, tuple)):
+    if isinstance(tree, (dict, list, tuple, set, collections.deque)):
         return sum(map(stored_bytes, tree.values() if isinstance(tree, dict) else tree))
     return _dense_bytes(tree.like) if isinstance(tree, _Stored) else 0
 
@@ -185,8 +228,10 @@ def load(tree: Any, replaced: Any = None, _reused: set[int] | None = None) -> An
     if isinstance(tree, dict):
         known = replaced if isinstance(replaced, dict) else {}
         return type(tree)({key: load(child, known.get(key), reused) for key, child in tree.items()})
-    if isinstance(tree, (list, tuple)):
+    if isinstance(tree, (list, tuple, set)):
         return type(tree)(load(child) for child in tree)
+    if isinstance(tree, collections.deque):
+        return collections.deque(map(load, tree), tree.maxlen)
     if not isinstance(tree, _Stored):
         return tree
     fits = type(replaced) is torch.Tensor and (replaced.shape, replaced.dtype) == (tree.like.shape, tree.like.dtype)
@@ -197,23 +242,24 @@ def load(tree: Any, replaced: Any = None, _reused: set[int] | None = None) -> An
         tensor = torch.empty(tree.like.shape, dtype=tree.like.dtype, device="cpu")  # `empty_like` would import SymPy.
     tree.file.seek(tree.offset)
     read(tree.file, tensor)
+    if tree.is_array:
+        return tensor.numpy()
     return tensor if tree.sparse_dim is None else tensor.to_sparse(tree.sparse_dim)
 
 
 def fill_in(received: Any, own: Any, path: str, takes_texts: bool = False) -> Any:
     """Replaces what could not travel by this worker's own value, and by default each text too: it may be a formula or a path.
 
+    `kept_values` says where that matters.
     Raises ValueError if this worker has no such value, or if a number or a tensor has become something else.
     """
     if isinstance(received, _Opaque):
         if own is None:
-            raise ValueError(f"{path} is a {received.kind}, and only tensors, numbers and text can travel")
+            raise ValueError(f"{path} is a {received.kind}, and only tensors, arrays, numbers and text can travel")
         return own
     if isinstance(own, (int, float)) and received is not None and not isinstance(received, (int, float, torch.Tensor)):
         raise ValueError(f"{path} is {received!r:.40}, and should be a number")
     if not takes_texts and isinstance(own, str):
-        if not isinstance(received, str) or received != own:
-            logger.warning("paceline: %s stays %.40r, but is %.40r in the run. Keep state that changes in numbers", path, own, received)
         return own
     if not takes_texts and isinstance(received, str):
         raise ValueError(f"{path} is a text that this script lacks. Keep state that changes in numbers")
@@ -225,7 +271,8 @@ def fill_in(received: Any, own: Any, path: str, takes_texts: bool = False) -> An
         if not takes_texts and own is not None and not isinstance(own, dict):  # A loop over it would get the peer's keys.
             raise ValueError(f"{path} is a dict, and should be a {type(own).__name__}")
         known = own if isinstance(own, dict) else {}
-        return type(received)({key: fill_in(child, known.get(key), f"{path}/{key}", takes_texts) for key, child in received.items()})
+        items = {key: fill_in(child, known.get(key), f"{path}/{key}", takes_texts) for key, child in received.items()}
+        return collections.defaultdict(own.default_factory, items) if isinstance(own, collections.defaultdict) else type(received)(items)
     if isinstance(received, (list, tuple)):
         owns = own if isinstance(own, (list, tuple)) and len(own) == len(received) else [None] * len(received)
         return type(received)(fill_in(child, owns[index], f"{path}/{index}", takes_texts) for index, child in enumerate(received))
@@ -237,18 +284,26 @@ def checksum(tree: Any) -> int:
     if isinstance(tree, torch.Tensor):
         pieces = tree.detach().to_dense().reshape(-1).split(1 << 20) if tree.numel() else ()
         tree = tree.dtype, tree.shape, [zlib.crc32(piece.cpu().contiguous().view(torch.uint8).numpy().data) for piece in pieces]
-    elif isinstance(tree, (dict, list, tuple)):
+    elif isinstance(tree, numpy.ndarray):
+        tree = tree.shape, zlib.crc32(tree.tobytes())
+    elif isinstance(tree, (dict, list, tuple, collections.deque)):
         tree = list(map(checksum, tree.items() if isinstance(tree, dict) else tree))
     return int.from_bytes(hashlib.sha256(repr(tree).encode()).digest()[:8], "little") | 1
 
 
-def differs_in_text(received: Any, own: Any) -> bool:
-    """Says whether `own` has a text where `received` has another value."""
-    if isinstance(received, dict) and isinstance(own, dict):
-        return any(differs_in_text(received[key], child) for key, child in own.items() if key in received)
-    if isinstance(received, (list, tuple)) and isinstance(own, (list, tuple)):
-        return any(map(differs_in_text, received, own))
-    return isinstance(own, str) and not (isinstance(received, str) and received == own)
+def kept_values(received: Any, own: Any, path: str) -> Iterator[str]:
+    """Yields the path of each text or object that `fill_in` has kept, although the sender has another value."""
+    if isinstance(received, _Opaque):
+        if received.fingerprint != _fingerprint(own):
+            yield path
+    elif isinstance(received, dict) and isinstance(own, dict):
+        for key in filter(received.__contains__, own):
+            yield from kept_values(received[key], own[key], f"{path}/{key}")
+    elif isinstance(received, (list, tuple)) and isinstance(own, (list, tuple)):
+        for index, (sent, kept) in enumerate(zip(received, own)):
+            yield from kept_values(sent, kept, f"{path}/{index}")
+    elif isinstance(own, str) and not (isinstance(received, str) and received == own):
+        yield path
 
 
 def load_optimizer(optimizer: Optimizer, received: dict[str, Any]) -> None:
@@ -312,9 +367,15 @@ def _load_paged(optimizer: Any, received: dict[str, Any]) -> None:
         optimizer.state[parameter] = {key: old.copy_(values[key]) if torch.is_tensor(old) else values[key] for key, old in own.items()}
 
 
-def own_attributes(optimizer: Optimizer) -> dict[str, float]:
+def own_attributes(optimizer: Optimizer) -> dict[str, Any]:
     """Returns the numbers that an optimizer keeps outside its `state_dict()`. Many hand-written ones count their steps there."""
-    return {name: value for name, value in vars(optimizer).items() if type(value) in (int, float)}
+
+    def is_state(value: Any) -> bool:
+        if type(value) is list:  # Tensors in a list may be views of the parameters.
+            return all(isinstance(item, (int, float)) for item in value)
+        return type(value) in (int, float, numpy.float64, numpy.ndarray, collections.deque)
+
+    return {name: value for name, value in vars(optimizer).items() if is_state(value)}
 
 
 def laid_out_as(parameter: torch.Tensor, value: Any) -> Any:

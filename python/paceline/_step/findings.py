@@ -12,8 +12,10 @@ from torch.optim import Optimizer
 from torch.optim.optimizer import register_optimizer_step_post_hook
 
 from paceline import _compat
-from paceline._base.backend import Backend, Effect
+from paceline._base.backend import Backend, Effect, report_doubt
 from paceline._base.process import logger
+from paceline._data.division import Iteration
+from paceline._data.order import Order
 from paceline._state.replica import Replica
 from paceline._state.tensors import FlatModel
 from paceline._step.memory import is_out_of_memory, report_out_of_memory
@@ -65,6 +67,39 @@ class UnknownParameterWatch(Watcher):
     def _report_unknown(self) -> None:
         text = "the script trains parameters that the run does not know, so they learn only from one worker's share"
         self._report(Effect.DIFFERENCE, "unknown_parameters", f"{text}. Give each new model and optimizer to paceline.prepare()")
+
+
+class CopyWatch(Watcher):
+    """Names a sampler or stream that the run must not read ahead, and state that it could not copy. Both sides of an audit share these."""
+
+    def __init__(self, setup: Setup, backend: Backend, replica: Replica) -> None:
+        self._setup, self._replica = setup, replica
+        self._replicates = backend.replicates  # A run under a policy is unchecked anyway.
+        self._report = functools.cache(functools.partial(report_doubt, backend))
+
+    def begin_window(self, step: Step) -> None:
+        if path := self._replica.kept_state:
+            text = f"the run cannot copy {path:.200}, and a worker goes on with another value"
+            self._report("kept_state", f"{text}. Let state_dict() return what changes as numbers, arrays or tensors")
+
+    def begin_read(self, step: Step, one: Iteration) -> None:
+        order, end = self._setup.order, (step.window.index + 1) * self._setup.division.accumulation
+        if self._replicates and isinstance(order, Order) and step.window.counts and not order.agrees_until(step.window.epoch, end):
+            self._report_read_ahead(f"the sampler {order.adaptive} one epoch")
+
+    def end_loop(self) -> None:
+        if self._replicates and (stream := self._setup.stream) and not stream.begins_alike():
+            self._report_read_ahead(f"the stream {stream.adaptive} one step")
+
+    def break_loop(self, step: Step) -> None:
+        if step.window.index:  # A look at the first batch leaves the stream open.
+            self.end_loop()
+
+    def _report_read_ahead(self, what: str) -> None:
+        text = (
+            f"the run reads {what} ahead, but it gives other batches when it is read later. So the run may train other samples than alone"
+        )
+        self._report("read_ahead", f"{text}. Seed it, and let it change only between epochs")
 
 
 def check_skipped_push(setup: Setup, backend: Backend, step: Step) -> None:

@@ -50,8 +50,6 @@ class NoiseWatch(Watcher):
         if window.assignment and window.assignment.sketches and any(type(own) is not torch.optim.SGD for own in self._replica.optimizers):
             text = "a rebuilt gradient has rounding errors in its tiny entries too, and an optimizer such as Adam scales them up"
             self._report(Effect.DIFFERENCE, "rounding", text)
-        if self._replica.has_other_texts:
-            self._report(Effect.UNCHECKED, "other_texts", "a worker's optimizer or scheduler holds another text than the run's")
 
     def begin_read(self, step: Step, one: Iteration) -> None:
         self.end_iteration(step)

@@ -11,7 +11,7 @@ from paceline._state.replica import Replica
 from paceline._step.audit import Auditor
 from paceline._step.counters import CounterWatch, SkipWatch
 from paceline._step.cursor import Cursor, Window
-from paceline._step.findings import UnknownParameterWatch
+from paceline._step.findings import CopyWatch, UnknownParameterWatch
 from paceline._step.frozen import FrozenWatch
 from paceline._step.gradients import GradientAverager
 from paceline._step.losses import LossWeigher
@@ -40,6 +40,7 @@ class OpenPhase:
             self.auditor,
             FrozenWatch(setup, backend, replica.model),
             UnknownParameterWatch(setup, backend, replica.model),
+            CopyWatch(setup, backend, replica),
         ]
         clock.is_device_busy = functools.partial(transfers.is_busy, replica.model.accelerators())
         cursor.attach(setup, backend, replica)
