@@ -10,7 +10,7 @@ The script keeps its loop and its objects. In a run, Paceline changes these thin
 - The loader yields this worker's part of each batch. Under `torch.no_grad()` it yields whole batches.
 - `backward()` ends with the mean gradient of all workers, if the run makes exact steps.
 - `optimizer.step()` and `scheduler.step()` do nothing on batches that must not count.
-- `torch.save` replaces a file whole. If several workers of a machine save to one path, the main worker's file stays.
+- `torch.save` replaces a file whole, unless it is open. If several workers of a machine save to one path, the main worker's file stays.
 - A script for `torchrun` is rank 0 of a group of one on each worker.
 - The first batch installs an exit handler, and handlers for SIGTERM and SIGUSR1 unless the script has its own.
 - When SIGTERM stops the run, the main script's own handler runs. Its loop then gets one more step without an update, so that it can save.
@@ -34,7 +34,7 @@ from paceline._adapters import accelerator, trackers
 from paceline._adapters.loops import LoaderLoop, OwnDataLoop
 from paceline._adapters.trainings import Trainings
 from paceline._adapters.windows import BackwardWindow, BatchWindow, MicroBatchLoop
-from paceline._base import advice, environment
+from paceline._base import advice, environment, versions
 from paceline._data.generators import seed_apart
 from paceline._data.order import can_share
 from paceline._data.prefetcher import is_prefetcher, loader_inside
@@ -412,6 +412,7 @@ def prepare(
         local_steps = 0 if local_steps == "auto" else local_steps
         options = {"local_steps": local_steps, "split_batches": split_batches, "after_refresh": after_refresh}
         if is_trainer:
+            versions.require("transformers")
             from paceline._adapters.trainer import attach
 
             attach(objects[0], session, **options)
@@ -458,6 +459,7 @@ def _share_loader(loader: Any, accumulation: int) -> LoaderLoop:
         own = getattr(getattr(inner, "batch_sampler", None), "batch_size", None) or 0
         deals = not setup.settings.exact and (leaves_windows_to_accelerate or 0 < own < _LEAST_SLICED_BATCH)
     if is_accelerated:
+        versions.require("accelerate")
         accelerator.steer(sys.modules["accelerate"].Accelerator, has_micro_batches=deals and leaves_windows_to_accelerate)
     return (MicroBatchLoop if deals else LoaderLoop)(session, loader, accumulation)
 

@@ -1,6 +1,7 @@
 """Lightning trains in a run what it trains alone. The live test runs this file as its script."""
 
 import contextlib
+import importlib
 import json
 import pathlib
 import subprocess
@@ -369,11 +370,14 @@ def test_two_unequal_workers_end_with_the_weights_of_one_lightning_trainer(tmp_p
     assert done.returncode == 0 and done.stdout.count("saved") == 1, done.stderr
     summary = json.loads((tmp_path / "runs/latest/summary.json").read_text())
     assert summary["batches"] == 24 and all(summary["steps"]) and not summary["failures"]
+    doubts = {doubt["kind"]: doubt["text"] for doubt in summary["unchecked"]}
+    assert "lightning 99.0" in doubts["version_lightning"] and doubts["version_lightning"] in done.stderr
     saved = torch.load(tmp_path / "last.ckpt")
     assert saved["global_step"] == 24
     assert distance(saved["state_dict"], fit(Tuned(), max_epochs=6, **ACCUMULATES).state_dict()) < 1e-5
 
 
 if __name__ == "__main__":
+    importlib.import_module("lightning").__version__ = "99.0"  # An untested version trains, with a warning.
     fit(Tuned(), strategy="auto", max_epochs=6, **ACCUMULATES).trainer.save_checkpoint("last.ckpt")
     print("saved")

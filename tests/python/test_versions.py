@@ -1,8 +1,8 @@
-"""A version that does not fit is named, with those that do."""
+"""An untested version gets a doubt, and a refusal only if it lacks something."""
 
 import pathlib
 import sys
-import types
+from unittest import mock
 
 import conftest  # noqa: F401, it finds the package
 import pytest
@@ -10,15 +10,15 @@ from paceline import InvalidArgument
 from paceline._base import versions
 
 
-def test_only_supported_versions_pass(monkeypatch):
-    module = types.SimpleNamespace(__spec__=None)
-    monkeypatch.setitem(sys.modules, "transformers", module)
-    for version in ("4.57.0.dev0", "5.0.0rc1", "5.27.1+local"):
-        module.__version__ = version
-        versions.require("transformers")
-    for version in ("4.9.2", "4.56.2", "6.0.0"):
-        module.__version__ = version
-        with pytest.raises(InvalidArgument, match=f"(?s)transformers {version}.*transformers>=4.57,<6"):
+@pytest.mark.parametrize("version, is_tested", [("4.51.0.dev0", True), ("5.27.1+local", True), ("4.9.2", False), ("6.0.0rc1", False)])
+def test_an_untested_version_is_refused_only_if_it_lacks_something(monkeypatch, version, is_tested):
+    monkeypatch.setitem(sys.modules, "transformers", module := mock.Mock(__spec__=None, __version__=version))
+    monkeypatch.setattr(versions, "doubts", {})
+    versions.require("transformers")
+    assert bool(versions.doubts) != is_tested
+    if not is_tested:
+        del module.Trainer.get_batch_samples
+        with pytest.raises(InvalidArgument, match=f"(?s)transformers {version}.*get_batch_samples.*transformers>=4.51,<6"):
             versions.require("transformers")
 
 

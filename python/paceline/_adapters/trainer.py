@@ -54,7 +54,6 @@ class TrainerCallback(transformers.TrainerCallback):  # type: ignore[misc, unuse
 
 def attach(trainer: Trainer, session: Session, **options: Any) -> None:
     """Overrides the trainer's methods, so that it trains what the session says. A second call only sets options of the setup."""
-    versions.require("transformers")
     args = trainer.args
     if args.auto_find_batch_size:
         raise InvalidArgument("auto_find_batch_size could give each worker another batch size", "set per_device_train_batch_size instead")

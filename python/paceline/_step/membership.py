@@ -6,7 +6,8 @@ import dataclasses
 from collections.abc import Callable
 from typing import Any
 
-from paceline._base.backend import Backend, Effect, Enrollment
+from paceline._base import versions
+from paceline._base.backend import Backend, Effect, Enrollment, report_doubt
 from paceline._data.generators import seed_apart
 from paceline._run import facts, origin, torchrun
 from paceline._run.samples import AUGMENTED
@@ -58,6 +59,8 @@ class Membership:
         backend = self.enroll(setup, replica)
         if self._doubt:
             backend.report(Effect.UNCHECKED, "own_checkpoint", self._doubt)
+        for package, text in versions.doubts.items():
+            report_doubt(backend, f"version_{package}", text)
         torchrun.report_batch(backend, setup.division.batch_size * setup.division.accumulation)
         if setup.order and not backend.replicates:
             setup.order.run_seed = setup.settings.seed
