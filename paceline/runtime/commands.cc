@@ -19,6 +19,7 @@ std::string settings_of(const core::agent::Spawn& spawn, const store::RunSpec& s
       {"size", std::max(programs.size, spec.cluster.workers)},
       {"seed", spec.run.seed},
       {"local", spawn.local},
+      {"locals", spec.cluster.workers},
       {"is_main", spawn.is_main},
       {"policy", spec.sync.policy},
       {"local_steps", has_sketches ? 1 : spec.sync.local_steps.count},

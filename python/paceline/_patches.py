@@ -12,7 +12,7 @@ from typing import Any
 
 Undo = Callable[[], None]
 
-TESTED = {"python": "3.10, 3.11", "torch": "2.4, 2.13", "transformers": "4.57, 5.27", "accelerate": "1.16", "lightning": "2.6"}
+TESTED = {"python": "3.10, 3.11", "torch": "2.4, 2.13", "transformers": "4.51, 5.27", "accelerate": "1.6, 1.16", "lightning": "2.5, 2.6"}
 
 
 @dataclasses.dataclass(frozen=True)
@@ -67,8 +67,6 @@ def describe() -> list[dict[str, str]]:
 
 IMPORTS = Patch("python", "the import of PyTorch and the frameworks", "exec_module", "The run attaches without a line in the script.")
 SAVE = Patch("torch", "torch", "save", "The workers of a machine may save to one path, and a resumed script may replace a better file.")
-FILES = Patch("python", "os", "rename replace link remove unlink", "Another worker may have moved a file that torch.save has written.")
-COPY = Patch("python", "shutil", "copyfile", "A late worker would copy a newer checkpoint over the main worker's best one.")
 EXIT = Patch("python", "sys", "exit", "Python tells no exit handler whether the script has failed.")
 TORCHRUN = Patch(
     "python", "os.environ", "__getitem__ __contains__ get pop setdefault", "Scripts for torchrun need RANK, but frameworks must not see it."
@@ -89,7 +87,12 @@ CONSTRUCTORS = Patch(
     "torch", "optimizers, schedulers, GradScaler and AveragedModel", "__new__ __init__ __setstate__", "A script need not prepare them."
 )
 HUB = Patch("transformers", "Hugging Face's base classes", "save_pretrained push_to_hub", "Only the main worker writes and publishes.")
-EXCEPTHOOK = Patch("python", "sys", "excepthook", "The host shows Paceline's own errors once, and without a traceback.")
+EXCEPTHOOK = Patch("python", "sys", "excepthook", "The host shows Paceline's own errors once, and a script may fail without RANK.")
+
+# ---- on a machine with several workers, after a resume, or after the first torch.save to a file ----
+
+FILES = Patch("python", "os", "rename replace link remove unlink", "Another worker may have moved a file that torch.save has written.")
+COPY = Patch("python", "shutil", "copyfile", "A late worker would copy a newer checkpoint over the main worker's best one.")
 
 # ---- during an audit ----
 

@@ -9,9 +9,14 @@ from torch.distributed import all_reduce, barrier, init_process_group
 from torch.nn.parallel import DistributedDataParallel
 import paceline
 
-assert os.environ["LOCAL_RANK"] == "0" and "LOCAL_RANK" not in os.environ and os.getenv("RANK") is None
+assert os.environ["LOCAL_RANK"] == "0"
+if paceline.is_main():  # It fails here, and starts again.
+    assert int(os.getenv("LOCAL_RANK")) == 0
+else:
+    assert "LOCAL_RANK" not in os.environ and os.getenv("RANK") is None
 os.environ["MASTER_PORT"] = "1"
 init_process_group("gloo")
+assert type(os.environ) is type(os.environb), "the patch has ended"
 data = torch.randn(160, 4)
 sampler = torch.utils.data.DistributedSampler(data)
 layers = torch.nn.Sequential(torch.nn.Linear(4, 4), torch.nn.Linear(4, 1))

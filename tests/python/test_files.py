@@ -6,10 +6,13 @@ import pathlib
 
 import pytest
 import torch
+from paceline._adapters import accelerator
+from paceline._base import environment
 from paceline._base.environment import Settings
 from paceline._run import old_files, saving
 from paceline._run.files import SharedFiles
 from paceline._run.saving import AFTER_LOOP, Board, Moment
+from paceline._step.session import Session
 
 
 def write(text, path):
@@ -83,6 +86,42 @@ def test_a_script_that_has_lost_its_variables_keeps_the_file_that_it_replaces(tm
         files.save(write, "worse", path)
     assert [kept.read_text() for kept in tmp_path.glob("model.*")] == ["best"] * bool(options)
     assert path.read_text() == "worse" and caplog.text.count("is now model.old1") == bool(options)
+
+
+@pytest.mark.parametrize("old, is_behind", [("", False), ("", True), ("best", False)])
+def test_a_file_that_the_script_has_open_gets_the_model(tmp_path, old, is_behind):
+    write(old, path := tmp_path / "model")
+    main, _ = start(tmp_path, is_resumed=True, is_behind=is_behind)
+    with open(path) as file:
+        main.save(write, "new", path)
+        assert file.read() == "new"
+    assert [kept.read_text() for kept in tmp_path.glob("model.*")] == [old] * bool(old)
+
+
+def test_a_saved_file_has_the_bytes_that_it_has_alone(tmp_path):
+    torch.save(1, path := tmp_path / "model.pt")
+    alone = path.read_bytes()
+    start(tmp_path)[0].save(torch.save, 1, path)
+    assert path.read_bytes() == alone
+
+
+def test_a_further_machine_has_one_local_main_worker_and_waits_for_it(tmp_path, monkeypatch):
+    def on_worker(local, function):
+        settings = Settings(rank=2 + local, local=local, locals=2, folder=str(tmp_path))
+        with monkeypatch.context() as patch:
+            patch.setattr(environment, "settings", settings)
+            patch.setattr(accelerator, "current", lambda: Session(settings))
+            return function()
+
+    def script():
+        state.on_local_main_process(write)("extracted", tmp_path / "data")
+        state.wait_for_everyone()
+        return state.is_local_main_process, state.is_main_process, (tmp_path / "data").read_text()
+
+    state, first = type("PartialState", (), {})(), []
+    accelerator.follow_main_worker(type(state))
+    on_worker(1, saving.local_board).sleep = lambda _: first.append(on_worker(0, script))
+    assert on_worker(1, script) == (False, False, "extracted") and first == [(True, False, "extracted")]
 
 
 def test_a_script_that_passes_through_trained_epochs_replaces_no_older_file(tmp_path):

@@ -23,6 +23,10 @@ print([seeds.get(value) for value in (random.random(), numpy.random.random(), to
 if sys.argv[1] == "random":
     subprocess.run([sys.executable, __file__, "child"], check=True)
 
+assert type(os.remove) is type(len), "a lone worker leaves os alone until it saves"
+torch.save(1, "first")
+assert type(os.remove) is not type(len)
+
 class Tools:
     open, remove = open, pickle.loads(pickle.dumps(os.remove))
 with Tools().open("tmp", "wb") as file:

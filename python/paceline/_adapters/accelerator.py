@@ -18,20 +18,29 @@ def _is_main(_: object = None) -> bool:
     return current().settings.is_main_now and not current().cursor.is_behind
 
 
+def is_local_main(_: object = None) -> bool:
+    """Each machine has one such worker: the main worker, or else its first one."""
+    if (board := saving.board()) and not board.has_main:
+        return current().settings.local == 0 and not current().cursor.is_behind
+    return _is_main()
+
+
 def _await_main(purpose: str) -> None:
     if board := saving.board():
         board.meet(purpose, current().moment)
+        if (local := saving.local_board()) and (local.is_main or not board.has_main) and not current().step:
+            local.meet(purpose, current().moment)
 
 
 def follow_main_worker(state: Any) -> None:
     """Changes Accelerate's `PartialState`, so that one worker writes files, and the others of its machine wait for them."""
 
-    def on_main(_: object, function: Callable[..., Any]) -> Callable[..., Any]:
-        return functools.wraps(function)(lambda *args, **kwargs: function(*args, **kwargs) if _is_main() else None)
+    def only_if(_: object, is_chosen: Callable[[], bool], function: Callable[..., Any]) -> Callable[..., Any]:
+        return functools.wraps(function)(lambda *args, **kwargs: function(*args, **kwargs) if is_chosen() else None)
 
-    for process in ("main_process", "local_main_process"):
-        _patches.ACCELERATE.replace(state, f"is_{process}", property(_is_main))
-        _patches.ACCELERATE.replace(state, f"on_{process}", on_main)
+    for process, is_chosen in (("main_process", _is_main), ("local_main_process", is_local_main)):
+        _patches.ACCELERATE.replace(state, f"is_{process}", property(is_chosen))
+        _patches.ACCELERATE.replace(state, f"on_{process}", functools.partialmethod(only_if, is_chosen))
     _patches.ACCELERATE.replace(state, "wait_for_everyone", lambda _: _await_main("its files"))
 
 

@@ -2,6 +2,9 @@
 
 The main worker claims each path that it writes, with a marker in the run's folder. Another worker leaves the main worker's file alone,
 and waits until the main worker has done the same thing. It writes all other paths as the script asks.
+
+A new file takes the place of the old one, because any other worker may be reading it, also from another machine. A file that the script
+has open, or that cannot be replaced, is written in place.
 """
 
 from __future__ import annotations
@@ -53,12 +56,21 @@ class SharedFiles:
         self._folder, self._board, self._position = settings.folder_now, board, position
         self._old = old_files.of_worker(settings)
         self._has_warned = False
+        self._has_other_writers = settings.locals > 1 or settings.is_resumed
+        self._follow_saved_files: Callable[[], None] = lambda: None
         self._known: dict[str, object] = {}  # Paths that the script has saved to, each with the identity of this worker's last file there.
 
     def install(self) -> None:
-        wrappers: dict[str, _Function] = {"save": self.save, "link": self.copy, "copyfile": self.copy}
-        wrappers |= {"rename": self.move, "replace": self.move, "remove": self.remove, "unlink": self.remove}
-        for patch, module in ((_patches.SAVE, torch), (_patches.FILES, os), (_patches.COPY, shutil)):
+        """A machine's only worker shares no path before it has saved one. So `os` and `shutil` stay as they are until then."""
+        _patches.SAVE.replace(torch, "save", _Wrapped(torch.save, self.save, "torch"))
+        self._follow_saved_files = functools.cache(self._wrap_file_operations)
+        if self._has_other_writers:  # The script may import these functions by their names.
+            self._follow_saved_files()
+
+    def _wrap_file_operations(self) -> None:
+        wrappers: dict[str, _Function] = {"link": self.copy, "copyfile": self.copy, "rename": self.move, "replace": self.move}
+        wrappers |= {"remove": self.remove, "unlink": self.remove}
+        for patch, module in ((_patches.FILES, os), (_patches.COPY, shutil)):
             for name in patch.names.split():
                 patch.replace(module, name, _Wrapped(getattr(module, name), wrappers[name], module.__name__))
 
@@ -74,7 +86,7 @@ class SharedFiles:
     def copy(self, usual: _Function, src: Any, dst: Any, **kwargs: Any) -> Any:
         if not self._known or (source := _name_of(src)) not in self._known or not (name := _name_of(dst)):
             return usual(src, dst, **kwargs)
-        self._write(name, source, lambda part: usual(src, part, **kwargs))
+        self._write(_follow_own_links(name), source, lambda part: usual(src, part, **kwargs))
         return dst
 
     def move(self, usual: _Function, src: Any, dst: Any, **kwargs: Any) -> None:
@@ -115,6 +127,10 @@ class SharedFiles:
         with self._in_turn(name, source):
             if self._is_kept(name):
                 return
+            if _is_pinned(name):
+                self._old.keep(name, saving.copy)
+                write(name)
+                return self._note_written(name)
             with saving.draft(name) as part:
                 write(part)
                 with contextlib.suppress(OSError):
@@ -127,6 +143,9 @@ class SharedFiles:
     def _publish(self, source: str, name: str) -> None:
         self._old.keep(name)
         saving.replace(source, name)
+        self._note_written(name)
+
+    def _note_written(self, name: str) -> None:
         self._known[name] = saving.identity(name)
         self._old.note_written(name)
 
@@ -135,6 +154,7 @@ class SharedFiles:
         """The main worker claims the path before the block. Another worker waits for it if it has touched the path or the source."""
         board, (moment, _) = self._board(), self._position()
         assert board
+        self._follow_saved_files()
         self._known.setdefault(name, None)
         stamp = board.stamp(name, moment)
         if leads := self._leads():
@@ -166,7 +186,9 @@ class SharedFiles:
     def _is_kept(self, name: str) -> bool:
         """A resumed script passes through the trained epochs with its initial weights, which must replace no older file."""
         _, is_behind = self._position()
-        return (self._is_foreign(name) or (is_behind and not self._is_own(name))) and os.path.exists(name)
+        if self._is_foreign(name):
+            return os.path.exists(name)
+        return is_behind and not self._is_own(name) and saving.has_content(name)
 
     def _marker(self, name: str) -> pathlib.Path:
         return saving.marker(self._folder(), name)
@@ -174,6 +196,17 @@ class SharedFiles:
     def _locked(self) -> contextlib.AbstractContextManager[None]:
         """No claim comes between a worker's look at a marker and its change."""
         return saving.locked(self._marker("lock"), _LOCK_SECONDS)
+
+
+def _is_pinned(name: str) -> bool:
+    """Says whether the file must stay the same file: this process has it open, or it is a mount point, as in a container."""
+    if not os.path.exists(name):
+        return False
+    for descriptor in os.listdir("/proc/self/fd"):
+        with contextlib.suppress(OSError):
+            if os.path.samestat(os.fstat(int(descriptor)), os.stat(name)):
+                return True
+    return os.fsencode(name).replace(b" ", rb"\040") in pathlib.Path("/proc/self/mounts").read_bytes().split()
 
 
 def _follow_own_links(name: str) -> str:
@@ -193,4 +226,5 @@ def _name_of(path: object) -> str:
     if not isinstance(path, (str, os.PathLike)) or (os.path.exists(path) and not os.path.isfile(path)):
         return ""
     folder, name = os.path.split(os.fsdecode(path))
-    return os.path.join(os.path.realpath(folder), name) if os.access(folder or ".", os.W_OK) else ""
+    folder = os.path.realpath(folder)
+    return os.path.join(folder, name) if os.access(folder, os.W_OK) and not folder.startswith("/proc/") else ""

@@ -10,6 +10,7 @@ import functools
 import os
 import pathlib
 import time
+from collections.abc import Callable
 
 from paceline._base.environment import Settings
 from paceline._base.process import logger
@@ -27,16 +28,18 @@ class OldFiles:
         self._replaced: set[tuple[str, bool]] = set()
         self._warnings = 0
 
-    def keep(self, name: str) -> None:
-        """Call it before the script replaces this file."""
-        if not self._is_at_risk(name) or not os.path.isfile(name) or self._has_living_writer(name):
+    def keep(self, name: str, duplicate: Callable[[str, str], object] = saving.link) -> None:
+        """Call it before the script replaces this file. A write in place would also change a link, so it needs a copy."""
+        if not self._is_at_risk(name) or not saving.has_content(name) or self._has_living_writer(name):
             return
         copies = [pathlib.Path(f"{name}.old{number}") for number in range(1, _COPIES + 1)]
         copy = next((path for path in copies if not path.exists()), copies[-1])
-        try:
-            saving.link(name, copy)
-        except OSError:  # The last copy exists, or the file system has no links.
-            saving.replace(name, copy)
+        with saving.draft(copy) as part:
+            try:
+                duplicate(name, part)
+            except OSError:  # The file system has no links.
+                saving.copy(name, part)
+            saving.replace(part, copy)
         self._warn(f"the script replaces {name}, but has lost variables such as its best loss. The older file is now {copy.name}")
 
     def warn_of_loss(self, name: str) -> None:

@@ -13,6 +13,7 @@ import hashlib
 import mmap
 import os
 import pathlib
+import shutil
 import tempfile
 import time
 import zlib
@@ -47,7 +48,7 @@ class Moment(NamedTuple):
 def draft(path: str | pathlib.Path) -> Iterator[str]:
     """Yields a free name on the path's disk. No other user can open a file of that name, or put a link there."""
     with tempfile.TemporaryDirectory(".part", ".paceline-", os.path.dirname(path) or ".", ignore_cleanup_errors=True) as folder:
-        yield os.path.join(folder, "archive.part")
+        yield os.path.join(folder, os.path.basename(path))  # `torch.save` writes the name into the file.
 
 
 def write(obj: object, path: pathlib.Path, replaces: bool = True) -> None:
@@ -59,6 +60,19 @@ def write(obj: object, path: pathlib.Path, replaces: bool = True) -> None:
         else:
             with contextlib.suppress(OSError):  # The main worker was first, or the file system has no links.
                 os.link(part, path)
+
+
+def copy(source: str, target: str) -> None:
+    """Does what `shutil.copy` does without the wrappers of `files`."""
+    with open(source, "rb") as old, open(target, "xb") as new:
+        shutil.copyfileobj(old, new)
+    shutil.copymode(source, target)
+
+
+def has_content(name: str) -> bool:
+    with contextlib.suppress(OSError):
+        return os.path.isfile(name) and os.path.getsize(name) > 0
+    return False
 
 
 def marker(folder: str, name: str) -> pathlib.Path:
@@ -119,6 +133,11 @@ class Board:
             self.words.cast("B")[:] = bytes(self.BYTES)
             self.show(Moment(-1, AFTER_LOOP))
             self.words[0] = os.getpid()
+
+    @property
+    def has_main(self) -> bool:
+        """Whether the main worker runs on this machine."""
+        return is_alive(self.words[0])
 
     def follow(self, is_main: bool) -> None:
         """The run may have made this worker the main one, or have replaced it."""
@@ -220,24 +239,39 @@ def board() -> Board | None:
     return own
 
 
+def local_board() -> Board | None:
+    """Returns a second board for a further machine with several workers. Its first worker has the part of the main worker there."""
+    settings = environment.settings
+    return _open_local_board(settings) if settings and settings.is_remote and settings.locals > 1 else None
+
+
 @functools.cache
 def _open_board(settings: environment.Settings) -> Board:
+    return Board(_map_words(settings, "main-worker.state"), settings.is_main_now, expects_main=not settings.is_remote)
+
+
+@functools.cache
+def _open_local_board(settings: environment.Settings) -> Board:
+    return Board(_map_words(settings, "first-worker.state"), settings.local == 0)
+
+
+def _map_words(settings: environment.Settings, name: str) -> memoryview:
     try:
-        with open(pathlib.Path(settings.folder_now()) / "main-worker.state", "a+b") as file:
+        with open(pathlib.Path(settings.folder_now(), name), "a+b") as file:
             file.truncate(Board.BYTES)
             memory = mmap.mmap(file.fileno(), Board.BYTES)
     except OSError:  # The run's folder is gone. Then nobody waits for the main worker.
         memory = mmap.mmap(-1, Board.BYTES)
-    return Board(memoryview(memory).cast("q"), settings.is_main_now, expects_main=settings.rank == settings.local)
+    return memoryview(memory).cast("q")
 
 
 def show(epoch: int, step: int) -> None:
-    """Calls `Board.show` if there is a board."""
-    if own := board():
+    """Calls `Board.show` on this process's boards."""
+    for own in filter(None, (board(), local_board())):
         own.show(Moment(epoch, step))
 
 
 def show_wait() -> None:
-    """Calls `Board.show_wait` if there is a board."""
-    if own := board():
+    """Calls `Board.show_wait` on this process's boards."""
+    for own in filter(None, (board(), local_board())):
         own.show_wait()

@@ -5,28 +5,39 @@ So the script's samplers, learning rate and collectives do not depend on the wor
 
 from __future__ import annotations
 
+import contextlib
 import copy
 import functools
 import os
+import sys
+import traceback
 import urllib.parse
 from collections.abc import Callable, Iterator
+from types import CodeType, TracebackType
 from typing import Any
 
 from torch import distributed
 from torch.nn.parallel import DistributedDataParallel
 
 from paceline import _compat, _patches
+from paceline._base import environment
 from paceline._base.backend import Backend, Effect
+from paceline._base.process import logger
 from paceline.errors import InvalidArgument
 
 _VARIABLES = {"RANK": "0", "LOCAL_RANK": "0", "GROUP_RANK": "0", "WORLD_SIZE": "1", "LOCAL_WORLD_SIZE": "1"}
 _VARIABLES |= {"MASTER_ADDR": "127.0.0.1", "MASTER_PORT": "0"}
 
+_offer = contextlib.ExitStack()  # Undoes the patch of `os.environ`.
+_askers: dict[CodeType, str] = {}  # Functions that have got None for one of the variables, each with that name.
+
 
 def install() -> None:
     """Stands in for torchrun in this process."""
     if distributed.is_available():
-        _offer_variables()
+        if _VARIABLES.keys() - os.environ.keys():
+            _offer_variables()
+            _patches.EXCEPTHOOK.wrap(sys, "excepthook", functools.partial(_restart_if_needed, _VARIABLES | dict(os.environ), os.getcwd()))
         handlers = _compat.rendezvous_handlers()
         for scheme in _patches.RENDEZVOUS.names.split():
             _patches.RENDEZVOUS.replace(handlers, scheme, functools.partial(_rendezvous, handlers[scheme]))
@@ -47,9 +58,26 @@ def _offer_variables() -> None:
     def read(_: object, name: str) -> str:
         return real.get(name, _VARIABLES[name]) if name in _VARIABLES else real[name]
 
-    _patches.TORCHRUN.override(os.environ, "__getitem__", read)
-    for method in ("__contains__", "get", "pop", "setdefault"):  # These would call `read`.
-        _patches.TORCHRUN.override(os.environ, method, staticmethod(getattr(real, method)))
+    def get(_: object, key: str, default: object = None) -> object:
+        if (value := real.get(key, default)) is None and key in _VARIABLES:
+            callers = (frame.f_code for frame, _ in traceback.walk_stack(sys._getframe(1)) if frame.f_globals is not vars(os))
+            _askers[next(callers)] = key
+        return value
+
+    unchanged = {name: staticmethod(getattr(real, name)) for name in ("__contains__", "pop", "setdefault")}  # These would call `read`.
+    for name, method in {"__getitem__": read, "get": get, **unchanged}.items():
+        _offer.callback(_patches.TORCHRUN.override(os.environ, name, method))
+
+
+def _restart_if_needed(
+    variables: dict[str, str], folder: str, usual: Callable[..., None], kind: type, error: BaseException, trace: TracebackType | None
+) -> None:
+    """Many scripts ask `os.getenv("RANK")` whether torchrun has started them. Only one that fails on the answer needs the variables."""
+    names = [_askers[frame.f_code] for frame, _ in traceback.walk_tb(trace) if frame.f_code in _askers]
+    if names and kind is TypeError and str(error).startswith("int()") and "NoneType" in str(error) and environment.can_restart():
+        logger.warning("paceline: the script fails without %s, so it starts again with the variables of torchrun", names[-1])
+        environment.restart(variables, folder)
+    usual(kind, error, trace)
 
 
 def _rendezvous(usual: Callable[..., Iterator[Any]], url: str, **options: Any) -> Iterator[Any]:
@@ -59,6 +87,7 @@ def _rendezvous(usual: Callable[..., Iterator[Any]], url: str, **options: Any) -
         return usual(url, **options)
     for name, value in _VARIABLES.items():
         os.environ.setdefault(name, value)
+    _offer.close()
     return iter([(distributed.HashStore(), 0, 1)])  # type: ignore[attr-defined]
 
 
