@@ -86,6 +86,7 @@ nav:
   - Reference:
       - reference/cli.md
       - reference/python.md
+      - reference/contract.md
       - reference/programs.md
       - reference/config.md
       - reference/policies.md

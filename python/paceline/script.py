@@ -4,16 +4,9 @@
 by their speeds, so the run trains what the script would train alone. Without `paceline run` the script trains alone, as if the line
 were not there.
 
-The script keeps its loop and its objects. In a run, Paceline changes these things:
-
-- Importing PyTorch seeds the global generators of Python, NumPy and PyTorch, each unless the script has seeded it.
-- The loader yields this worker's part of each batch. Under `torch.no_grad()` it yields whole batches.
-- `backward()` ends with the mean gradient of all workers, if the run makes exact steps.
-- `optimizer.step()` and `scheduler.step()` do nothing on batches that must not count.
-- `torch.save` replaces a file whole, unless it is open. If several workers of a machine save to one path, the main worker's file stays.
-- A script for `torchrun` is rank 0 of a group of one on each worker.
-- The first batch installs an exit handler, and handlers for SIGTERM and SIGUSR1 unless the script has its own.
-- When SIGTERM stops the run, the main script's own handler runs. Its loop then gets one more step without an update, so that it can save.
+The script keeps its loop and its objects. The loader yields this worker's part of each batch, and with exact steps `backward()` ends with
+the mean gradient of all workers. `optimizer.step()` and `scheduler.step()` do nothing on batches that must not count.
+docs/reference/contract.md says what else a script may rely on.
 """
 
 from __future__ import annotations
