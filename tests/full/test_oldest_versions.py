@@ -1,4 +1,4 @@
-"""A Trainer on the oldest Python, PyTorch and Transformers that Paceline supports. conda-forge has a small build of that PyTorch."""
+"""Trainers on the oldest Python, PyTorch and frameworks that Paceline supports. conda-forge has a small build of that PyTorch."""
 
 import json
 import os
@@ -13,7 +13,7 @@ from paceline._base.versions import SUPPORTED
 
 pytestmark = pytest.mark.full
 
-SCRIPT = """
+TRANSFORMERS = """
 import sys, torch, transformers
 
 def collate(rows):
@@ -31,31 +31,55 @@ trainer.train()
 trainer.save_model()
 """
 
+LIGHTNING = """
+import os, sys, lightning, safetensors.torch, torch
+
+class Module(lightning.LightningModule):
+    def training_step(self, batch, _):
+        self.log("loss", loss := (self.layer(batch) - batch).square().mean())
+        return loss
+
+    validation_step = training_step
+
+    def configure_optimizers(self):
+        optimizer = torch.optim.SGD(self.parameters(), 0.05, momentum=0.5)
+        return [optimizer], [torch.optim.lr_scheduler.ExponentialLR(optimizer, 0.5)]
+
+torch.manual_seed(1)
+module, data = Module(), torch.randn(245, 4)
+module.layer = torch.nn.Linear(4, 4)
+trainer = lightning.Trainer(accelerator="cpu", max_epochs=3, accumulate_grad_batches=3, logger=False, default_root_dir=sys.argv[1])
+trainer.fit(module, torch.utils.data.DataLoader(data, 8), torch.utils.data.DataLoader(data, 99))
+safetensors.torch.save_file(module.state_dict(), os.path.join(sys.argv[1], "model.safetensors"))
+"""
+
 
 @pytest.fixture
 def programs():
     """Returns the `bin` of an environment with these versions. It stays in the build folder."""
-    pytorch, transformers = SUPPORTED["torch"][0], SUPPORTED["transformers"][0]
-    folder = BUILD / f"oldest-{pytorch}-{transformers}"
+    pytorch = SUPPORTED["torch"][0]
+    frameworks = {name: SUPPORTED[name][0] for name in ("transformers", "accelerate", "lightning")}
+    folder = BUILD / "-".join(["oldest", pytorch, *frameworks.values()])
     if not (folder / "installed").exists():
         conda = shutil.which("micromamba") or shutil.which("conda")
         assert conda, "the oldest versions need micromamba or conda"
         subprocess.run(
             [conda, "create", "-qy", "-p", folder, "-c", "conda-forge", "python=3.10", f"pytorch={pytorch}.*=cpu_*", "pip"], check=True
         )
-        subprocess.run([folder / "bin/pip", "install", "-q", "--no-compile", f"transformers=={transformers}.*", "accelerate"], check=True)
+        pins = [f"{name}=={version}.*" for name, version in frameworks.items()]
+        subprocess.run([folder / "bin/pip", "install", "-q", "--no-compile", *pins], check=True)
         (folder / "installed").touch()
     return folder / "bin"
 
 
-def test_an_unchanged_trainer_gives_the_weights_of_one_machine(programs, tmp_path):
-    (tmp_path / "train.py").write_text(SCRIPT)
+@pytest.mark.parametrize("script", [TRANSFORMERS, LIGHTNING], ids=["transformers", "lightning"])
+def test_an_unchanged_trainer_gives_the_weights_of_one_machine(programs, tmp_path, script):
+    (tmp_path / "train.py").write_text(f"{script}assert torch.__version__.startswith('{SUPPORTED['torch'][0]}.')")
     subprocess.run([programs / "python", "train.py", "alone"], cwd=tmp_path, check=True)
     options = ["-np", 2, "--local-steps", 1, "--step-floor-ms", "150,250"]
     done = run_script("train.py", "shared", options=options, cwd=tmp_path, PATH=f"{programs}:{os.environ['PATH']}", PYTHONPATH="")
     assert done.returncode == 0, done.stderr
     summary = json.loads((tmp_path / "runs/latest/summary.json").read_text())
     assert summary["exact"] and all(summary["steps"]), done.stderr
-    assert json.loads((tmp_path / "shared/config.json").read_text())["transformers_version"].startswith(SUPPORTED["transformers"][0])
     shared, alone = (safetensors.torch.load_file(tmp_path / folder / "model.safetensors") for folder in ("shared", "alone"))
     torch.testing.assert_close(shared, alone)

@@ -384,10 +384,10 @@ def test_a_trainer_with_little_memory_makes_the_steps_of_the_first(tmp_path, mon
         assert trainer.state.global_step == alone.state.global_step
 
 
-@pytest.mark.parametrize("data, kinds", [(None, set()), (Stream, {"stream_end"})])
-def test_the_short_last_window_of_a_stream_is_a_difference_on_older_versions(tmp_path, monkeypatch, data, kinds):
-    trainer, run = make_trainer(tmp_path, data=data, max_steps=5), fake_run(lambda _: [12])
-    monkeypatch.setattr("transformers.__version__", "5.3.0")
+@pytest.mark.parametrize("data, version, kinds", [(None, "5.3", set()), (None, "4.51", {"epoch_end"}), (Stream, "5.3", {"stream_end"})])
+def test_the_short_last_window_is_a_difference_on_older_versions(tmp_path, monkeypatch, data, version, kinds):
+    trainer, run = make_trainer(tmp_path, 43, data=data, max_steps=5), fake_run(lambda _: [12])
+    monkeypatch.setattr("transformers.__version__", version)
     run.train(lambda session: train(trainer, session), 1)
     assert {kind for _, kind in run.findings} == kinds
 

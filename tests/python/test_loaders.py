@@ -95,17 +95,20 @@ def distributed(data):
     return DataLoader(data, 8, sampler=DistributedSampler(data, 1, 0))
 
 
-def train(session, make_loader, epochs=3, label=None):
+def train(session, make_loader, epochs=3, label=None, peeks=True):
     torch.manual_seed(0)
     model, loader = torch.nn.Linear(4, 1), make_loader(torch.randn(40, 4))
     optimizer, iterations = torch.optim.SGD(model.parameters(), 0.02), 0
     if session:
         assert isinstance(loader, DataLoader) or is_prefetcher(loader)
         session.add(model, optimizer)
-        LoaderLoop(session, loader, 1)
+        loop = LoaderLoop(session, loader, 1)
+        if not peeks:
+            loop.enter(0)
     for epoch in range(epochs):
-        if label:
+        if label and peeks:
             next(iter(loader))
+        if label:
             loader.sampler.set_epoch(label(epoch))
         for batch in loader:
             optimizer.zero_grad()
@@ -121,7 +124,7 @@ CASES = {
     "a length that is an estimate": [lambda data: DataLoader(data, batch_sampler=Estimate())],
     "an endless sampler": [lambda data: DataLoader(data, 8, sampler=Endless()), 1],
     "a reused list": [lambda data: DataLoader(data, batch_sampler=Balanced())],
-    "an own set_epoch": [lambda data: DataLoader(data, 8, sampler=Reseeded()), 3, int],
+    "an own set_epoch": [lambda data: DataLoader(data, 8, sampler=Reseeded()), 3, int, False],
     "an own set_epoch that nobody calls": [lambda data: DataLoader(data, 8, sampler=Reseeded())],
     "a prefetcher": [Ahead],
     "a prefetcher with a thread": [InThread],
@@ -162,7 +165,8 @@ def test_the_run_names_data_that_follow_the_training(is_stream, adapts):
                 level += adapts
 
     (run := FakeRun(lambda _: [5, 3])).train(script, 2)
-    assert {effect for (effect, _), text in run.findings.items() if "Curriculum" in text} == ({Effect.UNCHECKED, Effect.NOTE} if adapts else set())
+    effects = {effect for (effect, _), text in run.findings.items() if "Curriculum" in text}
+    assert effects == ({Effect.UNCHECKED, Effect.NOTE} if adapts else set())
 
 
 def test_a_reader_that_skips_batches_loads_none_twice():

@@ -98,7 +98,9 @@ class LoaderLoop:
         session = self._session
         if not session.has_joined:
             session.configure(run_origin=None)
-        if not session.has_joined and not session.setup.stream:  # Joining reads from a stream, which the script may have to set up first.
+        # Joining reads from a stream, which the script may have to set up first.
+        if not session.has_joined and isinstance(session.setup.order, Order):
+            session.setup.order.early_epoch = epoch
             self._begin(epoch)
         while session.cursor.is_behind and not session.cursor.is_done:
             self._look_at(session.cursor.run_epoch)

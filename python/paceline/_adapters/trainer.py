@@ -326,9 +326,8 @@ class _Training:
             trainer.control.should_epoch_stop = True
             return [], None
         trainer.state.global_step = self._session.progress.step
-        if work.accumulation < feeder.accumulation and length_of(self._loader) is None and versions.is_before("transformers", "5.27"):
-            text = "the run steps at the end of the stream. Alone, Transformers before 5.27 may carry those gradients into the next epoch"
-            self._session.backend.report(Effect.DIFFERENCE, "stream_end", text)
+        if work.accumulation < feeder.accumulation:
+            self._compare_short_window(work.accumulation)
         work.batches, items = usual(iter(work.batches), len(work.batches), device)
         self._counters.begin_window(work)
         if not self._follows_metric():
@@ -512,6 +511,17 @@ class _Training:
             self._shown = max(self._shown, session.progress.step - 1)
         if set_epoch:
             set_epoch(session.cursor.epoch)
+
+    def _compare_short_window(self, batches: int) -> None:
+        """Older versions of Transformers may miss the step at the end of an epoch."""
+        if length_of(self._loader) is None:
+            if versions.is_before("transformers", "5.27"):
+                text = "the run steps at the end of the stream. Alone, Transformers before 5.27 may carry those gradients"
+                self._session.backend.report(Effect.DIFFERENCE, "stream_end", f"{text} into the next epoch")
+        elif versions.is_before("transformers", "4.53"):
+            if 0 < self._trainer.num_examples(self._loader) % self._feeder.accumulation < batches:
+                text = "the run trains the last batches of each epoch. Alone, Transformers before 4.53 leaves some of them out"
+                self._session.backend.report(Effect.DIFFERENCE, "epoch_end", text)
 
     def _make_up(self, ends_epoch: bool) -> bool:
         trainer, flow = self._trainer, transformers.DefaultFlowCallback()

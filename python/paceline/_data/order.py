@@ -126,6 +126,7 @@ class Order(Seeds):
         self.adaptive = name_of_adaptive(self._sampler)  # Name of the sampler that needs a second pass, or an empty text.
         self._second_pass: SecondPass | None = None
         self._first_label = 0  # The sampler's number of its epoch before any call of `set_epoch`.
+        self.early_epoch: int | None = None  # Epoch that is drawn before the script can call `set_epoch`.
         self._shared: dict[int, dict[int, Any]] = {}  # With `run_seed`, the `shuffling_states` before the first and the newest epochs.
         self._is_endless = is_endless
         self._at_start: list[object] = []  # Digest of the global generators when the script's loop began. Empty between loops.
@@ -164,20 +165,21 @@ class Order(Seeds):
         own.write({key: self._attributes[key] for key, value in own.read(drawn.attributes).items() if value == drawn.attributes[key]})
         epoch, foreign_seeds = drawn.key
         self.skip_seeds(foreign_seeds)
-        self._set_epoch(self._script_epochs[0] if self._script_epochs else epoch + self._epoch_shift)
+        self._set_epoch(epoch, self._script_epochs[0] if self._script_epochs else epoch + self._epoch_shift)
         iterator = iter(self._sampler)
         if self._draws_seed:
             _draw_seed(self._generator)
         yield from itertools.islice(iterator, self._limit if self._most else len(drawn.batches) + 1)
 
-    def _end_second_pass(self) -> None:
+    def end_second_pass(self) -> None:
         if self._second_pass:
             with self._hiding_set_epoch():
                 self._second_pass.finish()
             self._second_pass = None
 
-    def _set_epoch(self, label: int) -> None:
-        if self._script_epochs != [] or label != self._first_label:  # Otherwise the sampler may count its epochs by itself.
+    def _set_epoch(self, epoch: int, label: int) -> None:
+        """Leaves out a call that the script does not make, because the sampler may count its epochs by itself."""
+        if self._script_epochs != [] or label != self._first_label or epoch == self.early_epoch:
             for sampler in self._epoch_samplers():
                 sampler.set_epoch(label)
 
@@ -240,7 +242,7 @@ class Order(Seeds):
             for missed in range(max((known for known in self._shared if known <= epoch), default=epoch), epoch):
                 self.batches(missed)
             first = min(self._shared, default=epoch)
-            self._end_second_pass()
+            self.end_second_pass()
             own = SamplerAttributes(self._samplers)
             own.write(self._attributes)
             with self._generators.preserved(), self._hiding_set_epoch():
@@ -250,7 +252,7 @@ class Order(Seeds):
                     self._generators.seed(self.run_seed * 1_000_003 + epoch)
                     self._generators.load_some(self._shared.get(epoch, {}))
                 self.skip_seeds(self.foreign_seeds)
-                self._set_epoch(epoch + self._epoch_shift)  # It may seed a generator.
+                self._set_epoch(epoch, epoch + self._epoch_shift)  # It may seed a generator.
                 before = own.read()
                 unused = Generators().digest()
                 unshuffled = torch.Generator(self._generator.device).set_state(self._generator.get_state())
@@ -316,7 +318,7 @@ class Order(Seeds):
 
         So all workers draw the same settings, data and frozen weights for a further training.
         """
-        self._end_second_pass()
+        self.end_second_pass()
         before, self._at_start = self._at_start, []
         if before and self._drawn:
             own, pairs = Generators().states(), enumerate(zip(before, Generators().digest()))
@@ -351,7 +353,7 @@ class Order(Seeds):
             self.batches(epoch)
             assert self._drawn
             self._states, self._draws_seed, self.foreign_seeds = self._drawn.states, self._draws_seed_again, 0
-            self._end_second_pass()
+            self.end_second_pass()
             now = SamplerAttributes(self._samplers).read(self._drawn.attributes)  # The script may have reset its sampler.
             self._attributes = {key: value for key, value in now.items() if value is not None}
             self._epoch_shift -= self._script_epochs == []

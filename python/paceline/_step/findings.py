@@ -83,8 +83,12 @@ class CopyWatch(Watcher):
             self._report("kept_state", f"{text}. Let state_dict() return what changes as numbers, arrays or tensors")
 
     def begin_read(self, step: Step, one: Iteration) -> None:
-        order, end = self._setup.order, (step.window.index + 1) * self._setup.division.accumulation
-        if self._replicates and isinstance(order, Order) and step.window.counts and not order.agrees_until(step.window.epoch, end):
+        order, window = self._setup.order, step.window
+        if not (self._replicates and isinstance(order, Order) and window.counts):
+            return
+        if window.index == 0 and one is window.iterations[0]:  # The script may have looked at a batch, and changed its sampler then.
+            order.end_second_pass()
+        if not order.agrees_until(window.epoch, (window.index + 1) * self._setup.division.accumulation):
             self._report_read_ahead(f"the sampler {order.adaptive} one epoch")
 
     def end_loop(self) -> None:
