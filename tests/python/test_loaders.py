@@ -103,9 +103,7 @@ def train(session, make_loader, epochs=3, label=None, peeks=True):
         assert isinstance(loader, DataLoader) or is_prefetcher(loader)
         session.add(model, optimizer)
         loop = LoaderLoop(session, loader, 1)
-        if not peeks:
-            loop.enter(0)
-    for epoch in range(epochs):
+    for epoch in range(loop.enter(0) if session and not peeks else 0, epochs):
         if label and peeks:
             next(iter(loader))
         if label:

@@ -518,9 +518,9 @@ class _Training:
             if versions.is_before("transformers", "5.27"):
                 text = "the run steps at the end of the stream. Alone, Transformers before 5.27 may carry those gradients"
                 self._session.backend.report(Effect.DIFFERENCE, "stream_end", f"{text} into the next epoch")
-        elif versions.is_before("transformers", "4.53"):
+        elif versions.is_before("transformers", "4.52"):
             if 0 < self._trainer.num_examples(self._loader) % self._feeder.accumulation < batches:
-                text = "the run trains the last batches of each epoch. Alone, Transformers before 4.53 leaves some of them out"
+                text = "the run trains the last batches of each epoch. Alone, Transformers before 4.52 leaves some of them out"
                 self._session.backend.report(Effect.DIFFERENCE, "epoch_end", text)
 
     def _make_up(self, ends_epoch: bool) -> bool:
