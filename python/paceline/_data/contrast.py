@@ -41,7 +41,8 @@ def survey(samples: Iterable[Any]) -> list[Traits]:
 def arrange(batches: Sequence[Any], traits: list[Traits], group: int, turn: int) -> list[Any]:
     """Reorders the batches, and groups of `group` neighbours in each. No sample leaves its batch, because others may not collate with it.
 
-    The rarest label comes first. The other labels take turns from audit to audit.
+    The front has the rarest label. The other labels take turns from audit to audit. The front ends with its longest samples, and so does
+    the batch. So if the collation pads, the first part of an audit has less padding than the whole, both in a small audit and a large one.
     """
     counts = collections.Counter(_joined(traits).labels)
     labels = collections.deque(sorted(counts))
@@ -52,14 +53,19 @@ def arrange(batches: Sequence[Any], traits: list[Traits], group: int, turn: int)
         if own := list(itertools.islice(unused, len(batch))):
             of_batches.append(_joined(own))
         groups = [_joined(own[end - group : end]) for end in range(group, len(own) + 1, group)]
-        places = [number * group + offset for number in _order(groups, wanted, max(1, FRONT // group), 0.75) for offset in range(group)]
+        front, rest = _choose(groups, wanted, max(1, FRONT // group), 0.75)
+        longest = _joined(groups).length
+        front.sort(key=lambda number: groups[number].length)
+        rest.sort(key=lambda number: groups[number].length == longest)
+        places = [number * group + offset for number in front + rest for offset in range(group)]
         arranged.append([batch[place] for place in places] + batch[len(places) :] if type(batch) is list else batch)
-    return [arranged[number] for number in _order(of_batches, wanted, 2, 0.5)] + arranged[len(of_batches) :]
+    return [arranged[number] for number in itertools.chain(*_choose(of_batches, wanted, 2, 0.5))] + arranged[len(of_batches) :]
 
 
-def _order(items: list[Traits], wanted: list[tuple[int, float]], count: int, long: float) -> list[int]:
-    """Begins with short items that bring new labels. Item `count` is longer, and repeats a label, as a loss over matching samples needs.
+def _choose(items: list[Traits], wanted: list[tuple[int, float]], count: int, long: float) -> tuple[list[int], list[int]]:
+    """Returns the numbers of `count` items, and those of the others.
 
+    It begins with short items that bring new labels. The last item is longer, and repeats a label, as a loss over matching samples needs.
     It aims at the lower quartile and the quantile `long`, because the shortest item may be empty, and the longest is expensive.
     """
     front: list[int] = []
@@ -68,16 +74,19 @@ def _order(items: list[Traits], wanted: list[tuple[int, float]], count: int, lon
     def rank(number: int) -> tuple[object, ...]:
         labels, length = items[number]
         rare = sum(map(labels.count, wanted[:1]))  # Equal shares of the rarest label would give both parts the same weight.
+        is_longest = length == lengths[-1]
         if front and len(front) == count - 1:
-            return set(labels).isdisjoint(seen.labels), rare, length <= seen.length, abs(length - lengths[int((len(items) - 1) * long)])
+            pads_alike = all(items[other].length == length for other in front)
+            distance = abs(length - lengths[int((len(items) - 1) * long)])
+            return pads_alike, is_longest, set(labels).isdisjoint(seen.labels), rare, length <= seen.length, distance
         missing = [label not in labels for label in wanted[:FRONT] if label not in seen.labels]
-        return missing, rare, abs(length - lengths[(len(items) - 1) // 4])
+        return bool(front) and is_longest, missing, rare, abs(length - lengths[(len(items) - 1) // 4])
 
     while rest and len(front) < count:
         seen = _joined([items[number] for number in front])
         front.append(min(rest, key=rank))
         rest.remove(front[-1])
-    return front + rest
+    return front, rest
 
 
 def _joined(items: list[Traits]) -> Traits:

@@ -18,8 +18,8 @@ from paceline._state.tensors import FlatModel
 class WeightStash(TorchFunctionMode):
     """Keeps a copy of the trained weights and the buffers in the host's memory.
 
-    The model has that copy only from the first operation that autograd records until `swap_out`. So whatever else the script does in
-    its loop, such as saving, validating or averaging, sees the true weights.
+    The model has that copy from the first operation that autograd records until `swap_out`, and during passes without gradients. So
+    whatever else the script does in its loop, such as saving, validating or averaging, sees the true weights.
     """
 
     def __init__(self, model: FlatModel) -> None:
@@ -28,7 +28,7 @@ class WeightStash(TorchFunctionMode):
         self.buffers = self._moved_buffers = [buffer.clone() for buffer in model.buffers()]
         self._true: tuple[list[torch.Tensor], list[torch.Tensor]] | None = None
         self._sums: list[float] = []  # Sums of the stashed weights when they went into the model.
-        self._has_recorded = False  # Whether autograd has recorded an operation in this iteration.
+        self.is_updating = False  # Whether an optimizer or its hooks run. They need the true weights.
         self.has_caught_write = False  # Whether a forward pass has changed the stashed weights in place of the true ones.
 
     def rewind(self) -> None:
@@ -37,25 +37,23 @@ class WeightStash(TorchFunctionMode):
 
     @contextlib.contextmanager
     def in_forward_passes(self, samples: int) -> Iterator[None]:
-        """An earlier pass without gradients may compute targets. It gets the copy too, if it is in training mode and has `samples` rows."""
-        borrowers: list[torch.nn.Module] = []
-        self._has_recorded = False
+        """A pass without gradients may compute targets. It counts as a validation only in evaluation mode, and without `samples` rows."""
+        calls: list[bool] = []  # For each open call of a module, whether the true weights may return after it.
+        self.is_updating = False
 
         def before(module: torch.nn.Module, inputs: tuple[Any, ...]) -> None:
-            if torch.is_grad_enabled():
+            self.is_updating = False  # The optimizer may call its closure.
+            calls.append(not (calls or self._true or torch.is_grad_enabled()))
+            has_batch = any(torch.is_tensor(value) and value.shape[:1] == (samples,) for value in inputs)
+            if torch.is_grad_enabled() or has_batch or (module.training and list(module.parameters())):
                 self._swap_in()
-            elif module.training and not (self._true or self._has_recorded or torch.is_inference_mode_enabled()):
-                if any(torch.is_tensor(value) and value.shape[:1] == (samples,) for value in inputs):
-                    borrowers.append(module)
-                    self._swap_in()
 
-        def after(module: torch.nn.Module, *_: object) -> None:
-            if module in borrowers:
-                borrowers.clear()
+        def after(*_: object) -> None:
+            if calls and calls.pop():
                 self.swap_out()
 
         hooks = torch.nn.modules.module
-        with hooks.register_module_forward_pre_hook(before), hooks.register_module_forward_hook(after), self:
+        with hooks.register_module_forward_pre_hook(before), hooks.register_module_forward_hook(after, always_call=True), self:
             try:
                 yield
             finally:
@@ -70,7 +68,9 @@ class WeightStash(TorchFunctionMode):
     def __torch_function__(self, function: Any, _: Any, args: Any = (), kwargs: Any = None) -> Any:
         """A script may use a parameter before it calls any module."""
         result = function(*args, **kwargs or {})
-        is_recorded = not self._true and torch.is_grad_enabled() and isinstance(result, torch.Tensor) and result.grad_fn
+        is_recorded = (
+            not (self._true or self.is_updating) and torch.is_grad_enabled() and isinstance(result, torch.Tensor) and result.grad_fn
+        )
         if not is_recorded or any(result is argument for argument in args):
             return result
         if not any(isinstance(getattr(node, "variable", None), torch.nn.Parameter) for node, _ in result.grad_fn.next_functions):
@@ -81,9 +81,7 @@ class WeightStash(TorchFunctionMode):
 
     def _swap_in(self) -> None:
         if not self._true:
-            self._has_recorded |= torch.is_grad_enabled()
-            weights = [old.to(parameter) for old, parameter in zip(self._weights, self._model.parameters)]
-            self._true = self._swap(weights, self._moved_buffers)
+            self._true = self._swap(self._weights, self._moved_buffers)
             self._sums = self._measure()
 
     @clock.overhead
@@ -94,8 +92,9 @@ class WeightStash(TorchFunctionMode):
     @clock.overhead
     def _swap(self, weights: list[torch.Tensor], buffers: list[torch.Tensor]) -> tuple[list[torch.Tensor], list[torch.Tensor]]:
         model = self._model
-        before = [parameter.data for parameter in model.parameters], [buffer.clone() for buffer in model.buffers()]
-        for parameter, values in zip(model.parameters, weights):
-            parameter.data = values
-        _compat.copy_all(model.buffers(), buffers)
+        with torch.inference_mode(False), torch.no_grad():
+            before = [parameter.data for parameter in model.parameters], [buffer.clone() for buffer in model.buffers()]
+            for parameter, values in zip(model.parameters, weights):
+                parameter.data = values.to(parameter)
+            _compat.copy_all(model.buffers(), buffers)
         return before

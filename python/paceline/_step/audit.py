@@ -69,6 +69,7 @@ class _Reading:
             self._record(1.0 if self._gradients.backward_passes else self._gradients.factor)
         if self.stash:
             self.stash.swap_out()
+            self.stash.is_updating = True
 
     def on_forward(self, layer: torch.nn.Module, inputs: tuple[Any, ...]) -> None:
         self.is_updating = False  # The optimizer calls its closure.
@@ -172,6 +173,8 @@ class Auditor(Watcher):
         """The reading ends with the last update, because the script may then validate or sample."""
         if self._reading:
             self._reading.is_updating = False
+        if self._stash:
+            self._stash.is_updating = False
         self._updated.add(optimizer)
         if step.ends_window and step.window.is_reading and self._updated.issuperset(self._replica.optimizers):
             self._send(step)
