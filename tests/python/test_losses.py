@@ -193,6 +193,26 @@ def test_logged_means_count_each_committed_sample_once():
     assert weights.sum() == len(X) and torch.isclose(values @ weights, X.mean(1).sum())
 
 
+@pytest.mark.parametrize("split_batches", [None, True])
+def test_whole_micro_batches_are_announced_and_the_named_option_slices_them(split_batches):
+    def script(session):
+        model = nn.Linear(4, 9)
+        labels = torch.tensor([[1, 2, 3], [1, -100, -100]] * 16)
+        loader = DataLoader(list(zip(torch.ones(32, 3, 4), labels)), 4)
+        session.add(model, optimizer := torch.optim.SGD(model.parameters(), 0.01))
+        session.configure(split_batches=split_batches)
+        MicroBatchLoop(session, loader, 2)
+        for x, y in loader:
+            nn.functional.cross_entropy(model(x).flatten(0, 1), y.flatten()).backward()
+            if session.should_step():
+                optimizer.step()
+                optimizer.zero_grad()
+
+    (run := FakeRun(lambda _: [4, 4])).train(script, 2)
+    is_announced = "by about 29 %. --split-batches on" in run.findings.get((Effect.NOTE, "uneven_loss"), "")
+    assert is_announced == (WHOLE in run.findings) == (not split_batches)
+
+
 def test_a_limit_that_no_worker_reaches_is_admitted_and_a_twin_is_no_average():
     def script(session):
         models = [model := nn.Linear(4, 9), copy.deepcopy(model)]

@@ -14,6 +14,7 @@ from torch.optim import Optimizer
 
 from paceline import _compat, _patches
 from paceline._adapters.loops import LoaderLoop
+from paceline._base import advice
 from paceline._base.backend import Effect
 from paceline._base.clock import clock
 from paceline._data.division import Iteration
@@ -37,7 +38,9 @@ class MicroBatchLoop(LoaderLoop):
 
     def weigh(self, step: Step, tokens: float) -> None:
         """Keeps the micro-batches whole. Their tokens do not matter then, because all micro-batches weigh the same alone."""
-        self._report(Effect.MULTIPLE, "sliced_loss", "", self._session.setup.division.batch_size)
+        if not (setup := self._session.setup).must_slice and setup.division.batch_size > 1:
+            text = f"each micro-batch stays whole, because paceline.weight() counts all its tokens. {advice.SLICED_BATCHES}"
+            self._report(Effect.MULTIPLE, "sliced_loss", text, setup.division.batch_size)
         if step.window.is_reading:
             step.weigh(tokens)
         elif step.window.assignment and any(0 < one.weight < 1 for one in step.window.iterations):

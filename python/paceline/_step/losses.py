@@ -10,7 +10,7 @@ from typing import Any, NamedTuple, SupportsFloat
 import torch
 
 from paceline import _compat, _patches
-from paceline._base import transfers
+from paceline._base import advice, transfers
 from paceline._base.backend import Backend, Effect, Verdict
 from paceline._base.clock import clock
 from paceline._data.division import Iteration
@@ -31,13 +31,19 @@ class _Mean(NamedTuple):
 
     denominator: torch.Tensor
     on_host: SupportsFloat  # The denominator.
-    size: int  # Number of labels, with the ignored ones.
+    weights: torch.Tensor  # Weight of each label, which is 0 for an ignored one.
     has_class_weights: bool
     is_compiled: bool  # Only an audit runs compiled code as plain Python, so real steps do not show this term.
 
     def is_even(self, samples: int) -> bool:
         """Says whether all samples seem to weigh the same. It waits for the device. A script's own batch has an unknown size, so give 1."""
-        return not self.has_class_weights and self.size % samples == 0 and float(self.on_host) == self.size
+        size = self.weights.numel()
+        return not self.has_class_weights and size % samples == 0 and float(self.on_host) == size
+
+    def slicing_error(self, samples: int) -> float:
+        """Returns the relative error in a label's weight if two random halves of the batch count equally. It is a standard deviation."""
+        sums = torch.stack([own.sum() for own in self.weights.cpu().float().flatten().tensor_split(samples)])
+        return float((sums.std() / sums.mean()).nan_to_num() / samples**0.5)
 
 
 class LossWeigher(Watcher):
@@ -56,6 +62,8 @@ class LossWeigher(Watcher):
         self._weights: list[torch.Tensor] = []  # Weights of this window's cut iterations.
         self._windows = 0
         self._is_mixed = False  # Whether the loss has other terms that depend on the samples.
+        self._has_terms = False  # Whether the last iteration has had a cross entropy.
+        self._is_explained = False  # Whether the user knows why batches stay whole.
         _install()
 
     def begin_iteration(self, step: Step, one: Iteration) -> None:
@@ -81,7 +89,8 @@ class LossWeigher(Watcher):
         if labels.is_floating_point():  # With probabilities, PyTorch divides by the number of labels.
             labels, weights, ignored = labels.new_zeros(labels.numel() // labels.shape[labels.dim() > 1]), None, -1
         counts = labels.long() != ignored
-        denominator = counts.sum() if weights is None else (weights.detach().float()[labels.long() * counts] * counts).sum()
+        of_labels = counts if weights is None else weights.detach().float()[labels.long() * counts] * counts
+        denominator = of_labels.sum()
         if self._iteration.weight < 1:  # The mean over no labels is NaN. Checkpointing needs the same graph twice, so this adds no node.
             is_empty = denominator == 0
             loss.detach().masked_fill_(is_empty, 0)
@@ -90,9 +99,7 @@ class LossWeigher(Watcher):
         node: Any = loss.grad_fn
         if node:
             is_compiled = self._step.window.is_reading and _compat.is_in_compiled_function()
-            node.metadata[_CROSS_ENTROPY] = _Mean(
-                denominator, transfers.number(denominator), labels.numel(), weights is not None, is_compiled
-            )
+            node.metadata[_CROSS_ENTROPY] = _Mean(denominator, transfers.number(denominator), of_labels, weights is not None, is_compiled)
             self._has_terms = True
 
     @clock.overhead
@@ -107,7 +114,7 @@ class LossWeigher(Watcher):
 
     def end_window(self, step: Step) -> None:
         self.pause_window(step)
-        if step.window.rule.verdict == Verdict.DIFFERS:
+        if step.window.rule.verdict == Verdict.DIFFERS and (self._is_mixed or not self._has_terms):  # A cross entropy has its weight.
             self._advise()
 
     def pause_window(self, step: Step) -> None:
@@ -119,7 +126,7 @@ class LossWeigher(Watcher):
             for one, samples, terms, is_weighed in seen:
                 is_simple = not self._is_mixed and all(float(term.on_host) == float(terms[0].on_host) for term in terms[1:])
                 if not (is_weighed and is_simple) and not all(term.is_even(samples if self._setup.order else 1) for term in terms):
-                    self._handle_uneven(step, one, is_weighed)
+                    self._handle_uneven(step, one, terms, is_weighed)
 
     def _weigh_backward(self, nodes: set[Any]) -> None:
         step, one = self._step, self._iteration
@@ -153,7 +160,7 @@ class LossWeigher(Watcher):
         step.weigh(weight)
         return True
 
-    def _handle_uneven(self, step: Step, one: Iteration, is_weighed: bool) -> None:
+    def _handle_uneven(self, step: Step, one: Iteration, terms: list[_Mean], is_weighed: bool) -> None:
         """The samples of this iteration weigh differently, and its weight has not made up for that."""
         setup, division, window = self._setup, self._setup.division, step.window
         is_sliced = window.trains and one.weight < 1 and not step.is_aborted
@@ -165,21 +172,33 @@ class LossWeigher(Watcher):
                 text = "the terms of the loss are means over different labels, so slicing has changed the gradient"
                 self._report(Effect.DIFFERENCE, "small_error", f"{text}. With --exact, such batches stay whole")
             return
-        if not division.keeps_iterations:  # The workers still share the micro-batches.
-            self._report(Effect.MULTIPLE, "sliced_loss", "", division.batch_size)
-        elif division.accumulation > 1 and not (is_weighed or window.rule.exchanges_each_batch or setup.has_one_exchange):
+        can_exchange = division.keeps_iterations and division.accumulation > 1 and not setup.has_one_exchange
+        if can_exchange and not (is_weighed or window.rule.exchanges_each_batch):
             self._report(Effect.EACH_BATCH, "sliced_loss", "")
-        elif one.weight < 1:
-            if not (setup.split_batches or setup.settings.split_batches == "on"):
-                text = f"{_UNEVEN}, so each batch stays whole. --split-batches on would change the training"
-                self._report(Effect.MULTIPLE, "sliced_loss", text, division.batch_size)
+        elif not division.keeps_iterations:  # The workers still share the micro-batches.
+            self._keep_whole("micro-batch", step, one, terms)
+        elif one.weight < 1 or window.rule.multiple == division.batch_size:
+            self._keep_whole("batch", step, one, terms)
             self._advise()
         if is_sliced:
             self._report(Effect.DIFFERENCE, "sliced_loss", f"{_UNEVEN}, but it has sliced some batches")
 
+    def _keep_whole(self, name: str, step: Step, one: Iteration, terms: list[_Mean]) -> None:
+        """The rule holds at once. Its explanation waits for a real batch, because an audit's few samples would exaggerate the error."""
+        setup, samples = self._setup, round(self._setup.division.samples_of(one))
+        if setup.must_slice or setup.settings.policy:
+            return
+        self._report(Effect.MULTIPLE, "sliced_loss", "", setup.division.batch_size)
+        if step.window.trains and samples > 1 and not (self._is_explained or setup.keeps_batches_whole):
+            self._is_explained = True
+            error = max(term.slicing_error(samples) for term in terms)
+            text = f"each {name} stays whole, because its loss has class weights or ignored labels. Slicing would change the weights of "
+            self._report(Effect.NOTE, "uneven_loss", f"{text}the labels by about {100 * error:.0f} %. {advice.SLICED_BATCHES}")
+
     def _advise(self) -> None:
         if self._can_advise and not self._setup.settings.policy:
-            self._report(Effect.NOTE, "weight", "if the whole loss is a mean over n labels, call paceline.weight(n) before backward()")
+            text = "if the whole loss is divided by a count n, as of tokens or boxes, call paceline.weight(n) before backward()"
+            self._report(Effect.NOTE, "weight", f"{text}. The run can then slice the batches, and the result stays exact")
 
 
 def _reached(roots: Iterable[Any]) -> set[Any]:

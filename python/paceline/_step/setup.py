@@ -84,6 +84,11 @@ class Setup:
         return bool(self.settings.code or self.settings.policy)
 
     @property
+    def must_slice(self) -> bool:
+        """Whether the user wants slices as under DDP, even if they change the gradient."""
+        return self.settings.split_batches == "on" if self.split_batches is None else self.split_batches
+
+    @property
     def is_indivisible(self) -> bool:
         """Whether the user forbids the lockstep engine to divide a batch. The least part is then the whole batch."""
         return self.keeps_batches_whole and not self.settings.policy

@@ -20,6 +20,7 @@ void Findings::take(const protocol::Finding& finding) {
   // The summary shows these reasons. They are too common for a warning.
   if (finding.effect == Unchecked) return metrics_.add_unchecked({finding.kind, finding.text});
   if (finding.effect == Difference) metrics_.add_difference({finding.kind, finding.text});
+  if (finding.effect == Multiple && finding.text.empty()) return;  // It must not hide a later text.
   if (seen_.size() >= kMaxFindings || !seen_.emplace(finding.effect, finding.kind).second) return;
   if (finding.effect == Waits) {
     waits_ = finding.text;
