@@ -1,6 +1,8 @@
 #include "paceline/core/lockstep/audit/judge.h"
 
 #include <algorithm>
+#include <cmath>
+#include <utility>
 
 #include "paceline/base/text.h"
 
@@ -17,6 +19,14 @@ constexpr const char* kNotCompared =
     "or too small to make a step without it";
 constexpr const char* kNoAudit = "the run could not audit its shared steps, because ";
 constexpr const char* kUnconfirmed = "an audit has found a difference, and could not confirm it";
+constexpr const char* kHowToSlice =
+    "--split-batches on slices the batches anyway, as DDP does, and so changes the training";
+
+std::string change_text(double error) {
+  if (!std::isfinite(error)) return "a buffer of the model, or made the gradient infinite";
+  return cat("the gradient of an audited batch by ",
+             fixed(100 * error, error < kSmallError ? 2 : 1), " %");
+}
 
 }  // namespace
 
@@ -29,7 +39,10 @@ std::optional<Ruling> AuditJudge::judge(const AuditAttempt& attempt, std::uint64
   for (const std::vector<Reading>& readings : sets) {
     const Comparison own = compare(readings, largest_norm_, may_overflow);
     if (own.result >= found.result) found = own;
+    has_seen_count_ |= own.has_schedule;
   }
+  const double earlier_error = std::exchange(unrepeated_error_, 0);
+  if (!attempt.is_extended()) seen_error_ = std::max(seen_error_, earlier_error);
   if (found.result == Blind) {
     const std::string why = "the gradients of its batches were missing, zero or not finite";
     Ruling ruling = attempt.team().is_apart ? give_up(why) : retry(why);
@@ -44,8 +57,11 @@ std::optional<Ruling> AuditJudge::judge(const AuditAttempt& attempt, std::uint64
   const bool is_known = stats_.rule.verdict == protocol::Verdict::Close &&
                         found.result == PartsDiffer && found.error <= known_error;
   if (found.result == Mean || found.result == Sum || is_known) return pass(found, attempt);
-  if (!attempt.is_extended() && (!suspicion_ || suspicion_->has_schedule))
+  if (!attempt.is_extended() && (!suspicion_ || suspicion_->has_schedule)) {
+    unrepeated_error_ = found.error;
     return Ruling{.next = Ruling::Next::Extend, .doubt = kUnconfirmed + steps_in_doubt()};
+  }
+  if (found.result != Moves) seen_error_ = std::max(seen_error_, found.error);
   if (found.result == PartsDiffer && !attempt.is_large()) {
     suspicion_ = found;
     return Ruling{.next = Ruling::Next::Enlarge, .doubt = kUnconfirmed + steps_in_doubt()};
@@ -85,11 +101,22 @@ Ruling AuditJudge::end(Ruling ruling) {
 Ruling AuditJudge::pass(const Comparison& found, const AuditAttempt& attempt) {
   largest_norm_ = std::max(largest_norm_, found.norm);
   const bool is_sum = found.result == Comparison::Result::Sum;
-  return end({.verdict = is_sum ? protocol::Verdict::Sum : protocol::Verdict::Mean,
-              .doubt = attempt.spares_trainer() ? kNotCompared : ""});
+  Ruling ruling{.verdict = is_sum ? protocol::Verdict::Sum : protocol::Verdict::Mean,
+                .doubt = attempt.spares_trainer() ? kNotCompared : "",
+                .workers_agree = !attempt.spares_trainer() && !attempt.team().reads_alone};
+  const double error = std::exchange(seen_error_, 0);
+  const std::string text =
+      cat("sharing has changed ", change_text(error), ", though not for other samples");
+  if (error > kSmallError) {
+    ruling.findings.push_back({FindingEffect::Unchecked, "unconfirmed", text});
+  } else if (error > 0) {
+    ruling.findings.push_back({FindingEffect::Difference, "rounding", text});
+  }
+  return end(ruling);
 }
 
 Ruling AuditJudge::fail(const Comparison& found, const AuditTeam& team) {
+  if (found.result != Comparison::Result::Moves) seen_error_ = 0;  // The ruling deals with it.
   if (found.result == Comparison::Result::PartsDiffer) return fail_parts(found.error, team);
   const std::string moves = "the same samples give another gradient in another iteration";
   if (found.result == Comparison::Result::Moves) {
@@ -97,8 +124,10 @@ Ruling AuditJudge::fail(const Comparison& found, const AuditTeam& team) {
     if (!script_.auditing.may_count || stats_.audits.shared) return give_up(moves);
     return keep_to_one_worker(
         "loop_position", moves,
-        "The loop may pick its data by its own position, as from a cache. Other causes are a "
-        "periodic term, a fast teacher, and a NumPy generator");
+        "If the loop draws noise from a generator of its own, draw it with torch.randn. If it "
+        "picks "
+        "data by its own counter, let the loader give that data. If it only adds a term in some "
+        "steps, count them with paceline.steps(), and give paceline.prepare() keeps_count=False");
   }
   const std::string text = cat("workers ", team.trainer, " and ", found.deviant,
                                " get different gradients from the same batch");
@@ -112,23 +141,23 @@ Ruling AuditJudge::fail(const Comparison& found, const AuditTeam& team) {
 
 Ruling AuditJudge::fail_parts(double error, const AuditTeam& team) {
   const std::uint64_t micro_batches = script_.grain > 1 ? script_.units / script_.grain : 1;
+  const std::string text = "slicing has changed " + change_text(error);
   // If each worker can get a micro-batch, whole ones leave nobody idle.
   if (error <= kSmallError && !options_.is_exact && micro_batches <= team.auditors.size()) {
-    const std::string text =
-        cat("slicing has changed the gradient of an audited batch by ", fixed(100 * error, 3),
-            " %. With --exact, such batches stay whole");
+    const std::string hint = ". With --exact, such batches stay whole";
     return end({.verdict = protocol::Verdict::Close,
-                .findings = {{FindingEffect::Difference, "small_error", text}}});
+                .findings = {{FindingEffect::Difference, "small_error", text + hint}}});
   }
-  const std::string text = "the parts of a batch give another result than the whole batch";
   const std::string advice =
-      "The loss or a buffer depends on the batch as a whole, as a contrastive loss does. So "
-      "--split-batches on, or smaller batches with accumulation, would change the training";
+      cat("The samples of a batch affect each other, for example through mixup, padding "
+          "without a mask, or a loss that is no mean over samples. ",
+          kHowToSlice);
   if (micro_batches == 1 || team.batch.multiple % script_.grain == 0 || options_.must_split)
     return refuse("sliced_loss", text, advice);
   Ruling ruling{Ruling::Next::Retry};  // The next attempt tests whole micro-batches.
   ruling.findings.push_back({FindingEffect::Multiple, "micro_batches",
-                             cat(text, ", so each micro-batch stays whole"), script_.grain});
+                             cat(text, ", so each micro-batch stays whole. ", advice),
+                             script_.grain});
   if (stats_.has_sliced)
     ruling.findings.push_back({FindingEffect::Difference, "sliced_loss", text + steps_in_doubt()});
   return end(ruling);

@@ -21,7 +21,8 @@ struct Ruling {
   Next next = Next::End;
   protocol::Verdict verdict = protocol::Verdict::None;
   std::vector<protocol::Finding> findings = {};
-  std::string doubt = {};  // Why the shared steps are unchecked if the run ends now.
+  std::string doubt = {};      // Why the shared steps are unchecked if the run ends now.
+  bool workers_agree = false;  // Whether the audit has compared all its workers, and has passed.
 };
 
 // Turns the sketches of an audit into rules for the parts, and into reasons for the verdict.
@@ -31,6 +32,8 @@ struct Ruling {
 //
 // A wrong refusal costs the whole speed-up, so a small or doubtful error must show in two batches.
 // A single ReLU whose input is rounded to the other side of 0 can cause such an error.
+// If other samples do not show the error, the run shares its steps, but the verdict keeps the
+// error.
 class AuditJudge {
  public:
   struct Options {
@@ -42,6 +45,7 @@ class AuditJudge {
       : script_(script), stats_(stats), options_(options) {}
 
   bool wants_large_parts() const { return suspicion_.has_value(); }
+  bool has_seen_count() const { return has_seen_count_; }  // A loss has changed with the iteration.
   // Returns null while sketches are missing. `step` is the first step of the attempt.
   std::optional<Ruling> judge(const AuditAttempt& attempt, std::uint64_t step, bool may_overflow);
   // The auditors have got the trainer's gradient, and have still reached other weights.
@@ -64,7 +68,10 @@ class AuditJudge {
   const SplitStats& stats_;
   Options options_;
   std::optional<Comparison> suspicion_;  // A difference of small parts in this audit.
-  double harmless_error_ = 0;  // Error of small parts for which the real parts were close.
+  double harmless_error_ = 0;    // Error of small parts for which the real parts were close.
+  double unrepeated_error_ = 0;  // Error that repeats of the same samples may still explain.
+  double seen_error_ = 0;        // Largest error since the last result that nothing has explained.
+  bool has_seen_count_ = false;
   double largest_norm_ = 0;
   int failures_ = 0;  // Attempts of this audit that have failed.
   int retries_ = 0;   // Attempts of this audit that have shown nothing.

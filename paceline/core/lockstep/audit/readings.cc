@@ -127,11 +127,14 @@ Comparison compare(std::span<const Reading> readings, double earlier_norm, bool 
   if (!(norm > 0)) return {Blind};
   const bool do_buffers_agree =
       comparer.deviation(&protocol::Sketch::Entry::buffers, false).is_explained;
-  if (do_buffers_agree && mean.is_explained) return {Mean, 0, norm};
-  if (do_buffers_agree && comparer.deviation(kGradient, true).is_explained) return {Sum, 0, norm};
+  Comparison found{mean.is_explained ? Mean : Sum, 0, norm};
+  found.has_schedule = std::sqrt(mean.total.movement) > comparer.tolerance * norm;
+  if (do_buffers_agree && (mean.is_explained || comparer.deviation(kGradient, true).is_explained))
+    return found;
 
   const double error = std::sqrt(mean.total.error);
-  Comparison found{PartsDiffer, do_buffers_agree ? error / norm : HUGE_VAL, norm};
+  found.result = PartsDiffer;
+  found.error = do_buffers_agree ? error / norm : HUGE_VAL;
   for (const Reading& reading : readings) {
     if (reading.sketch->draws != comparer.reference.sketch->draws) return {FreeDraws};
     if (reading.role != Reading::Role::Twin) continue;
@@ -142,7 +145,6 @@ Comparison compare(std::span<const Reading> readings, double earlier_norm, bool 
   }
   if (!mean.is_explained && std::sqrt(mean.total.movement) > kCurvature * error)
     found.result = Moves;
-  found.has_schedule = std::sqrt(mean.total.movement) > comparer.tolerance * norm;
   return found;
 }
 
