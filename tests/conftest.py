@@ -109,8 +109,17 @@ def start_script(script, *words, options=(), cwd=None, command="run", **environm
     """`paceline run` or `join` of a PyTorch script, with one thread a worker."""
     path = f"{pathlib.Path(sys.executable).parent}:{os.environ['PATH']}"
     line = [BIN / "paceline", command, *options, script, *words]
-    _started.append(subprocess.Popen(list(map(str, line)), env=os.environ | {"PATH": path} | environment,
-                                     cwd=cwd, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, preexec_fn=hear_ctrl_c))
+    _started.append(
+        subprocess.Popen(
+            list(map(str, line)),
+            env=os.environ | {"PATH": path} | environment,
+            cwd=cwd,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+            text=True,
+            preexec_fn=hear_ctrl_c,
+        )
+    )
     return _started[-1]
 
 
@@ -202,9 +211,9 @@ class Run:
             for which, most in (limits or {}).items():
                 resource.setrlimit(which, (most, most))
 
-        self.process = subprocess.Popen(command, stdout=self.stdout, stderr=self.stderr,
-                                        stdin=subprocess.DEVNULL, start_new_session=True,
-                                        preexec_fn=prepare)
+        self.process = subprocess.Popen(
+            command, stdout=self.stdout, stderr=self.stderr, stdin=subprocess.DEVNULL, start_new_session=True, preexec_fn=prepare
+        )
 
     def hold(self, gradients):
         """Lets each quick_worker compute only this number of gradients, until finish()."""
@@ -264,6 +273,7 @@ class Run:
 
     def address(self, role, rank=0):
         """Where that process says that it listens."""
+
         def look():
             self.must_live()
             for line in self.log(role, rank).splitlines():
@@ -433,8 +443,8 @@ def paceline(tmp_path):
     def run(*words, stdin="", env=None):
         clean = {k: v for k, v in os.environ.items() if not k.startswith("PACELINE_")}
         done = subprocess.run(
-            [PACELINE, *map(str, words)], cwd=tmp_path, input=stdin, text=True,
-            capture_output=True, timeout=180, env=clean | (env or {}))
+            [PACELINE, *map(str, words)], cwd=tmp_path, input=stdin, text=True, capture_output=True, timeout=180, env=clean | (env or {})
+        )
         return Done(done.returncode, done.stdout, done.stderr)
 
     return run

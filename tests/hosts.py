@@ -28,8 +28,12 @@ def _as_root():
     if os.geteuid() == 0:
         return []
     hold = "mount -t tmpfs none /run && echo && exec cat"
-    holder = subprocess.Popen(["unshare", "--map-root-user", "--mount", "--net", "sh", "-c", hold],
-                              stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
+    holder = subprocess.Popen(
+        ["unshare", "--map-root-user", "--mount", "--net", "sh", "-c", hold],
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.DEVNULL,
+    )
     atexit.register(holder.kill)
     if not holder.stdout.readline():
         raise PermissionError("several hosts on one machine need root or user namespaces")

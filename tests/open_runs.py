@@ -6,7 +6,7 @@ import signal
 
 from conftest import PACELINE, wait_for
 
-SCRIPT = '''
+SCRIPT = """
 import os, pathlib, sys
 import torch
 import paceline
@@ -38,7 +38,7 @@ with open(folder / f"seen-{paceline.rank()}", "w", buffering=1) as seen:
         if paceline.is_main() and (folder / "enough").exists():
             break
 paceline.save(model.state_dict(), folder / f"result-{paceline.rank()}.pt")
-'''
+"""
 
 # C++ workers start sooner than scripts. This model trains until somebody stops it.
 MODEL = """

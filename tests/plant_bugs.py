@@ -18,8 +18,17 @@ import sys
 import tempfile
 
 ROOT = pathlib.Path(__file__).resolve().parents[1]
-SWAPS = [(" < ", " <= "), (" > ", " >= "), (" == ", " != "), (" && ", " || "), (" + ", " - "), ("++", "--"),
-         ("std::min(", "std::max("), ("return true;", "return false;"), ("std::exchange(", "std::as_const(")]
+SWAPS = [
+    (" < ", " <= "),
+    (" > ", " >= "),
+    (" == ", " != "),
+    (" && ", " || "),
+    (" + ", " - "),
+    ("++", "--"),
+    ("std::min(", "std::max("),
+    ("return true;", "return false;"),
+    ("std::exchange(", "std::as_const("),
+]
 STATEMENT = re.compile(r"^ +(?!return|using|const|case|break)[\w.\[\]()>-]+( [-+]?= .*|\(.*\)|\+\+);\n$")
 
 
@@ -42,8 +51,15 @@ def test(tree, folder):
         return "the compiler"
     program = tree / f"build/bin/{folder}_test"
     try:
-        done = subprocess.run([program, "--gtest_brief=1", "--gtest_fail_fast"], cwd=tree, timeout=120,
-                              capture_output=True, text=True, errors="replace", check=False)
+        done = subprocess.run(
+            [program, "--gtest_brief=1", "--gtest_fail_fast"],
+            cwd=tree,
+            timeout=120,
+            capture_output=True,
+            text=True,
+            errors="replace",
+            check=False,
+        )
     except subprocess.TimeoutExpired:
         return "the time limit"
     failed = re.search(r"FAILED  \] (\S+)", done.stdout)
@@ -60,10 +76,23 @@ def main():
     folder = "sim" if name.is_relative_to("tests/sim") else re.search(r"paceline_module\((\w+)", lists.read_text()).group(1)
     with tempfile.TemporaryDirectory() as temporary:
         tree = pathlib.Path(temporary)
-        subprocess.run(f"git ls-files -z --deduplicate | xargs -0 cp --parents -t '{tree}' 2>/dev/null", shell=True,
-                       cwd=ROOT, check=False)
-        subprocess.run(["cmake", "-G", "Ninja", "-S", tree, "-B", tree / "build", "-DPACELINE_TORCH=OFF",
-                        "-DCMAKE_BUILD_TYPE=Debug", "-DCMAKE_CXX_FLAGS_DEBUG=-O1 -w"], check=True, capture_output=True)
+        subprocess.run(f"git ls-files -z --deduplicate | xargs -0 cp --parents -t '{tree}' 2>/dev/null", shell=True, cwd=ROOT, check=False)
+        subprocess.run(
+            [
+                "cmake",
+                "-G",
+                "Ninja",
+                "-S",
+                tree,
+                "-B",
+                tree / "build",
+                "-DPACELINE_TORCH=OFF",
+                "-DCMAKE_BUILD_TYPE=Debug",
+                "-DCMAKE_CXX_FLAGS_DEBUG=-O1 -w",
+            ],
+            check=True,
+            capture_output=True,
+        )
         if by := test(tree, folder):
             sys.exit(f"the tree as it is does not pass {folder}_test: {by}")
         lines = (tree / name).read_text().splitlines(keepends=True)
@@ -72,11 +101,13 @@ def main():
             bugs = sorted(random.sample(bugs, min(30, len(bugs))))
         missed = 0
         for number, planted in bugs:
-            (tree / name).write_text("".join([*lines[:number], planted, *lines[number + 1:]]))
+            (tree / name).write_text("".join([*lines[:number], planted, *lines[number + 1 :]]))
             by = test(tree, folder)
             missed += not by
-            print(f"{f'found by {by}' if by else 'MISSED'}: {name}:{number + 1}: {lines[number].strip()}"
-                  f"  ->  {planted.strip() or 'nothing'}", flush=True)
+            print(
+                f"{f'found by {by}' if by else 'MISSED'}: {name}:{number + 1}: {lines[number].strip()}  ->  {planted.strip() or 'nothing'}",
+                flush=True,
+            )
     print(f"{len(bugs) - missed} of {len(bugs)} found")
     return min(missed, 100)
 

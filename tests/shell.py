@@ -29,16 +29,23 @@ class Shell:
         self.master, slave = os.openpty()
         self.resize(columns, rows)
         path = f"{BIN}:{pathlib.Path(sys.executable).parent}:{os.environ['PATH']}"
-        ours = {"PATH": path, "HOME": str(folder), "PS1": PROMPT + " ", "TERM": "xterm", "LANG": "C.UTF-8",
-                "OMP_NUM_THREADS": "1"}
+        ours = {"PATH": path, "HOME": str(folder), "PS1": PROMPT + " ", "TERM": "xterm", "LANG": "C.UTF-8", "OMP_NUM_THREADS": "1"}
 
         def take_terminal():
             fcntl.ioctl(0, termios.TIOCSCTTY, 0)
             for number in (signal.SIGINT, signal.SIGHUP, signal.SIGTSTP):
                 signal.signal(number, signal.SIG_DFL)
 
-        self.process = subprocess.Popen(COMMANDS[name], cwd=folder, env=ours | environment, stdin=slave, stdout=slave,
-                                        stderr=slave, start_new_session=True, preexec_fn=take_terminal)
+        self.process = subprocess.Popen(
+            COMMANDS[name],
+            cwd=folder,
+            env=ours | environment,
+            stdin=slave,
+            stdout=slave,
+            stderr=slave,
+            start_new_session=True,
+            preexec_fn=take_terminal,
+        )
         os.close(slave)
         self.wait_for_prompt()
 

@@ -84,8 +84,9 @@ std::uint64_t quantile(const std::map<std::uint64_t, std::uint64_t>& histogram, 
 }
 
 bool is_statistical(const Difference& difference) {
-  return difference.kind == "random_draws" || difference.kind == "batch_norm" ||
-         difference.kind == "rounding" || difference.kind == "overflow";
+  constexpr std::string_view kKinds[] = {"random_draws", "batch_norm",    "rounding",
+                                         "overflow",     "skipped_steps", "loop_iterations"};
+  return std::ranges::count(kKinds, difference.kind) > 0;
 }
 
 bool add_reason(std::vector<Difference>& reasons, Difference reason) {

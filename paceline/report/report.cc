@@ -140,9 +140,8 @@ constexpr Row kRows[] = {
     {"steps as on one machine",
      [](const Json& s) -> std::string {
        if (field(s, "mode").is_null() || field(s, "verdict").is_null()) return "";
-       if (text(s, "verdict") == "similar")
-         return "yes, except for random draws, batch norm, overflow or rounding";
-       if (text(s, "verdict") == "unchecked") return "unchecked";
+       std::string verdict = text(s, "verdict");
+       if (verdict == "similar" || verdict == "unchecked") return verdict;
        return field(s, "exact") == true ? "yes" : "no";
      }},
     {"choice", [](const Json& s) { return text(s, "reason"); }},

@@ -23,6 +23,7 @@ def config(tmp_path):
     def write(text):
         (tmp_path / "demo.toml").write_text(text)
         return "demo.toml"
+
     return write
 
 
@@ -39,8 +40,7 @@ def test_prints_a_configuration_that_says_the_same_again(paceline, config, tmp_p
 
 
 def test_json_has_the_plan(paceline, config):
-    plan = paceline("check", config(CONFIG), "--set", "train.epochs=0.5", "--sync", "ssp:3",
-                    "--json").json
+    plan = paceline("check", config(CONFIG), "--set", "train.epochs=0.5", "--sync", "ssp:3", "--json").json
     assert plan["samples"] == 30000 and plan["epochs"] == 0.5 and plan["pushes"] == 938
     assert plan["config"]["sync"]["policy"] == "ssp:3"
     assert plan["config"]["train"]["epochs"] is None
@@ -50,37 +50,46 @@ def test_json_has_the_plan(paceline, config):
     assert plan["memory_bytes"]["servers"] == 80e6 + 4 * plan["parameters"] * (2 + 4 + 1), "model, snapshot, pushes, checkpoint"
 
 
-@pytest.mark.parametrize("line, where, what", [
-    ("[trian]\nlr = 1", "demo.toml:9", "[trian]"),
-    ("wrokers = 4", "demo.toml:9", "cluster.wrokers"),
-    ("workers = 0", "demo.toml:9", "cluster.workers = 0"),
-    ("workers = 3", "demo.toml:8", "4 numbers for 3 workers"),
-    ("workers = 4\nservers = 2.5", "demo.toml:10", "cluster.servers"),
-    ("trust = 1", "demo.toml:9", "cluster.trust"),
-    ("trust = \"nobody\"", "demo.toml:9", "nobody"),
-    ("[sync]\npolicy = \"eslatic_bsp\"", "demo.toml:10", "eslatic_bsp"),
-    ("[sync]\npolicy = \"dssp:5-3\"", "demo.toml:10", "dssp:5-3"),
-    ("[sync]\npolicy = \"backup:4\"", "demo.toml:10", "none of 4 workers"),
-    ("[code]\nscheme = \"frc:s=1\"", "demo.toml:10", "goes with bsp"),
-    ("[model]\nname = \"cnnn\"", "demo.toml:10", "cnnn"),
-    ("[data]\nname = \"fashion\"", "demo.toml:10", "fashion"),
-    ("[data]\nname = \"cifar10\"\n", "demo.toml", "cifar10"),
-    ("[model]\nname = \"vgg16\"", "demo.toml:10", "vgg16"),  # made for larger images
-    ("[run]\nseed = -1", "demo.toml:10", "run.seed"),
-    ("[run", "demo.toml:9", "TOML"),
-    ("workers = 4\nworkers = 4", "demo.toml:10", "TOML"),
-])
+@pytest.mark.parametrize(
+    "line, where, what",
+    [
+        ("[trian]\nlr = 1", "demo.toml:9", "[trian]"),
+        ("wrokers = 4", "demo.toml:9", "cluster.wrokers"),
+        ("workers = 0", "demo.toml:9", "cluster.workers = 0"),
+        ("workers = 3", "demo.toml:8", "4 numbers for 3 workers"),
+        ("workers = 4\nservers = 2.5", "demo.toml:10", "cluster.servers"),
+        ("trust = 1", "demo.toml:9", "cluster.trust"),
+        ('trust = "nobody"', "demo.toml:9", "nobody"),
+        ('[sync]\npolicy = "eslatic_bsp"', "demo.toml:10", "eslatic_bsp"),
+        ('[sync]\npolicy = "dssp:5-3"', "demo.toml:10", "dssp:5-3"),
+        ('[sync]\npolicy = "backup:4"', "demo.toml:10", "none of 4 workers"),
+        ('[code]\nscheme = "frc:s=1"', "demo.toml:10", "goes with bsp"),
+        ('[model]\nname = "cnnn"', "demo.toml:10", "cnnn"),
+        ('[data]\nname = "fashion"', "demo.toml:10", "fashion"),
+        ('[data]\nname = "cifar10"\n', "demo.toml", "cifar10"),
+        ('[model]\nname = "vgg16"', "demo.toml:10", "vgg16"),  # made for larger images
+        ("[run]\nseed = -1", "demo.toml:10", "run.seed"),
+        ("[run", "demo.toml:9", "TOML"),
+        ("workers = 4\nworkers = 4", "demo.toml:10", "TOML"),
+    ],
+)
 def test_what_is_wrong_is_named_with_its_line(refused, config, line, where, what):
     error = refused(2, "check", config(CONFIG + line + "\n"))
     assert what in error["what"]
     assert error["where"] == where
 
 
-@pytest.mark.parametrize("words, where", [
-    (["--sync", "sspp:3"], "--sync"), (["--code", "frc:s=1"], "--code"),
-    (["--set", "cluster.workers=0"], "--set cluster.workers"), (["--set", "x"], "--set"),
-    (["--set", "model.name=x"], "--set model.name"), (["--sync", ""], "--sync"),
-])
+@pytest.mark.parametrize(
+    "words, where",
+    [
+        (["--sync", "sspp:3"], "--sync"),
+        (["--code", "frc:s=1"], "--code"),
+        (["--set", "cluster.workers=0"], "--set cluster.workers"),
+        (["--set", "x"], "--set"),
+        (["--set", "model.name=x"], "--set model.name"),
+        (["--sync", ""], "--sync"),
+    ],
+)
 def test_what_is_wrong_in_an_option_is_named_with_it(refused, config, words, where):
     assert refused(2, "check", config(CONFIG), *words)["where"] == where
 
@@ -100,8 +109,7 @@ def test_a_model_that_cannot_be_cut_is_refused(refused, paceline, config):
     assert error["where"] == "--set cluster.servers" and "650 parameters" in error["what"]
     assert paceline(*words, "--set", "cluster.servers=650").code == 0
     # A low-rank code cuts between tensors, and here there are two.
-    error = refused(2, *words, "--set", "cluster.servers=3", "--sync", "bsp", "--code",
-                    "lowrank(frc:s=1)")
+    error = refused(2, *words, "--set", "cluster.servers=3", "--sync", "bsp", "--code", "lowrank(frc:s=1)")
     assert error["where"] == "--set cluster.servers" and "2 tensors" in error["what"]
 
 
@@ -124,8 +132,7 @@ def test_a_data_file_that_is_missing_or_cut_short(refused, config, tmp_path):
         assert refused(3, command, told)["where"] == "demo.toml:10"
     folder.mkdir()
     assert "images" in refused(3, *words)["what"]
-    for name in ("train-images-idx3-ubyte", "train-labels-idx1-ubyte", "t10k-images-idx3-ubyte",
-                 "t10k-labels-idx1-ubyte"):
+    for name in ("train-images-idx3-ubyte", "train-labels-idx1-ubyte", "t10k-images-idx3-ubyte", "t10k-labels-idx1-ubyte"):
         (folder / name).write_bytes(b"\0\0\10\3")
     refused(3, *words)
 

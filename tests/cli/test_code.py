@@ -6,13 +6,42 @@ import numpy
 import pytest
 
 # (spelling, workers): of every code one, some that are decodable with more than s missing.
-CODES = [("uncoded:d=2", 4), ("grouped:s=1,d=3", 7), ("grouped:s=2", 6), ("frc:s=1", 6),
-         ("crc:s=2", 7), ("cyclic_mds:s=1", 6), ("ye_abbe:s=1,d=3", 6), ("ye_abbe:s=2,d=4", 9),
-         ("heterogeneous:s=1,speeds=1/1/2/4", 4)]
-FIELDS = ["scheme", "spec", "n", "k", "s", "d", "m", "exact", "assignment", "load", "rank",
-          "numbers_sent", "numbers_full", "numbers_ignoring_rank", "numbers_of_factors", "lower_bound", "survivor_sets", "exhaustive",
-          "worst_relative_error", "worst_condition", "encode_bytes_per_second",
-          "decode_bytes_per_second", "memcpy_bytes_per_second"]
+CODES = [
+    ("uncoded:d=2", 4),
+    ("grouped:s=1,d=3", 7),
+    ("grouped:s=2", 6),
+    ("frc:s=1", 6),
+    ("crc:s=2", 7),
+    ("cyclic_mds:s=1", 6),
+    ("ye_abbe:s=1,d=3", 6),
+    ("ye_abbe:s=2,d=4", 9),
+    ("heterogeneous:s=1,speeds=1/1/2/4", 4),
+]
+FIELDS = [
+    "scheme",
+    "spec",
+    "n",
+    "k",
+    "s",
+    "d",
+    "m",
+    "exact",
+    "assignment",
+    "load",
+    "rank",
+    "numbers_sent",
+    "numbers_full",
+    "numbers_ignoring_rank",
+    "numbers_of_factors",
+    "lower_bound",
+    "survivor_sets",
+    "exhaustive",
+    "worst_relative_error",
+    "worst_condition",
+    "encode_bytes_per_second",
+    "decode_bytes_per_second",
+    "memcpy_bytes_per_second",
+]
 
 
 def matrix(path):
@@ -20,11 +49,9 @@ def matrix(path):
 
 
 def test_json_is_as_promised(paceline):
-    code = paceline("code", "--scheme", "ye_abbe", "-n", 6, "-s", 1, "-d", 3, "--size", 1000,
-                    "--json").json
+    code = paceline("code", "--scheme", "ye_abbe", "-n", 6, "-s", 1, "-d", 3, "--size", 1000, "--json").json
     assert list(code) == FIELDS
-    assert (code["scheme"], code["n"], code["k"], code["s"], code["d"], code["m"]) == (
-        "ye_abbe", 6, 6, 1, 3, 2)
+    assert (code["scheme"], code["n"], code["k"], code["s"], code["d"], code["m"]) == ("ye_abbe", 6, 6, 1, 3, 2)
     assert code["assignment"][0] == [0, 1, 2] and code["load"] == [3] * 6
     assert code["numbers_sent"] == code["lower_bound"] == 500 and code["numbers_full"] == 1000
     assert code["survivor_sets"] == 6 and code["exhaustive"] is True
@@ -78,8 +105,9 @@ def test_more_work_makes_sketches_shorter_than_plain_factors(paceline, load, mos
 
 
 def test_a_square_sketch_reaches_the_lower_bound(paceline, tmp_path):
-    code = paceline("code", "--scheme", "lowrank(ye_abbe:s=1,d=3),rank=4,sketch=square", "-n", 6, "--shape", "64,48",
-                    "--dump", "dump", "--json").json
+    code = paceline(
+        "code", "--scheme", "lowrank(ye_abbe:s=1,d=3),rank=4,sketch=square", "-n", 6, "--shape", "64,48", "--dump", "dump", "--json"
+    ).json
     sent = [matrix(tmp_path / "dump" / f"payload_{worker}.csv").size for worker in range(6)]
     assert set(sent) == {code["numbers_sent"]} == {code["lower_bound"]} == {4 * (64 + 48 - 4) // 2}
     assert code["exhaustive"] and code["worst_relative_error"]["float32"] < 1e-3
@@ -87,8 +115,7 @@ def test_a_square_sketch_reaches_the_lower_bound(paceline, tmp_path):
 
 @pytest.mark.parametrize("spec,workers", CODES)
 def test_dumped_coefficients_decode_the_sum(paceline, tmp_path, spec, workers):
-    code = paceline("code", "--scheme", spec, "-n", workers, "--size", 23, "--dump", "dump",
-                    "--json").json
+    code = paceline("code", "--scheme", spec, "-n", workers, "--size", 23, "--dump", "dump", "--json").json
     folder = tmp_path / "dump"
     encode = matrix(folder / "encode.csv")
     n, k, m, s = code["n"], code["k"], code["m"], code["s"]
@@ -96,8 +123,7 @@ def test_dumped_coefficients_decode_the_sum(paceline, tmp_path, spec, workers):
     for worker, held in enumerate(code["assignment"]):
         used = {column // m for column in numpy.flatnonzero(encode[worker])}
         assert used == set(held)
-    survivors = [[int(w) for w in line.split(",")]
-                 for line in (folder / "survivors.csv").read_text().split()]
+    survivors = [[int(w) for w in line.split(",")] for line in (folder / "survivors.csv").read_text().split()]
     assert survivors and len(survivors) == code["survivor_sets"]
     assert sorted(survivors) == sorted(map(list, itertools.combinations(range(n), n - s)))
     gradients = numpy.stack([matrix(folder / f"gradient_{p}.csv")[0] for p in range(k)])
@@ -115,18 +141,26 @@ def test_dumped_coefficients_decode_the_sum(paceline, tmp_path, spec, workers):
 
 
 def survivors_in(folder):
-    return [[int(w) for w in line.split(",")]
-            for line in (folder / "survivors.csv").read_text().split()]
+    return [[int(w) for w in line.split(",")] for line in (folder / "survivors.csv").read_text().split()]
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("spec,workers", [
-    ("grouped:s=3,d=6", 100), ("grouped:s=2,d=5", 23), ("frc:s=3", 100), ("cyclic_mds:s=3", 100),
-    ("ye_abbe:s=3,d=6", 40), ("ye_abbe:s=2,d=7", 40), ("ye_abbe:s=3,d=10", 40), ("crc:s=3", 20)])
+@pytest.mark.parametrize(
+    "spec,workers",
+    [
+        ("grouped:s=3,d=6", 100),
+        ("grouped:s=2,d=5", 23),
+        ("frc:s=3", 100),
+        ("cyclic_mds:s=3", 100),
+        ("ye_abbe:s=3,d=6", 40),
+        ("ye_abbe:s=2,d=7", 40),
+        ("ye_abbe:s=3,d=10", 40),
+        ("crc:s=3", 20),
+    ],
+)
 @pytest.mark.parametrize("seed", [1, 2])
 def test_codes_of_many_workers_decode_from_every_set_tried(paceline, tmp_path, spec, workers, seed):
-    code = paceline("code", "--scheme", spec, "-n", workers, "--size", 60, "--seed", seed, "--dump",
-                    "dump", "--json").json
+    code = paceline("code", "--scheme", spec, "-n", workers, "--size", 60, "--seed", seed, "--dump", "dump", "--json").json
     folder = tmp_path / "dump"
     encode = matrix(folder / "encode.csv")
     total = sum(matrix(folder / f"gradient_{p}.csv")[0] for p in range(code["k"]))
@@ -137,30 +171,35 @@ def test_codes_of_many_workers_decode_from_every_set_tried(paceline, tmp_path, s
     for i, there in enumerate(survivors):
         assert len(there) == workers - code["s"]
         decode = matrix(folder / f"decode_{i}.csv")
-        assert numpy.allclose(decode @ encode[there],
-                              numpy.tile(numpy.eye(code["m"]), code["k"]), rtol=0, atol=1e-9)
+        assert numpy.allclose(decode @ encode[there], numpy.tile(numpy.eye(code["m"]), code["k"]), rtol=0, atol=1e-9)
         decoded = (decode @ payloads[there]).reshape(-1)[:60]
         assert numpy.allclose(decoded, total, rtol=0, atol=1e-9)
 
 
-@pytest.mark.parametrize("spec,workers,rank,rows,columns", [
-    ("grouped:s=1,d=3", 6, 4, 48, 32), ("grouped:s=1,d=3", 6, 4, 32, 48), ("frc:s=1", 6, 3, 20, 20),
-    ("ye_abbe:s=1,d=4", 8, 5, 33, 31), ("grouped:s=2,d=5", 20, 2, 24, 16)])
-def test_dumped_sketches_are_those_of_the_gradients(paceline, tmp_path, spec, workers, rank, rows,
-                                                    columns):
-    code = paceline("code", "--scheme", spec, "-n", workers, "--shape", f"{rows},{columns}", "--rank",
-                    rank, "--dump", "dump", "--json").json
+@pytest.mark.parametrize(
+    "spec,workers,rank,rows,columns",
+    [
+        ("grouped:s=1,d=3", 6, 4, 48, 32),
+        ("grouped:s=1,d=3", 6, 4, 32, 48),
+        ("frc:s=1", 6, 3, 20, 20),
+        ("ye_abbe:s=1,d=4", 8, 5, 33, 31),
+        ("grouped:s=2,d=5", 20, 2, 24, 16),
+    ],
+)
+def test_dumped_sketches_are_those_of_the_gradients(paceline, tmp_path, spec, workers, rank, rows, columns):
+    code = paceline(
+        "code", "--scheme", spec, "-n", workers, "--shape", f"{rows},{columns}", "--rank", rank, "--dump", "dump", "--json"
+    ).json
     folder = tmp_path / "dump"
     p, q = max(rows, columns), min(rows, columns)
     size = (rank + 2) * p + (rank + 6) * q
     payloads = numpy.stack([matrix(folder / f"payload_{w}.csv")[0] for w in range(workers)])
     assert payloads.shape[1] == -(-size // (code["d"] - code["s"])) == code["numbers_sent"]
-    gradients = [matrix(folder / f"gradient_{p}.csv").reshape(rows, columns)
-                 for p in range(code["k"])]
+    gradients = [matrix(folder / f"gradient_{p}.csv").reshape(rows, columns) for p in range(code["k"])]
     total = sum(gradients) if rows >= columns else sum(gradients).T
     for i, there in enumerate(survivors_in(folder)[:10]):
         numbers = (matrix(folder / f"decode_{i}.csv") @ payloads[there]).reshape(-1)[:size]
-        y, w = numbers[:(rank + 2) * p].reshape(-1, p), numbers[(rank + 2) * p:].reshape(-1, q)
+        y, w = numbers[: (rank + 2) * p].reshape(-1, p), numbers[(rank + 2) * p :].reshape(-1, q)
         projected = numpy.linalg.pinv(y) @ y @ total @ numpy.linalg.pinv(w) @ w
         assert numpy.linalg.norm(projected - total) < 1e-4 * numpy.linalg.norm(total), "they span its columns and rows"
 
@@ -168,7 +207,13 @@ def test_dumped_sketches_are_those_of_the_gradients(paceline, tmp_path, spec, wo
 def test_a_dump_wants_a_folder_of_its_own(paceline, refused, tmp_path):
     paceline("code", "--scheme", "frc:s=1", "-n", 4, "--dump", "dump")
     assert sorted(path.name for path in (tmp_path / "dump").iterdir()) == [
-        "decode_0.csv", "decode_1.csv", "decode_2.csv", "decode_3.csv", "encode.csv", "survivors.csv"]
+        "decode_0.csv",
+        "decode_1.csv",
+        "decode_2.csv",
+        "decode_3.csv",
+        "encode.csv",
+        "survivors.csv",
+    ]
     assert refused(5, "code", "--scheme", "frc:s=1", "-n", 8, "--dump", "dump")["where"] == "dump"
 
 
@@ -187,19 +232,24 @@ def test_a_low_rank_code_is_taken_at_its_word(paceline):
     assert code["spec"] == "lowrank(grouped:s=1,d=3),rank=8"
     assert code["numbers_sent"] == (10 * 1568 + 14 * 64) // 2
     # A wide layer is turned, as in runs.
-    assert shown("lowrank(grouped:s=1,d=3),rank=8", shape="64,1568")["numbers_sent"] == code[
-        "numbers_sent"]
+    assert shown("lowrank(grouped:s=1,d=3),rank=8", shape="64,1568")["numbers_sent"] == code["numbers_sent"]
     assert shown("lowrank(grouped:s=1,d=3)")["rank"] == 8, "the default without a batch"
 
 
 # Codes that magnify rounding, and layers that are much work.
 @pytest.mark.full
-@pytest.mark.parametrize("spec,workers,shape,rank", [
-    ("cyclic_mds:s=3", 100, "64,48", 4), ("crc:s=3", 20, "64,48", 4), ("ye_abbe:s=3,d=6", 40, "64,48", 4),
-    ("grouped:s=1,d=3", 100, "512,256", 8), ("frc:s=1", 6, "2048,1024", 16)])
+@pytest.mark.parametrize(
+    "spec,workers,shape,rank",
+    [
+        ("cyclic_mds:s=3", 100, "64,48", 4),
+        ("crc:s=3", 20, "64,48", 4),
+        ("ye_abbe:s=3,d=6", 40, "64,48", 4),
+        ("grouped:s=1,d=3", 100, "512,256", 8),
+        ("frc:s=1", 6, "2048,1024", 16),
+    ],
+)
 def test_low_rank_sums_are_tried_under_every_code(paceline, spec, workers, shape, rank):
-    code = paceline("code", "--scheme", spec, "-n", workers, "--shape", shape, "--rank", rank,
-                    "--json").json
+    code = paceline("code", "--scheme", spec, "-n", workers, "--shape", shape, "--rank", rank, "--json").json
     assert code["survivor_sets"] >= 4
     assert code["worst_relative_error"]["float32"] < 1e-2
 
@@ -250,8 +300,7 @@ def test_what_makes_no_code_is_refused(refused, words, where, fix):
 def test_codes_lists_the_registry(paceline):
     entries = paceline("list", "codes", "--json").json
     names = [entry["name"] for entry in entries]
-    assert names == ["uncoded", "grouped", "frc", "crc", "cyclic_mds", "ye_abbe", "heterogeneous",
-                     "approximate", "lowrank"]
+    assert names == ["uncoded", "grouped", "frc", "crc", "cyclic_mds", "ye_abbe", "heterogeneous", "approximate", "lowrank"]
     table = paceline("list", "codes").out
     for entry in entries:
         assert list(entry) == ["name", "spec", "example", "doc", "source", "file"]

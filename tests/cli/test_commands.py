@@ -11,8 +11,26 @@ import pytest
 from conftest import PACELINE, commands_in
 
 ROOT = Path(__file__).resolve().parents[2]
-COMMANDS = ["run", "join", "watch", "status", "stop", "remove", "revoke", "doctor", "completion", "runs", "fetch", "report",
-            "train", "check", "list", "sim", "zipline", "code"]
+COMMANDS = [
+    "run",
+    "join",
+    "watch",
+    "status",
+    "stop",
+    "remove",
+    "revoke",
+    "doctor",
+    "completion",
+    "runs",
+    "fetch",
+    "report",
+    "train",
+    "check",
+    "list",
+    "sim",
+    "zipline",
+    "code",
+]
 
 
 def test_help_fits_a_screen_and_begins_with_an_example(paceline):
@@ -87,31 +105,51 @@ def test_models_and_data_sets(paceline):
     assert all(name in paceline("list", "datasets").out for name in data)
 
 
-@pytest.mark.parametrize("words, near", [
-    (["trian"], "train"), (["lisst"], "list"), (["zip-line"], "zipline"),
-    (["list", "models", "--jsno"], "--json"), (["check", "a.toml", "--sycn=bsp"], "--sync"),
-])
+@pytest.mark.parametrize(
+    "words, near",
+    [
+        (["trian"], "train"),
+        (["lisst"], "list"),
+        (["zip-line"], "zipline"),
+        (["list", "models", "--jsno"], "--json"),
+        (["check", "a.toml", "--sycn=bsp"], "--sync"),
+    ],
+)
 def test_a_word_misspelt_finds_the_right_one(refused, words, near):
     assert f"did you mean {near}?" in refused(2, *words)["fix"]
 
 
-@pytest.mark.parametrize("words", [
-    ["qwerty"], ["--qwerty"], ["check"], ["zipline"], ["report"], ["list", "models", "extra"],
-    ["check", "a.toml", "b.toml"], [""], ["list"], ["list", "runs"],
-])
+@pytest.mark.parametrize(
+    "words",
+    [
+        ["qwerty"],
+        ["--qwerty"],
+        ["check"],
+        ["zipline"],
+        ["report"],
+        ["list", "models", "extra"],
+        ["check", "a.toml", "b.toml"],
+        [""],
+        ["list"],
+        ["list", "runs"],
+    ],
+)
 def test_a_wrong_command_line(refused, words):
     refused(2, *words)
 
 
-@pytest.mark.parametrize("words, sentence", [
-    (["join", "host:1/token", "--no-listen", "--listen", "7077"], "--no-listen: a machine that does not listen has no address"),
-    (["join", "host:1/token", "--listen", "a:b"], "--listen: 'a:b' is no [ADDRESS:]PORT"),
-    (["join", "host:1/token", "--advertise", "0.0.0.0:7077"], "--advertise: other machines cannot dial"),
-    (["run", "--on=-oProxyCommand=x", "train.py"], "is no [USER@]HOST[:PORT]"),
-    (["run", "--env", "HOME", "train.py"], "are only for SSH"),
-    (["run", "--on=ray", "--resume", "auto", "train.py"], "--resume: Ray's nodes do not see"),
-    (["status", "-"], "this is no ADDRESS:PORT/TOKEN"),
-])
+@pytest.mark.parametrize(
+    "words, sentence",
+    [
+        (["join", "host:1/token", "--no-listen", "--listen", "7077"], "--no-listen: a machine that does not listen has no address"),
+        (["join", "host:1/token", "--listen", "a:b"], "--listen: 'a:b' is no [ADDRESS:]PORT"),
+        (["join", "host:1/token", "--advertise", "0.0.0.0:7077"], "--advertise: other machines cannot dial"),
+        (["run", "--on=-oProxyCommand=x", "train.py"], "is no [USER@]HOST[:PORT]"),
+        (["run", "--env", "HOME", "train.py"], "are only for SSH"),
+        (["run", "--on=ray", "--resume", "auto", "train.py"], "--resume: Ray's nodes do not see"),
+        (["status", "-"], "this is no ADDRESS:PORT/TOKEN"),
+    ],
+)
 def test_a_wrong_address(paceline, words, sentence):
     done = paceline(*words)
     assert (done.code, sentence in done.err) == (2, True), done.err

@@ -50,8 +50,9 @@ def test_the_round_trip_covers_every_key(paceline):
     assert keys == {*SETTINGS, *SGD, *ADAM, *LOCKSTEP, *OTHERS}
 
 
-@pytest.mark.parametrize("settings", [SETTINGS | SGD, pytest.param(SETTINGS | ADAM, marks=pytest.mark.full), LOCKSTEP],
-                         ids=["sgd", "adam", "lockstep"])
+@pytest.mark.parametrize(
+    "settings", [SETTINGS | SGD, pytest.param(SETTINGS | ADAM, marks=pytest.mark.full), LOCKSTEP], ids=["sgd", "adam", "lockstep"]
+)
 def test_a_resumed_script_keeps_every_key_but_the_paths(paceline, tmp_path, settings):
     (tmp_path / "train.sh").write_text("exit 1")
     runs = tmp_path / settings.get("run.dir", "runs")

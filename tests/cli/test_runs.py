@@ -6,16 +6,33 @@ import os
 import pytest
 
 SUMMARY = {
-    "run": "?", "exit": "ok", "exit_code": 0, "error": None, "policy": "bsp", "code": "none",
-    "model": "cnn", "data": "fashion_mnist", "seed": 1, "workers": 2, "servers": 2,
-    "seconds": 84.6, "setup_seconds": 2.1, "samples": 150000, "samples_budget": 150000,
-    "target_accuracy": 0.88, "seconds_to_target": 60.3, "test_accuracy": 0.889,
-    "train_loss": 0.27, "steps": [1406, 469], "wait_share": [0.66, 0.003],
+    "run": "?",
+    "exit": "ok",
+    "exit_code": 0,
+    "error": None,
+    "policy": "bsp",
+    "code": "none",
+    "model": "cnn",
+    "data": "fashion_mnist",
+    "seed": 1,
+    "workers": 2,
+    "servers": 2,
+    "seconds": 84.6,
+    "setup_seconds": 2.1,
+    "samples": 150000,
+    "samples_budget": 150000,
+    "target_accuracy": 0.88,
+    "seconds_to_target": 60.3,
+    "test_accuracy": 0.889,
+    "train_loss": 0.27,
+    "steps": [1406, 469],
+    "wait_share": [0.66, 0.003],
     "staleness": {"p50": 0, "p95": 0, "max": 0},
     "pushes": {"applied": 1875, "dropped": 0, "repeated": 0},
     "bytes": {"pushed": 1300000000, "pulled": 2600000000},
-    "failures": [{"role": "worker", "rank": 1, "cause": "signal", "signal": 9, "exit_code": None,
-                  "at_seconds": 31.4, "at_step": 517, "text": None}],
+    "failures": [
+        {"role": "worker", "rank": 1, "cause": "signal", "signal": 9, "exit_code": None, "at_seconds": 31.4, "at_step": 517, "text": None}
+    ],
     "param_sha256": "ab" * 32,
     "accuracy": [{"seconds": 20, "samples": 50000, "version": 1, "accuracy": 0.85, "loss": 0.5}],
     "staleness_histogram": [[0, 1875]],
@@ -27,10 +44,8 @@ def runs(tmp_path):
     for name, policy in (("20260101-000000-bsp-1", "bsp"), ("20260102-000000-asp-1", "asp")):
         folder = tmp_path / "runs" / name
         folder.mkdir(parents=True)
-        folder.joinpath("config.toml").write_text(
-            f'[train]\nsamples = 150000\n[sync]\npolicy = "{policy}"\n')
-        folder.joinpath("summary.json").write_text(
-            json.dumps(SUMMARY | {"run": name, "policy": policy}))
+        folder.joinpath("config.toml").write_text(f'[train]\nsamples = 150000\n[sync]\npolicy = "{policy}"\n')
+        folder.joinpath("summary.json").write_text(json.dumps(SUMMARY | {"run": name, "policy": policy}))
     (tmp_path / "runs" / "latest").symlink_to(name)
     killed = tmp_path / "runs" / "20260103-000000-ssp-1"
     killed.mkdir()

@@ -27,9 +27,24 @@ lr = 0.2
 workers = 3
 step_floor_ms = [10, 10, 40]
 """
-FIELDS = {"policy", "seconds", "pushes", "steps", "wait_share", "wait_share_mean", "events",
-          "events_per_second", "staleness", "clock_gap_max", "barriers", "bytes",
-          "seconds_to_target", "test_accuracy", "spread", "decisions_sha256"}
+FIELDS = {
+    "policy",
+    "seconds",
+    "pushes",
+    "steps",
+    "wait_share",
+    "wait_share_mean",
+    "events",
+    "events_per_second",
+    "staleness",
+    "clock_gap_max",
+    "barriers",
+    "bytes",
+    "seconds_to_target",
+    "test_accuracy",
+    "spread",
+    "decisions_sha256",
+}
 
 
 def test_json_has_the_fields_of_the_interface(paceline):
@@ -107,18 +122,22 @@ def test_the_report_of_a_training_has_its_curves(paceline, tmp_path):
         assert run["summary"]["target_accuracy"] == 0.5
 
 
-@pytest.mark.parametrize("words", [
-    ["--workers", 1, "--steps", 1],
-    ["--workers", 3, "--seconds", 0.001],
-    ["--workers", 1000, "--steps", 4],
-    ["--cluster", "two_sites", "--steps", 30, "--seeds", 2],
-    ["--cluster", "c.json", "--steps", 20],
-])
+@pytest.mark.parametrize(
+    "words",
+    [
+        ["--workers", 1, "--steps", 1],
+        ["--workers", 3, "--seconds", 0.001],
+        ["--workers", 1000, "--steps", 4],
+        ["--cluster", "two_sites", "--steps", 30, "--seeds", 2],
+        ["--cluster", "c.json", "--steps", 20],
+    ],
+)
 def test_a_report_of_anything_is_whole_and_small(paceline, tmp_path, words):
     name = '<b>\\u0001&\\"' + 200 * "x"
     (tmp_path / "c.json").write_text(f'{{"name": "{name}", "workers": [{{"step": 1}}]}}')
-    many = ",".join(["bsp", "asp", "ssp:1", "ssp:3", "dssp:1-4", "dssp_literal:1-4", "elastic_bsp:4",
-                     "elastic_bsp:30,predictor=last", "ssp:30"])
+    many = ",".join(
+        ["bsp", "asp", "ssp:1", "ssp:3", "dssp:1-4", "dssp_literal:1-4", "elastic_bsp:4", "elastic_bsp:30,predictor=last", "ssp:30"]
+    )
     assert paceline("sim", *words, "--compare", many, "--report", "r.html").code == 0
     page = (tmp_path / "r.html").read_text()
     assert len(data_of(tmp_path / "r.html")["runs"]) == 9
@@ -178,34 +197,40 @@ def test_two_workers_learn_as_well_without_waiting(paceline, tmp_path):
     assert asp["staleness"]["max"] > 0
 
 
-@pytest.mark.parametrize("words, where", [
-    (["--cluster", "uneven5"], "--cluster"),
-    (["--cluster", "uneven4", "--workers", "3"], "--workers"),
-    (["--workers", "2", "--seeds", "0"], "--seeds"),
-    (["--workers", "0"], "--workers"),
-    (["--workers", "1000001"], "--workers"),
-    (["--workers", "2", "--compare", "elastic_bsp,bsp,elastic_bsp:15"], "--compare"),
-    (["--workers", "2", "--steps", "0"], "--steps"),
-    (["--workers", "2", "--seconds", "-1"], "--seconds"),
-    (["--workers", "2", "--seconds", "nan"], "--seconds"),
-    (["--workers", "2", "--steps", "5", "--seconds", "5"], "--seconds"),
-    (["--workers", "2", "--compare", "bsp,bps"], "--compare"),
-    (["--workers", "2", "--set", "train.samples=3"], "--set"),
-    (["--validate"], "--validate"),
-])
+@pytest.mark.parametrize(
+    "words, where",
+    [
+        (["--cluster", "uneven5"], "--cluster"),
+        (["--cluster", "uneven4", "--workers", "3"], "--workers"),
+        (["--workers", "2", "--seeds", "0"], "--seeds"),
+        (["--workers", "0"], "--workers"),
+        (["--workers", "1000001"], "--workers"),
+        (["--workers", "2", "--compare", "elastic_bsp,bsp,elastic_bsp:15"], "--compare"),
+        (["--workers", "2", "--steps", "0"], "--steps"),
+        (["--workers", "2", "--seconds", "-1"], "--seconds"),
+        (["--workers", "2", "--seconds", "nan"], "--seconds"),
+        (["--workers", "2", "--steps", "5", "--seconds", "5"], "--seconds"),
+        (["--workers", "2", "--compare", "bsp,bps"], "--compare"),
+        (["--workers", "2", "--set", "train.samples=3"], "--set"),
+        (["--validate"], "--validate"),
+    ],
+)
 def test_wrong_words(refused, words, where):
     assert where in refused(2, "sim", *words)["where"]
 
 
-@pytest.mark.parametrize("words, where, fix", [
-    (["--set", "run.dir=elsewhere"], "--set", "leave it out"),
-    (["--set", "sync.policy=ssp:3"], "--set", "--compare ssp:3"),
-    (["--set", "code.scheme=frc:s=1"], "--set", "--compare frc:s=1"),
-    (["--set", "cluster.trust=owner"], "--set", "leave it out"),
-    (["--cluster", "uneven4", "--set", "cluster.workers=3"], "--set", "--cluster"),
-    (["--workers", "2", "--set", "cluster.workers=3"], "--set", "--workers"),
-    (["--workers", "2", "--set", "cluster.step_floor_ms=[1, 2]"], "--set", "--cluster"),
-])
+@pytest.mark.parametrize(
+    "words, where, fix",
+    [
+        (["--set", "run.dir=elsewhere"], "--set", "leave it out"),
+        (["--set", "sync.policy=ssp:3"], "--set", "--compare ssp:3"),
+        (["--set", "code.scheme=frc:s=1"], "--set", "--compare frc:s=1"),
+        (["--set", "cluster.trust=owner"], "--set", "leave it out"),
+        (["--cluster", "uneven4", "--set", "cluster.workers=3"], "--set", "--cluster"),
+        (["--workers", "2", "--set", "cluster.workers=3"], "--set", "--workers"),
+        (["--workers", "2", "--set", "cluster.step_floor_ms=[1, 2]"], "--set", "--cluster"),
+    ],
+)
 def test_a_setting_that_the_laboratory_does_not_read_is_refused(refused, tmp_path, words, where, fix):
     (tmp_path / "c.toml").write_text(CONFIG)
     error = refused(2, "sim", "--train", "c.toml", *words)
@@ -225,9 +250,22 @@ def test_a_configuration_with_a_code_is_trained_under_what_is_compared(paceline,
 
 def test_the_configuration_is_the_cluster_and_may_be_set(paceline, tmp_path):
     (tmp_path / "c.toml").write_text(CONFIG)
-    out = paceline("sim", "--train", "c.toml", "--set", "cluster.workers=2", "--set", "cluster.servers=3",
-                   "--set", "cluster.step_floor_ms=[10, 20]", "--set", "train.samples=960", "--compare",
-                   "asp", "--json").json
+    out = paceline(
+        "sim",
+        "--train",
+        "c.toml",
+        "--set",
+        "cluster.workers=2",
+        "--set",
+        "cluster.servers=3",
+        "--set",
+        "cluster.step_floor_ms=[10, 20]",
+        "--set",
+        "train.samples=960",
+        "--compare",
+        "asp",
+        "--json",
+    ).json
     assert (out["workers"], out["servers"]) == (2, 3)
     assert out["policies"][0]["steps"] == [20, 10]
 
@@ -263,7 +301,7 @@ def test_a_torn_record_is_refused_with_its_line(paceline, refused, tmp_path):
     (tmp_path / "d.jsonl").write_bytes(whole[:-20])
     error = refused(3, "sim", "--cluster", "d.jsonl")
     assert error["where"] == f"d.jsonl:{lines}" and "torn" in error["what"]
-    (tmp_path / "d.jsonl").write_bytes(whole[:whole.rindex(b"\n", 0, -1) + 1])
+    (tmp_path / "d.jsonl").write_bytes(whole[: whole.rindex(b"\n", 0, -1) + 1])
     assert paceline("sim", "--cluster", "d.jsonl").code == 0
 
 
@@ -271,8 +309,7 @@ def test_a_failure_says_when_and_who(refused, tmp_path):
     (tmp_path / "c.json").write_text('{"workers": [{"step": 1, "leaves": 5}, {"step": 1, "dies": 7}]}')
     error = refused(4, "sim", "--cluster", "c.json", "--compare", "asp", "--seed", 3)
     assert error["where"] == "c, asp, seed 3" and "leaves" in error["fix"]
-    for words in ("after 7.0 s of virtual time", "no worker is left", "worker 0 at 5.0 s (step",
-                  "worker 1 at 7.0 s (step"):
+    for words in ("after 7.0 s of virtual time", "no worker is left", "worker 0 at 5.0 s (step", "worker 1 at 7.0 s (step"):
         assert words in error["what"], error
     (tmp_path / "c.json").write_text('{"workers": [{"step": 1}], "network": {"latency": 100}}')
     error = refused(4, "sim", "--cluster", "c.json", "--compare", "asp")
@@ -315,8 +352,7 @@ def test_a_target_that_was_never_measured_is_not_missed(paceline, tmp_path):
     assert paceline("sim", *words).out.count("never measured") == 2
 
 
-OFFICE = {"parameters": 5_000_000, "network": {"latency": 0.02, "bandwidth": 12.5e6},
-          "workers": [{"step": 0.3, "count": 3}, {"step": 0.9}]}
+OFFICE = {"parameters": 5_000_000, "network": {"latency": 0.02, "bandwidth": 12.5e6}, "workers": [{"step": 0.3, "count": 3}, {"step": 0.9}]}
 
 
 def test_a_slow_network_is_seen(paceline, tmp_path):
@@ -331,8 +367,7 @@ def test_a_slow_network_is_seen(paceline, tmp_path):
 
 def test_k_sync_makes_the_pushes_that_its_formula_says(paceline, tmp_path):
     """Dutta et al. 2018: of 8 workers with exponential steps, K of 4 take H(8) - H(4) of their mean."""
-    (tmp_path / "c.json").write_text(json.dumps(
-        {"workers": [{"step": {"distribution": "exponential", "mean": 1}, "count": 8}]}))
+    (tmp_path / "c.json").write_text(json.dumps({"workers": [{"step": {"distribution": "exponential", "mean": 1}, "count": 8}]}))
     out = paceline("sim", "--cluster", "c.json", "--steps", 5000, "--compare", "k_sync:4", "--json").json
     wanted = 4 / sum(1 / left for left in (8, 7, 6, 5))
     assert wanted == pytest.approx(6.30, abs=0.005)

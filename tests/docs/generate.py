@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Writes what the docs take from the program: the commands, the policies and the configuration's keys.
 
-    tests/docs/generate.py           with build/release/bin/paceline
-    BUILD_BIN=DIR tests/docs/generate.py
+tests/docs/generate.py           with build/release/bin/paceline
+BUILD_BIN=DIR tests/docs/generate.py
 """
 
 import paceline_docs as docs

@@ -12,8 +12,7 @@ NOT_OURS = {"build", "runs"}
 
 
 def paceline(*words, check=True):
-    run = subprocess.run([BIN / "paceline", *words], cwd=ROOT, capture_output=True, text=True,
-                         check=False)
+    run = subprocess.run([BIN / "paceline", *words], cwd=ROOT, capture_output=True, text=True, check=False)
     assert not check or run.returncode == 0, f"paceline {' '.join(words)}: {run.stderr}"
     return run.stdout
 
@@ -94,13 +93,11 @@ def two_workers():
             continue
         text = path.read_text()
         columns.append(re.match(r"policy (\S+)", text).group(1))
-        for worker, step, at, answer in re.findall(
-                r"^push (\d+) step=(\d+) at=(\d+) +-> (.*)$", text, re.M):
+        for worker, step, at, answer in re.findall(r"^push (\d+) step=(\d+) at=(\d+) +-> (.*)$", text, re.M):
             release = [int(w) for w in answer.partition("release ")[2].split()]
             cell = f"#{int(step) + 1} {told(release, answer, int(worker))}"
             cells.setdefault((int(at), int(worker)), {})[columns[-1]] = cell
-    lines = ["| at | worker | " + " | ".join(f"`{c}`" for c in columns) + " |",
-             "|---|---|" + "---|" * len(columns)]
+    lines = ["| at | worker | " + " | ".join(f"`{c}`" for c in columns) + " |", "|---|---|" + "---|" * len(columns)]
     for (at, worker), row in sorted(cells.items()):
         lines.append(f"| {at} s | {worker} | " + " | ".join(row.get(c, "") for c in columns) + " |")
     return lines

@@ -23,7 +23,7 @@ def first_column(text):
 def assigned(path, variable, begin="", end="\x00"):
     """The fields that a source writes, in order, each once."""
     text = (docs.ROOT / path).read_text()
-    text = text[text.index(begin):].split(end)[0]
+    text = text[text.index(begin) :].split(end)[0]
     return list(dict.fromkeys(re.findall(rf'\b{variable}\["(\w+)"\]', text)))
 
 
@@ -36,10 +36,12 @@ def test_files_of_a_run():
 
 
 def test_summary():
-    assert first_column(section(JSON, "How a run trains")) == \
-        assigned("paceline/report/summary.cc", "out", "Json training_json", "std::string speedup_text")
-    assert first_column(section(JSON, "summary.json")) == \
-        assigned("paceline/report/summary.cc", "out", "Json summary_json", "std::string summary_text")
+    assert first_column(section(JSON, "How a run trains")) == assigned(
+        "paceline/report/summary.cc", "out", "Json training_json", "std::string speedup_text"
+    )
+    assert first_column(section(JSON, "summary.json")) == assigned(
+        "paceline/report/summary.cc", "out", "Json summary_json", "std::string summary_text"
+    )
 
 
 def test_metrics():

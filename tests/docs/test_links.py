@@ -15,8 +15,7 @@ def without_code(text):
 def anchors(text):
     """The names that GitHub gives to headings."""
     headings = re.findall(r"^#+ (.*)$", re.sub(r"^```.*?^```$", "", text, flags=re.M | re.S), re.M)
-    return {re.sub(r"[^\w\- ]", "", heading.strip().lower()).replace(" ", "-")
-            for heading in headings}
+    return {re.sub(r"[^\w\- ]", "", heading.strip().lower()).replace(" ", "-") for heading in headings}
 
 
 @pytest.mark.parametrize("page", PAGES)
@@ -42,15 +41,21 @@ def test_every_page_is_linked_from_another():
         for target in re.findall(r"\]\(([^)#\s]+)", page.read_text()):
             if not re.match(r"[a-z]+:", target):
                 linked.add((page.parent / target).resolve())
-    lonely = [str(page.relative_to(docs.ROOT)) for page in docs.pages()
-              if (docs.ROOT / "docs") in page.parents and page not in linked
-              and page.parent not in linked]
+    lonely = [
+        str(page.relative_to(docs.ROOT))
+        for page in docs.pages()
+        if (docs.ROOT / "docs") in page.parents and page not in linked and page.parent not in linked
+    ]
     assert lonely == []
 
 
 def test_tests_named_in_the_docs_exist():
-    sources = [path.read_text() for folder in ("paceline", "tests") for kind in ("*_test.cc", "test_*.py")
-               for path in (docs.ROOT / folder).rglob(kind)]
+    sources = [
+        path.read_text()
+        for folder in ("paceline", "tests")
+        for kind in ("*_test.cc", "test_*.py")
+        for path in (docs.ROOT / folder).rglob(kind)
+    ]
     known = set(re.findall(r"^(?:TEST\w*\(\w+, |def )(\w+)", "".join(sources), re.M))
     named = re.findall(r"\| `(\w+)` \|$", (docs.ROOT / "docs/explanation/reports.md").read_text(), re.M)
     assert len(named) > 20 and set(named) - known == set()

@@ -14,8 +14,7 @@ CHEAP = {"list", "check", "zipline", "--help", "--version"}
 
 @pytest.mark.parametrize("page", docs.GENERATED)
 def test_generated_tables_are_up_to_date(page):
-    assert docs.regenerated(page) == (docs.ROOT / page).read_text(), \
-        "run tests/docs/generate.py and read the diff"
+    assert docs.regenerated(page) == (docs.ROOT / page).read_text(), "run tests/docs/generate.py and read the diff"
 
 
 def test_each_file_of_the_policies_exists():
@@ -65,16 +64,16 @@ def test_there_are_commands_to_test():
 def test_cheap_commands_work_as_shown(page, command, output):
     environment = {**os.environ, "PATH": f"{docs.BIN}:{os.environ['PATH']}"}
     folder = docs.ROOT / os.path.dirname(page) if page.startswith("examples") else docs.ROOT
-    run = subprocess.run(["bash", "-c", command], cwd=folder, env=environment, capture_output=True,
-                         text=True, check=False, timeout=60)
+    run = subprocess.run(["bash", "-c", command], cwd=folder, env=environment, capture_output=True, text=True, check=False, timeout=60)
     assert run.returncode == 0, run.stderr
     if output is not None:
         assert shown(run.stdout) == shown(output)
 
 
 def options_of(command):
-    return set(re.findall(r"(?<!\S)--?[a-z][a-z-]*", docs.paceline(command, "--help"))) | \
-        set(re.findall(r"-[a-z],(--[a-z-]+)", docs.paceline(command, "--help")))
+    return set(re.findall(r"(?<!\S)--?[a-z][a-z-]*", docs.paceline(command, "--help"))) | set(
+        re.findall(r"-[a-z],(--[a-z-]+)", docs.paceline(command, "--help"))
+    )
 
 
 @pytest.mark.parametrize("page, command, output", OURS, ids=[f"{p}: {c}" for p, c, _ in OURS])
@@ -82,7 +81,7 @@ def test_commands_and_options_exist(page, command, output):
     words = shlex.split(command.partition("#")[0], posix=True)
     at = next(i for i, word in enumerate(words) if word.split("/")[-1] == "paceline")
     rest = []
-    for word in words[at + 1:]:
+    for word in words[at + 1 :]:
         if word in {"|", ";", "&&", "trl"} or word.endswith(".py"):  # A program's own options follow its name.
             break
         rest.append(word.rstrip(";"))

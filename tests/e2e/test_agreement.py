@@ -5,7 +5,7 @@ import re
 import pytest
 from conftest import start_script, wait_for
 
-SCRIPT = '''
+SCRIPT = """
 import pathlib, sys, types, torch, paceline, layers
 
 sys.modules["timm"] = types.SimpleNamespace(__version__=pathlib.Path.cwd().name, __spec__=None)
@@ -22,7 +22,7 @@ with open("epochs", "a", buffering=1) as epochs:
             model(batch).square().mean().backward()
             optimizer.step()
         print(epoch, file=epochs)
-'''
+"""
 
 
 @pytest.mark.full
@@ -34,9 +34,12 @@ def test_both_screens_name_what_differs(tmp_path, mode):
         (folder / "train.py").write_text(SCRIPT)
         (folder / "layers.py").write_text(f"import torch\nmake = lambda: torch.nn.Embedding(1000, 2)  # {folder.name}\n")
         (folder / "epochs").touch()
-    reasons = [r"the length of the source of the training set is 999 on \S+, but 1000 on the first machine",
-               r"the lr of SGD is 5 on \S+, but 0.05 on the first machine", "--accept-difference code,data,optimizer",
-               r"the file layers.py is not the same on \S+ as on the first machine.*copy the code"]
+    reasons = [
+        r"the length of the source of the training set is 999 on \S+, but 1000 on the first machine",
+        r"the lr of SGD is 5 on \S+, but 0.05 on the first machine",
+        "--accept-difference code,data,optimizer",
+        r"the file layers.py is not the same on \S+ as on the first machine.*copy the code",
+    ]
     run = start_script("train.py", 1000, 0.05, options=["-np", 1, "--open=127.0.0.1:0", "--step-floor-ms", 20, *mode], cwd=first)
     try:
         key = next(found[1] for line in run.stderr if (found := re.search(r"paceline join (\S+)", line)))

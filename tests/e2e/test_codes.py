@@ -39,15 +39,16 @@ def of_each_update(run):
     """What the servers made of the payloads, and the plain mean of the partitions' gradients at the same
     parameters, update after update: float64 [parameters] each, from what quick_worker.cc keeps."""
     folder = run.folder()
-    looks = sorted((int.from_bytes(path.read_bytes()[:8], "little"), path)
-                   for path in (folder / "gradients").glob("*.parameters"))
+    looks = sorted((int.from_bytes(path.read_bytes()[:8], "little"), path) for path in (folder / "gradients").glob("*.parameters"))
     versions = [numpy.fromfile(path, "<f4", offset=8).astype(float) for _, path in looks]
     versions.append(parameters_of(folder / "checkpoints/final.safetensors"))
     for (_, path), at, after in zip(looks, versions, versions[1:], strict=False):
         partitions = list(path.parent.glob(f"{path.stem}-*.gradient"))
         assert len(partitions) == 6
-        yield (at - after) / RATE, numpy.mean(
-            [numpy.fromfile(partition, "<f4", offset=8).astype(float) for partition in partitions], axis=0)
+        yield (
+            (at - after) / RATE,
+            numpy.mean([numpy.fromfile(partition, "<f4", offset=8).astype(float) for partition in partitions], axis=0),
+        )
 
 
 @pytest.mark.parametrize("code", ["ye_abbe:s=1,d=3", pytest.param("lowrank(grouped:s=1,d=3)", marks=pytest.mark.full)])
@@ -56,19 +57,26 @@ def test_every_decoded_gradient_is_the_plain_sum(train, tmp_path, code):
     (tmp_path / "0").mkdir()
     (tmp_path / "0/record").touch()
     # A step takes three gradients, so each hold allows 15 more steps.
-    run = train("bsp", **QUICK, hold=15, cluster__workers=6, code__scheme=code, train__samples=2400, train__evaluate="false",
-                optimizer__lr=RATE, optimizer__momentum=0, cluster__step_floor_ms=str([20] * 6))
+    run = train(
+        "bsp",
+        **QUICK,
+        hold=15,
+        cluster__workers=6,
+        code__scheme=code,
+        train__samples=2400,
+        train__evaluate="false",
+        optimizer__lr=RATE,
+        optimizer__momentum=0,
+        cluster__step_floor_ms=str([20] * 6),
+    )
     run.wait_for_pushes(12)
     stop_for_ten_updates(run, worker=0, hold=60)
     stop_for_ten_updates(run, worker=4, hold=105)
     assert run.finish()["samples"] == 2400
-    errors = [numpy.linalg.norm(decoded - plain) / numpy.linalg.norm(plain)
-              for decoded, plain in of_each_update(run)]
+    errors = [numpy.linalg.norm(decoded - plain) / numpy.linalg.norm(plain) for decoded, plain in of_each_update(run)]
     shutil.rmtree(run.folder() / "gradients")  # 150 MB
     assert len(errors) == 50
     # What certifies a sketch is an estimate: one step of fifty may be a little above.
     assert max(sorted(errors)[:-1] if "lowrank" in code else errors) <= 1e-5
     assert max(errors) <= 3e-5
     print(f"{code}: {max(errors):.1e}")  # pytest -s shows it
-
-

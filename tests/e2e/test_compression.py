@@ -6,7 +6,7 @@ import re
 import pytest
 from conftest import NO_TAKEOVER, start_script
 
-SCRIPT = '''
+SCRIPT = """
 import sys, torch, paceline
 from torch import nn
 
@@ -26,14 +26,18 @@ for epoch in paceline.epochs(4):
         optimizer.step()
 assert torch.equal(model.mask, torch.tensor([0.1, -torch.inf]))
 open("loss", "w").write(str(nn.functional.cross_entropy(model.eval()(x).float(), y).item()))
-'''
+"""
 MODEL_BYTES = 4 * 37_382
 
 
-@pytest.mark.parametrize("dtype, options, bits, kinds", [
-    ("float32", ["--set", "sync.compression=sparse"], 10, {"local_steps"}),
-    pytest.param("bfloat16", ["--exact", "--local-steps", 1], 17, set(), marks=pytest.mark.full),
-], ids=["merges", "bf16"])
+@pytest.mark.parametrize(
+    "dtype, options, bits, kinds",
+    [
+        ("float32", ["--set", "sync.compression=sparse"], 10, {"local_steps"}),
+        pytest.param("bfloat16", ["--exact", "--local-steps", 1], 17, set(), marks=pytest.mark.full),
+    ],
+    ids=["merges", "bf16"],
+)
 def test_both_hosts_end_with_one_good_model(tmp_path, dtype, options, bits, kinds):
     first, second = tmp_path / "first", tmp_path / "second"
     for folder in (first, second):

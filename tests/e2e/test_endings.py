@@ -11,8 +11,10 @@ import pytest
 from conftest import BIN, ENDLESS, HELD, processes_of, wait_for
 
 
-@pytest.mark.parametrize("number, code", [
-    (signal.SIGINT, 130), *(pytest.param(number, 143, marks=pytest.mark.full) for number in (signal.SIGHUP, signal.SIGUSR1))])
+@pytest.mark.parametrize(
+    "number, code",
+    [(signal.SIGINT, 130), *(pytest.param(number, 143, marks=pytest.mark.full) for number in (signal.SIGHUP, signal.SIGUSR1))],
+)
 def test_a_signal_to_all_processes_ends_the_run_with_its_model(train, number, code):
     """Ctrl+C, a service manager's SIGTERM, a closing terminal and a scheduler's warning reach every process of the run."""
     run = train("bsp", **ENDLESS)
@@ -59,8 +61,7 @@ def test_a_run_under_nohup_outlives_its_terminal(train):
 @pytest.mark.full
 def test_a_full_disk_costs_the_diaries_and_not_the_run(train):
     """Here no file may grow beyond 40 kB, as on a disk that is full. The model has 32 kB."""
-    run = train("bsp", **HELD, model__name="softmax", train__samples=4000,
-                limits={resource.RLIMIT_FSIZE: 40_000})
+    run = train("bsp", **HELD, model__name="softmax", train__samples=4000, limits={resource.RLIMIT_FSIZE: 40_000})
     summary = run.finish()
     assert summary["samples"] == 4000 and run.saved() == "final.safetensors"
     assert summary["left_out"]["decisions.jsonl"] > 0

@@ -18,13 +18,17 @@ def run(folder, name, *words, options):
 
 
 # The adapters' own tests split batches, so here they get policies.
-@pytest.mark.parametrize("name, words, options, steps, saved", [
-    ("gan.py", ["--epochs", 2], EXACT, 200, "gan.pt"),
-    ("small_gpt.py", ["--steps", 20], EXACT, 20, "small_gpt.pt"),
-    ("from_accelerate.py", ["--epochs", 1, "--samples", 640], EXACT, 20, "from_accelerate/model.safetensors"),
-    ("with_lightning.py", ["--epochs", 2], ["--sync", "elastic_bsp"], 564, "with_lightning.ckpt"),
-    ("lora.py", ["--epochs", 2, "--samples", 160], ["--sync", "bsp"], 20, "lora/adapter_model.safetensors"),
-], ids=lambda value: value if str(value).endswith(".py") else "")
+@pytest.mark.parametrize(
+    "name, words, options, steps, saved",
+    [
+        ("gan.py", ["--epochs", 2], EXACT, 200, "gan.pt"),
+        ("small_gpt.py", ["--steps", 20], EXACT, 20, "small_gpt.pt"),
+        ("from_accelerate.py", ["--epochs", 1, "--samples", 640], EXACT, 20, "from_accelerate/model.safetensors"),
+        ("with_lightning.py", ["--epochs", 2], ["--sync", "elastic_bsp"], 564, "with_lightning.ckpt"),
+        ("lora.py", ["--epochs", 2, "--samples", 160], ["--sync", "bsp"], 20, "lora/adapter_model.safetensors"),
+    ],
+    ids=lambda value: value if str(value).endswith(".py") else "",
+)
 def test_an_example_makes_each_step_once_and_saves(tmp_path, name, words, options, steps, saved):
     run(tmp_path, name, *words, options=options)
     assert (tmp_path / saved).exists()

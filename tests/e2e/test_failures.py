@@ -18,13 +18,13 @@ def test_a_killed_worker_is_missed_at_once_and_the_others_finish(train, policy):
     summary = run.finish()
     assert summary["exit"] == "ok"
     assert summary["samples"] == 1920
-    failure, = summary["failures"]
+    (failure,) = summary["failures"]
     assert (failure["role"], failure["rank"], failure["signal"]) == ("worker", 1, 9)
     assert failure["cause"] == "signal"
     assert "worker 1" in run.errors() and "SIGKILL" in run.errors()
     assert "said nothing" not in failure["text"], "its connection broke, long before a heartbeat could tell"
     events = [d["event"] for d in run.decisions()]
-    assert {d["push"][0] for d in run.decisions()[events.index("left"):] if d["event"] == "pushed"} == {0, 2}
+    assert {d["push"][0] for d in run.decisions()[events.index("left") :] if d["event"] == "pushed"} == {0, 2}
     assert run.left_over() == []
 
 
@@ -36,8 +36,7 @@ def test_a_killed_worker_is_started_again_and_one_that_is_told_to_leave_is_not(t
     wait_for("the screen to say so", lambda: "worker 1 " in run.errors())
     if number == signal.SIGKILL:
         pushed = len(run.decisions())
-        wait_for("its next push", lambda: any(d["event"] == "pushed" and d["push"][0] == 1
-                                              for d in run.decisions()[pushed:]))
+        wait_for("its next push", lambda: any(d["event"] == "pushed" and d["push"][0] == 1 for d in run.decisions()[pushed:]))
     send(run)
     assert run.end() == 130
     assert len(run.summary()["failures"]) == int(number == signal.SIGKILL), run.errors()

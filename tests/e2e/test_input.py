@@ -55,8 +55,7 @@ def read_only_folder(tmp_path):
     if os.geteuid() != 0:
         folder.chmod(0o555)
         return folder, []
-    mounts = ["unshare", "--mount", "sh", "-c",
-              f'mount -t tmpfs -o ro none "{folder}" && exec "$@"', "sh"]
+    mounts = ["unshare", "--mount", "sh", "-c", f'mount -t tmpfs -o ro none "{folder}" && exec "$@"', "sh"]
     if subprocess.run([*mounts, "true"], capture_output=True, check=False).returncode == 0:
         return folder, mounts
     return "/sys/kernel/paceline", []  # root that may not mount: no folder is made there either

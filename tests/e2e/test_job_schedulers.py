@@ -101,27 +101,42 @@ def check(done, workers):
 
 @pytest.mark.full
 def test_open_mpi(tmp_path):
-    done = subprocess.run(["mpirun", "--allow-run-as-root", "--oversubscribe", "-np", "3", *paceline(tmp_path, 3, "--trust=owner")],
-                          cwd=tmp_path, env=environment(), capture_output=True, text=True, timeout=600)
+    done = subprocess.run(
+        ["mpirun", "--allow-run-as-root", "--oversubscribe", "-np", "3", *paceline(tmp_path, 3, "--trust=owner")],
+        cwd=tmp_path,
+        env=environment(),
+        capture_output=True,
+        text=True,
+        timeout=600,
+    )
     check(done, 3)
     assert json.loads((tmp_path / "runs/latest/summary.json").read_text())["collective_exchanges"] == 0, "Gloo is not encrypted"
 
 
 @pytest.mark.full
 def test_torchrun(tmp_path):
-    done = subprocess.run(["torchrun", "--nproc-per-node", "2", "--no-python", *paceline(tmp_path, 2)],
-                          cwd=tmp_path, env=environment(), capture_output=True, text=True, timeout=600)
+    done = subprocess.run(
+        ["torchrun", "--nproc-per-node", "2", "--no-python", *paceline(tmp_path, 2)],
+        cwd=tmp_path,
+        env=environment(),
+        capture_output=True,
+        text=True,
+        timeout=600,
+    )
     check(done, 2)
     assert "; 1 vote" in done.stdout, "a machine has one vote"
 
 
-@pytest.mark.parametrize("variables, sentence", [
-    ({"RANK": "2", "WORLD_SIZE": "2"}, "torchrun's variables contradict each other: RANK=2 and WORLD_SIZE=2"),
-    ({"PMI_RANK": "0", "PMI_SIZE": "4"}, "an mpirun that is not Open MPI's has started 4 processes"),
-], ids=["contradict each other", "of an unknown mpirun"])
+@pytest.mark.parametrize(
+    "variables, sentence",
+    [
+        ({"RANK": "2", "WORLD_SIZE": "2"}, "torchrun's variables contradict each other: RANK=2 and WORLD_SIZE=2"),
+        ({"PMI_RANK": "0", "PMI_SIZE": "4"}, "an mpirun that is not Open MPI's has started 4 processes"),
+    ],
+    ids=["contradict each other", "of an unknown mpirun"],
+)
 def test_variables_that_would_give_a_world_of_one_are_refused(tmp_path, variables, sentence):
-    done = subprocess.run(paceline(tmp_path, 1), cwd=tmp_path, env=environment(**variables),
-                          capture_output=True, text=True, timeout=600)
+    done = subprocess.run(paceline(tmp_path, 1), cwd=tmp_path, env=environment(**variables), capture_output=True, text=True, timeout=600)
     assert done.returncode == 2
     assert sentence in done.stderr
 
@@ -136,15 +151,22 @@ def slurm(tmp_path):
         sockets = [held.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(4)]
         ports = [listener.getsockname()[1] for listener in sockets]
     host = socket.gethostname().split(".")[0]
-    nodes = "\n".join(f"NodeName=n{i} NodeHostname={host} NodeAddr=127.0.0.1 Port={ports[i]} CPUs=4 State=UNKNOWN"
-                      for i in (1, 2, 3))
+    nodes = "\n".join(f"NodeName=n{i} NodeHostname={host} NodeAddr=127.0.0.1 Port={ports[i]} CPUs=4 State=UNKNOWN" for i in (1, 2, 3))
     (folder / "slurm.conf").write_text(SLURM.format(host=host, folder=folder, ports=ports, nodes=nodes))
     its = environment(SLURM_CONF=str(folder / "slurm.conf"))
     commands = [["slurmctld", "-D"], *(["slurmd", "-D", "-N", f"n{i}"] for i in (1, 2, 3))]
-    daemons = [subprocess.Popen([shutil.which(name, path=f"{os.environ['PATH']}:/usr/sbin"), *rest], env=its,
-                                stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) for name, *rest in commands]
-    wait_for("the nodes", lambda: subprocess.run(["sinfo", "-h", "-o", "%T %D"], env=its, capture_output=True,
-                                                 text=True).stdout == "idle 3\n")
+    daemons = [
+        subprocess.Popen(
+            [shutil.which(name, path=f"{os.environ['PATH']}:/usr/sbin"), *rest],
+            env=its,
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.DEVNULL,
+        )
+        for name, *rest in commands
+    ]
+    wait_for(
+        "the nodes", lambda: subprocess.run(["sinfo", "-h", "-o", "%T %D"], env=its, capture_output=True, text=True).stdout == "idle 3\n"
+    )
     yield its
     for daemon in daemons:
         daemon.terminate()
@@ -181,10 +203,24 @@ def test_slurm_requeues_a_job_with_unequal_nodes(tmp_path, slurm):
 @pytest.mark.full
 def test_a_task_of_slurm_knows_its_job_and_its_gpus(tmp_path):
     def start(index, word="first", node="0"):
-        variables = environment(SLURM_JOB_ID="7", SLURM_ARRAY_JOB_ID="7", SLURM_ARRAY_TASK_ID=index, SLURM_NODEID=node, SLURM_PROCID="0",
-                                SLURM_STEP_NUM_TASKS="6", SLURM_STEP_TASKS_PER_NODE="1(x2),4", CUDA_VISIBLE_DEVICES="0,1,2,3")
-        done = subprocess.run([BIN / "paceline", "run", "-np", "1", "--resume", "auto", "gpus.py", word], cwd=tmp_path, env=variables,
-                              stdout=subprocess.PIPE, text=True, timeout=600)
+        variables = environment(
+            SLURM_JOB_ID="7",
+            SLURM_ARRAY_JOB_ID="7",
+            SLURM_ARRAY_TASK_ID=index,
+            SLURM_NODEID=node,
+            SLURM_PROCID="0",
+            SLURM_STEP_NUM_TASKS="6",
+            SLURM_STEP_TASKS_PER_NODE="1(x2),4",
+            CUDA_VISIBLE_DEVICES="0,1,2,3",
+        )
+        done = subprocess.run(
+            [BIN / "paceline", "run", "-np", "1", "--resume", "auto", "gpus.py", word],
+            cwd=tmp_path,
+            env=variables,
+            stdout=subprocess.PIPE,
+            text=True,
+            timeout=600,
+        )
         return done.returncode, done.stdout.strip()
 
     (tmp_path / "gpus.py").write_text("import os; print(os.environ['CUDA_VISIBLE_DEVICES'])")
@@ -224,8 +260,16 @@ def test_the_token_goes_through_the_store_of_torchrun_only_with_a_warning(tmp_pa
     processes = []
     for rank in ["0", "1"]:
         (folder := tmp_path / ("0" if way == "shared folder" else rank)).mkdir(exist_ok=True)
-        processes.append(subprocess.Popen(paceline(folder, 2), cwd=folder, env=environment(RANK=rank, **variables), text=True,
-                                          stdout=subprocess.PIPE, stderr=subprocess.PIPE))
+        processes.append(
+            subprocess.Popen(
+                paceline(folder, 2),
+                cwd=folder,
+                env=environment(RANK=rank, **variables),
+                text=True,
+                stdout=subprocess.PIPE,
+                stderr=subprocess.PIPE,
+            )
+        )
     for process in processes:
         errors = process.communicate(timeout=600)[1]
         assert (process.returncode, "token goes through torchrun's store" in errors) == (0, way == "store"), errors

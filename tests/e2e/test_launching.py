@@ -89,22 +89,35 @@ def test_a_machine_that_starts_first_waits_and_trains_a_module_from_the_first_st
 def test_a_console_script_whose_machines_do_not_come_trains_nothing(tmp_path):
     (tmp_path / "bin").mkdir()
     executable(tmp_path / "bin/train", f"#!{sys.executable}\n{SCRIPT}")
-    done = run_script("train", tmp_path, 1, options=["--open=127.0.0.1:0", "--min-machines", 3, "--set", "cluster.join_timeout=0"],
-                      cwd=tmp_path, PATH=f"{tmp_path}/bin:{os.environ['PATH']}")
+    done = run_script(
+        "train",
+        tmp_path,
+        1,
+        options=["--open=127.0.0.1:0", "--min-machines", 3, "--set", "cluster.join_timeout=0"],
+        cwd=tmp_path,
+        PATH=f"{tmp_path}/bin:{os.environ['PATH']}",
+    )
     assert done.returncode == 4, done.stderr
     assert "for 2 more machines (1 of 3 is ready), and has trained nothing" in done.stderr
     assert not list(tmp_path.glob("trains-*"))
 
 
-@pytest.mark.parametrize("words, variables, sentence", [
-    (["run", "-m", "no.such"], {}, "finds no module no.such"),
-    (["run", "no-such-command"], {}, "no such command in PATH"),
-    (["run", "--no-python", "train.sh"], {}, "chmod +x train.sh"),
-    (["run", "--min-machines", "2", "train.sh"], {}, "add --open"),
-    (["join", f"127.0.0.1:1/{TOKEN}", "--set", "cluster.join_timeout=0.1", "train.sh"], {}, "s for the run: nobody listens"),
-    (["run", "train.sh"], {"TORCHELASTIC_RUN_ID": "a", "RANK": "0", "WORLD_SIZE": "2", "MASTER_ADDR": "master.invalid", "MASTER_PORT": "1"},
-     '"master.invalid", cannot be resolved'),
-], ids=["module", "command", "not executable", "closed run", "no run", "unknown master"])
+@pytest.mark.parametrize(
+    "words, variables, sentence",
+    [
+        (["run", "-m", "no.such"], {}, "finds no module no.such"),
+        (["run", "no-such-command"], {}, "no such command in PATH"),
+        (["run", "--no-python", "train.sh"], {}, "chmod +x train.sh"),
+        (["run", "--min-machines", "2", "train.sh"], {}, "add --open"),
+        (["join", f"127.0.0.1:1/{TOKEN}", "--set", "cluster.join_timeout=0.1", "train.sh"], {}, "s for the run: nobody listens"),
+        (
+            ["run", "train.sh"],
+            {"TORCHELASTIC_RUN_ID": "a", "RANK": "0", "WORLD_SIZE": "2", "MASTER_ADDR": "master.invalid", "MASTER_PORT": "1"},
+            '"master.invalid", cannot be resolved',
+        ),
+    ],
+    ids=["module", "command", "not executable", "closed run", "no run", "unknown master"],
+)
 def test_what_cannot_start_is_refused(paceline, tmp_path, words, variables, sentence):
     (tmp_path / "train.sh").write_text("#!/bin/sh\n")
     done = paceline(*words, env=variables)
@@ -116,11 +129,14 @@ def test_what_cannot_start_is_refused(paceline, tmp_path, words, variables, sent
 def test_python_below_a_shell_script_restarts_saves_and_resumes(tmp_path):
     (tmp_path / "train.py").write_text(SCRIPT)
     # The script uses small descriptors, `subprocess` closes all others, and the last command hides Python's exit code.
-    executable(tmp_path / "train.sh", """#!/bin/sh
+    executable(
+        tmp_path / "train.sh",
+        """#!/bin/sh
 exec 3>&1 4>&1 5>&1 6>&1 7>&1 8>&1 9>&1
 python3 -c 'import subprocess, sys; subprocess.run(sys.argv[1:])' python3 train.py "$@"
 echo done
-""")
+""",
+    )
     run = start_script("train.sh", tmp_path, 10**6, options=["--no-python"], cwd=tmp_path)
 
     def trainers():

@@ -7,7 +7,7 @@ import safetensors.torch
 from conftest import NO_TAKEOVER, run_script
 
 # Each sample has a weight of its own, which counts how often the sample was trained.
-SCRIPT = '''
+SCRIPT = """
 import json, os, pathlib, signal, sys
 import torch
 import paceline
@@ -32,7 +32,7 @@ for epoch in paceline.epochs(epochs):
                 os.kill(pids["coordinator"], signal.SIGKILL)
             else:
                 os.kill(os.getppid(), signal.SIGINT)
-'''
+"""
 
 
 def test_each_sample_counts_once_after_a_lost_coordinator_a_stop_and_a_resume(tmp_path):
@@ -60,7 +60,7 @@ def test_each_sample_counts_once_after_a_lost_coordinator_a_stop_and_a_resume(tm
 
 
 # From step 15 on, the loss is a mean of nothing. The model has a mask, which is no sign of divergence.
-DIVERGES = '''
+DIVERGES = """
 import sys, torch, paceline
 
 model = torch.nn.Linear(2, 1)
@@ -73,7 +73,7 @@ for epoch in paceline.epochs(int(sys.argv[1])):
         known = torch.full((len(batch), 1), paceline.steps() < 15)
         ((model(batch) * known).sum() / known.sum()).backward()
         optimizer.step()
-'''
+"""
 
 
 @pytest.mark.full
@@ -92,7 +92,7 @@ def test_a_run_that_diverges_stops_and_keeps_a_finite_model(tmp_path, workers, e
 
 
 # The main worker once spoils its gradient after the exchange. Worker 1 later spoils each one before the exchange.
-GARBAGE = '''
+GARBAGE = """
 import torch
 import paceline
 
@@ -115,7 +115,7 @@ for epoch in paceline.epochs(20):
         optimizer.step()
 if paceline.is_main():
     print("loss", torch.nn.functional.cross_entropy(model(x), y).item())
-'''
+"""
 
 
 @pytest.mark.parametrize("local_steps, first_alert", [(1, "drift"), pytest.param(4, "outlier", marks=pytest.mark.full)])

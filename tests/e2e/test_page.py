@@ -16,8 +16,14 @@ from conftest import DEADLINE, PACELINE, hear_ctrl_c, wait_for
 pytestmark = pytest.mark.full
 
 HOSTILE = "</script><!--<img/src/onerror=alert(1)>"
-ON_HOSTILE_HOST = ["unshare", "--uts", "--map-root-user", sys.executable, "-c",
-                   f"import os, socket, sys; socket.sethostname({HOSTILE!r}); os.execv(sys.argv[1], sys.argv[1:])"]
+ON_HOSTILE_HOST = [
+    "unshare",
+    "--uts",
+    "--map-root-user",
+    sys.executable,
+    "-c",
+    f"import os, socket, sys; socket.sethostname({HOSTILE!r}); os.execv(sys.argv[1], sys.argv[1:])",
+]
 
 # The script trains until somebody stops the run. The killed worker never comes back, because that would end its alert.
 SCRIPT = f"""
@@ -65,8 +71,15 @@ def run(tmp_path):
     options = ["-n", "3", "--split-batches", "on", "--local-steps", "1", "--step-floor-ms", "100,100,150"]
     path = f"{os.path.dirname(sys.executable)}:{os.environ['PATH']}"
     with open(tmp_path / "output", "w") as output:
-        process = subprocess.Popen([*ON_HOSTILE_HOST, PACELINE, "run", *options, "train.py"], cwd=tmp_path, env=os.environ | {"PATH": path},
-                                   stdout=output, stderr=output, preexec_fn=hear_ctrl_c, start_new_session=True)
+        process = subprocess.Popen(
+            [*ON_HOSTILE_HOST, PACELINE, "run", *options, "train.py"],
+            cwd=tmp_path,
+            env=os.environ | {"PATH": path},
+            stdout=output,
+            stderr=output,
+            preexec_fn=hear_ctrl_c,
+            start_new_session=True,
+        )
     yield process
     with contextlib.suppress(ProcessLookupError):
         os.killpg(process.pid, signal.SIGKILL)
@@ -81,7 +94,7 @@ def open_page(browser, address, **options):
     errors = []
     page.on("console", lambda message: errors.append(message.text) if message.type == "error" else None)
     page.on("pageerror", lambda error: errors.append(error.stack))
-    page.on("request", lambda request: None if request.url.startswith(address[:address.rindex("/")]) else errors.append(request.url))
+    page.on("request", lambda request: None if request.url.startswith(address[: address.rindex("/")]) else errors.append(request.url))
     page.goto(address)
     return page, errors
 

@@ -41,11 +41,14 @@ def error_of(weights, folder):
     return (shared - own).norm() / (own - alone["start"]).norm()
 
 
-@pytest.mark.parametrize("masks, accumulation, keeps_count, clip", [
-    pytest.param(True, 1, True, "clip_grad_norm_", id="tokens"),
-    pytest.param(False, 5, True, "clip_grad_value_", id="slices", marks=pytest.mark.full),
-    pytest.param(False, 5, False, "clip_grad_value_", id="micro-batches", marks=pytest.mark.full),
-])
+@pytest.mark.parametrize(
+    "masks, accumulation, keeps_count, clip",
+    [
+        pytest.param(True, 1, True, "clip_grad_norm_", id="tokens"),
+        pytest.param(False, 5, True, "clip_grad_value_", id="slices", marks=pytest.mark.full),
+        pytest.param(False, 5, False, "clip_grad_value_", id="micro-batches", marks=pytest.mark.full),
+    ],
+)
 def test_bsp_has_the_weights_of_one_machine_although_a_worker_is_killed(tmp_path, masks, accumulation, keeps_count, clip):
     script = SCRIPT.format(masks=masks, accumulation=accumulation, keeps_count=keeps_count, clip=clip)
     _, summary, weights = run(tmp_path, script, "-n", 3, "--step-floor-ms", 200, engine=["--sync", "bsp"])

@@ -42,8 +42,14 @@ def test_stopped_and_resumed_three_times_with_other_numbers_of_processes(train):
         assert run.saved() == "last.safetensors"
         done = run.summary()["samples"]
         workers = chance.randrange(1, 5)
-        run = train("elastic_bsp", resume=run, hold=65, cluster__workers=workers, cluster__step_floor_ms="[]" if turn == 2
-                    else str([20] * workers), cluster__servers=chance.randrange(1, 4))
+        run = train(
+            "elastic_bsp",
+            resume=run,
+            hold=65,
+            cluster__workers=workers,
+            cluster__step_floor_ms="[]" if turn == 2 else str([20] * workers),
+            cluster__servers=chance.randrange(1, 4),
+        )
         wait_for("it to go on", lambda: run.decisions() or run.process.poll() is not None)
         assert f"goes on after {done} samples" in run.log("coordinator")
     summary = run.finish()
@@ -68,7 +74,7 @@ def test_what_cannot_be_resumed_is_said(train):
     assert "final.state.safetensors" in damaged.errors()
 
 
-SCRIPT = '''
+SCRIPT = """
 import os, pathlib, signal, sys
 import torch
 import paceline
@@ -91,20 +97,29 @@ with open(folder / f"seen-{dies}-{paceline.rank()}", "w", buffering=1) as seen:
             if dies and epoch == 3:
                 os.kill(os.getppid(), signal.SIGKILL)
                 signal.pause()
-'''
+"""
 
 
 @pytest.mark.full
 def test_a_script_under_a_policy_goes_on_in_its_epoch(tmp_path):
     (tmp_path / "train.py").write_text(SCRIPT)
-    options = ["--sync", "elastic_bsp", "--step-floor-ms", 5, "--set", f"run.dir={tmp_path / 'runs'}",
-               "--set", "run.checkpoint_every_samples=40", "--set", "cluster.restarts=0"]
+    options = [
+        "--sync",
+        "elastic_bsp",
+        "--step-floor-ms",
+        5,
+        "--set",
+        f"run.dir={tmp_path / 'runs'}",
+        "--set",
+        "run.checkpoint_every_samples=40",
+        "--set",
+        "cluster.restarts=0",
+    ]
 
     def run(dies):
         resumes = ["-np", 2] if dies else ["-np", 3, "--resume", "latest"]
         done = run_script(tmp_path / "train.py", tmp_path, *["dies"] * dies, options=[*options, *resumes])
-        return done, [list(map(int, line.split())) for path in tmp_path.glob(f"seen-{dies}-*")
-                      for line in path.read_text().splitlines()]
+        return done, [list(map(int, line.split())) for path in tmp_path.glob(f"seen-{dies}-*") for line in path.read_text().splitlines()]
 
     done, _ = run(True)
     assert done.returncode == 4, done.stderr

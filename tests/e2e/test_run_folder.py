@@ -13,7 +13,7 @@ import safetensors.torch
 from conftest import ENDLESS, run_script, wait_for
 
 # The script changes its working directory first, as Hydra does.
-SCRIPT = '''
+SCRIPT = """
 import os, pathlib, shutil, sys
 import torch
 import paceline
@@ -32,7 +32,7 @@ for step, batch in enumerate(loader):
         assert paceline.status()["train_loss"] is None
     while step == 5 and sys.argv[1] == "delete" and runs.with_name("moved").exists():  # The run may be writing there.
         shutil.rmtree(runs.with_name("moved"), ignore_errors=True)
-'''
+"""
 
 
 def named_model(errors):
@@ -40,8 +40,7 @@ def named_model(errors):
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("options, then, place", [
-    ([], "delete", "runs"), (["--sync", "bsp"], "keep", "moved")])
+@pytest.mark.parametrize("options, then, place", [([], "delete", "runs"), (["--sync", "bsp"], "keep", "moved")])
 def test_a_script_trains_on_when_its_folder_goes_away(tmp_path, options, then, place):
     (tmp_path / "train.py").write_text(SCRIPT)
     done = run_script("train.py", then, options=["-np", 1, *options], cwd=tmp_path)

@@ -7,7 +7,7 @@ import torch
 from conftest import NO_TAKEOVER, run_script
 from test_split_batches import run
 
-SCRIPT = '''
+SCRIPT = """
 import os, pathlib, signal
 import torch
 import paceline
@@ -35,14 +35,17 @@ for epoch in range(2):
         next(iter(torch.utils.data.DataLoader(data)))  # A validation changes the order of the next epoch.
 if paceline.is_main():
     print(paceline.steps(), scheduler.last_epoch)
-'''
+"""
 
 
-@pytest.mark.parametrize("code", [
-    pytest.param("frc:s=1", marks=pytest.mark.full),
-    "ye_abbe:s=1,d=3",
-    pytest.param("lowrank(grouped:s=1,d=2)", marks=pytest.mark.full),
-])
+@pytest.mark.parametrize(
+    "code",
+    [
+        pytest.param("frc:s=1", marks=pytest.mark.full),
+        "ye_abbe:s=1,d=3",
+        pytest.param("lowrank(grouped:s=1,d=2)", marks=pytest.mark.full),
+    ],
+)
 def test_four_workers_reach_the_weights_of_one_process_although_one_is_killed(tmp_path, code):
     printed, summary, weights = run(tmp_path, SCRIPT, "-n", 4, "--code", code, "--set", "cluster.restarts=0", *NO_TAKEOVER)
     alone = runpy.run_path(str(tmp_path / "train.py"))["model"].state_dict()

@@ -17,7 +17,7 @@ from conftest import run_script, start_script, wait_for_file
 
 POLICY = ["--sync", "elastic_bsp"]
 
-SCRIPT = '''
+SCRIPT = """
 import os, pathlib, signal, sys
 import torch
 import paceline
@@ -71,7 +71,7 @@ with open(folder / f"seen-{paceline.rank()}", "w", buffering=1) as seen:
         if paceline.is_main():
             print(f"epoch {epoch}: {right:.3f}", flush=True)
 paceline.save({"model": model.state_dict(), "scheduler": scheduler}, folder / "mine.pt")
-'''
+"""
 
 
 def run(folder, readers=0, victim=-1, workers=3, script=SCRIPT, exit_code=0, floor=0, options=POLICY):
@@ -131,7 +131,7 @@ def test_a_worker_that_is_told_to_leave_pushes_its_steps_first(tmp_path):
     assert (summary["failures"], sum(summary["steps"]), summary["pushes"]["applied"]) == ([], 360, 360)
 
 
-COUNTING = '''
+COUNTING = """
 import json, os, pathlib, signal, sys, time, torch, paceline
 
 samples = 600
@@ -154,7 +154,7 @@ for number, rows in enumerate(loader):
         processes = json.loads(pathlib.Path("runs/latest/processes.json").read_text())["processes"]
         os.kill(next(entry["pid"] for entry in processes if entry["role"] == "coordinator"), signal.SIGKILL)
     time.sleep(0.03)  # as if it had more to do: the coordinator dies before the next batch is read
-'''
+"""
 
 
 @pytest.mark.parametrize("readers, policy", [(2, "elastic_bsp"), pytest.param(0, "ssp:3", marks=pytest.mark.full)])
@@ -169,7 +169,7 @@ def test_each_batch_counts_when_the_coordinator_dies(tmp_path, readers, policy):
     assert "goes on with its step" in (tmp_path / "runs/latest/logs/coordinator-0.log").read_text()
 
 
-BY_STEPS = '''
+BY_STEPS = """
 import sys, torch, paceline
 
 loader = torch.utils.data.DataLoader(range(600))
@@ -182,7 +182,7 @@ for _ in range(70):
     optimizer.zero_grad()
     model(rows).sum().backward()
     optimizer.step()
-'''
+"""
 
 
 @pytest.mark.full
@@ -197,16 +197,23 @@ def test_one_worker_under_a_policy_trains_the_model_that_the_script_trains_alone
 @pytest.mark.full
 def test_a_lost_server_costs_what_was_trained_since_the_cached_model(tmp_path):
     """The first worker has the newest model. The next checkpoint would come after a minute."""
-    server = ("next(entry['pid'] for entry in json.load(open(folder / 'runs/latest/processes.json'))['processes'] "
-              "if entry['role'] == 'server')")
-    done, _ = run(tmp_path, workers=2, victim=0, floor=20, script="import json" + SCRIPT.replace("os.getpid()", server),
-                  options=[*POLICY, "--set", "cluster.restarts=3"])
+    server = (
+        "next(entry['pid'] for entry in json.load(open(folder / 'runs/latest/processes.json'))['processes'] if entry['role'] == 'server')"
+    )
+    done, _ = run(
+        tmp_path,
+        workers=2,
+        victim=0,
+        floor=20,
+        script="import json" + SCRIPT.replace("os.getpid()", server),
+        options=[*POLICY, "--set", "cluster.restarts=3"],
+    )
     assert "the run goes on from the newest model" in done.stderr
     summary = json.loads((tmp_path / "runs/latest/summary.json").read_text())
     assert summary["batches"] == 360 and summary["ledger"]["again"]["server"] < 90, summary["ledger"]
 
 
-LATE = '''
+LATE = """
 import os, pathlib, signal, sys, torch, paceline
 
 lived = pathlib.Path(sys.argv[1]) / f"lived-{paceline.rank()}"
@@ -230,7 +237,7 @@ for epoch in range(1000):
         (lived.parent / "enough").touch()
     if paceline.is_main() and (lived.parent / "enough").exists():
         break
-'''
+"""
 
 
 @pytest.mark.full
@@ -258,12 +265,12 @@ def test_a_script_without_paceline_is_told_so(tmp_path):
     assert "paceline.prepare(" in done.stderr
 
 
-BEFORE_PREPARE = '''
+BEFORE_PREPARE = """
 import os, random, numpy, torch, paceline
 draws = torch.rand(1).item(), numpy.random.rand(), random.random(), hash("a label")
 print(os.environ["CUDA_VISIBLE_DEVICES"], *draws, flush=True)
 open("meeting", "w" if paceline.rank() else "r")  # The run ends with the first script, which waits here for the other.
-'''
+"""
 
 
 @pytest.mark.full
@@ -285,7 +292,7 @@ def test_a_script_that_fails_ends_the_run(tmp_path):
     assert ".safetensors" in done.stderr, "what was trained is kept"
 
 
-AT_EXIT = '''
+AT_EXIT = """
 import atexit, sys, time
 
 def upload():
@@ -301,7 +308,7 @@ for batch in loader:
     model(batch).sum().backward()
     optimizer.step()
 raise SystemExit(3)
-'''
+"""
 
 
 @pytest.mark.full
@@ -312,7 +319,7 @@ def test_a_script_has_its_time_after_the_training(tmp_path):
     assert "failed with exit code 3" in done.stderr
 
 
-INTERRUPTED = '''
+INTERRUPTED = """
 import pathlib, torch, paceline
 model = torch.nn.Linear(4, 1)
 optimizer = paceline.Optimizer(torch.optim.SGD(model.parameters(), lr=0.1), model)
@@ -324,7 +331,7 @@ try:
             pathlib.Path("trains").touch()
 except KeyboardInterrupt:
     print("saves", flush=True)
-'''
+"""
 
 
 @pytest.mark.full
@@ -339,7 +346,7 @@ def test_ctrl_c_reaches_the_first_script(tmp_path, floors):
     assert ".safetensors" in errors and "Traceback" not in errors
 
 
-OWN_DATA = '''
+OWN_DATA = """
 import pathlib, sys
 import torch
 import paceline
@@ -358,7 +365,7 @@ while paceline.steps() < 400:
 if paceline.is_main():
     assert paceline.status()["phase"] == "training"
     print(f"loss {loss.item()}")
-'''
+"""
 
 
 @pytest.mark.full
@@ -371,7 +378,7 @@ def test_a_script_without_a_loader_draws_other_data_on_each_worker(tmp_path):
     assert 200 < len(one) + len(other) < 600, "the steps of both count, as far as they are known"
 
 
-CURVE = '''
+CURVE = """
 import sys, torch, paceline
 from torch import nn
 
@@ -395,11 +402,14 @@ for step in range(50):
     optimizer.step()
     print(nn.functional.cross_entropy(model(x), y).item())
 optimizer.state_dict()
-'''
+"""
 
 
-@pytest.mark.parametrize("optimizer, servers", [
-    (["AdamW", "{}"], 1), pytest.param(["SGD", "{'momentum': 0.9, 'nesterov': True}"], 3, marks=pytest.mark.full)], ids=["AdamW", "SGD"])
+@pytest.mark.parametrize(
+    "optimizer, servers",
+    [(["AdamW", "{}"], 1), pytest.param(["SGD", "{'momentum': 0.9, 'nesterov': True}"], 3, marks=pytest.mark.full)],
+    ids=["AdamW", "SGD"],
+)
 def test_pushed_gradients_give_the_loss_curve_of_one_process(tmp_path, monkeypatch, capsys, optimizer, servers):
     """One process trains the batches of both workers together."""
     monkeypatch.setattr(sys, "argv", ["train.py", *optimizer, "1"])
@@ -415,7 +425,7 @@ def test_pushed_gradients_give_the_loss_curve_of_one_process(tmp_path, monkeypat
     assert (summary["policy"], summary["verdict"]) == ("bsp", "different") and "fewer steps than one machine" in done.stderr
 
 
-SCALED = '''
+SCALED = """
 import torch, paceline
 
 model = torch.nn.Embedding(40, 1, _weight=torch.zeros(40, 1))  # parameter i counts sample i
@@ -437,7 +447,7 @@ with open(f"seen-{paceline.rank()}", "w", buffering=1) as seen:
             scaler.step(optimizer)
             scaler.update()
             model.clipped.data.clamp_(min=-0.5)
-'''
+"""
 
 
 @pytest.mark.full
@@ -460,7 +470,7 @@ def test_a_script_may_scale_its_loss_and_clip_its_weights(tmp_path):
     assert saved["clipped"].max() < -0.5, "the servers do not clip"
 
 
-OTHER_MODEL = '''
+OTHER_MODEL = """
 import itertools, sys, torch, paceline
 
 model = torch.nn.Sequential(torch.nn.Linear(4, 4).requires_grad_(False), torch.nn.Linear(4, int(sys.argv[1])))
@@ -470,7 +480,7 @@ for number in itertools.count():
     optimizer.step()
     if number == 0:
         print("trains", flush=True)
-'''
+"""
 
 
 @pytest.mark.full
@@ -481,8 +491,9 @@ def test_a_machine_with_another_model_is_refused_and_both_sides_say_why(tmp_path
     try:
         key = next(found[1] for line in run.stderr if (found := re.search(r"paceline join (\S+)", line)))
         assert run.stdout.readline() == "trains\n"
-        others = [start_script(tmp_path / "train.py", *words, command="join", options=[key, "-np", 1], cwd=tmp_path)
-                  for words in cases.values()]
+        others = [
+            start_script(tmp_path / "train.py", *words, command="join", options=[key, "-np", 1], cwd=tmp_path) for words in cases.values()
+        ]
         for sentence, other in zip(cases, others):
             assert sentence in other.communicate(timeout=300)[1] and other.returncode != 0
         assert run.poll() is None, "the run goes on"
@@ -492,7 +503,7 @@ def test_a_machine_with_another_model_is_refused_and_both_sides_say_why(tmp_path
     assert all(sentence in errors for sentence in cases), errors
 
 
-LARGE = '''
+LARGE = """
 import json, os, pathlib, signal, time, torch, paceline
 
 model = torch.nn.Embedding(300, 4000, _weight=torch.zeros(300, 4000))  # row i counts sample i
@@ -512,7 +523,7 @@ for number, rows in enumerate(loader):
             break
         time.sleep(0.02)
 print(victims, "memfd:paceline" in pathlib.Path("/proc/self/maps").read_text())
-'''
+"""
 
 
 @pytest.mark.full

@@ -9,7 +9,7 @@ import safetensors.torch
 import torch
 from conftest import run_script
 
-SCRIPT = '''
+SCRIPT = """
 import torch
 import paceline
 
@@ -33,7 +33,7 @@ for epoch in range(3):
             loss = torch.nn.functional.cross_entropy(model(inputs), labels).item()
 if paceline.is_main():
     print(paceline.steps(), scheduler.last_epoch, loss)
-'''
+"""
 
 
 def run(folder, script, *options, engine=("--split-batches", "on")):
@@ -162,7 +162,7 @@ def test_whole_batches_stay_in_lockstep_and_stay_whole_after_a_death(tmp_path):
     assert [failure["rank"] for failure in summary["failures"]] == [2]
 
 
-COUNTING = '''
+COUNTING = """
 import itertools, os, pathlib, signal
 import torch
 import paceline
@@ -186,7 +186,7 @@ for epoch in paceline.epochs(10**6):
     if paceline.is_main() and joined.exists():
         print(epoch + 1, paceline.steps())
         break
-'''
+"""
 
 
 @pytest.mark.full

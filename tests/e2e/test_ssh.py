@@ -68,7 +68,7 @@ def project(tmp_path, monkeypatch):
         "known": f"box {(tmp_path / 'key.pub').read_text()}",
         "sshd": f"HostKey {tmp_path}/key\nAuthorizedKeysFile {tmp_path}/key.pub\nStrictModes no\n{parts}",
         "config": f"User guest\nIdentityFile {tmp_path}/key\nUserKnownHostsFile {tmp_path}/known\n"
-                  f"ProxyCommand env {users} {server}/sbin/sshd -i -f {tmp_path}/sshd\n",
+        f"ProxyCommand env {users} {server}/sbin/sshd -i -f {tmp_path}/sshd\n",
         "bin/ssh": f'#!/bin/sh\nexec {shutil.which("ssh")} -F {tmp_path}/config "$@"\n',
         "project/train.py": SCRIPT,
         f"project/{ODD}": "data",
@@ -316,11 +316,14 @@ def test_fetch_finds_results_at_a_new_address(project, tmp_path, capfd):
 def test_a_host_gets_its_settings_and_its_failure_ends_the_wait_for_it(project, tmp_path):
     settings = "cache = '~/volume'\ngpus = []\narguments = ['more']\nenv = {SECRET = 'own'}"
     (project / "lab.toml").write_text(f"[box]\n{settings}")
-    (project / "train.py").write_text("""import os, sys
+    (project / "train.py").write_text(
+        """import os, sys
 if "volume" in os.getcwd():
     seen = sys.argv[-1], os.environ["SECRET"], os.environ["CUDA_VISIBLE_DEVICES"], os.path.exists("lab.toml")
     raise OSError(f"We couldn't connect to 'https://huggingface.co' {seen}")
-""" + SCRIPT)
+"""
+        + SCRIPT
+    )
     first, said = start(project, "lab.toml", ODD, "--min-machines", "2")
     wait_for("the end of the run", lambda: first.poll() is not None)
     assert first.returncode == 4 and "too few machines" in said()
@@ -388,12 +391,15 @@ def test_a_private_address_counts_only_if_it_leads_to_this_machine(project, tmp_
         assert "/usr/lib/wsl/lib" in host.run("echo $PATH")
 
 
-@pytest.mark.parametrize("setting, line", [
-    ("", "good   box: .* free in .* Mbit/s.* GPU"),
-    ("MaxSessions 1", "wrong  box: .*raise MaxSessions"),
-    ("ForceCommand echo No PTY", 'wrong  box: .*"No PTY".*direct address'),
-    ("ForceCommand echo No PTY >&2; exit 1", 'wrong  box: .*"No PTY".*direct address'),
-])
+@pytest.mark.parametrize(
+    "setting, line",
+    [
+        ("", "good   box: .* free in .* Mbit/s.* GPU"),
+        ("MaxSessions 1", "wrong  box: .*raise MaxSessions"),
+        ("ForceCommand echo No PTY", 'wrong  box: .*"No PTY".*direct address'),
+        ("ForceCommand echo No PTY >&2; exit 1", 'wrong  box: .*"No PTY".*direct address'),
+    ],
+)
 def test_doctor_prints_one_line_for_each_host(project, tmp_path, setting, line):
     append(tmp_path / "sshd", setting)
     done = subprocess.run([PACELINE, "doctor", "--on", "box,stranger"], capture_output=True, text=True)

@@ -5,7 +5,7 @@ import collections
 import pytest
 from conftest import NO_TAKEOVER, run_script
 
-SCRIPT = '''
+SCRIPT = """
 import os, pathlib, random, signal, sys
 import torch
 import paceline
@@ -38,7 +38,7 @@ for epoch in paceline.epochs(3):
         print("an old file")
 if rank == 0:
     print("steps", paceline.steps())
-'''
+"""
 
 
 @pytest.mark.parametrize(

@@ -34,7 +34,7 @@ def puppet(tmp_path):
 
 def script_lines(lines):
     """The lines from the script's first one on, without Paceline's notices and the details of bars."""
-    return [line.partition("%")[0] for line in lines[lines.index("begin"):] if not line.startswith("paceline: ")]
+    return [line.partition("%")[0] for line in lines[lines.index("begin") :] if not line.startswith("paceline: ")]
 
 
 def above_block(shell, last):
@@ -47,7 +47,7 @@ def above_block(shell, last):
 
     lines = script_lines(shell.wait_for(f"the block below '{last}'", is_shown))
     assert lines.count(HEADLINE) == 1, "\n".join(lines)
-    return lines[:lines.index(HEADLINE)]
+    return lines[: lines.index(HEADLINE)]
 
 
 def test_the_block_stays_below_a_scripts_output_and_leaves_no_trace(tmp_path, puppet):
@@ -92,7 +92,7 @@ def test_the_block_stays_below_a_scripts_output_and_leaves_no_trace(tmp_path, pu
         puppet("raise ValueError('the end')")
         lines = shell.wait_for_prompt("exit 4")
         assert HEADLINE not in lines and lines.count("ValueError: the end") == 1
-        assert script_lines(lines)[:len(expected)] == expected
+        assert script_lines(lines)[: len(expected)] == expected
 
 
 @pytest.mark.full
@@ -111,7 +111,7 @@ def test_only_a_job_in_the_foreground_has_a_block(tmp_path, puppet):
         shell.wait_for("the job's output", lambda lines: "behind" in "".join(lines))
         shell.type("fg\n")
         shell.wait_for("the block", lambda lines: HEADLINE in lines)
-        assert b"starting" not in shell.bytes[before:shell.bytes.rindex(b"puppet.py")]
+        assert b"starting" not in shell.bytes[before : shell.bytes.rindex(b"puppet.py")]
 
         puppet(f"os.kill(os.getppid(), {signal.SIGKILL.value})")
         assert HEADLINE not in shell.wait_for_prompt("the agent was killed")
@@ -144,8 +144,11 @@ for epoch in paceline.epochs(1000):
 @pytest.mark.full
 def test_the_block_shows_a_training_until_ctrl_c(tmp_path):
     (tmp_path / "train.py").write_text(TRAIN)
-    block = re.compile(r"^paceline training  [#-]+  \d+ %  .* left  step \d+ of 100000\n  loss 0.2500  .* samples/s.*\n"
-                       r"  worker 0 .* 100 % of samples.*\n  http://127.0.0.1:\d+/\?token=\S+\Z", re.M)
+    block = re.compile(
+        r"^paceline training  [#-]+  \d+ %  .* left  step \d+ of 100000\n  loss 0.2500  .* samples/s.*\n"
+        r"  worker 0 .* 100 % of samples.*\n  http://127.0.0.1:\d+/\?token=\S+\Z",
+        re.M,
+    )
     with Shell(tmp_path, columns=100, LANG="C", NO_COLOR="1") as shell:
         shell.type("paceline run --step-floor-ms 50 train.py; echo exit $?\n")
         shell.wait_for("the whole block", lambda lines: block.search("\n".join(lines)))

@@ -27,8 +27,9 @@ class Command:
         self.log = folder / f"{len(list(folder.glob('*.log')))}.log"
         path = f"{pathlib.Path(sys.executable).parent}:{os.environ['PATH']}"
         with self.log.open("w") as log:
-            self.process = subprocess.Popen([PACELINE, *words], cwd=folder, stderr=log, preexec_fn=hear_ctrl_c,
-                                            env=os.environ | {"PATH": path} | environment)
+            self.process = subprocess.Popen(
+                [PACELINE, *words], cwd=folder, stderr=log, preexec_fn=hear_ctrl_c, env=os.environ | {"PATH": path} | environment
+            )
 
     def said(self, pattern):
         def look():
@@ -99,8 +100,13 @@ def check_who_may_ask(page, join_token):
 
 
 def check_that_bad_clients_do_no_harm(page):
-    garbage = [b"\xff\0" * 99, b"GET /" + b"a" * 99_999, b"POST /stop HTTP/1.1\r\nContent-Length: 99999999999\r\n\r\n",
-               b"GET /data?token=%\xff%f HTTP/1.1\r\nHost: [\r\n\r\n", b"GET /he"]
+    garbage = [
+        b"\xff\0" * 99,
+        b"GET /" + b"a" * 99_999,
+        b"POST /stop HTTP/1.1\r\nContent-Length: 99999999999\r\n\r\n",
+        b"GET /data?token=%\xff%f HTTP/1.1\r\nHost: [\r\n\r\n",
+        b"GET /he",
+    ]
     with contextlib.ExitStack() as stack:
         for text in garbage + [b""] * 100:
             with contextlib.suppress(ConnectionError):
@@ -162,8 +168,18 @@ def test_the_page_lasts_from_the_start_to_the_end(start):
 @pytest.mark.full
 def test_a_follower_shows_the_run_and_keeps_its_page_as_the_leader(start):
     token = "known-to-prometheus"
-    run = start("run", "--open=127.0.0.1:0", "--page", "0.0.0.0:0", "--split-batches", "on", *SLOWLY,
-                "train.py", PACELINE_PAGE_TOKEN=token, PACELINE_PAGE_HOSTS="trainer.svc")
+    run = start(
+        "run",
+        "--open=127.0.0.1:0",
+        "--page",
+        "0.0.0.0:0",
+        "--split-batches",
+        "on",
+        *SLOWLY,
+        "train.py",
+        PACELINE_PAGE_TOKEN=token,
+        PACELINE_PAGE_HOSTS="trainer.svc",
+    )
     assert token not in run.log.read_text()
     for host, status in [("10.1.2.3:9090", 200), ("trainer.svc", 200), ("evil.example", 403)]:
         assert run.ask("/metrics", Host=host, Authorization=f"Bearer {token}").status == status

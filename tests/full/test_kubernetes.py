@@ -26,7 +26,7 @@ def test_the_manifests_fit_the_schemas_of_kubernetes_and_prometheus(tmp_path):
 def test_any_pod_may_be_evicted(tmp_path, hosts):
     """The test plays the Job's controller. Host i runs the pod with index i."""
     _, job, *_ = yaml.safe_load_all((ROOT / "examples/kubernetes.yaml").read_text())
-    container, = job["spec"]["template"]["spec"]["containers"]
+    (container,) = job["spec"]["template"]["spec"]["containers"]
     variables = {entry["name"]: entry.get("value", f"{entry['name']}-0123456789") for entry in container["env"]}
     command = [re.sub(r"\$\((\w+)\)", lambda name: variables[name[1]], word) for word in container["command"]]
     command += [*jobs.OPTIONS, "--set", "cluster.lost_after=6", *container["args"]]
@@ -49,7 +49,7 @@ def test_any_pod_may_be_evicted(tmp_path, hosts):
     # The pods start at once, and one of them begins the run. Its eviction stops the run, so all pods must start again.
     start(*everybody)
     jobs.wait_for_epochs(tmp_path)
-    first, = (i for i in everybody if "joined the run" not in log(i))
+    (first,) = (i for i in everybody if "joined the run" not in log(i))
     pods[first].terminate()
     assert exit_codes() == {143}
 

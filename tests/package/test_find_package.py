@@ -10,9 +10,7 @@ pytestmark = pytest.mark.full
 
 
 def run(*command, cwd=None):
-    result = subprocess.run(
-        [str(part) for part in command], cwd=cwd, capture_output=True, text=True, check=False
-    )
+    result = subprocess.run([str(part) for part in command], cwd=cwd, capture_output=True, text=True, check=False)
     assert result.returncode == 0, f"{command}\n{result.stdout[-4000:]}\n{result.stderr[-4000:]}"
     return result.stdout
 
@@ -30,8 +28,15 @@ def test_a_project_of_its_own_trains_its_own_model(tmp_path):
     run("cmake", "--build", "build", cwd=project)
 
     output = run(
-        prefix / "bin" / "paceline", "train", "run.toml", "--json",
-        "--set", "train.samples=60000", "--set", f"run.dir={tmp_path / 'runs'}", cwd=project,
+        prefix / "bin" / "paceline",
+        "train",
+        "run.toml",
+        "--json",
+        "--set",
+        "train.samples=60000",
+        "--set",
+        f"run.dir={tmp_path / 'runs'}",
+        cwd=project,
     )
     summary = json.loads(output)
     assert summary["exit"] == "ok"
@@ -42,8 +47,7 @@ def test_a_project_of_its_own_trains_its_own_model(tmp_path):
 def test_a_project_of_its_own_brings_its_own_policy(tmp_path):
     prefix = tmp_path / "prefix"
     run("cmake", "--install", BUILD, "--prefix", prefix)
-    run("cmake", "-G", "Ninja", "-S", ROOT / "examples" / "policies", "-B", tmp_path / "own",
-        f"-DCMAKE_PREFIX_PATH={prefix}")
+    run("cmake", "-G", "Ninja", "-S", ROOT / "examples" / "policies", "-B", tmp_path / "own", f"-DCMAKE_PREFIX_PATH={prefix}")
     run("cmake", "--build", tmp_path / "own")
     assert "the contract is kept" in run(tmp_path / "own" / "try_quorum")
 

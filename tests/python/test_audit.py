@@ -84,6 +84,18 @@ def self_labels(model, x):
     return F.mse_loss(model(x), target)
 
 
+def inferred_labels(model, x):
+    with torch.inference_mode():
+        target = x + 3 * model.eval()(input=x)
+    return F.mse_loss(model.train()(x), target.clone())
+
+
+def labels_of_two_views(model, x):
+    with torch.no_grad():
+        target = 3 * sum(model(torch.cat([x, -x])).chunk(2))
+    return F.mse_loss(model(x), target)
+
+
 def weighted(model, x, labels):
     weights = 1 + 9 * labels
     return (model(x) - x).square().mean(1) @ (weights / weights.sum())
@@ -116,10 +128,12 @@ def inner_gradient(model, x):
     return total(model, x + inner)
 
 
-def train(session, loss=mean, layer=nn.Tanh, data=None, accumulation=1, processes=0, backward=None, **options):
+def train(session, loss=mean, layer=nn.Tanh, data=None, accumulation=1, processes=0, backward=None, hook=None, **options):
     torch.manual_seed(1)
     model = nn.Sequential(nn.Linear(8, 16), layer(), nn.Linear(16, 8))
     optimizer = torch.optim.SGD(model.parameters(), 0.01, momentum=0.9)
+    if hook:
+        optimizer.register_step_post_hook(lambda *_: hook(model))
     shuffles = not isinstance(data, Streamed)
     loader = DataLoader(data or TensorDataset(X), 16, shuffles, generator=torch.Generator().manual_seed(2), num_workers=processes)
     if session:
@@ -156,13 +170,13 @@ def test_a_calibration_changes_nothing_and_gives_the_time_of_each_window(monkeyp
     for weights in run.train(lambda session: train(session, loss), 2):
         torch.testing.assert_close(weights, train(None))
     assert run.calibrated == pytest.approx([2e9, 4e9, 2e9])
-    assert (Effect.UNCHECKED, "own_count") not in run.findings
+    assert (Effect.UNCHECKED, "skipped_steps") not in run.findings
 
 
 def test_a_second_calibration_does_not_stand_for_missed_steps():
     run = FakeRun(lambda step: [16] if step < 6 else [10, 6], calibrations=2)
     run.train(train, 2)
-    assert (Effect.UNCHECKED, "own_count") in run.findings
+    assert (Effect.UNCHECKED, "skipped_steps") in run.findings
 
 
 def test_a_calibration_that_moves_an_average_needs_a_restore(monkeypatch):
@@ -228,6 +242,8 @@ def test_the_verdict(script, verdict):
         {"loss": total, "backward": by_hand},
         {"loss": inner_gradient},
         {"loss": self_labels},
+        {"loss": inferred_labels},
+        {"loss": labels_of_two_views},
         {"data": TensorDataset(X[:18])},
         {"loss": lambda model, x: total(model, x) / 50, "accumulation": 2},
         {"loss": total, "loss_reduction": "sum"},
@@ -267,6 +283,13 @@ def test_the_front_has_two_lengths_but_no_extreme_one():
     assert [mask.sum() for (mask,) in arranged(masks, 1)[:2]] == [5, 9]
 
 
+@pytest.mark.parametrize("seed", range(5))
+def test_the_first_part_of_a_small_and_a_large_audit_has_less_padding(seed):
+    draw = numpy.random.default_rng(seed).integers
+    lengths = [len(tokens) for tokens, _ in arranged([(torch.ones(draw(4, 21)), int(draw(8))) for _ in range(128)], 32)[0]]
+    assert max(lengths[:2]) < max(lengths[:6]) and max(lengths[:16]) < max(lengths)
+
+
 def test_an_own_generator_is_admitted_but_a_fresh_seed_keeps_its_numbers():
     def loss(model, x):
         kept.append(torch.randn(8, generator=torch.Generator().manual_seed(5)))
@@ -290,11 +313,16 @@ def test_outside_its_passes_an_auditor_sees_the_true_weights():
     def script(session):
         def loss(model, x):
             with torch.no_grad():
-                seen.append(model(X).sum())
-            return mean(model, x)
+                seen.append(model.eval()(X).sum())
+            return mean(model.train(), x)
 
         seen = []
-        train(session, loss, backward=lambda loss, model: (loss.backward(), seen.append(model[0].weight.data.sum())))
+        train(
+            session,
+            loss,
+            backward=lambda loss, model: (loss.backward(), seen.append(model[0].weight.data.sum())),
+            hook=lambda model: seen.append(model[0].weight.sum().detach()),
+        )
         return seen
 
     torch.testing.assert_close(FakeRun(lambda _: [10, 6], audit=True).train(script, 2), [script(None)] * 2, atol=1e-4, rtol=0)

@@ -11,8 +11,7 @@ import pytest
 from paceline.codes import Code, codes
 
 
-@pytest.mark.parametrize("spec, workers", [
-    ("grouped:s=1", 6), ("grouped:s=2,d=4", 9), ("cyclic_mds:s=2", 7), ("ye_abbe:s=1,d=3", 6)])
+@pytest.mark.parametrize("spec, workers", [("grouped:s=1", 6), ("grouped:s=2,d=4", 9), ("cyclic_mds:s=2", 7), ("ye_abbe:s=1,d=3", 6)])
 def test_any_survivors_give_the_sum(spec, workers):
     code = Code(spec, workers)
     gradients = numpy.random.default_rng(1).normal(size=(code.partitions, 11))
@@ -52,26 +51,29 @@ def test_a_sketch_of_a_low_rank_sum():
         sketch.decode({0: [1, 2], 1: [1, 2], 3: [1, 2], 4: [1, 2], 5: [1, 2]})
 
 
-@pytest.mark.parametrize("call, exception, what", [
-    (lambda code: Code("grouped:s=9", 4), paceline.InvalidArgument, "s=9"),
-    (lambda code: Code("gruoped:s=1", 4), paceline.InvalidArgument, "grouped"),
-    (lambda code: Code("grouped:s=1", 4.5), TypeError, "workers is 4.5"),
-    (lambda code: code.encode(7, numpy.zeros((6, 2))), paceline.InvalidArgument, "worker is 7"),
-    (lambda code: code.encode(0, numpy.zeros((5, 2))), paceline.InvalidArgument, "gradients has the shape"),
-    (lambda code: code.decode({0: [1.0]}, 4), paceline.InvalidArgument, "payloads have the shape"),
-    (lambda code: code.decode({9: [1.0]}, 4), paceline.InvalidArgument, "a worker in payloads is 9"),
-    (lambda code: code.decode(5, 4), TypeError, "payloads is 5"),
-    (lambda code: code.decode([[1.0] * 4] * 5, 4), paceline.InvalidArgument, "payloads is a list of 5"),
-    (lambda code: code.encode(0, [[1, 2], [1]]), paceline.InvalidArgument, "gradients has rows"),
-    (lambda code: code.sketch((2, 2), 1).encode(0, numpy.full((6, 2, 2), numpy.nan)), paceline.InvalidArgument, "gradients holds NaN"),
-    (lambda code: code.sketch((8, 4), 1).decode({0: [[1.0]]}), paceline.InvalidArgument, "payloads have the shape"),
-    (lambda code: code.decode({0: [1.0] * 4, 1: [1.0]}, 4), paceline.InvalidArgument, "for worker 1"),
-    (lambda code: code.encode(0, numpy.zeros((6, 2), complex)), TypeError, "gradients holds complex"),
-    (lambda code: Code(None, 4), TypeError, "spec is None"),
-    (lambda code: code.sketch(20, 2), TypeError, "shape is 20"),
-    (lambda code: code.sketch((8, 8), 9), paceline.InvalidArgument, "rank is 9"),
-    (lambda code: code.sketch((8, 8), 2).encode(0, numpy.zeros((6, 8, 7))), paceline.InvalidArgument, "gradients"),
-])
+@pytest.mark.parametrize(
+    "call, exception, what",
+    [
+        (lambda code: Code("grouped:s=9", 4), paceline.InvalidArgument, "s=9"),
+        (lambda code: Code("gruoped:s=1", 4), paceline.InvalidArgument, "grouped"),
+        (lambda code: Code("grouped:s=1", 4.5), TypeError, "workers is 4.5"),
+        (lambda code: code.encode(7, numpy.zeros((6, 2))), paceline.InvalidArgument, "worker is 7"),
+        (lambda code: code.encode(0, numpy.zeros((5, 2))), paceline.InvalidArgument, "gradients has the shape"),
+        (lambda code: code.decode({0: [1.0]}, 4), paceline.InvalidArgument, "payloads have the shape"),
+        (lambda code: code.decode({9: [1.0]}, 4), paceline.InvalidArgument, "a worker in payloads is 9"),
+        (lambda code: code.decode(5, 4), TypeError, "payloads is 5"),
+        (lambda code: code.decode([[1.0] * 4] * 5, 4), paceline.InvalidArgument, "payloads is a list of 5"),
+        (lambda code: code.encode(0, [[1, 2], [1]]), paceline.InvalidArgument, "gradients has rows"),
+        (lambda code: code.sketch((2, 2), 1).encode(0, numpy.full((6, 2, 2), numpy.nan)), paceline.InvalidArgument, "gradients holds NaN"),
+        (lambda code: code.sketch((8, 4), 1).decode({0: [[1.0]]}), paceline.InvalidArgument, "payloads have the shape"),
+        (lambda code: code.decode({0: [1.0] * 4, 1: [1.0]}, 4), paceline.InvalidArgument, "for worker 1"),
+        (lambda code: code.encode(0, numpy.zeros((6, 2), complex)), TypeError, "gradients holds complex"),
+        (lambda code: Code(None, 4), TypeError, "spec is None"),
+        (lambda code: code.sketch(20, 2), TypeError, "shape is 20"),
+        (lambda code: code.sketch((8, 8), 9), paceline.InvalidArgument, "rank is 9"),
+        (lambda code: code.sketch((8, 8), 2).encode(0, numpy.zeros((6, 8, 7))), paceline.InvalidArgument, "gradients"),
+    ],
+)
 def test_errors_name_the_argument(call, exception, what):
     with pytest.raises(exception, match=what):
         call(Code("frc:s=1", 6))

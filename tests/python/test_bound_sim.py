@@ -22,8 +22,7 @@ def timeless(comparison):
 
     def strip(value):
         if isinstance(value, dict):
-            return {key: strip(child) for key, child in value.items()
-                    if key not in {"compute_seconds", "events_per_second"}}
+            return {key: strip(child) for key, child in value.items() if key not in {"compute_seconds", "events_per_second"}}
         return [strip(child) for child in value] if isinstance(value, list) else value
 
     return strip(comparison.to_dict())
@@ -176,14 +175,17 @@ def test_dropped_pushes_are_there_too():
 
 def test_ctrl_c_ends_a_run_of_the_library():
     """Sent while one long run is under way, and another one is over. Without it the test would take minutes."""
-    script = ("import os, signal, threading; from paceline import sim\n"
-              "timer = threading.Timer(0.5, os.kill, (os.getpid(), signal.SIGINT)); timer.start()\n"
-              "cluster = sim.cluster({'workers': [{'step': 1, 'count': 2}, {'step': 1, 'leaves': 5, 'count': 2}]})\n"
-              "try: sim.compare(cluster, ['grouped:s=1', 'asp'], steps=100_000_000)\n"
-              "except KeyboardInterrupt: print('stopped')\n")
+    script = (
+        "import os, signal, threading; from paceline import sim\n"
+        "timer = threading.Timer(0.5, os.kill, (os.getpid(), signal.SIGINT)); timer.start()\n"
+        "cluster = sim.cluster({'workers': [{'step': 1, 'count': 2}, {'step': 1, 'leaves': 5, 'count': 2}]})\n"
+        "try: sim.compare(cluster, ['grouped:s=1', 'asp'], steps=100_000_000)\n"
+        "except KeyboardInterrupt: print('stopped')\n"
+    )
     environment = os.environ | {"PYTHONPATH": str(BUILD / "python")}
-    done = subprocess.run([sys.executable, "-c", script], env=environment, capture_output=True, text=True, timeout=100, check=True,
-                          preexec_fn=hear_ctrl_c)
+    done = subprocess.run(
+        [sys.executable, "-c", script], env=environment, capture_output=True, text=True, timeout=100, check=True, preexec_fn=hear_ctrl_c
+    )
     assert done.stdout == "stopped\n"
 
 
@@ -209,18 +211,26 @@ def test_the_same_seed_gives_the_same_and_another_another():
     assert one["bsp"].decisions_sha256 != other["bsp"].decisions_sha256
 
 
-@pytest.mark.parametrize("policy, exception", [
-    (type("Fails", (own.ASP,), {"pushed": lambda self, push, now: {}[push]}), KeyError),
-    (type("Odd", (own.ASP,), {"pushed": lambda self, push, now: None}), TypeError),
-    (type("Twice", (own.ASP,), {"pushed": lambda self, push, now: Decision(
-        [[push], [push]], release=[push.worker], reason="x")}), paceline.ContractError),
-    (type("Hangs", (own.ASP,), {"pushed": lambda self, push, now: Decision(
-        [[push]], reason="x")}), paceline.ContractError),
-    (type("Absent", (own.ASP,), {"pushed": lambda self, push, now: Decision(
-        [[push]], release=[99], reason="x")}), paceline.ContractError),
-    (type("Wordless", (own.ASP,), {"pushed": lambda self, push, now: Decision(
-        [[push]], release=[push.worker])}), paceline.ContractError),
-])
+@pytest.mark.parametrize(
+    "policy, exception",
+    [
+        (type("Fails", (own.ASP,), {"pushed": lambda self, push, now: {}[push]}), KeyError),
+        (type("Odd", (own.ASP,), {"pushed": lambda self, push, now: None}), TypeError),
+        (
+            type("Twice", (own.ASP,), {"pushed": lambda self, push, now: Decision([[push], [push]], release=[push.worker], reason="x")}),
+            paceline.ContractError,
+        ),
+        (type("Hangs", (own.ASP,), {"pushed": lambda self, push, now: Decision([[push]], reason="x")}), paceline.ContractError),
+        (
+            type("Absent", (own.ASP,), {"pushed": lambda self, push, now: Decision([[push]], release=[99], reason="x")}),
+            paceline.ContractError,
+        ),
+        (
+            type("Wordless", (own.ASP,), {"pushed": lambda self, push, now: Decision([[push]], release=[push.worker])}),
+            paceline.ContractError,
+        ),
+    ],
+)
 def test_what_a_policy_does_wrong_ends_the_comparison_not_the_process(policy, exception):
     for _ in range(3):
         with pytest.raises(exception):
@@ -228,31 +238,34 @@ def test_what_a_policy_does_wrong_ends_the_comparison_not_the_process(policy, ex
     assert sim.compare(CLUSTER, [own.BSP], steps=5)["bsp"].pushes == 40
 
 
-@pytest.mark.parametrize("words, exception, what", [
-    ({"policies": ["bps"]}, paceline.InvalidArgument, "did you mean 'bsp'"),
-    ({"policies": []}, paceline.InvalidArgument, "policies is empty"),
-    ({"policies": ["bsp", "asp", "bsp"]}, paceline.InvalidArgument, "bsp is there twice"),
-    ({"policies": ["bsp"], "seed": -1}, paceline.InvalidArgument, "seed is -1"),
-    ({"policies": "bsp"}, TypeError, "a list"),
-    ({"policies": own.BSP}, TypeError, "a list"),
-    ({"policies": [own.BSP()]}, TypeError, "fresh"),
-    ({"policies": [5]}, TypeError, "a policy is 5"),
-    ({"cluster": "one_slow_of_eight"}, TypeError, "no cluster"),
-    ({"steps": 0}, paceline.InvalidArgument, "steps is 0"),
-    ({"steps": 2.5}, TypeError, "steps is 2.5"),
-    ({"train": 5}, TypeError, "train is 5"),
-    ({"train": {"cluster.workers": 9}}, paceline.InvalidArgument, "use the argument cluster"),
-    ({"train": {"sync.policy": "asp"}}, paceline.InvalidArgument, "use the argument policies"),
-    ({"train": {"train.samples": -1}}, paceline.InvalidArgument, "^train: train.samples"),
-    ({"policies": None}, TypeError, "policies is None"),
-    ({"policies": ["bsp", own.BSP]}, paceline.InvalidArgument, "bsp is there twice"),
-    ({"policies": ["elastic_bsp", "elastic_bsp:15"]}, paceline.InvalidArgument, "elastic_bsp:15 is there twice"),
-    ({"train": {"run.dir": "x"}}, paceline.InvalidArgument, "leave it out"),
-    ({"steps": 5, "seconds": 5}, paceline.InvalidArgument, "exclude"),
-    ({"seconds": float("nan")}, paceline.InvalidArgument, "seconds is nan"),
-    ({"seconds": -1}, paceline.InvalidArgument, "seconds is -1"),
-    ({"seeds": 0}, paceline.InvalidArgument, "seeds is 0"),
-])
+@pytest.mark.parametrize(
+    "words, exception, what",
+    [
+        ({"policies": ["bps"]}, paceline.InvalidArgument, "did you mean 'bsp'"),
+        ({"policies": []}, paceline.InvalidArgument, "policies is empty"),
+        ({"policies": ["bsp", "asp", "bsp"]}, paceline.InvalidArgument, "bsp is there twice"),
+        ({"policies": ["bsp"], "seed": -1}, paceline.InvalidArgument, "seed is -1"),
+        ({"policies": "bsp"}, TypeError, "a list"),
+        ({"policies": own.BSP}, TypeError, "a list"),
+        ({"policies": [own.BSP()]}, TypeError, "fresh"),
+        ({"policies": [5]}, TypeError, "a policy is 5"),
+        ({"cluster": "one_slow_of_eight"}, TypeError, "no cluster"),
+        ({"steps": 0}, paceline.InvalidArgument, "steps is 0"),
+        ({"steps": 2.5}, TypeError, "steps is 2.5"),
+        ({"train": 5}, TypeError, "train is 5"),
+        ({"train": {"cluster.workers": 9}}, paceline.InvalidArgument, "use the argument cluster"),
+        ({"train": {"sync.policy": "asp"}}, paceline.InvalidArgument, "use the argument policies"),
+        ({"train": {"train.samples": -1}}, paceline.InvalidArgument, "^train: train.samples"),
+        ({"policies": None}, TypeError, "policies is None"),
+        ({"policies": ["bsp", own.BSP]}, paceline.InvalidArgument, "bsp is there twice"),
+        ({"policies": ["elastic_bsp", "elastic_bsp:15"]}, paceline.InvalidArgument, "elastic_bsp:15 is there twice"),
+        ({"train": {"run.dir": "x"}}, paceline.InvalidArgument, "leave it out"),
+        ({"steps": 5, "seconds": 5}, paceline.InvalidArgument, "exclude"),
+        ({"seconds": float("nan")}, paceline.InvalidArgument, "seconds is nan"),
+        ({"seconds": -1}, paceline.InvalidArgument, "seconds is -1"),
+        ({"seeds": 0}, paceline.InvalidArgument, "seeds is 0"),
+    ],
+)
 def test_what_cannot_be_compared(words, exception, what):
     with pytest.raises(exception, match=what):
         sim.compare(**{"cluster": CLUSTER, "policies": ["bsp"], **words})
@@ -281,17 +294,20 @@ def test_equal_workers():
     assert sim.cluster({"workers": [{"step": steps, "count": numpy.int64(3)}]}).workers == 3
 
 
-@pytest.mark.parametrize("source, exception, what", [
-    ("one_slow_of_nine", paceline.NotFound, "one_slow_of_eight"),
-    (0, paceline.InvalidArgument, "source is 0"),
-    ({"workers": [{"step": 1}, {"step": -1}]}, paceline.InvalidArgument, r"^source: workers\[1\].step is -1"),
-    ({"workers": [{"step": float("nan")}]}, paceline.InvalidArgument, "^source: .* NaN"),
-    ({"workers": [{"step": {1, 2}}]}, TypeError, "^source: {1, 2} is"),
-    (sys.executable, paceline.InvalidArgument, "this is not valid JSON"),
-    (True, TypeError, "source is True"),
-    (4.5, TypeError, "source is 4.5"),
-    (None, TypeError, "source is None"),
-])
+@pytest.mark.parametrize(
+    "source, exception, what",
+    [
+        ("one_slow_of_nine", paceline.NotFound, "one_slow_of_eight"),
+        (0, paceline.InvalidArgument, "source is 0"),
+        ({"workers": [{"step": 1}, {"step": -1}]}, paceline.InvalidArgument, r"^source: workers\[1\].step is -1"),
+        ({"workers": [{"step": float("nan")}]}, paceline.InvalidArgument, "^source: .* NaN"),
+        ({"workers": [{"step": {1, 2}}]}, TypeError, "^source: {1, 2} is"),
+        (sys.executable, paceline.InvalidArgument, "this is not valid JSON"),
+        (True, TypeError, "source is True"),
+        (4.5, TypeError, "source is 4.5"),
+        (None, TypeError, "source is None"),
+    ],
+)
 def test_what_is_no_cluster(source, exception, what):
     with pytest.raises(exception, match=what):
         sim.cluster(source)

@@ -8,11 +8,9 @@ import numpy
 import paceline
 import pytest
 from conftest import ROOT
-from paceline.sync import (Decision, Joined, Left, PushId, Pushed, check_contract, make_policy,
-                           policies, zipline)
+from paceline.sync import Decision, Joined, Left, PushId, Pushed, check_contract, make_policy, policies, zipline
 
-TRANSCRIPTS = sorted(path for path in (ROOT / "tests/transcripts").glob("*.txt")
-                     if path.read_text().startswith("policy "))
+TRANSCRIPTS = sorted(path for path in (ROOT / "tests/transcripts").glob("*.txt") if path.read_text().startswith("policy "))
 
 
 def event_of(line, now):
@@ -76,13 +74,23 @@ def test_what_is_no_event_is_refused():
     policy = make_policy("asp")
     with pytest.raises(ValueError, match="not a number"):
         policy.step(Joined(0, float("nan")))
-    for wrong, what in ((Joined(-1), "worker is -1"), (Joined(2**32), "worker is"), (Joined("0"), "worker is '0'"),
-                        (Pushed(0, -1), "step is -1"), (Pushed(0, 2**64), "step is"), (Joined(0, "now"), "now is 'now'"),
-                        ("join 0", "no event"), (None, "no event")):
+    for wrong, what in (
+        (Joined(-1), "worker is -1"),
+        (Joined(2**32), "worker is"),
+        (Joined("0"), "worker is '0'"),
+        (Pushed(0, -1), "step is -1"),
+        (Pushed(0, 2**64), "step is"),
+        (Joined(0, "now"), "now is 'now'"),
+        ("join 0", "no event"),
+        (None, "no event"),
+    ):
         with pytest.raises((TypeError, paceline.InvalidArgument), match=what):
             policy.step(wrong)
-    for call, what in ((lambda: make_policy(None), "spec is None"), (lambda: str(Decision(cancel=[-1])), "cancel holds -1"),
-                       (lambda: check_contract("bsp", events=2e3), "events is 2000.0")):
+    for call, what in (
+        (lambda: make_policy(None), "spec is None"),
+        (lambda: str(Decision(cancel=[-1])), "cancel holds -1"),
+        (lambda: check_contract("bsp", events=2e3), "events is 2000.0"),
+    ):
         with pytest.raises(TypeError, match=what):
             call()
     assert policy.step(Joined(0)).release == [0], "the machine goes on"
@@ -123,10 +131,17 @@ def test_zipline_takes_arrays():
     assert zipline(numpy.array([[1, 2, 3], [2, 4, 6]])) == zipline([(1, 2, 3), (2, 4, 6)])
 
 
-@pytest.mark.parametrize("rows, what", [
-    ([], "no rows"), ([[]], "row 1: this row is empty"), ([[1], [2, 1]], "row 2: value 2 is 1"),
-    ([[float("nan")]], "nan, not finite"), (numpy.zeros((0, 3)), "no rows"),
-    (numpy.zeros((2, 0)), "row 1: this row is empty")])
+@pytest.mark.parametrize(
+    "rows, what",
+    [
+        ([], "no rows"),
+        ([[]], "row 1: this row is empty"),
+        ([[1], [2, 1]], "row 2: value 2 is 1"),
+        ([[float("nan")]], "nan, not finite"),
+        (numpy.zeros((0, 3)), "no rows"),
+        (numpy.zeros((2, 0)), "row 1: this row is empty"),
+    ],
+)
 def test_zipline_names_what_is_wrong(rows, what):
     with pytest.raises(paceline.InvalidArgument, match=what):
         zipline(rows)

@@ -60,34 +60,48 @@ def cycle(optimizer, **settings):
     return lr_scheduler.OneCycleLR(optimizer, 0.1, total_steps=20, **settings)
 
 
-@pytest.mark.parametrize("first, second", [
-    ({}, {"dataset": Files(folder="/mnt/data")}),
-    ({}, {"dataset": Files(images=(IMAGES * 255).round() / 255)}),
-    ({"dataset": IMAGES[:, 0, 0]}, {"dataset": IMAGES[:, 0, 0] + 1e-7}),
-    ({}, {"loader": {"num_workers": 1}, "foreach": True}),
-    ({}, {"steps": 5}),
-    ({"schedule": cycle}, {"schedule": cycle, "steps": 5}),
-    ({"schedule": warm_up(10)}, {"schedule": warm_up(10), "steps": 5}),
-], ids=["folder", "rounding", "last bits", "hardware", "resumed", "resumed cycle", "resumed warm-up"])
+@pytest.mark.parametrize(
+    "first, second",
+    [
+        ({}, {"dataset": Files(folder="/mnt/data")}),
+        ({}, {"dataset": Files(images=(IMAGES * 255).round() / 255)}),
+        ({"dataset": IMAGES[:, 0, 0]}, {"dataset": IMAGES[:, 0, 0] + 1e-7}),
+        ({}, {"loader": {"num_workers": 1}, "foreach": True}),
+        ({}, {"steps": 5}),
+        ({"schedule": cycle}, {"schedule": cycle, "steps": 5}),
+        ({"schedule": warm_up(10)}, {"schedule": warm_up(10), "steps": 5}),
+    ],
+    ids=["folder", "rounding", "last bits", "hardware", "resumed", "resumed cycle", "resumed warm-up"],
+)
 def test_harmless_differences_are_not_stated(first, second):
     assert differences(first, second) == []
 
 
-@pytest.mark.parametrize("first, second, name", [
-    ({}, {"dataset": Files(order=range(19))}, "the length of the training set"),
-    ({}, {"dataset": Files(order=range(20)[::-1])}, "sample 0['path']"),
-    ({}, {"dataset": Files(images=IMAGES * 2 - 1)}, "sample 0['image']"),
-    ({"dataset": data.ConcatDataset([data.Subset(Files(), [1, 2])])}, {"dataset": data.ConcatDataset([data.Subset(Files(), [1, 3])])},
-     "the subset of part 1 of the training set"),
-    ({"loader": {"sampler": data.SubsetRandomSampler([1, 2])}}, {"loader": {"sampler": data.SubsetRandomSampler([1, 3])}},
-     "the subset of the sampler"),
-    ({"dataset": IMAGES[:, 0, 0]}, {"dataset": IMAGES[:, 0, 0] * 10}, "sample 0"),
-    ({}, {"bias_lr": 0.3, "steps": 5}, "the initial_lr in the groups of Adam"),
-    ({}, {"betas": (0.9, 0.99)}, "the betas of Adam"),
-    ({}, {"schedule": cycle}, "the scheduler"),
-    ({"schedule": cycle}, {"schedule": lambda optimizer: cycle(optimizer, pct_start=0.5)}, "the schedule_phases of OneCycleLR"),
-    ({"schedule": warm_up(10)}, {"schedule": warm_up(20)}, "the factor of LambdaLR at step 5"),
-], ids=lambda value: value if isinstance(value, str) else "")
+@pytest.mark.parametrize(
+    "first, second, name",
+    [
+        ({}, {"dataset": Files(order=range(19))}, "the length of the training set"),
+        ({}, {"dataset": Files(order=range(20)[::-1])}, "sample 0['path']"),
+        ({}, {"dataset": Files(images=IMAGES * 2 - 1)}, "sample 0['image']"),
+        (
+            {"dataset": data.ConcatDataset([data.Subset(Files(), [1, 2])])},
+            {"dataset": data.ConcatDataset([data.Subset(Files(), [1, 3])])},
+            "the subset of part 1 of the training set",
+        ),
+        (
+            {"loader": {"sampler": data.SubsetRandomSampler([1, 2])}},
+            {"loader": {"sampler": data.SubsetRandomSampler([1, 3])}},
+            "the subset of the sampler",
+        ),
+        ({"dataset": IMAGES[:, 0, 0]}, {"dataset": IMAGES[:, 0, 0] * 10}, "sample 0"),
+        ({}, {"bias_lr": 0.3, "steps": 5}, "the initial_lr in the groups of Adam"),
+        ({}, {"betas": (0.9, 0.99)}, "the betas of Adam"),
+        ({}, {"schedule": cycle}, "the scheduler"),
+        ({"schedule": cycle}, {"schedule": lambda optimizer: cycle(optimizer, pct_start=0.5)}, "the schedule_phases of OneCycleLR"),
+        ({"schedule": warm_up(10)}, {"schedule": warm_up(20)}, "the factor of LambdaLR at step 5"),
+    ],
+    ids=lambda value: value if isinstance(value, str) else "",
+)
 def test_a_difference_that_decides_the_training_is_stated(first, second, name):
     assert name in differences(first, second)
 

@@ -20,6 +20,7 @@ from torch.utils.data import DataLoader, IterableDataset
 import paceline
 
 OWN_COUNT = Effect.UNCHECKED, "own_count"
+SKIPPED = Effect.UNCHECKED, "skipped_steps"
 WHOLE = Effect.MULTIPLE, "sliced_loss"
 
 
@@ -121,7 +122,7 @@ def test_workers_share_the_micro_batches_of_a_loop_that_asks(habits):
     run = FakeRun(lambda step: [6, 2] if step < 9 else parts, aborts={2: 0, 6: 0}, replays={4: 1})
     run.rule = run.rule._replace(multiple=2 if habits == "tokens" else 1)
     assert_as_alone(run.train(script, 3), script)
-    assert run.repeated == {2, 6} and set(run.findings) - {WHOLE} == {OWN_COUNT}
+    assert run.repeated == {2, 6} and set(run.findings) - {WHOLE, SKIPPED} == {OWN_COUNT}
     assert (WHOLE in run.findings) == (habits == "tokens")
 
 
@@ -174,7 +175,9 @@ def test_a_worker_that_contributes_after_other_iterations_leaves_the_result_unch
     runs["idle"] = FakeRun(lambda step: [8] if step < 3 else [8, 0])
     for event, run in runs.items():
         run.train(Script(habits), 2)
-        assert (OWN_COUNT in run.findings) == (event in ("repeat", "join") and not habits) and not kinds(run, Effect.WAITS), event
+        assert (OWN_COUNT in run.findings) == (event == "repeat" and not habits) and not kinds(run, Effect.WAITS), event
+        expected = {"repeat": "made extra iterations once", "join": "skipped steps 1 to 3"}
+        assert run.findings.get(SKIPPED) == (None if habits else expected.get(event))
 
 
 @pytest.mark.parametrize("habit", ["by_count", "ends_by_count"])
@@ -252,7 +255,8 @@ def test_an_audit_that_outlasts_the_first_steps_does_not_end_the_loop_unseen(mon
 
     monkeypatch.setattr(accelerator, "current", lambda: api._script.session)
     run = FakeRun(lambda step: [4, 4] if step else [8], audits_apart=True)
-    assert run.train(script, 2) == [6, 8] and OWN_COUNT in run.findings
+    assert run.train(script, 2) == [6, 8] and SKIPPED in run.findings and (Effect.WAITS, "own_count") in run.findings
+    assert (OWN_COUNT in run.findings) != is_steered, "Accelerate's own accumulation raises no doubt"
 
 
 @pytest.mark.parametrize(("habit", "kind"), [("logs_first", "own_schedule"), ("decays", "own_update")])

@@ -5,8 +5,7 @@ import itertools
 import own_policies as own
 import paceline
 import pytest
-from paceline.sync import (Decision, Joined, Left, Policy, PushId, Pushed, check_contract,
-                           make_policy)
+from paceline.sync import Decision, Joined, Left, Policy, PushId, Pushed, check_contract, make_policy
 
 
 def breach(policy, **more):
@@ -38,7 +37,8 @@ def test_a_leave_that_closes_no_barrier():
         "    worker 0 pushed; superstep 1 has 1 of 2 gradients\n"
         "leave 1                         -> -\n"
         "    left\n"
-        "paceline/algo/sync/contract.h says what every policy promises")
+        "paceline/algo/sync/contract.h says what every policy promises"
+    )
 
 
 def answering(**answer):
@@ -53,17 +53,20 @@ def answering(**answer):
     return Odd
 
 
-@pytest.mark.parametrize("what, policy", [
-    ("released twice", answering(release=lambda push: [push.worker, push.worker])),
-    ("is released although it is not in the run", answering(release=lambda push: [push.worker, 9])),
-    ("applied although it was decided before", answering(apply=lambda push: [[push], [push]])),
-    ("dropped although it was decided before", answering(drop=lambda push: [push])),
-    ("nobody made it", answering(apply=lambda push: [[push._replace(step=99)]])),
-    ("holds no push", answering(apply=lambda push: [[push], []])),
-    ("without its reason", answering(reason=lambda push: "")),
-    ("neither applied nor dropped", answering(apply=lambda push: [])),
-    ("nobody may go on", answering(release=lambda push: [])),
-])
+@pytest.mark.parametrize(
+    "what, policy",
+    [
+        ("released twice", answering(release=lambda push: [push.worker, push.worker])),
+        ("is released although it is not in the run", answering(release=lambda push: [push.worker, 9])),
+        ("applied although it was decided before", answering(apply=lambda push: [[push], [push]])),
+        ("dropped although it was decided before", answering(drop=lambda push: [push])),
+        ("nobody made it", answering(apply=lambda push: [[push._replace(step=99)]])),
+        ("holds no push", answering(apply=lambda push: [[push], []])),
+        ("without its reason", answering(reason=lambda push: "")),
+        ("neither applied nor dropped", answering(apply=lambda push: [])),
+        ("nobody may go on", answering(release=lambda push: [])),
+    ],
+)
 def test_the_contract_names_what_is_broken(what, policy):
     assert what in breach(policy)
     # Told directly, or simulated, it does no harm either.
@@ -122,8 +125,7 @@ def test_the_same_seed_asks_the_same():
 # ---- what goes wrong in the policy itself ----
 
 
-@pytest.mark.parametrize("method, tell", [
-    ("joined", [Joined(0)]), ("pushed", [Joined(0), Pushed(0, 0)]), ("left", [Joined(0), Left(0)])])
+@pytest.mark.parametrize("method, tell", [("joined", [Joined(0)]), ("pushed", [Joined(0), Pushed(0, 0)]), ("left", [Joined(0), Left(0)])])
 def test_what_it_raises_comes_out_as_it_is(method, tell):
     class Own(Exception):
         pass
@@ -151,22 +153,25 @@ def test_a_stop_from_the_keyboard_comes_through():
         check_contract(Stopped)
 
 
-@pytest.mark.parametrize("answer, what", [
-    (None, r"Odd.pushed\(\) returned None; it must return a paceline.sync.Decision"),
-    ([0], r"returned \[0\]; it must return"),
-    (Decision(apply=[PushId(0, 1, 0)], reason="x"), r"apply\[0\] is a PushId.*apply=\[\[push\]\]"),
-    (Decision(apply=[["x"]], reason="x"), r"apply\[0\] holds 'x'; it must hold PushId"),
-    (Decision(apply=3, reason="x"), r"apply is 3; it must be a list of lists of PushId"),
-    (Decision(drop=[0], reason="x"), r"drop holds 0; it must hold PushId"),
-    (Decision(release=0, reason="x"), r"release is 0; it must be a list of workers' ids"),
-    (Decision(release="01", reason="x"), r"release is '01'"),
-    (Decision(release=[PushId(0, 1, 0)], reason="x"), r"release holds PushId"),
-    (Decision(release=[-1], reason="x"), r"release holds -1"),
-    (Decision(release=[2**32], reason="x"), r"release holds 4294967296"),
-    (Decision(reason=3), r"reason is 3; it must be a str"),
-    (Decision(apply=[[PushId(-1, 1, 0)]], reason="x"), r"PushId\(worker=-1"),
-    (Decision(apply=[[PushId(0, 1, "a")]], reason="x"), r"PushId\(worker=0, incarnation=1, step='a'"),
-])
+@pytest.mark.parametrize(
+    "answer, what",
+    [
+        (None, r"Odd.pushed\(\) returned None; it must return a paceline.sync.Decision"),
+        ([0], r"returned \[0\]; it must return"),
+        (Decision(apply=[PushId(0, 1, 0)], reason="x"), r"apply\[0\] is a PushId.*apply=\[\[push\]\]"),
+        (Decision(apply=[["x"]], reason="x"), r"apply\[0\] holds 'x'; it must hold PushId"),
+        (Decision(apply=3, reason="x"), r"apply is 3; it must be a list of lists of PushId"),
+        (Decision(drop=[0], reason="x"), r"drop holds 0; it must hold PushId"),
+        (Decision(release=0, reason="x"), r"release is 0; it must be a list of workers' ids"),
+        (Decision(release="01", reason="x"), r"release is '01'"),
+        (Decision(release=[PushId(0, 1, 0)], reason="x"), r"release holds PushId"),
+        (Decision(release=[-1], reason="x"), r"release holds -1"),
+        (Decision(release=[2**32], reason="x"), r"release holds 4294967296"),
+        (Decision(reason=3), r"reason is 3; it must be a str"),
+        (Decision(apply=[[PushId(-1, 1, 0)]], reason="x"), r"PushId\(worker=-1"),
+        (Decision(apply=[[PushId(0, 1, "a")]], reason="x"), r"PushId\(worker=0, incarnation=1, step='a'"),
+    ],
+)
 def test_a_wrong_answer_is_a_type_error_that_says_what_is_expected(answer, what):
     policy = type("Odd", (own.ASP,), {"pushed": lambda self, push, now: answer})
     with pytest.raises(TypeError, match=what):
@@ -186,9 +191,15 @@ def test_a_method_that_is_missing():
         check_contract(Half)
 
 
-@pytest.mark.parametrize("policy, what", [
-    (own.BSP(), "each run needs a fresh one"), (3, "each run needs a fresh one"),
-    (lambda: 3, "must make a paceline.sync.Policy"), (Decision, "must make a paceline.sync.Policy")])
+@pytest.mark.parametrize(
+    "policy, what",
+    [
+        (own.BSP(), "each run needs a fresh one"),
+        (3, "each run needs a fresh one"),
+        (lambda: 3, "must make a paceline.sync.Policy"),
+        (Decision, "must make a paceline.sync.Policy"),
+    ],
+)
 def test_what_makes_no_policy(policy, what):
     with pytest.raises(TypeError, match=what):
         check_contract(policy)
@@ -222,8 +233,17 @@ def test_it_sees_only_what_makes_sense():
             return super().left(worker, now)
 
     policy = Listens()
-    for event in (Pushed(0, 0, now=9), Joined(0, 0.5), Joined(0, 9), Pushed(0, 3, now=1.25), Pushed(0, 3, now=9),
-                  Pushed(0, 2, now=9), Left(1, 9), Left(0, 2), Pushed(0, 4, now=9)):
+    for event in (
+        Pushed(0, 0, now=9),
+        Joined(0, 0.5),
+        Joined(0, 9),
+        Pushed(0, 3, now=1.25),
+        Pushed(0, 3, now=9),
+        Pushed(0, 2, now=9),
+        Left(1, 9),
+        Left(0, 2),
+        Pushed(0, 4, now=9),
+    ):
         policy.step(event)
     assert seen == [("joined", 0, 0.5), ("pushed", PushId(0, 1, 3), 1.25), ("left", 0, 2.0)]
 

@@ -14,8 +14,9 @@ from paceline import codes, errors, script, sim, sync
 
 def python(code):
     """Its output; nothing may stand on standard error, also not nanobind's word about a leak."""
-    run = subprocess.run([sys.executable, "-c", code], env={"PYTHONPATH": str(BUILD / "python")},
-                         capture_output=True, text=True, check=False)
+    run = subprocess.run(
+        [sys.executable, "-c", code], env={"PYTHONPATH": str(BUILD / "python")}, capture_output=True, text=True, check=False
+    )
     assert (run.returncode, run.stderr) == (0, "")
     return run.stdout
 
@@ -64,8 +65,7 @@ def test_it_is_typed():
     # The stub names what the extension has, and nothing else.
     namespace = {}
     exec((package / "_paceline.pyi").read_text(), namespace)
-    stub = {name for name in namespace if not name.startswith("__")} - {
-        "annotations", "Callable", "Sequence", "Any"}
+    stub = {name for name in namespace if not name.startswith("__")} - {"annotations", "Callable", "Sequence", "Any"}
     assert stub == {name for name in dir(paceline._paceline) if not name.startswith("__")}
 
 

@@ -1,6 +1,5 @@
 """Scripts that skip a part of a batch, or fail on one."""
 
-
 import pytest
 import torch
 from fake_run import FakeBackend, FakeRun

@@ -142,11 +142,14 @@ def test_under_a_code_a_batch_has_the_same_random_numbers_on_all_workers(monkeyp
     assert first[0] != first[1] == second[0] != second[1]
 
 
-@pytest.mark.parametrize("run, options, way_out", [
-    ({"policy": "bsp"}, {"local_steps": 4}, "leave out local_steps or --sync"),
-    ({"code": "frc:s=1"}, {"split_batches": False}, "add --sync bsp"),
-    ({"split_batches": "off"}, {"local_steps": 1}, "add --sync bsp"),
-])
+@pytest.mark.parametrize(
+    "run, options, way_out",
+    [
+        ({"policy": "bsp"}, {"local_steps": 4}, "leave out local_steps or --sync"),
+        ({"code": "frc:s=1"}, {"split_batches": False}, "add --sync bsp"),
+        ({"split_batches": "off"}, {"local_steps": 1}, "add --sync bsp"),
+    ],
+)
 def test_prepare_refuses_what_the_engine_cannot_do(monkeypatch, run, options, way_out):
     monkeypatch.setattr(script, "in_run", lambda: True)
     monkeypatch.setattr(script, "current", lambda: Session(Settings(**run)))
@@ -194,12 +197,15 @@ def test_a_push_overlaps_the_backward_pass_and_has_the_gradient_that_the_step_se
     assert library.differences == [b"changed_gradients"] * (change == "negate")
 
 
-@pytest.mark.parametrize("make, sentence", [
-    (lambda model: [torch.optim.Adagrad(model.parameters())], "and not Adagrad"),
-    (lambda model: [torch.optim.Adam(model.parameters(), amsgrad=True)], "and not Adam with amsgrad"),
-    (lambda model: [torch.optim.Adam([model.weight])], "does not train bias"),
-    (lambda model: [torch.optim.Adam([parameter]) for parameter in model.parameters()], "one optimizer, not 2"),
-])
+@pytest.mark.parametrize(
+    "make, sentence",
+    [
+        (lambda model: [torch.optim.Adagrad(model.parameters())], "and not Adagrad"),
+        (lambda model: [torch.optim.Adam(model.parameters(), amsgrad=True)], "and not Adam with amsgrad"),
+        (lambda model: [torch.optim.Adam([model.weight])], "does not train bias"),
+        (lambda model: [torch.optim.Adam([parameter]) for parameter in model.parameters()], "one optimizer, not 2"),
+    ],
+)
 def test_what_the_servers_cannot_apply_is_refused(make, sentence):
     model = torch.nn.Linear(1, 1)
     with pytest.raises(InvalidArgument, match=f"{sentence}.*leave out --sync"):

@@ -281,12 +281,16 @@ def test_a_peer_changes_only_numbers_of_a_sampler(name, value):
         order.load_state_dict(order.state_dict(0) | {"attributes": {(0, name): value}}, 0)
 
 
-@pytest.mark.parametrize("generator, forge", [
-    (numpy.random.RandomState(), lambda own: own | {"state": own["state"] | {"pos": 2 * 10**9}}),
-    (numpy.random.RandomState(), lambda own: ("MT19937", own["state"]["key"], 2 * 10**9)),
-    (numpy.random.Generator(numpy.random.Philox()), lambda own: own | {"buffer_pos": -(10**9)}),
-    (torch.Generator(), lambda own: own.view(torch.int32).index_fill(0, torch.tensor([2, 4]), 624).view(torch.uint8)),
-], ids=["twister", "tuple", "philox", "torch"])
+@pytest.mark.parametrize(
+    "generator, forge",
+    [
+        (numpy.random.RandomState(), lambda own: own | {"state": own["state"] | {"pos": 2 * 10**9}}),
+        (numpy.random.RandomState(), lambda own: ("MT19937", own["state"]["key"], 2 * 10**9)),
+        (numpy.random.Generator(numpy.random.Philox()), lambda own: own | {"buffer_pos": -(10**9)}),
+        (torch.Generator(), lambda own: own.view(torch.int32).index_fill(0, torch.tensor([2, 4]), 624).view(torch.uint8)),
+    ],
+    ids=["twister", "tuple", "philox", "torch"],
+)
 def test_a_generator_refuses_a_position_outside_its_state(generator, forge):
     generators = Generators(Shuffled(generator))
     for _ in range(700):  # This passes each valid position.

@@ -420,10 +420,13 @@ def test_an_endless_sampler_is_read_up_to_the_length_of_its_loader(make_loader):
         assert sorted(itertools.chain(*own, *other)) == list(range(100, 120))
 
 
-@pytest.mark.parametrize("arguments, problem", [
-    ([lambda: DataLoader(range(8), batch_sampler=SizedEndless([range(8)]))], "gives 16 or more"),
-    ([lambda: Keeping(length=2)], "keeps one iterator"),
-])
+@pytest.mark.parametrize(
+    "arguments, problem",
+    [
+        ([lambda: DataLoader(range(8), batch_sampler=SizedEndless([range(8)]))], "gives 16 or more"),
+        ([lambda: Keeping(length=2)], "keeps one iterator"),
+    ],
+)
 def test_an_endless_sampler_without_clear_epochs_is_refused(arguments, problem):
     with pytest.raises(InvalidArgument, match=problem):
         read_two_epochs(*arguments)

@@ -119,18 +119,21 @@ def test_a_host_gets_the_new_token_only_after_an_expiry(tmp_path, newest, given)
     assert token_for_hosts(tmp_path, "12345678old") == given
 
 
-@pytest.mark.parametrize("text, error", [
-    ("", "must begin with a host"),
-    ("gpus = [0]", "must begin with a host"),
-    ("[a]\n[a]", "line 2"),
-    ("[lab.example.org]", "dots in quotes"),
-    ("[a]\ngpus = 2", "host a: gpus has a wrong value"),
-    ("[a]\ngpus = [true]", "gpus has a wrong value"),
-    ("[a]\ncache = 'relative'", "cache has a wrong value"),
-    ("[a]\nenv = {'A;B' = ''}", "no name of a variable"),
-    ("[a]\ndata = {'../up' = '/a'}", "cannot link"),
-    ("[a]\ndata = {a = '/a', 'a/b' = '/b'}", "cannot link 'a/b'"),
-])
+@pytest.mark.parametrize(
+    "text, error",
+    [
+        ("", "must begin with a host"),
+        ("gpus = [0]", "must begin with a host"),
+        ("[a]\n[a]", "line 2"),
+        ("[lab.example.org]", "dots in quotes"),
+        ("[a]\ngpus = 2", "host a: gpus has a wrong value"),
+        ("[a]\ngpus = [true]", "gpus has a wrong value"),
+        ("[a]\ncache = 'relative'", "cache has a wrong value"),
+        ("[a]\nenv = {'A;B' = ''}", "no name of a variable"),
+        ("[a]\ndata = {'../up' = '/a'}", "cannot link"),
+        ("[a]\ndata = {a = '/a', 'a/b' = '/b'}", "cannot link 'a/b'"),
+    ],
+)
 def test_a_wrong_file_of_hosts_is_refused(tmp_path, text, error):
     write(tmp_path, "hosts.toml", text=text)
     with pytest.raises(InvalidArgument, match=f"hosts.toml.*{error}"):

@@ -27,15 +27,20 @@ def shell(command, folder):
     environment = {**os.environ, "PYTHONPATH": str(BUILD / "python"), "PYTHONDONTWRITEBYTECODE": "1"}
     if not {"LANG", "LC_ALL"} & set(environment):
         environment.pop("LC_CTYPE", None)  # Python's own; ccache would take it for another build
-    run = subprocess.run(["bash", "-c", command], cwd=folder, env=environment, text=True,
-                         capture_output=True, check=False)
+    run = subprocess.run(["bash", "-c", command], cwd=folder, env=environment, text=True, capture_output=True, check=False)
     assert run.returncode == 0, f"{command}\n{run.stdout}{run.stderr}"
     return run.stdout
 
 
 def apply(diff, folder):
-    subprocess.run(["git", "apply", "-"], cwd=folder, input=diff, text=True, check=True,
-                   env={**os.environ, "GIT_CEILING_DIRECTORIES": str(folder.parent)})
+    subprocess.run(
+        ["git", "apply", "-"],
+        cwd=folder,
+        input=diff,
+        text=True,
+        check=True,
+        env={**os.environ, "GIT_CEILING_DIRECTORIES": str(folder.parent)},
+    )
 
 
 def of_the_tree(diff):
@@ -58,7 +63,7 @@ def page_of_today(text, folder):
 
     def block(found):
         language, content = found.groups()
-        before = text[:found.start()].rstrip().rpartition("\n")[2]
+        before = text[: found.start()].rstrip().rpartition("\n")[2]
         name = re.search(r"`(\w+\.py)`", before)
         if language == "python":
             (folder / name.group(1)).write_text(content)

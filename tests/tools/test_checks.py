@@ -11,7 +11,9 @@ ROOT = pathlib.Path(__file__).resolve().parents[2]
 def run(tool, *arguments):
     return subprocess.run(
         [sys.executable, ROOT / "tools" / tool, *map(str, arguments)],
-        capture_output=True, text=True, check=False,
+        capture_output=True,
+        text=True,
+        check=False,
     )
 
 
@@ -92,8 +94,7 @@ def test_a_fuzzer_that_nothing_builds_is_found(tmp_path):
 
 def test_an_impure_symbol_is_found(tmp_path):
     archive = tmp_path / "paceline/algo/sync" / "libpaceline_sync.a"
-    plant(tmp_path, "a.cc", "#include <chrono>\nlong t() { return "
-          "std::chrono::steady_clock::now().time_since_epoch().count(); }\n")
+    plant(tmp_path, "a.cc", "#include <chrono>\nlong t() { return std::chrono::steady_clock::now().time_since_epoch().count(); }\n")
     archive.parent.mkdir(parents=True)
     subprocess.run(["g++", "-c", tmp_path / "a.cc", "-o", tmp_path / "a.o"], check=True)
     subprocess.run(["ar", "rcs", archive, tmp_path / "a.o"], check=True)

@@ -3,7 +3,7 @@
 const SILENT_AFTER_SECONDS = 5;
 const ALERTS_SHOWN = 4;
 const VERDICTS = new Map([
-  ["same", "Same as one machine"], ["similar", "Same but for random draws, batch norm, overflow or rounding"], ["unchecked", "Unchecked"], ["different", "Not exact"],
+  ["same", "Same as one machine"], ["similar", "Similar to one machine"], ["unchecked", "Unchecked"], ["different", "Not exact"],
 ]);
 const MODE_NAMES = new Map([
   ["alone", "One worker alone"], ["exact", "Split batches"], ["coded", "Gradient code"], ["local", "Local steps"], ["whole", "Local steps, whole batches"],

@@ -84,6 +84,7 @@ def steer(kind: type, has_micro_batches: bool) -> None:
         with usual(accelerator, *models):
             if step and has_micro_batches:
                 current().follow_windows()
+                current().counters.on_framework_window()
                 accelerator.sync_gradients = step.ends_window
             yield
         if step and not step.window.is_rehearsal:  # Such windows stand for the steps that this worker misses meanwhile.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import dataclasses
 import enum
 import functools
 from collections.abc import Iterator
@@ -19,6 +20,7 @@ from paceline._step.setup import Setup
 from paceline._step.step import Step
 from paceline._step.watcher import Watcher
 
+_NAMED_RANGES = 5
 _MAIN_SITS_OUT = "the main worker sits out steps, so the script cannot validate or save there. It still does so after each epoch"
 _MAIN_SKIPS = (
     "the main worker has skipped steps. If the script averages its weights, the average needs paceline.register_average(ema). "
@@ -60,6 +62,34 @@ _AVERAGE_OF_UPDATES = _AVERAGE_OF_ITERATIONS._replace(shifts=(Shift.REPEAT, Shif
 _UNSHARED_AVERAGE = _AVERAGE_OF_ITERATIONS._replace(shifts=(Shift.SKIP,))
 
 
+@dataclasses.dataclass
+class _Deviation:
+    """Describes how a loop's iterations have differed from those of the script alone. It outlasts a training, as a count may."""
+
+    first: Shift | None = None
+    skipped: list[range] = dataclasses.field(default_factory=list)  # The newest ranges of steps.
+    skipped_before: int = 0  # Steps of older ranges.
+    extra: int = 0  # Number of times that the loop has had repeated or additional windows.
+    keeps_growing: bool = False  # Whether the worker trains in additional iterations, as under a code. No audit comes after all of them.
+
+    def skip(self, steps: range) -> None:
+        if self.skipped and self.skipped[-1].stop == steps.start:
+            steps = range(self.skipped.pop().start, steps.stop)
+        self.skipped.append(steps)
+        if len(self.skipped) > _NAMED_RANGES:
+            self.skipped_before += len(self.skipped.pop(0))
+
+    def __str__(self) -> str:
+        """Completes the words "worker 1 has". People count steps from 1."""
+        names = [f"steps {one.start + 1} to {one.stop}" if len(one) > 1 else f"step {one.stop}" for one in self.skipped]
+        if self.skipped_before:
+            names.append(f"{self.skipped_before} earlier ones")
+        texts = [f"skipped {', '.join(names)}"] if names else []
+        if self.extra:
+            texts.append(f"made extra iterations {'once' if self.extra == 1 else f'{self.extra} times'}")
+        return " and ".join(texts)
+
+
 class _OwnWrites:
     """Notices weights that change outside `optimizer.step()`. A wrapper such as Lookahead changes them from a state of its own."""
 
@@ -81,16 +111,18 @@ class _OwnWrites:
 class CounterWatch(Watcher):
     """If a worker contributes after a shift, the result is unchecked, unless the script has declared that it keeps no count.
 
-    A sign of a count makes the run wait for late workers. So does a dependency, which together with a shift is a difference.
-    The watcher pins no step, because the workers may notice these at different times.
+    A later audit can lift that doubt, except for the main worker (see `skipped_steps.h`). A sign of a count makes the run wait for late
+    workers. So does a dependency, which together with a shift is a difference. These findings take effect at no agreed step, because the
+    workers may notice them at different times.
     """
 
     def __init__(self, setup: Setup, backend: Backend, replica: Replica, cursor: Cursor, earlier: CounterWatch | None) -> None:
         self._setup, self._replica, self._cursor = setup, replica, cursor
-        self._say = functools.cache(backend.report) if backend.replicates else lambda *_: None
+        self._say = functools.lru_cache(backend.report) if backend.replicates else lambda *_: None
         self._may_count = setup.has_own_loop and setup.keeps_count
         self._shifts: set[Shift] = set()
-        self._first_shift: Shift | None = earlier._first_shift if earlier else None  # A count may outlast a training.
+        self._deviation: _Deviation = earlier._deviation if earlier else _Deviation()
+        self._framework_accumulates = False  # Whether a framework counts the micro-batches in place of the script.
         self._dependencies: set[Dependency] = set()
         self._step: Step | None = None
         self._next_step = replica.progress.step
@@ -118,6 +150,9 @@ class CounterWatch(Watcher):
 
     def on_should_step(self) -> None:
         self._has_asked = self._uses_should_step = True
+
+    def on_framework_window(self) -> None:
+        self._framework_accumulates = True
 
     @contextlib.contextmanager
     def scheduling(self, has_arguments: bool) -> Iterator[None]:
@@ -184,11 +219,13 @@ class CounterWatch(Watcher):
                 self._dependencies.add(_AVERAGE_OF_UPDATES)
             self._note_position(window.step)
             self._last_mode = window.assignment.mode
+        earlier_extra = self._deviation.extra
         if not window.counts:
             self._shift(Shift.EXTRA)
         elif self._setup.order and len(window.iterations) != window.accumulation(self._setup):
             self._shift(Shift.EXTRA if self._setup.division.keeps_iterations else Shift.MICRO_BATCHES)
-        if window.trains:
+        self._deviation.keeps_growing |= window.trains and self._deviation.extra > earlier_extra
+        if window.trains or (window.is_reading and self._setup.settings.is_main_now):  # Audits take the main worker for the reference.
             self._contribute()
 
     def after_window(self, step: Step) -> None:
@@ -209,6 +246,8 @@ class CounterWatch(Watcher):
             self._contribute()
             if left.has_updated:  # An exception leaves a loop too.
                 self._wait("the script leaves its loop early, perhaps by its own counter")
+            elif left.has_trained and not left.ends_window:
+                self._doubt_micro_batches()
         if not self._rehearsals and not left:
             self._note_position(self._replica.progress.step)
         self._step, self._weights = None, []
@@ -240,11 +279,29 @@ class CounterWatch(Watcher):
 
     def _shift(self, shift: Shift) -> None:
         self._shifts.add(shift)
-        self._first_shift = self._first_shift or shift
+        self._deviation.extra += shift in (Shift.REPEAT, Shift.EXTRA)
+        if not (shift is Shift.MICRO_BATCHES and self._framework_accumulates):
+            self._deviation.first = self._deviation.first or shift
 
     def _contribute(self) -> None:
-        if self._may_count and self._first_shift:
-            self._say(Effect.UNCHECKED, "own_count", f"{self._first_shift.value}, which shifts any count that the loop keeps. {_fix()}")
+        if not self._may_count:
+            return
+        has_dealt = Shift.MICRO_BATCHES in self._shifts
+        if has_dealt and self._framework_accumulates:
+            self._say(Effect.DIFFERENCE, "loop_iterations", f"{Shift.MICRO_BATCHES.value}, as under DDP")
+        if first := self._deviation.first:
+            if self._setup.settings.is_main_now or first is Shift.MICRO_BATCHES or self._deviation.keeps_growing:
+                self._doubt(first)
+            else:
+                self._say(Effect.UNCHECKED, "skipped_steps", str(self._deviation))
+
+    def _doubt(self, shift: Shift) -> None:
+        self._say(Effect.UNCHECKED, "own_count", f"{shift.value}, which shifts any count that the loop keeps. {_fix()}")
+
+    def _doubt_micro_batches(self) -> None:
+        """The script seems to count its micro-batches, also if a framework accumulates them."""
+        if self._may_count and Shift.MICRO_BATCHES in self._shifts:
+            self._doubt(Shift.MICRO_BATCHES)
 
     def _wait(self, reason: str) -> None:
         if self._may_count:
@@ -267,6 +324,8 @@ class CounterWatch(Watcher):
             self._shift(Shift.EXTRA)
         elif step != self._next_step + windows:
             self._shift(Shift.SKIP if step > self._next_step else Shift.REPEAT)
+        if step > self._next_step + windows:
+            self._deviation.skip(range(self._next_step + windows, step))
         self._next_step = step
         if sits_out and self._setup.has_own_loop and self._setup.settings.is_main_now:
             self._say(Effect.NOTE, "main_sits_out", _MAIN_SITS_OUT)
@@ -284,6 +343,7 @@ class CounterWatch(Watcher):
         before, self._settings = self._settings, self._read_settings()
         if self._step and self._step.window.index > 0 and not self._knows_steps and before != self._settings:
             self._wait("the script seems to set its optimizer by its own counter")
+            self._doubt_micro_batches()
 
     def _sample_copies(self) -> list[object]:
         averages, owners = self._replica.averages, [self._setup.hook_owner, *self._setup.callbacks()]

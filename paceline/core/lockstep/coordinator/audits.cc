@@ -32,16 +32,21 @@ Audits::Audits(RunState& run, const Job& job)
 
 // ---- what the run learns ----
 
-void Audits::take(const protocol::Finding& finding) {
+bool Audits::take(WorkerId worker, const protocol::Finding& finding) {
+  if (skips_.take(worker, finding)) {
+    schedule_.hurry();
+    return true;
+  }
   // The statistics of a lost coordinator may be older than its last audit.
   protocol::PartRule rule = run_.progress.rule();
   if (finding.effect != protocol::Finding::Effect::Sliced ||
       rule.verdict != protocol::Verdict::None)
-    return;
+    return false;
   for (const protocol::Verdict passed : {protocol::Verdict::Mean, protocol::Verdict::Sum}) {
     if (finding.number == static_cast<std::uint64_t>(passed)) rule.verdict = passed;
   }
   run_.progress.set_rule(rule);
+  return false;
 }
 
 void Audits::take(WorkerId worker, const protocol::Sketch& sketch) {
@@ -63,7 +68,17 @@ std::vector<protocol::Finding> Audits::review() {
   const bool may_overflow = std::ranges::any_of(
       run_.roster.all(), [](const auto& member) { return member.second.script.scales_loss; });
   const std::optional<Ruling> ruling = judge_.judge(*attempt_, steps_.begin, may_overflow);
-  return ruling ? follow(*ruling) : std::vector<protocol::Finding>();
+  if (!ruling) return {};
+  if (judge_.has_seen_count()) skips_.note_sign_of_count();
+  if (ruling->workers_agree) note_agreement(attempt_->team());
+  return follow(*ruling);
+}
+
+void Audits::note_agreement(const AuditTeam& team) {
+  std::set workers{team.trainer};
+  for (const AuditTeam::Auditor& auditor : team.auditors) workers.insert(auditor.id);
+  if (!workers.contains(run_.roster.main())) return;
+  for (const WorkerId worker : workers) skips_.note_agreement(worker);
 }
 
 bool Audits::explains_drift() const {
@@ -131,12 +146,16 @@ bool Audits::is_affordable(double seconds) const {
   return seconds <= std::max(job_.budget.credit(), job_.budget.step_alone() / 2);
 }
 
-bool Audits::order_last() {
+bool Audits::order_last(const Plan& next) {
   constexpr std::uint64_t kFewSteps = 7;  // As many may follow the audit near an end.
   const Plan& plan = job_.plan;
   if (!shares_steps(plan) || merges(plan.mode) || !can_compare() || !fastest(plan)) return false;
   const bool is_recent = run_.progress.step() <= schedule_.last_step() + kFewSteps && !has_doubt_;
-  if (!has_unaudited_ || is_recent) return false;
+  const bool ends_sharing = next.shares.size() == 1 && !is_recent;
+  const bool leaves_doubt = std::ranges::any_of(plan.shares, [&](const auto& share) {
+    return skips_.needs_audit(share.first) && !next.shares.contains(share.first);
+  });
+  if (!has_unaudited_ || !(ends_sharing || leaves_doubt)) return false;
   is_required_ = is_affordable(last_cost(plan));
   if (!is_required_) run_.metrics.set_doubt(judge_.give_up(kTooSlow).doubt);
   return is_required_;

@@ -8,6 +8,7 @@
 #include "paceline/core/lockstep/audit/judge.h"
 #include "paceline/core/lockstep/audit/schedule.h"
 #include "paceline/core/lockstep/coordinator/run_state.h"
+#include "paceline/core/lockstep/coordinator/skipped_steps.h"
 
 namespace paceline::core::lockstep {
 
@@ -25,7 +26,7 @@ class Audits {
   Audits(RunState& run, const Job& job);
 
   // ---- what the run learns
-  void take(const protocol::Finding& finding);
+  bool take(WorkerId worker, const protocol::Finding& finding);  // True: it concerns only audits.
   void take(WorkerId worker, const protocol::Sketch& sketch);
   void forget(WorkerId worker);  // It has left the run or the plan.
   void restart() { attempt_.reset(); }
@@ -43,7 +44,8 @@ class Audits {
   bool needs_barrier(std::uint64_t step) const;
   bool keeps_plan(std::uint64_t step) const;  // An audit needs the present plan's workers.
   bool is_due(const Plan& plan, std::uint64_t step) const;
-  bool order_last();  // One worker is to go on alone. True: the present plan has an audit first.
+  // Returns true if the present plan has an audit first, because `next` lacks the workers for it.
+  bool order_last(const Plan& next);
   // Call it for each round of the plan. Null: the workers get their usual shares.
   std::optional<AuditStep> next_round(std::uint64_t step, bool is_at_barrier);
   void note_shared(std::uint64_t begin, std::uint64_t end);  // The plan has got these steps.
@@ -68,6 +70,7 @@ class Audits {
   double cost(const Plan& plan, bool is_last) const;
   void begin(AuditTeam team, std::uint64_t step);
   AuditStep continue_attempt(std::uint64_t step);
+  void note_agreement(const AuditTeam& team);
   std::vector<protocol::Finding> follow(Ruling ruling);
 
   RunState& run_;
@@ -75,6 +78,7 @@ class Audits {
   const AuditStats& stats_ = run_.stats.split->audits;
   AuditSchedule schedule_;
   AuditJudge judge_;
+  SkippedSteps skips_{run_.metrics};
   std::optional<AuditAttempt> attempt_;
   protocol::Range steps_;  // The attempt's steps so far.
   Time began_{};

@@ -49,6 +49,7 @@ class Metrics {
   void add_unchecked(Difference why) { add_reason(stats_.split->unchecked, std::move(why)); }
   void add_difference(Difference why) { add_reason(stats_.split->differences, std::move(why)); }
   void drop_differences(const auto& is_over) { std::erase_if(stats_.split->differences, is_over); }
+  void drop_unchecked(const auto& is_over) { std::erase_if(stats_.split->unchecked, is_over); }
 
   // ---- exchanges
   void count_push(WorkerId worker, std::uint64_t bytes, std::uint64_t plain_bytes);

@@ -42,10 +42,9 @@ protocol::PartRule tightened(protocol::PartRule rule, const protocol::Finding& f
 
 // ---- what the run learns ----
 
-void Scheduler::take(WorkerId, const protocol::Finding& finding) {
+void Scheduler::take(WorkerId worker, const protocol::Finding& finding) {
   const protocol::PartRule before = run_.progress.rule();
-  run_.findings.take(finding);
-  audits_.take(finding);
+  if (!audits_.take(worker, finding)) run_.findings.take(finding);
   run_.progress.set_rule(tightened(run_.progress.rule(), finding, job_.script.units));
   if (run_.progress.rule() != before) follow_rule();
 }
@@ -391,7 +390,7 @@ std::optional<Proposal> Scheduler::propose(const BestReplica& best) {
   const std::vector<Candidate> all = candidates(&best);
   std::optional<Plan> plan = next_plan(all, step);
   if (!plan) return audits_.cancel_apart() || rehearsals_.cancel(step) ? propose(best) : Proposal{};
-  if (plan->shares.size() == 1 && is_plan_present(all) && audits_.order_last()) plan = plan_;
+  if (is_plan_present(all) && audits_.order_last(*plan)) plan = plan_;
   if (audits_.is_due(*plan, step)) {
     plan->is_trial |= plan->mode == protocol::Mode::Coded;
     plan->mode = protocol::Mode::Exact;  // A code cannot move a reader's part to another worker.

@@ -91,11 +91,15 @@ Payload WorkerLink::take_evaluation() {
   return oldest;
 }
 
+// A newer text replaces the older one, so that one kind cannot fill the list.
 void WorkerLink::add_finding(protocol::Finding finding) {
-  const bool is_new =
-      findings_.size() < kMaxFindings && std::ranges::count(findings_, finding) == 0;
-  if (is_up_ && is_new) out_.send(kCoordinator, finding);
-  if (is_new) findings_.push_back(std::move(finding));
+  if (std::ranges::count(findings_, finding) > 0) return;
+  std::erase_if(findings_, [&](const protocol::Finding& old) {
+    return old.effect == finding.effect && old.kind == finding.kind && old.number == finding.number;
+  });
+  if (findings_.size() >= kMaxFindings) return;
+  if (is_up_) out_.send(kCoordinator, finding);
+  findings_.push_back(std::move(finding));
 }
 
 void WorkerLink::save(Save save) {
