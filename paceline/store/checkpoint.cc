@@ -398,13 +398,27 @@ Result<core::Checkpoint> read_checkpoint(const fs::path& manifest_path) {
 
 // ---- the checkpoints of a folder ----
 
+std::string_view name_before_adoption(std::string_view name) {
+  while (name.starts_with(kAdopted)) name.remove_prefix(kAdopted.size());
+  return name;
+}
+
+// The prefix keeps the names `final` and `last` free for the new run. It repeats only to tell two
+// checkpoints apart, so a name does not grow with each resume.
+std::string adopted_name(const std::string& old, std::set<std::string>& taken) {
+  if (old.starts_with(kUpdate)) return old;
+  std::string name = cat(kAdopted, name_before_adoption(old));
+  while (!taken.insert(name).second) name = cat(kAdopted, name);
+  return name;
+}
+
 // Says whether write_checkpoint() or adopt_checkpoints() gives this name to a checkpoint.
 bool is_own_name(std::string_view name) {
   if (name.starts_with(kUpdate)) {
     name.remove_prefix(kUpdate.size());
     return name.size() >= kDigits && name.find_first_not_of("0123456789") == name.npos;
   }
-  while (name.starts_with(kAdopted)) name.remove_prefix(kAdopted.size());
+  name = name_before_adoption(name);
   return name == "final" || name == "last";
 }
 
@@ -531,13 +545,13 @@ Result<std::uint64_t> newest_progress(const fs::path& folder) {
 Status adopt_checkpoints(const fs::path& from, const fs::path& to) {
   constexpr std::size_t kMax = 2;  // The second one serves if the first is damaged.
   std::size_t adopted = 0;
+  std::set<std::string> names;
   const auto all = list_checkpoints(from);
   if (!all) return fail(all.error());
   for (const Listed& each : *all) {
     if (adopted == kMax) break;
     if (each.version) ++adopted;
-    // The prefix keeps the names `final` and `last` free for the new run.
-    const std::string name = each.name.starts_with(kUpdate) ? each.name : cat(kAdopted, each.name);
+    const std::string name = adopted_name(each.name, names);
     for (const std::string_view part : {kModel, kState, kRun, kHalf}) {
       const fs::path old = from / cat(each.name, part);
       const fs::path fresh = to / cat(name, part);

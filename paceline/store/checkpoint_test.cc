@@ -265,6 +265,20 @@ TEST_F(CheckpointTest, AnotherRunTakesThemOver) {
   EXPECT_EQ((*found)->version, 9U);
 }
 
+TEST_F(CheckpointTest, NamesDoNotGrowWithEachResume) {
+  write(1, When::Stopped);
+  ASSERT_TRUE(adopt_checkpoints(folder_, folder_));
+  write(9, When::Stopped);
+  std::filesystem::path from = folder_;
+  for (const char* const run : {"second", "third", "fourth"}) {
+    std::filesystem::create_directory(folder_ / run);
+    ASSERT_TRUE(adopt_checkpoints(from, folder_ / run));
+    from = folder_ / run;
+    EXPECT_EQ(newest_checkpoint(from), "from-last");
+    EXPECT_TRUE(std::filesystem::exists(from / "from-from-last.json"));
+  }
+}
+
 TEST_F(CheckpointTest, ACachedModelTakesWhatTheOptimizersHadFromTheNewestOne) {
   write(5);
   const auto cached = folder_ / "cached-model";
