@@ -3,7 +3,6 @@
 #include <algorithm>
 #include <array>
 #include <cstdlib>
-#include <vector>
 
 #include "paceline/base/text.h"
 #include "paceline/cli/environment.h"
@@ -49,6 +48,37 @@ constexpr std::array<Variables, 3> kSchedulers{
       "SLURM_STEP_TASKS_PER_NODE",
       {"SLURM_JOB_ID", "SLURM_STEP_ID", "SLURM_RESTART_COUNT"}}}};
 
+// A framework that sees these variables starts its own distributed training.
+constexpr std::array kNamesOfLaunchers{"TORCHELASTIC_RUN_ID",
+                                       "TORCHELASTIC_RESTART_COUNT",
+                                       "TORCHELASTIC_MAX_RESTARTS",
+                                       "TORCHELASTIC_USE_AGENT_STORE",
+                                       "TORCHELASTIC_ERROR_FILE",
+                                       "OMPI_COMM_WORLD_RANK",
+                                       "OMPI_COMM_WORLD_SIZE",
+                                       "OMPI_COMM_WORLD_LOCAL_RANK",
+                                       "OMPI_COMM_WORLD_LOCAL_SIZE",
+                                       "OMPI_COMM_WORLD_NODE_RANK",
+                                       "PMI_RANK",
+                                       "PMI_SIZE",
+                                       "PMI_FD",
+                                       "PMI_PORT",
+                                       "SLURM_PROCID",
+                                       "SLURM_NTASKS",
+                                       "SLURM_STEP_NUM_TASKS"};
+// Without torchrun, these variables belong to the user.
+constexpr std::array kPlainNamesOfTorchrun{
+    "RANK",       "WORLD_SIZE",       "LOCAL_RANK", "LOCAL_WORLD_SIZE",
+    "GROUP_RANK", "GROUP_WORLD_SIZE", "ROLE_RANK",  "ROLE_WORLD_SIZE",
+    "ROLE_NAME",  "MASTER_ADDR",      "MASTER_PORT"};
+
+// Launchers such as Kubeflow imitate torchrun, and set only its plain names.
+bool has_ranks_of_torchrun() {
+  if (!variable("TORCHELASTIC_RUN_ID").empty()) return true;
+  const auto size = parse_uint(variable("WORLD_SIZE"));
+  return size && *size > 1 && !variable("RANK").empty();
+}
+
 // Returns the number that a value begins with.
 std::uint32_t number_in(std::string_view value, std::uint32_t otherwise) {
   const auto number = parse_uint(value.substr(0, value.find_first_not_of("0123456789")));
@@ -73,9 +103,9 @@ Result<JobScheduler> look_for(const Variables& its) {
   const bool is_here = !variable(its.mark).empty();
   const auto number = parse_uint(rank);
   const auto count = parse_uint(size);
-  // A shell inside a Slurm job has a rank too, and is no step of it.
-  if (!is_here && (std::string_view(its.name) == "Slurm" || (rank.empty() && size.empty())))
-    return JobScheduler{};
+  // A shell inside a Slurm job has a rank too, and is no step of it. A RANK without a size is
+  // the user's own variable.
+  if (!is_here && (std::string_view(its.name) == "Slurm" || size.empty())) return JobScheduler{};
   const std::string they_say = cat(its.rank, "=", rank, " and ", its.size, "=", size);
   if (!number || !count || *number >= *count || *count > (1U << 16U)) {
     return fail(Code::InvalidArgument,
@@ -144,20 +174,8 @@ void hide_job_scheduler(const JobScheduler& scheduler) {
   if (scheduler.locals > 1) list_gpus();
   const std::string gpus = os::gpus_of(scheduler.local, scheduler.locals);
   if (!gpus.empty()) setenv("CUDA_VISIBLE_DEVICES", gpus.c_str(), 1);
-  constexpr std::array<std::string_view, 14> kNames{
-      "RANK",        "WORLD_SIZE",   "LOCAL_RANK",   "LOCAL_WORLD_SIZE",    "MASTER_ADDR",
-      "MASTER_PORT", "GROUP_",       "ROLE_",        "TORCHELASTIC_",       "OMPI_COMM_WORLD_",
-      "PMI_",        "SLURM_PROCID", "SLURM_NTASKS", "SLURM_STEP_NUM_TASKS"};
-  std::vector<std::string> found;
-  for (char** each = environ; *each != nullptr; ++each) {
-    const std::string_view entry = *each;
-    const std::string_view name = entry.substr(0, entry.find('='));
-    const auto is_its = [&](std::string_view known) {
-      return known.ends_with('_') ? name.starts_with(known) : name == known;
-    };
-    if (std::ranges::any_of(kNames, is_its)) found.emplace_back(name);
-  }
-  for (const std::string& name : found) unsetenv(name.c_str());
+  if (has_ranks_of_torchrun()) std::ranges::for_each(kPlainNamesOfTorchrun, unsetenv);
+  std::ranges::for_each(kNamesOfLaunchers, unsetenv);
 }
 
 }  // namespace paceline::cli

@@ -20,8 +20,9 @@ from paceline.errors import InvalidArgument, NotFound, Unavailable
 Signatures = dict[str, tuple[type | None, list[type]]]
 
 # Ray or a notebook may run in a job of a scheduler. `paceline run` would then believe that the scheduler has started it.
-_SCHEDULER_VARIABLES = {"RANK", "WORLD_SIZE", "TORCHELASTIC_RUN_ID", "OMPI_COMM_WORLD_RANK", "OMPI_COMM_WORLD_SIZE", "PMI_SIZE"}
+_SCHEDULER_VARIABLES = {"TORCHELASTIC_RUN_ID", "OMPI_COMM_WORLD_RANK", "OMPI_COMM_WORLD_SIZE", "PMI_SIZE"}
 _SCHEDULER_VARIABLES |= {"SLURM_STEP_NUM_TASKS", "SLURM_PROCID", "SLURM_JOB_NUM_NODES"}
+_RANK_VARIABLES = {"RANK", "WORLD_SIZE", "LOCAL_RANK", "LOCAL_WORLD_SIZE"}  # They are the user's unless the first two are both set.
 
 
 @dataclasses.dataclass(frozen=True)
@@ -130,7 +131,8 @@ def state_folder() -> pathlib.Path:
 
 def variables(**more: str) -> dict[str, str]:
     """Returns the environment in which the program starts a run of its own, with this same Python."""
-    kept = {name: value for name, value in os.environ.items() if name not in _SCHEDULER_VARIABLES}
+    hidden = _SCHEDULER_VARIABLES | (_RANK_VARIABLES if "RANK" in os.environ and "WORLD_SIZE" in os.environ else set())
+    kept = {name: value for name, value in os.environ.items() if name not in hidden}
     return kept | {"PACELINE_PYTHON": sys.executable} | more
 
 
