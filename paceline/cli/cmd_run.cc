@@ -15,6 +15,7 @@
 #include "paceline/cli/load_config.h"
 #include "paceline/cli/page.h"
 #include "paceline/cli/rendezvous.h"
+#include "paceline/cli/resuming.h"
 #include "paceline/cli/terminal.h"
 #include "paceline/net/address.h"
 #include "paceline/os/interfaces.h"
@@ -199,13 +200,16 @@ Result<Hosting> plan_job(const RunArgs& args, const JobScheduler& scheduler,
 }
 
 Result<Hosting> plan_script(RunArgs args, const Session& session) {
-  const auto scheduler = find_job_scheduler();
+  auto scheduler = find_job_scheduler();
   if (!scheduler) return fail(scheduler.error());
   if (scheduler->name.empty()) warn_of_unused_machines();
   if (scheduler->locals > 1 && !args.workers) args.workers = 1;  // Each process brings one worker.
   const std::string scheduled = job_of_scheduler();
   hide_job_scheduler(*scheduler);
   add_settings(args, args.set);
+  const Election election = elect_first_process(args, *scheduler);
+  scheduler->rank = election.rank;
+  args.resume = election.resume;
   // The first process of each machine stands for it, and opens a page if the user has named one.
   if (scheduler->local > 0 || (scheduler->rank > 0 && !args.page)) args.page = "off";
   const auto page = open_page(session.monitor, args.page);
@@ -215,9 +219,11 @@ Result<Hosting> plan_script(RunArgs args, const Session& session) {
                                        : plan_by_rank(args, *scheduler, session);
   if (!hosting) return hosting;
   hosting->page = page.value_or("");
+  hosting->compared_machines = election.machines;
   if (scheduler->name == "torchrun" && !scheduler->has_one_machine() && scheduler->local == 0) {
     hosting->last_notice =
-        "torchrun now waits for its other nodes. If one was lost, it ends after 300 s";
+        "torchrun now waits for its other nodes. If one was lost, it ends after 300 s. "
+        "If that was its rendezvous node, it may hang until you kill it";
   }
   return hosting;
 }

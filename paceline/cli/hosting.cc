@@ -13,6 +13,7 @@
 #include "paceline/cli/output.h"
 #include "paceline/cli/page.h"
 #include "paceline/cli/python.h"
+#include "paceline/cli/resuming.h"
 #include "paceline/cli/terminal.h"
 #include "paceline/net/address.h"
 #include "paceline/os/file.h"
@@ -324,6 +325,8 @@ int run_planned(Hosting hosting, const Session& session) {
     if (const auto port = runtime::Port::open({listen}); !port)
       return report_error(port.error(), hosting.json);
   }
+  if (const std::string& resumed = hosting.config.run.resume; !resumed.empty())
+    warn_of_other_checkpoints({resumed}, hosting.compared_machines);
   const auto folder = make_folder(hosting.config, hosting.admission ? hosting.admission->run : "",
                                   hosting.is_aside);
   if (!folder) return report_error(folder.error(), hosting.json);

@@ -3,6 +3,7 @@
 #include <chrono>
 #include <functional>
 #include <optional>
+#include <set>
 #include <string>
 #include <vector>
 
@@ -36,6 +37,7 @@ struct Hosting {
   std::string page = {};                // Address from open_page().
   std::string report = {};              // File for a copy of the report.
   bool json = false;
+  std::set<std::string> compared_machines = {};  // See Election.
 };
 // Calls `plan` under supervised_with_terminal(). Then it makes the run's folder, runs the agent to
 // its end, and tells the user the result. Returns the exit code.

@@ -5,6 +5,7 @@
 #include <thread>
 #include <utility>
 
+#include "paceline/base/json.h"
 #include "paceline/base/text.h"
 #include "paceline/cli/environment.h"
 #include "paceline/cli/python.h"
@@ -35,7 +36,40 @@ elif store.check(["paceline"]):
     print(store.get("paceline").decode())
 )";
 
+// The store outlasts a restart of the job, and may hold old values. So each value has a nonce, and
+// the values count only when all processes confirm that they have read the same ones.
+constexpr const char* kGather = R"(
+import datetime, hashlib, json, sys, time, uuid
+from torch.distributed import TCPStore
+job, rank, size, own = json.loads(sys.argv[1])
+host, _, port = job.rpartition("-")
+deadline = time.monotonic() + 120
+store = TCPStore(host, int(port), is_master=False, timeout=datetime.timedelta(seconds=120))
+def exchange(name, text):
+    store.set(f"paceline/{name}/{rank}", text)
+    keys = [f"paceline/{name}/{each}" for each in range(size)]
+    return store.multi_get(keys) if store.check(keys) else []
+text = json.dumps([own, uuid.uuid4().hex])
+while time.monotonic() < deadline:
+    texts = exchange("value", text)
+    digest = hashlib.sha256(b"".join(texts)).hexdigest()
+    if texts and set(exchange("digest", digest)) == {digest.encode()}:
+        print(json.dumps([json.loads(each)[0] for each in texts]))
+        break
+    time.sleep(0.2)
+)";
+
 }  // namespace
+
+std::vector<report::Json> gather_through_torchrun(const JobScheduler& scheduler,
+                                                  const report::Json& own) {
+  const auto request = report::Json::array({scheduler.job, scheduler.rank, scheduler.size, own});
+  const auto answer =
+      run_python(find_python().value_or("python3"), kGather, report::json_line(request));
+  const report::Json values = parse_json_or_null(answer.value_or(""), kLocalJson);
+  if (!values.is_array()) return {};
+  return values.get<std::vector<report::Json>>();
+}
 
 Rendezvous::Rendezvous(JobScheduler scheduler, const std::string& folder, std::string python)
     : scheduler_(std::move(scheduler)),

@@ -8,6 +8,7 @@
 #include "paceline/base/result.h"
 #include "paceline/cli/job_scheduler.h"
 #include "paceline/net/gateway.h"
+#include "paceline/report/json_field.h"
 
 namespace paceline::cli {
 
@@ -42,5 +43,10 @@ class Rendezvous {
   bool uses_store_ = false;
   bool has_published_ = false;
 };
+
+// Returns the value of each process by rank, or none unless all have called within two minutes.
+// Whoever reaches torchrun's store can read and forge the values.
+std::vector<report::Json> gather_through_torchrun(const JobScheduler& scheduler,
+                                                  const report::Json& own);
 
 }  // namespace paceline::cli

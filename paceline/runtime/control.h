@@ -62,6 +62,8 @@ struct Application {
   // Checks the run's RunSpec as TOML before this host asks, because a run waits for each host that
   // it has admitted.
   std::function<Status(const std::string&)> check_config = {};
+  // Gets the run's name, and its RunSpec as TOML.
+  std::function<OwnCheckpoint(const std::string&, const std::string&)> find_checkpoint = {};
 };
 class Port;
 struct Admission {

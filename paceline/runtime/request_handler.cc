@@ -11,6 +11,7 @@
 #include "paceline/protocol/messages.h"
 #include "paceline/report/observer/observer.h"
 #include "paceline/runtime/run_process.h"
+#include "paceline/store/checkpoint.h"
 
 namespace paceline::runtime {
 namespace {
@@ -100,6 +101,7 @@ void RequestHandler::answer(const Question& question, const AskHello& hello) {
                                      {"link_timeout", options_.config.cluster.lost_after},
                                      {"protocol", protocol::kProtocolVersion},
                                      {"script", options_.script_sha256},
+                                     {"run", options_.welcome.run},
                                      {"config", options_.welcome.config}})
                       .append(hello.answer_padding, ' '));
 }
@@ -173,6 +175,16 @@ Status RequestHandler::check(const AskJoin& join, const net::Caller& caller) con
   return {};
 }
 
+// The run goes on, because only its owner may stop it, and may have chosen the older checkpoint.
+void RequestHandler::warn_of_newer_checkpoint(const AskJoin& join) const {
+  if (options_.config.run.resume.empty()) return;
+  const store::RunFolder own{options_.history.parent_path()};
+  if (join.checkpoint.progress <= store::newest_progress(own.checkpoints()).value_or(0)) return;
+  options_.on_notice(
+      cat(join.offer.name, " has a newer checkpoint than this run, in ", join.checkpoint.folder,
+          ". To use it, stop this run, and give that folder to --resume, there or as a copy here"));
+}
+
 // A caller on the loopback is on this machine, so others reach it where they reach this host. If it
 // has come through a tunnel instead, the probe fails.
 //
@@ -205,6 +217,7 @@ void RequestHandler::answer(const Question& question, AskJoin join) {
     return probe.wait_for(Duration{}) == std::future_status::ready;
   });
   if (probes_.size() >= kMaxProbes) return say_busy(question);
+  warn_of_newer_checkpoint(join);
   join.offer.address = address_to_try(join.offer.address, question.caller);
   const auto admit = [this, question, offer = std::move(join.offer)]() mutable {
     Welcome welcome = options_.welcome;

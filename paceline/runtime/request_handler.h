@@ -55,6 +55,7 @@ class RequestHandler {
   bool sends_elsewhere(const Question& question);
   report::Json redirect(HostId leader, const net::Caller& caller) const;
   Status check(const AskJoin& join, const net::Caller& caller) const;
+  void warn_of_newer_checkpoint(const AskJoin& join) const;
   std::string address_to_try(const std::string& offered, const net::Caller& caller) const;
   void pass_on(const Question& question, core::agent::Request request,
                std::function<report::Json(const core::agent::Reply&)> on_success);

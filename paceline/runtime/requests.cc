@@ -52,6 +52,8 @@ Json json_of(const AskJoin& join) {
           {"protocol", join.protocol},
           {"script", join.script_sha256},
           {"signature", join.signature},
+          {"checkpoint_folder", join.checkpoint.folder},
+          {"checkpoint_progress", join.checkpoint.progress},
           {"name", offer.name},
           {"key", offer.key},
           {"address", offer.address},
@@ -77,7 +79,9 @@ Result<Request> parse_join(const Json& json) {
                          .memory_bytes = whole_number<std::uint64_t>(json, "memory_bytes"),
                          .bytes_per_second = whole_number<std::uint64_t>(json, "bytes_per_second"),
                          .is_secondary = field(json, "is_secondary") == true},
-               .signature = short_text(json, "signature", kMaxSentence)};
+               .signature = short_text(json, "signature", kMaxSentence),
+               .checkpoint = {short_text(json, "checkpoint_folder", kMaxSentence),
+                              whole_number<std::uint64_t>(json, "checkpoint_progress")}};
   if (join.offer.name.empty()) join.offer.name = "a machine";
   const std::string& key = join.offer.key;
   if (key.size() != 64 || boost::algorithm::hex_lower(bytes_of_hex(key)) != key) {

@@ -27,12 +27,18 @@ struct AskFrames {
   report::Json question;    // From a FrameReader.
   bool with_stats = false;  // A host that may lead needs the coordinator's statistics too.
 };
+// The newest checkpoint that a machine has from earlier runs of a resumed training.
+struct OwnCheckpoint {
+  std::string folder = {};
+  std::uint64_t progress = 0;  // See store::newest_progress().
+};
 struct AskJoin {
   std::uint32_t protocol = 0;
   std::string script_sha256;
   // An address without a host, ":7077", means the IP address from which the request comes.
   core::agent::Offer offer;
   std::string signature = {};  // Of text_to_sign(), with the offer's key.
+  OwnCheckpoint checkpoint = {};
 };
 // Whoever sees a signature cannot use it with another address, or after the token has changed.
 std::string text_to_sign(const core::agent::Offer& offer, const std::string& token);

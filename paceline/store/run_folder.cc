@@ -73,11 +73,11 @@ bool is_run(const fs::path& path) {
   return error && error != std::errc::permission_denied && fs::is_directory(path, error);
 }
 
+}  // namespace
+
 std::string name_of_run(const RunFolder& folder) {
   return os::read_secret(folder.path / kFollows).value_or(folder.name());
 }
-
-}  // namespace
 
 RunFolder RunFolder::now() const {
   std::error_code error;
@@ -123,6 +123,16 @@ void take_latest(const fs::path& dir, const RunFolder& run) {
     point_latest(dir, run.path);
 }
 
+Result<std::vector<RunFolder>> list_host_folders(const fs::path& dir) {
+  std::vector<RunFolder> folders;
+  for (const fs::path& place : {dir, dir / kAside}) {
+    const auto runs = list_runs(place);
+    if (!runs && runs.error().code == Code::Refused) return runs;
+    if (runs) folders.insert(folders.end(), runs->begin(), runs->end());
+  }
+  return folders;
+}
+
 Result<std::vector<RunFolder>> folders_of_run(const RunFolder& run) {
   fs::path dir = run.path.parent_path();
   if (dir.filename() == kAside) dir = dir.parent_path();
@@ -132,16 +142,14 @@ Result<std::vector<RunFolder>> folders_of_run(const RunFolder& run) {
   };
   const std::string name = name_of_run(run);
   std::vector<RunFolder> folders{run};
-  for (const fs::path& place : {dir, dir / kAside}) {
-    const auto others = list_runs(place);
-    if (!others && others.error().code == Code::Refused) return fail(others.error());
-    for (const RunFolder& other : others.value_or(std::vector<RunFolder>{})) {
-      const auto follows = read_file(other.path / kFollows);
-      if (!follows && follows.error().code == Code::Refused) return fail(follows.error());
-      if (other.path == run.path || name_of_run(other) != name) continue;
-      if (const auto config = read_file(other.config()); !config) return fail(config.error());
-      if (id(other) == id(run)) folders.push_back(other);
-    }
+  const auto others = list_host_folders(dir);
+  if (!others) return others;
+  for (const RunFolder& other : *others) {
+    const auto follows = read_file(other.path / kFollows);
+    if (!follows && follows.error().code == Code::Refused) return fail(follows.error());
+    if (other.path == run.path || name_of_run(other) != name) continue;
+    if (const auto config = read_file(other.config()); !config) return fail(config.error());
+    if (id(other) == id(run)) folders.push_back(other);
   }
   return folders;
 }

@@ -65,6 +65,10 @@ Result<RunFolder> make_run_folder(const RunSpec& config, std::chrono::system_clo
                                   const std::string& follows = {}, bool is_aside = false);
 // Points `latest` at the folder of a host that has begun to lead, unless it names a later run.
 void take_latest(const std::filesystem::path& dir, const RunFolder& run);
+// Returns the name that all hosts of a run know it by: that of the first host's folder.
+std::string name_of_run(const RunFolder& folder);
+// Returns the folders below `dir`, and those that lie aside.
+Result<std::vector<RunFolder>> list_host_folders(const std::filesystem::path& dir);
 // Returns `run`, and then the folders of the run's other hosts, if they share the disk.
 Result<std::vector<RunFolder>> folders_of_run(const RunFolder& run);
 

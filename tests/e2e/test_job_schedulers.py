@@ -11,7 +11,7 @@ import sys
 
 import jobs
 import pytest
-from conftest import BIN, ROOT, wait_for
+from conftest import BIN, ROOT, start_script, wait_for
 from torch.distributed import TCPStore
 
 # Under a job scheduler the first process opens the default port, so these tests run one after the other.
@@ -242,3 +242,46 @@ def test_the_token_goes_through_the_store_of_torchrun_only_with_a_warning(tmp_pa
         assert "torchrun now waits for its other nodes" in errors
     assert store.get("paceline").endswith(b"6" * 32) == (way != "store")
     assert {path.name for path in tmp_path.glob("*/runs/.rendezvous-*/*")} == (set() if way == "PACELINE_JOIN" else {".gitignore"})
+
+
+@pytest.mark.full
+def test_a_resumed_job_takes_the_newest_checkpoint_of_its_nodes_or_names_that_node(tmp_path):
+    """The nodes share no folder. The first one is lost, and the second one trains on and saves."""
+    store = TCPStore("127.0.0.1", 0, is_master=True, wait_for_workers=False)
+    variables = {"TORCHELASTIC_RUN_ID": "none", "WORLD_SIZE": "2", "MASTER_ADDR": "127.0.0.1", "MASTER_PORT": str(store.port)}
+    nodes, script = [tmp_path / "0", tmp_path / "1"], tmp_path / "train.py"
+    script.write_text(jobs.SCRIPT)
+    for node in nodes:
+        node.mkdir()
+
+    def start_job(*options):
+        return [start_script(script, options=options, cwd=node, RANK=node.name, PYTHONPATH=jobs.PATH, **variables) for node in nodes]
+
+    first, second = start_job(*jobs.OPTIONS, "--split-batches=on", "--set=cluster.lost_after=6", "--set=run.checkpoint_every_samples=8")
+    jobs.wait_for_epochs(tmp_path)
+    wait_for("a checkpoint", lambda: any(nodes[0].glob("runs/latest/checkpoints/*.json")))
+    first.kill()
+    first.communicate(timeout=600)
+    last = max(jobs.epochs(tmp_path))
+    wait_for("newer epochs on the second node", lambda: jobs.epochs(tmp_path)[-1] > last + 2)
+    second.terminate()
+    print(second.communicate(timeout=600)[1])
+    newest = (nodes[1] / "runs/latest").resolve()
+
+    # This run waits for a third machine, so it never trains.
+    options = ["--resume", nodes[0] / "runs/latest", "--open=127.0.0.1:0", "--min-machines=3", "-np", 0]
+    first = start_script(script, options=options, cwd=tmp_path)
+    assert "may have a newer checkpoint" in first.stderr.readline()
+    token = next(line.split()[2] for line in first.stderr if "paceline join" in line)
+    shutil.copytree(nodes[1], tmp_path / "copy", symlinks=True)
+    second = start_script(script, options=[token], cwd=tmp_path / "copy", command="join")
+    assert any("joined the run" in line for line in second.stderr)
+    first.terminate()
+    assert f"has a newer checkpoint than this run, in {tmp_path}/copy/runs/others/{newest.name}" in first.stderr.read()
+    second.kill()
+
+    (tmp_path / "enough").touch()
+    for process in start_job("--resume", "latest"):
+        errors = process.communicate(timeout=600)[1]
+        assert process.returncode == 0 and "newer checkpoint" not in errors, errors
+    assert jobs.epochs(tmp_path)[-1] > last + 2
