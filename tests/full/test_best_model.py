@@ -78,14 +78,22 @@ def plain():
 def trainer():
     import transformers
 
+    class Tracker(transformers.TrainerCallback):
+        def on_train_begin(self, args, state, control, **_):
+            self.logs = [] if state.is_world_process_zero else None
+
+        def on_log(self, args, state, control, logs, **_):
+            if state.is_world_process_zero:
+                self.logs.append(logs)
+
     options = dict(num_train_epochs=20, per_device_train_batch_size=BATCH, optim="sgd", learning_rate=RATE, max_grad_norm=0)
     options |= dict(eval_strategy="epoch", save_strategy="epoch", save_total_limit=2, load_best_model_at_end=True)
     if validates_by_steps():
         options |= dict(eval_strategy="steps", save_strategy="steps", eval_steps=EPOCH_STEPS, save_steps=EPOCH_STEPS)
-    args = transformers.TrainingArguments("out", lr_scheduler_type="constant", use_cpu=True, disable_tqdm=True, **options)
+    args = transformers.TrainingArguments("out", lr_scheduler_type="constant", use_cpu=True, logging_strategy="epoch", **options)
     training, validation = ([{"labels": label} for label in labels] for labels in data())
     model, stop = Line(), transformers.EarlyStoppingCallback(PATIENCE)
-    transformers.Trainer(model, args, None, training, validation, callbacks=[stop]).train()
+    transformers.Trainer(model, args, None, training, validation, callbacks=[stop, Tracker()]).train()
     return model.slope.item()
 
 
@@ -121,10 +129,10 @@ def start(folder, loop, fault, *options, command="run"):
 
 
 def finish(process, folder, code=0):
-    _, errors = process.communicate(timeout=600)
+    output, errors = process.communicate(timeout=600)
     print(errors)
     assert process.returncode == code
-    return json.loads((folder / "runs/latest/summary.json").read_text()), errors
+    return json.loads((folder / "runs/latest/summary.json").read_text()), output + errors
 
 
 FAULTS = {
@@ -158,9 +166,11 @@ def test_another_machine_stops_at_the_right_step_and_names_the_lost_model(tmp_pa
     fault, options = "loss in a validation", ["--exact", "--split-batches", "on", "--min-machines", 2, "--set", "cluster.lost_after=6"]
     first = start(tmp_path / "first", loop, fault, "--open=127.0.0.1:0", "-np", 1, *options)
     key = next(found[1] for line in first.stderr if (found := re.search(r"paceline join (\S+)", line)))
-    summary, _ = finish(start(tmp_path / "second", loop, fault, key, "-np", 1, command="join"), tmp_path / "second")
+    summary, said = finish(start(tmp_path / "second", loop, fault, key, "-np", 1, command="join"), tmp_path / "second")
     (best,), (difference,) = (tmp_path / "first").rglob(f"*{name}"), summary["differences"]
     assert summary["batches"] == LAST_STEP and str(best) in difference["text"] and not summary["unchecked"]
+    if loop == "trainer":
+        assert "{'loss': " in said and "{'eval_loss': " in said and "stays false for Tracker," in said
 
 
 if __name__ == "__main__":

@@ -26,6 +26,7 @@ from paceline._adapters.trainer_costs import find_costs
 from paceline._adapters.trainer_counters import Counters
 from paceline._adapters.trainer_evaluation import SharedEvaluation
 from paceline._adapters.trainer_events import ARGUMENTS, Events
+from paceline._adapters.trainer_role import Role
 from paceline._base import refusals, transfers, versions
 from paceline._base.backend import ENDLESS, TRAINING_OVER, Effect
 from paceline._base.environment import Settings
@@ -68,7 +69,7 @@ def attach(trainer: Trainer, session: Session, **options: Any) -> None:
 class _OtherProcess:
     """Tells the `Trainer` that it is not the main process. Then it starts no trackers, shows no progress bar and writes no files.
 
-    It writes files once this worker has become the main one. Trackers and progress bars cannot begin in the middle of the training.
+    It writes files once this worker has become the main one. `Role` then tells the callbacks.
     """
 
     def __init__(self, state: object, settings: Settings) -> None:
@@ -230,6 +231,7 @@ class _Training:
         self._trainer, self._session = trainer, session
         self.options: dict[str, Any] = {}
         self._loss = _Loss(trainer, session)
+        self._role = Role(trainer, session.settings)
         self._calls = 0  # Calls of training_step for this work.
         self._steps_in_epoch = 1
         self._shown = 0  # Last step that the callbacks have seen.
@@ -238,7 +240,7 @@ class _Training:
         overrides: list[tuple[object, Callable[..., Any]]] = [
             *((trainer, override) for override in (self.train, self.set_initial_training_values, self.create_optimizer)),
             *((trainer, override) for override in (self.get_batch_samples, self.training_step, self._loss.log)),
-            *((handler, override) for override in (self.on_train_begin, self.on_step_end, self.on_epoch_end)),
+            *((handler, override) for override in (self.on_train_begin, self.on_step_end, self.on_epoch_end, self._role.call_event)),
         ]
         _patches.TRAINER.wrap(trainer, "hyperparameter_search", functools.partial(trainer_search.search, trainer, session))
         _compat.wrap_requests(trainer, self._on_requests)
@@ -248,7 +250,6 @@ class _Training:
         trainer.args.ignore_data_skip = True  # The session finds its place in a resumed epoch.
         if not session.settings.is_main_now:
             _patches.TRAINER.replace(trainer.args, "distributed_state", _OtherProcess(trainer.args.distributed_state, session.settings))
-            trainer.state.is_world_process_zero = trainer.state.is_local_process_zero = False
 
     def _reset(self) -> None:
         self._loss.reset()
@@ -368,7 +369,7 @@ class _Training:
         periods = [int(steps) for strategy, steps in intervals if strategy == "steps" and steps > 0]
         self._feeder.sync_at(lambda step: (next_multiple(step, period) for period in periods))
         decisions, folder = self._feeder.decisions, str(args.output_dir)
-        self._events, self._counters = Events(trainer, session), Counters(trainer, session, self._read)
+        self._events, self._counters = Events(trainer, session, self._role), Counters(trainer, session, self._read)
         self._evaluation = SharedEvaluation(trainer, session)
         decisions.events, self._feeder.before_window = lambda: self._events.texts, self._catch_up
         self._undo.callback(_patches.TRAINER.wrap(trainer.callback_handler, "call_event", self._call_event))

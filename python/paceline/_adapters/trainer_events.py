@@ -17,6 +17,7 @@ from transformers import Trainer, TrainerCallback, TrainerControl
 
 from paceline import _compat, _patches
 from paceline._adapters import hub
+from paceline._adapters.trainer_role import Role
 from paceline._base.backend import Effect
 from paceline._step.session import Session
 
@@ -43,8 +44,8 @@ class Event(NamedTuple):
 class Events:
     """The newest events that this worker's callbacks have had in one training. Events travel as texts of JSON."""
 
-    def __init__(self, trainer: Trainer, session: Session) -> None:
-        self._trainer, self._session = trainer, session
+    def __init__(self, trainer: Trainer, session: Session, role: Role) -> None:
+        self._trainer, self._session, self._role = trainer, session, role
         self._texts: dict[tuple[str, int, str], str] = {}
         self._bytes: collections.Counter[str] = collections.Counter()
         self._forgotten = dict.fromkeys(ARGUMENTS, trainer.state.global_step or -1)  # Last step whose events are too old.
@@ -100,16 +101,13 @@ class Events:
 
         With `reports`, no main worker has printed these events or given them to the trackers yet.
         """
-        trainer, state = self._trainer, self._trainer.state
-        before = trainer.control, state.is_world_process_zero, state.is_local_process_zero
-        trainer.control = TrainerControl()
-        if not reports:
-            state.is_world_process_zero = state.is_local_process_zero = False
-        with contextlib.ExitStack() as stack, hub.muted(), torch.set_grad_enabled(True):
+        trainer = self._trainer
+        before, trainer.control = trainer.control, TrainerControl()
+        with contextlib.ExitStack() as stack, self._role.hidden(not reports), hub.muted(), torch.set_grad_enabled(True):
             stack.callback(_patches.SAVE.replace(torch, "save", lambda *_, **__: None))
             stack.callback(_patches.TRAINER.replace(trainer, "save_model", lambda *_, **__: None))
             self.replay(events)
-        trainer.control, state.is_world_process_zero, state.is_local_process_zero = before
+        trainer.control = before
 
     def report_delay(self, events: list[Event]) -> None:
         listeners = [type(own) for own in self.own_callbacks if type(own).on_evaluate is not TrainerCallback.on_evaluate]

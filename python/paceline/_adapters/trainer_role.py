@@ -1,0 +1,78 @@
+"""Tells the callbacks of a `Trainer` whether their worker is the main one. That can change in the middle of a training.
+
+A callback may open a file or a tracker in `on_train_begin`, on the main worker only. It would fail if its worker became the main one
+later, and a second `on_train_begin` could reset its state. So such a callback keeps its first role, and the new main worker names it.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import copy
+from collections.abc import Callable, Iterator
+from typing import Any
+
+from transformers import EarlyStoppingCallback, ProgressCallback, Trainer, TrainerCallback
+
+from paceline._base.environment import Settings
+from paceline._base.process import logger
+
+_NEEDS_NO_SETUP = (TrainerCallback.on_train_begin, EarlyStoppingCallback.on_train_begin)
+
+
+class Role:
+    """Keeps `is_world_process_zero` and `is_local_process_zero` of the trainer's state up to date."""
+
+    def __init__(self, trainer: Trainer, settings: Settings) -> None:
+        self._trainer, self._settings = trainer, settings
+        self._is_hidden = False
+        self._unprepared: list[TrainerCallback] = []  # Callbacks that have begun a training while another worker was the main one.
+        self._is_main = settings.is_main_now
+        self._show()
+
+    @contextlib.contextmanager
+    def hidden(self, hides: bool) -> Iterator[None]:
+        """With `hides`, the callbacks take this worker for another one in the block."""
+        before = self._is_hidden
+        self._is_hidden |= hides
+        self._show()
+        try:
+            yield
+        finally:
+            self._is_hidden = before
+            self._show()
+
+    def call_event(self, usual: Callable[..., Any], name: str, args: Any, state: Any, control: Any, **values: Any) -> Any:
+        handler = self._trainer.callback_handler
+        if self._settings.is_main_now and not (self._is_main or self._is_hidden):
+            self._take_over()
+        if name == "on_train_begin" and not self._is_main:
+            self._unprepared = list(filter(_needs_setup, handler.callbacks))
+        self._show()
+        if not (self._is_main and self._unprepared):
+            return usual(name, args, state, control, **values)
+        single = copy.copy(handler)
+        for callback in handler.callbacks:
+            single.callbacks = [callback]
+            with self.hidden(callback in self._unprepared):
+                control = type(handler).call_event(single, name, args, state, control, **values)
+        return control
+
+    def _take_over(self) -> None:
+        """The progress bar prints the losses, and can begin at any step."""
+        trainer, self._is_main = self._trainer, True
+        self._show()
+        for bar in [own for own in self._unprepared if isinstance(own, ProgressCallback)]:
+            ProgressCallback.on_train_begin(bar, trainer.args, trainer.state, trainer.control)
+            self._unprepared.remove(bar)
+        if names := ", ".join(type(callback).__name__ for callback in self._unprepared):
+            text = "paceline: state.is_world_process_zero stays false for %s, whose on_train_begin ran before this worker was the main one"
+            logger.warning(text, names)
+
+    def _show(self) -> None:
+        state = self._trainer.state
+        state.is_world_process_zero = state.is_local_process_zero = self._is_main and not self._is_hidden
+
+
+def _needs_setup(callback: TrainerCallback) -> bool:
+    kind = type(callback)
+    return getattr(kind, "on_train_begin", None) not in _NEEDS_NO_SETUP and not kind.__module__.startswith("paceline.")
