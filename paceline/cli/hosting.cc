@@ -5,6 +5,7 @@
 #include <cstdio>
 #include <cstdlib>
 #include <filesystem>
+#include <span>
 #include <thread>
 #include <utility>
 
@@ -18,6 +19,7 @@
 #include "paceline/net/address.h"
 #include "paceline/os/file.h"
 #include "paceline/os/interfaces.h"
+#include "paceline/os/machine.h"
 #include "paceline/os/process.h"
 #include "paceline/os/secret_file.h"
 #include "paceline/page/page.h"
@@ -243,6 +245,30 @@ bool lacks_shared_metrics(const HostResult& result) {
          std::ranges::count_if(result.stats.workers, has_trained) > 1;
 }
 
+void name_remote_main_host(const store::RunFolder& folder) {
+  const report::Json map = read_last_map(folder);
+  const std::uint64_t main = report::whole_number(map, "main_worker");
+  for (const report::Json& host : report::list(map, "hosts")) {
+    const std::uint64_t first = report::whole_number(host, "first_worker");
+    const bool has_main = main >= first && main - first < report::whole_number(host, "workers");
+    if (has_main && report::field(host, "id") != report::field(map, "self"))
+      notify(cat("the main script saves its files on ", report::text(host, "name")));
+  }
+}
+
+// python/paceline/_base/saved_folders.py writes the list.
+void name_saved_folders(const store::RunFolder& folder) {
+  constexpr std::size_t kMaxNames = 5;
+  const std::string listing = store::read_file(folder.path / "saved-folders").value_or("");
+  std::vector<std::string> names;
+  for (const std::string_view name : split(listing, '\0')) {
+    if (!name.empty() && !store::is_missing(name)) names.emplace_back(name);
+  }
+  if (names.empty()) return;
+  const auto newest = std::span(names).last(std::min(names.size(), kMaxNames));
+  notify(cat("the script has saved on ", os::host_name(), ", most recently in ", join(newest)));
+}
+
 // Standard output belongs to the script.
 void say_result_of_script(const store::RunSpec& config, const HostResult& result) {
   const bool has_ended_well = !result.error && result.exit_code == ExitCode::Ok;
@@ -253,6 +279,7 @@ void say_result_of_script(const store::RunSpec& config, const HostResult& result
       notify("a training loss that the script prints covers one worker. paceline.log() covers all");
     if (result.saved.is_complete && !result.saved.model.empty())
       notify("if your script saves its own model, use that one. Otherwise use the model below");
+    name_remote_main_host(result.folder);
     const std::string model = where_the_model_is(result, "");
     for (const std::string& line : report::outcome_lines(config, result.stats, model)) notify(line);
   } else if (has_ended_well && !config.run.resume.empty() && !result.saved.model.empty()) {
@@ -334,7 +361,9 @@ int run_planned(Hosting hosting, const Session& session) {
   if (const Status entered = hosting.job ? enter_job(hosting, run) : Status{}; !entered)
     return report_error(entered.error(), hosting.json);
   set_environment_of_children(hosting.config);
+  const bool has_joined = hosting.admission.has_value();
   const HostResult result = run_agent(hosting, *folder, session);
+  if (has_joined) name_saved_folders(result.folder);
   finish(hosting, result, session.monitor);
   for (const std::string& refusal : result.refusals) notify(refusal);
   const ExitCode code =

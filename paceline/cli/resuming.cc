@@ -77,13 +77,16 @@ Election elect_first_process(const RunArgs& args, const JobScheduler& scheduler)
   return election;
 }
 
+report::Json read_last_map(const store::RunFolder& folder) {
+  return parse_json_or_null(store::read_file(folder.path / "map.json").value_or(""), kLocalJson);
+}
+
 void warn_of_other_checkpoints(const store::RunFolder& run, const std::set<std::string>& compared) {
   std::map<HostId, std::string> hosts;
   std::set<HostId> here;
   std::optional<HostId> last_leader;
   for (const store::RunFolder& folder : store::folders_of_run(run).value_or(Folders{})) {
-    const report::Json map =
-        parse_json_or_null(store::read_file(folder.path / "map.json").value_or(""), kLocalJson);
+    const report::Json map = read_last_map(folder);
     here.insert(report::whole_number<HostId>(map, "self"));
     if (report::field(map, "has_ended") == true)
       last_leader = report::whole_number<HostId>(map, "leader");

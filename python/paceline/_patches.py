@@ -88,7 +88,7 @@ CLIPPING = Patch(
 CONSTRUCTORS = Patch(
     "torch", "optimizers, schedulers, GradScaler and AveragedModel", "__new__ __init__ __setstate__", "A script need not prepare them."
 )
-HUB = Patch("transformers", "Hugging Face's base classes", "save_pretrained push_to_hub", "Only the main worker writes and publishes.")
+HUB = Patch("transformers", "Hugging Face's base classes", "save_pretrained push_to_hub", "One worker saves, and its files come home.")
 EXCEPTHOOK = Patch("python", "sys", "excepthook", "The host shows Paceline's own errors once, and without a traceback.")
 
 # ---- during an audit ----

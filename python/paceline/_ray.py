@@ -29,7 +29,7 @@ from typing import Any
 import pyarrow.fs
 import ray
 
-from paceline._base import environment
+from paceline._base import environment, saved_folders
 from paceline.errors import InvalidArgument, Unavailable
 
 REPORTS_VARIABLE = "RAY_REPORTS_TO"  # Variable with the folder that `report` writes to.
@@ -174,6 +174,7 @@ class Job:
             self._copy(leader, last.folder, self.path)
         if main := next((machine for machine, state in ended.items() if state.rank == last.main_rank), None):
             self._copy(main, ended[main].working_dir, outputs)
+            self._copy_outside(main, ended[main])
         elif not last.exit_code:
             raise Unavailable("the script's files were lost with the main worker's machine", f"the model is in {self.path}")
         # After an error, the logs and checkpoints of all machines stay.
@@ -185,11 +186,30 @@ class Job:
     def _copy(self, machine: Any, source: str, target: str) -> None:
         self._filesystem.create_dir(target)
         for name, size in _ask(machine.new_files, source).items():
-            self._filesystem.create_dir(os.path.dirname(f"{target}/{name}"))
-            # By default pyarrow compresses a file whose name ends in .gz.
-            with self._filesystem.open_output_stream(f"{target}/{name}", compression=None) as file:
-                for offset in range(0, size, _CHUNK_BYTES):
-                    file.write(_ask(machine.read, f"{source}/{name}", offset))
+            self._copy_file(machine, f"{source}/{name}", f"{target}/{name}", size)
+
+    def _copy_outside(self, machine: Any, state: _State) -> None:
+        """Copies what the script has saved outside its working folder, unless the driver sees it on a shared disk."""
+        stamps = {path: stamp for path, stamp in _ask(machine.outside_files).items() if stamp != _stamp(path)}
+        folders = ", ".join(sorted({os.path.dirname(path) for path in stamps}))
+        try:
+            for path, (size, _) in stamps.items():
+                self._copy_file(machine, path, f"{self.path}/outside{path}", size)
+        except (OSError, ray.exceptions.RayError) as error:
+            raise Unavailable(f"cannot copy the script's files: {error}", f"they are on Ray's node {state.node}, in {folders}") from error
+        if stamps:
+            _say(f"the files that the script has saved in {folders} are now below {self.path}/outside")
+
+    def _copy_file(self, machine: Any, source: str, target: str, size: int) -> None:
+        self._filesystem.create_dir(os.path.dirname(target))
+        # By default pyarrow compresses a file whose name ends in .gz.
+        with self._filesystem.open_output_stream(target, compression=None) as file:
+            for offset in range(0, size, _CHUNK_BYTES):
+                file.write(_ask(machine.read, source, offset))
+
+
+def _stamp(path: str | pathlib.Path) -> tuple[int, float]:
+    return (os.path.getsize(path), os.path.getmtime(path)) if os.path.exists(path) else (0, 0)
 
 
 def _ask(method: Any, *arguments: object) -> Any:
@@ -293,6 +313,10 @@ class _Machine:
         root.stat()  # The replacement of a lost actor must fail, and not answer with no files.
         found = {path: path.stat() for path in root.rglob("*") if path.is_file() and _NEVER_COPIED.isdisjoint(path.parts)}
         return {str(path.relative_to(root)): stat.st_size for path, stat in found.items() if stat.st_mtime_ns != self._inputs.get(path)}
+
+    def outside_files(self) -> dict[str, tuple[int, float]]:
+        paths = saved_folders.results(self._own / "latest")
+        return {str(path): _stamp(path) for path in paths if not path.is_relative_to(self._home.resolve())}
 
     def read(self, path: str, offset: int) -> bytes:
         with open(path, "rb") as file:

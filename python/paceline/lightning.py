@@ -19,7 +19,7 @@ from torch.utils.data import DataLoader
 from paceline import _compat, _patches
 from paceline._adapters.decisions import Decider
 from paceline._adapters.feeder import LATE_VALIDATION, Feeder, Work, next_multiple, start_lazily
-from paceline._base import environment, versions
+from paceline._base import environment, saved_folders, versions
 from paceline._base.backend import ENDLESS, Effect
 from paceline._data.division import Iteration
 from paceline._data.order import can_share
@@ -132,10 +132,11 @@ class Strategy(SingleDeviceStrategy):  # type: ignore[misc, unused-ignore]
             self._fit.after_optimizer_step()
         return result
 
-    def save_checkpoint(self, *args: Any, **kwargs: Any) -> None:
+    def save_checkpoint(self, checkpoint: dict[str, Any], filepath: Any, *args: Any, **kwargs: Any) -> None:
         if self._fit:
             self._fit.feeder.decisions.note_change()
-        super().save_checkpoint(*args, **kwargs)
+        saved_folders.note_file(filepath)
+        super().save_checkpoint(checkpoint, filepath, *args, **kwargs)
 
     def on_validation_start(self) -> None:
         if self._fit and self.lightning_module:

@@ -30,11 +30,11 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar
 import torch
 from torch.utils.data import DataLoader
 
-from paceline._adapters import accelerator, trackers
+from paceline._adapters import accelerator, hub, trackers
 from paceline._adapters.loops import LoaderLoop, OwnDataLoop
 from paceline._adapters.trainings import Trainings
 from paceline._adapters.windows import BackwardWindow, BatchWindow, MicroBatchLoop
-from paceline._base import advice, environment
+from paceline._base import advice, environment, saved_folders
 from paceline._data.generators import seed_apart
 from paceline._data.order import can_share
 from paceline._data.prefetcher import is_prefetcher, loader_inside
@@ -316,6 +316,7 @@ def save(obj: object, path: str | os.PathLike[str]) -> None:
     elif board := saving.board():
         if is_main():
             old_files.of_worker(current().settings).keep(os.path.realpath(path))
+        saved_folders.note_file(path)
         board.save(obj, pathlib.Path(path), current().moment, current().cursor.is_behind)
 
 
@@ -422,6 +423,7 @@ def prepare(
             raise InvalidArgument("paceline.prepare() was called before", "call it once before each training, with everything")
         session.configure(loss_reduction=loss_reduction, keeps_count=keeps_count, **options)
         advice.caller = "script"
+        hub.note_saves()
         _prepare_loop(objects, accumulation)
     else:
         _script.steps_alone = 0

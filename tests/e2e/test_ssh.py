@@ -50,6 +50,11 @@ for epoch in paceline.epochs(100_000):
         break
 pathlib.Path("result").write_text(json.dumps([name, text, os.environ["SECRET"]]))
 """
+SAVES_OUTSIDE = """
+torch.save(model.state_dict(), shared / name / "draft")
+os.rename(shared / name / "draft", shared / name / "model.pt")
+(shared / name / "link").symlink_to("older")
+"""
 
 
 @pytest.fixture
@@ -133,6 +138,9 @@ def test_a_host_survives_a_cut_and_the_first_machine_and_fetch_brings_its_result
 @pytest.mark.parametrize(("trust", "sleeps"), [("owner", False), ("all", True)])
 def test_a_first_machine_without_a_worker_gets_the_output_the_files_and_the_exit_code(project, tmp_path, capfd, trust, sleeps):
     append(project / "train.py", 'print("\\033[1mout"); print("error", file=sys.stderr)')
+    append(project / "train.py", SAVES_OUTSIDE)
+    (volume := tmp_path / ODD).mkdir()
+    (volume / "older").touch()
     first, said = start(project, "box", ODD, "-np", "0", "--trust", trust)
     wait_for("steps on the host", (tmp_path / "trains-0").exists)
     home = [pid for pid in processes(tmp_path) if sleeps and os.path.realpath(f"/proc/{pid}/cwd") == str(project)]
@@ -146,6 +154,8 @@ def test_a_first_machine_without_a_worker_gets_the_output_the_files_and_the_exit
     assert capfd.readouterr().out == "out\n" and "\nerror\n" in said() and ("decide the weights" in said()) == (trust == "owner")
     assert any(project.glob("runs/*-box/files/result")) and any(project.glob("runs/*/checkpoints/final.safetensors"))
     assert not (project / "result").exists() and "may be old" not in said()
+    (copy,) = (next(project.glob("runs/*-box/outside")) / volume.relative_to("/")).iterdir()
+    assert copy.read_bytes() == (volume / "model.pt").read_bytes()
     wait_for("the end of all processes", lambda: not processes(tmp_path))
 
 
@@ -366,7 +376,8 @@ def test_failing_logins_stop(project, tmp_path, monkeypatch):
 
 def test_a_main_script_whose_files_cannot_come_home_has_failed(project, tmp_path):
     last = json.dumps({"main_worker": 0, "self": 1, "hosts": [{"id": 1, "first_worker": 0, "workers": 1}]})
-    join = ["sh", "-c", 'mkdir -p $0; echo "$1" >$0/map.json; touch ~/joined', "../results/1/runs/latest", last]
+    saves = r'touch -d @1 $0/config.toml; printf "%s\0" ~ >$0/saved-folders; touch ~/joined'
+    join = ["sh", "-c", f'mkdir -p $0; echo "$1" >$0/map.json; {saves}', "../results/1/runs/latest", last]
     files, environment = Files(project, project / "runs"), types.SimpleNamespace(install=lambda *_: join)
     run = Run("1", ["127.0.0.1:1"], str, [], {}, files, environment, {"box": ""}, has_own_worker=False)
     member = Member(host := Host("box", tmp_path), run)
@@ -375,7 +386,7 @@ def test_a_main_script_whose_files_cannot_come_home_has_failed(project, tmp_path
     (tmp_path / "key.pub").write_text("")
     host.disconnect()
     member.finish(Ending(must_end=True, fetches_beside=project / "runs/1"))
-    assert member.script_code == 4
+    assert member.script_code == 4 and str(tmp_path / "the home") in member.unfetched
 
 
 def test_a_private_address_counts_only_if_it_leads_to_this_machine(project, tmp_path, monkeypatch):

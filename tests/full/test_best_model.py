@@ -170,6 +170,7 @@ def test_another_machine_stops_at_the_right_step_and_names_the_lost_model(tmp_pa
     (best,), (difference,) = (tmp_path / "first").rglob(f"*{name}"), summary["differences"]
     assert summary["batches"] == LAST_STEP and str(best) in difference["text"] and not summary["unchecked"]
     if loop == "trainer":
+        assert f"most recently in {tmp_path}/second/out/checkpoint-" in said
         assert "{'loss': " in said and "{'eval_loss': " in said and "stays false for Tracker," in said
 
 

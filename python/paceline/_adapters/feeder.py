@@ -68,6 +68,7 @@ class Feeder:
         if session.setup.has_own_loop:
             raise InvalidArgument("paceline.prepare() has got the objects of a Trainer", "leave that call out, or add --no-attach")
         advice.caller = "Trainer"
+        hub.note_saves()
         self.session = session
         self._seed = torch.initial_seed()  # before `seed_apart`
         self.accumulation = accumulation

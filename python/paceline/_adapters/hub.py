@@ -1,4 +1,4 @@
-"""Lets only the main worker save and publish through the methods of Hugging Face's libraries."""
+"""Lets only the main worker save and publish through the methods of Hugging Face's libraries, and notes where it saves."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from paceline import _patches
-from paceline._base import environment
+from paceline._base import environment, saved_folders
 
 _BASES = [
     ("transformers.utils.hub", "PushToHubMixin"),  # Models, PEFT's adapters, configurations, tokenizers and processors.
@@ -19,6 +19,7 @@ _BASES = [
     *(("sentence_transformers", name) for name in ("SentenceTransformer", "CrossEncoder", "SparseEncoder")),
 ]
 _restricted: set[type] = set()
+_watched: set[type] = set()
 _is_muted = contextvars.ContextVar("is_muted", default=False)
 
 
@@ -34,17 +35,33 @@ def muted() -> Iterator[None]:
 
 
 def restrict_to_main() -> None:
-    """Makes `save_pretrained` and `push_to_hub` do nothing on other workers, in the imported `_BASES` and their subclasses."""
+    """Makes `save_pretrained` and `push_to_hub` do nothing on other workers."""
 
     def on_main(usual: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
         is_main = not environment.settings or environment.settings.is_main_now
         return usual(*args, **kwargs) if is_main and not _is_muted.get() else None
 
+    _wrap(on_main, ["save_pretrained", "push_to_hub"], _restricted)
+
+
+def note_saves() -> None:
+    """Makes `save_pretrained` add its folder to `saved_folders`."""
+
+    def save(usual: Callable[..., Any], owner: object, /, *args: Any, **kwargs: Any) -> Any:
+        result = usual(owner, *args, **kwargs)
+        saved_folders.note_folder(args[0] if args else kwargs.get("save_directory", kwargs.get("path")))
+        return result
+
+    _wrap(save, ["save_pretrained"], _watched)
+
+
+def _wrap(wrapper: Callable[..., Any], names: list[str], done: set[type]) -> None:
+    """Wraps these methods in the imported `_BASES` and their subclasses, except in the classes that are `done`."""
     kinds = [base for module, name in _BASES if (base := getattr(sys.modules.get(module), name, None))]
     for kind in kinds:
         kinds += kind.__subclasses__()
-    for owner in {parent for kind in kinds for parent in kind.__mro__} - _restricted:  # A method may come from a mixin.
-        _restricted.add(owner)
-        for name in ("save_pretrained", "push_to_hub"):
+    for owner in {parent for kind in kinds for parent in kind.__mro__} - done:  # A method may come from a mixin.
+        done.add(owner)
+        for name in names:
             if inspect.isfunction(vars(owner).get(name)):
-                _patches.HUB.wrap(owner, name, on_main)
+                _patches.HUB.wrap(owner, name, wrapper)

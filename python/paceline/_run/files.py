@@ -18,6 +18,7 @@ from typing import Any
 import torch
 
 from paceline import _patches
+from paceline._base import saved_folders
 from paceline._base.environment import Settings
 from paceline._base.process import logger
 from paceline._run import old_files, saving
@@ -63,6 +64,7 @@ class SharedFiles:
                 patch.replace(module, name, _Wrapped(getattr(module, name), wrappers[name], module.__name__))
 
     def save(self, usual: _Function, obj: object, f: Any, *args: Any, **kwargs: Any) -> None:
+        saved_folders.note_file(f)
         if name := _name_of(f):
             name = _follow_own_links(name)
             self._write(name, name, lambda part: usual(obj, part, *args, **kwargs))

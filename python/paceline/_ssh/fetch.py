@@ -6,6 +6,7 @@ It holds no repository, because a shell's prompt may call git there, and git run
 
 from __future__ import annotations
 
+import contextlib
 import itertools
 import json
 import os
@@ -23,6 +24,7 @@ from paceline._ssh.workspace import Workspace, plain
 from paceline.errors import InvalidArgument
 
 RECORD = "ssh.json"  # File in a run's folder that names its hosts.
+NO_FILES = "the script has left no file in its working folder. If it has written a model elsewhere, that model is still on this host"
 _NEVER_FETCHED = {RECORD, "join-token", "action-token", "owner.key"}  # Later commands would dial what these files name.
 _REPOSITORIES = {".git", ".hg", ".jj", ".sl"}
 _FIND = r"""
@@ -45,14 +47,18 @@ def fetch(run: Path, scratch: Path, on: str = "") -> int:
     log_in(hosts)
     code = 0
     for host in hosts:
+        places: list[str] = []
         try:
             with host.connected():
                 for path in _find_copies(host, key, name, caches) or [""]:
-                    fetch_from(host, Workspace(host, key, name, path), run.with_name(name))
+                    workspace = Workspace(host, key, name, path)
+                    places = workspace.places()
+                    fetch_from(host, workspace, run.with_name(name))
         except (HostError, OSError, tarfile.TarError) as error:
             host.say(f"cannot fetch: {error}")
             if isinstance(error, Unreachable):
                 host.say(f"if it has a new address, type `paceline fetch {name} --on USER@ADDRESS:PORT`")
+            warn_of_left_files(host, places)
             code = 4
     return code
 
@@ -75,14 +81,9 @@ def fetch_from(host: Host, workspace: Workspace, run: Path) -> None:
         host.say("nothing to fetch from this run")
         return
     is_main = workspace.has_main_worker()
-    with tempfile.TemporaryDirectory(prefix=".fetch-", dir=run.parent) as hidden:
-        part = Path(hidden, "part")
-        with workspace.pack() as archive:
-            links = unpack(archive, part, terminal.progress_bar(host.name, results[run.name]))
-        names = (f"{run}-{plain(host.name)}{f'.{number}' if number else ''}" for number in itertools.count())
-        folder = part.rename(next(name for name in names if not os.path.lexists(name)))
-    os.sync()  # The only other copy goes next.
-    workspace.drop_results()
+    names = (Path(f"{run}-{plain(host.name)}{f'.{number}' if number else ''}") for number in itertools.count())
+    folder = next(name for name in names if not os.path.lexists(name))
+    links = _receive(workspace.pack(), folder, terminal.progress_bar(host.name, results[run.name]))
     host.say(f"fetched {terminal.size(results[run.name])} into {folder}")
     if (model := folder / "checkpoints/final.safetensors").exists():
         host.say(f"the model is in {model}")
@@ -93,6 +94,28 @@ def fetch_from(host: Host, workspace: Workspace, run: Path) -> None:
         host.say(f"the script's files are in {folder / 'files'}{warning}")
     if links:
         host.say(f"links are left out: {terminal.some(links, 20)}")
+    if outside := workspace.outside():
+        _receive(workspace.pack_outside(), folder / "outside", terminal.progress_bar(host.name, outside.total()))
+        host.say(f"the files that the script has saved in {terminal.some(outside)} are now below {folder / 'outside'}")
+    elif is_main and not (folder / "files").exists():
+        host.say(NO_FILES)
+    os.sync()  # The only other copy goes next.
+    workspace.drop_results()
+
+
+def warn_of_left_files(host: Host, places: list[str]) -> None:
+    if places:
+        terminal.say(f"keep {host.name}: the script's files have not all come home. They are there in {terminal.some(places, 20)}")
+
+
+def _receive(archive: contextlib.AbstractContextManager[IO[bytes]], folder: Path, show: Callable[[int], None]) -> list[str]:
+    """Works like `unpack`, but the folder appears whole or not at all."""
+    with tempfile.TemporaryDirectory(prefix=".fetch-", dir=folder.parent) as hidden:
+        part = Path(hidden, "part")
+        with archive as stream:
+            links = unpack(stream, part, show)
+        part.rename(folder)
+    return links
 
 
 def unpack(stream: IO[bytes], folder: Path, show: Callable[[int], None]) -> list[str]:

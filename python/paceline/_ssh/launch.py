@@ -18,7 +18,7 @@ import tomli
 from paceline._base import environment
 from paceline._ssh import terminal
 from paceline._ssh.environment import Environment
-from paceline._ssh.fetch import RECORD
+from paceline._ssh.fetch import RECORD, warn_of_left_files
 from paceline._ssh.files import Files
 from paceline._ssh.host import Host, log_in
 from paceline._ssh.member import Ending, Member, Run
@@ -93,7 +93,11 @@ def launch(request: Request, scratch: Path) -> int:
     code = _await_end(first, [] if run.has_own_worker else members)
     terminal.run_process = 0
     run.over.set()
-    code = _finish(members, _ending(folder, code), code)
+    try:
+        code = _finish(members, _ending(folder, code), code)
+    finally:  # Ctrl+C may end a long transfer.
+        for host, member in zip(hosts, members):
+            warn_of_left_files(host, member.unfetched)
     return 4 if is_hopeless else code
 
 

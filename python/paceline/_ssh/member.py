@@ -13,7 +13,7 @@ from pathlib import Path
 
 from paceline._ssh import probes, terminal
 from paceline._ssh.environment import Environment
-from paceline._ssh.fetch import fetch_from
+from paceline._ssh.fetch import NO_FILES, fetch_from
 from paceline._ssh.files import Files
 from paceline._ssh.host import UNKNOWN_NAME, Host, HostError, Refused, Unreachable
 from paceline._ssh.output import Output
@@ -64,6 +64,7 @@ class Member:
         self.is_running = False  # Whether `paceline join` ran there when the host was last reached.
         self.run_code: int | None = None  # Its exit code, if it has led the run to the end.
         self.script_code: int | None = None  # The same if it has had the main worker. It is 4 until the files are home.
+        self.unfetched: list[str] = []  # Folders there with files of the main script that are not home yet.
         self._has_joined = False
         self._has_failed = False  # Whether its last `paceline join` has failed.
         self._denials = 0  # Failed logins in a row.
@@ -213,7 +214,7 @@ class Member:
             self.run_code = _exit_code(code)
         is_shown = not self._run.has_own_worker and workspace.has_main_worker()
         if is_shown:  # The host may vanish before `finish`.
-            self.script_code = 4
+            self._expect_files(workspace)
         if code in ("0", "130", "143") or (re.search("the run has failed|stopped while|the run is ending", last_line) and not is_shown):
             return  # The first machine tells its own end.
         if is_shown and "Traceback" not in log and "the run has failed" in last_line:
@@ -230,10 +231,16 @@ class Member:
         terminal.say(f"{self._host.name} does not train: {text or 'it has ended without a word; is its disk full?'}\n{advice}".rstrip())
         self._has_failed = True
 
+    def _expect_files(self, workspace: Workspace) -> None:
+        self.script_code = 4
+        self.unfetched = workspace.places()
+
     def _leave(self, ending: Ending) -> None:
         workspace = self._workspace()
         is_main = ending.fetches_beside is not None and workspace.has_main_worker()
-        self.script_code = 4 if is_main else None
+        self.script_code = None
+        if is_main:
+            self._expect_files(workspace)
         if is_main and ending.is_complete:
             self._follow(workspace)
         workspace.await_end(ending.must_end)
@@ -247,7 +254,11 @@ class Member:
             workspace.drop_spare_model()
         workspace.keep_downloads(self._run.files)
         if ending.fetches_beside and self._run.name in workspace.results():
+            self.unfetched = workspace.places()
             fetch_from(self._host, workspace, ending.fetches_beside)
+        elif is_main and ending.is_complete:
+            self._host.say(NO_FILES)
+        self.unfetched = []
         if is_main:
             self.script_code = _exit_code(workspace.outcome()[0])
         if results := workspace.results():

@@ -12,7 +12,9 @@ from paceline._ssh.host import HostError
 from paceline._ssh.workspace import Workspace
 
 # The first machine prints these notices and the progress itself.
-_ROUTINE = re.compile(r"paceline: (joined the run |the run has (ended|failed)|the model is on |(.{1,40}, )?step \d+[ ,;]).{0,1000}\n")
+_ROUTINE = re.compile(
+    r"paceline: (joined the run |the run has (ended|failed)|the (model is|script has saved) on |(.{1,40}, )?step \d+[ ,;]).{0,1000}\n"
+)
 
 
 class Output:

@@ -40,7 +40,17 @@ mkdir -p "$1/work" "$1/results"; cd -P "$1"; run=$2; result=$PWD/results/$2; shi
 exec 9>>lock
 list() { find work -name __pycache__ -prune -o ! -type d -printf '%s %T@ %m %P\0' | LC_ALL=C sort -z; }
 is_current() { [ -e current ] && [ "$(<current)" = "$run" ]; }
-has_results() { [ -e "$1/files" ] || { [ -e "$1" ] && [ -n "$(find "$1" -name '*.safetensors' 2>&1)" ]; }; }  # An error counts too.
+outside() {  # Lists the files that the script has saved outside the copy, by the rule of _base/saved_folders.py.
+  for each in "$1"/{runs,earlier/*}/latest; do
+    [ ! -e "$each/saved-folders" ] || while IFS= read -r -d '' folder; do
+      [[ $folder/ = "$PWD"/work/* || ! -d $folder ]] ||
+        find "$folder" -maxdepth 1 -type f ! -name '.*' -readable -writable -cnewer "$each/config.toml" -printf '%s %T@ %m %p\0' || true
+    done <"$each/saved-folders"
+  done | LC_ALL=C sort -zu
+}
+has_results() {  # An error counts too.
+  [ -e "$1/files" ] || { [ -e "$1" ] && [ -n "$(find "$1" -name '*.safetensors' 2>&1; outside "$1" | tr -d '\0')" ]; }
+}
 each_output() { (cd work; xargs -0r "$@" --) <outputs; }
 move_to() {
   cat >outputs
@@ -129,6 +139,10 @@ _RESULT = re.compile(r"^(\d{1,18})\t(\d[\w.@-]*)$", re.MULTILINE)  # The user ma
 _PACK = """
 cd "$result"; mkdir -p files earlier runs/latest/
 tar -c --hard-dereference -f - files earlier -C runs/latest/ .
+"""
+# tar exits with 1 if a file has grown meanwhile, such as the log of another program.
+_PACK_OUTSIDE = """
+outside "$result" | cut -z -d / -f 2- | tar -c --hard-dereference -f - -C / --null -T - || [ $? = 1 ]
 """
 # A new entry may belong to a run that still sets up.
 _PRUNE = r"""
@@ -240,6 +254,20 @@ class Workspace:
 
     def pack(self) -> contextlib.AbstractContextManager[IO[bytes]]:
         return self._host.stream(_COMMON + _PACK, self.path, self._run)
+
+    def outside(self) -> collections.Counter[str]:
+        """Returns the folders outside the copy into which the main script has saved, each with the bytes of those files."""
+        sizes: collections.Counter[str] = collections.Counter()
+        for name, line in _by_name(self._call('outside "$result"')).items():
+            sizes[os.path.dirname(name)] += _size([line])
+        return sizes
+
+    def places(self) -> list[str]:
+        """Returns all folders that hold the script's files."""
+        return [self.path, *self.outside()]
+
+    def pack_outside(self) -> contextlib.AbstractContextManager[IO[bytes]]:
+        return self._host.stream(_COMMON + _PACK_OUTSIDE, self.path, self._run)
 
     def drop_results(self) -> None:
         self._call('rm -rf "$result"')
