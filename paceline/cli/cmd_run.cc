@@ -220,6 +220,8 @@ Result<Hosting> plan_script(RunArgs args, const Session& session) {
   if (!hosting) return hosting;
   hosting->page = page.value_or("");
   hosting->compared_machines = election.machines;
+  hosting->shares_output =
+      scheduler->name == "torchrun" ? scheduler->local > 0 : scheduler->size > 1;
   if (scheduler->name == "torchrun" && !scheduler->has_one_machine() && scheduler->local == 0) {
     hosting->last_notice =
         "torchrun now waits for its other nodes. If one was lost, it ends after 300 s. "

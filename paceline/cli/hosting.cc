@@ -152,7 +152,7 @@ HostResult run_agent(Hosting& hosting, const store::RunFolder& folder, const Ses
     const bool leads = is_leader_in(frame.status, self);
     if (!std::exchange(led, leads) && leads) store::take_latest(hosting.config.run.dir, folder);
     if (is_first || leads) monitor.add_to_tensorboard(frame);
-    show_status(frame.status);
+    if (is_first || leads || !hosting.shares_output) show_status(frame.status);
     const double parameters = report::number(frame.status, "parameter_count").value_or(0);
     if (unjudged_rate > 0 && parameters > 0)
       warn_of_a_slow_link(address, std::exchange(unjudged_rate, 0), parameters);

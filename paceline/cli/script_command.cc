@@ -77,6 +77,8 @@ Status find_file(const std::string& name, bool is_executable, Script& script) {
 // Only the name counts, because each installer writes a console script in its own way.
 Status find_command(const std::string& name, Script& script) {
   script.program = name.find('/') == name.npos ? find_in_path(name) : "";
+  // A machine without workers runs no command. A name such as train.py must still be a file.
+  if (script.workers == 0 && name.find_first_of("./") == name.npos) script.program = name;
   if (script.program.empty()) {
     return fail(Code::NotFound, cat("there is no file ", name, ", and no such command in PATH"),
                 "fix the path, or put -m before the name of a module", "SCRIPT");

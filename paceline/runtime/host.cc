@@ -502,9 +502,15 @@ HostResult Host::result() {
   if (const auto why = result.error ? refusals_.take_reason_of_main() : std::nullopt) {
     result.error = {result.error->code, *why};
   } else if (result.error && result.error->fix.empty()) {
-    result.error->fix = exit_->culprit
-                            ? cat("its log is ", children_.log_of(*exit_->culprit).string())
-                            : cat("the logs are in ", (folder.path / "logs").string());
+    const std::string logs = (folder.path / "logs").string();
+    if (exit_->culprit) {
+      result.error->fix = cat("its log is ", children_.log_of(*exit_->culprit).string());
+    } else if (membership_.is_open) {
+      result.error->fix = cat(
+          "a script's output is on the machine that ran it, and this machine's logs are in ", logs);
+    } else {
+      result.error->fix = cat("the logs are in ", logs);
+    }
   }
   result.refusals = refusals_.take_all();
   if (found.is_result_deleted && !result.error) {

@@ -40,6 +40,8 @@ _JOIN_SECONDS = 1800  # Default of cluster.join_timeout.
 _ANSWER_SECONDS = 300
 _CHUNK_BYTES = 16 << 20
 _PROGRESS = re.compile(r"^paceline: .* samples a second.*\n", re.MULTILINE)  # All machines print the same.
+# The driver lets the machines join, and says itself where their files end up.
+_NOT_SHOWN = re.compile(r"paceline: (.*, type:\n +paceline join|the model is on|the script has saved on|the main script saves) .*\n")
 _NEVER_COPIED = {"owner.key", "join-token", "action-token", "__pycache__"}
 _TAIL = 2000  # Characters of a machine's output that an error quotes.
 _MINORITY_SECONDS = 300  # Ray never brings a lost machine back, so the others wait only for a cut network.
@@ -139,9 +141,12 @@ class Job:
                 running[0].stop.remote(self._signal)  # The first machine ends the run. Without it, the others leave one by one.
             tokens = [token for machine in running if (token := members[machine].token)]
             answered, _ = ray.wait(list(questions), num_returns=len(questions), timeout=_POLL_SECONDS)
+            # Ray takes a minute to notice that a node is switched off. Meanwhile another machine shows the progress.
+            responsive = {questions[question] for question in answered}
+            oldest = next((machine for machine in running if machine in responsive), None)
             for question in answered:
                 machine = questions.pop(question)
-                members[machine] = state = self._take(machine, ray.get(question), running[0])
+                members[machine] = state = self._take(machine, ray.get(question), oldest)
                 if tokens and not state.is_in_run and state.joins not in tokens:
                     machine.join.remote(tokens[0])  # The actor is new, replaces a lost one, or waits for a lost one.
                 questions[machine.poll.remote()] = machine
@@ -248,6 +253,7 @@ class _Machine:
 
     def __init__(self, script: Sequence[str], files: Mapping[str, str], run: str) -> None:
         self._script = script
+        self._run = run
         self._cluster = os.path.basename(run)
         self._home = pathlib.Path(tempfile.mkdtemp(prefix="paceline-ray-"))
         if ray.get_runtime_context().runtime_env.get("working_dir"):
@@ -267,18 +273,19 @@ class _Machine:
 
     def run(self, options: list[str]) -> _State:
         address = _own_host()
-        self._start(["run", f"--open={address}:0", *options], f"{address}:0/{secrets.token_hex(16)}")
+        page = [] if any(option.startswith("--page") for option in options) else ["--page=off"]  # It would listen on this node's loopback.
+        self._start(["run", f"--open={address}:0", *page, *options], f"{address}:0/{secrets.token_hex(16)}")
         return self.poll()
 
     def join(self, token: str) -> None:
         if not (self._own / "latest").exists():
             self._terminate()
             self._joins = token
-            self._start(["join"], token)
+            self._start(["join", "--page=off"], token)
 
     def poll(self) -> _State:
         exit_code = self._process.poll() if self._process else None  # It comes first, so that no last report is missed.
-        output = [file.read() for file in self._outputs]
+        output = [self._for_the_driver(file.read()) for file in self._outputs]
         self._tail = (self._tail + "".join(output))[-_TAIL:]
         path = self._own / REPORTS_FILE
         lines = path.read_text().split("\n")[self._known_reports : -1] if path.exists() else []  # The last line may be incomplete.
@@ -325,6 +332,13 @@ class _Machine:
 
     def remove(self, folder: str) -> None:
         shutil.rmtree(folder, ignore_errors=True)
+
+    def _for_the_driver(self, output: str) -> str:
+        """The summary must name the model's place in the storage, because the driver deletes this machine's folder."""
+        folder = str(self._own / (self._own / "latest").resolve().name)
+        return re.sub(
+            r"paceline: (model:|no steps were left).*", lambda line: line[0].replace(folder, self._run), _NOT_SHOWN.sub("", output)
+        )
 
     def _start(self, words: list[str], token: str) -> None:
         """Starts `paceline`. The token goes into the environment, because other users can read a command line."""
