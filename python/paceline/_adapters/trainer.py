@@ -79,7 +79,9 @@ class _OtherProcess:
     def process_index(self) -> int:
         return 0 if self._settings.is_main_now else max(1, self._settings.rank)
 
-    local_process_index = process_index
+    @property
+    def local_process_index(self) -> int:
+        return 0 if self._settings.is_first_remote else self.process_index
 
     def __getattr__(self, name: str) -> Any:
         if name.startswith("_"):  # copy and pickle ask before `_state` exists.

@@ -70,7 +70,8 @@ class Role:
 
     def _show(self) -> None:
         state = self._trainer.state
-        state.is_world_process_zero = state.is_local_process_zero = self._is_main and not self._is_hidden
+        state.is_world_process_zero = self._is_main and not self._is_hidden
+        state.is_local_process_zero = (self._is_main or self._settings.is_first_remote) and not self._is_hidden
 
 
 def _needs_setup(callback: TrainerCallback) -> bool:

@@ -64,6 +64,11 @@ class Settings:
         """Whether this worker is on another machine than the run's first worker."""
         return self.rank != self.local
 
+    @property
+    def is_first_remote(self) -> bool:
+        """Whether this worker is the first one of such a machine."""
+        return self.is_remote and self.local == 0
+
     def folder_now(self) -> str:
         """Returns the place of the run's folder, which somebody may have moved."""
         return os.path.realpath(self.link) if os.path.isdir(self.link) else self.folder
