@@ -29,7 +29,7 @@ from typing import Any
 import pyarrow.fs
 import ray
 
-from paceline._base import environment
+from paceline._base import environment, saved_folders
 from paceline.errors import InvalidArgument, Unavailable
 
 REPORTS_VARIABLE = "RAY_REPORTS_TO"  # Variable with the folder that `report` writes to.
@@ -40,6 +40,8 @@ _JOIN_SECONDS = 1800  # Default of cluster.join_timeout.
 _ANSWER_SECONDS = 300
 _CHUNK_BYTES = 16 << 20
 _PROGRESS = re.compile(r"^paceline: .* samples a second.*\n", re.MULTILINE)  # All machines print the same.
+# The driver lets the machines join, and says itself where their files end up.
+_NOT_SHOWN = re.compile(r"paceline: (.*, type:\n +paceline join|the model is on|the script has saved on|the main script saves) .*\n")
 _NEVER_COPIED = {"owner.key", "join-token", "action-token", "__pycache__"}
 _TAIL = 2000  # Characters of a machine's output that an error quotes.
 _MINORITY_SECONDS = 300  # Ray never brings a lost machine back, so the others wait only for a cut network.
@@ -139,9 +141,12 @@ class Job:
                 running[0].stop.remote(self._signal)  # The first machine ends the run. Without it, the others leave one by one.
             tokens = [token for machine in running if (token := members[machine].token)]
             answered, _ = ray.wait(list(questions), num_returns=len(questions), timeout=_POLL_SECONDS)
+            # Ray takes a minute to notice that a node is switched off. Meanwhile another machine shows the progress.
+            responsive = {questions[question] for question in answered}
+            oldest = next((machine for machine in running if machine in responsive), None)
             for question in answered:
                 machine = questions.pop(question)
-                members[machine] = state = self._take(machine, ray.get(question), running[0])
+                members[machine] = state = self._take(machine, ray.get(question), oldest)
                 if tokens and not state.is_in_run and state.joins not in tokens:
                     machine.join.remote(tokens[0])  # The actor is new, replaces a lost one, or waits for a lost one.
                 questions[machine.poll.remote()] = machine
@@ -174,6 +179,7 @@ class Job:
             self._copy(leader, last.folder, self.path)
         if main := next((machine for machine, state in ended.items() if state.rank == last.main_rank), None):
             self._copy(main, ended[main].working_dir, outputs)
+            self._copy_outside(main, ended[main])
         elif not last.exit_code:
             raise Unavailable("the script's files were lost with the main worker's machine", f"the model is in {self.path}")
         # After an error, the logs and checkpoints of all machines stay.
@@ -185,11 +191,30 @@ class Job:
     def _copy(self, machine: Any, source: str, target: str) -> None:
         self._filesystem.create_dir(target)
         for name, size in _ask(machine.new_files, source).items():
-            self._filesystem.create_dir(os.path.dirname(f"{target}/{name}"))
-            # By default pyarrow compresses a file whose name ends in .gz.
-            with self._filesystem.open_output_stream(f"{target}/{name}", compression=None) as file:
-                for offset in range(0, size, _CHUNK_BYTES):
-                    file.write(_ask(machine.read, f"{source}/{name}", offset))
+            self._copy_file(machine, f"{source}/{name}", f"{target}/{name}", size)
+
+    def _copy_outside(self, machine: Any, state: _State) -> None:
+        """Copies what the script has saved outside its working folder, unless the driver sees it on a shared disk."""
+        stamps = {path: stamp for path, stamp in _ask(machine.outside_files).items() if stamp != _stamp(path)}
+        folders = ", ".join(sorted({os.path.dirname(path) for path in stamps}))
+        try:
+            for path, (size, _) in stamps.items():
+                self._copy_file(machine, path, f"{self.path}/outside{path}", size)
+        except (OSError, ray.exceptions.RayError) as error:
+            raise Unavailable(f"cannot copy the script's files: {error}", f"they are on Ray's node {state.node}, in {folders}") from error
+        if stamps:
+            _say(f"the files that the script has saved in {folders} are now below {self.path}/outside")
+
+    def _copy_file(self, machine: Any, source: str, target: str, size: int) -> None:
+        self._filesystem.create_dir(os.path.dirname(target))
+        # By default pyarrow compresses a file whose name ends in .gz.
+        with self._filesystem.open_output_stream(target, compression=None) as file:
+            for offset in range(0, size, _CHUNK_BYTES):
+                file.write(_ask(machine.read, source, offset))
+
+
+def _stamp(path: str | pathlib.Path) -> tuple[int, float]:
+    return (os.path.getsize(path), os.path.getmtime(path)) if os.path.exists(path) else (0, 0)
 
 
 def _ask(method: Any, *arguments: object) -> Any:
@@ -228,6 +253,7 @@ class _Machine:
 
     def __init__(self, script: Sequence[str], files: Mapping[str, str], run: str) -> None:
         self._script = script
+        self._run = run
         self._cluster = os.path.basename(run)
         self._home = pathlib.Path(tempfile.mkdtemp(prefix="paceline-ray-"))
         if ray.get_runtime_context().runtime_env.get("working_dir"):
@@ -247,18 +273,19 @@ class _Machine:
 
     def run(self, options: list[str]) -> _State:
         address = _own_host()
-        self._start(["run", f"--open={address}:0", *options], f"{address}:0/{secrets.token_hex(16)}")
+        page = [] if any(option.startswith("--page") for option in options) else ["--page=off"]  # It would listen on this node's loopback.
+        self._start(["run", f"--open={address}:0", *page, *options], f"{address}:0/{secrets.token_hex(16)}")
         return self.poll()
 
     def join(self, token: str) -> None:
         if not (self._own / "latest").exists():
             self._terminate()
             self._joins = token
-            self._start(["join"], token)
+            self._start(["join", "--page=off"], token)
 
     def poll(self) -> _State:
         exit_code = self._process.poll() if self._process else None  # It comes first, so that no last report is missed.
-        output = [file.read() for file in self._outputs]
+        output = [self._for_the_driver(file.read()) for file in self._outputs]
         self._tail = (self._tail + "".join(output))[-_TAIL:]
         path = self._own / REPORTS_FILE
         lines = path.read_text().split("\n")[self._known_reports : -1] if path.exists() else []  # The last line may be incomplete.
@@ -294,6 +321,10 @@ class _Machine:
         found = {path: path.stat() for path in root.rglob("*") if path.is_file() and _NEVER_COPIED.isdisjoint(path.parts)}
         return {str(path.relative_to(root)): stat.st_size for path, stat in found.items() if stat.st_mtime_ns != self._inputs.get(path)}
 
+    def outside_files(self) -> dict[str, tuple[int, float]]:
+        paths = saved_folders.results(self._own / "latest")
+        return {str(path): _stamp(path) for path in paths if not path.is_relative_to(self._home.resolve())}
+
     def read(self, path: str, offset: int) -> bytes:
         with open(path, "rb") as file:
             file.seek(offset)
@@ -301,6 +332,13 @@ class _Machine:
 
     def remove(self, folder: str) -> None:
         shutil.rmtree(folder, ignore_errors=True)
+
+    def _for_the_driver(self, output: str) -> str:
+        """The summary must name the model's place in the storage, because the driver deletes this machine's folder."""
+        folder = str(self._own / (self._own / "latest").resolve().name)
+        return re.sub(
+            r"paceline: (model:|no steps were left).*", lambda line: line[0].replace(folder, self._run), _NOT_SHOWN.sub("", output)
+        )
 
     def _start(self, words: list[str], token: str) -> None:
         """Starts `paceline`. The token goes into the environment, because other users can read a command line."""
