@@ -235,25 +235,18 @@ std::string where_the_model_is(const HostResult& result, std::string_view prefix
              resume);
 }
 
-// Only the end of a run shows that its script never logs. Trainer and Lightning always do.
-bool lacks_shared_metrics(const HostResult& result) {
-  const auto has_trained = [](const core::WorkerStats& worker) { return worker.steps > 0; };
-  return !result.error && report::field(result.status, "metrics").empty() &&
-         std::ranges::count_if(result.stats.workers, has_trained) > 1;
-}
-
 // Standard output belongs to the script.
 void say_result_of_script(const store::RunSpec& config, const HostResult& result) {
   const bool has_ended_well = !result.error && result.exit_code == ExitCode::Ok;
   if (result.setup_seconds && result.stats.phase < core::Phase::Finishing && has_ended_well)
     return;  // Another machine has finished the run, and this one's statistics are old.
   if (result.setup_seconds) {
-    if (lacks_shared_metrics(result))
-      notify("a training loss that the script prints covers one worker. paceline.log() covers all");
     if (result.saved.is_complete && !result.saved.model.empty())
       notify("if your script saves its own model, use that one. Otherwise use the model below");
     const std::string model = where_the_model_is(result, "");
-    for (const std::string& line : report::outcome_lines(config, result.stats, model)) notify(line);
+    for (const std::string& line :
+         report::outcome_lines(config, result.stats, model, result.status))
+      notify(line);
   } else if (has_ended_well && !config.run.resume.empty() && !result.saved.model.empty()) {
     notify(cat("no steps were left; ", where_the_model_is(result, "the model is in ")));
   } else if (has_ended_well) {

@@ -185,21 +185,27 @@ std::string verdict_text(const Assessment& found) {
 }
 
 // Returns a line such as "2 workers trained 1200 steps in 45.2 s (shares of the work: 60 %, 40 %)".
-std::string work_text(const core::RunStats& stats) {
+std::string work_text(const core::RunStats& stats, const Json& status) {
   constexpr std::size_t kMostShares = 8;
   const std::size_t workers = stats.workers.size();
   double all = 0;
+  for (const core::WorkerStats& worker : stats.workers)
+    all += static_cast<double>(worker.applied.samples);
+  // A worker does not count if its share shows as 0 %. It may have taken part only in an audit.
+  const double least = workers <= kMostShares ? 0.005 * all : 0;
   std::size_t active = 0;
   for (const core::WorkerStats& worker : stats.workers) {
-    all += static_cast<double>(worker.applied.samples);
-    if (worker.steps > 0) ++active;
+    if (static_cast<double>(worker.applied.samples) > least) ++active;
   }
   const core::SampleCounts& counts = stats.samples;
+  const auto batches =
+      static_cast<double>(counts.applied - std::min(counts.before, counts.applied));
+  const double batches_per_step = std::max(1.0, number(status, "batches_per_step").value_or(1));
   const double seconds = script_seconds(stats);
   // A worker's steps count when its round ends, so a short run may know none.
   std::string line = cat(active > 0 && active < workers ? cat(active, " of ") : "", workers,
                          workers == 1 ? " worker" : " workers", " trained ",
-                         counts.applied - std::min(counts.before, counts.applied),
+                         fixed(stats.split ? batches / batches_per_step : batches, 0),
                          stats.split ? " steps in " : " batches in ", fixed(seconds, 1), " s");
   if (active > 1 && workers <= kMostShares && all > 0) {
     std::vector<std::string> shares;
@@ -335,7 +341,7 @@ double training_seconds(const core::RunStats& stats) {
 }
 
 std::vector<std::string> outcome_lines(const store::RunSpec& config, const core::RunStats& stats,
-                                       const std::string& model) {
+                                       const std::string& model, const Json& status) {
   constexpr std::size_t kLabelWidth = 10;
   std::vector<std::string> lines;
   const auto add = [&](std::string label, const std::string& words) {
@@ -344,7 +350,7 @@ std::vector<std::string> outcome_lines(const store::RunSpec& config, const core:
   };
   const Json training = training_json(config, stats);
   const Assessment found = core::lockstep::assess(stats);
-  add("training:", found.verdict ? work_text(stats) : "the run has completed no step");
+  add("training:", found.verdict ? work_text(stats, status) : "the run has completed no step");
   if (found.verdict && stats.workers.size() > 1) add("speed-up:", speedup_text(training));
   add("time:", text(field(training, "time"), "text"));
   if (const auto [pushed, pulled, plain] = stats.bytes; !stats.model.layers.empty() && plain > 0)

@@ -50,8 +50,9 @@ std::vector<std::string> alert_lines(const Json& training);
 // Returns the time from the first release until now, or until the last update if training is over.
 double training_seconds(const core::RunStats& stats);
 // Returns the labelled lines with which a script's run ends. `model` says where the model is.
+// `status` is the last status of the run.
 std::vector<std::string> outcome_lines(const store::RunSpec& config, const core::RunStats& stats,
-                                       const std::string& model);
+                                       const std::string& model, const Json& status = {});
 
 // Returns the content of summary.json, which `train --json` prints too. A field that does not apply
 // is null.

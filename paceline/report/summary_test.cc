@@ -281,6 +281,9 @@ TEST(SummaryTest, EndsWithLabelledLinesAndRepeatsNoAdvice) {
                   "speed-up: at most 1.50 times as fast as the fastest machine alone",
                   "verdict:  different from the result of one machine", "reason:   it differs",
                   "doubt:    it may count. Do that", "doubt:    why", "model:    m"));
+  stats.workers[0].applied.samples = 300;
+  EXPECT_EQ(outcome_lines(demo(), stats, "m", {{"batches_per_step", 2}}).front(),
+            "training: 1 of 2 workers trained 4 steps in 0.0 s");
 }
 
 TEST(SummaryTest, SaysWhereTheTimeWentOnlyIfMuchIsLost) {

@@ -318,6 +318,7 @@ Json Observer::status_of(Time now, double seconds, const core::RunStats& stats,
   const bool is_unknown =
       config.is_script() && !has_trained_ && script_.step_batches == 0 && progress.step > 0;
   status["step"] = is_unknown ? Json() : Json(progress.step);
+  status["batches_per_step"] = std::max<std::uint64_t>(script_.step_batches, 1);
   status["total_steps"] = or_null(progress.total);
   status["progress"] = progress.end ? Json(std::min(1.0, progress.done / *progress.end)) : Json();
   const std::optional<double> pace = forecast_.seconds_per_step();
