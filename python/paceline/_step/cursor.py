@@ -203,7 +203,8 @@ class Cursor:
             self._setup.order.enter_loop()
 
     def end_loop(self) -> None:
-        if self._setup.order and self.has_had_window and not self.is_behind and self.progress.step > self.progress.epoch_start:
+        has_seen_epoch = self.has_had_window and not self.is_behind and self.progress.step > self.progress.epoch_start
+        if self._setup.order and has_seen_epoch and self._backend.replicates:  # Under a policy, nobody votes on the shuffle.
             self._vote.end_epoch(self.progress.foreign_seeds, self._setup.order.shuffles)
         if self._setup.reader:
             self._setup.reader.end_epoch()

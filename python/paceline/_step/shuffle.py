@@ -53,5 +53,5 @@ class SeedVote:
         return Vote(certainty=Certainty.COUNTED, seeds=self._count) if validates else Vote()
 
     def _report_guess(self) -> None:
-        text = "an epoch began without the worker that validates, so its shuffle may be another than alone"
+        text = "the shuffle may differ from that alone, because it depends on the validation of a main worker that missed an epoch's start"
         self._backend.report(Effect.DIFFERENCE, "guessed_order", f"{text}. Give the training loader its own torch.Generator")
