@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from paceline.script import (
         Optimizer,
         batch_size,
+        epoch_loss,
         epochs,
         is_main,
         log,
@@ -67,6 +68,7 @@ __all__ = [
     "Unavailable",
     "batch_size",
     "codes",
+    "epoch_loss",
     "epochs",
     "is_main",
     "lightning",

@@ -373,6 +373,11 @@ class LightningLoop:
         return int(self._loop.batch_progress.current.ready) if is_open else 0
 
     @property
+    def logged_names(self) -> set[str]:
+        """Names that the hooks of the training have logged. Reading `callback_metrics` would compute their values."""
+        return {result.meta.name for result in self._loop._results.values()}
+
+    @property
     def saving_periods(self) -> list[int]:
         """Steps between two files of each `ModelCheckpoint` that counts steps."""
         return [steps for callback in self._fit.trainer.checkpoint_callbacks if (steps := getattr(callback, "_every_n_train_steps", 0))]

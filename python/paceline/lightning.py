@@ -21,6 +21,7 @@ from paceline._adapters.decisions import Decider
 from paceline._adapters.feeder import LATE_VALIDATION, Feeder, Work, next_multiple, start_lazily
 from paceline._base import environment, versions
 from paceline._base.backend import ENDLESS, Effect
+from paceline._base.process import logger
 from paceline._data.division import Iteration
 from paceline._data.order import can_share
 from paceline._data.stream import is_stream
@@ -50,7 +51,7 @@ class Strategy(SingleDeviceStrategy):  # type: ignore[misc, unused-ignore]
     """Makes a Lightning `Trainer` a worker of `paceline run`. Without a run it trains on one device as usual.
 
     The workers divide the batches of each optimizer step, by whole batches where `accumulate_grad_batches` allows it. `global_step`,
-    `current_epoch` and the schedulers are those of the run. A loss that `training_step` logs is that of this worker's part.
+    `current_epoch` and the schedulers are those of the run. Values that the training logs cover this worker's part, and the run names them.
     The workers cannot divide several loaders, so each worker then trains on what it reads.
 
     The run's page gets `loss`, which is the mean over all workers, and `learning_rate` in each step, and the metrics that a validation
@@ -149,6 +150,7 @@ class Strategy(SingleDeviceStrategy):  # type: ignore[misc, unused-ignore]
 
     def on_train_end(self) -> None:
         if self._fit:
+            self._fit.name_partial_metrics()
             self._fit.report_decisions()
             self._fit.feeder.end_training()
         # This worker may have become the main one. It gets rank 0 only now, because loggers cannot begin in mid-training.
@@ -245,6 +247,7 @@ class _Fit:
         self._loop = _compat.LightningLoop(trainer, self._begin_epoch, self._run_epoch)
         self._iteration: tuple[Work, int, Step] | None = None
         self._validated: set[str] = set()  # Names of the metrics that a validation has logged.
+        self._named: set[str] = set()  # Names that `name_partial_metrics` has printed.
         self._has_validated_late = False
         self._seen = 0  # Batches of the script's epoch that the loop has passed.
         self._epoch_start = self._loop.total_batches  # Batches before this epoch.
@@ -306,6 +309,13 @@ class _Fit:
         self._validated.update(metrics)
         self._session.recorder.log(telemetry.usable({"val_loss" if name == "loss" else name: value for name, value in metrics.items()}))
 
+    def name_partial_metrics(self) -> None:
+        """Lightning would have to wait for all workers to combine their values."""
+        if self._session.loss_report.is_shared and (names := self._loop.logged_names - self._named) and self.feeder.is_main:
+            self._named |= names
+            text = "paceline: these logged values cover only one worker's share, even with sync_dist: %s. Also give them to paceline.log()"
+            logger.warning(text, ", ".join(sorted(names)))
+
     def report_decisions(self) -> None:
         """Lightning may decide otherwise than alone if a metric covers only this worker's share, or comes from another step."""
         trainer = self._trainer
@@ -350,6 +360,7 @@ class _Fit:
             first = min(work.window.index, session.setup.epoch_steps - 1) * feeder.accumulation if feeder.is_shared else end
             end = min(first + work.accumulation, feeder.length or sys.maxsize)
             is_cut = not self._train(work, first, end)
+            self.name_partial_metrics()
             if not is_cut and feeder.end_work(work.window) and end < trainer.num_training_batches:
                 if not loop.wants_to_stop:
                     self._end_step(end, is_last=False)

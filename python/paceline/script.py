@@ -50,6 +50,7 @@ if TYPE_CHECKING:
 __all__ = [
     "Optimizer",
     "batch_size",
+    "epoch_loss",
     "epochs",
     "is_main",
     "log",
@@ -226,6 +227,27 @@ def metrics() -> dict[str, float]:
     {}
     """
     return trackers.run_metrics() if in_run() else {}
+
+
+def epoch_loss(alone: float | torch.Tensor) -> float:
+    """Returns the epoch's training loss over all workers, as the run prints it. Call it after the loop over the loader. It never waits.
+
+    That is the mean of the losses on which the script has called `backward()`, weighted by the samples of their batches. The losses of one
+    optimizer step add up. With exact steps all workers get the same number, so a scheduler or an early stop may follow it. With merges or
+    under `--sync`, each worker gets an estimate from its own samples.
+
+    Parameters
+    ----------
+    alone
+        The script's own mean. It is the result without a run, and if the run does not know the loss.
+
+    Examples
+    --------
+    >>> epoch_loss(0.25)
+    0.25
+    """
+    mean = current().loss_report.mean() if in_run() and current().has_joined else None
+    return float(alone) if mean is None else mean
 
 
 def epochs(*bounds: int) -> Iterator[int]:

@@ -206,7 +206,7 @@ def test_a_run_notices_a_callback_that_averages_weights(fit_in):
 
 
 @pytest.mark.parametrize("name, every, kinds", [("validated", 6, []), ("trained", 6, ["monitor"]), ("validated", 5, ["late_validation"])])
-def test_a_run_notices_a_decision_by_another_metric_than_alone(fit_in, name, every, kinds):
+def test_a_run_notices_a_decision_by_another_metric_than_alone(fit_in, caplog, name, every, kinds):
     from fake_run import FakeRun
 
     class Logging(Module):
@@ -219,6 +219,7 @@ def test_a_run_notices_a_decision_by_another_metric_than_alone(fit_in, name, eve
     run, options = FakeRun(lambda _: [7, 5]), ACCUMULATES | dict(max_epochs=1, val_check_interval=every)
     run.train(lambda session: fit_in(session, Logging(), callbacks=[EarlyStopping(name)], **options), 2)
     assert [kind for _, kind in run.findings] == kinds
+    assert caplog.text.count("even with sync_dist: trained. ") == caplog.text.count("training loss of epoch 0") == 1
 
 
 @pytest.mark.parametrize(

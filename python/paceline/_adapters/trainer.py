@@ -304,7 +304,7 @@ class _Training:
             max_steps = run.last_step
             self._steps_in_epoch, epochs = session.setup.epoch_steps, -(-max_steps // session.setup.epoch_steps)
         settings = {name: getattr(args, name) for name in ("max_grad_norm", "label_smoothing_factor")}
-        session.configure(last_step=max_steps, optimizer_settings=settings, has_all_components=True)
+        session.configure(last_step=max_steps, optimizer_settings=settings, has_all_components=True, logs_whole_loss=True)
         session.configure(callbacks=lambda: self._trainer.callback_handler.callbacks, hook_owner=self._trainer)
         if batch_size:
             _compat.hide_length_from_trainer(loader)

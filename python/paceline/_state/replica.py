@@ -68,6 +68,19 @@ class Progress:
         self.is_aligned &= not self.open_steps
 
 
+@dataclasses.dataclass
+class EpochLoss:
+    """The training loss of the latest epoch that has a step."""
+
+    epoch: int = -1
+    total: float = 0.0  # Sum of each step's loss times its samples.
+    samples: float = 0.0
+    steps: int = 0  # Steps of the epoch up to the last one in the sum.
+    whole_steps: int = 0  # Steps whose loss covers all workers.
+    is_known: bool = True  # Whether each backward pass has shown its loss.
+    has_several_losses: bool = False  # Whether a batch has had several backward passes.
+
+
 @dataclasses.dataclass(frozen=True)
 class Record:
     """What the main worker's framework has decided after a number of steps and of complete epochs."""
@@ -107,6 +120,7 @@ class Replica:
     registered_averages: list[Any] = dataclasses.field(default_factory=list)
     optimizer_wrappers: list[object] = dataclasses.field(default_factory=list)
     decisions: Record | None = None
+    epoch_loss: EpochLoss = dataclasses.field(default_factory=EpochLoss)
     has_other_texts: bool = False  # Whether a restore has kept a text of this script that differs from the run's.
     framework: Framework | None = None
     has_news: Callable[[], bool] = lambda: False  # Whether the decisions that the script waits for have arrived.
@@ -168,6 +182,7 @@ class Replica:
         return state.pack(
             {
                 "progress": dataclasses.asdict(self.progress),
+                "epoch_loss": dataclasses.asdict(self.epoch_loss),
                 "groups": [optimizer["param_groups"] for optimizer in optimizers],
                 "schedules": [schedule.state_dict() for schedule in self.schedules],
                 "scalers": [scaler.state_dict() for scaler in self.scalers],
@@ -261,6 +276,8 @@ class Replica:
         for scaler, values in zip(self.scalers, received["scalers"]):  # A machine without a GPU may have none.
             scaler.load_state_dict(state.fill_in(values, scaler.state_dict(), "GradScaler"))
         vars(self.progress).update(vars(progress))
+        loss = received.get("epoch_loss", {})
+        self.epoch_loss = EpochLoss(**{name: type(own)(loss.get(name, own)) for name, own in vars(EpochLoss()).items()})
         self.averages.load_state_dict(received["averages"])
         loaded = {
             "groups": [optimizer.param_groups for optimizer in self.optimizers],

@@ -23,7 +23,7 @@ class Schedule:
     """Wraps the `step` of a scheduler, which stays the same object.
 
     `is_held` says when the script's call must do nothing, and `is_in_step` whether the script is inside its loop over batches.
-    The script's calls run inside `around`, which learns whether a call has arguments.
+    The script's calls run inside `around`, which learns the arguments of a call.
     """
 
     def __init__(
@@ -31,7 +31,7 @@ class Schedule:
         scheduler: Scheduler,
         is_held: Callable[[], bool],
         is_in_step: Callable[[], bool],
-        around: Callable[[bool], contextlib.AbstractContextManager[object]] = contextlib.nullcontext,
+        around: Callable[[list[Any]], contextlib.AbstractContextManager[object]] = contextlib.nullcontext,
     ) -> None:
         self.scheduler: Any = scheduler
         self._step = type(scheduler).step
@@ -133,7 +133,7 @@ class Schedule:
             self._interval = "step" if self._updates == 1 and self._interval in ("", "step") else "other"
         self._updates = 0
         self._calls += 1
-        with self._around(bool(args or kwargs)):
+        with self._around([*args, *kwargs.values()]):
             result = self._step(self.scheduler, *args, **kwargs)
             self.skip_steps(0)
         return result

@@ -5,6 +5,7 @@ A script makes these calls in each window, also in a dummy or in a step that the
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import weakref
 from collections.abc import Callable
@@ -21,6 +22,7 @@ from paceline._base.process import logger
 from paceline._state.schedules import Schedule, Scheduler
 from paceline._step.counters import CounterWatch
 from paceline._step.phase import OpenPhase
+from paceline._step.sums import SchedulerWatch
 from paceline._step.telemetry import SessionState
 from paceline._step.updates import needs_closure
 
@@ -28,6 +30,7 @@ from paceline._step.updates import needs_closure
 class _Session(SessionState, Protocol):
     phase: OpenPhase | None
     counters: CounterWatch
+    scheduler_watch: SchedulerWatch
     has_committed: bool
 
 
@@ -51,7 +54,12 @@ class UpdateGate:
 
     def guard_scheduler(self, scheduler: Scheduler) -> Schedule:
         session = self._session
-        return Schedule(scheduler, self._holds_schedulers, lambda: bool(session.step), lambda given: session.counters.scheduling(given))
+
+        def around(arguments: list[Any]) -> contextlib.AbstractContextManager[None]:
+            session.scheduler_watch.on_step(scheduler, arguments)
+            return session.counters.scheduling(bool(arguments))
+
+        return Schedule(scheduler, self._holds_schedulers, lambda: bool(session.step), around)
 
     def guard_scaler(self, scaler: torch.amp.GradScaler) -> None:
         """An update that is left out still forgets what the scaler has unscaled."""

@@ -15,13 +15,14 @@ import torch
 
 from paceline import _compat
 from paceline._base import transfers
-from paceline._base.backend import Assignment, Exchange, Rerouted, Vote
+from paceline._base.backend import Assignment, Certainty, Exchange, Rerouted, Vote
 from paceline._base.clock import clock
 from paceline._state.norms import Norm, sample_rows
 from paceline._state.tensors import FlatModel, FlatView
 from paceline._step.low_rank import SketchedView
 from paceline._step.memory import Accumulator
 from paceline._step.skips import SkipVote
+from paceline._step.step_loss import StepLoss, Term
 
 _HUGE_SCALE = 2.0**32  # Without float16 a GradScaler grows beyond this, until the squares of sound gradients overflow.
 
@@ -83,6 +84,8 @@ class GradientAverager:
         The step's vote on skipped iterations, if it has one.
     loss
         Loss that travels in the header, and its mean after the exchange. A gradient code decodes it like a gradient.
+    ballot, largest_ballot
+        A number that the workers compare in this window, and the largest one of all workers after an exchange.
     is_muted
         Whether this worker sends its gradients without weight, because they only serve an audit.
     on_backward
@@ -120,7 +123,9 @@ class GradientAverager:
         self.is_muted = False
         self.on_backward: Callable[[bool], None] | None = None
         self.on_gradient: Callable[[int], None] | None = None
-        self.loss: SupportsFloat = 0.0
+        self.loss = StepLoss()
+        self.ballot: float | None = None
+        self.largest_ballot: float | None = None
         self.deferred = self.backward_passes = 0
         self.is_pending = self.is_void = self._has_had_backward = False
         self._pending_writes = math.inf  # Writes to the gradients at the end of a backward pass without an exchange.
@@ -192,7 +197,8 @@ class GradientAverager:
         self._complete.clear()  # An exception may have ended the last backward pass.
         self._was_kept.clear()
         self._unsent = len(self._model.buckets)
-        self.factor, self.accumulator, self.vote, self.loss = 1.0, None, None, 0.0
+        self.factor, self.accumulator, self.vote, self.loss = 1.0, None, None, StepLoss()
+        self.ballot = self.largest_ballot = None
         self.is_muted, self.on_backward, self.on_gradient = False, None, None
         self.deferred = self.backward_passes = 0
         self.is_pending, self.is_void, self._pending_writes = False, is_void, math.inf
@@ -246,7 +252,14 @@ class GradientAverager:
 
     def share_loss(self, loss: SupportsFloat) -> None:
         """The next exchange averages this into `loss`. The caller skips no iteration, so the step needs no vote on that."""
-        self.vote, self.loss = None, loss
+        self.vote = None
+        self.loss.replace(loss)
+
+    @clock.overhead
+    def announce_loss(self, loss: torch.Tensor | None) -> None:
+        """A backward pass begins at this loss, or with None at something else. Nothing tells which of several scalers has scaled it."""
+        has_one_scale = sum(map(_compat.has_scaled, self._scalers)) <= 1
+        self.loss.running = Term(transfers.number(loss.detach()), self._fetch_scale()) if loss is not None and has_one_scale else None
 
     def mean_loss(self, loss: float) -> float:
         """Returns the weighted mean of the workers' losses, at the cost of a whole exchange."""
@@ -274,6 +287,8 @@ class GradientAverager:
         header = torch.frombuffer(array.array("f", [*flags, float(self.loss)]), dtype=torch.float32)
         exchange.vector[: len(header)].copy_(header, non_blocking=True)
         vote = self.vote.cast(self.backward_passes) if self.vote else Vote()
+        if self.ballot is not None:  # The vote on the seeds has an exchange of its own, so its fields are free here.
+            vote = vote._replace(certainty=Certainty.KNOWN, seeds=self.ballot)
         exchange.vote(vote._replace(needs_resend=self._needs_resend))
         exchange.ready(0, float(self._sent_weight))
         return own_buffers
@@ -304,7 +319,9 @@ class GradientAverager:
         if self._sketched and not self._rebuild(self._sketched, exchange):
             self.is_void = True
             return
-        *flags, self.loss = exchange.vector[: len(model.names) + 1].tolist()
+        *flags, loss = exchange.vector[: len(model.names) + 1].tolist()
+        self.loss.replace(loss)
+        self.largest_ballot = tally.result.seeds if tally.result.certainty == Certainty.KNOWN else None
         if self.vote:
             self.vote.follow(tally, self.backward_passes)
             self.is_void = self.vote.must_repeat
@@ -392,9 +409,12 @@ class GradientAverager:
         self._complete.clear()
         self.backward_passes += 1
         self._has_had_backward = True
+        self.loss.end_pass(self.factor, self.weight if self.accumulator else 1.0)
         if self.accumulator is None:
+            self.loss.end_batch(1.0)
             self._end_batch()
         elif (weight := self.accumulator.add(self.weight)) is not None:
+            self.loss.end_batch(weight)
             self.weight = self._pending_weight = weight + (self._pending_weight if self.is_pending else 0)
             for index in range(self._model.buffer_count, len(self._model.names)):
                 if self.on_gradient and not self.deferred:

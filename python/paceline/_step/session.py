@@ -50,6 +50,7 @@ from paceline._step.phase import OpenPhase
 from paceline._step.setup import Setup
 from paceline._step.skips import report_disagreement
 from paceline._step.step import Step
+from paceline._step.sums import LossReport, SchedulerWatch
 from paceline._step.watcher import Watcher
 from paceline.errors import InvalidArgument
 
@@ -70,6 +71,7 @@ class Session:
         self.settings = settings
         self.setup = Setup(settings)
         self.recorder = telemetry.Recorder(self)
+        self.loss_report, self.scheduler_watch = LossReport(self), SchedulerWatch(self)
         self.cleanup = contextlib.ExitStack()  # Undoes the changes to the script's objects before the next training.
         self.search: dict[str, Any] = {}  # State of a search for hyperparameters. Other workers read it before they join a training.
         self._membership = Membership(connect)
@@ -457,7 +459,7 @@ class Session:
 
     @property
     def _watchers(self) -> list[Watcher]:
-        return self.phase.watchers if self.phase else []
+        return [*self.phase.watchers, self.loss_report, self.scheduler_watch] if self.phase else []
 
     def _open(self, step: Step) -> Window:
         self.step = step

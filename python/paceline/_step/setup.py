@@ -39,6 +39,7 @@ class Setup:
     last_step: int = 0  # First step after the script's training, or 0 if the script does not say.
     sync_step: Callable[[], int | None] = lambda: None  # Next step before which a framework validates or saves.
     optimizer_settings: Mapping[str, object] = dataclasses.field(default_factory=dict)  # A framework's clipping must agree too.
+    logs_whole_loss: bool = False  # Whether the adapter gives its framework the loss of all workers.
     has_own_loop: bool = False  # False under a framework, whose counters its adapter keeps true.
     has_all_components: bool = False  # Whether a framework has named all optimizers, schedulers and scalers.
     callbacks: Callable[[], Sequence[object]] = tuple  # Callbacks of a framework.

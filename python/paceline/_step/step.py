@@ -62,9 +62,14 @@ class Step:
             self._code, self._roll_back = CodedExchange(self._exchange, replica.model, savepoint), savepoint.roll_back
 
     @property
+    def is_void(self) -> bool:
+        """Whether an exchange has failed, or the run has refused the gradient."""
+        return self._gradients.is_void if self._was_void is None else self._was_void
+
+    @property
     def is_aborted(self) -> bool:
         """Whether the run repeats this step. That is known from the failed exchange on."""
-        return not self._is_pinned and (self._gradients.is_void if self._was_void is None else self._was_void)
+        return not self._is_pinned and self.is_void
 
     @property
     def needs_whole_repeat(self) -> bool:
