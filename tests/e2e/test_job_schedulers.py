@@ -146,8 +146,14 @@ def test_variables_that_would_give_a_world_of_one_are_refused(tmp_path, variable
 def test_a_script_misses_only_the_variables_of_its_launcher(tmp_path, launcher):
     own = {"GROUP_SIZE": "16", "ROLE_ARN": "arn", "PMI_THRESHOLD": "2", "RANK": "8", "ROLE_NAME": "teacher"}
     (tmp_path / "names.py").write_text("import os; print(*os.environ)")
-    done = subprocess.run([BIN / "paceline", "run", "names.py"], cwd=tmp_path, env=environment(**own | launcher),
-                          stdout=subprocess.PIPE, text=True, timeout=600)
+    done = subprocess.run(
+        [BIN / "paceline", "run", "names.py"],
+        cwd=tmp_path,
+        env=environment(**own | launcher),
+        stdout=subprocess.PIPE,
+        text=True,
+        timeout=600,
+    )
     assert {*own, *launcher} - set(done.stdout.split()) == set(launcher)
 
 

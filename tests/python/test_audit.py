@@ -92,8 +92,8 @@ def inferred_labels(model, x):
 
 def labels_of_two_views(model, x):
     with torch.no_grad():
-        target = 3 * sum(model(torch.cat([x, -x])).chunk(2))
-    return F.mse_loss(model(x), target)
+        target = 3 * sum(model.eval()(torch.cat([x, -x])).chunk(2))
+    return F.mse_loss(model.train()(x), target)
 
 
 def weighted(model, x, labels):
@@ -313,7 +313,7 @@ def test_outside_its_passes_an_auditor_sees_the_true_weights():
     def script(session):
         def loss(model, x):
             with torch.no_grad():
-                seen.append(model.eval()(X).sum())
+                seen.extend([model(X).sum(), model.eval()(X[: len(x)].to(x))[0].sum()])
             return mean(model.train(), x)
 
         seen = []

@@ -264,14 +264,17 @@ class Saving(Remembering):
         vars(self).update(values)
 
 
-@pytest.mark.parametrize("kind, remember, kept", [
-    (Saving, lambda loss: collections.deque([loss, torch.tensor(loss)], 3), ""),
-    (Saving, lambda loss: numpy.array([[loss, 1], [2, 3]], "float32").T[::-1], ""),
-    (Saving, lambda loss: collections.defaultdict(set, seen={loss}), ""),
-    (Saving, lambda loss: types.SimpleNamespace(losses=numpy.array([loss])), "Saving/state/memory"),
-    (Saving, random.Random, "Saving/state/memory"),
-    (Remembering, float, "Remembering/state"),
-])
+@pytest.mark.parametrize(
+    "kind, remember, kept",
+    [
+        (Saving, lambda loss: collections.deque([loss, torch.tensor(loss)], 3), ""),
+        (Saving, lambda loss: numpy.array([[loss, 1], [2, 3]], "float32").T[::-1], ""),
+        (Saving, lambda loss: collections.defaultdict(set, seen={loss}), ""),
+        (Saving, lambda loss: types.SimpleNamespace(losses=numpy.array([loss])), "Saving/state/memory"),
+        (Saving, random.Random, "Saving/state/memory"),
+        (Remembering, float, "Remembering/state"),
+    ],
+)
 def test_the_state_of_a_scheduler_travels_or_is_named(kind, remember, kept):
     sender, equal, other = replicas = [stepped_replica(0) for _ in range(3)]
     for replica, loss in zip(replicas, (0.5, 0.5, 9.0)):

@@ -3,22 +3,25 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 import torch
 from torch.overrides import TorchFunctionMode
+from torch.utils.weak import WeakIdKeyDictionary
 
 from paceline import _compat
 from paceline._base import transfers
 from paceline._base.clock import clock
 from paceline._state.tensors import FlatModel
 
+_CASTS = (torch.Tensor.to, torch.Tensor.type_as)  # Their second tensor gives only a type and a device.
+
 
 class WeightStash(TorchFunctionMode):
     """Keeps a copy of the trained weights and the buffers in the host's memory.
 
-    The model has that copy from the first operation that autograd records until `swap_out`, and during passes without gradients. So
+    The model has that copy from the first operation that autograd records until `swap_out`, and during passes that make targets. So
     whatever else the script does in its loop, such as saving, validating or averaging, sees the true weights.
     """
 
@@ -28,6 +31,7 @@ class WeightStash(TorchFunctionMode):
         self.buffers = self._moved_buffers = [buffer.clone() for buffer in model.buffers()]
         self._true: tuple[list[torch.Tensor], list[torch.Tensor]] | None = None
         self._sums: list[float] = []  # Sums of the stashed weights when they went into the model.
+        self._of_batch = WeakIdKeyDictionary()  # The tensors of the batch, and those that the script has computed from them.
         self.is_updating = False  # Whether an optimizer or its hooks run. They need the true weights.
         self.has_caught_write = False  # Whether a forward pass has changed the stashed weights in place of the true ones.
 
@@ -35,17 +39,21 @@ class WeightStash(TorchFunctionMode):
         """Forgets what forward passes have done to the stashed buffers."""
         self._moved_buffers, self.has_caught_write = self.buffers, False
 
+    def follow(self, batch: object) -> None:
+        for tensor in _tensors_in(batch):
+            self._of_batch[tensor] = True
+
     @contextlib.contextmanager
     def in_forward_passes(self, samples: int) -> Iterator[None]:
-        """A pass without gradients may compute targets. It counts as a validation only in evaluation mode, and without `samples` rows."""
+        """A pass without gradients belongs to the step if its input comes from the batch, or in training mode has `samples` rows."""
         calls: list[bool] = []  # For each open call of a module, whether the true weights may return after it.
         self.is_updating = False
 
         def before(module: torch.nn.Module, inputs: tuple[Any, ...]) -> None:
             self.is_updating = False  # The optimizer may call its closure.
             calls.append(not (calls or self._true or torch.is_grad_enabled()))
-            has_batch = any(torch.is_tensor(value) and value.shape[:1] == (samples,) for value in inputs)
-            if torch.is_grad_enabled() or has_batch or (module.training and list(module.parameters())):
+            has_rows = module.training and any(tensor.shape[:1] == (samples,) for tensor in _tensors_in(inputs))
+            if torch.is_grad_enabled() or has_rows or self._is_of_batch(inputs):
                 self._swap_in()
 
         def after(*_: object) -> None:
@@ -68,6 +76,8 @@ class WeightStash(TorchFunctionMode):
     def __torch_function__(self, function: Any, _: Any, args: Any = (), kwargs: Any = None) -> Any:
         """A script may use a parameter before it calls any module."""
         result = function(*args, **kwargs or {})
+        if self._is_of_batch(args[:1] if function in _CASTS else (args, kwargs)):
+            self.follow(result)
         is_recorded = (
             not (self._true or self.is_updating) and torch.is_grad_enabled() and isinstance(result, torch.Tensor) and result.grad_fn
         )
@@ -78,6 +88,9 @@ class WeightStash(TorchFunctionMode):
                 return result
         self._swap_in()
         return function(*args, **kwargs or {})
+
+    def _is_of_batch(self, values: object) -> bool:
+        return any(tensor in self._of_batch for tensor in _tensors_in(values))
 
     def _swap_in(self) -> None:
         if not self._true:
@@ -98,3 +111,11 @@ class WeightStash(TorchFunctionMode):
                 parameter.data = values.to(parameter)
             _compat.copy_all(model.buffers(), buffers)
         return before
+
+
+def _tensors_in(value: object) -> Iterator[torch.Tensor]:
+    if isinstance(value, torch.Tensor):
+        yield value
+    elif isinstance(value, (list, tuple, Mapping)):
+        for part in value.values() if isinstance(value, Mapping) else value:
+            yield from _tensors_in(part)

@@ -123,6 +123,12 @@ class Auditor(Watcher):
         self._audit, self._stash, self._reader = 0, None, None
 
     def read(self, one: Iteration) -> Any:
+        batch = self._read_alike(one)
+        if self._stash:
+            self._stash.follow(batch)
+        return batch
+
+    def _read_alike(self, one: Iteration) -> Any:
         """Gives a sample the same augmentation in each reading."""
         with Generators().preserved():
             if stream := self._setup.stream:

@@ -22,6 +22,10 @@ from paceline._step.watcher import Watcher
 
 _NAMED_RANGES = 5
 _MAIN_SITS_OUT = "the main worker sits out steps, so the script cannot validate or save there. It still does so after each epoch"
+_LIMIT_OF_MICRO_BATCHES = (
+    "the script has left its loop early. A limit of steps holds as alone. A limit of micro-batches needs --exact, "
+    "because each worker counts only its own, as under DDP"
+)
 _MAIN_SKIPS = (
     "the main worker has skipped steps. If the script averages its weights, the average needs paceline.register_average(ema). "
     "Otherwise it lacks these steps, whatever the verdict says"
@@ -246,6 +250,8 @@ class CounterWatch(Watcher):
             self._contribute()
             if left.has_updated:  # An exception leaves a loop too.
                 self._wait("the script leaves its loop early, perhaps by its own counter")
+                if self._may_count and self._framework_accumulates and Shift.MICRO_BATCHES in self._shifts:
+                    self._say(Effect.NOTE, "loop_iterations", _LIMIT_OF_MICRO_BATCHES)
             elif left.has_trained and not left.ends_window:
                 self._doubt_micro_batches()
         if not self._rehearsals and not left:

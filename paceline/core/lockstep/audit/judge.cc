@@ -107,8 +107,11 @@ Ruling AuditJudge::pass(const Comparison& found, const AuditAttempt& attempt) {
   const double error = std::exchange(seen_error_, 0);
   const std::string text =
       cat("sharing has changed ", change_text(error), ", though not for other samples");
-  if (error > kSmallError) {
+  if (error >= kClearError) {
+    if (options_.is_exact) return refuse("sliced_loss", text, kHowToSlice);
+    const std::string hint = ". With --exact, each step would stay whole";
     ruling.findings.push_back({FindingEffect::Unchecked, "unconfirmed", text});
+    ruling.findings.push_back({FindingEffect::Note, "unconfirmed", text + hint});
   } else if (error > 0) {
     ruling.findings.push_back({FindingEffect::Difference, "rounding", text});
   }

@@ -48,7 +48,7 @@ TEST_F(Judging, OnlyTheSameSamplesEraseADifference) {
   EXPECT_EQ(audit({0.2F, 0}).kind, "") << "the script has initialised itself";
   EXPECT_EQ(audit({0.2F, 0.2F, 0}).kind, "unconfirmed") << "the whole batch hides the difference";
   EXPECT_EQ(audit({0.005F, 0.005F, 0}).kind, "rounding");
-  EXPECT_EQ(audit({0.02F, 0.02F, 0.02F}).kind, "");
+  EXPECT_EQ(audit({0.2F, 0.2F, 0.02F}).kind, "");
   EXPECT_EQ(audit({0}).kind, "unconfirmed") << "the next batch hides the difference";
   EXPECT_EQ(audit({0.2F}).kind, "");
   EXPECT_EQ(audit({0}).kind, "unconfirmed") << "a late worker has cut the last attempt short";

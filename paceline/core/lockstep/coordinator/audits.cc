@@ -34,7 +34,7 @@ Audits::Audits(RunState& run, const Job& job)
 
 bool Audits::take(WorkerId worker, const protocol::Finding& finding) {
   if (skips_.take(worker, finding)) {
-    schedule_.hurry();
+    if (skips_.needs_audit(worker) && is_affordable(2 * last_cost(job_.plan))) schedule_.hurry();
     return true;
   }
   // The statistics of a lost coordinator may be older than its last audit.
@@ -69,7 +69,7 @@ std::vector<protocol::Finding> Audits::review() {
       run_.roster.all(), [](const auto& member) { return member.second.script.scales_loss; });
   const std::optional<Ruling> ruling = judge_.judge(*attempt_, steps_.begin, may_overflow);
   if (!ruling) return {};
-  if (judge_.has_seen_count()) skips_.note_sign_of_count();
+  if (judge_.has_seen_count()) skips_.note_changing_loss();
   if (ruling->workers_agree) note_agreement(attempt_->team());
   return follow(*ruling);
 }

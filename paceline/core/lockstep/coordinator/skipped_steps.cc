@@ -28,13 +28,14 @@ SkippedSteps::SkippedSteps(Metrics& metrics)
       has_older_doubt_(std::ranges::any_of(metrics.stats().split->unchecked, is_about_skips)) {}
 
 bool SkippedSteps::take(WorkerId worker, const protocol::Finding& finding) {
-  if (finding.effect == protocol::Finding::Effect::Waits && finding.kind == "own_count")
-    note_sign_of_count();
-  if (finding.kind != kSkippedSteps) return false;
+  has_sign_of_count_ |=
+      finding.effect == protocol::Finding::Effect::Waits && finding.kind == "own_count";
+  divides_iterations_ |= finding.kind == "loop_iterations";
+  const bool is_skip = finding.kind == kSkippedSteps;
   // A worker sends its findings again on each new link.
-  if (entries_[worker].text != finding.text) entries_[worker] = {finding.text};
+  if (is_skip && entries_[worker].text != finding.text) entries_[worker] = {finding.text};
   publish();
-  return true;
+  return is_skip;
 }
 
 void SkippedSteps::note_agreement(WorkerId worker) {
@@ -42,8 +43,8 @@ void SkippedSteps::note_agreement(WorkerId worker) {
   publish();
 }
 
-void SkippedSteps::note_sign_of_count() {
-  has_sign_of_count_ = true;
+void SkippedSteps::note_changing_loss() {
+  has_sign_of_count_ = has_changing_loss_ = true;
   publish();
 }
 
@@ -52,6 +53,11 @@ bool SkippedSteps::needs_audit(WorkerId worker) const {
 }
 
 void SkippedSteps::publish() {
+  if (divides_iterations_ && has_changing_loss_) {
+    metrics_.add_unchecked({"own_count",
+                            "the loss changes with the iteration, and each worker has run only its "
+                            "own micro-batches. With --exact, each worker runs all iterations"});
+  }
   if (entries_.empty() || has_older_doubt_) return;
   std::vector<std::string> agreed;
   std::vector<std::string> doubted;

@@ -20,7 +20,7 @@ class SkippedSteps {
   // Returns true if the finding describes the worker's iterations, and so concerns no other part.
   bool take(WorkerId worker, const protocol::Finding& finding);
   void note_agreement(WorkerId worker);  // An audit has compared it with the main worker.
-  void note_sign_of_count();             // No audit lifts the doubt from now on.
+  void note_changing_loss();             // An audit has seen the loss change with the iteration.
   bool needs_audit(WorkerId worker) const;
 
  private:
@@ -34,6 +34,8 @@ class SkippedSteps {
   Metrics& metrics_;
   bool has_older_doubt_;  // from a checkpoint, an earlier phase or a lost coordinator
   bool has_sign_of_count_ = false;
+  bool has_changing_loss_ = false;
+  bool divides_iterations_ = false;  // Each loop runs only its own micro-batches.
   std::map<WorkerId, Entry> entries_;
 };
 

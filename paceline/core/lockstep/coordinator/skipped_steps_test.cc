@@ -40,6 +40,14 @@ TEST_F(Skipping, ASignOfACountOnAnyWorkerBringsTheDoubtBack) {
   EXPECT_EQ(verdict(), "unchecked");
 }
 
+TEST_F(Skipping, DividedIterationsRaiseADoubtOnlyWithAChangingLoss) {
+  skips.note_agreement(kSecond);
+  skips.take(kMain, {protocol::Finding::Effect::Difference, "loop_iterations"});
+  EXPECT_EQ(verdict(), "similar");
+  skips.note_changing_loss();
+  EXPECT_EQ(run.stats.split->unchecked.at(0).kind, "own_count");
+}
+
 TEST_F(Skipping, ALaterPhaseKeepsAnOlderDoubt) {
   SkippedSteps later{run.metrics};
   later.take(kThird, {protocol::Finding::Effect::Unchecked, "skipped_steps", "skipped step 7"});
