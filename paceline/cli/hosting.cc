@@ -5,6 +5,7 @@
 #include <cstdio>
 #include <cstdlib>
 #include <filesystem>
+#include <span>
 #include <thread>
 #include <utility>
 
@@ -13,10 +14,12 @@
 #include "paceline/cli/output.h"
 #include "paceline/cli/page.h"
 #include "paceline/cli/python.h"
+#include "paceline/cli/resuming.h"
 #include "paceline/cli/terminal.h"
 #include "paceline/net/address.h"
 #include "paceline/os/file.h"
 #include "paceline/os/interfaces.h"
+#include "paceline/os/machine.h"
 #include "paceline/os/process.h"
 #include "paceline/os/secret_file.h"
 #include "paceline/page/page.h"
@@ -149,7 +152,7 @@ HostResult run_agent(Hosting& hosting, const store::RunFolder& folder, const Ses
     const bool leads = is_leader_in(frame.status, self);
     if (!std::exchange(led, leads) && leads) store::take_latest(hosting.config.run.dir, folder);
     if (is_first || leads) monitor.add_to_tensorboard(frame);
-    show_status(frame.status);
+    if (is_first || leads || !hosting.shares_output) show_status(frame.status);
     const double parameters = report::number(frame.status, "parameter_count").value_or(0);
     if (unjudged_rate > 0 && parameters > 0)
       warn_of_a_slow_link(address, std::exchange(unjudged_rate, 0), parameters);
@@ -235,11 +238,28 @@ std::string where_the_model_is(const HostResult& result, std::string_view prefix
              resume);
 }
 
-// Only the end of a run shows that its script never logs. Trainer and Lightning always do.
-bool lacks_shared_metrics(const HostResult& result) {
-  const auto has_trained = [](const core::WorkerStats& worker) { return worker.steps > 0; };
-  return !result.error && report::field(result.status, "metrics").empty() &&
-         std::ranges::count_if(result.stats.workers, has_trained) > 1;
+void name_remote_main_host(const store::RunFolder& folder) {
+  const report::Json map = read_last_map(folder);
+  const std::uint64_t main = report::whole_number(map, "main_worker");
+  for (const report::Json& host : report::list(map, "hosts")) {
+    const std::uint64_t first = report::whole_number(host, "first_worker");
+    const bool has_main = main >= first && main - first < report::whole_number(host, "workers");
+    if (has_main && report::field(host, "id") != report::field(map, "self"))
+      notify(cat("the main script saves its files on ", report::text(host, "name")));
+  }
+}
+
+// python/paceline/_base/saved_folders.py writes the list.
+void name_saved_folders(const store::RunFolder& folder) {
+  constexpr std::size_t kMaxNames = 5;
+  const std::string listing = store::read_file(folder.path / "saved-folders").value_or("");
+  std::vector<std::string> names;
+  for (const std::string_view name : split(listing, '\0')) {
+    if (!name.empty() && !store::is_missing(name)) names.emplace_back(name);
+  }
+  if (names.empty()) return;
+  const auto newest = std::span(names).last(std::min(names.size(), kMaxNames));
+  notify(cat("the script has saved on ", os::host_name(), ", most recently in ", join(newest)));
 }
 
 // Standard output belongs to the script.
@@ -248,12 +268,13 @@ void say_result_of_script(const store::RunSpec& config, const HostResult& result
   if (result.setup_seconds && result.stats.phase < core::Phase::Finishing && has_ended_well)
     return;  // Another machine has finished the run, and this one's statistics are old.
   if (result.setup_seconds) {
-    if (lacks_shared_metrics(result))
-      notify("a training loss that the script prints covers one worker. paceline.log() covers all");
     if (result.saved.is_complete && !result.saved.model.empty())
       notify("if your script saves its own model, use that one. Otherwise use the model below");
+    name_remote_main_host(result.folder);
     const std::string model = where_the_model_is(result, "");
-    for (const std::string& line : report::outcome_lines(config, result.stats, model)) notify(line);
+    for (const std::string& line :
+         report::outcome_lines(config, result.stats, model, result.status))
+      notify(line);
   } else if (has_ended_well && !config.run.resume.empty() && !result.saved.model.empty()) {
     notify(cat("no steps were left; ", where_the_model_is(result, "the model is in ")));
   } else if (has_ended_well) {
@@ -324,6 +345,8 @@ int run_planned(Hosting hosting, const Session& session) {
     if (const auto port = runtime::Port::open({listen}); !port)
       return report_error(port.error(), hosting.json);
   }
+  if (const std::string& resumed = hosting.config.run.resume; !resumed.empty())
+    warn_of_other_checkpoints({resumed}, hosting.compared_machines);
   const auto folder = make_folder(hosting.config, hosting.admission ? hosting.admission->run : "",
                                   hosting.is_aside);
   if (!folder) return report_error(folder.error(), hosting.json);
@@ -331,7 +354,9 @@ int run_planned(Hosting hosting, const Session& session) {
   if (const Status entered = hosting.job ? enter_job(hosting, run) : Status{}; !entered)
     return report_error(entered.error(), hosting.json);
   set_environment_of_children(hosting.config);
+  const bool has_joined = hosting.admission.has_value();
   const HostResult result = run_agent(hosting, *folder, session);
+  if (has_joined) name_saved_folders(result.folder);
   finish(hosting, result, session.monitor);
   for (const std::string& refusal : result.refusals) notify(refusal);
   const ExitCode code =

@@ -23,11 +23,11 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar
 import torch
 from torch.utils.data import DataLoader
 
-from paceline._adapters import accelerator, trackers
+from paceline._adapters import accelerator, hub, trackers
 from paceline._adapters.loops import LoaderLoop, OwnDataLoop
 from paceline._adapters.trainings import Trainings
 from paceline._adapters.windows import BackwardWindow, BatchWindow, MicroBatchLoop
-from paceline._base import advice, environment, versions
+from paceline._base import advice, environment, saved_folders, versions
 from paceline._data.generators import seed_apart
 from paceline._data.order import can_share
 from paceline._data.prefetcher import is_prefetcher, loader_inside
@@ -43,6 +43,7 @@ if TYPE_CHECKING:
 __all__ = [
     "Optimizer",
     "batch_size",
+    "epoch_loss",
     "epochs",
     "is_main",
     "log",
@@ -221,6 +222,27 @@ def metrics() -> dict[str, float]:
     return trackers.run_metrics() if in_run() else {}
 
 
+def epoch_loss(alone: float | torch.Tensor) -> float:
+    """Returns the epoch's training loss over all workers, as the run prints it. Call it after the loop over the loader. It never waits.
+
+    That is the mean of the losses on which the script has called `backward()`, weighted by the samples of their batches. The losses of one
+    optimizer step add up. With exact steps all workers get the same number, so a scheduler or an early stop may follow it. With merges or
+    under `--sync`, each worker gets an estimate from its own samples.
+
+    Parameters
+    ----------
+    alone
+        The script's own mean. It is the result without a run, and if the run does not know the loss.
+
+    Examples
+    --------
+    >>> epoch_loss(0.25)
+    0.25
+    """
+    mean = current().loss_report.mean() if in_run() and current().has_joined else None
+    return float(alone) if mean is None else mean
+
+
 def epochs(*bounds: int) -> Iterator[int]:
     """Yields the epochs that are still to be trained. Use it in your loop instead of `range(90)` or `range(3, 90)`.
 
@@ -309,6 +331,7 @@ def save(obj: object, path: str | os.PathLike[str]) -> None:
     elif board := saving.board():
         if is_main():
             old_files.of_worker(current().settings).keep(os.path.realpath(path))
+        saved_folders.note_file(path)
         board.save(obj, pathlib.Path(path), current().moment, current().cursor.is_behind)
 
 
@@ -416,6 +439,7 @@ def prepare(
             raise InvalidArgument("paceline.prepare() was called before", "call it once before each training, with everything")
         session.configure(loss_reduction=loss_reduction, keeps_count=keeps_count, **options)
         advice.caller = "script"
+        hub.note_saves()
         _prepare_loop(objects, accumulation)
     else:
         _script.steps_alone = 0

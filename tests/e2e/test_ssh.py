@@ -50,6 +50,11 @@ for epoch in paceline.epochs(100_000):
         break
 pathlib.Path("result").write_text(json.dumps([name, text, os.environ["SECRET"]]))
 """
+SAVES_OUTSIDE = """
+torch.save(model.state_dict(), shared / name / "draft")
+os.rename(shared / name / "draft", shared / name / "model.pt")
+(shared / name / "link").symlink_to("older")
+"""
 
 
 @pytest.fixture
@@ -68,7 +73,7 @@ def project(tmp_path, monkeypatch):
         "known": f"box {(tmp_path / 'key.pub').read_text()}",
         "sshd": f"HostKey {tmp_path}/key\nAuthorizedKeysFile {tmp_path}/key.pub\nStrictModes no\n{parts}",
         "config": f"User guest\nIdentityFile {tmp_path}/key\nUserKnownHostsFile {tmp_path}/known\n"
-                  f"ProxyCommand env {users} {server}/sbin/sshd -i -f {tmp_path}/sshd\n",
+        f"ProxyCommand env {users} {server}/sbin/sshd -i -f {tmp_path}/sshd\n",
         "bin/ssh": f'#!/bin/sh\nexec {shutil.which("ssh")} -F {tmp_path}/config "$@"\n',
         "project/train.py": SCRIPT,
         f"project/{ODD}": "data",
@@ -133,6 +138,9 @@ def test_a_host_survives_a_cut_and_the_first_machine_and_fetch_brings_its_result
 @pytest.mark.parametrize(("trust", "sleeps"), [("owner", False), ("all", True)])
 def test_a_first_machine_without_a_worker_gets_the_output_the_files_and_the_exit_code(project, tmp_path, capfd, trust, sleeps):
     append(project / "train.py", 'print("\\033[1mout"); print("error", file=sys.stderr)')
+    append(project / "train.py", SAVES_OUTSIDE)
+    (volume := tmp_path / ODD).mkdir()
+    (volume / "older").touch()
     first, said = start(project, "box", ODD, "-np", "0", "--trust", trust)
     wait_for("steps on the host", (tmp_path / "trains-0").exists)
     home = [pid for pid in processes(tmp_path) if sleeps and os.path.realpath(f"/proc/{pid}/cwd") == str(project)]
@@ -146,6 +154,8 @@ def test_a_first_machine_without_a_worker_gets_the_output_the_files_and_the_exit
     assert capfd.readouterr().out == "out\n" and "\nerror\n" in said() and ("decide the weights" in said()) == (trust == "owner")
     assert any(project.glob("runs/*-box/files/result")) and any(project.glob("runs/*/checkpoints/final.safetensors"))
     assert not (project / "result").exists() and "may be old" not in said()
+    (copy,) = (next(project.glob("runs/*-box/outside")) / volume.relative_to("/")).iterdir()
+    assert copy.read_bytes() == (volume / "model.pt").read_bytes()
     wait_for("the end of all processes", lambda: not processes(tmp_path))
 
 
@@ -316,11 +326,14 @@ def test_fetch_finds_results_at_a_new_address(project, tmp_path, capfd):
 def test_a_host_gets_its_settings_and_its_failure_ends_the_wait_for_it(project, tmp_path):
     settings = "cache = '~/volume'\ngpus = []\narguments = ['more']\nenv = {SECRET = 'own'}"
     (project / "lab.toml").write_text(f"[box]\n{settings}")
-    (project / "train.py").write_text("""import os, sys
+    (project / "train.py").write_text(
+        """import os, sys
 if "volume" in os.getcwd():
     seen = sys.argv[-1], os.environ["SECRET"], os.environ["CUDA_VISIBLE_DEVICES"], os.path.exists("lab.toml")
     raise OSError(f"We couldn't connect to 'https://huggingface.co' {seen}")
-""" + SCRIPT)
+"""
+        + SCRIPT
+    )
     first, said = start(project, "lab.toml", ODD, "--min-machines", "2")
     wait_for("the end of the run", lambda: first.poll() is not None)
     assert first.returncode == 4 and "too few machines" in said()
@@ -366,7 +379,8 @@ def test_failing_logins_stop(project, tmp_path, monkeypatch):
 
 def test_a_main_script_whose_files_cannot_come_home_has_failed(project, tmp_path):
     last = json.dumps({"main_worker": 0, "self": 1, "hosts": [{"id": 1, "first_worker": 0, "workers": 1}]})
-    join = ["sh", "-c", 'mkdir -p $0; echo "$1" >$0/map.json; touch ~/joined', "../results/1/runs/latest", last]
+    saves = r'touch -d @1 $0/config.toml; printf "%s\0" ~ >$0/saved-folders; touch ~/joined'
+    join = ["sh", "-c", f'mkdir -p $0; echo "$1" >$0/map.json; {saves}', "../results/1/runs/latest", last]
     files, environment = Files(project, project / "runs"), types.SimpleNamespace(install=lambda *_: join)
     run = Run("1", ["127.0.0.1:1"], str, [], {}, files, environment, {"box": ""}, has_own_worker=False)
     member = Member(host := Host("box", tmp_path), run)
@@ -375,7 +389,7 @@ def test_a_main_script_whose_files_cannot_come_home_has_failed(project, tmp_path
     (tmp_path / "key.pub").write_text("")
     host.disconnect()
     member.finish(Ending(must_end=True, fetches_beside=project / "runs/1"))
-    assert member.script_code == 4
+    assert member.script_code == 4 and str(tmp_path / "the home") in member.unfetched
 
 
 def test_a_private_address_counts_only_if_it_leads_to_this_machine(project, tmp_path, monkeypatch):
@@ -388,12 +402,15 @@ def test_a_private_address_counts_only_if_it_leads_to_this_machine(project, tmp_
         assert "/usr/lib/wsl/lib" in host.run("echo $PATH")
 
 
-@pytest.mark.parametrize("setting, line", [
-    ("", "good   box: .* free in .* Mbit/s.* GPU"),
-    ("MaxSessions 1", "wrong  box: .*raise MaxSessions"),
-    ("ForceCommand echo No PTY", 'wrong  box: .*"No PTY".*direct address'),
-    ("ForceCommand echo No PTY >&2; exit 1", 'wrong  box: .*"No PTY".*direct address'),
-])
+@pytest.mark.parametrize(
+    "setting, line",
+    [
+        ("", "good   box: .* free in .* Mbit/s.* GPU"),
+        ("MaxSessions 1", "wrong  box: .*raise MaxSessions"),
+        ("ForceCommand echo No PTY", 'wrong  box: .*"No PTY".*direct address'),
+        ("ForceCommand echo No PTY >&2; exit 1", 'wrong  box: .*"No PTY".*direct address'),
+    ],
+)
 def test_doctor_prints_one_line_for_each_host(project, tmp_path, setting, line):
     append(tmp_path / "sshd", setting)
     done = subprocess.run([PACELINE, "doctor", "--on", "box,stranger"], capture_output=True, text=True)
