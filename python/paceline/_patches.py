@@ -89,7 +89,7 @@ CONSTRUCTORS = Patch(
 HUB = Patch("transformers", "Hugging Face's base classes", "save_pretrained push_to_hub", "One worker saves, and its files come home.")
 EXCEPTHOOK = Patch("python", "sys", "excepthook", "The host shows Paceline's own errors once, and a script may fail without RANK.")
 
-# ---- on a machine with several workers, after a resume, or after the first torch.save to a file ----
+# ---- where another process may write the same files, or after the first torch.save to a file ----
 
 FILES = Patch("python", "os", "rename replace link remove unlink", "Another worker may have moved a file that torch.save has written.")
 COPY = Patch("python", "shutil", "copyfile", "A late worker would copy a newer checkpoint over the main worker's best one.")

@@ -167,6 +167,17 @@ def test_the_run_names_data_that_follow_the_training(is_stream, adapts):
     assert effects == ({Effect.UNCHECKED, Effect.NOTE} if adapts else set())
 
 
+def test_a_sampler_that_grows_or_keeps_an_iterator_is_not_confirmed():
+    batches, sampler = [[0], [1]], Reseeded()
+    sampler.rare = {0: itertools.cycle([1, 2])}
+    grows, cycles = Order(DataLoader(range(40), batch_sampler=batches)), Order(DataLoader(range(40), 8, sampler=sampler))
+    grows.begin(0)
+    cycles.begin(0)
+    assert grows.agrees_until(0, 1) and not cycles.agrees_until(0, 1)
+    batches.append([2])
+    assert not grows.agrees_until(0, 2)
+
+
 def test_a_reader_that_skips_batches_loads_none_twice():
     loads = torch.zeros(12).share_memory_()
 

@@ -280,8 +280,10 @@ def test_the_state_of_a_scheduler_travels_or_is_named(kind, remember, kept):
     for replica, loss in zip(replicas, (0.5, 0.5, 9.0)):
         replica.schedules.append(Schedule(kind(remember(loss)), bool, bool))
         replica.optimizers[0].norms = collections.deque([loss])
+        replica.optimizers[0].mean = torch.tensor(loss) if replica is sender else None
         replica.restore(sender.weights(), sender.snapshot(0))
     assert (equal.kept_state, other.kept_state, *other.optimizers[0].norms) == ("", kept, 0.5)
+    assert other.optimizers[0].mean == 0.5
     assert kept or repr(other.schedules[0].scheduler.memory) == repr(remember(0.5))
 
 

@@ -100,7 +100,7 @@ class LoaderLoop:
             session.configure(run_origin=None)
         # Joining reads from a stream, which the script may have to set up first.
         if not session.has_joined and isinstance(session.setup.order, Order):
-            session.setup.order.early_epoch = epoch
+            session.setup.order.expect_set_epoch(epoch)
             self._begin(epoch)
         while session.cursor.is_behind and not session.cursor.is_done:
             self._look_at(session.cursor.run_epoch)

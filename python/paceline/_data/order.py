@@ -126,7 +126,7 @@ class Order(Seeds):
         self.adaptive = name_of_adaptive(self._sampler)  # Name of the sampler that needs a second pass, or an empty text.
         self._second_pass: SecondPass | None = None
         self._first_label = 0  # The sampler's number of its epoch before any call of `set_epoch`.
-        self.early_epoch: int | None = None  # Epoch that is drawn before the script can call `set_epoch`.
+        self._early_epoch: int | None = None
         self._shared: dict[int, dict[int, Any]] = {}  # With `run_seed`, the `shuffling_states` before the first and the newest epochs.
         self._is_endless = is_endless
         self._at_start: list[object] = []  # Digest of the global generators when the script's loop began. Empty between loops.
@@ -148,6 +148,10 @@ class Order(Seeds):
                 self._script_epochs, self._first_label = [], getattr(sampler, "epoch", 0) or 0
                 cleanup.callback(_patches.LOADER.override(sampler, "set_epoch", functools.partialmethod(set_epoch, sampler.set_epoch)))
 
+    def expect_set_epoch(self, epoch: int) -> None:
+        """This epoch is drawn before the script can call `set_epoch`."""
+        self._early_epoch = epoch
+
     def agrees_until(self, epoch: int, end: int) -> bool:
         """Says whether the sampler, if it is read only now, gives the batches before `end` that were drawn ahead."""
         if not self.adaptive or self._keeps_length:
@@ -155,6 +159,8 @@ class Order(Seeds):
         self.batches(epoch)
         assert self._drawn
         if self._second_pass is None:
+            if not SamplerAttributes(self._samplers).can_rewind():
+                return False
             self._second_pass = SecondPass(self._draw_again(self._drawn), self._drawn.batches, self._generators, self._states)
         with self._hiding_set_epoch():
             return self._second_pass.agrees_until(end)
@@ -169,7 +175,9 @@ class Order(Seeds):
         iterator = iter(self._sampler)
         if self._draws_seed:
             _draw_seed(self._generator)
-        yield from itertools.islice(iterator, self._limit if self._most else len(drawn.batches) + 1)
+        yield from itertools.islice(iterator, self._most or len(drawn.batches) + 1)
+        if self._most and self._limit > self._most:
+            next(iterator, None)
 
     def end_second_pass(self) -> None:
         if self._second_pass:
@@ -179,7 +187,7 @@ class Order(Seeds):
 
     def _set_epoch(self, epoch: int, label: int) -> None:
         """Leaves out a call that the script does not make, because the sampler may count its epochs by itself."""
-        if self._script_epochs != [] or label != self._first_label or epoch == self.early_epoch:
+        if self._script_epochs != [] or label != self._first_label or epoch == self._early_epoch:
             for sampler in self._epoch_samplers():
                 sampler.set_epoch(label)
 

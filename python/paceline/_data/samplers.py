@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import collections
 import contextlib
 import copy
+import dataclasses
 import itertools
 from collections.abc import Iterable, Iterator
 from typing import Any
@@ -53,7 +55,12 @@ def keys_in(batch: Any) -> list[Any]:
         return keys_in(batch.tolist())
     if isinstance(batch, dict):
         return keys_in(list(batch.values()))
-    return [key for part in batch for key in keys_in(part)] if isinstance(batch, (list, tuple, range)) else []
+    if isinstance(batch, slice):
+        return keys_in([batch.start, batch.stop, batch.step])
+    if dataclasses.is_dataclass(batch):
+        return keys_in([getattr(batch, field.name) for field in dataclasses.fields(batch)])
+    is_container = isinstance(batch, (list, tuple, range, set, frozenset, collections.deque))
+    return [key for part in batch for key in keys_in(part)] if is_container else []
 
 
 def is_numeric(value: object) -> bool:
@@ -77,7 +84,8 @@ class SecondPass:
         """Compares the batches from the last call's `end` up to this one."""
         expected = self._expected[self._count : end]
         self._count += len(expected)
-        return not expected or self._read(len(expected)) == list(map(keys_in, expected))
+        is_last = self._count == len(self._expected)  # Then the sampler must have no further batch.
+        return not expected or self._read(len(expected) + is_last) == list(map(keys_in, expected))
 
     def finish(self) -> None:
         """Leaves the sampler as the first pass has left it."""
@@ -103,6 +111,13 @@ class SamplerAttributes:
         if keys is None:
             keys = [(number, name) for number, sampler in enumerate(self._own) for name in vars(sampler)]
         return {(number, name): _numbers(vars(self._own[number]).get(name)) for number, name in keys}
+
+    def can_rewind(self) -> bool:
+        """A second pass would use up an iterator or a queue that a sampler keeps, by itself or for each class."""
+        values = [value for sampler in self._own for value in vars(sampler).values()]
+        groups = [value.values() if isinstance(value, dict) else value for value in values if isinstance(value, (dict, list, tuple))]
+        values += [next(iter(group), None) for group in groups]
+        return not any(isinstance(value, (Iterator, collections.deque)) for value in values)
 
     def check(self, received: Attributes) -> None:
         for (number, name), value in received.items():

@@ -57,12 +57,12 @@ class SharedFiles:
         self._folder, self._board, self._position = settings.folder_now, board, position
         self._old = old_files.of_worker(settings)
         self._has_warned = False
-        self._has_other_writers = settings.locals > 1 or settings.is_resumed
+        self._has_other_writers = settings.locals > 1 or self._old.may_find_some()
         self._follow_saved_files: Callable[[], None] = lambda: None
         self._known: dict[str, object] = {}  # Paths that the script has saved to, each with the identity of this worker's last file there.
 
     def install(self) -> None:
-        """A machine's only worker shares no path before it has saved one. So `os` and `shutil` stay as they are until then."""
+        """Without other writers, no path is shared before it is saved. So `os` and `shutil` stay as they are until then."""
         _patches.SAVE.replace(torch, "save", _Wrapped(torch.save, self.save, "torch"))
         self._follow_saved_files = functools.cache(self._wrap_file_operations)
         if self._has_other_writers:  # The script may import these functions by their names.

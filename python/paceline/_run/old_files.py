@@ -28,6 +28,10 @@ class OldFiles:
         self._replaced: set[tuple[str, bool]] = set()
         self._warnings = 0
 
+    def may_find_some(self) -> bool:
+        """Says whether this process may meet the files of an earlier one."""
+        return self._settings.is_resumed or self._settings.is_remote or self._worker_marker().exists()
+
     def keep(self, name: str, duplicate: Callable[[str, str], object] = saving.link) -> None:
         """Call it before the script replaces this file. A write in place would also change a link, so it needs a copy."""
         if not self._is_at_risk(name) or not saving.has_content(name) or self._has_living_writer(name):
@@ -64,10 +68,13 @@ class OldFiles:
     def _is_restarted(self) -> bool:
         """Whether an earlier process of this worker has saved a file."""
         try:
-            saving.marker(self._settings.folder_now(), f"worker {self._settings.rank}").touch(exist_ok=False)
+            self._worker_marker().touch(exist_ok=False)
         except OSError as error:
             return isinstance(error, FileExistsError)
         return False
+
+    def _worker_marker(self) -> pathlib.Path:
+        return saving.marker(self._settings.folder_now(), f"worker {self._settings.rank}")
 
     def _has_living_writer(self, name: str) -> bool:
         """Another worker of this machine may have come to the same line first."""

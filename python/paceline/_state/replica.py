@@ -271,8 +271,7 @@ class Replica:
         self._load_weights(weights, role)
         for optimizer, values, attributes in zip(self.optimizers, received["optimizers"], received["attributes"], strict=True):
             state.load_optimizer(optimizer, state.load(values, optimizer.state_dict()))
-            own = state.own_attributes(optimizer)
-            vars(optimizer).update(state.fill_in({name: attributes[name] for name in own.keys() & attributes}, own, "optimizer"))
+            state.load_attributes(optimizer, attributes)
         for scaler, values in zip(self.scalers, received["scalers"]):  # A machine without a GPU may have none.
             scaler.load_state_dict(state.fill_in(values, scaler.state_dict(), "GradScaler"))
         vars(self.progress).update(vars(progress))

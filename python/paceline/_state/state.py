@@ -369,13 +369,28 @@ def _load_paged(optimizer: Any, received: dict[str, Any]) -> None:
 
 def own_attributes(optimizer: Optimizer) -> dict[str, Any]:
     """Returns the numbers that an optimizer keeps outside its `state_dict()`. Many hand-written ones count their steps there."""
+    return {name: value for name, value in vars(optimizer).items() if _is_attribute_state(name, value)}
 
-    def is_state(value: Any) -> bool:
-        if type(value) is list:  # Tensors in a list may be views of the parameters.
-            return all(isinstance(item, (int, float)) for item in value)
-        return type(value) in (int, float, numpy.float64, numpy.ndarray, collections.deque)
 
-    return {name: value for name, value in vars(optimizer).items() if is_state(value)}
+def load_attributes(optimizer: Optimizer, received: dict[str, Any]) -> None:
+    """Loads another worker's `own_attributes`. An attribute may be None or missing until the first step."""
+    own = own_attributes(optimizer)
+    for name, value in received.items():
+        if name in own or (getattr(optimizer, name, None) is None and _is_attribute_state(name, value)):
+            vars(optimizer)[name] = fill_in(value, own.get(name), f"{type(optimizer).__name__}/{name}")
+
+
+def _is_attribute_state(name: str, value: Any) -> bool:
+    """Leaves out PyTorch's own attributes, and larger tensors, which may be views of the parameters."""
+    if name in ("defaults", "state", "grad_scale", "found_inf"):
+        return False
+    if type(value) is dict and all(isinstance(key, str) for key in value):
+        value = list(value.values())
+    if type(value) is list:
+        return all(isinstance(item, (int, float)) for item in value)
+    if type(value) is torch.Tensor:
+        return value.dim() == 0
+    return type(value) in (int, float, numpy.float64, numpy.ndarray, collections.deque)
 
 
 def laid_out_as(parameter: torch.Tensor, value: Any) -> Any:

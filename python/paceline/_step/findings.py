@@ -100,10 +100,8 @@ class CopyWatch(Watcher):
             self.end_loop()
 
     def _report_read_ahead(self, what: str) -> None:
-        text = (
-            f"the run reads {what} ahead, but it gives other batches when it is read later. So the run may train other samples than alone"
-        )
-        self._report("read_ahead", f"{text}. Seed it, and let it change only between epochs")
+        text = f"the run reads {what} ahead, and cannot get the same batches from it again. So it may train other samples than alone"
+        self._report("read_ahead", f"{text}. Let the batches depend only on a seed and on values that change between epochs")
 
 
 def check_skipped_push(setup: Setup, backend: Backend, step: Step) -> None:
