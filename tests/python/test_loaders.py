@@ -103,9 +103,7 @@ def train(session, make_loader, epochs=3, label=None, peeks=True):
         assert isinstance(loader, DataLoader) or is_prefetcher(loader)
         session.add(model, optimizer)
         loop = LoaderLoop(session, loader, 1)
-        if not peeks:
-            loop.enter(0)
-    for epoch in range(epochs):
+    for epoch in range(loop.enter(0) if session and not peeks else 0, epochs):
         if label and peeks:
             next(iter(loader))
         if label:
@@ -167,6 +165,17 @@ def test_the_run_names_data_that_follow_the_training(is_stream, adapts):
     (run := FakeRun(lambda _: [5, 3])).train(script, 2)
     effects = {effect for (effect, _), text in run.findings.items() if "Curriculum" in text}
     assert effects == ({Effect.UNCHECKED, Effect.NOTE} if adapts else set())
+
+
+def test_a_sampler_that_grows_or_keeps_an_iterator_is_not_confirmed():
+    batches, sampler = [[0], [1]], Reseeded()
+    sampler.rare = {0: itertools.cycle([1, 2])}
+    grows, cycles = Order(DataLoader(range(40), batch_sampler=batches)), Order(DataLoader(range(40), 8, sampler=sampler))
+    grows.begin(0)
+    cycles.begin(0)
+    assert grows.agrees_until(0, 1) and not cycles.agrees_until(0, 1)
+    batches.append([2])
+    assert not grows.agrees_until(0, 2)
 
 
 def test_a_reader_that_skips_batches_loads_none_twice():
