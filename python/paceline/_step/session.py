@@ -71,7 +71,8 @@ class Session:
         self.settings = settings
         self.setup = Setup(settings)
         self.recorder = telemetry.Recorder(self)
-        self.loss_report, self.scheduler_watch = LossReport(self), SchedulerWatch(self)
+        self.loss_report = LossReport(self)
+        self.scheduler_watch = SchedulerWatch(self, self.loss_report)
         self.cleanup = contextlib.ExitStack()  # Undoes the changes to the script's objects before the next training.
         self.search: dict[str, Any] = {}  # State of a search for hyperparameters. Other workers read it before they join a training.
         self._membership = Membership(connect)

@@ -66,6 +66,10 @@ class LossReport(Watcher):
             return None
         return loss.total / loss.samples * max(1, session.progress.period)
 
+    def covers_all(self) -> bool:
+        loss, progress = self._session.replica.epoch_loss, self._session.progress
+        return loss.whole_steps == (progress.step - progress.epoch_start if progress.epoch == loss.epoch else loss.steps)
+
     def begin_window(self, step: Step) -> None:
         session, setup = self._session, self._session.setup
         self._loss = session.gradients.loss
@@ -106,9 +110,8 @@ class LossReport(Watcher):
         position, mean = (session.setup.phase.training, session.cursor.epoch), self.mean()
         if mean is None or position == self._ended or not (self.is_shared and session.setup.settings.is_main_now):
             return
-        loss, progress = session.replica.epoch_loss, session.progress
-        steps = progress.step - progress.epoch_start if progress.epoch == loss.epoch else loss.steps
-        scope = "all workers" if loss.whole_steps == steps else "estimated from a part of the samples"
+        loss = session.replica.epoch_loss
+        scope = "all workers" if self.covers_all() else "estimated from a part of the samples"
         if loss.has_several_losses:
             scope += ", sum of the backward passes of a batch"
         self._ended, self._held = position, f"training loss of epoch {loss.epoch}: {mean:.4g} ({scope})"
@@ -149,8 +152,8 @@ class SchedulerWatch(Watcher):
     The sum of these values is the ballot of the next step's exchange. All workers learn the largest ballot, so one with less notices.
     """
 
-    def __init__(self, session: _Session) -> None:
-        self._session = session
+    def __init__(self, session: _Session, losses: LossReport) -> None:
+        self._session, self._losses = session, losses
         self._given: dict[int, tuple[object, float]] = {}  # Each scheduler and its last value, by its id.
         self._open: list[tuple[object, float]] = []  # Those that the open step compares.
         self._texts: dict[str, str] = {}  # First finding for each name. Ever new texts would fill the worker's list of findings.
@@ -161,6 +164,8 @@ class SchedulerWatch(Watcher):
         if values := telemetry.usable({str(index): argument for index, argument in enumerate(arguments)}):
             self._given[id(scheduler)] = scheduler, sum(abs(float(value)) for _, value in values)
             self._restores = self._session.cursor.restores
+            if float(values[0][1]) == self._losses.mean() and self._losses.covers_all():  # It is `paceline.epoch_loss()`.
+                self._has_had_share = False
 
     def begin_window(self, step: Step) -> None:
         if self._restores != self._session.cursor.restores:  # The schedulers have another worker's state now.
@@ -172,8 +177,8 @@ class SchedulerWatch(Watcher):
             total = sum(value for _, value in self._open)
             self._session.gradients.ballot = total if total < _MAX_BALLOT else _MAX_BALLOT
             if self._has_had_share and not assignment.exchange and self._follows_metric():
-                text = f"the run compares the workers' values for {self._names()} only in shared exact steps"
-                self._session.backend.report(Effect.NOTE, "uncompared_scheduler", f"{text}. A validation loss is always safe")
+                text = f"the run cannot check the value of {self._names()} now. A sum over training batches would be wrong there"
+                self._session.backend.report(Effect.NOTE, "uncompared_scheduler", f"{text}, and a validation loss right")
             self._has_had_share = False
         self._has_had_share |= assignment.mode != "alone"
 
