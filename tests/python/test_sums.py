@@ -34,9 +34,10 @@ def script(session, accumulation=1, told=1, loop=LoaderLoop, samples=45, scales=
                 optimizer.zero_grad()
         losses.append(session.loss_report.mean() if session else own)
         if follows:
-            plateau.step(own if follows == "own" else losses[-1] or own)
+            plateau.step({"own": own, "run": losses[-1] or own, "weights": model.weight.detach().norm()}[follows])
     if session:
         session.loss_report.end_training()
+        session.scheduler_watch.end_training()
     return losses
 
 
@@ -77,7 +78,12 @@ def test_many_short_epochs_get_few_lines_and_an_estimate_says_so(caplog, monkeyp
     assert list(printed(caplog, "estimated")) == [*range(30), 39]
 
 
-@pytest.mark.parametrize("follows, effects", [("own", [Effect.NOTE, Effect.UNCHECKED]), ("run", [])])
-def test_the_run_names_a_scheduler_that_gets_different_values(follows, effects):
-    (run := rough_run()).train(lambda session: script(session, follows=follows), 3)
-    assert [effect for (effect, _), text in run.findings.items() if "ReduceLROnPlateau" in text] == effects
+@pytest.mark.parametrize(
+    "follows, is_compared, kind",
+    [("own", True, "scheduler_value"), ("own", False, "uncompared_scheduler"), ("run", False, None), ("weights", True, None)],
+)
+def test_the_run_names_a_scheduler_that_gets_different_values(follows, is_compared, kind):
+    run = rough_run() if is_compared else FakeRun(lambda step: [8] if step < 13 else [3, 5])
+    run.train(lambda session: script(session, follows=follows), 3 if is_compared else 2)
+    found = {finding for finding, text in run.findings.items() if "ReduceLROnPlateau" in text}
+    assert found == ({(Effect.NOTE, kind), (Effect.UNCHECKED, kind)} if kind else set())

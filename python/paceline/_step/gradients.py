@@ -15,7 +15,7 @@ import torch
 
 from paceline import _compat
 from paceline._base import transfers
-from paceline._base.backend import Assignment, Certainty, Exchange, Rerouted, Vote
+from paceline._base.backend import Assignment, Exchange, Rerouted, Vote
 from paceline._base.clock import clock
 from paceline._state.norms import Norm, sample_rows
 from paceline._state.tensors import FlatModel, FlatView
@@ -84,8 +84,8 @@ class GradientAverager:
         The step's vote on skipped iterations, if it has one.
     loss
         Loss that travels in the header, and its mean after the exchange. A gradient code decodes it like a gradient.
-    ballot, largest_ballot
-        A number that the workers compare in this window, and the largest one of all workers after an exchange.
+    ballot, tallied
+        A number that the workers compare in this window, and the result. It uses the fields of the seeds, whose vote has its own exchange.
     is_muted
         Whether this worker sends its gradients without weight, because they only serve an audit.
     on_backward
@@ -124,8 +124,7 @@ class GradientAverager:
         self.on_backward: Callable[[bool], None] | None = None
         self.on_gradient: Callable[[int], None] | None = None
         self.loss = StepLoss()
-        self.ballot: float | None = None
-        self.largest_ballot: float | None = None
+        self.ballot = self.tallied = Vote()
         self.deferred = self.backward_passes = 0
         self.is_pending = self.is_void = self._has_had_backward = False
         self._pending_writes = math.inf  # Writes to the gradients at the end of a backward pass without an exchange.
@@ -198,7 +197,7 @@ class GradientAverager:
         self._was_kept.clear()
         self._unsent = len(self._model.buckets)
         self.factor, self.accumulator, self.vote, self.loss = 1.0, None, None, StepLoss()
-        self.ballot = self.largest_ballot = None
+        self.ballot = self.tallied = Vote()
         self.is_muted, self.on_backward, self.on_gradient = False, None, None
         self.deferred = self.backward_passes = 0
         self.is_pending, self.is_void, self._pending_writes = False, is_void, math.inf
@@ -287,9 +286,7 @@ class GradientAverager:
         header = torch.frombuffer(array.array("f", [*flags, float(self.loss)]), dtype=torch.float32)
         exchange.vector[: len(header)].copy_(header, non_blocking=True)
         vote = self.vote.cast(self.backward_passes) if self.vote else Vote()
-        if self.ballot is not None:  # The vote on the seeds has an exchange of its own, so its fields are free here.
-            vote = vote._replace(certainty=Certainty.KNOWN, seeds=self.ballot)
-        exchange.vote(vote._replace(needs_resend=self._needs_resend))
+        exchange.vote(vote._replace(needs_resend=self._needs_resend, certainty=self.ballot.certainty, seeds=self.ballot.seeds))
         exchange.ready(0, float(self._sent_weight))
         return own_buffers
 
@@ -321,7 +318,7 @@ class GradientAverager:
             return
         *flags, loss = exchange.vector[: len(model.names) + 1].tolist()
         self.loss.replace(loss)
-        self.largest_ballot = tally.result.seeds if tally.result.certainty == Certainty.KNOWN else None
+        self.tallied = tally.result
         if self.vote:
             self.vote.follow(tally, self.backward_passes)
             self.is_void = self.vote.must_repeat

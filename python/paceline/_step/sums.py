@@ -17,7 +17,7 @@ from torch.optim.lr_scheduler import ReduceLROnPlateau
 
 from paceline import _compat, _patches
 from paceline._base import advice
-from paceline._base.backend import Backend, Effect
+from paceline._base.backend import Backend, Certainty, Vote, report_doubt
 from paceline._base.process import logger
 from paceline._data.order import Order
 from paceline._state.replica import EpochLoss, Replica
@@ -147,49 +147,58 @@ class LossReport(Watcher):
 
 
 class SchedulerWatch(Watcher):
-    """Compares the values that the workers give their schedulers.
+    """Compares the values that the workers give their schedulers. They may decide alike, and still unlike one machine, so no drift shows.
 
-    The sum of these values is the ballot of the next step's exchange. All workers learn the largest ballot, so one with less notices.
+    The sum of these values is the ballot of the next step's exchange. The main worker's ballot counts only if there is no other one.
+    So the main worker learns whether anybody has confirmed its value.
     """
 
     def __init__(self, session: _Session, losses: LossReport) -> None:
         self._session, self._losses = session, losses
-        self._given: dict[int, tuple[object, float]] = {}  # Each scheduler and its last value, by its id.
-        self._open: list[tuple[object, float]] = []  # Those that the open step compares.
-        self._texts: dict[str, str] = {}  # First finding for each name. Ever new texts would fill the worker's list of findings.
+        self._given: dict[int, tuple[str, float]] = {}  # Name and last value of each scheduler, by its id.
+        self._open: list[tuple[str, float]] = []  # Those that the open step compares.
         self._restores = 0  # `Cursor.restores` at the last value.
-        self._has_had_share = False  # Whether other workers have trained too since the last value.
+        self._has_shared = self._has_compared = False
+        self._suspect = ""  # Name of a scheduler whose metric may cover one worker.
+        self._has_followed_suspect = False  # Whether a step has come after that metric.
+        self._named: set[str] = set()  # Ever new texts would fill the worker's list of findings.
 
     def on_step(self, scheduler: object, arguments: Sequence[Any]) -> None:
-        if values := telemetry.usable({str(index): argument for index, argument in enumerate(arguments)}):
-            self._given[id(scheduler)] = scheduler, sum(abs(float(value)) for _, value in values)
-            self._restores = self._session.cursor.restores
-            if float(values[0][1]) == self._losses.mean() and self._losses.covers_all():  # It is `paceline.epoch_loss()`.
-                self._has_had_share = False
+        values = [float(value) for _, value in telemetry.usable({str(index): argument for index, argument in enumerate(arguments)})]
+        if not values:
+            return
+        name = f"{type(scheduler).__name__}.step()"
+        self._given[id(scheduler)], self._restores = (name, sum(map(abs, values))), self._session.cursor.restores
+        is_loss_of_all = values[0] == self._losses.mean() and self._losses.covers_all()
+        # A framework's adapter knows where its metric comes from.
+        if isinstance(scheduler, ReduceLROnPlateau) and self._has_shared and self._session.setup.has_own_loop and not is_loss_of_all:
+            self._suspect = name
 
     def begin_window(self, step: Step) -> None:
-        if self._restores != self._session.cursor.restores:  # The schedulers have another worker's state now.
+        session = self._session
+        if self._restores != session.cursor.restores:  # The schedulers have another worker's state now.
             self._given, self._open = {}, []
         if not (assignment := step.window.assignment):
             return
         self._open, self._given = list(self._given.values()) or self._open, {}
+        self._has_shared |= assignment.mode != "alone"
+        self._has_followed_suspect = bool(self._suspect)
         if self._open:
             total = sum(value for _, value in self._open)
-            self._session.gradients.ballot = total if total < _MAX_BALLOT else _MAX_BALLOT
-            if self._has_had_share and not assignment.exchange and self._follows_metric():
-                text = f"the run cannot check the value of {self._names()} now. A sum over training batches would be wrong there"
-                self._session.backend.report(Effect.NOTE, "uncompared_scheduler", f"{text}, and a validation loss right")
-            self._has_had_share = False
-        self._has_had_share |= assignment.mode != "alone"
+            certainty = Certainty.COUNTED if session.setup.settings.is_main_now else Certainty.KNOWN
+            session.gradients.ballot = Vote(certainty=certainty, seeds=total if total < _MAX_BALLOT else _MAX_BALLOT)
+        if self._open and assignment.mode in ("local", "whole"):  # These steps have no votes.
+            self._doubt_uncompared()
 
     def end_window(self, step: Step) -> None:
-        own, largest = self._session.gradients.ballot, self._session.gradients.largest_ballot
-        if own is not None and largest is not None and not math.isclose(own, largest, rel_tol=_TOLERANCE):
-            text = f"the workers have given {self._names()} different values ({own:.4g} and {largest:.4g}). {_fix()}"
-            text = self._texts.setdefault(self._names(), text)
-            self._session.backend.report(Effect.NOTE, "scheduler_value", text)
-            if self._follows_metric():  # The workers may decide alike, so that no weights drift, and still unlike one machine.
-                self._session.backend.report(Effect.UNCHECKED, "scheduler_value", text)
+        own, tallied = self._session.gradients.ballot, self._session.gradients.tallied
+        if own.certainty and tallied.certainty:
+            self._has_compared |= own.certainty != tallied.certainty  # Otherwise the result may be this worker's own ballot.
+            names = " and ".join(sorted({name for name, _ in self._open}))
+            if names not in self._named and not math.isclose(own.seeds, tallied.seeds, rel_tol=_TOLERANCE):
+                self._named.add(names)
+                text = f"the workers have given {names} different values ({own.seeds:.4g} and {tallied.seeds:.4g})"
+                report_doubt(self._session.backend, "scheduler_value", f"{text}. {_fix()}")
         if step.counts:
             self._open = []
 
@@ -202,18 +211,18 @@ class SchedulerWatch(Watcher):
 
     def end_training(self, left: Step | None = None) -> None:
         self.end_loop()
+        self._doubt_uncompared()
 
-    def _names(self) -> str:
-        return " and ".join(sorted({f"{type(scheduler).__name__}.step()" for scheduler, _ in self._open}))
-
-    def _follows_metric(self) -> bool:
-        return any(isinstance(scheduler, ReduceLROnPlateau) for scheduler, _ in self._open)
+    def _doubt_uncompared(self) -> None:
+        if self._has_followed_suspect and not self._has_compared and self._session.setup.settings.is_main_now:
+            text = f"no second worker has confirmed the values of {self._suspect}. They are wrong if they are sums over training batches"
+            report_doubt(self._session.backend, "uncompared_scheduler", text)
 
 
 def _fix() -> str:
     if advice.caller == "Trainer":
         return "Monitor a metric of the validation that is the same on all workers"
-    return "For the epoch's training loss, write step(paceline.epoch_loss(your_value)). Compute any other value alike on all workers"
+    return "For the epoch's training loss, write step(paceline.epoch_loss(your_value)). Validate on all workers, without random draws"
 
 
 @functools.cache
