@@ -221,16 +221,15 @@ def test_a_frozen_run_ends_without_saving_once_the_job_has_a_newer_one(tmp_path)
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("way", ["shared folder", "PACELINE_JOIN", "store"])
-def test_the_token_goes_through_the_store_of_torchrun_only_with_a_warning(tmp_path, way):
+@pytest.mark.parametrize("way", ["shared folder", "PACELINE_JOIN"])
+def test_the_token_avoids_the_store_of_torchrun(tmp_path, way):
     """Two machines, with torchrun's variables and its store."""
     store = TCPStore("127.0.0.1", 0, is_master=True, wait_for_workers=False)
     variables = {"TORCHELASTIC_RUN_ID": "none", "WORLD_SIZE": "2", "MASTER_ADDR": "127.0.0.1", "MASTER_PORT": str(store.port)}
     if way == "PACELINE_JOIN":
         with socket.create_server(("127.0.0.1", 0)) as free:
             variables[way] = f"127.0.0.1:{free.getsockname()[1]}/{'5' * 32}"
-    if way != "store":
-        store.set("paceline", f"127.0.0.1:1/{'6' * 32}")  # A stranger leads the job to another run.
+    store.set("paceline", f"127.0.0.1:1/{'6' * 32}")  # A stranger leads the job to another run.
     processes = []
     for rank in ["0", "1"]:
         (folder := tmp_path / ("0" if way == "shared folder" else rank)).mkdir(exist_ok=True)
@@ -238,9 +237,9 @@ def test_the_token_goes_through_the_store_of_torchrun_only_with_a_warning(tmp_pa
                                           stdout=subprocess.PIPE, stderr=subprocess.PIPE))
     for process in processes:
         errors = process.communicate(timeout=600)[1]
-        assert (process.returncode, "token goes through torchrun's store" in errors) == (0, way == "store"), errors
+        assert (process.returncode, "token goes through torchrun's store" in errors) == (0, False), errors
         assert "torchrun now waits for its other nodes" in errors
-    assert store.get("paceline").endswith(b"6" * 32) == (way != "store")
+    assert store.get("paceline").endswith(b"6" * 32)
     assert {path.name for path in tmp_path.glob("*/runs/.rendezvous-*/*")} == (set() if way == "PACELINE_JOIN" else {".gitignore"})
 
 
@@ -284,4 +283,5 @@ def test_a_resumed_job_takes_the_newest_checkpoint_of_its_nodes_or_names_that_no
     for process in start_job("--resume", "latest"):
         errors = process.communicate(timeout=600)[1]
         assert process.returncode == 0 and "newer checkpoint" not in errors, errors
+        assert "token goes through torchrun's store" in errors
     assert jobs.epochs(tmp_path)[-1] > last + 2
