@@ -4,16 +4,9 @@
 by their speeds, so the run trains what the script would train alone. Without `paceline run` the script trains alone, as if the line
 were not there.
 
-The script keeps its loop and its objects. In a run, Paceline changes these things:
-
-- Importing PyTorch seeds the global generators of Python, NumPy and PyTorch, each unless the script has seeded it.
-- The loader yields this worker's part of each batch. Under `torch.no_grad()` it yields whole batches.
-- `backward()` ends with the mean gradient of all workers, if the run makes exact steps.
-- `optimizer.step()` and `scheduler.step()` do nothing on batches that must not count.
-- `torch.save` replaces a file whole. If several workers of a machine save to one path, the main worker's file stays.
-- A script for `torchrun` is rank 0 of a group of one on each worker.
-- The first batch installs an exit handler, and handlers for SIGTERM and SIGUSR1 unless the script has its own.
-- When SIGTERM stops the run, the main script's own handler runs. Its loop then gets one more step without an update, so that it can save.
+The script keeps its loop and its objects. The loader yields this worker's part of each batch, and with exact steps `backward()` ends with
+the mean gradient of all workers. `optimizer.step()` and `scheduler.step()` do nothing on batches that must not count.
+docs/reference/contract.md says what else a script may rely on.
 """
 
 from __future__ import annotations
@@ -34,7 +27,7 @@ from paceline._adapters import accelerator, hub, trackers
 from paceline._adapters.loops import LoaderLoop, OwnDataLoop
 from paceline._adapters.trainings import Trainings
 from paceline._adapters.windows import BackwardWindow, BatchWindow, MicroBatchLoop
-from paceline._base import advice, environment, saved_folders
+from paceline._base import advice, environment, saved_folders, versions
 from paceline._data.generators import seed_apart
 from paceline._data.order import can_share
 from paceline._data.prefetcher import is_prefetcher, loader_inside
@@ -50,6 +43,7 @@ if TYPE_CHECKING:
 __all__ = [
     "Optimizer",
     "batch_size",
+    "epoch_loss",
     "epochs",
     "is_main",
     "log",
@@ -226,6 +220,27 @@ def metrics() -> dict[str, float]:
     {}
     """
     return trackers.run_metrics() if in_run() else {}
+
+
+def epoch_loss(alone: float | torch.Tensor) -> float:
+    """Returns the epoch's training loss over all workers, as the run prints it. Call it after the loop over the loader. It never waits.
+
+    That is the mean of the losses on which the script has called `backward()`, weighted by the samples of their batches. The losses of one
+    optimizer step add up. With exact steps all workers get the same number, so a scheduler or an early stop may follow it. With merges or
+    under `--sync`, each worker gets an estimate from its own samples.
+
+    Parameters
+    ----------
+    alone
+        The script's own mean. It is the result without a run, and if the run does not know the loss.
+
+    Examples
+    --------
+    >>> epoch_loss(0.25)
+    0.25
+    """
+    mean = current().loss_report.mean() if in_run() and current().has_joined else None
+    return float(alone) if mean is None else mean
 
 
 def epochs(*bounds: int) -> Iterator[int]:
@@ -413,6 +428,7 @@ def prepare(
         local_steps = 0 if local_steps == "auto" else local_steps
         options = {"local_steps": local_steps, "split_batches": split_batches, "after_refresh": after_refresh}
         if is_trainer:
+            versions.require("transformers")
             from paceline._adapters.trainer import attach
 
             attach(objects[0], session, **options)
@@ -460,6 +476,7 @@ def _share_loader(loader: Any, accumulation: int) -> LoaderLoop:
         own = getattr(getattr(inner, "batch_sampler", None), "batch_size", None) or 0
         deals = not setup.settings.exact and (leaves_windows_to_accelerate or 0 < own < _LEAST_SLICED_BATCH)
     if is_accelerated:
+        versions.require("accelerate")
         accelerator.steer(sys.modules["accelerate"].Accelerator, has_micro_batches=deals and leaves_windows_to_accelerate)
     return (MicroBatchLoop if deals else LoaderLoop)(session, loader, accumulation)
 

@@ -1,6 +1,7 @@
 """Lightning trains in a run what it trains alone. The live test runs this file as its script."""
 
 import contextlib
+import importlib
 import json
 import pathlib
 import subprocess
@@ -206,7 +207,7 @@ def test_a_run_notices_a_callback_that_averages_weights(fit_in):
 
 
 @pytest.mark.parametrize("name, every, kinds", [("validated", 6, []), ("trained", 6, ["monitor"]), ("validated", 5, ["late_validation"])])
-def test_a_run_notices_a_decision_by_another_metric_than_alone(fit_in, name, every, kinds):
+def test_a_run_notices_a_decision_by_another_metric_than_alone(fit_in, caplog, name, every, kinds):
     from fake_run import FakeRun
 
     class Logging(Module):
@@ -219,6 +220,7 @@ def test_a_run_notices_a_decision_by_another_metric_than_alone(fit_in, name, eve
     run, options = FakeRun(lambda _: [7, 5]), ACCUMULATES | dict(max_epochs=1, val_check_interval=every)
     run.train(lambda session: fit_in(session, Logging(), callbacks=[EarlyStopping(name)], **options), 2)
     assert [kind for _, kind in run.findings] == kinds
+    assert caplog.text.count("even with sync_dist: trained. ") == caplog.text.count("training loss of epoch 0") == 1
 
 
 @pytest.mark.parametrize(
@@ -369,11 +371,14 @@ def test_two_unequal_workers_end_with_the_weights_of_one_lightning_trainer(tmp_p
     assert done.returncode == 0 and done.stdout.count("saved") == 1, done.stderr
     summary = json.loads((tmp_path / "runs/latest/summary.json").read_text())
     assert summary["batches"] == 24 and all(summary["steps"]) and not summary["failures"]
+    doubts = {doubt["kind"]: doubt["text"] for doubt in summary["unchecked"]}
+    assert "lightning 99.0" in doubts["version_lightning"] and doubts["version_lightning"] in done.stderr
     saved = torch.load(tmp_path / "last.ckpt")
     assert saved["global_step"] == 24
     assert distance(saved["state_dict"], fit(Tuned(), max_epochs=6, **ACCUMULATES).state_dict()) < 1e-5
 
 
 if __name__ == "__main__":
+    importlib.import_module("lightning").__version__ = "99.0"  # An untested version trains, with a warning.
     fit(Tuned(), strategy="auto", max_epochs=6, **ACCUMULATES).trainer.save_checkpoint("last.ckpt")
     print("saved")

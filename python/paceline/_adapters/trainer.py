@@ -55,7 +55,6 @@ class TrainerCallback(transformers.TrainerCallback):  # type: ignore[misc, unuse
 
 def attach(trainer: Trainer, session: Session, **options: Any) -> None:
     """Overrides the trainer's methods, so that it trains what the session says. A second call only sets options of the setup."""
-    versions.require("transformers")
     args = trainer.args
     if args.auto_find_batch_size:
         raise InvalidArgument("auto_find_batch_size could give each worker another batch size", "set per_device_train_batch_size instead")
@@ -307,7 +306,7 @@ class _Training:
             max_steps = run.last_step
             self._steps_in_epoch, epochs = session.setup.epoch_steps, -(-max_steps // session.setup.epoch_steps)
         settings = {name: getattr(args, name) for name in ("max_grad_norm", "label_smoothing_factor")}
-        session.configure(last_step=max_steps, optimizer_settings=settings, has_all_components=True)
+        session.configure(last_step=max_steps, optimizer_settings=settings, has_all_components=True, logs_whole_loss=True)
         session.configure(callbacks=lambda: self._trainer.callback_handler.callbacks, hook_owner=self._trainer)
         if batch_size:
             _compat.hide_length_from_trainer(loader)
@@ -330,9 +329,8 @@ class _Training:
             trainer.control.should_epoch_stop = True
             return [], None
         trainer.state.global_step = self._session.progress.step
-        if work.accumulation < feeder.accumulation and length_of(self._loader) is None and versions.is_before("transformers", "5.27"):
-            text = "the run steps at the end of the stream. Alone, Transformers before 5.27 may carry those gradients into the next epoch"
-            self._session.backend.report(Effect.DIFFERENCE, "stream_end", text)
+        if work.accumulation < feeder.accumulation:
+            self._compare_short_window(work.accumulation)
         work.batches, items = usual(iter(work.batches), len(work.batches), device)
         self._counters.begin_window(work)
         if not self._follows_metric():
@@ -516,6 +514,17 @@ class _Training:
             self._shown = max(self._shown, session.progress.step - 1)
         if set_epoch:
             set_epoch(session.cursor.epoch)
+
+    def _compare_short_window(self, batches: int) -> None:
+        """Older versions of Transformers may miss the step at the end of an epoch."""
+        if length_of(self._loader) is None:
+            if versions.is_before("transformers", "5.27"):
+                text = "the run steps at the end of the stream. Alone, Transformers before 5.27 may carry those gradients"
+                self._session.backend.report(Effect.DIFFERENCE, "stream_end", f"{text} into the next epoch")
+        elif versions.is_before("transformers", "4.53"):
+            if 0 < self._trainer.num_examples(self._loader) % self._feeder.accumulation < batches:
+                text = "the run trains the last batches of each epoch. Alone, Transformers before 4.53 leaves some of them out"
+                self._session.backend.report(Effect.DIFFERENCE, "epoch_end", text)
 
     def _make_up(self, ends_epoch: bool) -> bool:
         trainer, flow = self._trainer, transformers.DefaultFlowCallback()

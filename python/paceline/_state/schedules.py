@@ -23,7 +23,7 @@ class Schedule:
     """Wraps the `step` of a scheduler, which stays the same object.
 
     `is_held` says when the script's call must do nothing, and `is_in_step` whether the script is inside its loop over batches.
-    The script's calls run inside `around`, which learns whether a call has arguments.
+    The script's calls run inside `around`, which learns the arguments of a call.
     """
 
     def __init__(
@@ -31,7 +31,7 @@ class Schedule:
         scheduler: Scheduler,
         is_held: Callable[[], bool],
         is_in_step: Callable[[], bool],
-        around: Callable[[bool], contextlib.AbstractContextManager[object]] = contextlib.nullcontext,
+        around: Callable[[list[Any]], contextlib.AbstractContextManager[object]] = contextlib.nullcontext,
     ) -> None:
         self.scheduler: Any = scheduler
         self._step = type(scheduler).step
@@ -93,7 +93,8 @@ class Schedule:
 
     def state_dict(self) -> dict[str, Any]:
         counts = [self._calls, self._updates, self._missed, self._ahead]
-        return {"counts": counts, "interval": self._interval, "state": self._own_state()}
+        own = self._own_state()  # Without one, only the scheduler's fingerprint travels.
+        return {"counts": counts, "interval": self._interval, "state": self.scheduler if own is None else own}
 
     def load_state_dict(self, received: dict[str, Any]) -> None:
         """Goes on from another worker's scheduler. Load the optimizer afterwards, because this may change its learning rate."""
@@ -133,7 +134,7 @@ class Schedule:
             self._interval = "step" if self._updates == 1 and self._interval in ("", "step") else "other"
         self._updates = 0
         self._calls += 1
-        with self._around(bool(args or kwargs)):
+        with self._around([*args, *kwargs.values()]):
             result = self._step(self.scheduler, *args, **kwargs)
             self.skip_steps(0)
         return result

@@ -39,6 +39,7 @@ class Setup:
     last_step: int = 0  # First step after the script's training, or 0 if the script does not say.
     sync_step: Callable[[], int | None] = lambda: None  # Next step before which a framework validates or saves.
     optimizer_settings: Mapping[str, object] = dataclasses.field(default_factory=dict)  # A framework's clipping must agree too.
+    logs_whole_loss: bool = False  # Whether the adapter gives its framework the loss of all workers.
     has_own_loop: bool = False  # False under a framework, whose counters its adapter keeps true.
     has_all_components: bool = False  # Whether a framework has named all optimizers, schedulers and scalers.
     callbacks: Callable[[], Sequence[object]] = tuple  # Callbacks of a framework.
@@ -82,6 +83,11 @@ class Setup:
     def has_one_exchange(self) -> bool:
         """Whether a window's gradient travels only once, however many batches it has."""
         return bool(self.settings.code or self.settings.policy)
+
+    @property
+    def must_slice(self) -> bool:
+        """Whether the user wants slices as under DDP, even if they change the gradient."""
+        return self.settings.split_batches == "on" if self.split_batches is None else self.split_batches
 
     @property
     def is_indivisible(self) -> bool:
