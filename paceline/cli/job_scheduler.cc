@@ -175,6 +175,10 @@ void hide_job_scheduler(const JobScheduler& scheduler) {
   const std::string gpus = os::gpus_of(scheduler.local, scheduler.locals);
   if (!gpus.empty()) setenv("CUDA_VISIBLE_DEVICES", gpus.c_str(), 1);
   if (has_ranks_of_torchrun()) std::ranges::for_each(kPlainNamesOfTorchrun, unsetenv);
+  if (scheduler.size > 1) {  // A wrapper may have copied the scheduler's ranks into these.
+    unsetenv("LOCAL_RANK");
+    unsetenv("LOCAL_WORLD_SIZE");
+  }
   std::ranges::for_each(kNamesOfLaunchers, unsetenv);
 }
 

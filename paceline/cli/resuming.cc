@@ -57,13 +57,18 @@ Election elect_first_process(const RunArgs& args, const JobScheduler& scheduler)
     const store::RunFolder folder{saved->run.resume};
     election.resume = saved->run.resume;
     own = {{"machine", os::host_name()},
+           {"id", saved->run.id},
            {"run", store::name_of_run(folder)},
            {"progress", progress_in(folder)}};
   }
   std::vector<std::pair<std::string, std::uint64_t>> offers;  // A run's name begins with its time.
+  std::string
+      id;  // The lowest rank with a run chooses the training. Others may have tried another.
   for (const report::Json& offer : gather_through_torchrun(scheduler, own)) {
-    offers.emplace_back(report::text(offer, "run"),
-                        report::whole_number<std::uint64_t>(offer, "progress"));
+    offers.emplace_back();
+    if (id.empty()) id = report::text(offer, "id");
+    if (report::text(offer, "id") != id) continue;
+    offers.back() = {report::text(offer, "run"), report::whole_number(offer, "progress")};
     election.machines.insert(report::text(offer, "machine"));
   }
   const auto first = static_cast<std::uint32_t>(std::ranges::max_element(offers) - offers.begin());
