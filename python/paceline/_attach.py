@@ -138,6 +138,7 @@ def to_accelerate(module: ModuleType) -> None:
     accelerator.follow_main_worker(module.PartialState)
     _patches.ACCELERATE.wrap(module.Accelerator, "prepare", collect)
     _patches.ACCELERATE.wrap(module.Accelerator, "save_state", accelerator.save_state)
+    _patches.ACCELERATE.wrap(module.Accelerator, "save_model", accelerator.save_model)
     _patches.ACCELERATE.wrap(module.Accelerator, "load_state", accelerator.load_state)
     for owner in (module, module.accelerator, module.data_loader):
         _patches.ACCELERATE.wrap(owner, "skip_first_batches", accelerator.skip_first_batches)

@@ -128,7 +128,7 @@ ACCELERATE = Patch(
     "accelerate",
     "Accelerator and PartialState",
     "prepare accumulate save_state skip_first_batches is_main_process is_local_main_process on_main_process on_local_main_process "
-    "load_state wait_for_everyone _is_overflow",
+    "load_state save_model wait_for_everyone _is_overflow",
     "The run needs the prepared objects, and only the main worker writes files.",
 )
 FABRIC = Patch(

@@ -54,6 +54,8 @@ SAVES_OUTSIDE = """
 torch.save(model.state_dict(), shared / name / "draft")
 os.rename(shared / name / "draft", shared / name / "model.pt")
 (shared / name / "link").symlink_to("older")
+torch.save(0, home := pathlib.Path.home() / "moved.pt")
+home.rename(shared / "moved.pt")
 """
 
 
@@ -156,6 +158,7 @@ def test_a_first_machine_without_a_worker_gets_the_output_the_files_and_the_exit
     assert not (project / "result").exists() and "may be old" not in said()
     (copy,) = (next(project.glob("runs/*-box/outside")) / volume.relative_to("/")).iterdir()
     assert copy.read_bytes() == (volume / "model.pt").read_bytes()
+    assert f"moved or deleted what it saved in {tmp_path}/the home/moved.pt" in said()
     wait_for("the end of all processes", lambda: not processes(tmp_path))
 
 

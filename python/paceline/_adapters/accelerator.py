@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from paceline import _compat, _patches
+from paceline._base import saved_folders
 from paceline._data.order import length_of
 from paceline._run import saving
 from paceline._step.session import current
@@ -64,6 +65,11 @@ def save_state(usual: Callable[..., Any], accelerator: Any, output_dir: Any = No
         project.iteration += 1
     _await_main("its state")
     return output_dir
+
+
+def save_model(usual: Callable[..., None], accelerator: Any, model: Any, save_directory: Any, *args: Any, **kwargs: Any) -> None:
+    usual(accelerator, model, save_directory, *args, **kwargs)
+    saved_folders.note_folder(save_directory)
 
 
 def load_state(usual: Callable[..., Any], accelerator: Any, input_dir: Any = None, *args: Any, **kwargs: Any) -> Any:

@@ -61,12 +61,13 @@ class Role:
         """The progress bar prints the losses, and can begin at any step."""
         trainer, self._is_main = self._trainer, True
         self._show()
-        for bar in [own for own in self._unprepared if isinstance(own, ProgressCallback)]:
-            ProgressCallback.on_train_begin(bar, trainer.args, trainer.state, trainer.control)
-            self._unprepared.remove(bar)
+        bars = [callback for callback in self._unprepared if isinstance(callback, ProgressCallback)]
+        self._unprepared = [callback for callback in self._unprepared if callback not in bars]
         if names := ", ".join(type(callback).__name__ for callback in self._unprepared):
             text = "paceline: state.is_world_process_zero stays false for %s, whose on_train_begin ran before this worker was the main one"
             logger.warning(text, names)
+        for bar in bars:
+            ProgressCallback.on_train_begin(bar, trainer.args, trainer.state, trainer.control)
 
     def _show(self) -> None:
         state = self._trainer.state

@@ -1,13 +1,15 @@
 """The main worker lists the folders into which its script saves, so that a launcher can bring those files home.
 
 It lists folders, because a script renames what it has saved, and writes more files of its model beside it. A folder's results are its
-regular files that have changed since the machine entered the run, except for hidden and read-only ones.
+regular files that have changed since the machine entered the run, except for hidden ones. Other programs write into /tmp and
+the home folder too, so there it lists the file itself.
 """
 
 from __future__ import annotations
 
 import contextlib
 import os
+import stat
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -22,7 +24,9 @@ def note_file(file: object) -> None:
     """Takes a path or an open file, and ignores a buffer."""
     path = file if isinstance(file, (str, os.PathLike)) else getattr(file, "name", None)
     if isinstance(path, (str, os.PathLike)) and (run := _run_folder()):
-        _note(run, os.path.dirname(os.path.realpath(os.fsdecode(path))))
+        name = os.path.realpath(os.fsdecode(path))
+        folder = os.path.dirname(name)
+        _note(run, name if _is_common(folder) else folder)
 
 
 def note_folder(folder: object) -> None:
@@ -40,10 +44,15 @@ def results(run: Path) -> set[Path]:
     return {path for folder in listing.split("\0")[:-1] for path in _results_in(Path(folder), run)}
 
 
+def _is_common(folder: str) -> bool:
+    is_sticky = os.path.isdir(folder) and bool(os.stat(folder).st_mode & stat.S_ISVTX)
+    return is_sticky or folder == os.path.realpath(os.path.expanduser("~"))
+
+
 def _results_in(folder: Path, run: Path) -> Iterator[Path]:
     began = (run / "config.toml").stat().st_mtime_ns
-    for path in folder.glob("[!.]*"):
-        if os.access(path, os.R_OK | os.W_OK) and not path.is_symlink() and path.is_file() and path.stat().st_ctime_ns > began:
+    for path in folder.glob("[!.]*") if folder.is_dir() else [folder]:
+        if os.access(path, os.R_OK) and not path.is_symlink() and path.is_file() and path.stat().st_ctime_ns > began:
             yield path
 
 

@@ -24,7 +24,6 @@ from paceline._ssh.workspace import Workspace, plain
 from paceline.errors import InvalidArgument
 
 RECORD = "ssh.json"  # File in a run's folder that names its hosts.
-NO_FILES = "the script has left no file in its working folder. If it has written a model elsewhere, that model is still on this host"
 _NEVER_FETCHED = {RECORD, "join-token", "action-token", "owner.key"}  # Later commands would dial what these files name.
 _REPOSITORIES = {".git", ".hg", ".jj", ".sl"}
 _FIND = r"""
@@ -81,9 +80,12 @@ def fetch_from(host: Host, workspace: Workspace, run: Path) -> None:
         host.say("nothing to fetch from this run")
         return
     is_main = workspace.has_main_worker()
-    names = (Path(f"{run}-{plain(host.name)}{f'.{number}' if number else ''}") for number in itertools.count())
-    folder = next(name for name in names if not os.path.lexists(name))
-    links = _receive(workspace.pack(), folder, terminal.progress_bar(host.name, results[run.name]))
+    with tempfile.TemporaryDirectory(prefix=".fetch-", dir=run.parent) as hidden:
+        part = Path(hidden, "part")
+        with workspace.pack() as archive:
+            links = unpack(archive, part, terminal.progress_bar(host.name, results[run.name]))
+        names = (f"{run}-{plain(host.name)}{f'.{number}' if number else ''}" for number in itertools.count())
+        folder = part.rename(next(name for name in names if not os.path.lexists(name)))
     host.say(f"fetched {terminal.size(results[run.name])} into {folder}")
     if (model := folder / "checkpoints/final.safetensors").exists():
         host.say(f"the model is in {model}")
@@ -95,27 +97,24 @@ def fetch_from(host: Host, workspace: Workspace, run: Path) -> None:
     if links:
         host.say(f"links are left out: {terminal.some(links, 20)}")
     if outside := workspace.outside():
-        _receive(workspace.pack_outside(), folder / "outside", terminal.progress_bar(host.name, outside.total()))
+        with workspace.pack_outside() as archive:
+            unpack(archive, folder / "outside", terminal.progress_bar(host.name, outside.total()))
         host.say(f"the files that the script has saved in {terminal.some(outside)} are now below {folder / 'outside'}")
-    elif is_main and not (folder / "files").exists():
-        host.say(NO_FILES)
+    warn_of_unknown_files(host, workspace, is_main and not outside and not (folder / "files").exists())
     os.sync()  # The only other copy goes next.
     workspace.drop_results()
+
+
+def warn_of_unknown_files(host: Host, workspace: Workspace, has_none: bool) -> None:
+    if moved := workspace.moved():
+        host.say(f"the script has moved or deleted what it saved in {terminal.some(moved)}. A moved model may still be on this host")
+    elif has_none:
+        host.say("the script has left no file in its working folder. If it has written a model elsewhere, that model is still on this host")
 
 
 def warn_of_left_files(host: Host, places: list[str]) -> None:
     if places:
         terminal.say(f"keep {host.name}: the script's files have not all come home. They are there in {terminal.some(places, 20)}")
-
-
-def _receive(archive: contextlib.AbstractContextManager[IO[bytes]], folder: Path, show: Callable[[int], None]) -> list[str]:
-    """Works like `unpack`, but the folder appears whole or not at all."""
-    with tempfile.TemporaryDirectory(prefix=".fetch-", dir=folder.parent) as hidden:
-        part = Path(hidden, "part")
-        with archive as stream:
-            links = unpack(stream, part, show)
-        part.rename(folder)
-    return links
 
 
 def unpack(stream: IO[bytes], folder: Path, show: Callable[[int], None]) -> list[str]:
@@ -136,10 +135,13 @@ def unpack(stream: IO[bytes], folder: Path, show: Callable[[int], None]) -> list
             name = _without_repository(name)
             (folder / name).parent.mkdir(parents=True, exist_ok=True)
             source = archive.extractfile(member)
-            with open(folder / name, "xb", opener=lambda path, flags: os.open(path, flags, 0o600)) as file:
+            with open(folder / name, "xb", opener=lambda path, flags: os.open(path, flags, 0o600)) as file, contextlib.ExitStack() as undo:
+                undo.callback((folder / name).unlink)  # A broken transfer leaves only whole files.
                 while source and (chunk := source.read(1 << 20)):
                     file.write(chunk)
                     show(member.offset_data + file.tell())
+                file.flush()
+                undo.pop_all()
     stream.read(1 << 20)  # tar pads its archive, and fails if nobody reads that.
     (folder / ".gitignore").write_text("*\n")
     return links

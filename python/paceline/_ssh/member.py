@@ -13,7 +13,7 @@ from pathlib import Path
 
 from paceline._ssh import probes, terminal
 from paceline._ssh.environment import Environment
-from paceline._ssh.fetch import NO_FILES, fetch_from
+from paceline._ssh.fetch import fetch_from, warn_of_unknown_files
 from paceline._ssh.files import Files
 from paceline._ssh.host import UNKNOWN_NAME, Host, HostError, Refused, Unreachable
 from paceline._ssh.output import Output
@@ -256,8 +256,8 @@ class Member:
         if ending.fetches_beside and self._run.name in workspace.results():
             self.unfetched = workspace.places()
             fetch_from(self._host, workspace, ending.fetches_beside)
-        elif is_main and ending.is_complete:
-            self._host.say(NO_FILES)
+        elif is_main:
+            warn_of_unknown_files(self._host, workspace, ending.is_complete)
         self.unfetched = []
         if is_main:
             self.script_code = _exit_code(workspace.outcome()[0])

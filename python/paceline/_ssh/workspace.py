@@ -43,8 +43,8 @@ is_current() { [ -e current ] && [ "$(<current)" = "$run" ]; }
 outside() {  # Lists the files that the script has saved outside the copy, by the rule of _base/saved_folders.py.
   for each in "$1"/{runs,earlier/*}/latest; do
     [ ! -e "$each/saved-folders" ] || while IFS= read -r -d '' folder; do
-      [[ $folder/ = "$PWD"/work/* || ! -d $folder ]] ||
-        find "$folder" -maxdepth 1 -type f ! -name '.*' -readable -writable -cnewer "$each/config.toml" -printf '%s %T@ %m %p\0' || true
+      [[ $folder/ = "$PWD"/work/* || ! -e $folder ]] ||
+        find "$folder" -maxdepth 1 -type f ! -name '.*' -readable -cnewer "$each/config.toml" -printf '%s %T@ %m %p\0' || true
     done <"$each/saved-folders"
   done | LC_ALL=C sort -zu
 }
@@ -140,9 +140,16 @@ _PACK = """
 cd "$result"; mkdir -p files earlier runs/latest/
 tar -c --hard-dereference -f - files earlier -C runs/latest/ .
 """
+# The newest files go first, in case the disk at home fills up.
 # tar exits with 1 if a file has grown meanwhile, such as the log of another program.
 _PACK_OUTSIDE = """
-outside "$result" | cut -z -d / -f 2- | tar -c --hard-dereference -f - -C / --null -T - || [ $? = 1 ]
+outside "$result" | LC_ALL=C sort -z -k 2,2nr | cut -z -d / -f 2- | tar -c --hard-dereference -f - -C / --null -T - || [ $? = 1 ]
+"""
+# Frameworks delete their old checkpoints.
+_MOVED = r"""
+{ cat "$result"/{runs,earlier/*}/latest/saved-folders 2>/dev/null || true; } | while IFS= read -r -d '' folder; do
+  [[ $folder/ = "$PWD"/work/* || $folder =~ /checkpoint[-_][0-9]+(/|$) || -n $(ls "$folder" 2>/dev/null) ]] || printf '%s\0' "$folder"
+done
 """
 # A new entry may belong to a run that still sets up.
 _PRUNE = r"""
@@ -261,6 +268,10 @@ class Workspace:
         for name, line in _by_name(self._call('outside "$result"')).items():
             sizes[os.path.dirname(name)] += _size([line])
         return sizes
+
+    def moved(self) -> list[str]:
+        """Returns the places outside the copy into which the main script has saved, and which are now empty or gone."""
+        return self._call(_MOVED).split("\0")[:-1]
 
     def places(self) -> list[str]:
         """Returns all folders that hold the script's files."""
