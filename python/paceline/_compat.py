@@ -396,11 +396,11 @@ class LightningLoop:
         self._loop.batch_progress.is_last_batch = is_last
 
     def set_steps(self, global_step: int, loggers_step: int) -> None:
-        for progress in (
-            self._loop.automatic_optimization.optim_progress.optimizer.step,
-            self._loop.manual_optimization.optim_step_progress,
-        ):
-            progress.total.ready = progress.total.completed = global_step
+        if self._fit.trainer.lightning_module.automatic_optimization:
+            steps = self._loop.automatic_optimization.optim_progress.optimizer.step.total
+        else:
+            steps = self._loop.manual_optimization.optim_step_progress.total
+        steps.ready = steps.completed = global_step
         self._loop._batches_that_stepped = loggers_step
 
     def discount_step(self) -> None:

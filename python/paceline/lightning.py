@@ -340,8 +340,8 @@ class _Fit:
             yield first + math.ceil(batches / accumulation)
 
     def _batches_before(self, epoch: int) -> int:
-        session, feeder = self._session, self.feeder
-        return session.progress.epoch_start * feeder.accumulation if session.setup.stream else epoch * feeder.length
+        stream = self._session.setup.stream
+        return stream.batches_before(self._session.progress.epoch_start) if stream else epoch * self.feeder.length
 
     def _begin_epoch(self) -> None:
         cursor, feeder = self._session.cursor, self.feeder

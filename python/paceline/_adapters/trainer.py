@@ -398,6 +398,8 @@ class _Training:
         trainer, session, cursor = self._trainer, self._session, self._session.cursor
         _add_requests(control, self._deferred)
         self._deferred, self._is_in_epoch = TrainerControl(), False
+        if self._work is None:  # `get_batch_samples` has set the flag. Callbacks and checkpoints must not see that.
+            control.should_epoch_stop = False
         if self._feeder.is_shared or control.should_training_stop:
             session.leave_epoch()
         is_last = cursor.is_done or (self._feeder.is_shared and cursor.epoch + 1 >= state.num_train_epochs)

@@ -129,6 +129,7 @@ class _Epoch:
     states: list[Any]  # Generator states at the start.
     number: int = 0  # Number of earlier epochs in the run.
     skipped: int = 0  # Windows that earlier epochs have taken from the same loop.
+    missing: int = 0  # Batches that the short last windows of earlier epochs have lacked.
     foreign_seeds: int = 0
     attributes: dict[str, Any] | None = None  # The data set's attributes at the start.
     label: int | None = None  # Argument of `set_epoch` at the start.
@@ -201,6 +202,10 @@ class Stream(Seeds):
         epoch = self._epochs[-1]
         return min(self._limit, ENDLESS if epoch.end is None else max(1, epoch.length - epoch.skipped * self.accumulation))
 
+    def batches_before(self, first_step: int) -> int:
+        """Returns the batches of all earlier epochs. `first_step` is the step with which this epoch has begun."""
+        return first_step * self.accumulation - self._epochs[-1].missing
+
     def has_even_windows(self, accumulation: int) -> bool:
         return self.batch_size > 0  # Only an epoch's last window may be short.
 
@@ -269,10 +274,11 @@ class Stream(Seeds):
         """Moves on to the next epoch after `steps` of the current epoch. Call `look_for_end` first."""
         epoch = self._epochs[-1]
         done, self.foreign_seeds = epoch.skipped + steps, 0
+        missing = epoch.missing + max(0, steps * self.accumulation - self.length)
         if epoch.end and done * self.accumulation >= epoch.length:
             states, self._consumed = epoch.end[0], []
         elif self._consumed:
-            self._epochs.append(dataclasses.replace(epoch, skipped=done))
+            self._epochs.append(dataclasses.replace(epoch, skipped=done, missing=missing))
             epoch.steps = steps
             return
         else:  # The script has left its loop. What was read ahead must not count.
@@ -283,7 +289,7 @@ class Stream(Seeds):
         if self._cursor:
             self._cursor.batches = None
         self._cursor, self._replay, epoch.steps = None, self._cursor, steps
-        self._epochs.append(_Epoch(mix_seed(epoch.token, epoch.foreign_seeds, steps), states, epoch.number + 1))
+        self._epochs.append(_Epoch(mix_seed(epoch.token, epoch.foreign_seeds, steps), states, epoch.number + 1, missing=missing))
 
     def digest(self, epoch: int) -> int:
         return mix_seed(self._epochs[-1].token, self.foreign_seeds)

@@ -1,0 +1,1 @@
+"""The differential test. README.md describes it."""

@@ -1,0 +1,116 @@
+"""The choices of an ordinary script and of its day. A seed stands for one case."""
+
+import dataclasses
+import functools
+import pathlib
+import random
+
+import jinja2
+
+CHOICES = {
+    "loop": ["plain", "declared", "torchrun", "accelerate", "trainer", "lightning"],
+    "sampler": ["shuffle", "weighted", "distributed", "numpy", "reused", "stream", "curriculum"],
+    "collation": ["stacked", "masked", "loader_process", "padding", "augmented"],
+    "loss": ["mean", "sum", "class_weights", "ignored_labels", "self_labels", "contrastive"],
+    "accumulation": [1, 2, 3],
+    "optimizer": ["momentum", "clipped", "adamw", "groups"],
+    "schedule": ["constant", "one_cycle", "by_epoch", "plateau", "deque"],
+    "evaluation": ["at_end", "by_epoch", "by_steps", "early_stop"],
+    "saving": ["at_end", "by_epoch", "best", "open_file"],
+    "day": ["calm", "stall", "stall_main", "kill", "kill_main", "resume"],
+    "moment": ["in_epoch", "after_epoch"],
+    "fleet": ["equal", "slow_main", "three"],
+}
+# With these choices, shared steps cannot give the result of one machine. The run must notice that.
+HAZARDS = {"curriculum", "padding", "augmented", "contrastive"}
+HEALTHY_CHOICES = {name: [value for value in values if value not in HAZARDS] for name, values in CHOICES.items()}
+
+STEP_SAMPLES = 24
+EPOCH_STEPS = 8
+SLOWNESS = {"equal": [1, 1], "slow_main": [1.5, 1], "three": [1, 1, 1.5]}
+
+_TEMPLATES = jinja2.Environment(
+    loader=jinja2.FileSystemLoader(pathlib.Path(__file__).with_name("templates")),
+    trim_blocks=True,
+    lstrip_blocks=True,
+    keep_trailing_newline=True,
+    undefined=jinja2.StrictUndefined,
+)
+
+
+@dataclasses.dataclass(frozen=True)
+class Case:
+    seed: int = 0
+    loop: str = "plain"
+    sampler: str = "shuffle"
+    collation: str = "stacked"
+    loss: str = "mean"
+    accumulation: int = 1
+    optimizer: str = "momentum"
+    schedule: str = "constant"
+    evaluation: str = "at_end"
+    saving: str = "at_end"
+    day: str = "calm"
+    moment: str = "in_epoch"
+    fleet: str = "equal"
+
+    def __str__(self):
+        return " ".join(f"{name}={value}" for name, value in vars(self).items())
+
+    @property
+    def is_healthy(self):
+        return HAZARDS.isdisjoint(vars(self).values())
+
+    @property
+    def has_own_loop(self):
+        return self.loop not in ("trainer", "lightning")
+
+    @property
+    def may_count(self):
+        """Whether the run must assume that the loop counts its iterations. The patience of an early stop is such a count."""
+        return self.has_own_loop and (self.loop != "declared" or self.evaluation == "early_stop")
+
+    @property
+    def depends_on_variables(self):
+        """Whether the loop really keeps a count or a best loss, which no other process gets."""
+        return self.may_count and (self.evaluation in ("by_steps", "early_stop") or self.saving == "best")
+
+    @property
+    def restarts_a_script(self):
+        return self.day in ("kill", "kill_main", "resume")
+
+    @property
+    def decides_by_validation(self):
+        return self.evaluation == "early_stop" or self.schedule == "plateau" or self.saving == "best"
+
+    @property
+    def victim(self):
+        """Rank of the worker that has the fault. With a hazard the others may sit out, so it is the fastest one."""
+        if not self.is_healthy:
+            return SLOWNESS[self.fleet].index(1)
+        return int(self.day in ("stall", "kill"))
+
+    @property
+    def fault_step(self):
+        """Number of steps before the fault."""
+        return 2 * EPOCH_STEPS if self.moment == "after_epoch" else EPOCH_STEPS + 1 + self.seed % 5
+
+    def script(self):
+        template = _TEMPLATES.get_template(f"{'own_loop' if self.has_own_loop else self.loop}.py.jinja")
+        return template.render(vars(self), case=self, step_samples=STEP_SAMPLES, epoch_steps=EPOCH_STEPS)
+
+
+@functools.cache
+def pairwise_rows():
+    """Covers all pairs of choices. A hazard can hide the other choices of its row, so the healthy pairs have rows of their own."""
+    import covertable  # Only the group `full` has it.
+
+    return [*covertable.make(HEALTHY_CHOICES), *covertable.make(CHOICES)]
+
+
+def case_of(seed):
+    """The first seeds, from 1 on, cover all pairs. Later ones draw their choices."""
+    if 1 <= seed <= len(pairwise_rows()):
+        return Case(seed, **pairwise_rows()[seed - 1])
+    generator = random.Random(seed)
+    return Case(seed, **{name: generator.choice(values) for name, values in CHOICES.items()})

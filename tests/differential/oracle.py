@@ -1,0 +1,179 @@
+"""Compares a run with the same script under plain Python. README.md states the rules."""
+
+import collections
+import json
+import math
+import re
+
+import safetensors.torch
+import torch
+
+from differential.cases import EPOCH_STEPS
+
+_LEAST_SHARED_STEPS = 3
+_TOLERANCE = 2e-5  # Absolute and relative. One lost sample moves a weight by about 1e-3.
+_ADDED_VARIABLES = re.compile(r"PACELINE_PYTHON|PYTHONHASHSEED|PYTHONUNBUFFERED|WANDB_(MODE|RESUME|RUN_ID)")
+# These files and entries describe a process, and not the training. Lightning counts some calls, and never reads those counts.
+_PROCESS_FILES = {"rng_state.pth", "random_states_0.pkl", "training_args.bin"}
+_PROCESS_ENTRIES = re.compile(r"_runtime$|_per_second$|scheduler_progress$|optim_progress/optimizer/(zero_grad|step/current)$")
+# A late or lost worker can cause these doubts in a healthy script. The first group may come with another result.
+_CHANGES_OF_A_ROUGH_DAY = {"local_steps", "lost_change", "incomplete_step", "guessed_order"}
+_DOUBTS_OF_A_ROUGH_DAY = _CHANGES_OF_A_ROUGH_DAY | {"slicing"}
+_DOUBTS_OF_A_COUNT = {"own_count", "skipped_steps", "loop_iterations"}
+
+
+def errors(case, alone, shared):
+    """Returns a sentence for each broken rule. These rules hold however late any process is."""
+    if alone.exit_codes != [0] or not alone.updates:
+        return [f"the script fails under plain Python:\n{alone.output}"]
+    if shared.exit_codes != ([130, 0] if case.day == "resume" and shared.has_had_fault else [0]):
+        return [f"the run has ended with the exit codes {shared.exit_codes}"]
+    return [*_check_environment(alone, shared), *_check_result(case, alone, shared), *_check_health(case, shared)]
+
+
+def shortfalls(case, shared):
+    """Returns a sentence for each sign that the day has not gone as planned. An overloaded machine can cause these too."""
+    found = []
+    if case.day != "calm" and not shared.has_had_fault:
+        found.append("the day's fault has not happened")
+    if not case.is_healthy:
+        return found
+    steps = shared_steps(shared)
+    if len(steps) < _LEAST_SHARED_STEPS:
+        found.append(f"the workers have shared only {len(steps)} steps")
+    if case.day == "calm":
+        if shared.summary["verdict"] not in ("same", "similar"):
+            found.append("a healthy script has got a doubt on a calm day")
+        if max(steps, default=0) <= shared.updates[-1]["step"] - EPOCH_STEPS:
+            found.append("the workers have stopped sharing on a calm day")
+    # In an epoch's first step, the run needs the main worker's order of the samples.
+    needs_takeover = case.day == "stall" or (case.day == "stall_main" and case.moment == "in_epoch")
+    if needs_takeover and case.victim not in [stall["rank"] for stall in shared.summary["stalls"]]:
+        found.append("nobody has taken over from the stalled worker")
+    return found
+
+
+def shared_steps(outcome):
+    """Returns the steps in which several workers have each computed only some of the samples."""
+    ranks = collections.defaultdict(set)
+    for update in outcome.updates:
+        if 0 < len(set(update["samples"]) & set(update["own_samples"])) < len(update["samples"]):
+            ranks[update["step"]].add(update["rank"])
+    return [step for step, workers in ranks.items() if len(workers) > 1]
+
+
+def doubts(outcome):
+    return {reason["kind"] for reason in outcome.summary["differences"] + outcome.summary["unchecked"]}
+
+
+def _check_environment(alone, shared):
+    expected = alone.updates[0]["environment"] | {"PWD": str(shared.folder)}
+    names = set()
+    for update in shared.updates:
+        found = {"PWD": str(shared.folder)} | update["environment"]
+        found["PYTHONPATH"] = found["PYTHONPATH"].rpartition(":")[2]  # The run puts its own folders first.
+        names |= {name for name, _ in expected.items() ^ found.items() if name in expected or not _ADDED_VARIABLES.fullmatch(name)}
+    if names:
+        yield f"these variables differ: {', '.join(sorted(names))}"
+
+
+def _check_result(case, alone, shared):
+    verdict = shared.summary["verdict"]
+    claims_equality = verdict == "same" or (verdict == "similar" and case.collation != "augmented")
+    excuses = _CHANGES_OF_A_ROUGH_DAY | (_DOUBTS_OF_A_COUNT if case.depends_on_variables else set())
+    if claims_equality or (case.is_healthy and excuses.isdisjoint(doubts(shared))):
+        for difference in [*_compare_updates(alone, shared)[:1], *_compare_files(case, alone, shared)]:
+            yield f"the verdict is `{verdict}`, and {difference}"
+
+
+def _check_health(case, shared):
+    summary = shared.summary
+    lost = [failure["rank"] for failure in summary["failures"]]
+    if lost != ([case.victim] if case.day.startswith("kill") and shared.has_had_fault else []):
+        yield f"the run has lost the workers {lost}"
+    if case.day == "resume" and shared.has_had_fault and summary["ledger"]["before"] < case.fault_step:
+        yield "the resumed run has begun before the step of the stop"
+    if not case.is_healthy:
+        return
+    if summary["audits"]["failed"] or summary["alerts"]:
+        yield "a healthy script has failed an audit, or has got an alert"
+    if unexpected := doubts(shared) - _DOUBTS_OF_A_ROUGH_DAY - (_DOUBTS_OF_A_COUNT if case.may_count else set()):
+        yield f"a healthy script has got the doubts {sorted(unexpected)}"
+
+
+def _compare_updates(alone, shared):
+    """Each update of each process must equal the update with the same number alone."""
+    expected = {update["step"]: update for update in alone.updates}
+    found = []
+    for update in shared.updates:
+        step = update["step"]
+        for name in ("samples", "rates", "weights") if step in expected else ():
+            if difference := _difference(expected[step][name], update[name], name):
+                found.append(f"in step {step} of worker {update['rank']}, {difference}")
+    if steps := expected.keys() ^ {update["step"] for update in shared.updates}:
+        found.append(f"only one side has made the steps {sorted(steps)}")
+    return found
+
+
+def _compare_files(case, alone, shared):
+    expected, found = _saved_files(alone), _saved_files(shared)
+    for name, content in sorted(expected.items()):
+        # A script that starts again has lost its variables. The run then keeps the file that the script replaces, and names it.
+        copies = [copy for copy in found if copy.startswith(f"{name}.old")] if case.restarts_a_script else []
+        named = [found[copy] for copy in copies if copy in shared.output and case.has_own_loop]
+        if name not in found:
+            yield f"{name} is missing"
+        elif all(_difference(content, candidate, name) for candidate in (found[name], *named)):
+            yield _difference(content, found[name], name)
+        for known in (name, *copies):
+            found.pop(known, None)
+    for name in found:
+        yield f"only the run has written {name}"
+
+
+def _saved_files(outcome):
+    out = outcome.folder / "out"
+    return {str(path.relative_to(out)): _plain(_load(path), str(outcome.folder)) for path in out.rglob("*") if path.is_file()}
+
+
+def _load(path):
+    if not path.stat().st_size:
+        return "an empty file"
+    if path.name in _PROCESS_FILES:
+        return None
+    if path.suffix == ".json":
+        return json.loads(path.read_text())
+    if path.suffix == ".safetensors":
+        return safetensors.torch.load_file(path)
+    return torch.load(path, weights_only=False)  # The test's own script has written the file.
+
+
+def _plain(value, folder):
+    """Returns the value as dictionaries, lists and scalars, without the name of its side's folder."""
+    if isinstance(value, dict):
+        return {_plain(key, folder): _plain(entry, folder) for key, entry in value.items()}
+    if isinstance(value, (list, tuple, collections.deque)):
+        return [_plain(entry, folder) for entry in value]
+    if isinstance(value, torch.Tensor):
+        return value.tolist()
+    return value.replace(folder, "") if isinstance(value, str) else value
+
+
+def _difference(expected, found, place):
+    """Describes the first difference beyond rounding, or returns None."""
+    if _PROCESS_ENTRIES.search(place):
+        return None
+    if isinstance(expected, dict) and isinstance(found, dict):
+        if keys := expected.keys() ^ found.keys():
+            return f"{place} has {keys} on only one side"
+        keys = expected.keys()
+    elif isinstance(expected, list) and isinstance(found, list):
+        if len(expected) != len(found):
+            return f"{place} has {len(found)} entries for {len(expected)}"
+        keys = range(len(expected))
+    else:
+        are_floats = isinstance(expected, float) and isinstance(found, float)
+        is_equal = math.isclose(expected, found, rel_tol=_TOLERANCE, abs_tol=_TOLERANCE) if are_floats else expected == found
+        return None if is_equal else f"{place} is {found!r:.60} for {expected!r:.60}"
+    differences = (_difference(expected[key], found[key], f"{place}/{key}") for key in keys if expected[key] != found[key])
+    return next(filter(None, differences), None)

@@ -1,0 +1,109 @@
+"""Runs inside a generated script. It records each update through PyTorch's hooks, and does not ask Paceline what has happened.
+
+If the folder has a `day.json`, the probe also imitates slow machines, and causes the day's fault.
+"""
+
+import json
+import os
+import pathlib
+import signal
+import time
+
+import torch
+
+_DEADLINE = 180  # seconds
+_LONGEST_STALL = 12  # In steps alone. A run may have a reason to wait for the worker.
+
+
+class Tracer(torch.nn.Embedding):
+    """A bias for each sample. Its gradient shows the samples of an update, whichever workers have computed them."""
+
+    def reset_parameters(self):
+        torch.nn.init.zeros_(self.weight)
+
+
+class Recorder:
+    def __init__(self, net, rank):
+        self._net = net
+        self._rank = rank
+        self._own_samples = set()
+
+    def before_forward(self, tracer, inputs):
+        if tracer.training:
+            self._own_samples.update(inputs[0].tolist())
+
+    def after_update(self, optimizer, *_):
+        """The number of the step lives in the optimizer's state, so it follows the weights to other processes."""
+        tracer = self._net.tracer.weight
+        step = optimizer.state[tracer]["updates"] = _steps_of(self._net, optimizer) + 1
+        record = {
+            "step": step,
+            "rank": self._rank,
+            "samples": tracer.grad.any(1).nonzero().flatten().tolist(),
+            "own_samples": sorted(self._own_samples),
+            "rates": [group["lr"] for group in optimizer.param_groups],
+            "weights": torch.cat([weight.detach().flatten() for weight in self._net.parameters()]).tolist(),
+            "environment": dict(os.environ),
+        }
+        self._own_samples.clear()
+        draft = pathlib.Path(f"updates/{step}-{os.getpid()}-{time.monotonic_ns()}")
+        draft.write_text(json.dumps(record))
+        draft.rename(draft.with_suffix(".json"))
+
+
+class Day:
+    def __init__(self, plan, steps):
+        import paceline
+
+        self.rank = paceline.rank()
+        self._status = paceline.status
+        self._plan = plan
+        self._steps = steps
+
+    def await_others(self):
+        """The training is short, so a worker that starts late would miss it."""
+        pathlib.Path(f"ready-{self.rank}").touch()
+        _wait_until(lambda: all(os.path.exists(f"ready-{rank}") for rank in range(len(self._plan["sample_seconds"]))), _DEADLINE)
+
+    def before_forward(self, tracer, inputs):
+        plan = self._plan
+        if self.rank == plan["victim"] and self._steps() >= plan["fault_step"] and not os.path.exists("fault"):
+            self._cause_fault(plan["fault"], tracer.training)
+        if tracer.training:
+            time.sleep(plan["sample_seconds"][self.rank] * len(inputs[0]))
+
+    def _cause_fault(self, fault, is_training):
+        if fault == "calm" or (fault == "stall" and not is_training):
+            return
+        pathlib.Path("fault").touch()
+        if fault == "kill":
+            os.kill(os.getpid(), signal.SIGKILL)
+        elif fault == "stall":
+            later_updates = f"{self._steps() + 2}-*"
+            _wait_until(lambda: any(pathlib.Path("updates").glob(later_updates)), _LONGEST_STALL * self._plan["step_seconds"])
+        else:
+            os.kill(int(pathlib.Path("pid").read_text()), signal.SIGINT)
+            _wait_until(lambda: self._status()["phase"] != "training", _DEADLINE)
+
+
+def watch(net, optimizer):
+    os.makedirs("updates", exist_ok=True)
+    rank = 0
+    if (plan := pathlib.Path("day.json")).exists():
+        day = Day(json.loads(plan.read_text()), lambda: _steps_of(net, optimizer))
+        net.tracer.register_forward_pre_hook(day.before_forward)
+        day.await_others()
+        rank = day.rank
+    recorder = Recorder(net, rank)
+    net.tracer.register_forward_pre_hook(recorder.before_forward)
+    optimizer.register_step_post_hook(recorder.after_update)
+
+
+def _steps_of(net, optimizer):
+    return optimizer.state.get(net.tracer.weight, {}).get("updates", 0)
+
+
+def _wait_until(is_done, seconds):
+    end = time.monotonic() + seconds
+    while not is_done() and time.monotonic() < end:
+        time.sleep(0.03)

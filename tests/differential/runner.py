@@ -1,0 +1,134 @@
+"""Runs a case's script under plain Python, and under `paceline run` with default settings."""
+
+import contextlib
+import dataclasses
+import json
+import os
+import pathlib
+import shlex
+import shutil
+import socket
+import subprocess
+import sys
+import tempfile
+import threading
+
+from conftest import BUILD, DEADLINE, PACELINE
+
+from differential.cases import SLOWNESS, STEP_SAMPLES
+
+_HERE = pathlib.Path(__file__).parent
+_FRAMEWORKS = {"accelerate": "accelerate", "trainer": "transformers.trainer", "lightning": "lightning"}
+_ENVIRONMENT = {
+    **{name: os.environ[name] for name in ("PATH", "HOME", "TMPDIR", "LD_LIBRARY_PATH") if name in os.environ},
+    "PYTHONPATH": str(BUILD / "python"),
+    "OMP_NUM_THREADS": "1",
+    "OUTPUT_FOLDER": "out",
+    # These variables of a user look like those of launchers.
+    **dict.fromkeys(["GROUP_SIZE", "ROLE_ARN", "LOCAL_CACHE", "MASTER_KEY", "WORLD_NAME", "RANK_OF_ADAPTER"], "16"),
+}
+# `torchrun --nproc-per-node 1` sets these variables.
+_TORCHRUN = {
+    **dict.fromkeys(["RANK", "LOCAL_RANK", "GROUP_RANK", "MASTER_PORT"], "0"),
+    **dict.fromkeys(["WORLD_SIZE", "LOCAL_WORLD_SIZE"], "1"),
+    "MASTER_ADDR": "127.0.0.1",
+}
+
+
+class WarmPythons(contextlib.ExitStack):
+    """Starts one server of `warm_python.py` for each framework, when a case first needs it."""
+
+    def __init__(self):
+        super().__init__()
+        self._folder = pathlib.Path(self.enter_context(tempfile.TemporaryDirectory()))
+        self._lock = threading.Lock()
+
+    def program_for(self, case):
+        module = _FRAMEWORKS.get(case.loop, "torch")
+        program = self._folder / module
+        with self._lock:
+            if not program.exists():
+                self._start(module, program)
+        return program
+
+    def _start(self, module, program):
+        source, address = str(_HERE / "warm_python.py"), f"{program}.socket"
+        with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as listener:
+            listener.bind(address)
+            listener.listen()
+            command = [sys.executable, source, "serve", str(listener.fileno()), "torch._dynamo", module]
+            self.enter_context(subprocess.Popen(command, env=_ENVIRONMENT, stdin=subprocess.PIPE, pass_fds=[listener.fileno()]))
+        client = shlex.join([sys.executable, "-IS", source, "call", address])
+        program.write_text(f'#!/bin/sh\n[ "$1" = train.py ] && exec {client} "$@"\nexec {shlex.quote(sys.executable)} "$@"\n')
+        program.chmod(0o755)
+
+
+@dataclasses.dataclass
+class Outcome:
+    """What one side of a case has left. A resumed run has two commands."""
+
+    folder: pathlib.Path
+    exit_codes: list
+    output: str
+    updates: list  # Records of the probe from all processes, in the order of their steps.
+    summary: dict | None
+
+    @property
+    def has_had_fault(self):
+        return (self.folder / "fault").exists()
+
+    @classmethod
+    def read(cls, folder, exit_codes):
+        updates = [json.loads(path.read_text()) for path in folder.glob("updates/*.json")]
+        updates.sort(key=lambda update: update["step"])
+        path = folder / "runs/latest/summary.json"
+        summary = json.loads(path.read_text()) if path.exists() else None
+        return cls(folder, exit_codes, (folder / "output.txt").read_text(), updates, summary)
+
+
+def run_alone(case, folder, python):
+    _write_script(case, folder)
+    code = _execute([python, "train.py"], folder, _TORCHRUN if case.loop == "torchrun" else {})
+    return Outcome.read(folder, [code])
+
+
+def run_shared(case, folder, python, step_seconds):
+    """A step sleeps for `step_seconds` on the fastest worker. Otherwise sharing would not pay, and the run would use one worker."""
+    _write_script(case, folder)
+    plan = {
+        "step_seconds": step_seconds,
+        "sample_seconds": [slowness * step_seconds / STEP_SAMPLES for slowness in SLOWNESS[case.fleet]],
+        "fault": case.day.removesuffix("_main"),
+        "fault_step": case.fault_step,
+        "victim": case.victim,
+    }
+    (folder / "day.json").write_text(json.dumps(plan))
+    command = [PACELINE, "run", "-np", str(len(SLOWNESS[case.fleet]))]
+    variables = {"PACELINE_PYTHON": str(python)}
+    codes = [_execute([*command, "train.py"], folder, variables)]
+    if case.day == "resume" and (folder / "fault").exists():
+        for path in folder.glob("ready-*"):
+            path.unlink()
+        codes.append(_execute([*command, "--resume", "latest", "train.py"], folder, variables))
+    return Outcome.read(folder, codes)
+
+
+def _write_script(case, folder):
+    folder.mkdir(parents=True)
+    (folder / "train.py").write_text(case.script())
+    shutil.copy(_HERE / "probe.py", folder)
+
+
+def _execute(command, folder, variables):
+    """Returns the exit code, or None if the command hangs."""
+    command = ["env", "--default-signal=INT", *command]  # A shell's background job would ignore Ctrl+C.
+    with (folder / "output.txt").open("a") as log:
+        process = subprocess.Popen(command, cwd=folder, env=_ENVIRONMENT | variables, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+    try:
+        (folder / "pid").write_text(str(process.pid))
+        return process.wait(2 * DEADLINE)
+    except subprocess.TimeoutExpired:
+        return None
+    finally:
+        process.kill()
+        process.wait()
