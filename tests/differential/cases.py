@@ -80,6 +80,16 @@ class Case:
         return self.day in ("kill", "kill_main", "resume")
 
     @property
+    def needs_takeover(self):
+        """In an epoch's first step the run waits for the main worker, which knows the order of the samples."""
+        return self.is_healthy and (self.day == "stall" or (self.day == "stall_main" and self.moment == "in_epoch"))
+
+    @property
+    def draws_order_globally(self):
+        """Whether the order of the samples may depend on PyTorch's global generator, from which each validation draws too."""
+        return self.sampler == "shuffle" or (self.sampler == "stream" and self.collation == "loader_process")
+
+    @property
     def decides_by_validation(self):
         return self.evaluation == "early_stop" or self.schedule == "plateau" or self.saving == "best"
 

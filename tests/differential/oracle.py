@@ -16,9 +16,7 @@ _ADDED_VARIABLES = re.compile(r"PACELINE_PYTHON|PYTHONHASHSEED|PYTHONUNBUFFERED|
 # These files and entries describe a process, and not the training. Lightning counts some calls, and never reads those counts.
 _PROCESS_FILES = {"rng_state.pth", "random_states_0.pkl", "training_args.bin"}
 _PROCESS_ENTRIES = re.compile(r"_runtime$|_per_second$|scheduler_progress$|optim_progress/optimizer/(zero_grad|step/current)$")
-# A late or lost worker can cause these doubts in a healthy script. The first group may come with another result.
-_CHANGES_OF_A_ROUGH_DAY = {"local_steps", "lost_change", "incomplete_step", "guessed_order"}
-_DOUBTS_OF_A_ROUGH_DAY = _CHANGES_OF_A_ROUGH_DAY | {"slicing"}
+_DOUBTS_OF_LATENESS = {"local_steps", "lost_change", "incomplete_step"}
 _DOUBTS_OF_A_COUNT = {"own_count", "skipped_steps", "loop_iterations"}
 
 
@@ -46,9 +44,7 @@ def shortfalls(case, shared):
             found.append("a healthy script has got a doubt on a calm day")
         if max(steps, default=0) <= shared.updates[-1]["step"] - EPOCH_STEPS:
             found.append("the workers have stopped sharing on a calm day")
-    # In an epoch's first step, the run needs the main worker's order of the samples.
-    needs_takeover = case.day == "stall" or (case.day == "stall_main" and case.moment == "in_epoch")
-    if needs_takeover and case.victim not in [stall["rank"] for stall in shared.summary["stalls"]]:
+    if case.needs_takeover and case.victim not in [stall["rank"] for stall in shared.summary["stalls"]]:
         found.append("nobody has taken over from the stalled worker")
     return found
 
@@ -66,6 +62,11 @@ def doubts(outcome):
     return {reason["kind"] for reason in outcome.summary["differences"] + outcome.summary["unchecked"]}
 
 
+def _changes_by_lateness(case):
+    """Returns the doubts with which late or lost workers may change the result of a healthy script."""
+    return _DOUBTS_OF_LATENESS | ({"guessed_order"} if case.draws_order_globally else set())
+
+
 def _check_environment(alone, shared):
     expected = alone.updates[0]["environment"] | {"PWD": str(shared.folder)}
     names = set()
@@ -80,9 +81,9 @@ def _check_environment(alone, shared):
 def _check_result(case, alone, shared):
     verdict = shared.summary["verdict"]
     claims_equality = verdict == "same" or (verdict == "similar" and case.collation != "augmented")
-    excuses = _CHANGES_OF_A_ROUGH_DAY | (_DOUBTS_OF_A_COUNT if case.depends_on_variables else set())
+    excuses = _changes_by_lateness(case) | (_DOUBTS_OF_A_COUNT if case.depends_on_variables else set())
     if claims_equality or (case.is_healthy and excuses.isdisjoint(doubts(shared))):
-        for difference in [*_compare_updates(alone, shared)[:1], *_compare_files(case, alone, shared)]:
+        for difference in [*_compare_updates(alone, shared)[:1], *list(_compare_files(case, alone, shared))[:3]]:
             yield f"the verdict is `{verdict}`, and {difference}"
 
 
@@ -97,7 +98,7 @@ def _check_health(case, shared):
         return
     if summary["audits"]["failed"] or summary["alerts"]:
         yield "a healthy script has failed an audit, or has got an alert"
-    if unexpected := doubts(shared) - _DOUBTS_OF_A_ROUGH_DAY - (_DOUBTS_OF_A_COUNT if case.may_count else set()):
+    if unexpected := doubts(shared) - _changes_by_lateness(case) - {"slicing", "uncompared_scheduler"} - (_DOUBTS_OF_A_COUNT if case.may_count else set()):
         yield f"a healthy script has got the doubts {sorted(unexpected)}"
 
 
@@ -128,7 +129,9 @@ def _compare_files(case, alone, shared):
         for known in (name, *copies):
             found.pop(known, None)
     for name in found:
-        yield f"only the run has written {name}"
+        # If Lightning saves during a stop, the resumed run saves that step again under another name, and deletes only its own file.
+        if not (case.day == "resume" and re.search(rf"step={shared.summary['ledger']['before']}(-v1)?\.ckpt$", name)):
+            yield f"only the run has written {name}"
 
 
 def _saved_files(outcome):

@@ -12,7 +12,6 @@ import time
 import torch
 
 _DEADLINE = 180  # seconds
-_LONGEST_STALL = 12  # In steps alone. A run may have a reason to wait for the worker.
 
 
 class Tracer(torch.nn.Embedding):
@@ -79,8 +78,8 @@ class Day:
         if fault == "kill":
             os.kill(os.getpid(), signal.SIGKILL)
         elif fault == "stall":
-            later_updates = f"{self._steps() + 2}-*"
-            _wait_until(lambda: any(pathlib.Path("updates").glob(later_updates)), _LONGEST_STALL * self._plan["step_seconds"])
+            later_updates = f"{self._steps() + (2 if self.rank else 1)}-*"  # After any step, the run may wait for the main worker.
+            _wait_until(lambda: any(pathlib.Path("updates").glob(later_updates)), self._plan["stall_seconds"])
         else:
             os.kill(int(pathlib.Path("pid").read_text()), signal.SIGINT)
             _wait_until(lambda: self._status()["phase"] != "training", _DEADLINE)

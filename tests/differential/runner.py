@@ -96,7 +96,7 @@ def run_shared(case, folder, python, step_seconds):
     """A step sleeps for `step_seconds` on the fastest worker. Otherwise sharing would not pay, and the run would use one worker."""
     _write_script(case, folder)
     plan = {
-        "step_seconds": step_seconds,
+        "stall_seconds": 40 if case.needs_takeover else 3,  # A takeover ends the stall sooner.
         "sample_seconds": [slowness * step_seconds / STEP_SAMPLES for slowness in SLOWNESS[case.fleet]],
         "fault": case.day.removesuffix("_main"),
         "fault_step": case.fault_step,
@@ -123,7 +123,8 @@ def _execute(command, folder, variables):
     """Returns the exit code, or None if the command hangs."""
     command = ["env", "--default-signal=INT", *command]  # A shell's background job would ignore Ctrl+C.
     with (folder / "output.txt").open("a") as log:
-        process = subprocess.Popen(command, cwd=folder, env=_ENVIRONMENT | variables, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+        streams = {"stdin": subprocess.DEVNULL, "stdout": log, "stderr": log}
+        process = subprocess.Popen(command, cwd=folder, env=_ENVIRONMENT | variables, start_new_session=True, **streams)
     try:
         (folder / "pid").write_text(str(process.pid))
         return process.wait(2 * DEADLINE)

@@ -4,6 +4,7 @@ A server imports the libraries, but never Paceline. A client sends its arguments
 a supervisor, which forks the script. The client passes signals on, and ends as the script does. The script dies with the client.
 """
 
+import atexit
 import contextlib
 import fcntl
 import gc
@@ -43,7 +44,7 @@ def serve(descriptor, *modules):
         importlib.import_module(name)
     gc.freeze()
     gc.enable()
-    signal.signal(signal.SIGCHLD, signal.SIG_IGN)
+    signal.signal(signal.SIGCHLD, lambda *_: os.waitpid(-1, os.WNOHANG))
     listener = socket.socket(fileno=int(descriptor))
     while sys.stdin not in select.select([listener, sys.stdin], [], [])[0]:
         link, _ = listener.accept()
@@ -88,6 +89,9 @@ def _run_script(request, files):
     if "PACELINE_WORKER" in os.environ:
         _attach()
     runpy.run_path(sys.argv[0], run_name="__main__")
+    atexit._run_exitfuncs()
+    sys.stdout.flush()
+    os._exit(0)  # Taking the libraries down would copy most of the server's memory.
 
 
 def _attach():

@@ -131,7 +131,8 @@ class _Loss:
         trainer.current_gradient_accumulation_steps = work.accumulation
         self._count, self._shares = None if items is None else items.clamp(min=1) * (self._factor or 1.0), sum(work.shares)
         has_usual_loss = type(trainer).compute_loss is Trainer.compute_loss and torch.is_tensor(work.batches[number].get("labels"))
-        session.losses.count_labels(by_adapter=items is not None or has_usual_loss)
+        count = functools.partial(_count_tokens, trainer.model, dict(work.batches[number])) if items is None and has_usual_loss else None
+        session.losses.count_labels(by_adapter=items is not None or has_usual_loss, count=count)
         return step(work.batches[number], self._count)
 
     def backward(self, usual: Callable[..., None], loss: torch.Tensor, **options: Any) -> None:
@@ -567,7 +568,9 @@ class _Training:
             self._session.backend.report(Effect.DIFFERENCE if decides else Effect.NOTE, "late_validation", LATE_VALIDATION)
         state.global_step, state.epoch = progress.step, progress.step / self._steps_in_epoch
         if feeder.is_shared:
-            length = self._steps_in_epoch * feeder.accumulation if self._session.setup.stream else feeder.length
+            length = feeder.length
+            if self._session.setup.stream:
+                length = length_of(self._loader) or self._steps_in_epoch * feeder.accumulation
             state.epoch = progress.epoch + min(1.0, (progress.step - progress.epoch_start) * feeder.accumulation / length)
         is_new, self._shown = progress.step > self._shown, progress.step
         return self._trainer.callback_handler.call_event("on_step_end", args, state, control) if is_new else control

@@ -92,6 +92,12 @@ class Seeds:
         for _ in range(count if count < _RESEEDED else 0):
             _draw_seed(self._generator)
 
+    def _state_after_seed(self) -> torch.Tensor:
+        """Returns the state that the generator has after a loop that draws only the loader's seed."""
+        trial = torch.Generator(self._generator.device).set_state(self._generator.get_state())
+        _draw_seed(trial)
+        return trial.get_state()
+
 
 class Order(Seeds):
     """Keeps a private copy of the generators that a loader draws from.

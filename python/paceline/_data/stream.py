@@ -185,6 +185,7 @@ class Stream(Seeds):
         self.batch_size = (loader.batch_size or 0) if type(self._loader).__iter__ is DataLoader.__iter__ else 0
         self.accumulation = accumulation
         self.processes = loader.num_workers
+        self.shuffles = self.processes > 0  # The processes get their seeds from the generator. Without them, reading settles that.
         sources = [loader.dataset] if isinstance(loader.dataset, IterableDataset) else [loader.batch_sampler, loader.sampler]
         self.adaptive = "" if self.processes else name_of_adaptive(*sources)  # A loader's processes read ahead in the script alone too.
         self._limit = limit or ENDLESS
@@ -299,6 +300,7 @@ class Stream(Seeds):
         return {
             "epochs": [vars(record) for record in self._epochs],
             "foreign_seeds": self.foreign_seeds,
+            "shuffles": self.shuffles,
             "changed": sorted(self._attributes.changed),
             # A worker that does not read this epoch needs what the data set has after it, or before it.
             "attributes": own.end[1] if own.end else self._attributes.read(self._loader.dataset) if own.attributes is None else {},
@@ -307,6 +309,7 @@ class Stream(Seeds):
     def load_state_dict(self, received: dict[str, Any], epoch: int) -> None:
         own, self._epochs = self._epochs[-1], collections.deque((_Epoch(**fields) for fields in received["epochs"]), _MAX_EPOCHS)
         new, self.foreign_seeds = self._epochs[-1], int(received["foreign_seeds"])
+        self.shuffles |= bool(received.get("shuffles"))
         self._attributes.changed |= set(map(str, received["changed"]))
         if self._cursor and self._cursor.key == (new.token, new.foreign_seeds) and (own.end or not new.end or self._consumed):
             new.length, new.end = (own.length, own.end) if own.end else (new.length, new.end)  # This worker reads on.
@@ -368,7 +371,9 @@ class Stream(Seeds):
         vars(loader).update(dataset=dataset, persistent_workers=False, in_order=True, pin_memory=False, _iterator=None)
         if self.batch_size:
             vars(loader).update(collate_fn=_pack, batch_sampler=BatchSampler(loader.sampler, self.batch_size, loader.drop_last))
+        unshuffled = self._state_after_seed()
         for batch in loader:
+            self.shuffles = self.shuffles or not unshuffled.equal(self._generator.get_state())
             yield batch if self.batch_size else _pack([batch])
 
     def _probe(self) -> list[Any]:

@@ -42,6 +42,7 @@ class Schedule:
         self._interval = ""  # One of "step", "epoch" and "other", once the script has shown it.
         self._follows_dummy = False
         self._is_probed = False
+        self._has_metric = False  # Whether the state comes from a worker that has given it the metric of the present step already.
         self._in_step = 0  # Calls that the open step has made or used up.
         self._ahead = 0  # Calls of a step that has aborted after them. They stand in for the first calls of its repeat.
         self._is_repeatable = not isinstance(scheduler, ReduceLROnPlateau)  # Whether its step takes no arguments.
@@ -63,6 +64,7 @@ class Schedule:
     def note_update(self, counts: bool) -> None:
         """The script has called its optimizer. If that step does not count, neither does the scheduler's step that belongs to it."""
         self._updates += counts
+        self._has_metric &= not counts
         self._follows_dummy = not counts and not self._updates
 
     def begin_iteration(self) -> None:
@@ -75,6 +77,7 @@ class Schedule:
     def skip_steps(self, count: int) -> None:
         """Other workers have made these steps. If it is not clear yet that the scheduler follows steps, its next call catches up."""
         self._missed += count
+        self._has_metric &= not count
         if self._interval == "step" and not self._updates:
             self._repeat(self._missed)
             self._missed = 0
@@ -109,6 +112,7 @@ class Schedule:
                 raise ValueError(f"the run has another scheduler than {name}")
             self.scheduler.load_state_dict(fill_in(received["state"], self._own_state(), name))  # The calls may have changed a text.
         self._calls, self._interval = calls, str(received["interval"])
+        self._has_metric = calls > 0 and not self._updates and self._interval == "epoch"
 
     def _own_state(self) -> dict[str, Any] | None:
         try:
@@ -123,6 +127,8 @@ class Schedule:
             if self._is_probed and not (self._interval or self._updates) and self._is_in_step():
                 self._interval = "step"
                 self.skip_steps(0)
+            return None
+        if self._has_metric and (args or kwargs) and not self._is_in_step():
             return None
         self._in_step += self._is_in_step()
         if self._ahead and self._is_in_step():

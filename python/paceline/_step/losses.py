@@ -75,8 +75,12 @@ class LossWeigher(Watcher):
         """The script has given this iteration its weight."""
         self._is_left_to_script, self._can_advise = True, False
 
-    def count_labels(self, by_adapter: bool) -> None:
-        """If an adapter weighs this iteration by its labels, only class weights are left to the weigher."""
+    def count_labels(self, by_adapter: bool, count: Callable[[], int | None] | None = None) -> None:
+        """If an adapter weighs this iteration by its labels, only class weights are left to the weigher.
+
+        `count` returns the adapter's number of labels, if the adapter only assumes that the model divides by it.
+        """
+        self._assumed_count = count
         self._are_labels_counted, self._can_advise = by_adapter, False
 
     def ignores(self, loss: torch.Tensor, count: torch.Tensor) -> bool:
@@ -133,13 +137,25 @@ class LossWeigher(Watcher):
         terms: list[_Mean] = [node.metadata[_CROSS_ENTROPY] for node in nodes if _CROSS_ENTROPY in node.metadata]
         if not terms and self._is_weighed:
             step.weigh(one.weight)
-        if not terms or (self._are_labels_counted and not any(term.has_class_weights for term in terms)):
+        if not terms:
+            return
+        if self._are_labels_counted and not any(term.has_class_weights for term in terms):
+            if self._assumed_count and len(terms) == 1 and one.weight and not terms[0].is_compiled:
+                self._check_count(terms[0], self._assumed_count)
             return
         if self._windows < _FIRST_WINDOWS or self._windows.bit_count() == 1 or step.window.audit.number:
             self._is_mixed |= _has_other_terms(nodes)
         self._is_weighed = self._weigh(terms)
         if one.weight:
             self._seen.append((one, self._samples, terms, self._is_weighed))
+
+    def _check_count(self, term: _Mean, count: Callable[[], int | None]) -> None:
+        """A model may ignore other labels than the adapter has assumed, such as its padding token."""
+        step, one = self._step, self._iteration
+        if self._setup.division.accumulation == len(step.window.iterations) == 1:
+            step.weigh(term.denominator.float().clamp(min=_NO_LABELS))
+        elif (one.weight < 1 or step.window.step < _FIRST_WINDOWS) and float(term.on_host) != count():
+            self._seen.append((one, self._samples, [term], False))
 
     def _weigh(self, terms: list[_Mean]) -> bool:
         """Returns False if the iteration still counts by its samples."""
