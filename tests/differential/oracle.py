@@ -98,7 +98,12 @@ def _check_health(case, shared):
         return
     if summary["audits"]["failed"] or summary["alerts"]:
         yield "a healthy script has failed an audit, or has got an alert"
-    if unexpected := doubts(shared) - _changes_by_lateness(case) - {"slicing", "uncompared_scheduler"} - (_DOUBTS_OF_A_COUNT if case.may_count else set()):
+    if (
+        unexpected := doubts(shared)
+        - _changes_by_lateness(case)
+        - {"slicing", "uncompared_scheduler"}
+        - (_DOUBTS_OF_A_COUNT if case.may_count else set())
+    ):
         yield f"a healthy script has got the doubts {sorted(unexpected)}"
 
 

@@ -19,7 +19,7 @@ CASES = [
     Case(4, "accelerate", accumulation=3, optimizer="clipped", schedule="one_cycle", evaluation="by_epoch", fleet="slow_main"),
     Case(5, "trainer", **EARLY_STOP, collation="masked", loss="ignored_labels", day="resume"),
     Case(6, "lightning", sampler="stream", accumulation=2, evaluation="early_stop", saving="by_epoch", day="resume"),
-    Case(7, "declared", collation="loader_process", schedule="one_cycle", evaluation="by_epoch", day="kill"),
+    Case(7, "declared", sampler="stream", collation="loader_process", schedule="one_cycle", evaluation="by_epoch", day="kill"),
     Case(8, "torchrun", sampler="distributed", loss="class_weights", saving="by_epoch", day="stall"),
 ]
 

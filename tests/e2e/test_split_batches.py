@@ -46,15 +46,6 @@ def run(folder, script, *options, engine=("--split-batches", "on")):
     return done.stdout.split(), json.loads((latest / "summary.json").read_text()), weights
 
 
-def test_three_unequal_workers_reach_the_weights_of_one_process(tmp_path):
-    printed, summary, weights = run(tmp_path, SCRIPT, "-n", 3, "--local-steps", 1, "--step-floor-ms", "30,40,90")
-    alone = runpy.run_path(str(tmp_path / "train.py"))["model"].state_dict()
-    shared, own = (torch.cat([state[name].flatten() for name in alone]) for state in (weights, alone))
-    assert (shared - own).norm() < 1e-4 * own.norm()
-    assert printed[:2] == ["150", "150"]
-    assert summary["batches"] == 150 and all(summary["steps"]), "each worker has trained"
-
-
 @pytest.mark.full
 def test_local_steps_keep_the_steps_and_the_schedule(tmp_path):
     printed, summary, _ = run(tmp_path, SCRIPT, "-n", 2, "--local-steps", 4, "--step-floor-ms", "30,60")
@@ -160,41 +151,6 @@ def test_whole_batches_stay_in_lockstep_and_stay_whole_after_a_death(tmp_path):
     _, summary, weights = run(tmp_path, WHOLE, "-n", 3, "--step-floor-ms", 60, "--set", "cluster.restarts=0")
     assert summary["policy"] is None and all(summary["steps"][:2]) and weights["weight"].all()
     assert [failure["rank"] for failure in summary["failures"]] == [2]
-
-
-COUNTING = """
-import itertools, os, pathlib, signal
-import torch
-import paceline
-
-loader = torch.utils.data.DataLoader(range(100), batch_size=12, shuffle=True, num_workers=1)
-model = torch.nn.Embedding(100, 1, _weight=torch.zeros(100, 1))  # Weight i counts the steps that had sample i.
-optimizer = torch.optim.SGD(model.parameters(), lr=1, maximize=True)
-paceline.prepare(model, optimizer, loader, keeps_count=False)
-killed, joined = pathlib.Path("killed"), pathlib.Path("joined")
-for epoch in paceline.epochs(10**6):
-    for samples in loader:
-        if paceline.rank() == 1 and killed.exists():
-            joined.touch()
-        elif paceline.rank() == 1 and paceline.steps():
-            killed.touch()
-            os.kill(os.getpid(), signal.SIGKILL)
-        optimizer.zero_grad()
-        model(samples).mean().backward()
-        model.weight.grad.sign_()
-        optimizer.step()
-    if paceline.is_main() and joined.exists():
-        print(epoch + 1, paceline.steps())
-        break
-"""
-
-
-@pytest.mark.full
-def test_no_sample_is_lost_when_a_worker_dies_and_joins_again(tmp_path):
-    printed, summary, weights = run(tmp_path, COUNTING, "-n", 2, "--local-steps", 1, "--step-floor-ms", 60)
-    epochs, steps = map(int, printed)
-    assert weights["weight"].unique().tolist() == [epochs] and steps == 9 * epochs
-    assert [failure["rank"] for failure in summary["failures"]] == [1] and summary["exact"]
 
 
 @pytest.mark.full

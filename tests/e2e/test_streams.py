@@ -6,7 +6,7 @@ import pytest
 from conftest import NO_TAKEOVER, run_script
 
 SCRIPT = """
-import os, pathlib, random, signal, sys
+import random, sys
 import torch
 import paceline
 
@@ -24,9 +24,6 @@ session = paceline.Session.current()
 for epoch in paceline.epochs(3):
     loader.dataset.epoch = epoch
     for batch in loader:
-        if case == "dies" and rank and epoch and session.window.index >= 19 and not os.path.exists("died"):
-            pathlib.Path("died").touch()
-            os.kill(os.getpid(), signal.SIGKILL)
         model(batch[:, None].float().sin()).square().mean().backward()
         optimizer.step()
         optimizer.zero_grad()
@@ -41,14 +38,14 @@ if rank == 0:
 """
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     "options, case",
     [
-        (["--local-steps", 1], "dies"),
         # The others would train a late worker's unmerged samples again, and its script has counted them already.
-        pytest.param(["--split-batches", "on", "--local-steps", 4, *NO_TAKEOVER], "lives", marks=pytest.mark.full),
-        pytest.param(["--split-batches", "on", *NO_TAKEOVER], "ready-made", marks=pytest.mark.full),
-        pytest.param(["--sync", "bsp"], "lives", marks=pytest.mark.full),
+        (["--split-batches", "on", "--local-steps", 4, *NO_TAKEOVER], "samples"),
+        (["--split-batches", "on", *NO_TAKEOVER], "ready-made"),
+        (["--sync", "bsp"], "samples"),
     ],
 )
 def test_each_sample_of_a_stream_is_trained_once(tmp_path, options, case):

@@ -142,8 +142,10 @@ FAULTS = {
 }
 
 
-@pytest.mark.parametrize("fault", FAULTS)
-@pytest.mark.parametrize("loop", ["plain", "trainer", "lightning"])
+# tests/differential kills and resumes the frameworks.
+@pytest.mark.parametrize(
+    "loop, fault", [*(("plain", fault) for fault in FAULTS), ("trainer", "main worker sits out"), ("lightning", "main worker sits out")]
+)
 def test_the_best_model_is_kept_and_the_verdict_is_true(tmp_path, loop, fault):
     options = ["--exact", *FAULTS[fault]]
     if fault.startswith("resume"):

@@ -270,6 +270,24 @@ def test_a_subclass_may_take_its_own_cross_entropy(tmp_path, takes_count, window
     assert [effect.name for effect, _ in run.findings] == ["MULTIPLE"] * (window > 1)
 
 
+@pytest.mark.parametrize("window, shares", [(1, [3, 1]), (3, [8, 4])])
+def test_a_model_may_ignore_other_labels_than_its_batch_marks(tmp_path, window, shares):
+    def ignore_more(_, args, inputs):
+        return args, inputs | {"labels": inputs["labels"].masked_fill(inputs["labels"] < 4, -100)}
+
+    def make():
+        trainer = make_trainer(tmp_path, 24, gradient_accumulation_steps=window, num_train_epochs=1, eval_strategy="no", save_strategy="no")
+        trainer.model.register_forward_pre_hook(ignore_more, with_kwargs=True)
+        trainer.model_accepts_loss_kwargs = False
+        return trainer
+
+    alone, run = make(), fake_run(lambda step: shares if step else [sum(shares)])
+    alone.train()
+    main, _ = run.train(lambda session: train(make(), session), 2)
+    assert distance(main.model.state_dict(), alone.model.state_dict()) < 1e-5
+    assert ("MULTIPLE" in [effect.name for effect, _ in run.findings]) == (window > 1)
+
+
 @pytest.mark.parametrize("loss, verdict", [("counted", "MEAN"), ("uncounted", "MEAN"), ("summed", "SUM")])
 def test_an_audit_finds_how_the_parts_of_a_trainers_loss_add_up(tmp_path, loss, verdict):
     def make():

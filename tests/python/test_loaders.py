@@ -164,7 +164,7 @@ def test_the_run_names_data_that_follow_the_training(is_stream, adapts):
                 optimizer.step()
                 level += adapts
 
-    (run := FakeRun(lambda _: [5, 3])).train(script, 2)
+    (run := FakeRun(lambda step: [5, 3] if step < 6 else [2, 4, 2])).train(script, 3)
     effects = {effect for (effect, _), text in run.findings.items() if "Curriculum" in text}
     assert effects == ({Effect.UNCHECKED, Effect.NOTE} if adapts else set())
 

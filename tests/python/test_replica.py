@@ -364,3 +364,21 @@ def test_a_peer_replaces_no_text_of_a_schedule_or_an_optimizer():
 
 def test_a_text_of_a_peer_cannot_control_the_terminal():
     assert travelled("a\x1b\x9b\n") == str(InvalidArgument("a\x1b\x9b\n")) == "a  \n"
+
+
+@pytest.mark.parametrize("has_evaluated", [False, True])
+def test_a_scheduler_gets_each_metric_once_although_its_new_worker_evaluates_too(has_evaluated):
+    def make():
+        optimizer = torch.optim.SGD(torch.nn.Linear(1, 1).parameters())
+        return Schedule(torch.optim.lr_scheduler.ReduceLROnPlateau(optimizer), lambda: False, lambda: False)
+
+    source, receiver = make(), make()
+    source.scheduler.step(1.0)
+    source.note_update(True)
+    if has_evaluated:
+        source.scheduler.step(2.0)
+    receiver.load_state_dict(source.state_dict())
+    receiver.scheduler.step(2.0)
+    receiver.note_update(True)
+    receiver.scheduler.step(3.0)
+    assert receiver.scheduler.num_bad_epochs == 2

@@ -178,3 +178,11 @@ def test_a_peer_changes_only_numbers_of_a_stream():
     own.begin(0)
     own.load_state_dict(own.state_dict(0) | {"changed": ["path", "loops"], "attributes": {"path": 0, "set_epoch": [], "loops": 3}}, 0)
     assert (dataset.path, dataset.loops) == ("data", 3) and callable(dataset.set_epoch)
+
+
+@pytest.mark.parametrize("kind, shuffles", [(Shuffled, True), (Endless, True), (Once, False)])
+def test_only_a_stream_that_draws_depends_on_the_seeds_of_other_loaders(kind, shuffles):
+    shared = Stream(DataLoader(kind(), 4))
+    shared.begin(0)
+    shared.window(2)
+    assert shared.shuffles == shuffles

@@ -130,6 +130,7 @@ class Order(Seeds):
         self._attributes: dict[tuple[int, str], Any] = {}  # Sampler attributes before the current epoch.
         self._drawn: _Draw | None = None
         self.adaptive = name_of_adaptive(self._sampler)  # Name of the sampler that needs a second pass, or an empty text.
+        self._is_repeatable = True  # Whether each second pass has agreed with the first one.
         self._second_pass: SecondPass | None = None
         self._first_label = 0  # The sampler's number of its epoch before any call of `set_epoch`.
         self.early_epoch: int | None = None  # Epoch that is drawn before the script can call `set_epoch`.
@@ -163,7 +164,9 @@ class Order(Seeds):
         if self._second_pass is None:
             self._second_pass = SecondPass(self._draw_again(self._drawn), self._drawn.batches, self._generators, self._states)
         with self._hiding_set_epoch():
-            return self._second_pass.agrees_until(end)
+            agrees = self._second_pass.agrees_until(end)
+        self._is_repeatable &= agrees
+        return agrees
 
     def _draw_again(self, drawn: _Draw) -> Iterator[Any]:
         """Undoes the first pass. What the script has changed since then stays, because the sampler alone would see it."""
@@ -372,13 +375,15 @@ class Order(Seeds):
 
     def state_dict(self, epoch: int) -> dict[str, Any]:
         numbers = [self.foreign_seeds, self._epoch_shift, int(self._draws_seed)]
-        return {"states": self._states, "numbers": numbers, "digest": self.digest(epoch), "attributes": self._attributes}
+        digest = self.digest(epoch) if self._is_repeatable else None  # The run has named such a sampler, and must still be able to resume.
+        return {"states": self._states, "numbers": numbers, "digest": digest, "attributes": self._attributes}
 
     def load_state_dict(self, received: dict[str, Any], epoch: int) -> None:
         SamplerAttributes(self._samplers).check(received["attributes"])
         self.foreign_seeds, self._epoch_shift, draws_seed = map(int, received["numbers"])
         self._draws_seed = bool(draws_seed)
         self._states, self._attributes, self._drawn = received["states"], received["attributes"], None
+        self._is_repeatable &= received["digest"] is not None
         if None not in (digests := {self.digest(epoch), received["digest"]}) and len(digests) > 1:
             if any(isinstance(sampler, DistributedSampler) and sampler.num_replicas > 1 for sampler in self._samplers):
                 raise ValueError("its DistributedSampler must have num_replicas=1, because the run divides the batches")
