@@ -9,7 +9,7 @@ import sys
 
 sys.path[0] = str(pathlib.Path(__file__).resolve().parents[1])
 
-from differential import cases, runner
+from differential import cases, runner  # noqa: E402
 
 
 def parse_seeds(text):
