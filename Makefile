@@ -72,10 +72,12 @@ test:
 	@ctest --preset $(PRESET) -j $(JOBS)
 	@BUILD_BIN=build/$(PRESET)/bin $(PYTEST) -m "not full" --ignore tests/full
 
+# The differential test runs by itself, because on a busy machine its workers would not share their steps.
 test-full: PRESET = release
 test-full: test
 	@tools/setup full
-	@$(PYTEST) -m full
+	@$(PYTEST) -m full --ignore tests/differential
+	@.venv/bin/python -m pytest -q tests/differential
 
 lint:
 	@tools/setup lint

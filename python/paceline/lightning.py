@@ -378,6 +378,9 @@ class _Fit:
             loop.complete_epoch()
         if end > self._seen or is_complete:
             self._end_step(end, is_complete)
+        is_left_out = session.cursor.is_behind or (session.cursor.is_done and not feeder.is_main)
+        if is_left_out and trainer.enable_validation and not self._validated:
+            loop.end_step(validates=True)  # The hooks at the end of the epoch expect metrics, and `EarlyStopping` fails without them.
         self._set_steps()
         if session.cursor.is_done:
             loop.stop()

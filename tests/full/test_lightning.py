@@ -363,6 +363,23 @@ def test_lightning_follows_the_steps_that_other_workers_make(fit_in):
         fit_in(sparse_session(steps=[]), Module(), reload_dataloaders_every_n_epochs=1)
 
 
+def test_a_newcomer_whose_first_epoch_ends_without_it_has_metrics_for_its_callbacks(fit_in, monkeypatch):
+    from fake_run import SparseBackend, sparse_session
+    from paceline._base.backend import Pause, Reason
+
+    class Logging(Module):
+        def validation_step(self, batch, number):
+            self.log("loss", 1.0)
+
+    def leave_behind(backend, epoch, *limits):
+        return Pause(Reason.BEHIND, 1, run_epoch=1) if epoch == 0 and not backend.steps else usual(backend, epoch, *limits)
+
+    usual = SparseBackend.next
+    monkeypatch.setattr(SparseBackend, "next", leave_behind)
+    module = fit_in(sparse_session(steps=[0]), Logging(), max_epochs=2, callbacks=[EarlyStopping("loss")])
+    assert module.trainer.current_epoch == 2
+
+
 def test_two_unequal_workers_end_with_the_weights_of_one_lightning_trainer(tmp_path, monkeypatch):
     from conftest import run_script
 

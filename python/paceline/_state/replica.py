@@ -53,6 +53,7 @@ class Progress:
     is_aligned: bool = True  # Whether the script's last update came at the end of a step's last iteration.
     foreign_seeds: int = 0  # `Seeds.foreign_seeds` of the latest epoch that has a step.
     lacks_checkpoint: bool = False  # As in the setup, until the replica of a script with that checkpoint arrives.
+    has_refused_slices: bool = False  # Whether the run has ever kept batches whole. A resumed run audits anew, with other samples.
 
     @property
     def carries_gradients(self) -> bool:

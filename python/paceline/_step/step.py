@@ -157,8 +157,7 @@ class Step:
             self._begin_cut_iteration(one)
         gradients.deferred = 0 if one.exchanges or not self._replica.progress.is_aligned else sys.maxsize
         gradients.factor = one.factor
-        if 0 < one.weight < 1 and self.window.trains:
-            self._backend.report(Effect.SLICED, "slicing", "", self.window.rule.verdict)
+        self._note_slicing(is_sliced=0 < one.weight < 1 and self.window.trains)
         if self._is_refused and self.window.trains and one.whole is not None and self._setup.cutter.limit:
             text = "a batch does not fit into memory, and its parts give another result than the whole batch"
             self._backend.report(Effect.DIFFERENCE, "sliced_loss", text)
@@ -269,6 +268,16 @@ class Step:
             return max(len(iteration.indices) for iteration in self.window.iterations)
         samples = round(self.window.weight * self._setup.division.batch_size)
         return min(samples, self._setup.cutter.limit or samples)
+
+    def _note_slicing(self, is_sliced: bool) -> None:
+        rule, progress = self.window.rule, self._replica.progress
+        if is_sliced:
+            self._backend.report(Effect.SLICED, "slicing", "", rule.verdict)
+        if self._is_refused or 1 < self._setup.division.batch_size <= rule.multiple:
+            progress.has_refused_slices = True
+        elif is_sliced and progress.has_refused_slices:
+            text = "slicing has changed the gradient earlier in the training, though not for the samples of a later audit"
+            self._backend.report(Effect.UNCHECKED, "unconfirmed", text)
 
     def _complete_gradients(self) -> None:
         """Exchanges what no backward pass has exchanged. A script may set its gradients by hand."""
