@@ -129,6 +129,7 @@ class _Epoch:
     states: list[Any]  # Generator states at the start.
     number: int = 0  # Number of earlier epochs in the run.
     skipped: int = 0  # Windows that earlier epochs have taken from the same loop.
+    missing: int = 0  # Batches that the short last windows of earlier epochs have lacked.
     foreign_seeds: int = 0
     attributes: dict[str, Any] | None = None  # The data set's attributes at the start.
     label: int | None = None  # Argument of `set_epoch` at the start.
@@ -184,6 +185,7 @@ class Stream(Seeds):
         self.batch_size = (loader.batch_size or 0) if type(self._loader).__iter__ is DataLoader.__iter__ else 0
         self.accumulation = accumulation
         self.processes = loader.num_workers
+        self.shuffles = self.processes > 0  # The processes get their seeds from the generator. Without them, reading settles that.
         sources = [loader.dataset] if isinstance(loader.dataset, IterableDataset) else [loader.batch_sampler, loader.sampler]
         self.adaptive = "" if self.processes else name_of_adaptive(*sources)  # A loader's processes read ahead in the script alone too.
         self._limit = limit or ENDLESS
@@ -200,6 +202,10 @@ class Stream(Seeds):
         """Batches in the epoch. It is ENDLESS until the end of the stream is in sight."""
         epoch = self._epochs[-1]
         return min(self._limit, ENDLESS if epoch.end is None else max(1, epoch.length - epoch.skipped * self.accumulation))
+
+    def batches_before(self, first_step: int) -> int:
+        """Returns the batches of all earlier epochs. `first_step` is the step with which this epoch has begun."""
+        return first_step * self.accumulation - self._epochs[-1].missing
 
     def has_even_windows(self, accumulation: int) -> bool:
         return self.batch_size > 0  # Only an epoch's last window may be short.
@@ -269,10 +275,11 @@ class Stream(Seeds):
         """Moves on to the next epoch after `steps` of the current epoch. Call `look_for_end` first."""
         epoch = self._epochs[-1]
         done, self.foreign_seeds = epoch.skipped + steps, 0
+        missing = epoch.missing + max(0, steps * self.accumulation - self.length)
         if epoch.end and done * self.accumulation >= epoch.length:
             states, self._consumed = epoch.end[0], []
         elif self._consumed:
-            self._epochs.append(dataclasses.replace(epoch, skipped=done))
+            self._epochs.append(dataclasses.replace(epoch, skipped=done, missing=missing))
             epoch.steps = steps
             return
         else:  # The script has left its loop. What was read ahead must not count.
@@ -283,7 +290,7 @@ class Stream(Seeds):
         if self._cursor:
             self._cursor.batches = None
         self._cursor, self._replay, epoch.steps = None, self._cursor, steps
-        self._epochs.append(_Epoch(mix_seed(epoch.token, epoch.foreign_seeds, steps), states, epoch.number + 1))
+        self._epochs.append(_Epoch(mix_seed(epoch.token, epoch.foreign_seeds, steps), states, epoch.number + 1, missing=missing))
 
     def digest(self, epoch: int) -> int:
         return mix_seed(self._epochs[-1].token, self.foreign_seeds)
@@ -293,6 +300,7 @@ class Stream(Seeds):
         return {
             "epochs": [vars(record) for record in self._epochs],
             "foreign_seeds": self.foreign_seeds,
+            "shuffles": self.shuffles,
             "changed": sorted(self._attributes.changed),
             # A worker that does not read this epoch needs what the data set has after it, or before it.
             "attributes": own.end[1] if own.end else self._attributes.read(self._loader.dataset) if own.attributes is None else {},
@@ -301,6 +309,7 @@ class Stream(Seeds):
     def load_state_dict(self, received: dict[str, Any], epoch: int) -> None:
         own, self._epochs = self._epochs[-1], collections.deque((_Epoch(**fields) for fields in received["epochs"]), _MAX_EPOCHS)
         new, self.foreign_seeds = self._epochs[-1], int(received["foreign_seeds"])
+        self.shuffles |= bool(received.get("shuffles"))
         self._attributes.changed |= set(map(str, received["changed"]))
         if self._cursor and self._cursor.key == (new.token, new.foreign_seeds) and (own.end or not new.end or self._consumed):
             new.length, new.end = (own.length, own.end) if own.end else (new.length, new.end)  # This worker reads on.
@@ -362,7 +371,9 @@ class Stream(Seeds):
         vars(loader).update(dataset=dataset, persistent_workers=False, in_order=True, pin_memory=False, _iterator=None)
         if self.batch_size:
             vars(loader).update(collate_fn=_pack, batch_sampler=BatchSampler(loader.sampler, self.batch_size, loader.drop_last))
+        unshuffled = self._state_after_seed()
         for batch in loader:
+            self.shuffles = self.shuffles or not unshuffled.equal(self._generator.get_state())
             yield batch if self.batch_size else _pack([batch])
 
     def _probe(self) -> list[Any]:
