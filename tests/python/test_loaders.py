@@ -3,6 +3,7 @@
 import itertools
 import queue
 import threading
+import types
 
 import numpy
 import pytest
@@ -176,6 +177,19 @@ def test_a_sampler_that_grows_or_keeps_an_iterator_is_not_confirmed():
     assert grows.agrees_until(0, 1) and not cycles.agrees_until(0, 1)
     batches.append([2])
     assert not grows.agrees_until(0, 2)
+
+
+@pytest.mark.parametrize("counts", [False, True])
+def test_a_sampler_that_counts_in_its_data_set_is_not_confirmed(counts):
+    class Announcing(Reseeded):
+        def __iter__(self):
+            self.data.epoch = self.data.epoch + 1 if counts else 1
+            return iter(range(40))
+
+    sampler = Announcing()
+    sampler.data = types.SimpleNamespace(epoch=0)
+    (order := Order(DataLoader(range(40), 8, sampler=sampler))).begin(0)
+    assert order.agrees_until(0, 1) == order.agrees_until(0, 5) != counts
 
 
 def test_a_reader_that_skips_batches_loads_none_twice():

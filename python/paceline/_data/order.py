@@ -54,6 +54,7 @@ class _Draw(NamedTuple):
     batches: list[Any]
     states: list[Any]  # Generator states after the draw.
     attributes: dict[tuple[int, str], Any]  # Sampler attributes after the draw.
+    helpers: dict[tuple[int, str], Any]  # New values of those `read_helpers` that the draw has changed.
 
 
 class Seeds:
@@ -172,6 +173,8 @@ class Order(Seeds):
         with self._hiding_set_epoch():
             agrees = self._second_pass.agrees_until(end)
         self._is_repeatable &= agrees
+        if helpers := self._drawn.helpers:  # A count in the data set, for example, goes up with each pass.
+            return agrees and helpers.items() <= SamplerAttributes(self._samplers).read_helpers().items()
         return agrees
 
     def _draw_again(self, drawn: _Draw) -> Iterator[Any]:
@@ -270,7 +273,7 @@ class Order(Seeds):
                     self._generators.load_some(self._shared.get(epoch, {}))
                 self.skip_seeds(self.foreign_seeds)
                 self._set_epoch(epoch, epoch + self._epoch_shift)  # It may seed a generator.
-                before = own.read()
+                before, helpers = own.read(), own.read_helpers()
                 unused = Generators().digest()
                 unshuffled = torch.Generator(self._generator.device).set_state(self._generator.get_state())
                 iterator = iter(self._sampler)
@@ -283,7 +286,7 @@ class Order(Seeds):
             changed = {name: value for name, value in own.read().items() if None not in (value, before.get(name)) and value != before[name]}
             # With `run_seed` every epoch begins with these attributes, so a counter of epochs must go on by itself.
             self._attributes |= {name: before[name] for name in changed if self.run_seed is None or isinstance(before[name], (list, dict))}
-            self._drawn = _Draw(key, batches, states, changed)
+            self._drawn = _Draw(key, batches, states, changed, dict(own.read_helpers().items() - helpers.items()))
             self._fit(batches)
             if epoch in self._shared:
                 following = {place: after for place, after in enumerate(states) if place in self._shared[epoch]}

@@ -7,12 +7,14 @@ import contextlib
 import copy
 import dataclasses
 import itertools
+import math
+import random
 from collections.abc import Iterable, Iterator
 from typing import Any
 
 import numpy
 import torch
-from torch.utils.data import SubsetRandomSampler, WeightedRandomSampler
+from torch.utils.data import Sampler, SubsetRandomSampler, WeightedRandomSampler
 
 from paceline._data.generators import Generators, with_samplers
 
@@ -118,6 +120,19 @@ class SamplerAttributes:
         groups = [value.values() if isinstance(value, dict) else value for value in values if isinstance(value, (dict, list, tuple))]
         values += [next(iter(group), None) for group in groups]
         return not any(isinstance(value, (Iterator, collections.deque)) for value in values)
+
+    def read_helpers(self) -> Attributes:
+        """Returns the single numbers that `write` cannot restore: those in a tensor, or in another object such as the data set."""
+        numbers: Attributes = {}
+        for number, sampler in enumerate(self._own):
+            for name, helper in vars(sampler).items():
+                is_restored = isinstance(helper, (random.Random, Sampler)) or name.endswith("sampler")
+                if isinstance(helper, torch.Tensor) and helper.dim() == 0:
+                    numbers[number, name] = helper.item()
+                for inner, value in () if is_restored else getattr(helper, "__dict__", {}).items():
+                    if isinstance(value, (int, float, numpy.number)):
+                        numbers[number, f"{name}.{inner}"] = value
+        return {key: value for key, value in numbers.items() if not math.isnan(value)}
 
     def check(self, received: Attributes) -> None:
         for (number, name), value in received.items():
