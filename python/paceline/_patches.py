@@ -134,7 +134,7 @@ ACCELERATE = Patch(
 FABRIC = Patch(
     "lightning",
     "Fabric and its strategy",
-    "__init__ setup_module setup_optimizer process_dataloader is_global_zero barrier rank_zero_first print rank",
+    "__init__ setup_module setup_optimizer process_dataloader is_global_zero barrier save_checkpoint rank_zero_first print rank",
     "The run needs the objects that the script sets up, and only the main worker writes files.",
 )
 TUNER = Patch("lightning", "Tuner and its callbacks", "lr_find scale_batch_size", "Each worker tunes by itself, and no hook shows that.")

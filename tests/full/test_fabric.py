@@ -79,3 +79,4 @@ def test_fabric_needs_no_line_and_prepare_takes_over(tmp_path):
     summary = json.loads((tmp_path / "runs/latest/summary.json").read_text())
     assert summary["batches"] == 76 and not summary["failures"], done.stderr
     assert [difference["kind"] for difference in summary["differences"]] == ["devices"]
+    assert (tmp_path / "runs/latest/saved-folders").read_text() == f"{tmp_path}\0"

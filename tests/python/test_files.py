@@ -3,11 +3,12 @@
 import itertools
 import os
 import pathlib
+import shutil
 
 import pytest
 import torch
 from paceline._adapters import accelerator
-from paceline._base import environment
+from paceline._base import environment, saved_folders
 from paceline._base.environment import Settings
 from paceline._run import old_files, saving
 from paceline._run.files import SharedFiles
@@ -96,6 +97,20 @@ def test_a_file_that_the_script_has_open_gets_the_model(tmp_path, old, is_behind
         main.save(write, "new", path)
         assert file.read() == "new"
     assert [kept.read_text() for kept in tmp_path.glob("model.*")] == [old] * bool(old)
+
+
+@pytest.mark.parametrize("operation, usual", [("copy", shutil.copyfile), ("move", os.rename)])
+def test_the_new_place_of_a_saved_file_comes_home_too(tmp_path, monkeypatch, operation, usual):
+    monkeypatch.setattr(environment, "settings", Settings(folder=str(tmp_path), is_main=True))
+    monkeypatch.setattr(saved_folders, "_noted", set())
+    for name in ("config.toml", "training-began"):
+        write("", tmp_path / name)
+    os.utime(tmp_path / "config.toml", (1, 1))
+    (volume := tmp_path / "volume").mkdir()
+    main, _ = start(tmp_path)
+    main.save(write, "model", tmp_path / "last")
+    getattr(main, operation)(usual, tmp_path / "last", volume / "best")
+    assert volume / "best" in saved_folders.results(tmp_path)
 
 
 def test_a_saved_file_has_the_bytes_that_it_has_alone(tmp_path):

@@ -47,6 +47,12 @@ def follow_main_worker(state: Any) -> None:
 
 def follow_main_worker_in_fabric(fabric: Any) -> None:
     """Does the same for a Lightning `Fabric`. Its ranks stay 0, so seeds that a script derives from them are those of one machine."""
+
+    def save_checkpoint(_: object, usual: Callable[..., None], path: Any, *args: Any, **kwargs: Any) -> None:
+        saved_folders.note_file(path)  # Fabric gives `torch.save` only a buffer.
+        usual(path, *args, **kwargs)
+
+    _patches.FABRIC.override(fabric.strategy, "save_checkpoint", functools.partialmethod(save_checkpoint, fabric.strategy.save_checkpoint))
     _patches.FABRIC.override(fabric.strategy, "is_global_zero", property(_is_main))
     _patches.FABRIC.override(fabric.strategy, "barrier", lambda *_, **__: _await_main("its files"))
     _patches.FABRIC.override(fabric, "rank_zero_first", lambda *_, **__: saving.preparing_data())

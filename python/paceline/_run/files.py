@@ -88,6 +88,7 @@ class SharedFiles:
     def copy(self, usual: _Function, src: Any, dst: Any, **kwargs: Any) -> Any:
         if not self._known or (source := _name_of(src)) not in self._known or not (name := _name_of(dst)):
             return usual(src, dst, **kwargs)
+        saved_folders.note_file(name)
         self._write(_follow_own_links(name), source, lambda part: usual(src, part, **kwargs))
         return dst
 
@@ -95,6 +96,7 @@ class SharedFiles:
         if not self._known or (source := _name_of(src)) not in self._known or not (name := _name_of(dst)):
             usual(src, dst, **kwargs)
             return
+        saved_folders.note_file(name)
         with self._in_turn(name, source), self._locked():
             if self._is_foreign(source) or (not os.path.exists(source) and os.path.exists(name)):  # Another worker has moved it.
                 return
