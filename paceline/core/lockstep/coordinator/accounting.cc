@@ -14,7 +14,7 @@ void Accounting::look_ahead() {
   if (const auto time = run_.step_times.of(id)) main_time_ = time;
   const bool is_timed = main_time_ || job_.plan.shares.empty() || job_.plan.shares.contains(id);
   const bool has_baseline = main != nullptr && main->script.capacity >= script.units && is_timed;
-  job_.budget.waive(job_.situation.wants_all_workers() || !has_baseline);
+  job_.budget.waive(job_.situation.user.wants_all_workers() || !has_baseline);
   const std::uint64_t end = job_.next_end(run_.progress.loop());
   job_.budget.look_ahead(main_time_.value_or(sync::StepTime{}).of(script.units),
                          real(end - std::min(end, run_.progress.step())));

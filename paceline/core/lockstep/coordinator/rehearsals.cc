@@ -15,7 +15,7 @@ bool Rehearsals::can_calibrate(WorkerId member) const {
 bool Rehearsals::needs_calibration(WorkerId member) const {
   if (!can_calibrate(member) || calibrated_.contains(member)) return false;
   const bool is_cold = run_.roster.at(member).report->released == 0 && !orders_.contains(member);
-  return is_cold || (!run_.step_times.of(member) && !job_.situation.wants_all_workers());
+  return is_cold || (!run_.step_times.of(member) && !job_.situation.user.wants_all_workers());
 }
 
 void Rehearsals::calibrate(WorkerId member) {
@@ -82,7 +82,7 @@ bool Rehearsals::holds_barrier(std::uint64_t step) const {
   constexpr Duration kWaitIfWanted = std::chrono::seconds(10);
   Duration patience = from_seconds(
       job_.script.auditing.rehearses ? 0 : job_.budget.grace() - job_.budget.step_alone());
-  if (job_.situation.wants_all_workers()) patience = kWaitIfWanted;
+  if (job_.situation.user.wants_all_workers()) patience = kWaitIfWanted;
   if (!run_.options.takes_over || run_.findings.must_wait()) patience = kLongestStall;
   return std::ranges::any_of(orders_, [&](const auto& entry) {
     const auto& [worker, order] = entry;

@@ -10,8 +10,6 @@ namespace {
 Situation situation_of(const Options& options, const protocol::Enroll& script,
                        const protocol::PartRule& rule) {
   const Layout layout(script.tensors);
-  const bool has_sketches = coding::is_low_rank(options.code);
-  const std::uint64_t local_steps = script.local_steps.value_or(options.local_steps);
   const auto first = std::ranges::find(script.tensors, TensorKind::Trained, &Tensor::kind);
   const auto first_size = static_cast<double>(first == script.tensors.end() ? 0 : first->size());
   return {
@@ -22,18 +20,23 @@ Situation situation_of(const Options& options, const protocol::Enroll& script,
       .first_share = first_size / static_cast<double>(layout.size()),
       .buckets = static_cast<double>(layout.buckets()),
       .epoch_steps = script.epoch_steps,
-      .user = {.local_steps = options.is_exact || has_sketches
-                                  ? std::min<std::uint64_t>(local_steps, 1)
-                                  : local_steps,
-               .must_split = script.must_split || options.must_split,
-               .is_exact = options.is_exact,
-               .compression = options.compression,
-               .code = coding::without_sketches(options.code),
-               .seed = options.seed,
-               .has_sketches = has_sketches}};
+      .user = choices_of(options, script)};
 }
 
 }  // namespace
+
+UserChoices choices_of(const Options& options, const protocol::Enroll& script) {
+  const bool has_sketches = coding::is_low_rank(options.code);
+  const std::uint64_t local_steps = script.local_steps.value_or(options.local_steps);
+  return {.local_steps = options.is_exact || has_sketches ? std::min<std::uint64_t>(local_steps, 1)
+                                                          : local_steps,
+          .must_split = script.must_split || options.must_split,
+          .is_exact = options.is_exact,
+          .compression = options.compression,
+          .code = coding::without_sketches(options.code),
+          .seed = options.seed,
+          .has_sketches = has_sketches};
+}
 
 Job::Job(const protocol::Enroll& first, const RunState& run)
     : script(first), situation(situation_of(run.options, first, run.progress.rule())) {}

@@ -42,6 +42,9 @@ struct Options {
   Chooser choose = lockstep::choose;  // The simulator forces changes of plan with another one.
 };
 
+// A script can override some options. Before the first script has enrolled, only the options count.
+UserChoices choices_of(const Options& options, const protocol::Enroll& script = {});
+
 // The parts of a coordinator that outlive a phase of the script.
 //
 // Most parts get a constant reference. They read the run, change only their own state, and return

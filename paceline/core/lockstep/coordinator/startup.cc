@@ -4,7 +4,6 @@
 #include <string>
 #include <vector>
 
-#include "paceline/algo/coding/low_rank_options.h"
 #include "paceline/base/text.h"
 
 namespace paceline::core::lockstep {
@@ -18,9 +17,7 @@ constexpr Duration kRegather = std::chrono::seconds(2);
 QuorumOptions quorum_of(const Options& options) {
   constexpr Duration kTogether = std::chrono::milliseconds(200);
   QuorumOptions quorum = options.quorum;
-  const bool wants_all = options.must_split || options.local_steps > 0 || !options.takes_over ||
-                         options.compression == Compression::Sparse ||
-                         !coding::without_sketches(options.code).empty();
+  const bool wants_all = choices_of(options).wants_all_workers() || !options.takes_over;
   if (!wants_all) quorum.grace = std::min(quorum.grace, kTogether);
   return quorum;
 }

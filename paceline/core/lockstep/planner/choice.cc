@@ -49,7 +49,7 @@ Candidates helpful_workers(const Estimator& estimator) {
     help += is_slow(worker) ? speed(worker) : 0;
     capacity = std::max(capacity, is_slow(worker) ? 0 : worker.capacity);
   }
-  if (help < kLeastHelp && capacity >= units && !estimator.situation.is_forced())
+  if (help < kLeastHelp && capacity >= units && !estimator.situation.user.is_forced())
     std::erase_if(workers, is_slow);
   return workers;
 }
@@ -57,7 +57,7 @@ Candidates helpful_workers(const Estimator& estimator) {
 // Lists the plans for several workers. A user who names a mode gets all workers.
 std::vector<Plan> joint_plans(const Estimator& estimator, const Plan& current) {
   const Candidates all = helpful_workers(estimator);
-  const std::size_t fewest = estimator.situation.is_forced() ? all.size() : 2;
+  const std::size_t fewest = estimator.situation.user.is_forced() ? all.size() : 2;
   std::vector<Plan> plans;
   for (std::size_t count = fewest; count <= all.size(); ++count) {
     // Each estimate looks at all its workers, so a large run tries only some of the large counts.
@@ -101,12 +101,12 @@ bool lacks_evidence(const Estimator& estimator, const Plan& plan, const Plan& cu
     return worker.is_remote && worker.link.evidence == Link::Evidence::Measurements;
   };
   if (current.shares.size() > 1) return true;
-  return !situation.is_forced() && estimator.is_remote(plan) &&
+  return !situation.user.is_forced() && estimator.is_remote(plan) &&
          std::ranges::none_of(estimator.all, is_confirmed);
 }
 
 std::optional<Plan> best_plan(const Estimator& estimator, const Plan& current) {
-  const bool is_forced = estimator.situation.is_forced();
+  const bool is_forced = estimator.situation.user.is_forced();
   const std::optional<Plan> alone = one_worker(estimator);
   const auto has_newcomer = [&](const Plan& plan) {
     return std::ranges::any_of(estimator.members(plan), &Candidate::is_on_trial);

@@ -72,7 +72,7 @@ std::string resizing_text(const Candidates& all) {
 std::string split_text(const Estimator& estimator, const Plan& plan, double step,
                        const std::string& action) {
   const std::string why =
-      estimator.situation.user.local_steps > 0 || estimator.situation.asks_for_sparse()
+      estimator.situation.user.local_steps > 0 || estimator.situation.user.asks_for_sparse()
           ? "as you have asked"
           : cat("because an exchange takes ", time_text(estimator.exact_exchange(plan)),
                 " beside a step of ", time_text(step));
@@ -93,7 +93,7 @@ class GradientModel final : public CostModel {
 
   std::vector<Plan> plans(std::span<const Candidate> workers) const override {
     auto plan =
-        situation_.asks_for_merges() ? std::nullopt : exact(workers, situation_.is_forced());
+        situation_.asks_for_merges() ? std::nullopt : exact(workers, situation_.user.is_forced());
     return plan ? std::vector{*plan} : std::vector<Plan>();
   }
 
@@ -278,7 +278,7 @@ class LocalStepsModel final : public MergeModel {
 
   std::vector<Plan> plans(std::span<const Candidate> workers) const override {
     Plan plan{.mode = Mode::Local};
-    if (!is_allowed() || !split(plan, workers, situation_.is_forced())) return {};
+    if (!is_allowed() || !split(plan, workers, situation_.user.is_forced())) return {};
     return {with_old_sizes(*best_round(0, [&](std::uint64_t steps) {
       plan.steps = steps;
       return plan;
@@ -310,7 +310,7 @@ class WholeBatchModel final : public MergeModel {
 
   std::vector<Plan> plans(std::span<const Candidate> workers) const override {
     // Two workers gain so little from whole batches that a rule is no reason to give up exactness.
-    const bool is_useful = situation_.is_forced()
+    const bool is_useful = situation_.user.is_forced()
                                ? situation_.is_indivisible()
                                : workers.size() != 2 || situation_.batch.multiple <= 1;
     if (!is_allowed() || !is_useful) return {};

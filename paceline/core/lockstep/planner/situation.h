@@ -86,6 +86,10 @@ struct UserChoices {
   std::string code = {};   // The gradient code, without its sketches.
   std::uint64_t seed = 1;  // Seed of the code's coefficients.
   bool has_sketches = false;
+
+  bool asks_for_sparse() const { return compression == Compression::Sparse; }
+  bool is_forced() const { return must_split || local_steps > 0 || asks_for_sparse(); }
+  bool wants_all_workers() const { return is_forced() || !code.empty(); }
 };
 
 struct Situation {
@@ -116,13 +120,10 @@ struct Situation {
   double bytes(Encoding encoding) const;  // of an exchange
   Encoding lossless() const;              // The smallest such encoding of the gradients.
   bool is_indivisible() const { return batch.samples < 2 * batch.least; }
-  bool asks_for_sparse() const { return user.compression == Compression::Sparse; }
   bool asks_for_merges() const {
-    return !user.has_sketches &&
-           (user.local_steps > 1 || asks_for_sparse() || (is_forced() && is_indivisible()));
+    return !user.has_sketches && (user.local_steps > 1 || user.asks_for_sparse() ||
+                                  (user.is_forced() && is_indivisible()));
   }
-  bool is_forced() const { return user.must_split || user.local_steps > 0 || asks_for_sparse(); }
-  bool wants_all_workers() const { return is_forced() || !user.code.empty(); }
 };
 
 // Returns the parts that both the script and the rule allow.
