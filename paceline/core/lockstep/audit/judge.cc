@@ -75,13 +75,10 @@ std::optional<Ruling> AuditJudge::judge(const AuditAttempt& attempt, std::uint64
 
 Ruling AuditJudge::judge_stray_update() {
   if (++failures_ == 1) return {Ruling::Next::Retry};
-  Ruling ruling =
-      refuse("own_gradients",
-             "the script changes its weights, or its gradients after backward(), by its part of "
-             "the batch or at random",
-             "If it scales its gradients, scale the loss instead");
-  ruling.verdict = protocol::Verdict::Varies;
-  return ruling;
+  return refuse("own_gradients",
+                "the script changes its weights, or its gradients after backward(), by its part of "
+                "the batch or at random",
+                "If it scales its gradients, scale the loss instead", protocol::Verdict::Varies);
 }
 
 Ruling AuditJudge::retry(const std::string& why) {
@@ -108,7 +105,7 @@ Ruling AuditJudge::pass(const Comparison& found, const AuditAttempt& attempt) {
   const std::string text =
       cat("sharing has changed ", change_text(error), ", though not for other samples");
   if (error >= kClearError) {
-    if (options_.is_exact) return refuse("sliced_loss", text, kHowToSlice);
+    if (user_.is_exact) return refuse("sliced_loss", text, kHowToSlice);
     const std::string hint = ". With --exact, each step would stay whole";
     ruling.findings.push_back({FindingEffect::Unchecked, "unconfirmed", text});
     ruling.findings.push_back({FindingEffect::Note, "unconfirmed", text + hint});
@@ -146,7 +143,7 @@ Ruling AuditJudge::fail_parts(double error, const AuditTeam& team) {
   const std::uint64_t micro_batches = script_.grain > 1 ? script_.units / script_.grain : 1;
   const std::string text = "slicing has changed " + change_text(error);
   // If each worker can get a micro-batch, whole ones leave nobody idle.
-  if (error <= kSmallError && !options_.is_exact && micro_batches <= team.auditors.size()) {
+  if (error <= kSmallError && !user_.is_exact && micro_batches <= team.auditors.size()) {
     const std::string hint = ". With --exact, such batches stay whole";
     return end({.verdict = protocol::Verdict::Close,
                 .findings = {{FindingEffect::Difference, "small_error", text + hint}}});
@@ -155,7 +152,7 @@ Ruling AuditJudge::fail_parts(double error, const AuditTeam& team) {
       cat("The samples of a batch affect each other, for example through mixup, padding "
           "without a mask, or a loss that is no mean over samples. ",
           kHowToSlice);
-  if (micro_batches == 1 || team.batch.multiple % script_.grain == 0 || options_.must_split)
+  if (micro_batches == 1 || team.batch.multiple % script_.grain == 0 || user_.must_split)
     return refuse("sliced_loss", text, advice);
   Ruling ruling{Ruling::Next::Retry};  // The next attempt tests whole micro-batches.
   ruling.findings.push_back({FindingEffect::Multiple, "micro_batches",
@@ -167,13 +164,13 @@ Ruling AuditJudge::fail_parts(double error, const AuditTeam& team) {
 }
 
 Ruling AuditJudge::refuse(const std::string& kind, const std::string& found,
-                          const std::string& advice) {
-  Ruling ruling{.verdict = protocol::Verdict::Differs};
-  if (!options_.must_split) {
+                          const std::string& advice, protocol::Verdict verdict) {
+  Ruling ruling{.verdict = verdict};
+  if (!user_.must_split) {
     ruling.findings.push_back({FindingEffect::Multiple, kind,
                                cat(found, ", so each step stays whole. ", advice), script_.units});
   }
-  if (options_.must_split || stats_.audits.shared)
+  if (user_.must_split || stats_.audits.shared)
     ruling.findings.push_back({FindingEffect::Difference, kind, found + steps_in_doubt()});
   return end(ruling);
 }
@@ -181,8 +178,7 @@ Ruling AuditJudge::refuse(const std::string& kind, const std::string& found,
 // Whole batches on several workers would be wrong too.
 Ruling AuditJudge::keep_to_one_worker(const std::string& kind, const std::string& found,
                                       const std::string& advice) {
-  Ruling ruling = refuse(kind, found, advice);
-  ruling.verdict = protocol::Verdict::Varies;
+  Ruling ruling = refuse(kind, found, advice, protocol::Verdict::Varies);
   ruling.findings.push_back({FindingEffect::NoMerges, kind, found});
   return ruling;
 }
@@ -191,7 +187,7 @@ Ruling AuditJudge::keep_to_one_worker(const std::string& kind, const std::string
 std::string AuditJudge::steps_in_doubt() const {
   const std::optional<protocol::Range>& shared = stats_.audits.shared;
   if (!shared) return "";
-  if (options_.must_split) return cat(". The steps from ", shared->begin + 1, " on are in doubt");
+  if (user_.must_split) return cat(". The steps from ", shared->begin + 1, " on are in doubt");
   return cat(". Steps ", shared->begin + 1, " to ", shared->begin + shared->count, " are in doubt");
 }
 

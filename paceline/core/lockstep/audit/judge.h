@@ -6,6 +6,7 @@
 #include <vector>
 
 #include "paceline/core/lockstep/audit/attempt.h"
+#include "paceline/core/lockstep/planner/situation.h"
 #include "paceline/core/run_stats.h"
 
 namespace paceline::core::lockstep {
@@ -36,13 +37,9 @@ struct Ruling {
 // error.
 class AuditJudge {
  public:
-  struct Options {
-    bool is_exact = false;    // The user accepts no small error.
-    bool must_split = false;  // The user wants parts, whatever the audit finds.
-  };
-
-  AuditJudge(const protocol::Enroll& script, const SplitStats& stats, Options options)
-      : script_(script), stats_(stats), options_(options) {}
+  // With `is_exact` the user accepts no small error, and with `must_split` wants parts in any case.
+  AuditJudge(const protocol::Enroll& script, const SplitStats& stats, const UserChoices& user)
+      : script_(script), stats_(stats), user_(user) {}
 
   bool wants_large_parts() const { return suspicion_.has_value(); }
   bool has_seen_count() const { return has_seen_count_; }  // A loss has changed with the iteration.
@@ -61,12 +58,13 @@ class AuditJudge {
   Ruling fail_parts(double error, const AuditTeam& team);
   Ruling keep_to_one_worker(const std::string& kind, const std::string& found,
                             const std::string& advice);
-  Ruling refuse(const std::string& kind, const std::string& found, const std::string& advice);
+  Ruling refuse(const std::string& kind, const std::string& found, const std::string& advice,
+                protocol::Verdict verdict = protocol::Verdict::Differs);
   std::string steps_in_doubt() const;
 
   const protocol::Enroll& script_;
   const SplitStats& stats_;
-  Options options_;
+  UserChoices user_;
   std::optional<Comparison> suspicion_;  // A difference of small parts in this audit.
   double harmless_error_ = 0;    // Error of small parts for which the real parts were close.
   double unrepeated_error_ = 0;  // Error that repeats of the same samples may still explain.

@@ -25,10 +25,7 @@ bool shares_steps(const Plan& plan) {
 }  // namespace
 
 Audits::Audits(RunState& run, const Job& job)
-    : run_(run),
-      job_(job),
-      judge_(job.script, *run.stats.split,
-             {job.situation.user.is_exact, job.situation.user.must_split}) {}
+    : run_(run), job_(job), judge_(job.script, *run.stats.split, job.situation.user) {}
 
 // ---- what the run learns ----
 
