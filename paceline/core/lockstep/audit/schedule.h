@@ -1,41 +1,71 @@
 #pragma once
 
 #include <cstdint>
+#include <set>
+#include <vector>
 
 #include "paceline/base/time.h"
+#include "paceline/protocol/messages.h"
 
 namespace paceline::core::lockstep {
 
-// Says when the audits after the first one are due. Some faults are zero at the start, and some
+// Says when audits are due. The first one is required. Some faults are zero at the start, and some
 // begin with a callback. An audit near the end brings each lasting fault into the verdict.
 // Regular audits find it sooner: one after ten steps, and then some in 1 % of the time.
 class AuditSchedule {
  public:
+  bool is_required() const { return is_required_; }  // The usual steps wait for an audit's end.
+  bool has_shared() const { return has_shared_; }
+  bool has_unaudited() const { return has_unaudited_; }  // A step was shared since the last audit.
+  // Whether the last audit is good enough for a run that shares no step from this one on.
+  bool covers(std::uint64_t step) const { return step <= step_ + kFewSteps && !has_doubt_; }
   bool is_regular_due(std::uint64_t step, Time now) const {
     return step >= step_ + kLeastGap && now >= next_;
   }
-  // Any epoch may be the last one, but short epochs cannot all have an audit. So wherever the run
-  // ends, an audit lies in its last fifth.
-  bool wants_epoch_end(std::uint64_t end, std::uint64_t epoch_steps, Time now) const {
-    return end >= step_ + kLeastGap &&
-           (epoch_steps >= kLongEpoch || 5 * step_ <= 4 * end || now >= next_);
+  // The audit leaves enough steps for its repeats. Any epoch may be the last one, but short epochs
+  // cannot all have an audit. So wherever the run ends, an audit lies in its last fifth.
+  bool is_near_end(const protocol::Enroll& script, std::uint64_t step, std::uint64_t end,
+                   Time now) const {
+    const std::uint64_t lead = script.auditing.rehearses ? 3 : kFewSteps;
+    if (step + lead < end || step_ + lead >= end) return false;
+    const bool wants_epoch = script.epoch_steps >= kLongEpoch || 5 * step_ <= 4 * end;
+    return script.last_step > 0 || (end >= step_ + kLeastGap && (wants_epoch || now >= next_));
   }
-  std::uint64_t last_step() const { return step_; }
 
+  void require(bool is_required) { is_required_ = is_required; }
   void hurry() { next_ = {}; }  // A new worker has begun to train.
+  void note_reader(WorkerId worker) { audited_.insert(worker); }
+  void note_shared(const std::vector<WorkerId>& workers) {
+    has_shared_ = has_unaudited_ = true;
+    for (const WorkerId worker : workers) {
+      if (audited_.insert(worker).second) hurry();
+    }
+  }
   // An audit has ended before this step.
-  void end(std::uint64_t step, Time now, Duration took) {
+  void end(std::uint64_t step, Time now, Duration took, bool has_doubt) {
+    has_unaudited_ = false;
+    has_doubt_ = has_doubt;
+    pause(step, now, took);
+  }
+  // Puts off the next regular audit. A step that only times one machine does so too.
+  void pause(std::uint64_t step, Time now, Duration took) {
     if (step_ > 0) next_ = now + kPauseOverAudit * took;
     step_ = step;
   }
 
  private:
   static constexpr int kPauseOverAudit = 100;
+  static constexpr std::uint64_t kFewSteps = 7;   // Steps that may follow the audit near an end.
   static constexpr std::uint64_t kLeastGap = 10;  // steps
   static constexpr std::uint64_t kLongEpoch = 50;
 
   std::uint64_t step_ = 0;
   Time next_{};
+  std::set<WorkerId> audited_;
+  bool is_required_ = true;
+  bool has_shared_ = false;
+  bool has_unaudited_ = false;
+  bool has_doubt_ = false;
 };
 
 }  // namespace paceline::core::lockstep

@@ -1,6 +1,7 @@
 #include "paceline/core/lockstep/coordinator/audits.h"
 
 #include <algorithm>
+#include <set>
 #include <utility>
 
 namespace paceline::core::lockstep {
@@ -50,7 +51,7 @@ void Audits::take(WorkerId worker, const protocol::Sketch& sketch) {
   const std::uint64_t positions = attempt_ ? attempt_->take(worker, sketch) : 0;
   if (positions == 0) return;
   run_.step_times.observe(worker, positions, sketch);
-  audited_.insert(worker);
+  schedule_.note_reader(worker);
 }
 
 void Audits::forget(WorkerId worker) {
@@ -89,11 +90,10 @@ std::vector<protocol::Finding> Audits::follow(Ruling ruling) {
   if (ruling.next == Enlarge) attempt_->enlarge();
   if (ruling.next == Extend || ruling.next == Enlarge) return {};
   if (ruling.next == End) {
-    is_required_ = is_apart();  // Such an audit has compared no two workers.
-    has_unaudited_ = false;
-    has_doubt_ = !ruling.doubt.empty();
+    schedule_.require(is_apart());  // Such an audit has compared no two workers.
     const Time now = run_.out.now();
-    schedule_.end(std::max(run_.progress.step(), steps_.begin + 1), now, now - began_);
+    schedule_.end(std::max(run_.progress.step(), steps_.begin + 1), now, now - began_,
+                  !ruling.doubt.empty());
   }
   attempt_.reset();
   protocol::PartRule rule = run_.progress.rule();
@@ -113,17 +113,14 @@ bool Audits::can_compare() const {
 bool Audits::is_due(const Plan& plan, std::uint64_t step) const {
   if (!shares_steps(plan) || !exchanges_gradients(plan.mode)) return false;
   const std::optional<WorkerId> trainer = fastest(plan);
-  return trainer && ((can_compare() && (is_required_ || !run_.step_times.of(*trainer))) ||
-                     is_scheduled(plan, step));
+  return trainer &&
+         ((can_compare() && (schedule_.is_required() || !run_.step_times.of(*trainer))) ||
+          is_scheduled(plan, step));
 }
 
-// The audit leaves enough steps for its repeats.
 bool Audits::is_near_end(std::uint64_t step) const {
-  const std::uint64_t lead = job_.script.auditing.rehearses ? 3 : 7;
   const std::uint64_t end = job_.next_end(run_.progress.loop());
-  if (!can_compare() || step + lead < end || schedule_.last_step() + lead >= end) return false;
-  return job_.script.last_step > 0 ||
-         schedule_.wants_epoch_end(end, job_.script.epoch_steps, run_.out.now());
+  return schedule_.is_near_end(job_.script, step, end, run_.out.now());
 }
 
 bool Audits::is_scheduled(const Plan& plan, std::uint64_t step) const {
@@ -131,7 +128,8 @@ bool Audits::is_scheduled(const Plan& plan, std::uint64_t step) const {
   // A short batch would spoil the time of a whole step, and a code would lose its late workers.
   const bool may_be_short =
       script.samples == 0 && script.epoch_steps > 1 && step + 1 == run_.progress.loop().until;
-  if (!has_unaudited_ || may_be_short || plan.slots.size() > plan.shares.size()) return false;
+  if (!schedule_.has_unaudited() || may_be_short || plan.slots.size() > plan.shares.size())
+    return false;
   if (merges(plan.mode) || !can_compare()) return schedule_.is_regular_due(step, run_.out.now());
   const std::uint64_t end = job_.next_end(run_.progress.loop());
   if (end > 0 && end < step + kSoon) return is_near_end(step);
@@ -144,18 +142,16 @@ bool Audits::is_affordable(double seconds) const {
 }
 
 bool Audits::order_last(const Plan& next) {
-  constexpr std::uint64_t kFewSteps = 7;  // As many may follow the audit near an end.
   const Plan& plan = job_.plan;
   if (!shares_steps(plan) || merges(plan.mode) || !can_compare() || !fastest(plan)) return false;
-  const bool is_recent = run_.progress.step() <= schedule_.last_step() + kFewSteps && !has_doubt_;
-  const bool ends_sharing = next.shares.size() == 1 && !is_recent;
+  const bool ends_sharing = next.shares.size() == 1 && !schedule_.covers(run_.progress.step());
   const bool leaves_doubt = std::ranges::any_of(plan.shares, [&](const auto& share) {
     return skips_.needs_audit(share.first) && !next.shares.contains(share.first);
   });
-  if (!has_unaudited_ || !(ends_sharing || leaves_doubt)) return false;
-  is_required_ = is_affordable(last_cost(plan));
-  if (!is_required_) run_.metrics.set_doubt(judge_.give_up(kTooSlow).doubt);
-  return is_required_;
+  if (!schedule_.has_unaudited() || !(ends_sharing || leaves_doubt)) return false;
+  schedule_.require(is_affordable(last_cost(plan)));
+  if (!schedule_.is_required()) run_.metrics.set_doubt(judge_.give_up(kTooSlow).doubt);
+  return schedule_.is_required();
 }
 
 bool Audits::needs_barrier(std::uint64_t step) const {
@@ -176,7 +172,7 @@ std::optional<WorkerId> Audits::fastest(const Plan& plan) const {
     if (member == nullptr || !holds_batch(member->script)) continue;
     const std::optional<sync::StepTime> time = run_.step_times.of(worker);
     // The budget needs the main worker's time, so that worker trains until it is measured.
-    const bool is_first = !has_shared_ && worker == run_.roster.main();
+    const bool is_first = !has_shared() && worker == run_.roster.main();
     const double speed = time ? 1 / time->of(job_.script.units) : is_first ? HUGE_VAL : 1e-9;
     const double merit = speed * (worker == run_.roster.main() ? kMainBonus : 1);
     if (!best || merit > best->first) best = {merit, worker};
@@ -253,7 +249,7 @@ void Audits::begin(AuditTeam team, std::uint64_t step) {
   attempt_.emplace(run_.progress.next_round(), std::move(team), judge_.wants_large_parts());
   steps_ = {step, 0};
   began_ = run_.out.now();
-  is_required_ = true;
+  schedule_.require(true);
 }
 
 // In a long run, a regular audit begins with a whole step, which times one machine again.
@@ -262,7 +258,7 @@ void Audits::begin(AuditTeam team, std::uint64_t step) {
 AuditStep Audits::continue_attempt(std::uint64_t step) {
   const bool is_last = is_near_end(step);
   const bool is_timed = !is_last && steps_.count == 0 && step > job_.script.phase.step + kShortRun;
-  const bool may_share = has_unaudited_ && !judge_.wants_large_parts() && !is_timed;
+  const bool may_share = schedule_.has_unaudited() && !judge_.wants_large_parts() && !is_timed;
   const WorkerId trainer = attempt_->team().trainer;
   const AuditStep next = step_for(AuditAttempt(*attempt_).next_orders(), trainer, may_share);
   const bool is_worth_it = (is_last && may_share && job_.script.last_step > 0) ||
@@ -278,7 +274,7 @@ std::optional<AuditStep> Audits::next_round(std::uint64_t step, bool is_at_barri
   if (!shares_steps(plan)) return std::nullopt;
   const std::optional<WorkerId> trainer = fastest(plan);
   if (!job_.script.auditing.is_possible) run_.metrics.set_doubt(judge_.give_up(kOutOfSight).doubt);
-  if (!trainer && can_compare() && is_required_)
+  if (!trainer && can_compare() && schedule_.is_required())
     run_.metrics.set_doubt(judge_.give_up(kTooLarge).doubt);
   if (!trainer || plan.mode == protocol::Mode::Coded) return std::nullopt;
   const double seconds = static_cast<double>(plan.shares.size()) * plan.step_seconds;
@@ -287,22 +283,19 @@ std::optional<AuditStep> Audits::next_round(std::uint64_t step, bool is_at_barri
     // Such a step only serves the stopwatch, and a short run would feel more than one.
     const bool is_timed = run_.stats.split->speedup && step < job_.script.phase.step + kShortRun;
     if ((is_timed && merges(plan.mode)) || !is_scheduled(plan, step)) return std::nullopt;
-    schedule_.end(step + 1, run_.out.now(), from_seconds(seconds));
+    schedule_.pause(step + 1, run_.out.now(), from_seconds(seconds));
     return whole;
   }
   if (!is_at_barrier || !is_due(plan, step)) return std::nullopt;
   if (attempt_ && !keeps_plan(step)) follow(judge_.retry(kOftenLate));
-  if (!is_required_ && !is_scheduled(plan, step)) return whole;
+  if (!schedule_.is_required() && !is_scheduled(plan, step)) return whole;
   if (!attempt_) begin(team_of(plan, *trainer), step);
   return continue_attempt(step);
 }
 
 void Audits::note_shared(std::uint64_t begin, std::uint64_t end) {
   if (!shares_steps(job_.plan) || end <= begin) return;
-  has_shared_ = has_unaudited_ = true;
-  for (const auto& [worker, share] : job_.plan.shares) {
-    if (audited_.insert(worker).second) schedule_.hurry();
-  }
+  schedule_.note_shared(job_.plan.workers());
   if (stats_.shared) begin = std::min(begin, stats_.shared->begin);
   run_.metrics.set_shared({begin, end - begin});
 }

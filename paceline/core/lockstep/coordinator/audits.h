@@ -2,7 +2,6 @@
 
 #include <cstdint>
 #include <optional>
-#include <set>
 #include <vector>
 
 #include "paceline/core/lockstep/audit/judge.h"
@@ -37,7 +36,9 @@ class Audits {
   std::vector<protocol::Finding> take_stray_update() { return follow(judge_.judge_stray_update()); }
 
   // ---- the seconds by which a plan's audits delay the main worker
-  double first_cost(const Plan& plan) const { return is_required_ ? cost(plan, false) : 0; }
+  double first_cost(const Plan& plan) const {
+    return schedule_.is_required() ? cost(plan, false) : 0;
+  }
   double last_cost(const Plan& plan) const { return cost(plan, true); }
 
   // ---- rounds
@@ -49,7 +50,7 @@ class Audits {
   // Call it for each round of the plan. Null: the workers get their usual shares.
   std::optional<AuditStep> next_round(std::uint64_t step, bool is_at_barrier);
   void note_shared(std::uint64_t begin, std::uint64_t end);  // The plan has got these steps.
-  bool has_shared() const { return has_shared_; }
+  bool has_shared() const { return schedule_.has_shared(); }
 
   // ---- apart, at a barrier
   bool is_due_apart(const Plan& plan) const;
@@ -82,11 +83,6 @@ class Audits {
   std::optional<AuditAttempt> attempt_;
   protocol::Range steps_;  // The attempt's steps so far.
   Time began_{};
-  bool has_unaudited_ = false;  // Whether a step was shared since the last audit.
-  std::set<WorkerId> audited_;
-  bool has_doubt_ = false;
-  bool has_shared_ = false;
-  bool is_required_ = true;  // The plan's usual steps wait for the end of an audit.
 };
 
 }  // namespace paceline::core::lockstep
