@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import types
 import weakref
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Sequence
 from typing import Any, TypeGuard
 
 import torch
@@ -14,7 +14,7 @@ from torch.utils.data import DataLoader, Dataset
 from paceline import _compat
 from paceline._base import transfers
 from paceline._state import instances, state
-from paceline._state.tensors import sample_of
+from paceline._state.tensors import sample_of, tensors_in
 
 _COMPARED = 32  # Values of a tensor that stand for it.
 _WATCHED = 4  # Tensors of each registered average.
@@ -51,7 +51,7 @@ class Averages:
             return False
         watched = []
         for average in self.registered:
-            tensors = sorted(_tensors(_state_of(average)), key=lambda tensor: (tensor.shape in self._trained_shapes, tensor.dim()))
+            tensors = sorted(tensors_in(_state_of(average)), key=lambda tensor: (tensor.shape in self._trained_shapes, tensor.dim()))
             watched += tensors[-_WATCHED:]
         before, self._seen = self._seen, _samples(watched)
         has_moved = len(before) == len(self._seen) and before != self._seen
@@ -76,7 +76,7 @@ class Averages:
     def may_hold_weights(self, owner: object, apart_from: Sequence[str] = ()) -> bool:
         """Says whether the object has matrices, or something with a `state_dict`, among its attributes."""
         attributes = [value for name, value in getattr(owner, "__dict__", {}).items() if name not in apart_from]
-        return any(hasattr(type(value), "state_dict") for value in attributes) or any(map(self._is_matrix, _tensors(attributes)))
+        return any(hasattr(type(value), "state_dict") for value in attributes) or any(map(self._is_matrix, tensors_in(attributes)))
 
     def states(self) -> list[Any]:
         return list(map(_state_of, self.registered))
@@ -95,7 +95,7 @@ class Averages:
             if hasattr(average, "load_state_dict"):
                 average.load_state_dict(values)
             else:
-                _compat.copy_all(list(_tensors(average)), list(_tensors(values)))
+                _compat.copy_all(list(tensors_in(average)), list(tensors_in(values)))
         self._has_moved, self._seen = bool(received["has_moved"]), []
 
     def _is_matrix(self, tensor: torch.Tensor) -> bool:
@@ -117,7 +117,7 @@ def _is_plain(value: Any) -> TypeGuard[torch.Tensor]:
 
 
 def _addresses(holders: Sequence[Any]) -> set[int]:
-    return {tensor.data_ptr() for tensor in _tensors(list(map(_state_of, holders))) if _is_plain(tensor)}
+    return {tensor.data_ptr() for tensor in tensors_in(list(map(_state_of, holders))) if _is_plain(tensor)}
 
 
 def _samples(tensors: Sequence[torch.Tensor]) -> list[object]:
@@ -127,11 +127,3 @@ def _samples(tensors: Sequence[torch.Tensor]) -> list[object]:
 
 def _state_of(average: Any) -> Any:
     return average.state_dict() if hasattr(average, "state_dict") else average
-
-
-def _tensors(value: object) -> Iterator[torch.Tensor]:
-    if isinstance(value, torch.Tensor):
-        yield value
-    elif isinstance(value, (Mapping, list, tuple)):
-        for child in value.values() if isinstance(value, Mapping) else value:
-            yield from _tensors(child)

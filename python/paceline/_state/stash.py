@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from typing import Any
 
 import torch
@@ -13,7 +13,7 @@ from torch.utils.weak import WeakIdKeyDictionary
 from paceline import _compat
 from paceline._base import transfers
 from paceline._base.clock import clock
-from paceline._state.tensors import FlatModel
+from paceline._state.tensors import FlatModel, tensors_in
 
 _CASTS = (torch.Tensor.to, torch.Tensor.type_as)  # Their second tensor gives only a type and a device.
 
@@ -40,7 +40,7 @@ class WeightStash(TorchFunctionMode):
         self._moved_buffers, self.has_caught_write = self.buffers, False
 
     def follow(self, batch: object) -> None:
-        for tensor in _tensors_in(batch):
+        for tensor in tensors_in(batch):
             self._of_batch[tensor] = True
 
     @contextlib.contextmanager
@@ -52,7 +52,7 @@ class WeightStash(TorchFunctionMode):
         def before(module: torch.nn.Module, inputs: tuple[Any, ...]) -> None:
             self.is_updating = False  # The optimizer may call its closure.
             calls.append(not (calls or self._true or torch.is_grad_enabled()))
-            has_rows = module.training and any(tensor.shape[:1] == (samples,) for tensor in _tensors_in(inputs))
+            has_rows = module.training and any(tensor.shape[:1] == (samples,) for tensor in tensors_in(inputs))
             if torch.is_grad_enabled() or has_rows or self._is_of_batch(inputs):
                 self._swap_in()
 
@@ -90,7 +90,7 @@ class WeightStash(TorchFunctionMode):
         return function(*args, **kwargs or {})
 
     def _is_of_batch(self, values: object) -> bool:
-        return any(tensor in self._of_batch for tensor in _tensors_in(values))
+        return any(tensor in self._of_batch for tensor in tensors_in(values))
 
     def _swap_in(self) -> None:
         if not self._true:
@@ -111,11 +111,3 @@ class WeightStash(TorchFunctionMode):
                 parameter.data = values.to(parameter)
             _compat.copy_all(model.buffers(), buffers)
         return before
-
-
-def _tensors_in(value: object) -> Iterator[torch.Tensor]:
-    if isinstance(value, torch.Tensor):
-        yield value
-    elif isinstance(value, (list, tuple, Mapping)):
-        for part in value.values() if isinstance(value, Mapping) else value:
-            yield from _tensors_in(part)

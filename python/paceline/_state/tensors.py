@@ -6,7 +6,7 @@ import hashlib
 import itertools
 import math
 import weakref
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import Any
 
 import torch
@@ -44,6 +44,15 @@ def bit_sums(tensor: torch.Tensor) -> list[int]:
     words = {1: torch.int8, 2: torch.int16, 4: torch.int32, 8: torch.int64}
     bits = tensor.detach().contiguous().view(-1).view(words.get(tensor.element_size(), torch.int64))
     return [sum(int(piece.sum(dtype=torch.int64)) for piece in part.split(_HASHED)) for part in (bits, bits[::7], bits[::11])]
+
+
+def tensors_in(value: object) -> Iterator[torch.Tensor]:
+    """Yields the tensors in nested lists, tuples and mappings."""
+    if isinstance(value, torch.Tensor):
+        yield value
+    elif isinstance(value, (Mapping, list, tuple)):
+        for child in value.values() if isinstance(value, Mapping) else value:
+            yield from tensors_in(child)
 
 
 def sample_of(tensor: torch.Tensor, count: int = _SAMPLED_VALUES) -> torch.Tensor:
