@@ -28,7 +28,7 @@ from paceline import _compat, _patches
 from paceline._adapters import evaluation_checks as checks
 from paceline._adapters.evaluation_schedule import Schedule
 from paceline._adapters.trainer_costs import borrowed_collator, find_costs
-from paceline._base import transfers, watchdog
+from paceline._base import watchdog
 from paceline._base.clock import clock
 from paceline._base.process import logger
 from paceline._data.generators import Generators
@@ -220,7 +220,7 @@ class _Lead:
         began = time.perf_counter()
         outputs = self._usual(model, inputs, **options)
         if self._schedule.helpers:
-            _await_devices(self._session)
+            self._session.replica.model.await_devices()
             self._schedule.add_own(self._batch, time.perf_counter() - began)
         if self._batch == 0 and checks.output_bytes(outputs) <= _MAX_OUTPUT_BYTES:
             self._own = outputs
@@ -384,7 +384,7 @@ class _Helper:
         try:
             with torch.nn.modules.module.register_module_forward_pre_hook(check):
                 outputs = trainer.prediction_step(trainer.model, inputs, options["prediction_loss_only"], options["ignore_keys"])
-            _await_devices(self._session)
+            self._session.replica.model.await_devices()
             return outputs, dict(metrics)
         finally:
             metrics.clear()
@@ -409,8 +409,3 @@ def _batches(loader: object) -> list[Any]:
         return []
     with Generators(loader).preserved():
         return list(loader.batch_sampler) if len(loader) <= _MAX_BATCHES else []
-
-
-def _await_devices(session: Session) -> None:
-    for device in session.replica.model.accelerators():
-        transfers.Mark(device).wait()

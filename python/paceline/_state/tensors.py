@@ -322,6 +322,10 @@ class FlatModel:
         for mark in earlier:
             mark.wait()
 
+    def await_devices(self) -> None:
+        for device in self.accelerators():
+            transfers.Mark(device).wait()
+
     def knows(self, parameter: torch.Tensor) -> bool:
         return parameter in self._aliases or (self.has_grown() and parameter in self.added)
 

@@ -12,7 +12,6 @@ import numpy
 import torch
 
 from paceline import _compat, _patches
-from paceline._base import transfers
 from paceline._base.backend import Backend, Sketch
 from paceline._base.clock import clock
 from paceline._data.division import Iteration
@@ -211,8 +210,7 @@ class Auditor(Watcher):
 
     def _script_seconds(self) -> float:
         clock.refresh()  # The clock runs on while a device is busy.
-        for device in self._replica.model.accelerators():
-            transfers.Mark(device).wait()
+        self._replica.model.await_devices()
         clock.refresh()
         return clock.total
 
