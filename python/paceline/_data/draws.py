@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-import contextlib
 import os
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any
 
 import torch
 
 from paceline import _compat
+from paceline._data.generators import Generators
 
 SEED = 0x5EED
 _UNIFORM = 0.125  # Above the usual rates for dropping a layer, and below those for masking a token.
@@ -68,10 +68,8 @@ class Draws(_compat.OperatorMode):
         return seed in self._new_seeds
 
 
-@contextlib.contextmanager
-def fixed_draws() -> Iterator[None]:
-    """Fixes the draws in the block."""
-    with torch.random.fork_rng([]):
-        torch.default_generator.manual_seed(SEED)
-        with Draws():
-            yield
+def call_alike(function: Callable[[Any], Any], argument: Any) -> Any:
+    """Seeds the global generators, and fixes the draws of the call."""
+    Generators().seed(SEED)
+    with torch.random.fork_rng([]), Draws():
+        return function(argument)

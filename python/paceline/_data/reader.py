@@ -7,7 +7,7 @@ import copy
 import functools
 import itertools
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import Any
 
 import torch
@@ -17,7 +17,7 @@ from paceline import _compat, _patches
 from paceline._base.backend import ENDLESS
 from paceline._data import contrast
 from paceline._data.division import SeededBatch
-from paceline._data.draws import SEED, fixed_draws
+from paceline._data.draws import call_alike
 from paceline._data.generators import Generators, mix_seed
 from paceline._data.order import has_endless_sampler
 from paceline._data.prefetcher import Prefetcher
@@ -81,16 +81,10 @@ def copy_of(sample: Any) -> Any:
     return sample.clone() if isinstance(sample, torch.Tensor) else copy.copy(sample)
 
 
-def _collate_alike(collate: Callable[[Any], Any], samples: Any) -> Any:
-    Generators().seed(SEED)
-    with fixed_draws():
-        return collate(samples)
-
-
 def repeatable(loader: DataLoader[Any]) -> DataLoader[Any]:
     """Returns a copy of the loader that gives a sample the same augmentation each time. One process at most keeps the samples."""
     result = copy.copy(loader)
-    collate = functools.partial(_collate_alike, loader.collate_fn)
+    collate = functools.partial(call_alike, loader.collate_fn)
     vars(result).update(dataset=_CachedDataset(loader.dataset), collate_fn=collate, num_workers=min(1, loader.num_workers))
     vars(result).update(persistent_workers=False)
     return result

@@ -15,7 +15,7 @@ from paceline import _compat, _patches
 from paceline._base.backend import Backend, Sketch
 from paceline._base.clock import clock
 from paceline._data.division import Iteration
-from paceline._data.draws import SEED, Draws, fixed_draws
+from paceline._data.draws import SEED, Draws, call_alike
 from paceline._data.generators import Generators, mix_seed
 from paceline._data.reader import Reader, repeatable
 from paceline._state.replica import Replica
@@ -131,9 +131,7 @@ class Auditor(Watcher):
         """Gives a sample the same augmentation in each reading."""
         with Generators().preserved():
             if stream := self._setup.stream:
-                Generators().seed(SEED)
-                with fixed_draws():
-                    return stream.read(one.indices)
+                return call_alike(stream.read, one.indices)
             assert self._setup.loader is not None
             self._reader = self._reader or Reader(repeatable(self._setup.loader), prefetcher=self._setup.prefetcher)
             read = clock.overhead(self._reader.read) if self._reader.depth else self._reader.read  # A real step has read ahead.
