@@ -142,8 +142,6 @@ class Auditor(Watcher):
         if audit.number != self._audit and (audit.number or window.assignment):
             self.close()
             self._audit = audit.number
-        if window.task is not None:
-            self._gradients.on_backward = self._after_backward
 
     def begin_read(self, step: Step, one: Iteration) -> None:
         self._iteration.close()
@@ -204,6 +202,7 @@ class Auditor(Watcher):
         if window.is_reading:
             if not window.is_calibration:
                 self._reading = _Reading(self._replica, self._gradients, self._stash, self._setup.division.keeps_iterations)
+                self._gradients.on_backward = self._reading.after_backward
             self._began = self._script_seconds()
 
     def _script_seconds(self) -> float:
@@ -212,13 +211,10 @@ class Auditor(Watcher):
         clock.refresh()
         return clock.total
 
-    def _after_backward(self, is_exchanged: bool) -> None:
-        if self._reading:
-            self._reading.after_backward(is_exchanged)
-
     def _close_window(self) -> None:
         self._iteration.close()
         self._reading, self._began, self._updated = None, None, set()
+        self._gradients.on_backward = None
 
     def _send(self, step: Step) -> None:
         window, reading, began = step.window, self._reading, self._began
