@@ -28,7 +28,7 @@ void AuditAttempt::lay_out(std::uint64_t size) {
   using enum Reading::Role;
   constexpr double kSlow = 1.5;
   size_ = size;
-  parts_ = cut_for_audit(size, team_.batch);
+  const std::vector<protocol::Range> parts = cut_for_audit(size, team_.batch);
   is_extended_ = false;
   readings_.clear();
   const AuditTeam::Auditor& fastest = team_.auditors.front();
@@ -37,11 +37,11 @@ void AuditAttempt::lay_out(std::uint64_t size) {
     const bool reads_all = team_.reads_alone || slowdown == 0;
     const bool reads_last = id == fastest.id && !trainer_helps;
     if (reads_all || !reads_last || team_.auditors.size() == 1)
-      add(Part, id, parts_.front(), window_);
-    if (reads_all || reads_last) add(Part, id, parts_.back(), window_);
+      add(Part, id, parts.front(), window_);
+    if (reads_all || reads_last) add(Part, id, parts.back(), window_);
     if (team_.reads_alone) add(Reference, id, {0, size}, window_);
   }
-  if (trainer_helps) add(Part, team_.trainer, parts_.back(), window_);
+  if (trainer_helps) add(Part, team_.trainer, parts.back(), window_);
   if (!team_.reads_alone) add(Reference, reference_reader_, {0, size}, windows_);
 }
 
@@ -118,7 +118,7 @@ std::vector<Reading> AuditAttempt::readings_for(WorkerId auditor) const {
     return best != nullptr;
   };
   if (!pick(Reference, {0, size_}, auditor)) return {};
-  for (const protocol::Range part : parts_) {
+  for (const protocol::Range part : cut_for_audit(size_, team_.batch)) {
     if (!pick(Part, part, auditor)) return {};
     pick(Repeat, part, found.back().worker);
   }

@@ -70,7 +70,6 @@ class AuditAttempt {
   AuditTeam team_;
   WorkerId reference_reader_ = team_.trainer;
   std::uint64_t size_ = 0;  // Positions of the reference.
-  std::vector<protocol::Range> parts_;
   bool is_extended_ = false;
   std::map<std::uint32_t, Reading> readings_;  // by the index of the task
   std::uint32_t tasks_ = 0;
