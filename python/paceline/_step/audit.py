@@ -12,11 +12,10 @@ import numpy
 import torch
 
 from paceline import _compat, _patches
-from paceline._base import transfers
 from paceline._base.backend import Backend, Sketch
 from paceline._base.clock import clock
 from paceline._data.division import Iteration
-from paceline._data.draws import SEED, Draws, fixed_draws
+from paceline._data.draws import SEED, Draws, call_alike
 from paceline._data.generators import Generators, mix_seed
 from paceline._data.reader import Reader, repeatable
 from paceline._state.replica import Replica
@@ -132,9 +131,7 @@ class Auditor(Watcher):
         """Gives a sample the same augmentation in each reading."""
         with Generators().preserved():
             if stream := self._setup.stream:
-                Generators().seed(SEED)
-                with fixed_draws():
-                    return stream.read(one.indices)
+                return call_alike(stream.read, one.indices)
             assert self._setup.loader is not None
             self._reader = self._reader or Reader(repeatable(self._setup.loader), prefetcher=self._setup.prefetcher)
             read = clock.overhead(self._reader.read) if self._reader.depth else self._reader.read  # A real step has read ahead.
@@ -145,8 +142,6 @@ class Auditor(Watcher):
         if audit.number != self._audit and (audit.number or window.assignment):
             self.close()
             self._audit = audit.number
-        if window.task is not None:
-            self._gradients.on_backward = self._after_backward
 
     def begin_read(self, step: Step, one: Iteration) -> None:
         self._iteration.close()
@@ -207,22 +202,19 @@ class Auditor(Watcher):
         if window.is_reading:
             if not window.is_calibration:
                 self._reading = _Reading(self._replica, self._gradients, self._stash, self._setup.division.keeps_iterations)
+                self._gradients.on_backward = self._reading.after_backward
             self._began = self._script_seconds()
 
     def _script_seconds(self) -> float:
         clock.refresh()  # The clock runs on while a device is busy.
-        for device in self._replica.model.accelerators():
-            transfers.Mark(device).wait()
+        self._replica.model.await_devices()
         clock.refresh()
         return clock.total
-
-    def _after_backward(self, is_exchanged: bool) -> None:
-        if self._reading:
-            self._reading.after_backward(is_exchanged)
 
     def _close_window(self) -> None:
         self._iteration.close()
         self._reading, self._began, self._updated = None, None, set()
+        self._gradients.on_backward = None
 
     def _send(self, step: Step) -> None:
         window, reading, began = step.window, self._reading, self._began
