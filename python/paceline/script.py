@@ -429,6 +429,7 @@ def prepare(
         options = {"local_steps": local_steps, "split_batches": split_batches, "after_refresh": after_refresh}
         if is_trainer:
             versions.require("transformers")
+            versions.require("accelerate")
             from paceline._adapters.trainer import attach
 
             attach(objects[0], session, **options)

@@ -32,10 +32,10 @@ def note_file(file: object) -> None:
 def note_folder(folder: object) -> None:
     """Call it after the save. Adapters, pipelines and pooling layers go into sub-folders."""
     if isinstance(folder, (str, os.PathLike)) and (run := _run_folder()):
-        for each in [Path(folder), *Path(folder).glob("[!.]*/")]:
+        for place in [Path(folder), *Path(folder).glob("[!.]*/")]:
             with contextlib.suppress(OSError):
-                if any(_results_in(each, run)):
-                    _note(run, os.path.realpath(each))
+                if any(_results_in(place, run)):
+                    _note(run, os.path.realpath(place))
 
 
 def results(run: Path) -> set[Path]:

@@ -41,11 +41,11 @@ exec 9>>lock
 list() { find work -name __pycache__ -prune -o ! -type d -printf '%s %T@ %m %P\0' | LC_ALL=C sort -z; }
 is_current() { [ -e current ] && [ "$(<current)" = "$run" ]; }
 outside() {  # Lists the files that the script has saved outside the copy, by the rule of _base/saved_folders.py.
-  for each in "$1"/{runs,earlier/*}/latest; do
-    [ ! -e "$each/saved-folders" ] || while IFS= read -r -d '' folder; do
+  for latest in "$1"/{runs,earlier/*}/latest; do
+    [ ! -e "$latest/saved-folders" ] || while IFS= read -r -d '' folder; do
       [[ $folder/ = "$PWD"/work/* || ! -e $folder ]] ||
-        find "$folder" -maxdepth 1 -type f ! -name '.*' -readable -cnewer "$each/config.toml" -printf '%s %T@ %m %p\0' || true
-    done <"$each/saved-folders"
+        find "$folder" -maxdepth 1 -type f ! -name '.*' -readable -cnewer "$latest/config.toml" -printf '%s %T@ %m %p\0' || true
+    done <"$latest/saved-folders"
   done | LC_ALL=C sort -zu
 }
 has_results() {  # An error counts too.
