@@ -135,6 +135,17 @@ TEST_F(Choice, WholeBatchesServeWhereASmallerBatchIsNoFaster) {
   EXPECT_EQ(chosen().shares.size(), 4U);
 }
 
+// A machine that slows down by half after its only whole step gives such times.
+TEST_F(Choice, PartsThatSeemSlowMakeNeitherTwoWorkersNorMicroBatchesMerge) {
+  for (int i = 0; i < 2; ++i) add(1, 0.98);
+  EXPECT_FALSE(chosen().is_lossy());
+  for (int i = 0; i < 2; ++i) add(1, 0.98);
+  situation.batch.grain = 2;
+  EXPECT_FALSE(chosen().is_lossy());
+  situation.batch.grain = 8;
+  EXPECT_EQ(chosen().mode, Mode::Whole) << "two micro-batches cannot keep four workers busy";
+}
+
 TEST_F(Choice, ANewWorkerBeginsWithTheLeastPart) {
   add(1);
   add(1);

@@ -309,11 +309,7 @@ class WholeBatchModel final : public MergeModel {
   using MergeModel::MergeModel;
 
   std::vector<Plan> plans(std::span<const Candidate> workers) const override {
-    // Two workers gain so little from whole batches that a rule is no reason to give up exactness.
-    const bool is_useful = situation_.user.is_forced()
-                               ? situation_.is_indivisible()
-                               : workers.size() != 2 || situation_.batch.multiple <= 1;
-    if (!is_allowed() || !is_useful) return {};
+    if (!is_allowed() || !is_worth_exactness(workers.size())) return {};
     double fastest = HUGE_VAL;
     for (const Candidate& worker : workers) {
       if (worker.capacity >= units_)
@@ -364,6 +360,19 @@ class WholeBatchModel final : public MergeModel {
     std::uint64_t covered = 0;
     for (const auto& [worker, share] : plan.shares) covered += share;
     return covered == plan.steps;
+  }
+
+ private:
+  // Merging cannot be undone, and parts may only seem to be slow: a machine that has slowed down
+  // since its last whole step looks like one with a large fixed time. Two workers gain little, so
+  // they merge whole batches only if the script's batch has no parts at all. More workers do not
+  // merge if each one can get a micro-batch, because the time of separate passes always divides.
+  bool is_worth_exactness(std::size_t workers) const {
+    const sync::Batching& batch = situation_.batch;
+    const bool is_indivisible = situation_.is_indivisible();
+    if (situation_.user.is_forced()) return is_indivisible;
+    if (workers == 2) return is_indivisible && batch.multiple <= 1;
+    return is_indivisible || batch.grain == 1 || batch.samples / batch.grain < workers;
   }
 };
 
