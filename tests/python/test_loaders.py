@@ -192,6 +192,20 @@ def test_a_sampler_that_counts_in_its_data_set_is_not_confirmed(counts):
     assert order.agrees_until(0, 1) == order.agrees_until(0, 5) != counts
 
 
+@pytest.mark.parametrize("draws", [False, True])
+def test_a_sampler_that_draws_from_its_data_set_is_not_confirmed(draws):
+    class Resampling(Reseeded):
+        def __iter__(self):
+            if draws:
+                self.data.negatives = self.data.generator.permutation(40)
+            return iter(range(40))
+
+    sampler = Resampling()
+    sampler.data = types.SimpleNamespace(generator=numpy.random.default_rng(0))
+    (order := Order(DataLoader(range(40), 8, sampler=sampler))).begin(0)
+    assert order.agrees_until(0, 1) != draws
+
+
 def test_a_reader_that_skips_batches_loads_none_twice():
     loads = torch.zeros(12).share_memory_()
 

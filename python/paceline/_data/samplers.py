@@ -122,9 +122,14 @@ class SamplerAttributes:
         return not any(isinstance(value, (Iterator, collections.deque)) for value in values)
 
     def read_helpers(self) -> Attributes:
-        """Returns the single numbers that `write` cannot restore: those in a tensor, or in another object such as the data set."""
+        """Returns the single numbers that `write` cannot restore: those in a tensor, or in another object such as the data set.
+
+        One checksum stands for the random generators that only such objects have.
+        """
         numbers: Attributes = {}
         for number, sampler in enumerate(self._own):
+            foreign = Generators(sampler, *vars(sampler).values()).digest()[len(Generators(sampler).digest()) :]
+            numbers[number, "generators"] = hash(repr(foreign))
             for name, helper in vars(sampler).items():
                 is_restored = isinstance(helper, (random.Random, Sampler)) or name.endswith("sampler")
                 if isinstance(helper, torch.Tensor) and helper.dim() == 0:
