@@ -37,8 +37,9 @@ TEST_F(Costs, OnlyAMergeBetweenHostsHidesBehindTheSteps) {
 TEST_F(Costs, ATrialCoversItsStepsAndAPlanThatLosesAWorkerEnds) {
   workers[1].time.reset();
   workers[1].link.round_trip = 1;
-  const Estimator estimator(situation, workers);
   for (const Mode mode : {Mode::Exact, Mode::Local, Mode::Whole}) {
+    situation.batch.least = mode == Mode::Whole ? 16 : 1;
+    const Estimator estimator(situation, workers);
     const auto model = CostModel::of(mode, estimator);
     Plan plan = model->plans(estimator.all).at(0);
     EXPECT_GT(plan.shares.at({1}), 1U);
