@@ -101,7 +101,7 @@ def _check_health(case, shared):
     if (
         unexpected := doubts(shared)
         - _changes_by_lateness(case)
-        - {"slicing", "uncompared_scheduler"}
+        - {"slicing", "uncompared_scheduler", "missed_saves"}
         - (_DOUBTS_OF_A_COUNT if case.may_count else set())
     ):
         yield f"a healthy script has got the doubts {sorted(unexpected)}"
@@ -128,7 +128,8 @@ def _compare_files(case, alone, shared):
         copies = [copy for copy in found if copy.startswith(f"{name}.old")] if case.restarts_a_script else []
         named = [found[copy] for copy in copies if copy in shared.output and case.has_own_loop]
         if name not in found:
-            yield f"{name} is missing"
+            if not (name.startswith("loss-of-step") and "missed_saves" in doubts(shared)):
+                yield f"{name} is missing"
         elif all(_difference(content, candidate, name) for candidate in (found[name], *named)):
             yield _difference(content, found[name], name)
         for known in (name, *copies):

@@ -43,6 +43,10 @@ class Moment(NamedTuple):
     epoch: int
     step: int
 
+    @property
+    def is_in_step(self) -> bool:
+        return self.epoch >= 0 and 0 <= self.step < AFTER_LOOP
+
 
 @contextlib.contextmanager
 def draft(path: str | pathlib.Path) -> Iterator[str]:
@@ -125,11 +129,13 @@ class Board:
     sleep: Callable[[float], object] = time.sleep
     expects_main: bool = True  # Whether the first main worker starts on this machine.
     _saves: tuple[Moment | None, dict[str, int]] = (None, {})  # Number of saves of each path at this moment.
+    predecessor: Moment | None = None  # Last moment of the main process that this one has replaced, if that one had begun to train.
 
     BYTES = 8 * (4 + _SLOTS)
 
     def __post_init__(self) -> None:
         if self.is_main:
+            self.predecessor = Moment(self.words[1], self.words[2]) if self.words[0] > 0 and self.words[1] >= 0 else None
             self.words.cast("B")[:] = bytes(self.BYTES)
             self.show(Moment(-1, AFTER_LOOP))
             self.words[0] = os.getpid()
@@ -138,6 +144,11 @@ class Board:
     def has_main(self) -> bool:
         """Whether the main worker runs on this machine."""
         return is_alive(self.words[0])
+
+    @property
+    def has_saved_in_step(self) -> bool:
+        """Whether this worker's last save was inside an epoch's loop."""
+        return self._saves[0] is not None and self._saves[0].is_in_step
 
     def follow(self, is_main: bool) -> None:
         """The run may have made this worker the main one, or have replaced it."""

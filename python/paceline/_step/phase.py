@@ -7,6 +7,7 @@ import functools
 from paceline._base import transfers
 from paceline._base.backend import Backend
 from paceline._base.clock import clock
+from paceline._run import saving
 from paceline._state.replica import Replica
 from paceline._step.audit import Auditor
 from paceline._step.counters import CounterWatch, SkipWatch
@@ -15,6 +16,7 @@ from paceline._step.findings import CopyWatch, UnknownParameterWatch
 from paceline._step.frozen import FrozenWatch
 from paceline._step.gradients import GradientAverager
 from paceline._step.losses import LossWeigher
+from paceline._step.missed_saves import MissedSaves
 from paceline._step.noise import NoiseWatch
 from paceline._step.setup import Setup
 from paceline._step.step import Step
@@ -42,6 +44,8 @@ class OpenPhase:
             UnknownParameterWatch(setup, backend, replica.model),
             CopyWatch(setup, backend, replica),
         ]
+        if setup.has_own_loop and backend.replicates and (board := saving.board()):
+            self.watchers.append(MissedSaves(backend, board))
         clock.is_device_busy = functools.partial(transfers.is_busy, replica.model.accelerators())
         cursor.attach(setup, backend, replica)
 
