@@ -138,7 +138,8 @@ class LossReport(Watcher):
             return True
         if window.assignment:
             return window.assignment.mode != "alone"
-        return session.cursor.restores > 0 and not session.cursor.is_behind  # This worker has sat out.
+        has_sat_out = session.cursor.restores > int(session.setup.settings.is_resumed)  # A resume restores the state once.
+        return has_sat_out and not session.cursor.is_behind
 
     def _print(self) -> None:
         if self._held:
