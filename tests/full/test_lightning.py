@@ -150,7 +150,7 @@ def test_a_cross_entropy_may_have_class_weights(fit_in, window, shares):
     alone, run = fit(Weighted(), **options), FakeRun(lambda step: shares if step else [sum(shares)], audits_apart=True)
     main, _ = run.train(lambda session: fit_in(session, Weighted(), **options), 2)
     torch.testing.assert_close(main.state_dict(), alone.state_dict())
-    assert [effect.name for effect, _ in run.findings] == ["MULTIPLE"] * (window > 1)
+    assert [effect.name for effect, _ in run.findings] == ["MULTIPLE", "NOTE"] * (window > 1)
 
 
 @pytest.mark.parametrize("kind, options, shares", [(Module, ACCUMULATES, [7, 5]), (Gan, {}, [3, 1])])

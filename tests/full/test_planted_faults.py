@@ -64,9 +64,9 @@ FAULTS = {"term": "sliced_loss", "statistic": "sliced_loss", "rare_class": "slic
 LOOPS = ["plain", "trainer"]
 
 
-def run(folder, *words):
+def run(folder, *words, floors="100"):
     (folder / "train.py").write_text(SCRIPT)
-    done = run_script("train.py", *words, options=["-n", 2, "--local-steps", 1, "--step-floor-ms", 100, *NO_TAKEOVER], cwd=folder)
+    done = run_script("train.py", *words, options=["-n", 2, "--local-steps", 1, "--step-floor-ms", floors, *NO_TAKEOVER], cwd=folder)
     assert done.returncode == 0, done.stderr
     return json.loads((folder / "runs/latest/summary.json").read_text()), done.stderr
 
@@ -94,7 +94,8 @@ def test_a_later_fault_names_the_steps_in_doubt(tmp_path, fault, start, noise, l
 @pytest.mark.parametrize("loop", LOOPS)
 @pytest.mark.parametrize("fault", FAULTS)
 def test_a_fault_from_the_first_step_harms_nothing(tmp_path, monkeypatch, fault, loop):
-    summary, said = run(tmp_path, loop, fault, "1", "none")
+    # The fastest worker trains the whole steps. On a busy machine an equal worker may seem faster, and the main script then skips steps.
+    summary, said = run(tmp_path, loop, fault, "1", "none", floors="100,250")
     assert summary["audits"] == {"passed": 0, "failed": 1} and "each step stays whole" in said
     assert summary["verdict"] == ("unchecked" if fault == "value" else "same")
     if (fault, loop) != ("value", "plain"):  # There the other worker trains one step, while the main one makes its reading.

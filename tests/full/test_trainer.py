@@ -267,7 +267,7 @@ def test_a_subclass_may_take_its_own_cross_entropy(tmp_path, takes_count, window
     alone.train()
     main, _ = run.train(lambda session: train(make(), session), 2)
     assert distance(main.model.state_dict(), alone.model.state_dict()) < 1e-5
-    assert [effect.name for effect, _ in run.findings] == ["MULTIPLE"] * (window > 1)
+    assert [effect.name for effect, _ in run.findings] == ["MULTIPLE", "NOTE"] * (window > 1)
 
 
 @pytest.mark.parametrize("window, shares", [(1, [3, 1]), (3, [8, 4])])
