@@ -142,7 +142,8 @@ def test_a_stream_that_is_sharded_or_unseeded_states_other_facts():
     assert state(lambda: random.sample(range(99), 9), seed=1) == state(lambda: random.sample(range(99), 9), seed=2)
     even, odd = state(lambda: range(0, 9, 2))[1], state(lambda: range(1, 9, 2))[1]
     assert even[0] != odd[0] and even[1] and odd[1]
-    assert not state(lambda: [random.SystemRandom().random()])[1][1]
+    unseeded = (0.5 + read / 10_000 for read in range(99))  # The facts round these numbers to the same value.
+    assert not state(lambda: [next(unseeded)])[1][1]
 
 
 def test_ready_made_batches_may_reuse_a_buffer_and_ask_for_the_rank(monkeypatch):

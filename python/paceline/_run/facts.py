@@ -82,9 +82,10 @@ def of_stream(stream: Stream) -> list[dict[str, Any]]:
         for key, content in parts.items():
             if key not in random:
                 is_sure = not random or len(first) >= 8  # In a few random samples, a label may be equal by chance.
-                found.append(Fact("data", f"sample {number}{key} of the stream (which must not be sharded)", *content, is_decisive=is_sure))
+                name = f"sample {number}{key} of the stream (which must not be sharded)"
+                found.append(Fact("data", name, *content.fields, is_decisive=is_sure))
             elif number == 0:
-                found.append(Fact("data", f"sample 0{key} of the stream (which needs a seed)", *content, is_decisive=False))
+                found.append(Fact("data", f"sample 0{key} of the stream (which needs a seed)", *content.fields, is_decisive=False))
     return [dataclasses.asdict(fact) for fact in found]
 
 
@@ -152,8 +153,8 @@ def _data_facts(loader: data.DataLoader[Any], epoch: int) -> Iterator[Fact]:
     if isinstance(drops := getattr(loader.batch_sampler, "drop_last", None), bool):
         yield Fact("data", "the loader's drop_last", str(drops))
     if isinstance(loader.dataset, Sized) and not isinstance(loader.dataset, data.IterableDataset):
-        for name, description in samples.read_some(loader).items():
-            yield Fact("data", f"{name} in epoch {epoch}" if epoch else name, *description)  # A data set may change with the epoch.
+        for name, content in samples.read_some(loader).items():
+            yield Fact("data", f"{name} in epoch {epoch}" if epoch else name, *content.fields)  # A data set may change with the epoch.
 
 
 # ---- optimizers and schedulers ----

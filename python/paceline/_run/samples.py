@@ -39,11 +39,21 @@ _FOLDERS = re.compile(r"(?<![\w.~-])[\w.~-]*/(?:[\w.~@+ -]*/)*")
 
 
 class Content(NamedTuple):
-    """Describes one part of a sample, with the fields of `protocol::Fact`. Its value is empty, because a refusal would show that."""
+    """Describes one part of a sample, with the fields of `protocol::Fact`. Its value is empty, because a refusal would show that.
+
+    `numbers` are rounded, so two random floats get the same ones in about one case of fifty. `unrounded` tells such reads apart.
+    It never leaves this machine.
+    """
 
     value: str
     numbers: list[float]
     tolerance: float
+    unrounded: bytes = b""
+
+    @property
+    def fields(self) -> tuple[str, list[float], float]:
+        """The fields that travel."""
+        return self.value, self.numbers, self.tolerance
 
 
 _IS_RANDOM = {AUGMENTED: Content("random", [], 0)}
@@ -165,4 +175,5 @@ def _describe_array(array: Any) -> Content:
         return Content("", values.tolist(), 0.01 if array.size < _LARGE else 0.1)
     # Two processors may differ in the last bits, so this rounds to 2 % of the largest number. Pi keeps round numbers off the edges.
     step = float(f"{abs(values).max(initial=1e-6) * numpy.pi / 50:.0e}")
-    return _checksum(repr((step, (values * numpy.pi / step).round().astype(int).tolist())).encode())
+    rounded = (values * numpy.pi / step).round().astype(int).tolist()
+    return _checksum(repr((step, rounded)).encode())._replace(unrounded=values.tobytes())
