@@ -93,6 +93,7 @@ bool Accounting::allows(const Plan& plan, std::span<const Candidate> candidates)
   });
   TimeBudget::Request request{.cost = is_new ? entry_seconds(plan, candidates) : 0};
   if (!main_time_) return request.cost == 0 || job_.budget.allows(request);
+  if (request.cost > 0) request.payback_steps = job_.situation.steps_left;
   request.cost += audits_.first_cost(plan);
   request.reserve =
       merges(plan.mode) ? plan.step_seconds * real(plan.steps) : audits_.last_cost(plan);

@@ -13,10 +13,11 @@ constexpr double kAllowedSeconds = 0.7;
 // Limit of the savings, so that old gains do not hide new losses for long.
 constexpr double kMostSavedSteps = 50;
 constexpr double kMostSavedSeconds = 10;
-constexpr double kDoubtfulGain = 0.15;   // Share of a step. Only a gain beyond it secures a loan.
-constexpr double kLoanShare = 0.3;       // of that gain
-constexpr double kStepsToStop = 4;       // Steps that a losing plan makes until the run ends it.
-constexpr double kShortfallSteps = 100;  // Length of the memory.
+constexpr double kDoubtfulGain = 0.15;    // Share of a step. Only a gain beyond it secures a loan.
+constexpr double kLoanShare = 0.3;        // of that gain
+constexpr double kDoubtfulWeight = 0.25;  // Share of a doubtful gain that counts as payback.
+constexpr double kStepsToStop = 4;        // Steps that a losing plan makes until the run ends it.
+constexpr double kShortfallSteps = 100;   // Length of the memory.
 constexpr double kStepsOfProof = 3.5;
 constexpr double kRecoverySteps = 30;
 
@@ -55,8 +56,18 @@ double TimeBudget::credit() const {
 
 double TimeBudget::grace() const { return std::clamp(credit(), 0.0, kAllowedSeconds); }
 
+// Credit is no reason to spend time. The planner proposes a slow worker whenever the noise of its
+// estimates favours that worker, so the doubtful part of a gain counts only a little.
+bool TimeBudget::pays_back(const Request& request) const {
+  if (is_waived_ || !request.payback_steps) return true;
+  const double doubtful = std::min(request.gain, kDoubtfulGain * step_);
+  const double gain = request.gain - (1 - kDoubtfulWeight) * doubtful;
+  return request.cost + request.reserve <= gain * *request.payback_steps;
+}
+
 // A plan that gains may go on without credit, because nothing repays a debt sooner.
 bool TimeBudget::allows(const Request& request) const {
+  if (!pays_back(request)) return false;
   const double missed = std::max(0.0, shortfall_.seconds - shortfall_.largest);
   const double gain = request.gain - missed / std::max(1.0, shortfall_.steps);
   const double cost = request.cost + request.reserve;

@@ -28,6 +28,8 @@ class TimeBudget {
     double cost = 0;     // Paid once, before the plan gains anything.
     double reserve = 0;  // Paid at the plan's end, for the last audit or merge.
     double gain = 0;     // For each step. It may be negative.
+    // Steps in which a plan that adds workers must earn back its cost and its reserve.
+    std::optional<double> payback_steps = {};
   };
 
   // `steps_left` counts only steps that will surely come. The step is 0 until it is measured.
@@ -51,6 +53,8 @@ class TimeBudget {
     double largest = 0;       // One bad interval may be an accident, so it does not count.
     bool has_gained = false;  // A plan has paid before, so a loss now comes from a change.
   };
+
+  bool pays_back(const Request& request) const;
 
   bool is_waived_ = false;
   double step_ = 0;

@@ -26,6 +26,13 @@ TEST_F(Budget, OnlyARunOfKnownLengthBorrowsForATransfer) {
   EXPECT_FALSE(budget.allows({.cost = 10, .gain = 0.15}));
 }
 
+TEST_F(Budget, AFurtherWorkerMustPayBackEvenWithCredit) {
+  EXPECT_TRUE(budget.allows({.cost = 1, .reserve = 1, .gain = 0.1}));
+  EXPECT_FALSE(budget.allows({.cost = 1, .reserve = 1, .gain = 0.1, .payback_steps = 25}));
+  EXPECT_TRUE(budget.allows({.cost = 1, .reserve = 1, .gain = 0.1, .payback_steps = 500}));
+  EXPECT_TRUE(budget.allows({.cost = 1, .reserve = 1, .gain = 0.4, .payback_steps = 25}));
+}
+
 TEST_F(Budget, APlanThatLosesEndsWithinThePromiseAndGetsAnotherTryLater) {
   const int steps = share(1000, 1.2);
   EXPECT_LT(0.2 * steps, 3 + 0.02 * steps);
