@@ -13,11 +13,11 @@ constexpr double kAllowedSeconds = 0.7;
 // Limit of the savings, so that old gains do not hide new losses for long.
 constexpr double kMostSavedSteps = 50;
 constexpr double kMostSavedSeconds = 10;
-constexpr double kDoubtfulGain = 0.15;    // Share of a step. Only a gain beyond it secures a loan.
-constexpr double kLoanShare = 0.3;        // of that gain
-constexpr double kDoubtfulWeight = 0.25;  // Share of a doubtful gain that counts as payback.
-constexpr double kStepsToStop = 4;        // Steps that a losing plan makes until the run ends it.
-constexpr double kShortfallSteps = 100;   // Length of the memory.
+constexpr double kDoubtfulGain = 0.15;   // Share of a step. Only a gain beyond it secures a loan.
+constexpr double kLoanShare = 0.3;       // of that gain
+constexpr double kDoubtfulWeight = 0.1;  // Share of a doubtful gain that counts as payback.
+constexpr double kStepsToStop = 4;       // Steps that a losing plan makes until the run ends it.
+constexpr double kShortfallSteps = 100;  // Length of the memory.
 constexpr double kStepsOfProof = 3.5;
 constexpr double kRecoverySteps = 30;
 
@@ -25,12 +25,14 @@ constexpr double kRecoverySteps = 30;
 
 void TimeBudget::look_ahead(double step_alone, double steps_left) {
   step_ = step_alone;
+  usual_step_ = usual_step_ > 0 ? std::min(usual_step_, step_) : step_;
   steps_left_ = steps_left;
 }
 
 void TimeBudget::record(const Interval& interval) {
   const double gain = interval.alone - interval.elapsed;
   alone_ += interval.alone;
+  usual_step_ = std::lerp(step_, usual_step_, std::exp(-interval.steps / kRecoverySteps));
   const double most = kMostSavedSeconds + kMostSavedSteps * step_ + kAllowedShare * alone_;
   balance_ = std::min(most, balance_ + gain + kAllowedShare * interval.alone);
   auto& [seconds, steps, largest, has_gained] = shortfall_;
@@ -56,12 +58,14 @@ double TimeBudget::credit() const {
 
 double TimeBudget::grace() const { return std::clamp(credit(), 0.0, kAllowedSeconds); }
 
-// Credit is no reason to spend time. The planner proposes a slow worker whenever the noise of its
-// estimates favours that worker, so the doubtful part of a gain counts only a little.
+// Credit is no reason to spend time. The planner proposes a slow worker as soon as the main worker
+// has a few bad steps. So the plan must beat the main worker's usual step, and the doubtful part of
+// that gain counts only a little.
 bool TimeBudget::pays_back(const Request& request) const {
   if (is_waived_ || !request.payback_steps) return true;
-  const double doubtful = std::min(request.gain, kDoubtfulGain * step_);
-  const double gain = request.gain - (1 - kDoubtfulWeight) * doubtful;
+  const double usual_gain = request.gain - (step_ - usual_step_);
+  const double doubtful = std::min(usual_gain, kDoubtfulGain * usual_step_);
+  const double gain = usual_gain - (1 - kDoubtfulWeight) * doubtful;
   return request.cost + request.reserve <= gain * *request.payback_steps;
 }
 

@@ -58,6 +58,7 @@ class TimeBudget {
 
   bool is_waived_ = false;
   double step_ = 0;
+  double usual_step_ = 0;  // Follows `step_` down at once, and up only slowly.
   double steps_left_ = 0;
   double alone_ = 0;
   double balance_ = 0;

@@ -33,6 +33,15 @@ TEST_F(Budget, AFurtherWorkerMustPayBackEvenWithCredit) {
   EXPECT_TRUE(budget.allows({.cost = 1, .reserve = 1, .gain = 0.4, .payback_steps = 25}));
 }
 
+TEST_F(Budget, OnlyALastingSlowdownOfTheMainWorkerLetsASlowWorkerIn) {
+  const TimeBudget::Request request{.cost = 1, .gain = 0.4, .payback_steps = 50};
+  budget.look_ahead(1.4, 50);
+  budget.record({.elapsed = 4.2, .alone = 4.2, .steps = 3});
+  EXPECT_FALSE(budget.allows(request));
+  budget.record({.elapsed = 42, .alone = 42, .steps = 30});
+  EXPECT_TRUE(budget.allows(request));
+}
+
 TEST_F(Budget, APlanThatLosesEndsWithinThePromiseAndGetsAnotherTryLater) {
   const int steps = share(1000, 1.2);
   EXPECT_LT(0.2 * steps, 3 + 0.02 * steps);
