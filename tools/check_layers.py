@@ -12,28 +12,28 @@ ROOT = pathlib.Path(__file__).resolve().parent.parent
 
 ALGO = {"algo/sync", "algo/optim", "algo/compression"}
 PURE = ALGO | {"base", "protocol", "core"}
-LIVE = PURE | {"core/ps", "core/agent", "os", "net", "store", "report", "runtime"}
-CODES = {"algo/coding", "core/ps/push/coded"}  # The roles see them only through core/ps/push/codes.h.
+LIVE = PURE | {"parameter_server", "cluster", "os", "net", "store", "report", "runtime"}
+CODES = {"algo/coding", "parameter_server/push/coded"}  # The roles see them only through parameter_server/push/codes.h.
 MAY_INCLUDE = {
     "base": set(),
     **{folder: {"base"} for folder in ALGO | {"algo/coding", "protocol"}},
     "core": PURE,
     # Neither engine includes the other.
-    "core/ps": PURE,
-    "core/ps/push/coded": PURE | CODES | {"core/ps"},
-    "core/lockstep": PURE | {"algo/coding"},
-    "core/agent": PURE,
-    "sim": PURE | CODES | {"core/ps", "core/lockstep", "core/agent"},
+    "parameter_server": PURE,
+    "parameter_server/push/coded": PURE | CODES | {"parameter_server"},
+    "lockstep": PURE | {"algo/coding"},
+    "cluster": PURE,
+    "sim": PURE | CODES | {"parameter_server", "lockstep", "cluster"},
     "os": {"base"},
     "net": {"base", "protocol", "os"},
-    "store": PURE | {"os", "net", "core/ps", "core/agent"},
-    "report": PURE | {"os", "store", "core/lockstep", "algo/coding"},
+    "store": PURE | {"os", "net", "parameter_server", "cluster"},
+    "report": PURE | {"os", "store", "lockstep", "algo/coding"},
     "page": PURE | {"report"},
     "monitor": LIVE | {"page"},
-    "runtime": LIVE | CODES | {"core/lockstep"},
-    "trainers": LIVE | {"core/lockstep"},
-    "cli": LIVE | {"page", "monitor", "trainers", "core/lockstep"} | CODES,
-    "lab": LIVE | {"page", "trainers", "cli", "sim", "core/lockstep"} | CODES,
+    "runtime": LIVE | CODES | {"lockstep"},
+    "trainers": LIVE | {"lockstep"},
+    "cli": LIVE | {"page", "monitor", "trainers", "lockstep"} | CODES,
+    "lab": LIVE | {"page", "trainers", "cli", "sim", "lockstep"} | CODES,
 }
 TORCH = re.compile(r'#include\s*[<"](torch|ATen|c10)/')
 OURS = re.compile(r'#include\s*"((?:paceline|tests)/[a-z_/]+)/')

@@ -11,8 +11,8 @@ import sys
 
 # The modules, and the folders that build them.
 PURE = {"base": "base", "sync": "algo/sync", "coding": "algo/coding", "optim": "algo/optim", "compression": "algo/compression",
-        "protocol": "protocol", "core": "core", "ps": "core/ps", "lockstep": "core/lockstep", "agent": "core/agent",
-        "coded": "core/ps/push/coded", "sim": "sim", "compare": "lab"}
+        "protocol": "protocol", "core": "core", "ps": "parameter_server", "lockstep": "lockstep", "agent": "cluster",
+        "coded": "parameter_server/push/coded", "sim": "sim", "compare": "lab"}
 # Undefined symbols that a pure archive must not ask for.
 IMPURE = re.compile(
     r"steady_clock::now|system_clock::now|high_resolution_clock::now|std::random_device"

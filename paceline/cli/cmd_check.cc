@@ -11,7 +11,7 @@
 #include "paceline/cli/load_config.h"
 #include "paceline/cli/output.h"
 #include "paceline/core/memory_need.h"
-#include "paceline/core/ps/push/coded/library.h"
+#include "paceline/parameter_server/push/coded/library.h"
 #include "paceline/report/summary.h"
 #include "paceline/runtime/role_process.h"
 #include "paceline/trainers/catalog/catalog.h"

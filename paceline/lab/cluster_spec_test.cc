@@ -9,9 +9,9 @@
 #include <gtest/gtest.h>
 
 #include "paceline/base/text.h"
-#include "paceline/core/ps/decision_json.h"
 #include "paceline/lab/compare.h"
-#include "tests/fixtures/core/ps/decision_line.h"
+#include "paceline/parameter_server/decision_json.h"
+#include "tests/fixtures/parameter_server/decision_line.h"
 #include "tests/sim/scenario.h"
 
 extern "C" int LLVMFuzzerTestOneInput(const std::uint8_t* data, std::size_t size);

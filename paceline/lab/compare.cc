@@ -9,9 +9,9 @@
 #include "paceline/algo/sync/registry.h"
 #include "paceline/base/hash.h"
 #include "paceline/base/text.h"
-#include "paceline/core/ps/push/coded/library.h"
 #include "paceline/lab/sim_observer.h"
 #include "paceline/lab/split.h"
+#include "paceline/parameter_server/push/coded/library.h"
 #include "paceline/sim/simulate.h"
 
 namespace paceline::lab {

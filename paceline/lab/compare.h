@@ -14,9 +14,9 @@
 #include "paceline/base/ids.h"
 #include "paceline/base/result.h"
 #include "paceline/core/gradient_source.h"
-#include "paceline/core/ps/coordinator/coordinator.h"
 #include "paceline/core/run_stats.h"
 #include "paceline/lab/cluster_spec.h"
+#include "paceline/parameter_server/coordinator/coordinator.h"
 #include "paceline/report/json_field.h"
 
 // The laboratory runs one cluster under several policies, each with several seeds. It uses the

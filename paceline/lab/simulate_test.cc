@@ -1,7 +1,7 @@
 #include "paceline/sim/simulate.h"
 
 #include "paceline/algo/sync/registry.h"
-#include "paceline/core/ps/decision_json.h"
+#include "paceline/parameter_server/decision_json.h"
 #include "tests/sim/testing.h"
 
 namespace paceline::lab {

@@ -6,8 +6,8 @@
 #include <utility>
 
 #include "paceline/base/text.h"
-#include "paceline/core/ps/decision_json.h"
 #include "paceline/lab/cluster_spec.h"
+#include "paceline/parameter_server/decision_json.h"
 
 namespace paceline::lab {
 namespace {

@@ -11,7 +11,7 @@
 #include "paceline/base/tensor.h"
 #include "paceline/protocol/common_messages.h"
 
-// These are the messages of lockstep (core/lockstep). Every worker holds the whole model and its
+// These are the messages of lockstep (lockstep). Every worker holds the whole model and its
 // optimizer. The replicas stay equal only if all workers apply the same mean, even when one of them
 // dies during an exchange. So a mean counts only after the coordinator has committed it. A round
 // with one exact step takes these messages:
@@ -195,7 +195,7 @@ struct PartRule {
 };
 
 // A worker computes parts of the audited batch without training on them, and sends a Sketch for
-// each (core/lockstep/audit). It switches random draws and batch norm off for them. The batch is
+// each (lockstep/audit). It switches random draws and batch norm off for them. The batch is
 // that at the first order of a number. A script's own loop also keeps the weights of that moment.
 // The order comes with a round, or as a message for a worker that has none.
 struct Audit {
@@ -297,7 +297,7 @@ struct Vote {
   bool operator==(const Vote&) const = default;
 };
 
-// The outcome of the votes of an exchange (core/lockstep/votes.h).
+// The outcome of the votes of an exchange (lockstep/votes.h).
 struct Tally {
   Vote result = {};
   bool skips_differ = false;  // The result has no skips then.
@@ -385,7 +385,7 @@ struct Commit {
 };
 
 // The coordinator sends one bucket of the mean of a merge that the worker has missed, as the
-// payload. It leads from one base to the next (core/lockstep/worker/merger.h).
+// payload. It leads from one base to the next (lockstep/worker/merger.h).
 struct Merged {
   std::uint64_t from = 0;
   std::uint64_t to = 0;  // 0 before the last bucket.
@@ -456,7 +456,7 @@ struct Report {
   // Norm of a gradient beyond Assign::limit, for which the worker has abandoned its rounds.
   std::optional<double> refused_norm = {};
   std::uint64_t round_nanoseconds = 0;  // Duration of all steps of the round, without waiting.
-  // The worker's stopwatch (core/lockstep/worker/stopwatch.h). Totals cover the script's phase.
+  // The worker's stopwatch (lockstep/worker/stopwatch.h). Totals cover the script's phase.
   struct ScriptTimes {
     std::uint64_t whole_steps = 0;          // Number of timed whole steps.
     std::uint64_t whole_nanoseconds = 0;    // Median of the newest ones.

@@ -9,8 +9,8 @@
 #include "paceline/base/tensor.h"
 #include "paceline/protocol/common_messages.h"
 
-// These are the messages of the parameter server (core/ps). Each server holds one shard of the
-// model. If a server applied each gradient on arrival, a worker that dies while it sends would
+// These are the messages of the parameter server (parameter_server). Each server holds one shard of
+// the model. If a server applied each gradient on arrival, a worker that dies while it sends would
 // leave the shards at different versions. So a server only holds a gradient, and the coordinator
 // decides for all servers. One step takes these messages:
 //

@@ -9,7 +9,7 @@
 #include "paceline/base/json.h"
 #include "paceline/base/printable.h"
 #include "paceline/base/text.h"
-#include "paceline/core/lockstep/verdict.h"
+#include "paceline/core/verdict.h"
 #include "paceline/report/json_field.h"
 #include "paceline/report/stalls.h"
 
@@ -160,7 +160,7 @@ Json alerts_json(const core::RunStats& stats) {
   });
 }
 
-using core::lockstep::Assessment;
+using core::Assessment;
 
 std::string audits_text(const core::RunStats& stats) {
   const core::AuditStats audits = stats.split ? stats.split->audits : core::AuditStats{};
@@ -271,7 +271,7 @@ Json training_json(const store::RunSpec& config, const core::RunStats& stats,
   out["speedup"] = or_null(speedup_of(config, stats));
   const bool is_timed = split && split->speedup && split->times.ideal > 0;
   out["time"] = is_timed ? time_json(split->times) : Json();
-  const Assessment found = core::lockstep::assess(stats);
+  const Assessment found = core::assess(stats);
   out["exact"] = found.verdict ? Json(found.verdict == Assessment::Verdict::Same) : Json();
   out["verdict"] = found.verdict ? Json(to_string(*found.verdict)) : Json();
   out["differences"] = list_of(found.differences, difference_json);
@@ -352,7 +352,7 @@ std::vector<std::string> outcome_lines(const store::RunSpec& config, const core:
     if (!words.empty()) lines.push_back(label + words);
   };
   const Json training = training_json(config, stats);
-  const Assessment found = core::lockstep::assess(stats);
+  const Assessment found = core::assess(stats);
   add("training:", found.verdict ? work_text(stats, status) : "the run has completed no step");
   if (found.verdict && stats.workers.size() > 1) add("speed-up:", speedup_text(training));
   add("time:", text(field(training, "time"), "text"));

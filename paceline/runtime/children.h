@@ -9,7 +9,7 @@
 #include <variant>
 #include <vector>
 
-#include "paceline/core/agent/io.h"
+#include "paceline/cluster/io.h"
 #include "paceline/os/machine.h"
 #include "paceline/os/process.h"
 #include "paceline/runtime/job.h"

@@ -3,7 +3,7 @@
 #include <cstdint>
 #include <string>
 
-#include "paceline/core/agent/io.h"
+#include "paceline/cluster/io.h"
 #include "paceline/os/process.h"
 #include "paceline/store/run_folder.h"
 #include "paceline/store/run_spec.h"

@@ -9,7 +9,7 @@
 #include <string>
 
 #include "paceline/base/result.h"
-#include "paceline/core/agent/cluster_map.h"
+#include "paceline/cluster/cluster_map.h"
 #include "paceline/net/gateway.h"
 #include "paceline/protocol/handshake.h"
 #include "paceline/report/json_field.h"

@@ -6,8 +6,8 @@
 #include <utility>
 
 #include "paceline/base/copy.h"
-#include "paceline/core/lockstep/replica.h"
-#include "paceline/core/ps/push/push.h"
+#include "paceline/lockstep/replica.h"
+#include "paceline/parameter_server/push/push.h"
 
 namespace paceline::runtime {
 namespace {

@@ -12,9 +12,9 @@
 #include "paceline/base/result.h"
 #include "paceline/core/gradient_source.h"
 #include "paceline/core/io.h"
-#include "paceline/core/ps/push/trainer.h"
 #include "paceline/net/event_loop.h"
 #include "paceline/net/transport.h"
+#include "paceline/parameter_server/push/trainer.h"
 #include "paceline/runtime/compute.h"
 #include "paceline/runtime/recorder.h"
 

@@ -8,7 +8,7 @@
 
 #include "paceline/base/hash.h"
 #include "paceline/base/text.h"
-#include "paceline/core/agent/agent.h"
+#include "paceline/cluster/agent.h"
 #include "paceline/os/events.h"
 #include "paceline/os/machine.h"
 #include "paceline/os/output.h"

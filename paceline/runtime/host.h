@@ -72,7 +72,7 @@ struct HostResult {
   std::vector<std::string> refusals = {};  // Lines that the user has not seen yet.
 };
 
-// Runs this host's agent (core/agent/agent.h) to its end. When it returns, none of the host's
+// Runs this host's agent (cluster/agent.h) to its end. When it returns, none of the host's
 // processes or their descendants is left.
 //
 // On the first host each of stop_signals() ends the run after its model is saved. Other hosts leave

@@ -8,7 +8,7 @@
 #include <vector>
 
 #include "paceline/base/result.h"
-#include "paceline/core/agent/io.h"
+#include "paceline/cluster/io.h"
 #include "paceline/core/run_stats.h"
 #include "paceline/protocol/handshake.h"
 #include "paceline/store/run_folder.h"

@@ -3,7 +3,7 @@
 #include <utility>
 
 #include "paceline/base/text.h"
-#include "paceline/core/agent/agent.h"
+#include "paceline/cluster/agent.h"
 #include "paceline/os/machine.h"
 #include "paceline/runtime/port.h"
 #include "paceline/runtime/request_handler.h"

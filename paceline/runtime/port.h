@@ -7,7 +7,7 @@
 #include <vector>
 
 #include "paceline/base/mutex.h"
-#include "paceline/core/agent/io.h"
+#include "paceline/cluster/io.h"
 #include "paceline/net/gateway.h"
 #include "paceline/os/events.h"
 #include "paceline/os/private_folder.h"

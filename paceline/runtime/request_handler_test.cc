@@ -8,7 +8,7 @@
 #include <gtest/gtest.h>
 
 #include "paceline/base/text.h"
-#include "paceline/core/agent/agent.h"
+#include "paceline/cluster/agent.h"
 #include "paceline/net/address.h"
 #include "paceline/protocol/messages.h"
 #include "paceline/runtime/control.h"

@@ -7,7 +7,7 @@
 #include <variant>
 
 #include "paceline/base/result.h"
-#include "paceline/core/agent/io.h"
+#include "paceline/cluster/io.h"
 #include "paceline/protocol/handshake.h"
 #include "paceline/report/json_field.h"
 

@@ -10,11 +10,11 @@
 
 #include "paceline/base/mutex.h"
 #include "paceline/base/result.h"
-#include "paceline/core/agent/io.h"
+#include "paceline/cluster/io.h"
 #include "paceline/core/gradient_source.h"
 #include "paceline/core/io.h"
-#include "paceline/core/ps/push/trainer.h"
 #include "paceline/os/events.h"
+#include "paceline/parameter_server/push/trainer.h"
 #include "paceline/protocol/messages.h"
 #include "paceline/store/run_spec.h"
 

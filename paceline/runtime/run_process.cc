@@ -10,7 +10,7 @@
 
 #include "paceline/base/printable.h"
 #include "paceline/base/text.h"
-#include "paceline/core/lockstep/exchange/aggregator.h"
+#include "paceline/lockstep/exchange/aggregator.h"
 #include "paceline/net/gateway.h"
 #include "paceline/os/events.h"
 #include "paceline/os/file.h"

@@ -6,7 +6,7 @@
 #include <thread>
 
 #include "paceline/base/text.h"
-#include "paceline/core/lockstep/replica.h"
+#include "paceline/lockstep/replica.h"
 #include "paceline/store/checkpoint.h"
 
 namespace paceline::runtime {

@@ -5,7 +5,7 @@
 #include <optional>
 #include <string>
 
-#include "paceline/core/agent/cluster_map.h"
+#include "paceline/cluster/cluster_map.h"
 #include "paceline/net/gateway.h"
 #include "paceline/report/json_field.h"
 #include "paceline/runtime/job.h"

@@ -10,7 +10,7 @@
 #include <string>
 #include <vector>
 
-#include "paceline/core/agent/agent.h"
+#include "paceline/cluster/agent.h"
 #include "paceline/sim/network.h"
 
 namespace paceline::sim {

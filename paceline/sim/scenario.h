@@ -9,8 +9,8 @@
 
 #include "paceline/base/ids.h"
 #include "paceline/base/time.h"
-#include "paceline/core/agent/agent.h"
-#include "paceline/core/ps/coordinator/coordinator.h"
+#include "paceline/cluster/agent.h"
+#include "paceline/parameter_server/coordinator/coordinator.h"
 #include "paceline/sim/speed.h"
 
 namespace paceline::sim {

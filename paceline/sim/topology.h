@@ -7,7 +7,7 @@
 #include <string>
 #include <vector>
 
-#include "paceline/core/agent/cluster_map.h"
+#include "paceline/cluster/cluster_map.h"
 #include "paceline/sim/scenario.h"
 #include "paceline/sim/world.h"
 

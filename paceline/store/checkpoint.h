@@ -58,9 +58,9 @@ Result<std::uint64_t> newest_progress(const std::filesystem::path& folder);
 // Puts the newest checkpoints of another run into a folder, without a copy where that is possible.
 Status adopt_checkpoints(const std::filesystem::path& from, const std::filesystem::path& to);
 
-// Does the same with the model that a worker has cached (core/ps/worker/cached_model.h), if it is
-// newer than all checkpoints in `to`. If it has no optimizers' state, that comes from the newest of
-// these. Returns the model's path, or nothing if it took no model.
+// Does the same with the model that a worker has cached (parameter_server/worker/cached_model.h),
+// if it is newer than all checkpoints in `to`. If it has no optimizers' state, that comes from the
+// newest of these. Returns the model's path, or nothing if it took no model.
 Result<std::filesystem::path> adopt_cached_model(const std::filesystem::path& cached,
                                                  const std::filesystem::path& to,
                                                  std::string_view unit);

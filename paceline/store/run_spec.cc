@@ -36,9 +36,9 @@
 #include "paceline/algo/sync/registry.h"
 #include "paceline/base/check.h"
 #include "paceline/base/text.h"
-#include "paceline/core/agent/agent.h"
+#include "paceline/cluster/agent.h"
 #include "paceline/core/agreement.h"
-#include "paceline/core/ps/coordinator/coordinator.h"
+#include "paceline/parameter_server/coordinator/coordinator.h"
 #include "paceline/store/key_table.h"
 
 namespace paceline::store {

@@ -8,7 +8,7 @@
 
 #include "paceline/base/random.h"
 #include "paceline/base/text.h"
-#include "paceline/core/ps/coordinator/coordinator.h"
+#include "paceline/parameter_server/coordinator/coordinator.h"
 #include "tests/fixtures/base/corpus_testing.h"
 #include "tests/fuzz/store/run_spec_fuzz_target.h"
 

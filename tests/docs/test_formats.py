@@ -46,7 +46,7 @@ def test_summary():
 
 
 def test_metrics():
-    source = "paceline/core/ps/coordinator/metrics.cc"
+    source = "paceline/parameter_server/coordinator/metrics.cc"
     lines = section(JSON, "metrics.jsonl")
     assert sorted(first_column(lines)) == sorted(assigned(source, "line", "Metrics::record("))
     evaluation = lines.split("A line for each evaluation")[1]
@@ -55,7 +55,7 @@ def test_metrics():
 
 def test_decisions():
     named = first_column(section(JSON, "decisions.jsonl"))
-    text = (docs.ROOT / "paceline/core/ps/decision_json.cc").read_text()
+    text = (docs.ROOT / "paceline/parameter_server/decision_json.cc").read_text()
     written = set(re.findall(r'\\"(\w+)\\":', text))
     assert sorted(named) == sorted(written)
 

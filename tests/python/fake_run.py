@@ -30,7 +30,7 @@ BATCH_NORM = torch.batch_norm
 
 
 def tally(ballots):
-    """Does what paceline/core/lockstep/votes.h does, for pairs of a weight and a vote."""
+    """Does what paceline/lockstep/votes.h does, for pairs of a weight and a vote."""
     votes = [vote for weight, vote in ballots if weight] or [Vote()]
     skips_differ = len({vote[:3] for vote in votes}) > 1
     certainty, seeds = max((vote.certainty, vote.seeds) for _, vote in ballots)
@@ -39,7 +39,7 @@ def tally(ballots):
 
 
 def judge(whole, *parts):
-    """A simple form of paceline/core/lockstep/audit/readings.h."""
+    """A simple form of paceline/lockstep/audit/readings.h."""
 
     def adds_up(field, is_sum=False):
         for reference, *entries in zip(whole.entries, *(part.entries for part in parts)):

@@ -7,7 +7,7 @@
 #include <string>
 #include <vector>
 
-#include "paceline/core/agent/io.h"
+#include "paceline/cluster/io.h"
 #include "paceline/sim/topology.h"
 #include "tests/sim/scenario.h"
 

@@ -2,8 +2,8 @@
 #include <deque>
 #include <utility>
 
-#include "paceline/core/lockstep/exchange/coded.h"
-#include "paceline/core/lockstep/replica.h"
+#include "paceline/lockstep/exchange/coded.h"
+#include "paceline/lockstep/replica.h"
 #include "paceline/report/observer/lane.h"
 
 namespace paceline::report {

@@ -9,7 +9,7 @@
 #include "paceline/base/text.h"
 #include "paceline/core/alerts.h"
 #include "paceline/core/batch_split.h"
-#include "paceline/core/lockstep/planner/choice.h"
+#include "paceline/lockstep/planner/choice.h"
 #include "paceline/report/summary.h"
 
 namespace paceline::report {
@@ -54,7 +54,7 @@ double steps_of_all(const core::RunStats& stats) {
 }
 
 // A C++ model names its loss only in words if its gradient is not finite
-// (core/ps/push/model_trainer).
+// (parameter_server/push/model_trainer).
 std::optional<double> diverged_loss(const protocol::Message& message) {
   const auto* progress = std::get_if<protocol::Progress>(&message);
   if (progress == nullptr || progress->problem.find("(loss ") == std::string::npos) return {};

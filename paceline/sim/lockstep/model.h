@@ -5,7 +5,7 @@
 #include <string>
 #include <vector>
 
-#include "paceline/core/lockstep/replica.h"
+#include "paceline/lockstep/replica.h"
 
 namespace paceline::sim::lockstep {
 

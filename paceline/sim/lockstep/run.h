@@ -8,8 +8,8 @@
 #include <vector>
 
 #include "paceline/core/leased.h"
-#include "paceline/core/lockstep/coordinator/coordinator.h"
-#include "paceline/core/lockstep/exchange/aggregator.h"
+#include "paceline/lockstep/coordinator/coordinator.h"
+#include "paceline/lockstep/exchange/aggregator.h"
 #include "paceline/sim/driver.h"
 #include "paceline/sim/lockstep/script.h"
 

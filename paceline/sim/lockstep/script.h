@@ -5,7 +5,7 @@
 #include <optional>
 #include <string>
 
-#include "paceline/core/lockstep/worker/worker.h"
+#include "paceline/lockstep/worker/worker.h"
 #include "paceline/sim/lockstep/model.h"
 #include "paceline/sim/speed.h"
 

@@ -6,8 +6,8 @@
 
 #include "paceline/algo/sync/registry.h"
 #include "paceline/base/text.h"
-#include "paceline/core/ps/push/coded/library.h"
-#include "paceline/core/ps/push/push.h"
+#include "paceline/parameter_server/push/coded/library.h"
+#include "paceline/parameter_server/push/push.h"
 
 namespace paceline::sim {
 namespace {

@@ -2,7 +2,7 @@
 #include <utility>
 
 #include "paceline/base/text.h"
-#include "paceline/core/ps/push/model_trainer.h"
+#include "paceline/parameter_server/push/model_trainer.h"
 #include "paceline/sim/ps/cluster.h"
 
 // This file starts and ends the simulated processes.

@@ -6,10 +6,10 @@
 #include <variant>
 
 #include "paceline/core/leased.h"
-#include "paceline/core/ps/coordinator/coordinator.h"
-#include "paceline/core/ps/server/replicated_server.h"
-#include "paceline/core/ps/worker/evaluator.h"
-#include "paceline/core/ps/worker/worker.h"
+#include "paceline/parameter_server/coordinator/coordinator.h"
+#include "paceline/parameter_server/server/replicated_server.h"
+#include "paceline/parameter_server/worker/evaluator.h"
+#include "paceline/parameter_server/worker/worker.h"
 #include "paceline/sim/driver.h"
 
 namespace paceline::sim {

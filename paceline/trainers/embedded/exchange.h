@@ -11,7 +11,7 @@
 #include "paceline/base/mutex.h"
 #include "paceline/core/batch_split.h"
 #include "paceline/core/io.h"
-#include "paceline/core/ps/push/trainer.h"
+#include "paceline/parameter_server/push/trainer.h"
 #include "paceline/protocol/messages.h"
 
 namespace paceline::script {

@@ -17,7 +17,7 @@
 
 #include "paceline/base/json.h"
 #include "paceline/base/text.h"
-#include "paceline/core/ps/push/push.h"
+#include "paceline/parameter_server/push/push.h"
 #include "paceline/report/json_field.h"
 #include "paceline/runtime/job.h"
 #include "paceline/runtime/role_process.h"

@@ -17,7 +17,7 @@
 #include "paceline/base/mutex.h"
 #include "paceline/base/text.h"
 #include "paceline/base/wait.h"
-#include "paceline/core/lockstep/worker/worker.h"
+#include "paceline/lockstep/worker/worker.h"
 #include "paceline/os/interfaces.h"
 #include "paceline/os/spill.h"
 #include "paceline/protocol/validate.h"

@@ -6,7 +6,7 @@
 #include "paceline/trainers/embedded/state_buffer.h"
 
 // The Python package reaches a core::lockstep::Worker through these functions.
-// Its parts in core/lockstep/worker explain them, and their enums give the numbers. One thread
+// Its parts in lockstep/worker explain them, and their enums give the numbers. One thread
 // calls them at a time. A call that may answer Wait blocks for up to 100 ms first, so that Python
 // can look for signals in between.
 extern "C" {

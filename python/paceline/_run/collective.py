@@ -20,7 +20,7 @@ _SEGMENT, _LEAST_SEGMENT = 1 << 21, 1 << 18
 
 
 class Engine(Exchange, Protocol):
-    """The calls of `GradientStepper` in paceline/core/lockstep/worker/gradient_stepper.h."""
+    """The calls of `GradientStepper` in paceline/lockstep/worker/gradient_stepper.h."""
 
     def offer(self, weight: float, norm: float) -> None: ...
 

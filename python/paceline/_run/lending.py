@@ -1,4 +1,4 @@
-"""Lends large gradients on the CPU to the worker. paceline/core/lockstep/exchange/gradient.h says what it does with them."""
+"""Lends large gradients on the CPU to the worker. paceline/lockstep/exchange/gradient.h says what it does with them."""
 
 from __future__ import annotations
 

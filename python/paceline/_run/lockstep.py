@@ -93,7 +93,7 @@ _SIGNATURES: Signatures = {
     "leave": (None, []),
 }
 
-# Values of Action, MergeTask::Kind and Outcome in paceline/core/lockstep/worker.
+# Values of Action, MergeTask::Kind and Outcome in paceline/lockstep/worker.
 _Action = enum.IntEnum("_Action", "WAIT TRAIN RETURN BEHIND MERGE SNAPSHOT RESTORE OVER AUDIT BRIEF_SNAPSHOT RESULT_SNAPSHOT", start=0)
 _Task = enum.IntEnum("_Task", "ADOPT_ORIGIN ADOPT MERGE MOVE_BASE LOAD_BASE", start=0)
 _Outcome = enum.IntEnum("_Outcome", "WAIT MEAN VOID RESEND", start=0)

@@ -28,7 +28,7 @@ from paceline.errors import InvalidArgument
 
 _MINORITY_SECONDS = 300  # Hosts that cannot go on without the first machine then save and end.
 _PR_SET_PDEATHSIG = 1
-_KEPT_LETTERS = 8  # Start of a token that stays when it expires (paceline/core/agent/planner.cc).
+_KEPT_LETTERS = 8  # Start of a token that stays when it expires (paceline/cluster/planner.cc).
 
 
 @dataclasses.dataclass(frozen=True)

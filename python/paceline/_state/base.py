@@ -1,4 +1,4 @@
-"""The base of merges: the float32 weights that all workers share. paceline/core/lockstep/worker/merger.h says what happens to it."""
+"""The base of merges: the float32 weights that all workers share. paceline/lockstep/worker/merger.h says what happens to it."""
 
 from __future__ import annotations
 

@@ -29,7 +29,7 @@ _OWN_IN_MERGES = ("attributes", "optimizers")  # A worker that merges needs no c
 _KNOWN_WRAPPERS = ("accelerate.", "lightning.", "lightning_fabric.", "pytorch_lightning.")
 _KNOWN_OPTIMIZERS = ("torch.optim.", "bitsandbytes.optim.", "transformers.optimization", *_KNOWN_WRAPPERS)
 
-BaseRole = enum.IntEnum("BaseRole", "NONE SOURCE TARGET", start=0)  # See paceline/core/lockstep/worker/script_state.h.
+BaseRole = enum.IntEnum("BaseRole", "NONE SOURCE TARGET", start=0)  # See paceline/lockstep/worker/script_state.h.
 
 
 def essential_bytes(packed: state.File) -> int:

@@ -1,4 +1,4 @@
-"""Makes this worker's readings for the run's audits. paceline/core/lockstep/audit plans and judges them."""
+"""Makes this worker's readings for the run's audits. paceline/lockstep/audit plans and judges them."""
 
 from __future__ import annotations
 

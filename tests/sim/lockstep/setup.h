@@ -6,7 +6,7 @@
 #include <utility>
 #include <vector>
 
-#include "paceline/core/lockstep/coordinator/coordinator.h"
+#include "paceline/lockstep/coordinator/coordinator.h"
 #include "paceline/sim/simulate.h"
 #include "tests/sim/scenario.h"
 

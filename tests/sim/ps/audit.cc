@@ -6,7 +6,7 @@
 #include "paceline/algo/coding/registry.h"
 #include "paceline/base/text.h"
 #include "paceline/protocol/codec.h"
-#include "tests/fixtures/core/ps/decision_line.h"
+#include "tests/fixtures/parameter_server/decision_line.h"
 
 namespace paceline::sim {
 namespace {

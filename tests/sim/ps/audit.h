@@ -10,7 +10,7 @@
 #include <string_view>
 #include <utility>
 
-#include "paceline/core/ps/worker/cached_model.h"
+#include "paceline/parameter_server/worker/cached_model.h"
 #include "paceline/sim/ps/process.h"
 #include "paceline/sim/simulate.h"
 #include "paceline/sim/world.h"

@@ -13,8 +13,8 @@
 #include "paceline/algo/optim/optimizer.h"
 #include "paceline/core/gradient_source.h"
 #include "paceline/core/io.h"
-#include "paceline/core/ps/decision_json.h"
-#include "paceline/core/ps/server/server.h"
+#include "paceline/parameter_server/decision_json.h"
+#include "paceline/parameter_server/server/server.h"
 #include "tests/sim/scenario.h"
 
 // The checkers recompute a run's promises (ARCHITECTURE.md) from its messages, decisions and

@@ -4,7 +4,7 @@
 
 #include "paceline/base/check.h"
 #include "paceline/base/text.h"
-#include "paceline/core/ps/push/push.h"
+#include "paceline/parameter_server/push/push.h"
 
 namespace paceline::sim {
 

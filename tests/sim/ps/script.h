@@ -4,7 +4,7 @@
 #include <optional>
 #include <span>
 
-#include "paceline/core/ps/push/model_trainer.h"
+#include "paceline/parameter_server/push/model_trainer.h"
 #include "tests/sim/scenario.h"
 
 namespace paceline::sim {

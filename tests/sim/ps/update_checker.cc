@@ -6,9 +6,9 @@
 
 #include "paceline/algo/coding/low_rank_options.h"
 #include "paceline/base/text.h"
-#include "paceline/core/ps/sample_stream.h"
-#include "paceline/core/ps/shards.h"
 #include "paceline/core/sample_order.h"
+#include "paceline/parameter_server/sample_stream.h"
+#include "paceline/parameter_server/shards.h"
 #include "tests/sim/ps/checkers.h"
 
 namespace paceline::sim {

@@ -1,0 +1,402 @@
+#include "paceline/cluster/agent.h"
+
+#include <gmock/gmock.h>
+#include <gtest/gtest.h>
+
+#include "paceline/base/random.h"
+#include "tests/fixtures/cluster/testing.h"
+
+namespace paceline::core::agent {
+namespace agent_test {
+
+using namespace std::chrono_literals;
+using testing::HasSubstr;
+
+const Options kScript{
+    .is_script = true, .engine = Engine::ParameterServer, .backups = Backups::Auto};
+const Signalled kCtrlC{ExitCode::Interrupted, "Ctrl+C"};
+constexpr NodeId worker(std::uint32_t rank) { return worker_node({rank}); }
+
+template <typename What>
+std::vector<What> told(const Rig::Process* process) {
+  std::vector<What> found;
+  for (const Command& command : process->told) {
+    if (const auto* what = std::get_if<What>(&command)) found.push_back(*what);
+  }
+  return found;
+}
+
+// Returns a run that trains, with a synced backup of each shard if it has several hosts.
+Rig training(std::uint32_t hosts, Options options = kScript) {
+  options.min_machines = hosts;
+  Rig rig(options, hosts);
+  rig.trains = true;
+  rig.run(2s);
+  rig.replicate(0);
+  return rig;
+}
+
+std::optional<ExitCode> exit_of(Rig& rig, HostId host) {
+  const std::optional<Exit>& exit = rig.hosts[host].exit;
+  return exit ? std::optional(exit->exit_code) : std::nullopt;
+}
+
+TEST(AgentTest, OneHostStartsAndEndsWithoutWaiting) {
+  Rig rig({.evaluates = true, .servers = 2});
+  EXPECT_EQ(rig.hosts[0].children.size(), 6U);
+  EXPECT_GE(rig.hosts[0].agent->next_tick(), 300s);
+  rig.end(0, kCoordinator, 0);
+  EXPECT_EQ(exit_of(rig, 0), ExitCode::Ok);
+}
+
+TEST(AgentTest, ARunWaitsForItsScriptAndFailsWithIt) {
+  Rig rig = training(1);
+  rig.say(0, worker(0), ScriptEnded{});
+  EXPECT_EQ(told<StopRequested>(rig.find(0, kCoordinator)).size(), 1U);
+  rig.end(0, kCoordinator, 0);
+  EXPECT_EQ(exit_of(rig, 0), std::nullopt);
+  rig.end(0, worker(0), 3);
+  EXPECT_EQ(exit_of(rig, 0), ExitCode::Failed);
+}
+
+TEST(AgentTest, OnlyASecondCtrlCEndsARunAtOnce) {
+  Rig rig = training(1);
+  rig.give(0, kCtrlC);
+  rig.give(0, kCtrlC);
+  rig.run(1s);
+  rig.give(0, Signalled{ExitCode::Terminated, "SIGTERM"});
+  EXPECT_EQ(exit_of(rig, 0), std::nullopt);
+  rig.give(0, kCtrlC);
+  EXPECT_EQ(exit_of(rig, 0), ExitCode::Interrupted);
+}
+
+TEST(AgentTest, ALostShardRollsBackUntilTheBudgetIsUsedUp) {
+  Options options = kScript;
+  options.restarts = 1;
+  Rig rig = training(1, options);
+  rig.end(0, server_node(0), 0, 11);
+  EXPECT_EQ(told<SaveNow>(rig.find(0, worker(0))).size(), 1U);
+  rig.run(3s);
+  EXPECT_TRUE(rig.find(0, kCoordinator)->spawn.coordinator.rolls_back);
+  rig.end(0, server_node(0), 0, 11);
+  EXPECT_FALSE(told<ProcessDied>(rig.find(0, kCoordinator)).at(0).returns);
+  rig.end(0, kCoordinator, 4);
+  EXPECT_EQ(rig.hosts[0].exit.value().culprit, server_node(0));
+}
+
+TEST(AgentTest, OthersGoOnSoonAfterTheFirstHostIsSwitchedOff) {
+  Rig rig = training(3);
+  ASSERT_EQ(rig.map(0).shards.size(), 3U);
+  const ClusterMap before = rig.map(0);
+  const ChildId script = rig.find(1, worker(2))->spawn.child;
+  rig.hosts[0].is_off = true;
+  rig.run(5s);
+  const HostId leader = rig.map(1).leader;
+  ASSERT_NE(leader, 0U);
+  EXPECT_FALSE(rig.find(leader, kCoordinator)->spawn.coordinator.rolls_back);
+  EXPECT_EQ(rig.map(1).generation, before.generation);
+  EXPECT_EQ(told<TakeOver>(rig.find(1, server_node(0))).size(), 1U);
+  EXPECT_EQ(rig.find(1, worker(2))->spawn.child, script);
+
+  rig.say(leader, worker(2 * leader), ScriptEnded{});
+  ASSERT_TRUE(rig.map(leader).stopping);
+  rig.end(leader, worker(2 * leader), 0);
+  rig.say(leader, kCoordinator, ModelSaved{true, "/there"});
+  rig.end(leader, kCoordinator, 0);
+  EXPECT_THAT(rig.hosts[3 - leader].screen,
+              HasSubstr(cat("the model is on host", leader, " (at", leader, "), in /there")));
+  EXPECT_EQ(exit_of(rig, 1), ExitCode::Ok);
+  EXPECT_EQ(exit_of(rig, 2), ExitCode::Ok);
+  EXPECT_TRUE(rig.hosts[leader].exit->has_finished);
+  EXPECT_FALSE(rig.hosts[3 - leader].exit->has_finished) << "it cannot know how the script ends";
+}
+
+TEST(AgentTest, AServerHearsOfADroppedBackupOnlyAfterTheCommit) {
+  Rig rig = training(3);
+  const std::uint64_t copy = rig.map(0).shards[1].synced;
+  rig.hosts[1].side = 1;
+  rig.say(1, server_node(1), Replicated{false, copy});
+  rig.run(2s);
+  EXPECT_TRUE(told<BackupDropped>(rig.find(1, server_node(1))).empty());
+  rig.hosts[1].side = 0;
+  rig.run(2s);
+  EXPECT_EQ(told<BackupDropped>(rig.find(1, server_node(1))).at(0).copy, copy);
+  const std::uint64_t generation = rig.map(0).generation;
+  rig.end(1, server_node(1), 0, 9);
+  EXPECT_EQ(rig.map(0).generation, generation + 1) << "nobody promotes a stale backup";
+}
+
+TEST(AgentTest, HostsAndTheirLeaderLeaveWithoutLosingAShard) {
+  Rig rig = training(4);
+  const std::uint64_t generation = rig.map(0).generation;
+  rig.hosts[0].is_off = true;
+  rig.run(6s);
+  const HostId first = rig.map(1).leader;
+  const HostId stays = first == 1 ? 2 : 1;
+  for (const HostId leaves : {first, 6 - first - stays}) {
+    rig.give(leaves, kCtrlC);
+    for (int i = 0; i < 5; ++i) {
+      rig.replicate(stays);
+      rig.run(1s);
+    }
+    EXPECT_EQ(exit_of(rig, leaves), ExitCode::Interrupted);
+  }
+  EXPECT_EQ(rig.map(stays).generation, generation);
+  EXPECT_FALSE(rig.map(stays).stopping);
+  rig.give(stays, kCtrlC);
+  EXPECT_TRUE(rig.map(stays).stopping) << "the last host saves the model";
+}
+
+TEST(AgentTest, AHostThatIsCutOffSavesWaitsAndMayStopTheRunLater) {
+  Rig rig = training(3);
+  rig.hosts[0].side = 1;
+  rig.run(60s);
+  EXPECT_EQ(rig.find(0, kCoordinator), nullptr);
+  EXPECT_EQ(told<SaveNow>(rig.find(0, worker(0))).size(), 1U);
+  EXPECT_THAT(rig.hosts[0].screen, HasSubstr("--resume latest"));
+  rig.hosts[0].side = 0;
+  rig.run(5s);
+  const HostId leader = rig.map(0).leader;
+  ASSERT_NE(leader, 0U);
+  EXPECT_EQ(rig.map(0).find(0)->presence, Presence::Active);
+  rig.give(0, kCtrlC);
+  ASSERT_TRUE(rig.map(leader).stopping);
+  rig.say(leader, kCoordinator, Stop{ExitCode::Interrupted, "Ctrl+C"});
+  rig.end(leader, kCoordinator, 130);
+  EXPECT_EQ(exit_of(rig, 0), ExitCode::Interrupted);
+  EXPECT_EQ(exit_of(rig, 3 - leader), ExitCode::Ok);
+}
+
+TEST(AgentTest, AHostLeavesWhenItsWorkersAreLostButNotWhenTheyAreDismissed) {
+  Rig rig = training(3, {.is_script = true, .engine = Engine::Lockstep});
+  for (const std::uint32_t rank : {2U, 3U}) {
+    rig.end(1, worker(rank), 1);
+    rig.say(2, worker(rank + 2), Stop{.run_exit_code = ExitCode::Ok});
+    rig.end(2, worker(rank + 2), 0);
+  }
+  rig.run(30s);
+  EXPECT_EQ(exit_of(rig, 1), ExitCode::Failed);
+  EXPECT_THAT(rig.hosts[1].screen, HasSubstr("because it has no workers left"));
+  EXPECT_EQ(exit_of(rig, 2), std::nullopt);
+  EXPECT_FALSE(rig.map(0).stopping);
+  rig.hosts[0].is_off = true;
+  rig.run(5s);
+  EXPECT_EQ(exit_of(rig, 2), ExitCode::Ok) << "nobody takes over a run that is finished";
+  EXPECT_THAT(rig.hosts[2].screen, HasSubstr("the run has ended"));
+}
+
+TEST(AgentTest, CtrlCWorksWithoutALeader) {
+  Rig rig = training(3);
+  for (const HostId id : {0U, 1U}) rig.hosts[id].side = static_cast<int>(id) + 1;
+  rig.run(4s);
+  for (const HostId id : {0U, 1U}) rig.give(id, kCtrlC);
+  rig.run(10s);
+  for (const HostId id : {0U, 1U}) {
+    EXPECT_EQ(exit_of(rig, id), ExitCode::Interrupted);
+    EXPECT_TRUE(told<StopRequested>(rig.find(id, worker(2 * id))).at(0).saves_cache);
+  }
+}
+
+TEST(AgentTest, TheOverruledOneOfTwoHostsStartsItsScriptsAgain) {
+  Rig rig = training(2);
+  const ChildId script = rig.find(1, worker(2))->spawn.child;
+  rig.hosts[1].side = 1;
+  rig.run(30s);
+  ASSERT_NE(rig.find(1, kCoordinator), nullptr);
+  rig.hosts[1].side = 0;
+  rig.run(5s);
+  EXPECT_EQ(rig.find(1, kCoordinator), nullptr);
+  EXPECT_NE(rig.find(1, worker(2))->spawn.child, script);
+  EXPECT_THAT(rig.hosts[1].screen, HasSubstr("has trained more"));
+  EXPECT_EQ(rig.map(0).find(1)->presence, Presence::Active);
+}
+
+TEST(AgentTest, ARemovedHostNeverSeesTheNewTokenEvenIfItLeads) {
+  Rig rig = training(4);
+  EXPECT_TRUE(rig.ask(0, Remove{"host0"}).error);
+  rig.hosts[0].is_off = true;
+  rig.run(6s);
+  const HostId leader = rig.map(1).leader;
+  EXPECT_NE(rig.ask(leader, Remove{cat("host", leader)}).redirect, "");
+  rig.run(10s);  // The owner does not follow the redirect.
+  EXPECT_NE(rig.map(leader == 1 ? 2 : 1).token, "token");
+  EXPECT_EQ(rig.map(leader).token, "token");
+  EXPECT_EQ(exit_of(rig, leader), ExitCode::Failed);
+}
+
+TEST(AgentTest, ARequestThatWaitsForAnElectionCannotRemoveTheLastHost) {
+  Rig rig = training(2);
+  rig.hosts[0].is_off = true;
+  rig.run(12s);
+  EXPECT_THAT(rig.ask(1, Remove{"host1"}).error.value().what, HasSubstr("no other machine"));
+}
+
+TEST(AgentTest, ARemovedLeaderEndsEvenIfItsSuccessorIsLost) {
+  Rig rig = training(2);
+  rig.hosts[0].is_off = true;
+  rig.run(20s);
+  const HostId successor = rig.join(1, "2");
+  rig.run(2s);
+  rig.hosts[successor].is_off = true;
+  rig.give(1, Asked{100, Remove{"host1"}});
+  rig.run(60s);
+  EXPECT_EQ(exit_of(rig, 1), ExitCode::Failed);
+}
+
+TEST(AgentTest, ARemovedHostCannotComeBackWithTheOldToken) {
+  Rig rig = training(4);
+  rig.give(0, Asked{100, Remove{"host3"}});
+  EXPECT_TRUE(rig.ask(0, Admit{Rig::offer("4"), "token"}).error) << "before the token changes";
+  rig.run(5s);
+  EXPECT_TRUE(rig.ask(0, Admit{Rig::offer("4"), "token"}).error) << "after a long probe";
+  EXPECT_TRUE(rig.ask(0, Admit{Rig::offer("4"), rig.map(0).token}).map);
+}
+
+// Hosts are cut, switched off and told to leave, and their processes die, all at random.
+TEST(AgentTest, CtrlCEndsEveryHostWhateverHasHappened) {
+  for (std::uint64_t seed = 1; seed <= 8; ++seed) {
+    Rng rng(seed);
+    const auto count = static_cast<std::uint32_t>(2 + seed % 4);
+    Rig rig = training(count);
+    for (int i = 0; i < 25; ++i) {
+      const auto id = static_cast<HostId>(rng.between(0, count - 1));
+      const NodeId node{static_cast<Role>(rng.between(0, 4)),
+                        static_cast<std::uint32_t>(rng.between(0, 2))};
+      const auto what = rng.between(0, 19);
+      if (what == 0) rig.hosts[id].is_off = true;
+      if (what == 1) rig.give(id, kCtrlC);
+      if (what == 2) rig.give(id, Asked{100U + static_cast<unsigned>(i), Remove{cat(id)}});
+      if (what > 2 && what < 8) rig.hosts[id].side = static_cast<int>(rng.between(0, 1));
+      if (what >= 8 && rig.find(id, node) != nullptr) rig.end(id, node, 0, 9);
+      rig.replicate(id);
+      rig.run(std::chrono::milliseconds(rng.between(1, 8000)));
+    }
+    for (HostId id = 0; id < count; ++id) rig.give(id, kCtrlC);
+    rig.trains = false;
+    for (HostId id = 0; id < count; ++id) {
+      for (int s = 0; !rig.hosts[id].is_off && !exit_of(rig, id); ++s) {
+        rig.run(1s);
+        for (HostId each = 0; each < count; ++each) {
+          const Rig::Process* const coordinator = rig.find(each, kCoordinator);
+          if (coordinator == nullptr || told<StopRequested>(coordinator).empty()) continue;
+          rig.say(each, kCoordinator, Stop{ExitCode::Interrupted});
+          if (rig.find(each, kCoordinator) != nullptr) rig.end(each, kCoordinator, 130);
+        }
+        ASSERT_LT(s, 60) << "seed " << seed << ", host " << id << ":\n" << rig.hosts[id].screen;
+      }
+    }
+  }
+}
+
+TEST(AgentTest, MoreHostsGetShardsByWayOfACheckpoint) {
+  Rig rig = training(1);
+  rig.join(0, "1");
+  rig.join(0, "2");
+  EXPECT_EQ(rig.ask(0, Admit{Rig::offer("2"), "token"}).map->hosts.size(), 3U);
+  rig.run(20s);
+  EXPECT_TRUE(told<StopRequested>(rig.find(0, kCoordinator)).at(0).stays);
+  EXPECT_EQ(rig.map(0).shards.size(), 1U);
+  rig.say(0, kCoordinator, Stop{.successor = Successor::Generation});
+  rig.end(0, kCoordinator, 0);
+  rig.run(2s);
+  EXPECT_EQ(rig.find(0, kCoordinator)->spawn.coordinator.servers, 3U);
+}
+
+TEST(AgentTest, RestartedAgentsDoNotUseUpTheRanks) {
+  Rig rig = training(3);
+  for (int i = 0; i < 4; ++i) {
+    const Offer offer{.key = cat(i), .address = "the same", .workers = 1000};
+    EXPECT_EQ(rig.ask(0, Admit{offer, "token"}).map->find_key(offer.key)->first_worker, 6U);
+    rig.run(20s);
+  }
+}
+
+TEST(AgentTest, AHostSpeaksOnlyForItself) {
+  Options options = kScript;
+  options.trusts_all = false;
+  Rig rig = training(3, options);
+  const ClusterMap before = rig.map(0);
+  Rng rng(1);
+  const auto below = [&](int end) { return static_cast<std::uint32_t>(rng.between(0, end - 1)); };
+  for (std::uint64_t number = 1000; number < 1300; ++number) {
+    HostReport report{.number = number, .term = before.stamp.term};
+    report.workers = {{{static_cast<Role>(below(5)), below(7)}, WorkerReport::State::Gone, number}};
+    report.servers = {{.index = below(3), .generation = before.generation, .death = Death{1}}};
+    report.script_end = report.stop = RunEnd{static_cast<ExitCode>(below(256)), "a lie"};
+    rig.give(0, Heard{1, report});
+  }
+  EXPECT_EQ(rig.map(0), before);
+  const std::vector<ProcessDied> deaths = told<ProcessDied>(rig.find(0, kCoordinator));
+  EXPECT_FALSE(deaths.empty());
+  for (const ProcessDied& died : deaths) EXPECT_EQ(before.host_of(died.node), 1U);
+}
+
+TEST(AgentTest, ALeaderThatLiesStartsNoFurtherProcessesAndKeepsTheOwner) {
+  using Lie = void (*)(ClusterMap&);
+  const Lie lies[] = {
+      [](ClusterMap& map) { map.find(1)->offer.workers = 4; },
+      [](ClusterMap& map) { map.owner_key = "the liar"; },
+      [](ClusterMap& map) { map.shards.assign(kMaxAutoShards + 1, {.primary = 1}); },
+      [](ClusterMap& map) { map.shards.assign(kMaxAutoShards + 1, {.backup = 1}); }};
+  for (const Lie lie : lies) {
+    Rig rig = training(2);
+    const std::size_t started = rig.hosts[1].children.size();
+    ClusterMap forged = rig.map(1);
+    ++forged.stamp.version;
+    lie(forged);
+    rig.give(1, Heard{0, Append{forged.stamp.term, forged, forged.stamp}});
+    EXPECT_EQ(rig.hosts[1].children.size(), started);
+    EXPECT_EQ(rig.map(1).owner_key, "owner");
+  }
+}
+
+TEST(AgentTest, AnUntrustedHostBringsFewWorkers) {
+  Rig rig({.trusts_all = false});
+  EXPECT_TRUE(rig.ask(0, Admit{{.key = "many", .workers = 17}, "token"}).error);
+  EXPECT_TRUE(rig.ask(0, Admit{{.key = "few", .workers = 16}, "token"}).map);
+}
+
+TEST(AgentTest, AHostThatIsGoneNeverLearnsTheTokenAfterARevocation) {
+  for (const std::uint32_t count : {2U, 3U, 4U}) {
+    for (const bool is_lost : {false, true}) {
+      SCOPED_TRACE(cat(count, " hosts, lost: ", is_lost));
+      Rig rig = training(count, {.is_script = true, .engine = Engine::Lockstep});
+      if (!is_lost) rig.give(1, kCtrlC);
+      rig.hosts[1].side = 1;
+      rig.run(20s);
+      EXPECT_EQ(rig.map(0).token, "token") << "a host may join again after a reboot";
+      const Reply reply = rig.ask(0, Revoke{});
+      ASSERT_TRUE(reply.map);
+      rig.hosts[1].side = 0;
+      rig.run(10s);
+      EXPECT_EQ(rig.map(1).token, "token");
+      EXPECT_EQ(rig.map(0).hosts.size(), count - 1);
+      EXPECT_TRUE(rig.ask(0, Admit{Rig::offer("1"), "token"}).error);
+      EXPECT_TRUE(rig.ask(0, Admit{Rig::offer("new"), reply.map->token}).map);
+    }
+  }
+}
+
+TEST(AgentTest, AnExpiredTokenAdmitsNobodyButTheHostsStay) {
+  Options options{.is_script = true, .engine = Engine::Lockstep};
+  options.token_lifetime = 60s;
+  Rig rig = training(3, options);
+  rig.hosts[1].side = 1;
+  rig.run(30s);
+  EXPECT_EQ(rig.map(0).token, "token");
+  rig.run(31s);
+  EXPECT_TRUE(rig.ask(0, Admit{Rig::offer("late"), "token"}).error);
+  rig.hosts[1].side = 0;
+  rig.run(10s);
+  EXPECT_EQ(rig.map(0).find(1)->presence, Presence::Active);
+  const std::string second = rig.map(1).token;
+  EXPECT_TRUE(rig.ask(0, Admit{Rig::offer("new"), second}).map);
+  rig.run(60s);
+  EXPECT_NE(rig.map(0).token, second);
+  EXPECT_EQ(rig.map(0).token.substr(0, 8), second.substr(0, 8));
+  rig.ask(0, Revoke{});
+  EXPECT_NE(rig.map(0).token.substr(0, 8), second.substr(0, 8));
+}
+
+}  // namespace agent_test
+}  // namespace paceline::core::agent

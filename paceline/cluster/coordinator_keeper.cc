@@ -1,0 +1,101 @@
+#include "paceline/cluster/coordinator_keeper.h"
+
+#include <chrono>
+#include <utility>
+
+namespace paceline::core::agent {
+namespace {
+
+constexpr Duration kSavingCache = std::chrono::seconds(30);
+constexpr std::size_t kMaxLosses = 100;
+
+bool rolls_back(const ClusterMap& map) {
+  return map.engine == Engine::ParameterServer && map.generation > 0 &&
+         map.stage != Stage::Training;
+}
+
+}  // namespace
+
+void CoordinatorKeeper::replace(const ClusterMap& map, Time not_before) {
+  parts_.children.dismiss(kCoordinator);
+  wanted_ = map.coordinator;
+  not_before_ = not_before;
+  // The first worker's copy of the model may be newer than the last checkpoint.
+  if (map.stage != Stage::Restoring || saves_until_) return;
+  workers_.save_cache();
+  saves_until_ = parts_.turn.now + kSavingCache;
+}
+
+void CoordinatorKeeper::add_loss(const Failure& loss) {
+  if (losses_.size() < kMaxLosses) losses_.push_back(loss);
+}
+
+bool CoordinatorKeeper::match(const ClusterMap& map, Time lease) {
+  const bool starts = may_start(map);
+  if (starts) start(map, lease);
+  if (const Child* const child = parts_.children.living(kCoordinator)) {
+    inform(map, lease);
+    end_if_frozen(*child);
+  }
+  return starts;
+}
+
+bool CoordinatorKeeper::may_start(const ClusterMap& map) {
+  if (wanted_ != map.coordinator || map.leader != parts_.self) return false;
+  if (saves_until_ && workers_.is_saving() && !parts_.turn.has_come(*saves_until_)) return false;
+  return parts_.turn.has_come(not_before_) && parts_.children.is_free(kCoordinator);
+}
+
+void CoordinatorKeeper::start(const ClusterMap& map, Time lease) {
+  wanted_.reset();
+  saves_until_.reset();
+  stopping_.reset();
+  suspected_.reset();
+  stamp_ = map.stamp;
+  machines_ = map.machines(parts_.self);
+  lease_ = lease;
+  const auto shards = static_cast<std::uint32_t>(map.shards.size());
+  CoordinatorStart start{.term = map.coordinator,
+                         .rolls_back = rolls_back(map),
+                         .servers = shards,
+                         .machines = machines_,
+                         .lease = lease,
+                         .has_trained = map.stage != Stage::New,
+                         .losses = std::exchange(losses_, {})};
+  parts_.children.spawn(
+      {.node = kCoordinator, .coordinator = std::move(start), .generation = map.generation},
+      {map.generation, map.coordinator});
+}
+
+void CoordinatorKeeper::inform(const ClusterMap& map, Time lease) {
+  Children& children = parts_.children;
+  if (std::exchange(lease_, lease) != lease) children.tell(kCoordinator, LeaseRenewed{lease});
+  if (std::exchange(stamp_, map.stamp) != map.stamp) {
+    std::vector<Machine> machines = map.machines(parts_.self);
+    if (machines != machines_) {
+      machines_ = std::move(machines);
+      children.tell(kCoordinator, MachinesChanged{machines_});
+    }
+  }
+  if (map.stopping && map.stopping != stopping_) {
+    stopping_ = map.stopping;
+    children.tell(kCoordinator, StopRequested{stopping_->exit_code, stopping_->why});
+  }
+}
+
+// This agent may have been frozen itself, with unread events. So it looks twice.
+void CoordinatorKeeper::end_if_frozen(const Child& child) {
+  constexpr Duration kSecondLook = std::chrono::seconds(1);
+  Turn& turn = parts_.turn;
+  if (!child.listens || !turn.has_come(child.heard + parts_.options.server_timeout)) {
+    return suspected_.reset();
+  }
+  if (suspected_ == Time::max()) return;  // It is killed already.
+  if (!suspected_ || turn.now > *suspected_ + kSecondLook + kFrozen) suspected_ = turn.now;
+  if (!turn.has_come(*suspected_ + kSecondLook)) return;
+  suspected_ = Time::max();
+  turn.notify("the coordinator says nothing any more");
+  parts_.children.kill(kCoordinator);
+}
+
+}  // namespace paceline::core::agent

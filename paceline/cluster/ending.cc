@@ -1,0 +1,251 @@
+#include "paceline/cluster/ending.h"
+
+#include <algorithm>
+#include <chrono>
+#include <utility>
+
+#include "paceline/base/text.h"
+#include "paceline/cluster/hosts.h"
+
+namespace paceline::core::agent {
+namespace {
+
+constexpr Duration kSameSignal = std::chrono::milliseconds(500);  // One Ctrl+C may arrive twice.
+constexpr Duration kScriptGrace = std::chrono::seconds(10);       // Time for a worker to leave.
+constexpr Duration kWritingCache = std::chrono::minutes(2);  // The same if it writes its model.
+
+}  // namespace
+
+// ---- signals ----
+
+void Ending::take(const Signalled& signalled) {
+  const Time now = parts_.turn.now;
+  const std::optional<RunEnd>& stopping = consensus_.committed().stopping;
+  const bool is_owner = parts_.self == kFirstHost || consensus_.is_leader();
+  const bool is_asked = signal_ || (is_owner && stopping && is_stop_request(stopping->exit_code));
+  // A second Ctrl+C ends the agent at once. A repeated SIGTERM of a service manager does not.
+  if (is_asked && signalled.exit_code != ExitCode::Interrupted) return;
+  if (signal_ && now - signalled_ <= kSameSignal) return;
+  if (!signal_) signal_ = is_asked ? *stopping : RunEnd{signalled.exit_code, signalled.why};
+  signalled_ = now;
+  if (is_asked || close_) hurry();
+}
+
+void Ending::hurry() {
+  const ClusterMap& map = consensus_.committed();
+  if (!close_ && consensus_.is_leader() && (map.stopping || parts_.self == kFirstHost)) {
+    take(hurried_verdict(map, *signal_));
+  } else if (!close_) {
+    close_ = {{.exit_code = signal_->exit_code, .why_no_model = "this machine has left at once"}};
+  }
+  has_told_the_others();
+  close_->exit.grace = {};
+  exit();
+}
+
+void Ending::add_to(HostReport& report) const {
+  report.stop = signal_;
+  report.is_leaving = is_leaving();
+}
+
+void Ending::advance() {
+  if (has_exited_) return;
+  const std::optional<RunEnd>& ended = consensus_.latest().ended;
+  if (!close_ && ended) follow_end(*ended);
+  if (!close_) watch_leader();
+  if (!close_ && !leave_) consider_leaving();
+  if (!close_ && leave_) leave();
+  if (!close_ || !has_told_the_others()) return;
+  if (close_->awaits_cache) {
+    if (workers_.have_stopped() || parts_.turn.has_come(close_->since + kWritingCache)) exit();
+  } else if (!workers_.has_lingering_script()) {
+    exit();  // Until then the main script may have work, such as uploading the model.
+  }
+}
+
+// ---- without a leader ----
+
+bool Ending::has_been_alone(Duration time) {
+  return alone_since_ && parts_.turn.has_come(*alone_since_ + time);
+}
+
+void Ending::watch_leader() {
+  const Options& options = parts_.options;
+  Turn& turn = parts_.turn;
+  const bool leads = consensus_.is_leader();
+  if (leads ? turn.now < consensus_.lease() : consensus_.leader(turn.now).has_value()) {
+    alone_since_.reset();
+    if (std::exchange(has_said_alone_, false)) turn.notify("this machine trains on");
+    return;
+  }
+  alone_since_ = alone_since_.value_or(turn.now);
+  if (!leads && !leave_ && workers_.heard_end()) return follow_end(*workers_.heard_end());
+  if (leave_) return;
+  if (signal_ && has_been_alone(2 * options.election_timeout)) {
+    turn.notify(cat("stopping: ", signal_->why, "; the other machines cannot be reached"));
+    return give_up({.exit_code = signal_->exit_code}, signal_->why);
+  }
+  if (!has_been_alone(options.lost_after)) return;
+  if (!std::exchange(has_said_alone_, true)) {
+    workers_.save_cache();
+    turn.notify(
+        cat("the run cannot be reached: half or more of the machines do not answer, and may "
+            "train on by themselves. This one saves the model and waits for them. If they "
+            "are gone, press Ctrl+C, and then `paceline ",
+            options.is_script ? "run --open --resume latest SCRIPT`"
+                              : "train --open --resume latest`"));
+  }
+  if (!has_been_alone(options.minority_timeout)) return;
+  const Error error{
+      Code::Unavailable,
+      cat("the run has not answered for ", fixed(to_seconds(turn.now - *alone_since_), 0),
+          " s: this machine gives up"),
+      "raise cluster.minority_timeout to wait longer"};
+  give_up({.exit_code = ExitCode::Failed, .error = error}, "the run cannot be reached");
+}
+
+void Ending::give_up(Exit exit, const std::string& why) {
+  parts_.children.dismiss(kCoordinator);
+  workers_.tell_all(StopRequested{.exit_code = exit.exit_code, .why = why, .saves_cache = true});
+  exit.why_no_model = "the other machines could not be reached";
+  exit.has_led = consensus_.committed().leader == parts_.self;
+  exit.grace = kScriptGrace;
+  close_ = {.exit = std::move(exit), .since = parts_.turn.now, .awaits_cache = true};
+}
+
+// ---- leaving a run that goes on ----
+
+void Ending::consider_leaving() {
+  Turn& turn = parts_.turn;
+  const ClusterMap& map = consensus_.committed();
+  const Host* const self = map.find(parts_.self);
+  if (self == nullptr || self->presence == Presence::Expelled) {
+    turn.notify("the run's owner has removed this machine");
+    return begin_to_leave(ExitCode::Failed, "the run's owner has removed this machine", false);
+  }
+  // The run needs this host until it has saved its model.
+  if (parts_.self == kFirstHost || map.stopping) return;
+  if (consensus_.is_leader() && successor_of(map, parts_.self) == nullptr) return;
+  if (signal_) {
+    turn.notify("this machine leaves the run; the others go on");
+    return begin_to_leave(signal_->exit_code, "this machine leaves", true);
+  }
+  const std::optional<ExitCode> outcome = workers_.outcome();
+  // After the run has dismissed its workers, it may still save and evaluate for a long time.
+  if (!outcome || workers_.heard_end()) return idle_since_.reset();
+  // The main script usually ends at about the same time, and may need this host's shards.
+  idle_since_ = idle_since_.value_or(turn.now);
+  const bool is_main = map.host_of(worker_node({map.main_worker})) == parts_.self;
+  const bool waits = outcome == ExitCode::Ok || is_main;
+  if (waits && !turn.has_come(*idle_since_ + kScriptGrace)) return;
+  turn.notify(
+      outcome == ExitCode::Ok
+          ? "this machine leaves the run, because its workers have finished"
+          : "this machine leaves the run, because it has no workers left; their logs say why");
+  begin_to_leave(*outcome, "this machine has no workers left", false);
+}
+
+void Ending::begin_to_leave(ExitCode exit_code, const std::string& why, bool drains) {
+  const Time now = parts_.turn.now;
+  // The others may be leaving or gone too, and then this is the only model.
+  const bool saves = drains && (consensus_.is_leader() || alone_since_);
+  leave_ = {exit_code, now, now + (saves ? kWritingCache : kScriptGrace)};
+  workers_.tell_all(StopRequested{exit_code, why, drains, saves});
+}
+
+void Ending::leave() {
+  Turn& turn = parts_.turn;
+  const Options& options = parts_.options;
+  const ClusterMap& map = consensus_.committed();
+  if (!workers_.have_stopped() && !turn.has_come(leave_->drained_by)) return;
+  const Host* const self = map.find(parts_.self);
+  const bool is_out = self == nullptr || self->presence == Presence::Expelled;
+  const bool is_late = has_been_alone(2 * options.election_timeout) ||
+                       turn.has_come(leave_->since + options.server_timeout);
+  const bool is_needed =
+      !is_out && (self->presence == Presence::Active || holds_a_shard(map, parts_.self));
+  if (is_needed && !is_late) return;
+  if (consensus_.is_leader()) {
+    const bool must_save = !is_out && (map.stopping || !successor_of(map, parts_.self));
+    if ((must_save || !consensus_.may_propose()) && !is_late) return;
+    parts_.children.dismiss(kCoordinator);
+    consensus_.resign(turn.now);
+  }
+  // An expelled host may not hear that the map without its vote is committed.
+  const Host* const voter = (is_out ? consensus_.latest() : map).find(parts_.self);
+  if (voter != nullptr && voter->votes && !is_late) return;
+  close_ = {{.exit_code = leave_->exit_code,
+             .why_no_model = "the run goes on without this machine",
+             .grace = kScriptGrace}};
+}
+
+// ---- the end of the run ----
+
+void Ending::take(const Verdict& verdict) {
+  if (close_) return;
+  parts_.children.dismiss(kCoordinator);
+  close({.exit = verdict.exit, .to_announce = verdict.end}, verdict.end);
+}
+
+void Ending::follow_end(const RunEnd& end) {
+  Exit exit = follower_exit(consensus_.latest(), parts_.self, end);
+  if (parts_.self == kFirstHost) {
+    parts_.turn.notify(
+        cat("the run has ended on ", name_of(consensus_.latest(), consensus_.latest().leader)));
+  } else if (signal_ || (leave_ && leave_->exit_code != ExitCode::Ok)) {
+    exit.exit_code = signal_ ? signal_->exit_code : leave_->exit_code;
+    exit.error.reset();
+  } else if (!exit.error) {
+    parts_.turn.notify("the run has ended");
+  }
+  if (const ClusterMap& map = consensus_.latest(); !end.model_folder.empty())
+    parts_.turn.notify(
+        cat("the model is on ", name_of(map, map.leader), ", in ", end.model_folder));
+  close({.exit = std::move(exit)}, end);
+}
+
+// The coordinator's last message may never arrive, so the workers also hear from their agent how
+// the run has ended. A script acts on that, after Ctrl+C for example.
+void Ending::close(Close close, const RunEnd& end) {
+  const ClusterMap& map = consensus_.latest();
+  close.exit.has_finished =
+      end.exit_code == ExitCode::Ok && map.host_of(worker_node({map.main_worker})) == parts_.self;
+  close.since = parts_.turn.now;
+  close_ = std::move(close);
+  for (const NodeId node : parts_.children.nodes()) {
+    StopRequested stop{ExitCode::Ok, end.why};
+    if (node.role == Role::Worker) stop.run_exit_code = end.exit_code;
+    parts_.children.tell(node, std::move(stop));
+  }
+}
+
+// A host that misses the end would wait for hours, or take over a run that is finished.
+bool Ending::has_told_the_others() {
+  if (!close_->to_announce || !consensus_.is_leader()) return true;
+  if (!consensus_.latest().ended && consensus_.may_propose()) {
+    ClusterMap map = consensus_.committed();
+    map.ended = close_->to_announce;
+    consensus_.propose(parts_.turn.now, std::move(map));
+  }
+  const ClusterMap& map = consensus_.latest();
+  const auto knows = [&](const Host& host) {
+    return host.presence == Presence::Lost || consensus_.is_up_to_date(host.id);
+  };
+  return (map.ended && std::ranges::all_of(map.hosts, knows)) ||
+         parts_.turn.has_come(close_->since + parts_.options.election_timeout);
+}
+
+void Ending::exit() {
+  Exit exit = close_->exit;
+  if (exit.exit_code == ExitCode::Ok && workers_.late_failure()) {
+    exit.exit_code = ExitCode::Failed;
+    exit.error = {Code::Unavailable, *workers_.late_failure()};
+    exit.revokes_final = true;
+  }
+  // A signal may have cut the script's last work short.
+  if (exit.exit_code != ExitCode::Ok || signal_) exit.has_finished = false;
+  has_exited_ = true;
+  parts_.turn.emit(std::move(exit));
+}
+
+}  // namespace paceline::core::agent

@@ -1,0 +1,74 @@
+#pragma once
+
+#include <optional>
+
+#include "paceline/cluster/consensus.h"
+#include "paceline/cluster/verdict.h"
+#include "paceline/cluster/workers.h"
+
+namespace paceline::core::agent {
+
+// A host that simply exits may take a shard, the newest model or the majority's last vote with it.
+// A host that waits for the others may never exit. So a host first hands over or saves what it has,
+// within deadlines.
+//
+// Ending decides when this host's agent exits, and with which code. The run may be over, the host
+// may leave a run that goes on, or it may have waited too long for a leader.
+//
+// Invariants:
+//   (1) after a signal every wait has a deadline, and a second Ctrl+C ends the agent at once;
+//   (2) a host that leaves first hands over its shards, the lead and its vote;
+//   (3) a host that gives up on the others first saves its cached model.
+class Ending {
+ public:
+  Ending(Parts parts, Consensus& consensus, Workers& workers)
+      : parts_(parts), consensus_(consensus), workers_(workers) {}
+
+  void take(const Signalled& signalled);
+  void take(const Verdict& verdict);
+  void advance();  // Emits the Exit in the end.
+  void add_to(HostReport& report) const;
+
+  bool is_leaving() const { return leave_.has_value(); }
+  bool is_closing() const { return close_.has_value(); }  // Only the last waits are left.
+  bool has_exited() const { return has_exited_; }
+
+ private:
+  struct Leave {
+    ExitCode exit_code = ExitCode::Ok;
+    Time since{};
+    Time drained_by{};
+  };
+  struct Close {
+    Exit exit;
+    Time since{};
+    std::optional<RunEnd> to_announce = {};  // The end that the other hosts must learn of.
+    bool awaits_cache = false;
+  };
+
+  void hurry();
+  void watch_leader();
+  bool has_been_alone(Duration time);
+  void consider_leaving();
+  void begin_to_leave(ExitCode exit_code, const std::string& why, bool drains);
+  void leave();
+  void give_up(Exit exit, const std::string& why);
+  void follow_end(const RunEnd& end);
+  void close(Close close, const RunEnd& end);
+  bool has_told_the_others();
+  void exit();
+
+  Parts parts_;
+  Consensus& consensus_;
+  Workers& workers_;
+  std::optional<RunEnd> signal_;
+  Time signalled_{};
+  std::optional<Time> alone_since_;  // Start of the time without a leader.
+  bool has_said_alone_ = false;
+  std::optional<Time> idle_since_;  // Start of the time without local workers.
+  std::optional<Leave> leave_;
+  std::optional<Close> close_;
+  bool has_exited_ = false;
+};
+
+}  // namespace paceline::core::agent

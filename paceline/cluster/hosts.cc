@@ -1,0 +1,209 @@
+#include "paceline/cluster/hosts.h"
+
+#include <algorithm>
+#include <limits>
+#include <utility>
+#include <vector>
+
+#include "paceline/base/hash.h"
+#include "paceline/base/text.h"
+
+namespace paceline::core::agent {
+namespace {
+
+// With these lengths a map of kMaxHosts fits into one message.
+constexpr std::size_t kLongestName = 64;
+constexpr std::size_t kLongestKey = 64;
+constexpr std::size_t kLongestAddress = 262;
+// Most lost hosts that a run remembers when others join. A restarted agent is a new host each time.
+constexpr std::ptrdiff_t kLostHostsKept = 16;
+// Each worker has its own links, and so its own share of the first host's memory.
+constexpr std::uint32_t kMaxUntrustedWorkers = 16;
+
+std::optional<std::uint32_t> free_ranks(const ClusterMap& map, std::uint32_t count) {
+  std::vector<std::pair<std::uint32_t, std::uint32_t>> taken;
+  for (const Host& host : map.hosts) taken.emplace_back(host.first_worker, host.offer.workers);
+  std::ranges::sort(taken);
+  std::uint32_t first = 0;
+  for (const auto& [begin, size] : taken) {
+    if (begin >= first + count) break;
+    first = std::max(first, begin + size);
+  }
+  const bool fits = first + count <= kMaxWorkers && map.hosts.size() < kMaxHosts &&
+                    map.next_host < std::numeric_limits<HostId>::max();
+  return fits ? std::optional(first) : std::nullopt;
+}
+
+// A lost host gives way to a newcomer that needs its place, or that has its address now.
+void make_room(ClusterMap& map, const Offer& offer) {
+  const auto is_dispensable = [&](const Host& host) {
+    return host.presence == Presence::Lost && !host.votes && !holds_a_shard(map, host.id);
+  };
+  std::erase_if(map.hosts, [&](const Host& host) {
+    return !offer.address.empty() && host.offer.address == offer.address && is_dispensable(host);
+  });
+  for (auto lost = std::ranges::count_if(map.hosts, is_dispensable); lost > 0; --lost) {
+    if (lost <= kLostHostsKept && free_ranks(map, offer.workers)) return;
+    map.hosts.erase(std::ranges::find_if(map.hosts, is_dispensable));
+  }
+}
+
+Presence presence_of(const Host& host, bool is_leader, Reports& reports, const Options& options) {
+  if (host.presence == Presence::Expelled) return host.presence;
+  const bool was_present = host.presence != Presence::Lost;
+  if (was_present && !is_leader && reports.has_been_silent(host.id, options.lost_after)) {
+    reports.forget(host.id);
+    return Presence::Lost;
+  }
+  const HostReport* const report = reports.of(host.id);
+  if (report == nullptr) return host.presence;
+  if (report->is_leaving) return Presence::Leaving;
+  return was_present ? host.presence : Presence::Active;
+}
+
+std::string news_of(const Host* before, const Host& host, bool leads) {
+  const std::uint32_t workers = host.offer.workers;
+  if (before == nullptr) return cat(" joins with ", workers, workers == 1 ? " worker" : " workers");
+  if (before->presence == host.presence) return {};
+  switch (host.presence) {
+    case Presence::Active:
+      return leads ? " is back, and follows this one from now on" : " is back";
+    case Presence::Lost:
+      return " does not answer; the others go on without it";
+    case Presence::Leaving:
+      return " leaves the run";
+    case Presence::Expelled:
+      return " is removed from the run";
+  }
+  return {};
+}
+
+}  // namespace
+
+Status admit(ClusterMap& map, Offer offer, const Options& options) {
+  const auto refuse = [](const std::string& why, std::string fix) {
+    return fail(Code::InvalidArgument, cat("the run does not take this machine: ", why),
+                std::move(fix));
+  };
+  if (const Host* const known = map.find_key(offer.key)) {
+    if (known->presence != Presence::Expelled) return {};
+    return refuse("the run's owner has removed it", "ask the owner for the new token");
+  }
+  if (map.stopping)  // With this code, a process of a job waits for the job's next run.
+    return fail(Code::Refused, "the run is ending", "join when the run has been resumed");
+  const std::uint32_t most = options.trusts_all ? kMaxWorkersOfHost : kMaxUntrustedWorkers;
+  if (offer.workers == 0 || offer.workers > most) {
+    return refuse(cat("it brings ", offer.workers, " workers"), cat("bring 1 to ", most));
+  }
+  if (offer.key.empty() || offer.key.size() > kLongestKey ||
+      offer.address.size() > kLongestAddress) {
+    return refuse("its key or its address has the wrong length", "check --advertise");
+  }
+  offer.name = offer.name.substr(0, kLongestName);
+  make_room(map, offer);
+  const std::optional<std::uint32_t> first = free_ranks(map, offer.workers);
+  if (!first) {
+    return refuse(
+        cat("the run has room for ", kMaxHosts, " machines and ", kMaxWorkers, " workers"),
+        "bring fewer workers, or remove a machine");
+  }
+  map.hosts.push_back({.id = map.next_host++,
+                       .offer = std::move(offer),
+                       .first_worker = *first,
+                       .is_trusted = options.trusts_all});
+  return {};
+}
+
+void change_token(ClusterMap& map, const Options& options) {
+  constexpr std::size_t kTokenDigits = 32;
+  map.token = sha256_hex(options.secret + map.token).substr(0, kTokenDigits);
+}
+
+void judge_hosts(ClusterMap& map, Reports& reports, const Options& options) {
+  for (Host& host : map.hosts) {
+    host.presence = presence_of(host, host.id == map.leader, reports, options);
+    if (const HostReport* const report = reports.of(host.id)) host.is_unfit |= report->is_unfit;
+  }
+  std::erase_if(map.hosts, [&](const Host& host) {
+    if (host.presence == Presence::Active || is_expelled(host)) return false;
+    if (host.votes || host.id == map.leader) return false;
+    // A lost host waits for the others, and may come back until it gives up.
+    const Duration patience = host.presence == Presence::Leaving
+                                  ? options.election_timeout
+                                  : std::max(options.minority_timeout, options.lost_after);
+    return reports.has_been_silent(host.id, patience) && !holds_a_shard(map, host.id);
+  });
+  reports.forget_all_but(map);
+}
+
+void choose_main_worker(ClusterMap& map, const Reports& reports) {
+  const auto is_usable = [&](const Host& host, std::uint32_t rank) {
+    const WorkerReport* const report = reports.of_worker(host.id, worker_node({rank}));
+    return host.presence == Presence::Active &&
+           (report == nullptr || report->state != WorkerReport::State::Gone);
+  };
+  const auto choose_on = [&](const Host& host) {
+    for (std::uint32_t local = 0; local < host.offer.workers; ++local) {
+      if (!is_usable(host, host.first_worker + local)) continue;
+      map.main_worker = host.first_worker + local;
+      return true;
+    }
+    return false;
+  };
+  const std::optional<HostId> present = map.host_of(worker_node({map.main_worker}));
+  if (present && is_usable(*map.find(*present), map.main_worker)) return;
+  if (choose_on(*map.find(map.leader))) return;
+  const Host* const heir = successor_of(map, map.leader);  // The leader may be on its way out.
+  if (heir != nullptr && choose_on(*heir)) return;
+  for (const Host& host : map.hosts) {
+    if (choose_on(host)) return;
+  }
+}
+
+const Host* successor_of(const ClusterMap& map, HostId id) {
+  const auto found = std::ranges::find_if(map.hosts, [&](const Host& host) {
+    return host.id != id && host.votes && host.presence == Presence::Active && !host.is_unfit &&
+           !host.offer.address.empty();
+  });
+  return found == map.hosts.end() ? nullptr : &*found;
+}
+
+bool holds_a_shard(const ClusterMap& map, HostId host) {
+  return std::ranges::any_of(map.shards, [&](const Shard& shard) {
+    return shard.primary == host || shard.backup == host;
+  });
+}
+
+std::string name_of(const ClusterMap& map, HostId id) {
+  const Host* const host = map.find(id);
+  if (host == nullptr) return cat("machine ", id);
+  const Offer& offer = host->offer;
+  return offer.address.empty() ? offer.name : cat(offer.name, " (", offer.address, ")");
+}
+
+void announce(const ClusterMap& before, const ClusterMap& map, HostId self, Turn& turn) {
+  const auto name = [&](HostId id) { return id == self ? "this machine" : name_of(map, id); };
+  // The owner watches the first host, or the leader. The others hear only what concerns them.
+  const bool is_watched = self == kFirstHost || self == map.leader;
+  for (const Host& host : map.hosts) {
+    if (!is_watched || host.id == self) continue;
+    const std::string news = news_of(before.find(host.id), host, self == map.leader);
+    if (!news.empty()) turn.notify(name(host.id) + news);
+  }
+  if (map.leader != before.leader) turn.notify(name(map.leader) + " leads the run from now on");
+  const std::optional<HostId> main = map.host_of(worker_node({map.main_worker}));
+  const bool is_new = map.main_worker != before.main_worker || (main && !before.find(*main));
+  if (is_new && main && (is_watched || main == self)) {
+    turn.notify(cat("worker ", map.main_worker, " on ", name(*main),
+                    " is the main worker from now on: its script prints and saves",
+                    map.find(*main)->is_trusted ? "" : ", and may decide the weights"));
+  }
+  if (!is_watched || !map.stopping || map.stopping == before.stopping) return;
+  if (map.stopping->exit_code == ExitCode::Ok) return;
+  turn.notify(cat("stopping: ", map.stopping->why,
+                  map.stage == Stage::New
+                      ? ""
+                      : "; saving the model (Ctrl+C once more: end at once, without it)"));
+}
+
+}  // namespace paceline::core::agent

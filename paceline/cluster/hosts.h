@@ -1,0 +1,33 @@
+#pragma once
+
+#include <string>
+
+#include "paceline/cluster/parts.h"
+#include "paceline/cluster/reports.h"
+
+// The leader changes the map's hosts with these functions. They erase only hosts without a vote.
+namespace paceline::core::agent {
+
+// Adds the host with the lowest free ranks, unless the map has its key already.
+Status admit(ClusterMap& map, Offer offer, const Options& options);
+
+// Nobody but this host can derive the new token from the old one.
+void change_token(ClusterMap& map, const Options& options);
+
+// Sets the presence of each host from its reports, and erases those that are gone for good.
+void judge_hosts(ClusterMap& map, Reports& reports, const Options& options);
+
+// Gives the main worker's task to another worker if it is lost for good.
+void choose_main_worker(ClusterMap& map, const Reports& reports);
+
+// Returns another host that could lead the run and hold its shards, or null.
+const Host* successor_of(const ClusterMap& map, HostId host);
+
+bool holds_a_shard(const ClusterMap& map, HostId host);
+
+std::string name_of(const ClusterMap& map, HostId host);  // "lab-2 (10.0.0.2:7077)"
+
+// Tells the user of the host `self` what has changed.
+void announce(const ClusterMap& before, const ClusterMap& map, HostId self, Turn& turn);
+
+}  // namespace paceline::core::agent

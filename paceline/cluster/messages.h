@@ -1,0 +1,73 @@
+#pragma once
+
+#include <cstdint>
+#include <optional>
+#include <string>
+#include <string_view>
+#include <variant>
+#include <vector>
+
+#include "paceline/base/result.h"
+#include "paceline/cluster/consensus_messages.h"
+
+// Agents exchange these messages. Each may be lost, repeated or late.
+namespace paceline::core::agent {
+
+// How a process has ended.
+struct Death {
+  std::uint32_t exit_code = 0;
+  std::uint32_t signal = 0;  // 0 if the process exited.
+  std::string cause = {};
+  bool operator==(const Death&) const = default;
+};
+
+// A host reports a worker, or the evaluator, once a process of it has ended.
+struct WorkerReport {
+  enum class State : std::uint8_t { Runs, Returns, Gone };
+  NodeId node;
+  State state = State::Runs;
+  std::uint64_t deaths = 0;  // The coordinator hears of each of them.
+  Death last = {};
+  std::optional<std::uint64_t> out_of_memory = {};  // As in ProcessDied.
+  bool operator==(const WorkerReport&) const = default;
+};
+
+// A host reports each server that holds a shard. The first three fields say which one it means.
+struct ServerReport {
+  std::uint32_t index = 0;
+  std::uint64_t generation = 0;
+  std::uint64_t takeovers = 0;
+  bool listens = false;
+  bool hands_over = false;
+  std::uint64_t copy = 0;  // From the server's last Replicated, like the next field.
+  bool is_replicated = false;
+  std::uint64_t backups = 0;  // Shard::backups at the time of that Replicated.
+  std::optional<Death> death = {};
+  bool has_given_up = false;  // It has ended on purpose, so another one would do the same.
+  bool operator==(const ServerReport&) const = default;
+};
+
+// Each host repeats this to the leader. It holds the host's state, and not events, so a lost report
+// or a new leader needs no special case.
+struct HostReport {
+  std::uint64_t number = 0;  // Sequence number among the host's reports.
+  std::uint64_t term = 0;    // Term of the leader that the report is meant for.
+  std::vector<WorkerReport> workers = {};
+  std::vector<ServerReport> servers = {};
+  std::optional<RunEnd> script_end = {};  // The main script has ended here.
+  std::optional<RunEnd> stop = {};        // Somebody has told this host to stop the run.
+  bool is_leaving = false;
+  bool is_unfit = false;  // See Host::is_unfit.
+  bool operator==(const HostReport&) const = default;
+};
+
+using Message = std::variant<RequestVote, Vote, Append, Accepted, Resign, Seek, Latest, HostReport>;
+
+inline constexpr std::size_t kMaxMessageBytes = 1U << 20U;
+
+std::string encode(const Message& message);
+// Returns Corruption for bytes that encode() could not have made, and for a map that makes no
+// sense.
+Result<Message> decode(std::string_view bytes);
+
+}  // namespace paceline::core::agent

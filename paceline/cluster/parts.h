@@ -1,0 +1,16 @@
+#pragma once
+
+#include "paceline/cluster/agent.h"
+#include "paceline/cluster/children.h"
+
+namespace paceline::core::agent {
+
+// Each part of an agent works with these. They outlive the parts.
+struct Parts {
+  const Options& options;
+  HostId self = 0;
+  Turn& turn;
+  Children& children;
+};
+
+}  // namespace paceline::core::agent

@@ -1,0 +1,246 @@
+#include "paceline/cluster/planner.h"
+
+#include <algorithm>
+#include <chrono>
+#include <utility>
+
+#include "paceline/base/text.h"
+#include "paceline/cluster/hosts.h"
+#include "paceline/cluster/placement.h"
+
+namespace paceline::core::agent {
+namespace {
+
+constexpr Duration kAfterSaving = std::chrono::seconds(10);  // A stop may outlast save_timeout.
+
+// The first reason to stop stays, unless somebody asks a run to stop that was ending by itself.
+void request_stop(ClusterMap& map, const RunEnd& end) {
+  const bool is_urgent = is_stop_request(end.exit_code);
+  if (!map.stopping || (is_urgent && !is_stop_request(map.stopping->exit_code))) map.stopping = end;
+}
+
+Failure failure_from(const Loss& loss, const RunStats* stats) {
+  const Death& death = loss.death;
+  return {.node = loss.node,
+          .cause = death.signal != 0      ? FailureCause::Signal
+                   : death.exit_code != 0 ? FailureCause::Exit
+                                          : FailureCause::Silence,
+          .signal = static_cast<int>(death.signal),
+          .exit_code = static_cast<int>(death.exit_code),
+          .text = death.cause,
+          .at = stats != nullptr && stats->training ? stats->now - stats->started : Time{}};
+}
+
+}  // namespace
+
+Planner::Planner(Parts parts, Workers& workers, bool begins_the_run)
+    : parts_(parts),
+      reports_(parts.turn),
+      shards_(parts, reports_),
+      coordinator_(parts, workers),
+      restarts_(parts.options.restarts),
+      begins_the_run_(begins_the_run) {}
+
+void Planner::match(const ClusterMap& map, Time lease, bool is_current) {
+  if (coordinator_.match(map, lease)) reports_.repeat_deaths();
+  if (!is_current || parts_.children.living(kCoordinator) == nullptr) return;
+  for (ProcessDied& died : shards_.take_deaths())
+    parts_.children.tell(kCoordinator, std::move(died));
+  for (auto& [node, died] : reports_.take_deaths()) {
+    parts_.children.tell(kCoordinator, std::move(died));
+  }
+}
+
+void Planner::plan(ClusterMap& map) {
+  if (verdict_) return;
+  learn(map);
+  plan_stop(map);
+  judge_hosts(map, reports_, parts_.options);
+  finish_removals(map);
+  expire_token(map);
+  if (parts_.options.is_script && !map.stopping) choose_main_worker(map, reports_);
+  if (map.engine == Engine::ParameterServer) plan_shards(map);
+  if (map.engine == Engine::Lockstep) map.shards = place_aggregators(map);
+  watch_coordinator(map);
+}
+
+// The election has taken so long that the run need not wait for the former leader any longer.
+void Planner::take_over(ClusterMap& map, Duration former_silence) {
+  if (std::exchange(has_taken_over_, true)) return;
+  if (begins_the_run_) return coordinator_.replace(map, parts_.turn.now);
+  Host* const former = map.find(std::exchange(map.leader, parts_.self));
+  if (former != nullptr && former->id != parts_.self && former->presence != Presence::Expelled &&
+      former_silence >= parts_.options.election_timeout) {
+    former->presence = Presence::Lost;
+    reports_.forget(former->id);
+  }
+  next_coordinator(map, false, parts_.turn.now);
+  if (parts_.options.is_resumed && map.stage == Stage::New && parts_.self != kFirstHost) {
+    verdict_ = failure_verdict(
+        map, {Code::Unavailable, "the first machine was lost before it had shared its checkpoint",
+              "resume the run on that machine again"});
+  }
+}
+
+const RunStats* Planner::stats() const {
+  const Child* const child = parts_.children.find(kCoordinator);
+  return child != nullptr ? child->stats.get() : nullptr;
+}
+
+// Puts into the map what the coordinator has found out.
+void Planner::learn(ClusterMap& map) const {
+  const Child* const child = parts_.children.find(kCoordinator);
+  if (child == nullptr || !child->stats) return;
+  if (child->stats->training) map.stage = Stage::Training;
+  if (const std::uint64_t count = child->stats->model.parameter_count) map.parameter_count = count;
+}
+
+void Planner::plan_stop(ClusterMap& map) {
+  const std::optional<HostId> main = map.host_of(worker_node({map.main_worker}));
+  const HostReport* report = main && parts_.options.is_script ? reports_.of(*main) : nullptr;
+  if (report != nullptr && report->script_end && !report->is_leaving) {
+    // Ctrl+C in a script stops the run only on the owner's host.
+    const RunEnd& end = *report->script_end;
+    if (main == kFirstHost || !is_stop_request(end.exit_code)) request_stop(map, end);
+  }
+  report = reports_.of(kFirstHost);
+  if (report != nullptr && report->stop) request_stop(map, *report->stop);
+  report = reports_.of(parts_.self);
+  if (report != nullptr && report->stop && successor_of(map, parts_.self) == nullptr) {
+    request_stop(map, *report->stop);
+  }
+  if (!map.stopping || map.stopping->exit_code == ExitCode::Ok) return;
+  stopping_since_ = stopping_since_.value_or(parts_.turn.now);
+  if (parts_.turn.has_come(*stopping_since_ + parts_.options.save_timeout + kAfterSaving)) {
+    verdict_ = hurried_verdict(map, *map.stopping);
+  }
+}
+
+// A host first learns that it is expelled. Then it leaves the map, and only that map has the new
+// token.
+void Planner::finish_removals(ClusterMap& map) {
+  const auto is_needed = [&](const Host& host) {
+    return is_expelled(host) && (host.votes || host.id == parts_.self);
+  };
+  if (std::ranges::none_of(map.hosts, is_expelled) || std::ranges::any_of(map.hosts, is_needed))
+    return expels_at_.reset();
+  expels_at_ = expels_at_.value_or(parts_.turn.now + parts_.options.election_timeout / 2);
+  if (!parts_.turn.has_come(*expels_at_)) return;
+  expels_at_.reset();
+  std::erase_if(map.hosts, is_expelled);
+  change_token(map, parts_.options);
+}
+
+// The hosts stay, because they prove their keys. They share no clock, so a new leader counts anew.
+// The new token begins like the old one. So `--on` can tell an expiry from a removal.
+void Planner::expire_token(ClusterMap& map) {
+  constexpr std::size_t kKeptLetters = 8;
+  const Duration lifetime = parts_.options.token_lifetime;
+  if (lifetime == Duration{} || std::ranges::any_of(map.hosts, is_expelled)) return;
+  if (std::exchange(token_, map.token) != map.token) token_expires_at_ = parts_.turn.now + lifetime;
+  if (!parts_.turn.has_come(token_expires_at_)) return;
+  change_token(map, parts_.options);
+  map.token.insert(0, token_, 0, kKeptLetters);
+}
+
+void Planner::plan_shards(ClusterMap& map) {
+  if (lost_server_) return;
+  const std::optional<Loss> loss = shards_.repair(map, stats());
+  // An expelled leader leaves new servers to its successor. If no other host suits, it would place
+  // them on itself, and lose them again without end.
+  if (loss && !map.host_of(kCoordinator)) return;
+  if (loss && !recover(map, *loss, true)) {
+    lost_server_ = loss;
+    parts_.children.tell(kCoordinator, process_died(loss->node, loss->death, false));
+    if (map.stopping) return;
+    parts_.turn.notify(cat(to_string(loss->node), " is lost: ", loss->death.cause));
+  }
+  if (loss || map.stopping) return;
+  if (stats() != nullptr && stats()->phase > Phase::Training) return;
+  // Under a code the applied samples do not show how fast a worker is.
+  if (stats() != nullptr && !parts_.options.has_code) rate_hosts(map, *stats());
+  plan_move(map);
+  shards_.improve(map);
+}
+
+// Gives the run another number of shards. The coordinator saves the model for them, and ends.
+void Planner::plan_move(ClusterMap& map) {
+  Turn& turn = parts_.turn;
+  if (!shards_.wants_new_generation(map) || !turn.has_come(asks_to_move_)) return;
+  if (map.stage == Stage::New) return next_coordinator(map, true, turn.now);
+  if (stats() == nullptr || !stats()->training) return;
+  // A coordinator ignores the request while it cannot make a checkpoint.
+  parts_.children.tell(kCoordinator, StopRequested{.exit_code = ExitCode::Ok, .stays = true});
+  asks_to_move_ = turn.now + parts_.options.election_timeout;
+  turn.has_come(asks_to_move_);
+}
+
+// A move that has failed costs a new coordinator, so the next attempt waits.
+void Planner::follow_plan(ClusterMap& map, bool needs_generation) {
+  const std::size_t before = map.shards.size();
+  asks_to_move_ = parts_.turn.now + (needs_generation ? Duration{} : 2 * parts_.options.lost_after);
+  next_coordinator(map, needs_generation, parts_.turn.now);
+  if (!needs_generation) return;
+  parts_.turn.notify(cat("the parameters move from ", before, " to ", map.shards.size(),
+                         map.shards.size() == 1 ? " server" : " servers"));
+}
+
+void Planner::watch_coordinator(ClusterMap& map) {
+  const Options& options = parts_.options;
+  const Child* const child = parts_.children.find(kCoordinator);
+  if (child == nullptr || verdict_) return;
+  if (!child->ended) {
+    if (child->listens || !parts_.turn.has_come(child->since + options.start_timeout)) return;
+    const std::string what =
+        cat("the coordinator did not start within ", to_seconds(options.start_timeout), " s");
+    verdict_ = failure_verdict(map, {Code::DeadlineExceeded, what}, kCoordinator);
+    return;
+  }
+  const Successor successor = child->stop ? child->stop->successor : Successor::None;
+  const bool needs_generation = successor == Successor::Generation;
+  if (successor != Successor::None && child->stop->exit_code == ExitCode::Ok && !lost_server_) {
+    return follow_plan(map, needs_generation);
+  }
+  const Loss loss{.node = kCoordinator,
+                  .death = death_of(*child->ended),
+                  .has_given_up = child->stop && successor == Successor::None};
+  if (!child->has_ended_well() && !lost_server_ && recover(map, loss, needs_generation)) return;
+  verdict_ = verdict_on(map, *child, lost_server_, options);
+}
+
+// If the coordinator is lost, a new one reads the run's state from the servers or the workers. If a
+// shard is lost, all servers begin anew from the newest model. Returns false if neither helps.
+bool Planner::recover(ClusterMap& map, const Loss& loss, bool needs_generation) {
+  const Child* const child = parts_.children.find(kCoordinator);
+  // The coordinator has the whole last model, and it may be written already.
+  const bool has_model = loss.node != kCoordinator && stats() != nullptr && stats()->model.saved;
+  if (has_model || (child != nullptr && child->saved)) return false;
+  std::optional<Time> due = parts_.turn.now;
+  if (loss.is_local) {
+    // A coordinator that asks for a new generation has not crashed. The fault may be anywhere.
+    const bool has_asked = loss.node == kCoordinator && needs_generation;
+    if (loss.has_given_up || (map.stage == Stage::New && !has_asked)) return false;
+    due = restarts_.after_death(*due, has_asked ? kSigKill : static_cast<int>(loss.death.signal));
+    if (!due) return false;
+  }
+  coordinator_.add_loss(failure_from(loss, stats()));
+  const std::uint64_t generation = map.generation;
+  next_coordinator(map, needs_generation, *due);
+  parts_.turn.notify(cat(to_string(loss.node), " is lost: ", loss.death.cause,
+                         map.generation != generation ? "; the run goes on from the newest model"
+                                                      : "; another one takes over"));
+  return true;
+}
+
+void Planner::next_coordinator(ClusterMap& map, bool needs_generation, Time not_before) {
+  needs_generation |= map.stage == Stage::New && parts_.options.is_resumed;
+  for (std::uint32_t index = 0; index < map.shards.size(); ++index) {
+    const ServerReport* const server = reports_.of_server(map, index);
+    needs_generation |= server != nullptr && server->death;
+  }
+  if (needs_generation && map.engine == Engine::ParameterServer) shards_.begin_generation(map);
+  ++map.coordinator;
+  coordinator_.replace(map, not_before);
+}
+
+}  // namespace paceline::core::agent

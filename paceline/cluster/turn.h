@@ -1,0 +1,32 @@
+#pragma once
+
+#include <algorithm>
+#include <string>
+#include <utility>
+
+#include "paceline/cluster/io.h"
+
+namespace paceline::core::agent {
+
+// The parts of an agent share one Turn. It knows the time of the current step, and collects the
+// step's outputs in order.
+//
+// No part sets a timer. Each part compares its state with the map in every step, and asks
+// has_come() about its deadlines. So the agent wakes up exactly when an answer would change.
+struct Turn {
+  Time now{};
+  Time wake = Time::max();  // The earliest deadline that has not come yet.
+  Outputs outputs = {};
+
+  bool has_come(Time deadline) {
+    if (now < deadline) wake = std::min(wake, deadline);
+    return now >= deadline;
+  }
+  template <typename Effect>
+  void emit(Effect&& effect) {
+    outputs.emplace_back(std::forward<Effect>(effect));
+  }
+  void notify(std::string text) { emit(Notify{std::move(text)}); }
+};
+
+}  // namespace paceline::core::agent

@@ -1,0 +1,98 @@
+#include "paceline/cluster/verdict.h"
+
+#include <chrono>
+#include <utility>
+
+#include "paceline/base/text.h"
+#include "paceline/cluster/hosts.h"
+
+namespace paceline::core::agent {
+namespace {
+
+constexpr Duration kEndGrace = std::chrono::seconds(2);
+// After Ctrl+C a script may have something to save, as without Paceline.
+constexpr Duration kLastWork = std::chrono::seconds(10);
+
+Code code_of(int exit_code) {
+  if (exit_code == to_int(ExitCode::BadData)) return Code::Corruption;
+  return exit_code == to_int(ExitCode::Refused) ? Code::Refused : Code::Unavailable;
+}
+
+Error lost_on_this_host(NodeId node, const std::string& cause) {
+  return {Code::Unavailable,
+          cat(to_string(node), " on this host is lost: ", cause,
+              node.role == Role::Server ? "; no run goes on without the shard it held" : "")};
+}
+
+Verdict make_verdict(const ClusterMap& map, RunEnd end, std::string why_no_model) {
+  if (map.stage == Stage::New) why_no_model = "training had not begun";
+  end.why = end.why.substr(0, kMaxReportText);
+  Exit exit{.exit_code = end.exit_code, .why_no_model = std::move(why_no_model), .has_led = true};
+  return {std::move(end), std::move(exit)};
+}
+
+}  // namespace
+
+Verdict verdict_on(const ClusterMap& map, const Child& coordinator,
+                   const std::optional<Loss>& lost_server, const Options& options) {
+  const ChildEnded& ended = *coordinator.ended;
+  const bool is_asked = map.stopping && is_stop_request(map.stopping->exit_code);
+  const bool is_final = coordinator.saved && coordinator.saved->is_complete && ended.signal != 0;
+  RunEnd end{ExitCode::Ok, coordinator.stop ? coordinator.stop->why : "the run has ended"};
+  std::optional<Error> error;
+  std::optional<NodeId> culprit;
+  if (coordinator.has_ended_well() || (is_final && !is_asked)) {
+    // A stop request that comes after the last step changes nothing.
+  } else if (ended.exit_code == to_int(ExitCode::Terminated)) {
+    end.exit_code = ExitCode::Terminated;
+  } else if (is_asked) {
+    end = *map.stopping;
+  } else if (lost_server && ended.exit_code == to_int(ExitCode::Failed)) {
+    culprit = lost_server->node;
+    error = lost_on_this_host(*culprit, lost_server->death.cause);
+  } else if (coordinator.stop) {
+    error = {code_of(ended.exit_code), coordinator.stop->why};
+  } else {
+    culprit = kCoordinator;
+    error = lost_on_this_host(*culprit, ended.cause);
+  }
+  if (error) {
+    const bool is_bug = ended.exit_code == to_int(ExitCode::Bug);
+    end = {is_bug ? ExitCode::Bug : exit_code_of(*error), error->what};
+  }
+  if (coordinator.saved) end.model_folder = coordinator.saved->folder;
+  Verdict verdict = make_verdict(map, std::move(end),
+                                 lost_server ? "a server is lost with its part of it"
+                                             : "the coordinator ended before it was saved");
+  verdict.exit.error = std::move(error);
+  verdict.exit.culprit = culprit;
+  verdict.exit.grace = options.is_script && is_asked ? kLastWork : kEndGrace;
+  return verdict;
+}
+
+Verdict failure_verdict(const ClusterMap& map, Error error, std::optional<NodeId> culprit) {
+  Verdict verdict = make_verdict(map, {exit_code_of(error), error.what},
+                                 "the coordinator ended before it was saved");
+  verdict.exit.error = std::move(error);
+  verdict.exit.culprit = culprit;
+  return verdict;
+}
+
+Verdict hurried_verdict(const ClusterMap& map, const RunEnd& end) {
+  Verdict verdict = make_verdict(map, end, "the run was ended before it was saved");
+  if (is_failure(end.exit_code)) verdict.exit.error = {code_of(to_int(end.exit_code)), end.why};
+  return verdict;
+}
+
+Exit follower_exit(const ClusterMap& map, HostId self, const RunEnd& end) {
+  Exit exit{.why_no_model = cat(name_of(map, map.leader), " led the run at its end, and saves it"),
+            .grace = kLastWork};
+  if (is_failure(end.exit_code)) {
+    exit.exit_code = ExitCode::Failed;
+    exit.error = {Code::Unavailable, cat("the run has failed: ", end.why)};
+  }
+  if (self == kFirstHost) exit.exit_code = end.exit_code;
+  return exit;
+}
+
+}  // namespace paceline::core::agent

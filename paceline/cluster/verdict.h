@@ -1,0 +1,29 @@
+#pragma once
+
+#include <optional>
+
+#include "paceline/cluster/children.h"
+#include "paceline/cluster/shard_planner.h"
+
+// These pure functions say how a host exits once its run is over.
+namespace paceline::core::agent {
+
+// The leader has decided that the run is over.
+struct Verdict {
+  RunEnd end;
+  Exit exit;
+};
+
+// The coordinator has ended, and none follows. `lost_server` is the loss that has made it fail.
+Verdict verdict_on(const ClusterMap& map, const Child& coordinator,
+                   const std::optional<Loss>& lost_server, const Options& options);
+
+// The run ends at once, without saving.
+Verdict failure_verdict(const ClusterMap& map, Error error, std::optional<NodeId> culprit = {});
+Verdict hurried_verdict(const ClusterMap& map, const RunEnd& end);
+
+// The owner's host exits with the run's code, wherever the run has ended. Other hosts exit with 0,
+// or with 4 if the run has failed.
+Exit follower_exit(const ClusterMap& map, HostId self, const RunEnd& end);
+
+}  // namespace paceline::core::agent

@@ -1,0 +1,195 @@
+#include "paceline/cluster/workers.h"
+
+#include <algorithm>
+#include <utility>
+
+#include "paceline/base/text.h"
+
+namespace paceline::core::agent {
+namespace {
+
+using WorkerState = WorkerReport::State;
+
+// Returns true if somebody has told the process to leave.
+bool has_left(const Child& child) { return child.ended->exit_code == to_int(ExitCode::Terminated); }
+
+bool must_start_anew(const Child& child) { return child.refusal && !child.refusal->is_for_good; }
+
+}  // namespace
+
+void Workers::match(const ClusterMap& map, bool leads, bool may_start) {
+  const Host* const host = map.find(parts_.self);
+  if (host == nullptr) return;
+  first_ = worker_node({host->first_worker});
+  if (script_end_ && script_end_->node.index != map.main_worker) script_end_.reset();
+  may_start = may_start && !map.stopping;
+  for (std::uint32_t local = 0; local < host->offer.workers; ++local) {
+    const std::uint32_t rank = host->first_worker + local;
+    keep(map, {.node = worker_node({rank}), .local = local, .is_main = rank == map.main_worker},
+         may_start);
+  }
+  if (leads && parts_.options.evaluates) return keep(map, {.node = kEvaluator}, may_start);
+  parts_.children.dismiss(kEvaluator);
+  slots_.erase(kEvaluator);
+}
+
+void Workers::keep(const ClusterMap& map, const Spawn& spawn, bool may_start) {
+  const NodeId node = spawn.node;
+  const Slot first_life{Restarts(parts_.options.restarts),
+                        {.node = node, .state = WorkerState::Returns}};
+  Slot& slot = slots_.try_emplace(node, first_life).first->second;
+  if (Child* const child = parts_.children.find(node)) {
+    listen(slot, *child);
+    if (child->ended) {
+      on_exit(map, slot, *child, may_start);
+      parts_.children.dismiss(node);
+    } else if (std::exchange(child->is_main, spawn.is_main) != spawn.is_main) {
+      parts_.children.tell(node, MainChanged{spawn.is_main});
+    }
+  }
+  if (slot.report.state != WorkerState::Returns || !may_start) return;
+  if (!parts_.turn.has_come(slot.due) || !parts_.children.is_free(node)) return;
+  slot.report.state = WorkerState::Runs;
+  parts_.children.spawn(spawn, {});
+}
+
+void Workers::listen(Slot& slot, const Child& child) {
+  const NodeId node = slot.report.node;
+  if (node.role != Role::Worker) return;
+  const Child* const coordinator = parts_.children.find(kCoordinator);
+  if (coordinator != nullptr && coordinator->stats) {
+    const std::vector<WorkerStats>& all = coordinator->stats->workers;
+    slot.has_trained |= node.index < all.size() && all[node.index].steps > 0;
+  }
+  if (child.stop && child.stop->run_exit_code) {
+    heard_end_ = {*child.stop->run_exit_code, child.stop->why};
+  }
+  if (must_start_anew(child)) return;
+  slot.is_refused |= child.refusal.has_value();
+  if (!is_main_script(child) || !child.script_end || child.out_of_memory || child.refusal) return;
+  const bool is_ok = child.script_end == ExitCode::Ok;
+  script_end_ = {node,
+                 {*child.script_end, is_ok ? "the script has ended" : "the script has failed"}};
+}
+
+// Decides what follows from the end of a process.
+void Workers::on_exit(const ClusterMap& map, Slot& slot, const Child& child, bool may_start) {
+  const bool is_in_order = (child.has_ended_well() && !must_start_anew(child)) || has_left(child);
+  const std::optional<Time> due =
+      is_in_order || !may_start ? std::nullopt : restart_time(slot, child);
+  slot.due = due.value_or(Time{});
+  slot.report.state = due ? WorkerState::Returns : WorkerState::Gone;
+  const bool has_thrown = child.script_end.value_or(ExitCode::Ok) != ExitCode::Ok;
+  slot.has_done_well = child.has_ended_well() ||
+                       (child.stop && child.stop->exit_code == ExitCode::Ok && !has_thrown);
+  if (is_main_script(child) && ends_the_run(map, slot, child)) return;
+
+  ++slot.report.deaths;
+  slot.report.last = death_of(*child.ended);
+  // Leaving on request is no failure, and the run has said why it refuses a worker.
+  if (has_left(child) || child.refusal) slot.report.last.exit_code = 0;
+  slot.report.out_of_memory = child.out_of_memory;
+  if (child.has_ended_well() || child.refusal || !may_start) return;
+  const std::string name = to_string(slot.report.node);
+  parts_.turn.notify(has_left(child) ? cat(name, " has left: it was told to")
+                                     : cat(name, " is lost: ", child.ended->cause,
+                                           due ? "; it is started again" : ""));
+}
+
+// Returns false if the others should go on without the main script's process.
+bool Workers::ends_the_run(const ClusterMap& map, const Slot& slot, const Child& child) {
+  RunEnd end{ExitCode::Failed, {}};
+  if (child.refusal) {
+    if (map.stage != Stage::New || must_start_anew(child)) return false;
+    end.why = cat("the run has refused the script: ", child.refusal->why);
+  } else if (child.has_ended_well()) {
+    end = {ExitCode::Ok, "the script has ended"};
+  } else if (slot.report.state == WorkerState::Gone && child.ended->signal == 0 &&
+             !has_left(child)) {
+    end.why = cat("the script has failed with exit code ", child.ended->exit_code);
+    if (child.script_end == ExitCode::Ok) late_failure_ = end.why;
+  } else {
+    return false;
+  }
+  if (!script_end_) script_end_ = {slot.report.node, std::move(end)};
+  return true;
+}
+
+// A worker that has never trained would fail again, unless somebody has killed it. The main script
+// does not restart after an exception, because the user should see it.
+std::optional<Time> Workers::restart_time(Slot& slot, const Child& child) const {
+  if (must_start_anew(child)) return parts_.turn.now;
+  if (child.refusal) return std::nullopt;
+  int signal = child.ended->signal;
+  if (child.out_of_memory.value_or(0) > 0) {
+    signal = kSigKill;  // The next process takes fewer samples, so this is no crash.
+  } else if (slot.report.node.role == Role::Worker) {
+    // Only a host that has had the coordinator from the start knows who has trained.
+    const bool knows = parts_.self == kFirstHost && parts_.children.find(kCoordinator) != nullptr;
+    const bool has_joined = child.script_end || child.out_of_memory || !parts_.options.is_script;
+    const bool has_trained = slot.has_trained || (!knows && has_joined);
+    if (signal == 0 && (!has_trained || is_main_script(child))) return std::nullopt;
+    if (knows && !has_trained) signal = 0;  // It may never fit into memory.
+  }
+  return slot.restarts.after_death(parts_.turn.now, signal);
+}
+
+void Workers::add_to(HostReport& report) const {
+  for (const auto& [node, slot] : slots_) {
+    if (slot.report.deaths > 0 || slot.report.state == WorkerState::Gone) {
+      report.workers.push_back(slot.report);
+    }
+  }
+  if (script_end_) report.script_end = script_end_->end;
+}
+
+void Workers::start_anew() {
+  for (auto& [node, slot] : slots_) {
+    parts_.children.dismiss(node);
+    if (!slot.is_refused) slot.report.state = WorkerState::Returns;
+  }
+  script_end_.reset();
+  late_failure_.reset();
+  heard_end_.reset();
+}
+
+void Workers::tell_all(const Command& command) {
+  for (const auto& [node, slot] : slots_) {
+    if (node.role == Role::Worker) parts_.children.tell(node, command);
+  }
+}
+
+void Workers::save_cache() {
+  if (!is_saving()) parts_.children.tell(first_, SaveNow{});
+}
+
+bool Workers::is_saving() const {
+  const Child* const child = parts_.children.living(first_);
+  return child != nullptr && child->is_saving && !child->stop;
+}
+
+bool Workers::have_stopped() const {
+  return std::ranges::none_of(slots_, [&](const auto& each) {
+    const Child* const child = parts_.children.living(each.first);
+    return each.first.role == Role::Worker && child != nullptr && !child->stop;
+  });
+}
+
+std::optional<ExitCode> Workers::outcome() const {
+  std::optional<ExitCode> code;
+  bool is_refused = false;
+  for (const auto& [node, slot] : slots_) {
+    if (node.role != Role::Worker) continue;
+    if (slot.report.state != WorkerState::Gone) return std::nullopt;
+    is_refused |= slot.is_refused;
+    if (code != ExitCode::Ok) code = slot.has_done_well ? ExitCode::Ok : ExitCode::Failed;
+  }
+  return is_refused ? ExitCode::Failed : code;
+}
+
+bool Workers::has_lingering_script() const {
+  const Child* const child = script_end_ ? parts_.children.living(script_end_->node) : nullptr;
+  return child != nullptr && child->script_end;
+}
+
+}  // namespace paceline::core::agent

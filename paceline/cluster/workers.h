@@ -1,0 +1,69 @@
+#pragma once
+
+#include <map>
+#include <optional>
+#include <string>
+
+#include "paceline/cluster/parts.h"
+#include "paceline/cluster/restarts.h"
+
+namespace paceline::core::agent {
+
+// Workers supervises this host's workers, and the evaluator while this host leads. It restarts them
+// without asking the leader, and notes how the main script ends.
+//
+// Invariant: no change of the map restarts a worker.
+class Workers {
+ public:
+  explicit Workers(Parts parts) : parts_(parts) {}
+
+  // Without `may_start`, the run is not ready for workers, or this host is on its way out.
+  void match(const ClusterMap& map, bool leads, bool may_start);
+  void add_to(HostReport& report) const;
+  void start_anew();
+
+  void tell_all(const Command& command);
+  void save_cache();  // The first worker writes its cached model.
+  bool is_saving() const;
+  bool have_stopped() const;  // No worker takes part in the run any more.
+  // Once no worker will run again, this returns the exit code that their ends call for.
+  std::optional<ExitCode> outcome() const;
+  // The main script makes no more steps, but its process still runs.
+  bool has_lingering_script() const;
+  // The main script has failed after its training.
+  const std::optional<std::string>& late_failure() const { return late_failure_; }
+  // A coordinator has told a worker that the run is over.
+  const std::optional<RunEnd>& heard_end() const { return heard_end_; }
+
+ private:
+  struct Slot {
+    Restarts restarts;
+    WorkerReport report;
+    Time due{};  // Time of the restart.
+    bool has_trained = false;
+    bool has_done_well = false;
+    bool is_refused = false;
+  };
+  struct ScriptEnd {
+    NodeId node;
+    RunEnd end;
+  };
+
+  void keep(const ClusterMap& map, const Spawn& spawn, bool may_start);
+  void listen(Slot& slot, const Child& child);
+  void on_exit(const ClusterMap& map, Slot& slot, const Child& child, bool may_start);
+  bool ends_the_run(const ClusterMap& map, const Slot& slot, const Child& child);
+  std::optional<Time> restart_time(Slot& slot, const Child& child) const;
+  bool is_main_script(const Child& child) const {
+    return parts_.options.is_script && child.is_main;
+  }
+
+  Parts parts_;
+  std::map<NodeId, Slot> slots_;
+  NodeId first_ = worker_node({0});
+  std::optional<ScriptEnd> script_end_;
+  std::optional<std::string> late_failure_;
+  std::optional<RunEnd> heard_end_;
+};
+
+}  // namespace paceline::core::agent

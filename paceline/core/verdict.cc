@@ -1,0 +1,103 @@
+#include "paceline/core/verdict.h"
+
+#include <algorithm>
+
+#include <nlohmann/json.hpp>
+
+#include "paceline/base/json.h"
+#include "paceline/base/text.h"
+#include "paceline/core/alerts.h"
+
+namespace paceline::core {
+namespace {
+
+std::vector<Difference> differences_of(const RunStats& stats) {
+  std::vector<Difference> all = stats.split ? stats.split->differences : stats.pushes.differences;
+  if (stats.samples.skipped > 0) add_reason(all, {"skipped", "the run has skipped batches"});
+  // The roles compare positions in the data. They do not see a machine that has trained with other
+  // data or code, or with weights that had drifted.
+  for (const Alert& alert : stats.alerts) {
+    const std::uint32_t rank = alert.worker.value;
+    if (rank >= stats.workers.size() || stats.workers[rank].applied.samples == 0) continue;
+    const std::string name = core::name_of(stats, alert.worker);
+    if (alert.kind == AlertKind::Difference) {
+      add_reason(all, {"machine", cat(name, " has trained with other data, code or versions")});
+    } else if (alert.kind == AlertKind::Drift) {
+      add_reason(all, {"drift", cat(name, " has trained with weights that had drifted")});
+    }
+  }
+  return all;
+}
+
+std::vector<Difference> unchecked_of(const SplitStats& split) {
+  using enum protocol::Verdict;
+  std::vector<Difference> all = split.unchecked;
+  const AuditStats& audits = split.audits;
+  if (!audits.shared && !split.has_sliced) return all;
+  if (!audits.doubt.empty()) add_reason(all, {"slicing", audits.doubt});
+  if (split.rule.verdict <= Undecided)
+    add_reason(all,
+               {"slicing", "no audit has shown that the parts of a batch add up to the whole"});
+  return all;
+}
+
+nlohmann::json reasons_json(const std::vector<Difference>& reasons) {
+  nlohmann::json texts = nlohmann::json::object();
+  for (const Difference& reason : reasons) texts[reason.kind] = reason.text;
+  texts.erase("divergence");  // The weights of a checkpoint are finite.
+  return texts;
+}
+
+bool read_reasons(const nlohmann::json& start, const char* key, std::vector<Difference>& reasons) {
+  if (!start.contains(key) || !start[key].is_object()) return false;
+  for (const auto& item : start[key].items()) {
+    if (!item.value().is_string()) return false;
+    add_reason(reasons, {item.key(), item.value().get<std::string>()});
+  }
+  return true;
+}
+
+}  // namespace
+
+Assessment assess(const RunStats& stats) {
+  using enum Assessment::Verdict;
+  Assessment found{.differences = differences_of(stats)};
+  if (stats.split) {
+    found.unchecked = unchecked_of(*stats.split);
+  } else if (std::ranges::all_of(found.differences, is_statistical)) {
+    found.unchecked = {
+        {"policy", "--sync makes no audits, and takes the loss for a mean over samples or tokens"}};
+  }
+  if (stats.samples.applied <= stats.samples.before) {
+    found.verdict.reset();
+  } else if (!std::ranges::all_of(found.differences, is_statistical)) {
+    found.verdict = Different;
+  } else if (found.unchecked.empty()) {
+    found.verdict = found.differences.empty() ? Same : Similar;
+  }
+  return found;
+}
+
+std::string_view to_string(Assessment::Verdict verdict) {
+  constexpr std::string_view kNames[] = {"unchecked", "same", "similar", "different"};
+  return kNames[static_cast<std::size_t>(verdict)];
+}
+
+void record_reasons(const RunStats& stats, Checkpoint& checkpoint) {
+  const Assessment found = assess(stats);
+  nlohmann::json start = parse_json_or_null(checkpoint.start, kLocalJson);
+  start["differences"] = reasons_json(found.differences);
+  start["unchecked"] = reasons_json(found.unchecked);
+  checkpoint.start = start.dump(-1, ' ', false, nlohmann::json::error_handler_t::replace);
+}
+
+// A worker that has lost its coordinator writes a checkpoint without reasons.
+void inherit_reasons(const Checkpoint& checkpoint, SplitStats& split) {
+  const nlohmann::json start = parse_json_or_null(checkpoint.start, kLocalJson);
+  if (!read_reasons(start, "differences", split.differences) ||
+      !read_reasons(start, "unchecked", split.unchecked)) {
+    add_reason(split.unchecked, {"checkpoint", "the checkpoint does not say how it was trained"});
+  }
+}
+
+}  // namespace paceline::core

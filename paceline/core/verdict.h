@@ -1,0 +1,31 @@
+#pragma once
+
+#include <cstdint>
+#include <optional>
+#include <string_view>
+#include <vector>
+
+#include "paceline/core/checkpoint.h"
+#include "paceline/core/run_stats.h"
+
+// Says whether a run has the result of its script alone. docs/how-to/pytorch.md lists the facts.
+namespace paceline::core {
+
+inline constexpr std::size_t kMaxFindings = 64;
+
+struct Assessment {
+  enum class Verdict : std::uint8_t { Unchecked, Same, Similar, Different };
+  std::optional<Verdict> verdict = Verdict::Unchecked;  // Null without a committed step.
+  std::vector<Difference> differences = {};
+  std::vector<Difference> unchecked = {};
+};
+
+Assessment assess(const RunStats& stats);
+
+std::string_view to_string(Assessment::Verdict verdict);  // "same"
+
+// A checkpoint carries the reasons of its run, so that a resume cannot improve the verdict.
+void record_reasons(const RunStats& stats, Checkpoint& checkpoint);
+void inherit_reasons(const Checkpoint& checkpoint, SplitStats& split);
+
+}  // namespace paceline::core

@@ -1,0 +1,145 @@
+#include "paceline/lockstep/audit/attempt.h"
+
+#include <algorithm>
+#include <utility>
+
+namespace paceline::core::lockstep {
+
+// The script puts samples that differ at the start of the batch. Three units give unequal parts.
+AuditAttempt::AuditAttempt(std::uint64_t number, AuditTeam team, bool is_large)
+    : number_(number), team_(std::move(team)) {
+  const sync::Batching& batch = team_.batch;
+  const bool has_micro_batches = batch.grain > 1 || (team_.rehearses && !batch.prefers_pairs);
+  const std::uint64_t unit = std::max<std::uint64_t>(batch.least, batch.prefers_pairs ? 2 : 1);
+  const std::uint64_t few =
+      has_micro_batches && batch.allows(batch.grain) ? 2 * batch.grain : 3 * unit;
+  lay_out(std::min(is_large ? batch.samples : few, largest_size()));
+}
+
+std::uint64_t AuditAttempt::largest_size() const {
+  const sync::Batching& batch = team_.batch;
+  const std::uint64_t fits = team_.capacity - team_.capacity % batch.multiple;
+  return std::min(batch.samples, std::max(2 * batch.least, fits));
+}
+
+// Most auditors read only the first part, which is the smallest. An auditor of unknown speed reads
+// all parts, because the others may be too slow, and because its readings give it a first time.
+void AuditAttempt::lay_out(std::uint64_t size) {
+  using enum Reading::Role;
+  constexpr double kSlow = 1.5;
+  size_ = size;
+  const std::vector<protocol::Range> parts = cut_for_audit(size, team_.batch);
+  is_extended_ = false;
+  readings_.clear();
+  const AuditTeam::Auditor& fastest = team_.auditors.front();
+  const bool trainer_helps = team_.rehearses && fastest.slowdown > kSlow && !team_.reads_alone;
+  for (const auto& [id, slowdown] : team_.auditors) {
+    const bool reads_all = team_.reads_alone || slowdown == 0;
+    const bool reads_last = id == fastest.id && !trainer_helps;
+    if (reads_all || !reads_last || team_.auditors.size() == 1)
+      add(Part, id, parts.front(), window_);
+    if (reads_all || reads_last) add(Part, id, parts.back(), window_);
+    if (team_.reads_alone) add(Reference, id, {0, size}, window_);
+  }
+  if (trainer_helps) add(Part, team_.trainer, parts.back(), window_);
+  if (!team_.reads_alone) add(Reference, reference_reader_, {0, size}, windows_);
+}
+
+void AuditAttempt::add(Reading::Role role, WorkerId worker, protocol::Range range,
+                       std::uint32_t from_window) {
+  for (const auto& [task, other] : readings_) {
+    if (other.worker == worker) from_window = std::max(from_window, other.window + 1);
+  }
+  readings_[tasks_++] = {role, worker, range, from_window};
+  windows_ = std::max(windows_, from_window + 1);
+}
+
+// A framework keeps no old weights, so its workers also make the first readings again.
+void AuditAttempt::extend() {
+  using enum Reading::Role;
+  if (team_.rehearses) lay_out(size_);
+  is_extended_ = true;
+  const std::map<std::uint32_t, Reading> before = readings_;
+  // In reverse order the repeats have different distances, so no period of the loss hides from all.
+  for (auto entry = before.rbegin(); entry != before.rend(); ++entry) {
+    const Reading& part = entry->second;
+    if (part.role == Part) add(Repeat, part.worker, part.range, window_);
+  }
+  for (const auto& [id, slowdown] : team_.auditors) {
+    if (!team_.reads_alone && id != reference_reader_) add(Twin, id, {0, size_}, window_);
+  }
+}
+
+AuditOrders AuditAttempt::next_orders() {
+  const bool takes_all = team_.rehearses || team_.is_apart;
+  const std::uint32_t first = std::exchange(window_, takes_all ? windows_ : window_ + 1);
+  AuditOrders orders;
+  if (!team_.is_apart) orders[team_.trainer] = {number_};
+  for (const AuditTeam::Auditor& auditor : team_.auditors) orders[auditor.id] = {number_};
+  for (const auto& [task, reading] : readings_) {
+    if (reading.window >= first && reading.window < window_)
+      orders[reading.worker].tasks.push_back({task, reading.range});
+  }
+  return orders;
+}
+
+void AuditAttempt::spare_trainer() {
+  reference_reader_ = team_.auditors.front().id;
+  for (auto& [task, reading] : readings_) {
+    if (reading.worker == team_.trainer) reading.worker = reference_reader_;
+  }
+}
+
+bool AuditAttempt::drop(WorkerId auditor) {
+  std::erase_if(team_.auditors, [&](const auto& each) { return each.id == auditor; });
+  std::erase_if(readings_, [&](const auto& entry) { return entry.second.worker == auditor; });
+  return auditor != team_.trainer && !team_.auditors.empty() &&
+         !readings_for(team_.auditors.front().id).empty();
+}
+
+std::uint64_t AuditAttempt::take(WorkerId worker, const protocol::Sketch& sketch) {
+  if (sketch.audit != number_ || !readings_.contains(sketch.task)) return 0;
+  Reading& reading = readings_[sketch.task];
+  if (reading.worker != worker || reading.sketch || reading.window >= window_) return 0;
+  reading.sketch = sketch;
+  return reading.range.count;
+}
+
+// Other workers' readings stand in for those that the auditor has not made.
+std::vector<Reading> AuditAttempt::readings_for(WorkerId auditor) const {
+  using enum Reading::Role;
+  std::vector<Reading> found;
+  const auto pick = [&](Reading::Role role, protocol::Range range, WorkerId worker) {
+    const Reading* best = nullptr;
+    for (const auto& [task, one] : readings_) {
+      if (one.role == role && one.range == range && (!best || one.worker == worker)) best = &one;
+    }
+    if (best != nullptr) found.push_back(*best);
+    return best != nullptr;
+  };
+  if (!pick(Reference, {0, size_}, auditor)) return {};
+  for (const protocol::Range part : cut_for_audit(size_, team_.batch)) {
+    if (!pick(Part, part, auditor)) return {};
+    pick(Repeat, part, found.back().worker);
+  }
+  for (const auto& [task, one] : readings_) {
+    if (one.role == Twin) found.push_back(one);
+  }
+  return found;
+}
+
+// Apart from the steps, the first auditor that is done decides.
+std::vector<std::vector<Reading>> AuditAttempt::complete() const {
+  std::vector<std::vector<Reading>> sets;
+  for (const AuditTeam::Auditor& auditor : team_.auditors) {
+    std::vector<Reading> set = readings_for(auditor.id);
+    if (std::ranges::all_of(set, [](const Reading& one) { return one.sketch.has_value(); })) {
+      sets.push_back(std::move(set));
+    } else if (!team_.is_apart) {
+      return {};
+    }
+  }
+  return sets;
+}
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,80 @@
+#pragma once
+
+#include <cstdint>
+#include <map>
+#include <vector>
+
+#include "paceline/lockstep/audit/readings.h"
+
+namespace paceline::core::lockstep {
+
+// The workers of an audit, and what their script allows.
+struct AuditTeam {
+  struct Auditor {
+    WorkerId id;
+    double slowdown = 0;  // Relative to the trainer, or 0 if that is unknown.
+  };
+  WorkerId trainer;                    // The fastest worker.
+  std::vector<Auditor> auditors = {};  // At least one, and the fastest one first.
+  std::uint64_t capacity = 1;          // Most positions that each worker computes at once.
+  sync::Batching batch = {};
+  // A framework's adapter can add any number of accumulation windows to a step. A script's own loop
+  // may count its iterations, so there a reading replaces the worker's part of a step.
+  bool rehearses = false;
+  bool reads_alone = false;  // No two workers can be compared, so each auditor makes all readings.
+  bool is_apart = false;     // The auditors take no part in the steps, and have other weights.
+};
+
+using AuditOrders = std::map<WorkerId, protocol::Audit>;
+
+// A step in which some workers make readings. The others take over their parts.
+struct AuditStep {
+  std::map<WorkerId, std::uint64_t> shares;
+  AuditOrders orders = {};
+  double seconds = 0;  // Estimate, without the exchange.
+};
+
+// Says who makes which reading of one batch in which step, and collects the sketches. The trainer
+// reads a few samples at once, and the auditors read them in two parts. So one comparison tests
+// both the slicing and the workers.
+//
+// Invariant: no worker trains on a reading, so a step has the gradient of the script alone.
+class AuditAttempt {
+ public:
+  AuditAttempt(std::uint64_t number, AuditTeam team, bool is_large);
+
+  const AuditTeam& team() const { return team_; }
+  bool is_large() const { return size_ == largest_size(); }  // Its parts are like real ones.
+  bool is_extended() const { return is_extended_; }
+  bool is_handed_out() const { return window_ == windows_; }
+  bool spares_trainer() const { return reference_reader_ != team_.trainer; }
+
+  AuditOrders next_orders();    // Hands out the readings of one step, or all if the team is apart.
+  void spare_trainer();         // The fastest auditor reads the reference in its place.
+  bool drop(WorkerId auditor);  // False: the attempt cannot do without it.
+  // Returns the positions of the reading, or 0 if nobody has asked for this sketch.
+  std::uint64_t take(WorkerId worker, const protocol::Sketch& sketch);
+  // Returns readings for compare(), one set for each auditor. It is empty if a sketch is missing.
+  std::vector<std::vector<Reading>> complete() const;
+
+  void extend();  // Adds the repeats and twins, which show why the parts differ.
+  void enlarge() { lay_out(largest_size()); }  // Begins again with the whole batch.
+
+ private:
+  std::uint64_t largest_size() const;
+  void lay_out(std::uint64_t size);
+  void add(Reading::Role role, WorkerId worker, protocol::Range range, std::uint32_t from_window);
+  std::vector<Reading> readings_for(WorkerId auditor) const;
+
+  std::uint64_t number_;
+  AuditTeam team_;
+  WorkerId reference_reader_ = team_.trainer;
+  std::uint64_t size_ = 0;  // Positions of the reference.
+  bool is_extended_ = false;
+  std::map<std::uint32_t, Reading> readings_;  // by the index of the task
+  std::uint32_t tasks_ = 0;
+  std::uint32_t window_ = 0;  // First window that is not handed out.
+  std::uint32_t windows_ = 0;
+};
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,194 @@
+#include "paceline/lockstep/audit/judge.h"
+
+#include <algorithm>
+#include <cmath>
+#include <utility>
+
+#include "paceline/base/text.h"
+
+namespace paceline::core::lockstep {
+namespace {
+
+using FindingEffect = protocol::Finding::Effect;
+
+constexpr double kSmallError = 0.01;  // Largest relative error with which the run still slices.
+constexpr double kClearError = 0.03;  // Least relative error that needs no second batch.
+constexpr int kMostRetries = 4;
+constexpr const char* kNotCompared =
+    "the last audit has not compared the fastest worker with the others, because they are too slow "
+    "or too small to make a step without it";
+constexpr const char* kNoAudit = "the run could not audit its shared steps, because ";
+constexpr const char* kUnconfirmed = "an audit has found a difference, and could not confirm it";
+constexpr const char* kHowToSlice =
+    "--split-batches on slices the batches anyway, as DDP does, and so changes the training";
+
+std::string change_text(double error) {
+  if (!std::isfinite(error)) return "a buffer of the model, or made the gradient infinite";
+  return cat("the gradient of an audited batch by ",
+             fixed(100 * error, error < kSmallError ? 2 : 1), " %");
+}
+
+}  // namespace
+
+std::optional<Ruling> AuditJudge::judge(const AuditAttempt& attempt, std::uint64_t step,
+                                        bool may_overflow) {
+  using enum Comparison::Result;
+  const std::vector<std::vector<Reading>> sets = attempt.complete();
+  if (sets.empty()) return std::nullopt;
+  Comparison found{Mean};
+  for (const std::vector<Reading>& readings : sets) {
+    const Comparison own = compare(readings, largest_norm_, may_overflow);
+    if (own.result >= found.result) found = own;
+    has_seen_count_ |= own.has_schedule;
+  }
+  const double earlier_error = std::exchange(unrepeated_error_, 0);
+  if (!attempt.is_extended()) seen_error_ = std::max(seen_error_, earlier_error);
+  if (found.result == Blind) {
+    const std::string why = "the gradients of its batches were missing, zero or not finite";
+    Ruling ruling = attempt.team().is_apart ? give_up(why) : retry(why);
+    ruling.doubt = kNoAudit + why;
+    return ruling;
+  }
+  if (found.result == FreeDraws)
+    return give_up("the script draws random numbers for each sample outside PyTorch");
+  // The workers have treated the earlier steps as means.
+  if (found.result == Sum && stats_.audits.shared) found = {PartsDiffer, 1};
+  const double known_error = attempt.is_large() ? kSmallError : 2 * harmless_error_;
+  const bool is_known = stats_.rule.verdict == protocol::Verdict::Close &&
+                        found.result == PartsDiffer && found.error <= known_error;
+  if (found.result == Mean || found.result == Sum || is_known) return pass(found, attempt);
+  if (!attempt.is_extended() && (!suspicion_ || suspicion_->has_schedule)) {
+    unrepeated_error_ = found.error;
+    return Ruling{.next = Ruling::Next::Extend, .doubt = kUnconfirmed + steps_in_doubt()};
+  }
+  if (found.result != Moves) seen_error_ = std::max(seen_error_, found.error);
+  if (found.result == PartsDiffer && !attempt.is_large()) {
+    suspicion_ = found;
+    return Ruling{.next = Ruling::Next::Enlarge, .doubt = kUnconfirmed + steps_in_doubt()};
+  }
+  // A script may initialise itself from its first batch, or switch a term on during an attempt.
+  const bool is_clear = found.result != Moves && found.error >= kClearError &&
+                        (suspicion_ || step > script_.phase.step);
+  if (++failures_ > 1 || is_clear || attempt.team().is_apart) return fail(found, attempt.team());
+  return Ruling{.next = Ruling::Next::Retry, .doubt = kUnconfirmed + steps_in_doubt()};
+}
+
+Ruling AuditJudge::judge_stray_update() {
+  if (++failures_ == 1) return {Ruling::Next::Retry};
+  return refuse("own_gradients",
+                "the script changes its weights, or its gradients after backward(), by its part of "
+                "the batch or at random",
+                "If it scales its gradients, scale the loss instead", protocol::Verdict::Varies);
+}
+
+Ruling AuditJudge::retry(const std::string& why) {
+  return ++retries_ < kMostRetries ? Ruling{Ruling::Next::Retry} : give_up(why);
+}
+
+Ruling AuditJudge::give_up(const std::string& why) {
+  return end({.verdict = protocol::Verdict::Undecided, .doubt = kNoAudit + why});
+}
+
+Ruling AuditJudge::end(Ruling ruling) {
+  failures_ = retries_ = 0;
+  if (suspicion_) harmless_error_ = std::exchange(suspicion_, std::nullopt)->error;
+  return ruling;
+}
+
+Ruling AuditJudge::pass(const Comparison& found, const AuditAttempt& attempt) {
+  largest_norm_ = std::max(largest_norm_, found.norm);
+  const bool is_sum = found.result == Comparison::Result::Sum;
+  Ruling ruling{.verdict = is_sum ? protocol::Verdict::Sum : protocol::Verdict::Mean,
+                .doubt = attempt.spares_trainer() ? kNotCompared : "",
+                .workers_agree = !attempt.spares_trainer() && !attempt.team().reads_alone};
+  const double error = std::exchange(seen_error_, 0);
+  const std::string text =
+      cat("sharing has changed ", change_text(error), ", though not for other samples");
+  if (error >= kClearError) {
+    if (user_.is_exact) return refuse("sliced_loss", text, kHowToSlice);
+    const std::string hint = ". With --exact, each step would stay whole";
+    ruling.findings.push_back({FindingEffect::Unchecked, "unconfirmed", text});
+    ruling.findings.push_back({FindingEffect::Note, "unconfirmed", text + hint});
+  } else if (error > 0) {
+    ruling.findings.push_back({FindingEffect::Difference, "rounding", text});
+  }
+  return end(ruling);
+}
+
+Ruling AuditJudge::fail(const Comparison& found, const AuditTeam& team) {
+  if (found.result != Comparison::Result::Moves) seen_error_ = 0;  // The ruling deals with it.
+  if (found.result == Comparison::Result::PartsDiffer) return fail_parts(found.error, team);
+  const std::string moves = "the same samples give another gradient in another iteration";
+  if (found.result == Comparison::Result::Moves) {
+    // A loop that picks its data by its position would have failed the first audit.
+    if (!script_.auditing.may_count || stats_.audits.shared) return give_up(moves);
+    return keep_to_one_worker(
+        "loop_position", moves,
+        "If the loop draws noise from a generator of its own, draw it with torch.randn. If it "
+        "picks "
+        "data by its own counter, let the loader give that data. If it only adds a term in some "
+        "steps, count them with paceline.steps(), and give paceline.prepare() keeps_count=False");
+  }
+  const std::string text = cat("workers ", team.trainer, " and ", found.deviant,
+                               " get different gradients from the same batch");
+  Ruling ruling = keep_to_one_worker("scripts_differ", text,
+                                     "Look for a value that only one worker's script changes");
+  // Nobody knows which of the scripts is right, and both may have trained whole steps.
+  if (!stats_.audits.shared)
+    ruling.findings.push_back({FindingEffect::Unchecked, "scripts_differ", text});
+  return ruling;
+}
+
+Ruling AuditJudge::fail_parts(double error, const AuditTeam& team) {
+  const std::uint64_t micro_batches = script_.grain > 1 ? script_.units / script_.grain : 1;
+  const std::string text = "slicing has changed " + change_text(error);
+  // If each worker can get a micro-batch, whole ones leave nobody idle.
+  if (error <= kSmallError && !user_.is_exact && micro_batches <= team.auditors.size()) {
+    const std::string hint = ". With --exact, such batches stay whole";
+    return end({.verdict = protocol::Verdict::Close,
+                .findings = {{FindingEffect::Difference, "small_error", text + hint}}});
+  }
+  const std::string advice =
+      cat("The samples of a batch affect each other, for example through mixup, padding "
+          "without a mask, or a loss that is no mean over samples. ",
+          kHowToSlice);
+  if (micro_batches == 1 || team.batch.multiple % script_.grain == 0 || user_.must_split)
+    return refuse("sliced_loss", text, advice);
+  Ruling ruling{Ruling::Next::Retry};  // The next attempt tests whole micro-batches.
+  ruling.findings.push_back({FindingEffect::Multiple, "micro_batches",
+                             cat(text, ", so each micro-batch stays whole. ", advice),
+                             script_.grain});
+  if (stats_.has_sliced)
+    ruling.findings.push_back({FindingEffect::Difference, "sliced_loss", text + steps_in_doubt()});
+  return end(ruling);
+}
+
+Ruling AuditJudge::refuse(const std::string& kind, const std::string& found,
+                          const std::string& advice, protocol::Verdict verdict) {
+  Ruling ruling{.verdict = verdict};
+  if (!user_.must_split) {
+    ruling.findings.push_back({FindingEffect::Multiple, kind,
+                               cat(found, ", so each step stays whole. ", advice), script_.units});
+  }
+  if (user_.must_split || stats_.audits.shared)
+    ruling.findings.push_back({FindingEffect::Difference, kind, found + steps_in_doubt()});
+  return end(ruling);
+}
+
+// Whole batches on several workers would be wrong too.
+Ruling AuditJudge::keep_to_one_worker(const std::string& kind, const std::string& found,
+                                      const std::string& advice) {
+  Ruling ruling = refuse(kind, found, advice, protocol::Verdict::Varies);
+  ruling.findings.push_back({FindingEffect::NoMerges, kind, found});
+  return ruling;
+}
+
+// People count steps from 1.
+std::string AuditJudge::steps_in_doubt() const {
+  const std::optional<protocol::Range>& shared = stats_.audits.shared;
+  if (!shared) return "";
+  if (user_.must_split) return cat(". The steps from ", shared->begin + 1, " on are in doubt");
+  return cat(". Steps ", shared->begin + 1, " to ", shared->begin + shared->count, " are in doubt");
+}
+
+}  // namespace paceline::core::lockstep

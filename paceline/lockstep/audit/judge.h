@@ -1,0 +1,78 @@
+#pragma once
+
+#include <cstdint>
+#include <optional>
+#include <string>
+#include <vector>
+
+#include "paceline/core/run_stats.h"
+#include "paceline/lockstep/audit/attempt.h"
+#include "paceline/lockstep/planner/situation.h"
+
+namespace paceline::core::lockstep {
+
+// What follows from an attempt.
+struct Ruling {
+  enum class Next : std::uint8_t {
+    Extend,   // The attempt goes on with repeats and twins.
+    Enlarge,  // It goes on with the whole batch, and with parts like the real ones.
+    Retry,    // A new attempt takes the next batch.
+    End,      // The audit is over.
+  };
+  Next next = Next::End;
+  protocol::Verdict verdict = protocol::Verdict::None;
+  std::vector<protocol::Finding> findings = {};
+  std::string doubt = {};      // Why the shared steps are unchecked if the run ends now.
+  bool workers_agree = false;  // Whether the audit has compared all its workers, and has passed.
+};
+
+// Turns the sketches of an audit into rules for the parts, and into reasons for the verdict.
+//
+// A few samples show most faults better than a whole batch does, but they exaggerate the error. So
+// parts of real size must confirm it.
+//
+// A wrong refusal costs the whole speed-up, so a small or doubtful error must show in two batches.
+// A single ReLU whose input is rounded to the other side of 0 can cause such an error.
+// If other samples do not show the error, the run shares its steps, but the verdict keeps the
+// error.
+class AuditJudge {
+ public:
+  // With `is_exact` the user accepts no small error, and with `must_split` wants parts in any case.
+  AuditJudge(const protocol::Enroll& script, const SplitStats& stats, const UserChoices& user)
+      : script_(script), stats_(stats), user_(user) {}
+
+  bool wants_large_parts() const { return suspicion_.has_value(); }
+  bool has_seen_count() const { return has_seen_count_; }  // A loss has changed with the iteration.
+  // Returns null while sketches are missing. `step` is the first step of the attempt.
+  std::optional<Ruling> judge(const AuditAttempt& attempt, std::uint64_t step, bool may_overflow);
+  // The auditors have got the trainer's gradient, and have still reached other weights.
+  Ruling judge_stray_update();
+  // The attempt has shown nothing. The audit ends unchecked if that happens again and again.
+  Ruling retry(const std::string& why);
+  Ruling give_up(const std::string& why);
+
+ private:
+  Ruling end(Ruling ruling);
+  Ruling pass(const Comparison& found, const AuditAttempt& attempt);
+  Ruling fail(const Comparison& found, const AuditTeam& team);
+  Ruling fail_parts(double error, const AuditTeam& team);
+  Ruling keep_to_one_worker(const std::string& kind, const std::string& found,
+                            const std::string& advice);
+  Ruling refuse(const std::string& kind, const std::string& found, const std::string& advice,
+                protocol::Verdict verdict = protocol::Verdict::Differs);
+  std::string steps_in_doubt() const;
+
+  const protocol::Enroll& script_;
+  const SplitStats& stats_;
+  UserChoices user_;
+  std::optional<Comparison> suspicion_;  // A difference of small parts in this audit.
+  double harmless_error_ = 0;    // Error of small parts for which the real parts were close.
+  double unrepeated_error_ = 0;  // Error that repeats of the same samples may still explain.
+  double seen_error_ = 0;        // Largest error since the last result that nothing has explained.
+  bool has_seen_count_ = false;
+  double largest_norm_ = 0;
+  int failures_ = 0;  // Attempts of this audit that have failed.
+  int retries_ = 0;   // Attempts of this audit that have shown nothing.
+};
+
+}  // namespace paceline::core::lockstep

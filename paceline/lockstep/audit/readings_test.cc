@@ -1,0 +1,82 @@
+#include "paceline/lockstep/audit/readings.h"
+
+#include <cmath>
+
+#include <gtest/gtest.h>
+
+namespace paceline::core::lockstep {
+namespace readings_test {
+
+using enum Reading::Role;
+using Found = Comparison::Result;
+
+constexpr protocol::Range kAll{0, 4}, kSmall{0, 1}, kLarge{1, 3};
+
+// The gradient has two groups of tensors.
+Reading reading(Reading::Role role, protocol::Range range, std::uint32_t window, float first,
+                float second = 0) {
+  std::vector<float> gradient(2 * protocol::kSketchColumns);
+  gradient.front() = first;
+  gradient.back() = second;
+  return {role, WorkerId{role == Reference ? 0U : 1U}, range, window,
+          protocol::Sketch{.entries = {{static_cast<double>(range.count), gradient}},
+                           .tolerance = 1e-3}};
+}
+
+// The parts are 8 and `large`, in windows 0 and 1.
+Found judged(float whole, float large, const std::vector<Reading>& more = {},
+             double earlier_norm = 0) {
+  std::vector all{reading(Reference, kAll, 0, whole), reading(Part, kSmall, 0, 8),
+                  reading(Part, kLarge, 1, large)};
+  all.insert(all.end(), more.begin(), more.end());
+  return compare(all, earlier_norm, false).result;
+}
+
+TEST(Readings, ShowHowThePartsAddUp) {
+  EXPECT_EQ(judged(5.001F, 4), Found::Mean);
+  EXPECT_EQ(judged(12, 4), Found::Sum);
+  EXPECT_EQ(judged(5.01F, 4), Found::PartsDiffer);
+  EXPECT_EQ(judged(5, NAN), Found::PartsDiffer);
+  EXPECT_EQ(judged(NAN, 4), Found::Blind);
+  EXPECT_EQ(judged(6, 4, {}, 1e6), Found::Mean) << "the training has converged";
+}
+
+TEST(Readings, ALargeTensorHidesNoErrorOfASmallOne) {
+  const std::vector all{reading(Reference, kAll, 0, 1000, 1), reading(Part, kSmall, 0, 1000, 1),
+                        reading(Part, kLarge, 0, 1000, 1.2F)};
+  EXPECT_EQ(compare(all, 0, false).result, Found::PartsDiffer);
+}
+
+TEST(Readings, RepeatsAndTwinsShowTheCause) {
+  const auto again = [](float small, float large, float twin) {
+    return std::vector{reading(Repeat, kSmall, 2, small), reading(Repeat, kLarge, 3, large),
+                       reading(Twin, kAll, 4, twin)};
+  };
+  EXPECT_EQ(judged(5, 5, again(10, 7, 9)), Found::Mean) << "the loss grows by 1 in each window";
+  EXPECT_EQ(judged(5, 5, again(8, 5, 5)), Found::PartsDiffer);
+  EXPECT_EQ(judged(5, 5, again(8, 5, 5.75F)), Found::WorkersDiffer);
+  EXPECT_EQ(judged(5, 5, again(3, 1, 9)), Found::Moves);
+}
+
+TEST(Readings, PartsCoverTheBatchAndObeyItsRules) {
+  for (std::uint64_t size = 2; size <= 40; ++size) {
+    for (const std::uint64_t multiple : {1U, 2U, 3U}) {
+      for (std::uint64_t least = multiple; size % multiple == 0 && 2 * least <= size;
+           least += multiple) {
+        const sync::Batching batch{size, least, size % 4 == 0 ? 4U : 1U, multiple, true};
+        const auto parts = cut_for_audit(size, batch);
+        std::uint64_t end = 0;
+        for (const protocol::Range part : parts) {
+          EXPECT_TRUE(part.begin == end && batch.allows(part.count)) << size << " " << least;
+          end += part.count;
+        }
+        EXPECT_TRUE(end == size && parts.size() > 1) << size << " " << least << " " << multiple;
+      }
+    }
+  }
+  EXPECT_EQ(cut_for_audit(16, {16, 1, 1, 1, true})[0].count, 6U) << "even and unequal";
+  EXPECT_EQ(cut_for_audit(8, {12, 1, 4, 1, true})[0].count, 2U) << "a micro-batch is sliced";
+}
+
+}  // namespace readings_test
+}  // namespace paceline::core::lockstep

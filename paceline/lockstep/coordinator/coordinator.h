@@ -1,0 +1,70 @@
+#pragma once
+
+#include <map>
+#include <optional>
+#include <utility>
+
+#include "paceline/core/hang_detector.h"
+#include "paceline/lockstep/coordinator/phases.h"
+#include "paceline/lockstep/coordinator/shutdown.h"
+#include "paceline/lockstep/coordinator/startup.h"
+
+namespace paceline::core::lockstep {
+
+// Leads a run of a script with split batches. Each worker holds the whole model, so no server is
+// needed. But somebody must decide who trains which samples, and which steps count. Otherwise
+// workers that lose each other would apply different steps. This class admits workers, and passes
+// their messages to the Training of the script's phase. It keeps nothing that a successor could not
+// learn from the workers or a checkpoint.
+//
+// Invariant: the run has members only while it has a Training.
+class Coordinator {
+ public:
+  Coordinator(Options options, BufferPool& pool) : run_(std::move(options), pool) {}
+
+  Outputs step(Time now, const Input& input);
+  const RunStats& stats() const { return run_.stats; }
+
+ private:
+  void on(const Started&);
+  void on(const Received& received);
+  void on(const PeerDown& down);
+  void on(const TimerFired& fired);
+  void on(const ProcessDied& died);
+  void on(const MachinesChanged& changed);
+  void on(const StopRequested& request);
+  void on(const Saved& saved);
+  void on(const SaveNow&);
+  void on(const LeaseRenewed&);
+  template <typename Other>
+  void on(const Other&) {}
+
+  void from_member(WorkerId worker, const protocol::Message& message, const Payload& payload);
+  void relay_decisions(WorkerId from, const Payload& decisions);
+  bool is_early(WorkerId worker) const { return !script_ && startup_.is_early(worker); }
+  void enroll(WorkerId worker, const protocol::Enroll& script);
+  void enroll(WorkerId worker, const Member& held);
+  void follow_phases();
+  void stop_awaiting_outsiders();
+  Status admit(const protocol::Enroll& script);
+  void remove(WorkerId worker, std::optional<Failure> failure);
+  void advance();
+  void end(Stop reason);
+  void finish(const Stop& stop);
+  void end_if_stalled();
+
+  RunState run_;
+  Startup startup_{run_};
+  Phases phases_{run_};
+  HangDetector hangs_{run_.options.timeouts.hang, run_.out, run_.metrics.for_alerts()};
+  std::optional<protocol::Enroll> script_;  // As described by the first worker of this host.
+  std::optional<Training> training_;        // Null until `script_` is known. One for each phase.
+  std::optional<Shutdown> shutdown_;
+  std::map<WorkerId, Member> early_;  // Workers that enrolled before `script_` was known.
+  Payload decisions_;                 // Payload of the last protocol::Decisions.
+  Time stepped_{};
+  Time recorded_{};
+  bool is_finished_ = false;
+};
+
+}  // namespace paceline::core::lockstep

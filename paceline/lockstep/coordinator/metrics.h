@@ -1,0 +1,82 @@
+#pragma once
+
+#include "paceline/core/options.h"
+#include "paceline/core/outbox.h"
+#include "paceline/lockstep/planner/situation.h"
+
+namespace paceline::core::lockstep {
+
+// Records what the run has done, for the page, the summary and the next coordinator. The other
+// parts name an event, and this class knows which numbers it changes. If each part wrote those
+// numbers itself, each would need the right to change the run.
+class Metrics {
+ public:
+  using State = WorkerStats::State;
+
+  Metrics(const RunHistory& history, Outbox& out);  // It goes on from the history's totals.
+
+  const RunStats& stats() const { return stats_; }
+  // The detectors that both engines share append their own alerts (core/alerts.h).
+  RunStats& for_alerts() { return stats_; }
+
+  // ---- the run
+  void begin_phase(const protocol::Enroll& script);
+  void end_phase();
+  void set_time(Time now) { stats_.now = now; }
+  void begin_training(Time started, Time advanced, std::uint64_t earlier_batches);
+  void set_position(std::uint64_t step, std::uint64_t batches);
+  void set_backlog(std::uint64_t positions) { stats_.split->backlog = positions; }
+  void count_lost(std::uint64_t batches) { stats_.samples.again.worker += batches; }
+  void set_repeats(std::uint64_t steps) { stats_.split->repeated_steps = steps; }
+  void set_times(const RunTimes& times, std::optional<double> speedup);
+  void set_mode(protocol::Mode mode) { stats_.split->mode = mode; }
+  void set_phase(Phase phase, std::string failure = {});
+  void set_plan(const Plan& plan, std::span<const Candidate> candidates, std::string code);
+  void set_reason(std::string reason) { stats_.split->reason = std::move(reason); }
+  void set_advice(std::string advice) { stats_.split->advice = std::move(advice); }
+  void set_local_steps(std::uint64_t steps) { stats_.local_steps = steps; }
+  void set_layers(std::vector<LayerStats> layers) { stats_.model.layers = std::move(layers); }
+  void set_saved_step(std::uint64_t step) { stats_.model.saved = step; }
+  void count_checkpoint(const Saved& saved, bool is_final);
+  void write_line();  // Adds a line to metrics.jsonl.
+
+  // ---- the verdict
+  void set_rule(protocol::PartRule rule) { stats_.split->rule = rule; }
+  void set_shared(protocol::Range steps) { stats_.split->audits.shared = steps; }
+  void note_sliced() { stats_.split->has_sliced = true; }
+  void set_doubt(std::string doubt) { stats_.split->audits.doubt = std::move(doubt); }
+  void count_audit(protocol::Verdict verdict, const std::string& doubt);
+  void add_unchecked(Difference why) { add_reason(stats_.split->unchecked, std::move(why)); }
+  void add_difference(Difference why) { add_reason(stats_.split->differences, std::move(why)); }
+  void drop_differences(const auto& is_over) { std::erase_if(stats_.split->differences, is_over); }
+  void drop_unchecked(const auto& is_over) { std::erase_if(stats_.split->unchecked, is_over); }
+
+  // ---- exchanges
+  void count_push(WorkerId worker, std::uint64_t bytes, std::uint64_t plain_bytes);
+  void count_pull(std::uint64_t bytes) { stats_.bytes.pulled += bytes; }
+  void count_commit(std::uint32_t workers) { stats_.pushes.applied += workers; }
+  void count_collective() { ++stats_.split->collective_exchanges; }
+
+  // ---- workers
+  void resize(std::size_t ranks) { stats_.workers.resize(ranks); }
+  void set_state(WorkerId worker, State state) { of(worker).state = state; }
+  void clear_share(WorkerId worker) { of(worker).share = 0; }
+  void clear_memory_limit(WorkerId worker) { of(worker).limit = 0; }
+  void count_round(WorkerId worker, std::uint64_t steps, double step_seconds,
+                   std::span<const protocol::Part> parts);
+  void count_wait(WorkerId worker, Duration waited, std::size_t stood_in_for = 0);
+  void begin_stall(const Stall& stall);
+  void end_stall(WorkerId worker, Duration away);
+  void count_replayed_step(WorkerId worker) { ++of(worker).late.replayed_steps; }
+  void count_state_transfer(WorkerId worker) { ++of(worker).late.copies; }
+  void count_failure(Failure failure);
+  bool explain_failure(const ProcessDied& died);  // False: the death is a new failure.
+
+ private:
+  WorkerStats& of(WorkerId worker) { return stats_.workers[worker.value]; }
+
+  RunStats stats_;
+  Outbox& out_;
+};
+
+}  // namespace paceline::core::lockstep

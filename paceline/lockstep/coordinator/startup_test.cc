@@ -1,0 +1,21 @@
+#include "paceline/lockstep/coordinator/startup.h"
+
+#include "tests/fixtures/lockstep/coordinator/testing.h"
+
+namespace paceline::core::lockstep::startup_test {
+
+using namespace testing;
+
+using StartupTest = PartsTest;
+
+TEST_F(StartupTest, FrozenTimeCountsForNoDeadline) {
+  Startup startup(run);
+  startup.begin();
+  wait(run.options.timeouts.start);
+  startup.postpone(seconds(1));
+  EXPECT_FALSE(startup.advance(false, false));
+  wait(seconds(1));
+  EXPECT_TRUE(startup.advance(false, false));
+}
+
+}  // namespace paceline::core::lockstep::startup_test

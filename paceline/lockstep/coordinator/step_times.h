@@ -1,0 +1,80 @@
+#pragma once
+
+#include <algorithm>
+#include <cstdint>
+#include <map>
+#include <optional>
+#include <vector>
+
+#include "paceline/lockstep/planner/choice.h"
+
+namespace paceline::core::lockstep {
+
+// Measures the steps of each worker, from which the planner derives the shares. A worker that sits
+// out makes no steps, so one bad measurement would keep it out for good. It therefore gets another
+// trial after a pause, which grows with the cost of that trial.
+class StepTimes {
+ public:
+  std::optional<sync::StepTime> of(WorkerId worker) const;  // Null before its second pass.
+  // The same, or else a cautious guess from a cold pass or from an audit's readings.
+  std::optional<sync::StepTime> bound(WorkerId worker) const;
+  std::uint64_t steps(WorkerId member) const { return records_.at(member).steps; }
+  // Whether the worker's last steps had at most twice as many positions.
+  bool has_tried(WorkerId member, std::uint64_t positions) const;
+  // Returns a candidate with only the measured fields.
+  Candidate describe(WorkerId member, const sync::Batching& batch) const;
+
+  void enroll(WorkerId worker);  // A new process may have to compile again.
+  void forget(WorkerId worker) { records_[worker] = {.steps = records_[worker].steps}; }
+  void clear() { records_.clear(); }
+  // Records the script's own time for a whole step, from the worker's stopwatch.
+  void calibrate(WorkerId member, std::uint64_t units, double seconds);
+  // Records `steps` steps like the one that the worker reports.
+  void observe(WorkerId member, const protocol::Report& report, std::uint64_t steps,
+               Traffic traffic);
+  // Records a pass of a calibration, or a reading of an audit.
+  void observe(WorkerId member, std::uint64_t positions, const protocol::Sketch& sketch);
+  double warm_up_seconds() const;  // Returns the largest excess of a worker's first step.
+
+  // Call one of these on each tick. True: the worker's times are forgotten, for a new trial.
+  bool sits_out(WorkerId member, Time now, const Situation& situation, Link link);
+  void takes_part(WorkerId member);
+
+ private:
+  struct Pass {
+    double positions = 0;
+    double seconds = 0;
+
+    double pace() const { return seconds / positions; }
+  };
+  struct Trial {
+    void add(Pass pass);
+
+    sync::StepTimer timer;
+    std::map<Traffic, sync::MovingMedian> overheads;  // seconds
+    std::uint64_t steps = 0;                          // Steps that the timer has seen.
+    std::uint64_t largest_part = 0;
+    std::vector<Pass> passes;     // The newest ones. They serve until the timer has a model.
+    std::optional<Pass> reading;  // The one with the best pace.
+    double noise = 0;             // Usual relative error of the model.
+  };
+  struct Record {
+    Trial trial;
+    sync::ResizeTimer resizes;
+    std::uint64_t steps = 0;
+    std::uint64_t first_units = 0;  // Positions in the first step.
+    double first_seconds = 0;
+    std::uint64_t last_units = 0;  // Positions in the last step.
+    std::optional<Time> out_since;
+    std::uint32_t failed_trials = 0;  // Consecutive trials after which it sat out.
+  };
+
+  std::map<WorkerId, Record> records_;
+};
+
+// Returns the seconds of a usual step, with a limit that keeps sums within range.
+inline double step_seconds_of(const protocol::Report& report) {
+  return std::min(1e-9 * static_cast<double>(report.step_nanoseconds), 1e6);
+}
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,73 @@
+#pragma once
+
+#include <cstdint>
+#include <map>
+#include <tuple>
+
+#include "paceline/core/outbox.h"
+#include "paceline/lockstep/exchange/packing.h"
+
+namespace paceline::core::lockstep {
+
+// Most buckets that a worker has under way to one aggregator. That bounds the aggregator's memory,
+// although it never learns the model's size.
+inline constexpr std::size_t kMaxWindow = 32;
+
+// Averages buckets (exchange.h). When all workers of an attempt have sent a bucket, it sends them
+// the mean and forgets the bucket. It needs no orders, because each bucket describes itself. Two
+// sparse messages are their own mean, so each of two workers just gets the other one.
+//
+// Invariants:
+//   (1) a mean has the buckets of one attempt, summed in the order of the ranks;
+//   (2) it keeps a worker's buckets only for the last attempt that the worker has sent.
+class Averager {
+ public:
+  Averager(Outbox& out, BufferPool& pool) : out_(out), pool_(pool) {}
+
+  enum class Taken : std::uint8_t { Kept, Averaged, Broken };  // Broken: the bucket does not fit.
+  // With Averaged, `sent` gets the mean.
+  Taken take(WorkerId worker, const protocol::Bucket& bucket, const Payload& payload,
+             Payload* sent = nullptr);
+  void forget(WorkerId worker);
+  std::size_t kept(WorkerId worker) { return senders_[worker].kept; }  // buckets
+
+ private:
+  using Attempt = std::tuple<protocol::ExchangeId, std::uint32_t>;
+  // Buckets that disagree about their number or their size never meet.
+  using Key = std::tuple<Attempt, std::uint32_t, std::uint32_t, BucketFormat>;
+  struct Term {
+    double weight = 0;
+    Payload values;
+  };
+  using Terms = std::map<WorkerId, Term>;
+  struct Sender {
+    Attempt attempt;
+    std::size_t kept = 0;  // buckets
+  };
+
+  static std::vector<Summand> forwarded(const Terms& terms, const BucketFormat& format);
+  Payload average(const Terms& terms, const BucketFormat& format);
+
+  Outbox& out_;
+  BufferPool& pool_;
+  std::map<Key, Terms> open_;
+  std::map<WorkerId, Sender> senders_;
+  ErrorFeedback feedback_;
+};
+
+// This role runs an Averager on one host, as server_node(i). Workers dial it, and it dials nobody.
+// Only a rounding error outlives an exchange, so it may start and end at any time. It ends only on
+// StopRequested.
+class Aggregator {
+ public:
+  explicit Aggregator(BufferPool& pool) : averager_(out_, pool) {}
+  Aggregator(const Aggregator&) = delete;  // Its parts refer to each other.
+
+  Outputs step(Time now, const Input& input);
+
+ private:
+  Outbox out_;
+  Averager averager_;
+};
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,249 @@
+#include "paceline/lockstep/planner/choice.h"
+
+#include <tuple>
+#include <utility>
+
+#include "paceline/base/check.h"
+#include "paceline/lockstep/planner/cost_model.h"
+
+namespace paceline::core::lockstep {
+namespace {
+
+using protocol::Mode;
+
+constexpr double kNewShares = 1.03;  // Least speed-up for changing the shares.
+// Least speed of merging, relative to exact steps that beat one worker, and else to one worker.
+constexpr double kMergingOverExact = 1.4;
+constexpr double kMergingOverAlone = 1.2;
+constexpr double kTrialShare = 0.05;  // Share of the credit that one step of a trial may lose.
+// Each further worker may come late, and needs audits. So twice as many must gain 4 %.
+constexpr double kCrowding = 0.06;
+constexpr std::size_t kTriedCounts = 32;
+constexpr double kLeastHelp = 0.08;  // Speed relative to the fastest worker.
+
+Plan timed(const Estimator& estimator, Plan plan) {
+  const auto model = CostModel::of(plan.mode, estimator);
+  plan.step_seconds = model->step_seconds(plan);
+  plan.exchange_seconds = plan.step_seconds - model->compute(plan);
+  return plan;
+}
+
+std::optional<Plan> one_worker(const Estimator& estimator) {
+  const std::vector<Plan> plans = CostModel::of(Mode::Alone, estimator)->plans(estimator.all);
+  return plans.empty() ? std::nullopt : std::optional(plans.front());
+}
+
+// Leaves out the slowest workers if they add next to nothing together. Their trial and their audits
+// would cost more than that. A small part may be mostly fixed time, so only a large one counts.
+Candidates helpful_workers(const Estimator& estimator) {
+  const std::uint64_t units = estimator.situation.batch.samples;
+  const auto speed = [&](const Candidate& worker) {
+    const bool is_known = worker.time && 4 * worker.largest_part >= units;
+    return is_known ? estimator.alone / worker.time->of(units) : 1;
+  };
+  const auto is_slow = [&](const Candidate& worker) { return speed(worker) < kLeastHelp; };
+  Candidates workers = estimator.all;
+  double help = 0;
+  std::uint64_t capacity = 0;
+  for (const Candidate& worker : workers) {
+    help += is_slow(worker) ? speed(worker) : 0;
+    capacity = std::max(capacity, is_slow(worker) ? 0 : worker.capacity);
+  }
+  if (help < kLeastHelp && capacity >= units && !estimator.situation.user.is_forced())
+    std::erase_if(workers, is_slow);
+  return workers;
+}
+
+// Lists the plans for several workers. A user who names a mode gets all workers.
+std::vector<Plan> joint_plans(const Estimator& estimator, const Plan& current) {
+  const Candidates all = helpful_workers(estimator);
+  const std::size_t fewest = estimator.situation.user.is_forced() ? all.size() : 2;
+  std::vector<Plan> plans;
+  for (std::size_t count = fewest; count <= all.size(); ++count) {
+    // Each estimate looks at all its workers, so a large run tries only some of the large counts.
+    const bool is_tried = count <= kTriedCounts || count == current.shares.size() ||
+                          (all.size() - count) % (1 + all.size() / kTriedCounts) == 0;
+    if (!is_tried) continue;
+    for (const Mode mode : {Mode::Exact, Mode::Local, Mode::Whole}) {
+      for (Plan& plan : CostModel::of(mode, estimator)->plans(std::span(all).first(count))) {
+        plans.push_back(std::move(plan));
+      }
+    }
+  }
+  return plans;
+}
+
+// Merging has a price in learning that the run cannot see, so it must promise much more speed.
+void drop_needless_merges(const Estimator& estimator, const Plan& current,
+                          std::vector<Plan>& plans) {
+  if (estimator.situation.asks_for_merges()) return;
+  const auto speed = [&](const Plan& plan) {
+    return CostModel::of(plan.mode, estimator)->speed(plan);
+  };
+  double least = 0;
+  for (const Plan& plan : plans) {
+    if (plan.is_lossy()) continue;
+    const bool beats_one = plan.shares.size() > 1 && speed(plan) > 1;
+    least = std::max(least, (beats_one ? kMergingOverExact : kMergingOverAlone) * speed(plan));
+  }
+  if (current.is_lossy()) least /= kNewWorkers;
+  std::erase_if(plans, [&](const Plan& plan) { return plan.is_lossy() && speed(plan) < least; });
+}
+
+// Giving up exactness cannot be undone, so one bad moment must not cause it. Exact steps go on for
+// a while. Without them, a second measurement must have found a link as slow.
+bool lacks_evidence(const Estimator& estimator, const Plan& plan, const Plan& current) {
+  const Situation& situation = estimator.situation;
+  if (!situation.needs_evidence || !plan.is_lossy() || current.is_lossy() ||
+      situation.asks_for_merges())
+    return false;
+  const auto is_confirmed = [](const Candidate& worker) {
+    return worker.is_remote && worker.link.evidence == Link::Evidence::Measurements;
+  };
+  if (current.shares.size() > 1) return true;
+  return !situation.user.is_forced() && estimator.is_remote(plan) &&
+         std::ranges::none_of(estimator.all, is_confirmed);
+}
+
+std::optional<Plan> best_plan(const Estimator& estimator, const Plan& current) {
+  const bool is_forced = estimator.situation.user.is_forced();
+  const std::optional<Plan> alone = one_worker(estimator);
+  const auto has_newcomer = [&](const Plan& plan) {
+    return std::ranges::any_of(estimator.members(plan), &Candidate::is_on_trial);
+  };
+  std::vector<Plan> plans = joint_plans(estimator, current);
+  // A worker's first parts may only seem to be slow. So the same workers go on, if that is cheap.
+  const auto is_cheap_trial = [&](const Plan& plan) {
+    if (!plan.continues(current)) return false;
+    const double loss = timed(estimator, plan).step_seconds - estimator.alone;
+    return loss <= kTrialShare * estimator.situation.credit;
+  };
+  const bool is_measuring = has_newcomer(current) && std::ranges::any_of(plans, is_cheap_trial);
+  if (is_measuring)
+    std::erase_if(plans, [&](const Plan& plan) { return plan.mode != current.mode; });
+  const bool has_broadcast = current.steps == 0;  // The run has paid for merges with its exactness.
+  if (has_broadcast) std::erase_if(plans, [](const Plan& plan) { return !merges(plan.mode); });
+  if (alone && (plans.empty() || !(is_forced || is_measuring || has_broadcast)))
+    plans.insert(plans.begin(), *alone);
+  if (plans.empty()) return std::nullopt;
+  drop_needless_merges(estimator, current, plans);
+
+  const auto merit = [&](const Plan& plan) {
+    const double score = CostModel::of(plan.mode, estimator)->score(plan);
+    const bool stays =
+        plan.continues(current) && (score >= 1 || plan.mode == Mode::Alone || is_measuring);
+    const double crowding = std::pow(std::max(1.0, real(plan.shares.size()) / 2), kCrowding);
+    return score / crowding * (stays ? kNewWorkers : 1);
+  };
+  Plan best = *std::ranges::max_element(plans, {}, merit);
+  const bool is_provisional = lacks_evidence(estimator, best, current);
+  if (is_provisional) {
+    struct Rank {
+      bool is_exact, needs_no_barrier;
+      double merit;
+      auto operator<=>(const Rank&) const = default;
+    };
+    best = std::ranges::max(plans, {}, [&](const Plan& plan) {
+      return Rank{!plan.is_lossy(), plan.continues(current), merit(plan)};
+    });
+    if (best.mode == Mode::Alone) best.steps = 1;
+  }
+  const auto model = CostModel::of(best.mode, estimator);
+  const std::optional<Plan> kept = best.continues(current) ? model->renew(current) : std::nullopt;
+  const bool resumes_every_step = best.steps == 1 && current.steps > 1;  // after a bad moment
+  // Samples of unequal cost make the times uncertain, and the shares must not follow that noise.
+  const double noise = std::ranges::max(estimator.members(best), {}, &Candidate::noise).noise;
+  if (kept && !resumes_every_step &&
+      model->score(best) < (kNewShares + noise / 2) * model->score(*kept))
+    best = *kept;
+  best.is_provisional = is_provisional;
+  best.is_trial = is_provisional && best.mode == Mode::Alone;
+  if (has_newcomer(best)) model->begin_trial(best);
+  return timed(estimator, std::move(best));
+}
+
+// The code stays while it can do without the late workers.
+std::optional<Plan> with_vacancies(const Situation& situation, std::span<const Candidate> workers,
+                                   Plan plan) {
+  plan.shares.clear();
+  for (std::size_t slot = 0; slot < plan.slots.size(); ++slot) {
+    const WorkerId worker = plan.slots[slot];
+    if (std::ranges::count(workers, worker, &Candidate::id) > 0) {
+      plan.shares[worker] = plan.code.loads[slot] * situation.batch.samples / plan.code.partitions;
+    } else if (!situation.late.contains(worker)) {
+      return std::nullopt;
+    }
+  }
+  const std::size_t vacant = plan.slots.size() - plan.shares.size();
+  return vacant > 0 && vacant <= plan.code.stragglers ? std::optional(plan) : std::nullopt;
+}
+
+// A user who names a code gets all workers that can compute one of its partitions.
+std::optional<Plan> coded_plan(const Situation& situation, Candidates workers,
+                               const Plan& current) {
+  const std::uint64_t units = situation.batch.samples;
+  std::ranges::sort(workers, {}, [&](const Candidate& worker) {
+    return std::tuple(!current.shares.contains(worker.id), worker.id);
+  });
+  CodeChoice code = current.code;
+  const auto is_too_small = [&](const Candidate& worker) {
+    return worker.capacity * code.partitions < units;
+  };
+  do {
+    const auto count = static_cast<std::uint32_t>(workers.size());
+    if (count == 0) return std::nullopt;
+    if (code.offered == count) continue;
+    code =
+        choose_code(situation.user.code, count, units / situation.batch.least, situation.user.seed);
+  } while (std::erase_if(workers, is_too_small) > 0);
+  workers.resize(code.coding.workers);
+  const Estimator estimator(situation, workers);
+  auto plan = workers.size() == 1 ? one_worker(estimator) : Plan{.mode = Mode::Coded};
+  if (!plan) return std::nullopt;
+  std::ranges::sort(workers, {}, &Candidate::id);
+  for (std::size_t slot = 0; slot < workers.size(); ++slot) {
+    plan->shares[workers[slot].id] = code.loads[slot] * units / code.partitions;
+    plan->slots.push_back(workers[slot].id);
+  }
+  plan->code = std::move(code);
+  return timed(estimator, std::move(*plan));
+}
+
+// The partitions of a code are equal, so they may be too large for workers that cover a batch.
+std::optional<Plan> uncoded_plan(Situation situation, std::span<const Candidate> workers,
+                                 const Plan& current) {
+  situation.user.code.clear();
+  situation.user.local_steps = 1;
+  std::optional<Plan> plan = choose(situation, workers, current);
+  if (!plan) return std::nullopt;
+  plan->code.reason = "the run has no code now, because its partitions exceed the workers' memory";
+  return plan;
+}
+
+}  // namespace
+
+std::optional<Plan> choose(const Situation& situation, std::span<const Candidate> candidates,
+                           const Plan& current) {
+  std::optional<Plan> plan;
+  if (situation.user.code.empty()) {
+    plan = best_plan(Estimator(situation, candidates), current);
+  } else {
+    plan = with_vacancies(situation, candidates, current);
+    if (!plan) plan = coded_plan(situation, {candidates.begin(), candidates.end()}, current);
+    if (!plan) plan = uncoded_plan(situation, candidates, current);
+  }
+  if (!plan) return std::nullopt;
+  const auto trains = [&](const Candidate& worker) { return plan->shares.contains(worker.id); };
+  const auto count = std::ranges::count_if(candidates, trains);
+  PACELINE_CHECK(count > 0 && count == std::ssize(plan->shares), "a plan consists of candidates");
+  return plan;
+}
+
+std::string explain(const Situation& situation, std::span<const Candidate> candidates,
+                    const Plan& plan) {
+  if (!situation.user.code.empty()) return plan.code.reason;
+  const Estimator estimator(situation, candidates);
+  return CostModel::of(plan.mode, estimator)->explain(plan);
+}
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,197 @@
+#include "paceline/lockstep/planner/choice.h"
+
+#include <gmock/gmock.h>
+#include <gtest/gtest.h>
+
+namespace paceline::core::lockstep {
+namespace {
+
+using protocol::Mode;
+using ::testing::ElementsAre;
+using ::testing::HasSubstr;
+using ::testing::Pair;
+
+// A batch of 16 samples takes 160 ms at speed 1, and the model has 4 MB.
+struct Choice : ::testing::Test {
+  void add(double speed, double fixed_share = 0, double megabits = 0) {
+    const double whole = 0.16 / speed;
+    workers.push_back({.id = {static_cast<std::uint32_t>(workers.size())},
+                       .time = sync::StepTime{whole * fixed_share, whole * (1 - fixed_share) / 16},
+                       .is_on_trial = false,
+                       .capacity = 16,
+                       .link = megabits > 0 ? Link{0.01, 8e-6 / megabits} : Link{1e-4, 1e-10},
+                       .is_remote = megabits > 0,
+                       .has_weights = true,
+                       .has_optimizer = true});
+  }
+  Plan chosen(const Plan& current = {}) { return choose(situation, workers, current).value(); }
+  std::string reason() { return explain(situation, workers, chosen()); }
+  static std::vector<std::uint64_t> shares_of(const Plan& plan) {
+    std::vector<std::uint64_t> shares;
+    for (const auto& [worker, share] : plan.shares) shares.push_back(share);
+    return shares;
+  }
+
+  Situation situation{.batch = {16}, .float32_bytes = 4e6, .buckets = 16, .steps_left = 1e4};
+  std::vector<Candidate> workers;
+};
+
+TEST_F(Choice, AFastNetworkGivesExactStepsAndAHopelessWorkerSitsOut) {
+  for (const double speed : {1.0, 1.0, 1.0, 1.0 / 3, 1.0 / 50}) add(speed);
+  EXPECT_EQ(chosen().mode, Mode::Exact);
+  EXPECT_THAT(shares_of(chosen()), ElementsAre(5, 5, 5, 1));
+  EXPECT_THAT(reason(), HasSubstr("worker 4 sits out"));
+}
+
+TEST_F(Choice, SlowerLinksGiveFewerBitsThenRarerMessagesAndThenOneWorker) {
+  add(1);
+  add(1, 0, 150);
+  EXPECT_THAT(reason(), HasSubstr("at every step"));
+  EXPECT_NEAR(chosen().encoding.bits, 0.9, 0.07) << "the link would carry 8, but coding takes time";
+  workers[1].link.seconds_per_byte *= 20;
+  EXPECT_NEAR(chosen().encoding.bits, 0.4, 0.07);
+  EXPECT_EQ(chosen().steps, 1U);
+  workers[1].link.round_trip = 0.1;
+  const Plan plan = chosen();
+  EXPECT_EQ(plan.steps, 3U);
+  workers[1].link.seconds_per_byte *= 1000;
+  EXPECT_THAT(chosen(plan).shares, ElementsAre(Pair(WorkerId{0}, 16)));
+  EXPECT_THAT(reason(), HasSubstr("a faster network would help"));
+}
+
+TEST_F(Choice, ModelsOfRealSizeMergeAtEveryStep) {
+  for (const auto& [weights, step, megabits] :
+       {std::tuple(26e6, 0.3, 1000), {42e6, 0.9, 1000}, {124e6, 2.5, 1000}, {42e6, 0.9, 100}}) {
+    workers.clear();
+    add(0.16 / step, 0.1);
+    add(0.16 / step, 0.1, megabits / 2.0);  // The probes have found half of the rate.
+    situation.float32_bytes = 4 * weights;
+    for (Candidate& worker : workers) worker.overheads[Traffic::Merges] = 2.5e-9 * weights;
+    EXPECT_THAT(reason(), HasSubstr("at every step"));
+    EXPECT_GE(chosen().encoding.bits, 0.25);
+  }
+}
+
+TEST_F(Choice, MergingMustBeMuchFasterThanExactStepsWithTheirOverlap) {
+  add(0.04);
+  add(0.04, 0, 500);  // A gradient takes 1.7 s, beside half a step of 2 s.
+  situation.float32_bytes = 100e6;
+  EXPECT_EQ(chosen().mode, Mode::Exact);
+  situation.first_share = 0.8;  // An embedding's gradient cannot overlap.
+  EXPECT_EQ(chosen().mode, Mode::Local);
+}
+
+TEST_F(Choice, MergesFollowABroadcastEvenIfTheyNoLongerPay) {
+  add(1);
+  add(1, 0, 0.001);
+  EXPECT_EQ(chosen().mode, Mode::Alone);
+  EXPECT_TRUE(merges(chosen({.mode = Mode::Local, .shares = {{{0}, 16}}, .steps = 0}).mode));
+}
+
+TEST_F(Choice, AScriptThatCannotMergeTrainsAloneUnlessItsGradientsAreNarrow) {
+  add(1);
+  add(1, 0, 200);
+  situation.avoids_merges = true;
+  EXPECT_EQ(chosen().mode, Mode::Alone);
+  situation.bf16_share = 1;
+  workers[1].link.seconds_per_byte /= 2;
+  EXPECT_EQ(chosen().encoding.compression, Compression::BFloat16);
+}
+
+TEST_F(Choice, SlowCopiesFromADeviceCountAsExchange) {
+  add(1);
+  add(1);
+  for (Candidate& worker : workers) worker.overheads[Traffic::Gradients] = 0.1;
+  situation.user.is_exact = true;
+  EXPECT_THAT(reason(), HasSubstr("alone, because an exchange takes 101 ms"));
+}
+
+TEST_F(Choice, AWorkerIsNotWorthACopyThatOutlastsItsGain) {
+  add(1);
+  add(1, 0, 20);
+  workers[1].has_weights = workers[1].has_optimizer = false;
+  EXPECT_EQ(chosen().mode, Mode::Local);
+  situation.steps_left = 15;
+  EXPECT_EQ(chosen().mode, Mode::Alone);
+  workers[1].has_base = true;
+  EXPECT_EQ(chosen().mode, Mode::Local);
+}
+
+TEST_F(Choice, AFarWorkerTrainsAloneOnlyIfThatPaysForACopyAfterEachEpoch) {
+  add(1);
+  add(2, 0, 10);
+  situation.user.is_exact = true;
+  situation.epoch_steps = 1000;
+  EXPECT_THAT(chosen().shares, ElementsAre(Pair(WorkerId{1}, 16)));
+  situation.epoch_steps = 20;
+  EXPECT_THAT(chosen().shares, ElementsAre(Pair(WorkerId{0}, 16)));
+}
+
+TEST_F(Choice, WholeBatchesServeWhereASmallerBatchIsNoFaster) {
+  for (int i = 0; i < 4; ++i) add(1, 0.98);
+  EXPECT_EQ(chosen().mode, Mode::Whole);
+  situation.user.local_steps = 1;
+  EXPECT_EQ(chosen().mode, Mode::Exact);
+  EXPECT_EQ(chosen().shares.size(), 4U);
+}
+
+// A machine that slows down by half after its only whole step gives such times.
+TEST_F(Choice, PartsThatSeemSlowMakeNeitherTwoWorkersNorMicroBatchesMerge) {
+  for (int i = 0; i < 2; ++i) add(1, 0.98);
+  EXPECT_FALSE(chosen().is_lossy());
+  for (int i = 0; i < 2; ++i) add(1, 0.98);
+  situation.batch.grain = 2;
+  EXPECT_FALSE(chosen().is_lossy());
+  situation.batch.grain = 8;
+  EXPECT_EQ(chosen().mode, Mode::Whole) << "two micro-batches cannot keep four workers busy";
+}
+
+TEST_F(Choice, ANewWorkerBeginsWithTheLeastPart) {
+  add(1);
+  add(1);
+  workers[1].time.reset();
+  workers[1].is_on_trial = true;
+  EXPECT_THAT(shares_of(chosen()), ElementsAre(15, 1));
+  situation.batch.prefers_pairs = true;
+  EXPECT_THAT(shares_of(chosen()), ElementsAre(14, 2));
+  workers[1].bound = sync::StepTime{0, 0.025};
+  EXPECT_THAT(shares_of(chosen()), ElementsAre(12, 4));
+  workers[1].bound = sync::StepTime{0, 0.008};
+  EXPECT_THAT(shares_of(chosen()), ElementsAre(8, 8));
+}
+
+TEST_F(Choice, PartsAreEvenWhereThatCostsLittle) {
+  situation.batch.prefers_pairs = true;
+  add(1);
+  add(0.5);
+  EXPECT_THAT(shares_of(chosen()), ElementsAre(11, 5));
+  workers[1].time->per_sample = 0.0185;
+  EXPECT_THAT(shares_of(chosen()), ElementsAre(10, 6));
+}
+
+TEST_F(Choice, SlowFirstStepsOnSmallPartsDoNotMakeAWorkerTrainAlone) {
+  add(1);
+  add(4, 0.99);  // Parts of one and two samples have both taken 40 ms.
+  workers[0].largest_part = 15;
+  workers[1].largest_part = 2;
+  EXPECT_THAT(shares_of(chosen()), ElementsAre(9, 7));
+  workers[1].largest_part = 16;
+  EXPECT_THAT(chosen().shares, ElementsAre(Pair(WorkerId{1}, 16)));
+}
+
+TEST_F(Choice, NoiseDoesNotMoveTheShares) {
+  situation.batch.samples = 160;
+  add(10);
+  add(10);
+  for (Candidate& worker : workers) worker.capacity = 160;
+  const Plan plan = chosen();
+  workers[1].time->per_sample *= 1.04;
+  EXPECT_EQ(chosen(plan).shares, plan.shares);
+  workers[1].time->per_sample *= 1.2;
+  EXPECT_LT(chosen(plan).shares.at({1}), 75U);
+  workers[1].noise = 0.25;
+  EXPECT_EQ(chosen(plan).shares, plan.shares);
+}
+
+}  // namespace
+}  // namespace paceline::core::lockstep

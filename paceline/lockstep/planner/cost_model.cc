@@ -1,0 +1,277 @@
+#include "paceline/lockstep/planner/cost_model.h"
+
+#include <cmath>
+#include <tuple>
+#include <utility>
+
+#include "paceline/base/check.h"
+
+namespace paceline::core::lockstep {
+namespace {
+
+constexpr double kInexact = 0.9;     // Discount on the speed-up of an inexact plan.
+constexpr double kFirstGuess = 0.1;  // seconds of a batch, before anybody is measured
+constexpr double kFarFaster = 3;
+// Seconds of copying and encoding for each float, by Traffic, until a worker has measured them.
+constexpr double kFirstOverhead[] = {0, 3e-9, 2e-9};
+
+// Returns the seconds in which whole replicas come from other hosts. One may be needed now, and a
+// main worker that sits out needs one after each epoch.
+double fetch_seconds(const Estimator& estimator, const Plan& plan, bool needs_copy) {
+  const Situation& situation = estimator.situation;
+  const auto from_nearest = [&](const auto& holds) {
+    const auto source = std::ranges::find_if(estimator.all, holds);
+    if (source == estimator.all.end() || !source->is_remote) return 0.0;
+    return source->link.seconds(kReplicaOverModel * situation.float32_bytes);
+  };
+  const auto trains = [&](const Candidate& worker) { return plan.shares.contains(worker.id); };
+  const double now = needs_copy ? from_nearest(&Candidate::has_weights) : 0;
+  if (estimator.all.front().is_remote) return now;
+  const double epochs =
+      situation.epoch_steps > 0 ? situation.steps_left / real(situation.epoch_steps) : 1;
+  return now + std::ceil(epochs) * from_nearest(trains);
+}
+
+// A single step includes the warm-up, but it still says more than a constant.
+double first_guess(const Situation& situation, std::span<const Candidate> workers) {
+  double per_sample = HUGE_VAL;
+  for (const Candidate& worker : workers)
+    per_sample = std::min(per_sample, worker.bound ? worker.bound->per_sample : HUGE_VAL);
+  if (per_sample == HUGE_VAL) return kFirstGuess;
+  return std::max(kFirstGuess, per_sample * real(situation.batch.samples));
+}
+
+std::uint64_t small_part(const sync::Batching& batch, const Candidates& all) {
+  const std::uint64_t part = batch.small_part();
+  const auto fits = [&](const Candidate& worker) { return worker.capacity >= part; };
+  const bool has_room = 2 * part * all.size() <= batch.samples && std::ranges::all_of(all, fits);
+  return has_room ? part : batch.least;
+}
+
+}  // namespace
+
+Estimator::Estimator(const Situation& given, std::span<const Candidate> candidates)
+    : situation(given),
+      alone(seconds_alone(given, candidates).value_or(first_guess(given, candidates))),
+      all(candidates.begin(), candidates.end()) {
+  // Probes of equal links differ by a factor of two, and that must not put a slow worker first.
+  double best = HUGE_VAL;
+  for (const Candidate& worker : all) {
+    if (worker.is_remote) best = std::min(best, std::max(worker.link.seconds_per_byte, 1e-12));
+  }
+  std::ranges::sort(all, {}, [&](const Candidate& worker) {
+    const double ratio = std::max(1.0, worker.link.seconds_per_byte / best);
+    return std::tuple(worker.is_remote, std::floor(std::log(ratio) / std::log(kFarFaster)),
+                      time_of(worker).of(situation.batch.samples), worker.id);
+  });
+}
+
+// Slow first steps on small parts look like a fixed time, and so promise a fast whole batch. The
+// estimate believes that only as far as the worker has shown it (seconds_alone).
+sync::StepTime Estimator::time_of(const Candidate& worker) const {
+  const std::uint64_t units = situation.batch.samples;
+  if (!worker.time) {
+    const bool is_faster = worker.bound && kFarFaster * worker.bound->of(units) < alone;
+    return is_faster ? *worker.bound : sync::StepTime{0, alone / real(units)};
+  }
+  const std::uint64_t part = worker.largest_part;
+  if (part == 0 || part >= units || worker.time->of(units) >= alone) return *worker.time;
+  const double known = worker.time->of(part);
+  const double slope = std::min((alone - known) / real(units - part), known / real(part));
+  return {known - slope * real(part), slope};
+}
+
+Candidates Estimator::members(const Plan& plan) const {
+  Candidates found = all;
+  std::erase_if(found, [&](const Candidate& worker) { return !plan.shares.contains(worker.id); });
+  return found;
+}
+
+bool Estimator::is_remote(const Plan& plan) const {
+  return std::ranges::any_of(all, [&](const Candidate& worker) {
+    return worker.is_remote && plan.shares.contains(worker.id);
+  });
+}
+
+double Estimator::overhead(const Candidate& worker, Traffic traffic) const {
+  const auto measured_or = [&](Traffic kind, double guess) {
+    return worker.overheads.contains(kind) ? worker.overheads.at(kind) : guess;
+  };
+  // A guess must not keep the workers of one machine or cluster from trying exact steps.
+  const bool is_near =
+      !worker.is_remote || !situation.backends.of({all.front().id, worker.id}).empty();
+  if (traffic == Traffic::Gradients && is_near) return measured_or(traffic, 0);
+  const double encoding =
+      kFirstOverhead[static_cast<int>(traffic)] * situation.float32_bytes / sizeof(float);
+  return measured_or(traffic, measured_or(Traffic::Gradients, 0) + encoding);
+}
+
+double Estimator::exact_exchange(const Plan& plan) const {
+  const Candidates workers = members(plan);
+  double copies = 0;
+  for (const Candidate& worker : workers)
+    copies = std::max(copies, overhead(worker, Traffic::Gradients));
+  return copies + gradient_wait(plan);
+}
+
+// A gradient travels during the backward pass of the step's last micro-batch.
+double Estimator::gradient_wait(const Plan& plan) const {
+  constexpr double kBackwardShare = 2.0 / 3;
+  const Candidates workers = members(plan);
+  const sync::Batching& batch = situation.batch;
+  double backward = HUGE_VAL;
+  for (const Candidate& worker : workers) {
+    const std::uint64_t pass =
+        std::min(plan.shares.at(worker.id), batch.grain > 1 ? batch.grain : batch.samples);
+    backward = std::min(backward, kBackwardShare * time_of(worker).per_sample * real(pass));
+  }
+  return situation.corrections.gradient_seconds(situation, workers, backward);
+}
+
+double CostModel::compute(const Plan& plan, std::optional<Traffic> traffic) const {
+  double seconds = 0;
+  for (const Candidate& worker : estimator_.members(plan)) {
+    const double overhead = traffic ? estimator_.overhead(worker, *traffic) : 0;
+    seconds = std::max(seconds, busy_seconds(plan, worker) + overhead / real(plan.steps));
+  }
+  return seconds;
+}
+
+double CostModel::score(const Plan& plan) const {
+  const double speedup = learning_speedup(plan, estimator_.alone / step_seconds(plan));
+  return after_changes(plan, speedup) * (plan.is_lossy() ? kInexact : 1);
+}
+
+double CostModel::speed(const Plan& plan) const {
+  return after_changes(plan, estimator_.alone / step_seconds(plan));
+}
+
+double CostModel::change_seconds(const Plan& plan) const {
+  double copies = 0;
+  double broadcast = 0;
+  double resizing = 0;
+  for (const Candidate& worker : estimator_.members(plan)) {
+    // The more sizes a worker has had, the less likely the next one is to last.
+    const double resizes = std::max(1.0, real(worker.resizes.sizes().size()) - 2);
+    resizing =
+        std::max(resizing, worker.seconds_to_take(plan.part_of(worker.id, units_)) * resizes);
+    const double models = transfer_size(worker);
+    // A slow machine also loads a replica slowly.
+    if (models > 0 && worker.time)
+      resizing = std::max(resizing, worker.time->of(situation_.batch.least));
+    if (models > 0)
+      (models < 1 ? broadcast : copies) += worker.link.seconds(models * situation_.float32_bytes);
+  }
+  copies += fetch_seconds(estimator_, plan, copies > 0);
+  if (broadcast > 0) copies += std::min(broadcast, situation_.unmerged_steps * step_seconds(plan));
+  return copies + resizing;
+}
+
+double CostModel::after_changes(const Plan& plan, double speedup) const {
+  const double left = estimator_.alone * std::max(situation_.steps_left, 1.0);
+  return left / (left / speedup + change_seconds(plan));
+}
+
+double CostModel::busy_seconds(const Plan& plan, const Candidate& worker) const {
+  const sync::StepTime time = estimator_.time_of(worker);
+  const std::uint64_t share = plan.shares.at(worker.id);
+  const bool has_slice =
+      share % situation_.batch.grain != 0 && share < units_;  // It needs a pass of its own.
+  return time.of(share) + (has_slice ? time.per_sample / 2 : 0);
+}
+
+double CostModel::transfer_size(const Candidate& worker) const {
+  return worker.has_weights && worker.has_optimizer ? 0 : kReplicaOverModel;
+}
+
+bool CostModel::covers_its_steps(const Plan& plan) const {
+  std::uint64_t covered = 0;
+  for (const auto& [worker, share] : plan.shares) {
+    if (!situation_.batch.allows(share)) return false;
+    covered += share;
+  }
+  return covered == units_;
+}
+
+bool CostModel::split(Plan& plan, std::span<const Candidate> workers, bool keeps_all,
+                      std::optional<Traffic> traffic) const {
+  std::vector<sync::Capability> abilities;
+  for (const Candidate& worker : workers) {
+    sync::StepTime time = estimator_.time_of(worker);
+    if (traffic) time.fixed += estimator_.overhead(worker, *traffic);
+    abilities.push_back({time, worker.capacity});
+  }
+  const std::optional<sync::Shares> shares = sync::divide(situation_.batch, abilities);
+  if (!shares) return false;
+  for (std::size_t w = 0; w < workers.size(); ++w) {
+    if (shares->samples[w] > 0) plan.shares[workers[w].id] = shares->samples[w];
+  }
+  const std::uint64_t small = small_part(situation_.batch, estimator_.all);
+  const auto share_of = [](const auto& entry) { return entry.second; };
+  for (const Candidate& worker : workers) {
+    if (!keeps_all || plan.shares.contains(worker.id)) continue;
+    const double least = estimator_.time_of(worker).of(situation_.batch.least);
+    std::uint64_t& largest = std::ranges::max_element(plan.shares, {}, share_of)->second;
+    if ((worker.is_on_trial || least <= 1.1 * shares->seconds + 0.02) && largest >= 2 * small) {
+      largest -= small;
+      plan.shares[worker.id] = small;
+    }
+  }
+  return plan.shares.size() > 1;
+}
+
+// After a stall, for example, the workers go back to the sizes that they had.
+Plan CostModel::with_old_sizes(Plan plan) const {
+  Plan old = plan;
+  std::uint64_t covered = 0;
+  for (const Candidate& worker : estimator_.members(plan)) {
+    if (worker.resizes.sizes().empty()) return plan;
+    std::uint64_t& share = old.shares[worker.id];
+    const auto distance = [&](std::uint64_t size) { return std::abs(real(size) - real(share)); };
+    covered += share = std::ranges::min(worker.resizes.sizes(), {}, distance);
+    if (share > worker.capacity || !situation_.batch.allows(share)) return plan;
+  }
+  return covered == units_ && score(old) > score(plan) ? old : plan;
+}
+
+Candidates CostModel::newcomers(const Plan& plan) const {
+  Candidates workers = estimator_.members(plan);
+  PACELINE_CHECK(!workers.empty(), "a trial has workers");
+  workers.erase(std::ranges::min_element(workers, {}, [](const Candidate& worker) {
+    const double pace = worker.bound ? worker.bound->per_sample : HUGE_VAL;
+    return std::tuple(!worker.time, pace * (worker.is_main ? 1 : kFarFaster), worker.id);
+  }));
+  std::erase_if(workers, [](const Candidate& worker) { return worker.time.has_value(); });
+  return workers;
+}
+
+void CostModel::begin_trial(Plan& plan) const {
+  plan.is_trial = true;
+  const Candidates newcomers = this->newcomers(plan);
+  if (newcomers.empty()) return;
+  Candidates known = estimator_.members(plan);
+  std::erase_if(known, [&](const Candidate& worker) {
+    return std::ranges::count(newcomers, worker.id, &Candidate::id) > 0;
+  });
+  const std::uint64_t least = small_part(situation_.batch, estimator_.all);
+  std::map<WorkerId, std::uint64_t> shares;
+  std::uint64_t left = units_;
+  const double deadline = (compute(plan) + estimator_.alone) / 2;
+  for (const Candidate& worker : newcomers) {
+    const double fits =
+        worker.bound ? (deadline - worker.bound->fixed) / worker.bound->per_sample : 0;
+    const auto part =
+        static_cast<std::uint64_t>(std::clamp(fits, 0.0, real(plan.shares.at(worker.id))));
+    left -= shares[worker.id] = std::max(least, part - part % least);
+  }
+  std::vector<sync::Capability> abilities;
+  for (const Candidate& worker : known)
+    abilities.push_back({estimator_.time_of(worker), worker.capacity});
+  const auto rest = sync::divide(
+      {left, least, 1, situation_.batch.multiple, situation_.batch.prefers_pairs}, abilities);
+  if (!rest || std::ranges::count(rest->samples, 0) > 0) return;
+  plan.shares = shares;
+  for (std::size_t w = 0; w < known.size(); ++w) plan.shares[known[w].id] = rest->samples[w];
+}
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,82 @@
+#pragma once
+
+#include <memory>
+
+#include "paceline/lockstep/planner/situation.h"
+
+// A cost model estimates how much sooner a plan reaches the result of the fastest worker alone.
+// docs/explanation/speedup.md has the measurements behind these estimates.
+namespace paceline::core::lockstep {
+
+inline constexpr double kNewWorkers = 1.07;  // Least speed-up for changing the mode or the workers.
+
+using Candidates = std::vector<Candidate>;
+
+inline double real(std::uint64_t number) { return static_cast<double>(number); }
+
+// Estimates what is the same in all modes. A worker that is not measured yet counts as being as
+// fast as the fastest one.
+struct Estimator {
+  Estimator(const Situation& given, std::span<const Candidate> candidates);
+
+  sync::StepTime time_of(const Candidate& worker) const;
+  Candidates members(const Plan& plan) const;
+  bool is_remote(const Plan& plan) const;
+  // Returns the seconds in which the worker's script copies and encodes for one round.
+  double overhead(const Candidate& worker, Traffic traffic) const;
+  // Returns the seconds by which an exact exchange would lengthen a step of these workers.
+  double exact_exchange(const Plan& plan) const;
+  double gradient_wait(const Plan& plan) const;  // The same without the scripts' copies.
+
+  const Situation& situation;
+  double alone;    // Seconds of a whole batch on the fastest worker.
+  Candidates all;  // The workers with the best links come first, and among them the fastest.
+};
+
+// Makes and rates the plans of one mode. modes.cc has the implementations. The defaults suit a mode
+// that splits each batch.
+class CostModel {
+ public:
+  static std::unique_ptr<CostModel> of(protocol::Mode mode, const Estimator& estimator);
+  explicit CostModel(const Estimator& estimator) : estimator_(estimator) {}
+  virtual ~CostModel() = default;
+
+  // Returns the plans that the user allows for these workers, which are the first ones of `all`.
+  virtual std::vector<Plan> plans(std::span<const Candidate> workers) const = 0;
+  // Returns the plan with which the current shares could go on, if any.
+  virtual std::optional<Plan> renew(Plan current) const = 0;
+  virtual double step_seconds(const Plan& plan) const = 0;
+  // Returns the seconds of one step without the network. `traffic` adds its copying and encoding.
+  double compute(const Plan& plan, std::optional<Traffic> traffic = {}) const;
+  // Returns the expected speed-up of learning, less the time for state transfers and new sizes.
+  double score(const Plan& plan) const;
+  double speed(const Plan& plan) const;           // The same for the steps, whatever they learn.
+  double change_seconds(const Plan& plan) const;  // Time for state transfers and new sizes.
+  // A worker that is not measured gets only as much work as it surely ends in time.
+  virtual void begin_trial(Plan& plan) const;
+  virtual std::string explain(const Plan& plan) const = 0;
+
+ protected:
+  // Returns the speed-up of learning if the steps come `speedup` times as fast. The constants fit
+  // the worst task that we have measured.
+  virtual double learning_speedup(const Plan&, double speedup) const { return speedup; }
+  virtual double busy_seconds(const Plan& plan, const Candidate& worker) const;  // in a step
+  // Returns the size of the state transfer that the worker needs, in models.
+  virtual double transfer_size(const Candidate& worker) const;
+  // A plan that has lost a worker has lost its share too. A new rule may forbid a share.
+  virtual bool covers_its_steps(const Plan& plan) const;
+
+  double after_changes(const Plan& plan, double speedup) const;
+  // Gives out the shares of an empty plan. It fails unless at least two workers get a part.
+  bool split(Plan& plan, std::span<const Candidate> workers, bool keeps_all,
+             std::optional<Traffic> traffic = {}) const;
+  Plan with_old_sizes(Plan plan) const;
+  // Returns the workers that may be very slow, except one that trains on if nobody is measured.
+  Candidates newcomers(const Plan& plan) const;
+
+  const Estimator& estimator_;
+  const Situation& situation_ = estimator_.situation;
+  const std::uint64_t units_ = situation_.batch.samples;
+};
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,394 @@
+#include <cmath>
+#include <utility>
+
+#include "paceline/base/text.h"
+#include "paceline/lockstep/planner/choice.h"
+#include "paceline/lockstep/planner/cost_model.h"
+
+// The cost model of each mode. A gradient code has the costs of exact steps.
+namespace paceline::core::lockstep {
+namespace {
+
+using protocol::Mode;
+
+constexpr double kAloneRound = 0.25;  // seconds
+constexpr std::uint64_t kLocalSteps[] = {1, 2, 3, 4, 6, 8, 12, 16, 24, 32, 48, 64};
+constexpr double kCheapBits = 0.3;  // Fewer bits save hardly any time on a host.
+constexpr double kMostBits = 2;
+constexpr double kLinkShare = 0.8;         // Share of a round for which its merge should travel.
+constexpr double kSecondsPerBit = 1.5e-9;  // A host's time for sending and applying messages.
+// Least gain for which merges become rarer than the steps. Their harm differs widely by task.
+constexpr double kRarerMerges = 1.2;
+// Loss of learning for each step of a round, and further loss with messages of one bit.
+constexpr double kLossOfMerging = 0.15;
+constexpr double kLossOfOneBit = 0.04;
+constexpr std::uint64_t kTrialSteps = 3;
+constexpr const char* kNoCredit =
+    "together the workers might lose more time than they gain; the run will try again later, and "
+    "--split-batches on makes them share now";
+
+// A guess is no reason to give up exactness.
+bool may_be_inexact(const Situation& situation, const Candidates& all) {
+  return !situation.user.is_exact && !situation.keeps_exact && situation.user.local_steps != 1 &&
+         !situation.user.has_sketches &&
+         std::ranges::any_of(all, [](const Candidate& worker) { return worker.time.has_value(); });
+}
+
+std::string time_text(double seconds) {
+  if (seconds >= 10) return cat(fixed(seconds, 0), " s");
+  if (seconds >= 1) return cat(fixed(seconds, 1), " s");
+  return cat(fixed(1e3 * seconds, seconds < 0.01 ? 1 : 0), " ms");
+}
+
+// Counts of samples would look like a larger batch to a script that accumulates gradients.
+std::string shares_text(const Plan& plan) {
+  double all = 0;
+  for (const auto& [id, share] : plan.shares) all += real(share);
+  std::vector<std::string> shares;
+  for (const auto& [id, share] : plan.shares)
+    shares.push_back(cat(fixed(100 * real(share) / all, 0), " %"));
+  return join(shares, " + ");
+}
+
+std::string sitting_out_text(const Candidates& all, const Plan& plan) {
+  std::set<WorkerId> ids;
+  for (const Candidate& worker : all) ids.insert(worker.id);
+  std::vector<std::string> out;
+  for (const WorkerId id : ids) {
+    if (!plan.shares.contains(id)) out.push_back(cat(id));
+  }
+  if (out.empty()) return "";
+  return cat(out.size() == 1 ? "; worker " : "; workers ", join(out),
+             out.size() == 1 ? " sits" : " sit", " out, being too slow or too far away");
+}
+
+std::string resizing_text(const Candidates& all) {
+  double seconds = 0;
+  for (const Candidate& worker : all) seconds = std::max(seconds, worker.resizes.seconds());
+  if (seconds < 1) return "";
+  return cat("; the first step with a new share took ", time_text(seconds), " longer");
+}
+
+std::string split_text(const Estimator& estimator, const Plan& plan, double step,
+                       const std::string& action) {
+  const std::string why =
+      estimator.situation.user.local_steps > 0 || estimator.situation.user.asks_for_sparse()
+          ? "as you have asked"
+          : cat("because an exchange takes ", time_text(estimator.exact_exchange(plan)),
+                " beside a step of ", time_text(step));
+  return cat(plan.shares.size(), " workers split each batch (", shares_text(plan), ") and ", action,
+             ", ", why, sitting_out_text(estimator.all, plan), resizing_text(estimator.all));
+}
+
+// The workers all-reduce their gradients in each step.
+class GradientModel final : public CostModel {
+ public:
+  using CostModel::CostModel;
+
+  std::optional<Plan> exact(std::span<const Candidate> workers, bool keeps_all) const {
+    Plan plan{.mode = Mode::Exact, .encoding = situation_.lossless()};
+    if (!split(plan, workers, keeps_all, Traffic::Gradients)) return std::nullopt;
+    return with_old_sizes(std::move(plan));
+  }
+
+  std::vector<Plan> plans(std::span<const Candidate> workers) const override {
+    auto plan =
+        situation_.asks_for_merges() ? std::nullopt : exact(workers, situation_.user.is_forced());
+    return plan ? std::vector{*plan} : std::vector<Plan>();
+  }
+
+  std::optional<Plan> renew(Plan current) const override {
+    return covers_its_steps(current) ? std::optional(current) : std::nullopt;
+  }
+
+  double step_seconds(const Plan& plan) const override {
+    return compute(plan, Traffic::Gradients) + estimator_.gradient_wait(plan) / real(plan.steps);
+  }
+
+  std::string explain(const Plan& plan) const override {
+    std::string action = "make exact steps";
+    if (const std::string backend = situation_.backend(plan); !backend.empty()) {
+      action += cat(" over ", backend, " (not encrypted)");
+    } else if (estimator_.is_remote(plan)) {
+      action += " over TLS";
+    }
+    return split_text(estimator_, plan, compute(plan), action);
+  }
+};
+
+class AloneModel final : public CostModel {
+ public:
+  using CostModel::CostModel;
+
+  // Returns at most one plan. The main worker wins a close race, because it validates and saves.
+  std::vector<Plan> plans(std::span<const Candidate> workers) const override {
+    std::optional<std::pair<double, Plan>> best;
+    for (const Candidate& worker : workers) {
+      if (worker.capacity < units_) continue;
+      Plan plan{.mode = Mode::Alone, .shares = {{worker.id, units_}}};
+      const double steps = std::clamp(kAloneRound / compute(plan), 1.0, 1000.0);
+      // An unknown step may be long, and a machine that joins waits for the open rounds.
+      plan.steps = worker.time ? static_cast<std::uint64_t>(steps) : 1;
+      const bool is_known =
+          worker.is_main ? worker.time || worker.has_weights : !worker.is_on_trial;
+      const double trust = is_known ? 1 : worker.time ? 0.7 : 0.5;
+      const double merit = score(plan) * (worker.is_main ? 1.1 : 1) * trust;
+      if (!best || merit > best->first) best = {merit, std::move(plan)};
+    }
+    return best ? std::vector{best->second} : std::vector<Plan>();
+  }
+
+  std::optional<Plan> renew(Plan) const override { return std::nullopt; }
+  double step_seconds(const Plan& plan) const override { return compute(plan); }
+  void begin_trial(Plan&) const override {}
+
+  std::string explain(const Plan& plan) const override {
+    return cat("worker ", plan.shares.begin()->first, " trains alone, because ",
+               plan.is_limited ? kNoCredit : obstacle());
+  }
+
+ private:
+  // Says what would let a second worker help.
+  std::string obstacle() const {
+    if (estimator_.all.size() == 1) return "no other worker is there";
+    if (situation_.is_indivisible()) {
+      if (situation_.batch.multiple > 1) return "its batches must stay whole";
+      return "its batch cannot be divided; a larger batch (which changes the training), or "
+             "paceline.batch_size(n) in a script "
+             "that draws its own data, would help";
+    }
+    const GradientModel gradients(estimator_);
+    const auto plan = gradients.exact(estimator_.all, false);
+    if (!plan) {
+      return "the other workers are too slow even for the smallest part of a batch; a larger batch "
+             "(which changes the training) or faster machines would help";
+    }
+    const auto is_nearly_all = [&](const auto& share) { return 12 * share.second > 11 * units_; };
+    if (std::ranges::any_of(plan->shares, is_nearly_all)) return "the others are too slow to help";
+    if (gradients.compute(*plan) * kNewWorkers > estimator_.alone)
+      return "a part of a batch is hardly faster than the whole; a larger batch (which changes the "
+             "training) would help";
+    return cat("an exchange takes ", time_text(estimator_.exact_exchange(*plan)),
+               " and a whole step ", time_text(estimator_.alone), "; ", kNetworkObstacle);
+  }
+};
+
+// The workers merge their weights after each round. This class has the costs of the merge's codec.
+class MergeModel : public CostModel {
+ public:
+  using CostModel::CostModel;
+
+  std::optional<Plan> renew(Plan current) const override {
+    if (current.is_trial || !covers_its_steps(current)) return std::nullopt;
+    fit_encoding(current);
+    return current;
+  }
+
+  double step_seconds(const Plan& plan) const override {
+    const double own = compute(plan, Traffic::Merges);
+    const double network = exchange(plan, plan.encoding);
+    // Within one host the same cores do the exchange, so nothing hides it.
+    if (!estimator_.is_remote(plan)) return own + network / real(plan.steps);
+    const double at_epoch_end =
+        situation_.epoch_steps > 0 ? network / real(situation_.epoch_steps) : 0;
+    return std::max(own, network / real(plan.steps)) + at_epoch_end;
+  }
+
+ protected:
+  bool is_allowed() const {
+    if (situation_.asks_for_merges())
+      return !situation_.user.is_exact && situation_.user.local_steps != 1;
+    return may_be_inexact(situation_, estimator_.all) && !situation_.avoids_merges;
+  }
+
+  // Returns the best of the plans that `make` gives for some steps between two messages. It stops
+  // at the first worse one above `always_tried` steps.
+  std::optional<Plan> best_round(std::uint64_t always_tried, const auto& make) const {
+    const bool is_given = situation_.user.local_steps > 1;
+    std::optional<std::pair<double, Plan>> best;
+    for (const std::uint64_t steps :
+         is_given ? std::span(&situation_.user.local_steps, 1) : kLocalSteps) {
+      std::optional<Plan> plan = make(steps);
+      if (!plan) continue;
+      fit_encoding(*plan);
+      double merit = score(*plan);
+      const bool is_under_way =
+          std::ranges::all_of(estimator_.members(*plan), &Candidate::has_weights);
+      if (plan->steps == 1 && merit > (is_under_way ? 1 : kNewWorkers)) merit *= kRarerMerges;
+      if (best && merit <= best->first && steps > always_tried) break;
+      if (!best || merit > best->first) best = {merit, std::move(*plan)};
+    }
+    return best ? std::optional(best->second) : std::nullopt;
+  }
+
+  static double loss_per_step(const Plan& plan) {
+    const auto [compression, bits, closing] = plan.encoding;
+    return kLossOfMerging + (compression == Compression::Sparse ? kLossOfOneBit / bits : 0);
+  }
+
+  static std::string bits_text(const Plan& plan) {
+    const auto [compression, bits, closing] = plan.encoding;
+    if (compression != Compression::Sparse) return "";
+    return cat(" in ", fixed(bits, bits < 1 ? 2 : 1), " bits a weight");
+  }
+
+ private:
+  double transfer_size(const Candidate& worker) const override {
+    return worker.has_weights ? 0 : worker.has_base ? kClosingBits / 32 : 1;
+  }
+
+  double exchange(const Plan& plan, Encoding encoding) const {
+    return situation_.corrections.merge_seconds(situation_, estimator_.members(plan), encoding);
+  }
+
+  double host_seconds_per_bit() const {
+    return kSecondsPerBit * situation_.float32_bytes / sizeof(float);
+  }
+
+  void fit_encoding(Plan& plan) const {
+    plan.encoding = fitting_encoding(plan);
+    plan.seconds_per_bit = host_seconds_per_bit() + exchange(plan, {Compression::Sparse, 2}) -
+                           exchange(plan, {Compression::Sparse, 1});
+  }
+
+  // A merge must be back before the next one is due. Within one host, encoding would save nothing.
+  Encoding fitting_encoding(const Plan& plan) const {
+    const Compression wanted = situation_.user.compression.value_or(
+        estimator_.is_remote(plan) ? Compression::Sparse : Compression::Float32);
+    if (!compression::is_lossy(wanted)) return {};
+    const double seconds = kLinkShare * compute(plan, Traffic::Merges) * real(plan.steps);
+    const double latency = exchange(plan, {wanted, 0});
+    // Further bits would cost more time than they gain in learning.
+    const double useful = std::clamp(
+        std::sqrt(0.5 * kLossOfOneBit * real(plan.steps) * seconds / host_seconds_per_bit()),
+        kCheapBits, kMostBits);
+    double bits = 1;
+    for (int i = 0; i < 2; ++i) {  // The time is nearly linear in the bits.
+      const double transfer = std::max(exchange(plan, {wanted, bits}) - latency, 1e-12);
+      bits = std::clamp(bits * (seconds - latency) / transfer, kLeastBits, useful);
+    }
+    return {wanted, std::round(bits / kLeastBits) * kLeastBits};
+  }
+};
+
+// Each worker makes every step on its part of the batch.
+class LocalStepsModel final : public MergeModel {
+ public:
+  using MergeModel::MergeModel;
+
+  std::vector<Plan> plans(std::span<const Candidate> workers) const override {
+    Plan plan{.mode = Mode::Local};
+    if (!is_allowed() || !split(plan, workers, situation_.user.is_forced())) return {};
+    return {with_old_sizes(*best_round(0, [&](std::uint64_t steps) {
+      plan.steps = steps;
+      return plan;
+    }))};
+  }
+
+  void begin_trial(Plan& plan) const override {
+    CostModel::begin_trial(plan);
+    plan.steps = std::min(plan.steps, kTrialSteps);
+  }
+
+  std::string explain(const Plan& plan) const override {
+    const auto when =
+        plan.steps == 1 ? " at every step" : cat(" after ", plan.steps, " local steps");
+    return split_text(estimator_, plan, compute(plan), cat("merge", bits_text(plan), when));
+  }
+
+ private:
+  double learning_speedup(const Plan& plan, double speedup) const override {
+    if (speedup <= 1) return speedup;
+    return speedup / (1 + loss_per_step(plan) * real(plan.steps) * (1 - 1 / speedup));
+  }
+};
+
+// Each worker trains as many whole batches as fit into the steps of the fastest one.
+class WholeBatchModel final : public MergeModel {
+ public:
+  using MergeModel::MergeModel;
+
+  std::vector<Plan> plans(std::span<const Candidate> workers) const override {
+    if (!is_allowed() || !is_worth_exactness(workers.size())) return {};
+    double fastest = HUGE_VAL;
+    for (const Candidate& worker : workers) {
+      if (worker.capacity >= units_)
+        fastest = std::min(fastest, estimator_.time_of(worker).of(units_));
+    }
+    // Rounding to whole batches makes the scores of short rounds go up and down.
+    const auto best = best_round(6, [&](std::uint64_t most) {
+      Plan plan{.mode = Mode::Whole, .steps = 0};
+      for (const Candidate& worker : workers) {
+        const double steps = real(most) * fastest / estimator_.time_of(worker).of(units_) + 0.25;
+        if (worker.capacity >= units_ && steps >= 1)
+          plan.steps += plan.shares[worker.id] = static_cast<std::uint64_t>(steps);
+      }
+      return plan.shares.size() < 2 ? std::nullopt : std::optional(plan);
+    });
+    return best ? std::vector{*best} : std::vector<Plan>();
+  }
+
+  void begin_trial(Plan& plan) const override {
+    plan.is_trial = true;
+    for (const Candidate& worker : newcomers(plan))
+      plan.steps -= std::exchange(plan.shares[worker.id], 1) - 1;
+  }
+
+  std::string explain(const Plan& plan) const override {
+    const char* const why = situation_.is_indivisible() ? "a batch must stay whole"
+                                                        : "a smaller batch is hardly faster";
+    return cat(plan.shares.size(), " workers train whole batches (", shares_text(plan), " of the ",
+               plan.steps, " between two merges", bits_text(plan), "), because ", why,
+               sitting_out_text(estimator_.all, plan));
+  }
+
+ private:
+  // This mode learns least, because the model makes fewer steps one after the other.
+  double learning_speedup(const Plan& plan, double speedup) const override {
+    if (speedup <= 1) return speedup;
+    std::uint64_t steps = 1;
+    for (const auto& [worker, share] : plan.shares) steps = std::max(steps, share);
+    return 0.96 * std::cbrt(speedup) / (1 + 0.1 * loss_per_step(plan) * real(steps));
+  }
+
+  double busy_seconds(const Plan& plan, const Candidate& worker) const override {
+    return estimator_.time_of(worker).of(units_) * real(plan.shares.at(worker.id)) /
+           real(plan.steps);
+  }
+
+  bool covers_its_steps(const Plan& plan) const override {
+    std::uint64_t covered = 0;
+    for (const auto& [worker, share] : plan.shares) covered += share;
+    return covered == plan.steps;
+  }
+
+ private:
+  // Merging cannot be undone, and parts may only seem to be slow: a machine that has slowed down
+  // since its last whole step looks like one with a large fixed time. Two workers gain little, so
+  // they merge whole batches only if the script's batch has no parts at all. More workers do not
+  // merge if each one can get a micro-batch, because the time of separate passes always divides.
+  bool is_worth_exactness(std::size_t workers) const {
+    const sync::Batching& batch = situation_.batch;
+    const bool is_indivisible = situation_.is_indivisible();
+    if (situation_.user.is_forced()) return is_indivisible;
+    if (workers == 2) return is_indivisible && batch.multiple <= 1;
+    return is_indivisible || batch.grain == 1 || batch.samples / batch.grain < workers;
+  }
+};
+
+}  // namespace
+
+std::unique_ptr<CostModel> CostModel::of(Mode mode, const Estimator& estimator) {
+  switch (mode) {
+    case Mode::Alone:
+      return std::make_unique<AloneModel>(estimator);
+    case Mode::Local:
+      return std::make_unique<LocalStepsModel>(estimator);
+    case Mode::Whole:
+      return std::make_unique<WholeBatchModel>(estimator);
+    default:
+      return std::make_unique<GradientModel>(estimator);
+  }
+}
+
+}  // namespace paceline::core::lockstep

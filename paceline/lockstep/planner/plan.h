@@ -1,0 +1,66 @@
+#pragma once
+
+#include <algorithm>
+#include <cstdint>
+#include <map>
+#include <vector>
+
+#include "paceline/lockstep/exchange/coded.h"
+#include "paceline/lockstep/replica.h"
+
+namespace paceline::core::lockstep {
+
+// Bits of a message after which the workers must have a good model.
+inline constexpr double kClosingBits = 8.25;
+inline constexpr double kLeastBits = 8.25 / 120;  // The codec has the multiples of this.
+
+// The kind of data that a round exchanges.
+enum class Traffic : std::uint8_t { Nothing, Gradients, Merges };
+
+inline Traffic traffic_of(protocol::Mode mode) {
+  if (exchanges_gradients(mode)) return Traffic::Gradients;
+  return merges(mode) ? Traffic::Merges : Traffic::Nothing;
+}
+
+struct Plan {
+  protocol::Mode mode = protocol::Mode::Alone;
+  // Each worker's positions in a step. With whole batches, its steps in a round.
+  std::map<WorkerId, std::uint64_t> shares;
+  std::uint64_t steps = 1;  // in a round. A broadcast has none.
+  Encoding encoding = {};
+  bool is_trial = false;  // The plan serves to measure new workers.
+  double step_seconds = 0;
+  CodeChoice code = {};              // Set if the user names a code.
+  std::vector<WorkerId> slots = {};  // The workers of the code, in order. A late one has no share.
+  double seconds_per_bit = 0;        // Time of a merge, for each bit a weight.
+  bool is_provisional = false;       // An inexact plan seems better, but that needs more evidence.
+  double exchange_seconds = 0;       // The part of `step_seconds` in which nobody computes.
+  bool is_limited = false;           // The TimeBudget has refused a plan that seems better.
+
+  bool is_lossy() const { return merges(mode); }
+  std::vector<WorkerId> workers() const {
+    std::vector<WorkerId> found;
+    for (const auto& [worker, share] : shares) found.push_back(worker);
+    return found;
+  }
+  bool suits_collective() const { return mode == protocol::Mode::Exact; }
+  // Returns the positions that a worker of the plan computes in one of its steps.
+  std::uint64_t part_of(WorkerId worker, std::uint64_t units) const {
+    return mode == protocol::Mode::Whole ? units : shares.at(worker);
+  }
+  // The same workers can go from one plan to the other without a barrier.
+  bool continues(const Plan& other) const {
+    return mode == other.mode && code.coding == other.code.coding &&
+           std::ranges::equal(shares, other.shares,
+                              [](const auto& a, const auto& b) { return a.first == b.first; });
+  }
+};
+
+// Returns the bits of a merge that may take `seconds` longer than the plan's other ones.
+inline double closing_bits(const Plan& plan, double seconds) {
+  const auto [compression, bits, closing] = plan.encoding;
+  if (compression != Compression::Sparse) return 0;
+  return std::min(kClosingBits, bits + seconds / std::max(plan.seconds_per_bit, 1e-12));
+}
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,143 @@
+#include "paceline/lockstep/planner/situation.h"
+
+#include <algorithm>
+#include <bit>
+#include <utility>
+
+#include "paceline/lockstep/planner/spread.h"
+
+namespace paceline::core::lockstep {
+namespace {
+
+// A probe passes two gateways, so it says little about NCCL or Gloo. They deserve a trial.
+constexpr double kFirstCollectiveRatio = 0.1;
+constexpr double kLeastCorrection = 0.1;
+constexpr double kBucketBytes = 4U << 20U;  // A script sends its gradient in such buckets.
+
+void remember(std::vector<double>& recent, double ratio) {
+  if (recent.size() == 9) recent.erase(recent.begin());
+  recent.push_back(ratio);
+}
+
+double median_or(std::vector<double> recent, double guess) {
+  std::ranges::sort(recent);
+  return recent.size() < 3 ? guess : recent[(recent.size() - 1) / 2];
+}
+
+}  // namespace
+
+sync::Batching batching_of(const protocol::Enroll& script, const protocol::PartRule& rule) {
+  const std::uint64_t multiple = script.units % rule.multiple == 0 ? rule.multiple : script.units;
+  const std::uint64_t least = std::min(script.least, script.units);
+  return {script.units, (least + multiple - 1) / multiple * multiple, script.grain, multiple,
+          script.checked_batch > 1};
+}
+
+// If a slow worker of this host comes last, it sees nothing of the others' links. So a short merge
+// proves little, and its correction falls only slowly, like the window of TCP grows.
+void Corrections::observe(const Situation& situation, std::span<const Candidate> workers,
+                          protocol::Mode mode, Encoding encoding, double seconds) {
+  constexpr double kLeastSlowdown = 3;
+  constexpr double kBusyHost = 0.05;  // Seconds that say nothing about a link.
+  const bool is_remote = std::ranges::any_of(workers, &Candidate::is_remote);
+  const double expected = exchange_seconds(situation, workers, encoding);
+  double ratio = seconds / expected;
+  const bool is_short = ratio < 0.4 && compression::is_lossy(encoding.compression);
+  short_exchanges_ = is_short ? short_exchanges_ + 1 : 0;
+  std::vector<double>& recent = gradients_[is_remote];
+  if (!merges(mode)) {
+    remember(recent, is_remote ? std::max(ratio, kLeastCorrection) : ratio);
+  } else if (is_remote) {
+    merges_ = std::max(0.7, merges_ * (1 + 0.2 * std::clamp(ratio / merges_ - 1, -0.1, 3.0)));
+    // Gradients may have had a bad moment. They get further chances, with growing pauses.
+    if (++merges_seen_ >= 256 && std::has_single_bit(merges_seen_)) recent.clear();
+  }
+  const double usual = merges(mode) ? merges_ : gradient_ratio(is_remote);
+  slowdown_ = is_remote && usual > kLeastSlowdown && seconds > kBusyHost ? usual : 1;
+}
+
+void Corrections::observe_collective(const Situation& situation, std::span<const Candidate> workers,
+                                     double seconds) {
+  remember(collectives_, seconds / exchange_seconds(situation, workers, situation.lossless()));
+}
+
+double Corrections::gradient_ratio(bool is_remote) const {
+  return median_or(gradients_[is_remote], is_remote ? std::max(merges_, 1.0) : 1);
+}
+
+double Corrections::gradient_seconds(const Situation& situation, std::span<const Candidate> workers,
+                                     double backward) const {
+  const double expected = exchange_seconds(situation, workers, situation.lossless());
+  if (!situation.backend(workers).empty())
+    return median_or(collectives_, kFirstCollectiveRatio) * expected;
+  // Within one host the same cores do the exchange, so nothing hides it.
+  if (std::ranges::none_of(workers, &Candidate::is_remote)) return gradient_ratio(false) * expected;
+  const double last_bucket =
+      std::max(situation.first_share, kBucketBytes / situation.float32_bytes);
+  const double hidden =
+      std::min(backward / expected, 1 - std::clamp(last_bucket, kLeastCorrection, 1.0));
+  return median_or(gradients_[1], std::max(merges_, 1.0) - hidden) * expected;
+}
+
+double Corrections::merge_seconds(const Situation& situation, std::span<const Candidate> workers,
+                                  Encoding encoding) const {
+  const double expected = exchange_seconds(situation, workers, encoding);
+  if (std::ranges::any_of(workers, &Candidate::is_remote))
+    return (slowdown_ > 1 ? slowdown_ : merges_) * expected;
+  const double ratio = gradient_ratio(false);
+  if (ratio <= 1 || !situation.backend(workers).empty()) return ratio * expected;
+  // Fewer bits do not shorten a delay that the links cannot explain.
+  return expected + (ratio - 1) * exchange_seconds(situation, workers, situation.lossless());
+}
+
+std::string Situation::backend(std::span<const Candidate> workers) const {
+  std::vector<WorkerId> members;
+  for (const Candidate& worker : workers) members.push_back(worker.id);
+  return backends.of(members);
+}
+
+// Small parts say little about a whole batch. So the worker with the largest parts gives the time
+// of a whole batch, and the others are compared with it on parts that they have really had.
+std::optional<double> seconds_alone(const Situation& situation,
+                                    std::span<const Candidate> candidates) {
+  const auto reference = std::ranges::max_element(candidates, {}, [](const Candidate& worker) {
+    return std::pair(worker.time.has_value(), worker.largest_part);
+  });
+  if (reference == candidates.end() || !reference->time) return std::nullopt;
+  double ratio = 1;
+  for (const Candidate& worker : candidates) {
+    const std::uint64_t part =
+        worker.largest_part > 0 ? worker.largest_part : situation.batch.samples;
+    if (worker.time) ratio = std::min(ratio, worker.time->of(part) / reference->time->of(part));
+  }
+  return ratio * reference->time->of(situation.batch.samples);
+}
+
+// Large buffers are mostly constant, so a merge sends little of them.
+double Situation::bytes(Encoding encoding) const {
+  constexpr double kRoundBytes = 400;  // The other messages of a round, with their headers.
+  const double trained = float32_bytes - saved_bytes - lossless_bytes;
+  if (encoding.compression == Compression::Sparse)
+    return trained * encoding.bits / 32 + kRoundBytes + std::min(lossless_bytes, trained / 320);
+  const double halved = encoding.compression == Compression::BFloat16 ? bf16_share : 0;
+  return trained * (1 - halved / 2) + lossless_bytes;
+}
+
+Encoding Situation::lossless() const {
+  const bool is_short = bf16_share > 0 && user.compression != Compression::Float32;
+  return {is_short ? Compression::BFloat16 : Compression::Float32};
+}
+
+// Without aggregators all bytes pass the coordinator's link, up and down at the same time.
+double exchange_seconds(const Situation& situation, std::span<const Candidate> workers,
+                        Encoding encoding) {
+  if (const auto found = spread(situation, workers, encoding)) return found->seconds;
+  Link all{0, 0};
+  for (const Candidate& worker : workers) {
+    all.round_trip = std::max(all.round_trip, worker.link.round_trip);
+    all.seconds_per_byte += worker.link.seconds_per_byte;
+  }
+  return all.seconds(situation.bytes(encoding) * (1 + 1 / situation.buckets));
+}
+
+}  // namespace paceline::core::lockstep

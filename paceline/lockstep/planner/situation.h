@@ -1,0 +1,140 @@
+#pragma once
+
+#include <optional>
+#include <set>
+#include <span>
+#include <string>
+
+#include "paceline/algo/sync/shares.h"
+#include "paceline/core/machine.h"
+#include "paceline/lockstep/planner/backends.h"
+#include "paceline/lockstep/planner/plan.h"
+
+// The planner's input: the workers, their links, the script and the user's choices.
+namespace paceline::core::lockstep {
+
+inline constexpr double kReplicaOverModel = 3;  // Adam keeps two numbers for each weight.
+
+// The path between a worker and the coordinator. The defaults hold within one host.
+struct Link {
+  enum class Evidence : std::uint8_t { OneMeasurement, Measurements, Exchanges };
+
+  double round_trip = 2e-4;  // seconds
+  double seconds_per_byte = 1e-9;
+  Evidence evidence = Evidence::Measurements;
+
+  double seconds(double bytes) const { return round_trip + bytes * seconds_per_byte; }
+};
+
+struct Candidate {
+  WorkerId id;
+  std::optional<sync::StepTime> time;  // Null until the worker has made a few steps.
+  bool is_on_trial = true;             // Its time may still be far off.
+  std::uint64_t capacity = 1;
+  Link link = {};
+  bool is_remote = false;
+  bool is_main = false;
+  bool has_weights = false;  // It has the run's weights, and needs no copy.
+  bool has_optimizer = false;
+  bool has_base = false;                     // Merges can bring it the run's weights.
+  std::optional<sync::StepTime> bound = {};  // Its time, or else a cautious guess.
+  double noise = 0;                          // Usual relative error of `time` in one step.
+  std::uint64_t largest_part = 0;            // Most positions on which it has made a few steps.
+  sync::ResizeTimer resizes = {};
+  std::map<Traffic, double> overheads = {};  // Seconds of copying and encoding in a round.
+
+  double seconds_to_take(std::uint64_t size) const {
+    return std::ranges::count(resizes.sizes(), size) > 0 ? 0 : resizes.seconds();
+  }
+};
+
+struct Situation;
+
+// Remembers how much longer real exchanges took than their links suggest. Gradients overlap with
+// the backward pass, and a busy host is slower than a probe.
+class Corrections {
+ public:
+  void observe(const Situation& situation, std::span<const Candidate> workers, protocol::Mode mode,
+               Encoding encoding, double seconds);
+  void observe_collective(const Situation& situation, std::span<const Candidate> workers,
+                          double seconds);
+  // Returns the wait after a backward pass that takes `backward` seconds.
+  double gradient_seconds(const Situation& situation, std::span<const Candidate> workers,
+                          double backward = 0) const;
+  double merge_seconds(const Situation& situation, std::span<const Candidate> workers,
+                       Encoding encoding) const;
+  // Returns 1, unless the last exchanges took so long that the links must have changed.
+  double slowdown() const { return slowdown_; }
+  bool suggests_faster_links() const { return short_exchanges_ >= 20; }
+
+ private:
+  double gradient_ratio(bool is_remote) const;
+
+  std::vector<double> gradients_[2];  // Recent ratios within one host, and between hosts.
+  std::vector<double> collectives_;
+  double merges_ = 1;
+  double slowdown_ = 1;
+  std::uint64_t merges_seen_ = 0;
+  std::uint64_t short_exchanges_ = 0;  // Lossy ones in a row.
+};
+
+struct UserChoices {
+  std::uint64_t local_steps = 0;  // With 0 the run chooses.
+  bool must_split = false;
+  bool is_exact = false;  // The user allows no plan that changes the result.
+  std::optional<Compression> compression = {};
+  std::string code = {};   // The gradient code, without its sketches.
+  std::uint64_t seed = 1;  // Seed of the code's coefficients.
+  bool has_sketches = false;
+
+  bool asks_for_sparse() const { return compression == Compression::Sparse; }
+  bool is_forced() const { return must_split || local_steps > 0 || asks_for_sparse(); }
+  bool wants_all_workers() const { return is_forced() || !code.empty(); }
+};
+
+struct Situation {
+  sync::Batching batch;
+  double float32_bytes = 0;   // Size of an exchange without compression.
+  double lossless_bytes = 0;  // Size of the buffers in it.
+  double bf16_share = 0;
+  double first_share = 0;  // Share of the first trained tensor, whose gradient comes last.
+  double buckets = 1;
+  std::uint64_t epoch_steps = 0;  // 0: the script has no epochs
+  double steps_left = 0;          // A guess, unless the script names its last step.
+  double unmerged_steps = 0;      // Steps since the last merge.
+  UserChoices user = {};
+  Corrections corrections = {};
+  std::vector<Machine> machines = {};  // With only the aggregators that the run may use now.
+  Backends backends = {};              // Of torch.distributed, for exact steps.
+  std::set<WorkerId> late = {};        // Workers that are expected back.
+  bool keeps_exact = false;     // Somebody is behind, which is no reason to give up exactness.
+  bool avoids_merges = false;   // It merges only if the user asks for that.
+  bool needs_evidence = false;  // The run is exact, and has not wanted another plan for long.
+  double credit = 0;            // Seconds, from the TimeBudget.
+  std::vector<std::uint32_t> ranks = {};  // Assign::ranks of the next round.
+  double saved_bytes = 0;                 // The part of `float32_bytes` that these ranks save.
+
+  std::string backend(std::span<const Candidate> workers) const;
+  std::string backend(const Plan& plan) const { return backends.of(plan.workers()); }
+
+  double bytes(Encoding encoding) const;  // of an exchange
+  Encoding lossless() const;              // The smallest such encoding of the gradients.
+  bool is_indivisible() const { return batch.samples < 2 * batch.least; }
+  bool asks_for_merges() const {
+    return !user.has_sketches && (user.local_steps > 1 || user.asks_for_sparse() ||
+                                  (user.is_forced() && is_indivisible()));
+  }
+};
+
+// Returns the parts that both the script and the rule allow.
+sync::Batching batching_of(const protocol::Enroll& script, const protocol::PartRule& rule);
+
+// Returns the seconds of a whole batch on the fastest candidate, or null if nobody is measured.
+std::optional<double> seconds_alone(const Situation& situation,
+                                    std::span<const Candidate> candidates);
+
+// Returns the seconds of one exchange as the links suggest them, without the correction.
+double exchange_seconds(const Situation& situation, std::span<const Candidate> workers,
+                        Encoding encoding);
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,20 @@
+#include "paceline/lockstep/planner/situation.h"
+
+#include <gtest/gtest.h>
+
+namespace paceline::core::lockstep::situation_test {
+
+TEST(Corrections, GradientsFollowTheMedianAndMergesRiseFasterThanTheyFall) {
+  const Situation situation{};
+  const Candidate workers[] = {{.link = {1, 0}, .is_remote = true}};
+  Corrections corrections;
+  for (const double seconds : {2, 100, 3})
+    corrections.observe(situation, workers, protocol::Mode::Exact, {}, seconds);
+  corrections.observe(situation, workers, protocol::Mode::Local, {}, 2);
+  EXPECT_DOUBLE_EQ(corrections.merge_seconds(situation, workers, {}), 1.2);
+  corrections.observe(situation, workers, protocol::Mode::Local, {}, 0);
+  EXPECT_DOUBLE_EQ(corrections.merge_seconds(situation, workers, {}), 1.2 * 0.98);
+  EXPECT_DOUBLE_EQ(corrections.gradient_seconds(situation, workers), 3);
+}
+
+}  // namespace paceline::core::lockstep::situation_test

@@ -1,0 +1,188 @@
+#include "paceline/lockstep/planner/spread.h"
+
+#include <algorithm>
+#include <cmath>
+
+#include "paceline/base/text.h"
+#include "paceline/lockstep/exchange/aggregator.h"
+#include "paceline/protocol/validate.h"
+
+namespace paceline::core::lockstep {
+namespace {
+
+constexpr double kSpreadGain = 1.1;  // Least speed-up of aggregators over the coordinator.
+constexpr double kFarSlower = 2;     // Slowdown from which a link counts as unusual.
+constexpr double kLeastSliceBucket = 8U << 10U;    // floats
+constexpr double kLargestSliceBucket = 1U << 20U;  // floats
+constexpr double kWantedStripes = 32;
+constexpr double kWindowShare = 0.25;  // Largest share of its buckets that an aggregator keeps.
+constexpr double kWindowRoundTrips = 4;
+
+constexpr Duration kFirstPause = std::chrono::seconds(10);
+constexpr std::uint32_t kMaxPauseDoublings = 6;
+constexpr Duration kForgiven = std::chrono::minutes(20);  // after the end of the last pause
+constexpr Duration kLeastPatience = std::chrono::seconds(10);
+constexpr double kPatienceOverEstimate = 5;
+
+// A machine that takes part in an exchange.
+struct Site {
+  const Machine* machine = nullptr;
+  double workers = 0;
+  double seconds_per_byte = HUGE_VAL;
+  double share = 0;  // Share of the vector that it owns.
+
+  // Vectors that its link carries in each direction, if the round has `all` workers.
+  double load(double all) const { return workers * (1 - share) + (all - workers) * share; }
+};
+
+// Other traffic only ever makes a link seem slower, so the best measurement counts. Nobody measures
+// the coordinator's own link, but it has carried each probe.
+std::vector<Site> sites_of(std::span<const Machine> machines, std::span<const Candidate> workers) {
+  std::map<std::uint32_t, double> probed;
+  double fastest = HUGE_VAL;
+  bool is_fresh = true;  // A machine's own figure is from the time at which it joined.
+  for (const Candidate& worker : workers) {
+    probed[worker.id.value] = worker.link.seconds_per_byte;
+    is_fresh = is_fresh && worker.link.evidence != Link::Evidence::Exchanges;
+    if (worker.is_remote) fastest = std::min(fastest, worker.link.seconds_per_byte);
+  }
+  std::vector<Site> sites;
+  for (const Machine& machine : machines) {
+    Site site{&machine};
+    if (is_fresh && machine.bytes_per_second > 0)
+      site.seconds_per_byte = 1 / static_cast<double>(machine.bytes_per_second);
+    if (machine.is_local) site.seconds_per_byte = std::min(site.seconds_per_byte, fastest);
+    for (auto link = probed.lower_bound(machine.first_worker);
+         link != probed.end() && link->first - machine.first_worker < machine.workers; ++link) {
+      ++site.workers;
+      if (!machine.is_local) site.seconds_per_byte = std::min(site.seconds_per_byte, link->second);
+    }
+    const bool takes_part = site.workers > 0 || machine.is_local || !machine.servers.empty();
+    if (takes_part && site.seconds_per_byte < HUGE_VAL) sites.push_back(site);
+  }
+  return sites;
+}
+
+// A link that seems fast may only have been measured in a quiet moment. If it got a larger slice
+// for that, it would hold everybody up.
+void level(std::vector<Site>& sites) {
+  std::vector<double> all;
+  for (const Site& site : sites) all.push_back(site.seconds_per_byte);
+  std::ranges::sort(all);
+  const double usual = all[(all.size() - 1) / 2];
+  for (Site& site : sites) {
+    if (site.seconds_per_byte < kFarSlower * usual) site.seconds_per_byte = usual;
+  }
+}
+
+double busiest(std::span<const Site> sites, double workers) {
+  double seconds_per_byte = 0;
+  for (const Site& site : sites) {
+    seconds_per_byte = std::max(seconds_per_byte, site.load(workers) * site.seconds_per_byte);
+  }
+  return seconds_per_byte;
+}
+
+// Gives each aggregator the most that its link carries in that time, and returns the sum. A host
+// with half of the workers carries no more when it owns more.
+double fill(std::span<Site> sites, double workers, double seconds_per_byte) {
+  double sum = 0;
+  for (Site& site : sites) {
+    const double room = seconds_per_byte / site.seconds_per_byte - site.workers;
+    const double cost = workers - 2 * site.workers;
+    site.share = cost > 0 ? std::clamp(room / cost, 0.0, 1.0) : 1;
+    if (site.machine->servers.empty()) site.share = 0;
+    sum += site.share;
+  }
+  return sum;
+}
+
+// Searches for the shortest time in which the aggregators can own the whole vector.
+void balance(std::span<Site> sites, double workers) {
+  double low = 0;
+  double high = 2 * workers * std::ranges::max(sites, {}, &Site::seconds_per_byte).seconds_per_byte;
+  for (int i = 0; i < 40; ++i) {
+    const double middle = (low + high) / 2;
+    (fill(sites, workers, middle) < 1 ? low : high) = middle;
+  }
+  const double sum = fill(sites, workers, high);
+  for (Site& site : sites) site.share /= sum;
+}
+
+}  // namespace
+
+std::optional<Spread> spread(const Situation& situation, std::span<const Candidate> workers,
+                             Encoding encoding) {
+  if (!situation.user.code.empty() || std::ranges::none_of(workers, &Candidate::is_remote))
+    return std::nullopt;
+  std::vector<Site> sites = sites_of(situation.machines, workers);
+  if (std::ranges::all_of(sites, [](const Site& site) { return site.machine->servers.empty(); }))
+    return std::nullopt;
+  level(sites);
+  const auto count = static_cast<double>(workers.size());
+  const double bytes = situation.bytes(encoding);
+  double round_trip = 0;
+  for (const Candidate& worker : workers) round_trip = std::max(round_trip, worker.link.round_trip);
+
+  for (Site& site : sites) site.share = site.machine->is_local ? 1 : 0;
+  const double central = round_trip + bytes * busiest(sites, count) * (1 + 1 / situation.buckets);
+  balance(sites, count);
+  const double transfer = bytes * busiest(sites, count);
+  Spread result{.seconds = 2 * round_trip + transfer};
+  if (kSpreadGain * result.seconds > central) return std::nullopt;
+
+  const double largest = std::ranges::max(sites, {}, &Site::share).share;
+  const double floats = (situation.float32_bytes - situation.saved_bytes) / sizeof(float);
+  double sum = 0;
+  for (const Site& site : sites) {
+    const auto slice = static_cast<std::uint32_t>(site.share / largest * protocol::kMaxSlice + 0.5);
+    if (slice == 0 || result.owners.size() == protocol::kMaxSlices) continue;
+    sum += result.slicing.slices.emplace_back(slice);
+    result.owners.push_back(server_node(site.machine->servers.front()));
+  }
+  const auto owners = static_cast<double>(result.owners.size());
+  if (floats < owners) return std::nullopt;
+  const double most = std::floor(bytes / sizeof(float) / kLeastSliceBucket / owners);
+  const double fewest = std::ceil(floats * protocol::kMaxSlice / sum / kLargestSliceBucket);
+  const double stripes = std::max(std::clamp(most, 1.0, kWantedStripes), fewest);
+  // The window must keep the links busy while the first means are on their way.
+  const double window = std::clamp(kWindowRoundTrips * round_trip / transfer, kWindowShare, 1.0);
+  result.slicing.stripes = static_cast<std::uint32_t>(stripes);
+  result.slicing.window =
+      static_cast<std::uint32_t>(std::clamp<double>(std::ceil(window * stripes), 2, kMaxWindow));
+  return result;
+}
+
+void Aggregators::pause(NodeId aggregator, const std::string& why) {
+  const auto [entry, is_first] = pauses_.try_emplace(aggregator);
+  Pause& pause = entry->second;
+  if (!is_first && out_.now() < pause.until) return;
+  const bool is_forgiven = is_first || out_.now() - pause.until > kForgiven;
+  pause.doublings = is_forgiven ? 0 : std::min(pause.doublings + 1, kMaxPauseDoublings);
+  const Duration length = kFirstPause * (1 << pause.doublings);
+  pause.until = out_.now() + length;
+  out_.log(Level::Info, cat("the run goes on without aggregator ", aggregator.index, " for ",
+                            seconds_text(length), ", because ", why));
+}
+
+std::vector<Machine> Aggregators::usable(std::vector<Machine> machines) const {
+  for (Machine& machine : machines) {
+    std::erase_if(machine.servers, [&](std::uint32_t server) {
+      const auto pause = pauses_.find(server_node(server));
+      return !machine.is_present || (pause != pauses_.end() && out_.now() < pause->second.until);
+    });
+  }
+  return machines;
+}
+
+// The links may be much slower than they seemed. So a run that has had to give up waits longer.
+Duration Aggregators::patience(double seconds) const {
+  std::uint32_t failures = 0;
+  for (const auto& [aggregator, pause] : pauses_) {
+    if (out_.now() - pause.until < kForgiven) failures = std::max(failures, pause.doublings + 1);
+  }
+  return kLeastPatience +
+         from_seconds(std::min(kPatienceOverEstimate * seconds * (1U << failures), 1e6));
+}
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,88 @@
+#include "paceline/lockstep/planner/time_budget.h"
+
+#include <algorithm>
+#include <cmath>
+
+namespace paceline::core::lockstep {
+namespace {
+
+// The allowance is smaller than the promise. The rest covers errors of the estimates.
+constexpr double kAllowedShare = 0.0125;
+constexpr double kAllowedSteps = 1.5;
+constexpr double kAllowedSeconds = 0.7;
+// Limit of the savings, so that old gains do not hide new losses for long.
+constexpr double kMostSavedSteps = 50;
+constexpr double kMostSavedSeconds = 10;
+constexpr double kDoubtfulGain = 0.15;   // Share of a step. Only a gain beyond it secures a loan.
+constexpr double kLoanShare = 0.3;       // of that gain
+constexpr double kDoubtfulWeight = 0.1;  // Share of a doubtful gain that counts as payback.
+constexpr double kStepsToStop = 4;       // Steps that a losing plan makes until the run ends it.
+constexpr double kShortfallSteps = 100;  // Length of the memory.
+constexpr double kStepsOfProof = 3.5;
+constexpr double kRecoverySteps = 30;
+
+}  // namespace
+
+void TimeBudget::look_ahead(double step_alone, double steps_left) {
+  step_ = step_alone;
+  usual_step_ = usual_step_ > 0 ? std::min(usual_step_, step_) : step_;
+  steps_left_ = steps_left;
+}
+
+void TimeBudget::record(const Interval& interval) {
+  const double gain = interval.alone - interval.elapsed;
+  alone_ += interval.alone;
+  usual_step_ = std::lerp(step_, usual_step_, std::exp(-interval.steps / kRecoverySteps));
+  const double most = kMostSavedSeconds + kMostSavedSteps * step_ + kAllowedShare * alone_;
+  balance_ = std::min(most, balance_ + gain + kAllowedShare * interval.alone);
+  auto& [seconds, steps, largest, has_gained] = shortfall_;
+  if (interval.expected_gain) {
+    const double missed = *interval.expected_gain * interval.steps - gain;
+    const double kept = std::exp(-interval.steps / kShortfallSteps);
+    seconds = kept * seconds + missed;
+    steps = kept * steps + interval.steps;
+    largest = std::max(kept * largest, missed);
+    has_gained |=
+        steps >= kStepsOfProof && *interval.expected_gain - seconds / steps > kDoubtfulGain * step_;
+  } else if (has_gained) {  // The change may be over.
+    const double kept = std::exp(-interval.steps / kRecoverySteps);
+    seconds *= kept;
+    largest *= kept;
+  }
+}
+
+double TimeBudget::credit() const {
+  if (is_waived_) return HUGE_VAL;
+  return balance_ + kAllowedSeconds + step_ * (kAllowedSteps + kAllowedShare * steps_left_);
+}
+
+double TimeBudget::grace() const { return std::clamp(credit(), 0.0, kAllowedSeconds); }
+
+// Credit is no reason to spend time. The planner proposes a slow worker as soon as the main worker
+// has a few bad steps. So the plan must beat the main worker's usual step, and the doubtful part of
+// that gain counts only a little.
+bool TimeBudget::pays_back(const Request& request) const {
+  if (is_waived_ || !request.payback_steps) return true;
+  const double usual_gain = request.gain - (step_ - usual_step_);
+  const double doubtful = std::min(usual_gain, kDoubtfulGain * usual_step_);
+  const double gain = usual_gain - (1 - kDoubtfulWeight) * doubtful;
+  return request.cost + request.reserve <= gain * *request.payback_steps;
+}
+
+// A plan that gains may go on without credit, because nothing repays a debt sooner.
+bool TimeBudget::allows(const Request& request) const {
+  if (!pays_back(request)) return false;
+  const double missed = std::max(0.0, shortfall_.seconds - shortfall_.largest);
+  const double gain = request.gain - missed / std::max(1.0, shortfall_.steps);
+  const double cost = request.cost + request.reserve;
+  const auto loan = [&](double each) {
+    return kLoanShare * std::max(0.0, each - kDoubtfulGain * step_) * steps_left_;
+  };
+  if (gain > 0) return request.cost == 0 || cost <= credit() + loan(gain);
+  // After a change of a speed or a link, the planner needs some steps to find a better plan.
+  const bool adapts = shortfall_.has_gained && request.cost == 0;
+  const double overdraft = adapts ? std::min(loan(request.gain), kRecoverySteps * step_) : 0;
+  return cost - kStepsToStop * gain <= credit() + overdraft;
+}
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,199 @@
+#include "paceline/lockstep/worker/gradient_stepper.h"
+
+#include <algorithm>
+#include <cmath>
+
+#include "paceline/base/check.h"
+
+namespace paceline::core::lockstep {
+
+Action GradientStepper::begin_step() {
+  PACELINE_CHECK(!open_.has_begun(), "no exchange outlives its step");
+  Stepper::begin_step();
+  // The first audit may show that the run should merge.
+  script_.merger.reset(assign().audit.number != 0 ? script_.merger.id() : 0);
+  if (exchange_->has_peers()) out_.send(kCoordinator, protocol::RollCall{assign().round});
+  // A worker that waits for a core is busy, not idle.
+  step_->began = std::max(script_.step_ended, assigned_);
+  open_ = {};
+  gradient_ = new_gradient();
+  script_.assignment.is_compared = assign().mode == protocol::Mode::Exact && exchange_->has_peers();
+  means_ = 0;
+  pass_began_ = out_.now();
+  return Action::Train;
+}
+
+Gradient GradientStepper::new_gradient() const {
+  return Gradient(script_.vector,
+                  script_.assignment.sketches.empty() ? script_.precisions : Precisions{});
+}
+
+bool GradientStepper::lend(std::size_t offset, std::span<const float> tensor) {
+  const bool can_borrow = assign().mode == protocol::Mode::Exact &&
+                          assign().encoding.compression == Compression::Float32;
+  if (can_borrow) gradient_.lend(offset, tensor);
+  return can_borrow;
+}
+
+void GradientStepper::ready(std::size_t offset, double weight) {
+  if (script_.assignment.is_replay) return;
+  open_.is_collective = false;
+  mean_ = Gradient();
+  if (!has_outcome()) {
+    if (!open_.encoder) open_.encoder = exchange_->send_gradient(means_);
+    measure(offset, weight);
+    send(offset, weight);
+  }
+  if (offset == 0) open_.waits_since = pass_began_ = out_.now();
+}
+
+// The numbers stay in the cache for send().
+void GradientStepper::measure(std::size_t offset, double weight) {
+  const std::size_t end = script_.vector.size() - open_.measured;
+  if (weight > 0)
+    open_.squares += gradient_.squares(std::max(offset, script_.layout.lossless()), end);
+  open_.measured = offset == 0 ? 0 : script_.vector.size() - std::min(offset, end);
+  if (offset > 0) return;
+  const double norm = script_.screen.excuse_overflow(std::sqrt(std::exchange(open_.squares, 0)),
+                                                     assign().overflow.is_allowed);
+  open_.encoder->head.norm = larger_norm(open_.encoder->head.norm, norm);
+}
+
+void GradientStepper::send(std::size_t offset, double weight) {
+  open_.encoder->head.is_pinned = step_->is_pinned;
+  open_.encoder->head.vote = open_.vote;
+  open_.encoder->ready(gradient_, offset, weight, out_);
+}
+
+bool GradientStepper::begin_collective() {
+  const std::uint64_t group = assign().route.group;
+  if (group == 0 || group != script_.group.id || open_.encoder || has_outcome()) return false;
+  open_.is_collective = std::exchange(script_.busy_group, group) != group;
+  if (!open_.is_collective) out_.send(kCoordinator, protocol::Group{group});
+  return open_.is_collective;
+}
+
+void GradientStepper::offer(double weight, double norm) {
+  open_.waits_since = pass_began_ = out_.now();
+  if (has_outcome()) return;
+  out_.send(kCoordinator, protocol::Offer{.exchange = {assign().round, means_},
+                                          .weight = weight,
+                                          .steps = 1,
+                                          .norm = script_.screen.excuse_overflow(
+                                              norm, assign().overflow.is_allowed),
+                                          .is_pinned = step_->is_pinned,
+                                          .vote = open_.vote});
+}
+
+// Only the first attempt of a round has a group.
+void GradientStepper::gathered() {
+  if (!has_outcome()) out_.send(kCoordinator, protocol::Gathered{{assign().round, means_}});
+}
+
+bool GradientStepper::has_outcome() const {
+  if (script_.assignment.is_replay && means_ >= assign().replayed_exchanges) return true;
+  return step_->is_void || is_abandoned_ || exchange_->committed(means_) != nullptr;
+}
+
+Outcome GradientStepper::await_mean() {
+  if (step_->is_void) return Outcome::Void;
+  if (!open_.waits_since) open_.waits_since = out_.now();
+  exchange_->unpack_means(means_, gradient_);
+  if (!has_outcome()) {
+    if (assign().route.group != 0 || !std::exchange(open_.is_collective, false))
+      return Outcome::Wait;
+    open_.encoder = exchange_->send_gradient(means_);
+    step_->waited += out_.now() - *open_.waits_since;
+    return Outcome::Resend;
+  }
+  if (open_.is_collective && exchange_->committed(means_) != nullptr) script_.busy_group = 0;
+  mean_ = std::exchange(gradient_, new_gradient());
+  const Time since = *std::exchange(open_, {}).waits_since;
+  std::optional<RoundExchange::Committed> committed = exchange_->end(means_);
+  step_->is_void = !committed;
+  if (!committed) return Outcome::Void;
+  pass_began_ = std::max(since, committed->arrived);
+  step_->waited += pass_began_ - since;
+  script_.commit = std::move(committed->commit);
+  if (script_.commit.weight == 0) std::ranges::fill(script_.vector, 0.0F);
+  ++means_;
+  return Outcome::Mean;
+}
+
+// The coordinator has judged the gradients. It now compares what has become of them.
+bool GradientStepper::may_apply(double norm) {
+  if (step_->is_void || is_abandoned_) return !step_->is_void;
+  if (!exchange_->has_peers()) return Stepper::may_apply(norm);
+  note_applied(norm);
+  return true;
+}
+
+bool GradientStepper::record_step(const Ranges& batch) {
+  const Ranges missing = means_ > 0 ? script_.commit.missing : Ranges{};
+  script_.add_trained(assign().covers, missing);
+  script_.position.weights = script_.position.optimizer =
+      common_id(script_.assignment.is_replay ? assign().replays : assign().round, means_);
+  return missing.empty() && assign().covers == batch;
+}
+
+bool GradientStepper::end_step(std::vector<float> sample) {
+  // Under a code the others may have a mean that this script has skipped.
+  step_->is_void |= open_.has_begun() || means_ < assign().replayed_exchanges ||
+                    exchange_->committed(means_) != nullptr;
+  mean_ = Gradient();
+  const bool goes_on = Stepper::end_step(std::move(sample));
+  if (means_ > 0) script_.after_exchange = out_.now() - pass_began_;
+  return goes_on;
+}
+
+bool GradientStepper::withdraw_step() {
+  if (!open_.has_begun() && means_ == 0) return Stepper::withdraw_step();
+  abort_step();
+  return false;
+}
+
+Action CodedStepper::begin_step() {
+  passes_ = 0;
+  return GradientStepper::begin_step();
+}
+
+void CodedStepper::ready(std::size_t offset, double weight) {
+  if (script_.assignment.is_replay) return;
+  if (offset == script_.vector.size()) {  // A vote needs no code.
+    if (has_outcome()) return;
+    if (!open_.encoder) open_.encoder = exchange_->send_gradient(means_);
+    return send(0, weight);
+  }
+  if (passes_ >= script_.assignment.parts.size()) step_->is_void = true;
+  if (has_outcome()) {
+    step_->units = 0;  // The step ends early, so its time says nothing about the worker's speed.
+  } else {
+    if (!open_.encoder) open_.encoder = exchange_->send_code_word(means_);
+    measure(offset, weight);
+    send(offset, weight);
+  }
+  if (offset > 0) return;
+  ++passes_;
+  pass_began_ = out_.now();
+}
+
+Outcome CodedStepper::await_mean() {
+  // Nobody could decode a mean if all scripts waited before their last pass.
+  if (passes_ > 0 && needs_pass()) step_->is_void = true;
+  const Outcome outcome = GradientStepper::await_mean();
+  if (outcome == Outcome::Mean && passes_ > 0) passes_ = script_.assignment.parts.size();
+  return outcome;
+}
+
+// The worker may make the step before the others, so it needs the limit.
+bool CodedStepper::may_apply(double norm) {
+  // NOLINTNEXTLINE(bugprone-parent-virtual-call)
+  return is_abandoned_ ? !step_->is_void : Stepper::may_apply(norm);
+}
+
+Time CodedStepper::floor(Duration of_a_batch) const {
+  if (!needs_pass()) return {};
+  return pass_began_ + share_of(of_a_batch, script_.assignment.parts[passes_].count);
+}
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,91 @@
+#pragma once
+
+#include "paceline/lockstep/worker/stepper.h"
+
+namespace paceline::core::lockstep {
+
+// The outcome of an exchange of gradients.
+enum class Outcome : std::uint8_t {
+  Wait,
+  Mean,    // The vector has the weighted mean, and ScriptState::commit describes it.
+  Void,    // There is no mean. The script makes no update, and aborts the step unless it is pinned.
+  Resend,  // The collective has failed. The script gives the same gradient to ready().
+};
+
+// Mode::Exact. The workers average their gradients after each backward pass.
+//
+// Invariants:
+//   (1) a step uses the mean of an exchange whole or not at all;
+//   (2) a step counts only if it has taken every mean that was committed for it.
+class GradientStepper : public Stepper {
+ public:
+  using Stepper::Stepper;
+
+  Action begin_step() override;
+
+  // The script exchanges its vector after each backward pass. It calls ready() as Encoder::ready()
+  // says, and then await_mean() until that does not say Wait.
+  virtual void ready(std::size_t offset, double weight);
+  // As in Gradient. False: the script must copy the tensor into the vector.
+  bool lend(std::size_t offset, std::span<const float> tensor);
+  const Gradient& mean() const { return mean_; }
+  void vote(const protocol::Vote& vote) { open_.vote = vote; }  // Before the vector is complete.
+  bool has_outcome() const;
+  virtual Outcome await_mean();  // Drivers call it through ScriptLoop.
+  // True: the script all-reduces this exchange itself, in ScriptState::group. In place of ready(),
+  // it calls offer() when its gradient is complete, and gathered() when it has the sum.
+  bool begin_collective();
+  void offer(double weight, double norm);
+  void gathered();
+
+  bool may_apply(double norm) override;
+  bool end_step(std::vector<float> sample) override;
+  bool withdraw_step() override;
+
+ protected:
+  struct OpenExchange {
+    std::shared_ptr<Encoder> encoder;
+    protocol::Vote vote;
+    std::size_t measured = 0;  // Floats at the end of the vector that are in `squares`.
+    double squares = 0;
+    std::optional<Time> waits_since;
+    bool is_collective = false;
+
+    bool has_begun() const { return encoder || is_collective; }
+  };
+
+  Gradient new_gradient() const;
+  void measure(std::size_t offset, double weight);
+  void send(std::size_t offset, double weight);
+  bool record_step(const Ranges& batch) override;
+
+  const Time assigned_ = out_.now();
+  OpenExchange open_;
+  Gradient gradient_;        // of the open exchange
+  Gradient mean_;            // of the last exchange, until the next one begins
+  std::uint32_t means_ = 0;  // Means that the step has taken. It is the open exchange's index.
+  Time pass_began_{};
+};
+
+// Mode::Coded. Each part is a pass of its own, and the mean may come before the last one.
+//
+// A step has one such exchange. The script calls await_mean() after the last pass, or after any
+// pass if has_outcome(). Before its first pass, it may exchange a vote without the code: it gives
+// the vector's size as `offset`.
+class CodedStepper final : public GradientStepper {
+ public:
+  using GradientStepper::GradientStepper;
+
+  Action begin_step() override;
+  void ready(std::size_t offset, double weight) override;
+  Outcome await_mean() override;
+  bool may_apply(double norm) override;
+  Time floor(Duration of_a_batch) const override;
+
+ private:
+  bool needs_pass() const { return passes_ < script_.assignment.parts.size() && !has_outcome(); }
+
+  std::size_t passes_ = 0;  // Number of complete vectors.
+};
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,38 @@
+#include "paceline/lockstep/worker/worker_test.h"
+
+namespace paceline::core::lockstep::gradient_stepper_test {
+
+struct GradientStepperTest : WorkerFixture {
+  void SetUp() override {
+    receive(round(1, Mode::Exact));
+    ASSERT_EQ(next(), Action::Train);
+    worker.rounds().gradient_step()->vote({.needs_resend = true});
+    worker.rounds().gradient_step()->ready(0, 1);
+  }
+};
+
+TEST_F(GradientStepperTest, ACommittedMeanOutlivesTheLink) {
+  EXPECT_EQ(worker.loop().await_mean(), Outcome::Wait);
+  commit(1, 5);
+  input(PeerDown{kCoordinator});
+  EXPECT_EQ(worker.loop().await_mean(), Outcome::Mean);
+  EXPECT_EQ(shared(), 5);
+  worker.loop().end_step();
+  EXPECT_TRUE(position().is_exact);
+  EXPECT_EQ(position().weights, common_id(1, 1));
+}
+
+TEST_F(GradientStepperTest, AStepThatSkipsItsMeanTrainsNothing) {
+  worker.loop().end_step();
+  EXPECT_TRUE(position().trained.empty());
+}
+
+TEST_F(GradientStepperTest, AVoteCountsForOneExchange) {
+  commit(1, 5);
+  worker.loop().await_mean();
+  worker.rounds().gradient_step()->ready(0, 1);
+  EXPECT_TRUE(sent<protocol::Bucket>().at(0).vote.needs_resend);
+  EXPECT_FALSE(sent<protocol::Bucket>().at(1).vote.needs_resend);
+}
+
+}  // namespace paceline::core::lockstep::gradient_stepper_test

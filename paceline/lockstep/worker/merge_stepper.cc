@@ -1,0 +1,114 @@
+#include "paceline/lockstep/worker/merge_stepper.h"
+
+#include <algorithm>
+#include <cmath>
+
+namespace paceline::core::lockstep {
+
+// A lone worker keeps its base, so that its change can reach those who have that base too.
+bool MergeStepper::needs_base() const {
+  const bool fits = is_lone_ || script_.merger.id() == script_.position.weights;
+  return passed_ == 0 && (script_.merger.id() == 0 || !fits);
+}
+
+bool MergeStepper::end_step(std::vector<float>) {
+  script_.position.is_exact = false;
+  return Stepper::end_step({});
+}
+
+void MergeStepper::close() {
+  is_cut_ |= script_.merger.closure != Merger::Closure::Closed &&
+             script_.merger.id() == script_.position.weights &&
+             assign().epoch == script_.position.epoch;
+}
+
+// The mean is queued at once, because the script may stall while further means arrive.
+void MergeStepper::on_commit() {
+  using enum Merger::Closure;
+  Merger& merger = script_.merger;
+  if (!is_pushed() || merger.id() != head_.base) return;
+  std::shared_ptr<const Delta> sent;
+  if (head_.weight > 0) sent = {change_, &change_->delta()};
+  merger.apply(exchange_->merge_buckets(), std::move(sent), merged_id());
+  const std::uint32_t closing = exchange_->committed(0)->commit.closing;
+  merger.closure = closing >= assign().route.workers ? Closed : closing > 0 ? Wanted : Open;
+}
+
+bool MergeStepper::advance() {
+  if (script_.merger.closure == Merger::Closure::Wanted) cut();
+  if (stage_ == Stage::Trains && is_over()) encode();
+  if (stage_ == Stage::Encodes && change_->is_complete()) return push();
+  if (is_committed()) finish();
+  return true;
+}
+
+void MergeStepper::encode() {
+  if (script_.merger.id() == 0) script_.merger.adopt(script_.position.weights);
+  Encoding encoding = assign().encoding;
+  if (is_cut_) encoding.bits = std::max(encoding.bits, encoding.closing_bits);
+  head_ = {.steps = passed_,
+           .base = script_.merger.id(),
+           .is_closing = encoding.bits >= encoding.closing_bits};
+  // The message stands for earlier steps too, so a cut must not change its weight.
+  for (const protocol::Part& part : assign().parts)
+    head_.weight += static_cast<double>(part.range.count);
+  if (assign().merge_weight > 0) head_.weight = static_cast<double>(assign().merge_weight);
+  if (passed_ == 0) head_.weight = std::max(head_.weight, 1.0);
+  if (script_.merger.return_unsent()) script_.position.weights = script_.ids.next();
+  change_ = script_.merger.encode(exchange_->layout(), encoding);
+  stage_ = Stage::Encodes;
+}
+
+bool MergeStepper::push() {
+  const auto [squares, largest] = change_->magnitude();
+  if (!std::isfinite(largest)) return false;
+  head_.norm = std::sqrt(squares) / (1 + script_.merger.base_norm);
+  head_.largest_change = largest;
+  exchange_->send_change(head_, change_->payloads());
+  stage_ = Stage::Pushed;
+  pushed_ = out_.now();
+  pushed_weights_ = script_.position.weights;
+  return true;
+}
+
+// A message with all weights leaves nothing that is worth keeping. After the last step, only
+// another closing message could use the unsent change.
+void MergeStepper::finish() {
+  const auto& [commit, arrived] = *exchange_->committed(0);
+  protocol::Position& position = script_.position;
+  script_.add_trained(assign().covers, commit.missing);
+  if (!position.trained.empty()) {  // Others may have made steps after this worker's cut.
+    const auto [begin, count] = position.trained.back();
+    position.step = std::max(position.step, (begin + count - 1) / script_.units + 1);
+  }
+  const bool takes_base = position.weights == pushed_weights_ && script_.merger.id() == merged_id();
+  const std::uint32_t groups = change_->delta().groups;
+  const bool has_unsent =
+      groups > 0 && (groups < script_.layout.shape().depth || head_.weight == 0);
+  const bool is_last = script_.last_step > 0 && script_.merger.closure == Merger::Closure::Closed &&
+                       count_of(position.trained) / script_.units >= script_.last_step;
+  if (takes_base) script_.merger.load_base(has_unsent && !is_last);
+  position.weights = takes_base ? merged_id() : script_.ids.next();
+  position.is_exact = false;
+  exchange_time_ = arrived - pushed_;
+  stage_ = Stage::Finished;
+}
+
+void WholeBatchStepper::skip_steps_of_others(std::uint64_t until) {
+  const protocol::Assign& round = assign();
+  const auto own = std::ranges::lower_bound(round.parts, next_step(), {}, &protocol::Part::step);
+  passed_ = own == round.parts.end() ? round.steps : std::min(round.steps, own->step - round.step);
+  script_.position.is_exact = false;
+  if (round.is_extra) return;
+  script_.position.step = script_.is_open_ended ? std::min(next_step(), until) : next_step();
+}
+
+Action WholeBatchStepper::begin_step() {
+  MergeStepper::begin_step();
+  const auto own_steps = static_cast<double>(assign().parts.size());
+  if (!assign().is_extra)
+    script_.assignment.share = own_steps / static_cast<double>(assign().steps);
+  return Action::Train;
+}
+
+}  // namespace paceline::core::lockstep

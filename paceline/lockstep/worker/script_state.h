@@ -1,0 +1,116 @@
+#pragma once
+
+#include <cstdint>
+#include <cstdlib>
+#include <memory>
+#include <new>
+#include <set>
+#include <span>
+
+#include "paceline/base/random.h"
+#include "paceline/lockstep/replica.h"
+#include "paceline/lockstep/worker/gradient_screen.h"
+#include "paceline/lockstep/worker/merger.h"
+
+namespace paceline::core::lockstep {
+
+// What the script does next.
+enum class Action : std::uint8_t {
+  Wait,            // It asks again when something has happened.
+  Train,           // It trains its Assignment, and calls end_step().
+  Return,          // Its epoch is complete, or flush() is. The model has the steps of all workers.
+  Behind,          // The others have trained this epoch. They are in run_epoch().
+  Merge,           // It carries out the Merger's task(), and calls end_task().
+  Snapshot,        // It calls done() with its model and its state.
+  Restore,         // It loads restoring(), goes on at `position`, and calls done().
+  Over,            // The run has ended for this worker.
+  Audit,           // It computes the tasks of Assignment::audit without changing anything.
+  BriefSnapshot,   // It calls done() with the essential part of its state.
+  ResultSnapshot,  // The same with its model.
+};
+
+constexpr bool is_snapshot(Action action) {
+  return action == Action::Snapshot || action == Action::BriefSnapshot ||
+         action == Action::ResultSnapshot;
+}
+
+// What the script's base has to do with a Snapshot or a Restore.
+enum class BaseRole : std::uint8_t {
+  None,
+  Source,  // The base is the model. It has the bits that narrow weights lack.
+  Target,  // The restored model becomes the base too.
+};
+
+// One worker's work in one step. Python has a class of the same name.
+struct Assignment {
+  std::uint64_t step = 0;  // With whole batches it may skip steps of other workers.
+  protocol::Mode mode = protocol::Mode::Alone;
+  bool is_extra = false;     // It trains the backlog. Neither the step nor a schedule moves on.
+  Ranges parts;              // May be empty. Under a code, each part is a pass of its own.
+  bool is_screened = false;  // The script calls may_apply().
+  bool has_scaler = false;   // As in protocol::Overflow.
+  bool is_replay = false;    // Other workers have made the step. It has their means, and no parts.
+  protocol::PartRule rule = {};
+  double share = 1;         // With whole batches, the worker's share of the round's steps.
+  std::uint64_t group = 0;  // The script leaves any other group.
+  protocol::Audit audit = {};
+  SketchShapes sketches = {};
+  bool is_compared = false;  // The norm for may_apply() is only compared with those of the others.
+  double cost = 1;           // Mean of protocol::Part::cost over its positions.
+};
+
+// What a script shares with its worker, and what one round leaves to the next. Drivers write only
+// the vector, `precisions` and `high_ranks`. Between two steps the script's state is a replica, and
+// `position` describes it.
+struct ScriptState {
+  ScriptState(const protocol::Enroll& script, BufferPool& pool)
+      : units(script.units),
+        last_step(script.last_step),
+        is_open_ended(script.epoch_steps == 0),
+        layout(script.tensors),
+        ids(script.process_id),
+        merger(layout, pool) {
+    if (!memory) throw std::bad_alloc();
+    vector = {static_cast<float*>(memory.get()), layout.size()};
+    make_private();
+  }
+
+  std::span<float> model() {
+    return std::span(vector.data(), layout.size()).subspan(layout.header());
+  }
+  // Gives the replica ids that no other worker has.
+  void make_private() { position.weights = position.optimizer = ids.next(); }
+  void add_trained(const Ranges& covers, const Ranges& missing) {
+    Ranges trained;
+    for (const protocol::Range& range : covers) add(trained, range);
+    for (const protocol::Range& range : missing) remove(trained, range);
+    for (const protocol::Range& range : trained) add(position.trained, range);
+  }
+
+  const std::uint64_t units;
+  const std::uint64_t last_step;  // As in protocol::Enroll.
+  const bool is_open_ended;       // The script finds the end of an epoch only when it gets there.
+  const Layout layout;
+  // calloc() touches no page of a large vector, and only exact steps use it.
+  const std::unique_ptr<void, void (*)(void*)> memory{std::calloc(layout.size(), sizeof(float)),
+                                                      std::free};
+  std::span<float> vector;             // The header, and then a gradient in the round's layout.
+  std::set<std::uint32_t> high_ranks;  // For the Report, until a round sends them plainly.
+  Precisions precisions;               // Without sketches.
+  Rng ids;
+  protocol::Position position;
+  bool is_behind = false;  // The script passes epochs, and its position stays where it was.
+  Assignment assignment;
+  protocol::Commit commit;  // Of the last mean gradient.
+  protocol::Group group;    // The last invitation.
+  // A group in which the script has begun an all-reduce that is not committed. The backend would
+  // match the next one with the wrong call of the others.
+  std::uint64_t busy_group = 0;
+  Merger merger;
+  BaseRole base_role = BaseRole::None;
+  GradientScreen screen;
+  Time step_ended{};
+  Duration after_exchange{};  // Time from the last step's last mean to its end.
+};
+
+}  // namespace paceline::core::lockstep

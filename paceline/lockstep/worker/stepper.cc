@@ -1,0 +1,141 @@
+#include "paceline/lockstep/worker/stepper.h"
+
+#include <algorithm>
+
+#include "paceline/base/check.h"
+
+namespace paceline::core::lockstep {
+
+bool Stepper::abandon() {
+  is_abandoned_ = true;
+  return true;
+}
+
+Action Stepper::begin_step() {
+  PACELINE_CHECK(!step_ && !is_over() && !is_abandoned_, "the round has room for a step");
+  const protocol::Assign& round = assign();
+  Assignment& assignment = script_.assignment;
+  assignment = {.step = script_.position.step,
+                .mode = round.mode,
+                .is_extra = round.is_extra,
+                .is_screened = round.limit.has_value(),
+                .has_scaler = round.overflow.has_scaler,
+                .is_replay = round.replays > 0,
+                .rule = round.rule,
+                .group = round.route.group,
+                .audit = round.audit,
+                .sketches = exchange_->layout().sketches()};
+  script_.vector = {script_.vector.data(), exchange_->layout().size()};
+  std::erase_if(script_.high_ranks,
+                [&](std::uint32_t tensor) { return !assignment.sketches.contains(tensor); });
+  double cost = 0;
+  auto part = std::ranges::lower_bound(round.parts, assignment.step, {}, &protocol::Part::step);
+  for (; part != round.parts.end() && part->step == assignment.step; ++part) {
+    assignment.parts.push_back(part->range);
+    cost += part->cost * static_cast<double>(part->range.count);
+  }
+  step_ = Step{out_.now(), count_of(assignment.parts)};
+  if (cost > 0) assignment.cost = cost / static_cast<double>(step_->units);
+  return Action::Train;
+}
+
+// Only the limit protects a worker that may make the step before or without the others.
+bool Stepper::may_apply(double norm) {
+  if (step_->is_void) return false;
+  const double limit = script_.screen.limit(assign().limit.value_or(0));
+  if (is_abandoned_) {  // The replica may still be the best one.
+    step_->is_void = !(norm <= limit);
+    return !step_->is_void;
+  }
+  norm = script_.screen.excuse_overflow(norm, assign().overflow.is_allowed);
+  const Assignment& assignment = script_.assignment;
+  const double share =
+      static_cast<double>(count_of(assignment.parts)) / static_cast<double>(script_.units);
+  step_->is_void =
+      limit > 0 && !(norm * (assignment.is_replay ? 1 : std::min(share, 1.0)) <= limit);
+  if (step_->is_void) script_.screen.refusal = {assign().round, norm};
+  if (!step_->is_void) note_applied(norm);
+  return !step_->is_void;
+}
+
+void Stepper::note_applied(double norm) {
+  largest_norm_ = larger_norm(largest_norm_, norm);
+  script_.screen.note_applied(norm);
+}
+
+Duration Stepper::share_of(Duration of_a_batch, std::uint64_t units) const {
+  return from_seconds(to_seconds(of_a_batch) * script_.assignment.cost *
+                      static_cast<double>(units) / static_cast<double>(script_.units));
+}
+
+// The floor is the time of a whole step, so it includes the work after the exchange.
+Time Stepper::floor(Duration of_a_batch) const {
+  return step_->began - script_.after_exchange + share_of(of_a_batch, step_->units);
+}
+
+void Stepper::count_overhead(Duration overhead) {
+  if (step_) step_->overhead += overhead;
+}
+
+bool Stepper::record_step(const Ranges& batch) {
+  script_.add_trained(script_.assignment.parts, {});
+  return script_.assignment.parts == batch;
+}
+
+bool Stepper::end_step(std::vector<float> sample) {
+  PACELINE_CHECK(step_.has_value(), "a step is open");
+  const Step step = *std::exchange(step_, std::nullopt);
+  const Assignment& assignment = script_.assignment;
+  script_.step_ended = out_.now();
+  script_.after_exchange = {};
+  if (!assignment.is_extra) script_.position.step = assignment.step + 1;
+  script_.make_private();
+  const bool is_exact =
+      !step.is_void && record_step({{assignment.step * script_.units, script_.units}});
+  script_.position.is_exact &= is_exact;
+  if (step.is_void || is_abandoned_) return false;
+  ++passed_;
+  overhead_ += step.overhead;
+  exchange_time_ = step.waited;
+  const Duration took = out_.now() - step.began - step.waited - step.overhead;
+  times_.emplace_back(from_seconds(to_seconds(took) / assignment.cost), step.units);
+  sample_ = std::move(sample);
+  return true;
+}
+
+bool Stepper::withdraw_step() {
+  step_.reset();
+  return true;
+}
+
+// A pinned step may have changed the replica. So it counts, and its samples are in the backlog.
+void Stepper::abort_step() {
+  step_->is_void = true;
+  if (step_->is_pinned) end_step({});
+  script_.step_ended = out_.now();
+  step_.reset();
+}
+
+protocol::Report Stepper::report() {
+  const auto nanoseconds = [](Duration duration) {
+    return static_cast<std::uint64_t>(std::max(duration, Duration{}).count());
+  };
+  protocol::Report report{.finished = assign().round, .sample = sample_, .norm = largest_norm_};
+  report.exchange_nanoseconds = nanoseconds(exchange_time_);
+  report.overhead_nanoseconds = nanoseconds(overhead_);
+  if (times_.empty()) return report;
+  for (const auto& [took, units] : times_) report.round_nanoseconds += nanoseconds(took);
+  std::ranges::sort(times_);
+  const auto [took, units] = times_[(times_.size() - 1) / 2];
+  report.units = units;
+  report.step_nanoseconds = nanoseconds(took);
+  return report;
+}
+
+Action SoloStepper::begin_step() {
+  if (!script_.merger.return_unsent()) return Stepper::begin_step();
+  script_.position.weights = script_.ids.next();
+  return Action::Merge;
+}
+
+}  // namespace paceline::core::lockstep

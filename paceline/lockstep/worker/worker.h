@@ -1,0 +1,58 @@
+#pragma once
+
+#include <memory>
+
+#include "paceline/lockstep/worker/script_loop.h"
+
+namespace paceline::core::lockstep {
+
+// The role of one script under split batches. The driver calls step(), which hands each input to a
+// part. The script calls the parts, after link().set_time(). Nothing blocks, and the caller
+// serialises all calls. A script's call may queue outputs, which the next step() returns.
+//
+// Invariant: a broken link abandons all rounds, so no message is ever repeated.
+class Worker {
+ public:
+  Worker(WorkerOptions options, BufferPool& pool)
+      : phase_(new PhaseParts{std::move(options), link_, pool}) {}
+
+  // SaveNow, and StopRequested::saves_cache, make it emit a Save of its replica between two steps.
+  // TimerFired{TimerId::Wake} does nothing but fetch the queued outputs.
+  Outputs step(Time now, const Input& input);
+  // Replaces all parts but the link, and so the vector too. The script calls this after flush().
+  void begin_phase(protocol::Enroll next);
+
+  WorkerLink& link() { return link_; }
+  ScriptState& script() { return phase_->script; }
+  const ScriptState& script() const { return phase_->script; }
+  ScriptLoop& loop() { return phase_->loop; }
+  RoundQueue& rounds() { return phase_->rounds; }
+
+ private:
+  struct PhaseParts {
+    const WorkerOptions options;
+    WorkerLink& link;
+    BufferPool& pool;
+    ScriptState script{options.script, pool};
+    Exchanger exchanger{options.script.tensors, link.out(), pool};
+    RoundQueue rounds{script, exchanger, link.out(), options.keeps_origin};
+    StateTransfer transfer{options.script, link.out(), pool};
+    ScriptLoop loop{options, link, script, rounds, transfer};
+  };
+
+  void on(const Started&) { link_.connect(phase_->options.coordinator); }
+  void on(const PeerUp& up);
+  void on(const PeerDown& down);
+  void on(const Received& received);
+  void on(const TimerFired& fired);
+  void on(const SaveNow&) { link_.request_save(); }
+  void on(const StopRequested& request);
+  template <typename Other>
+  void on(const Other&) {}
+  void take(const protocol::Message& message, const Payload& payload);  // from the coordinator
+
+  WorkerLink link_;
+  std::unique_ptr<PhaseParts> phase_;
+};
+
+}  // namespace paceline::core::lockstep

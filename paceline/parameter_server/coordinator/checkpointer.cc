@@ -1,0 +1,112 @@
+#include "paceline/parameter_server/coordinator/checkpointer.h"
+
+#include <algorithm>
+#include <utility>
+
+#include "paceline/base/text.h"
+
+namespace paceline::core::ps {
+namespace {
+
+constexpr int kMinIntervalOverWriteTime = 20;
+
+}  // namespace
+
+Checkpointer::Checkpointer(const CoordinatorOptions& options, Outbox& out, const Roster& roster,
+                           const Strategy& strategy, const DecisionLog& log, RunStats& stats)
+    : options_(options),
+      out_(out),
+      roster_(roster),
+      strategy_(strategy),
+      log_(log),
+      stats_(stats) {}
+
+void Checkpointer::start(std::uint64_t samples) {
+  last_ = {out_.now(), samples};
+  number_ = log_.last();  // Shards for an earlier coordinator have lower numbers.
+}
+
+bool Checkpointer::is_due(std::uint64_t samples) const {
+  if (!is_idle()) return false;
+  const Duration interval =
+      std::max(options_.checkpoints.every, kMinIntervalOverWriteTime * last_.took);
+  const std::uint64_t every = options_.checkpoints.every_samples;
+  return (options_.checkpoints.every > Duration{} && out_.now() - last_.at >= interval) ||
+         (every > 0 && samples - last_.samples >= every);
+}
+
+void Checkpointer::begin(protocol::Decide& decide, Version version,
+                         protocol::RunProgress progress) {
+  stats_.checkpoints.problem.clear();
+  collection_ = Collection{.number = ++number_, .decision = log_.last() + 1, .since = out_.now()};
+  collection_->checkpoint = {.tensors = roster_.tensors(),
+                             .inputs = roster_.inputs(),
+                             .start = roster_.start(),
+                             .optimizer_configs = roster_.optimizer_configs(),
+                             .seed = options_.seed,
+                             .dataset_size = roster_.dataset_size(),
+                             .version = version,
+                             .samples = progress.samples,
+                             .samples_skipped = progress.samples_skipped,
+                             .settled = std::move(progress.settled),
+                             .policy = strategy_.policy().spec(),
+                             .policy_state = progress.policy};
+  for (std::uint32_t s = 0; s < options_.servers; ++s) {
+    collection_->checkpoint.shards.push_back({.count = roster_.shard_size(s)});
+  }
+  decide.recipients.push_back({kCoordinator, 0, number_});
+}
+
+std::optional<Checkpoint> Checkpointer::take(std::uint32_t server,
+                                             const protocol::ShardState& state,
+                                             const Payload& payload) {
+  if (!collection_ || state.number != collection_->number) return std::nullopt;
+  Checkpoint& checkpoint = collection_->checkpoint;
+  Checkpoint::Shard& shard = checkpoint.shards[server];
+  if (state.version != checkpoint.version) return std::nullopt;
+  const std::size_t vectors = Checkpoint::Shard{shard.count, payload}.vectors();
+  const auto differs = [&](const auto& other) {
+    return other.values && other.vectors() != vectors;
+  };
+  if (vectors == 0 || std::ranges::any_of(checkpoint.shards, differs)) return std::nullopt;
+  shard.values = payload;
+  checkpoint.scalars = state.scalars;
+  if (missing_server()) return std::nullopt;
+  last_.collecting = out_.now() - collection_->since;
+  return std::exchange(collection_, std::nullopt)->checkpoint;
+}
+
+// A link keeps its order, so a shard that was sent arrives before the answer to a later ping.
+bool Checkpointer::abandon_if_lost(std::uint32_t server) {
+  if (!collection_ || collection_->checkpoint.shards[server].values) return false;
+  if (log_.done(server) < collection_->decision) return false;
+  collection_.reset();
+  return true;
+}
+
+std::optional<std::uint32_t> Checkpointer::missing_server() const {
+  for (std::uint32_t s = 0; collection_ && s < options_.servers; ++s) {
+    if (!collection_->checkpoint.shards[s].values) return s;
+  }
+  return std::nullopt;
+}
+
+void Checkpointer::write(Save::When when, Checkpoint checkpoint) {
+  last_ = {out_.now(), checkpoint.in_units(checkpoint.samples), last_.collecting, last_.took};
+  ++writing_;
+  out_.emit(Save{when, std::move(checkpoint)});
+}
+
+void Checkpointer::written(const Saved& saved, bool is_periodic) {
+  if (writing_ > 0) --writing_;
+  if (!is_periodic) return;
+  stats_.checkpoints.problem = saved.problem;
+  last_.took = last_.collecting + (out_.now() - last_.at);
+  if (saved.problem.empty()) {
+    ++stats_.checkpoints.written;
+  } else {
+    out_.log(Level::Warning, cat("training goes on without a new checkpoint: ", saved.problem));
+  }
+}
+
+}  // namespace paceline::core::ps

@@ -1,0 +1,72 @@
+#pragma once
+
+#include <cstdint>
+#include <optional>
+
+#include "paceline/core/outbox.h"
+#include "paceline/parameter_server/coordinator/decision_log.h"
+#include "paceline/parameter_server/coordinator/roster.h"
+
+// The shards lie on several servers, and change with each update. A separate request would reach
+// the servers at different versions, and save a model that never existed. So the request travels
+// inside a decision, and training need not pause.
+namespace paceline::core::ps {
+
+// Collects checkpoints, and has them written. A checkpoint is the state after one numbered
+// decision. Each server sends its shard when it has carried out that decision, while the run trains
+// on.
+//
+// Invariants: (1) all shards of a checkpoint have the same version; (2) periodic checkpoints take a
+// twentieth of the time at most.
+class Checkpointer {
+ public:
+  Checkpointer(const CoordinatorOptions& options, Outbox& out, const Roster& roster,
+               const Strategy& strategy, const DecisionLog& log, RunStats& stats);
+
+  // Begins training, with `samples` already applied.
+  void start(std::uint64_t samples);
+
+  bool is_writing() const { return writing_ > 0; }
+  bool is_idle() const { return !collection_ && !is_writing(); }
+  bool is_due(std::uint64_t samples) const;
+
+  // Adds the request for the shards to `decide`, which must be the next decision.
+  void begin(protocol::Decide& decide, Version version, protocol::RunProgress progress);
+  // Returns the checkpoint if this shard completes it.
+  std::optional<Checkpoint> take(std::uint32_t server, const protocol::ShardState& state,
+                                 const Payload& payload);
+  // The server has answered a ping. True: its shard was lost on the way, and the collection ends.
+  bool abandon_if_lost(std::uint32_t server);
+  std::optional<std::uint32_t> missing_server() const;
+
+  void write(Save::When when, Checkpoint checkpoint);
+  // is_periodic: the run goes on training.
+  void written(const Saved& saved, bool is_periodic);
+
+ private:
+  struct Collection {
+    std::uint64_t number = 0;
+    std::uint64_t decision = 0;  // The last decision that the checkpoint includes.
+    Time since{};
+    Checkpoint checkpoint;
+  };
+  struct Last {
+    Time at{};
+    std::uint64_t samples = 0;
+    Duration collecting{};
+    Duration took{};  // to collect and write it
+  };
+
+  const CoordinatorOptions& options_;
+  Outbox& out_;
+  const Roster& roster_;
+  const Strategy& strategy_;
+  const DecisionLog& log_;
+  RunStats& stats_;
+  std::optional<Collection> collection_;
+  std::uint64_t number_ = 0;
+  std::uint32_t writing_ = 0;  // checkpoints
+  Last last_;
+};
+
+}  // namespace paceline::core::ps

@@ -1,0 +1,64 @@
+#include "tests/fixtures/parameter_server/coordinator/testing.h"
+
+namespace paceline::core::ps::coordinator_test {
+
+using CheckpointerTest = CoordinatorTest;
+
+// The state is that after the update; meanwhile the run goes on.
+TEST_F(CheckpointerTest, ACheckpointIsTakenWhileTrainingGoesOn) {
+  options_.checkpoints.every_samples = 4;
+  make("asp", 2, 100);
+  start();
+  EXPECT_THAT(held({{0}, 1, 0}), Not(IsEmpty()));
+  const auto decided = sent<protocol::Decide>(held({{1}, 2, 0}));
+  EXPECT_THAT(decided.at(0).recipients, Contains(protocol::Recipient{kCoordinator, 0, 1}));
+  held({{0}, 1, 1});
+  held({{1}, 2, 1});
+  give(0, 2);
+  const auto saved = all_of<Save>(give(1, 2));
+  ASSERT_THAT(saved, SizeIs(1));
+  const Checkpoint& checkpoint = saved[0].checkpoint;
+  EXPECT_EQ(saved[0].when, Save::When::Running);
+  EXPECT_EQ(checkpoint.samples, 4U);
+  EXPECT_THAT(checkpoint.settled, ElementsAre(protocol::Range{0, 4}));
+  EXPECT_EQ(stats().samples.applied, 8U);
+  EXPECT_THAT(sent<protocol::Decide>(held({{0}, 1, 2})).at(0).recipients, SizeIs(1))
+      << "not another one while that is written";
+  step(Saved{});
+  EXPECT_EQ(stats().checkpoints.written, 1U);
+  EXPECT_THAT(sent<protocol::Decide>(held({{1}, 2, 2})).at(0).recipients, SizeIs(2));
+}
+
+// The writer would read behind the end of the shorter shard.
+TEST_F(CheckpointerTest, ShardsWithUnequalOptimizerStatesAreNoCheckpoint) {
+  make("asp", 1, 100);
+  start();
+  step(SaveNow{});
+  step(from(server_node(0), protocol::ShardState{1, 0}, payload_of(std::vector<float>(10))));
+  EXPECT_THAT(all_of<Save>(give(1, 0)), IsEmpty());
+}
+
+TEST_F(CheckpointerTest, TrainingGoesOnIfACheckpointCannotBeWritten) {
+  options_.checkpoints.every_samples = 2;
+  make("asp", 1, 100);
+  start();
+  held({{0}, 1, 0});
+  ASSERT_THAT(all_of<Save>(give_the_model(1)), SizeIs(1));
+  step(Saved{"no space"});
+  EXPECT_EQ(stats().checkpoints.written, 0U);
+  EXPECT_EQ(stats().checkpoints.problem, "no space");
+  EXPECT_THAT(sent<protocol::Decide>(held({{0}, 1, 1})).at(0).recipients, SizeIs(2))
+      << "the next one";
+  EXPECT_EQ(stats().checkpoints.problem, "");
+}
+
+TEST_F(CheckpointerTest, ACheckpointIsTakenAtOnceIfSomebodyWaitsForIt) {
+  make("asp", 1, 100);
+  start();
+  const auto decided = sent<protocol::Decide>(step(SaveNow{}));
+  ASSERT_THAT(decided, SizeIs(2));
+  EXPECT_THAT(decided[0].recipients, ElementsAre(protocol::Recipient{kCoordinator, 0, 1}));
+  EXPECT_THAT(step(SaveNow{}), IsEmpty()) << "it is on its way";
+}
+
+}  // namespace paceline::core::ps::coordinator_test

@@ -1,0 +1,62 @@
+#include "paceline/parameter_server/coordinator/code_watch.h"
+
+#include <algorithm>
+#include <utility>
+
+#include "paceline/base/text.h"
+
+namespace paceline::core::ps {
+namespace {
+
+// The workers of a new machine get ready one after the other. One change is enough for them all.
+constexpr Duration kWaitForMoreSpares = std::chrono::seconds(5);
+
+}  // namespace
+
+std::optional<Stop> CodeWatch::tick(bool expects_push) {
+  if (expects_push) owed_at_ = out_.now();
+  if (roster_.ready_count() == 0) return std::nullopt;
+  std::vector<WorkerId> living = group_.workers();
+  std::erase_if(
+      living, [&](WorkerId id) { return !roster_.has(worker_node(id)) || roster_.has_ended(id); });
+  const auto regroup = [](std::string why) {
+    return Stop{.why = std::move(why), .successor = Successor::Coordinator};
+  };
+  const bool is_stuck = out_.now() - owed_at_ > options_.timeouts.workers;
+  if (is_stuck || !group_.works_with(living)) {
+    return regroup(cat(group_.coding().spec, " of ", group_.workers().size(),
+                       " workers has lost more than ", group_.code()->stragglers()));
+  }
+  if (could_grow()) return regroup("the gradient code can employ more workers");
+  return std::nullopt;
+}
+
+// To make a code takes time, so this examines each set of workers once.
+bool CodeWatch::could_grow() {
+  if (std::vector<WorkerId> ready = roster_.ready_workers(); ready != ready_) {
+    ready_ = std::move(ready);
+    ready_since_ = out_.now();
+    is_examined_ = std::ranges::all_of(ready_, [&](WorkerId id) { return group_.has(id); });
+  }
+  if (is_examined_) return false;
+  const auto may_come = [&](WorkerId id) {
+    return !roster_.is_ready(id) && !roster_.has_ended(id);
+  };
+  if (out_.now() - ready_since_ < kWaitForMoreSpares &&
+      std::ranges::any_of(roster_.machines().present_workers(), may_come)) {
+    return false;
+  }
+  is_examined_ = true;
+  return group_.is_worse_than({options_, ready_}, ready_);
+}
+
+void CodeWatch::take_ranks(const std::vector<std::uint32_t>& ranks) {
+  if (has_warned_ || ranks == ranks_) return;
+  ranks_ = ranks;
+  const auto warning =
+      group_.code()->no_saving_warning(roster_.tensors(), roster_.partition_samples(), ranks);
+  has_warned_ = warning.has_value();
+  if (warning) out_.log(Level::Warning, *warning);
+}
+
+}  // namespace paceline::core::ps

@@ -1,0 +1,43 @@
+#pragma once
+
+#include <optional>
+#include <vector>
+
+#include "paceline/core/outbox.h"
+#include "paceline/parameter_server/coordinator/roster.h"
+
+namespace paceline::core::ps {
+
+// Says when a run that trains needs another gradient code: it has lost more workers than the code
+// tolerates, or it could employ spare ones. The next coordinator makes that code.
+//
+// Invariant: a superstep that cannot be decoded waits at most options.timeouts.workers.
+class CodeWatch {
+ public:
+  CodeWatch(const CoordinatorOptions& options, Outbox& out, const Roster& roster,
+            const CodeGroup& group)
+      : options_(options), out_(out), roster_(roster), group_(group), owed_at_(out.now()) {}
+
+  // Call it on each tick. expects_push: some worker has a step. Null: the code stays.
+  std::optional<Stop> tick(bool expects_push);
+  void postpone(Duration time) { owed_at_ += time; }  // The coordinator was frozen for `time`.
+  // Takes the ranks of a worker's sketches, and warns once if they save almost nothing.
+  void take_ranks(const std::vector<std::uint32_t>& ranks);
+
+ private:
+  bool could_grow();
+
+  const CoordinatorOptions& options_;
+  Outbox& out_;
+  const Roster& roster_;
+  const CodeGroup& group_;
+  Time owed_at_;                 // Last time at which a worker owed a push.
+  std::vector<WorkerId> ready_;  // Workers that are ready.
+  Time ready_since_{};           // Time at which `ready_` last changed.
+  bool is_examined_ = false;     // The workers in `ready_` give no better code.
+
+  std::vector<std::uint32_t> ranks_;  // Last reported rank of each tensor.
+  bool has_warned_ = false;
+};
+
+}  // namespace paceline::core::ps

@@ -1,0 +1,616 @@
+#include "paceline/parameter_server/coordinator/coordinator.h"
+
+#include <algorithm>
+#include <utility>
+
+#include "paceline/base/text.h"
+#include "paceline/core/memory_limit.h"
+
+namespace paceline::core::ps {
+namespace {
+
+constexpr Duration kCoordinatorTick = std::chrono::milliseconds(250);
+constexpr const char* kBadGradients =
+    "it kept sending gradients that cannot be right; check the GPU and the memory of its machine";
+constexpr const char* kUnreadable =
+    "its messages cannot be read; install the same build of Paceline on all machines";
+
+// Empty: the run is complete, or somebody has stopped it.
+std::string why_it_failed(const Stop& stop) { return is_failure(stop.exit_code) ? stop.why : ""; }
+
+}  // namespace
+
+Coordinator::Coordinator(CoordinatorOptions options, std::unique_ptr<sync::SyncPolicy> policy)
+    : options_(std::move(options)),
+      strategy_(options_, std::move(policy)),
+      metrics_(options_, out_),
+      roster_(options_, strategy_),
+      log_(options_.servers, out_),
+      evaluations_(options_.evaluation.every_samples, first_incarnation(options_.history.term)),
+      failures_(out_, roster_, metrics_),
+      detector_(options_, out_, roster_),
+      checkpointer_(options_, out_, roster_, strategy_, log_, metrics_.stats()),
+      admission_({options_, out_, roster_, detector_, metrics_.stats()}) {
+  metrics_.resize(roster_.slots());
+  startup_.emplace(
+      Startup::Parts{options_, out_, roster_, strategy_, log_, admission_, metrics_, failures_});
+}
+
+Outputs Coordinator::step(Time now, const Input& input, Outputs outputs) {
+  out_.begin(now, outputs);
+  if (moves_since_) {
+    advance_move(input);
+  } else {
+    if (!is_finished_) std::visit([this](const auto& what) { on(what); }, input);
+    if (!moves_since_) advance();
+  }
+  metrics_.stats().now = now;
+  if (const Ledger* const ledger = training_ ? &training_->ledger() : nullptr)
+    metrics_.stats().samples.leased = ledger->in_units(ledger->leased_count());
+  return outputs;
+}
+
+void Coordinator::on(const Received& received) {
+  const NodeId from = received.from;
+  const Payload& payload = received.payload;
+  const bool is_server = from.role == Role::Server && roster_.has(from);
+  const bool is_worker = from.role == Role::Worker;
+  const WorkerId worker{from.index};
+  // Its host is lost, or the news of it has not come yet. The worker repeats its Join.
+  if (is_worker && !roster_.machines().is_present(worker)) return;
+  if (is_server) {
+    const auto* registration = std::get_if<protocol::Register>(&received.message);
+    if (registration ? !is_ours(from.index, *registration)
+                     : roster_.servers()[from.index].is_foreign)
+      return;
+    // A repetition may come late. Only the first one on a link shows a server that is behind.
+    const Roster::Server& known = roster_.servers()[from.index];
+    if (registration && !known.is_foreign && known.has_spoken &&
+        registration->process_id == known.process_id &&
+        registration->decided < log_.done(from.index))
+      return;
+  }
+  roster_.heard(from, out_.now());
+  const auto route = [&](const auto& message) {
+    if constexpr (requires { from_server(from.index, message); }) {
+      if (is_server) from_server(from.index, message);
+    } else if constexpr (requires { from_server(from.index, message, payload); }) {
+      if (is_server) from_server(from.index, message, payload);
+    } else if constexpr (requires { from_worker(worker, message); }) {
+      if (is_worker) return from_worker(worker, message);
+    }
+    if constexpr (requires { from_node(from, message); }) from_node(from, message);
+  };
+  std::visit(route, received.message);
+}
+
+// ---- from stage to stage ----
+
+void Coordinator::on(const Started&) {
+  if (options_.history.resume && metrics_.stats().start.empty()) {
+    metrics_.stats().start = options_.history.resume->start;
+  }
+  detector_.start();
+  startup_->start();
+  out_.emit(SetTimer{TimerId::Tick, out_.now() + kCoordinatorTick});
+}
+
+void Coordinator::try_start() {
+  if (startup_ && !is_finished_) follow(startup_->advance());
+}
+
+// The workers of this host come first, because the others wait for the model that they define.
+void Coordinator::admit_deferred() {
+  if (!recovery() || is_finished_) return;
+  const std::map<WorkerId, protocol::Join> deferred = recovery()->take_deferred();
+  for (const bool is_remote : {false, true}) {
+    for (const auto& [worker, join] : deferred) {
+      if (roster_.is_remote(worker) == is_remote && !is_finished_) from_worker(worker, join);
+    }
+  }
+}
+
+void Coordinator::follow(Startup::Outcome outcome) {
+  if (const Stop* stop = std::get_if<Stop>(&outcome)) return finish(*stop);
+  RunState* const state = std::get_if<RunState>(&outcome);
+  if (state == nullptr) return;
+  startup_.reset();
+  options_.history.resume = nullptr;  // The servers have it now.
+  training_.emplace(Training::Parts{options_, out_, roster_, strategy_, log_, evaluations_,
+                                    checkpointer_, metrics_},
+                    std::move(*state));
+  if (strategy_.group()) code_watch_.emplace(options_, out_, roster_, *strategy_.group());
+  training_->start(requested_);
+}
+
+// Before training there is no model to save.
+void Coordinator::end(Stop reason) {
+  if (training_) return training_->end(std::move(reason));
+  finish(reason);
+}
+
+void Coordinator::on(const StopRequested& request) {
+  if (request.stays) return begin_move();  // The run stays, and only its servers change.
+  const Stop stop{request.exit_code, request.why};
+  if (shutdown_) return shutdown_->request(stop);
+  requested_ = stop;
+  // The servers of an earlier coordinator have a model, which must be saved first.
+  if (training_ || options_.history.term == 0) end(stop);
+}
+
+void Coordinator::advance() {
+  if (is_finished_ || !training_) return;
+  follow_quarantine();
+  if (!shutdown_ && training_->ending()) {
+    const Stop reason = *training_->ending();
+    metrics_.stats().phase = Phase::Finishing;
+    metrics_.stats().failure = why_it_failed(reason);
+    metrics_.record(log_.repeated());
+    shutdown_.emplace(Shutdown::Parts{options_, out_, roster_, *training_, evaluations_,
+                                      checkpointer_, metrics_.stats()},
+                      reason, requested_);
+    shutdown_->collect();
+    out_.log(Level::Info, cat("training ends: ", reason.why));
+  }
+  if (!shutdown_) return;
+  if (const std::optional<Stop> outcome = shutdown_->outcome()) finish(*outcome);
+}
+
+// This loops, because a worker that leaves or joins may complete an update. That update may expel
+// or free another worker.
+void Coordinator::follow_quarantine() {
+  Quarantine& quarantine = training_->quarantine();
+  while (!training_->ending()) {
+    const auto is_free = [&](const auto& each) { return !quarantine.holds_back(each.first); };
+    if (const std::vector<WorkerId> expelled = quarantine.take_expelled(); !expelled.empty()) {
+      for (const WorkerId worker : expelled) expel(worker);
+    } else if (const auto free = std::ranges::find_if(held_back_, is_free);
+               free != held_back_.end()) {
+      const auto entry = held_back_.extract(free);
+      from_worker(entry.key(), protocol::Ready{entry.mapped()});
+    } else {
+      return;
+    }
+  }
+}
+
+// A worker that is removed for good learns that when it joins again.
+void Coordinator::expel(WorkerId worker) {
+  if (!roster_.is_in(worker)) return;
+  out_.send(worker_node(worker),
+            protocol::Expelled{roster_.incarnation(worker), "its push was left out", true});
+  held_back_.erase(worker);
+  if (training_->quarantine().is_removed(worker)) {
+    failures_.note(failure_of(worker_node(worker), FailureCause::Outlier, kBadGradients));
+  }
+  remove(worker, std::nullopt);
+}
+
+void Coordinator::finish(const Stop& stop) {
+  if (std::exchange(is_finished_, true)) return;
+  if (training_ && !shutdown_) metrics_.record(log_.repeated());
+  if (stop.successor != Successor::None) {
+    out_.log(stop.exit_code == ExitCode::Ok ? Level::Info : Level::Warning, stop.why);
+    return out_.emit(stop);
+  }
+  metrics_.stats().phase = Phase::Done;
+  metrics_.stats().failure = why_it_failed(stop);
+  const auto tell = [&](NodeId node) {
+    if (roster_.is_up(node)) out_.send(node, protocol::Finish{stop.exit_code, stop.why});
+  };
+  for (std::uint32_t w = 0; w < roster_.slots(); ++w) tell(worker_node({w}));
+  tell(kEvaluator);
+  for (std::uint32_t s = 0; s < options_.servers; ++s) tell(server_node(s));
+  out_.log(stop.exit_code == ExitCode::Ok ? Level::Info : Level::Error,
+           cat("the run ends: ", stop.why));
+  out_.emit(stop);
+}
+
+// ---- links and processes ----
+
+void Coordinator::on(const PeerUp& up) {
+  roster_.connected(up.node, out_.now());
+  if (up.node.role == Role::Server && roster_.has(up.node)) admission_.server_linked(up.node.index);
+}
+
+void Coordinator::on(const PeerDown& down) {
+  if (!roster_.has(down.node)) return;
+  roster_.disconnected(down.node, out_.now());
+  const Failure failure = failure_of(down.node, FailureCause::Connection, down.why);
+  if (down.node.role == Role::Worker) {
+    const WorkerId worker{down.node.index};
+    if (recovery()) recovery()->forget_deferred(worker);
+    if (training_ && training_->is_leaving(worker)) return;
+    remove(worker, failure);
+    if (!down.refused || !detector_.refused_again(worker)) return;
+    // The worker would be sent the same message for ever. One of another host is refused instead.
+    if (roster_.is_remote(worker)) return;
+    end({ExitCode::Failed, cat(to_string(down.node), " cannot read what it is sent: ", down.why)});
+  } else if (down.node == kEvaluator) {
+    if (roster_.evaluator().in) remove_evaluator(failure, true);
+  } else if (roster_.servers()[down.node.index].process_id != 0) {
+    // The shard may only have moved. The agent tells the user of a real loss.
+    out_.log(Level::Info, cat("lost ", to_string(down.node), ": ", down.why, "; waiting up to ",
+                              seconds_text(options_.timeouts.server), " for it"));
+  }
+}
+
+void Coordinator::on(const ProcessDied& died) {
+  if (!roster_.has(died.node)) return;
+  const Failure failure = failure_of(died);
+  if (died.node.role == Role::Worker) return worker_died({died.node.index}, died);
+  if (died.node == kEvaluator) {
+    if (roster_.evaluator().in) return remove_evaluator(failure, died.returns);
+    failures_.explain(failure);
+    roster_.evaluator().is_gone = !died.returns;
+    return;
+  }
+  failures_.note(failure);
+  roster_.heard(died.node, out_.now());
+  if (died.returns) return;  // Its backup takes over.
+  lose_server(cat(to_string(died.node), " ended: ", died.cause,
+                  "; its part of the parameters is lost with it"),
+              Successor::None);
+}
+
+void Coordinator::worker_died(WorkerId worker, const ProcessDied& died) {
+  const Failure failure = failure_of(died);
+  lower_memory_limit(metrics_.stats(), out_, died);
+  if (!died.returns) roster_.ended(worker);
+  if (!died.returns && startup_) startup_->quorum().ended(worker);
+  if (recovery()) recovery()->stop_awaiting(worker);
+  if (training_ && training_->is_leaving(worker)) {
+    remove(worker, std::nullopt);
+  } else if (roster_.is_in(worker)) {
+    remove(worker, failure);
+  } else if (died.signal != 0 || died.exit_code != 0) {
+    failures_.explain(failure);
+  }
+  try_start();
+  if (!roster_.all_ended()) return;
+  const Failure* const known = failures_.last_of_a_worker();
+  const Failure& named = known != nullptr ? *known : failure;
+  end({failures_.exit_code(), cat("no worker is left; ", to_string(named.node), ": ", named.text)});
+}
+
+void Coordinator::on(const MachinesChanged& changed) {
+  const Machines::Change change = roster_.update(changed.machines);
+  metrics_.resize(roster_.slots());
+  if (training_) training_->resize(roster_.slots());
+  if (startup_) startup_->machines_changed(change);
+  roster_.settle({.gone = change.gone});  // The run must not begin to wait for one of them.
+  for (const WorkerId worker : change.gone) {
+    const NodeId node = worker_node(worker);
+    held_back_.erase(worker);
+    if (training_ && training_->is_leaving(worker)) remove(worker, std::nullopt);
+    remove(worker, failure_of(node, FailureCause::Connection, "the run has lost its machine"));
+    roster_.disconnected(node, out_.now());
+    out_.emit(Disconnect{node});
+  }
+  roster_.settle({.come = change.come});
+  for (const WorkerId worker : change.fresh) {
+    detector_.forgive(worker);
+    metrics_.stats().workers[worker.value].limit = 0;
+    if (training_) training_->quarantine().forget(worker);
+  }
+  try_start();
+}
+
+// failure: null if the worker leaves in order.
+void Coordinator::remove(WorkerId worker, std::optional<Failure> failure) {
+  if (!roster_.leave(worker, out_.now())) return;
+  if (failure) failures_.note(*failure);
+  if (training_) return training_->leave(worker, failure ? Departure::Lost : Departure::Orderly);
+  startup_->left(worker);
+  admission_.welcome_initialiser();
+  try_start();
+}
+
+void Coordinator::remove_evaluator(Failure failure, bool returns) {
+  roster_.evaluator().in = false;
+  roster_.evaluator().is_gone = !returns;
+  evaluations_.forget();
+  failures_.note(std::move(failure));
+  if (shutdown_) shutdown_->evaluator_left();
+}
+
+// Once the last model is collected, only its evaluation needs the servers.
+void Coordinator::lose_server(const std::string& why, Successor successor) {
+  if (!shutdown_ || !shutdown_->has_model()) {
+    return finish({.exit_code = ExitCode::Failed, .why = why, .successor = successor});
+  }
+  roster_.evaluator().is_gone = true;
+}
+
+// ---- time ----
+
+// The coordinator was frozen since its last step. No wait counts that time, because the coordinator
+// could hear nobody, and would now give up on healthy processes.
+void Coordinator::on(const LeaseRenewed&) {
+  const Duration lost = out_.now() - stats().now;
+  roster_.forgive_silence(out_.now());
+  if (startup_) startup_->postpone(lost);
+  if (training_) training_->postpone(lost);
+  if (code_watch_) code_watch_->postpone(lost);
+  if (shutdown_) shutdown_->postpone(lost);
+}
+
+void Coordinator::on(const TimerFired& fired) {
+  if (fired.id == TimerId::Tick) tick();
+}
+
+void Coordinator::tick() {
+  out_.emit(SetTimer{TimerId::Tick, out_.now() + kCoordinatorTick});
+  if (detector_.tick() && roster_.evaluator().in) {
+    for (const protocol::Evaluate& question : evaluations_.open()) out_.send(kEvaluator, question);
+  }
+  if (const auto server = detector_.lost_server(metrics_.stats().server_silence)) {
+    const NodeId node = server_node(*server);
+    if (!stats().model.saved)
+      failures_.note(failure_of(node, FailureCause::Silence, "said nothing"));
+    lose_server(cat(to_string(node), " has said nothing for ",
+                    seconds_text(stats().server_silence[*server]),
+                    "; its part of the parameters is lost with it"));
+    if (is_finished_) return;
+  }
+  for (std::uint32_t s = 0; s < options_.servers; ++s) {
+    const Roster::Server& server = roster_.servers()[s];
+    if (server.process_id != 0 && server.up) log_.send_overdue(s);
+  }
+  remove_silent();
+  admit_deferred();
+  if (is_finished_) return;
+  if (training_) {
+    training_->tick(failures_.exit_code());
+  } else {
+    follow(startup_->tick(requested_.has_value()));
+  }
+  if (code_watch_ && !training_->ending()) {
+    if (const auto regroup = code_watch_->tick(training_->expects_push())) return finish(*regroup);
+  }
+  advance();
+  if (is_finished_) return;
+  if (training_ && !shutdown_ && metrics_.is_record_due()) metrics_.record(log_.repeated());
+}
+
+void Coordinator::remove_silent() {
+  const auto [workers, limit] = detector_.silent_workers(
+      [&](std::span<const WorkerId> silent) { return training_ && training_->waits_for(silent); });
+  for (const WorkerId worker : workers) {
+    remove(worker, failure_of(worker_node(worker), FailureCause::Silence,
+                              cat("said nothing for ", seconds_text(limit))));
+    out_.emit(Disconnect{worker_node(worker)});
+  }
+  if (!detector_.is_evaluator_silent()) return;
+  out_.emit(Disconnect{kEvaluator});
+  remove_evaluator(failure_of(kEvaluator, FailureCause::Silence, "said nothing"), true);
+}
+
+// ---- checkpoints ----
+
+void Coordinator::on(const Saved& saved) {
+  checkpointer_.written(saved, !shutdown_ || !shutdown_->has_model());
+}
+
+// If a checkpoint is on its way already, whoever waits will ask again.
+void Coordinator::on(const SaveNow&) {
+  if (training_ && !shutdown_ && checkpointer_.is_idle()) training_->checkpoint();
+}
+
+// The run goes on from this checkpoint with other servers. The agent asks again if it is too early.
+void Coordinator::begin_move() {
+  if (!training_ || training_->ending() || !checkpointer_.is_idle()) return;
+  training_->checkpoint();
+  moves_since_ = out_.now();
+}
+
+// A later update would be lost, so the coordinator reads only the parts of the checkpoint. If one
+// of them does not come, its successor goes on with the present servers.
+void Coordinator::advance_move(const Input& input) {
+  const auto stay = [&](const std::string& why) {
+    finish({.why = cat("the parameters stay where they are: ", why),
+            .successor = Successor::Coordinator});
+  };
+  if (is_finished_) return;
+  if (const auto* received = std::get_if<Received>(&input)) {
+    if (std::holds_alternative<protocol::ShardState>(received->message)) on(*received);
+  } else if (const auto* saved = std::get_if<Saved>(&input)) {
+    if (!saved->problem.empty()) return stay(saved->problem);
+    on(*saved);
+    finish({.why = "the parameters move to other servers", .successor = Successor::Generation});
+  } else if (const auto* down = std::get_if<PeerDown>(&input)) {
+    if (down->node.role == Role::Server && checkpointer_.missing_server()) stay(down->why);
+  } else if (std::holds_alternative<TimerFired>(input)) {
+    out_.emit(SetTimer{TimerId::Tick, out_.now() + kCoordinatorTick});
+    const Duration limit = options_.timeouts.silence + roster_.transfer_time();
+    if (checkpointer_.missing_server() && out_.now() - *moves_since_ > limit)
+      stay("a server has not sent its part");
+  }
+}
+
+// ---- messages of servers ----
+
+// A host that was cut off may still have a server of an earlier generation. A server of this
+// generation counts once it has promised to obey no earlier coordinator.
+bool Coordinator::is_ours(std::uint32_t server, const protocol::Register& message) {
+  const RunHistory& history = options_.history;
+  if (message.generation == history.generation && message.term == history.term) return true;
+  roster_.distrust(server);
+  if (message.generation == history.generation) {
+    out_.send(server_node(server), protocol::Lead{history.generation, history.term});
+  } else {
+    out_.emit(Disconnect{server_node(server)});
+    roster_.disconnected(server_node(server), out_.now());
+  }
+  return false;
+}
+
+void Coordinator::from_server(std::uint32_t server, const protocol::Register& message) {
+  if (message.process_id == 0) return;
+  const std::string name = to_string(server_node(server));
+  const bool is_new = roster_.servers()[server].process_id != message.process_id;
+  const bool has_decisions = !recovery();
+  if (!roster_.registered(server, message) && (has_decisions || options_.history.term > 0)) {
+    return lose_server(cat(name, " came back without its part of the parameters"));
+  }
+  if (has_decisions && (message.decided < log_.done(server) || message.decided > log_.last())) {
+    return lose_server(cat(name, " came back at decision ", message.decided,
+                           ", but it had acknowledged decision ", log_.done(server)));
+  }
+  if (startup_) {
+    if (const std::optional<Stop> stop = startup_->take(server, message)) return finish(*stop);
+  }
+  admission_.configure(server);
+  log_.send_missing(server);
+  if (is_new) admission_.welcome_all();
+  admit_deferred();
+}
+
+void Coordinator::from_server(std::uint32_t server, const protocol::Initialised&) {
+  if (roster_.initialised(server)) try_start();
+}
+
+void Coordinator::from_server(std::uint32_t server, const protocol::Held& held) {
+  log_.done(server, held.decided, held.repeated);
+  if (!training_) return recovery()->take(server, held);
+  if (training_->take(server, held)) detector_.forgive(held.push.worker);
+}
+
+void Coordinator::from_server(std::uint32_t, const protocol::Decide& decide) {
+  if (recovery()) recovery()->take(decide);
+}
+
+void Coordinator::from_server(std::uint32_t server, const protocol::Decided& decided) {
+  log_.done(server, decided.number, decided.repeated);
+}
+
+void Coordinator::from_server(std::uint32_t server, const protocol::Pong& pong) {
+  admission_.server_answered(server, pong.number);
+  if (checkpointer_.abandon_if_lost(server) && shutdown_) shutdown_->collect();
+}
+
+void Coordinator::from_server(std::uint32_t server, const protocol::ShardState& head,
+                              const Payload& payload) {
+  std::optional<Checkpoint> checkpoint = checkpointer_.take(server, head, payload);
+  if (!checkpoint) return;
+  if (const Status finite = check_finite(*checkpoint); !finite) {  // The earlier checkpoints stay.
+    return finish({ExitCode::Failed, cat(to_string(finite.error()), ". Lower the learning rate")});
+  }
+  if (shutdown_) return shutdown_->save(std::move(*checkpoint));
+  checkpointer_.write(Save::When::Running, std::move(*checkpoint));
+}
+
+// ---- messages of workers ----
+
+// False: that incarnation is over, and the worker is told so.
+bool Coordinator::is_current(WorkerId worker, Incarnation incarnation) {
+  if (roster_.is_current(worker, incarnation)) return true;
+  if (incarnation != 0) {
+    out_.send(worker_node(worker), protocol::Expelled{incarnation, "this incarnation is over"});
+  }
+  return false;
+}
+
+void Coordinator::from_worker(WorkerId worker, const protocol::Join& join) {
+  if (join.process_id == 0 || shutdown_)
+    return;  // The worker learns of the end when the model is saved.
+  if (training_ && training_->quarantine().is_removed(worker)) {
+    return admission_.refuse(worker_node(worker), kBadGradients);
+  }
+  if (roster_.is_remote(worker) && detector_.cannot_talk(worker)) {
+    return admission_.refuse(worker_node(worker), kUnreadable);
+  }
+  if (startup_ && startup_->defers(worker)) return recovery()->defer(worker, join);
+  const std::optional<Admission::Admitted> admitted = admission_.admit(worker, join);
+  if (!admitted) return;
+  if (admitted->replaces) {
+    failures_.note(failure_of(worker_node(worker), FailureCause::Connection,
+                              "it came back before it was missed"));
+    training_ ? training_->leave(worker, Departure::Lost) : startup_->left(worker);
+  }
+  const bool is_adopted =
+      admitted->is_new && recovery() && recovery()->adopt(worker, join.in_flight);
+  admission_.welcome(worker, *admitted, is_adopted);
+  if (admitted->is_first) admit_deferred();
+  if (recovery()) try_start();
+}
+
+void Coordinator::from_worker(WorkerId worker, const protocol::Ready& ready) {
+  if (!is_current(worker, ready.incarnation) || roster_.is_ready(worker)) return;
+  if (training_ && training_->quarantine().holds_back(worker)) {
+    held_back_[worker] = ready.incarnation;
+    return;
+  }
+  roster_.ready(worker);
+  if (training_) return training_->join(worker);
+  if (recovery()) recovery()->stop_awaiting(worker);
+  try_start();
+}
+
+void Coordinator::from_worker(WorkerId worker, const protocol::Ask& ask) {
+  if (!is_current(worker, ask.incarnation)) return;
+  // Only a worker that is ready asks, so its Ready was lost.
+  if (!roster_.is_ready(worker)) return from_worker(worker, protocol::Ready{ask.incarnation});
+  if (training_) training_->take(worker, ask);
+}
+
+void Coordinator::from_worker(WorkerId worker, const protocol::Progress& progress) {
+  if (!roster_.is_current(worker, progress.incarnation)) return;
+  metrics_.reported(worker, progress);
+  metrics_.stats().model.layers = largest_layers(roster_.tensors(), progress.ranks);
+  if (code_watch_) code_watch_->take_ranks(progress.ranks);
+  if (!progress.problem.empty()) return;
+  WorkerLease* const lease = training_ ? &training_->lease_of(worker) : recovery()->adopted(worker);
+  if (lease != nullptr && lease->note_report(progress.step)) metrics_.stepped(worker, progress);
+}
+
+void Coordinator::from_worker(WorkerId worker, const protocol::ScriptTiming& timing) {
+  metrics_.stats().workers[worker.value].timing = timing;
+}
+
+void Coordinator::from_worker(WorkerId, const protocol::Finding& finding) {
+  metrics_.differs({finding.kind, finding.text});
+}
+
+void Coordinator::from_worker(WorkerId worker, const protocol::Goodbye& goodbye) {
+  out_.log(Level::Info, cat("worker ", worker, " leaves"));
+  if (!training_ || !training_->awaits_last_push(worker, goodbye)) remove(worker, std::nullopt);
+}
+
+// ---- messages of anybody ----
+
+void Coordinator::from_node(NodeId node, const protocol::Join& join) {
+  if (node != kEvaluator || join.process_id == 0) return;
+  if (admission_.admit_evaluator(join) && shutdown_) shutdown_->evaluator_joined();
+}
+
+void Coordinator::from_node(NodeId node, const protocol::Evaluated& evaluated) {
+  if (node != kEvaluator) return;
+  const std::optional<EvaluationStats> evaluation = evaluations_.answered(evaluated);
+  if (evaluation && metrics_.evaluated(*evaluation) && options_.evaluation.stop_at_target) {
+    end({ExitCode::Ok, "the target accuracy is reached"});
+  }
+}
+
+void Coordinator::from_node(NodeId node, const protocol::Failed& failed) {
+  if (!roster_.has(node)) return;
+  Failure failure = failure_of(node, FailureCause::Error, failed.why);
+  failure.exit_code = static_cast<int>(failed.exit_code);
+  if (node.role == Role::Worker) return remove({node.index}, failure);
+  if (node == kEvaluator) return remove_evaluator(failure, true);
+  failures_.note(failure);
+  lose_server(cat(to_string(node), " failed: ", failure.text),
+              failed.exit_code == ExitCode::Usage ? Successor::None : Successor::Generation);
+}
+
+void Coordinator::from_node(NodeId node, const protocol::Ping& ping) {
+  out_.send(node, protocol::Pong{ping.number});
+}
+
+void Coordinator::from_node(NodeId node, const protocol::Pong& pong) {
+  const WorkerId worker{node.index};
+  if (node.role != Role::Worker || !roster_.has(node) || !roster_.is_in(worker)) return;
+  if (auto failure = hangs_.take(worker, pong.activity)) remove(worker, std::move(failure));
+}
+
+}  // namespace paceline::core::ps

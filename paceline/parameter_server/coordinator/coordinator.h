@@ -1,0 +1,127 @@
+#pragma once
+
+#include <cstdint>
+#include <map>
+#include <memory>
+#include <optional>
+#include <string>
+
+#include "paceline/core/hang_detector.h"
+#include "paceline/parameter_server/coordinator/code_watch.h"
+#include "paceline/parameter_server/coordinator/shutdown.h"
+#include "paceline/parameter_server/coordinator/startup.h"
+
+// Each server sees only its shard, and each worker only its step. Somebody must decide for all of
+// them who is in the run, who trains which samples, and in which order pushes count. Otherwise the
+// shards would belong to different models (ADR 1). The coordinator decides from small reports, and
+// no gradient passes through it. ../README.md follows one push.
+namespace paceline::core::ps {
+
+// Leads a run. It checks who sent each input, and passes the input to the part that it concerns.
+// The run goes through three stages, and each hands its result to the next:
+//
+//   Startup   --RunState-->   Training   --Stop-->   Shutdown
+//   Recovery                  WorkerSlots, Leases,   saves the model,
+//                             PushTracker, Ledger,   waits for its
+//                             Quarantine             evaluation
+//
+// The other parts serve all stages. Each part's header states its invariants.
+class Coordinator {
+ public:
+  // policy: not null. With options.code it is bsp.
+  Coordinator(CoordinatorOptions options, std::unique_ptr<sync::SyncPolicy> policy);
+  Coordinator(const Coordinator&) = delete;  // Its parts refer to each other.
+
+  Outputs step(Time now, const Input& input, Outputs outputs = {});  // Appends to `outputs`.
+
+  // The statistics as of the last step.
+  const RunStats& stats() const { return metrics_.stats(); }
+  // The same at a later time, with the waits that are still open.
+  RunStats stats_at(Time now) const { return metrics_.stats_at(now); }
+  std::uint64_t decisions() const { return log_.last(); }
+  const Training* training() const { return training_ ? &*training_ : nullptr; }  // null: not yet
+
+ private:
+  void on(const Started&);
+  void on(const Received& received);
+  void on(const PeerUp& up);
+  void on(const PeerDown& down);
+  void on(const TimerFired& fired);
+  void on(const ProcessDied& died);
+  void on(const MachinesChanged& changed);
+  void on(const StopRequested& request);
+  void on(const Saved& saved);
+  void on(const SaveNow&);
+  void on(const LeaseRenewed&);
+  template <typename Other>
+  void on(const Other&) {}  // The other inputs are for other roles.
+
+  // Messages from a server of the run.
+  void from_server(std::uint32_t server, const protocol::Register& message);
+  void from_server(std::uint32_t server, const protocol::Initialised&);
+  void from_server(std::uint32_t server, const protocol::Held& held);
+  void from_server(std::uint32_t server, const protocol::Decide& decide);
+  void from_server(std::uint32_t server, const protocol::Decided& decided);
+  void from_server(std::uint32_t server, const protocol::Pong& pong);
+  void from_server(std::uint32_t server, const protocol::ShardState& head, const Payload& payload);
+  // Messages from a worker that has a slot.
+  void from_worker(WorkerId worker, const protocol::Join& join);
+  void from_worker(WorkerId worker, const protocol::Finding& finding);
+  void from_worker(WorkerId worker, const protocol::Ready& ready);
+  void from_worker(WorkerId worker, const protocol::Ask& ask);
+  void from_worker(WorkerId worker, const protocol::Progress& progress);
+  void from_worker(WorkerId worker, const protocol::ScriptTiming& timing);
+  void from_worker(WorkerId worker, const protocol::Goodbye& goodbye);
+  // Messages from anybody.
+  void from_node(NodeId node, const protocol::Join& join);
+  void from_node(NodeId node, const protocol::Evaluated& evaluated);
+  void from_node(NodeId node, const protocol::Failed& failed);
+  void from_node(NodeId node, const protocol::Ping& ping);
+  void from_node(NodeId node, const protocol::Pong& pong);
+
+  bool is_current(WorkerId worker, Incarnation incarnation);
+  Recovery* recovery() { return startup_ ? &startup_->recovery() : nullptr; }
+  void tick();
+  void remove_silent();
+  void worker_died(WorkerId worker, const ProcessDied& died);
+  void remove(WorkerId worker, std::optional<Failure> failure);
+  void remove_evaluator(Failure failure, bool returns);
+  void lose_server(const std::string& why, Successor successor = Successor::Generation);
+  bool is_ours(std::uint32_t server, const protocol::Register& message);
+  void admit_deferred();
+  void begin_move();
+  void advance_move(const Input& input);
+
+  // From stage to stage.
+  void try_start();
+  void follow(Startup::Outcome outcome);
+  void end(Stop reason);
+  void follow_quarantine();
+  void expel(WorkerId worker);
+  void advance();
+  void finish(const Stop& stop);
+
+  CoordinatorOptions options_;
+  Outbox out_;
+  Strategy strategy_;
+  Metrics metrics_;
+  Roster roster_;
+  DecisionLog log_;
+  Evaluations evaluations_;
+  FailureLog failures_;
+  FailureDetector detector_;
+  HangDetector hangs_{options_.timeouts.hang, out_, metrics_.stats()};
+  Checkpointer checkpointer_;
+  Admission admission_;
+
+  std::optional<Startup> startup_;             // until training begins
+  std::optional<Training> training_;           // from then on
+  std::optional<CodeWatch> code_watch_;        // the same, with a gradient code
+  std::optional<Shutdown> shutdown_;           // once training has ended
+  std::optional<Stop> requested_;              // by the user or the agent, and not obeyed yet
+  std::map<WorkerId, Incarnation> held_back_;  // Workers that are ready, but in quarantine.
+  std::optional<Time> moves_since_;            // The coordinator saves the model for other servers.
+  bool is_finished_ = false;
+};
+
+}  // namespace paceline::core::ps

@@ -1,0 +1,44 @@
+#include "paceline/parameter_server/coordinator/evaluations.h"
+
+#include <algorithm>
+
+namespace paceline::core::ps {
+
+bool Evaluations::is_due(std::uint64_t samples) {
+  if (every_ == 0 || samples < next_at_) return false;
+  next_at_ = (samples / every_ + 1) * every_;
+  return true;
+}
+
+protocol::Evaluate Evaluations::ask(const EvaluationStats& what, bool last) {
+  open_.push_back({{++number_, what.version, last}, what});
+  return open_.back().question;
+}
+
+std::optional<EvaluationStats> Evaluations::answered(const protocol::Evaluated& answer) {
+  while (!open_.empty() && open_.front().question.number < answer.number) open_.pop_front();
+  if (open_.empty() || open_.front().question.number != answer.number) return std::nullopt;
+  const Open open = std::move(open_.front());
+  open_.pop_front();
+  if (answer.version != open.question.version) return std::nullopt;  // The servers had moved on.
+  EvaluationStats stats = open.stats;
+  stats.accuracy = answer.accuracy;
+  stats.loss = answer.loss;
+  return stats;
+}
+
+std::vector<protocol::Evaluate> Evaluations::open() const {
+  std::vector<protocol::Evaluate> questions;
+  for (const Open& each : open_) questions.push_back(each.question);
+  return questions;
+}
+
+std::optional<protocol::Evaluate> Evaluations::make_last(Version version) {
+  const auto of_version = [&](const Open& each) { return each.question.version == version; };
+  const auto found = std::ranges::find_if(open_, of_version);
+  if (found == open_.end()) return std::nullopt;
+  found->question.skip_older = true;
+  return found->question;
+}
+
+}  // namespace paceline::core::ps

@@ -1,0 +1,216 @@
+#include "paceline/parameter_server/coordinator/metrics.h"
+
+#include <algorithm>
+#include <utility>
+
+#include <nlohmann/json.hpp>
+
+#include "paceline/base/text.h"
+
+namespace paceline::core::ps {
+namespace {
+
+constexpr std::size_t kMaxListedSkips = 100;
+constexpr std::size_t kMaxProblem = 2000;  // bytes
+
+}  // namespace
+
+Metrics::Metrics(const CoordinatorOptions& options, Outbox& out)
+    : options_(options),
+      out_(out),
+      stats_(options.history.before.value_or(RunStats{.samples = {.budget = options.samples}})),
+      losses_(options.workers) {
+  stats_.phase = Phase::Starting;
+  stats_.training = false;
+  stats_.server_silence.clear();
+  stats_.model.saved.reset();
+  for (WorkerStats& worker : stats_.workers) worker.state = WorkerStats::State::Out;
+  resize(options.machines.empty() ? options.workers : 0);
+  const Checkpoint* const checkpoint = options.history.resume.get();
+  stats_.version = checkpoint ? checkpoint->version : 0;
+  stats_.samples.applied = checkpoint ? checkpoint->in_units(checkpoint->samples) : 0;
+  stats_.samples.skipped = checkpoint ? checkpoint->in_units(checkpoint->samples_skipped) : 0;
+  if (options.history.term == 0) stats_.samples.before = stats_.samples.applied;
+}
+
+void Metrics::resize(std::uint32_t workers) {
+  if (workers > stats_.workers.size()) stats_.workers.resize(workers);
+  waits_since_.resize(stats_.workers.size());
+}
+
+RunStats Metrics::stats_at(Time now) const {
+  RunStats stats = stats_;
+  stats.now = now;
+  for (std::size_t w = 0; w < waits_since_.size(); ++w) {
+    if (waits_since_[w]) stats.workers[w].waited += now - *waits_since_[w];
+  }
+  return stats;
+}
+
+void Metrics::set_progress(Version version, const Ledger& ledger) {
+  stats_.version = version;
+  stats_.samples.applied = ledger.applied_units();
+  stats_.samples.skipped = ledger.in_units(ledger.skipped_count());
+  if (stats_.training) log_epoch();
+}
+
+void Metrics::training_began(const Ledger& ledger, std::uint64_t epoch) {
+  stats_.phase = Phase::Training;
+  stats_.training = true;
+  if (options_.history.term == 0 || stats_.last_applied == Time{}) {
+    stats_.started = stats_.last_applied = out_.now();
+    stats_.samples.before = ledger.applied_units();
+  }
+  recorded_ = out_.now();
+  epoch_ = std::max<std::uint64_t>(ledger.in_units(epoch), 1);
+  epochs_ = ledger.applied_units() / epoch_;
+}
+
+void Metrics::log_epoch() {
+  if (stats_.samples.applied / epoch_ <= epochs_) return;
+  epochs_ = stats_.samples.applied / epoch_;
+  const TrainedAgain& again = stats_.samples.again;
+  out_.log(Level::Info,
+           cat("epoch ", epochs_, " is over: ", stats_.samples.applied, " ", options_.unit(),
+               " trained once, ", again.all(), " again (a worker was lost: ", again.worker,
+               ", the coordinator: ", again.coordinator, ", a server: ", again.server, "), ",
+               stats_.samples.skipped, " not at all"));
+}
+
+// ---- workers ----
+
+void Metrics::reported(WorkerId id, const protocol::Progress& progress) {
+  if (!progress.problem.empty()) problems_[id] = progress.problem.substr(0, kMaxProblem);
+  stats_.bytes.pushed += progress.pushed_bytes;
+  stats_.workers[id.value].pushed_bytes += progress.pushed_bytes;
+  if (progress.pushed_bytes > 0) stats_.bytes.plain += sizeof(float) * stats_.model.parameter_count;
+  stats_.bytes.pulled += progress.pulled_bytes;
+}
+
+void Metrics::stepped(WorkerId id, const protocol::Progress& progress) {
+  const Duration took = duration_of(progress.compute_nanoseconds);
+  WorkerStats& worker = stats_.workers[id.value];
+  worker.compute = took;
+  worker.busy += took;
+  worker.loss = progress.loss;
+  losses_.note(id, static_cast<double>(progress.loss));
+  stats_.train_loss = losses_.value();
+}
+
+void Metrics::pushed(WorkerId id) {
+  ++stats_.workers[id.value].steps;
+  stats_.workers[id.value].state = WorkerStats::State::Waiting;
+  waits_since_[id.value] = out_.now();
+}
+
+void Metrics::released(WorkerId id) {
+  WorkerStats& worker = stats_.workers[id.value];
+  worker.state = WorkerStats::State::Computing;
+  if (const auto since = std::exchange(waits_since_[id.value], std::nullopt)) {
+    worker.waited += out_.now() - *since;
+  }
+}
+
+void Metrics::cancelled(WorkerId id) {
+  gap_.left(id);
+  ++stats_.pushes.cancelled;
+  stats_.workers[id.value].state = WorkerStats::State::Waiting;
+}
+
+void Metrics::drained(WorkerId id) {
+  waits_since_[id.value].reset();
+  stats_.workers[id.value].state = WorkerStats::State::Done;
+}
+
+void Metrics::left(WorkerId id, bool others_stay) {
+  waits_since_[id.value].reset();
+  stats_.workers[id.value].state = WorkerStats::State::Out;
+  if (others_stay) losses_.forget(id);
+}
+
+// ---- decisions ----
+
+void Metrics::policy_sees(const sync::Event& event) {
+  if (const auto* joined = std::get_if<sync::Joined>(&event.what)) gap_.joined(joined->worker);
+  if (const auto* pushed = std::get_if<sync::Pushed>(&event.what)) gap_.pushed(pushed->push.worker);
+  if (const auto* left = std::get_if<sync::Left>(&event.what)) gap_.left(left->worker);
+  stats_.pushes.clock_gap_max = std::max(stats_.pushes.clock_gap_max, gap_.max());
+}
+
+void Metrics::applied(std::span<const PendingPush> pushes, const Settlement& settlement,
+                      Version version) {
+  stats_.last_applied = out_.now();
+  stats_.pushes.applied += pushes.size();
+  if (pushes.size() > 1) ++stats_.pushes.barriers;
+  for (const PendingPush& push : pushes) {
+    ++stats_.pushes.staleness[version - push.version];
+    ++stats_.workers[push.id.worker.value].applied.pushes;
+  }
+  for (const Settlement::Applied& applied : settlement.applied) {
+    stats_.workers[applied.worker.value].applied.samples += applied.samples;
+  }
+  for (const auto& [push, batch] : settlement.skipped) {
+    const bool is_part = BatchSplit::of(stats_.start).is_split();
+    out_.log(Level::Warning, cat("no worker could compute ", batch.count, " of the ",
+                                 is_part ? "samples" : options_.unit(), ", which the run skips"));
+    if (stats_.skipped.size() == kMaxListedSkips) continue;
+    stats_.skipped.push_back(
+        {batch.begin, batch.count, push.worker, push.step, last_problem(push.worker)});
+  }
+}
+
+void Metrics::differs(const Difference& reason) {
+  const bool is_new = add_reason(stats_.pushes.differences, reason);
+  if (is_new && options_.stream_unit == StreamUnit::Batches && !is_statistical(reason))
+    out_.log(Level::Warning, reason.text);
+}
+
+void Metrics::contributed(WorkerId id, bool is_supplied) {
+  WorkerStats& worker = stats_.workers[id.value];
+  worker.applied.until = out_.now();
+  if (is_supplied || worker.supplied.pushes == 0) worker.supplied = worker.applied;
+}
+
+bool Metrics::evaluated(const EvaluationStats& evaluation) {
+  stats_.evaluations.push_back(evaluation);
+  nlohmann::ordered_json line;
+  line["seconds"] = to_seconds(evaluation.at);
+  line["version"] = evaluation.version;
+  line["samples"] = evaluation.samples;
+  line["test_accuracy"] = evaluation.accuracy;
+  line["test_loss"] = evaluation.loss;
+  out_.emit(Record{Record::File::Metrics, line.dump()});
+
+  const std::optional<double>& target = options_.evaluation.target_accuracy;
+  if (!target || !(evaluation.accuracy >= *target) || stats_.target_reached) return false;
+  stats_.target_reached = evaluation.at;
+  out_.log(Level::Info,
+           cat("the target of ", *target, " is reached: ", fixed(evaluation.accuracy, 4), " at ",
+               fixed(to_seconds(evaluation.at), 1), " s"));
+  return true;
+}
+
+void Metrics::record(std::uint64_t repeated) {
+  recorded_ = out_.now();
+  stats_.pushes.repeated = repeated;
+  const double seconds = to_seconds(since_start());
+  nlohmann::ordered_json line;
+  line["seconds"] = seconds;
+  line["version"] = stats_.version;
+  line["samples"] = stats_.samples.applied;
+  line["batches"] = (stats_.samples.applied + options_.batch_size - 1) / options_.batch_size;
+  if (options_.stream_unit == StreamUnit::Batches) line["samples"] = nullptr;
+  line["lr"] = stats_.lr;
+  line["train_loss"] = stats_.train_loss;
+  if (options_.stream_unit == StreamUnit::Batches || stats_.pushes.applied == 0)
+    line["train_loss"] = nullptr;
+  line["steps"] = nlohmann::ordered_json::array();
+  line["wait_share"] = nlohmann::ordered_json::array();
+  for (const WorkerStats& worker : stats_.workers) {
+    line["steps"].push_back(worker.steps);
+    line["wait_share"].push_back(seconds > 0 ? to_seconds(worker.waited) / seconds : 0);
+  }
+  out_.emit(Record{Record::File::Metrics, line.dump()});
+}
+
+}  // namespace paceline::core::ps

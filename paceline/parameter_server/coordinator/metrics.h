@@ -1,0 +1,75 @@
+#pragma once
+
+#include <cstdint>
+#include <map>
+#include <optional>
+#include <span>
+#include <string>
+#include <vector>
+
+#include "paceline/core/outbox.h"
+#include "paceline/parameter_server/coordinator/assignment.h"
+#include "paceline/parameter_server/coordinator/clock_gap.h"
+#include "paceline/parameter_server/coordinator/loss_mean.h"
+
+namespace paceline::core::ps {
+
+// Keeps the run's statistics (RunStats), and writes metrics.jsonl. It observes, and decides
+// nothing.
+class Metrics {
+ public:
+  // The statistics go on from options.history.before if there are any.
+  Metrics(const CoordinatorOptions& options, Outbox& out);
+  void resize(std::uint32_t workers);
+
+  RunStats& stats() { return stats_; }
+  const RunStats& stats() const { return stats_; }
+  RunStats stats_at(Time now) const;  // Includes the waits that are still open.
+  Time since_start() const { return stats_.training ? out_.now() - stats_.started : Time{}; }
+
+  // The run stands here before training, or after an update.
+  void set_progress(Version version, const Ledger& ledger);
+  // epoch: samples.
+  void training_began(const Ledger& ledger, std::uint64_t epoch);
+
+  // ---- workers
+  // Counts the bytes of a report, and keeps the problem that it names.
+  void reported(WorkerId worker, const protocol::Progress& progress);
+  void stepped(WorkerId worker, const protocol::Progress& progress);
+  void pushed(WorkerId worker);
+  void released(WorkerId worker);
+  void cancelled(WorkerId worker);
+  void drained(WorkerId worker);
+  void left(WorkerId worker, bool others_stay);
+  const std::string& last_problem(WorkerId worker) { return problems_[worker]; }
+
+  // ---- decisions
+  void policy_sees(const sync::Event& event);
+  // version: before the update.
+  void applied(std::span<const PendingPush> pushes, const Settlement& settlement, Version version);
+  // A push of the worker is applied, dropped or cancelled. is_supplied: free samples are left.
+  void contributed(WorkerId worker, bool is_supplied);
+  void differs(const Difference& reason);  // It warns a script's user once.
+  // True: this is the first evaluation that reaches the target.
+  bool evaluated(const EvaluationStats& evaluation);
+
+  // Writes a line of metrics.jsonl. repeated: pushes that reached a server twice.
+  void record(std::uint64_t repeated);
+  bool is_record_due() const { return out_.now() - recorded_ >= options_.recording.metrics_every; }
+
+ private:
+  void log_epoch();
+
+  const CoordinatorOptions& options_;
+  Outbox& out_;
+  RunStats stats_;
+  LossMean losses_;
+  ClockGap gap_;
+  std::vector<std::optional<Time>> waits_since_;  // [workers] from a complete push to the release
+  std::map<WorkerId, std::string> problems_;      // why a worker's last batch gave no gradient
+  Time recorded_{};
+  std::uint64_t epoch_ = 1;   // samples
+  std::uint64_t epochs_ = 0;  // that are over
+};
+
+}  // namespace paceline::core::ps

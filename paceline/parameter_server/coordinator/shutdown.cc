@@ -1,0 +1,92 @@
+#include "paceline/parameter_server/coordinator/shutdown.h"
+
+#include <algorithm>
+#include <utility>
+
+#include "paceline/base/text.h"
+
+namespace paceline::core::ps {
+
+Shutdown::Shutdown(Parts parts, Stop reason, std::optional<Stop> requested)
+    : options_(parts.options),
+      out_(parts.out),
+      roster_(parts.roster),
+      training_(parts.training),
+      evaluations_(parts.evaluations),
+      checkpointer_(parts.checkpointer),
+      stats_(parts.stats),
+      reason_(std::move(reason)),
+      requested_(std::move(requested)),
+      since_(out_.now()),
+      reminder_(since_) {}
+
+void Shutdown::save(Checkpoint model) {
+  stats_.model.sha256 = sha256_of(model);
+  stats_.model.saved = model.version;
+  has_model_ = true;
+  since_ = out_.now();
+  const bool is_complete = reason_.exit_code == ExitCode::Ok;
+  checkpointer_.write(is_complete ? Save::When::Complete : Save::When::Stopped, std::move(model));
+  if (is_complete && !requested_) ask_for_evaluation();
+}
+
+// A complete run still saves its model, and then ends with the code of the stop.
+void Shutdown::request(const Stop& stop) {
+  const bool is_saving = !has_model_ || checkpointer_.is_writing();
+  is_abandoned_ = is_abandoned_ || (is_saving && is_impatient(reason_, stop));
+  if (!has_model_ || !requested_ || requested_->exit_code == ExitCode::Ok) requested_ = stop;
+}
+
+void Shutdown::evaluator_joined() {
+  if (has_model_) ask_for_evaluation();
+}
+
+void Shutdown::evaluator_left() {
+  if (has_model_) since_ = out_.now();
+}
+
+bool Shutdown::is_evaluated() const {
+  return std::ranges::any_of(stats_.evaluations, [&](const EvaluationStats& evaluation) {
+    return evaluation.version == stats_.model.saved;
+  });
+}
+
+// The evaluator skips the versions that wait before the saved one.
+void Shutdown::ask_for_evaluation() {
+  if (const auto open = evaluations_.make_last(*stats_.model.saved))
+    return out_.send(kEvaluator, *open);
+  if (roster_.evaluator().in && !is_evaluated()) training_.evaluate_last();
+}
+
+// The accuracy that the run reports must belong to the saved model. So the run waits as long as the
+// evaluator works, and for a while if the evaluator is starting.
+bool Shutdown::awaits_evaluator() {
+  if (roster_.evaluator().is_gone) return false;
+  const Duration waited = out_.now() - since_;
+  if (!roster_.evaluator().in) return waited <= options_.timeouts.evaluator;
+  if (reminder_.is_due(out_.now())) {
+    out_.log(Level::Info, cat("waiting for the last evaluation, for ", seconds_text(waited)));
+  }
+  return true;
+}
+
+std::optional<Stop> Shutdown::outcome() {
+  if (is_abandoned_) return impatient_stop();
+  const bool is_complete = reason_.exit_code == ExitCode::Ok;
+  if (const auto server = checkpointer_.missing_server()) {
+    const Duration limit = options_.timeouts.save + roster_.transfer_time();
+    if (out_.now() - since_ <= limit) return std::nullopt;
+    return Stop{is_complete ? ExitCode::Failed : reason_.exit_code,
+                cat(reason_.why, "; the model is not saved: ", to_string(server_node(*server)),
+                    " did not send its part within ", seconds_text(limit))};
+  }
+  if (!has_model_ || checkpointer_.is_writing()) return std::nullopt;
+  if (!is_complete) return reason_;
+  if (requested_) return requested_;
+  if (!options_.evaluation.enabled || is_evaluated()) return reason_;
+  if (awaits_evaluator()) return std::nullopt;
+  out_.log(Level::Warning, "the saved model was not evaluated: the evaluator or a server is gone");
+  return reason_;
+}
+
+}  // namespace paceline::core::ps

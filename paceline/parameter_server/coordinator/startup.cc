@@ -1,0 +1,187 @@
+#include "paceline/parameter_server/coordinator/startup.h"
+
+#include <algorithm>
+#include <utility>
+
+#include "paceline/base/text.h"
+
+namespace paceline::core::ps {
+namespace {
+
+// Time within which workers that have lost their coordinator find the new one.
+constexpr Duration kRejoin = std::chrono::milliseconds(1500);
+
+Stop servers_disagree() {
+  return {.exit_code = ExitCode::Failed,
+          .why = "the servers do not agree on where the run stands",
+          .successor = Successor::Generation};
+}
+
+}  // namespace
+
+Startup::Startup(Parts parts)
+    : options_(parts.options),
+      out_(parts.out),
+      roster_(parts.roster),
+      strategy_(parts.strategy),
+      admission_(parts.admission),
+      metrics_(parts.metrics),
+      failures_(parts.failures),
+      recovery_(Recovery::Parts{options_, out_, roster_, strategy_, parts.log, metrics_}) {}
+
+void Startup::start() {
+  waits_since_ = out_.now();
+  reminder_ = Reminder(out_.now(), kUsualStart);
+  if (options_.history.term == 0 || !options_.history.before) metrics_.stats().started = out_.now();
+}
+
+void Startup::postpone(Duration time) {
+  waits_since_ += time;
+  quorum_.postpone(time);
+}
+
+// A worker of this host defines the model, so that a stranger cannot shut out the
+// run's own workers. After a takeover this host may have none that runs.
+bool Startup::defers(WorkerId worker) const {
+  const bool is_takeover = options_.history.term > 0;
+  if (is_takeover && !has_examined_servers_) return true;
+  if (roster_.has_model() || roster_.machines().begins_the_run(worker)) return false;
+  if (!roster_.machines().is_trusted(worker)) return true;
+  if (is_takeover && out_.now() - waits_since_ >= kRejoin) return false;
+  return std::ranges::any_of(roster_.machines().present_workers(), [&](WorkerId id) {
+    return roster_.machines().begins_the_run(id) && !(is_takeover && roster_.has_ended(id));
+  });
+}
+
+void Startup::machines_changed(const Machines::Change& change) {
+  for (const WorkerId worker : change.fresh) quorum_.expect(worker);
+  for (const WorkerId worker : change.gone) {
+    recovery_.forget_deferred(worker);
+    recovery_.stop_awaiting(worker);
+  }
+}
+
+std::optional<Stop> Startup::take(std::uint32_t server, const protocol::Register& message) {
+  recovery_.take(server, message);
+  if (options_.history.term == 0 || !roster_.all_registered()) return std::nullopt;
+  if (std::exchange(has_examined_servers_, true)) return std::nullopt;
+  if (recovery_.do_servers_disagree()) return servers_disagree();
+  if (!recovery_.have_servers_trained()) return std::nullopt;
+  options_.history.resume = nullptr;
+  roster_.forget_checkpoint();
+  return std::nullopt;
+}
+
+void Startup::left(WorkerId worker) {
+  metrics_.left(worker, roster_.count() > 0);
+  recovery_.disown(worker);
+}
+
+Startup::Outcome Startup::advance() {
+  if (!roster_.all_initialised()) return Waiting{};
+  if (recovery_.awaits_workers() && out_.now() - waits_since_ < kRejoin) {
+    return Waiting{};
+  }
+  const std::uint32_t ready = roster_.ready_count();
+  const bool are_enough = options_.start_workers != 0 && ready >= options_.start_workers;
+  if (!are_enough && (roster_.awaited_count() > 0 || ready == 0)) return Waiting{};
+  if (std::optional<Outcome> outcome = await_quorum()) return std::move(*outcome);
+  return begin();
+}
+
+std::optional<Startup::Outcome> Startup::await_quorum() {
+  if (quorum_.is_met(out_, [&](WorkerId id) { return roster_.is_ready(id); })) return std::nullopt;
+  if (quorum_.failure()) return *quorum_.failure();
+  return Waiting{};
+}
+
+Startup::Outcome Startup::begin() {
+  if (const std::vector<WorkerId> ready = roster_.ready_workers();
+      strategy_.group() && !ready.empty()) {
+    const CodeGroup& group = *strategy_.group();
+    const bool has_spare = !std::ranges::all_of(ready, [&](WorkerId id) { return group.has(id); });
+    if (!group.works_with(ready) || (has_spare && group.is_worse_than({options_, ready}, ready))) {
+      regroup({options_, ready});
+      return Waiting{};
+    }
+    if (group.is_fallback()) {
+      out_.log(Level::Warning, cat(options_.code, " needs more than ", ready.size(),
+                                   " workers. Until they join, the run trains without redundancy"));
+    }
+  }
+  if (recovery_.have_servers_trained() && !options_.history.resume &&
+      recovery_.do_servers_disagree()) {
+    return servers_disagree();
+  }
+  if (std::optional<RunState> state = recovery_.finish()) return std::move(*state);
+  return Waiting{};
+}
+
+void Startup::regroup(CodeGroup group) {
+  out_.log(Level::Info, cat("the gradient code is now ", group.coding().spec, " of ",
+                            group.workers().size(), " workers"));
+  for (WorkerId id{0}; id.value < roster_.slots(); ++id.value) {
+    recovery_.disown(id);
+    recovery_.stop_awaiting(id);
+    roster_.await(id, false);
+  }
+  recovery_.recode();
+  strategy_.regroup(std::move(group));
+  admission_.readmit_all("the run has a new gradient code");
+  waits_since_ = out_.now();
+}
+
+// A worker of another host that has not joined by now is not running. It may join later.
+void Startup::stop_awaiting_other_hosts() {
+  if (!roster_.all_initialised() || out_.now() - waits_since_ < kRejoin) return;
+  for (WorkerId id{0}; id.value < roster_.slots(); ++id.value) {
+    if (roster_.is_remote(id) && !roster_.is_in(id)) roster_.await(id, false);
+  }
+}
+
+// After a takeover, new servers may come where the old ones do not.
+Stop Startup::give_up() const {
+  const bool lacks_servers = options_.history.term > 0 && !roster_.all_registered();
+  return {.exit_code = ExitCode::Failed,
+          .why = cat("not all were there after ", seconds_text(options_.timeouts.start), ": ",
+                     roster_.missing(), " missing; see logs/ of the run"),
+          .successor = lacks_servers ? Successor::Generation : Successor::None};
+}
+
+Startup::Outcome Startup::tick(bool is_stopping) {
+  if (options_.history.term == 0 && roster_.machines().present_workers().empty()) {
+    start();
+    if (std::optional<Stop> stop = quorum_.await_workers(out_)) return *stop;
+  }
+  admission_.welcome_initialiser();
+  stop_awaiting_other_hosts();
+  if (Outcome outcome = advance(); !std::holds_alternative<Waiting>(outcome)) {
+    return outcome;
+  }
+  const Duration waited = out_.now() - waits_since_;
+  if (reminder_.is_due(out_.now()) && !roster_.missing().empty()) {
+    out_.log(Level::Warning,
+             cat("still waiting for ", roster_.missing(), " after ", seconds_text(waited),
+                 " (up to ", seconds_text(options_.timeouts.start), ")"));
+  }
+  // After another coordinator the workers are running already, or are being started again.
+  const bool is_first = options_.history.term == 0;
+  if (waited < (is_first ? options_.timeouts.start : options_.timeouts.silence)) return Waiting{};
+  if (!roster_.all_initialised() || (roster_.ready_count() == 0 && !is_stopping)) {
+    if (waited < options_.timeouts.start + roster_.transfer_time()) return Waiting{};
+    return give_up();
+  }
+  if (std::optional<Outcome> outcome = await_quorum()) return std::move(*outcome);
+  for (std::uint32_t w = 0; is_first && options_.start_workers == 0 && w < roster_.slots(); ++w) {
+    if (!roster_.is_awaited({w})) continue;
+    failures_.note(failure_of(worker_node({w}), FailureCause::Late,
+                              cat("was not there after ", seconds_text(waited))));
+  }
+  Outcome outcome = begin();
+  // A decision that only some servers have may still be on its way.
+  const bool may_wait = out_.now() - waits_since_ < options_.timeouts.silence;
+  if (may_wait || !std::holds_alternative<Waiting>(outcome)) return outcome;
+  return servers_disagree();
+}
+
+}  // namespace paceline::core::ps

@@ -1,0 +1,74 @@
+#pragma once
+
+#include <optional>
+#include <variant>
+
+#include "paceline/core/quorum.h"
+#include "paceline/parameter_server/coordinator/admission.h"
+#include "paceline/parameter_server/coordinator/failure_log.h"
+#include "paceline/parameter_server/coordinator/recovery.h"
+
+namespace paceline::core::ps {
+
+// The first stage of a coordinator. It waits for the servers and for enough workers, recovers the
+// run's state, and hands the state over.
+//
+// Invariant: it gives a state or a reason to stop within options.timeouts.start of each wait. The
+// wait for other machines has the limits of options.quorum.
+class Startup {
+ public:
+  struct Parts {
+    CoordinatorOptions& options;  // The servers may make its checkpoint needless.
+    Outbox& out;
+    Roster& roster;
+    Strategy& strategy;
+    DecisionLog& log;
+    Admission& admission;
+    Metrics& metrics;
+    FailureLog& failures;
+  };
+  struct Waiting {};
+  using Outcome = std::variant<Waiting, RunState, Stop>;
+
+  explicit Startup(Parts parts);
+  void start();
+
+  Recovery& recovery() { return recovery_; }
+  Quorum& quorum() { return quorum_; }
+
+  // The Join of this worker must wait for the servers, or for a worker of this host.
+  bool defers(WorkerId worker) const;
+  void machines_changed(const Machines::Change& change);
+  void postpone(Duration time);  // The coordinator was frozen for `time`.
+
+  // Returns a reason to stop if the servers of an earlier coordinator are of no use.
+  std::optional<Stop> take(std::uint32_t server, const protocol::Register& message);
+  void left(WorkerId worker);
+
+  // Call it when a process has come or gone.
+  Outcome advance();
+  // is_stopping: the run only saves its model, and needs no worker for that.
+  Outcome tick(bool is_stopping);
+
+ private:
+  std::optional<Outcome> await_quorum();  // Null: the machines are there.
+  Outcome begin();
+  void regroup(CodeGroup group);
+  void stop_awaiting_other_hosts();
+  Stop give_up() const;
+
+  CoordinatorOptions& options_;
+  Outbox& out_;
+  Roster& roster_;
+  Strategy& strategy_;
+  Admission& admission_;
+  Metrics& metrics_;
+  FailureLog& failures_;
+  Recovery recovery_;
+  Quorum quorum_{options_.quorum, roster_.machines()};
+  bool has_examined_servers_ = false;
+  Time waits_since_{};
+  Reminder reminder_;
+};
+
+}  // namespace paceline::core::ps

@@ -1,0 +1,37 @@
+#pragma once
+
+#include <memory>
+#include <optional>
+
+#include "paceline/parameter_server/coordinator/code_group.h"
+#include "paceline/parameter_server/coordinator/options.h"
+
+namespace paceline::core::ps {
+
+// The run's policy and its gradient code.
+//
+// Invariants: (1) a run with a code has the policy bsp; (2) nothing changes once training has
+// begun.
+class Strategy {
+ public:
+  // policy: not null. The code is made for the workers of the present machines.
+  Strategy(const CoordinatorOptions& options, std::unique_ptr<sync::SyncPolicy> policy);
+
+  sync::SyncPolicy& policy() const { return *policy_; }
+  const GradientCode* code() const { return group_ ? group_->code().get() : nullptr; }
+  const std::optional<CodeGroup>& group() const { return group_; }
+  bool is_spare(WorkerId worker) const { return group_ && !group_->has(worker); }
+  void regroup(CodeGroup group);
+
+  // Returns the planned samples of a superstep, if all workers together take `whole` samples and
+  // the budget has `left` more. Under BSP a short last superstep is a full step, as a short last
+  // batch is on one machine. Other policies apply late pushes one by one. A smaller plan would give
+  // each of the last pushes up to n times its usual rate, and spoil the final model.
+  std::uint64_t planned_size(std::uint64_t whole, std::uint64_t left) const;
+
+ private:
+  std::optional<CodeGroup> group_;
+  std::unique_ptr<sync::SyncPolicy> policy_;
+};
+
+}  // namespace paceline::core::ps

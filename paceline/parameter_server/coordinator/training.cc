@@ -1,0 +1,456 @@
+#include "paceline/parameter_server/coordinator/training.h"
+
+#include <algorithm>
+#include <utility>
+
+#include "paceline/base/check.h"
+#include "paceline/base/text.h"
+#include "paceline/parameter_server/decision_json.h"
+
+namespace paceline::core::ps {
+namespace {
+
+constexpr Duration kLastPushDeadline = std::chrono::seconds(3);  // after a goodbye
+
+}  // namespace
+
+Training::Training(Parts parts, RunState state)
+    : options_(parts.options),
+      out_(parts.out),
+      roster_(parts.roster),
+      strategy_(parts.strategy),
+      log_(parts.log),
+      evaluations_(parts.evaluations),
+      checkpointer_(parts.checkpointer),
+      metrics_(parts.metrics),
+      version_(state.version),
+      ledger_(std::move(state.ledger)),
+      slots_(roster_.slots()),
+      assignment_(make_assignment(options_, strategy_, roster_, slots_, metrics_.stats(), ledger_,
+                                  state.superstep)),
+      leases_({strategy_, roster_, *assignment_}, std::move(state.workers)),
+      pushes_(std::move(state.pushes)),
+      quarantine_({out_, metrics_.stats(), roster_, ledger_}, options_.samples == 0),
+      staffed_at_(out_.now()) {
+  metrics_.stats().model.parameter_count = roster_.parameter_count();
+  metrics_.training_began(ledger_, roster_.dataset_size());
+  checkpointer_.start(ledger_.applied_units());
+  out_.log(Level::Info,
+           cat("training begins: ", roster_.ready_count(), " workers, ", options_.servers,
+               " servers, ", roster_.parameter_count(), " parameters, ",
+               ledger_.in_units(ledger_.samples()), " ", options_.unit()));
+  if (const auto& policy = state.policy) {
+    update_rule_.resume(policy->behind, version_);
+    feed(sync::Resumed{policy->superstep});
+  }
+}
+
+void Training::start(const std::optional<Stop>& stop) {
+  if (stop) return end(*stop);
+  if (options_.evaluation.stop_at_target && metrics_.stats().target_reached) {
+    return end({ExitCode::Ok, "the target accuracy is reached"});
+  }
+  // The workers join by id, so the batches of the first superstep go out in that order.
+  for (WorkerId id{0}; id.value < slots_.size(); ++id.value) {
+    if (roster_.is_ready(id)) enter_policy(id);
+  }
+  for (const auto& [key, held] : pushes_.take_postponed()) take(key.second, held);
+}
+
+void Training::resize(std::uint32_t workers) {
+  slots_.resize(workers);
+  leases_.resize(workers);
+}
+
+// ---- the policy decides ----
+
+// A decision may cause further events, for instance if no samples are left for a released worker.
+// These wait for their turn.
+void Training::feed(Event what) {
+  events_.push_back(std::move(what));
+  if (events_.size() > 1) return;
+  for (; !events_.empty() && !ending_; events_.pop_front()) {
+    const sync::Event event{out_.now(), events_.front()};
+    metrics_.policy_sees(event);
+    carry_out(event, strategy_.policy().step(event));
+  }
+  events_.clear();
+}
+
+// The order matters. Updates come first, so that released workers start from the new version. Drops
+// and cancellations come before releases, so that their samples can go out again at once.
+void Training::carry_out(const sync::Event& event, const sync::Decision& decision) {
+  protocol::Decide decide;
+  const bool has_updates = !decision.apply.empty();
+  for (const sync::Apply& update : decision.apply) apply(update, decide);
+  note_contributions(decision);
+  for (const PushId& push : decision.drop) {
+    drop(push, decide);
+    ++metrics_.stats().pushes.dropped;
+    out_.send(worker_node(push.worker), protocol::Dropped{push});
+  }
+  for (const WorkerId worker : decision.cancel) cancel(worker, decide);
+  if (pushes_.size() == 0) ledger_.begin_superstep();  // Nobody owes a push, so this is a barrier.
+  for (const WorkerId worker : decision.release) release(worker, decide);
+  if (has_updates && evaluations_.is_due(ledger_.applied_count()) && roster_.evaluator().in &&
+      !evaluations_.is_full()) {
+    ask_evaluation(decide, false);
+  }
+  if (has_updates && checkpointer_.is_due(ledger_.applied_units())) {
+    checkpointer_.begin(decide, version_, progress());
+  }
+  if (options_.recording.decisions) {
+    out_.emit(Record{Record::File::Decisions, to_json(event, decision, version_)});
+  }
+  publish(std::move(decide));
+
+  for (const WorkerId worker : decision.release) {
+    if (slots_[worker] == SlotState::Computing) send_lease(worker);
+  }
+  recall_drained();
+  if (!ledger_.is_done()) return;
+  if (options_.samples > 0) return end({ExitCode::Ok, "every sample of the budget is applied"});
+  ledger_.extend(roster_.epochs());
+  recall_drained();
+}
+
+void Training::apply(const sync::Apply& update, protocol::Decide& decide) {
+  std::vector<PendingPush> pushes;
+  pushes.reserve(update.pushes.size());
+  for (const PushId& id : update.pushes) {
+    std::optional<PendingPush> push = pushes_.remove(id);
+    PACELINE_CHECK(push && push->is_complete(), "a policy applies a push that is complete, once");
+    pushes.push_back(std::move(*push));
+  }
+  if (!strategy_.code()) leave_out_outliers(pushes, decide);
+  assignment_->hold_back(pushes);
+  apply(std::move(pushes), decide);
+  apply(assignment_->take_complete(), decide);
+}
+
+void Training::apply(std::vector<PendingPush> pushes, protocol::Decide& decide) {
+  if (pushes.empty()) return;
+  // The servers sum in the order of the batches, so the result does not depend on who computed
+  // which.
+  std::ranges::sort(pushes, {},
+                    [](const PendingPush& push) { return std::pair(push.first.begin, push.id); });
+  decide.updates.push_back(update_rule_.make(pushes, assignment_->weigh(pushes)));
+  compare_with_one_machine(decide.updates.back());
+  metrics_.applied(pushes, assignment_->settle(pushes), version_);
+  metrics_.set_progress(++version_, ledger_);
+  quarantine_.settled(pushes);
+}
+
+void Training::compare_with_one_machine(const protocol::Update& update) {
+  if (update.weight == 0) return;
+  if (!roster_.split().is_split() && (update.share < 1 || update.largest < update.weight)) {
+    metrics_.differs({"whole_batches",
+                      "each worker trains whole batches, so the run makes fewer steps than one "
+                      "machine. More epochs or a higher learning rate may make up for that"});
+  } else if (update.share < 1 && !strategy_.policy().applies_whole_supersteps()) {
+    add_reason(metrics_.stats().pushes.differences,
+               {"policy",
+                "the policy has applied parts of a batch one by one, computed on older weights, so "
+                "the model may have learned less than on one machine: compare the final losses. "
+                "--sync bsp makes the steps of one machine"});
+  }
+}
+
+void Training::leave_out_outliers(std::vector<PendingPush>& pushes, protocol::Decide& decide) {
+  for (const PendingPush& push : quarantine_.screen(pushes)) {
+    assignment_->give_back(push.trained);
+    assignment_->give_back(push.failed);
+    decide.drop.push_back(push.id);
+    ++metrics_.stats().pushes.dropped;
+    out_.send(worker_node(push.id.worker), protocol::Dropped{push.id});
+  }
+}
+
+// Call it before the samples of dropped pushes return to the ledger. Afterwards a ledger that has
+// run out would seem to have free samples.
+void Training::note_contributions(const sync::Decision& decision) {
+  const bool is_supplied = ledger_.has_free();
+  if (is_supplied && !decision.apply.empty()) metrics_.stats().supplied_until = out_.now();
+  for (const sync::Apply& update : decision.apply) {
+    for (const PushId& push : update.pushes) metrics_.contributed(push.worker, is_supplied);
+  }
+  for (const PushId& push : decision.drop) {
+    if (pushes_.find(push) != nullptr) metrics_.contributed(push.worker, is_supplied);
+  }
+  for (const WorkerId worker : decision.cancel) metrics_.contributed(worker, is_supplied);
+}
+
+void Training::drop(const PushId& id, protocol::Decide& decide) {
+  const std::optional<PendingPush> push = pushes_.remove(id);
+  if (!push) return;
+  assignment_->give_back(push->trained);
+  assignment_->give_back(push->failed);
+  decide.drop.push_back(id);
+}
+
+// The worker comes back into the policy when it asks for its next step.
+void Training::cancel(WorkerId id, protocol::Decide& decide) {
+  slots_.apply(id, SlotEvent::Cancel, out_.now());
+  const PushId push = leases_[id].push(id);
+  drop(push, decide);
+  leases_.take_back(id);
+  ++leases_[id].next_step;
+  metrics_.cancelled(id);
+  out_.send(worker_node(id), protocol::Dropped{push, true});
+}
+
+void Training::release(WorkerId id, protocol::Decide& decide) {
+  WorkerLease& worker = leases_[id];
+  const bool is_in_flight = std::exchange(worker.is_in_flight, false);
+  if (!leases_.supply(id) && !is_in_flight) return drain(id);
+  slots_.apply(id, SlotEvent::Release, out_.now());
+  metrics_.released(id);
+  if (is_in_flight) return;  // It has its samples and its parameters.
+  worker.incarnation = roster_.incarnation(id);
+  worker.step = worker.next_step;
+  const PushId push = worker.push(id);
+  pushes_.expect({.id = push,
+                  .version = version_,
+                  .samples_applied = ledger_.applied_count(),
+                  .is_held = std::vector<bool>(options_.servers),
+                  .first = {.planned = worker.samples.batches().front().planned}});
+  decide.recipients.push_back({worker_node(id), push.incarnation, push.step});
+}
+
+void Training::send_lease(WorkerId id) { out_.send(worker_node(id), leases_.message_for(id)); }
+
+// ---- numbered decisions ----
+
+protocol::RunProgress Training::progress() const {
+  return ledger_.progress(
+      {.superstep = strategy_.policy().superstep(), .behind = update_rule_.mean_staleness()});
+}
+
+void Training::publish(protocol::Decide decide) {
+  if (decide.updates.empty() && decide.drop.empty() && decide.recipients.empty()) return;
+  decide.progress = progress();
+  const protocol::Decide& numbered = log_.publish(std::move(decide));
+  for (const protocol::Recipient& each : numbered.recipients) {
+    if (each.node.role != Role::Worker || !roster_.caches_model({each.node.index})) continue;
+    out_.send(each.node, protocol::CommitMarker{version_, numbered.progress});
+  }
+}
+
+void Training::checkpoint() {
+  protocol::Decide decide;
+  checkpointer_.begin(decide, version_, progress());
+  publish(std::move(decide));
+}
+
+void Training::ask_evaluation(protocol::Decide& decide, bool is_last) {
+  const protocol::Evaluate question = evaluations_.ask(
+      {.at = metrics_.since_start(), .version = version_, .samples = ledger_.applied_count()},
+      is_last);
+  decide.recipients.push_back({kEvaluator, 0, question.number});
+  out_.send(kEvaluator, question);
+}
+
+void Training::evaluate_last() {
+  protocol::Decide decide;
+  ask_evaluation(decide, true);
+  publish(std::move(decide));
+}
+
+// ---- what the servers report ----
+
+bool Training::take(std::uint32_t server, const protocol::Held& held) {
+  const WorkerId id = held.push.worker;
+  PendingPush* const push = pushes_.find(held.push);
+  if (ending_) return false;
+  if (push == nullptr) {
+    if (pushes_.orphans().note(held.push)) publish({.drop = {held.push}});
+    return false;
+  }
+  if (leases_[id].is_in_flight) {
+    pushes_.postpone(server, held);
+    return false;
+  }
+  for (const auto& [other, value] : held.products) push->products[other][server] = value;
+  if (!push->hold(server)) return false;
+  slots_.apply(id, SlotEvent::Push, out_.now());
+  leases_.take_pushed(*push, held);
+  metrics_.pushed(id);
+  if (push->trained.empty()) {
+    note_empty(held.push);
+  } else {
+    empty_.count = 0;
+  }
+  feed(sync::Pushed{held.push});
+  if (is_leaving(id)) dismiss(id);
+  return true;
+}
+
+// If no gradient comes any more, the run ends with the model as it is.
+void Training::note_empty(const PushId& push) {
+  std::string problem = metrics_.last_problem(push.worker);
+  if (problem.empty()) problem = "it did not say why";
+  ++metrics_.stats().pushes.failed;
+  out_.log(Level::Warning,
+           cat("worker ", push.worker, " has no gradient at its step ", push.step, ": ", problem));
+  // One broken machine must not end a run that another machine can go on with.
+  const auto is_here = [&](WorkerId id) { return !roster_.is_remote(id); };
+  if (!is_here(push.worker) && std::ranges::any_of(roster_.ready_workers(), is_here)) return;
+  if (empty_.count++ == 0) empty_.first_problem = std::move(problem);
+  if (empty_.count < 10 + 2 * std::uint64_t{slots_.size()}) return;
+  end({ExitCode::Failed, cat("the last ", empty_.count,
+                             " pushes had no gradient; the first: ", empty_.first_problem)});
+}
+
+void Training::postpone(Duration time) {
+  staffed_at_ += time;
+  for (auto& [worker, since] : leaving_) since += time;
+}
+
+// ---- what the workers report ----
+
+void Training::take(WorkerId id, const protocol::Ask& ask) {
+  const WorkerLease& worker = leases_[id];
+  if (slots_[id] == SlotState::Computing && ask.step <= worker.step) {
+    leases_.supply(id);  // A worker that reads ahead waits as long as its lease says `more`.
+    send_lease(id);
+  }
+  if (slots_[id] != SlotState::Cancelled) return;
+  if (ask.step < worker.next_step) {  // It has not heard of the cancellation.
+    out_.send(worker_node(id),
+              protocol::Dropped{{id, ask.incarnation, worker.next_step - 1}, true});
+  } else if (!ending_) {
+    enter_policy(id);
+  }
+}
+
+// ---- who comes and goes ----
+
+void Training::join(WorkerId id) {
+  if (ending_) return;
+  leases_[id] = {};
+  enter_policy(id);
+}
+
+void Training::enter_policy(WorkerId id) {
+  if (strategy_.is_spare(id)) {
+    metrics_.stats().workers[id.value].state = WorkerStats::State::SitsOut;
+    return;
+  }
+  slots_.apply(id, SlotEvent::Join, out_.now());
+  feed(sync::Joined{id});
+}
+
+// The worker has no samples, so the policy must not wait for it.
+void Training::drain(WorkerId id) {
+  slots_.apply(id, SlotEvent::Drain, out_.now());
+  metrics_.drained(id);
+  feed(sync::Left{id});
+}
+
+void Training::recall_drained() {
+  if (slots_.count(SlotState::Drained) == 0 || !ledger_.has_free()) return;
+  for (WorkerId id{0}; id.value < slots_.size() && slots_.count(SlotState::Drained) > 0;
+       ++id.value) {
+    if (!ending_ && slots_[id] == SlotState::Drained && assignment_->has_more_for(id))
+      enter_policy(id);
+  }
+}
+
+bool Training::awaits_last_push(WorkerId id, const protocol::Goodbye& goodbye) {
+  if (ending_ || !goodbye.has_pushed || slots_[id] != SlotState::Computing) return false;
+  leaving_[id] = out_.now();
+  return true;
+}
+
+void Training::dismiss(WorkerId id) {
+  if (roster_.leave(id, out_.now())) leave(id, Departure::Orderly);
+}
+
+void Training::leave(WorkerId id, Departure departure) {
+  const bool has_begun = leaving_.erase(id) == 0;  // its current step
+  const SlotState state = slots_[id];
+  if (state == SlotState::Away) return;  // It came back, but not as far as into the policy.
+  WorkerLease& worker = leases_[id];
+  const bool is_in_batch = departure == Departure::Lost && state == SlotState::Computing;
+  const bool is_in_policy = state == SlotState::Computing || state == SlotState::Waiting;
+  // A split batch keeps its size without a reserved slot, because the other parts grow.
+  const bool keeps_slot = is_in_policy && !roster_.split().is_split() &&
+                          departure == Departure::Lost && strategy_.policy().reserves_slots() &&
+                          roster_.machines().is_present(id);
+  slots_.apply(id, keeps_slot ? SlotEvent::Lose : SlotEvent::Leave, out_.now());
+  metrics_.left(id, roster_.count() > 0);
+  if (ending_) return;
+
+  protocol::Decide decide;
+  const std::uint64_t leased = ledger_.leased_count();
+  const std::uint64_t begun = is_in_batch ? assignment_->step_size() : 0;
+  const bool owes_push = std::exchange(worker.is_in_flight, false) || state == SlotState::Computing;
+  PushId push = leases_[id].push(id);
+  if (owes_push) drop(push, decide);
+  ++push.step;  // Dropping the next push tells the servers that it has lost the samples read ahead.
+  if (leases_.take_back(id) && state != SlotState::Computing) decide.drop.push_back(push);
+  if (const std::uint64_t freed = leased - ledger_.leased_count(); has_begun && freed > 0) {
+    metrics_.stats().samples.again.worker += ledger_.in_units(std::min(freed, begun));
+    if (owes_push) ++metrics_.stats().samples.leases_lost;
+  }
+  publish(std::move(decide));
+  if (is_in_policy && !keeps_slot) ledger_.begin_superstep();
+  if (is_in_policy) feed(sync::Left{id, keeps_slot});
+  recall_drained();
+}
+
+// At the end of an epoch the drained workers wait for the samples of a host that is cut off.
+bool Training::waits_for(std::span<const WorkerId> workers) const {
+  if (options_.samples == 0 && slots_.count(SlotState::Drained) > 0) return true;
+  if (ending_) return false;
+  std::uint32_t computing = 0;
+  for (const WorkerId id : workers) {
+    if (roster_.is_remote(id)) return false;  // Its network may only be busy.
+    if (slots_[id] == SlotState::Computing) ++computing;
+  }
+  return computing == slots_.count(SlotState::Computing) && slots_.count(SlotState::Waiting) > 0;
+}
+
+void Training::tick(ExitCode failure) {
+  const Time now = out_.now();
+  for (const auto& [id, since] : std::map(leaving_)) {
+    if (now - since > kLastPushDeadline) dismiss(id);
+  }
+  if (ending_) return;
+  for (const auto& [id, since] : std::map(slots_.away())) {
+    if (now - since <= options_.timeouts.slot && roster_.machines().is_present(id)) continue;
+    slots_.apply(id, SlotEvent::GiveUp, now);  // The lost worker did not come back in time.
+    ledger_.begin_superstep();
+    feed(sync::Left{id});
+    recall_drained();
+  }
+  if (const Duration alone = now - roster_.empty_since();
+      roster_.count() == 0 && alone > options_.timeouts.workers) {
+    end({failure, cat("no worker is left since ", seconds_text(alone))});
+  }
+  watch_the_quarantine(failure);
+  if (now - staffed_at_ > options_.timeouts.workers + options_.timeouts.start) {
+    end({failure, cat("no worker has reached all servers for ", seconds_text(now - staffed_at_),
+                      "; check the network between the machines, and resume")});
+  }
+}
+
+// A worker in quarantine waits for others to train its samples, so it would wait for ever if no
+// other worker is left. It counts as awaited itself. Only a second awaited worker may still come.
+void Training::watch_the_quarantine(ExitCode failure) {
+  if (roster_.ready_count() > 0) staffed_at_ = out_.now();
+  const bool may_come =
+      roster_.awaited_count() > 1 && out_.now() - staffed_at_ <= options_.timeouts.workers;
+  if (roster_.ready_count() > 0 || may_come || quarantine_.release_all()) return;
+  end({failure, cat("only ", name_of(metrics_.stats(), roster_.machines().main()),
+                    " is left, and its gradients cannot be right; resume the run on another "
+                    "machine")});
+}
+
+// ---- the end ----
+
+void Training::end(Stop reason) {
+  if (!ending_) ending_ = std::move(reason);
+}
+
+}  // namespace paceline::core::ps

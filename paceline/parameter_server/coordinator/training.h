@@ -1,0 +1,146 @@
+#pragma once
+
+#include <cstdint>
+#include <deque>
+#include <map>
+#include <memory>
+#include <optional>
+#include <string>
+
+#include "paceline/parameter_server/coordinator/checkpointer.h"
+#include "paceline/parameter_server/coordinator/evaluations.h"
+#include "paceline/parameter_server/coordinator/leases.h"
+#include "paceline/parameter_server/coordinator/metrics.h"
+#include "paceline/parameter_server/coordinator/quarantine.h"
+#include "paceline/parameter_server/coordinator/update_rule.h"
+
+// A policy knows only that workers join, push and leave. A real run also has samples, several
+// servers, repeated messages and workers that die in the middle of a push. Training translates
+// between the two: feed() gives the policy one event, and carry_out() acts on the answer. Without
+// it, each policy would have to handle all these faults itself.
+namespace paceline::core::ps {
+
+// How a worker leaves the run.
+enum class Departure : std::uint8_t {
+  Orderly,  // It has said goodbye, and will not come back.
+  Lost,     // It may have been in the middle of a batch, and may come back.
+};
+
+// The second stage of a coordinator. It tells the policy what the workers do, and turns the
+// policy's answers into numbered decisions for the servers and leases for the workers.
+//
+// Invariants:
+//   (1) the policy learns of a push once, when every server holds it;
+//   (2) a worker that leaves gives its samples back, but its complete push still counts;
+//   (3) the policy gets the next event only when its last decision is carried out;
+//   (4) once ending() is set, the model does not change any more.
+class Training {
+ public:
+  struct Parts {
+    const CoordinatorOptions& options;
+    Outbox& out;
+    Roster& roster;
+    Strategy& strategy;
+    DecisionLog& log;
+    Evaluations& evaluations;
+    Checkpointer& checkpointer;
+    Metrics& metrics;
+  };
+  Training(Parts parts, RunState state);
+  Training(const Training&) = delete;  // Its parts refer to each other.
+
+  // Releases the workers that are ready. With `stop`, training ends at once instead.
+  void start(const std::optional<Stop>& stop);
+  void resize(std::uint32_t workers);
+
+  // ---- workers, in their current incarnation
+  void join(WorkerId worker);
+  void take(WorkerId worker, const protocol::Ask& ask);
+  WorkerLease& lease_of(WorkerId worker) { return leases_[worker]; }
+  // True: the worker stays until the servers have reported its last push.
+  bool awaits_last_push(WorkerId worker, const protocol::Goodbye& goodbye);
+  bool is_leaving(WorkerId worker) const { return leaving_.contains(worker); }
+  void leave(WorkerId worker, Departure departure);  // The roster has removed it.
+  // True: nothing happens in the run until one of these workers answers.
+  bool waits_for(std::span<const WorkerId> workers) const;
+
+  // ---- servers and timers
+  // True: the report completes the push.
+  bool take(std::uint32_t server, const protocol::Held& held);
+  // failure: the exit code if the run cannot go on for lack of workers.
+  void tick(ExitCode failure);
+
+  void postpone(Duration time);  // The coordinator was frozen for `time`.
+  void checkpoint();             // Takes a checkpoint now.
+  void evaluate_last();
+
+  // ---- the end
+  // Ends training. The first reason counts.
+  void end(Stop reason);
+  const std::optional<Stop>& ending() const { return ending_; }  // null: training goes on
+
+  Quarantine& quarantine() { return quarantine_; }
+  const Ledger& ledger() const { return ledger_; }
+  // Some worker has a step, or is about to ask for one.
+  bool expects_push() const {
+    return slots_.count(SlotState::Computing) + slots_.count(SlotState::Cancelled) > 0;
+  }
+  std::size_t undecided() const { return pushes_.size(); }
+
+ private:
+  using Event = decltype(sync::Event::what);
+  // Pushes without a gradient since the last push that had one.
+  struct EmptyPushes {
+    std::uint64_t count = 0;
+    std::string first_problem;
+  };
+
+  void feed(Event event);
+  void carry_out(const sync::Event& event, const sync::Decision& decision);
+  void apply(const sync::Apply& apply, protocol::Decide& decide);
+  void apply(std::vector<PendingPush> pushes, protocol::Decide& decide);
+  void compare_with_one_machine(const protocol::Update& update);
+  void leave_out_outliers(std::vector<PendingPush>& pushes, protocol::Decide& decide);
+  void note_contributions(const sync::Decision& decision);
+  void drop(const PushId& push, protocol::Decide& decide);
+  void cancel(WorkerId worker, protocol::Decide& decide);
+  void release(WorkerId worker, protocol::Decide& decide);
+  void send_lease(WorkerId worker);
+  void ask_evaluation(protocol::Decide& decide, bool is_last);
+  void publish(protocol::Decide decide);
+  protocol::RunProgress progress() const;
+
+  void enter_policy(WorkerId worker);
+  void drain(WorkerId worker);
+  void recall_drained();
+  void dismiss(WorkerId worker);
+  void note_empty(const PushId& push);
+  void watch_the_quarantine(ExitCode failure);
+
+  const CoordinatorOptions& options_;
+  Outbox& out_;
+  Roster& roster_;
+  Strategy& strategy_;
+  DecisionLog& log_;
+  Evaluations& evaluations_;
+  Checkpointer& checkpointer_;
+  Metrics& metrics_;
+
+  Version version_;
+  Ledger ledger_;
+  WorkerSlots slots_;
+  std::unique_ptr<Assignment> assignment_;
+  Leases leases_;
+  PushTracker pushes_;
+  UpdateRule update_rule_{options_, roster_, ledger_, metrics_.stats()};
+  Quarantine quarantine_;
+
+  std::deque<Event> events_;  // The first one is being decided.
+  std::map<WorkerId, Time>
+      leaving_;  // Workers that have said goodbye, and whose last push the servers hold.
+  EmptyPushes empty_;
+  Time staffed_at_{};  // when a worker was last ready
+  std::optional<Stop> ending_;
+};
+
+}  // namespace paceline::core::ps

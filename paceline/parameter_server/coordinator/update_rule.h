@@ -1,0 +1,38 @@
+#pragma once
+
+#include <span>
+
+#include "paceline/algo/optim/momentum.h"
+#include "paceline/parameter_server/coordinator/assignment.h"
+
+namespace paceline::core::ps {
+
+// A policy says which pushes make an update, but not how far the update moves the model. With n
+// workers, ASP makes n updates where BSP makes one, and its gradients are stale. The same learning
+// rate and momentum would then train very differently. So this rule scales the rate by the update's
+// share of a superstep, and gives the servers the mean staleness so far. They correct the momentum
+// of each parameter group with it (algo/optim/momentum.h). The options lr_scale and momentum_scale
+// switch these two corrections off.
+class UpdateRule {
+ public:
+  UpdateRule(const CoordinatorOptions& options, const Roster& roster, const Ledger& ledger,
+             RunStats& stats)
+      : options_(options), roster_(roster), ledger_(ledger), stats_(stats) {}
+
+  // Call it before the ledger settles the pushes, because the schedule reads the ledger.
+  protocol::Update make(std::span<const PendingPush> pushes, const Weights& weights);
+
+  double mean_staleness() const { return behind_.value(); }  // in supersteps
+  void resume(double mean_staleness, Version version) { behind_ = {mean_staleness, version}; }
+
+ private:
+  double cooldown(std::uint64_t superstep_size) const;
+
+  const CoordinatorOptions& options_;
+  const Roster& roster_;
+  const Ledger& ledger_;
+  RunStats& stats_;
+  optim::MeanStaleness behind_;
+};
+
+}  // namespace paceline::core::ps

@@ -1,0 +1,99 @@
+#include "paceline/parameter_server/push/coded/code_word.h"
+
+#include <utility>
+
+#include "paceline/algo/coding/encode.h"
+#include "paceline/algo/optim/mean.h"
+#include "paceline/base/text.h"
+#include "paceline/parameter_server/push/coded/partitions.h"
+#include "paceline/parameter_server/push/codes.h"
+
+namespace paceline::core::ps::coded {
+namespace {
+
+class CodeWordMaker final : public PushMaker {
+ public:
+  CodeWordMaker(const MakerOptions& options, const coding::GradientCode& code)
+      : pool_(*options.pool), partitions_(options, code) {}
+
+  std::uint32_t gradients(std::uint64_t count, std::uint64_t batch) const override {
+    return partitions_.with_samples(count, batch);
+  }
+
+  GradientComputed make(Trainer& trainer, const Compute& compute,
+                        const std::atomic<bool>& cancelled) override {
+    GradientComputed computed = partitions_.compute(trainer, compute, cancelled);
+    if (!computed.error.empty() || cancelled) return computed;
+    for (std::size_t s = 0; s < compute.parameters.size(); ++s) {
+      const std::size_t size = floats(compute.parameters[s]).size();
+      const MutablePayload word =
+          pool_.take(coding::component_length(size, partitions_.components()) * sizeof(float));
+      coding::encode<float>(partitions_.weights(), partitions_.components(),
+                            partitions_.of_shard(s), floats(word));
+      if (const Status sound = check_encoded(floats(word)); !sound) {
+        computed.error = to_string(sound.error());
+      }
+      computed.parts.push_back({word});
+    }
+    partitions_.forget();
+    return computed;
+  }
+
+ private:
+  BufferPool& pool_;
+  Partitions partitions_;
+};
+
+class CodeWordMerger final : public PushMerger {
+ public:
+  CodeWordMerger(const protocol::Configure& configure, std::unique_ptr<coding::GradientCode> code)
+      : size_(configure.count), coding_(configure.coding), code_(std::move(code)) {}
+
+  Status check(const protocol::Push&, std::size_t bytes, Version) override {
+    const std::size_t wanted =
+        coding::component_length(size_, code_->shape().components) * sizeof(float);
+    if (bytes == wanted) return {};
+    return fail(Code::InvalidArgument,
+                cat("it has ", bytes, " bytes, a code word of this shard has ", wanted));
+  }
+
+  Status merge(const protocol::Update& update, std::span<const HeldPush* const> pushes,
+               const Take& take) override {
+    std::vector<std::uint32_t> survivors;
+    std::vector<std::span<const float>> words;
+    for (const HeldPush* push : pushes) {
+      const auto slot = slot_in(coding_, push->push.worker);
+      if (!slot) return fail(Code::InvalidArgument, "told to apply the push of a spare worker");
+      survivors.push_back(*slot);
+      words.push_back(floats(push->payload));
+    }
+    const auto decoding = code_->decoding_of(survivors);
+    if (!decoding) return fail(decoding.error());
+    const float divisor = optim::weight_of(update.weight, update.largest);
+    coding::decode_in_blocks(**decoding, words, size_,
+                             [&](std::size_t first, std::span<float> sum) {
+                               for (float& value : sum) value /= divisor;
+                               take(first, sum);
+                             });
+    return {};
+  }
+
+ private:
+  std::size_t size_;
+  protocol::Coding coding_;
+  std::unique_ptr<coding::GradientCode> code_;
+};
+
+}  // namespace
+
+std::shared_ptr<PushMaker> make_code_word_maker(const MakerOptions& options,
+                                                const coding::GradientCode& code) {
+  return std::make_shared<CodeWordMaker>(options, code);
+}
+
+std::unique_ptr<PushMerger> make_code_word_merger(const protocol::Configure& configure,
+                                                  std::unique_ptr<coding::GradientCode> code) {
+  return std::make_unique<CodeWordMerger>(configure, std::move(code));
+}
+
+}  // namespace paceline::core::ps::coded

@@ -1,0 +1,85 @@
+#include "paceline/parameter_server/push/coded/library.h"
+
+#include <utility>
+#include <vector>
+
+#include "paceline/algo/coding/registry.h"
+#include "paceline/base/text.h"
+#include "paceline/parameter_server/push/coded/code_word.h"
+#include "paceline/parameter_server/push/coded/coded_bsp.h"
+#include "paceline/parameter_server/push/coded/sketched_push.h"
+
+namespace paceline::core::ps::coded {
+namespace {
+
+class LibraryCode final : public GradientCode {
+ public:
+  LibraryCode(coding::RunCode code, protocol::Coding coding)
+      : coding_(std::move(coding)),
+        spec_(code.spec()),
+        code_(std::move(code.linear)),
+        low_rank_(std::move(code.low_rank)) {}
+
+  std::string spec() const override { return spec_; }
+  std::uint32_t partitions() const override { return code_->shape().partitions; }
+  std::uint32_t stragglers() const override { return code_->shape().stragglers; }
+  bool needs_whole_tensors() const override { return low_rank_.has_value(); }
+  Status check(std::span<const Tensor> tensors) const override {
+    if (!low_rank_) return {};
+    std::vector<TensorShape> shapes;
+    for (const Tensor& tensor : tensors) shapes.push_back(tensor.matrix());
+    return coding::check_rank(*low_rank_, shapes);
+  }
+  std::optional<std::string> no_saving_warning(
+      std::span<const Tensor> tensors, std::uint64_t batch,
+      std::span<const std::uint32_t> ranks) const override {
+    if (!low_rank_) return std::nullopt;
+    return coding::no_saving_warning(tensors, first_rank(*low_rank_, *code_, batch), ranks);
+  }
+  std::unique_ptr<sync::SyncPolicy> make_policy() const override {
+    return std::make_unique<CodedBSP>(code_, coding_);
+  }
+
+ private:
+  protocol::Coding coding_;
+  std::string spec_;
+  std::shared_ptr<const coding::GradientCode> code_;
+  std::optional<coding::LowRankOptions> low_rank_;
+};
+
+class Library final : public CodeLibrary {
+ public:
+  Result<std::unique_ptr<GradientCode>> plan(const protocol::Coding& coding) const override {
+    auto code = coding::make_run_code(coding.spec, coding.workers, coding.seed);
+    if (!code) return fail(code.error());
+    return std::make_unique<LibraryCode>(std::move(*code), coding);
+  }
+
+  Result<std::shared_ptr<PushMaker>> maker(const MakerOptions& options) const override {
+    const protocol::Coding& coding = options.coding;
+    if (!slot_in(coding, options.worker)) {
+      return fail(Code::InvalidArgument, cat("the run's code is of ", coding.workers, " workers"));
+    }
+    const auto code = coding::make_run_code(coding.spec, coding.workers, coding.seed);
+    if (!code) return fail(code.error());
+    return code->low_rank ? make_sketch_maker(options, *code->linear)
+                          : make_code_word_maker(options, *code->linear);
+  }
+
+  Result<std::unique_ptr<PushMerger>> merger(const protocol::Configure& configure) const override {
+    const protocol::Coding& coding = configure.coding;
+    auto code = coding::make_run_code(coding.spec, coding.workers, coding.seed);
+    if (!code) return fail(code.error());
+    return code->low_rank ? make_sketch_merger(configure, std::move(*code))
+                          : make_code_word_merger(configure, std::move(code->linear));
+  }
+};
+
+}  // namespace
+
+const CodeLibrary& library() {
+  static const Library library;
+  return library;
+}
+
+}  // namespace paceline::core::ps::coded

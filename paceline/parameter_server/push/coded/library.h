@@ -1,0 +1,10 @@
+#pragma once
+
+#include "paceline/parameter_server/push/codes.h"
+
+namespace paceline::core::ps::coded {
+
+// Returns all gradient codes that a run can train with. The library is never destroyed.
+const CodeLibrary& library();
+
+}  // namespace paceline::core::ps::coded

@@ -1,0 +1,50 @@
+#pragma once
+
+#include <atomic>
+#include <cstdint>
+#include <span>
+#include <vector>
+
+#include "paceline/algo/coding/code.h"
+#include "paceline/parameter_server/push/push.h"
+
+namespace paceline::core::ps::coded {
+
+// Computes the gradients that a worker encodes: one for each of its partitions of a superstep. A
+// partition has `batch` samples. At the end of a run the last partitions have fewer, or none.
+class Partitions {
+ public:
+  Partitions(const MakerOptions& options, const coding::GradientCode& code);
+
+  // Counts this worker's partitions that have samples. Any thread may call it.
+  std::uint32_t with_samples(std::uint64_t count, std::uint64_t batch) const;
+
+  // Computes the gradients, and returns all of the result but its parts. Other workers encode the
+  // same partitions, so a gradient that fails is an error for the whole run.
+  GradientComputed compute(Trainer& trainer, const Compute& compute,
+                           const std::atomic<bool>& cancelled);
+  // Returns one shard of each gradient. The span is empty for a partition without samples.
+  std::vector<std::span<const float>> of_shard(std::size_t shard) const;
+  // Returns the code's weights, each times its partition's share of a full partition.
+  std::span<const double> weights() const { return weights_; }
+  std::uint32_t components() const { return components_; }
+  // Frees the gradients.
+  void forget() { gradients_.clear(); }
+
+ private:
+  std::uint64_t samples_of(std::size_t held, std::uint64_t count, std::uint64_t batch) const;
+
+  BufferPool& pool_;
+  std::vector<protocol::Shard> shards_;
+  std::uint32_t components_;
+  std::vector<std::uint32_t> partitions_;  // This worker's partitions, in ascending order.
+  std::vector<double> encoding_;
+  std::vector<double> weights_;
+  std::uint64_t seed_;
+  std::vector<MutablePayload> gradients_;  // Null for a partition without samples.
+};
+
+// Finite gradients may still overflow when they are weighted and added up.
+Status check_encoded(std::span<const float> payload);
+
+}  // namespace paceline::core::ps::coded

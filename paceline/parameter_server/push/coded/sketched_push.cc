@@ -1,0 +1,300 @@
+#include "paceline/parameter_server/push/coded/sketched_push.h"
+
+#include <algorithm>
+#include <map>
+#include <set>
+#include <utility>
+
+#include "paceline/algo/coding/encode.h"
+#include "paceline/algo/coding/layered.h"
+#include "paceline/algo/optim/mean.h"
+#include "paceline/base/text.h"
+#include "paceline/parameter_server/push/coded/partitions.h"
+#include "paceline/parameter_server/push/codes.h"
+#include "paceline/parameter_server/shards.h"
+
+namespace paceline::core::ps::coded {
+namespace {
+
+constexpr Duration kMaxAskAgain = std::chrono::seconds(8);
+
+std::uint64_t hash_of(std::span<const std::uint32_t> ranks, Version version) {
+  std::uint64_t hash = version;
+  for (const std::uint32_t rank : ranks) hash = (hash ^ rank) * 0x100000001b3U;
+  return hash;
+}
+
+// A word keeps its random matrices for as long as the ranks stay the same.
+struct SketchedShard {
+  std::vector<TensorShape> tensors;
+  std::vector<std::uint32_t> ranks = {};
+  std::shared_ptr<coding::LayeredWord> word = {};
+  Version version = 0;
+
+  void begin(Version next, const std::vector<std::uint32_t>& wanted) {
+    if (!word || ranks != wanted) word = std::make_shared<coding::LayeredWord>(tensors, wanted);
+    ranks = wanted;
+    version = next;
+  }
+};
+
+// ---- the worker's side ----
+
+class SketchMaker final : public PushMaker {
+ public:
+  SketchMaker(const MakerOptions& options, const coding::GradientCode& code,
+              std::vector<SketchedShard> shards)
+      : pool_(*options.pool), partitions_(options, code), shards_(std::move(shards)) {}
+
+  std::uint32_t gradients(std::uint64_t count, std::uint64_t batch) const override {
+    return partitions_.with_samples(count, batch);
+  }
+
+  GradientComputed make(Trainer& trainer, const Compute& compute,
+                        const std::atomic<bool>& cancelled) override {
+    GradientComputed computed = partitions_.compute(trainer, compute, cancelled);
+    if (!computed.error.empty() || cancelled) return computed;
+    for (std::uint32_t s = 0; s < shards_.size(); ++s) {
+      const protocol::Parameters& head = compute.heads[s];
+      shards_[s].begin(head.version, head.ranks);
+      const auto payload = encode(s, *shards_[s].word);
+      if (!payload) {
+        computed.error = to_string(payload.error());
+        return computed;
+      }
+      computed.parts.push_back({*payload, hash_of(head.ranks, head.version)});
+    }
+    return computed;
+  }
+
+  Result<Payload> more(std::uint32_t server, const protocol::Extend& question) override {
+    // A worker that got its parameters late has computed at another version.
+    const SketchedShard& shard = shards_[server];
+    if (!shard.word || shard.version != question.version) return Payload();
+    coding::LayeredWord word = shard.word->plain(question.tensors);
+    return word.floats(1) > 0 ? encode(server, word) : Payload();
+  }
+
+ private:
+  Result<Payload> encode(std::uint32_t server, coding::LayeredWord& word) {
+    const std::uint32_t components = partitions_.components();
+    const MutablePayload payload = pool_.take(word.floats(components) * sizeof(float));
+    word.encode(partitions_.weights(), components, partitions_.of_shard(server), floats(payload));
+    if (const Status sound = check_encoded(floats(payload)); !sound) return fail(sound.error());
+    return payload;
+  }
+
+  BufferPool& pool_;
+  Partitions partitions_;
+  std::vector<SketchedShard> shards_;
+};
+
+// ---- the server's side ----
+
+using Words = std::map<std::uint32_t, Payload>;  // by the worker's number in the code
+
+std::vector<std::uint32_t> senders_of(const Words& words) {
+  std::vector<std::uint32_t> senders;
+  for (const auto& [slot, word] : words) senders.push_back(slot);
+  return senders;
+}
+
+// The compute thread owns this while `is_busy`.
+struct ShardSum {
+  std::vector<float> values;
+  Result<std::vector<std::uint32_t>> missing;  // Tensors whose rank was too high.
+  std::atomic<bool> is_busy = false;
+
+  void decode(coding::LayeredWord& word, coding::GradientCode& code, const Words& words) {
+    try {
+      std::vector<std::span<const float>> payloads;
+      for (const auto& [slot, payload] : words) payloads.push_back(floats(payload));
+      missing = word.decode(code, senders_of(words), payloads, values);
+    } catch (const std::bad_alloc&) {
+      missing = fail(Code::Refused, "the machine has no memory to decode the sketches");
+    }
+    is_busy = false;
+  }
+};
+
+class SketchMerger final : public PushMerger {
+ public:
+  SketchMerger(const protocol::Configure& configure, coding::RunCode code)
+      : coding_(configure.coding),
+        tracker_(configure.tensors, first_rank(*code.low_rank, *code.linear, configure.batch)),
+        code_(std::move(code.linear)),
+        shard_{configure.tensors} {
+    shard_.begin(0, tracker_.at(0));
+    sum_->values.resize(configure.count);
+  }
+
+  std::vector<std::uint32_t> ranks() const override { return shard_.ranks; }
+
+  Status check(const protocol::Push& push, std::size_t bytes, Version version) override {
+    if (push.mixing == hash_of(shard_.ranks, version)) return check_size(*shard_.word, bytes);
+    return fail(Code::InvalidArgument, "its sketches have another version or other ranks");
+  }
+
+  Status merge(const protocol::Update& update, std::span<const HeldPush* const>,
+               const Take& take) override {
+    if (stage_ != Stage::Complete) {
+      return fail(Code::InvalidArgument, "told to apply a sum of sketches that is not there");
+    }
+    const float divisor = optim::weight_of(update.weight, update.largest);
+    const std::span sum(sum_->values);
+    for (std::size_t at = 0; at < sum.size(); at += coding::kDecodeBlock) {
+      const auto block = sum.subspan(at, std::min(coding::kDecodeBlock, sum.size() - at));
+      for (float& value : block) value /= divisor;
+      take(at, block);
+    }
+    stage_ = Stage::Collecting;
+    shard_.begin(shard_.version + 1, tracker_.at(shard_.version + 1));
+    return {};
+  }
+
+  bool holds_back() const override { return is_decodable_ && stage_ != Stage::Complete; }
+
+  Status take(const ServerView& view, const protocol::Extension& extension,
+              const Payload& payload) override {
+    const PushId& push = extension.push;
+    const WorkerPushes* const worker = view.workers.find(push.worker);
+    if (stage_ != Stage::Asking || worker == nullptr) return {};
+    if (!has_version(*worker, view) || push_of(*worker->released) != push) return {};
+    if (Status fits = check_size(*rest_, size_of(payload)); !fits) return fits;
+    answers_.emplace(slot_of(push), payload);
+    heard_ = view.now;
+    return {};
+  }
+
+  Status follow(const ServerView& view, Outbox& out) override {
+    // If this process was frozen, it has not read the answers yet.
+    if (view.now - std::exchange(looked_, view.now) > kFrozen) heard_ = view.now;
+    Words pushes = held_words(view);
+    is_decodable_ = code_->can_decode(senders_of(pushes));
+    if (stage_ == Stage::Collecting && is_decodable_) decode(shard_.word, std::move(pushes), out);
+    if (stage_ == Stage::Decoding && !sum_->is_busy) {
+      if (!sum_->missing) return fail(sum_->missing.error());
+      stage_ = Stage::Complete;
+      if (!sum_->missing->empty()) begin_asking(view);
+    }
+    if (stage_ != Stage::Asking) return {};
+    if (!code_->can_decode(senders_of(answers_))) return ask(view, out);
+    decode(rest_, std::exchange(answers_, {}), out);
+    return {};
+  }
+
+ private:
+  enum class Stage : std::uint8_t { Collecting, Decoding, Asking, Complete };
+
+  Status check_size(const coding::LayeredWord& word, std::size_t bytes) const {
+    const std::size_t wanted = word.floats(code_->shape().components) * sizeof(float);
+    if (bytes == wanted) return {};
+    return fail(Code::InvalidArgument, cat("its code word has ", bytes, " bytes, not ", wanted));
+  }
+
+  bool has_version(const WorkerPushes& worker, const ServerView& view) const {
+    return worker.released && worker.version == view.version &&
+           slot_in(coding_, push_of(*worker.released).worker);
+  }
+  std::uint32_t slot_of(const PushId& push) const { return *slot_in(coding_, push.worker); }
+
+  // Two incarnations of a worker push the same sketch, so the first one is enough. The server may
+  // also hold a push of an older version, until a new coordinator hears of it.
+  Words held_words(const ServerView& view) const {
+    Words words;
+    view.workers.for_each([&](const WorkerPushes& worker) {
+      const auto held = std::ranges::find(worker.held, view.version, &HeldPush::version);
+      if (held == worker.held.end() || !slot_in(coding_, held->push.worker)) return;
+      words.emplace(slot_of(held->push), held->payload);
+    });
+    return words;
+  }
+
+  // The job may outlive the merger.
+  void decode(const std::shared_ptr<coding::LayeredWord>& word, Words words, Outbox& out) {
+    stage_ = Stage::Decoding;
+    sum_->is_busy = true;
+    out.emit(Decode{[word, sum = sum_, code = code_, all = std::move(words)] {
+      sum->decode(*word, *code, all);
+    }});
+  }
+
+  void begin_asking(const ServerView& view) {
+    stage_ = Stage::Asking;
+    rest_ = std::make_shared<coding::LayeredWord>(shard_.word->plain(*sum_->missing));
+    for (const std::uint32_t tensor : *sum_->missing) tracker_.fail(tensor, shard_.version);
+    told_.clear();
+    heard_ = asked_ = view.now;
+    wait_ = view.retry;
+  }
+
+  // Every worker that got this version can send more of its gradients.
+  Status ask(const ServerView& view, Outbox& out) {
+    if (view.now - asked_ >= wait_) {
+      asked_ = view.now;
+      wait_ = std::min(2 * wait_, kMaxAskAgain);
+      told_.clear();
+    }
+    view.workers.for_each([&](const WorkerPushes& worker) {
+      if (!has_version(worker, view)) return;
+      if (worker.is_computing()) heard_ = view.now;
+      const PushId push = push_of(*worker.released);
+      if (answers_.contains(slot_of(push)) || !told_.insert(push).second) return;
+      out.send(worker.released->node, protocol::Extend{push, *sum_->missing, view.version});
+    });
+    if (view.now - std::max(heard_, view.led_since) <= view.give_up) return {};
+    return fail(
+        Code::Unavailable,
+        cat("the sketches of version ", view.version, " cannot be decoded: ", answers_.size(),
+            " workers have answered, none for ", fixed(to_seconds(view.now - heard_), 0), " s"));
+  }
+
+  protocol::Coding coding_;
+  coding::RankTracker tracker_;
+  std::shared_ptr<coding::GradientCode> code_;  // The loop calls only its const methods.
+  SketchedShard shard_;                         // Its version counts this merger's updates.
+  std::shared_ptr<ShardSum> sum_ = std::make_shared<ShardSum>();
+  Stage stage_ = Stage::Collecting;
+  bool is_decodable_ = false;                  // The held pushes suffice for the code.
+  std::shared_ptr<coding::LayeredWord> rest_;  // The tensors that the server asks for.
+  Words answers_;
+  std::set<PushId> told_;  // Pushes that the server has asked for.
+  Time looked_{};
+  Time heard_{};  // Last time that a worker answered, or was still computing.
+  Time asked_{};
+  Duration wait_{};  // Delay until the server asks all workers again.
+};
+
+}  // namespace
+
+// The server can rebuild the sum of each group by itself.
+std::uint64_t first_rank(const coding::LowRankOptions& options, const coding::GradientCode& code,
+                         std::uint64_t batch) {
+  return options.rank ? *options.rank : batch * code.partitions_in_group();
+}
+
+Result<std::shared_ptr<PushMaker>> make_sketch_maker(const MakerOptions& options,
+                                                     const coding::GradientCode& code) {
+  std::vector<SketchedShard> shards;
+  for (const protocol::Shard& shard : options.shards) {
+    shards.push_back({tensors_in(options.tensors, shard.begin, shard.begin + shard.count)});
+    if (shards.back().tensors.empty()) {
+      return fail(Code::InvalidArgument,
+                  "the coordinator cuts shards within a tensor of this model");
+    }
+  }
+  return std::make_shared<SketchMaker>(options, code, std::move(shards));
+}
+
+Result<std::unique_ptr<PushMerger>> make_sketch_merger(const protocol::Configure& configure,
+                                                       coding::RunCode code) {
+  std::uint64_t floats = 0;
+  for (const TensorShape& tensor : configure.tensors) floats += tensor.size();
+  if (floats != configure.count) {
+    return fail(Code::InvalidArgument,
+                cat("the tensors of a shard of ", configure.count, " floats have ", floats));
+  }
+  return std::make_unique<SketchMerger>(configure, std::move(code));
+}
+
+}  // namespace paceline::core::ps::coded

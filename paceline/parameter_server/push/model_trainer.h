@@ -1,0 +1,29 @@
+#pragma once
+
+#include <cstdint>
+#include <span>
+#include <string>
+
+#include "paceline/core/gradient_source.h"
+#include "paceline/parameter_server/push/trainer.h"
+
+namespace paceline::core::ps {
+
+// A Trainer for a model that only computes gradients: a LibTorch module, an Eigen network or the
+// simulator's objective. It finds the samples of a batch (SampleOrder). It never copies the model.
+class ModelTrainer final : public Trainer {
+ public:
+  // `source` outlives the trainer. `dataset_size` counts the training samples and is at least 1.
+  ModelTrainer(GradientSource& source, std::uint64_t dataset_size, std::string inputs = {});
+
+  const TrainerInfo& info() const override { return info_; }
+  void initial_parameters(std::span<float> parameters) override;
+  Result<BatchResult> compute_gradient(const BatchRequest& batch, ConstShards parameters,
+                                       Shards gradient) override;
+
+ private:
+  GradientSource& source_;
+  TrainerInfo info_;
+};
+
+}  // namespace paceline::core::ps

@@ -1,0 +1,233 @@
+#include "paceline/parameter_server/push/push.h"
+
+#include <algorithm>
+#include <cmath>
+#include <limits>
+#include <new>
+#include <utility>
+
+#include "paceline/algo/optim/mean.h"
+#include "paceline/base/finite.h"
+#include "paceline/base/text.h"
+#include "paceline/parameter_server/push/codes.h"
+
+namespace paceline::core::ps {
+namespace {
+
+constexpr const char* kNoMemory =
+    "the machine has no more memory: fewer workers or a smaller model need less";
+
+Error no_codes(const protocol::Coding& coding) {
+  return {Code::InvalidArgument,
+          cat("the run has the gradient code '", coding.spec, "', and this program knows no codes"),
+          "use the same build of Paceline in every process of the run"};
+}
+
+// A plain push is the gradient of one batch. If the batch fails, the push has no samples.
+class PlainMaker final : public PushMaker {
+ public:
+  explicit PlainMaker(const MakerOptions& options)
+      : pool_(*options.pool), seed_(options.seed), tensors_(options.tensors) {}
+
+  GradientComputed make(Trainer& trainer, const Compute& compute,
+                        const std::atomic<bool>& cancelled) override {
+    GradientComputed computed{.step = compute.step};
+    std::vector<std::span<float>> gradient;
+    for (const Payload& shard : compute.parameters) {
+      const MutablePayload payload = pool_.take(size_of(shard));
+      gradient.push_back(floats(payload));
+      computed.parts.push_back({payload});
+    }
+    const auto on_final = [&](std::uint64_t offset) {
+      for (std::uint32_t s = 0; compute.send_ahead && s < gradient.size(); ++s) {
+        const std::size_t open = std::min(offset, gradient[s].size());
+        compute.send_ahead(s, computed.parts[s].payload, open * sizeof(float));
+        offset -= open;
+      }
+    };
+    auto result =
+        trainer.compute_gradient({seed_, compute.begin, compute.count, cancelled, on_final},
+                                 views_of(compute.parameters), gradient);
+    if (!result) {
+      computed.problem = to_string(result.error());
+      for (PushPart& part : computed.parts) part = {};
+      return computed;
+    }
+    computed.loss = result->loss;
+    computed.samples = compute.count;
+    computed.norm =
+        norm_of(std::vector<std::span<const float>>(gradient.begin(), gradient.end()), tensors_);
+    computed.took = result->took;
+    computed.hyperparameters = std::move(result->hyperparameters);
+    computed.reduction = result->reduction;
+    computed.findings = std::move(result->findings);
+    return computed;
+  }
+
+ private:
+  BufferPool& pool_;
+  std::uint64_t seed_;
+  std::vector<Tensor> tensors_;
+};
+
+// This merger takes the weighted mean of pushes without a code.
+class PlainMerger final : public PushMerger {
+ public:
+  explicit PlainMerger(const protocol::Configure& configure) : size_(configure.count) {}
+
+  Status check(const protocol::Push& push, std::size_t bytes, Version) override {
+    const std::size_t wanted = push.samples > 0 ? size_ * sizeof(float) : 0;
+    if (bytes == wanted) return {};
+    return fail(Code::InvalidArgument, cat("it has ", bytes, " bytes, this shard wants ", wanted));
+  }
+
+  // Merges block by block, so that a block stays in the cache until the parameters are updated.
+  Status merge(const protocol::Update& update, std::span<const HeldPush* const> pushes,
+               const Take& take) override {
+    constexpr std::size_t kBlock = 4096;
+    std::vector<optim::Weighted> all;
+    if (update.weights.size() != pushes.size()) {
+      return fail(Code::InvalidArgument, "told to apply a push without a weight");
+    }
+    for (std::size_t i = 0; i < pushes.size(); ++i) {
+      const Payload& payload = pushes[i]->payload;
+      // A worker that lies may send its samples to some servers only. The others add zeros.
+      if (update.weights[i] == 0 || !payload) continue;
+      all.push_back({floats(payload), optim::weight_of(update.weights[i], update.largest)});
+    }
+    const float divisor = optim::weight_of(update.weight, update.largest);
+    const bool is_mean = all.size() == 1 && all[0].weight == 1 && divisor == 1;
+    std::vector<optim::Weighted> some = all;
+    float block[kBlock];
+    if (all.empty()) std::ranges::fill(block, 0.0F);
+    for (std::size_t first = 0; first < size_; first += kBlock) {
+      const std::size_t count = std::min(kBlock, size_ - first);
+      for (std::size_t i = 0; i < all.size(); ++i) {
+        some[i].gradient = all[i].gradient.subspan(first, count);
+      }
+      const std::span<float> mean(block, count);
+      if (!is_mean && !all.empty()) optim::mean_into(mean, some, divisor);
+      take(first, is_mean ? some[0].gradient : mean);
+    }
+    return {};
+  }
+
+ private:
+  std::size_t size_;
+};
+
+}  // namespace
+
+protocol::OptimizerConfig to_protocol(const optim::OptimizerConfig& config) {
+  return {config.name,  config.momentum, config.nesterov, config.weight_decay,
+          config.beta1, config.beta2,    config.eps};
+}
+
+void merge_hyperparameters(std::vector<protocol::Hyperparameters>& chosen,
+                           std::span<const protocol::Hyperparameters> other) {
+  for (std::size_t g = 0; g < other.size(); ++g) {
+    if (g == chosen.size()) chosen.push_back(other[g]);
+    if (other[g].rate > chosen[g].rate) chosen[g] = other[g];
+  }
+}
+
+optim::OptimizerConfig from_protocol(const protocol::OptimizerConfig& optimizer) {
+  return {optimizer.name,  optimizer.momentum, optimizer.nesterov, optimizer.weight_decay,
+          optimizer.beta1, optimizer.beta2,    optimizer.eps};
+}
+
+std::optional<std::uint32_t> slot_in(const protocol::Coding& coding, WorkerId worker) {
+  if (coding.ranks.empty()) {
+    return worker.value < coding.workers ? std::optional(worker.value) : std::nullopt;
+  }
+  const auto found = std::ranges::lower_bound(coding.ranks, worker);
+  if (found == coding.ranks.end() || *found != worker) return std::nullopt;
+  return static_cast<std::uint32_t>(found - coding.ranks.begin());
+}
+
+std::uint32_t PushMaker::gradients(std::uint64_t, std::uint64_t) const { return 1; }
+
+Result<Payload> PushMaker::more(std::uint32_t, const protocol::Extend&) { return Payload(); }
+
+std::vector<std::span<const float>> views_of(const std::vector<Payload>& shards) {
+  std::vector<std::span<const float>> views;
+  views.reserve(shards.size());
+  for (const Payload& shard : shards) views.push_back(floats(shard));
+  return views;
+}
+
+double norm_of(ConstShards shards, std::span<const Tensor> tensors) {
+  double sum = 0;
+  std::span<const float> rest;
+  for (const Tensor& tensor : tensors) {
+    for (std::size_t left = tensor.size(); left > 0 && !(rest.empty() && shards.empty());) {
+      if (rest.empty()) rest = std::exchange(shards, shards.subspan(1)).front();
+      const std::size_t count = std::min(left, rest.size());
+      if (tensor.kind == TensorKind::Trained) sum += sum_of_squares(rest.first(count));
+      rest = rest.subspan(count);
+      left -= count;
+    }
+  }
+  return std::isfinite(sum) ? std::sqrt(sum) : double{std::numeric_limits<float>::max()};
+}
+
+GradientComputed carry_out(const Compute& compute, Trainer& trainer,
+                           const std::atomic<bool>& cancelled) {
+  try {
+    return compute.maker->make(trainer, compute, cancelled);
+  } catch (const std::bad_alloc&) {
+    return {.step = compute.step, .error = kNoMemory};
+  }
+}
+
+MoreComputed carry_out(const ComputeMore& more) {
+  MoreComputed computed{.server = more.server, .answer = {more.question.push}};
+  try {
+    const auto payload = more.maker->more(more.server, more.question);
+    if (payload) {
+      computed.payload = *payload;
+    } else {
+      computed.error = to_string(payload.error());
+    }
+  } catch (const std::bad_alloc&) {
+    computed.error = kNoMemory;
+  }
+  return computed;
+}
+
+Result<std::shared_ptr<PushMaker>> make_push_maker(const MakerOptions& options,
+                                                   const CodeLibrary* codes) {
+  if (options.coding.spec.empty()) return std::make_shared<PlainMaker>(options);
+  if (codes == nullptr) return fail(no_codes(options.coding));
+  if (!slot_in(options.coding, options.worker))
+    return std::make_shared<PlainMaker>(options);  // It gets no step.
+  return codes->maker(options);
+}
+
+Result<std::unique_ptr<PushMerger>> make_push_merger(const protocol::Configure& configure,
+                                                     const CodeLibrary* codes) {
+  if (configure.coding.spec.empty()) return std::make_unique<PlainMerger>(configure);
+  if (codes == nullptr) return fail(no_codes(configure.coding));
+  return codes->merger(configure);
+}
+
+const HeldPush* WorkerPushes::find(const PushId& push) const {
+  const auto found = std::ranges::find(held, push, &HeldPush::push);
+  return found == held.end() ? nullptr : &*found;
+}
+
+HeldPush* WorkerPushes::find(const PushId& push) {
+  return const_cast<HeldPush*>(static_cast<const WorkerPushes*>(this)->find(push));
+}
+
+bool WorkerPushes::is_decided(const PushId& push) const {
+  return last_decided && push <= *last_decided && find(push) == nullptr;
+}
+
+bool WorkerPushes::is_computing() const {
+  if (!released) return false;
+  const PushId push = push_of(*released);
+  return !is_decided(push) && find(push) == nullptr;
+}
+
+}  // namespace paceline::core::ps

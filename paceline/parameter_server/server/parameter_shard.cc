@@ -1,0 +1,75 @@
+#include "paceline/parameter_server/server/parameter_shard.h"
+
+#include <algorithm>
+#include <utility>
+
+#include "paceline/base/copy.h"
+
+namespace paceline::core::ps {
+namespace {
+
+std::vector<optim::Hyperparameters> for_optimizer(
+    std::span<const protocol::Hyperparameters> groups) {
+  std::vector<optim::Hyperparameters> converted;
+  for (const auto& [rate, optimizer] : groups)
+    converted.push_back({rate, from_protocol(optimizer)});
+  return converted;
+}
+
+}  // namespace
+
+Status ParameterShard::configure(const protocol::Configure& configure) {
+  std::vector<optim::OptimizerConfig> configs;
+  for (const auto& each : configure.optimizer_configs) configs.push_back(from_protocol(each));
+  auto optimizer = optim::ShardOptimizer::make(configs, configure.count, configure.parts);
+  if (!optimizer) return fail(optimizer.error());
+  optimizer_ = std::move(*optimizer);
+  parameters_.resize(configure.count);
+  return {};
+}
+
+void ParameterShard::set_parameters(std::span<const float> values) {
+  copy_to(values.first(parameters_.size()), parameters_.begin());
+  snapshot_ = nullptr;
+}
+
+Payload ParameterShard::parameters_and_state() {
+  const std::size_t size = parameters_.size();
+  const MutablePayload all = pool_->take((1 + optimizer_->state_vectors()) * size * sizeof(float));
+  copy_to(parameters_, floats(all).begin());
+  optimizer_->read_state(floats(all).subspan(size));
+  return all;
+}
+
+Status ParameterShard::check(std::span<const protocol::Hyperparameters> hyperparameters) const {
+  return optimizer_->check(for_optimizer(hyperparameters));
+}
+
+Status ParameterShard::apply(const protocol::Update& update,
+                             std::span<const HeldPush* const> pushes, PushMerger& merger,
+                             bool will_be_sent) {
+  if (update.weight == 0) return {};
+  std::vector<protocol::Hyperparameters> scheduled;
+  for (const HeldPush* push : pushes) merge_hyperparameters(scheduled, push->hyperparameters);
+  const auto [share, rate, behind] = update.backdating.value_or(protocol::Backdating{});
+  optimizer_->begin(update.lr, update.share, {share, rate, behind}, for_optimizer(scheduled),
+                    {update.gradient_scale, update.max_value});
+  const MutablePayload copy =
+      will_be_sent ? pool_->take(parameters_.size() * sizeof(float)) : MutablePayload();
+  Status merged = merger.merge(update, pushes, [&](std::size_t first, std::span<const float> mean) {
+    const auto moved = std::span(parameters_).subspan(first, mean.size());
+    optimizer_->move(first, moved, mean);
+    if (copy) copy_to(moved, floats(copy).subspan(first).begin());
+  });
+  snapshot_ = merged ? copy : nullptr;
+  return merged;
+}
+
+const Payload& ParameterShard::snapshot() {
+  if (snapshot_) return snapshot_;
+  const MutablePayload copy = pool_->take(parameters_.size() * sizeof(float));
+  copy_to(parameters_, floats(copy).begin());
+  return snapshot_ = copy;
+}
+
+}  // namespace paceline::core::ps

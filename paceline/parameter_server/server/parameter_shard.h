@@ -1,0 +1,50 @@
+#pragma once
+
+#include <optional>
+#include <span>
+#include <vector>
+
+#include "paceline/algo/optim/shard_optimizer.h"
+#include "paceline/parameter_server/push/push.h"
+
+namespace paceline::core::ps {
+
+// A ParameterShard holds one server's part of the model, its optimizer, and the snapshots that the
+// server sends.
+//
+// Invariant: a snapshot never changes, and all who ask for one version share it.
+class ParameterShard {
+ public:
+  // `pool` outlives the shard.
+  explicit ParameterShard(BufferPool& pool) : pool_(&pool) {}
+
+  // Sets the size and a fresh optimizer. The parameters keep their values.
+  Status configure(const protocol::Configure& configure);
+  bool is_configured() const { return optimizer_.has_value(); }
+
+  // All other methods need a configured shard.
+  std::span<const float> parameters() const { return parameters_; }
+  void set_parameters(std::span<const float> values);
+  // Returns false, and changes nothing, if the state does not fit the optimizer.
+  bool set_state(std::span<const float> vectors, std::span<const float> scalars) {
+    return optimizer_->write_state(vectors, scalars);
+  }
+  std::vector<float> scalars() { return optimizer_->scalars(); }
+  Payload parameters_and_state();
+
+  // Fails if the optimizers cannot make a step with the hyperparameters of a push.
+  Status check(std::span<const protocol::Hyperparameters> hyperparameters) const;
+  // Merges the pushes and moves the parameters in one pass over memory. With `will_be_sent`, the
+  // same pass makes the next snapshot.
+  Status apply(const protocol::Update& update, std::span<const HeldPush* const> pushes,
+               PushMerger& merger, bool will_be_sent);
+  const Payload& snapshot();
+
+ private:
+  BufferPool* pool_;
+  std::vector<float> parameters_;
+  std::optional<optim::ShardOptimizer> optimizer_;
+  Payload snapshot_;  // Null once the parameters have moved.
+};
+
+}  // namespace paceline::core::ps

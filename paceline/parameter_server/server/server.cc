@@ -1,0 +1,509 @@
+#include "paceline/parameter_server/server/server.h"
+
+#include <algorithm>
+#include <cmath>
+#include <utility>
+
+#include "paceline/base/finite.h"
+#include "paceline/base/text.h"
+
+namespace paceline::core::ps {
+namespace {
+
+constexpr Duration kServerTick = std::chrono::milliseconds(500);
+constexpr Duration kMaxReportWait = std::chrono::seconds(8);
+
+}  // namespace
+
+Server::Server(ServerOptions options, BufferPool& pool)
+    : options_(std::move(options)), pool_(pool), shard_(pool) {}
+
+Outputs Server::step(Time now, const Input& input, Outputs outputs) {
+  out_.begin(now, outputs);
+  if (!stopped_) std::visit([this](const auto& what) { on(what); }, input);
+  return outputs;
+}
+
+void Server::fail(ExitCode exit_code, const std::string& why) {
+  if (coordinator_.is_up) out_.send(kCoordinator, protocol::Failed{exit_code, why});
+  on(StopRequested{exit_code, why});
+}
+
+void Server::on(const Started&) {
+  out_.emit(Connect{kCoordinator, options_.coordinator});
+  out_.emit(SetTimer{TimerId::Tick, out_.now() + kServerTick});
+}
+
+void Server::on(const PeerUp& up) {
+  if (bool* const is_served = served_flag(up.node)) *is_served = false;
+  if (up.node != kCoordinator) return;
+  coordinator_ = {.is_up = true, .heard = out_.now(), .steady_since = out_.now()};
+  introduce();
+}
+
+bool Server::ignores(const Received& received) const {
+  if (received.from != kCoordinator) return false;
+  const auto* lead = std::get_if<protocol::Lead>(&received.message);
+  if (lead == nullptr) return coordinator_.term != term_;
+  return lead->term < term_ || lead->generation != options_.generation;
+}
+
+void Server::take(NodeId from, const protocol::Lead& lead) {
+  if (from != kCoordinator) return;
+  term_ = coordinator_.term = lead.term;
+  introduce();
+}
+
+// Workers cannot answer while the run stands still, so that time does not count.
+ServerView Server::view() const {
+  const bool is_steady = out_.now() - coordinator_.heard <= kFrozen;
+  return {out_.now(),     version_,         workers_,
+          options_.retry, options_.give_up, is_steady ? coordinator_.steady_since : out_.now()};
+}
+
+void Server::on(const PeerDown& down) {
+  if (down.node != kCoordinator) return;
+  coordinator_.is_up = false;
+  out_.log(Level::Warning, cat("lost the coordinator: ", down.why));
+}
+
+void Server::take(NodeId from, const protocol::Configure& configure) {
+  if (from != kCoordinator) return;
+  // Before the first update, a new coordinator may bring another script's optimizer.
+  const bool is_known =
+      shard_.is_configured() &&
+      (configure.optimizer_configs == configure_.optimizer_configs || version_ > 0);
+  if (is_known && initialised_) out_.send(kCoordinator, protocol::Initialised{});
+  if (!initialised_) configure_.initialiser = configure.initialiser;
+  if (is_known) return;
+  std::uint64_t floats = 0;
+  for (const ShardPart& part : configure.parts) floats += part.count;
+  if (!configure.parts.empty() && floats != configure.count) {
+    return fail(ExitCode::Bug,
+                cat("the parts of a shard of ", configure.count, " floats have ", floats));
+  }
+  auto merger = make_push_merger(configure, options_.codes);
+  if (!merger) return fail(ExitCode::Usage, to_string(merger.error()));
+  if (const Status configured = shard_.configure(configure); !configured) {
+    return fail(ExitCode::Usage, to_string(configured.error()));
+  }
+  merger_ = std::move(*merger);
+  configure_ = configure;
+  if (initialised_) out_.send(kCoordinator, protocol::Initialised{});
+}
+
+void Server::take(NodeId from, const protocol::Initialise& initialise, const Payload& payload) {
+  const bool is_checkpoint = from == kCoordinator;
+  if (!is_checkpoint && from.role != Role::Worker) return;
+  if (!shard_.is_configured()) return;  // The sender will repeat it.
+  if (initialised_ && is_checkpoint && decided_ == 0 && initialise.version != version_) {
+    return fail(ExitCode::Failed, "it has other first parameters than the run's checkpoint");
+  }
+  if (!initialised_ && !is_checkpoint && configure_.initialiser != WorkerId{from.index}) return;
+  if (!initialised_) {
+    const std::size_t size = shard_.parameters().size();
+    const auto values = floats(payload);
+    const auto state = values.subspan(std::min(size, values.size()));
+    const bool fits = state.empty() || shard_.set_state(state, initialise.scalars);
+    if (!fits && !is_checkpoint) {  // The parameters are still good.
+      out_.log(Level::Warning, cat(to_string(from), " sent another optimizer's state"));
+    }
+    if (values.size() < size || (!fits && is_checkpoint)) {
+      out_.log(Level::Warning, cat(to_string(from), " sent first parameters of ", size_of(payload),
+                                   " bytes for ", size, " floats"));
+      return;
+    }
+    shard_.set_parameters(values);
+    if (is_checkpoint) {
+      version_ = initialise.version;
+      first_progress_ = initialise.progress;
+    }
+    initialised_ = true;
+  }
+  if (!is_checkpoint) out_.send(from, protocol::Initialised{});
+  out_.send(kCoordinator, protocol::Initialised{});
+}
+
+// ---- pushes ----
+
+HeldPush* Server::find(const PushId& push) {
+  WorkerPushes* const worker = workers_.find(push.worker);
+  return worker == nullptr ? nullptr : worker->find(push);
+}
+
+// The server remembers that the push is decided. A copy may still be on its way, and no further
+// decision would free it.
+void Server::forget(const PushId& push) {
+  WorkerPushes& worker = workers_[push.worker];
+  held_count_ -= std::erase_if(worker.held, [&](const HeldPush& h) { return h.push == push; });
+  worker.last_decided = std::max(worker.last_decided.value_or(push), push);
+  worker.is_over = worker.is_over || (worker.released && push > push_of(*worker.released));
+}
+
+std::vector<HeldPush*> Server::held_in_order() {
+  std::vector<HeldPush*> all;
+  all.reserve(held_count_);
+  workers_.for_each([&](WorkerPushes& worker) {
+    for (HeldPush& held : worker.held) all.push_back(&held);
+  });
+  std::ranges::sort(all, {}, [](const HeldPush* held) { return held->push; });
+  return all;
+}
+
+void Server::take(NodeId from, const protocol::Push& message, const Payload& payload) {
+  const PushId& push = message.push;
+  WorkerPushes* const worker = workers_.find(push.worker);
+  if (from != worker_node(push.worker) || worker == nullptr || !worker->released) return;
+  if (push <= worker->last_come) {
+    ++repeated_;
+    return;
+  }
+  // The server ignores a push of another incarnation, or of a step that it never released.
+  if (push != push_of(*worker->released)) return;
+  worker->last_come = push;
+  if (worker->is_decided(push)) return;  // It was cancelled while it travelled.
+  Status fits = shard_.check(message.hyperparameters);
+  if (fits) fits = merger_->check(message, size_of(payload), version_);
+  if (!fits) return out_.send(from, protocol::PushRefused{push, to_string(fits.error())});
+  worker->held.push_back({push, message.samples, payload, message.hyperparameters, message.failed,
+                          message.norm, worker->version, message.reduction});
+  ++held_count_;
+  multiply(worker->held.back());
+  unreported_.push_back(push);
+  follow();
+}
+
+// The coordinator needs these products to clip a mean (coordinator/clipping.h). Both pushes keep
+// theirs, because a backup may have received the two in the other order.
+void Server::multiply(HeldPush& push) {
+  const auto is_clipped = [&](const HeldPush& held) {
+    return held.reduction.max_norm > 0 && floats(held.payload).size() == configure_.count;
+  };
+  if (!is_clipped(push)) return;
+  for (HeldPush* const other : held_in_order()) {
+    if (other == &push || !is_clipped(*other)) continue;
+    double sum = 0;
+    std::size_t begin = 0;
+    for (const ShardPart& part : configure_.parts) {
+      if (part.kind == TensorKind::Trained) {
+        sum += dot(floats(push.payload).subspan(begin, part.count),
+                   floats(other->payload).subspan(begin, part.count));
+      }
+      begin += part.count;
+    }
+    if (!std::isfinite(sum)) continue;
+    std::erase_if(other->products, [&](const auto& old) { return find(old.other) == nullptr; });
+    other->products.push_back({push.push, sum});
+    push.products.push_back({other->push, sum});
+  }
+}
+
+// Lets the merger act, and reports the new pushes unless the merger holds them back.
+void Server::follow() {
+  if (const Status going = merger_->follow(view(), out_); !going) {
+    return fail(ExitCode::Failed, to_string(going.error()));
+  }
+  if (unreported_.empty() || merger_->holds_back()) return;
+  for (const PushId& push : unreported_) {
+    if (HeldPush* const held = find(push)) report(*held);
+  }
+  unreported_.clear();
+}
+
+void Server::report(HeldPush& held) {
+  held.reported = out_.now();
+  held.wait =
+      held.wait == Duration::zero() ? options_.retry : std::min(2 * held.wait, kMaxReportWait);
+  report_due_ = std::min(report_due_, out_.now() + held.wait);
+  told_ = decided_;
+  out_.send(kCoordinator, protocol::Held{held.push, held.samples, decided_, repeated_, held.failed,
+                                         held.norm, held.reduction, held.products});
+}
+
+void Server::report_again() {
+  if (out_.now() < report_due_) return;
+  report_due_ = Time::max();
+  for (HeldPush* held : held_in_order()) {
+    if (held->wait == Duration::zero()) continue;
+    if (out_.now() - held->reported >= held->wait) report(*held);
+    report_due_ = std::min(report_due_, held->reported + held->wait);
+  }
+}
+
+void Server::take(NodeId from, const protocol::PushQuery& query) {
+  if (from != worker_node(query.push.worker)) return;
+  const WorkerPushes* const worker = workers_.find(query.push.worker);
+  const bool is_here =
+      worker != nullptr && (worker->find(query.push) != nullptr || worker->is_decided(query.push));
+  if (is_here) {
+    out_.send(from, protocol::PushAck{query.push});
+  } else {
+    out_.send(from, protocol::PushMissing{query.push});
+  }
+}
+
+void Server::take(NodeId from, const protocol::Extension& extension, const Payload& payload) {
+  if (from != worker_node(extension.push.worker) || !initialised_) return;
+  if (const Status taken = merger_->take(view(), extension, payload); !taken) {
+    out_.log(Level::Warning, cat(to_string(from), ": ", to_string(taken.error())));
+  }
+  follow();
+}
+
+// ---- decisions ----
+
+void Server::take(NodeId from, const protocol::Decide& decide) {
+  if (from != kCoordinator || !initialised_ || decide.number > decided_ + 1) return;
+  coordinator_.is_led = true;
+  if (decide.number <= decided_) return tell_decided();  // The answer was lost.
+  if (carry_out(decide)) follow();
+}
+
+// Each Held message also acknowledges the decisions so far. So the server sends Decided only on a
+// tick, or when the coordinator repeats a decision.
+void Server::tell_decided() {
+  told_ = decided_;
+  out_.send(kCoordinator, protocol::Decided{decided_, repeated_});
+}
+
+// Returns false if the server has failed.
+bool Server::carry_out(const protocol::Decide& decide) {
+  for (std::size_t i = 0; i < decide.updates.size(); ++i) {
+    const bool is_sent = i + 1 == decide.updates.size() && !decide.recipients.empty();
+    if (!apply(decide.updates[i], is_sent)) return false;
+  }
+  for (const PushId& push : decide.drop) forget(push);
+  if (decide.recode && !recode(*decide.recode)) return false;
+  for (const protocol::Recipient& recipient : decide.recipients) {
+    if (recipient.node.role == Role::Worker) {
+      WorkerPushes& worker = workers_[{recipient.node.index}];
+      worker.released = recipient;
+      worker.version = version_;
+      worker.is_over = false;
+    } else {
+      readers_[recipient.node].recipient = recipient;
+    }
+    serve(recipient);
+  }
+  decided_ = decide.number;
+  // If the coordinator dies now, another server may lack this decision, and must get it from here.
+  last_.push_back(decide);
+  while (last_.size() > 1 && last_.front().number <= decide.done) last_.pop_front();
+  return true;
+}
+
+// Pushes under the old code are of no use. Returns false if the server has failed.
+bool Server::recode(const protocol::Coding& coding) {
+  std::vector<PushId> pushes;
+  for (const HeldPush* held : held_in_order()) pushes.push_back(held->push);
+  for (const PushId& push : pushes) forget(push);
+  workers_.for_each([](WorkerPushes& worker) { worker.released.reset(); });
+  configure_.coding = coding;
+  auto merger = make_push_merger(configure_, options_.codes);
+  if (merger) merger_ = std::move(*merger);
+  if (!merger) fail(ExitCode::Usage, to_string(merger.error()));
+  return merger.has_value();
+}
+
+// The coordinator may be a new one, which knows only what the servers tell it. So the server
+// repeats its position, its last decisions and its reports.
+void Server::introduce() {
+  introduce_state();
+  for (HeldPush* held : held_in_order()) {
+    if (held->wait > Duration::zero()) report(*held);
+  }
+}
+
+void Server::introduce_state() {
+  out_.send(kCoordinator, registration());
+  for (const protocol::Decide& decide : last_) out_.send(kCoordinator, decide);
+}
+
+protocol::Register Server::registration() const {
+  protocol::Register server{.process_id = options_.process_id,
+                            .address = options_.address,
+                            .decided = decided_,
+                            .version = version_,
+                            .progress = last_.empty() ? first_progress_ : last_.back().progress,
+                            .generation = options_.generation,
+                            .term = coordinator_.term,
+                            .coding = configure_.coding,
+                            .has_parameters = initialised_};
+  workers_.for_each([&](const WorkerPushes& worker) {
+    if (!worker.released) return;
+    server.grants.push_back({*worker.released, worker.version,
+                             worker.is_decided(push_of(*worker.released)), worker.is_over});
+  });
+  for (const auto& [node, reader] : readers_) server.grants.push_back({reader.recipient});
+  return server;
+}
+
+// Returns false if the server has failed.
+bool Server::apply(const protocol::Update& update, bool is_sent) {
+  std::vector<const HeldPush*> pushes;
+  for (const PushId& push : update.pushes) {
+    pushes.push_back(find(push));
+    if (pushes.back() == nullptr) {
+      fail(ExitCode::Bug, cat("told to apply a push that is not here: ", to_string(push)));
+      return false;
+    }
+  }
+  ++version_;
+  if (const Status applied = shard_.apply(update, pushes, *merger_, is_sent); !applied) {
+    fail(ExitCode::Bug, to_string(applied.error()));
+    return false;
+  }
+  for (const PushId& push : update.pushes) forget(push);
+  return true;
+}
+
+void Server::serve(const protocol::Recipient& recipient) {
+  if (recipient.node == kCoordinator) return give_checkpoint(recipient.step);
+  *served_flag(recipient.node) = true;
+  out_.send(recipient.node,
+            protocol::Parameters{recipient.incarnation, recipient.step, version_, merger_->ranks()},
+            shard_.snapshot());
+}
+
+// Returns null for a node that never got parameters.
+bool* Server::served_flag(NodeId node) {
+  if (node.role == Role::Worker) {
+    WorkerPushes* const worker = workers_.find({node.index});
+    return worker == nullptr ? nullptr : &worker->is_served;
+  }
+  const auto reader = readers_.find(node);
+  return reader == readers_.end() ? nullptr : &reader->second.is_served;
+}
+
+void Server::give_checkpoint(Step number) {
+  if (!coordinator_.is_up) return;  // A backup would build the copy, and throw it away.
+  out_.send(kCoordinator, protocol::ShardState{number, version_, shard_.scalars()},
+            shard_.parameters_and_state());
+}
+
+// ---- for a backup ----
+
+bool Server::can_be_copied() const {
+  bool is_possible = initialised_;
+  workers_.for_each([&](const WorkerPushes& worker) {
+    for (const HeldPush& held : worker.held) {
+      is_possible = is_possible && worker.released && held.push == push_of(*worker.released);
+    }
+  });
+  return is_possible;
+}
+
+std::vector<std::pair<protocol::Push, Payload>> Server::held_pushes() {
+  std::vector<std::pair<protocol::Push, Payload>> all;
+  for (const HeldPush* held : held_in_order()) {
+    all.push_back({{.push = held->push,
+                    .samples = held->samples,
+                    .hyperparameters = held->hyperparameters,
+                    .failed = held->failed,
+                    .norm = held->norm,
+                    .reduction = held->reduction},
+                   held->payload});
+  }
+  return all;
+}
+
+std::pair<protocol::Copy, Payload> Server::copy() {
+  protocol::Copy copy{.server = registration(),
+                      .configure = configure_,
+                      .scalars = shard_.scalars(),
+                      .last = {last_.begin(), last_.end()}};
+  copy.server.term = term_;
+  return {std::move(copy), shard_.parameters_and_state()};
+}
+
+// The copy comes from the server that this process replicates.
+void Server::take(NodeId from, const protocol::Copy& copy, const Payload& payload) {
+  if (from != server_node(options_.index)) return;
+  shard_ = ParameterShard(pool_);
+  initialised_ = false;
+  version_ = 0;
+  workers_ = {};
+  held_count_ = 0;
+  unreported_.clear();
+  readers_.clear();
+  take(kCoordinator, copy.configure);
+  take(kCoordinator, protocol::Initialise{copy.server.version, copy.scalars, copy.server.progress},
+       payload);
+  if (!initialised_) return fail(ExitCode::Bug, "the copy of its server does not fit together");
+  options_.process_id = copy.server.process_id;
+  options_.address = copy.server.address;
+  options_.generation = copy.server.generation;
+  term_ = coordinator_.term = copy.server.term;
+  decided_ = told_ = copy.server.decided;
+  last_ = {copy.last.begin(), copy.last.end()};
+  for (const protocol::Grant& grant : copy.server.grants) {
+    const protocol::Recipient& recipient = grant.recipient;
+    if (recipient.node.role != Role::Worker) {
+      readers_[recipient.node].recipient = recipient;
+      continue;
+    }
+    WorkerPushes& worker = workers_[{recipient.node.index}];
+    worker.released = recipient;
+    worker.version = grant.version;
+    worker.is_over = grant.is_over;
+    if (grant.is_decided) worker.last_decided = push_of(recipient);
+  }
+}
+
+// The sender lacked parameters when it got the last Pong. Parameters that the server sent after
+// that Pong are still on their way.
+void Server::take(NodeId from, const protocol::Pull& pull) {
+  const bool* const is_served = served_flag(from);
+  if (is_served == nullptr || *is_served) return;
+  const std::optional<protocol::Recipient> recipient =
+      from.role == Role::Worker ? workers_[{from.index}].released : readers_.at(from).recipient;
+  if (!recipient || recipient->incarnation != pull.incarnation || recipient->step != pull.step)
+    return;
+  serve(*recipient);
+}
+
+// ---- liveness and the end ----
+
+void Server::on(const TimerFired& fired) {
+  if (fired.id == TimerId::Wake && initialised_) follow();
+  if (fired.id != TimerId::Tick) return;
+  out_.emit(SetTimer{TimerId::Tick, out_.now() + kServerTick});
+  if (initialised_) follow();
+  if (!coordinator_.is_up || stopped_) return;
+  if (!coordinator_.is_led) introduce_state();
+  report_again();
+  if (told_ < decided_) tell_decided();
+}
+
+void Server::take(NodeId from, const protocol::Ping& ping) {
+  if (bool* const is_served = served_flag(from)) *is_served = false;
+  out_.send(from, protocol::Pong{ping.number});
+}
+
+void Server::take(NodeId from, const protocol::Finish& finish) {
+  if (from == kCoordinator) on(StopRequested{ExitCode::Ok, finish.why});
+}
+
+void Server::on(const StopRequested& stop) {
+  out_.emit(Stop{stop.exit_code, stop.why});
+  stopped_ = true;
+}
+
+void Server::on(const Received& received) {
+  if (ignores(received)) return;
+  if (received.from == kCoordinator &&
+      out_.now() - std::exchange(coordinator_.heard, out_.now()) > kFrozen) {
+    coordinator_.steady_since = out_.now();
+  }
+  std::visit(
+      [&](const auto& message) {
+        if constexpr (requires { take(received.from, message, received.payload); }) {
+          take(received.from, message, received.payload);
+        } else if constexpr (requires { take(received.from, message); }) {
+          take(received.from, message);
+        }
+      },
+      received.message);
+}
+
+}  // namespace paceline::core::ps

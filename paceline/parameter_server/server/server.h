@@ -1,0 +1,147 @@
+#pragma once
+
+#include <cstdint>
+#include <deque>
+#include <map>
+#include <memory>
+#include <span>
+#include <string>
+#include <utility>
+#include <vector>
+
+#include "paceline/base/bytes.h"
+#include "paceline/base/worker_table.h"
+#include "paceline/core/outbox.h"
+#include "paceline/parameter_server/push/push.h"
+#include "paceline/parameter_server/server/parameter_shard.h"
+
+// With one server, all gradients and parameters would cross one link. So the model may be cut into
+// shards, each with its own server. The shards must still make the same updates in the same order.
+// A server therefore never applies a push when it arrives. It reports the push, and waits for the
+// coordinator's numbered decision, which also says who gets the new parameters (ADR 1).
+namespace paceline::core::ps {
+
+struct ServerOptions {
+  std::uint32_t index = 0;
+  std::string coordinator;             // The coordinator's address.
+  std::string address;                 // Address at which others reach this server.
+  std::uint64_t process_id = 1;        // Random id of the process, never 0.
+  const CodeLibrary* codes = nullptr;  // With null, the server refuses a run with a code.
+  Duration retry = std::chrono::seconds(1);
+  Duration give_up = std::chrono::seconds(30);  // Longest wait for more of a sketch.
+  std::uint64_t generation = 0;  // See RunHistory::generation. A backup takes its server's.
+};
+
+// A server owns a shard of the model and its optimizer state. It holds each push until the
+// coordinator has decided about it.
+//
+// Invariants:
+//   (1) the server carries out decisions in the order of their numbers, each once;
+//   (2) a push is held, decided or unknown, and a decided push is never held again;
+//   (3) the server holds a push only if it sent the parameters of that step. So it holds at most
+//       one push for each step that the coordinator has begun and not decided;
+//   (4) parameters that were sent never change;
+//   (5) after a Lead, the server ignores every coordinator of an earlier term.
+// Memory (promise 9): the shard, the optimizer's state, one snapshot and the held pushes. While a
+// checkpoint travels, the shard and the state exist twice.
+class Server {
+ public:
+  // `pool` and options.codes outlive the server.
+  Server(ServerOptions options, BufferPool& pool);
+
+  Outputs step(Time now, const Input& input, Outputs outputs = {});  // Appends to `outputs`.
+
+  // Checkers and tests read these.
+  std::span<const float> parameters() const { return shard_.parameters(); }
+  Version version() const { return version_; }
+  std::uint64_t decided() const { return decided_; }
+  std::size_t held() const { return held_count_; }
+
+  bool ignores(const Received& received) const;  // It comes from an outdated coordinator.
+
+  // A new backup gets copy(), and then held_pushes() in order. The server can be copied while it
+  // holds at most the last push of each worker.
+  bool can_be_copied() const;
+  std::pair<protocol::Copy, Payload> copy();
+  std::vector<std::pair<protocol::Push, Payload>> held_pushes();
+
+ private:
+  void on(const Started&);
+  void on(const Received& received);
+  void on(const PeerUp& up);
+  void on(const PeerDown& down);
+  void on(const TimerFired& fired);
+  void on(const StopRequested& stop);
+  template <typename Other>
+  void on(const Other&) {}  // A server ignores all other inputs.
+
+  void take(NodeId from, const protocol::Lead& lead);
+  void take(NodeId from, const protocol::Configure& configure);
+  void take(NodeId from, const protocol::Initialise& initialise, const Payload& payload);
+  void take(NodeId from, const protocol::Push& push, const Payload& payload);
+  void take(NodeId from, const protocol::PushQuery& query);
+  void take(NodeId from, const protocol::Pull& pull);
+  void take(NodeId from, const protocol::Decide& decide);
+  void take(NodeId from, const protocol::Extension& extension, const Payload& payload);
+  void take(NodeId from, const protocol::Ping& ping);
+  void take(NodeId from, const protocol::Finish& finish);
+  void take(NodeId from, const protocol::Copy& copy, const Payload& payload);
+
+  HeldPush* find(const PushId& push);
+  std::vector<HeldPush*> held_in_order();
+  void multiply(HeldPush& push);
+  void forget(const PushId& push);
+  bool carry_out(const protocol::Decide& decide);
+  bool recode(const protocol::Coding& coding);
+  bool apply(const protocol::Update& update, bool is_sent);
+  void serve(const protocol::Recipient& recipient);
+  void give_checkpoint(Step number);
+  bool* served_flag(NodeId node);
+  ServerView view() const;
+  void follow();
+  void report(HeldPush& held);
+  void report_again();
+  void tell_decided();
+  protocol::Register registration() const;
+  void introduce();
+  void introduce_state();
+  void fail(ExitCode exit_code, const std::string& why);
+
+  ServerOptions options_;
+  BufferPool& pool_;
+  Outbox out_;
+  bool stopped_ = false;
+  struct Link {
+    bool is_up = false;
+    bool is_led = false;     // The coordinator has sent a decision on this link.
+    std::uint64_t term = 0;  // Term of its Lead.
+    Time heard{};
+    Time steady_since{};  // Start of the time without silence or freezing.
+  };
+  Link coordinator_;
+  std::uint64_t term_ = 0;  // The highest term of any Lead.
+
+  ParameterShard shard_;
+  bool initialised_ = false;
+  protocol::Configure configure_;
+  std::unique_ptr<PushMerger> merger_;
+  Version version_ = 0;
+  std::uint64_t decided_ = 0;
+  std::uint64_t told_ = 0;                // Decisions that the coordinator knows to be done.
+  std::deque<protocol::Decide> last_;     // Decisions that other servers may not have yet.
+  protocol::RunProgress first_progress_;  // Progress before the first decision.
+  std::uint64_t repeated_ = 0;
+
+  WorkerTable<WorkerPushes> workers_;
+  std::size_t held_count_ = 0;
+  std::vector<PushId> unreported_;  // Held pushes that the coordinator has not heard of.
+  Time report_due_ = Time::max();   // Earliest time to repeat a report.
+  // A reader gets parameters and pushes nothing: the evaluator, or the coordinator.
+  struct Reader {
+    protocol::Recipient recipient;
+    bool is_served = false;  // It got parameters after its last Ping, on its present link.
+  };
+  std::map<NodeId, Reader> readers_;
+};
+
+}  // namespace paceline::core::ps

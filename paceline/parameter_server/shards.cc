@@ -1,0 +1,69 @@
+#include "paceline/parameter_server/shards.h"
+
+#include <algorithm>
+
+#include "paceline/base/check.h"
+
+namespace paceline::core::ps {
+
+std::vector<std::uint64_t> cut_anywhere(std::uint64_t count, std::uint32_t servers) {
+  std::vector<std::uint64_t> cuts;
+  for (std::uint32_t s = 0; s <= servers; ++s) cuts.push_back(count * s / servers);
+  return cuts;
+}
+
+std::vector<std::uint64_t> cut_between(std::span<const Tensor> tensors, std::uint32_t servers) {
+  PACELINE_CHECK(tensors.size() >= servers, "a tensor for each server");
+  std::vector<std::uint64_t> ends{0};  // [i]: where the first i tensors end
+  for (const Tensor& tensor : tensors) ends.push_back(ends.back() + tensor.size());
+  const std::vector<std::uint64_t> even = cut_anywhere(ends.back(), servers);
+  std::vector<std::uint64_t> cuts{0};
+  std::size_t at = 0;
+  for (std::uint32_t s = 1; s < servers; ++s) {
+    const std::size_t least = at + 1;
+    const std::size_t most = tensors.size() - (servers - s);
+    const auto above = std::ranges::lower_bound(ends, even[s]);
+    at = static_cast<std::size_t>(above - ends.begin());
+    if (at > 0 && even[s] - ends[at - 1] < ends[at] - even[s]) --at;  // the nearer one
+    at = std::clamp(at, least, most);
+    cuts.push_back(ends[at]);
+  }
+  cuts.push_back(ends.back());
+  return cuts;
+}
+
+std::vector<ShardPart> parts_in(std::span<const Tensor> tensors, std::uint64_t begin,
+                                std::uint64_t end) {
+  std::vector<ShardPart> parts;
+  std::uint64_t at = 0;
+  for (const Tensor& tensor : tensors) {
+    const std::uint64_t from = std::max(at, begin);
+    at += tensor.size();
+    const std::uint64_t to = std::min(at, end);
+    if (from >= to) continue;
+    const bool goes_on =
+        !parts.empty() && parts.back().kind == tensor.kind && parts.back().group == tensor.group;
+    if (!goes_on) parts.push_back({0, tensor.kind, tensor.group});
+    parts.back().count += to - from;
+  }
+  return parts;
+}
+
+std::vector<TensorShape> tensors_in(std::span<const Tensor> tensors, std::uint64_t begin,
+                                    std::uint64_t end) {
+  std::vector<TensorShape> range;
+  std::uint64_t at = 0;
+  for (const Tensor& tensor : tensors) {
+    const std::uint64_t next = at + tensor.size();
+    if (at < begin) {
+      if (next > begin) return {};
+    } else if (at < end) {
+      if (next > end) return {};
+      range.push_back(tensor.matrix());
+    }
+    at = next;
+  }
+  return range;
+}
+
+}  // namespace paceline::core::ps

@@ -1,0 +1,83 @@
+#include "paceline/parameter_server/worker/cached_model.h"
+
+#include "tests/fixtures/core/testing.h"
+
+namespace paceline::core::ps {
+namespace cached_model_test {
+
+using namespace testing;
+using ::testing::ElementsAre;
+
+class CachedModelTest : public ::testing::Test {
+ protected:
+  void say(NodeId node, protocol::Message message, Payload payload = nullptr) {
+    cached_.note({node, std::move(message), std::move(payload)});
+  }
+  void welcome(Incarnation incarnation) {
+    say(kCoordinator,
+        protocol::Welcome{
+            .incarnation = incarnation, .shards = {{1, "b", 2, 1}, {0, "a", 0, 2}}, .seed = 7});
+  }
+  void marker(Version version) {
+    say(kCoordinator, protocol::CommitMarker{version, {10 * version, 0, {{0, 10 * version}}}});
+  }
+  void parameters(std::uint32_t server, Version version, const std::vector<float>& values) {
+    say(server_node(server), protocol::Parameters{.incarnation = 1, .version = version},
+        payload_of(values));
+  }
+
+  CachedModel cached_{{{"w", {3}}}, 100, "as they are"};
+};
+
+TEST_F(CachedModelTest, IsTheNewestOneThatIsWhole) {
+  welcome(1);
+  EXPECT_FALSE(cached_.checkpoint());
+  marker(5);
+  parameters(0, 5, {1, 2});
+  EXPECT_FALSE(cached_.checkpoint()) << "a part is missing";
+  parameters(1, 5, {3});
+  marker(6);
+  parameters(1, 6, {30});
+  const auto checkpoint = cached_.checkpoint();
+  ASSERT_TRUE(checkpoint);
+  EXPECT_EQ(checkpoint->version, 5U);
+  EXPECT_EQ(checkpoint->samples, 50U);
+  EXPECT_EQ(checkpoint->seed, 7U);
+  ASSERT_EQ(checkpoint->shards.size(), 2U);
+  EXPECT_THAT(checkpoint->shards[0].parameters(), ElementsAre(1, 2));
+  EXPECT_THAT(checkpoint->shards[1].parameters(), ElementsAre(3));
+  parameters(0, 6, {10, 20});
+  EXPECT_EQ(cached_.checkpoint()->version, 6U);
+}
+
+TEST_F(CachedModelTest, IgnoresAnotherIncarnation) {
+  welcome(2);
+  marker(5);
+  parameters(0, 5, {1, 2});
+  parameters(1, 5, {3});
+  EXPECT_FALSE(cached_.checkpoint());
+}
+
+TEST_F(CachedModelTest, TakesWhatTheOptimizersHadFromAnEarlierCheckpoint) {
+  welcome(1);
+  marker(5);
+  parameters(0, 5, {1, 2});
+  parameters(1, 5, {3});
+  Checkpoint checkpoint = cached_.checkpoint().value();
+  Checkpoint earlier{.shards = {{3, payload_of({9, 9, 9, 4, 5, 6})}},
+                     .tensors = {{"w", {3}}},
+                     .optimizer_configs = {{"sgd", 0.9}},
+                     .scalars = {8},
+                     .dataset_size = 100};
+  take_optimizers(checkpoint, earlier);
+  EXPECT_THAT(checkpoint.shards.at(0).parameters(), ElementsAre(1, 2, 3));
+  EXPECT_THAT(checkpoint.shards.at(0).vector(1), ElementsAre(4, 5, 6));
+  EXPECT_EQ(checkpoint.optimizer_configs, earlier.optimizer_configs);
+  earlier.tensors = {{"other", {3}}};
+  earlier.scalars = {1};
+  take_optimizers(checkpoint, earlier);
+  EXPECT_THAT(checkpoint.scalars, ElementsAre(8)) << "it is of another model";
+}
+
+}  // namespace cached_model_test
+}  // namespace paceline::core::ps

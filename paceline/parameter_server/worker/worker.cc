@@ -1,0 +1,405 @@
+#include "paceline/parameter_server/worker/worker.h"
+
+#include <algorithm>
+#include <utility>
+
+#include "paceline/base/text.h"
+
+namespace paceline::core::ps {
+namespace {
+
+constexpr Duration kWorkerTick = std::chrono::milliseconds(500);
+constexpr Duration kDrainDeadline = std::chrono::seconds(60);
+
+}  // namespace
+
+Worker::Worker(WorkerOptions options, BufferPool& pool)
+    : backoff_(options.retry, options.retry_max),
+      slot_(options.step_floor, BatchSplit::of(options.trainer.start)),
+      options_(std::move(options)),
+      pool_(pool) {}
+
+Outputs Worker::step(Time now, const Input& input, Outputs outputs) {
+  if (session_.state() == SessionState::Stopped) return outputs;
+  out_.begin(now, outputs);
+  std::visit([this](const auto& what) { on(what); }, input);
+  return outputs;
+}
+
+void Worker::on(const Received& received) {
+  const NodeId from = received.from;
+  const Payload& payload = received.payload;
+  const bool is_coordinator = from == kCoordinator;
+  const bool is_server = stay_ && stay_->shards.has(from);
+  if (is_coordinator) session_.hear(out_.now());
+  const auto route = [&]<typename Message>(const Message& message) {
+    if constexpr (std::is_same_v<Message, protocol::Ping>) {
+      out_.send(from, protocol::Pong{message.number});
+    } else if constexpr (requires { from_coordinator(message); }) {
+      if (is_coordinator) from_coordinator(message);
+    } else if constexpr (requires { from_server(from.index, message); }) {
+      if (is_server) from_server(from.index, message);
+    } else if constexpr (requires { from_server(from.index, message, payload); }) {
+      if (is_server) from_server(from.index, message, payload);
+    }
+  };
+  std::visit(route, received.message);
+}
+
+// ---- into the run ----
+
+void Worker::on(const Started&) {
+  ticked_ = out_.now();
+  out_.emit(Connect{kCoordinator, options_.coordinator});
+  out_.emit(SetTimer{TimerId::Tick, out_.now() + kWorkerTick});
+}
+
+void Worker::on(const PeerUp& up) {
+  if (up.node == kCoordinator) {
+    session_.hear(out_.now());
+    change_link(SessionEvent::LinkUp);
+    return join();
+  }
+  if (!links_.set(up.node, true, out_.now()) || !stay_) return;
+  stay_->shards.ask_again(up.node.index, true, awaited_step());
+  say_ready_if_prepared();
+}
+
+void Worker::on(const PeerDown& down) {
+  if (down.node == kCoordinator) {
+    out_.log(Level::Warning, cat("lost the coordinator: ", down.why));
+    return change_link(SessionEvent::LinkDown);
+  }
+  if (!links_.set(down.node, false, out_.now())) return;
+  if (stay_) stay_->shards.link_lost(down.node.index);  // Another process may take its place.
+  out_.log(Level::Warning, cat("lost ", to_string(down.node), ": ", down.why));
+}
+
+// The next link may lead to another coordinator. Only a step that has begun may outlast that.
+void Worker::change_link(SessionEvent event) {
+  if (!stay_ || !session_.is_ready() || !stay_->steps.keep_begun()) abandon();
+  session_.apply(event);
+}
+
+void Worker::abandon() {
+  session_.apply(SessionEvent::Abandon);
+  stay_.reset();
+  slot_.disown();
+}
+
+void Worker::join() {
+  session_.begin_attempt();
+  backoff_.reset(out_.now());
+  send_join();
+}
+
+void Worker::send_join() {
+  const TrainerInfo& trainer = options_.trainer;
+  out_.send(kCoordinator,
+            protocol::Join{.process_id = options_.process_id,
+                           .attempt = session_.attempt(),
+                           .parameter_count = trainer.parameter_count(),
+                           .dataset_size = trainer.dataset_size,
+                           .tensors = trainer.tensors,
+                           .inputs = trainer.inputs,
+                           .reads_ahead = trainer.reads_ahead,
+                           .untrained = trainer.untrained,
+                           .optimizer_configs = trainer.optimizer_configs,
+                           .start = trainer.start,
+                           .max_steps = trainer.max_steps,
+                           .caches_model = options_.caches_model,
+                           .in_flight = stay_ ? stay_->steps.in_flight() : protocol::InFlight{},
+                           .profile = trainer.profile});
+}
+
+void Worker::from_coordinator(const protocol::Welcome& welcome) {
+  if (!session_.is_linked() || welcome.attempt != session_.attempt()) return;
+  if (!is_current(welcome.incarnation)) {
+    if (session_.is_welcome() || welcome.incarnation == 0) return;
+    abandon();
+    if (const Status begun = begin_stay(welcome); !begun) {
+      return fail(ExitCode::Bug, to_string(begun.error()));
+    }
+  }
+  session_.apply(SessionEvent::Welcome);
+  // The worker obeys even if it is ready, because the worker that was asked before may have died.
+  if (welcome.initialise) {
+    stay_->shards.initialise(pool_, options_.state_vectors, options_.state_scalars);
+  }
+  say_ready_if_prepared();
+}
+
+Status Worker::begin_stay(const protocol::Welcome& welcome) {
+  if (auto ok = check_shards(welcome.shards, options_.trainer.parameter_count()); !ok) return ok;
+  auto maker = make_push_maker({.worker = options_.id,
+                                .seed = welcome.seed,
+                                .shards = welcome.shards,
+                                .tensors = options_.trainer.tensors,
+                                .coding = welcome.coding,
+                                .pool = &pool_},
+                               options_.codes);
+  if (!maker) return paceline::fail(maker.error());
+  options_.trainer.start = welcome.start;  // A new coordinator may learn it from this worker.
+  backoff_.reset(out_.now());
+  links_.connect(welcome.shards, out_);
+  stay_.emplace(Stay{welcome.incarnation, std::move(*maker), StepRunner(welcome.incarnation),
+                     ShardClient(out_, links_, welcome.incarnation, welcome.shards)});
+  return {};
+}
+
+void Worker::from_server(std::uint32_t server, const protocol::Initialised&) {
+  stay_->shards.initialised(server);
+  backoff_.reset(out_.now());
+  say_ready_if_prepared();
+}
+
+void Worker::say_ready_if_prepared() {
+  if (session_.state() != SessionState::Preparing || !stay_->shards.is_prepared()) return;
+  session_.apply(SessionEvent::Prepared);
+  backoff_.reset(out_.now());
+  out_.send(kCoordinator, protocol::Ready{stay_->incarnation});
+}
+
+void Worker::from_coordinator(const protocol::Expelled& expelled) {
+  if (expelled.incarnation == 0) return fail(ExitCode::Failed, "the run has refused it");
+  if (!is_current(expelled.incarnation)) return;
+  // The push may have been a loss spike. If it was not, the coordinator raises an alert.
+  out_.log(expelled.is_quarantined ? Level::Info : Level::Warning,
+           cat("out of the run: ", expelled.why, "; joining again"));
+  abandon();
+  join();
+}
+
+// ---- a step ----
+
+void Worker::from_coordinator(const protocol::Lease& lease) {
+  if (!is_current(lease.incarnation)) return;
+  stay_->steps.take(lease);
+  backoff_.reset(out_.now());
+  compute_next();
+}
+
+void Worker::from_server(std::uint32_t server, const protocol::Parameters& head,
+                         const Payload& payload) {
+  if (!is_current(head.incarnation) || head.step != stay_->steps.next_step()) return;
+  if (!stay_->shards.take(server, head, payload)) return;
+  backoff_.reset(out_.now());
+  compute_next();
+  leave_if_drained();
+}
+
+// The compute thread first answers the servers, and then begins the next step.
+void Worker::compute_next() {
+  if (!stay_ || !slot_.is_free()) return;
+  if (std::optional<ComputeMore> more = stay_->shards.next_question()) {
+    more->maker = stay_->maker;
+    slot_.begin_task();
+    return out_.emit(std::move(*more));
+  }
+  if (leaving_ || !stay_->shards.has_parameters()) return;
+  std::optional<Compute> compute = stay_->steps.begin();
+  if (!compute) return;
+  compute->maker = stay_->maker;
+  compute->gradients = stay_->maker->gradients(compute->count, compute->batch);
+  stay_->shards.move_parameters_to(*compute);
+  slot_.begin_batch(*compute, out_.now());
+  out_.emit(std::move(*compute));
+}
+
+void Worker::on(const GradientComputed& computed) {
+  if (!slot_.end_task()) return compute_next();
+  if (!computed.error.empty()) return fail(ExitCode::Failed, cat("no gradient: ", computed.error));
+  const Time floor = slot_.hold(computed);
+  if (out_.now() < floor) return out_.emit(SetTimer{TimerId::StepFloor, floor});
+  finish_batch();
+}
+
+// The step floor imitates a slower machine, and the script's own clock does not see it.
+void Worker::on(const protocol::ScriptTiming& timing) {
+  protocol::ScriptTiming floored = timing;
+  floored.step_seconds = std::max(timing.step_seconds, to_seconds(options_.step_floor));
+  if (stay_) out_.send(kCoordinator, floored);
+}
+
+void Worker::finish_batch() {
+  std::optional<GradientComputed> finished = slot_.release(out_.now());
+  if (!finished) return;
+  GradientComputed& computed = *finished;
+  const bool has_failed = !computed.problem.empty();
+  backoff_.reset(out_.now());
+  while (stay_->sent_findings < computed.findings.size())
+    out_.send(kCoordinator, computed.findings[stay_->sent_findings++]);
+  const std::uint64_t used = stay_->steps.last_count();
+  stay_->shards.push({.push = {options_.id, stay_->incarnation, computed.step},
+                      .samples = computed.samples,
+                      .hyperparameters = std::move(computed.hyperparameters),
+                      .failed = used - std::min(used, computed.samples),
+                      .norm = computed.norm,
+                      .reduction = computed.reduction},
+                     std::move(computed.parts));
+  if (has_failed) {
+    out_.log(Level::Warning, cat("step ", computed.step, " has no gradient: ", computed.problem));
+  }
+  if (computed.loss || has_failed) {
+    protocol::Progress progress{
+        .incarnation = stay_->incarnation,
+        .step = computed.step,
+        .loss = computed.loss.value_or(0),
+        .compute_nanoseconds = static_cast<std::uint64_t>(computed.took.count()),
+        .problem = std::move(computed.problem)};
+    stay_->shards.report_traffic(progress);
+    out_.send(kCoordinator, std::move(progress));
+  }
+  compute_next();
+  if (!leaving_) return;
+  ask_servers_again();
+  leave_if_drained();
+}
+
+void Worker::from_coordinator(const protocol::Dropped& dropped) {
+  if (!is_current(dropped.push.incarnation)) return;
+  if (stay_->shards.is_last_push(dropped.push)) stay_->shards.forget_push();
+  if (!dropped.cancelled) {
+    return out_.log(Level::Info, cat("not applied: the push of ", to_string(dropped.push)));
+  }
+  out_.log(Level::Debug, cat("cancelled: step ", dropped.push.step));
+  const StepRunner::Cancelled cancelled = stay_->steps.cancel(dropped.push.step);
+  if (cancelled == StepRunner::Cancelled::NextStep) stay_->shards.forget_parameters();
+  if (cancelled == StepRunner::Cancelled::LastStep) {
+    if (slot_.is_busy()) out_.emit(Cancel{dropped.push.step});
+    slot_.disown();
+  }
+  backoff_.reset(out_.now());
+  ask_for_samples();
+}
+
+// ---- what servers say of a push ----
+
+void Worker::from_server(std::uint32_t server, const protocol::PushAck& ack) {
+  if (!stay_->shards.lacks(server, ack.push)) return;
+  stay_->shards.acknowledge(server);
+  backoff_.reset(out_.now());
+  leave_if_drained();
+}
+
+void Worker::from_server(std::uint32_t server, const protocol::PushMissing& missing) {
+  if (stay_->shards.lacks(server, missing.push)) stay_->shards.send_push(server);
+}
+
+// Without a Welcome the run may have gone on without this incarnation.
+void Worker::from_server(std::uint32_t server, const protocol::PushRefused& refused) {
+  if (!stay_->shards.lacks(server, refused.push) || !session_.is_welcome()) return;
+  fail(ExitCode::Bug, cat(to_string(server_node(server)), " refuses our gradient: ", refused.why));
+}
+
+void Worker::from_server(std::uint32_t server, const protocol::Extend& question) {
+  const PushId& push = question.push;
+  const Step next = stay_->steps.next_step();
+  if (push.worker != options_.id || !is_current(push.incarnation)) return;
+  if (push.step != next && push.step + 1 != next) return;
+  stay_->shards.take(server, question);
+  compute_next();
+}
+
+void Worker::on(const MoreComputed& computed) {
+  if (slot_.end_task()) {
+    if (!computed.error.empty())
+      return fail(ExitCode::Failed, cat("no gradient: ", computed.error));
+    if (computed.payload) {
+      backoff_.reset(out_.now());
+      stay_->shards.answer(computed);
+    }
+  }
+  compute_next();
+}
+
+// ---- what is unanswered ----
+
+void Worker::on(const TimerFired& fired) {
+  if (fired.id == TimerId::StepFloor) return finish_batch();
+  tick();
+}
+
+void Worker::tick() {
+  const Time now = out_.now();
+  out_.emit(SetTimer{TimerId::Tick, now + kWorkerTick});
+  const bool was_frozen = now - std::exchange(ticked_, now) > kFrozen;
+  if (was_frozen || !session_.is_welcome() || now - session_.heard() > kFrozen) links_.forgive(now);
+  step_aside_if_cut_off();
+  leave_if_drained();
+  if (session_.state() == SessionState::Stopped || !backoff_.is_due(now)) return;
+  if (session_.is_linked() && !session_.is_welcome()) send_join();
+  if (!stay_) return;
+  ask_servers_again();
+  ask_for_samples();
+}
+
+// Nobody waits for a worker that is not ready, and it gets ready only when it reaches all servers.
+void Worker::step_aside_if_cut_off() {
+  for (std::uint32_t s = 0; stay_ && s < links_.size(); ++s) {
+    if (links_[s].is_up || out_.now() - links_[s].since <= options_.give_up) continue;
+    out_.log(Level::Warning, cat("cannot reach ", to_string(server_node(s)), " for ",
+                                 fixed(to_seconds(out_.now() - links_[s].since), 0),
+                                 " s; the run goes on without this worker until it can"));
+    out_.send(kCoordinator, protocol::Goodbye{});
+    abandon();
+    return join();
+  }
+}
+
+// Null: the worker does not wait for parameters now.
+std::optional<Step> Worker::awaited_step() const {
+  if (!session_.is_ready() || slot_.has_work()) return std::nullopt;
+  return stay_->steps.next_step();
+}
+
+void Worker::ask_servers_again() {
+  for (std::uint32_t s = 0; s < links_.size(); ++s)
+    stay_->shards.ask_again(s, false, awaited_step());
+}
+
+void Worker::from_server(std::uint32_t server, const protocol::Pong& pong) {
+  stay_->shards.take(server, pong, awaited_step());
+}
+
+void Worker::ask_for_samples() {
+  if (session_.state() != SessionState::Training || slot_.has_work()) return;
+  out_.send(kCoordinator, protocol::Ask{stay_->incarnation, stay_->steps.next_step()});
+}
+
+// ---- the end ----
+
+void Worker::from_coordinator(const protocol::Finish& finish) { stop(ExitCode::Ok, finish.why); }
+
+void Worker::on(const StopRequested& request) {
+  leaving_ = {request, out_.now()};
+  if (!request.drains) return leave(false);
+  leave_if_drained();
+}
+
+// The worker leaves when every server holds what it has begun, or when that takes too long.
+void Worker::leave_if_drained() {
+  if (!leaving_) return;
+  const bool works = stay_ && (slot_.has_work() || stay_->shards.holds_push());
+  if (works && session_.is_linked() && out_.now() - leaving_->since <= kDrainDeadline) return;
+  leave(!works);
+}
+
+void Worker::leave(bool has_pushed) {
+  const StopRequested request = std::exchange(leaving_, std::nullopt)->stop;
+  if (session_.is_linked()) out_.send(kCoordinator, protocol::Goodbye{has_pushed});
+  stop(request.exit_code, request.why);
+}
+
+void Worker::fail(ExitCode exit_code, const std::string& why) {
+  if (session_.is_linked()) out_.send(kCoordinator, protocol::Failed{exit_code, why});
+  stop(exit_code, why);
+}
+
+void Worker::stop(ExitCode exit_code, const std::string& why) {
+  session_.apply(SessionEvent::Stop);
+  leaving_.reset();
+  out_.emit(Stop{exit_code, why});
+}
+
+}  // namespace paceline::core::ps

@@ -1,0 +1,137 @@
+#pragma once
+
+#include <chrono>
+#include <cstdint>
+#include <memory>
+#include <optional>
+#include <string>
+#include <vector>
+
+#include "paceline/base/bytes.h"
+#include "paceline/parameter_server/push/push.h"
+#include "paceline/parameter_server/worker/compute_slot.h"
+#include "paceline/parameter_server/worker/session.h"
+#include "paceline/parameter_server/worker/shard_client.h"
+#include "paceline/parameter_server/worker/step_runner.h"
+
+// A step needs a lease from the coordinator and parameters from every server. These arrive in any
+// order, or not at all. The worker collects them, and hands the step to a compute thread. If it
+// computed the step itself, it could answer no ping meanwhile, and a slow worker would seem dead.
+// It knows no policy: a worker that must wait simply gets no parameters.
+namespace paceline::core::ps {
+
+struct WorkerOptions {
+  WorkerId id;
+  std::string coordinator;       // its address
+  std::uint64_t process_id = 1;  // Random id of the process, never 0.
+  TrainerInfo trainer;
+  // Number of vectors, and the scalars, with which the servers' optimizer begins (OptimizerStart).
+  std::size_t state_vectors = 0;
+  std::vector<float> state_scalars = {};
+  bool caches_model = false;  // Its driver keeps the last model.
+  const CodeLibrary* codes =
+      nullptr;            // Must outlive the worker. Null: a run with a code is refused.
+  Duration step_floor{};  // Least time for a gradient, to imitate a slow machine.
+  Duration retry = std::chrono::seconds(1);  // The wait for a repetition doubles up to retry_max.
+  Duration retry_max = std::chrono::seconds(8);
+  // Time without reaching a server, while the run goes on, after which the worker gives its samples
+  // back and joins again. The coordinator must give up on a server sooner.
+  Duration give_up = std::chrono::seconds(60);
+};
+
+// Computes gradients and pushes them. It connects four parts: Session knows where it stands
+// with the coordinator, StepRunner what to compute, ComputeSlot what the compute thread is doing,
+// and ShardClient what the servers have. Each tick repeats what is unanswered, so any message may
+// be lost.
+//
+// Without its coordinator the worker finishes the step that it has begun, and begins no other. The
+// next Welcome says whether that step counts.
+//
+// Invariants: (1) nothing of one incarnation reaches the next; (2) the maker keeps what the last
+// push was made of until the next step begins, because a server may ask for more of it.
+class Worker {
+ public:
+  // pool: outlives the worker.
+  Worker(WorkerOptions options, BufferPool& pool);
+  Worker(const Worker&) = delete;  // Its parts refer to each other.
+
+  Outputs step(Time now, const Input& input, Outputs outputs = {});  // Appends to `outputs`.
+
+  // The samples that its trainer may read ahead. The incarnation is 0 if it knows of none.
+  protocol::Lease samples() const { return stay_ ? stay_->steps.samples() : protocol::Lease{}; }
+
+ private:
+  // All that belongs to one incarnation.
+  struct Stay {
+    Incarnation incarnation = 0;
+    std::shared_ptr<PushMaker> maker;
+    StepRunner steps;
+    ShardClient shards;
+    std::size_t sent_findings = 0;
+  };
+  struct Leaving {
+    StopRequested stop;
+    Time since{};
+  };
+
+  void on(const Started&);
+  void on(const Received& received);
+  void on(const PeerUp& up);
+  void on(const PeerDown& down);
+  void on(const TimerFired& fired);
+  void on(const GradientComputed& computed);
+  void on(const MoreComputed& computed);
+  void on(const protocol::ScriptTiming& timing);
+  void on(const StopRequested& stop);
+  template <typename Other>
+  void on(const Other&) {}  // The other inputs are for other roles.
+
+  void from_coordinator(const protocol::Welcome& welcome);
+  void from_coordinator(const protocol::Expelled& expelled);
+  void from_coordinator(const protocol::Lease& lease);
+  void from_coordinator(const protocol::Dropped& dropped);
+  void from_coordinator(const protocol::Finish& finish);
+  // The worker has an incarnation when it takes these.
+  void from_server(std::uint32_t server, const protocol::Initialised&);
+  void from_server(std::uint32_t server, const protocol::Parameters& head, const Payload& payload);
+  void from_server(std::uint32_t server, const protocol::PushAck& ack);
+  void from_server(std::uint32_t server, const protocol::PushMissing& missing);
+  void from_server(std::uint32_t server, const protocol::PushRefused& refused);
+  void from_server(std::uint32_t server, const protocol::Extend& question);
+  void from_server(std::uint32_t server, const protocol::Pong& pong);
+
+  void join();
+  void send_join();
+  Status begin_stay(const protocol::Welcome& welcome);
+  void abandon();
+  void change_link(SessionEvent event);
+  void say_ready_if_prepared();
+  bool is_current(Incarnation incarnation) const {
+    return stay_ && stay_->incarnation == incarnation;
+  }
+
+  void compute_next();
+  void finish_batch();
+  std::optional<Step> awaited_step() const;
+  void tick();
+  void step_aside_if_cut_off();
+  void ask_servers_again();
+  void ask_for_samples();
+  void leave_if_drained();
+  void leave(bool has_pushed);
+  void fail(ExitCode exit_code, const std::string& why);
+  void stop(ExitCode exit_code, const std::string& why);
+
+  Outbox out_;
+  Session session_;
+  Backoff backoff_;
+  Time ticked_{};
+  std::optional<Stay> stay_;  // null: it has no incarnation
+  ComputeSlot slot_;
+  ServerLinks links_;
+  std::optional<Leaving> leaving_;  // It leaves when it has pushed what it has begun.
+  WorkerOptions options_;
+  BufferPool& pool_;
+};
+
+}  // namespace paceline::core::ps

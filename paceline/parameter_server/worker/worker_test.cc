@@ -1,0 +1,377 @@
+#include "paceline/parameter_server/worker/worker.h"
+
+#include "paceline/parameter_server/push/codes.h"
+#include "tests/fixtures/core/testing.h"
+
+namespace paceline::core::ps {
+namespace worker_test {
+
+using namespace testing;
+using ::testing::ElementsAre;
+using ::testing::HasSubstr;
+using ::testing::IsEmpty;
+using ::testing::SizeIs;
+
+// Worker 0 of a run with two servers of one float each.
+class WorkerTest : public ::testing::Test {
+ protected:
+  WorkerTest() { make(options()); }
+  void make(const WorkerOptions& options) {
+    worker_.emplace(options, pool_);
+    step(Started{});
+    joined_ = step(PeerUp{kCoordinator});
+  }
+  static WorkerOptions options() {
+    return {.coordinator = "c",
+            .process_id = 9,
+            .trainer = {.tensors = {{"w", {2}}}, .dataset_size = 10}};
+  }
+  Outputs step(const Input& input) { return worker_->step(now_, input); }
+  Outputs welcome(Incarnation incarnation, bool initialise = false, std::uint64_t attempt = 1) {
+    return step(from(kCoordinator, protocol::Welcome{.attempt = attempt,
+                                                     .incarnation = incarnation,
+                                                     .shards = {{0, "s0", 0, 1}, {1, "s1", 1, 1}},
+                                                     .initialise = initialise}));
+  }
+  Outputs servers_up() {
+    step(PeerUp{server_node(0)});
+    return step(PeerUp{server_node(1)});
+  }
+  Outputs lease(Step s, Incarnation incarnation = 1) {
+    return step(from(kCoordinator, protocol::Lease{incarnation, s, 8, 1, {8 * s, {{8 * s, 8}}}}));
+  }
+  Outputs parameters(std::uint32_t server, Step s, Incarnation incarnation = 1) {
+    return step(
+        from(server_node(server), protocol::Parameters{incarnation, s, s}, payload_of({1})));
+  }
+  Outputs begin(Step s, Incarnation incarnation = 1) {
+    lease(s, incarnation);
+    parameters(0, s, incarnation);
+    return parameters(1, s, incarnation);
+  }
+  // Up to the gradient of step 0 asked for.
+  Outputs computing() {
+    welcome(1);
+    servers_up();
+    return begin(0);
+  }
+  Outputs computed(Step s) {
+    return step(GradientComputed{
+        .step = s, .loss = 2, .samples = 8, .parts = {{payload_of({1})}, {payload_of({2})}}});
+  }
+  Outputs tick(Duration after = seconds(2)) {
+    now_ += after;
+    step(from(kCoordinator, protocol::Ping{}));
+    return step(TimerFired{TimerId::Tick});
+  }
+
+  HeapPool pool_;
+  std::optional<Worker> worker_;
+  Time now_{};
+  Outputs joined_;
+};
+
+// ---- into the run, and out ----
+
+TEST_F(WorkerTest, JoinsConnectsAndIsReadyWhenAllServersAreThere) {
+  EXPECT_THAT(sent<protocol::Join>(joined_),
+              ElementsAre(protocol::Join{9, 1, 2, 10, {{"w", {2}}}}));
+  EXPECT_THAT(all_of<Connect>(welcome(1)), SizeIs(2));
+  EXPECT_THAT(sent<protocol::Ready>(step(PeerUp{server_node(0)})), IsEmpty());
+  EXPECT_THAT(sent<protocol::Ready>(step(PeerUp{server_node(1)})), ElementsAre(protocol::Ready{1}));
+}
+
+TEST_F(WorkerTest, AskedToInitialiseItDoesSoEvenIfItIsReady) {
+  welcome(1);
+  EXPECT_THAT(sent<protocol::Ready>(servers_up()), SizeIs(1));
+  const Outputs outputs = welcome(1, true);
+  EXPECT_THAT(all_of<MakeInitial>(outputs), SizeIs(1));
+  EXPECT_THAT(receivers<protocol::Initialise>(outputs), SizeIs(2));
+  EXPECT_THAT(all_of<MakeInitial>(welcome(1, true)), IsEmpty()) << "it is on its way";
+  step(from(server_node(0), protocol::Initialised{}));
+  step(from(server_node(1), protocol::Initialised{}));
+  EXPECT_THAT(all_of<MakeInitial>(welcome(1, true)), IsEmpty()) << "it is done";
+}
+
+TEST_F(WorkerTest, ReadyOnlyWhenItsFirstParametersAreAcknowledged) {
+  welcome(1, true);
+  EXPECT_THAT(sent<protocol::Ready>(servers_up()), IsEmpty());
+  EXPECT_THAT(sent<protocol::Ready>(step(from(server_node(0), protocol::Initialised{}))),
+              IsEmpty());
+  EXPECT_THAT(sent<protocol::Ready>(step(from(server_node(1), protocol::Initialised{}))),
+              SizeIs(1));
+}
+
+// Its gradient, its push and its lease belong to the incarnation before.
+TEST_F(WorkerTest, ExpelledItJoinsAnewAndForgetsAll) {
+  computing();
+  computed(0);
+  lease(1);
+  const Outputs again = step(from(kCoordinator, protocol::Expelled{1, "silence"}));
+  EXPECT_THAT(sent<protocol::Join>(again), ElementsAre(protocol::Join{9, 2, 2, 10, {{"w", {2}}}}));
+  welcome(4, false, 2);
+  EXPECT_THAT(step(from(kCoordinator, protocol::Expelled{1, "late"})), IsEmpty());
+  EXPECT_THAT(sent<protocol::PushQuery>(tick()), IsEmpty());
+  EXPECT_THAT(step(from(server_node(0), protocol::PushMissing{{{0}, 1, 0}})), IsEmpty());
+  EXPECT_THAT(all_of<Compute>(begin(0, 1)), IsEmpty());
+  EXPECT_THAT(all_of<Compute>(begin(0, 4)), SizeIs(1));
+}
+
+TEST_F(WorkerTest, ANewIncarnationWaitsForTheGradientThatIsStillBeingComputed) {
+  computing();
+  step(PeerDown{kCoordinator, "reset"});
+  step(PeerUp{kCoordinator});
+  welcome(4, false, 2);
+  EXPECT_THAT(all_of<Compute>(begin(0, 4)), IsEmpty());
+  const Outputs after = computed(0);
+  EXPECT_THAT(sent<protocol::Push>(after), IsEmpty());
+  EXPECT_THAT(all_of<Compute>(after), SizeIs(1));
+}
+
+TEST_F(WorkerTest, EndsWithTheRightCodeAndOnlyWhenTheCoordinatorSaysSo) {
+  EXPECT_THAT(step(from(server_node(0), protocol::Finish{})), IsEmpty());
+  const auto refused = stop_of(step(from(kCoordinator, protocol::Expelled{0, "another model"})));
+  EXPECT_EQ(refused->exit_code, ExitCode::Failed);
+  EXPECT_THAT(refused->why, HasSubstr("refused"));
+  make(options());
+  EXPECT_EQ(stop_of(step(from(kCoordinator, protocol::Finish{.why = "done"})))->exit_code,
+            ExitCode::Ok);
+  EXPECT_THAT(tick(), IsEmpty()) << "nothing after the end";
+}
+
+// ---- the lifetime of a gradient ----
+
+TEST_F(WorkerTest, BeginsWhenLeaseAndAllShardsAreThereInAnyOrder) {
+  welcome(1);
+  servers_up();
+  EXPECT_THAT(all_of<Compute>(parameters(1, 0)), IsEmpty());
+  EXPECT_THAT(all_of<Compute>(lease(0)), IsEmpty());
+  const auto computes = all_of<Compute>(parameters(0, 0));
+  ASSERT_THAT(computes, SizeIs(1));
+  EXPECT_EQ(computes[0].count, 8U);
+  EXPECT_THAT(computes[0].parameters, SizeIs(2));
+  EXPECT_THAT(all_of<Compute>(begin(0)), IsEmpty()) << "repeated";
+  computed(0);
+  parameters(0, 1);
+  parameters(1, 1);
+  const auto next = all_of<Compute>(lease(1));
+  ASSERT_THAT(next, SizeIs(1));
+  EXPECT_EQ(next[0].heads[0].version, 1U) << "not the repeated ones";
+}
+
+TEST_F(WorkerTest, KeepsAPushUntilTheParametersOfTheNextStepAreThere) {
+  computing();
+  const Outputs pushed = computed(0);
+  const PushId push{{0}, 1, 0};
+  EXPECT_THAT(sent<protocol::Push>(pushed),
+              ElementsAre(protocol::Push{push, 8}, protocol::Push{push, 8}));
+  ASSERT_THAT(sent<protocol::Progress>(pushed), SizeIs(1));
+  EXPECT_EQ(sent<protocol::Progress>(pushed)[0].loss, 2);
+  EXPECT_THAT(receivers<protocol::PushQuery>(tick()), ElementsAre(server_node(0), server_node(1)));
+  step(from(server_node(0), protocol::PushAck{push}));
+  EXPECT_THAT(receivers<protocol::Push>(step(from(server_node(1), protocol::PushMissing{push}))),
+              ElementsAre(server_node(1)));
+  EXPECT_THAT(receivers<protocol::PushQuery>(tick()), ElementsAre(server_node(1)));
+  EXPECT_THAT(step(from(server_node(0), protocol::PushMissing{push})), IsEmpty()) << "it has it";
+  parameters(0, 1);
+  EXPECT_THAT(receivers<protocol::PushQuery>(tick()), IsEmpty());
+}
+
+TEST_F(WorkerTest, RepeatsEverLessOften) {
+  computing();
+  computed(0);
+  std::size_t questions = 0;
+  for (int i = 0; i < 58; ++i) questions += sent<protocol::Ask>(tick(milliseconds(500))).size();
+  EXPECT_GE(questions, 4U);
+  EXPECT_LE(questions, 7U);
+}
+
+TEST_F(WorkerTest, AsksForParametersThatAreLostNotForThoseOnTheirWay) {
+  welcome(1);
+  servers_up();
+  lease(0);
+  const Outputs asked = tick();
+  EXPECT_THAT(receivers<protocol::Ping>(asked), ElementsAre(server_node(0), server_node(1)));
+  EXPECT_THAT(receivers<protocol::Pull>(asked), IsEmpty());
+  parameters(0, 0);
+  const auto pings = sent<protocol::Ping>(asked);
+  EXPECT_THAT(step(from(server_node(0), protocol::Pong{pings[0].number})), IsEmpty())
+      << "they came before the answer";
+  const protocol::Ping newest = sent<protocol::Ping>(tick(seconds(2))).at(0);
+  EXPECT_THAT(step(from(server_node(1), protocol::Pong{pings[1].number})), IsEmpty())
+      << "what was sent before the newest Ping may still come";
+  EXPECT_THAT(receivers<protocol::Pull>(step(from(server_node(1), protocol::Pong{newest.number}))),
+              ElementsAre(server_node(1)));
+}
+
+TEST_F(WorkerTest, StepsAsideIfOnlyItselfCannotReachAServer) {
+  computing();
+  step(PeerDown{server_node(1)});
+  for (; now_ < seconds(200); now_ += seconds(1)) {
+    const Outputs outputs = step(TimerFired{TimerId::Tick});
+    ASSERT_THAT(sent<protocol::Goodbye>(outputs), IsEmpty()) << "the coordinator is silent too";
+    ASSERT_FALSE(stop_of(outputs));
+  }
+  Outputs outputs;
+  while (sent<protocol::Goodbye>(outputs).empty() && now_ < seconds(300)) outputs = tick();
+  EXPECT_EQ(sent<protocol::Join>(outputs).at(0).attempt, 2U);
+  EXPECT_FALSE(stop_of(outputs));
+}
+
+TEST_F(WorkerTest, TakesParametersOnlyFromServers) {
+  welcome(1);
+  servers_up();
+  lease(0);
+  parameters(0, 0);
+  for (const NodeId node : {worker_node({1}), backup_node(1), server_node(2)}) {
+    EXPECT_THAT(step(from(node, protocol::Parameters{1, 0, 0}, payload_of({1}))), IsEmpty());
+  }
+  EXPECT_THAT(all_of<Compute>(parameters(1, 0)), SizeIs(1));
+}
+
+TEST_F(WorkerTest, RefusesShardsThatAreNotTheModel) {
+  for (const std::vector<protocol::Shard>& shards :
+       {std::vector<protocol::Shard>{{0, "s0", 0, 1}}, {{0, "s0", 0, 3}}, {{0, "s0", 1, 1}}}) {
+    Worker worker(options(), pool_);
+    worker.step(now_, Started{});
+    worker.step(now_, PeerUp{kCoordinator});
+    const protocol::Welcome welcome{.attempt = 1, .incarnation = 1, .shards = shards};
+    EXPECT_EQ(stop_of(worker.step(now_, from(kCoordinator, welcome)))->exit_code, ExitCode::Bug);
+  }
+}
+
+TEST_F(WorkerTest, ACancelledStepIsLetGoWhereverItIs) {
+  const auto cancel = [&](Step s) {
+    return step(from(kCoordinator, protocol::Dropped{{{0}, 1, s}, true}));
+  };
+  computing();
+  const Outputs while_computing = cancel(0);
+  EXPECT_THAT(all_of<Cancel>(while_computing), SizeIs(1));
+  EXPECT_THAT(sent<protocol::Ask>(while_computing), ElementsAre(protocol::Ask{1, 1}));
+  EXPECT_THAT(all_of<Compute>(begin(1)), IsEmpty()) << "the other thread is busy";
+  const Outputs next = computed(0);
+  EXPECT_THAT(sent<protocol::Push>(next), IsEmpty());
+  EXPECT_THAT(all_of<Compute>(next), SizeIs(1));
+  computed(1);
+  cancel(1);
+  EXPECT_THAT(sent<protocol::PushQuery>(tick()), IsEmpty()) << "it was pushed";
+  parameters(0, 2);
+  EXPECT_THAT(sent<protocol::Ask>(cancel(2)), ElementsAre(protocol::Ask{1, 3}))
+      << "it had not begun";
+  EXPECT_THAT(all_of<Compute>(begin(3)), SizeIs(1));
+}
+
+TEST_F(WorkerTest, HoldsAGradientBackUntilTheStepFloor) {
+  WorkerOptions slow = options();
+  slow.step_floor = milliseconds(180);
+  make(slow);
+  computing();
+  now_ += milliseconds(60);
+  const Outputs early = computed(0);
+  EXPECT_THAT(sent<protocol::Push>(early), IsEmpty());
+  ASSERT_THAT(all_of<SetTimer>(early), SizeIs(1));
+  EXPECT_EQ(all_of<SetTimer>(early)[0].at, milliseconds(180));
+  EXPECT_THAT(sent<protocol::Push>(step(TimerFired{TimerId::StepFloor})), IsEmpty()) << "too early";
+  now_ = milliseconds(180);
+  EXPECT_THAT(sent<protocol::Push>(step(TimerFired{TimerId::StepFloor})), SizeIs(2));
+  begin(1);
+  computed(1);
+  step(from(kCoordinator, protocol::Dropped{{{0}, 1, 1}, true}));
+  now_ = milliseconds(360);
+  EXPECT_THAT(sent<protocol::Push>(step(TimerFired{TimerId::StepFloor})), IsEmpty()) << "cancelled";
+}
+
+TEST_F(WorkerTest, ABatchThatFailsIsPushedWithoutSamplesAndAnErrorEndsIt) {
+  computing();
+  const Outputs failed = step(GradientComputed{.step = 0, .problem = "a batch of one"});
+  EXPECT_THAT(sent<protocol::Push>(failed),
+              ::testing::AllOf(SizeIs(2),
+                               ::testing::Each(protocol::Push{.push = {{0}, 1, 0}, .failed = 8})));
+  EXPECT_EQ(sent<protocol::Progress>(failed)[0].problem, "a batch of one");
+  EXPECT_THAT(all_of<Compute>(begin(1)), SizeIs(1)) << "it lives on";
+  const Outputs ended = step(GradientComputed{.step = 1, .error = "out of memory"});
+  ASSERT_TRUE(stop_of(ended).has_value());
+  EXPECT_THAT(sent<protocol::Failed>(ended)[0].why, HasSubstr("out of memory"));
+}
+
+// ---- a kind of push that servers may want more of ----
+
+class AskedMaker final : public PushMaker {
+ public:
+  GradientComputed make(Trainer&, const Compute&, const std::atomic<bool>&) override { return {}; }
+};
+class AskedCodes final : public CodeLibrary {
+ public:
+  Result<std::unique_ptr<GradientCode>> plan(const protocol::Coding&) const override {
+    return nullptr;
+  }
+  Result<std::shared_ptr<PushMaker>> maker(const MakerOptions&) const override {
+    return std::make_shared<AskedMaker>();
+  }
+  Result<std::unique_ptr<PushMerger>> merger(const protocol::Configure&) const override {
+    return nullptr;
+  }
+};
+
+class AskedWorkerTest : public WorkerTest {
+ protected:
+  AskedWorkerTest() {
+    WorkerOptions asked = options();
+    asked.codes = &codes_;
+    make(asked);
+    step(from(kCoordinator, protocol::Welcome{.attempt = 1,
+                                              .incarnation = 1,
+                                              .shards = {{0, "s0", 0, 1}, {1, "s1", 1, 1}},
+                                              .coding = {"asked", 2, 7}}));
+    servers_up();
+  }
+  Outputs ask(std::uint32_t server, Step s) {
+    return step(from(server_node(server), protocol::Extend{.push = {{0}, 1, s}}));
+  }
+  Outputs told(std::uint32_t server, Step s, std::string error = {}) {
+    return step(MoreComputed{server, {{{0}, 1, s}}, payload_of({1}), std::move(error)});
+  }
+
+  AskedCodes codes_;
+};
+
+TEST_F(AskedWorkerTest, TellsMoreOfItsLastPushUntilItBeginsTheNextStep) {
+  EXPECT_THAT(ask(0, 0), IsEmpty()) << "it is yet to begin";
+  begin(0);
+  EXPECT_THAT(ask(1, 0), IsEmpty()) << "it is yet to be pushed";
+  EXPECT_THAT(all_of<ComputeMore>(computed(0)), SizeIs(1));
+  const Outputs first = told(0, 0);
+  EXPECT_THAT(receivers<protocol::Extension>(first), ElementsAre(server_node(0)));
+  EXPECT_THAT(all_of<ComputeMore>(first), SizeIs(1)) << "for the other server";
+  EXPECT_THAT(all_of<Compute>(begin(1)), IsEmpty()) << "the other thread is busy";
+  EXPECT_THAT(all_of<Compute>(told(1, 0)), SizeIs(1));
+  EXPECT_THAT(ask(0, 0), IsEmpty()) << "it is let go";
+  EXPECT_THAT(all_of<ComputeMore>(computed(1)), IsEmpty());
+}
+
+TEST_F(AskedWorkerTest, AQuestionAboutTheNextStepWaitsForIt) {
+  begin(0);
+  computed(0);
+  EXPECT_THAT(ask(1, 1), IsEmpty());
+  begin(1);
+  EXPECT_THAT(all_of<ComputeMore>(computed(1)), SizeIs(1));
+}
+
+TEST_F(AskedWorkerTest, AnIncarnationThatEndedTellsNothing) {
+  begin(0);
+  computed(0);
+  ask(0, 0);
+  step(from(kCoordinator, protocol::Expelled{1, "silence"}));
+  EXPECT_THAT(told(0, 0, "no room"), IsEmpty());
+  EXPECT_THAT(ask(0, 0), IsEmpty());
+}
+
+TEST_F(AskedWorkerTest, AFailureToTellMoreEndsIt) {
+  begin(0);
+  computed(0);
+  ask(0, 0);
+  EXPECT_THAT(stop_of(told(0, 0, "no room"))->why, HasSubstr("no room"));
+}
+
+}  // namespace worker_test
+}  // namespace paceline::core::ps
