@@ -71,7 +71,7 @@ def test_paths_in_the_docs_exist():
     for page in docs.pages():
         text = re.sub(r"^ *```.*?^ *```$", "", page.read_text(), flags=re.M | re.S)
         for word in re.findall(rf"`((?:{TOP}|{MODULES})/[^`\s]*)`", text):
-            # `parameter_server/coordinator/ledger` stands for the header and the source.
+            # `parameter_server/coordinator/samples/ledger` stands for the header and the source.
             path = word.split(":")[0].rstrip("/")
             path = f"paceline/{path}" if re.match(rf"(?:{MODULES})(?:/|$)", path) else path
             if "/my_" in path:  # the reader's own

@@ -25,7 +25,7 @@ struct CodeEntry {
   std::string example;  // "ye_abbe:s=1,d=3"
   std::string doc;      // what it does, one or two sentences, with its options
   std::string source;   // "Ye and Abbe 2018"
-  std::string file;     // "paceline/algo/coding/ye_abbe.cc"
+  std::string file;     // "paceline/algo/coding/schemes/ye_abbe.cc"
   // `make` must read `options`, then call finish(). `workers` is 1 to kMaxWorkers, and `seed` is
   // the job's seed.
   std::function<Made(Options& options, std::uint32_t workers, std::uint64_t seed)> make;

@@ -7,7 +7,7 @@
 #include <set>
 #include <string>
 
-#include "paceline/lockstep/coordinator/run_state.h"
+#include "paceline/lockstep/coordinator/state/run_state.h"
 
 namespace paceline::core::lockstep {
 

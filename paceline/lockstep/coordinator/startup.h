@@ -3,7 +3,7 @@
 #include <optional>
 
 #include "paceline/core/quorum.h"
-#include "paceline/lockstep/coordinator/run_state.h"
+#include "paceline/lockstep/coordinator/state/run_state.h"
 
 namespace paceline::core::lockstep {
 

@@ -3,8 +3,8 @@
 #include <cstdint>
 #include <optional>
 
-#include "paceline/lockstep/coordinator/barrier.h"
-#include "paceline/lockstep/coordinator/repairs.h"
+#include "paceline/lockstep/coordinator/barrier/barrier.h"
+#include "paceline/lockstep/coordinator/recovery/repairs.h"
 
 namespace paceline::core::lockstep {
 

@@ -5,7 +5,7 @@
 
 #include "paceline/core/outbox.h"
 #include "paceline/parameter_server/coordinator/decision_log.h"
-#include "paceline/parameter_server/coordinator/roster.h"
+#include "paceline/parameter_server/coordinator/membership/roster.h"
 
 // The shards lie on several servers, and change with each update. A separate request would reach
 // the servers at different versions, and save a model that never existed. So the request travels

@@ -4,7 +4,7 @@
 #include <vector>
 
 #include "paceline/core/outbox.h"
-#include "paceline/parameter_server/coordinator/roster.h"
+#include "paceline/parameter_server/coordinator/membership/roster.h"
 
 namespace paceline::core::ps {
 

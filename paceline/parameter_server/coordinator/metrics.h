@@ -8,9 +8,9 @@
 #include <vector>
 
 #include "paceline/core/outbox.h"
-#include "paceline/parameter_server/coordinator/assignment.h"
 #include "paceline/parameter_server/coordinator/clock_gap.h"
 #include "paceline/parameter_server/coordinator/loss_mean.h"
+#include "paceline/parameter_server/coordinator/samples/assignment.h"
 
 namespace paceline::core::ps {
 

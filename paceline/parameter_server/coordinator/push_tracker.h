@@ -8,7 +8,7 @@
 #include <utility>
 #include <vector>
 
-#include "paceline/parameter_server/coordinator/ledger.h"
+#include "paceline/parameter_server/coordinator/samples/ledger.h"
 
 // A push travels as one message for each server, and its worker may die between two of them.
 // Applying such a push would change only some shards. So the tracker collects the servers' reports,

@@ -3,8 +3,8 @@
 #include <map>
 #include <optional>
 
-#include "paceline/parameter_server/coordinator/leased_samples.h"
 #include "paceline/parameter_server/coordinator/push_tracker.h"
+#include "paceline/parameter_server/coordinator/samples/leased_samples.h"
 
 namespace paceline::core::ps {
 

@@ -4,8 +4,8 @@
 #include <variant>
 
 #include "paceline/core/quorum.h"
-#include "paceline/parameter_server/coordinator/admission.h"
-#include "paceline/parameter_server/coordinator/failure_log.h"
+#include "paceline/parameter_server/coordinator/membership/admission.h"
+#include "paceline/parameter_server/coordinator/membership/failure_log.h"
 #include "paceline/parameter_server/coordinator/recovery.h"
 
 namespace paceline::core::ps {

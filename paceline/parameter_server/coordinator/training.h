@@ -9,9 +9,9 @@
 
 #include "paceline/parameter_server/coordinator/checkpointer.h"
 #include "paceline/parameter_server/coordinator/evaluations.h"
-#include "paceline/parameter_server/coordinator/leases.h"
+#include "paceline/parameter_server/coordinator/membership/quarantine.h"
 #include "paceline/parameter_server/coordinator/metrics.h"
-#include "paceline/parameter_server/coordinator/quarantine.h"
+#include "paceline/parameter_server/coordinator/samples/leases.h"
 #include "paceline/parameter_server/coordinator/update_rule.h"
 
 // A policy knows only that workers join, push and leave. A real run also has samples, several

@@ -3,7 +3,7 @@
 #include <span>
 
 #include "paceline/algo/optim/momentum.h"
-#include "paceline/parameter_server/coordinator/assignment.h"
+#include "paceline/parameter_server/coordinator/samples/assignment.h"
 
 namespace paceline::core::ps {
 

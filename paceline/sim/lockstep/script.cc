@@ -10,7 +10,7 @@
 #include "paceline/base/finite.h"
 #include "paceline/base/hash.h"
 #include "paceline/base/text.h"
-#include "paceline/lockstep/coordinator/roster.h"
+#include "paceline/lockstep/coordinator/membership/roster.h"
 
 namespace paceline::sim::lockstep {
 namespace {

@@ -1,0 +1,287 @@
+#include "paceline/lockstep/coordinator/barrier/barrier.h"
+
+#include <algorithm>
+#include <string>
+
+#include "paceline/base/check.h"
+#include "paceline/base/text.h"
+
+namespace paceline::core::lockstep {
+
+void Barrier::take(WorkerId worker, const protocol::Report& report) {
+  if (worker == run_.roster.main()) sync_points_.take(report);
+  if (!report.has_ended) return;
+  const std::uint64_t trained = report.is_sound ? count_of(report.position.trained) : 0;
+  ends_.trained = std::max(ends_.trained.value_or(0), trained);
+  if (report.is_sound) ends_.step = std::max(ends_.step, report.position.step);
+}
+
+void Barrier::advance() {
+  PACELINE_CHECK(rounds_.is_empty(), "a barrier has no open round");
+  awaited_ = unsettled(run_.roster);
+  if (!awaited_.empty()) return;
+  run_.findings.take_if_any(sync_points_.follow_main());
+  BarrierView view{run_.roster, run_.progress, job_, ends_};
+  do {
+    update(view);
+  } while (perform(decide(view), view));
+}
+
+void Barrier::update(BarrierView& view) const {
+  std::optional<BestReplica>& best = view.best;
+  if (view.stage == BarrierView::Stage::Replica)
+    best = find_best_replica(run_.roster, job_.plan, snapshots_.replica());
+  view.copies = {best && snapshots_.covers(best->position), snapshots_.is_fetching(),
+                 replication_.transfers.find_spare(best ? count_of(best->position.trained) : 0)};
+  if (view.stage < BarrierView::Stage::Main) return;
+  view.sync_step = sync_step();
+  view.main_needs = sync_points_.need(best->position, is_epoch_over(view));
+  BarrierView::Followers& followers = view.followers = {};
+  for (const auto& [worker, member] : run_.roster.all()) {
+    if (!member.report) continue;
+    if (member.state == MemberState::Follows) {
+      if (replication_.replay.is_near(worker)) followers.near.insert(worker);
+    } else {
+      if (replication_.replay.can_follow(worker)) followers.possible.insert(worker);
+      if (best->worker && !scheduler_.rehearsals().is_level(worker, best->position.step) &&
+          replication_.joiners.can_join(worker, *best->worker))
+        followers.joiners.insert(worker);
+    }
+    if (worker == run_.roster.main())
+      followers.is_main_out_of_room = replication_.replay.is_out_of_room(worker);
+  }
+}
+
+bool Barrier::perform(const BarrierAction& action, BarrierView& view) {
+  using Kind = BarrierAction::Kind;
+  using Stage = BarrierView::Stage;
+  const auto worker = [&] { return *action.workers.begin(); };
+  // The script must give its snapshot before it leaves its loop.
+  if (action.kind == Kind::EndEpoch && !action.workers.empty() && snapshots_.is_cheap() &&
+      !outlasts_main_script(*view.best))
+    snapshots_.fetch(worker());
+  members_.end_epochs(action.epoch_ends);
+  switch (action.kind) {
+    case Kind::Accept:
+      accept(view);
+      return true;
+    case Kind::Complete:
+      complete(*view.best);
+      return true;
+    case Kind::Fetch:
+      snapshots_.fetch(worker());
+      return true;
+    case Kind::Release:
+      run_.out.send(worker_node(worker()), protocol::Goodbye{});
+      scheduler_.remove(worker(), std::nullopt);
+      scheduler_.remove_dropouts();
+      return true;
+    case Kind::Enter:
+      // The main script may wait until the status shows all other workers as out.
+      for (const WorkerId id : action.workers) run_.metrics.set_state(id, Metrics::State::Out);
+      view.stage = Stage::Replica;
+      if (view.best->worker && !run_.roster.find(*view.best->worker)) return true;  // It has left.
+      run_.progress.enter(view.loop.value_or(Loop{view.best->position.epoch}));
+      view.stage = Stage::Main;
+      return true;
+    case Kind::Follow:
+      members_.follow(worker());
+      view.stage = std::min(view.stage, Stage::Plan);  // The others need a plan without it.
+      return true;
+    case Kind::Join:
+      members_.join(worker(), *view.best->worker);
+      view.stage = Stage::Plan;
+      return true;
+    case Kind::Proceed:
+      run_.findings.take_if_any(sync_points_.note(view.main_needs));
+      view.stage = Stage::Plan;
+      return true;
+    case Kind::Propose:
+      view.proposal = scheduler_.propose(*view.best);
+      view.stage = Stage::Start;
+      return true;
+    default:
+      conclude(action, view);
+      return false;
+  }
+}
+
+void Barrier::conclude(const BarrierAction& action, const BarrierView& view) {
+  using Kind = BarrierAction::Kind;
+  const auto worker = [&] { return *action.workers.begin(); };
+  switch (action.kind) {
+    case Kind::Wait:
+      awaited_ = action.workers;
+      return;
+    case Kind::Recall:
+      return members_.recall(action.workers);
+    case Kind::FetchSpare:
+      return replication_.transfers.recover(view.copies.spare);
+    case Kind::Restart:
+      return restart(action.workers);
+    case Kind::Revive:
+      scheduler_.restart_with(std::nullopt);
+      if (action.workers.empty()) return members_.recall(away(run_.roster));
+      if (!fetch(*view.best)) return;
+      scheduler_.restart_with(worker());
+      members_.rejoin(worker());
+      members_.restore(worker(), *snapshots_.replica());
+      return;
+    case Kind::ServeMain:
+      run_.findings.take_if_any(sync_points_.note(view.main_needs));
+      if (!action.workers.empty() && fetch(*view.best))
+        members_.restore(worker(), *snapshots_.replica());
+      return;
+    case Kind::Broadcast:
+      scheduler_.adopt(*view.proposal->broadcast, view.proposal->candidates);
+      begin_rounds(view.best->position);
+      return rounds_.drain();
+    case Kind::Begin:
+      return begin(action, view);
+    default:
+      return;
+  }
+}
+
+void Barrier::accept(BarrierView& view) {
+  const BestReplica& best = *view.best;
+  replication_.transfers.recover(std::nullopt);
+  if (best.worker) members_.heal(*best.worker);  // Nothing better is left.
+  run_.move_to(best.position);
+  run_.progress.count_backlog(best.position);
+  replication_.journal.move_to(id_of(best.position));
+  view.loop = find_loop(view);
+  view.stage = BarrierView::Stage::Departures;
+}
+
+// After its training the main script may change its model, or crash. True: another script stays
+// with the last replica, and could give it well within the time that a shutdown allows.
+bool Barrier::outlasts_main_script(const BestReplica& best) const {
+  if (!job_.script.phase.lingers || best.position.step != job_.script.last_step) return false;
+  const double bytes = kReplicaOverModel * static_cast<double>(snapshots_.model_bytes());
+  return std::ranges::any_of(run_.roster.present(), [&](WorkerId id) {
+    return id != run_.roster.main() && run_.roster.at(id).has_weights(best.position) &&
+           run_.links.of(id).seconds(bytes) < to_seconds(run_.options.timeouts.save) / 4;
+  });
+}
+
+// The scripts that trained have ended. Their processes stay until the model is saved, so the run
+// does not know their exit codes.
+void Barrier::complete(const BestReplica& best) {
+  ends_.is_complete = true;
+  const Member* const main = run_.roster.find(run_.roster.main());
+  if (main == nullptr || !main->is_willing() || main->state != MemberState::Current) return;
+  if (best.position.step >= sync_step()) return;
+  run_.findings.take(
+      {protocol::Finding::Effect::Unchecked, "ended_without_main",
+       cat("another worker's script has ended the training at step ", best.position.step,
+           ", while the main worker sat out. If that is too early, see its log")});
+}
+
+// These scripts cannot go back to their first epoch.
+void Barrier::restart(const std::set<WorkerId>& workers) {
+  if (run_.liveness.await_lost_machine()) return;
+  const std::string loss = "all workers that trained were lost before the first checkpoint";
+  if (!job_.script.phase.is_first())
+    return run_.progress.fail(loss + " of the script's current phase. Go on with --resume");
+  const protocol::Expelled message{.incarnation = 1, .why = loss + ", so the scripts start again"};
+  run_.out.log(Level::Warning, message.why);
+  for (const WorkerId worker : workers) scheduler_.expel(worker, FailureCause::Error, message);
+}
+
+void Barrier::begin(const BarrierAction& action, const BarrierView& view) {
+  const Proposal& proposal = *view.proposal;
+  for (const WorkerId worker : action.workers) replication_.merge_log.feed(worker, run_.out);
+  const Replica* const copy = action.workers.empty() ? nullptr : fetch_for(action, *view.best);
+  if (!action.workers.empty() && copy == nullptr) return;
+  scheduler_.adopt(*proposal.plan, proposal.candidates);
+  for (const WorkerId worker : action.workers) {
+    members_.restore(worker, *copy, action.needs_optimizer);
+    if (run_.roster.at(worker).is_idle())
+      scheduler_.expel(worker, FailureCause::Error,
+                       {0, "it has reported rounds that it never got"});
+  }
+  awaited_ = unsettled(run_.roster);
+  if (!awaited_.empty() || !action.workers.empty()) return;
+  for (const Candidate& worker : proposal.candidates) members_.rejoin(worker.id);
+  if (!run_.progress.has_begun()) {
+    scheduler_.speedometer().begin(run_.out.now());
+    run_.progress.begin(run_.out.now());
+    run_.out.log(Level::Info, cat("training begins at step ", view.best->position.step));
+  }
+  begin_rounds(view.best->position);
+}
+
+void Barrier::begin_rounds(const protocol::Position& position) {
+  for (const auto& [worker, share] : job_.plan.shares)
+    PACELINE_CHECK(run_.roster.at(worker).has_weights(position),
+                   "workers begin with the best replica");
+  run_.findings.take_if_any(sync_points_.resume());
+  scheduler_.begin_rounds(position, sync_step());
+}
+
+bool Barrier::fetch(const BestReplica& best, Snapshots::Kind kind) {
+  if (!best.worker || (snapshots_.replica() && snapshots_.replica()->position == best.position))
+    return true;
+  snapshots_.fetch(*best.worker, kind);
+  awaited_ = {*best.worker};
+  return false;
+}
+
+// Everybody waits for this. So it asks only for a brief snapshot if that may be enough.
+const Replica* Barrier::fetch_for(const BarrierAction& begin, const BestReplica& best) {
+  const MergeLog& log = replication_.merge_log;
+  const std::optional<Replica>& brief = snapshots_.brief();
+  const bool has_brief = brief && brief->position == best.position;
+  const std::uint64_t base = has_brief ? brief->base : best.worker ? log.base_of(*best.worker) : 0;
+  const auto needs_more = [&](WorkerId id) {
+    return log.base_of(id) != base ||
+           !replication_.transfers.keeps_optimizer(id, best.position, begin.needs_optimizer);
+  };
+  if (base == 0 || std::ranges::any_of(begin.workers, needs_more))
+    return fetch(best) ? &*snapshots_.replica() : nullptr;
+  if (has_brief) return &*brief;
+  return fetch(best, Snapshots::Kind::Brief) ? &*snapshots_.replica() : nullptr;
+}
+
+// The workers of the last plan have made all its steps, so no awaited worker has a better replica.
+std::optional<Wait> Barrier::wait() const {
+  if (awaited_.empty() || awaited_.contains(run_.roster.main())) return std::nullopt;
+  Wait wait{.place = {run_.progress.last_round()}, .awaited = awaited_};
+  for (const auto& [worker, share] : job_.plan.shares) {
+    const Member* const member = run_.roster.find(worker);
+    if (member == nullptr || awaited_.contains(worker) || member->has_left_loop()) continue;
+    if (member->has_sound_replica() && member->report->position.step >= run_.progress.step())
+      wait.ready[worker] = 0;
+  }
+  return wait;
+}
+
+// ---- the end of the run ----
+
+// A worker that hangs never settles, so an impatient run fetches the best of the others meanwhile.
+bool Barrier::secure(bool is_patient, bool is_ok) {
+  const bool is_settled = rounds_.is_empty() && unsettled(run_.roster).empty();
+  if (!is_settled && (is_patient || snapshots_.is_fetching())) return false;
+  run_.guard.abandon_doubt();
+  BarrierView view{run_.roster, run_.progress, job_, ends_};
+  update(view);
+  const BarrierAction action = decide(view);
+  if (is_patient && action.kind == BarrierAction::Kind::Recall) return perform(action, view);
+  replication_.transfers.recover(view.copies.spare);
+  if (view.copies.spare) return false;
+  if (view.best && !view.copies.has_best) {
+    using Kind = Snapshots::Kind;
+    const BestReplica source =
+        is_ok && is_patient ? *view.best : find_prompt_source(run_.roster, *view.best);
+    const bool is_complete = is_ok && is_result(run_.roster, source.position);
+    if (!fetch(source, is_complete ? Kind::Result : Kind::Whole)) return false;
+  }
+  if (snapshots_.replica()) {
+    run_.move_to(snapshots_.replica()->position);
+    run_.progress.count_backlog(snapshots_.replica()->position);
+  }
+  return is_settled || run_.roster.has_main_ended();
+}
+
+}  // namespace paceline::core::lockstep

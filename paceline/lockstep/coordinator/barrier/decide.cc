@@ -1,0 +1,319 @@
+#include "paceline/lockstep/coordinator/barrier/decide.h"
+
+#include <algorithm>
+
+#include "paceline/base/check.h"
+#include "paceline/protocol/validate.h"
+
+namespace paceline::core::lockstep {
+namespace {
+
+using Next = BarrierAction::Kind;
+
+// Decides which replica survives. A later field counts only if all earlier ones are equal.
+struct ReplicaRank {
+  bool is_usable = false;          // Its weights are not garbage.
+  std::uint64_t trained = 0;       // positions
+  bool is_sound = false;           // It has neither drifted, nor has its script changed it.
+  std::uint64_t unused_steps = 0;  // With equal positions, the other replica has made a void step.
+  bool is_in_plan = false;         // The plan can then go on without a transfer.
+  std::uint64_t epoch = 0;
+  bool is_local = false;  // It costs least to fetch.
+  auto operator<=>(const ReplicaRank&) const = default;
+};
+
+std::uint64_t trained_by(const BestReplica& best) { return count_of(best.position.trained); }
+
+// Before the run goes back to an older replica, it asks everybody who may have a better one.
+BarrierAction choose_replica(const BarrierView& view) {
+  const std::optional<BestReplica>& best = view.best;
+  const bool is_current =
+      best && trained_by(*best) / view.job.script.units >= view.progress.batches();
+  const bool is_corrupt =
+      best && best->worker && view.roster.at(*best->worker).health == Health::Corrupt;
+  const std::set<WorkerId> stragglers = away(view.roster);
+  if ((!is_current || is_corrupt) && !stragglers.empty()) return {Next::Recall, stragglers};
+  if (view.copies.spare) return {Next::FetchSpare};
+  if (best) return {Next::Accept};
+  const std::vector<WorkerId> all = view.roster.present();
+  const auto is_idle = [&](WorkerId id) { return view.roster.at(id).is_idle(); };
+  if (all.empty() || !std::ranges::all_of(all, is_idle)) return {Next::Wait};
+  return {Next::Restart, {all.begin(), all.end()}};
+}
+
+bool has_ended_with(const Roster& roster, WorkerId worker, const BestReplica& best) {
+  const Member& member = roster.at(worker);
+  return worker != roster.main() && member.has_ended() && member.report->is_sound &&
+         !member.is_leaving && member.has_sound_replica() && best.position.step > 0 &&
+         count_of(member.report->position.trained) >= trained_by(best);
+}
+
+// The coordinator's copy dies with the coordinator. So the scripts that have ended with the last
+// model stay until it is saved. Another machine stays only if nobody else does.
+bool keeps_the_result(const Roster& roster, WorkerId worker, const BestReplica& best) {
+  const auto has_it = [&](WorkerId id) { return has_ended_with(roster, id, best); };
+  return has_it(worker) &&
+         (!roster.is_remote(worker) || std::ranges::count_if(roster.present(), has_it) == 1);
+}
+
+// Workers go if their script has ended or was told to leave, but not with the only good replica.
+BarrierAction release_departing(const BarrierView& view) {
+  const Roster& roster = view.roster;
+  const BestReplica& best = *view.best;
+  // If the last merge was lost, the best replica has more parts of the same steps than the ended
+  // scripts.
+  const bool is_trained = trained_by(best) > 0 && (view.ends.trained >= trained_by(best) ||
+                                                   view.ends.step == best.position.step);
+  if (!view.ends.is_complete && !view.loop && is_trained) return {Next::Complete};
+  // While the main worker and another one stay with the best replica, the shutdown fetches it,
+  // once.
+  const Member* const main = roster.find(roster.main());
+  const bool is_kept = main != nullptr && main->has_weights(best.position) && !main->is_leaving &&
+                       std::ranges::any_of(roster.present(), [&](WorkerId id) {
+                         return has_ended_with(roster, id, best);
+                       });
+  std::set<WorkerId> staying;
+  for (const auto& [worker, member] : roster.all()) {
+    // A worker that comes back may have the last model, so its report comes first.
+    if (!member.report) continue;
+    const bool has_ended = member.has_ended();
+    const bool is_done = worker != roster.main() && (has_ended || view.ends.is_complete);
+    if (!member.is_leaving && !is_done) continue;
+    const bool may_be_last = member.has_weights(best.position) && (!view.loop || has_ended);
+    if (may_be_last && !is_kept && !view.copies.has_best) {
+      if (!view.copies.is_fetching) return {Next::Fetch, {worker}};
+      if (view.loop) continue;
+      return {Next::Wait};
+    }
+    const bool lingers = has_ended && !member.is_leaving && member.report->is_sound &&
+                         main != nullptr && view.job.script.phase.lingers;
+    if (!lingers && !keeps_the_result(roster, worker, best)) return {Next::Release, {worker}};
+    staying.insert(worker);
+  }
+  return {Next::Enter, staying};
+}
+
+// The main script makes every step, and ends each epoch before the next one is trained.
+std::optional<BarrierAction> await_late_main(const BarrierView& view) {
+  const WorkerId id = view.roster.main();
+  const Member* const main = view.roster.find(id);
+  if (main == nullptr || !main->is_willing() || main->has_state(view.best->position)) return {};
+  if (main->state == MemberState::Back && view.followers.possible.contains(id))
+    return BarrierAction{Next::Follow, {id}};
+  const bool is_needed = !view.loop || view.best->position.step >= view.sync_step ||
+                         view.ends.is_complete || view.followers.is_main_out_of_room ||
+                         main->report->epoch < view.progress.loop().epoch;
+  if (is_needed && main->state == MemberState::Late) return BarrierAction{Next::Recall, {id}};
+  if (is_needed && main->state == MemberState::Follows) return BarrierAction{Next::Wait};
+  return {};
+}
+
+// One willing worker gets the best replica, and its loop then says how far the epoch goes.
+BarrierAction revive(const BarrierView& view) {
+  const std::uint64_t epoch = view.progress.loop().epoch;
+  const EpochEnds ends = skipped_epochs(view.roster, {}, epoch);
+  for (const WorkerId worker : view.roster.present()) {
+    const Member& member = view.roster.at(worker);
+    if (member.is_willing() && member.is_idle() && member.report->epoch >= epoch)
+      return {Next::Revive, {worker}, ends};
+  }
+  return {Next::Revive, {}, ends};
+}
+
+BarrierAction serve_main(const BarrierView& view) {
+  using Need = SyncPoints::Need::Kind;
+  if (const auto action = await_late_main(view)) return *action;
+  if (!view.loop) return revive(view);
+  const WorkerId main = view.roster.main();
+  const auto [need, run_epoch] = view.main_needs;
+  if (need == Need::Replica) return {Next::ServeMain, {main}};
+  if (need == Need::EpochOver) return {Next::ServeMain, {}, {{main, run_epoch}}};
+  return {need == Need::Time || need == Need::Restart ? Next::ServeMain : Next::Proceed};
+}
+
+BarrierAction end_epoch(const BarrierView& view) {
+  const BestReplica& best = *view.best;
+  const auto [epoch, until] = view.progress.loop();
+  const std::uint64_t run_epoch = best.position.step >= until ? epoch : kAfterTraining;
+  BarrierAction action{Next::EndEpoch};
+  for (const auto& [worker, member] : view.roster.all()) {
+    if (!member.is_willing() || !member.has_weights(best.position)) continue;
+    const std::uint64_t own = member.report->epoch;
+    const bool is_waiting = member.told != protocol::EpochOver{epoch, until, run_epoch};
+    if (is_waiting && best.worker && !view.copies.is_fetching && !view.copies.has_best)
+      action.workers = {*best.worker};
+    action.epoch_ends.emplace_back(worker, own == epoch ? run_epoch : own);
+  }
+  for (const auto& end : skipped_epochs(view.roster, view.job.plan, epoch))
+    action.epoch_ends.push_back(end);
+  return action;
+}
+
+// The next plan should include the followers that have nearly caught up.
+BarrierAction gather(const BarrierView& view) {
+  const protocol::Position& position = view.best->position;
+  const std::uint64_t epoch = view.progress.loop().epoch;
+  BarrierAction action;
+  for (const auto& [worker, member] : view.roster.all()) {
+    // After a takeover there is no plan. A script that has trained its epoch must not pass it.
+    if (view.job.plan.shares.empty() && member.has_weights(position) &&
+        member.report->epoch < epoch)
+      action.epoch_ends.emplace_back(worker, member.report->epoch);
+    if (view.followers.near.contains(worker) && !member.has_state(position))
+      action.workers.insert(worker);
+  }
+  for (const auto& end : skipped_epochs(view.roster, view.job.plan, epoch))
+    action.epoch_ends.push_back(end);
+  action.kind = action.workers.empty() ? Next::Propose : Next::Wait;
+  return action;
+}
+
+// A worker of the next plan may catch up first, if the last plan's workers can train meanwhile.
+std::optional<WorkerId> find_follower(const BarrierView& view) {
+  const protocol::Position& position = view.best->position;
+  const Plan& plan = *view.proposal->plan;
+  const bool replays = exchanges_gradients(plan.mode);
+  const bool has_log = merges(plan.mode) && plan.encoding.compression == Compression::Sparse;
+  if (!view.progress.has_begun() || !(replays || has_log)) return std::nullopt;
+  std::uint64_t capacity = 0;
+  for (const auto& [worker, member] : view.roster.all()) {
+    const bool is_ready = replays ? member.has_state(position) : member.has_weights(position);
+    if (view.job.plan.shares.contains(worker) && is_ready) capacity += member.script.capacity;
+  }
+  if (capacity < view.job.script.units) return std::nullopt;
+  for (const WorkerId worker : replays ? view.followers.possible : view.followers.joiners) {
+    if (plan.shares.contains(worker) && !view.roster.at(worker).has_weights(position))
+      return worker;
+  }
+  return std::nullopt;
+}
+
+// Workers that merge keep their own optimizers. They need not begin together either, so the others
+// do not wait for one that still does what follows its loop.
+BarrierAction start_plan(const BarrierView& view) {
+  if (!view.proposal) return {Next::Wait};
+  const Proposal& proposal = *view.proposal;
+  if (!proposal.plan) return {Next::Recall, away(view.roster)};
+  const protocol::Position& position = view.best->position;
+  const std::uint64_t epoch = view.progress.loop().epoch;
+  BarrierAction wait{Next::Wait};
+  BarrierAction begin{.kind = Next::Begin, .needs_optimizer = !merges(proposal.plan->mode)};
+  for (const auto& [worker, share] : proposal.plan->shares) {
+    const Member& member = view.roster.at(worker);
+    const bool has_weights = member.has_weights(position);
+    if (has_weights && !begin.needs_optimizer) continue;
+    if (!member.has_state(position)) begin.workers.insert(worker);
+    if (member.report->epoch >= epoch) continue;
+    wait.workers.insert(worker);
+    wait.epoch_ends.emplace_back(worker, has_weights ? member.report->epoch : epoch);
+  }
+  if (!wait.workers.empty()) return wait;
+  const std::optional<WorkerId> follower = find_follower(view);
+  if (follower && begin.needs_optimizer) return {Next::Follow, {*follower}};
+  if (proposal.broadcast) return {Next::Broadcast};
+  return follower ? BarrierAction{Next::Join, {*follower}} : begin;
+}
+
+}  // namespace
+
+BarrierAction decide(const BarrierView& view) {
+  using Stage = BarrierView::Stage;
+  if (view.stage == Stage::Replica) return choose_replica(view);
+  PACELINE_CHECK(view.best, "the barrier has accepted a replica");
+  if (view.stage == Stage::Departures) return release_departing(view);
+  if (view.stage == Stage::Main) return serve_main(view);
+  if (view.stage == Stage::Plan) return is_epoch_over(view) ? end_epoch(view) : gather(view);
+  return start_plan(view);
+}
+
+// A worker that has dropped out of the plan may still have the best replica.
+std::set<WorkerId> unsettled(const Roster& roster) {
+  std::set<WorkerId> found;
+  for (const auto& [worker, member] : roster.all()) {
+    if (member.state == MemberState::Late || member.catches_up()) continue;
+    if (member.assigned > 0 && !member.is_idle()) found.insert(worker);
+  }
+  return found;
+}
+
+std::set<WorkerId> away(const Roster& roster) {
+  std::set<WorkerId> found;
+  for (const WorkerId worker : roster.behind()) {
+    if (!roster.at(worker).is_idle()) found.insert(worker);
+  }
+  return found;
+}
+
+std::optional<BestReplica> find_best_replica(const Roster& roster, const Plan& plan,
+                                             const std::optional<Replica>& snapshot) {
+  std::optional<BestReplica> best;
+  ReplicaRank highest;
+  for (const WorkerId worker : roster.present()) {
+    const Member& member = roster.at(worker);
+    if (!member.has_replica()) continue;
+    const protocol::Position& position = member.report->position;
+    const bool is_usable = member.health != Health::Corrupt;
+    const ReplicaRank rank{.is_usable = is_usable,
+                           .trained = is_usable ? count_of(position.trained) : 0,
+                           .is_sound = member.report->is_sound && member.health == Health::Sound,
+                           .unused_steps = UINT64_MAX - position.step,
+                           .is_in_plan = plan.shares.contains(worker),
+                           .epoch = position.epoch,
+                           .is_local = !roster.is_remote(worker)};
+    if (best && rank <= highest) continue;
+    best = {position, worker};
+    highest = rank;
+  }
+  // An untrained copy cannot help a script that has passed its first epoch.
+  if (snapshot &&
+      (count_of(snapshot->position.trained) > highest.trained || (best && !highest.is_usable)))
+    return BestReplica{snapshot->position};
+  return best;
+}
+
+BestReplica find_prompt_source(const Roster& roster, const BestReplica& best) {
+  if (!best.worker || roster.at(*best.worker).has_ended()) return best;
+  for (const auto& [worker, member] : roster.all()) {
+    if (has_ended_with(roster, worker, best)) return {member.report->position, worker};
+  }
+  return best;
+}
+
+bool is_result(const Roster& roster, const protocol::Position& position) {
+  if (!roster.has_main_ended()) return false;
+  const Member& main = roster.at(roster.main());
+  if (main.script.last_step == 0) return false;  // A plain loop may have stopped early.
+  const std::uint64_t end = std::max(main.script.last_step, main.report->until);
+  return count_of(position.trained) / main.script.units >= end;
+}
+
+std::optional<Loop> find_loop(const BarrierView& view) {
+  std::optional<Loop> loop;
+  for (const WorkerId worker : view.roster.present()) {
+    const Member& member = view.roster.at(worker);
+    if (!member.is_willing() || !member.has_weights(view.best->position)) continue;
+    const Loop own{member.report->epoch, std::min(member.report->until, protocol::kMaxSteps)};
+    // It is enough that one worker has found the end of a stream.
+    const bool is_same_stream =
+        loop && loop->epoch == own.epoch && view.job.script.epoch_steps == 0;
+    loop = is_same_stream ? std::min(*loop, own) : std::max(loop.value_or(own), own);
+  }
+  return loop;
+}
+
+bool is_epoch_over(const BarrierView& view) {
+  return view.ends.is_complete ||
+         (view.best->position.step >= view.progress.loop().until && view.progress.backlog() == 0);
+}
+
+// A follower's replay leads it through the epochs.
+EpochEnds skipped_epochs(const Roster& roster, const Plan& plan, std::uint64_t epoch) {
+  EpochEnds ends;
+  for (const auto& [worker, member] : roster.all()) {
+    if (plan.shares.contains(worker) || !member.is_willing() || !member.is_idle()) continue;
+    if (!member.catches_up() && member.report->epoch < epoch) ends.emplace_back(worker, epoch);
+  }
+  return ends;
+}
+
+}  // namespace paceline::core::lockstep

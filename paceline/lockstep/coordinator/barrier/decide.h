@@ -1,0 +1,114 @@
+#pragma once
+
+#include <cstdint>
+#include <optional>
+#include <set>
+#include <vector>
+
+#include "paceline/lockstep/coordinator/barrier/sync_points.h"
+#include "paceline/lockstep/replica.h"
+
+namespace paceline::core::lockstep {
+
+// The functions of this file decide what a barrier does next: which replica survives, who may go,
+// what the main script needs, and who gets a transfer. These are the rarest paths of a run, and a
+// fault in them loses training. So the functions change nothing, and a test can show them any
+// situation without a history that leads there.
+
+// The replica that has seen most. The coordinator has it if no worker does.
+struct BestReplica {
+  protocol::Position position;
+  std::optional<WorkerId> worker = {};
+};
+
+struct Proposal {
+  std::optional<Plan> plan = {};  // Null if the candidates cannot compute a batch.
+  std::vector<Candidate> candidates = {};
+  std::optional<Plan> broadcast = {};  // A merge that is cheaper than copies of the best replica.
+};
+
+struct ScriptEnds {
+  // Null until a script ends. Only scripts that end in order raise it, to their trained positions.
+  std::optional<std::uint64_t> trained;
+  std::uint64_t step = 0;    // Latest step at which such a script has ended.
+  bool is_complete = false;  // The scripts that trained have ended.
+};
+
+// What a barrier sees of the run. No round is open, and no worker is unsettled().
+struct BarrierView {
+  enum class Stage : std::uint8_t { Replica, Departures, Main, Plan, Start };
+  struct Copies {
+    bool has_best = false;  // The coordinator's snapshot has seen as much as the best replica.
+    bool is_fetching = false;
+    std::optional<WorkerId> spare = {};  // The keeper of a spare that is better still.
+  };
+  struct Followers {
+    std::set<WorkerId> possible = {};  // Workers that could catch up while the others train.
+    std::set<WorkerId> near = {};
+    bool is_main_out_of_room = false;
+    std::set<WorkerId> joiners = {};  // Like `possible`, for a plan that merges.
+  };
+
+  const Roster& roster;
+  const Progress& progress;
+  const Job& job;
+  const ScriptEnds& ends;
+  Stage stage = Stage::Replica;
+  std::optional<BestReplica> best = {};
+  Copies copies = {};
+  std::optional<Loop> loop = {};  // Null unless a willing worker has the best replica.
+  Followers followers = {};
+  std::uint64_t sync_step = 0;  // The next sync point.
+  SyncPoints::Need main_needs = {};
+  std::optional<Proposal> proposal = {};  // Null while a rehearsal holds the barrier.
+};
+
+struct BarrierAction {
+  enum class Kind : std::uint8_t {
+    // These end a pass through the barrier.
+    Wait,        // for the workers
+    Recall,      // The run needs these stragglers.
+    FetchSpare,  // from its keeper
+    Restart,     // No replica is left, so these scripts begin anew.
+    Revive,      // The worker gets the best replica, which no willing worker has.
+    ServeMain,   // The main script is at a sync point. If it is named, it gets the best replica.
+    EndEpoch,    // The worker may give a snapshot first.
+    Broadcast,   // The run assigns the proposal's broadcast.
+    Begin,       // The run adopts the plan, and these workers get the best replica.
+    // After these the barrier decides again.
+    Accept,    // The run goes on from the best replica.
+    Complete,  // The training is over.
+    Fetch,     // the best replica, from a worker that departs
+    Release,   // The worker may go.
+    Enter,   // the loop of the best replica. These workers stay, although their scripts have ended.
+    Follow,  // The worker catches up while the others train.
+    Join,    // The worker gets the base of merges while the others train.
+    Proceed,  // The main script needs nothing.
+    Propose,  // a plan
+  };
+  Kind kind = Kind::Wait;
+  std::set<WorkerId> workers = {};
+  EpochEnds epoch_ends = {};
+  bool needs_optimizer = true;  // For Begin.
+  bool operator==(const BarrierAction&) const = default;
+};
+
+BarrierAction decide(const BarrierView& view);
+
+// Returns the workers whose reports a barrier must await.
+std::set<WorkerId> unsettled(const Roster& roster);
+// Returns the stragglers that have not reported.
+std::set<WorkerId> away(const Roster& roster);
+std::optional<BestReplica> find_best_replica(const Roster& roster, const Plan& plan,
+                                             const std::optional<Replica>& snapshot);
+// Returns a worker that has ended with the best replica, because a script that runs may not answer.
+BestReplica find_prompt_source(const Roster& roster, const BestReplica& best);
+// Whether the main script has ended, and this replica has all the steps that it has announced.
+bool is_result(const Roster& roster, const protocol::Position& position);
+// These two need the view's best replica.
+std::optional<Loop> find_loop(const BarrierView& view);
+bool is_epoch_over(const BarrierView& view);
+// Returns the idle workers that sit out, and are in an earlier epoch than the run.
+EpochEnds skipped_epochs(const Roster& roster, const Plan& plan, std::uint64_t epoch);
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,111 @@
+#include "paceline/lockstep/coordinator/barrier/sync_points.h"
+
+#include <algorithm>
+#include <cmath>
+#include <utility>
+
+#include "paceline/base/text.h"
+#include "paceline/core/alerts.h"
+
+namespace paceline::core::lockstep {
+namespace {
+
+// The user hears of a delay that exceeds both of these.
+constexpr double kNotableDelay = 3;  // seconds
+constexpr double kNotableDelayShare = 0.1;
+
+}  // namespace
+
+// A script that starts again first names a step that the run has passed.
+void SyncPoints::take(const protocol::Report& report_of_main) {
+  const std::uint64_t step = report_of_main.sync_step;
+  sync_step_ = step == 0 ? 0 : std::max(sync_step_, step);
+  if (!report_of_main.has_ended) absent_since_.reset();
+}
+
+// The new main script may have passed the sync point already. It then waits, and reports no more.
+SyncPoints::Remark SyncPoints::follow_main() {
+  if (std::exchange(main_, run_.roster.main()) == run_.roster.main()) return {};
+  const Member* const main = run_.roster.find(main_);
+  if (main == nullptr || !main->report) return {};
+  const std::uint64_t awaited = sync_step_;
+  take(*main->report);
+  const bool has_passed = awaited > 0 && awaited <= run_.progress.step() && sync_step_ != awaited;
+  return has_passed ? absence() : Remark{};
+}
+
+std::uint64_t SyncPoints::limit() const {
+  const std::uint64_t until = run_.progress.loop().until;
+  return sync_step_ == 0 ? until : std::min(until, sync_step_);
+}
+
+SyncPoints::Need SyncPoints::need(const protocol::Position& best, bool is_epoch_over) const {
+  using enum Need::Kind;
+  const auto [run_epoch, until] = run_.progress.loop();
+  const bool is_at_sync_step = best.step >= limit() && best.step < until;
+  // Scripts that leave their loop early are in the next epoch before the run knows of the end.
+  const std::uint64_t last_epoch = std::min(run_epoch, trained_epoch_.value_or(run_epoch));
+  const bool is_reached = is_epoch_over || is_at_sync_step || last_epoch < run_epoch;
+  const Member* const main = run_.roster.find(run_.roster.main());
+  if (main == nullptr || !main->is_willing()) {
+    const Duration absent = run_.out.now() - absent_since_.value_or(run_.out.now());
+    const bool may_return =
+        !run_.liveness.is_gone(run_.roster.main()) && absent < run_.options.timeouts.start;
+    return {!is_reached ? Nothing : may_return ? Restart : Skip};
+  }
+  const std::uint64_t epoch = main->report->epoch;
+  if (main->has_weights(best) && epoch < run_epoch) return {EpochOver, epoch};
+  if (!is_reached || epoch > run_epoch) return {};
+  if (epoch < last_epoch) return {EpochOver, last_epoch};
+  if (epoch < run_epoch) return {main->has_left_loop() ? Time : Replica};
+  if (!is_at_sync_step && !is_epoch_over) return {};
+  if (!main->has_weights(best)) return {Replica};
+  return {is_at_sync_step ? Time : Nothing};
+}
+
+SyncPoints::Remark SyncPoints::note(Need need) {
+  const Member* const main = run_.roster.find(run_.roster.main());
+  const bool is_absent = main == nullptr || !main->is_willing();
+  if (is_absent) waits_since_.reset();
+  std::optional<Time>& since = is_absent ? absent_since_ : waits_since_;
+  if (need.kind != Need::Kind::Nothing && !since) since = run_.out.now();
+  return need.kind == Need::Kind::Skip ? absence() : Remark{};
+}
+
+SyncPoints::Remark SyncPoints::absence() const {
+  return protocol::Finding{protocol::Finding::Effect::Unchecked, "main_absent",
+                           cat("the main worker was away at step ", run_.progress.step(),
+                               ", so its script could not validate, save or stop there")};
+}
+
+SyncPoints::Remark SyncPoints::resume() {
+  trained_epoch_ = run_.progress.loop().epoch;
+  if (sync_step_ <= run_.progress.step()) sync_step_ = 0;
+  const auto since = std::exchange(waits_since_, std::nullopt);
+  return since ? count_delay(run_.out.now() - *since) : Remark{};
+}
+
+// The fastest worker would have needed a part of that time too.
+SyncPoints::Remark SyncPoints::count_delay(Duration waited) {
+  const auto batch_seconds = [&](WorkerId worker) {
+    const std::optional<sync::StepTime> time = run_.step_times.of(worker);
+    return time ? time->of(job_.script.units) : HUGE_VAL;
+  };
+  const WorkerId main = run_.roster.main();
+  const WorkerId fastest = std::ranges::min(run_.roster.present(), {}, batch_seconds);
+  const bool is_unmeasured = job_.plan.shares.contains(main) && !run_.step_times.of(main);
+  if (is_unmeasured || batch_seconds(fastest) >= batch_seconds(main)) return {};
+  delay_ += to_seconds(waited) * (1 - batch_seconds(fastest) / batch_seconds(main));
+  const double elapsed = to_seconds(run_.out.now() - run_.progress.started());
+  if (delay_ < std::max(kNotableDelay, kNotableDelayShare * elapsed)) return {};
+  return protocol::Finding{
+      protocol::Finding::Effect::Note, "slow_main",
+      cat("the run has lost ", fixed(delay_, 0), " of ", fixed(elapsed, 0),
+          " s, because the main worker validates and saves slowly. ",
+          run_.machines.share_a_host(main, fastest) ? "Make the device of "
+                                                    : "Make the machine of ",
+          name_of(run_.stats, fastest), " the first one",
+          run_.roster.is_remote(fastest) && !run_.roster.is_remote(main) ? ", or add -np 0" : "")};
+}
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,77 @@
+#pragma once
+
+#include <cstdint>
+#include <optional>
+#include <vector>
+
+#include "paceline/lockstep/coordinator/membership/roster.h"
+
+namespace paceline::core::lockstep {
+
+struct RunState;
+
+// Time after which a straggler that says nothing counts as lost.
+inline constexpr Duration kLongestStall = std::chrono::minutes(10);
+
+// Detects failures, and knows which absent workers may still come. A frozen machine closes no link,
+// so only its silence shows the loss. A worker that restarts or sends a large replica is silent
+// too. Without these distinctions, a run would wait for ever, or end while its only model is on its
+// way back.
+//
+// Invariant: time in which the coordinator itself was frozen counts as nobody's silence.
+class Liveness {
+ public:
+  // After the first term the workers of all present machines are awaited, otherwise those that
+  // begin the run.
+  explicit Liveness(const RunState& run);
+
+  std::uint32_t ranks() const { return static_cast<std::uint32_t>(slots_.size()); }
+  bool is_quiet(WorkerId worker, std::size_t bytes) const;  // It has missed two heartbeats.
+  bool is_awaited(WorkerId worker) const { return slots_[worker.value].is_awaited; }
+  // The first step waits for these workers, which have not reported yet.
+  std::vector<WorkerId> awaited() const;
+  bool is_gone(WorkerId id) const { return id.value >= ranks() || slots_[id.value].is_gone; }
+  bool is_deserted() const;  // No worker is there, and none comes back.
+  // Returns the last time at which the workers could train, or the main script was busy.
+  Time deserted_since() const { return last_present_; }
+
+  void update(const Machines::Change& change);  // The workers that are gone are removed already.
+  void enroll(WorkerId worker, std::uint64_t process_id);
+  void heard(WorkerId worker) { slots_[worker.value].heard = now(); }
+  void remove(WorkerId member, std::optional<Failure> failure);
+  void give_up(WorkerId worker);  // Notes the failure of a straggler that has lost its link.
+  void died(const ProcessDied& died);
+  void note(Failure failure);  // remove() and died() call this themselves.
+  void stop_awaiting(WorkerId worker) { slots_[worker.value].is_awaited = false; }
+  // Returns the workers that have said nothing for too long. They may be sending `bytes` bytes.
+  std::vector<WorkerId> tick(double bytes);
+  // Call it when the run cannot go on. A lost machine may still be running, with the model. So this
+  // returns true for Timeouts::workers after this coordinator has learned of a loss.
+  bool await_lost_machine();
+
+ private:
+  // A long stall of a machine breaks its links. That is no failure if the same process comes back.
+  struct Absence {
+    Failure failure;
+    std::uint64_t process_id = 0;
+  };
+  struct Slot {
+    std::optional<Absence> absence = {};
+    bool is_awaited = false;
+    bool is_gone = true;  // No process will take the slot.
+    Time heard{};
+    bool is_named = false;  // The user knows that it is silent.
+  };
+  Time now() const;
+
+  const RunState& run_;
+  std::vector<Slot> slots_;  // [ranks]
+  std::optional<Time> ticked_;
+  Time last_present_{};
+  struct Grace {
+    Duration left{};  // Time left for the machine that was lost last to come back.
+    bool is_announced = false;
+  } grace_;
+};
+
+}  // namespace paceline::core::lockstep

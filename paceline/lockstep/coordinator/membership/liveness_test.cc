@@ -1,0 +1,26 @@
+#include "paceline/lockstep/coordinator/membership/liveness.h"
+
+#include "tests/fixtures/lockstep/coordinator/testing.h"
+
+namespace paceline::core::lockstep::liveness_test {
+
+using namespace testing;
+
+using LivenessTest = PartsTest;
+
+TEST_F(LivenessTest, CountsTheBrokenLinkOfAStragglerOnlyIfItsProcessDoesNotComeBack) {
+  for (const std::uint64_t process : {1U, 1U, 2U}) {
+    enroll(kSecond, {.process_id = process});
+    roster.apply(kSecond, MemberEvent::Excuse);
+    run.liveness.remove(kSecond,
+                        Failure{.node = worker_node(kSecond), .cause = FailureCause::Connection});
+    roster.remove(kSecond);
+    run.liveness.tick(0);
+    EXPECT_EQ(run.stats.failures.size(), process - 1);
+  }
+  wait(kLongestStall);
+  EXPECT_TRUE(run.liveness.tick(0).empty()) << "the coordinator itself was frozen";
+  EXPECT_EQ(run.stats.failures.size(), 2U);
+}
+
+}  // namespace paceline::core::lockstep::liveness_test

@@ -1,0 +1,201 @@
+#include "paceline/lockstep/coordinator/membership/stragglers.h"
+
+#include <algorithm>
+#include <cmath>
+#include <utility>
+#include <vector>
+
+#include "paceline/base/check.h"
+
+namespace paceline::core::lockstep {
+namespace {
+
+// An operating system may keep any process from its core for that long.
+constexpr Duration kLeastJitter = std::chrono::milliseconds(50);
+constexpr double kWarmUpSeconds = 5;     // Allowance for the first steps of a worker.
+constexpr double kAuditSeconds = 1;      // Allowance for copying weights and restarting a loader.
+constexpr double kSlowerCompiler = 3;    // Allowance relative to the longest warm-up so far.
+constexpr double kUnknownSlowdown = 10;  // Allowance for a worker that is not measured yet.
+constexpr std::uint64_t kStepsToMeasure = 4;  // sync::StepTimer has noticed a new speed by then.
+constexpr double kLongStall = 3;              // relative to the wait at the full price
+constexpr double kLeastCaution = 0.25;
+constexpr double kForEver = 1e6;  // seconds
+constexpr std::size_t kMaxSubstitutes = 16;
+
+double longest_work(const Wait& wait) {
+  double seconds = 0;
+  for (const auto& [worker, worked] : wait.ready) seconds = std::max(seconds, worked);
+  return seconds;
+}
+
+}  // namespace
+
+Stragglers::Stragglers(const RunState& run, const Job& job, const Replication& replication)
+    : run_(run), job_(job), replication_(replication), jitter_(kLeastJitter) {}
+
+// ---- the deadline ----
+
+bool Stragglers::is_overdue(std::optional<Wait> wait) {
+  const Time now = run_.out.now();
+  if (!wait || wait->ready.empty() || wait->awaited.empty()) {
+    timer_.reset();
+    return false;
+  }
+  if (!timer_ || timer_->wait != *wait) {
+    const bool goes_on = timer_ && !timer_->wait.is_in_step && timer_->wait.place == wait->place;
+    timer_ = {std::move(*wait), now, goes_on ? timer_->first_since : now};
+  }
+  const Time earliest = timer_->since + jitter_;
+  if (now >= earliest && !timer_->deadline) {
+    timer_->deadline = earliest + from_seconds(std::min(patience(timer_->wait), kForEver));
+  }
+  const Time deadline = timer_->deadline.value_or(earliest);
+  if (now >= deadline) return true;
+  if (wakes_ <= now || deadline < wakes_) run_.out.emit(SetTimer{TimerId::Wake, wakes_ = deadline});
+  return false;
+}
+
+// Returns the seconds until the worker's vector arrives in a usual step.
+std::optional<double> Stragglers::predicted(WorkerId worker, const Wait& wait) const {
+  const std::optional<sync::StepTime> time = run_.step_times.of(worker);
+  const auto share = job_.plan.shares.find(worker);
+  if (!time || share == job_.plan.shares.end()) return std::nullopt;
+  const double load =
+      wait.loads.contains(worker) ? wait.loads.at(worker) : static_cast<double>(share->second);
+  return time->fixed + time->per_sample * load +
+         run_.links.of(worker).seconds(job_.situation.bytes(job_.plan.encoding));
+}
+
+// Whether the worker's speed is unknown, and the others can go on without repeating anything.
+bool Stragglers::is_optional(WorkerId worker, const Wait& wait) const {
+  const bool has_begun = wait.audit_seconds || !job_.is_at_start(run_.progress);
+  return has_begun && !wait.is_in_step && wait.merge_bytes == 0 && !job_.budget.is_waived() &&
+         job_.script.auditing.is_possible && !run_.step_times.of(worker);
+}
+
+// Returns the seconds that a healthy worker may still need.
+double Stragglers::expected(WorkerId worker, const Wait& wait, double stretch) const {
+  const Member& member = run_.roster.at(worker);
+  if (member.state == MemberState::Recalled || member.is_leaving) return HUGE_VAL;
+  if (member.has_left_loop()) return 0;
+  const double link = run_.links.of(worker).seconds(job_.situation.bytes(job_.plan.encoding));
+  if (is_optional(worker, wait)) {  // After the Commit, the mean is on its way to the worker.
+    const double waited = to_seconds(run_.out.now() - timer_->first_since);
+    return job_.budget.grace() - waited + (wait.audit_seconds ? 0 : 2 * link);
+  }
+  // A worker that is late whenever it comes back has become slow. Only waiting can measure that.
+  const auto record = records_.find(worker);
+  if (record != records_.end() && record->second.is_relapse &&
+      run_.step_times.steps(worker) < record->second.steps + kStepsToMeasure) {
+    return 2 * to_seconds(record->second.away);
+  }
+  const double worked = longest_work(wait);
+  const double compiling = kSlowerCompiler * run_.step_times.warm_up_seconds();
+  if (!run_.step_times.of(worker)) return kWarmUpSeconds + compiling + kUnknownSlowdown * worked;
+  if (wait.audit_seconds) return kAuditSeconds + compiling + link + 2 * *wait.audit_seconds;
+  if (member.state == MemberState::Follows) return replication_.replay.seconds_left(worker);
+  const auto share = job_.plan.shares.find(worker);
+  const Candidate own = run_.step_times.describe(worker, job_.situation.batch);
+  double resize = 0;
+  if (share != job_.plan.shares.end()) {  // Only a worker's second size shows what a new one costs.
+    const std::uint64_t size = job_.plan.part_of(worker, job_.script.units);
+    const bool is_second = own.resizes.sizes().size() == 1 && own.resizes.sizes().front() != size;
+    resize = is_second ? compiling : own.seconds_to_take(size);
+  }
+  // A rehearsal has no update, and the first update makes the optimizer's state.
+  if (run_.step_times.steps(worker) < kStepsToMeasure)
+    resize += job_.budget.is_waived() ? kWarmUpSeconds : job_.budget.grace();
+  // The others have a round of work left while they wait for a merge.
+  const double round = static_cast<double>(job_.plan.steps) * job_.plan.step_seconds;
+  if (wait.merge_bytes > 0) return round + resize + run_.links.of(worker).seconds(wait.merge_bytes);
+  const double step = std::max(predicted(worker, wait).value_or(0), job_.plan.step_seconds);
+  if (!wait.is_in_step) return std::max({step + resize, round, replication_.copy_seconds(worker)});
+  return std::max(0.0, stretch * step + resize - worked);
+}
+
+// If the ready workers have needed longer than usual, the step is long for everybody.
+double Stragglers::patience(const Wait& wait) const {
+  double due = 0;
+  const auto is_spare = [&](WorkerId worker) { return is_optional(worker, wait); };
+  const bool awaits_readings = wait.audit_seconds && !wait.is_in_step && wait.merge_bytes == 0;
+  if (awaits_readings || std::ranges::all_of(wait.awaited, is_spare)) {
+    for (const WorkerId worker : wait.awaited) due = std::max(due, expected(worker, wait, 1));
+    return due;
+  }
+  double stretch = 1;
+  double price = 0;
+  std::vector<Candidate> ready;
+  std::vector<sync::Capability> substitutes;
+  for (const auto& [worker, worked] : wait.ready) {
+    const std::optional<Candidate> candidate = run_.candidate(worker, job_.situation.batch);
+    if (!candidate || !predicted(worker, wait)) continue;
+    stretch = std::max(stretch, worked / *predicted(worker, wait));
+    ready.push_back(*candidate);
+    substitutes.push_back({*candidate->time, candidate->capacity});
+  }
+  const std::optional<sync::Shares> shares = sync::divide(job_.situation.batch, substitutes);
+  if (!shares) return HUGE_VAL;
+  for (std::size_t w = 0; w < ready.size(); ++w) {
+    price = std::max(price, ready[w].seconds_to_take(shares->samples[w]));
+  }
+  // The repeat may stall too, as often as the steps so far.
+  const double attempts = 1 + static_cast<double>(run_.progress.repeats()) /
+                                  static_cast<double>(run_.progress.step() + kStepsToMeasure);
+  if (wait.is_in_step) price += attempts * stretch * job_.plan.step_seconds;
+  for (const WorkerId worker : wait.awaited) {
+    due = std::max(due, expected(worker, wait, stretch));
+    price += replication_.price(worker);
+  }
+  // A second of waiting loses only what the substitutes could train in it.
+  return due + caution_ * price * std::max(1.0, shares->seconds / job_.plan.step_seconds);
+}
+
+// ---- stragglers ----
+
+void Stragglers::begin_stall(const Wait& wait) {
+  const Time now = run_.out.now();
+  PACELINE_CHECK(!wait.awaited.empty(), "somebody is late");
+  const Time since = timer_ && timer_->wait == wait ? timer_->since : now;
+  Stall stall{.at = since - run_.progress.started(), .step = run_.progress.step()};
+  stall.cost = (now - since + from_seconds(longest_work(wait))) / std::ssize(wait.awaited);
+  for (const auto& [worker, worked] : wait.ready) {
+    run_.metrics.count_wait(worker, now - since, wait.awaited.size());
+    if (stall.substitutes.size() < kMaxSubstitutes) stall.substitutes.push_back(worker);
+  }
+  for (const WorkerId worker : wait.awaited) {
+    const std::uint64_t steps = run_.step_times.steps(worker);
+    const bool is_relapse = records_.contains(worker) && records_[worker].steps == steps;
+    records_[worker] = {since, now - since, steps, is_relapse};
+    stall.worker = worker;
+    run_.metrics.begin_stall(stall);
+  }
+  timer_.reset();
+}
+
+void Stragglers::reported(WorkerId worker) {
+  const Member& member = run_.roster.at(worker);
+  if (!member.is_idle()) return;
+  if (member.state == MemberState::Back) run_.metrics.set_state(worker, Metrics::State::CatchingUp);
+  const auto found = records_.find(worker);
+  if (found == records_.end() || !found->second.away_since) return;
+  Record& record = found->second;
+  record.away = run_.out.now() - *std::exchange(record.away_since, std::nullopt);
+  run_.metrics.end_stall(worker, record.away);
+  // Going on has paid only if the worker has stayed away for as long again.
+  const Duration missed_by = record.away - record.waited;
+  jitter_ = missed_by < record.waited ? jitter_ + missed_by : std::max(kLeastJitter, jitter_ / 2);
+  const bool was_long = caution_ * to_seconds(record.away) > kLongStall * to_seconds(record.waited);
+  caution_ = was_long ? std::max(kLeastCaution, caution_ / 2) : std::min(1.0, 2 * caution_);
+}
+
+std::set<WorkerId> Stragglers::late() const {
+  const std::vector<WorkerId> behind = run_.roster.behind();
+  std::set<WorkerId> found(behind.begin(), behind.end());
+  for (const auto& [worker, record] : records_) {
+    if (record.away_since && run_.out.now() - *record.away_since < kLongestStall)
+      found.insert(worker);
+  }
+  return found;
+}
+
+}  // namespace paceline::core::lockstep

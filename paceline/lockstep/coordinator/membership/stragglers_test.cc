@@ -1,0 +1,32 @@
+#include "paceline/lockstep/coordinator/membership/stragglers.h"
+
+#include "tests/fixtures/lockstep/coordinator/testing.h"
+
+namespace paceline::core::lockstep::stragglers_test {
+
+using namespace testing;
+
+class StragglersTest : public PartsTest {
+ protected:
+  Replication replication{run, job, {run, job.script, std::nullopt}};
+  Stragglers stragglers{run, job, replication};
+};
+
+TEST_F(StragglersTest, WaitsAboutAsLongAsGoingOnWouldCostUnlessItNeedsTheWorker) {
+  for (const WorkerId worker : run.roster.present()) measure(worker);
+  job.plan.step_seconds = 0.04;
+  const Wait step{
+      .ready = {{kMain, 0.04}, {kSecond, 0.04}}, .awaited = {kThird}, .is_in_step = true};
+  const auto milliseconds_waited = [&] {
+    int waited = 0;
+    for (; waited < 1000 && !stragglers.is_overdue(step); ++waited) wait(milliseconds(1));
+    return waited;
+  };
+  EXPECT_NEAR(milliseconds_waited(), 50 + (40 + 10) * 1.5, 5);  // Jitter, a repeat and a copy.
+  stragglers.begin_stall(step);
+  roster.apply(kThird, MemberEvent::Excuse);
+  roster.apply(kThird, MemberEvent::Recall);
+  EXPECT_EQ(milliseconds_waited(), 1000);
+}
+
+}  // namespace paceline::core::lockstep::stragglers_test

@@ -1,0 +1,104 @@
+#include "paceline/lockstep/coordinator/planning/accounting.h"
+
+#include <algorithm>
+
+#include "paceline/lockstep/planner/cost_model.h"
+
+namespace paceline::core::lockstep {
+
+// There is no promise if the user names the mode, or if nothing can be compared with the run.
+void Accounting::look_ahead() {
+  const WorkerId id = run_.roster.main();
+  const Member* const main = run_.roster.find(id);
+  const protocol::Enroll& script = job_.script;
+  if (const auto time = run_.step_times.of(id)) main_time_ = time;
+  const bool is_timed = main_time_ || job_.plan.shares.empty() || job_.plan.shares.contains(id);
+  const bool has_baseline = main != nullptr && main->script.capacity >= script.units && is_timed;
+  job_.budget.waive(job_.situation.user.wants_all_workers() || !has_baseline);
+  const std::uint64_t end = job_.next_end(run_.progress.loop());
+  job_.budget.look_ahead(main_time_.value_or(sync::StepTime{}).of(script.units),
+                         real(end - std::min(end, run_.progress.step())));
+}
+
+Accounting::Totals Accounting::totals() const {
+  const Member* const main = run_.roster.find(run_.roster.main());
+  const std::uint64_t own = main && main->report ? main->report->alone.own_nanoseconds : 0;
+  return {run_.out.now(), run_.progress.batches(), run_.roster.main(),
+          to_seconds(duration_of(own))};
+}
+
+void Accounting::begin_rounds() { recorded_ = recorded_.value_or(totals()); }
+
+bool Accounting::is_main_alone(const Plan& plan) const {
+  return plan.shares.size() == 1 && plan.shares.contains(run_.roster.main());
+}
+
+void Accounting::record(const ClosedRound& closed) {
+  look_ahead();
+  const Totals now = totals();
+  const Totals before = std::exchange(recorded_, now).value_or(now);
+  const bool is_alone = is_main_alone(job_.plan) && run_.roster.behind().empty();
+  // A script may compile each of its first sizes, which says nothing about later steps.
+  const bool is_new = std::exchange(parts_, closed.parts) != closed.parts && job_.plan.is_trial;
+  // The first round of a plan has its transfers, and the one after an audit corrects the stopwatch.
+  const bool is_usual = !is_alone && !closed.is_audit;
+  const bool was_usual = std::exchange(was_usual_, is_usual);
+  const bool tests_plan = was_usual && is_usual && !is_new;
+  // A new main script has another stopwatch.
+  if (job_.budget.is_waived() || now.main != before.main || now.own < before.own / 2) return;
+  const sync::StepTime time = main_time_.value_or(sync::StepTime{});
+  const double saved = time.per_sample * closed.others.positions + time.fixed * closed.others.steps;
+  TimeBudget::Interval interval{.elapsed = to_seconds(now.at - before.at),
+                                .alone = now.own - before.own + saved,
+                                .steps = real(now.batches - std::min(now.batches, before.batches))};
+  // No plan avoids Paceline's own work in a step. With tiny steps it would block all plans for
+  // good.
+  constexpr double kOwnWork = 0.003;  // seconds
+  if (is_alone)
+    interval.elapsed -=
+        std::clamp(interval.elapsed - interval.alone, 0.0, kOwnWork * interval.steps);
+  // A lone worker waits only briefly for others, so a long loss means that the run was frozen.
+  constexpr double kLongestLoss = 2;  // seconds
+  if (is_alone && !was_usual)
+    interval.elapsed = std::min(interval.elapsed, interval.alone + kLongestLoss);
+  if (tests_plan && main_time_)
+    interval.expected_gain = job_.budget.step_alone() - job_.plan.step_seconds;
+  job_.budget.record(interval);
+}
+
+// Returns the time for which the run stands still until the plan's workers have its replica.
+double Accounting::entry_seconds(const Plan& plan, std::span<const Candidate> candidates) const {
+  const auto source = std::ranges::find_if(candidates, &Candidate::has_weights);
+  if (source == candidates.end() || job_.is_at_start(run_.progress)) return 0;
+  Candidates workers(candidates.begin(), candidates.end());
+  double snapshot = 0;
+  for (Candidate& worker : workers) {
+    if (!plan.shares.contains(worker.id) || worker.has_weights) continue;
+    // A straggler's return is a part of the plan's running costs, which the budget measures.
+    const bool returns = job_.situation.late.contains(worker.id) && !worker.is_on_trial;
+    worker.has_weights = worker.has_optimizer = returns;
+    // The base of merges travels while the others train.
+    worker.has_base |= merges(plan.mode) && replication_.joiners.can_join(worker.id, source->id);
+    if (!main_time_) worker.time.reset();  // The credit lacks its steps, so only seconds count.
+    if (!returns) snapshot = to_seconds(replication_.snapshots.cost());
+  }
+  const Estimator estimator(job_.situation, workers);
+  return snapshot + CostModel::of(plan.mode, estimator)->change_seconds(plan);
+}
+
+bool Accounting::allows(const Plan& plan, std::span<const Candidate> candidates) const {
+  if (job_.budget.is_waived() || is_main_alone(plan)) return true;
+  const bool is_new = std::ranges::any_of(plan.shares, [&](const auto& share) {
+    return !job_.plan.shares.contains(share.first) || merges(plan.mode) != merges(job_.plan.mode);
+  });
+  TimeBudget::Request request{.cost = is_new ? entry_seconds(plan, candidates) : 0};
+  if (!main_time_) return request.cost == 0 || job_.budget.allows(request);
+  if (request.cost > 0) request.payback_steps = job_.situation.steps_left;
+  request.cost += audits_.first_cost(plan);
+  request.reserve =
+      merges(plan.mode) ? plan.step_seconds * real(plan.steps) : audits_.last_cost(plan);
+  request.gain = job_.budget.step_alone() - plan.step_seconds;
+  return job_.budget.allows(request);
+}
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,334 @@
+#include "paceline/lockstep/coordinator/planning/audits.h"
+
+#include <algorithm>
+#include <set>
+#include <utility>
+
+namespace paceline::core::lockstep {
+namespace {
+
+constexpr double kMainBonus = 1.25;  // The main script prints its losses, so it wins a close race.
+constexpr std::uint64_t kSoon = 30;  // steps
+constexpr std::uint64_t kShortRun = 100;  // steps
+constexpr const char* kOutOfSight = "it lacks the script's DataLoader or optimizer";
+constexpr const char* kOftenLate = "its workers were late again and again";
+constexpr const char* kTooSlow = "its other workers have become too slow";
+constexpr const char* kTooLarge = "no worker can compute a whole batch at once";
+
+bool holds_batch(const protocol::Enroll& script) {
+  return script.capacity >= script.units && !script.auditing.cuts_batches;
+}
+
+bool shares_steps(const Plan& plan) {
+  return plan.shares.size() > 1 && plan.mode != protocol::Mode::Whole;
+}
+
+}  // namespace
+
+Audits::Audits(RunState& run, const Job& job)
+    : run_(run), job_(job), judge_(job.script, *run.stats.split, job.situation.user) {}
+
+// ---- what the run learns ----
+
+bool Audits::take(WorkerId worker, const protocol::Finding& finding) {
+  if (skips_.take(worker, finding)) {
+    if (skips_.needs_audit(worker) && is_affordable(2 * last_cost(job_.plan))) schedule_.hurry();
+    return true;
+  }
+  // The statistics of a lost coordinator may be older than its last audit.
+  protocol::PartRule rule = run_.progress.rule();
+  if (finding.effect != protocol::Finding::Effect::Sliced ||
+      rule.verdict != protocol::Verdict::None)
+    return false;
+  for (const protocol::Verdict passed : {protocol::Verdict::Mean, protocol::Verdict::Sum}) {
+    if (finding.number == static_cast<std::uint64_t>(passed)) rule.verdict = passed;
+  }
+  run_.progress.set_rule(rule);
+  return false;
+}
+
+void Audits::take(WorkerId worker, const protocol::Sketch& sketch) {
+  const std::uint64_t positions = attempt_ ? attempt_->take(worker, sketch) : 0;
+  if (positions == 0) return;
+  run_.step_times.observe(worker, positions, sketch);
+  schedule_.note_reader(worker);
+}
+
+void Audits::forget(WorkerId worker) {
+  if (!attempt_ || attempt_->drop(worker)) return;
+  // The next plan has measured its workers, so a slow newcomer does not count against the audit.
+  if (run_.step_times.of(worker)) follow(judge_.retry(kOftenLate));
+  restart();
+}
+
+std::vector<protocol::Finding> Audits::review() {
+  if (!attempt_) return {};
+  const bool may_overflow = std::ranges::any_of(
+      run_.roster.all(), [](const auto& member) { return member.second.script.scales_loss; });
+  const std::optional<Ruling> ruling = judge_.judge(*attempt_, steps_.begin, may_overflow);
+  if (!ruling) return {};
+  if (judge_.has_seen_count()) skips_.note_changing_loss();
+  if (ruling->workers_agree) note_agreement(attempt_->team());
+  return follow(*ruling);
+}
+
+void Audits::note_agreement(const AuditTeam& team) {
+  std::set workers{team.trainer};
+  for (const AuditTeam::Auditor& auditor : team.auditors) workers.insert(auditor.id);
+  if (!workers.contains(run_.roster.main())) return;
+  for (const WorkerId worker : workers) skips_.note_agreement(worker);
+}
+
+bool Audits::explains_drift() const {
+  return attempt_ && !stats_.shared && !job_.situation.user.must_split;
+}
+
+std::vector<protocol::Finding> Audits::follow(Ruling ruling) {
+  using enum Ruling::Next;
+  run_.metrics.count_audit(ruling.verdict, ruling.doubt);
+  if (ruling.next == Extend) attempt_->extend();
+  if (ruling.next == Enlarge) attempt_->enlarge();
+  if (ruling.next == Extend || ruling.next == Enlarge) return {};
+  if (ruling.next == End) {
+    schedule_.require(is_apart());  // Such an audit has compared no two workers.
+    const Time now = run_.out.now();
+    schedule_.end(std::max(run_.progress.step(), steps_.begin + 1), now, now - began_,
+                  !ruling.doubt.empty());
+  }
+  attempt_.reset();
+  protocol::PartRule rule = run_.progress.rule();
+  rule.verdict = std::max(rule.verdict, ruling.verdict);
+  run_.progress.set_rule(rule);
+  return std::move(ruling.findings);
+}
+
+// ---- when ----
+
+bool Audits::can_compare() const {
+  return job_.script.auditing.is_possible &&
+         run_.progress.rule().verdict < protocol::Verdict::Differs;
+}
+
+// The trainer's first step is cold. A second whole one shows the time of one machine.
+bool Audits::is_due(const Plan& plan, std::uint64_t step) const {
+  if (!shares_steps(plan) || !exchanges_gradients(plan.mode)) return false;
+  const std::optional<WorkerId> trainer = fastest(plan);
+  return trainer &&
+         ((can_compare() && (schedule_.is_required() || !run_.step_times.of(*trainer))) ||
+          is_scheduled(plan, step));
+}
+
+bool Audits::is_near_end(std::uint64_t step) const {
+  const std::uint64_t end = job_.next_end(run_.progress.loop());
+  return schedule_.is_near_end(job_.script, step, end, run_.out.now());
+}
+
+bool Audits::is_scheduled(const Plan& plan, std::uint64_t step) const {
+  const protocol::Enroll& script = job_.script;
+  // A short batch would spoil the time of a whole step, and a code would lose its late workers.
+  const bool may_be_short =
+      script.samples == 0 && script.epoch_steps > 1 && step + 1 == run_.progress.loop().until;
+  if (!schedule_.has_unaudited() || may_be_short || plan.slots.size() > plan.shares.size())
+    return false;
+  if (merges(plan.mode) || !can_compare()) return schedule_.is_regular_due(step, run_.out.now());
+  const std::uint64_t end = job_.next_end(run_.progress.loop());
+  if (end > 0 && end < step + kSoon) return is_near_end(step);
+  return schedule_.is_regular_due(step, run_.out.now()) && is_affordable(2 * last_cost(plan));
+}
+
+// Less than half a step is within the error of the estimates.
+bool Audits::is_affordable(double seconds) const {
+  return seconds <= std::max(job_.budget.credit(), job_.budget.step_alone() / 2);
+}
+
+bool Audits::order_last(const Plan& next) {
+  const Plan& plan = job_.plan;
+  if (!shares_steps(plan) || merges(plan.mode) || !can_compare() || !fastest(plan)) return false;
+  const bool ends_sharing = next.shares.size() == 1 && !schedule_.covers(run_.progress.step());
+  const bool leaves_doubt = std::ranges::any_of(plan.shares, [&](const auto& share) {
+    return skips_.needs_audit(share.first) && !next.shares.contains(share.first);
+  });
+  if (!schedule_.has_unaudited() || !(ends_sharing || leaves_doubt)) return false;
+  schedule_.require(is_affordable(last_cost(plan)));
+  if (!schedule_.is_required()) run_.metrics.set_doubt(judge_.give_up(kTooSlow).doubt);
+  return schedule_.is_required();
+}
+
+bool Audits::needs_barrier(std::uint64_t step) const {
+  return is_apart() ? !attempt_->complete().empty() : is_due(job_.plan, step);
+}
+
+bool Audits::keeps_plan(std::uint64_t step) const {
+  if (is_apart() || step != steps_.begin + steps_.count || !is_due(job_.plan, step)) return false;
+  return attempt_ ? !attempt_->is_handed_out() : !run_.step_times.of(*fastest(job_.plan));
+}
+
+// ---- who does what ----
+
+std::optional<WorkerId> Audits::fastest(const Plan& plan) const {
+  std::optional<std::pair<double, WorkerId>> best;
+  for (const auto& [worker, share] : plan.shares) {
+    const Member* const member = run_.roster.find(worker);
+    if (member == nullptr || !holds_batch(member->script)) continue;
+    const std::optional<sync::StepTime> time = run_.step_times.of(worker);
+    // The budget needs the main worker's time, so that worker trains until it is measured.
+    const bool is_first = !has_shared() && worker == run_.roster.main();
+    const double speed = time ? 1 / time->of(job_.script.units) : is_first ? HUGE_VAL : 1e-9;
+    const double merit = speed * (worker == run_.roster.main() ? kMainBonus : 1);
+    if (!best || merit > best->first) best = {merit, worker};
+  }
+  return best ? std::optional(best->second) : std::nullopt;
+}
+
+AuditTeam Audits::team_of(const Plan& plan, WorkerId trainer) const {
+  const sync::Batching& batch = job_.situation.batch;
+  AuditTeam team{.trainer = trainer,
+                 .capacity = batch.samples,
+                 .batch = batch,
+                 .rehearses = job_.script.auditing.rehearses,
+                 .reads_alone = job_.script.auditing.has_private_samples};
+  const std::optional<sync::StepTime> best = run_.step_times.of(trainer);
+  for (const auto& [worker, share] : plan.shares) {
+    if (worker == trainer || run_.roster.find(worker) == nullptr) continue;
+    const std::optional<sync::StepTime> time = run_.step_times.of(worker);
+    team.auditors.push_back({worker, time && best ? time->of(share) / best->of(share) : 0});
+    team.capacity = std::min(team.capacity, run_.roster.at(worker).script.capacity);
+  }
+  std::ranges::stable_sort(team.auditors, {}, &AuditTeam::Auditor::slowdown);
+  return team;
+}
+
+// Divides the batch around the readings. The step has no shares if nobody is free to train it.
+AuditStep Audits::step_for(AuditOrders orders, WorkerId trainer, bool may_share) const {
+  AuditStep step{.orders = std::move(orders)};
+  sync::Batching batch = job_.situation.batch;
+  const auto is_free = [&](WorkerId id) {
+    return job_.script.auditing.rehearses || step.orders.at(id).tasks.empty();
+  };
+  std::vector<WorkerId> workers;
+  std::vector<sync::Capability> abilities;
+  for (const auto& [worker, order] : step.orders) {
+    const std::optional<sync::StepTime> known = run_.step_times.bound(worker);
+    sync::StepTime time = known.value_or(sync::StepTime{0, 1e-9});
+    double reading = 0;
+    for (const protocol::Audit::Task& task : order.tasks) reading += time.of(task.range.count);
+    step.seconds = std::max(step.seconds, reading + (is_free(worker) ? time.of(batch.least) : 0));
+    const protocol::Enroll& script = run_.roster.at(worker).script;
+    const bool may_help = known && (may_share || (!is_free(trainer) && holds_batch(script)));
+    if (!is_free(worker) || (worker != trainer && !may_help)) continue;
+    time.fixed += reading;
+    workers.push_back(worker);
+    abilities.push_back({time, script.capacity});
+  }
+  if (!may_share) batch.least = batch.samples;
+  const std::optional<sync::Shares> shares = sync::divide(batch, abilities);
+  for (std::size_t w = 0; shares && w < workers.size(); ++w) {
+    if (shares->samples[w] > 0) step.shares[workers[w]] = shares->samples[w];
+  }
+  step.seconds = shares ? std::max(step.seconds, shares->seconds) : HUGE_VAL;
+  return step;
+}
+
+double Audits::cost(const Plan& plan, bool is_last) const {
+  const std::optional<WorkerId> trainer = fastest(plan);
+  if (!shares_steps(plan) || merges(plan.mode) || !can_compare() || !trainer) return 0;
+  AuditTeam team = team_of(plan, *trainer);
+  if (team.auditors.empty()) return 0;
+  AuditAttempt attempt(0, std::move(team), judge_.wants_large_parts());
+  if (!is_last && !attempt.team().rehearses) attempt.spare_trainer();
+  double seconds = 0;
+  while (!attempt.is_handed_out()) {
+    const AuditStep step = step_for(attempt.next_orders(), *trainer, is_last);
+    if (!step.shares.empty())
+      seconds += step.seconds + plan.exchange_seconds - job_.budget.step_alone();
+  }
+  return std::max(0.0, seconds);
+}
+
+void Audits::begin(AuditTeam team, std::uint64_t step) {
+  attempt_.emplace(run_.progress.next_round(), std::move(team), judge_.wants_large_parts());
+  steps_ = {step, 0};
+  began_ = run_.out.now();
+  schedule_.require(true);
+}
+
+// In a long run, a regular audit begins with a whole step, which times one machine again.
+// While the trainer of a script's own loop reads, slower workers make the step. The budget must pay
+// for that step, except near a known end, for which it has kept a reserve.
+AuditStep Audits::continue_attempt(std::uint64_t step) {
+  const bool is_last = is_near_end(step);
+  const bool is_timed = !is_last && steps_.count == 0 && step > job_.script.phase.step + kShortRun;
+  const bool may_share = schedule_.has_unaudited() && !judge_.wants_large_parts() && !is_timed;
+  const WorkerId trainer = attempt_->team().trainer;
+  const AuditStep next = step_for(AuditAttempt(*attempt_).next_orders(), trainer, may_share);
+  const bool is_worth_it = (is_last && may_share && job_.script.last_step > 0) ||
+                           is_affordable(next.seconds - job_.budget.step_alone());
+  const bool is_away = !attempt_->team().rehearses && !next.orders.at(trainer).tasks.empty();
+  if (is_away && (next.shares.empty() || !is_worth_it)) attempt_->spare_trainer();
+  ++steps_.count;
+  return step_for(attempt_->next_orders(), trainer, may_share);
+}
+
+std::optional<AuditStep> Audits::next_round(std::uint64_t step, bool is_at_barrier) {
+  const Plan& plan = job_.plan;
+  if (!shares_steps(plan)) return std::nullopt;
+  const std::optional<WorkerId> trainer = fastest(plan);
+  if (!job_.script.auditing.is_possible) run_.metrics.set_doubt(judge_.give_up(kOutOfSight).doubt);
+  if (!trainer && can_compare() && schedule_.is_required())
+    run_.metrics.set_doubt(judge_.give_up(kTooLarge).doubt);
+  if (!trainer || plan.mode == protocol::Mode::Coded) return std::nullopt;
+  const double seconds = static_cast<double>(plan.shares.size()) * plan.step_seconds;
+  const AuditStep whole{.shares = {{*trainer, job_.script.units}}, .seconds = seconds};
+  if (merges(plan.mode) || !can_compare()) {
+    // Such a step only serves the stopwatch, and a short run would feel more than one.
+    const bool is_timed = run_.stats.split->speedup && step < job_.script.phase.step + kShortRun;
+    if ((is_timed && merges(plan.mode)) || !is_scheduled(plan, step)) return std::nullopt;
+    schedule_.pause(step + 1, run_.out.now(), from_seconds(seconds));
+    return whole;
+  }
+  if (!is_at_barrier || !is_due(plan, step)) return std::nullopt;
+  if (attempt_ && !keeps_plan(step)) follow(judge_.retry(kOftenLate));
+  if (!schedule_.is_required() && !is_scheduled(plan, step)) return whole;
+  if (!attempt_) begin(team_of(plan, *trainer), step);
+  return continue_attempt(step);
+}
+
+void Audits::note_shared(std::uint64_t begin, std::uint64_t end) {
+  if (!shares_steps(job_.plan) || end <= begin) return;
+  schedule_.note_shared(job_.plan.workers());
+  if (stats_.shared) begin = std::min(begin, stats_.shared->begin);
+  run_.metrics.set_shared({begin, end - begin});
+}
+
+// ---- apart ----
+
+// Whole batches need an audit only for a loop that may pick its data by its position.
+bool Audits::is_due_apart(const Plan& plan) const {
+  const bool may_harm = plan.mode != protocol::Mode::Whole ||
+                        (job_.script.auditing.may_count && !job_.situation.user.must_split);
+  return plan.shares.size() > 1 && may_harm && can_compare() &&
+         run_.progress.rule().verdict == protocol::Verdict::None;
+}
+
+// The main script prints and saves, so it should make the real steps.
+void Audits::begin_apart(const Plan& plan, std::uint64_t step) {
+  const WorkerId main = run_.roster.main();
+  const bool main_trains = plan.shares.contains(main) && holds_batch(run_.roster.at(main).script);
+  const std::optional<WorkerId> trainer = main_trains ? main : fastest(plan);
+  AuditTeam team = team_of(plan, trainer.value_or(main));
+  team.is_apart = team.reads_alone = true;
+  begin(std::move(team), step);
+  if (!trainer) follow(judge_.give_up(kTooLarge));
+}
+
+AuditOrders Audits::orders_apart() {
+  return is_apart() && !attempt_->is_handed_out() ? attempt_->next_orders() : AuditOrders();
+}
+
+bool Audits::cancel_apart() {
+  const bool was_apart = is_apart();
+  if (was_apart) follow(judge_.give_up("a worker of the audit was lost"));
+  return was_apart;
+}
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,88 @@
+#pragma once
+
+#include <cstdint>
+#include <optional>
+#include <vector>
+
+#include "paceline/lockstep/audit/judge.h"
+#include "paceline/lockstep/audit/schedule.h"
+#include "paceline/lockstep/coordinator/planning/skipped_steps.h"
+#include "paceline/lockstep/coordinator/state/run_state.h"
+
+namespace paceline::core::lockstep {
+
+// Shared steps are those of one machine only if the parts of a batch add up to the whole, and if
+// all scripts compute alike. Nobody can tell that from a script, so the run measures it (ADR 26).
+//
+// In the steps of an audit, some workers make small readings, and the others take over their parts.
+// A run that merges has no equal weights to compare. So its auditors work *apart*, once, while one
+// worker trains alone. Later such a run only has a few whole steps, for the Speedometer.
+//
+// Invariants: (1) no step is shared before the first audit has ended; (2) the steps of an attempt
+// follow each other, with a barrier before each.
+class Audits {
+ public:
+  Audits(RunState& run, const Job& job);
+
+  // ---- what the run learns
+  bool take(WorkerId worker, const protocol::Finding& finding);  // True: it concerns only audits.
+  void take(WorkerId worker, const protocol::Sketch& sketch);
+  void forget(WorkerId worker);  // It has left the run or the plan.
+  void restart() { attempt_.reset(); }
+  // Call it after each round and at each barrier. The caller must follow the findings.
+  std::vector<protocol::Finding> review();
+  // Whether a worker may differ from the trainer only because it has computed an audit's part.
+  bool explains_drift() const;
+  std::vector<protocol::Finding> take_stray_update() { return follow(judge_.judge_stray_update()); }
+
+  // ---- the seconds by which a plan's audits delay the main worker
+  double first_cost(const Plan& plan) const {
+    return schedule_.is_required() ? cost(plan, false) : 0;
+  }
+  double last_cost(const Plan& plan) const { return cost(plan, true); }
+
+  // ---- rounds
+  bool needs_barrier(std::uint64_t step) const;
+  bool keeps_plan(std::uint64_t step) const;  // An audit needs the present plan's workers.
+  bool is_due(const Plan& plan, std::uint64_t step) const;
+  // Returns true if the present plan has an audit first, because `next` lacks the workers for it.
+  bool order_last(const Plan& next);
+  // Call it for each round of the plan. Null: the workers get their usual shares.
+  std::optional<AuditStep> next_round(std::uint64_t step, bool is_at_barrier);
+  void note_shared(std::uint64_t begin, std::uint64_t end);  // The plan has got these steps.
+  bool has_shared() const { return schedule_.has_shared(); }
+
+  // ---- apart, at a barrier
+  bool is_due_apart(const Plan& plan) const;
+  void begin_apart(const Plan& plan, std::uint64_t step);
+  AuditOrders orders_apart();
+  bool is_apart() const { return attempt_ && attempt_->team().is_apart; }
+  WorkerId trainer() const { return attempt_->team().trainer; }
+  bool cancel_apart();  // False: there is no such audit.
+
+ private:
+  bool can_compare() const;
+  bool is_near_end(std::uint64_t step) const;
+  bool is_scheduled(const Plan& plan, std::uint64_t step) const;
+  bool is_affordable(double seconds) const;
+  std::optional<WorkerId> fastest(const Plan& plan) const;
+  AuditTeam team_of(const Plan& plan, WorkerId trainer) const;
+  AuditStep step_for(AuditOrders orders, WorkerId trainer, bool may_share) const;
+  double cost(const Plan& plan, bool is_last) const;
+  void begin(AuditTeam team, std::uint64_t step);
+  AuditStep continue_attempt(std::uint64_t step);
+  void note_agreement(const AuditTeam& team);
+  std::vector<protocol::Finding> follow(Ruling ruling);
+
+  RunState& run_;
+  const Job& job_;
+  const AuditStats& stats_ = run_.stats.split->audits;
+  AuditSchedule schedule_;
+  AuditJudge judge_;
+  SkippedSteps skips_{run_.metrics};
+  std::optional<AuditAttempt> attempt_;
+  protocol::Range steps_;  // The attempt's steps so far.
+  Time began_{};
+};
+
+}  // namespace paceline::core::lockstep

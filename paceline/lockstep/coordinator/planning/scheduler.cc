@@ -1,0 +1,492 @@
+#include "paceline/lockstep/coordinator/planning/scheduler.h"
+
+#include <algorithm>
+#include <functional>
+#include <numeric>
+#include <utility>
+
+#include "paceline/base/check.h"
+#include "paceline/core/failures.h"
+
+namespace paceline::core::lockstep {
+namespace {
+
+constexpr Duration kChooseEvery = std::chrono::milliseconds(50);
+// Time for which another mode or other workers must seem better. A busy host has bad moments.
+constexpr Duration kPatience = std::chrono::seconds(2);
+// Time for which an inexact plan must seem better than exact steps. It lasts five steps or more.
+constexpr double kEvidenceSeconds = 5;
+constexpr double kLongStepSeconds = 0.25;
+constexpr double kLeastStepsLeft = 200;
+
+// A run that has lasted long will probably go on for as long.
+double steps_left(const protocol::Enroll& script, std::uint64_t step, std::uint64_t until) {
+  const auto before = [&](std::uint64_t end) {
+    return static_cast<double>(end - std::min(end, step));
+  };
+  if (script.last_step > 0) return before(script.last_step);
+  return std::max(
+      {script.epoch_steps > 0 ? before(until) : 0, static_cast<double>(step), kLeastStepsLeft});
+}
+
+protocol::PartRule tightened(protocol::PartRule rule, const protocol::Finding& finding,
+                             std::uint64_t units) {
+  using enum protocol::Finding::Effect;
+  const std::uint64_t size = std::clamp<std::uint64_t>(finding.number, 1, units);
+  if (finding.effect == Multiple) rule.multiple = std::min(std::lcm(rule.multiple, size), units);
+  rule.exchanges_each_batch |= finding.effect == EachBatch;
+  return rule;
+}
+
+}  // namespace
+
+// ---- what the run learns ----
+
+void Scheduler::take(WorkerId worker, const protocol::Finding& finding) {
+  const protocol::PartRule before = run_.progress.rule();
+  if (!audits_.take(worker, finding)) run_.findings.take(finding);
+  run_.progress.set_rule(tightened(run_.progress.rule(), finding, job_.script.units));
+  if (run_.progress.rule() != before) follow_rule();
+}
+
+void Scheduler::follow(const std::vector<protocol::Finding>& findings) {
+  for (const protocol::Finding& finding : findings) take(run_.roster.main(), finding);
+}
+
+void Scheduler::take(WorkerId worker, const protocol::Probe& answer) {
+  const bool has_changed = run_.links.take(worker, answer, replication_.snapshots.model_bytes());
+  if (!has_changed || (plan_.shares.size() > 1 && !plan_.shares.contains(worker))) return;
+  situation_.corrections = {};
+  job_.budget.trust_estimates();
+}
+
+// An exchange does not show which link is slow. Later probes clear the others.
+void Scheduler::blame_links(const Plan& plan) {
+  const double slowdown = situation_.corrections.slowdown();
+  if (slowdown == 1) return;
+  for (const auto& [worker, share] : plan.shares) {
+    if (run_.roster.is_remote(worker)) run_.links.slow_down(worker, slowdown);
+  }
+  situation_.corrections = {};
+  job_.budget.trust_estimates();
+}
+
+// Probes delay the exchanges, so a link in use needs a reason for them.
+void Scheduler::review_busy_links(std::span<const Candidate> workers) {
+  constexpr double kProbedBytes = 64U << 10U;
+  for (const Candidate& worker : workers) {
+    const bool may_be_cleared = worker.link.evidence == Link::Evidence::Exchanges &&
+                                workers.size() > 2 &&
+                                worker.link.seconds(kProbedBytes) < plan_.step_seconds;
+    if (worker.is_remote && (may_be_cleared || situation_.corrections.suggests_faster_links()))
+      run_.links.review(worker.id, true);
+  }
+}
+
+void Scheduler::review_idle_links() {
+  for (const auto& [worker, member] : run_.roster.all()) {
+    const bool sits_out = !plan_.shares.contains(worker) && member.state == MemberState::Current;
+    if (sits_out && run_.roster.is_remote(worker) && plan_.steps > 0 && !rounds_.is_empty())
+      run_.links.review(worker, replication_.transfers.is_sending(worker));
+  }
+}
+
+void Scheduler::follow_rule() {
+  situation_.batch = batching_of(job_.script, run_.progress.rule());
+  plan_.code.offered = 0;  // The code may have too many partitions now.
+  audits_.restart();
+  rounds_.drain();
+}
+
+void Scheduler::learn(const ClosedRound& closed) {
+  std::vector<Candidate> all;
+  for (const WorkerId worker : run_.roster.present()) {
+    if (auto found = run_.candidate(worker, situation_.batch)) all.push_back(std::move(*found));
+  }
+  accounting_.record(closed);
+  speedometer_.update(situation_, all, closed, plan_.is_trial);
+  low_rank_.end_round(closed.gradient_exchanges > 0, all);
+  const std::vector<Candidate> workers = trainers();
+  if (closed.exchange_seconds && workers.size() > 1 && closed.is_collective) {
+    situation_.corrections.observe_collective(situation_, workers, *closed.exchange_seconds);
+  } else if (closed.exchange_seconds && workers.size() > 1) {
+    situation_.corrections.observe(situation_, workers, closed.mode, closed.encoding,
+                                   *closed.exchange_seconds);
+    if (merges(closed.mode)) blame_links(plan_);
+    review_busy_links(workers);
+  }
+  if (plan_.is_trial || closed.is_audit) return;
+  // A code allows one exchange in a step, and runs the loop's body more often than the script does.
+  if (closed.gradient_exchanges == 1 && !run_.findings.must_wait() && run_.options.code.empty())
+    advisor_.observe(workers, closed.parts, closed.exchange_seconds.value_or(0));
+}
+
+void Scheduler::renew_trials() {
+  review_idle_links();
+  for (const auto& [worker, member] : run_.roster.all()) {
+    // A calibration costs the others nothing, but a trial may be as slow as the last one.
+    const double step =
+        run_.step_times.of(worker).value_or(sync::StepTime{}).of(situation_.batch.least);
+    const bool is_affordable = rehearsals_.can_calibrate(worker) || 3 * step < job_.budget.credit();
+    if (plan_.shares.contains(worker) || member.state != MemberState::Current) {
+      run_.step_times.takes_part(worker);
+    } else if (run_.links.is_known(worker) && is_affordable &&
+               !rehearsals_.is_busy(worker, rounds_.next_step()) &&
+               run_.step_times.sits_out(worker, run_.out.now(), situation_,
+                                        run_.links.of(worker))) {
+      situation_.corrections = {};
+      rehearsals_.allow_calibration(worker);
+    }
+  }
+}
+
+void Scheduler::calibrate_newcomers() {
+  for (const auto& [worker, member] : run_.roster.all()) {
+    if (plan_.shares.contains(worker) || !member.is_willing() || !member.is_idle()) continue;
+    if (member.catches_up() || !rehearsals_.needs_calibration(worker)) continue;
+    if (rehearsals_.is_busy(worker, rounds_.next_step()) || audits_.is_apart()) continue;
+    members_.rejoin(worker);  // A newcomer that was too slow for its audit is no straggler.
+    rehearsals_.calibrate(worker);
+  }
+}
+
+// ---- workers that go ----
+
+void Scheduler::drop(WorkerId worker) {
+  if (plan_.shares.contains(worker) && !rounds_.is_empty()) rounds_.lose_work();
+  rounds_.drop(worker);
+  replication_.snapshots.forget(worker);
+}
+
+void Scheduler::remove(WorkerId member, std::optional<Failure> failure) {
+  members_.remove(member, std::move(failure));
+  audits_.forget(member);
+  rehearsals_.forget(member);
+  drop(member);
+}
+
+void Scheduler::expel(WorkerId member, FailureCause cause, const protocol::Expelled& message) {
+  run_.out.send(worker_node(member), message);
+  remove(member, failure_of(worker_node(member), cause, message.why));
+}
+
+void Scheduler::remove_dropouts() {
+  for (const WorkerId worker : rounds_.take_dropouts()) {
+    if (plan_.shares.erase(worker) > 0) rounds_.drain();
+    audits_.forget(worker);
+    run_.metrics.clear_share(worker);
+  }
+}
+
+// ---- round after round ----
+
+void Scheduler::begin_rounds(const protocol::Position& position, std::uint64_t until) {
+  rounds_.begin_at(position);
+  accounting_.begin_rounds();
+  calibrate_newcomers();
+  if (rehearsals_.needs_barriers(position.step + 1) && !merges(plan_.mode)) plan_.steps = 1;
+  assign(until);
+  review_idle_links();
+}
+
+void Scheduler::continue_rounds(std::uint64_t until) {
+  members_.end_epochs(skipped_epochs(run_.roster, plan_, run_.progress.loop().epoch));
+  calibrate_newcomers();
+  if (is_anybody_due()) rounds_.drain();
+  while (rounds_.has_room() && rounds_.next_step() < until && can_continue()) assign(until);
+}
+
+// Says whether a worker that is behind needs a barrier now.
+bool Scheduler::is_anybody_due() const {
+  return std::ranges::any_of(run_.roster.behind(), [&](WorkerId worker) {
+    const Member& member = run_.roster.at(worker);
+    if (member.is_benched || !member.is_willing()) return false;
+    if (worker == run_.roster.main() && replication_.replay.is_out_of_room(worker)) return true;
+    if (member.state == MemberState::Follows) return replication_.replay.is_near(worker);
+    return member.is_idle() && member.report->epoch >= run_.progress.loop().epoch;
+  });
+}
+
+// Now and then it asks the planner, and adopts new shares.
+bool Scheduler::can_continue() {
+  const std::uint64_t step = rounds_.next_step();
+  const Duration age = run_.out.now() - chosen_at_;
+  if (audits_.needs_barrier(step) || rehearsals_.needs_barriers(step)) return false;
+  // A barrier costs a lone worker next to nothing, and a newcomer would wait for a round in
+  // reserve.
+  const bool is_long = plan_.step_seconds > kLongStepSeconds || job_.budget.step_alone() == 0;
+  if (plan_.mode == protocol::Mode::Alone && is_long) return false;
+  if (!plan_.is_trial && age < kChooseEvery) return true;
+  const std::vector<Candidate> all = candidates();
+  // A new worker's first steps may show that the next one needs quite other shares.
+  const auto is_unseen = [&](const Candidate& worker) {
+    return worker.has_weights &&
+           (merges(plan_.mode) ? !worker.bound
+                               : !worker.time || run_.step_times.steps(worker.id) == 0);
+  };
+  if (plan_.is_trial && std::ranges::any_of(all, is_unseen)) return false;
+  std::optional<Plan> plan = next_plan(all, step);
+  const bool serves_only_journal = plan_.mode == protocol::Mode::Exact && plan_.shares.size() == 1;
+  if (plan && plan->continues(plan_)) {
+    adopt(std::move(*plan), all);
+  } else if (!plan || plan->is_trial || plan_.is_trial || serves_only_journal ||
+             plan_.is_provisional || plan->is_limited || age >= kPatience) {
+    rounds_.drain();
+  }
+  return rounds_.has_room();
+}
+
+void Scheduler::assign(std::uint64_t until) {
+  const std::uint64_t step = rounds_.next_step();
+  const auto audit = step < until ? audits_.next_round(step, rounds_.is_empty()) : std::nullopt;
+  rounds_.assign(until, run_.machines.has_other_hosts() ? trainers() : std::vector<Candidate>(),
+                 audit);
+  if (!audit || audit->shares.size() > 1) audits_.note_shared(step, rounds_.next_step());
+  if (audit && !merges(plan_.mode)) rounds_.drain();
+}
+
+// ---- plans ----
+
+// Without a best replica, rounds are open. Then just the workers of the plan have the run's
+// replica.
+std::vector<Candidate> Scheduler::candidates(const BestReplica* best) {
+  const auto [epoch, until] = run_.progress.loop();
+  const std::uint64_t step = best != nullptr ? best->position.step : rounds_.next_step();
+  situation_.steps_left = steps_left(job_.script, step, until);
+  situation_.machines = rounds_.all_reduce().machines();
+  situation_.backends = rounds_.all_reduce().backends();
+  std::optional<WorkerId> source = best != nullptr ? best->worker : std::nullopt;
+  if (best == nullptr && !plan_.shares.empty()) source = replication_.transfers.nearest();
+  const MergeLog& log = replication_.merge_log;
+  situation_.unmerged_steps = static_cast<double>(step - std::min(step, log.last_step()));
+  std::vector<Candidate> found;
+  for (const auto& [worker, member] : run_.roster.all()) {
+    std::optional<Candidate> candidate = run_.candidate(worker, situation_.batch);
+    if (!candidate || !member.is_willing() || member.is_benched) continue;
+    if (rehearsals_.is_busy(worker, step)) continue;
+    candidate->has_base = source && log.leads(log.base_of(worker), log.base_of(*source));
+    if (best != nullptr) {
+      candidate->has_weights = member.has_weights(best->position);
+      candidate->has_optimizer = member.has_state(best->position);
+    } else {
+      candidate->has_weights = plan_.shares.contains(worker);
+      candidate->has_optimizer = candidate->has_weights && !merges(plan_.mode);
+    }
+    // A worker that is one epoch behind may never catch up, unless a barrier waits for it.
+    const bool is_near = member.report->epoch >= epoch - (best != nullptr && epoch > 0 ? 1 : 0);
+    const bool is_free = member.is_idle() && !member.catches_up();
+    if (candidate->has_weights || (is_free && is_near)) found.push_back(*candidate);
+  }
+  return found;
+}
+
+std::vector<Candidate> Scheduler::trainers() {
+  std::vector<Candidate> found = candidates();
+  std::erase_if(found, std::not_fn(&Candidate::has_weights));
+  return found;
+}
+
+// A worker of unknown speed is calibrated first, while the others train. But workers that are ready
+// together meet in the first audit at once. It times them too, and they need no state transfer.
+bool Scheduler::may_be_planned(const Candidate& worker, std::span<const Candidate> all) const {
+  if (audits_.is_apart()) return worker.id == audits_.trainer();
+  if (!rehearsals_.needs_calibration(worker.id)) return true;
+  if (!worker.has_weights && !job_.is_at_start(run_.progress)) return false;
+  const double credit = std::max(0.0, job_.budget.credit());
+  if (worker.bound) {
+    const double step = seconds_alone(situation_, all).value_or(HUGE_VAL);
+    return worker.bound->of(situation_.batch.small_part()) < step + credit / 4;
+  }
+  // Before a new phase or coordinator, the links have carried gradients already.
+  if (!worker.is_remote || exchanges_gradients(run_.progress.mode())) return true;
+  double exchange = static_cast<double>(all.size() - 1) *
+                    worker.link.seconds(situation_.bytes(situation_.lossless()));
+  if (!situation_.backend(all).empty())
+    exchange = std::min(exchange, situation_.corrections.gradient_seconds(situation_, all));
+  return exchange * (job_.script.auditing.rehearses ? 2 : 3) < credit;
+}
+
+bool Scheduler::is_plan_present(std::span<const Candidate> candidates) const {
+  return std::ranges::all_of(plan_.shares, [&](const auto& share) {
+    return std::ranges::count(candidates, share.first, &Candidate::id) > 0;
+  });
+}
+
+// At the start, the planner knows no step time, and may take the exchange for too slow. All workers
+// still meet in the first audit, whose steps show whether sharing pays.
+std::optional<Plan> Scheduler::best_plan(std::span<const Candidate> candidates,
+                                         const Plan& current) const {
+  std::optional<Plan> plan = run_.options.choose(situation_, candidates, current);
+  if (!plan || plan->shares.size() == candidates.size() || !job_.is_at_start(run_.progress))
+    return plan;
+  Situation together = situation_;
+  together.user.must_split = true;
+  const std::optional<Plan> joint = choose(together, candidates, {});
+  return joint && audits_.is_due(*joint, run_.progress.step()) ? joint : plan;
+}
+
+// Leaves out one worker after the other until the budget agrees: first those that need a transfer,
+// and among them the slowest. The main worker alone is always affordable.
+std::optional<Plan> Scheduler::affordable_plan(std::vector<Candidate> candidates,
+                                               const Plan& current) {
+  const std::vector<Candidate> all = candidates;
+  std::optional<Plan> plan = best_plan(candidates, current);
+  if (!plan) return plan;
+  plan->is_limited = false;
+  situation_.avoids_merges |= !plan->is_lossy();
+  std::ranges::stable_sort(candidates, {}, [&](const Candidate& worker) {
+    const double seconds = worker.bound ? worker.bound->of(job_.script.units) : HUGE_VAL;
+    return std::tuple(!worker.is_main, !worker.has_weights, seconds);
+  });
+  while (candidates.size() > 1 && !accounting_.allows(*plan, all)) {
+    candidates.resize(candidates.size() - 1 - candidates.size() / 8);
+    std::optional<Plan> smaller = run_.options.choose(situation_, candidates, current);
+    if (!smaller) break;
+    plan = std::move(smaller);
+    plan->is_limited = true;
+  }
+  return plan;
+}
+
+std::optional<Plan> Scheduler::next_plan(std::span<const Candidate> candidates,
+                                         std::uint64_t step) {
+  if (audits_.keeps_plan(step) && is_plan_present(candidates)) return plan_;
+  accounting_.look_ahead();
+  situation_.credit = job_.budget.credit();
+  situation_.late = stragglers_.late();
+  situation_.keeps_exact = !run_.findings.has_merged() && !run_.roster.behind().empty();
+  situation_.avoids_merges = run_.findings.forbids_merges();
+  const double waited = to_seconds(run_.out.now() - provisional_since_.value_or(run_.out.now()));
+  situation_.needs_evidence =
+      !run_.findings.has_merged() && waited < kEvidenceSeconds * std::max(1.0, plan_.step_seconds);
+  // The first audit does not time its plan, so the planner may replace that plan at once.
+  const bool is_untried =
+      plan_.mode == protocol::Mode::Exact && plan_.shares.size() > 1 && !audits_.has_shared();
+  Plan current = is_untried ? Plan{} : plan_;
+  replication_.replay.expect_stragglers(candidates, situation_, current);
+  std::vector<Candidate> ready(candidates.begin(), candidates.end());
+  std::erase_if(ready, [&](const Candidate& one) { return !may_be_planned(one, candidates); });
+  std::optional<Plan> plan = low_rank_.trial(ready);
+  if (!plan) plan = affordable_plan(std::move(ready), current);
+  if (!plan && !audits_.is_apart()) plan = run_.options.choose(situation_, candidates, current);
+  if (plan) replication_.joiners.leave_room(*plan);
+  // Even a lone worker sends its gradients if a straggler will replay them.
+  if (plan && plan->mode == protocol::Mode::Alone && replication_.replay.needs_means()) {
+    plan->mode = protocol::Mode::Exact;
+    plan->steps = 1;
+    if (plan_.encoding.compression != Compression::Sparse) plan->encoding = plan_.encoding;
+  }
+  return plan;
+}
+
+std::optional<Proposal> Scheduler::propose(const BestReplica& best) {
+  const std::uint64_t step = best.position.step;
+  if (rehearsals_.holds_barrier(step)) return std::nullopt;
+  review_audit();
+  for (auto& [worker, order] : audits_.orders_apart()) rehearsals_.order(worker, std::move(order));
+  const auto is_busy = [&](WorkerId id) { return rehearsals_.is_busy(id, step); };
+  if (audits_.is_apart() && std::ranges::none_of(run_.roster.present(), is_busy))
+    audits_.cancel_apart();
+  const std::vector<Candidate> all = candidates(&best);
+  std::optional<Plan> plan = next_plan(all, step);
+  if (!plan) return audits_.cancel_apart() || rehearsals_.cancel(step) ? propose(best) : Proposal{};
+  if (is_plan_present(all) && audits_.order_last(*plan)) plan = plan_;
+  if (audits_.is_due(*plan, step)) {
+    plan->is_trial |= plan->mode == protocol::Mode::Coded;
+    plan->mode = protocol::Mode::Exact;  // A code cannot move a reader's part to another worker.
+    plan->slots.clear();
+  } else if (audits_.is_due_apart(*plan)) {
+    audits_.begin_apart(*plan, step);
+    return propose(best);
+  }
+  return Proposal{plan, all, broadcast(*plan, best, all)};
+}
+
+// One worker has trained alone, and others have its base. So one merge of that worker by itself
+// brings them its weights, in far fewer bytes than a copy.
+std::optional<Plan> Scheduler::broadcast(const Plan& plan, const BestReplica& best,
+                                         std::span<const Candidate> all) const {
+  if (!best.worker || !run_.progress.has_begun() ||
+      plan.encoding.compression != Compression::Sparse)
+    return std::nullopt;
+  const MergeLog& log = replication_.merge_log;
+  const auto source = std::ranges::find(all, *best.worker, &Candidate::id);
+  const auto gains = [&](const Candidate& worker) {
+    return plan.shares.contains(worker.id) && worker.has_base && !worker.has_weights;
+  };
+  if (source == all.end() || !std::ranges::any_of(all, gains) ||
+      log.base_of(source->id) == best.position.weights ||
+      run_.roster.at(source->id).report->epoch != run_.progress.loop().epoch)
+    return std::nullopt;
+  // The message is worth no more time than the plan needs for half of the steps that it brings.
+  double one_bit = 0;  // seconds
+  for (const Candidate& worker : all)
+    one_bit += gains(worker) ? worker.link.seconds_per_byte * situation_.float32_bytes / 32 : 0;
+  const double bits = situation_.unmerged_steps / 2 * plan.step_seconds / one_bit;
+  return Plan{.mode = protocol::Mode::Local,
+              .shares = {{source->id, job_.script.units}},
+              .steps = 0,
+              .encoding = {Compression::Sparse, std::clamp(bits, kLeastBits, kClosingBits)},
+              .is_trial = true,
+              .step_seconds = plan.step_seconds};
+}
+
+void Scheduler::restart_with(std::optional<WorkerId> worker) {
+  plan_.shares.clear();
+  if (worker) plan_ = {.shares = {{*worker, job_.script.units}}, .is_trial = true};
+}
+
+void Scheduler::adopt(Plan plan, std::span<const Candidate> candidates) {
+  PACELINE_CHECK(rounds_.is_empty() || plan.continues(plan_), "a new plan needs a barrier");
+  for (const auto& [worker, share] : plan.shares) {
+    if (!plan_.shares.contains(worker)) run_.links.cancel(worker);  // The rounds need its link.
+  }
+  const Plan before = std::exchange(plan_, std::move(plan));
+  for (const auto& [worker, share] : before.shares) {
+    if (!plan_.shares.contains(worker) && !audits_.is_apart()) audits_.forget(worker);
+  }
+  chosen_at_ = run_.out.now();
+  if (plan_.is_provisional && !provisional_since_) provisional_since_ = chosen_at_;
+  if (!plan_.is_provisional && !plan_.is_lossy()) provisional_since_.reset();
+  const bool is_anybody_behind = !run_.roster.behind().empty();
+  if (plan_.shares.size() > 1 || !is_anybody_behind) run_.progress.set_mode(plan_.mode);
+  run_.metrics.set_plan(plan_, candidates, low_rank_.around(plan_.code.coding.spec));
+  const bool will_last = !plan_.is_trial && !is_anybody_behind && !run_.guard.suspect();
+  const bool knows_all =
+      !audits_.is_apart() && std::ranges::all_of(run_.roster.present(), [&](WorkerId id) {
+        return run_.roster.at(id).report && !rehearsals_.needs_calibration(id) &&
+               !rehearsals_.is_busy(id, run_.progress.step());
+      });
+  if (will_last && (plan_.shares.size() > 1 || knows_all)) explain_plan(candidates);
+  if (!exchanges_gradients(plan_.mode)) blame_links(before);
+  // The others wait for the dummy batches of a main script that sits out. The rule lets it cut
+  // them.
+  const WorkerId main = run_.roster.main();
+  if (before.shares.contains(main) && !plan_.shares.contains(main) && !audits_.is_apart())
+    run_.out.send(worker_node(main), protocol::Audit{.rule = run_.progress.rule()});
+  const auto is_trusted = [&](const auto& share) { return run_.machines.is_trusted(share.first); };
+  if (std::ranges::any_of(plan_.shares, is_trusted)) return;
+  run_.findings.take({protocol::Finding::Effect::Note, "foreign_weights",
+                      "only other machines train now, so they decide the weights. Under --trust "
+                      "owner, this machine still leads the run and keeps the checkpoints"});
+}
+
+void Scheduler::explain_plan(std::span<const Candidate> candidates) {
+  const bool is_measured = std::ranges::all_of(candidates, [&](const Candidate& worker) {
+    return worker.time || !situation_.user.code.empty() || !plan_.shares.contains(worker.id);
+  });
+  const bool has_new_route =
+      plan_.suits_collective() && situation_.backend(plan_) != explained_.backend;
+  const bool is_news =
+      !plan_.continues(explained_.plan) || has_new_route || candidates.size() > explained_.among;
+  const auto has_moved = [&](const auto& share) {
+    const auto [less, more] = std::minmax(share.second, explained_.plan.shares.at(share.first));
+    return more - less > 1 + more / 10;
+  };
+  if (!is_measured || !(is_news || std::ranges::any_of(plan_.shares, has_moved))) return;
+  explained_ = {plan_, std::max(explained_.among, candidates.size()), situation_.backend(plan_)};
+  run_.metrics.set_reason(explain(situation_, candidates, plan_));
+  if (is_news) run_.out.log(Level::Info, run_.stats.split->reason);
+}
+
+}  // namespace paceline::core::lockstep

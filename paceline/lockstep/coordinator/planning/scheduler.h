@@ -1,0 +1,114 @@
+#pragma once
+
+#include <cstdint>
+#include <optional>
+#include <span>
+#include <vector>
+
+#include "paceline/lockstep/coordinator/barrier/decide.h"
+#include "paceline/lockstep/coordinator/planning/accounting.h"
+#include "paceline/lockstep/coordinator/planning/code_advisor.h"
+#include "paceline/lockstep/coordinator/planning/low_rank.h"
+#include "paceline/lockstep/coordinator/planning/rehearsals.h"
+#include "paceline/lockstep/coordinator/planning/speedometer.h"
+#include "paceline/lockstep/coordinator/rounds/rounds.h"
+
+namespace paceline::core::lockstep {
+
+// Keeps the plan. Speeds and links change during a run, so a plan from the start would soon make
+// fast workers wait. The scheduler tells the planner what the run has measured, and assigns round
+// after round. New shares apply from the next round. Another mode or a further worker needs equal
+// replicas, so the scheduler then lets the rounds run out for a barrier.
+//
+// Invariant: while rounds are open, the plan keeps its mode, and gains no worker.
+class Scheduler {
+ public:
+  Scheduler(RunState& run, Job& job, Replication& replication, Membership& members, Rounds& rounds,
+            const Stragglers& stragglers)
+      : run_(run),
+        job_(job),
+        replication_(replication),
+        members_(members),
+        rounds_(rounds),
+        stragglers_(stragglers) {}
+
+  const Audits& audits() const { return audits_; }
+  const Rehearsals& rehearsals() const { return rehearsals_; }
+  LowRank& low_rank() { return low_rank_; }
+  Speedometer& speedometer() { return speedometer_; }
+
+  void take(WorkerId worker, const protocol::Finding& finding);
+  void take(WorkerId worker, const protocol::Probe& answer);
+  void take(WorkerId worker, const protocol::Sketch& sketch) {
+    audits_.take(worker, sketch);
+    rehearsals_.take(worker, sketch);
+    low_rank_.take(sketch);
+  }
+  void take(WorkerId worker, const protocol::Costs& costs) {
+    if (worker == run_.roster.main()) job_.costs.take(costs, run_.progress.step());
+  }
+  void take_stray_update() { follow(audits_.take_stray_update()); }
+  void review_audit() { follow(audits_.review()); }
+  void learn(const ClosedRound& closed);
+  void renew_trials();  // Call it on each tick.
+
+  void drop(WorkerId worker);  // The worker loses its rounds.
+  void remove(WorkerId member, std::optional<Failure> failure);
+  void expel(WorkerId member, FailureCause cause, const protocol::Expelled& message);
+  void remove_dropouts();  // from the plan
+
+  // Assigns further rounds, with steps before `until`.
+  void continue_rounds(std::uint64_t until);
+
+  // ---- at a barrier
+  // Returns null while a rehearsal holds the barrier.
+  std::optional<Proposal> propose(const BestReplica& best);
+  void adopt(Plan plan, std::span<const Candidate> candidates);
+  void restart_with(std::optional<WorkerId> worker);  // The plan has at most this worker.
+  void begin_rounds(const protocol::Position& position, std::uint64_t until);
+
+ private:
+  void follow(const std::vector<protocol::Finding>& findings);
+  void follow_rule();
+  void blame_links(const Plan& plan);
+  void review_busy_links(std::span<const Candidate> workers);
+  void review_idle_links();
+  std::vector<Candidate> candidates(const BestReplica* best = nullptr);
+  std::vector<Candidate> trainers();
+  void calibrate_newcomers();
+  bool may_be_planned(const Candidate& worker, std::span<const Candidate> all) const;
+  bool is_plan_present(std::span<const Candidate> candidates) const;
+  std::optional<Plan> best_plan(std::span<const Candidate> candidates, const Plan& current) const;
+  std::optional<Plan> affordable_plan(std::vector<Candidate> candidates, const Plan& current);
+  std::optional<Plan> next_plan(std::span<const Candidate> candidates, std::uint64_t step);
+  std::optional<Plan> broadcast(const Plan& plan, const BestReplica& best,
+                                std::span<const Candidate> all) const;
+  bool can_continue();
+  bool is_anybody_due() const;
+  void assign(std::uint64_t until);
+  void explain_plan(std::span<const Candidate> candidates);
+
+  RunState& run_;
+  Job& job_;
+  Plan& plan_ = job_.plan;
+  Situation& situation_ = job_.situation;
+  Replication& replication_;
+  Membership& members_;
+  Rounds& rounds_;
+  const Stragglers& stragglers_;
+  Audits audits_{run_, job_};
+  Rehearsals rehearsals_{run_, job_};
+  Accounting accounting_{run_, job_, replication_, audits_};
+  CodeAdvisor advisor_{run_, job_};
+  LowRank low_rank_{run_, job_};
+  Speedometer speedometer_{run_.progress, run_.metrics};
+  Time chosen_at_{};
+  std::optional<Time> provisional_since_;
+  struct {
+    Plan plan;
+    std::size_t among = 0;  // Most candidates so far.
+    std::string backend;
+  } explained_;  // What the user was told.
+};
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,50 @@
+#include "paceline/lockstep/coordinator/planning/scheduler.h"
+
+#include "tests/fixtures/lockstep/coordinator/testing.h"
+
+namespace paceline::core::lockstep::scheduler_test {
+
+using namespace testing;
+
+class SchedulerTest : public PartsTest {
+ protected:
+  Replication replication{run, job, {run, job.script, std::nullopt}};
+  Membership members{run, replication};
+  Rounds rounds{run, job, replication, members};
+  Stragglers stragglers{run, job, replication};
+  Scheduler scheduler{run, job, replication, members, rounds, stragglers};
+};
+
+TEST_F(SchedulerTest, ANewRuleForPartsEndsTheRoundsAndShapesTheNextPlan) {
+  for (const WorkerId worker : run.roster.present()) measure(worker);
+  job.plan.mode = protocol::Mode::Local;
+  scheduler.begin_rounds(best, 10);
+  ASSERT_TRUE(rounds.has_room());
+  scheduler.take(kSecond, {.effect = protocol::Finding::Effect::Multiple, .number = 6});
+  EXPECT_FALSE(rounds.has_room());
+  rounds.cancel();
+  for (const WorkerId worker : run.roster.present()) set_report(worker, at_step(5, 1));
+  const Plan plan = scheduler.propose({best, kMain}).value().plan.value();
+  for (const auto& [worker, share] : plan.shares) EXPECT_EQ(share, 6U);
+}
+
+TEST_F(SchedulerTest, OpenRoundsTakeNewSharesButNoOtherModeAndNoFurtherWorker) {
+  using enum protocol::Mode;
+  const Plan first{.mode = Local, .shares = {{kMain, 6}, {kSecond, 6}}};
+  const Plan new_shares{.mode = Local, .shares = {{kMain, 8}, {kSecond, 4}}};
+  const Plan more{.mode = Local, .shares = job.plan.shares};
+  for (const Plan& next : {new_shares, more, Plan{.mode = Exact, .shares = first.shares}}) {
+    job.plan = first;
+    run.options.choose = [&](auto&&...) { return next; };
+    scheduler.begin_rounds(best, 10);
+    wait(seconds(3));
+    scheduler.continue_rounds(10);
+    const bool continues = next.shares == new_shares.shares;
+    EXPECT_EQ(job.plan.mode, Local);
+    EXPECT_EQ(job.plan.shares, continues ? next.shares : first.shares);
+    EXPECT_EQ(rounds.next_step(), continues ? 7U : 6U);
+    rounds.cancel();
+  }
+}
+
+}  // namespace paceline::core::lockstep::scheduler_test

@@ -1,0 +1,205 @@
+#include "paceline/lockstep/coordinator/recovery/catch_up.h"
+
+#include <algorithm>
+#include <cmath>
+#include <utility>
+
+#include "paceline/base/check.h"
+#include "paceline/base/text.h"
+
+namespace paceline::core::lockstep {
+namespace {
+
+constexpr std::size_t kReplayWindow = 3;  // Most rounds on their way to a follower.
+constexpr double kFixedCopySeconds = 0.01;
+constexpr double kShortPause = 0.03;    // Seconds that are not worth a second barrier.
+constexpr double kSlowestReplay = 0.8;  // relative to a step of the run
+// Replayed steps for each further step of lag that counts as near. So a slow follower arrives too.
+constexpr std::size_t kReplaysForAStep = 4;
+
+double transfer_seconds(const Snapshots& snapshots, Link link, double bytes) {
+  return kFixedCopySeconds + to_seconds(snapshots.cost()) + link.seconds(bytes);
+}
+
+}  // namespace
+
+// After merges, the MergeLog has moved a straggler's base already, so one closing message is
+// enough. But a transfer that has begun may carry a whole replica, and a deadline must allow for
+// that.
+double Replication::copy_seconds(WorkerId worker) const {
+  if (!merges(run.progress.mode()) || !run.roster.find(worker) || transfers.is_sending(worker))
+    return replay.copy_seconds(worker);
+  return transfer_seconds(snapshots, run.links.of(worker),
+                          job.situation.bytes({Compression::Sparse, kClosingBits}));
+}
+
+// The main script must see every step, and nobody can replay the steps of a merge.
+double Replication::price(WorkerId worker) const {
+  if (!merges(run.progress.mode())) return replay.price(worker);
+  return worker == run.roster.main() ? HUGE_VAL : copy_seconds(worker);
+}
+
+// ---- estimates of a replay ----
+
+double Replayer::copy_seconds(WorkerId worker) const {
+  return transfer_seconds(snapshots_, run_.links.of(worker),
+                          kReplicaOverModel * job_.situation.float32_bytes);
+}
+
+// The next mean travels while the script runs its loop's body on the least part.
+double Replayer::replay_seconds(WorkerId worker) const {
+  const sync::StepTime time = run_.step_times.of(worker).value_or(sync::StepTime{});
+  return std::max(time.of(job_.situation.batch.least),
+                  run_.links.of(worker).seconds(job_.situation.bytes(job_.plan.encoding)));
+}
+
+bool Replayer::can_outrun(WorkerId worker) const {
+  return replay_seconds(worker) < kSlowestReplay * job_.plan.step_seconds;
+}
+
+bool Replayer::prefers_replay(WorkerId worker, std::uint64_t steps) const {
+  return worker == run_.roster.main() ||
+         static_cast<double>(steps) * replay_seconds(worker) < copy_seconds(worker);
+}
+
+// The main worker replays every step. On a new, far smaller part it may be late only because most
+// of its time is fixed. Each step without it would then add a replay that is just as slow.
+double Replayer::price(WorkerId worker) const {
+  const auto share = job_.plan.shares.find(worker);
+  if (worker == run_.roster.main() && share != job_.plan.shares.end() &&
+      !run_.step_times.has_tried(worker, 2 * share->second))
+    return HUGE_VAL;
+  if (can_outrun(worker)) return std::min(copy_seconds(worker), 2 * replay_seconds(worker));
+  return worker == run_.roster.main() ? HUGE_VAL : copy_seconds(worker);
+}
+
+std::uint64_t Replayer::missed_steps(WorkerId worker) const {
+  return run_.progress.step() -
+         std::min(run_.progress.step(), run_.roster.at(worker).report->position.step);
+}
+
+std::size_t Replayer::lag(const Follower& follower) const {
+  return journal_.lag(follower.replica.value_or(ReplicaId{})).value_or(0) + follower.rounds.size();
+}
+
+double Replayer::seconds_left(WorkerId follower) const {
+  return static_cast<double>(lag(followers_.at(follower))) * replay_seconds(follower);
+}
+
+bool Replayer::is_near(WorkerId follower) const {
+  const Follower& its = followers_.at(follower);
+  const bool is_loading = its.replayed == 0 && !its.rounds.empty();
+  if (!its.replica || is_loading) return false;
+  return lag(its) <= 1 + its.replayed / kReplaysForAStep || !can_outrun(follower);
+}
+
+bool Replayer::is_out_of_room(WorkerId worker) const {
+  return missed_steps(worker) + kReplayWindow >= journal_.capacity();
+}
+
+bool Replayer::needs_means() const {
+  return is_possible() && std::ranges::any_of(run_.roster.behind(), [&](WorkerId worker) {
+           const std::uint64_t steps = missed_steps(worker) + 1;
+           return followers_.contains(worker) ||
+                  (steps <= journal_.capacity() && prefers_replay(worker, steps));
+         });
+}
+
+// A worker that comes back counts as a part of the current plan, so it need not prove a clear gain.
+void Replayer::expect_stragglers(std::span<const Candidate> candidates, Situation& situation,
+                                 Plan& current) const {
+  if (!is_possible()) return;
+  situation.avoids_merges |= !run_.roster.behind().empty();
+  for (const Candidate& candidate : candidates) {
+    if (!situation.late.contains(candidate.id)) continue;
+    current.shares.try_emplace(candidate.id, job_.script.units + 1);
+    if (current.mode == protocol::Mode::Alone) current.mode = protocol::Mode::Exact;
+  }
+}
+
+// ---- followers ----
+
+std::optional<ReplicaId> Replayer::replay_start(WorkerId worker) const {
+  const Member& member = run_.roster.at(worker);
+  const ReplicaId own = id_of(member.report->position);
+  const auto steps = member.has_sound_replica() ? journal_.lag(own) : std::nullopt;
+  return steps && prefers_replay(worker, *steps) ? std::optional(own) : std::nullopt;
+}
+
+bool Replayer::can_follow(WorkerId worker) const {
+  if (!is_possible() || run_.roster.at(worker).state == MemberState::NeedsCopy) return false;
+  return replay_start(worker) ||
+         (can_outrun(worker) && copy_seconds(worker) >= kShortPause + price(worker));
+}
+
+std::string Replayer::obstacle(WorkerId worker) const {
+  const Member& member = run_.roster.at(worker);
+  if (!is_possible()) return "the workers merge";
+  if (member.state == MemberState::NeedsCopy) return "it has failed to catch up meanwhile";
+  if (member.health != Health::Sound) return "its weights are wrong";
+  if (!member.has_replica()) return "its script has passed an epoch without training it";
+  const std::optional<std::size_t> steps = journal_.lag(id_of(member.report->position));
+  if (!steps) {
+    return cat("the journal lacks steps since its step ", member.report->position.step,
+               ": they were too many, made alone, or not worth keeping");
+  }
+  if (prefers_replay(worker, *steps)) return "the others cannot train until it has the replica";
+  return cat("each of ", *steps, " steps would take ", fixed(replay_seconds(worker), 3),
+             " s, and the transfer ", fixed(copy_seconds(worker), 3), " s");
+}
+
+void Replayer::follow(WorkerId worker) {
+  PACELINE_CHECK(can_follow(worker), "a worker that has failed to follow gets a copy");
+  const Follower& follower = followers_[worker] = {replay_start(worker)};
+  run_.metrics.set_state(worker, Metrics::State::CatchingUp);
+  run_.out.log(Level::Info, cat("worker ", worker, " catches up from ",
+                                follower.replica ? "the means that it has missed" : "a copy"));
+}
+
+CatchUpStep Replayer::next(WorkerId id) {
+  if (!followers_.contains(id)) return CatchUpStep::Wait;
+  const Member& member = run_.roster.at(id);
+  if (member.state != MemberState::Follows || !member.is_willing()) return CatchUpStep::Fail;
+  Follower& follower = followers_.at(id);
+  return follower.replica ? next_for_replay(id, follower) : next_for_copy(id, follower);
+}
+
+CatchUpStep Replayer::next_for_copy(WorkerId worker, Follower& follower) {
+  using enum CatchUpStep;
+  if (snapshots_.is_fetching()) return Wait;
+  if (!std::exchange(follower.has_fetched, true)) {
+    if (!job_.plan.shares.empty()) snapshots_.fetch(transfers_.nearest());
+    return snapshots_.is_fetching() ? Wait : Fail;
+  }
+  const std::optional<Replica>& copy = snapshots_.replica();
+  if (!copy || copy->position.epoch != run_.roster.at(worker).report->epoch) return Fail;
+  if (journal_.lag(id_of(copy->position))) return Copy;
+  // The journal gets a step only when all workers have reported it.
+  return copy->position.step == run_.progress.step() && !job_.plan.shares.empty() ? Wait : Fail;
+}
+
+CatchUpStep Replayer::next_for_replay(WorkerId worker, Follower& follower) {
+  using enum CatchUpStep;
+  const protocol::Report& report = *run_.roster.at(worker).report;
+  std::erase_if(follower.rounds, [&](std::uint64_t round) { return round <= report.released; });
+  if (follower.replayed == 0 && !follower.rounds.empty()) return Wait;  // It loads its copy.
+  const bool has_strayed = follower.rounds.empty() ? id_of(report.position) != follower.replica
+                                                   : !journal_.lag(id_of(report.position));
+  const std::optional<std::size_t> steps = journal_.lag(*follower.replica);
+  if (has_strayed || !steps) return Fail;
+  return *steps > 0 && follower.rounds.size() < kReplayWindow ? Replay : Wait;
+}
+
+void Replayer::await_copy(WorkerId follower, std::uint64_t round) {
+  followers_.at(follower) = {id_of(snapshots_.replica()->position), {round}};
+}
+
+void Replayer::send_step(WorkerId follower, std::uint64_t round) {
+  Follower& its = followers_.at(follower);
+  its.rounds.push_back(round);
+  its.replica = journal_.replay(*its.replica, follower, round, run_.out);
+  ++its.replayed;
+  run_.metrics.count_replayed_step(follower);
+}
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,89 @@
+#pragma once
+
+#include <cstdint>
+#include <deque>
+#include <map>
+#include <optional>
+#include <span>
+
+#include "paceline/lockstep/coordinator/recovery/joiners.h"
+#include "paceline/lockstep/coordinator/recovery/journal.h"
+
+namespace paceline::core::lockstep {
+
+// After exact steps, a follower replays the steps that it has missed from the journal, while the
+// others train. If a copy is cheaper, it first loads one, and replays the steps since. When it is
+// near, a barrier waits for its last steps.
+//
+// Invariants: (1) a worker for which this fails gets a copy at a barrier; (2) a late main worker
+// replays all steps that the journal has, because it may validate or save after any of them.
+class Replayer {
+ public:
+  Replayer(const RunState& run, const Job& job, const Journal& journal, Snapshots& snapshots,
+           StateTransfers& transfers)
+      : run_(run), job_(job), journal_(journal), snapshots_(snapshots), transfers_(transfers) {}
+
+  double copy_seconds(WorkerId worker) const;
+  double price(WorkerId worker) const;
+  // Takes an idle worker. False: it is better that the barrier waits for a copy.
+  bool can_follow(WorkerId worker) const;
+  std::string obstacle(WorkerId worker) const;  // Says why a replay alone does not serve it.
+  bool needs_means() const;                     // The next round belongs into the journal.
+  // Changes the planner's inputs, so that stragglers can come back.
+  void expect_stragglers(std::span<const Candidate> candidates, Situation& situation,
+                         Plan& current) const;
+
+  void follow(WorkerId worker);
+  void forget(WorkerId worker) { followers_.erase(worker); }
+  CatchUpStep next(WorkerId member);
+  // These answer Copy and Replay. The follower has got this round.
+  void await_copy(WorkerId follower, std::uint64_t round);
+  void send_step(WorkerId follower, std::uint64_t round);
+  bool is_near(WorkerId follower) const;
+  double seconds_left(WorkerId follower) const;
+  // The journal will soon drop a step that the worker has not made.
+  bool is_out_of_room(WorkerId worker) const;
+
+ private:
+  struct Follower {
+    std::optional<ReplicaId> replica;       // Result of all that it was sent. Null before its copy.
+    std::deque<std::uint64_t> rounds = {};  // Rounds that it has not released.
+    std::size_t replayed = 0;
+    bool has_fetched = false;
+  };
+
+  bool is_possible() const { return !merges(run_.progress.mode()); }
+  double replay_seconds(WorkerId worker) const;  // of one step
+  bool can_outrun(WorkerId worker) const;
+  bool prefers_replay(WorkerId worker, std::uint64_t steps) const;
+  std::optional<ReplicaId> replay_start(WorkerId worker) const;  // Null if it needs a copy first.
+  std::uint64_t missed_steps(WorkerId worker) const;
+  std::size_t lag(const Follower& follower) const;
+  CatchUpStep next_for_copy(WorkerId worker, Follower& follower);
+  CatchUpStep next_for_replay(WorkerId worker, Follower& follower);
+
+  const RunState& run_;
+  const Job& job_;
+  const Journal& journal_;
+  Snapshots& snapshots_;
+  StateTransfers& transfers_;
+  std::map<WorkerId, Follower> followers_;
+};
+
+// The parts that bring a replica to a worker that lacks it.
+struct Replication {
+  double copy_seconds(WorkerId worker) const;
+  // Returns the seconds for which the others would stand still, if the worker had to catch up.
+  double price(WorkerId worker) const;
+
+  const RunState& run;
+  const Job& job;
+  Snapshots snapshots;
+  Journal journal{job.situation.float32_bytes};
+  MergeLog merge_log{job.situation.float32_bytes};
+  StateTransfers transfers{run, job, snapshots, merge_log};
+  Replayer replay{run, job, journal, snapshots, transfers};
+  Joiners joiners{run, job, snapshots, merge_log};
+};
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,27 @@
+#include "paceline/lockstep/coordinator/recovery/catch_up.h"
+
+#include "tests/fixtures/lockstep/coordinator/testing.h"
+
+namespace paceline::core::lockstep::catch_up_test {
+
+using namespace testing;
+
+class CatchUpTest : public PartsTest {
+ protected:
+  Replication replication{run, job, {run, job.script, std::nullopt}};
+};
+
+TEST_F(CatchUpTest, TheMainWorkerReplaysExactStepsButNoMerges) {
+  replication.journal.move_to(id_of(best));
+  for (std::uint64_t step = 5; step < 10; ++step)
+    replication.journal.append({{.round = step, .step = step}});
+  run.progress.set_mode(protocol::Mode::Local);
+  EXPECT_FALSE(replication.replay.can_follow(kMain));
+  run.progress.set_mode(protocol::Mode::Exact);
+  ASSERT_TRUE(replication.replay.can_follow(kMain));
+  Membership(run, replication).follow(kMain);
+  EXPECT_EQ(sent_to<protocol::Assign>(kMain).size(), 3U)
+      << "the others follow when it has made these";
+}
+
+}  // namespace paceline::core::lockstep::catch_up_test

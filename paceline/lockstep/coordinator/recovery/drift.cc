@@ -1,0 +1,112 @@
+#include "paceline/lockstep/coordinator/recovery/drift.h"
+
+#include <algorithm>
+#include <bit>
+#include <cmath>
+
+namespace paceline::core::lockstep {
+namespace {
+
+constexpr double kFarMore = 10;
+constexpr double kFarMove = 0.1;  // relative to the weights
+constexpr double kBfloat16Rounding = 1.0 / 256;
+constexpr double kIntervalOverRepair = 50;      // Repairs take 2 % of the time.
+constexpr double kUnequalNorms = 1.02;          // Clipping in bfloat16 explains less.
+constexpr std::uint64_t kUnequalSteps = 3;      // One such step may be the fault of a machine.
+constexpr std::uint64_t kStepsToForget = 1000;  // Rare faults must not add up over days.
+
+// Both 16-bit types leave the last 13 bits of a float empty.
+bool differ_in_16_bits(const std::vector<float>& sample, const std::vector<float>& reference) {
+  const auto is_short = [](float value) { return std::bit_cast<std::uint32_t>(value) % 8192 == 0; };
+  for (std::size_t i = 0; i < std::min(sample.size(), reference.size()); ++i) {
+    if (sample[i] != reference[i] && is_short(sample[i]) && is_short(reference[i])) return true;
+  }
+  return false;
+}
+
+// Returns the norm of the difference over the norm of `reference`, for the weights that both have.
+double relative_distance(const std::vector<float>& sample, const std::vector<float>& reference) {
+  double difference = 0;
+  double norm = 0;
+  for (std::size_t i = 0; i < std::min(sample.size(), reference.size()); ++i) {
+    const double own = sample[i];
+    const double other = reference[i];
+    if (!std::isfinite(other)) continue;
+    if (!std::isfinite(own)) return HUGE_VAL;
+    difference += (own - other) * (own - other);
+    norm += other * other;
+  }
+  return difference == 0 ? 0 : std::sqrt(difference / std::max(norm, 1e-30));
+}
+
+// Returns the worker whose value is above `least` and far above those of all other workers,
+// if there are any.
+std::optional<WorkerId> far_above(const std::map<WorkerId, double>& values, double least) {
+  if (values.size() < 2) return std::nullopt;
+  const auto top =
+      *std::ranges::max_element(values, {}, [](const auto& entry) { return entry.second; });
+  for (const auto& [worker, usual] : values) {
+    if (worker != top.first && top.second <= std::max(least, kFarMore * usual)) return std::nullopt;
+  }
+  return top.first;
+}
+
+bool have_unequal_norms(const std::map<WorkerId, DriftCheck::Evidence>& workers) {
+  double least = HUGE_VAL;
+  double most = 0;
+  for (const auto& [worker, evidence] : workers) {
+    if (!std::isnormal(evidence.norm)) continue;
+    least = std::min(least, evidence.norm);
+    most = std::max(most, evidence.norm);
+  }
+  return most > kUnequalNorms * least;
+}
+
+}  // namespace
+
+// A drift of the size of one rounding would be back after a few steps.
+bool Drift::needs_copy(double price, double elapsed) const {
+  if (has_16_bits && distance < kBfloat16Rounding) return false;
+  return is_gross() || elapsed >= kIntervalOverRepair * price;
+}
+
+DriftCheck::Verdict DriftCheck::compare(const std::map<WorkerId, Evidence>& workers) {
+  std::map<WorkerId, double> norms;
+  std::map<WorkerId, double> moves;
+  for (const auto& [worker, evidence] : workers) {
+    if (evidence.norm != 0) norms[worker] = std::isnan(evidence.norm) ? HUGE_VAL : evidence.norm;
+    if (!evidence.sample.empty()) moves[worker] = relative_distance(evidence.sample, agreed_);
+  }
+  Verdict verdict{.corrupt = far_above(norms, 0)};
+  if (!verdict.corrupt) verdict.corrupt = far_above(moves, kFarMove);
+  if (verdict.corrupt) moves.erase(*verdict.corrupt);
+  verdict.has_unequal_norms = !verdict.corrupt && have_unequal_norms(workers);
+  equal_steps_ = verdict.has_unequal_norms ? 0 : equal_steps_ + 1;
+  if (equal_steps_ == kStepsToForget) unequal_steps_ = 0;
+  if (verdict.has_unequal_norms) verdict.has_own_gradients = ++unequal_steps_ >= kUnequalSteps;
+
+  // The reference is the sample that most others are close to. In a tie the lowest rank wins.
+  const std::vector<float>* reference = nullptr;
+  std::size_t most = 0;
+  for (const auto& entry : moves) {
+    const std::vector<float>& sample = workers.at(entry.first).sample;
+    const auto close =
+        static_cast<std::size_t>(std::ranges::count_if(moves, [&](const auto& other) {
+          return relative_distance(sample, workers.at(other.first).sample) < 1e-3;
+        }));
+    if (close <= most) continue;
+    reference = &sample;
+    most = close;
+    if (2 * most > moves.size()) break;
+  }
+  if (reference == nullptr) return verdict;
+  agreed_ = *reference;
+  for (const auto& entry : moves) {
+    const std::vector<float>& sample = workers.at(entry.first).sample;
+    const Drift drift{relative_distance(sample, agreed_), differ_in_16_bits(sample, agreed_)};
+    if (drift.is_notable()) verdict.drift[entry.first] = drift;
+  }
+  return verdict;
+}
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,73 @@
+#include "paceline/lockstep/coordinator/recovery/journal.h"
+
+#include <algorithm>
+#include <utility>
+
+#include "paceline/lockstep/replica.h"
+
+namespace paceline::core::lockstep {
+namespace {
+
+constexpr double kJournalBytes = 256U << 20U;
+// A replica with Adam's state takes as long as six vectors to go up and down.
+constexpr double kLeastJournalVectors = 6;
+constexpr double kMostJournalVectors = 1024;
+
+std::size_t room_for(const Journal::Step& step) {
+  return std::max<std::size_t>(step.exchanges.size(), 1);
+}
+
+}  // namespace
+
+void Journal::fit(double vector_bytes) {
+  capacity_ = static_cast<std::size_t>(
+      std::clamp(kJournalBytes / vector_bytes, kLeastJournalVectors, kMostJournalVectors));
+}
+
+void Journal::move_to(ReplicaId replica) {
+  if (replica == replicas_.back()) return;
+  replicas_ = {replica};
+  steps_.clear();
+  size_ = 0;
+}
+
+void Journal::append(Step step) {
+  const std::uint64_t id =
+      common_id(step.assign.round, static_cast<std::uint32_t>(step.exchanges.size()));
+  size_ += room_for(step);
+  replicas_.push_back({id, id});
+  steps_.push_back(std::move(step));
+  while (size_ > capacity_) {
+    size_ -= room_for(steps_.front());
+    steps_.pop_front();
+    replicas_.pop_front();
+  }
+}
+
+std::optional<std::size_t> Journal::lag(ReplicaId replica) const {
+  const auto found = std::find(replicas_.rbegin(), replicas_.rend(), replica);
+  if (found == replicas_.rend()) return std::nullopt;
+  return static_cast<std::size_t>(found - replicas_.rbegin());
+}
+
+ReplicaId Journal::replay(ReplicaId replica, WorkerId worker, std::uint64_t round,
+                          Outbox& out) const {
+  const std::size_t index = steps_.size() - *lag(replica);
+  const Step& step = steps_[index];
+  protocol::Assign assign = step.assign;
+  assign.replays = std::exchange(assign.round, round);
+  assign.replayed_exchanges = static_cast<std::uint32_t>(step.exchanges.size());
+  assign.route = {.owners = std::vector(assign.route.owners.size(), kCoordinator)};
+  out.send(worker_node(worker), std::move(assign));
+  for (const Exchange& exchange : step.exchanges) {
+    protocol::Commit commit = exchange.commit;
+    commit.exchange.round = round;
+    for (const auto& [bucket, mean] : exchange.means) {
+      out.send(worker_node(worker), protocol::Mean{commit.exchange, bucket}, mean);
+    }
+    out.send(worker_node(worker), std::move(commit));
+  }
+  return replicas_[index + 1];
+}
+
+}  // namespace paceline::core::lockstep

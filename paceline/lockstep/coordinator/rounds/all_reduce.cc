@@ -1,0 +1,306 @@
+#include "paceline/lockstep/coordinator/rounds/all_reduce.h"
+
+#include <algorithm>
+#include <cstdint>
+#include <set>
+#include <utility>
+
+#include "paceline/base/check.h"
+#include "paceline/base/text.h"
+
+namespace paceline::core::lockstep {
+
+// The whole host of a late worker may be frozen.
+std::vector<Machine> AllReduce::machines() const {
+  std::vector<Machine> all = aggregators_.usable(run_.machines.all());
+  for (const WorkerId worker : run_.roster.present()) {
+    // A worker without a share is never late, but its aggregator freezes with its host.
+    const bool is_frozen = !job_.plan.shares.contains(worker) &&
+                           run_.liveness.is_quiet(worker, layout_.size() * sizeof(float));
+    if (!is_frozen && run_.roster.at(worker).state != MemberState::Late) continue;
+    for (Machine& machine : all) {
+      if (!machine.is_local && worker.value - machine.first_worker < machine.workers)
+        machine.servers.clear();
+    }
+  }
+  return all;
+}
+
+// Each round may have other aggregators.
+void AllReduce::route(Round& round, std::span<const Candidate> workers, bool needs_means) {
+  constexpr Duration kToForm = std::chrono::seconds(30);
+  const Plan& plan = job_.plan;
+  round.assign.route.workers = round.count(Round::State::Working);
+  std::vector<WorkerId> members;
+  if (plan.suits_collective() && !needs_means) members = plan.workers();
+  round.assign.route.group = groups_.form(members, round.assign.round);
+  if (round.assign.route.group != 0) {
+    double seconds = 0;
+    for (const WorkerId worker : members)
+      seconds = std::max(seconds, run_.links.of(worker).seconds(2 * job_.situation.float32_bytes));
+    round.patience = aggregators_.patience(seconds) + (groups_.is_proven() ? Duration{} : kToForm);
+  } else if (const auto slices = workers.size() > 1 ? spread(job_.situation, workers, plan.encoding)
+                                                    : std::nullopt) {
+    round.assign.slicing = slices->slicing;
+    round.assign.route.owners = slices->owners;
+    round.patience = aggregators_.patience(slices->seconds);
+  }
+  if (exchanges_gradients(plan.mode)) round.assign.ranks = job_.situation.ranks;
+  round.layout =
+      Layout(job_.script.tensors, round.assign.ranks).sliced(round.assign.slicing).value();
+}
+
+// choose_code() has made this code before, so it exists.
+const coding::GradientCode& AllReduce::use_code(Round& round) {
+  const protocol::Coding& coding = round.assign.coding = job_.plan.code.coding;
+  if (!code_ || code_->coding() != coding) {
+    PACELINE_CHECK(open_.all.empty(), "the code changes only at a barrier");
+    code_ = ScriptCode::make(coding, job_.script.tensors).value();
+  }
+  return code_->linear();
+}
+
+// ---- what the workers send ----
+
+bool AllReduce::take(WorkerId worker, const protocol::Bucket& bucket, const Payload& payload) {
+  if (bucket.index == kCodeWord) count_push(worker, bucket.vote, size_of(payload));
+  Round* const round = open_.find(worker, bucket.exchange);
+  if (round == nullptr) return true;
+  const protocol::Assign& assign = round->assign;
+  if (bucket.exchange.index > round->committed) return false;
+  if (bucket.index == kCodeWord) return take_word(worker, *round, offer_of(bucket), payload);
+  if (bucket.index >= round->layout.buckets() || round->exchange.is_coded) return false;
+  // A new attempt repeats the last bucket, and the first copy has served as the offer.
+  const bool is_offer =
+      bucket.index == 0 && !is_spread(assign.route) && !round->exchange.vectors.contains(worker);
+  if (is_offer && !take(worker, offer_of(bucket))) return false;
+  if (bucket.attempt != assign.route.attempt) return true;
+  if (bucket.workers != assign.route.workers ||
+      bucket.format != round->layout.format(bucket.index, assign.encoding.compression)) {
+    return false;
+  }
+  if (bucket.is_closing) round->expect_closing();
+  Payload mean;
+  const Averager::Taken taken = averager_.take(worker, bucket, payload, &mean);
+  if (mean && round->forwarder) round->exchange.means[bucket.index] = mean;
+  if (mean && round->measures_mean) {
+    float& largest = round->exchange.largest_mean;
+    largest = std::max(largest, magnitude_of(bucket.format, mean).largest);
+  }
+  if (taken == Averager::Taken::Averaged) ++round->exchange.averaged;
+  return taken != Averager::Taken::Broken;
+}
+
+bool AllReduce::take(WorkerId worker, const protocol::Offer& offer, const Payload&) {
+  Round* const round = open_.find(worker, offer.exchange);
+  if (round == nullptr) return true;
+  if (offer.exchange.index > round->committed || offer.steps > round->assign.steps) return false;
+  if (offer.is_closing) round->expect_closing();
+  return !round->exchange.is_coded && add_vector(worker, *round, offer, nullptr);
+}
+
+bool AllReduce::add_vector(WorkerId worker, Round& round, const protocol::Offer& offer,
+                           Payload word) {
+  const Round::Vector vector{.offer = offer,
+                             .worked = run_.out.now() - round.shares[worker].began,
+                             .word = std::move(word)};
+  return round.exchange.vectors.try_emplace(worker, vector).second;
+}
+
+// The forwarder passes the means on before it says that it has gathered them.
+bool AllReduce::take(WorkerId worker, const protocol::Mean& mean, const Payload& payload) {
+  Round* const round = open_.find(worker, mean.exchange);
+  if (round == nullptr || round->forwarder != worker || mean.attempt != round->assign.route.attempt)
+    return true;
+  if (!is_spread(round->assign.route) || mean.index >= round->layout.buckets() ||
+      !fits(round->layout.format(mean.index, round->assign.encoding.compression), payload)) {
+    return false;
+  }
+  round->exchange.means[mean.index] = payload;
+  return true;
+}
+
+bool AllReduce::take_word(WorkerId worker, Round& round, const protocol::Offer& offer,
+                          Payload word) {
+  const bool is_plain = !round.exchange.is_coded && !round.exchange.vectors.empty();
+  if (round.assign.coding.spec.empty() || is_plain) return false;
+  if (size_of(word) != code_->word_bytes(round.assign, round.shares.at(worker).slot)) return false;
+  round.exchange.is_coded = true;
+  return add_vector(worker, round, offer, std::move(word));
+}
+
+void AllReduce::count_push(WorkerId worker, const protocol::Vote& vote, std::uint64_t bytes) {
+  run_.metrics.count_push(worker, bytes, vote.needs_resend ? 0 : layout_.size() * sizeof(float));
+}
+
+void AllReduce::take(WorkerId worker, const protocol::Gathered& gathered) {
+  Round* const round = open_.find(worker, gathered.exchange);
+  if (round == nullptr || gathered.attempt != round->assign.route.attempt) return;
+  const auto vector = round->exchange.vectors.find(worker);
+  if (vector != round->exchange.vectors.end()) vector->second.has_gathered = true;
+  round->exchange.largest_mean = std::max(round->exchange.largest_mean, gathered.largest_mean);
+}
+
+// ---- lost aggregators and groups ----
+
+void AllReduce::forget(WorkerId worker) {
+  averager_.forget(worker);
+  groups_.forget(worker);
+}
+
+void AllReduce::take(WorkerId worker, const protocol::Unreachable& unreachable) {
+  take_slices_from([&](NodeId owner) {
+    if (owner != unreachable.aggregator) return false;
+    aggregators_.pause(owner, cat("worker ", worker, " cannot reach it"));
+    return true;
+  });
+}
+
+// Nobody knows which aggregator holds an attempt up. The workers dial them anew after the pause,
+// and then name those that do not answer.
+void AllReduce::tick() {
+  for (const Round& round : open_.all) {
+    const std::optional<Time>& offered = round.exchange.offered;
+    if (!offered || run_.out.now() - *offered <= round.patience) continue;
+    const std::string why = cat("an exchange has taken more than ", seconds_text(round.patience));
+    if (groups_.id() != 0 && round.assign.route.group == groups_.id()) groups_.fail(why);
+    for (const NodeId owner : round.assign.route.owners) {
+      if (owner != kCoordinator) aggregators_.pause(owner, why);
+    }
+  }
+  std::set<NodeId> usable;
+  for (const Machine& machine : machines()) {
+    for (const std::uint32_t server : machine.servers) usable.insert(server_node(server));
+  }
+  take_slices_from([&](NodeId owner) { return !usable.contains(owner); });
+}
+
+// All workers can reach the coordinator, so it takes these slices for the rest of the open rounds.
+void AllReduce::take_slices_from(const std::function<bool(NodeId)>& is_lost) {
+  for (Round& round : open_.all) {
+    bool has_changed = false;
+    for (NodeId& owner : round.assign.route.owners) {
+      if (owner == kCoordinator || !is_lost(owner)) continue;
+      owner = kCoordinator;
+      has_changed = true;
+    }
+    if (has_changed) reroute(round);
+  }
+}
+
+void AllReduce::repeat(Round& round, const std::string& why) {
+  for (NodeId& owner : round.assign.route.owners) {
+    if (owner != kCoordinator) aggregators_.pause(owner, why);
+    owner = kCoordinator;
+  }
+  reroute(round);
+}
+
+void AllReduce::reroute(Round& round) {
+  ++round.assign.route.attempt;
+  round.assign.route.group = 0;
+  round.assign.route.workers = round.count(Round::State::Working);
+  round.exchange.averaged = 0;
+  round.exchange.largest_mean = 0;
+  round.exchange.means.clear();
+  round.exchange.offered.reset();
+  for (auto& [worker, vector] : round.exchange.vectors) vector.has_gathered = false;
+  round.tell_all(run_.out, protocol::Reroute{round.assign.round, round.assign.route});
+}
+
+// ---- from the vectors to the result ----
+
+// Plain vectors wait for each other. A code word waits only while there is nothing to compare it
+// with.
+std::vector<GradientGuard::Push> AllReduce::unscreened(const Round& round, bool has_history) const {
+  const Round::Exchange& exchange = round.exchange;
+  std::vector<GradientGuard::Push> pushes;
+  double weight = 0;
+  for (const auto& [worker, vector] : exchange.vectors) {
+    has_history = has_history || vector.is_screened;
+    if (vector.is_screened || !round.is_working(worker)) continue;
+    const protocol::Offer& offer = vector.offer;
+    pushes.push_back({worker, offer.weight > 0 ? offer.norm : 0, offer.weight});
+    weight += offer.weight;
+  }
+  const bool can_compare = exchange.is_coded && (has_history || pushes.size() > 1);
+  if (pushes.size() < round.count(Round::State::Working) && !can_compare) return {};
+  if (exchange.is_coded) weight = static_cast<double>(round.shares.size());
+  for (GradientGuard::Push& push : pushes) push.share = weight > 0 ? push.share / weight : 0;
+  return pushes;
+}
+
+void AllReduce::accept(Round& round, std::span<const GradientGuard::Push> screened) {
+  for (const GradientGuard::Push& push : screened) {
+    Round::Vector& vector = round.exchange.vectors[push.worker];
+    vector.is_screened = true;
+    if (!round.is_working(push.worker)) vector.word = nullptr;  // The guard has refused it.
+  }
+}
+
+bool AllReduce::needs_everybody(const Round& round) const {
+  const auto counts = [&](const auto& entry) { return round.is_working(entry.first); };
+  return !round.exchange.is_coded && std::ranges::any_of(round.exchange.vectors, counts);
+}
+
+std::optional<Reduced> AllReduce::decode(Round& round) {
+  const auto& vectors = round.exchange.vectors;
+  std::vector<ScriptCode::Slot> slots;
+  for (const auto& [worker, share] : round.shares) {
+    const bool has_word = vectors.contains(worker) && vectors.at(worker).is_screened;
+    slots.push_back({has_word ? vectors.at(worker).word : nullptr, !round.is_working(worker)});
+  }
+  const std::optional<Reduced> result = code_->decode(round.assign, slots, run_.pool, run_.out);
+  for (std::uint32_t index = 0; result && index < result->decoded.size(); ++index) {
+    const Payload& payload = result->decoded[index];
+    run_.metrics.count_pull(round.count(Round::State::Working) * size_of(payload));
+    round.tell_all(run_.out, protocol::Mean{{round.assign.round, round.committed}, index}, payload);
+    if (round.forwarder) round.exchange.means[index] = payload;
+  }
+  return result;
+}
+
+// A round only loses workers, so their number tells whether the attempt has the right ones.
+std::optional<Reduced> AllReduce::advance(Round& round) {
+  Round::Exchange& exchange = round.exchange;
+  if (exchange.is_coded) return decode(round);
+  const protocol::Route& route = round.assign.route;
+  std::erase_if(exchange.vectors,
+                [&](const auto& entry) { return !round.is_working(entry.first); });
+  if (exchange.vectors.empty()) {
+    exchange.offered.reset();
+    return std::nullopt;
+  }
+  const bool has_lost_group = route.group != 0 && route.group != groups_.id();
+  if (has_lost_group || route.workers != round.count(Round::State::Working)) reroute(round);
+  if (exchange.vectors.size() < route.workers) return std::nullopt;
+  Reduced result;
+  bool have_gathered = true;
+  for (const auto& [worker, vector] : exchange.vectors) {
+    PACELINE_CHECK(vector.is_screened, "the guard has seen each vector of a mean");
+    result.weight += vector.offer.weight;
+    have_gathered = have_gathered && vector.has_gathered;
+  }
+  // A mere vote passes the coordinator even in the round of a group.
+  const bool is_unseen = is_spread(route) || (route.group != 0 && exchange.averaged == 0);
+  if (is_unseen && !exchange.offered) exchange.offered = run_.out.now();
+  // The coordinator's own means go before the Commit, on the same links.
+  if (is_unseen ? !have_gathered : exchange.averaged < round.layout.buckets()) return std::nullopt;
+  if (is_unseen && route.group != 0) groups_.committed();
+  if (result.weight == 0) return result;  // A mere vote has no vector.
+  // Only the means show the true size of a sparse message.
+  std::uint64_t bytes = 0;
+  for (const auto& [index, mean] : exchange.means) {
+    const BucketFormat format = round.layout.format(index, round.assign.encoding.compression);
+    bytes += size_of(mean) / summands_of(format, mean).size();
+  }
+  if (!round.assign.ranks.empty()) bytes = round.layout.size() * sizeof(float);
+  if (bytes == 0) bytes = static_cast<std::uint64_t>(job_.situation.bytes(round.assign.encoding));
+  for (const auto& [worker, vector] : exchange.vectors) {
+    if (vector.offer.weight > 0) count_push(worker, vector.offer.vote, bytes);
+  }
+  run_.metrics.count_pull(route.workers * bytes);
+  return result;
+}
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,69 @@
+#pragma once
+
+#include <functional>
+#include <optional>
+#include <span>
+#include <string>
+#include <vector>
+
+#include "paceline/lockstep/coordinator/rounds/groups.h"
+#include "paceline/lockstep/coordinator/rounds/round.h"
+#include "paceline/lockstep/exchange/aggregator.h"
+#include "paceline/lockstep/planner/spread.h"
+
+namespace paceline::core::lockstep {
+
+// Carries out the exchanges of the open rounds. Only this class knows their route: through the
+// coordinator, spread over aggregators, as code words, or in a collective of the scripts. Rounds
+// decides whether a result counts.
+//
+// Invariants: (1) a result is that of the last attempt, and each working worker has all its means
+// before a later message; (2) no result has a vector that the guard has not seen.
+class AllReduce {
+ public:
+  AllReduce(const RunState& run, const Job& job, OpenRounds& open)
+      : run_(run), job_(job), open_(open) {}
+
+  // Returns the run's machines, with only the aggregators that a new round may use.
+  std::vector<Machine> machines() const;
+  Backends backends() const { return groups_.backends(); }
+  // With `needs_means`, the coordinator must be able to see the means.
+  void route(Round& round, std::span<const Candidate> workers, bool needs_means);
+  const coding::GradientCode& use_code(Round& round);  // The vectors travel under the plan's code.
+
+  // False: the message does not fit, so its sender is broken.
+  bool take(WorkerId worker, const protocol::Bucket& bucket, const Payload& payload);
+  bool take(WorkerId worker, const protocol::Mean& mean, const Payload& payload);
+  bool take(WorkerId worker, const protocol::Offer& offer, const Payload& = {});
+  void take(WorkerId worker, const protocol::Gathered& gathered);
+  void take(WorkerId worker, const protocol::Unreachable& unreachable);
+  void take(WorkerId worker, const protocol::Group& news) { groups_.take(worker, news); }
+  void tick();  // Gives up aggregators and groups that are gone or stuck.
+  void forget(WorkerId worker);
+
+  // Returns the vectors that the guard should compare now. accept() takes them back.
+  std::vector<GradientGuard::Push> unscreened(const Round& round, bool has_history) const;
+  void accept(Round& round, std::span<const GradientGuard::Push> screened);
+  bool needs_everybody(const Round& round) const;  // An exchange without redundancy is under way.
+  std::optional<Reduced> advance(Round& round);    // Null until the exchange is over.
+  void repeat(Round& round, const std::string& why);  // The next attempt trusts no aggregator.
+
+ private:
+  bool take_word(WorkerId worker, Round& round, const protocol::Offer& offer, Payload word);
+  bool add_vector(WorkerId worker, Round& round, const protocol::Offer& offer, Payload word);
+  std::optional<Reduced> decode(Round& round);
+  void count_push(WorkerId worker, const protocol::Vote& vote, std::uint64_t bytes);
+  void reroute(Round& round);
+  void take_slices_from(const std::function<bool(NodeId)>& is_lost);
+
+  const RunState& run_;
+  const Job& job_;
+  OpenRounds& open_;
+  Layout layout_{job_.script.tensors};
+  std::optional<ScriptCode> code_;  // Changes only while no round is open.
+  Averager averager_{run_.out, run_.pool};
+  Aggregators aggregators_{run_.out};
+  Groups groups_{run_};
+};
+
+}  // namespace paceline::core::lockstep

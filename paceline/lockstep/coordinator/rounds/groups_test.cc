@@ -1,0 +1,68 @@
+#include "paceline/lockstep/coordinator/rounds/groups.h"
+
+#include "tests/fixtures/lockstep/coordinator/testing.h"
+
+namespace paceline::core::lockstep {
+namespace groups_test {
+
+class GroupsTest : public PartsTest {
+ protected:
+  // The first two workers have a GPU each, on the machine "a".
+  std::string backend(const std::string& cluster, const protocol::Placement& third) {
+    roster.add(kMain, {.profile = {.placement = {cluster, "a", "NCCL", "0"}}});
+    roster.add(kSecond, {.profile = {.placement = {cluster, "a", "NCCL", "1"}}});
+    roster.add(kThird, {.profile = {.placement = third}});
+    return backend_of_all();
+  }
+
+  std::string backend_of_all() const { return groups.backends().of({kMain, kSecond, kThird}); }
+
+  Groups groups{run};
+};
+
+TEST_F(GroupsTest, TheDefaultIsUnencryptedOnlyWhereDdpWouldBe) {
+  EXPECT_EQ(backend_of_all(), "");
+  EXPECT_EQ(backend("", {"", "a", "NCCL", "2"}), "NCCL");
+  EXPECT_EQ(backend("", {"", "b", "NCCL", "2"}), "");
+  EXPECT_EQ(backend("job", {"job", "b", "NCCL", "2"}), "NCCL");
+  EXPECT_EQ(backend("job", {"job", "a", "NCCL", "1"}), "Gloo");
+  EXPECT_EQ(backend("job", {"job", "b"}), "Gloo");
+  EXPECT_EQ(backend("job", {"", "b"}), "");
+  EXPECT_EQ(groups.form({kMain, kSecond}, 7), 0U) << "the stranger counts while it sits out";
+  run.options.transport = Transport::Collective;
+  EXPECT_EQ(backend_of_all(), "Gloo");
+  run.options.transport = Transport::Tls;
+  EXPECT_EQ(backend("job", {"job", "b"}), "");
+}
+
+TEST_F(GroupsTest, AMachineThatSitsOutLeavesNcclToTheLocalGpus) {
+  for (const char* cluster : {"", "job"}) {
+    backend(cluster, {cluster, "b"});
+    ASSERT_EQ(groups.form({kMain, kSecond}, 7), 7U);
+    EXPECT_EQ(sent_to<protocol::Group>(kSecond).back().backend, "NCCL");
+    EXPECT_TRUE(sent_to<protocol::Group>(kSecond).back().is_local);
+  }
+}
+
+TEST_F(GroupsTest, OnlyAMemberEndsAGroupAndTheNextOneFollowsAPause) {
+  backend("job", {"job", "b"});
+  EXPECT_EQ(groups.form({kMain, kSecond}, 7), 7U);
+  groups.take(kSecond, {.id = 7, .port = 1});
+  groups.take(kMain, {.id = 7, .port = 2});
+  EXPECT_EQ(sent_to<protocol::Group>(kSecond).back().port, 2U);
+  groups.take(kThird, {.id = 7, .problem = "lie"});
+  EXPECT_EQ(groups.form({kMain, kSecond}, 8), 7U);
+  groups.take(kSecond, {.id = 7, .problem = "firewall"});
+  EXPECT_EQ(groups.form({kMain, kSecond}, 9), 0U);
+  wait(std::chrono::seconds(1));
+  EXPECT_EQ(groups.form({kMain, kThird}, 10), 10U);
+  EXPECT_FALSE(sent_to<protocol::Group>(kThird).back().is_local);
+  groups.fail("firewall");
+  wait(std::chrono::seconds(59));
+  EXPECT_EQ(backend_of_all(), "") << "the second failure in a row";
+  wait(std::chrono::seconds(1));
+  EXPECT_EQ(backend_of_all(), "Gloo");
+}
+
+}  // namespace groups_test
+}  // namespace paceline::core::lockstep

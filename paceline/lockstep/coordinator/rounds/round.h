@@ -1,0 +1,88 @@
+#pragma once
+
+#include <cstdint>
+#include <deque>
+#include <map>
+#include <optional>
+#include <vector>
+
+#include "paceline/lockstep/audit/attempt.h"
+#include "paceline/lockstep/coordinator/recovery/drift.h"
+#include "paceline/lockstep/coordinator/recovery/journal.h"
+#include "paceline/lockstep/coordinator/state/run_state.h"
+#include "paceline/lockstep/replica.h"
+
+namespace paceline::core::lockstep {
+
+// The steps that the workers of a plan make between two reports.
+struct Round {
+  // A slot of a code is vacant if its worker was late before the round.
+  enum class State : std::uint8_t { Working, Finished, Dropped, Late, Vacant };
+  struct Share {
+    std::vector<protocol::Part> parts;
+    std::uint64_t planned = 0;  // Its share in the plan, if the parts were assigned by cost.
+    State state = State::Working;
+    std::uint32_t slot = 0;
+    bool has_begun = false;
+    Time began{};  // Earliest start of its work on the open exchange.
+    std::uint64_t exchange_nanoseconds = 0;
+    DriftCheck::Evidence evidence = {};
+  };
+  // A worker has a complete vector or code word for the open exchange.
+  struct Vector {
+    protocol::Offer offer;
+    Duration worked{};
+    bool is_screened = false;
+    Payload word = {};  // The guard must see a code word before it is decoded.
+    bool has_gathered = false;
+  };
+  // AllReduce fills it.
+  struct Exchange {
+    std::map<WorkerId, Vector> vectors;
+    bool is_coded = false;
+    std::uint32_t averaged = 0;        // Means that the coordinator has sent in this attempt.
+    std::optional<Time> offered = {};  // Time at which the attempt had all vectors.
+    std::map<std::uint32_t, Payload> means = {};  // Kept only with a forwarder.
+    float largest_mean = 0;                       // of a merge, in this attempt
+  };
+
+  std::uint32_t count(State state) const;
+  bool is_working(WorkerId worker) const;
+  void retire(WorkerId worker, State state);  // The worker sends nothing more.
+  // Deadlines and estimates must know that the messages are larger.
+  void expect_closing() {
+    assign.encoding.bits = std::max(assign.encoding.bits, assign.encoding.closing_bits);
+  }
+  void tell_all(Outbox& out, const protocol::Message& message, const Payload& payload = {}) const;
+
+  protocol::Assign assign;              // Without parts.
+  std::optional<AuditStep> audit = {};  // Replaces the first step.
+  Layout layout = {};
+  Duration patience{};  // Time limit of a spread attempt after its last Offer.
+  std::map<WorkerId, Share> shares = {};
+  std::uint32_t committed = 0;  // exchanges
+  Exchange exchange = {};       // The next exchange.
+  Ranges trained = {};          // Positions that a worker has seen once it finishes the round.
+  // The worker that passes on the means of aggregators. Null unless the means are kept.
+  std::optional<WorkerId> forwarder = {};
+  std::vector<Journal::Exchange> recorded = {};
+  bool measures_mean = false;  // Whether Exchange::largest_mean is needed.
+};
+
+// The rounds that some worker has not reported yet, oldest first.
+//
+// Invariant: a worker that misses a mean loses all later rounds, because its replica differs.
+struct OpenRounds {
+  static constexpr std::size_t kMost = 4;
+
+  // Returns null if the worker's message comes too late.
+  Round* find(WorkerId worker, const protocol::ExchangeId& exchange);
+  void drop(WorkerId worker, std::uint64_t from_round);
+  void cancel();  // All workers abandon all rounds.
+
+  const RunState& run;
+  std::deque<Round> all = {};
+  std::vector<WorkerId> dropouts = {};  // Workers that have fallen out of step.
+};
+
+}  // namespace paceline::core::lockstep

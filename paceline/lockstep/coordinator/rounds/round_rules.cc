@@ -1,0 +1,256 @@
+#include "paceline/lockstep/coordinator/rounds/round_rules.h"
+
+#include <algorithm>
+#include <deque>
+#include <set>
+#include <utility>
+
+namespace paceline::core::lockstep {
+
+// A worker always has a round in reserve.
+bool RoundRules::has_room() const {
+  return std::ranges::count(open_.all, 0U, &Round::committed) < 2;
+}
+
+std::uint64_t RoundRules::finished(WorkerId, Round& round, const protocol::Report&) {
+  return round.assign.steps;
+}
+
+// Nobody can replay these steps, because no mean has passed the coordinator.
+void RoundRules::close(Round& round, ClosedRound&) {
+  if (!round.trained.empty()) parts_.replication.journal.move_to({});
+}
+
+void RoundRules::excuse(WorkerId straggler) {
+  if (open_.all.empty()) return open_.dropouts.push_back(straggler);
+  parts_.all_reduce.forget(straggler);
+  open_.drop(straggler, 0);
+}
+
+namespace {
+
+// The workers average their gradients in each step.
+//
+// Invariant: a step that loses a worker is aborted, unless its workers have pinned it.
+class GradientRules : public RoundRules {
+ public:
+  using RoundRules::RoundRules;
+  Traits traits() const override { return {.is_one_step = true}; }
+
+  // The next step follows the first mean.
+  bool has_room() const override { return open_.all.back().committed > 0; }
+
+  void prepare(Round& round) override {
+    Replication& replication = parts_.replication;
+    replication.journal.fit(static_cast<double>(round.layout.size() * sizeof(float)));
+    // A step goes on without a late auditor, which then replays it.
+    if (round.audit || replication.replay.needs_means())
+      round.forwarder = replication.transfers.nearest();
+  }
+
+  bool must_abort(Round& round) override {
+    for (const auto& [worker, share] : round.shares) {
+      if (share.state == Round::State::Late) open_.drop(worker, round.assign.round);
+    }
+    const auto is_missed = [&](const auto& entry) {
+      const auto& [worker, share] = entry;
+      return share.state == Round::State::Dropped && is_needed(round, worker);
+    };
+    return std::ranges::any_of(round.shares, is_missed) && can_abort(round);
+  }
+
+  void committed(Round& round, const Round::Exchange& exchange,
+                 const protocol::Commit& commit) override {
+    Replication& replication = parts_.replication;
+    replication.merge_log.clear();
+    const bool has_means = exchange.is_coded || exchange.means.size() == round.layout.buckets();
+    if (!has_means || round.recorded.size() == replication.journal.capacity())
+      round.forwarder.reset();
+    if (round.forwarder) round.recorded.push_back({exchange.means, commit});
+  }
+
+  std::uint64_t finished(WorkerId worker, Round& round, const protocol::Report& report) override {
+    const auto waited = std::min<std::uint64_t>(report.exchange_nanoseconds, 1ULL << 44U);
+    run_.metrics.count_wait(worker, Duration(waited));
+    return round.assign.steps;
+  }
+
+  void close(Round& round, ClosedRound& closed) override {
+    std::map<WorkerId, DriftCheck::Evidence> evidence;
+    for (const auto& [worker, positions] : closed.parts) {
+      closed.gradient_exchanges = round.committed;
+      if (round.committed > 0) evidence[worker] = round.shares[worker].evidence;
+    }
+    closed.verdict = parts_.drift.compare(evidence);
+    if (round.trained.empty()) return;
+    if (round.audit && !parts_.replication.replay.needs_means()) round.forwarder.reset();
+    if (!round.forwarder) return parts_.replication.journal.move_to({});
+    parts_.replication.journal.append({round.assign, std::move(round.recorded)});
+  }
+
+  // A host may freeze after its Offer. Its aggregator then holds up everybody, and only its silence
+  // shows who is late.
+  std::optional<Wait> wait_in(const Round& round) const override {
+    if (!can_abort(round)) return std::nullopt;
+    Wait wait{.place = {round.assign.round, round.committed}};
+    if (round.audit) wait.audit_seconds = round.audit->seconds;
+    for (const auto& [worker, share] : round.shares) {
+      if (share.state != Round::State::Working) continue;
+      for (const protocol::Part& part : share.parts)
+        wait.loads[worker] += part.cost * static_cast<double>(part.range.count);
+      const auto vector = round.exchange.vectors.find(worker);
+      if (vector == round.exchange.vectors.end() ||
+          run_.liveness.is_quiet(worker, round.layout.size() * sizeof(float))) {
+        wait.awaited.insert(worker);
+      } else {
+        wait.ready[worker] = to_seconds(vector->second.worked);
+      }
+    }
+    wait.is_in_step =
+        std::ranges::any_of(wait.awaited, [&](WorkerId id) { return is_needed(round, id); });
+    const bool needs_main = wait.awaited.contains(run_.roster.main()) && !is_main_stalled(round);
+    return needs_main ? std::nullopt : std::optional(wait);
+  }
+
+  // The straggler keeps the rounds that can do without it.
+  void excuse(WorkerId straggler) override {
+    for (Round& round : open_.all) {
+      if (round.is_working(straggler)) round.retire(straggler, Round::State::Late);
+    }
+    open_.dropouts.push_back(straggler);
+  }
+
+ protected:
+  bool is_needed(const Round& round, WorkerId worker) const {
+    return !round.audit || round.audit->shares.contains(worker) || worker == run_.roster.main();
+  }
+
+  // A worker that has skipped the step has ended it for good.
+  static bool can_abort(const Round& round) {
+    for (const auto& [worker, vector] : round.exchange.vectors) {
+      if (vector.offer.is_pinned && round.is_working(worker)) return false;
+    }
+    return round.count(Round::State::Finished) == 0;
+  }
+
+  // Between two steps the main script may validate and save, and then end the training. In an
+  // epoch's first step it tells the others the order of the data. A code never goes on without it.
+  bool is_main_stalled(const Round& round) const {
+    const WorkerId main = run_.roster.main();
+    return round.assign.coding.spec.empty() && round.assign.step > parts_.assigner.epoch_start() &&
+           (round.shares.at(main).has_begun || run_.liveness.is_quiet(main, 0));
+  }
+};
+
+// Several workers compute each partition, so a step does not need all of them.
+class CodedRules final : public GradientRules {
+ public:
+  using GradientRules::GradientRules;
+
+  void assign_samples(Round& round, std::uint64_t until) override {
+    parts_.assigner.assign_partitions(round, until, parts_.all_reduce.use_code(round));
+  }
+
+  // Only a vote travels without the code, and it needs no straggler.
+  bool must_abort(Round& round) override {
+    return round.count(Round::State::Dropped) > 0 && can_abort(round);
+  }
+
+  // The next step or barrier would wait for these workers.
+  std::optional<Wait> outrun() const override {
+    const std::deque<Round>& rounds = open_.all;
+    if (rounds.size() < 2 || (rounds.size() < OpenRounds::kMost && rounds.back().trained.empty()))
+      return std::nullopt;
+    Wait wait;
+    for (const auto& [worker, share] : rounds.front().shares) {
+      if (share.state == Round::State::Working) wait.awaited.insert(worker);
+      if (share.state == Round::State::Finished) wait.ready[worker] = 0;
+    }
+    wait.awaited.erase(run_.roster.main());
+    return wait.awaited.empty() ? std::nullopt : std::optional(wait);
+  }
+};
+
+// Each worker makes the round's steps on its part, and a merge follows.
+//
+// Invariant: no committed merge fails the MergeGuard.
+class MergeRules : public RoundRules {
+ public:
+  using RoundRules::RoundRules;
+  Traits traits() const override { return {.has_unsent_steps = true}; }
+
+  void prepare(Round& round) override {
+    run_.metrics.set_local_steps(std::max<std::uint64_t>(parts_.job.plan.steps, 1));
+    round.measures_mean = true;
+    const WorkerId nearest = parts_.replication.transfers.nearest();
+    // A remote forwarder would send the means over its link again.
+    if (!is_spread(round.assign.route) || !run_.roster.is_remote(nearest))
+      round.forwarder = nearest;
+  }
+
+  void committed(Round& round, const Round::Exchange& exchange, const protocol::Commit&) override {
+    MergeLog& log = parts_.replication.merge_log;
+    for (const auto& [worker, vector] : exchange.vectors) {
+      log.set_base(worker, common_id(round.assign.round, 1));
+      const std::uint64_t end = round.assign.step + vector.offer.steps;
+      std::erase_if(round.shares[worker].parts,
+                    [&](const protocol::Part& part) { return part.step >= end; });
+    }
+    log.append(exchange.vectors.begin()->second.offer.base, round.assign, round.layout,
+               exchange.means);
+  }
+
+  std::uint64_t finished(WorkerId worker, Round& round, const protocol::Report&) override {
+    std::set<std::uint64_t> steps;
+    for (const protocol::Part& part : round.shares[worker].parts) steps.insert(part.step);
+    return steps.size();
+  }
+
+  // Nobody can replay the steps of a merge for the main script, so the others wait for it.
+  std::optional<Wait> wait_in(const Round& round) const override {
+    const double bytes =
+        round.count(Round::State::Working) * parts_.job.situation.bytes(round.assign.encoding);
+    Wait wait{.place = {round.assign.round}, .merge_bytes = bytes};
+    if (round.audit) wait.audit_seconds = round.audit->seconds;
+    for (const auto& [worker, share] : round.shares) {
+      if (share.state != Round::State::Working) continue;
+      if (round.exchange.vectors.contains(worker) &&
+          !run_.liveness.is_quiet(worker, static_cast<std::size_t>(bytes))) {
+        wait.ready[worker] = 0;
+      } else {
+        wait.awaited.insert(worker);
+      }
+    }
+    return wait.awaited.contains(run_.roster.main()) ? std::nullopt : std::optional(wait);
+  }
+};
+
+// Each step belongs to one worker.
+class WholeBatchRules final : public MergeRules {
+ public:
+  using MergeRules::MergeRules;
+
+  void assign_samples(Round& round, std::uint64_t until) override {
+    parts_.assigner.assign_batches(round, until);
+  }
+};
+
+}  // namespace
+
+std::unique_ptr<RoundRules> make_rules(protocol::Mode mode, RoundParts& parts) {
+  switch (mode) {
+    case protocol::Mode::Exact:
+      return std::make_unique<GradientRules>(parts);
+    case protocol::Mode::Coded:
+      return std::make_unique<CodedRules>(parts);
+    case protocol::Mode::Local:
+      return std::make_unique<MergeRules>(parts);
+    case protocol::Mode::Whole:
+      return std::make_unique<WholeBatchRules>(parts);
+    case protocol::Mode::Alone:
+      break;
+  }
+  return std::make_unique<RoundRules>(parts);
+}
+
+}  // namespace paceline::core::lockstep

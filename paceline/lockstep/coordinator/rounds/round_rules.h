@@ -1,0 +1,93 @@
+#pragma once
+
+#include <cstdint>
+#include <map>
+#include <memory>
+#include <optional>
+
+#include "paceline/lockstep/coordinator/membership/stragglers.h"
+#include "paceline/lockstep/coordinator/rounds/all_reduce.h"
+#include "paceline/lockstep/coordinator/rounds/merge_guard.h"
+#include "paceline/lockstep/coordinator/rounds/sample_assigner.h"
+
+namespace paceline::core::lockstep {
+
+// What a round has shown.
+struct ClosedRound {
+  protocol::Mode mode = protocol::Mode::Alone;
+  Encoding encoding = {};
+  std::optional<double> exchange_seconds = {};   // Wait of the worker that came last.
+  std::map<WorkerId, std::uint64_t> parts = {};  // Positions of each worker that has finished.
+  std::uint32_t gradient_exchanges = 0;
+  bool is_collective = false;
+  bool is_audit = false;
+  std::optional<WorkerId> trainer = {};  // Set if one worker has had the audit's whole step.
+  DriftCheck::Verdict verdict = {};
+  bool is_finite = true;  // False if a worker has reported a norm or a weight that is not.
+  // The work of which the others have relieved the main worker.
+  struct {
+    double positions = 0;  // Each counts with its cost.
+    double steps = 0;      // Steps in which the main worker has had no part.
+  } others = {};
+  double extra_cost = 0;  // Steps by which its samples have cost more than average ones.
+};
+
+// The parts that carry out rounds. They outlive a change of mode.
+struct RoundParts {
+  const RunState& run;
+  const Job& job;
+  Replication& replication;
+  OpenRounds open{run};
+  SampleAssigner assigner{run, job};
+  AllReduce all_reduce{run, job, open};
+  DriftCheck drift{};
+};
+
+// All that differs between the rounds of two modes. The rules have no state of their own. This base
+// class serves a worker that trains alone.
+class RoundRules {
+ public:
+  struct Traits {
+    // A round is one step that all workers make together. Otherwise it can end after any step.
+    bool is_one_step = false;
+    // A worker applies its steps before the others learn of them, so they can be lost or wrong.
+    bool has_unsent_steps = false;
+  };
+
+  explicit RoundRules(RoundParts& parts) : parts_(parts) {}
+  virtual ~RoundRules() = default;
+  virtual Traits traits() const { return {}; }
+
+  // ---- assigning
+  virtual bool has_room() const;   // Another round may follow the open ones now.
+  virtual void prepare(Round&) {}  // The round has its workers and its route.
+  virtual void assign_samples(Round& round, std::uint64_t until) {
+    parts_.assigner.split_batches(round, until);
+  }
+
+  // ---- an exchange
+  // Called while an exchange needs all its workers.
+  virtual bool must_abort(Round&) { return false; }
+  virtual void committed(Round&, const Round::Exchange&, const protocol::Commit&) {}
+
+  // ---- reports
+  // Returns the steps that the worker has made in the round.
+  virtual std::uint64_t finished(WorkerId worker, Round& round, const protocol::Report& report);
+  virtual void close(Round& round, ClosedRound& closed);
+
+  // ---- stragglers
+  // Returns who waits for whom in the round's exchange, if the run could go on without the latter.
+  virtual std::optional<Wait> wait_in(const Round&) const { return std::nullopt; }
+  // Returns the workers that are so far behind that the run need not wait for a deadline.
+  virtual std::optional<Wait> outrun() const { return std::nullopt; }
+  virtual void excuse(WorkerId straggler);  // Nobody waits for it.
+
+ protected:
+  RoundParts& parts_;
+  const RunState& run_ = parts_.run;
+  OpenRounds& open_ = parts_.open;
+};
+
+std::unique_ptr<RoundRules> make_rules(protocol::Mode mode, RoundParts& parts);
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,164 @@
+#include "paceline/lockstep/coordinator/rounds/sample_assigner.h"
+
+#include <algorithm>
+#include <utility>
+
+#include "paceline/base/check.h"
+#include "paceline/protocol/validate.h"
+
+namespace paceline::core::lockstep {
+namespace {
+
+// A script validates or saves the result of a closing merge. That merge may take this share of the
+// time since the last one, if the run knows of it. An end without notice is usually the last one.
+constexpr double kPlannedClosingShare = 0.02;
+constexpr double kSuddenClosingShare = 0.5;
+constexpr double kSuddenClosingSeconds = 2;  // at most
+
+}  // namespace
+
+void SampleAssigner::begin_at(const protocol::Position& position, std::uint64_t epoch) {
+  if (std::exchange(epoch_, epoch) != epoch) epoch_start_ = position.step;
+  step_ = position.step;
+  backlog_ = gaps(position.trained, step_ * units_);
+}
+
+// A doubt lasts until the backlog is trained, so the backlog cannot wait for the epoch's end.
+void SampleAssigner::take_steps(Round& round, std::uint64_t until, bool is_backlog_first) {
+  PACELINE_CHECK(!job_.plan.shares.empty(), "a round has a worker");
+  protocol::Assign& assign = round.assign;
+  assign.step = step_;
+  assign.epoch = epoch_;
+  if (job_.plan.steps == 0) {
+    assign.steps = 0;
+    return;
+  }
+  assign.is_extra =
+      step_ >= until || ((is_backlog_first || run_.guard.suspect()) && !backlog_.empty());
+  if (assign.is_extra) return round.audit.reset();
+  assign.steps = std::min({job_.plan.steps, until - step_, protocol::kMaxRoundSteps});
+  step_ += assign.steps;
+  const std::uint64_t since = std::max(epoch_start_, closed_ < until ? closed_ : 0);
+  const double seconds =
+      job_.plan.step_seconds * static_cast<double>(step_ - std::min(step_, since));
+  if (step_ < until) {
+    assign.encoding.closing_bits =
+        closing_bits(job_.plan, std::min(kSuddenClosingSeconds, kSuddenClosingShare * seconds));
+    return;
+  }
+  assign.encoding.bits = closing_bits(job_.plan, kPlannedClosingShare * seconds);
+  closed_ = until;
+}
+
+// The backlog at most doubles a part, so that one step does not take much longer.
+void SampleAssigner::split_batches(Round& round, std::uint64_t until) {
+  take_steps(round, until);
+  if (round.assign.is_extra) return assign_backlog(round);
+  if (assign_by_cost(round)) return;
+  for (std::uint64_t step = round.assign.step; step < step_; ++step) {
+    const bool is_audit = round.audit && step == round.assign.step;
+    std::uint64_t begin = step * units_;
+    for (const auto& [worker, count] : is_audit ? round.audit->shares : job_.plan.shares) {
+      Round::Share& share = round.shares[worker];
+      share.parts.push_back({step, {std::exchange(begin, begin + count), count}});
+      const std::uint64_t capacity = run_.roster.at(worker).script.capacity;
+      if (!is_audit)
+        add_backlog(share, step, std::min(count, capacity - std::min(capacity, count)));
+    }
+  }
+}
+
+bool SampleAssigner::assign_by_cost(Round& round) {
+  if (job_.plan.mode != protocol::Mode::Exact || round.audit || !backlog_.empty() ||
+      !batch_.allows(batch_.grain))
+    return false;
+  std::vector<sync::StepTime> times;
+  std::vector<std::uint64_t> shares;
+  for (const auto& [worker, share] : job_.plan.shares) {
+    const std::optional<sync::StepTime> time = run_.step_times.bound(worker);
+    if (!time || run_.roster.at(worker).script.capacity < units_) return false;
+    times.push_back(*time);
+    shares.push_back(share);
+  }
+  const auto parts = job_.costs.divide(round.assign.step, times, shares);
+  if (!parts) return false;
+  auto own = parts->begin();
+  for (const auto& [worker, planned] : job_.plan.shares) {
+    Round::Share& share = round.shares[worker];
+    share.planned = planned;
+    for (const protocol::Range range : *own++) share.parts.push_back({round.assign.step, range});
+  }
+  return true;
+}
+
+// Each step goes to the worker that would end it first.
+void SampleAssigner::assign_batches(Round& round, std::uint64_t until) {
+  take_steps(round, until);
+  if (round.assign.is_extra) return assign_backlog(round);
+  for (std::uint64_t step = round.assign.step; step < step_; ++step) {
+    const auto next = std::ranges::min_element(job_.plan.shares, {}, [&](const auto& share) {
+      return (static_cast<double>(round.shares[share.first].parts.size()) + 0.5) /
+             static_cast<double>(share.second);
+    });
+    round.shares[next->first].parts.push_back({step, {step * units_, units_}});
+  }
+}
+
+// The partitions are equal. If the backlog is small, the last partitions stay empty.
+void SampleAssigner::assign_partitions(Round& round, std::uint64_t until,
+                                       const coding::GradientCode& code) {
+  take_steps(round, until, true);
+  const std::uint64_t step = round.assign.step;
+  protocol::Range all{step * units_, round.assign.is_extra ? 0 : units_};
+  if (round.assign.is_extra && !backlog_.empty()) {
+    all = backlog_front();
+    remove(backlog_, all);
+  }
+  const auto filled =
+      std::clamp<std::uint64_t>(all.count / batch_.least, 1, code.shape().partitions);
+  const auto boundary = [&](std::uint64_t p) {
+    return p >= filled ? all.count : p * (all.count / batch_.multiple) / filled * batch_.multiple;
+  };
+  std::uint32_t slot = 0;
+  for (auto& [worker, share] : round.shares) {
+    for (const std::uint32_t p : code.partitions_of(slot++))
+      share.parts.push_back({step, {all.begin + boundary(p), boundary(p + 1) - boundary(p)}});
+  }
+}
+
+// An extra step must make progress. If the backlog's first range fits no share and cannot be cut,
+// the worker with the most memory takes it.
+void SampleAssigner::assign_backlog(Round& round) {
+  const std::uint64_t before = count_of(backlog_);
+  for (const auto& [worker, share] : job_.plan.shares) {
+    add_backlog(round.shares[worker], step_, job_.plan.part_of(worker, units_));
+  }
+  if (backlog_.empty() || count_of(backlog_) < before) return;
+  const auto largest = std::ranges::max_element(round.shares, {}, [&](const auto& entry) {
+    return run_.roster.at(entry.first).script.capacity;
+  });
+  add_backlog(largest->second, step_, backlog_front().count);
+}
+
+// Returns the backlog's first positions that lie in one window.
+protocol::Range SampleAssigner::backlog_front() const {
+  const protocol::Range first = backlog_.front();
+  return {first.begin, std::min(first.count, units_ - first.begin % units_)};
+}
+
+// No part crosses the end of a window, and no rest is smaller than the least part.
+void SampleAssigner::add_backlog(Round::Share& share, std::uint64_t step, std::uint64_t most) {
+  while (!backlog_.empty() && most > 0) {
+    const protocol::Range first = backlog_front();
+    std::uint64_t count = std::min(first.count, most);
+    if (count < first.count)
+      count = std::min(count, first.count - std::min(first.count, batch_.least));
+    if (count < first.count) count -= count % batch_.multiple;
+    if (count < std::min(first.count, batch_.least)) return;
+    share.parts.push_back({step, {first.begin, count}});
+    remove(backlog_, {first.begin, count});
+    most -= count;
+  }
+}
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,47 @@
+#pragma once
+
+#include <cstdint>
+
+#include "paceline/lockstep/coordinator/rounds/round.h"
+
+namespace paceline::core::lockstep {
+
+// Assigns the samples of the next steps to the workers of the plan. A position is a sample's place
+// in the order in which the script alone would train. A step that cannot be repeated may lose a
+// worker's positions. They go into a backlog, which later steps train. Without it, each failure
+// would silently drop samples from the epoch.
+//
+// Invariant: between two barriers, each position is in one round at most.
+class SampleAssigner {
+ public:
+  SampleAssigner(const RunState& run, const Job& job) : run_(run), job_(job) {}
+
+  std::uint64_t next_step() const { return step_; }
+  std::uint64_t epoch_start() const { return epoch_start_; }
+  void begin_at(const protocol::Position& position, std::uint64_t epoch);
+
+  // These fill the round with steps before `until`. If there are none, it gets an extra step for
+  // the backlog. Under a code, such steps come first.
+  void split_batches(Round& round, std::uint64_t until);
+  void assign_batches(Round& round, std::uint64_t until);
+  void assign_partitions(Round& round, std::uint64_t until, const coding::GradientCode& code);
+
+ private:
+  void take_steps(Round& round, std::uint64_t until, bool is_backlog_first = false);
+  bool assign_by_cost(Round& round);  // False: the step needs the plan's shares.
+  void assign_backlog(Round& round);
+  protocol::Range backlog_front() const;
+  void add_backlog(Round::Share& share, std::uint64_t step, std::uint64_t most);
+
+  const RunState& run_;
+  const Job& job_;
+  const std::uint64_t units_ = job_.script.units;
+  const sync::Batching& batch_ = job_.situation.batch;
+  std::uint64_t epoch_ = 0;
+  std::uint64_t epoch_start_ = 0;  // First step that was assigned in the epoch.
+  std::uint64_t closed_ = 0;       // Step of the last sync point.
+  std::uint64_t step_ = 0;         // First step that no round has yet.
+  Ranges backlog_;                 // Positions of earlier steps that no round has.
+};
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,73 @@
+#include "paceline/lockstep/coordinator/state/findings.h"
+
+#include <algorithm>
+
+namespace paceline::core::lockstep {
+namespace {
+
+// The position shows these kinds. So they end if the run goes back to an exact replica.
+constexpr const char* kMerged = "local_steps";
+constexpr const char* kLostChange = "lost_change";
+constexpr const char* kIncomplete = "incomplete_step";
+
+}  // namespace
+
+void Findings::take(const protocol::Finding& finding) {
+  using enum protocol::Finding::Effect;
+  if (finding.effect == NoMerges) harm_of_merges_ = finding;
+  if (finding.effect == Sliced) metrics_.note_sliced();
+  if (finding.effect == NoMerges) return;
+  // The summary shows these reasons. They are too common for a warning.
+  if (finding.effect == Unchecked) return metrics_.add_unchecked({finding.kind, finding.text});
+  if (finding.effect == Difference) metrics_.add_difference({finding.kind, finding.text});
+  if (finding.effect == Multiple && finding.text.empty()) return;  // It must not hide a later text.
+  if (seen_.size() >= kMaxFindings || !seen_.emplace(finding.effect, finding.kind).second) return;
+  if (finding.effect == Waits) {
+    waits_ = finding.text;
+  } else if (!finding.text.empty() && !is_statistical({finding.kind, finding.text})) {
+    out_.log(Level::Warning, finding.text);
+  }
+}
+
+// The user has seen the texts already.
+void Findings::begin_phase() {
+  has_merged_ = false;
+  waits_.reset();
+  harm_of_merges_.reset();
+  std::erase_if(seen_,
+                [](const auto& key) { return key.first == protocol::Finding::Effect::Waits; });
+}
+
+bool Findings::allow_taking_over() {
+  if (waits_ && !waits_->empty()) out_.log(Level::Warning, std::exchange(*waits_, {}));
+  return !waits_;
+}
+
+void Findings::note_merge() {
+  has_merged_ = true;
+  if (harm_of_merges_)
+    take({protocol::Finding::Effect::Difference, harm_of_merges_->kind, harm_of_merges_->text});
+}
+
+void Findings::note_lost_change() {
+  metrics_.add_difference(
+      {kLostChange,
+       "a worker was lost or late, so the model lacks the change that it had not sent yet"});
+}
+
+void Findings::judge(const protocol::Position& position) {
+  if (position.is_exact) {
+    metrics_.drop_differences([](const Difference& reason) {
+      return reason.kind == kMerged || reason.kind == kLostChange || reason.kind == kIncomplete;
+    });
+  } else {
+    if (has_merged_)
+      metrics_.add_difference(
+          {kMerged, "the workers have made steps of their own, and merged their models"});
+    if (std::ranges::all_of(metrics_.stats().split->differences, is_statistical))
+      metrics_.add_difference(
+          {kIncomplete, "a step lacked the part of a worker, and could not be repeated"});
+  }
+}
+
+}  // namespace paceline::core::lockstep

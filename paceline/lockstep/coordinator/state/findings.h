@@ -1,0 +1,43 @@
+#pragma once
+
+#include <optional>
+#include <set>
+#include <string>
+#include <utility>
+
+#include "paceline/core/verdict.h"
+#include "paceline/lockstep/coordinator/state/metrics.h"
+
+namespace paceline::core::lockstep {
+
+// Keeps what the workers have found out about their script, and records the facts for the verdict.
+// Each worker reports the same findings, so the user would otherwise see each warning many times.
+// Some findings also limit the run: it must wait for stragglers, or must not merge.
+class Findings {
+ public:
+  Findings(Outbox& out, Metrics& metrics) : out_(out), metrics_(metrics) {}
+
+  void take(const protocol::Finding& finding);
+  void take_if_any(const std::optional<protocol::Finding>& finding) {
+    if (finding) take(*finding);
+  }
+  // Call it when the run would go on without a late worker. The first refusal says why.
+  bool allow_taking_over();
+  bool must_wait() const { return waits_.has_value(); }
+  bool forbids_merges() const { return harm_of_merges_.has_value(); }
+  void note_merge();
+  void note_lost_change();
+  bool has_merged() const { return has_merged_; }
+  void judge(const protocol::Position& position);  // The run has this replica now.
+  void begin_phase();
+
+ private:
+  Outbox& out_;
+  Metrics& metrics_;
+  std::set<std::pair<protocol::Finding::Effect, std::string>> seen_;
+  std::optional<std::string> waits_;  // Why the run waits. Empty once the user knows.
+  std::optional<protocol::Finding> harm_of_merges_;
+  bool has_merged_ = false;
+};
+
+}  // namespace paceline::core::lockstep

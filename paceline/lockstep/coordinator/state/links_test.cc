@@ -1,0 +1,58 @@
+#include "paceline/lockstep/coordinator/state/links.h"
+
+#include "tests/fixtures/lockstep/coordinator/testing.h"
+
+namespace paceline::core::lockstep::links_test {
+
+using namespace testing;
+
+TEST(Links, ProbeOneLinkAtATimeButLetNoWorkerWaitForLong) {
+  Outputs outputs;
+  Outbox out;
+  HeapPool pool;
+  Links links(out, pool);
+  const auto last_probe = [&] { return all_of<Send>(outputs).back(); };
+
+  out.begin(Time{}, outputs);
+  for (const std::uint32_t rank : {1U, 2U, 3U}) links.measure({rank}, false);
+  while (!links.is_known({1})) {
+    ASSERT_EQ(last_probe().to, worker_node({1}));
+    links.take({1}, std::get<protocol::Probe>(last_probe().message), 0);
+  }
+  EXPECT_EQ(last_probe().to, worker_node({2}));  // This worker never answers.
+
+  out.begin(seconds(5), outputs);
+  links.start_probes();
+  EXPECT_EQ(last_probe().to, worker_node({3}));
+}
+
+TEST(Links, MeasureASlowLinkSoonDespiteItsBurstAndKeepItsQueueShort) {
+  // The bytes a second, and the probe in which the worker stalls.
+  for (auto [rate, stall] : {std::pair(9e3, 0), {125e3, 0}, {12e6, 0}, {1.3e6, 3}, {12e6, 5}}) {
+    Outputs outputs;
+    Outbox out;
+    HeapPool pool;
+    Links links(out, pool);
+    out.begin(Time{}, outputs);
+    links.measure({1}, false);
+    while (!links.is_known({1})) {
+      const Send probe = all_of<Send>(outputs).back();
+      const double limited = std::max(0.0, static_cast<double>(size_of(probe.payload)) - 4096);
+      const double delay = 0.04 + (--stall == 0 ? 0.35 : 0);
+      out.begin(out.now() + from_seconds(delay + 2 * limited / rate), outputs);
+      links.take({1}, std::get<protocol::Probe>(probe.message), 0);
+    }
+    EXPECT_LT(out.now(), seconds(4));
+    EXPECT_NEAR(links.of({1}).seconds_per_byte * rate, 1, 0.01);
+
+    outputs.clear();
+    const Sender sender(worker_node({1}), 1, {pool.take(kWindowBytes)}, links.window_bytes({1}),
+                        out);
+    double queued = 0;
+    for (const Send& send : all_of<Send>(outputs))
+      queued += static_cast<double>(size_of(send.payload));
+    EXPECT_NEAR(queued / rate, 0.3, 0.2);
+  }
+}
+
+}  // namespace paceline::core::lockstep::links_test

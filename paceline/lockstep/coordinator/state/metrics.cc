@@ -1,0 +1,184 @@
+#include "paceline/lockstep/coordinator/state/metrics.h"
+
+#include <algorithm>
+
+#include <nlohmann/json.hpp>
+
+#include "paceline/base/text.h"
+#include "paceline/core/failures.h"
+#include "paceline/core/memory_limit.h"
+#include "paceline/core/verdict.h"
+#include "paceline/lockstep/replica.h"
+
+namespace paceline::core::lockstep {
+
+Metrics::Metrics(const RunHistory& history, Outbox& out)
+    : stats_(history.before.value_or(RunStats{})), out_(out) {
+  stats_.phase = Phase::Starting;
+  stats_.training = false;
+  stats_.model.saved.reset();
+  for (WorkerStats& worker : stats_.workers) worker.state = WorkerStats::State::Out;
+  if (!stats_.split) {
+    stats_.split.emplace();
+    if (history.resume) inherit_reasons(*history.resume, *stats_.split);
+  }
+  if (history.term == 0 && history.resume) {
+    stats_.start = history.resume->start;
+    stats_.samples.before = stats_.samples.applied = history.resume->samples;
+  }
+}
+
+void Metrics::begin_phase(const protocol::Enroll& script) {
+  stats_.split->units = script.units;
+  const bool is_uniform = script.phase.training == 0 || stats_.split->samples == script.samples;
+  stats_.split->samples = is_uniform ? script.samples : 0;
+  stats_.model.parameter_count = model_bytes_of(script) / sizeof(float);
+  stats_.samples.budget = script.last_step;
+  stats_.start = start_of(script).dump();
+}
+
+// The next audit covers only its own phase, so the doubts of this one become final.
+void Metrics::end_phase() {
+  SplitStats& split = *stats_.split;
+  split.unchecked = assess(stats_).unchecked;
+  split.audits = {split.audits.passed, split.audits.failed};
+  split.has_sliced = false;
+}
+
+void Metrics::begin_training(Time started, Time advanced, std::uint64_t earlier_batches) {
+  stats_.training = true;
+  stats_.phase = Phase::Training;
+  stats_.started = started;
+  stats_.last_applied = advanced;
+  stats_.samples.before = earlier_batches;
+}
+
+void Metrics::set_position(std::uint64_t step, std::uint64_t batches) {
+  if (batches > stats_.samples.applied) stats_.last_applied = stats_.supplied_until = out_.now();
+  stats_.samples.applied = batches;
+  stats_.version = step;
+}
+
+void Metrics::set_times(const RunTimes& times, std::optional<double> speedup) {
+  stats_.split->times = times;
+  stats_.split->speedup = speedup;
+}
+
+void Metrics::count_audit(protocol::Verdict verdict, const std::string& doubt) {
+  using enum protocol::Verdict;
+  AuditStats& audits = stats_.split->audits;
+  if (!doubt.empty() || verdict > Undecided) audits.doubt = doubt;
+  if (verdict > Undecided && doubt.empty()) audits.shared.reset();
+  if (verdict == Mean || verdict == Sum) ++audits.passed;
+  if (verdict == Close || verdict >= Differs) ++audits.failed;
+}
+
+void Metrics::set_phase(Phase phase, std::string failure) {
+  stats_.phase = phase;
+  stats_.failure = std::move(failure);
+}
+
+void Metrics::set_plan(const Plan& plan, std::span<const Candidate> candidates, std::string code) {
+  stats_.split->code = std::move(code);
+  for (const Candidate& worker : candidates) {
+    const bool is_in = plan.shares.contains(worker.id);
+    set_state(worker.id, is_in ? State::Computing : State::SitsOut);
+    of(worker.id).share = is_in ? plan.part_of(worker.id, stats_.split->units) : 0;
+  }
+}
+
+void Metrics::count_checkpoint(const Saved& saved, bool is_final) {
+  if (!saved.sha256.empty()) stats_.model.sha256 = saved.sha256;
+  if (is_final) return;
+  stats_.checkpoints.problem = saved.problem;
+  if (saved.problem.empty()) {
+    ++stats_.checkpoints.written;
+  } else {
+    out_.log(Level::Warning, cat("training goes on without a new checkpoint: ", saved.problem));
+  }
+}
+
+void Metrics::write_line() {
+  const double seconds = to_seconds(out_.now() - stats_.started);
+  const SplitStats& split = *stats_.split;
+  nlohmann::ordered_json line{{"seconds", seconds},
+                              {"version", stats_.version},
+                              {"samples", nullptr},
+                              {"batches", stats_.samples.applied},
+                              {"speedup", nullptr}};
+  if (split.samples > 0) line["samples"] = stats_.samples.applied * split.samples;
+  if (split.speedup) line["speedup"] = *split.speedup;
+  for (const WorkerStats& worker : stats_.workers) {
+    line["steps"].push_back(worker.steps);
+    line["shares"].push_back(worker.share);
+    line["wait_share"].push_back(seconds > 0 ? to_seconds(worker.waited) / seconds : 0);
+  }
+  out_.emit(Record{Record::File::Metrics, line.dump()});
+}
+
+void Metrics::count_push(WorkerId worker, std::uint64_t bytes, std::uint64_t plain_bytes) {
+  stats_.bytes.pushed += bytes;
+  stats_.bytes.plain += plain_bytes;
+  of(worker).pushed_bytes += bytes;
+}
+
+void Metrics::count_round(WorkerId worker, std::uint64_t steps, double step_seconds,
+                          std::span<const protocol::Part> parts) {
+  WorkerStats& own = of(worker);
+  own.steps += steps;
+  own.compute = from_seconds(step_seconds);
+  own.busy += from_seconds(step_seconds * std::min(static_cast<double>(steps), 1000.0));
+  ++own.applied.pushes;
+  for (const protocol::Part& part : parts) own.applied.samples += part.range.count;
+}
+
+void Metrics::count_wait(WorkerId worker, Duration waited, std::size_t stood_in_for) {
+  of(worker).waited += waited;
+  of(worker).late.stood_in += stood_in_for;
+}
+
+void Metrics::begin_stall(const Stall& stall) {
+  constexpr std::size_t kMaxStalls = 64;
+  WorkerStats& own = of(stall.worker);
+  own.state = State::Late;
+  own.share = 0;
+  ++own.late.stalls;
+  own.late.cost += stall.cost;
+  std::vector<Stall>& stalls = stats_.split->stalls;
+  if (stalls.size() >= kMaxStalls) stalls.erase(stalls.begin());
+  stalls.push_back(stall);
+}
+
+void Metrics::end_stall(WorkerId worker, Duration away) {
+  of(worker).late.away += away;
+  for (Stall& stall : stats_.split->stalls) {
+    if (stall.worker == worker && !stall.away) stall.away = away;
+  }
+}
+
+void Metrics::count_failure(Failure failure) {
+  failure.at_step = of({failure.node.index}).steps;
+  add_failure(stats_, std::move(failure));
+}
+
+// A broken link and the death behind it are one failure.
+bool Metrics::explain_failure(const ProcessDied& died) {
+  lower_memory_limit(stats_, out_, died);
+  Failure failure = failure_of(died);
+  std::vector<Failure>& failures = stats_.failures;
+  const auto known = std::find_if(failures.rbegin(), failures.rend(),
+                                  [&](const Failure& other) { return other.node == died.node; });
+  if (known != failures.rend() && absorbs(*known, failure)) return true;
+  if (known == failures.rend() || known->cause == FailureCause::Hang ||
+      known->cause == FailureCause::Signal || known->cause == FailureCause::Exit ||
+      known->cause == FailureCause::Memory) {
+    return false;
+  }
+  failure.at = known->at;
+  failure.at_step = known->at_step;
+  if (known->cause == FailureCause::Error) failure.text = known->text;
+  *known = std::move(failure);
+  return true;
+}
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,49 @@
+#include "paceline/lockstep/coordinator/state/progress.h"
+
+#include "paceline/base/check.h"
+#include "paceline/lockstep/replica.h"
+
+namespace paceline::core::lockstep {
+
+Progress::Progress(Metrics& metrics, const RunHistory& history)
+    : metrics_(metrics), round_(first_incarnation(history.term)) {
+  if (history.before) inherited_at_ = history.before->now;
+}
+
+// Inherited statistics are some seconds old, and may be older than the first step. No batch counts
+// without its time.
+void Progress::begin(Time now) {
+  PACELINE_CHECK(!has_begun_, "training begins once");
+  has_begun_ = true;
+  if (started_ == Time{}) {
+    started_ = new_batches() > 0 ? inherited_at_.value_or(now) : now;
+    advanced_ = now;
+    if (!inherited_at_) first_batch_ += new_batches();
+  }
+  metrics_.begin_training(started_, advanced_, first_batch_);
+}
+
+// The same batches still have the same limits for parts, but the new loss needs a new audit.
+void Progress::begin_phase(std::uint64_t step, std::uint64_t units) {
+  step_ = step;
+  metrics_.set_position(step_, batches_);
+  set_rule(units == units_ ? protocol::PartRule{rule_.multiple} : protocol::PartRule{});
+  loop_ = {};
+  failure_.reset();
+}
+
+void Progress::move_to(const protocol::Position& position, Time now) {
+  const std::uint64_t batches = count_of(position.trained) / units_;
+  if (batches > batches_) advanced_ = now;
+  if (batches < batches_ && has_begun_ && !failure_) metrics_.count_lost(batches_ - batches);
+  step_ = position.step;
+  batches_ = batches;
+  metrics_.set_position(step_, batches_);
+}
+
+void Progress::count_backlog(const protocol::Position& position) {
+  backlog_ = count_of(gaps(position.trained, position.step * units_));
+  metrics_.set_backlog(backlog_);
+}
+
+}  // namespace paceline::core::lockstep

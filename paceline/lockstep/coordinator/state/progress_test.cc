@@ -1,0 +1,19 @@
+#include "paceline/lockstep/coordinator/state/progress.h"
+
+#include "tests/fixtures/lockstep/coordinator/testing.h"
+
+namespace paceline::core::lockstep::progress_test {
+
+using namespace testing;
+
+using ProgressTest = PartsTest;
+
+TEST_F(ProgressTest, ANewPhaseKeepsTheLimitsOfPartsButNeedsANewCheck) {
+  run.progress.set_rule({4, protocol::Verdict::Mean});
+  run.progress.begin_phase(5, 12);
+  EXPECT_EQ(Progress(run.metrics, {}).rule(), (protocol::PartRule{4}));
+  run.progress.begin_phase(5, 6);
+  EXPECT_EQ(run.progress.rule(), protocol::PartRule{});
+}
+
+}  // namespace paceline::core::lockstep::progress_test

@@ -1,0 +1,62 @@
+#include "paceline/lockstep/coordinator/state/run_state.h"
+
+#include <algorithm>
+
+#include "paceline/algo/coding/low_rank_options.h"
+
+namespace paceline::core::lockstep {
+namespace {
+
+Situation situation_of(const Options& options, const protocol::Enroll& script,
+                       const protocol::PartRule& rule) {
+  const Layout layout(script.tensors);
+  const auto first = std::ranges::find(script.tensors, TensorKind::Trained, &Tensor::kind);
+  const auto first_size = static_cast<double>(first == script.tensors.end() ? 0 : first->size());
+  return {
+      .batch = batching_of(script, rule),
+      .float32_bytes = static_cast<double>(layout.size() * sizeof(float)),
+      .lossless_bytes = static_cast<double>((layout.lossless() - layout.header()) * sizeof(float)),
+      .bf16_share = script.bf16_share,
+      .first_share = first_size / static_cast<double>(layout.size()),
+      .buckets = static_cast<double>(layout.buckets()),
+      .epoch_steps = script.epoch_steps,
+      .user = choices_of(options, script)};
+}
+
+}  // namespace
+
+UserChoices choices_of(const Options& options, const protocol::Enroll& script) {
+  const bool has_sketches = coding::is_low_rank(options.code);
+  const std::uint64_t local_steps = script.local_steps.value_or(options.local_steps);
+  return {.local_steps = options.is_exact || has_sketches ? std::min<std::uint64_t>(local_steps, 1)
+                                                          : local_steps,
+          .must_split = script.must_split || options.must_split,
+          .is_exact = options.is_exact,
+          .compression = options.compression,
+          .code = coding::without_sketches(options.code),
+          .seed = options.seed,
+          .has_sketches = has_sketches};
+}
+
+Job::Job(const protocol::Enroll& first, const RunState& run)
+    : script(first), situation(situation_of(run.options, first, run.progress.rule())) {}
+
+void RunState::move_to(const protocol::Position& position) {
+  progress.move_to(position, out.now());
+  findings.judge(position);
+}
+
+std::optional<Candidate> RunState::candidate(WorkerId member, const sync::Batching& batch) const {
+  if (!links.is_known(member)) return std::nullopt;
+  const protocol::Enroll& script = roster.at(member).script;
+  Candidate found = step_times.describe(member, batch);
+  found.link = links.of(member);
+  found.is_remote = roster.is_remote(member);
+  found.is_main = member == roster.main();
+  // Several iterations run the script's loop more often than alone, so they are the last resort.
+  const bool must_accumulate = script.can_accumulate && !roster.covers_a_batch(progress.rule());
+  found.capacity = must_accumulate ? batch.samples : script.capacity;
+  return found;
+}
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,103 @@
+#pragma once
+
+#include <cstdint>
+#include <functional>
+#include <optional>
+#include <string>
+#include <vector>
+
+#include "paceline/core/engine.h"
+#include "paceline/core/gradient_guard.h"
+#include "paceline/lockstep/coordinator/membership/liveness.h"
+#include "paceline/lockstep/coordinator/state/findings.h"
+#include "paceline/lockstep/coordinator/state/links.h"
+#include "paceline/lockstep/coordinator/state/metrics.h"
+#include "paceline/lockstep/coordinator/state/progress.h"
+#include "paceline/lockstep/coordinator/state/step_times.h"
+#include "paceline/lockstep/planner/sample_costs.h"
+#include "paceline/lockstep/planner/time_budget.h"
+
+namespace paceline::core::lockstep {
+
+using Chooser = std::function<decltype(choose)>;
+
+struct Options {
+  std::uint32_t workers = 1;           // Workers on this host, if `machines` is empty.
+  std::vector<Machine> machines = {};  // The run's hosts when the coordinator starts.
+  std::uint64_t seed = 1;
+  std::uint64_t budget = 0;       // Batches until the run stops. With 0 the script decides.
+  std::uint64_t local_steps = 0;  // With 0 the run chooses, and with 1 every step is exact.
+  bool must_split = false;        // The run splits batches even if one worker alone is faster.
+  bool takes_over = true;         // Otherwise the run waits for late workers.
+  bool is_exact = false;          // No merges.
+  std::optional<Compression> compression = {};  // If null, the run chooses.
+  std::string code = {};
+  Transport transport = Transport::Auto;
+  Timeouts timeouts = {};
+  QuorumOptions quorum = {};
+  CheckpointOptions checkpoints = {};
+  RecordingOptions recording = {};
+  // `resume` is the newest checkpoint, also after the death of a coordinator.
+  RunHistory history = {};
+  Chooser choose = lockstep::choose;  // The simulator forces changes of plan with another one.
+};
+
+// A script can override some options. Before the first script has enrolled, only the options count.
+UserChoices choices_of(const Options& options, const protocol::Enroll& script = {});
+
+// The parts of a coordinator that outlive a phase of the script.
+//
+// Most parts get a constant reference. They read the run, change only their own state, and return
+// what must happen to the run. They may still send messages and record metrics, since both are
+// outputs. Eight types apply the results, and README.md says which of them changes what. If any
+// part could change the run, a reader would have to know all parts to predict one of them.
+struct RunState {
+  RunState(Options given, BufferPool& buffers) : options(std::move(given)), pool(buffers) {}
+  RunState(const RunState&) = delete;  // Its parts refer to each other.
+
+  void move_to(const protocol::Position& position);  // The run has this replica now.
+  // Returns null until the worker's link is measured.
+  std::optional<Candidate> candidate(WorkerId member, const sync::Batching& batch) const;
+  const WorkerStats& stats_of(WorkerId worker) const { return stats.workers[worker.value]; }
+
+  Options options;
+  BufferPool& pool;
+  mutable Outbox out;
+  mutable Metrics metrics{options.history, out};
+  const RunStats& stats = metrics.stats();
+  Machines machines{options.machines, options.workers};
+  Progress progress{metrics, options.history};
+
+ private:
+  friend class Membership;  // No other part can change the roster.
+  Roster roster_{machines};
+
+ public:
+  const Roster& roster = roster_;
+  Links links{out, pool};
+  StepTimes step_times;
+  Liveness liveness{*this};
+  GradientGuard guard{out, metrics.for_alerts()};
+  Findings findings{out, metrics};
+};
+
+// What one phase of the script trains, and how. Only the Scheduler changes it.
+struct Job {
+  Job(const protocol::Enroll& first, const RunState& run);
+
+  // Returns the first step before which the script may end, or 0 if it may end anywhere.
+  std::uint64_t next_end(const Loop& loop) const {
+    return script.last_step > 0 || script.epoch_steps == 0 ? script.last_step : loop.until;
+  }
+  bool is_at_start(const Progress& progress) const {
+    return !progress.has_begun() || progress.step() == script.phase.step;
+  }
+
+  const protocol::Enroll script;
+  Situation situation;
+  Plan plan;
+  TimeBudget budget;
+  SampleCosts costs{script.units, script.grain};
+};
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,169 @@
+#include "paceline/lockstep/coordinator/state/step_times.h"
+
+#include <cmath>
+#include <utility>
+
+#include "paceline/core/run_stats.h"
+
+namespace paceline::core::lockstep {
+namespace {
+
+constexpr std::uint64_t kStepsOnTrial = 10;
+constexpr double kLeastPause = 20;      // seconds between two trials of a worker
+constexpr double kPauseOverTrial = 50;  // So trials take a fiftieth of the time at most.
+constexpr std::uint32_t kMaxDoublings = 4;
+
+}  // namespace
+
+void StepTimes::Trial::add(Pass pass) {
+  if (passes.size() == 3) passes.erase(passes.begin());
+  passes.push_back(pass);
+}
+
+// Any of the first passes may be cold, so the best one counts. Two sizes show a fixed time.
+std::optional<sync::StepTime> StepTimes::of(WorkerId worker) const {
+  if (!records_.contains(worker)) return std::nullopt;
+  const Trial& trial = records_.at(worker).trial;
+  if (const auto model = trial.timer.model(); model || trial.passes.size() < 2) return model;
+  const Pass best = std::ranges::min(trial.passes, {}, &Pass::pace);
+  // If even a reading was faster, the script has compiled in each of these passes.
+  if (trial.reading && trial.reading->pace() < best.pace() && trial.steps > 0)
+    return sync::StepTime{0, trial.reading->pace()};
+  const Pass shortest = std::ranges::min(trial.passes, {}, &Pass::seconds);
+  double slope = best.pace();
+  if (2 * shortest.positions <= best.positions) {
+    slope = std::max(slope / 2,
+                     (best.seconds - shortest.seconds) / (best.positions - shortest.positions));
+  }
+  const double update = trial.steps == 0 ? shortest.seconds / 4 : 0;  // A rehearsal has none.
+  return sync::StepTime{update + std::max(0.0, best.seconds - slope * best.positions), slope};
+}
+
+std::optional<sync::StepTime> StepTimes::bound(WorkerId worker) const {
+  if (const auto time = of(worker); time || !records_.contains(worker)) return time;
+  const Trial& trial = records_.at(worker).trial;
+  if (!trial.passes.empty() && (!trial.reading || trial.passes[0].pace() < trial.reading->pace()))
+    return sync::StepTime{0, trial.passes[0].pace()};
+  if (!trial.reading) return std::nullopt;
+  return sync::StepTime{trial.reading->seconds / 4, trial.reading->pace()};
+}
+
+bool StepTimes::has_tried(WorkerId member, std::uint64_t positions) const {
+  return std::ranges::all_of(records_.at(member).trial.passes, [&](const Pass& pass) {
+    return pass.positions <= 2 * static_cast<double>(positions);
+  });
+}
+
+void StepTimes::enroll(WorkerId worker) { records_[worker].resizes = {}; }
+
+void StepTimes::calibrate(WorkerId member, std::uint64_t units, double seconds) {
+  Trial& trial = records_.at(member).trial;
+  trial.timer.calibrate(units, std::max(seconds, 1e-6));
+  trial.largest_part = units;
+}
+
+void StepTimes::observe(WorkerId member, const protocol::Report& report, std::uint64_t steps,
+                        Traffic traffic) {
+  Record& record = records_.at(member);
+  Trial& trial = record.trial;
+  const double seconds = step_seconds_of(report);
+  record.steps += steps;
+  if (report.units == 0) return;
+  if (record.first_units == 0) {
+    record.first_units = report.units;
+    record.first_seconds = seconds;
+  }
+  trial.add({static_cast<double>(report.units), std::max(seconds, 1e-6)});
+  if (const std::optional<sync::StepTime> time = trial.timer.model()) {
+    const double error = std::min(0.5, std::abs(seconds / time->of(report.units) - 1));
+    trial.noise += (error - trial.noise) / kStepsOnTrial;
+  }
+  trial.overheads[traffic].add(to_seconds(duration_of(report.overhead_nanoseconds)));
+  for (std::uint64_t i = 0; i < std::min<std::uint64_t>(steps, 3); ++i)
+    trial.timer.observe(report.units, std::max(seconds, 1e-6));
+  record.resizes.observe(report.units, std::max<std::uint64_t>(steps, 1), seconds,
+                         to_seconds(duration_of(report.round_nanoseconds)));
+  trial.steps += steps;
+  if (std::exchange(record.last_units, report.units) == report.units || steps > 1)
+    trial.largest_part = std::max(trial.largest_part, report.units);
+}
+
+// A reading is not compiled, and the audit watches its operators. So it is only an upper bound.
+void StepTimes::observe(WorkerId member, std::uint64_t positions, const protocol::Sketch& sketch) {
+  if (sketch.nanoseconds == 0) return;  // The batch was too short for the task.
+  Trial& trial = records_.at(member).trial;
+  const Pass pass{static_cast<double>(positions), to_seconds(duration_of(sketch.nanoseconds))};
+  if (sketch.audit == 0) return trial.add(pass);
+  if (!trial.reading || pass.pace() < trial.reading->pace()) trial.reading = pass;
+}
+
+double StepTimes::warm_up_seconds() const {
+  constexpr double kLongest = 600;  // A worker's report must not make the run wait for ever.
+  double seconds = 0;
+  for (const auto& [worker, record] : records_) {
+    const std::optional<sync::StepTime> time = of(worker);
+    seconds = std::max(seconds, record.first_seconds - (time ? time->of(record.first_units) : 0));
+  }
+  return std::min(seconds, kLongest);
+}
+
+Candidate StepTimes::describe(WorkerId member, const sync::Batching& batch) const {
+  const Record& record = records_.at(member);
+  const Trial& trial = record.trial;
+  const std::uint64_t units = record.last_units;
+  Candidate candidate{.id = member,
+                      .time = of(member),
+                      .is_on_trial = trial.steps < kStepsOnTrial,
+                      .bound = bound(member),
+                      .noise = trial.noise,
+                      .largest_part = trial.largest_part,
+                      .resizes = record.resizes};
+  if (trial.largest_part == 0 && candidate.time) {
+    candidate.largest_part =
+        static_cast<std::uint64_t>(std::ranges::min(trial.passes, {}, &Pass::pace).positions);
+  }
+  for (const auto& [traffic, cost] : trial.overheads) candidate.overheads[traffic] = cost.value();
+  // The time of the least part may be mostly fixed. Only a larger part can show that.
+  const bool knows_only_least = candidate.time && trial.steps > 1 && candidate.time->fixed < 1e-9 &&
+                                units >= batch.least && units <= batch.small_part() &&
+                                2 * batch.least <= batch.samples;
+  if (candidate.is_on_trial && knows_only_least) {
+    const double half = candidate.time->of(units) / 2;
+    candidate.time = {half, half / static_cast<double>(units)};
+  } else if (const auto first = of(records_.begin()->first);
+             first && candidate.time && trial.steps > 1 && record.resizes.sizes().size() == 1) {
+    // One size shows no fixed time. The first worker has also had whole batches. A larger guess
+    // than its fixed time could make this worker sit out.
+    const double seconds = candidate.time->of(units);
+    const double fixed = first->fixed * std::min(1.0, seconds / first->of(units));
+    candidate.time = {fixed, (seconds - fixed) / static_cast<double>(units)};
+  }
+  return candidate;
+}
+
+void StepTimes::takes_part(WorkerId member) {
+  Record& record = records_.at(member);
+  record.out_since.reset();
+  if (record.trial.steps > 10 * kStepsOnTrial) record.failed_trials = 0;
+}
+
+bool StepTimes::sits_out(WorkerId member, Time now, const Situation& situation, Link link) {
+  Record& record = records_.at(member);
+  if (!record.out_since) record.out_since = now;
+  if (of(member) && record.trial.steps > 0)
+    record.trial.steps = kStepsOnTrial;  // Its trial is over.
+  const bool knows_parts = record.last_units <= situation.batch.samples / 4;
+  const std::uint64_t part = knows_parts ? situation.batch.least : record.last_units;
+  const double step = of(member).value_or(sync::StepTime{}).of(part);
+  const double models = record.trial.overheads.contains(Traffic::Merges) ? 1 : 8;
+  const double cost = 3 * step + models * link.seconds(situation.float32_bytes);
+  const double pause = std::max(kLeastPause, kPauseOverTrial * cost) * (1U << record.failed_trials);
+  if (to_seconds(now - *record.out_since) < pause) return false;
+  record.trial = {};
+  for (auto& [worker, other] : records_) other.trial.overheads.erase(Traffic::Merges);
+  record.out_since = now;
+  record.failed_trials = std::min(record.failed_trials + 1, kMaxDoublings);
+  return true;
+}
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,284 @@
+#include "paceline/parameter_server/coordinator/samples/assignment.h"
+
+#include <algorithm>
+#include <cmath>
+#include <limits>
+#include <map>
+#include <utility>
+
+#include "paceline/parameter_server/coordinator/samples/leased_samples.h"
+
+namespace paceline::core::ps {
+namespace {
+
+double ratio(std::uint64_t part, std::uint64_t whole) {
+  return static_cast<double>(part) / static_cast<double>(std::max<std::uint64_t>(whole, 1));
+}
+
+// Each sample goes to one worker.
+class Disjoint : public Assignment {
+ public:
+  Disjoint(const Roster& roster, Ledger& ledger) : roster_(roster), ledger_(ledger) {}
+
+  bool has_more_for(WorkerId worker) const override {
+    return ledger_.has_free_for(worker, has_others());
+  }
+
+  void give_back(std::span<const Batch> batches) override {
+    for (const Batch& batch : batches) ledger_.give_back(batch);
+  }
+
+  Settlement settle(std::span<const PendingPush> pushes) override {
+    Settlement settlement;
+    for (const PendingPush& push : pushes) {
+      const WorkerId worker = push.id.worker;
+      for (const Batch& batch : push.trained) ledger_.applied(batch);
+      settlement.applied.push_back({worker, count_of(push.trained)});
+      for (const Batch& batch : push.failed) {
+        if (ledger_.failed(batch, worker)) settlement.skipped.push_back({push.id, batch});
+      }
+    }
+    return settlement;
+  }
+
+ protected:
+  bool has_others() const { return roster_.ready_count() > 1; }
+
+  const Roster& roster_;
+  Ledger& ledger_;
+};
+
+// Each worker takes a whole batch, as in the papers. So a superstep grows with the workers.
+class WholeBatches final : public Disjoint {
+ public:
+  WholeBatches(std::uint64_t batch_size, const Strategy& strategy, const Roster& roster,
+               const WorkerSlots& slots, Ledger& ledger)
+      : Disjoint(roster, ledger), batch_size_(batch_size), strategy_(strategy), slots_(slots) {}
+
+  std::uint64_t step_size() const override { return batch_size_; }
+
+  std::optional<Batch> lease(WorkerId worker) override {
+    const std::uint64_t workers = roster_.ready_count() + slots_.away().size();
+    const std::uint64_t planned =
+        strategy_.planned_size(std::max(workers * batch_size_, batch_size_), ledger_.free_count());
+    return ledger_.lease(worker, batch_size_, planned, has_others());
+  }
+
+  // A gradient weighs as much as its samples.
+  Weights weigh(std::span<const PendingPush> pushes) const override {
+    Weights weights;
+    const std::uint64_t planned = pushes.front().first.planned;
+    bool is_one_superstep = true;
+    for (const PendingPush& push : pushes) {
+      const std::uint64_t weight = count_of(push.trained);
+      weights.add(weight);
+      weights.share += ratio(weight, push.first.planned);
+      is_one_superstep = is_one_superstep && push.first.planned == planned;
+    }
+    // One division makes a whole superstep exactly 1.
+    if (is_one_superstep) weights.share = ratio(weights.total, planned);
+    return weights;
+  }
+
+ private:
+  std::uint64_t batch_size_;
+  const Strategy& strategy_;
+  const WorkerSlots& slots_;
+};
+
+// Each worker takes an equal part of a script's batch. So a superstep is one step of the script.
+class EqualParts : public Disjoint {
+ public:
+  using Disjoint::Disjoint;
+
+  std::uint64_t step_size() const override { return roster_.split().positions; }
+
+  std::optional<Batch> lease(WorkerId worker) override {
+    if (!has_more_for(worker)) return std::nullopt;
+    const Batch free = ledger_.peek(worker, has_others());
+    const std::uint64_t size =
+        roster_.split().part_size(free.begin, free.count, parts_in(free.begin / step_size()));
+    return ledger_.lease(worker, size, step_size(), has_others());
+  }
+
+  // Only the script knows its tokens, and the samples of an epoch's short last batch.
+  Weights weigh(std::span<const PendingPush> pushes) const override {
+    constexpr double kResolution = 0x1p32;
+    double largest = std::numeric_limits<double>::min();
+    std::uint64_t positions = 0;
+    for (const PendingPush& push : pushes) {
+      largest = std::max(largest, push.reduction.weight.value_or(0));
+      positions += count_of(push.trained);
+    }
+    Weights weights{.share = ratio(positions, step_size())};
+    for (const PendingPush& push : pushes) {
+      const std::optional<double>& own = push.reduction.weight;
+      weights.add(own ? static_cast<std::uint64_t>(std::max(*own, 0.0) / largest * kResolution)
+                      : count_of(push.trained));
+    }
+    return weights;
+  }
+
+ private:
+  virtual std::uint64_t parts_in(std::uint64_t /*step*/) const { return roster_.ready_count(); }
+};
+
+// Under the other policies a worker takes the next part whenever it is released. But all meet at
+// the end of an epoch, so a straggler gets no part that would keep the others waiting there.
+class PartsOnDemand final : public EqualParts {
+ public:
+  PartsOnDemand(const Roster& roster, const RunStats& stats, Ledger& ledger)
+      : EqualParts(roster, ledger), stats_(stats) {}
+
+  std::uint64_t ahead(std::uint64_t reads_ahead) const override {
+    return reads_ahead * usual_size();
+  }
+
+  // Each worker gets its first part of an epoch, so that its speed is measured anew.
+  bool has_more_for(WorkerId worker) const override {
+    const Batch free = ledger_.peek(worker, has_others());
+    const auto last = epoch_ends_.find(worker);
+    const bool is_first = last == epoch_ends_.end() || last->second != ledger_.samples();
+    return free.count > 0 && (is_first || ledger_.has_returned() || !would_finish_last(worker));
+  }
+
+  std::optional<Batch> lease(WorkerId worker) override {
+    const std::optional<Batch> part = EqualParts::lease(worker);
+    if (part) epoch_ends_[worker] = ledger_.samples();
+    return part;
+  }
+
+ private:
+  // Some of a part's time is fixed, so four quarters take longer than the whole batch would. Eight
+  // early steps have parts of half the size. From the two sizes, the scripts calibrate their time
+  // alone (_run/stopwatch.py). A whole batch would show it too, but its gradient would be very
+  // late.
+  std::uint64_t parts_in(std::uint64_t step) const override {
+    constexpr std::uint64_t kEvery = 16;
+    const bool calibrates = has_others() && step < 8 * kEvery && step % kEvery == kEvery / 2;
+    return std::uint64_t{roster_.ready_count()} * (calibrates ? 2 : 1);
+  }
+
+  std::uint64_t usual_size() const {
+    return step_size() / roster_.split().parts(roster_.ready_count());
+  }
+
+  // Can faster workers finish their own parts and all free ones, before this one finishes another?
+  bool would_finish_last(WorkerId worker) const {
+    const auto seconds = [&](WorkerId id) { return to_seconds(stats_.workers[id.value].compute); };
+    const auto queued = [&](WorkerId id) {
+      return static_cast<double>(1 + roster_.reads_ahead(id));
+    };
+    double parts = 0;
+    for (const WorkerId other : roster_.ready_workers()) {
+      if (seconds(other) == 0 || seconds(other) >= seconds(worker)) continue;
+      parts += std::max(
+          0.0, std::floor(queued(worker) * seconds(worker) / seconds(other) - queued(other)));
+    }
+    return parts >= ratio(ledger_.free_count(), usual_size());
+  }
+
+  const RunStats& stats_;
+  std::map<WorkerId, std::uint64_t> epoch_ends_;  // End of the epoch of each worker's last part.
+};
+
+// BSP makes the steps of one machine only if each update has exactly one batch. But its barrier
+// may come before that, when a worker leaves, fails or sends garbage. The other pushes then wait
+// here, and the next superstep computes the missing parts from the same parameters.
+class OneBatchAtATime final : public EqualParts {
+ public:
+  using EqualParts::EqualParts;
+
+  std::uint64_t ahead(std::uint64_t) const override { return 0; }
+  bool has_more_for(WorkerId worker) const override {
+    const Batch free = ledger_.peek(worker, has_others());
+    return free.count > 0 && free.begin < batch_end();
+  }
+
+  void hold_back(std::vector<PendingPush>& pushes) override {
+    for (PendingPush& push : std::exchange(pushes, {}))
+      (push.trained.empty() || !push.failed.empty() ? pushes : held_).push_back(std::move(push));
+  }
+
+  std::vector<PendingPush> take_complete() override {
+    std::uint64_t positions = 0;
+    for (const PendingPush& push : held_) positions += count_of(push.trained);
+    if (positions < ledger_.open_before(batch_end())) return {};
+    return std::exchange(held_, {});
+  }
+
+ private:
+  std::uint64_t batch_end() const { return (ledger_.first_open() / step_size() + 1) * step_size(); }
+
+  std::vector<PendingPush> held_;
+};
+
+// The samples of a superstep are leased together, to all workers, and are applied together.
+class SharedSuperstep final : public Assignment {
+ public:
+  SharedSuperstep(std::uint64_t batch_size, std::uint32_t partitions, std::uint64_t size,
+                  Ledger& ledger, std::optional<Batch> superstep)
+      : batch_size_(batch_size),
+        partitions_(partitions),
+        size_(size),
+        ledger_(ledger),
+        superstep_(superstep) {}
+
+  std::uint64_t step_size() const override { return partitions_ * batch_size_; }
+  bool has_more_for(WorkerId) const override { return ledger_.has_free(); }
+
+  std::optional<Batch> lease(WorkerId worker) override {
+    const std::uint64_t size = size_ - ledger_.peek(worker, false).begin % ledger_.unit();
+    const std::uint64_t planned = std::min(size_, ledger_.free_count());
+    if (!superstep_) superstep_ = ledger_.lease(worker, size, planned, false);
+    return superstep_;
+  }
+
+  void give_back(std::span<const Batch>) override {}  // The other workers still compute them.
+
+  Weights weigh(std::span<const PendingPush>) const override {
+    return {superstep_->count, std::min(batch_size_, superstep_->count),
+            ratio(superstep_->count, superstep_->planned)};
+  }
+
+  // Several workers have computed each sample. The statistics divide them among the pushes.
+  Settlement settle(std::span<const PendingPush> pushes) override {
+    const Batch batch = *std::exchange(superstep_, std::nullopt);
+    ledger_.applied(batch);
+    Settlement settlement;
+    for (std::size_t i = 0; i < pushes.size(); ++i) {
+      settlement.applied.push_back({pushes[i].id.worker, (batch.count + i) / pushes.size()});
+    }
+    return settlement;
+  }
+
+ private:
+  std::uint64_t batch_size_;
+  std::uint32_t partitions_;
+  std::uint64_t
+      size_;  // Samples of a whole superstep. It never reaches into a script's next batch.
+  Ledger& ledger_;
+  std::optional<Batch> superstep_;  // null: none is leased
+};
+
+}  // namespace
+
+std::unique_ptr<Assignment> make_assignment(const CoordinatorOptions& options,
+                                            const Strategy& strategy, const Roster& roster,
+                                            const WorkerSlots& slots, const RunStats& stats,
+                                            Ledger& ledger, std::optional<Batch> superstep) {
+  const BatchSplit& split = roster.split();
+  if (const GradientCode* const code = strategy.code()) {
+    const std::uint64_t size =
+        split.is_split() ? split.partition_size(code->partitions()) : options.batch_size;
+    return std::make_unique<SharedSuperstep>(size, code->partitions(), roster.superstep_size(),
+                                             ledger, superstep);
+  }
+  if (!split.is_split())
+    return std::make_unique<WholeBatches>(options.batch_size, strategy, roster, slots, ledger);
+  if (strategy.policy().applies_whole_supersteps())
+    return std::make_unique<OneBatchAtATime>(roster, ledger);
+  return std::make_unique<PartsOnDemand>(roster, stats, ledger);
+}
+
+}  // namespace paceline::core::ps

@@ -1,0 +1,82 @@
+#pragma once
+
+#include <algorithm>
+#include <cstdint>
+#include <memory>
+#include <optional>
+#include <span>
+#include <vector>
+
+#include "paceline/core/run_stats.h"
+#include "paceline/parameter_server/coordinator/membership/roster.h"
+#include "paceline/parameter_server/coordinator/membership/worker_slots.h"
+#include "paceline/parameter_server/coordinator/push_tracker.h"
+
+// A push may stand for a whole batch, a part of one, or partitions that other workers compute too.
+// That changes what a worker leases, how much its push weighs, and which samples an update settles.
+// The three answers must fit together, or samples count twice. So one Assignment gives all three,
+// and Training calls it in the same way for each kind of push.
+namespace paceline::core::ps {
+
+// The weights of one update's pushes, for its protocol::Update.
+struct Weights {
+  std::uint64_t total = 0;
+  std::uint64_t largest = 0;
+  double share = 0;  // of a whole superstep; it may be above 1
+  std::vector<std::uint64_t> each = {};
+
+  void add(std::uint64_t weight) {
+    each.push_back(weight);
+    total += weight;
+    largest = std::max(largest, weight);
+  }
+};
+
+// What an update has done to the ledger.
+struct Settlement {
+  struct Applied {
+    WorkerId worker;
+    std::uint64_t samples = 0;
+  };
+  struct Skipped {
+    PushId push;  // the second one that failed on the batch
+    Batch batch;
+  };
+  std::vector<Applied> applied;
+  std::vector<Skipped> skipped;
+};
+
+// Which worker computes which samples of the ledger. Without a gradient code each sample goes to
+// one worker, in a batch of its own or in a part of a script's batch. With a code all workers get
+// the same superstep, and the code picks their partitions.
+class Assignment {
+ public:
+  virtual ~Assignment() = default;
+
+  virtual std::uint64_t step_size() const = 0;  // Most samples in a worker's step.
+  // Samples to lease in advance, for a worker with this protocol::Join::reads_ahead.
+  virtual std::uint64_t ahead(std::uint64_t reads_ahead) const { return reads_ahead; }
+  virtual bool has_more_for(WorkerId worker) const = 0;
+
+  // The samples of one step, or fewer. Null: the ledger has none for this worker.
+  virtual std::optional<Batch> lease(WorkerId worker) = 0;
+  // No push of the worker that had these samples will be applied.
+  virtual void give_back(std::span<const Batch> batches) = 0;
+
+  // The policy applies these pushes. hold_back() takes out those that must wait for the rest of
+  // their batch, and take_complete() returns them when nothing is missing any more.
+  virtual void hold_back(std::vector<PendingPush>&) {}
+  virtual std::vector<PendingPush> take_complete() { return {}; }
+
+  // Both take the complete pushes of one update, in the update's order.
+  virtual Weights weigh(std::span<const PendingPush> pushes) const = 0;
+  virtual Settlement settle(std::span<const PendingPush> pushes) = 0;
+};
+
+// All references must outlive the result. superstep: under a code, the samples that are leased.
+std::unique_ptr<Assignment> make_assignment(const CoordinatorOptions& options,
+                                            const Strategy& strategy, const Roster& roster,
+                                            const WorkerSlots& slots, const RunStats& stats,
+                                            Ledger& ledger, std::optional<Batch> superstep);
+
+}  // namespace paceline::core::ps

@@ -1,0 +1,56 @@
+#include "paceline/parameter_server/coordinator/samples/leases.h"
+
+#include <utility>
+
+namespace paceline::core::ps {
+
+Leases::Leases(Parts parts, std::map<WorkerId, WorkerLease> workers)
+    : strategy_(parts.strategy),
+      roster_(parts.roster),
+      assignment_(parts.assignment),
+      workers_(parts.roster.slots()) {
+  for (auto& [worker, lease] : workers) workers_[worker.value] = std::move(lease);
+}
+
+protocol::Lease Leases::message_for(WorkerId id) const {
+  const WorkerLease& worker = workers_[id.value];
+  const std::uint32_t partitions = strategy_.code() ? strategy_.code()->partitions() : 1;
+  return {.incarnation = worker.incarnation,
+          .step = worker.step,
+          .batch = assignment_.step_size() / partitions,
+          .partitions = partitions,
+          .samples = worker.samples.stream(),
+          .more = assignment_.has_more_for(id)};
+}
+
+// One sample is enough for a step.
+bool Leases::supply(WorkerId id) {
+  LeasedSamples& samples = (*this)[id].samples;
+  while (samples.size() <= assignment_.ahead(roster_.reads_ahead(id))) {
+    const std::optional<Batch> batch = assignment_.lease(id);
+    if (!batch) break;
+    samples.append(*batch, assignment_.step_size());
+  }
+  return samples.size() > 0;
+}
+
+void Leases::take_pushed(PendingPush& push, const protocol::Held& held) {
+  WorkerLease& worker = (*this)[push.id.worker];
+  ++worker.next_step;
+  push.norm = held.norm;
+  push.reduction = held.reduction;
+  push.trained = worker.samples.take(held.samples);
+  // Under a code nothing of a superstep may stay for the next one, whatever the push says.
+  push.failed = worker.samples.take(strategy_.code() ? worker.samples.size() : held.failed);
+  const std::vector<Batch>& first = push.trained.empty() ? push.failed : push.trained;
+  if (!first.empty()) push.first = first.front();
+}
+
+bool Leases::take_back(WorkerId id) {
+  LeasedSamples& samples = (*this)[id].samples;
+  const std::vector<Batch> batches = samples.take(samples.size());
+  assignment_.give_back(batches);
+  return !batches.empty();
+}
+
+}  // namespace paceline::core::ps

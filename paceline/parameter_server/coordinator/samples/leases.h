@@ -1,0 +1,42 @@
+#pragma once
+
+#include <cstdint>
+#include <map>
+#include <vector>
+
+#include "paceline/parameter_server/coordinator/run_state.h"
+#include "paceline/parameter_server/coordinator/samples/assignment.h"
+
+namespace paceline::core::ps {
+
+// Supplies each worker with the samples of its next step, and with those that it reads ahead.
+//
+// Invariant: a worker uses its samples in order, so a push stands for the first ones.
+class Leases {
+ public:
+  struct Parts {
+    const Strategy& strategy;
+    const Roster& roster;
+    Assignment& assignment;
+  };
+  Leases(Parts parts, std::map<WorkerId, WorkerLease> workers);
+  void resize(std::uint32_t workers) { workers_.resize(workers); }
+
+  WorkerLease& operator[](WorkerId worker) { return workers_[worker.value]; }
+  protocol::Lease message_for(WorkerId worker) const;
+
+  // Leases the samples that the worker lacks. False: it has none.
+  bool supply(WorkerId worker);
+  // Moves the samples that a complete push names from its worker's stream into the push.
+  void take_pushed(PendingPush& push, const protocol::Held& held);
+  // Returns the worker's samples to the ledger. False: it had none.
+  bool take_back(WorkerId worker);
+
+ private:
+  const Strategy& strategy_;
+  const Roster& roster_;
+  Assignment& assignment_;
+  std::vector<WorkerLease> workers_;
+};
+
+}  // namespace paceline::core::ps
