@@ -1,7 +1,7 @@
 # tools/check_layers.py says which folder may use which.
 foreach(folder
     base algo/coding algo/sync algo/optim algo/compression protocol core parameter_server parameter_server/push/coded lockstep cluster os net store report page runtime monitor
-    trainers/catalog trainers/eigen trainers/embedded trainers/libtorch cli sim lab)
+    trainers/catalog trainers/eigen python_bridge trainers/libtorch cli sim lab)
   add_subdirectory(${folder})
 endforeach()
 

@@ -32,6 +32,7 @@ MAY_INCLUDE = {
     "monitor": LIVE | {"page"},
     "runtime": LIVE | CODES | {"lockstep"},
     "trainers": LIVE | {"lockstep"},
+    "python_bridge": LIVE | {"lockstep"},
     "cli": LIVE | {"page", "monitor", "trainers", "lockstep"} | CODES,
     "lab": LIVE | {"page", "trainers", "cli", "sim", "lockstep"} | CODES,
 }

@@ -63,7 +63,7 @@ using Shards = std::span<const std::span<float>>;
 using ConstShards = std::span<const std::span<const float>>;
 
 // A Trainer owns a worker's model and data, and computes batches. ModelTrainer implements it for
-// LibTorch, Eigen and the simulator. trainers/embedded implements it for a Python script, and
+// LibTorch, Eigen and the simulator. python_bridge implements it for a Python script, and
 // sim::Script imitates such a script.
 //
 // Only the worker's compute thread calls a trainer, except for info(). Every call may block. An

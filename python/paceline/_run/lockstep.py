@@ -1,4 +1,4 @@
-"""The back end for split batches. It calls the functions of paceline/trainers/embedded/lockstep.h."""
+"""The back end for split batches. It calls the functions of paceline/python_bridge/lockstep.h."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The back end of the parameter server. It calls the functions of paceline/trainers/embedded/policy.h.
+"""The back end of the parameter server. It calls the functions of paceline/python_bridge/policy.h.
 
 The run hands out the positions of one stream. Each step of the script has the same number of them, which is 1 for whole batches.
 """
@@ -60,7 +60,7 @@ _ENDLESS_EPOCH = 2**40  # Length of the run's epochs if the workers share no loa
 _TIMING_EVERY = 0.5  # Seconds between two reports of the script's times.
 _OWN_COUNT = "this worker's loop does not run once for each step. If the script counts its steps, it must use paceline.steps()"
 
-# Values of paceline/trainers/embedded/exchange.h.
+# Values of paceline/python_bridge/exchange.h.
 _Answer = enum.IntEnum("_Answer", "WAIT TRAIN RETURN READ WRITE OVER", start=0)
 
 

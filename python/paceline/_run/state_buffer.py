@@ -1,4 +1,4 @@
-"""A script's state on its way to or from the worker. It calls the functions of paceline/trainers/embedded/state_buffer.h."""
+"""A script's state on its way to or from the worker. It calls the functions of paceline/python_bridge/state_buffer.h."""
 
 from __future__ import annotations
 

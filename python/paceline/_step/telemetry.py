@@ -84,7 +84,7 @@ def _value(name: str, value: Any) -> SupportsFloat:
 
 
 class Sender:
-    """Calls the functions of paceline/trainers/embedded/telemetry.cc."""
+    """Calls the functions of paceline/python_bridge/telemetry.cc."""
 
     def __init__(self) -> None:
         library = declare("paceline_telemetry", _SIGNATURES)

@@ -9,7 +9,7 @@
 
 namespace paceline::sim {
 
-// This Trainer behaves as a PyTorch script behind trainers/embedded does:
+// This Trainer behaves as a PyTorch script behind python_bridge does:
 //   (1) a position of the run's stream is a whole batch, or a sample of a split one;
 //   (2) it has its own learning rate, and the servers apply its optimizer;
 //   (3) it begins a batch only when its loader has read ahead, or has nothing more to wait for;

@@ -3,7 +3,7 @@
 #include <cstddef>
 #include <cstdint>
 
-#include "paceline/trainers/embedded/state_buffer.h"
+#include "paceline/python_bridge/state_buffer.h"
 
 // The Python package reaches a core::lockstep::Worker through these functions.
 // Its parts in lockstep/worker explain them, and their enums give the numbers. One thread

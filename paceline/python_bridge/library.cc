@@ -18,14 +18,14 @@
 #include "paceline/base/json.h"
 #include "paceline/base/text.h"
 #include "paceline/parameter_server/push/push.h"
+#include "paceline/python_bridge/description.h"
+#include "paceline/python_bridge/exchange.h"
+#include "paceline/python_bridge/policy.h"
 #include "paceline/report/json_field.h"
 #include "paceline/runtime/job.h"
 #include "paceline/runtime/role_process.h"
 #include "paceline/runtime/run_process.h"
 #include "paceline/runtime/watchdog.h"
-#include "paceline/trainers/embedded/description.h"
-#include "paceline/trainers/embedded/exchange.h"
-#include "paceline/trainers/embedded/policy.h"
 
 namespace {
 

@@ -1,4 +1,4 @@
-#include "paceline/trainers/embedded/lockstep.h"
+#include "paceline/python_bridge/lockstep.h"
 
 #include <algorithm>
 #include <chrono>
@@ -21,10 +21,10 @@
 #include "paceline/os/interfaces.h"
 #include "paceline/os/spill.h"
 #include "paceline/protocol/validate.h"
+#include "paceline/python_bridge/description.h"
 #include "paceline/report/summary.h"
 #include "paceline/runtime/run_process.h"
 #include "paceline/runtime/watchdog.h"
-#include "paceline/trainers/embedded/description.h"
 
 namespace paceline::script {
 namespace {

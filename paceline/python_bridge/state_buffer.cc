@@ -1,4 +1,4 @@
-#include "paceline/trainers/embedded/state_buffer.h"
+#include "paceline/python_bridge/state_buffer.h"
 
 #include <algorithm>
 #include <new>

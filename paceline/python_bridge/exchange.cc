@@ -1,4 +1,4 @@
-#include "paceline/trainers/embedded/exchange.h"
+#include "paceline/python_bridge/exchange.h"
 
 #include <algorithm>
 #include <utility>
