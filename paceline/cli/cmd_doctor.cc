@@ -86,7 +86,7 @@ Finding look_at_training(bool has_all_cases) {
           found->value("trainings", Json())};
 }
 
-// Returns the registry of python/paceline/_patches.py. It is empty if Python fails.
+// Returns the registry of python/paceline/_patches/__init__.py. It is empty if Python fails.
 Json list_patches() {
   const auto found = ask_python(cat("-c ", cli::quoted(isolated_code(kListPatches))));
   return found ? found->value("patches", Json::array()) : Json::array();

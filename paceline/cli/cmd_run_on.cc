@@ -1,4 +1,5 @@
-// `run --on`, `doctor --on` and `fetch` replace this process with python/paceline/_remote.py.
+// `run --on`, `doctor --on` and `fetch` replace this process with
+// python/paceline/_launch/remote.py.
 
 #include <set>
 #include <string>
@@ -22,7 +23,7 @@ int hand_to_python(const std::string& name, const report::Json& request,
                    const std::vector<std::string>& words = {}) {
   const auto python = find_python();
   if (!python) return report_error(python.error(), false);
-  std::vector<std::string> command{*python, "-c", isolated_module("paceline._remote")};
+  std::vector<std::string> command{*python, "-c", isolated_module("paceline._launch.remote")};
   command.insert(command.end(), {name, report::json_line(request)});
   command.insert(command.end(), words.begin(), words.end());
   set_package_path();

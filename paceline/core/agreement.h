@@ -16,7 +16,7 @@
 // both workers state it, and if neither accepts differences in its topic.
 namespace paceline::core {
 
-// python/paceline/_run/facts.py gives each fact one of these topics.
+// python/paceline/_agreement/facts.py gives each fact one of these topics.
 inline constexpr std::array<std::string_view, 5> kTopics = {"data", "optimizer", "schedule",
                                                             "versions", "code"};
 

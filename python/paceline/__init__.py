@@ -97,7 +97,7 @@ if environment.settings:
     importlib.import_module("paceline._base.process").watch_exit_code()
     importlib.import_module("paceline._adapters.trackers").share_one_run(environment.settings)
     importlib.import_module("paceline._state.instances").install()
-    importlib.import_module("paceline._run.torchrun").install()
+    importlib.import_module("paceline._patches.torchrun").install()
     importlib.import_module("paceline._step.session").share_files(environment.settings)
 
 

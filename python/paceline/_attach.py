@@ -58,7 +58,7 @@ def to_training_arguments(module: ModuleType) -> None:
 
 
 def to_trainer(module: ModuleType) -> None:
-    from paceline._run import saving
+    from paceline._base import saving
 
     def init(usual: Callable[..., None], trainer: Any, *args: Any, **kwargs: Any) -> None:
         usual(trainer, *args, **kwargs)

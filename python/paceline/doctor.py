@@ -16,7 +16,7 @@ import torch
 
 from paceline import _trial
 from paceline._base import transfers
-from paceline._run.group import Placement
+from paceline._engines.group import Placement
 from paceline._state.base import Base, MergeTask
 from paceline._state.sparse import MAX_DEPTH
 from paceline._state.tensors import FlatModel

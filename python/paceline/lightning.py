@@ -19,13 +19,12 @@ from torch.utils.data import DataLoader
 from paceline import _compat, _patches
 from paceline._adapters.decisions import Decider
 from paceline._adapters.feeder import LATE_VALIDATION, Feeder, Work, next_multiple, start_lazily
-from paceline._base import environment, saved_folders, versions
+from paceline._base import environment, saved_folders, saving, versions
 from paceline._base.backend import ENDLESS, Effect
 from paceline._base.process import logger
 from paceline._data.division import Iteration
 from paceline._data.order import can_share
 from paceline._data.stream import is_stream
-from paceline._run import saving
 from paceline._step import telemetry
 from paceline._step.cursor import Window
 from paceline._step.session import Session, current

@@ -16,7 +16,7 @@ import ray.train
 from ray import cloudpickle
 
 import paceline
-from paceline._ray import REPORTS_FILE, REPORTS_VARIABLE, Job
+from paceline._launch.ray_cluster import REPORTS_FILE, REPORTS_VARIABLE, Job
 from paceline.errors import InvalidArgument, Unavailable
 
 __all__ = ["Trainer", "report"]

@@ -27,12 +27,12 @@ from paceline._adapters import accelerator, hub, trackers
 from paceline._adapters.loops import LoaderLoop, OwnDataLoop
 from paceline._adapters.trainings import Trainings
 from paceline._adapters.windows import BackwardWindow, BatchWindow, MicroBatchLoop
-from paceline._base import advice, environment, saved_folders, versions
+from paceline._base import advice, environment, saved_folders, saving, versions
 from paceline._data.generators import seed_apart
 from paceline._data.order import can_share
 from paceline._data.prefetcher import is_prefetcher, loader_inside
 from paceline._data.stream import is_reading, is_stream
-from paceline._run import old_files, saving
+from paceline._patches import old_files
 from paceline._step import telemetry
 from paceline._step.session import current
 from paceline.errors import InvalidArgument, Unavailable

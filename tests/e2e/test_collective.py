@@ -11,7 +11,7 @@ SCRIPT = """
 import os, pathlib, signal, subprocess
 import torch
 import paceline
-from paceline._run.collective import CollectiveExchange
+from paceline._engines.collective import CollectiveExchange
 
 usual, faults = CollectiveExchange.await_mean, ["listen", "fail", "freeze", "die"]
 frozen = pathlib.Path("frozen")

@@ -182,7 +182,7 @@ import collections
 from unittest import mock
 import sim_device, torch
 from paceline._base.backend import Assignment, Tally
-from paceline._run import collective
+from paceline._engines import collective
 from paceline._state import tensors
 from paceline._step.gradients import GradientAverager
 

@@ -18,12 +18,12 @@ import types
 import pytest
 from conftest import PACELINE, ROOT, hear_ctrl_c, wait_for
 
-from paceline._ssh import probes
-from paceline._ssh.files import Files
-from paceline._ssh.host import Host, HostError, Unreachable
-from paceline._ssh.member import Ending, Member, Run
-from paceline._ssh.settings import Settings
-from paceline._ssh.workspace import Workspace
+from paceline._launch.ssh import probes
+from paceline._launch.ssh.files import Files
+from paceline._launch.ssh.host import Host, HostError, Unreachable
+from paceline._launch.ssh.member import Ending, Member, Run
+from paceline._launch.ssh.settings import Settings
+from paceline._launch.ssh.workspace import Workspace
 
 pytestmark = pytest.mark.full
 
@@ -253,7 +253,7 @@ def test_a_run_that_installs_keeps_another_run_out_of_its_copy(project, tmp_path
         return ["sh", "-c", 'cat train.py >>"$0"', str(seen)]
 
     (seen := tmp_path / "seen").touch()
-    monkeypatch.setattr("paceline._ssh.terminal.say", said.append)
+    monkeypatch.setattr("paceline._launch.ssh.terminal.say", said.append)
     for name in "12":
         (project / "train.py").write_text(name)
         files, environment = Files(project, project / "runs"), types.SimpleNamespace(install=install)
@@ -368,8 +368,8 @@ def test_the_users_control_master_is_used_and_left_as_it_was(project, tmp_path):
 
 def test_failing_logins_stop(project, tmp_path, monkeypatch):
     said, host = [], Host("box", tmp_path)
-    monkeypatch.setattr("paceline._ssh.terminal.say", said.append)
-    monkeypatch.setattr("paceline._ssh.member._RETRY_SECONDS", 0)
+    monkeypatch.setattr("paceline._launch.ssh.terminal.say", said.append)
+    monkeypatch.setattr("paceline._launch.ssh.member._RETRY_SECONDS", 0)
 
     def install(*_):
         (tmp_path / "key.pub").write_text("")

@@ -64,7 +64,7 @@ assert not unregistered, unregistered
 # A worker imports the package with PyTorch, so the registry must be there before.
 SPY = """
 import importlib.util, os, sys
-path = os.path.join(os.path.dirname(importlib.util.find_spec("paceline").origin), "_patches.py")
+path = os.path.join(os.path.dirname(importlib.util.find_spec("paceline").origin), "_patches/__init__.py")
 spec = importlib.util.spec_from_file_location("paceline._patches", path)
 spec.loader.exec_module(patches := sys.modules.setdefault(spec.name, importlib.util.module_from_spec(spec)))
 registered, replace = [], patches.Patch.replace

@@ -123,7 +123,7 @@ def test_a_tune_trial_stores_its_results_where_the_nodes_cannot_write(cluster, t
     assert padding.equal(torch.arange(3_000_000))
     assert os.listdir(folder / "files") == ["out"] and not (folder / "owner.key").exists()
 
-    monkeypatch.setattr("paceline._ray._NOTICE_SECONDS", 0.1)
+    monkeypatch.setattr("paceline._launch.ray_cluster._NOTICE_SECONDS", 0.1)
     with pytest.raises(ray.train.TrainingFailedError, match=r"placed 0 of 1 workers.*GPU.*join_timeout"):
         Trainer(print, resources={"GPU": 1}, storage_path=tmp_path, options=["--set", "cluster.join_timeout=0.3"]).fit()
 

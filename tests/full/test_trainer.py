@@ -133,7 +133,7 @@ def test_a_trainer_gives_the_weights_and_the_log_of_one_machine(tmp_path, takes_
 
 
 def test_calibration_and_audit_change_nothing_and_copy_no_weights(tmp_path, monkeypatch):
-    monkeypatch.delattr("paceline._step.audit.WeightStash")
+    monkeypatch.delattr("paceline._step.watchers.audit.WeightStash")
     (alone := make_trainer(tmp_path / "alone", max_steps=3)).train()
     run = fake_run(lambda _: [7, 5], audit=True, calibrations=2)
     for trainer in run.train(lambda session: train(make_trainer(tmp_path / str(session.settings.rank), max_steps=3), session), 2):

@@ -64,7 +64,7 @@ def test_scripts_and_the_laboratory_work_with_the_wheel_alone(tmp_path):
         assert library.name.partition("-")[0] in notice
     # `run --on` sends all that the wheel has installed.
     sent = run(
-        tmp_path / "venv/bin/python", "-c", "from paceline._ssh.packages import paceline; print(*paceline())", cwd=tmp_path, env=bare
+        tmp_path / "venv/bin/python", "-c", "from paceline._launch.ssh.packages import paceline; print(*paceline())", cwd=tmp_path, env=bare
     )
     for name in ["paceline/bin/paceline ", "paceline/libpaceline_worker.so", "paceline.libs/libssl", "NOTICE"]:
         assert name in sent

@@ -11,7 +11,7 @@ import conftest
 import torch
 from paceline._base.backend import Assignment, Audit, Decided, Effect, Part, PartRule, Pause, Reason, Tally, Verdict, Vote
 from paceline._base.clock import clock
-from paceline._run.batching import Batching
+from paceline._agreement.batching import Batching
 from paceline._state import instances
 from paceline._base.environment import Settings
 from paceline._data.generators import Generators

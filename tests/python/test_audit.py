@@ -10,7 +10,7 @@ from paceline._base.clock import clock
 from paceline._data import contrast
 from paceline._state.stash import WeightStash
 from paceline._state.tensors import FlatModel
-from paceline._step.sketch import sketch
+from paceline._step.watchers.sketch import sketch
 from torch import nn
 from torch.nn import functional as F
 from torch.utils.checkpoint import checkpoint

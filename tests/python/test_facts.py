@@ -11,7 +11,7 @@ import torch
 from torch.optim import lr_scheduler
 from torch.utils import data
 
-from paceline._run import facts
+from paceline._agreement import facts
 from paceline._state.components import Components
 
 IMAGES = torch.rand(20, 3, 16, 16, generator=torch.Generator().manual_seed(0))

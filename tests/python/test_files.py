@@ -10,9 +10,10 @@ import torch
 from paceline._adapters import accelerator
 from paceline._base import environment, saved_folders
 from paceline._base.environment import Settings
-from paceline._run import old_files, saving
-from paceline._run.files import SharedFiles
-from paceline._run.saving import AFTER_LOOP, Board, Moment
+from paceline._patches import old_files
+from paceline._base import saving
+from paceline._patches.files import SharedFiles
+from paceline._base.saving import AFTER_LOOP, Board, Moment
 from paceline._step.session import Session
 
 
@@ -52,7 +53,7 @@ def test_the_files_of_the_main_worker_stay_and_own_paths_are_written(tmp_path, m
             boards[0].show(Moment(epoch + 1, -1))
 
     if shares_slots:
-        monkeypatch.setattr("paceline._run.saving._SLOTS", 1)
+        monkeypatch.setattr("paceline._base.saving._SLOTS", 1)
     for number, turns in enumerate(itertools.combinations(range(8), 4)):
         (folder := tmp_path / str(number)).mkdir()
         words = memoryview(bytearray(Board.BYTES)).cast("q")

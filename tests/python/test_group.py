@@ -8,7 +8,7 @@ import pytest
 import torch
 from conftest import DEADLINE, wait_for
 
-from paceline._run.group import Group, Invitation
+from paceline._engines.group import Group, Invitation
 
 
 def group_with(monkeypatch, backend, may_spread=False, **variables):

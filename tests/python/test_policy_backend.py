@@ -8,11 +8,11 @@ import types
 import pytest
 import torch
 from paceline import script
-from paceline._run import policy
+from paceline._engines import policy
 from paceline._base.environment import Settings
 from paceline.errors import InvalidArgument
-from paceline._run.server_optimizer import ServerOptimizer
-from paceline._run.stopwatch import Stopwatch
+from paceline._engines.server_optimizer import ServerOptimizer
+from paceline._engines.stopwatch import Stopwatch
 from paceline._step.session import Session
 from paceline._step.gate import warn_of_step_outside_loop
 

@@ -8,8 +8,8 @@ import pytest
 import torch
 from fake_run import FakeRun, SparseBackend, sparse_session
 from paceline._adapters.loops import LoaderLoop
-from paceline._run import saving
-from paceline._run.policy import PolicyBackend
+from paceline._base import saving
+from paceline._engines.policy import PolicyBackend
 from paceline._state import instances
 from paceline._state.averages import Averages
 from paceline._state.components import Components

@@ -11,7 +11,7 @@ import conftest  # noqa: F401, it finds the package
 import numpy
 import pytest
 import torch
-from paceline._run import policy
+from paceline._engines import policy
 from paceline._state import state, tensors
 from paceline._data.generators import Generators
 from paceline._data.order import Order

@@ -4,7 +4,7 @@ import itertools
 
 import pytest
 import torch
-from paceline._run.saving import AFTER_LOOP, Board, Moment
+from paceline._base.saving import AFTER_LOOP, Board, Moment
 
 NOW = Moment(3, AFTER_LOOP)
 

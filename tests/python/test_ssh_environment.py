@@ -12,10 +12,10 @@ import sys
 import zipfile
 
 import pytest
-from paceline._ssh import packages, probes
-from paceline._ssh.environment import Environment
-from paceline._ssh.host import HostError
-from paceline._ssh.settings import Settings
+from paceline._launch.ssh import packages, probes
+from paceline._launch.ssh.environment import Environment
+from paceline._launch.ssh.host import HostError
+from paceline._launch.ssh.settings import Settings
 from paceline.errors import InvalidArgument
 from uv import find_uv_bin
 

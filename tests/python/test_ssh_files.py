@@ -7,11 +7,11 @@ import tarfile
 
 import pytest
 
-from paceline._ssh.fetch import unpack
-from paceline._ssh.files import Files
-from paceline._ssh.host import HostError
-from paceline._ssh.launch import token_for_hosts
-from paceline._ssh.settings import read_hosts
+from paceline._launch.ssh.fetch import unpack
+from paceline._launch.ssh.files import Files
+from paceline._launch.ssh.host import HostError
+from paceline._launch.ssh.launch import token_for_hosts
+from paceline._launch.ssh.settings import read_hosts
 from paceline.errors import InvalidArgument
 
 KEY = "-----BEGIN OPENSSH PRIVATE KEY-----\nabc"

@@ -7,7 +7,7 @@ import pytest
 import torch
 from fake_run import FakeRun, sparse_session
 from paceline._base import environment
-from paceline._run import facts
+from paceline._agreement import facts
 from paceline._data import stream
 from paceline._base.backend import Effect
 from paceline._base.environment import Settings

@@ -9,7 +9,7 @@ from fake_run import FakeRun, Partitions, sparse_session
 from paceline._adapters.loops import LoaderLoop
 from paceline._adapters.windows import MicroBatchLoop
 from paceline._base.backend import Effect
-from paceline._step import sums
+from paceline._step.watchers import sums
 from torch.utils.data import DataLoader, TensorDataset
 
 

@@ -9,9 +9,8 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from paceline import _compat, _patches
-from paceline._base import saved_folders
+from paceline._base import saved_folders, saving
 from paceline._data.order import length_of
-from paceline._run import saving
 from paceline._step.session import current
 
 

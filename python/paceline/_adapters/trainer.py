@@ -32,8 +32,8 @@ from paceline._base.backend import ENDLESS, TRAINING_OVER, Effect
 from paceline._base.environment import Settings
 from paceline._data.order import Order, can_share, length_of
 from paceline._step import telemetry
-from paceline._step.audit import keeping_counters
 from paceline._step.session import Session
+from paceline._step.watchers.audit import keeping_counters
 from paceline.errors import InvalidArgument
 
 _Event = Callable[[TrainingArguments, TrainerState, TrainerControl], TrainerControl]

@@ -39,7 +39,7 @@ def note_folder(folder: object) -> None:
 
 
 def results(run: Path) -> set[Path]:
-    """Returns the results in all listed folders. `_ssh/workspace.py` does the same in a shell."""
+    """Returns the results in all listed folders. `_launch/ssh/workspace.py` does the same in a shell."""
     listing = os.fsdecode((run / _LIST).read_bytes()) if (run / _LIST).exists() else ""
     return {path for folder in listing.split("\0")[:-1] for path in _results_in(Path(folder), run)}
 

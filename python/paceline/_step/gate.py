@@ -20,11 +20,11 @@ from paceline._base.backend import Effect
 from paceline._base.clock import clock
 from paceline._base.process import logger
 from paceline._state.schedules import Schedule, Scheduler
-from paceline._step.counters import CounterWatch
 from paceline._step.phase import OpenPhase
-from paceline._step.sums import SchedulerWatch
 from paceline._step.telemetry import SessionState
 from paceline._step.updates import needs_closure
+from paceline._step.watchers.counters import CounterWatch
+from paceline._step.watchers.sums import SchedulerWatch
 
 
 class _Session(SessionState, Protocol):

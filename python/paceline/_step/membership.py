@@ -6,11 +6,12 @@ import dataclasses
 from collections.abc import Callable
 from typing import Any
 
+from paceline._agreement import facts, origin
+from paceline._agreement.samples import AUGMENTED
 from paceline._base import versions
 from paceline._base.backend import Backend, Effect, Enrollment, report_doubt
 from paceline._data.generators import seed_apart
-from paceline._run import facts, origin, torchrun
-from paceline._run.samples import AUGMENTED
+from paceline._patches import torchrun
 from paceline._state.components import Components
 from paceline._state.replica import Replica
 from paceline._step.setup import Setup
@@ -21,10 +22,10 @@ Connect = Callable[[Setup, Enrollment, Replica], Backend]
 def connect(setup: Setup, enrollment: Enrollment, replica: Replica) -> Backend:
     """Joins the run with the back end of the run's engine."""
     if not setup.settings.policy:
-        from paceline._run.lockstep import LockstepBackend
+        from paceline._engines.lockstep import LockstepBackend
 
         return LockstepBackend(setup.settings, enrollment, replica)
-    from paceline._run.policy import PolicyBackend
+    from paceline._engines.policy import PolicyBackend
 
     return PolicyBackend(setup.settings, enrollment, replica)
 

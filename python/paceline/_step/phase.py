@@ -4,23 +4,22 @@ from __future__ import annotations
 
 import functools
 
-from paceline._base import transfers
+from paceline._base import saving, transfers
 from paceline._base.backend import Backend
 from paceline._base.clock import clock
-from paceline._run import saving
 from paceline._state.replica import Replica
-from paceline._step.audit import Auditor
-from paceline._step.counters import CounterWatch, SkipWatch
 from paceline._step.cursor import Cursor, Window
-from paceline._step.findings import CopyWatch, UnknownParameterWatch
-from paceline._step.frozen import FrozenWatch
 from paceline._step.gradients import GradientAverager
-from paceline._step.losses import LossWeigher
-from paceline._step.missed_saves import MissedSaves
-from paceline._step.noise import NoiseWatch
 from paceline._step.setup import Setup
 from paceline._step.step import Step
-from paceline._step.watcher import Watcher
+from paceline._step.watchers.audit import Auditor
+from paceline._step.watchers.counters import CounterWatch, SkipWatch
+from paceline._step.watchers.findings import CopyWatch, UnknownParameterWatch
+from paceline._step.watchers.frozen import FrozenWatch
+from paceline._step.watchers.losses import LossWeigher
+from paceline._step.watchers.missed_saves import MissedSaves
+from paceline._step.watchers.noise import NoiseWatch
+from paceline._step.watchers.watcher import Watcher
 
 
 class OpenPhase:

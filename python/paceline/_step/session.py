@@ -30,28 +30,29 @@ import torch
 from torch.optim import Optimizer
 from torch.utils.data import DataLoader
 
-from paceline._base import environment, process, watchdog
+from paceline._base import environment, process, saving, watchdog
 from paceline._base.backend import ENDLESS, Backend, Decided, Effect, Enrollment, Phase
 from paceline._base.clock import clock
 from paceline._base.environment import Settings
 from paceline._data.division import Iteration
-from paceline._run import files, saving
+from paceline._patches import files
 from paceline._state.components import Components
 from paceline._state.replica import Framework, Progress, Record, Replica
 from paceline._state.tensors import FlatModel
-from paceline._step import findings, telemetry
-from paceline._step.counters import CounterWatch
+from paceline._step import telemetry
 from paceline._step.cursor import Cursor, Window
 from paceline._step.gate import UpdateGate
 from paceline._step.gradients import GradientAverager
-from paceline._step.losses import LossWeigher
 from paceline._step.membership import Connect, Membership, connect
 from paceline._step.phase import OpenPhase
 from paceline._step.setup import Setup
 from paceline._step.skips import report_disagreement
 from paceline._step.step import Step
-from paceline._step.sums import LossReport, SchedulerWatch
-from paceline._step.watcher import Watcher
+from paceline._step.watchers import findings
+from paceline._step.watchers.counters import CounterWatch
+from paceline._step.watchers.losses import LossWeigher
+from paceline._step.watchers.sums import LossReport, SchedulerWatch
+from paceline._step.watchers.watcher import Watcher
 from paceline.errors import InvalidArgument
 
 

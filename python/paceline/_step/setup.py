@@ -9,6 +9,8 @@ from typing import Any, Literal
 from torch.optim import Optimizer
 from torch.utils.data import DataLoader
 
+from paceline._agreement.batching import Batching, ask_run
+from paceline._agreement.samples import UNSEEDED
 from paceline._base.backend import ENDLESS, Auditing, Enrollment, Phase
 from paceline._base.environment import Settings
 from paceline._data.costs import Costs
@@ -17,8 +19,6 @@ from paceline._data.order import Order, OwnDataOrder
 from paceline._data.prefetcher import Prefetcher
 from paceline._data.reader import Reader
 from paceline._data.stream import Stream, is_stream
-from paceline._run.batching import Batching, ask_run
-from paceline._run.samples import UNSEEDED
 from paceline._state.replica import Replica
 from paceline._state.tensors import FlatModel
 from paceline._step import updates

@@ -151,7 +151,7 @@ class PartsOnDemand final : public EqualParts {
  private:
   // Some of a part's time is fixed, so four quarters take longer than the whole batch would. Eight
   // early steps have parts of half the size. From the two sizes, the scripts calibrate their time
-  // alone (_run/stopwatch.py). A whole batch would show it too, but its gradient would be very
+  // alone (_engines/stopwatch.py). A whole batch would show it too, but its gradient would be very
   // late.
   std::uint64_t parts_in(std::uint64_t step) const override {
     constexpr std::uint64_t kEvery = 16;

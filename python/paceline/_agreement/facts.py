@@ -1,0 +1,258 @@
+"""Collects what decides the training on this machine. The run compares it with the first machine's (paceline/core/agreement.h).
+
+A fact counts only if both machines state it. So this module leaves out whatever a restarted or resumed script may have changed.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import copy
+import dataclasses
+import functools
+import inspect
+import math
+import numbers
+import os
+import pathlib
+import re
+import socket
+import sys
+import types
+import zlib
+from collections.abc import Iterator, Mapping, Sequence, Sized
+from typing import Any
+
+import numpy
+import torch
+from torch.optim import Optimizer
+from torch.utils import data
+
+from paceline import _compat
+from paceline._agreement import samples
+from paceline._data.stream import Stream
+from paceline._state.components import Components
+
+_PACKAGES = ("torch", "torchvision", "torchaudio", "transformers", "tokenizers", "accelerate", "peft", "trl", "lightning", "timm")
+_MAX_FILES, _MAX_FILE_BYTES, _MAX_DATA_SETS = 500, 2**20, 50
+_ROUNDING = 1e-6  # A setting may be a float32 on one machine.
+_RATES = {"lr", "initial_lr", "max_lr", "min_lr"}
+_NO_OPTIMIZER_SETTINGS = {"params", "param_names", "fused", "foreach", "capturable", "differentiable"}
+_NO_SCHEDULER_SETTINGS = {
+    *("last_epoch", "step_count", "last_lr", "best", "num_bad_epochs", "cooldown_counter", "T_cur", "T_i"),
+    *("is_initial", "get_lr_called_within_step", "verbose", "base_lrs"),
+}
+_PROBED_STEPS = (0, 1, 2, 5, *(digit * 10**power for power in range(1, 6) for digit in (1, 2, 3, 5, 7)))
+
+
+@dataclasses.dataclass(frozen=True)
+class Fact:
+    """The fields of `protocol::Fact`."""
+
+    topic: str
+    name: str
+    value: str
+    numbers: Sequence[float] = ()
+    tolerance: float = 0.0
+    is_decisive: bool = True
+
+
+def collect(
+    components: Components, loader: data.DataLoader[Any] | None, epoch: int, settings: Mapping[str, object], accepted: Sequence[str]
+) -> dict[str, Any]:
+    """Returns a `protocol::Profile` without its batch size. `settings` has what a framework adds to the optimizer, such as clipping."""
+    facts = [
+        *(_data_facts(loader, epoch) if loader is not None and "data" not in accepted else ()),
+        *_optimizer_facts(components),
+        *(fact for name, value in settings.items() for fact in _setting("optimizer", name, [value])),
+        *_schedule_facts(components.schedulers),
+        *_software_facts(),
+    ]
+    return {"machine": socket.gethostname(), "facts": [dataclasses.asdict(fact) for fact in facts], "accepted": list(accepted)}
+
+
+def of_stream(stream: Stream) -> list[dict[str, Any]]:
+    """Returns the facts of a stream that has begun. A part that changes from read to read is only doubtful, because it may be noise."""
+    first: list[dict[str, samples.Content]] = []
+    second = first
+    with contextlib.suppress(Exception):  # A sample may be any object.
+        first, second = ([samples.describe(sample) for sample in read] for read in stream.first_samples())
+    random = {key for one, other in zip(first, second) for key in one if one[key] != other.get(key)}
+    found = [Fact("data", "the num_workers that decides the order of the stream", str(stream.processes))]
+    for number, parts in enumerate(first):
+        for key, content in parts.items():
+            if key not in random:
+                is_sure = not random or len(first) >= 8  # In a few random samples, a label may be equal by chance.
+                name = f"sample {number}{key} of the stream (which must not be sharded)"
+                found.append(Fact("data", name, *content.fields, is_decisive=is_sure))
+            elif number == 0:
+                found.append(Fact("data", f"sample 0{key} of the stream (which needs a seed)", *content.fields, is_decisive=False))
+    return [dataclasses.asdict(fact) for fact in found]
+
+
+# ---- values ----
+
+
+def _leaves(value: object, depth: int = 4) -> list[Any]:
+    """Returns the numbers and words of a setting. Raises TypeError if it holds anything else."""
+    if isinstance(value, (torch.Tensor, numpy.ndarray, numpy.generic)) and math.prod(value.shape) <= 1000:
+        value = value.tolist()
+    if value is None or isinstance(value, (str, numbers.Real)):
+        return [value]
+    if isinstance(value, Mapping):
+        value = sorted(value.items(), key=lambda pair: str(pair[0]))
+    if not depth or not isinstance(value, (list, tuple)):
+        raise TypeError(type(value))
+    return [leaf for child in value for leaf in _leaves(child, depth - 1)]
+
+
+def _setting(topic: str, name: str, values: Sequence[object], is_rate: bool = False) -> Iterator[Fact]:
+    """Yields the fact of a setting that has one value for each group of parameters, unless the values cannot be compared."""
+    try:
+        groups = [_leaves(value) for value in values]
+    except TypeError:
+        return
+    leaves = [leaf for group in (groups[:1] if groups.count(groups[0]) == len(groups) else groups) for leaf in group]
+    are_numbers = all(type(leaf) in (int, float) and abs(leaf) < 1e300 for leaf in leaves)
+    text = samples.shorten(", ".join(f"{leaf:.7g}" if isinstance(leaf, float) else str(leaf) for leaf in leaves) or "empty")
+    # Only rates need numbers: in the distance of two vectors, a large number would hide the difference of a small one.
+    rates = [float(leaf) for leaf in leaves] if are_numbers and (is_rate or len(leaves) == 1) else []
+    yield Fact(topic, name, text, rates, _ROUNDING)
+
+
+def _named(objects: Sequence[Any], word: str) -> Iterator[tuple[str, Any]]:
+    """Another kind of object gets another name, because its settings mean other things."""
+    for number, component in enumerate(objects, 1):
+        yield type(component).__name__ + (f" ({word} {number})" if len(objects) > 1 else ""), component
+
+
+def _kinds(objects: Sequence[Any]) -> str:
+    return samples.shorten(", ".join(type(component).__name__ for component in objects) or "none")
+
+
+# ---- data ----
+
+
+def _data_facts(loader: data.DataLoader[Any], epoch: int) -> Iterator[Fact]:
+    sampler = getattr(loader.batch_sampler, "sampler", loader.sampler)
+    found: list[tuple[str, Any]] = [("the training set", loader.dataset)]
+    subsets = [("the sampler", sampler.indices)] if isinstance(sampler, data.SubsetRandomSampler) else []
+    for name, dataset in found:
+        with contextlib.suppress(TypeError, NotImplementedError):  # It has no length.
+            yield Fact("data", f"the length of {name}", str(len(dataset)))
+        if isinstance(dataset, data.Subset):
+            subsets.append((name, dataset.indices))
+            found.append((f"the source of {name}", dataset.dataset))
+        elif isinstance(dataset, data.ConcatDataset):
+            found += [(f"part {number} of {name}", part) for number, part in enumerate(dataset.datasets, 1)]
+        del found[_MAX_DATA_SETS:]
+    for name, indices in subsets:
+        with contextlib.suppress(TypeError, ValueError, OverflowError):  # The keys are no numbers.
+            chosen = numpy.asarray(indices.cpu() if isinstance(indices, torch.Tensor) else indices, dtype="<i8")
+            yield Fact("data", f"the subset of {name}", f"{chosen[:4].tolist()}... (checksum {zlib.crc32(chosen.tobytes()):08x})")
+    yield Fact("data", "the loader's order", "sequential" if isinstance(sampler, data.SequentialSampler) else "shuffled")
+    if isinstance(drops := getattr(loader.batch_sampler, "drop_last", None), bool):
+        yield Fact("data", "the loader's drop_last", str(drops))
+    if isinstance(loader.dataset, Sized) and not isinstance(loader.dataset, data.IterableDataset):
+        for name, content in samples.read_some(loader).items():
+            yield Fact("data", f"{name} in epoch {epoch}" if epoch else name, *content.fields)  # A data set may change with the epoch.
+
+
+# ---- optimizers and schedulers ----
+
+
+def _is_fresh(optimizer: Optimizer, schedulers: Sequence[Any]) -> bool:
+    """Returns False if the script has loaded a checkpoint. Then the groups have the settings of some later step."""
+    has_stepped = any(state and float(state.get("step", 1)) for state in optimizer.state.values() if isinstance(state, dict))
+    return not has_stepped and all(getattr(scheduler, "last_epoch", 0) <= 0 for scheduler in schedulers)
+
+
+def _optimizer_facts(components: Components) -> Iterator[Fact]:
+    yield Fact("optimizer", "the optimizer", _kinds(components.optimizers))
+    for name, optimizer in _named(components.optimizers, "optimizer"):
+        groups, defaults = optimizer.param_groups, getattr(optimizer, "defaults", None) or {}
+        keys = {key for group in groups for key in group}
+        changing = set() if _is_fresh(optimizer, components.schedulers) else keys - (_RATES - {"lr"})
+        if "initial_lr" in keys:  # A scheduler has set the rate of its first step, which may follow from the batch size.
+            changing |= {"lr", "momentum", "betas"} if "max_momentum" in keys else {"lr"}
+        for key in sorted(defaults.keys() - _NO_OPTIMIZER_SETTINGS):
+            yield from _setting("optimizer", f"the {key} of {name}", [defaults[key]], key in _RATES)
+        for key in sorted(keys - changing - _NO_OPTIMIZER_SETTINGS):
+            yield from _setting("optimizer", f"the {key} in the groups of {name}", [group.get(key) for group in groups], key in _RATES)
+        yield from _setting("optimizer", f"the number of tensors in the groups of {name}", [[len(group["params"]) for group in groups]])
+
+
+def _schedule_facts(outer: Sequence[Any]) -> Iterator[Fact]:
+    schedulers = [nested for one in outer for nested in (one, *_compat.inner_schedulers(one))]
+    yield Fact("schedule", "the scheduler", _kinds(schedulers))
+    for name, scheduler in _named(schedulers, "scheduler"):
+        values = {key.lstrip("_"): value for key, value in getattr(scheduler, "__dict__", {}).items()}
+        keys = values.keys() - _NO_SCHEDULER_SETTINGS
+        if not type(scheduler).__module__.startswith("torch.optim."):  # Nobody knows which of its attributes are its state.
+            keys &= inspect.signature(type(scheduler).__init__).parameters.keys() if getattr(scheduler, "last_epoch", 0) <= 0 else set()
+        for key in sorted(keys):
+            yield from _setting("schedule", f"the {key} of {name}", [values[key]])
+        with contextlib.suppress(Exception):  # A function of the script may raise anything, for example after its last step.
+            functions = [_without_effects(function) for function in values.get("lr_lambdas", ())]
+            for step in _PROBED_STEPS if functions else ():
+                factors = [round(float(function(step)), 12) for function in functions]
+                if factors != [round(float(function(step)), 12) for function in functions]:
+                    break
+                yield from _setting("schedule", f"the factor of {name} at step {step}", factors)
+
+
+def _without_effects(function: Any) -> Any:
+    """Returns a copy of a function, because the original may count its calls."""
+    if isinstance(function, types.MethodType):
+        return types.MethodType(function.__func__, copy.copy(function.__self__))
+    if not isinstance(function, types.FunctionType):
+        return copy.copy(function)
+    values = [cell.cell_contents for cell in function.__closure__ or ()]
+    cells = tuple(types.CellType(copy.copy(value) if isinstance(value, (list, dict, Iterator)) else value) for value in values)
+    result = types.FunctionType(function.__code__, dict(function.__globals__), None, function.__defaults__, cells)
+    result.__kwdefaults__ = function.__kwdefaults__
+    return result
+
+
+# ---- software ----
+
+
+def _software_facts() -> Iterator[Fact]:
+    for name in _PACKAGES:
+        if version := getattr(sys.modules.get(name), "__version__", None):  # After a plus sign it names the build, such as cu121.
+            yield Fact("versions", f"the version of {name}", str(version).partition("+")[0], is_decisive=False)
+    for name, path in sorted(_code_files().items(), key=lambda entry: (_is_installed(entry[1]), entry[0]))[:_MAX_FILES]:
+        with contextlib.suppress(OSError):
+            if path.suffix == ".py" and path.stat().st_size <= _MAX_FILE_BYTES:
+                yield Fact("code", f"the file {samples.shorten(name)}", "", [_checksum_of_code(path)], is_decisive=not _is_installed(path))
+
+
+def _is_installed(path: pathlib.Path) -> bool:
+    """Beside an installed script lie all packages."""
+    return not {"site-packages", "dist-packages"}.isdisjoint(path.parts)
+
+
+def _code_files() -> dict[str, pathlib.Path]:
+    """Returns the script, and what it has imported from its own folder, the working folder or `src`, by their paths in that folder."""
+    main = sys.modules["__main__"]
+    if not getattr(main, "__file__", None):
+        return {}
+    script = pathlib.Path(str(main.__file__)).resolve()
+    own = script.parents[main.__spec__.name.count(".") if main.__spec__ else 0]
+    folders = [str(own)]
+    with contextlib.suppress(FileNotFoundError):  # The script has deleted its working folder.
+        folders += [os.getcwd(), os.path.abspath("src")]
+    files = {str(script.relative_to(own)): script}
+    for name, module in list(sys.modules.items()):
+        file, package = getattr(module, "__dict__", {}).get("__file__"), name.partition(".")[0]
+        file = os.path.normpath(file) if isinstance(file, str) and package != "paceline" else ""
+        for folder in folders:
+            # A virtual environment in the folder has other names than the packages inside it.
+            if file.startswith((f"{folder}/{package}/", f"{folder}/{package}.py")):
+                files[os.path.relpath(file, folder)] = pathlib.Path(file)
+    return files
+
+
+@functools.cache  # A further training in this process runs the same code, even if somebody has edited the file.
+def _checksum_of_code(path: pathlib.Path) -> int:
+    """Leaves out the line that names the interpreter, because installers write a local path there."""
+    return zlib.crc32(re.sub(rb"\A#!.*", b"", path.read_bytes().replace(b"\r\n", b"\n")))

@@ -1,0 +1,119 @@
+"""Lists what this machine's Python has installed or cached, in the form in which it goes to another machine.
+
+A package from an index travels as its name and version. Any other package travels as its installed files. So a host
+needs no git, no compiler and no credentials, and it never sees the address from which a package came.
+"""
+
+from __future__ import annotations
+
+import importlib.metadata
+import importlib.util
+import json
+import os
+import pkgutil
+import re
+from pathlib import Path
+from urllib.parse import unquote, urlparse
+
+from paceline._base.environment import program
+from paceline._launch.ssh.files import Files as Folder
+from paceline.errors import InvalidArgument
+
+Files = dict[str, Path | bytes]  # The content of a folder for PYTHONPATH, by relative path. Commands are in bin/.
+
+# These packages have one build for each kind of hardware.
+_TORCH = {"torch", "torchvision", "torchaudio", "torchcodec", "torchao", "xformers"}
+# The host's build of PyTorch brings its own choice of these packages.
+_GPU_LIBRARY = re.compile(r"nvidia-(cu|nv|nccl).*|cuda-(toolkit|bindings)|(pytorch-)?triton(-rocm|-xpu)?|rocm(-sdk.*)?")
+HF_VARIABLES = {"hub": "HF_HUB_CACHE", "datasets": "HF_DATASETS_CACHE"}  # Without a network, `datasets` reads only its own cache.
+
+
+class Packages:
+    """All packages that a script can import here, except Paceline."""
+
+    def __init__(self) -> None:
+        self.pins: list[str] = []  # Lines of "KIND NAME==VERSION". KIND is torch, index or system.
+        self.files: Files = {}
+        self.paths: list[Path] = []  # Folders inside the working folder that hold editable packages.
+        seen = {"", "paceline", "uv"}
+        for package in importlib.metadata.distributions():
+            # A build leaves an egg-info beside the sources, which must not hide the installed package.
+            if Path(str(package.locate_file(""))).resolve() == Path.cwd():
+                continue
+            name = re.sub(r"[-_.]+", "-", package.name or "").lower()
+            if name not in seen and not _GPU_LIBRARY.fullmatch(name):
+                seen.add(name)
+                self._add(name, package)
+
+    def _add(self, name: str, package: importlib.metadata.Distribution) -> None:
+        origin = package.read_text("direct_url.json")
+        if name in _TORCH:
+            self.pins.append(f"torch {name}=={package.version.partition('+')[0]}")
+        elif (package.read_text("INSTALLER") or "").strip() in ("", "conda", "debian", "rpm"):
+            self.pins.append(f"system {name}=={package.version}")
+        elif not origin:
+            self.pins.append(f"index {name}=={package.version}")
+        else:
+            is_editable = json.loads(origin).get("dir_info", {}).get("editable")
+            for file in package.files or []:
+                path = Path(file.locate())
+                if file.name == "direct_url.json" or file.suffix == ".pyc" or not path.is_file():
+                    continue
+                if file.parts[0] == "..":
+                    if file.parent.name == "bin":
+                        self.files[f"bin/{file.name}"] = _command(path)
+                elif not is_editable or file.parts[0].endswith(".dist-info"):
+                    self.files[str(file)] = path
+            if is_editable:
+                self._add_sources(name, package, Path(unquote(urlparse(json.loads(origin)["url"]).path)).resolve())
+
+    def _add_sources(self, name: str, package: importlib.metadata.Distribution, project: Path) -> None:
+        modules = (package.read_text("top_level.txt") or "").split()
+        if not modules:  # Only setuptools writes that file.
+            roots = [line for file in package.files or [] if file.suffix == ".pth" for line in file.read_text().splitlines()]
+            modules = [name.replace("-", "_"), *(module.name for module in pkgutil.iter_modules(roots) if module.ispkg)]
+        for spec in filter(None, map(importlib.util.find_spec, modules)):
+            for source in filter(Path.exists, map(Path, spec.submodule_search_locations or [str(spec.origin)])):
+                if source.parent.resolve().is_relative_to(Path.cwd()) and source.stem == spec.name:
+                    self.paths.append(source.parent.resolve())
+                else:
+                    self.files |= _without_secrets(source.resolve(), spec.name if source.is_dir() else source.name, project)
+
+
+def paceline() -> Files:
+    """Returns this very Paceline in the layout of its wheel, also if it runs from a build tree."""
+    package = Path(__file__).parents[2]
+    files: Files = {"paceline/bin/paceline": Path(program())}
+    for folder in [package, *package.parent.glob("paceline.libs"), *package.parent.glob("paceline-*.dist-info/licenses")]:
+        files |= {str(path.relative_to(folder.parent)): path for path in folder.rglob("*") if path.is_file()}
+    return {name: path for name, path in files.items() if "/." not in name and "/__pycache__/" not in name}
+
+
+def from_hugging_face(name: str) -> dict[str, dict[str, Path]]:
+    """Returns the cached files of a model or data set, by folder, such as hub/models--gpt2."""
+    home = os.environ.get("HF_HOME") or f"{os.environ.get('XDG_CACHE_HOME') or '~/.cache'}/huggingface"
+    hub, datasets = (Path(os.environ.get(variable) or f"{home}/{cache}").expanduser() for cache, variable in HF_VARIABLES.items())
+    repositories = [f"{kind}--{name.replace('/', '--')}" for kind in ("models", "datasets")]
+    folders = {f"hub/{folder}": hub / folder for folder in repositories if (hub / folder / "snapshots").is_dir()}
+    key = re.sub("[_/]", "", name).lower()  # `datasets` keeps me/TinyStories in me___tiny_stories.
+    folders |= {f"datasets/{path.name}": path for path in datasets.glob("*") if path.name.replace("_", "").lower() == key}
+    if not folders:
+        raise InvalidArgument(f"{name} is not in {hub}", "load it once on this machine, and name it as the script does", "--hf-cache")
+    return {folder: _cached_files(path) for folder, path in folders.items()}
+
+
+def _cached_files(folder: Path) -> dict[str, Path]:
+    """Snapshots are links to blobs. A data set's locks and results of map() change with each run."""
+    files = {str(path.relative_to(folder)): path.resolve() for path in sorted(folder.rglob("*")) if path.is_file()}
+    return {name: path for name, path in files.items() if not re.search(r"^blobs/|\.lock$|/cache-\w+\.arrow$", name)}
+
+
+def _without_secrets(source: Path, to: str, project: Path) -> dict[str, Path]:
+    root = project if project in source.parents else source.parent
+    package = str(source.relative_to(root))
+    return {to + name.removeprefix(package): root / name for name in Folder(root, root / "runs", package).of_package()}
+
+
+def _command(path: Path) -> bytes:
+    """An installer has written this machine's Python into the first line, or into three lines if its path is unusual."""
+    return re.sub(rb"\A#!(.*python.*|/bin/sh\n'''exec'.*\n' ''')", b"#!/usr/bin/env python3", path.read_bytes())

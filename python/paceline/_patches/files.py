@@ -1,0 +1,234 @@
+"""Lets all workers call `torch.save` with one path, and then rename, link, copy or remove that file.
+
+The main worker claims each path that it writes, with a marker in the run's folder. Another worker leaves the main worker's file alone,
+and waits until the main worker has done the same thing. It writes all other paths as the script asks.
+
+A new file takes the place of the old one, because any other worker may be reading it, also from another machine. A file that the script
+has open, or that cannot be replaced, is written in place.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import io
+import os
+import pathlib
+import shutil
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import torch
+
+from paceline import _patches
+from paceline._base import saved_folders, saving
+from paceline._base.environment import Settings
+from paceline._base.process import logger
+from paceline._patches import old_files
+from paceline.errors import Refused
+
+_Function = Callable[..., Any]
+_LOCK_SECONDS = 5.0  # A stopped worker holds up the others no longer.
+_WRITE_SECONDS = 600.0
+_MAX_LINKS = 40
+
+
+class _Wrapped:
+    """Stands in for a built-in function. A Python function would become a method if a class had it as an attribute."""
+
+    def __init__(self, usual: _Function, wrapper: _Function, module: str) -> None:
+        functools.update_wrapper(self, usual)
+        self._usual, self._wrapper, self._process, self.__module__ = usual, wrapper, os.getpid(), module
+
+    def __call__(self, *args: Any, **kwargs: Any) -> Any:
+        is_other = os.getpid() != self._process or any(name.endswith("dir_fd") for name in kwargs)
+        return self._usual(*args, **kwargs) if is_other else self._wrapper(self._usual, *args, **kwargs)
+
+    def __reduce__(self) -> str:
+        return self._usual.__name__
+
+
+class SharedFiles:
+    """Wraps a worker's file operations. `position` returns the script's moment, and whether it is behind the run."""
+
+    def __init__(
+        self, settings: Settings, board: Callable[[], saving.Board | None], position: Callable[[], tuple[saving.Moment, bool]]
+    ) -> None:
+        self._folder, self._board, self._position = settings.folder_now, board, position
+        self._old = old_files.of_worker(settings)
+        self._has_warned = False
+        self._has_other_writers = settings.locals > 1 or self._old.may_find_some()
+        self._follow_saved_files: Callable[[], None] = lambda: None
+        self._known: dict[str, object] = {}  # Paths that the script has saved to, each with the identity of this worker's last file there.
+
+    def install(self) -> None:
+        """Without other writers, no path is shared before it is saved. So `os` and `shutil` stay as they are until then."""
+        _patches.SAVE.replace(torch, "save", _Wrapped(torch.save, self.save, "torch"))
+        self._follow_saved_files = functools.cache(self._wrap_file_operations)
+        if self._has_other_writers:  # The script may import these functions by their names.
+            self._follow_saved_files()
+
+    def _wrap_file_operations(self) -> None:
+        wrappers: dict[str, _Function] = {"link": self.copy, "copyfile": self.copy, "rename": self.move, "replace": self.move}
+        wrappers |= {"remove": self.remove, "unlink": self.remove}
+        for patch, module in ((_patches.FILES, os), (_patches.COPY, shutil)):
+            for name in patch.names.split():
+                patch.replace(module, name, _Wrapped(getattr(module, name), wrappers[name], module.__name__))
+
+    def save(self, usual: _Function, obj: object, f: Any, *args: Any, **kwargs: Any) -> None:
+        saved_folders.note_file(f)
+        if name := _name_of(f):
+            name = _follow_own_links(name)
+            self._write(name, name, lambda part: usual(obj, part, *args, **kwargs))
+        elif isinstance(f, io.BufferedWriter) and f.mode == "wb" and (name := _name_of(f.name)):
+            self._write_open(name, f, lambda: usual(obj, f, *args, **kwargs))
+        else:
+            usual(obj, f, *args, **kwargs)
+
+    def copy(self, usual: _Function, src: Any, dst: Any, **kwargs: Any) -> Any:
+        if not self._known or (source := _name_of(src)) not in self._known or not (name := _name_of(dst)):
+            return usual(src, dst, **kwargs)
+        saved_folders.note_file(name)
+        self._write(_follow_own_links(name), source, lambda part: usual(src, part, **kwargs))
+        return dst
+
+    def move(self, usual: _Function, src: Any, dst: Any, **kwargs: Any) -> None:
+        if not self._known or (source := _name_of(src)) not in self._known or not (name := _name_of(dst)):
+            usual(src, dst, **kwargs)
+            return
+        saved_folders.note_file(name)
+        with self._in_turn(name, source), self._locked():
+            if self._is_foreign(source) or (not os.path.exists(source) and os.path.exists(name)):  # Another worker has moved it.
+                return
+            if self._is_kept(name):
+                saving.unlink(source)
+            else:
+                self._publish(source, name)
+
+    def remove(self, usual: _Function, path: Any, **kwargs: Any) -> None:
+        """Another worker may have removed a shared file already. A script may remove its best model before it links a new one there."""
+        if self._known and (name := _name_of(path)) and (name in self._known or self._is_foreign(name) or self._is_like_known(name)):
+            with self._locked(), contextlib.suppress(FileNotFoundError):
+                if not self._is_foreign(name):
+                    self._old.keep(name)
+                    usual(path, **kwargs)
+        else:
+            usual(path, **kwargs)
+
+    def _write_open(self, name: str, file: io.BufferedWriter, write: Callable[[], object]) -> None:
+        """Each worker has emptied the file by opening it. They write one after another, so the last one leaves a whole file."""
+        self._old.warn_of_loss(name)
+        with self._in_turn(name, name), saving.locked(self._marker("lock of open files"), _WRITE_SECONDS):
+            write()
+            file.truncate()
+            self._known[name] = saving.identity(file.fileno())
+        if not self._leads() and self._marker(name).exists() and not self._has_warned:
+            self._has_warned = True
+            text = "paceline: several workers open %s for torch.save, so it may not be the main worker's file. Give torch.save the path"
+            logger.warning(text, name)
+
+    def _write(self, name: str, source: str, write: Callable[[str], object]) -> None:
+        with self._in_turn(name, source):
+            if self._is_kept(name):
+                return
+            if _is_pinned(name):
+                self._old.keep(name, saving.copy)
+                write(name)
+                return self._note_written(name)
+            with saving.draft(name) as part:
+                write(part)
+                with contextlib.suppress(OSError):
+                    if os.lstat(name).st_uid == os.stat(part).st_uid:  # Another user must not choose the mode.
+                        shutil.copymode(name, part)
+                with self._locked():
+                    if not self._is_kept(name):
+                        self._publish(part, name)
+
+    def _publish(self, source: str, name: str) -> None:
+        self._old.keep(name)
+        saving.replace(source, name)
+        self._note_written(name)
+
+    def _note_written(self, name: str) -> None:
+        self._known[name] = saving.identity(name)
+        self._old.note_written(name)
+
+    @contextlib.contextmanager
+    def _in_turn(self, name: str, source: str) -> Iterator[None]:
+        """The main worker claims the path before the block. Another worker waits for it if it has touched the path or the source."""
+        board, (moment, _) = self._board(), self._position()
+        assert board
+        self._follow_saved_files()
+        self._known.setdefault(name, None)
+        stamp = board.stamp(name, moment)
+        if leads := self._leads():
+            with self._locked(), contextlib.suppress(OSError):
+                self._marker(name).touch()
+        elif self._marker(name).exists() or self._marker(source).exists() or (source != name and not os.path.exists(source)):
+            board.await_save(name, moment, stamp)
+        yield
+        if leads:
+            board.show_save(stamp)
+
+    def _leads(self) -> bool:
+        """A main worker that is behind the run would save today's model as an old one."""
+        board = self._board()
+        return board is not None and board.is_main and not self._position()[1]
+
+    def _is_foreign(self, name: str) -> bool:
+        """Says whether the path is the main worker's, and has no file of this worker."""
+        return not self._is_own(name) and not self._leads() and self._marker(name).exists()
+
+    def _is_own(self, name: str) -> bool:
+        return (identity := saving.identity(name)) is not None and identity == self._known.get(name)
+
+    def _is_like_known(self, name: str) -> bool:
+        """Says whether the file has the folder and the suffix of the newest path that the script has saved to."""
+        path, known = pathlib.Path(name), pathlib.Path(next(reversed(self._known)))
+        return path.exists() and (path.parent, path.suffix) == (known.parent, known.suffix)
+
+    def _is_kept(self, name: str) -> bool:
+        """A resumed script passes through the trained epochs with its initial weights, which must replace no older file."""
+        _, is_behind = self._position()
+        if self._is_foreign(name):
+            return os.path.exists(name)
+        return is_behind and not self._is_own(name) and saving.has_content(name)
+
+    def _marker(self, name: str) -> pathlib.Path:
+        return saving.marker(self._folder(), name)
+
+    def _locked(self) -> contextlib.AbstractContextManager[None]:
+        """No claim comes between a worker's look at a marker and its change."""
+        return saving.locked(self._marker("lock"), _LOCK_SECONDS)
+
+
+def _is_pinned(name: str) -> bool:
+    """Says whether the file must stay the same file: this process has it open, or it is a mount point, as in a container."""
+    if not os.path.exists(name):
+        return False
+    for descriptor in os.listdir("/proc/self/fd"):
+        with contextlib.suppress(OSError):
+            if os.path.samestat(os.fstat(int(descriptor)), os.stat(name)):
+                return True
+    return os.fsencode(name).replace(b" ", rb"\040") in pathlib.Path("/proc/self/mounts").read_bytes().split()
+
+
+def _follow_own_links(name: str) -> str:
+    """Another user's link must not choose the file that this user replaces. The kernel checks only links that it follows itself."""
+    for _ in range(_MAX_LINKS):
+        if not os.path.islink(name):
+            return name
+        if os.lstat(name).st_uid not in (0, os.geteuid()):
+            break
+        folder, file = os.path.split(os.path.join(os.path.dirname(name), os.readlink(name)))
+        name = os.path.join(os.path.realpath(folder), file)
+    raise Refused("this link is another user's, or leads to itself", "remove it, or name another file", name)
+
+
+def _name_of(path: object) -> str:
+    """Returns the absolute path of a regular or missing file in a folder that this process can write to, or else an empty string."""
+    if not isinstance(path, (str, os.PathLike)) or (os.path.exists(path) and not os.path.isfile(path)):
+        return ""
+    folder, name = os.path.split(os.fsdecode(path))
+    folder = os.path.realpath(folder)
+    return os.path.join(folder, name) if os.access(folder, os.W_OK) and not folder.startswith("/proc/") else ""

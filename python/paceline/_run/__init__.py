@@ -1,1 +1,0 @@
-"""Talks to the run: the back ends of both engines, and what the workers must agree on."""

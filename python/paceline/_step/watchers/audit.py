@@ -1,0 +1,280 @@
+"""Makes this worker's readings for the run's audits. paceline/lockstep/audit plans and judges them."""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import random
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Any
+
+import numpy
+import torch
+
+from paceline import _compat, _patches
+from paceline._base.backend import Backend, Sketch
+from paceline._base.clock import clock
+from paceline._data.division import Iteration
+from paceline._data.draws import SEED, Draws, call_alike
+from paceline._data.generators import Generators, mix_seed
+from paceline._data.reader import Reader, repeatable
+from paceline._state.replica import Replica
+from paceline._state.stash import WeightStash
+from paceline._step.cursor import Cursor
+from paceline._step.gradients import GradientAverager
+from paceline._step.setup import Setup
+from paceline._step.step import Step
+from paceline._step.watchers.noise import NoiseWatch
+from paceline._step.watchers.sketch import sketch
+from paceline._step.watchers.watcher import Watcher
+
+_FLOAT32, _TF32, _HALF = 1e-3, 1e-2, 5e-2  # Relative errors that rounding explains.
+_MAX_ENTRIES = 16  # The limit of `protocol::Sketch`.
+_BUFFER_SHARE = 0.01  # Share of a buffer that is added to its change, because a tiny change is mostly rounding.
+
+
+class _Reading:
+    """Sketches what one window would send in each of its exchanges."""
+
+    def __init__(self, replica: Replica, gradients: GradientAverager, stash: WeightStash | None, has_all_iterations: bool) -> None:
+        model = self._model = replica.model
+        self._gradients, self._has_all_iterations = gradients, has_all_iterations
+        self.stash = stash
+        self.result = Sketch(tolerance=_TF32 if model.accelerators() else _FLOAT32)
+        self._buffers = [*(stash.buffers if stash else map(torch.clone, model.buffers())), *map(torch.clone, self._counters())]
+        self._earlier: torch.Tensor | None = None  # Sketch of the gradients before the open entry's first backward pass.
+        self._closed = 0  # Entries that are final.
+        self.is_updating = False
+        self._dense: dict[torch.nn.Linear, bool] = {}  # Whether the layer has had one row for each sample.
+        if any(weight.dtype.itemsize < 4 for module in model.modules for weight in module.parameters()):
+            self.result.tolerance = _HALF
+
+    def before_backward(self, roots: Sequence[Any]) -> None:
+        if self._earlier is None:
+            self._earlier = self._sketch_gradients()
+            if any(_compat.may_have_16_bits(node) for node in _compat.graph_nodes(roots)):
+                self.result.tolerance = _HALF
+
+    def after_backward(self, is_exchanged: bool) -> None:
+        if is_exchanged:
+            self._record(1.0)
+            self._closed, self._earlier = len(self.result.entries), None
+        if self.stash:
+            self.stash.swap_out()
+
+    def before_update(self) -> None:
+        """The step exchanges what is left, also gradients that were set by hand. But the optimizer's closure may still add to them."""
+        if self._earlier is not None or not self._gradients.backward_passes:
+            self._record(1.0 if self._gradients.backward_passes else self._gradients.factor)
+        if self.stash:
+            self.stash.swap_out()
+            self.stash.is_updating = True
+
+    def on_forward(self, layer: torch.nn.Module, inputs: tuple[Any, ...]) -> None:
+        self.is_updating = False  # The optimizer calls its closure.
+        if isinstance(layer, torch.nn.Linear):
+            self._dense[layer] = layer not in self._dense and [getattr(value, "ndim", 0) for value in inputs] == [2]
+        if any(not weight.is_meta and torch.is_autocast_enabled(weight.device.type) for weight in layer.parameters(recurse=False)):
+            self.result.tolerance = _HALF
+
+    def _record(self, factor: float) -> None:
+        model, weight = self._model, self._gradients.weight
+        dense = [one for layer, has_rows in self._dense.items() if has_rows for one in layer.parameters() if one.requires_grad]
+        self.result.has_low_rank |= 2 * sum(map(torch.numel, dense)) > model.size and self.result.tolerance != _HALF
+        if self._closed < _MAX_ENTRIES and math.isfinite(weight):
+            with _compat.without_operator_modes():  # They would make the sketch as slow as the iteration.
+                gradient = self._sketch_gradients() * factor - (0 if self._earlier is None else self._earlier)
+                changes = map(_change, self._buffers, [*model.buffers(), *self._counters()])
+                self.result.entries[self._closed :] = [(weight, _listed(gradient), _listed(sketch(changes)) if self._buffers else [])]
+
+    def _sketch_gradients(self) -> torch.Tensor:
+        return sketch(parameter.grad for parameter in self._model.parameters) / self._gradients.loss_scale()
+
+    def _counters(self) -> list[torch.Tensor]:
+        """No exchange averages integer buffers, so a part must change them as the whole batch does."""
+        return [buffer for buffer in self._model.all_buffers().values() if not buffer.is_floating_point() and self._has_all_iterations]
+
+
+class Auditor(Watcher):
+    """Sends a `Sketch` for each window that has a task. That of a calibration has only the time.
+
+    A reading runs the loop's body without compiling, so that its size costs no compilation. Its random draws have fixed values, and its
+    batch norms treat each sample by itself. In a script's own loop, it has the weights with which the audit began.
+    """
+
+    def __init__(
+        self, setup: Setup, backend: Backend, replica: Replica, gradients: GradientAverager, cursor: Cursor, noise: NoiseWatch
+    ) -> None:
+        self._setup, self._backend, self._replica, self._gradients = setup, backend, replica, gradients
+        self._cursor, self._noise = cursor, noise
+        self._audit = 0
+        self._began: float | None = None  # The script's clock at the start of the open task.
+        self._stash: WeightStash | None = None
+        self._reader: Reader | None = None
+        self._reading: _Reading | None = None
+        self._updated: set[torch.optim.Optimizer] = set()  # Optimizers that the script has called in this window.
+        self._iteration = contextlib.ExitStack()
+
+    def close(self) -> None:
+        self._close_window()
+        if self._reader:
+            self._reader.end_epoch()
+        self._audit, self._stash, self._reader = 0, None, None
+
+    def read(self, one: Iteration) -> Any:
+        batch = self._read_alike(one)
+        if self._stash:
+            self._stash.follow(batch)
+        return batch
+
+    def _read_alike(self, one: Iteration) -> Any:
+        """Gives a sample the same augmentation in each reading."""
+        with Generators().preserved():
+            if stream := self._setup.stream:
+                return call_alike(stream.read, one.indices)
+            assert self._setup.loader is not None
+            self._reader = self._reader or Reader(repeatable(self._setup.loader), prefetcher=self._setup.prefetcher)
+            read = clock.overhead(self._reader.read) if self._reader.depth else self._reader.read  # A real step has read ahead.
+            return read(one.indices, iter(()))
+
+    def begin_window(self, step: Step) -> None:
+        window, audit = step.window, step.window.audit
+        if audit.number != self._audit and (audit.number or window.assignment):
+            self.close()
+            self._audit = audit.number
+
+    def begin_read(self, step: Step, one: Iteration) -> None:
+        self._iteration.close()
+        self._begin_reading(step)
+
+    def begin_iteration(self, step: Step, one: Iteration) -> None:
+        window, stack = step.window, self._iteration
+        self._begin_reading(step)
+        is_idle = window.assignment and not window.assignment.parts and not window.assignment.is_replay
+        if is_idle or self._reading:
+            stack.enter_context(_compat.without_compiling())
+        if window.is_rehearsal and not self._setup.has_own_loop:
+            stack.enter_context(keeping_counters(self._replica.model.layers()))
+        if reading := self._reading:
+            stack.enter_context(self._without_noise(reading, one))
+            stack.enter_context(torch.nn.modules.module.register_module_forward_pre_hook(reading.on_forward))
+            if reading.stash:
+                stack.enter_context(reading.stash.in_forward_passes(round(self._setup.division.samples_of(one))))
+
+    def before_backward(self, roots: Sequence[Any]) -> None:
+        if self._reading:
+            self._reading.before_backward(roots)
+
+    def before_update(self, step: Step) -> None:
+        if self._reading:
+            self._reading.before_update()
+            self._reading.is_updating = step.window.assignment is not None and step.has_trained
+
+    def after_update(self, step: Step, optimizer: torch.optim.Optimizer) -> None:
+        """The reading ends with the last update, because the script may then validate or sample."""
+        if self._reading:
+            self._reading.is_updating = False
+        if self._stash:
+            self._stash.is_updating = False
+        self._updated.add(optimizer)
+        if step.ends_window and step.window.is_reading and self._updated.issuperset(self._replica.optimizers):
+            self._send(step)
+
+    def end_iteration(self, step: Step) -> None:
+        self._iteration.close()
+
+    def pause_window(self, step: Step) -> None:
+        self._close_window()
+
+    def leave_loop(self) -> None:
+        self._iteration.close()
+
+    def end_window(self, step: Step) -> None:
+        self._send(step)
+
+    def _begin_reading(self, step: Step) -> None:
+        window = step.window
+        if step.has_trained or self._began is not None:
+            return
+        if window.audit.number and window.assignment and self._setup.has_own_loop:
+            self._stash = self._stash or WeightStash(self._replica.model)
+            self._stash.rewind()
+        if window.is_reading:
+            if not window.is_calibration:
+                self._reading = _Reading(self._replica, self._gradients, self._stash, self._setup.division.keeps_iterations)
+                self._gradients.on_backward = self._reading.after_backward
+            self._began = self._script_seconds()
+
+    def _script_seconds(self) -> float:
+        clock.refresh()  # The clock runs on while a device is busy.
+        self._replica.model.await_devices()
+        clock.refresh()
+        return clock.total
+
+    def _close_window(self) -> None:
+        self._iteration.close()
+        self._reading, self._began, self._updated = None, None, set()
+        self._gradients.on_backward = None
+
+    def _send(self, step: Step) -> None:
+        window, reading, began = step.window, self._reading, self._began
+        self._close_window()
+        if began is None or window.task is None:
+            return
+        result, seconds = reading.result if reading else Sketch(), self._script_seconds() - began
+        seconds /= self._setup.relative_cost(window.iterations)
+        result.audit, result.task, result.nanoseconds = window.audit.number, window.task, round(1e9 * seconds)
+        self._backend.send_sketch(result)
+        step.has_strayed = bool(reading and reading.stash and reading.stash.has_caught_write)
+        if window.is_rehearsal:
+            self._cursor.end_rehearsal()
+            clock.take()  # The script alone would not have made this window.
+
+    @contextlib.contextmanager
+    def _without_noise(self, reading: _Reading, one: Iteration) -> Iterator[None]:
+        result, trained = reading.result, [model for model in self._replica.model.modules if model.training]
+
+        def is_paused() -> bool:
+            """A real update and an evaluation get real random numbers."""
+            return reading.is_updating or not (torch.is_grad_enabled() or all(model.training for model in trained))
+
+        def batch_norm(usual: Callable[..., Any], inputs: torch.Tensor, weight: Any, bias: Any, *args: Any) -> Any:
+            _, _, is_training, _, epsilon, _ = args
+            if is_training and len(inputs) > 1:  # Weight standardisation has a batch of one.
+                self._noise.note_batch_norm()
+                # Each sample's own statistics keep the scale of the activations.
+                return torch.group_norm(inputs.to(inputs if weight is None else weight), 1, weight, bias, epsilon).to(inputs)
+            return usual(inputs, weight, bias, *args)
+
+        with contextlib.ExitStack() as stack:
+            stack.callback(_patches.BATCH_NORM.wrap(torch, "batch_norm", batch_norm))
+            stack.enter_context(Generators().preserved())
+            Generators().seed(SEED)
+            with Draws(is_paused) as draws:
+                yield
+            if draws.has_own_generator:
+                self._noise.report_draws()
+            if one.weight:  # The next numbers show how many the script has drawn.
+                result.draws = mix_seed(
+                    random.getrandbits(32), int(numpy.random.randint(2**31)), int(torch.randint(2**31, (), device="cpu"))
+                )
+
+
+@contextlib.contextmanager
+def keeping_counters(owners: Iterable[object]) -> Iterator[None]:
+    """Puts back the attributes that are plain numbers. A module may count its calls, and alone it would have had no rehearsal."""
+    before = [(owner, dict(vars(owner))) for owner in owners]
+    yield
+    for owner, attributes in before:
+        for name in vars(owner):
+            if type(value := attributes[name] if name in attributes else getattr(type(owner), name, None)) in (int, float):
+                vars(owner)[name] = value
+
+
+def _change(old: torch.Tensor, new: torch.Tensor) -> torch.Tensor:
+    change = new.float() - old.float() * (1 - _BUFFER_SHARE * old.is_floating_point())
+    return change.nan_to_num(0, 0, 0) * (new != old).any()
+
+
+def _listed(numbers: torch.Tensor) -> list[float | None]:
+    return [number if math.isfinite(number) else None for number in numbers.float().tolist()]

@@ -1,0 +1,134 @@
+"""Tells the user about a loop that does something which the run cannot follow."""
+
+from __future__ import annotations
+
+import functools
+import threading
+from collections.abc import Sequence
+from typing import Any
+
+import torch
+from torch.optim import Optimizer
+from torch.optim.optimizer import register_optimizer_step_post_hook
+
+from paceline import _compat
+from paceline._base.backend import Backend, Effect, report_doubt
+from paceline._base.process import logger
+from paceline._data.division import Iteration
+from paceline._data.order import Order
+from paceline._state.replica import Replica
+from paceline._state.tensors import FlatModel
+from paceline._step.memory import is_out_of_memory, report_out_of_memory
+from paceline._step.setup import Setup
+from paceline._step.step import Step
+from paceline._step.watchers.watcher import Watcher
+from paceline.errors import Error
+
+
+class UnknownParameterWatch(Watcher):
+    """Notices a script that trains parameters outside the replica. An audit sees no gradient of theirs."""
+
+    def __init__(self, setup: Setup, backend: Backend, model: FlatModel) -> None:
+        self._setup, self._model, self._report = setup, model, functools.cache(backend.report)
+        self._thread: threading.Thread | None = None  # The script's thread, while it trains a share.
+        self._windows = 0  # Windows with a share.
+        self._norms: dict[torch.Tensor, torch.Tensor] = {}  # Unknown parameters in this window's graphs.
+        self._hook = register_optimizer_step_post_hook(self._on_step)
+
+    def begin_window(self, step: Step) -> None:
+        window = step.window
+        is_shared = self._setup.checked_batch and window.weight and window.assignment and window.assignment.mode != "alone"
+        self._thread = threading.current_thread() if is_shared else None
+        self._windows += bool(is_shared)
+
+    def before_backward(self, roots: Sequence[Any]) -> None:
+        """A script may update a parameter by hand. Reading a graph takes milliseconds, so the pauses double."""
+        for node in _compat.graph_nodes(roots) if self._thread and self._windows.bit_count() == 1 else ():
+            if isinstance(leaf := getattr(node, "variable", None), torch.nn.Parameter) and not self._model.knows(leaf):
+                self._norms.setdefault(leaf, leaf.detach().norm())
+
+    def end_window(self, step: Step) -> None:
+        if any(tensor.detach().norm() != before for tensor, before in self._norms.items()):
+            self._report_unknown()
+        self._thread, self._norms = None, {}
+
+    pause_window = end_window
+
+    def close(self) -> None:
+        self._hook.remove()
+
+    def _on_step(self, optimizer: Optimizer, *_: object) -> None:
+        if torch.compiler.is_compiling() or self._thread is not threading.current_thread():
+            return
+        unknown = (tensor for group in optimizer.param_groups for tensor in group["params"] if not self._model.knows(tensor))
+        if any(isinstance(tensor, torch.nn.Parameter) and tensor.grad is not None for tensor in unknown):
+            self._report_unknown()
+
+    def _report_unknown(self) -> None:
+        text = "the script trains parameters that the run does not know, so they learn only from one worker's share"
+        self._report(Effect.DIFFERENCE, "unknown_parameters", f"{text}. Give each new model and optimizer to paceline.prepare()")
+
+
+class CopyWatch(Watcher):
+    """Names a sampler or stream that the run must not read ahead, and state that it could not copy. Both sides of an audit share these."""
+
+    def __init__(self, setup: Setup, backend: Backend, replica: Replica) -> None:
+        self._setup, self._replica = setup, replica
+        self._replicates = backend.replicates  # A run under a policy is unchecked anyway.
+        self._report = functools.cache(functools.partial(report_doubt, backend))
+
+    def begin_window(self, step: Step) -> None:
+        if path := self._replica.kept_state:
+            text = f"the run cannot copy {path:.200}, and a worker goes on with another value"
+            self._report("kept_state", f"{text}. Let state_dict() return what changes as numbers, arrays or tensors")
+
+    def begin_read(self, step: Step, one: Iteration) -> None:
+        order, window = self._setup.order, step.window
+        if not (self._replicates and isinstance(order, Order) and window.counts):
+            return
+        if window.index == 0 and one is window.iterations[0]:  # The script may have looked at a batch, and changed its sampler then.
+            order.end_second_pass()
+        if not order.agrees_until(window.epoch, (window.index + 1) * self._setup.division.accumulation):
+            self._report_read_ahead(f"the sampler {order.adaptive} one epoch")
+
+    def end_loop(self) -> None:
+        if self._replicates and (stream := self._setup.stream) and not stream.begins_alike():
+            self._report_read_ahead(f"the stream {stream.adaptive} one step")
+
+    def break_loop(self, step: Step) -> None:
+        if step.window.index:  # A look at the first batch leaves the stream open.
+            self.end_loop()
+
+    def _report_read_ahead(self, what: str) -> None:
+        text = f"the run reads {what} ahead, and cannot get the same batches from it again. So it may train other samples than alone"
+        self._report("read_ahead", f"{text}. Let the batches depend only on a seed and on values that change between epochs")
+
+
+def check_skipped_push(setup: Setup, backend: Backend, step: Step) -> None:
+    if step.window.trains and not (step.has_stepped or step.has_updated) and setup.settings.policy and setup.checked_batch:
+        backend.report(Effect.DIFFERENCE, "skipped_part", "a worker has skipped its part, and under --sync the other parts still count")
+
+
+def warn_if_never_updated(setup: Setup, replica: Replica) -> None:
+    if replica.progress.step > 1 and replica.optimizers and not replica.progress.updates and setup.settings.is_main_now:
+        logger.warning("paceline: the script has never called optimizer.step(). If it skips short batches, use drop_last=True instead")
+
+
+def restarts_after(setup: Setup, step: Step | None, error: BaseException) -> bool:
+    """Asks for a new process if a smaller share may fit into memory. Any other failure only gets advice."""
+    if is_out_of_memory(error):
+        if step and (samples := step.samples_at_once()) > setup.division.least:
+            report_out_of_memory(setup.settings, error, samples)
+            return True
+        logger.warning("paceline: a smaller part of the batch would not help. Start fewer workers on this machine, or free some memory")
+    elif step:
+        _advise_on_failure(setup, step, error)
+    return False
+
+
+def _advise_on_failure(setup: Setup, step: Step, error: BaseException) -> None:
+    """A script may rely on the size of its batches, as in `x.view(32, -1)`."""
+    may_depend_on_size = isinstance(error, Exception) and not isinstance(error, (OSError, ImportError, Error))
+    if may_depend_on_size and setup.checked_batch and any(one.weight < 1 for one in step.window.iterations):
+        text = "paceline: the script has raised %s, and its last batch was split. If it needs whole batches, add --split-batches off"
+        logger.warning(text, type(error).__name__)

@@ -1,0 +1,243 @@
+"""Weights a part of a batch by the denominator of its cross entropy: the labels that count, or the sum of their class weights."""
+
+from __future__ import annotations
+
+import functools
+import threading
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any, NamedTuple, SupportsFloat
+
+import torch
+
+from paceline import _compat, _patches
+from paceline._base import advice, transfers
+from paceline._base.backend import Backend, Effect, Verdict
+from paceline._base.clock import clock
+from paceline._data.division import Iteration
+from paceline._step.setup import Setup
+from paceline._step.step import Step
+from paceline._step.watchers.watcher import Watcher
+
+_CROSS_ENTROPY = "paceline.cross_entropy"  # Key in the metadata of a node of the autograd graph.
+_UNEVEN = "the run cannot combine the parts of a batch for this loss, which has class weights or ignored labels"
+_NO_LABELS = 1e-9  # Weight of a part without labels. A total of 0 would clear the gradients of earlier batches.
+_FIRST_WINDOWS = 8  # Windows that may wait for the device, and read the whole graph.
+
+_thread = threading.local()  # Its `weigher` is set during an iteration.
+
+
+class _Mean(NamedTuple):
+    """One call of `cross_entropy` or `nll_loss` that takes a mean."""
+
+    denominator: torch.Tensor
+    on_host: SupportsFloat  # The denominator.
+    weights: torch.Tensor  # Weight of each label, which is 0 for an ignored one.
+    has_class_weights: bool
+    is_compiled: bool  # Only an audit runs compiled code as plain Python, so real steps do not show this term.
+
+    def is_even(self, samples: int) -> bool:
+        """Says whether all samples seem to weigh the same. It waits for the device. A script's own batch has an unknown size, so give 1."""
+        size = self.weights.numel()
+        return not self.has_class_weights and size % samples == 0 and float(self.on_host) == size
+
+    def slicing_error(self, samples: int) -> float:
+        """Returns the relative error in a label's weight if two random halves of the batch count equally. It is a standard deviation."""
+        sums = torch.stack([own.sum() for own in self.weights.cpu().float().flatten().tensor_split(samples)])
+        return float((sums.std() / sums.mean()).nan_to_num() / samples**0.5)
+
+
+class LossWeigher(Watcher):
+    """Marks each cross entropy in the autograd graph, and gives a backward pass the weight of those that it reaches.
+
+    All workers must weigh and exchange alike, so no such decision depends on the labels of a part. With one label for each sample,
+    the weight is that of any other loss. Where no weight is right, the weigher asks the run to keep each batch whole.
+    """
+
+    def __init__(self, setup: Setup, backend: Backend, watchers: Callable[[], Sequence[Watcher]]) -> None:
+        self._setup, self._watchers = setup, watchers
+        self._report = functools.cache(backend.report)
+        self._can_advise = setup.has_own_loop or setup.division.accumulation == 1  # Whether a call of `paceline.weight` could help.
+        # This window's iterations, their samples and terms, and `_is_weighed`.
+        self._seen: list[tuple[Iteration, int, list[_Mean], bool]] = []
+        self._weights: list[torch.Tensor] = []  # Weights of this window's cut iterations.
+        self._windows = 0
+        self._is_mixed = False  # Whether the loss has other terms that depend on the samples.
+        self._has_terms = False  # Whether the last iteration has had a cross entropy.
+        self._is_explained = False  # Whether the user knows why batches stay whole.
+        _install()
+
+    def begin_iteration(self, step: Step, one: Iteration) -> None:
+        self._step, self._iteration, self._samples = step, one, max(1, round(self._setup.division.samples_of(one)))
+        self._has_terms = self._is_weighed = self._is_left_to_script = self._are_labels_counted = False
+        _thread.weigher = self if self._setup.division.batch_size else None
+
+    def leave_to_script(self) -> None:
+        """The script has given this iteration its weight."""
+        self._is_left_to_script, self._can_advise = True, False
+
+    def count_labels(self, by_adapter: bool, count: Callable[[], int | None] | None = None) -> None:
+        """If an adapter weighs this iteration by its labels, only class weights are left to the weigher.
+
+        `count` returns the adapter's number of labels, if the adapter only assumes that the model divides by it.
+        """
+        self._assumed_count = count
+        self._are_labels_counted, self._can_advise = by_adapter, False
+
+    def ignores(self, loss: torch.Tensor, count: torch.Tensor) -> bool:
+        """Says whether the loss takes its own mean, and does not divide by a framework's count of labels."""
+        nodes = _reached([loss.grad_fn] if self._has_terms else [])
+        return any(_CROSS_ENTROPY in node.metadata for node in nodes) and not any(_compat.divides_by(node, count) for node in nodes)
+
+    @clock.overhead
+    def on_loss(self, loss: torch.Tensor, inputs: torch.Tensor, labels: torch.Tensor, weights: torch.Tensor | None, ignored: int) -> None:
+        if labels.is_floating_point():  # With probabilities, PyTorch divides by the number of labels.
+            labels, weights, ignored = labels.new_zeros(labels.numel() // labels.shape[labels.dim() > 1]), None, -1
+        counts = labels.long() != ignored
+        of_labels = counts if weights is None else weights.detach().float()[labels.long() * counts] * counts
+        denominator = of_labels.sum()
+        if self._iteration.weight < 1:  # The mean over no labels is NaN. Checkpointing needs the same graph twice, so this adds no node.
+            is_empty = denominator == 0
+            loss.detach().masked_fill_(is_empty, 0)
+            if weights is not None and inputs.grad_fn:
+                inputs.register_hook(lambda gradient: None if gradient is None else gradient.masked_fill(is_empty & gradient.isnan(), 0))
+        node: Any = loss.grad_fn
+        if node:
+            is_compiled = self._step.window.is_reading and _compat.is_in_compiled_function()
+            node.metadata[_CROSS_ENTROPY] = _Mean(denominator, transfers.number(denominator), of_labels, weights is not None, is_compiled)
+            self._has_terms = True
+
+    @clock.overhead
+    def announce_backward(self, losses: Iterable[object]) -> None:
+        roots = [getattr(loss, "grad_fn", None) for loss in losses]
+        for watcher in self._watchers():
+            watcher.before_backward(roots)
+
+    def before_backward(self, roots: Sequence[Any]) -> None:
+        if self._has_terms and not self._is_left_to_script and not self._step.is_sum:
+            self._weigh_backward(_reached(roots))
+
+    def end_window(self, step: Step) -> None:
+        self.pause_window(step)
+        if step.window.rule.verdict == Verdict.DIFFERS and (self._is_mixed or not self._has_terms):  # A cross entropy has its weight.
+            self._advise()
+
+    def pause_window(self, step: Step) -> None:
+        """Judges the window's weights. An exchange has waited for the device already."""
+        seen, self._seen, self._weights, _thread.weigher = self._seen, [], [], None
+        self._windows += bool(seen)
+        assignment = step.window.assignment
+        if self._setup.checked_batch and (self._windows <= _FIRST_WINDOWS or assignment is None or assignment.exchange or assignment.push):
+            for one, samples, terms, is_weighed in seen:
+                is_simple = not self._is_mixed and all(float(term.on_host) == float(terms[0].on_host) for term in terms[1:])
+                if not (is_weighed and is_simple) and not all(term.is_even(samples if self._setup.order else 1) for term in terms):
+                    self._handle_uneven(step, one, terms, is_weighed)
+
+    def _weigh_backward(self, nodes: set[Any]) -> None:
+        step, one = self._step, self._iteration
+        terms: list[_Mean] = [node.metadata[_CROSS_ENTROPY] for node in nodes if _CROSS_ENTROPY in node.metadata]
+        if not terms and self._is_weighed:
+            step.weigh(one.weight)
+        if not terms:
+            return
+        if self._are_labels_counted and not any(term.has_class_weights for term in terms):
+            if self._assumed_count and len(terms) == 1 and one.weight and not terms[0].is_compiled:
+                self._check_count(terms[0], self._assumed_count)
+            return
+        if self._windows < _FIRST_WINDOWS or self._windows.bit_count() == 1 or step.window.audit.number:
+            self._is_mixed |= _has_other_terms(nodes)
+        self._is_weighed = self._weigh(terms)
+        if one.weight:
+            self._seen.append((one, self._samples, terms, self._is_weighed))
+
+    def _check_count(self, term: _Mean, count: Callable[[], int | None]) -> None:
+        """A model may ignore other labels than the adapter has assumed, such as its padding token."""
+        step, one = self._step, self._iteration
+        if self._setup.division.accumulation == len(step.window.iterations) == 1:
+            step.weigh(term.denominator.float().clamp(min=_NO_LABELS))
+        elif (one.weight < 1 or step.window.step < _FIRST_WINDOWS) and float(term.on_host) != count():
+            self._seen.append((one, self._samples, [term], False))
+
+    def _weigh(self, terms: list[_Mean]) -> bool:
+        """Returns False if the iteration still counts by its samples."""
+        step, one, division = self._step, self._iteration, self._setup.division
+        if any(term.is_compiled for term in terms) or (self._setup.settings.policy and self._setup.settings.code):
+            return False
+        if division.accumulation > 1:  # Each batch has its own mean, and so needs its own exchange.
+            is_needed = step.window.rule.exchanges_each_batch or any(term.has_class_weights for term in terms)
+            if not is_needed or not division.keeps_iterations or self._setup.has_one_exchange:
+                return False
+            step.defer_exchange(0)
+        mean = torch.stack([term.denominator.to(terms[0].denominator.device, torch.float32) for term in terms]).mean()
+        weight = (mean * (one.weight / self._samples)).clamp(min=_NO_LABELS)
+        if division.accumulation == 1 and len(step.window.iterations) > 1 and one.ends_batch is None:
+            self._weights.append(weight)  # An adapter adds up these cut iterations by their samples.
+            step.weigh(torch.stack(self._weights).sum())
+            return False
+        step.weigh(weight)
+        return True
+
+    def _handle_uneven(self, step: Step, one: Iteration, terms: list[_Mean], is_weighed: bool) -> None:
+        """The samples of this iteration weigh differently, and its weight has not made up for that."""
+        setup, division, window = self._setup, self._setup.division, step.window
+        is_sliced = window.trains and one.weight < 1 and not step.is_aborted
+        # If each worker can get a micro-batch, whole ones leave nobody idle.
+        prefers_slices = not setup.settings.exact and (division.keeps_iterations or division.accumulation < max(2, setup.settings.size))
+        if is_weighed and prefers_slices and setup.order and not setup.settings.policy:
+            # The audits measure the error, and refuse a large one.
+            if is_sliced:
+                text = "the terms of the loss are means over different labels, so slicing has changed the gradient"
+                self._report(Effect.DIFFERENCE, "small_error", f"{text}. With --exact, such batches stay whole")
+            return
+        can_exchange = division.keeps_iterations and division.accumulation > 1 and not setup.has_one_exchange
+        if can_exchange and not (is_weighed or window.rule.exchanges_each_batch):
+            self._report(Effect.EACH_BATCH, "sliced_loss", "")
+        elif not division.keeps_iterations:  # The workers still share the micro-batches.
+            self._keep_whole("micro-batch", step, one, terms)
+        elif one.weight < 1 or window.rule.multiple == division.batch_size:
+            self._keep_whole("batch", step, one, terms)
+            self._advise()
+        if is_sliced:
+            self._report(Effect.DIFFERENCE, "sliced_loss", f"{_UNEVEN}, but it has sliced some batches")
+
+    def _keep_whole(self, name: str, step: Step, one: Iteration, terms: list[_Mean]) -> None:
+        """The rule holds at once. Its explanation waits for a real batch, because an audit's few samples would exaggerate the error."""
+        setup, samples = self._setup, round(self._setup.division.samples_of(one))
+        if setup.must_slice or setup.settings.policy:
+            return
+        self._report(Effect.MULTIPLE, "sliced_loss", "", setup.division.batch_size)
+        if step.window.trains and samples > 1 and not (self._is_explained or setup.keeps_batches_whole):
+            self._is_explained = True
+            error = max(term.slicing_error(samples) for term in terms)
+            text = f"each {name} stays whole, because its loss has class weights or ignored labels. Slicing would change the weights of "
+            self._report(Effect.NOTE, "uneven_loss", f"{text}the labels by about {100 * error:.0f} %. {advice.SLICED_BATCHES}")
+
+    def _advise(self) -> None:
+        if self._can_advise and not self._setup.settings.policy:
+            text = "if the whole loss is divided by a count n, as of tokens or boxes, call paceline.weight(n) before backward()"
+            self._report(Effect.NOTE, "weight", f"{text}. The run can then slice the batches, and the result stays exact")
+
+
+def _reached(roots: Iterable[Any]) -> set[Any]:
+    """Returns the nodes of the graph from the roots down to the terms."""
+    return _compat.graph_nodes(roots, lambda node: _CROSS_ENTROPY not in node.metadata)
+
+
+def _has_other_terms(nodes: set[Any]) -> bool:
+    """Another term shares activations with the cross entropy. A penalty on the weights shares only leaves, and suits any weight."""
+    below = _reached(source for node in nodes if _CROSS_ENTROPY in node.metadata for source, _ in node.next_functions)
+    return any(node.next_functions for node in nodes & below)
+
+
+@functools.cache
+def _install() -> None:
+    def on_loss(*arguments: Any) -> None:
+        if weigher := getattr(_thread, "weigher", None):
+            weigher.on_loss(*arguments)
+
+    def backward(usual: Callable[..., None], tensors: Any, *args: Any, **kwargs: Any) -> None:
+        if not torch.compiler.is_compiling() and (weigher := getattr(_thread, "weigher", None)) and not _compat.is_in_backward():
+            weigher.announce_backward(tensors if isinstance(tensors, (list, tuple)) else [tensors])
+        usual(tensors, *args, **kwargs)
+
+    _compat.watch_cross_entropy(on_loss)
+    _patches.BACKWARD.wrap(torch.autograd, "backward", backward)

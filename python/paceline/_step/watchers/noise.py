@@ -1,0 +1,154 @@
+"""Notices what differs from the script alone although the objective is the same, such as random draws, batch norm and overflows."""
+
+from __future__ import annotations
+
+import functools
+from typing import SupportsFloat
+
+import torch
+
+from paceline import _compat
+from paceline._base import transfers
+from paceline._base.backend import Backend, Effect
+from paceline._data.division import Iteration, SeededBatch
+from paceline._data.generators import Generators, global_states
+from paceline._data.order import Order
+from paceline._data.stream import Stream
+from paceline._state.replica import Replica
+from paceline._step.cursor import Window
+from paceline._step.setup import Setup
+from paceline._step.step import Step
+from paceline._step.watchers.watcher import Watcher
+
+
+class NoiseWatch(Watcher):
+    """Compares the global generators before a window's first read and after its update."""
+
+    def __init__(self, setup: Setup, backend: Backend, replica: Replica) -> None:
+        self._setup, self._replica = setup, replica
+        self._report = functools.cache(backend.report)
+        self._devices = replica.model.accelerators()
+        self._norms = replica.model.layers(_compat.BatchNorm)
+        self._has_own_norm = False  # Whether an audit has seen batch statistics while none of these layers took any.
+        self._states: list[object] = []  # Empty between two comparisons.
+        self._watches_draws = backend.replicates
+        self._is_lone = setup.settings.rank == 0  # Whether this worker has had exactly the iterations of the script alone.
+        self._optimizers = len(replica.optimizers)
+        self._windows = self._updates = 0  # `_updates` counts from the start of the iteration.
+        self._first_states: list[object] = []
+        self._scalers = replica.scalers  # Empty after the first overflow in a divided step.
+        self._scales: list[SupportsFloat] = []  # Their scales at the start of the window.
+        self._unread: list[tuple[SupportsFloat, SupportsFloat]] = []  # Their scales before and after the last divided window.
+        self._may_be_last = False  # Whether the loop may end with this window.
+
+    def begin_window(self, step: Step) -> None:
+        setup, window = self._setup, step.window
+        self._may_be_last = not isinstance(setup.order, Order) or window.is_last(setup)
+        self._scales = self._fetch_scales()
+        if isinstance(setup.order, Stream) and setup.order.has_lost_samples:
+            self._report(Effect.DIFFERENCE, "lost_samples", "the run has not trained some samples of the stream")
+        if window.assignment and window.assignment.sketches and any(type(own) is not torch.optim.SGD for own in self._replica.optimizers):
+            text = "a rebuilt gradient has rounding errors in its tiny entries too, and an optimizer such as Adam scales them up"
+            self._report(Effect.DIFFERENCE, "rounding", text)
+
+    def begin_read(self, step: Step, one: Iteration) -> None:
+        self.end_iteration(step)
+        if isinstance(one.indices, SeededBatch):  # The reader does the same, and that is no draw.
+            Generators().seed(one.indices.seed)
+        self._mark(step.window, one)
+
+    def begin_iteration(self, step: Step, one: Iteration) -> None:
+        self._updates = 0
+        if one.seed is None or step.window.is_partial:  # The exchange of a code's last partition restores the generators.
+            self._mark(step.window, one)
+
+    def end_iteration(self, step: Step) -> None:
+        if step.window.iterations[0].seed is not None:  # A code seeds the generators before each read and each iteration.
+            self._compare()
+
+    def after_update(self, step: Step, optimizer: torch.optim.Optimizer) -> None:
+        """The script may switch its model to evaluation after this, and its validation draws a seed."""
+        self._updates += 1
+        if self._updates >= self._optimizers:
+            self._compare()
+        self._check_norms(step.window)
+
+    def pause_window(self, step: Step) -> None:
+        self._compare()
+
+    def end_window(self, step: Step) -> None:
+        self._compare()
+        self._check_norms(step.window)
+        self._note_scales(step.window)
+        self._windows += 1
+
+    def leave_loop(self) -> None:
+        self._may_be_last = True
+        self._check_scales()
+
+    def note_batch_norm(self) -> None:
+        self._has_own_norm = self._has_own_norm or not self._has_norm()
+
+    def _has_norm(self) -> bool:
+        return self._has_own_norm or any(norm.training or not norm.track_running_stats for norm in self._norms)
+
+    def _check_norms(self, window: Window) -> None:
+        if self._has_norm() and window.trains and not self._is_whole(window):
+            self._report(Effect.DIFFERENCE, "batch_norm", "batch norm has taken its statistics from each worker's share")
+
+    def _fetch_scales(self) -> list[SupportsFloat]:
+        return [transfers.number(_compat.loss_scale(scaler)) for scaler in self._scalers]
+
+    def _note_scales(self, window: Window) -> None:
+        """Reading a new scale would wait for the device. So the next window reads it, unless this one may be the last."""
+        self._check_scales()
+        if window.trains and not self._is_whole(window):
+            self._unread = list(zip(self._scales, self._fetch_scales()))
+        if self._may_be_last:
+            self._check_scales()
+
+    def _check_scales(self) -> None:
+        """In the mean over a part, each sample has a larger gradient than in the mean over the batch. So a part overflows sooner.
+
+        A scaler lowers its scale after each step that it skips, also if a fused optimizer does the skipping.
+        """
+        pairs, self._unread = self._unread, []
+        if any(float(after) < float(before) for before, after in pairs):
+            self._scalers = []
+            self._report(Effect.DIFFERENCE, "overflow", "a GradScaler has skipped a divided step, which the script alone may have trained")
+
+    def _is_whole(self, window: Window) -> bool:
+        return len(window.iterations) == window.weight == (window.accumulation(self._setup) if self._setup.order else 1)
+
+    def _mark(self, window: Window, one: Iteration) -> None:
+        if self._states or not self._watches_draws:
+            return
+        is_next = window.assignment is not None and window.assignment.step == self._windows
+        self._is_lone &= is_next and self._is_whole(window) and one.seed is None
+        merges = window.assignment is not None and window.assignment.mode in ("local", "whole")  # The result differs anyway.
+        if window.trains and not merges:
+            self._states = global_states(self._devices)
+            self._first_states = self._first_states or self._states
+            if self._has_drawn_between_iterations():
+                self.report_draws()
+            if self._setup.is_augmented and (not self._is_lone or getattr(self._setup.loader, "num_workers", 0) > 0):
+                self.report_draws()
+
+    def _compare(self) -> None:
+        """A lone worker draws what the script draws alone, unless the loader's order would have moved the same generator."""
+        before, self._states, order = self._states, [], self._setup.order
+        if before and (moved := {number for number, state in enumerate(global_states(self._devices)) if state != before[number]}):
+            if not self._is_lone or (moved & order.used_generators if isinstance(order, Order) else order):
+                self.report_draws()
+
+    def _has_drawn_between_iterations(self) -> bool:
+        """A script may draw new data for each epoch. Loaders move PyTorch's generator too, and only the order tells their seeds apart."""
+        order, settings = self._setup.order, self._setup.settings
+        if not order or not settings.rank or settings.code:
+            return False
+        return order.has_other_draws or self._states[1:] != self._first_states[1:]
+
+    def report_draws(self) -> None:
+        self._watches_draws = False
+        text = "the workers have drawn other random numbers than the script alone, for example for dropout or augmentation"
+        self._report(Effect.DIFFERENCE, "random_draws", text)

@@ -1,0 +1,237 @@
+"""A script's own sums cover only one worker. These watchers print the loss of all workers, and notice a scheduler that gets such a sum.
+
+Their numbers travel with the gradients and the replica, so no worker waits for them.
+"""
+
+from __future__ import annotations
+
+import functools
+import math
+import threading
+import time
+from collections.abc import Callable, Sequence
+from typing import Any, Protocol
+
+import torch
+from torch.optim.lr_scheduler import ReduceLROnPlateau
+
+from paceline import _compat, _patches
+from paceline._base import advice
+from paceline._base.backend import Backend, Certainty, Vote, report_doubt
+from paceline._base.process import logger
+from paceline._data.order import Order
+from paceline._state.replica import EpochLoss, Replica
+from paceline._step import telemetry
+from paceline._step.cursor import Window
+from paceline._step.gradients import GradientAverager
+from paceline._step.step import Step
+from paceline._step.step_loss import StepLoss
+from paceline._step.watchers.watcher import Watcher
+
+_FIRST_LINES = 30  # Epochs that get a line, however short they are.
+_LINE_INTERVAL = 5.0  # Least seconds between two later lines.
+_TOLERANCE = 1e-3  # Relative difference between two validations that unlike devices explain.
+_MAX_BALLOT = 2.0**36  # protocol::kMaxSteps
+
+_thread = threading.local()  # Its `gradients` are set during a window.
+
+
+class _Session(telemetry.SessionState, Protocol):
+    @property
+    def backend(self) -> Backend: ...
+
+    @property
+    def replica(self) -> Replica: ...
+
+    @property
+    def gradients(self) -> GradientAverager: ...
+
+
+class LossReport(Watcher):
+    """Adds each step's loss to the replica's `EpochLoss`. The main worker prints that, because it has the replica after each epoch."""
+
+    def __init__(self, session: _Session) -> None:
+        self.is_shared = False  # Whether other workers train too, or are about to.
+        self._session = session
+        self._loss = StepLoss()
+        self._ended: tuple[int, int] | None = None  # The last training and epoch that have got a line.
+        self._held = ""  # The newest line, if it has come too soon after the one before.
+        self._lines = 0
+        self._printed_at = 0.0
+
+    def mean(self) -> float | None:
+        """Returns the mean loss of the script's epoch so far. A script that accumulates has divided its loss by the batches of a step."""
+        session, loss = self._session, self._session.replica.epoch_loss
+        if loss.epoch != session.cursor.epoch or not loss.is_known or not loss.samples > 0:
+            return None
+        return loss.total / loss.samples * max(1, session.progress.period)
+
+    def covers_all(self) -> bool:
+        loss, progress = self._session.replica.epoch_loss, self._session.progress
+        return loss.whole_steps == (progress.step - progress.epoch_start if progress.epoch == loss.epoch else loss.steps)
+
+    def begin_window(self, step: Step) -> None:
+        session, setup = self._session, self._session.setup
+        self._loss = session.gradients.loss
+        if setup.order and not setup.logs_whole_loss:
+            _install()
+            _thread.gradients = session.gradients
+        if not self.is_shared and self._has_other_workers(step.window):
+            self.is_shared = True
+            if setup.settings.is_main_now and not setup.logs_whole_loss:
+                text = "the script's own sums over training batches, such as a loss or an accuracy, cover only one worker's share"
+                logger.warning("paceline: %s. paceline.log() covers all workers", text)
+
+    def pause_window(self, step: Step) -> None:
+        _thread.gradients = None
+
+    def after_window(self, step: Step) -> None:
+        _thread.gradients = None
+        window, setup, replica = step.window, self._session.setup, self._session.replica
+        if not (setup.order and window.assignment and step.counts) or step.is_void:
+            return
+        if replica.epoch_loss.epoch != window.epoch:
+            replica.epoch_loss = EpochLoss(window.epoch)
+        epoch, is_whole = replica.epoch_loss, window.assignment.mode in ("alone", "exact", "coded")
+        epoch.whole_steps += is_whole
+        epoch.steps = window.index + 1
+        epoch.is_known &= self._loss.is_known
+        epoch.has_several_losses |= self._loss.passes > len(window.iterations)
+        if epoch.is_known and self._loss.passes and (is_whole or window.trains):
+            batches = max(1, window.accumulation(setup))
+            samples = batches * max(1, setup.division.batch_size)
+            if is_whole and isinstance(setup.order, Order) and setup.division.batch_size:
+                samples = sum(map(len, window.batches(setup)))
+            epoch.total += float(self._loss) * setup.division.accumulation / batches * samples
+            epoch.samples += samples
+
+    def end_loop(self) -> None:
+        session = self._session
+        position, mean = (session.setup.phase.training, session.cursor.epoch), self.mean()
+        if mean is None or position == self._ended or not (self.is_shared and session.setup.settings.is_main_now):
+            return
+        loss = session.replica.epoch_loss
+        scope = "all workers" if self.covers_all() else "estimated from a part of the samples"
+        if loss.has_several_losses:
+            scope += ", sum of the backward passes of a batch"
+        self._ended, self._held = position, f"training loss of epoch {loss.epoch}: {mean:.4g} ({scope})"
+        if self._lines < _FIRST_LINES or time.monotonic() >= self._printed_at + _LINE_INTERVAL:
+            self._print()
+
+    def leave_loop(self) -> None:
+        if self._session.step is None:
+            self.end_loop()
+
+    def break_loop(self, step: Step) -> None:
+        self.end_loop()
+
+    def end_training(self, left: Step | None = None) -> None:
+        self.end_loop()
+        self._print()
+
+    def close(self) -> None:
+        _thread.gradients = None
+
+    def _has_other_workers(self, window: Window) -> bool:
+        session = self._session
+        if session.setup.settings.size > 1:
+            return True
+        if window.assignment:
+            return window.assignment.mode != "alone"
+        has_sat_out = session.cursor.restores > int(session.setup.settings.is_resumed)  # A resume restores the state once.
+        return has_sat_out and not session.cursor.is_behind
+
+    def _print(self) -> None:
+        if self._held:
+            logger.warning("paceline: %s", self._held)
+            self._held, self._lines, self._printed_at = "", self._lines + 1, time.monotonic()
+
+
+class SchedulerWatch(Watcher):
+    """Compares the values that the workers give their schedulers. They may decide alike, and still unlike one machine, so no drift shows.
+
+    The sum of these values is the ballot of the next step's exchange. The main worker's ballot counts only if there is no other one.
+    So the main worker learns whether anybody has confirmed its value.
+    """
+
+    def __init__(self, session: _Session, losses: LossReport) -> None:
+        self._session, self._losses = session, losses
+        self._given: dict[int, tuple[str, float]] = {}  # Name and last value of each scheduler, by its id.
+        self._open: list[tuple[str, float]] = []  # Those that the open step compares.
+        self._restores = 0  # `Cursor.restores` at the last value.
+        self._has_shared = self._has_compared = False
+        self._suspect = ""  # Name of a scheduler whose metric may cover one worker.
+        self._has_followed_suspect = False  # Whether a step has come after that metric.
+        self._named: set[str] = set()  # Ever new texts would fill the worker's list of findings.
+
+    def on_step(self, scheduler: object, arguments: Sequence[Any]) -> None:
+        values = [float(value) for _, value in telemetry.usable({str(index): argument for index, argument in enumerate(arguments)})]
+        if not values:
+            return
+        name = f"{type(scheduler).__name__}.step()"
+        self._given[id(scheduler)], self._restores = (name, sum(map(abs, values))), self._session.cursor.restores
+        is_loss_of_all = values[0] == self._losses.mean() and self._losses.covers_all()
+        # A framework's adapter knows where its metric comes from.
+        if isinstance(scheduler, ReduceLROnPlateau) and self._has_shared and self._session.setup.has_own_loop and not is_loss_of_all:
+            self._suspect = name
+
+    def begin_window(self, step: Step) -> None:
+        session = self._session
+        if self._restores != session.cursor.restores:  # The schedulers have another worker's state now.
+            self._given, self._open = {}, []
+        if not (assignment := step.window.assignment):
+            return
+        self._open, self._given = list(self._given.values()) or self._open, {}
+        self._has_shared |= assignment.mode != "alone"
+        self._has_followed_suspect = bool(self._suspect)
+        if self._open:
+            total = sum(value for _, value in self._open)
+            certainty = Certainty.COUNTED if session.setup.settings.is_main_now else Certainty.KNOWN
+            session.gradients.ballot = Vote(certainty=certainty, seeds=total if total < _MAX_BALLOT else _MAX_BALLOT)
+        if self._open and assignment.mode in ("local", "whole"):  # These steps have no votes.
+            self._doubt_uncompared()
+
+    def end_window(self, step: Step) -> None:
+        own, tallied = self._session.gradients.ballot, self._session.gradients.tallied
+        if own.certainty and tallied.certainty:
+            self._has_compared |= own.certainty != tallied.certainty  # Otherwise the result may be this worker's own ballot.
+            names = " and ".join(sorted({name for name, _ in self._open}))
+            if names not in self._named and not math.isclose(own.seeds, tallied.seeds, rel_tol=_TOLERANCE):
+                self._named.add(names)
+                text = f"the workers have given {names} different values ({own.seeds:.4g} and {tallied.seeds:.4g})"
+                report_doubt(self._session.backend, "scheduler_value", f"{text}. {_fix()}")
+        if step.counts:
+            self._open = []
+
+    def end_loop(self) -> None:
+        """A worker that has sat out lacks the values from inside the loop."""
+        self._given, self._open = {}, []
+
+    def break_loop(self, step: Step) -> None:
+        self.end_loop()
+
+    def end_training(self, left: Step | None = None) -> None:
+        self.end_loop()
+        self._doubt_uncompared()
+
+    def _doubt_uncompared(self) -> None:
+        if self._has_followed_suspect and not self._has_compared and self._session.setup.settings.is_main_now:
+            text = f"no second worker has confirmed the values of {self._suspect}. They are wrong if they are sums over training batches"
+            report_doubt(self._session.backend, "uncompared_scheduler", text)
+
+
+def _fix() -> str:
+    if advice.caller == "Trainer":
+        return "Monitor a metric of the validation that is the same on all workers"
+    return "For the epoch's training loss, write step(paceline.epoch_loss(your_value)). Validate on all workers, without random draws"
+
+
+@functools.cache
+def _install() -> None:
+    def backward(usual: Callable[..., None], tensors: Any, grad_tensors: Any = None, *args: Any, **kwargs: Any) -> None:
+        if not torch.compiler.is_compiling() and (gradients := getattr(_thread, "gradients", None)) and not _compat.is_in_backward():
+            is_scalar = isinstance(tensors, torch.Tensor) and tensors.numel() == 1 and tensors.is_floating_point()
+            gradients.announce_loss(tensors if is_scalar and grad_tensors is None else None)
+        usual(tensors, grad_tensors, *args, **kwargs)
+
+    _patches.BACKWARD.wrap(torch.autograd, "backward", backward)
