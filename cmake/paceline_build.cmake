@@ -101,7 +101,7 @@ function(paceline_sources target)
   target_sources(${target} PRIVATE ${CMAKE_CURRENT_BINARY_DIR}/${target}_unit.cc)
   # These checks take a fifth of the time to compile, and half with Eigen. In tests, and in modules that
   # cast no raw bytes, the address sanitizer finds nearly all that they would.
-  if(PACELINE_SANITIZE MATCHES undefined AND NOT PACELINE_FUZZ AND target MATCHES "_(test|coding|sync|ps|agent|report|page|cli|sim|compare|lab)$")
+  if(PACELINE_SANITIZE MATCHES undefined AND NOT PACELINE_FUZZ AND target MATCHES "_(test|coding|sync|ps|agent|report|page|launch|hosting|cli|sim|compare|lab)$")
     set_source_files_properties(${CMAKE_CURRENT_BINARY_DIR}/${target}_unit.cc
       PROPERTIES COMPILE_OPTIONS "-fno-sanitize=alignment,null,object-size,pointer-overflow,vptr")
   endif()

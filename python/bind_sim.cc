@@ -85,7 +85,7 @@ using Named = std::tuple<std::string, std::optional<nb::callable>>;
 // A file, or "" for the example; and settings, "a.b=value".
 using Config = std::optional<std::tuple<std::string, std::vector<std::string>>>;
 
-lab::Training training_of(const cli::ConfigArgs& args) {
+lab::Training training_of(const launch::ConfigArgs& args) {
   const auto loaded = args.config.empty() ? lab::example_config(args) : lab::load_task(args);
   if (!loaded) {
     Error error = loaded.error();
@@ -120,7 +120,7 @@ lab::Comparison compare(const lab::ClusterSpec& cluster, const std::vector<Named
     experiment.candidates.back().make = [make = *make] { return adopt(make()); };
   }
   if (train) {
-    const cli::ConfigArgs args{.config = std::get<0>(*train), .set = std::get<1>(*train)};
+    const launch::ConfigArgs args{.config = std::get<0>(*train), .set = std::get<1>(*train)};
     experiment.training = training_of(args);
   }
   Watch watch(candidates.size() * seeds);

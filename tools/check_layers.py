@@ -33,8 +33,9 @@ MAY_INCLUDE = {
     "runtime": LIVE | CODES | {"lockstep"},
     "trainers": LIVE | {"lockstep"},
     "python_bridge": LIVE | {"lockstep"},
-    "cli": LIVE | {"page", "monitor", "trainers", "lockstep"} | CODES,
-    "lab": LIVE | {"page", "trainers", "cli", "sim", "lockstep"} | CODES,
+    "launch": LIVE | {"page", "monitor", "trainers", "lockstep"} | CODES,
+    "cli": LIVE | {"launch", "page", "monitor", "trainers", "lockstep"} | CODES,
+    "lab": LIVE | {"page", "trainers", "launch", "cli", "sim", "lockstep"} | CODES,
 }
 TORCH = re.compile(r'#include\s*[<"](torch|ATen|c10)/')
 OURS = re.compile(r'#include\s*"((?:paceline|tests)/[a-z_/]+)/')

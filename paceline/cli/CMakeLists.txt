@@ -1,14 +1,14 @@
-# The library has what `paceline` shares with the laboratory and the tests. All other files belong to the program.
-set(shared app.* completion.* environment.* load_config.* output.* python.* screen.*)
+# The library has what `paceline` shares with the laboratory. All other files belong to the program.
+set(shared app.* completion.*)
 find_package(CLI11 REQUIRED)
-paceline_module(cli DEPS runtime catalog ONLY ${shared} *.h *_test.cc LINK $<BUILD_INTERFACE:CLI11::CLI11>)
+paceline_module(cli DEPS launch ONLY ${shared} *.h LINK $<BUILD_INTERFACE:CLI11::CLI11>)
 target_compile_definitions(paceline_cli PRIVATE PACELINE_VERSION="${PROJECT_VERSION}")
 
 paceline_glob(commands *.cc)
-paceline_glob(others ${shared} *_test.cc *_worker.cc)
+paceline_glob(others ${shared} *_worker.cc)
 list(REMOVE_ITEM commands ${others})
 paceline_program(paceline ${commands})
-target_link_libraries(paceline PRIVATE paceline_cli paceline_monitor)
+target_link_libraries(paceline PRIVATE paceline_cli paceline_hosting)
 
 paceline_program(paceline-eigen-worker eigen_worker.cc)
 target_link_libraries(paceline-eigen-worker PRIVATE paceline_runtime paceline_native)

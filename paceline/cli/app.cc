@@ -12,8 +12,8 @@
 #include "paceline/base/exit_code.h"
 #include "paceline/base/text.h"
 #include "paceline/cli/completion.h"
-#include "paceline/cli/environment.h"
-#include "paceline/cli/output.h"
+#include "paceline/launch/console/output.h"
+#include "paceline/launch/environment.h"
 #include "paceline/os/self.h"
 
 namespace paceline::cli {
@@ -34,7 +34,7 @@ std::string take(const std::string& text, std::string& value) {
   value = text;
   return text.empty() ? "it is empty" : "";
 }
-std::string take(const std::string& text, OptionalValue& value) {
+std::string take(const std::string& text, launch::OptionalValue& value) {
   value = {true, text};
   return "";
 }
@@ -107,8 +107,8 @@ std::string help_of(const Command& command) {
     usage += cat(option.is_required ? " " : " [", option.name, option.is_required ? "" : "]",
                  takes_many(option) ? " ..." : "");
   }
-  std::string out =
-      cat("  ", command.example, "\n\n", wrapped(command.doc, 0), "\n", usage, " [OPTIONS]\n\n");
+  std::string out = cat("  ", command.example, "\n\n", launch::wrapped(command.doc, 0), "\n", usage,
+                        " [OPTIONS]\n\n");
   for (const Option& option : command.options) {
     out += cat("  ", padded(option.name, width + 2), option.doc, "\n");
   }
@@ -237,46 +237,48 @@ Status read_options(const Command& command, std::span<const std::string> words) 
 
 // `words` are those after kCompleteCommand.
 int complete(std::span<const std::string> words, const std::vector<Command>& commands) {
-  if (words.size() == 1) print(complete_command(commands, words.front()));
+  if (words.size() == 1) launch::print(complete_command(commands, words.front()));
   const Command* const command = words.size() > 1 ? find(commands, words.front()) : nullptr;
   if (command == nullptr) return 0;
   if (command->options.empty()) return command->run();  // Another program knows the options.
-  print(complete_options(*command, words.subspan(1)));
+  launch::print(complete_options(*command, words.subspan(1)));
   return 0;
 }
 
 int run(const std::vector<std::string>& words, bool json, const std::vector<Command>& commands) {
-  if (auto ok = check_environment(os::environment()); !ok) return report_error(ok.error(), json);
+  if (auto ok = launch::check_environment(os::environment()); !ok)
+    return launch::report_error(ok.error(), json);
   const auto is_help = [](const std::string& word) { return word == "--help" || word == "-h"; };
   if (words.empty() || is_help(words.front())) {
-    print(help_of_all(commands));
+    launch::print(help_of_all(commands));
     return words.empty() ? 2 : 0;
   }
   if (words.front() == kCompleteCommand) return complete(std::span(words).subspan(1), commands);
   if (words.front() == "--version") {
-    print("paceline " PACELINE_VERSION "\n");
+    launch::print("paceline " PACELINE_VERSION "\n");
     return 0;
   }
   const Command* command = find(commands, words.front());
-  if (command == nullptr) return report_error(unknown_command(commands, words.front()), json);
+  if (command == nullptr)
+    return launch::report_error(unknown_command(commands, words.front()), json);
   if (command->options.empty()) return command->run();  // Another program parses the arguments.
   // The arguments after a script's name belong to the script.
   const bool has_script = std::ranges::any_of(command->options, &Option::takes_rest);
   if (has_script ? words.size() > 1 && is_help(words[1]) : std::ranges::any_of(words, is_help)) {
-    print(help_of(*command));
+    launch::print(help_of(*command));
     return 0;
   }
   const Status read = read_options(*command, std::span(words).subspan(1));
-  return read ? command->run() : report_error(read.error(), json);
+  return read ? command->run() : launch::report_error(read.error(), json);
 }
 
 // A command fails if its output could not be written.
 int flushed(int exit_code) {
   if (std::fflush(stdout) == 0 && std::ferror(stdout) == 0) return exit_code;
-  const int refused = report_error({.code = Code::Refused,
-                                    .what = "standard output cannot be written",
-                                    .fix = "is there space left?"},
-                                   false);
+  const int refused = launch::report_error({.code = Code::Refused,
+                                            .what = "standard output cannot be written",
+                                            .fix = "is there space left?"},
+                                           false);
   return exit_code == 0 ? refused : exit_code;
 }
 
@@ -294,7 +296,7 @@ bool is_option_name(const std::string& word) { return word.starts_with('-') && w
 
 bool needs_value(const Option& option) {
   return !std::holds_alternative<bool*>(option.target) &&
-         !std::holds_alternative<OptionalValue*>(option.target);
+         !std::holds_alternative<launch::OptionalValue*>(option.target);
 }
 
 const Option* option_for(const Command& command, const std::string& word,
@@ -313,10 +315,10 @@ int run_program(int argc, char** argv, const std::vector<Command>& commands) {
   try {
     return flushed(run(words, json, commands));
   } catch (const std::bad_alloc&) {
-    return report_error({.code = Code::Refused,
-                         .what = "there is not enough memory",
-                         .fix = "fewer --workers or --jobs take less"},
-                        json);
+    return launch::report_error({.code = Code::Refused,
+                                 .what = "there is not enough memory",
+                                 .fix = "fewer --workers or --jobs take less"},
+                                json);
   } catch (const std::exception& error) {
     std::fprintf(stderr,
                  "paceline: this is a bug in Paceline: %s; please report it with the command line "

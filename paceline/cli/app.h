@@ -7,20 +7,16 @@
 #include <variant>
 #include <vector>
 
+#include "paceline/launch/arguments.h"
+
 // `paceline` and `paceline-lab` share this parser. It derives help, errors and exit codes from a
 // table of commands. CLI11 matches the words to the options. It compiles slowly, so only app.cc
 // includes it.
 namespace paceline::cli {
 
-// An option whose value may be left out: "--open" or "--open=VALUE".
-struct OptionalValue {
-  bool is_given = false;
-  std::string value;
-};
-
 // An option's value goes to its Target. A bool is a flag, and a vector collects repeated values.
 using Target =
-    std::variant<bool*, OptionalValue*, std::string*, std::optional<std::string>*,
+    std::variant<bool*, launch::OptionalValue*, std::string*, std::optional<std::string>*,
                  std::vector<std::string>*, std::uint32_t*, std::optional<std::uint32_t>*,
                  std::uint64_t*, std::optional<std::uint64_t>*, std::optional<double>*>;
 

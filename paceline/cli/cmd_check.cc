@@ -8,9 +8,9 @@
 #include "paceline/base/json.h"
 #include "paceline/base/text.h"
 #include "paceline/cli/commands.h"
-#include "paceline/cli/load_config.h"
-#include "paceline/cli/output.h"
 #include "paceline/core/memory_need.h"
+#include "paceline/launch/console/output.h"
+#include "paceline/launch/load_config.h"
 #include "paceline/parameter_server/push/coded/library.h"
 #include "paceline/report/summary.h"
 #include "paceline/runtime/role_process.h"
@@ -105,13 +105,14 @@ std::string describe(const store::RunSpec& config, const Preview& preview) {
              config.train.evaluate ? ", 1 evaluator" : ", no evaluator", "\n");
   out += describe_model_and_data(config, preview);
   out += cat("policy      ", config.sync.policy, "\n",
-             preview.policy ? wrapped(preview.policy->doc, 12) : "");
+             preview.policy ? launch::wrapped(preview.policy->doc, 12) : "");
   if (preview.code) {
-    out += cat("code        ", preview.code->spec(), "\n",
-               wrapped(cat("A superstep is ", preview.code->partitions(), " batches; any ",
-                           config.cluster.workers - preview.code->stragglers(), " of ",
-                           config.cluster.workers, " workers give the sum. See `paceline code`."),
-                       12));
+    out += cat(
+        "code        ", preview.code->spec(), "\n",
+        launch::wrapped(cat("A superstep is ", preview.code->partitions(), " batches; any ",
+                            config.cluster.workers - preview.code->stragglers(), " of ",
+                            config.cluster.workers, " workers give the sum. See `paceline code`."),
+                        12));
   }
   return out;
 }
@@ -172,7 +173,7 @@ Json to_json(const store::RunSpec& config, const Preview& preview) {
 
 int print_keys(bool json) {
   if (!json) {
-    print(store::config_keys_markdown());
+    launch::print(store::config_keys_markdown());
     return 0;
   }
   Json out = Json::array();
@@ -180,7 +181,7 @@ int print_keys(bool json) {
     const Json value = parse_json_or_null(key.value, kLocalJson);
     out.push_back({{"key", key.key}, {"type", key.type}, {"default", value}, {"doc", key.doc}});
   }
-  print_json(out);
+  launch::print_json(out);
   return 0;
 }
 
@@ -191,16 +192,17 @@ int cmd_check(const CheckArgs& args) {
   if (args.config.empty()) {
     const Error missing{
         .what = "CONFIG is required", .fix = "see: paceline check --help", .where = "check"};
-    return report_error(missing, args.json);
+    return launch::report_error(missing, args.json);
   }
-  const auto config = load_config(args);
-  if (!config) return report_error(config.error(), args.json);
+  const auto config = launch::load_config(args);
+  if (!config) return launch::report_error(config.error(), args.json);
   const Preview preview = make_preview(*config);
   if (!args.json)
-    print(cat(store::to_toml(*config), "\n", as_comments(describe(*config, preview))));
+    launch::print(cat(store::to_toml(*config), "\n", as_comments(describe(*config, preview))));
   // The data are checked last, so that missing files do not hide the configuration.
-  if (auto ok = load_config(args, true); !ok) return report_error(ok.error(), args.json);
-  if (args.json) print_json(to_json(*config, preview));
+  if (auto ok = launch::load_config(args, true); !ok)
+    return launch::report_error(ok.error(), args.json);
+  if (args.json) launch::print_json(to_json(*config, preview));
   return 0;
 }
 

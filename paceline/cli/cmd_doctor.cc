@@ -10,10 +10,10 @@
 #include "paceline/base/json.h"
 #include "paceline/base/text.h"
 #include "paceline/cli/commands.h"
-#include "paceline/cli/environment.h"
 #include "paceline/cli/live_run.h"
-#include "paceline/cli/output.h"
-#include "paceline/cli/python.h"
+#include "paceline/launch/console/output.h"
+#include "paceline/launch/environment.h"
+#include "paceline/launch/python.h"
 #include "paceline/os/process.h"
 #include "paceline/report/summary.h"
 #include "paceline/runtime/control.h"
@@ -48,9 +48,10 @@ struct Finding {
 
 // Runs Python with these arguments, and returns the JSON object in the last line of its output.
 Result<Json> ask_python(const std::string& arguments) {
-  const auto python = find_python();
+  const auto python = launch::find_python();
   if (!python) return fail(python.error());
-  std::FILE* const output = popen(cat(quoted(*python), " ", arguments, " 2>&1").c_str(), "re");
+  std::FILE* const output =
+      popen(cat(launch::quoted(*python), " ", arguments, " 2>&1").c_str(), "re");
   if (output == nullptr) return fail(Code::Refused, cat(*python, " cannot be started"));
   std::string text;
   for (int c = std::fgetc(output); c != EOF; c = std::fgetc(output)) text += static_cast<char>(c);
@@ -68,7 +69,7 @@ Result<Json> ask_python(const std::string& arguments) {
 }
 
 Finding look_at_python() {
-  const auto found = ask_python(cat("-c ", cli::quoted(isolated_code(kLook))));
+  const auto found = ask_python(cat("-c ", launch::quoted(launch::isolated_code(kLook))));
   if (!found) return {false, found.error().what, found.error().fix};
   return {true,
           cat("Python ", found->value("python", ""), ", PyTorch ", found->value("torch", ""), ", ",
@@ -78,9 +79,9 @@ Finding look_at_python() {
 // Trains some steps on this machine's device, with and without Paceline.
 Finding look_at_training(bool has_all_cases) {
   if (has_all_cases) std::fputs("The trainings take some minutes.\n", stderr);
-  const auto found = ask_python(cat("-c ", cli::quoted(isolated_module("paceline.doctor")), " ",
-                                    quoted(cat(os::program_folder(), "/paceline")),
-                                    has_all_cases ? " --train" : ""));
+  const auto found = ask_python(
+      cat("-c ", launch::quoted(launch::isolated_module("paceline.doctor")), " ",
+          launch::quoted(cat(os::program_folder(), "/paceline")), has_all_cases ? " --train" : ""));
   if (!found) return {false, found.error().what, found.error().fix};
   return {found->value("good", false), found->value("what", ""), found->value("fix", ""),
           found->value("trainings", Json())};
@@ -88,18 +89,18 @@ Finding look_at_training(bool has_all_cases) {
 
 // Returns the registry of python/paceline/_patches/__init__.py. It is empty if Python fails.
 Json list_patches() {
-  const auto found = ask_python(cat("-c ", cli::quoted(isolated_code(kListPatches))));
+  const auto found = ask_python(cat("-c ", launch::quoted(launch::isolated_code(kListPatches))));
   return found ? found->value("patches", Json::array()) : Json::array();
 }
 
 void print_patches(const Json& patches) {
-  if (!patches.empty()) print("In a worker, Paceline replaces these functions:\n\n");
+  if (!patches.empty()) launch::print("In a worker, Paceline replaces these functions:\n\n");
   for (const Json& patch : patches) {
-    print(cat(patch.value("target", ""), ": ", patch.value("names", ""), "\n       ",
-              patch.value("reason", ""), " Tested with ", patch.value("package", ""), " ",
-              patch.value("tested", ""), ".\n"));
+    launch::print(cat(patch.value("target", ""), ": ", patch.value("names", ""), "\n       ",
+                      patch.value("reason", ""), " Tested with ", patch.value("package", ""), " ",
+                      patch.value("tested", ""), ".\n"));
   }
-  if (!patches.empty()) print("\n");
+  if (!patches.empty()) launch::print("\n");
 }
 
 std::vector<Finding> look_at_run(const net::JoinToken& run) {
@@ -124,14 +125,14 @@ std::vector<Finding> look_at_run(const net::JoinToken& run) {
 }  // namespace
 
 int cmd_doctor(const DoctorArgs& args) {
-  set_package_path();
+  launch::set_package_path();
   std::vector<Finding> findings{look_at_python()};
-  const bool has_run = !args.key.empty() || !variable(kJoinVariable).empty();
+  const bool has_run = !args.key.empty() || !launch::variable(launch::kJoinVariable).empty();
   if ((args.train || !has_run) && findings.front().is_good)
     findings.push_back(look_at_training(args.train));
   if (has_run) {
     const auto key = read_token(args.key);
-    if (!key) return report_error(key.error(), args.json);
+    if (!key) return launch::report_error(key.error(), args.json);
     for (Finding& finding : look_at_run(*key)) findings.push_back(std::move(finding));
   }
   const bool is_good = std::ranges::all_of(findings, &Finding::is_good);
@@ -142,12 +143,12 @@ int cmd_doctor(const DoctorArgs& args) {
               {"fix", report::or_null(each.fix)},
               {"trainings", each.trainings}};
     });
-    print_json({{"good", is_good}, {"findings", list}, {"patches", list_patches()}});
+    launch::print_json({{"good", is_good}, {"findings", list}, {"patches", list_patches()}});
   } else {
     if (!has_run && !args.train) print_patches(list_patches());
     for (const Finding& each : findings) {
-      print(cat(each.is_good ? "good   " : "wrong  ", each.what,
-                each.fix.empty() ? "" : cat("\n       ", each.fix), "\n"));
+      launch::print(cat(each.is_good ? "good   " : "wrong  ", each.what,
+                        each.fix.empty() ? "" : cat("\n       ", each.fix), "\n"));
     }
   }
   return is_good ? 0 : 5;

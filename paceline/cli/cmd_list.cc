@@ -11,7 +11,7 @@
 #include "paceline/algo/sync/registry.h"
 #include "paceline/base/text.h"
 #include "paceline/cli/commands.h"
-#include "paceline/cli/output.h"
+#include "paceline/launch/console/output.h"
 #include "paceline/report/json_field.h"
 #include "paceline/report/table.h"
 #include "paceline/trainers/catalog/catalog.h"
@@ -55,7 +55,7 @@ bool is_there(const train::DataSource& source) {
 template <typename Entries>
 int list_entries(const char* what, const Entries& list, bool json) {
   if (json) {
-    print_json(report::list_of(list, [](const auto& each) -> Json {
+    launch::print_json(report::list_of(list, [](const auto& each) -> Json {
       return {{"name", each.name}, {"spec", each.spec},     {"example", each.example},
               {"doc", each.doc},   {"source", each.source}, {"file", each.file}};
     }));
@@ -63,8 +63,9 @@ int list_entries(const char* what, const Entries& list, bool json) {
   }
   Table table({{what}, {"for example"}, {"source"}, {"file"}});
   for (const auto& each : list) table.add({each.spec, each.example, each.source, each.file});
-  print(table.text());
-  for (const auto& each : list) print(cat("\n", each.spec, "\n", wrapped(each.doc, 2)));
+  launch::print(table.text());
+  for (const auto& each : list)
+    launch::print(cat("\n", each.spec, "\n", launch::wrapped(each.doc, 2)));
   return 0;
 }
 
@@ -76,7 +77,7 @@ int list_codes(bool json) {
 
 int list_models(bool json) {
   if (json) {
-    print_json(report::list_of(train::models(), [](const train::Model& model) -> Json {
+    launch::print_json(report::list_of(train::models(), [](const train::Model& model) -> Json {
       const train::DataSource& data = **train::find_data(model.data);
       return {{"name", model.name},
               {"spec", model.name},
@@ -95,30 +96,31 @@ int list_models(bool json) {
   for (const train::Model& model : train::models()) {
     table.add({model.name, grouped(parameters_of(model)), model.data, model.source});
   }
-  print(table.text());
+  launch::print(table.text());
   for (const train::Model& model : train::models()) {
-    print(cat("\n", model.name, "\n", wrapped(model.doc, 2)));
+    launch::print(cat("\n", model.name, "\n", launch::wrapped(model.doc, 2)));
   }
-  print(cat("\nAll in ", kCatalogFile, ". Data sets: paceline list datasets\n"));
+  launch::print(cat("\nAll in ", kCatalogFile, ". Data sets: paceline list datasets\n"));
   return 0;
 }
 
 int list_datasets(bool json) {
   if (json) {
-    print_json(report::list_of(train::data_sources(), [](const train::DataSource& data) -> Json {
-      return {{"name", data.name},
-              {"spec", data.name},
-              {"image", {data.shape.channels, data.shape.height, data.shape.width}},
-              {"classes", data.classes},
-              {"train_samples", data.train_samples},
-              {"test_samples", data.test_samples},
-              {"path", report::or_null(data.default_path)},
-              {"installed", is_there(data)},
-              {"doc", data.doc},
-              {"source", data.source},
-              {"fix", data.fix},
-              {"file", kDataFile}};
-    }));
+    launch::print_json(
+        report::list_of(train::data_sources(), [](const train::DataSource& data) -> Json {
+          return {{"name", data.name},
+                  {"spec", data.name},
+                  {"image", {data.shape.channels, data.shape.height, data.shape.width}},
+                  {"classes", data.classes},
+                  {"train_samples", data.train_samples},
+                  {"test_samples", data.test_samples},
+                  {"path", report::or_null(data.default_path)},
+                  {"installed", is_there(data)},
+                  {"doc", data.doc},
+                  {"source", data.source},
+                  {"fix", data.fix},
+                  {"file", kDataFile}};
+        }));
     return 0;
   }
   Table table({{"data set"},
@@ -133,7 +135,7 @@ int list_datasets(bool json) {
     table.add({data.name, to_string(data.shape), cat(data.classes), grouped(data.train_samples),
                grouped(data.test_samples), where});
   }
-  print(table.text());
+  launch::print(table.text());
   return 0;
 }
 
@@ -144,9 +146,9 @@ int cmd_list(const ListArgs& args) {
   if (args.what == "codes") return list_codes(args.json);
   if (args.what == "models") return list_models(args.json);
   if (args.what == "datasets") return list_datasets(args.json);
-  return report_error({Code::InvalidArgument, cat("there is no list of '", args.what, "'"),
-                       "give policies, codes, models or datasets", "list"},
-                      args.json);
+  return launch::report_error({Code::InvalidArgument, cat("there is no list of '", args.what, "'"),
+                               "give policies, codes, models or datasets", "list"},
+                              args.json);
 }
 
 }  // namespace paceline::cli

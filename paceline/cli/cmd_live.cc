@@ -10,7 +10,7 @@
 #include "paceline/base/text.h"
 #include "paceline/cli/commands.h"
 #include "paceline/cli/live_run.h"
-#include "paceline/cli/output.h"
+#include "paceline/launch/console/output.h"
 #include "paceline/report/report.h"
 #include "paceline/report/status_text.h"
 #include "paceline/report/summary.h"
@@ -48,12 +48,12 @@ Result<std::string> ask_own_run(const OwnerArgs& args, const runtime::Request& r
 
 int print_ended_run(const store::RunFolder& run, bool json) {
   auto summary = report::read_summary(run);
-  if (!summary) return report_error(summary.error(), json);
+  if (!summary) return launch::report_error(summary.error(), json);
   (*summary)["phase"] = "ended";
   (*summary)["path"] = run.path.string();
   const std::vector<report::ReportRun> runs{{*summary, {}}};
-  json ? print_json(*summary)
-       : print(cat(report::report_text(runs), "\nfolder  ", run.path.string(), "\n"));
+  json ? launch::print_json(*summary)
+       : launch::print(cat(report::report_text(runs), "\nfolder  ", run.path.string(), "\n"));
   return 0;
 }
 
@@ -61,37 +61,40 @@ int print_ended_run(const store::RunFolder& run, bool json) {
 
 int cmd_status(const StatusArgs& args) {
   const auto run = NamedRun::find(args);
-  if (!run) return report_error(run.error(), args.json);
+  if (!run) return launch::report_error(run.error(), args.json);
   if (run->has_summary()) return print_ended_run(*run->folder(), args.json);
   const auto status = ask_patiently(*run, runtime::ask_for_status);
   // The run may have ended while this command waited.
   if (run->has_summary()) return print_ended_run(*run->folder(), args.json);
-  if (!status) return report_error(status.error(), args.json);
-  args.json ? print_json(*status) : print(report::status_report(*status));
+  if (!status) return launch::report_error(status.error(), args.json);
+  args.json ? launch::print_json(*status) : launch::print(report::status_report(*status));
   return 0;
 }
 
 int cmd_stop(const OwnerArgs& args) {
   const auto told = ask_own_run(args, runtime::stop_request());
-  if (!told) return report_error(told.error(), args.json);
-  args.json ? print_json({{"stopping", true}}) : print("the run saves its model, and ends\n");
+  if (!told) return launch::report_error(told.error(), args.json);
+  args.json ? launch::print_json({{"stopping", true}})
+            : launch::print("the run saves its model, and ends\n");
   return 0;
 }
 
 int cmd_remove(const RemoveArgs& args) {
   const auto token = ask_own_run(args, core::agent::Remove{args.machine});
-  if (!token) return report_error(token.error(), args.json);
-  args.json ? print_json({{"removed", args.machine}, {"token", *token}})
-            : print(cat(args.machine, " is removed. Machines join with this token from now on: ",
-                        printable(*token), "\n"));
+  if (!token) return launch::report_error(token.error(), args.json);
+  args.json
+      ? launch::print_json({{"removed", args.machine}, {"token", *token}})
+      : launch::print(cat(args.machine, " is removed. Machines join with this token from now on: ",
+                          printable(*token), "\n"));
   return 0;
 }
 
 int cmd_revoke(const OwnerArgs& args) {
   const auto token = ask_own_run(args, core::agent::Revoke{});
-  if (!token) return report_error(token.error(), args.json);
-  args.json ? print_json({{"token", *token}})
-            : print(cat("machines join with this token from now on: ", printable(*token), "\n"));
+  if (!token) return launch::report_error(token.error(), args.json);
+  args.json
+      ? launch::print_json({{"token", *token}})
+      : launch::print(cat("machines join with this token from now on: ", printable(*token), "\n"));
   return 0;
 }
 

@@ -7,10 +7,10 @@
 
 #include "paceline/base/text.h"
 #include "paceline/cli/commands.h"
-#include "paceline/cli/load_config.h"
-#include "paceline/cli/output.h"
-#include "paceline/cli/python.h"
-#include "paceline/cli/script_command.h"
+#include "paceline/launch/console/output.h"
+#include "paceline/launch/load_config.h"
+#include "paceline/launch/python.h"
+#include "paceline/launch/script_command.h"
 #include "paceline/os/interfaces.h"
 #include "paceline/os/self.h"
 #include "paceline/report/json_field.h"
@@ -21,23 +21,25 @@ namespace {
 
 int hand_to_python(const std::string& name, const report::Json& request,
                    const std::vector<std::string>& words = {}) {
-  const auto python = find_python();
-  if (!python) return report_error(python.error(), false);
-  std::vector<std::string> command{*python, "-c", isolated_module("paceline._launch.remote")};
+  const auto python = launch::find_python();
+  if (!python) return launch::report_error(python.error(), false);
+  std::vector<std::string> command{*python, "-c",
+                                   launch::isolated_module("paceline._launch.remote")};
   command.insert(command.end(), {name, report::json_line(request)});
   command.insert(command.end(), words.begin(), words.end());
-  set_package_path();
+  launch::set_package_path();
   os::replace_process(command);
-  return report_error(
+  return launch::report_error(
       {Code::Refused, cat(*python, " cannot be started"), "activate your environment"}, false);
 }
 
 // Returns the script with its flags as one text, followed by the options for the run itself.
-std::vector<std::string> words_of_run(const RunArgs& args, const std::vector<std::string>& words) {
+std::vector<std::string> words_of_run(const launch::RunArgs& args,
+                                      const std::vector<std::string>& words) {
   const std::set<std::string> options{"--on", "--remote-python", "--remote-wheel", "--env",
                                       "--hf-cache"};
   const std::set<std::string> flags{"--yes", "-m", "--module", "--no-python", "--no-attach", "--"};
-  std::vector<std::string> kept{script_words(args)};
+  std::vector<std::string> kept{launch::script_words(args)};
   for (std::size_t i = 0; i + args.script.size() < words.size(); ++i) {
     const std::string name = words[i].substr(0, words[i].find('='));
     if (!options.contains(name) && !flags.contains(name)) kept.push_back(words[i]);
@@ -48,10 +50,10 @@ std::vector<std::string> words_of_run(const RunArgs& args, const std::vector<std
 
 }  // namespace
 
-int cmd_run_on(const RunArgs& args, const std::vector<std::string>& words) {
-  const SshArgs& ssh = args.ssh;
-  if ((args.on.empty() || args.on == "ray") && ssh != SshArgs{}) {
-    return report_error(
+int cmd_run_on(const launch::RunArgs& args, const std::vector<std::string>& words) {
+  const launch::SshArgs& ssh = args.ssh;
+  if ((args.on.empty() || args.on == "ray") && ssh != launch::SshArgs{}) {
+    return launch::report_error(
         {Code::InvalidArgument,
          "--remote-python, --remote-wheel, --env, --hf-cache and --yes are only for SSH",
          "leave them out, or write --on HOST"},
@@ -60,13 +62,13 @@ int cmd_run_on(const RunArgs& args, const std::vector<std::string>& words) {
   if (args.on.empty()) return cmd_run(args);
   if (args.on == "ray") {
     const report::Json request{{"workers", report::or_null(args.workers)},
-                               {"runs", runs_folder(args)},
+                               {"runs", launch::runs_folder(args)},
                                {"resume", args.resume}};
     return hand_to_python("ray", request, words_of_run(args, words));
   }
   const bool is_open = args.open.is_given && !args.open.value.starts_with("127.");
   const report::Json request{{"on", args.on},
-                             {"runs", runs_folder(args)},
+                             {"runs", launch::runs_folder(args)},
                              {"min_machines", is_open ? 0 : args.min_machines.value_or(1)},
                              {"remote_python", ssh.python},
                              {"remote_wheel", ssh.wheels},
@@ -79,9 +81,9 @@ int cmd_run_on(const RunArgs& args, const std::vector<std::string>& words) {
 int cmd_doctor_on(const DoctorArgs& args) {
   if (args.on.empty()) return cmd_doctor(args);
   if (args.train || !args.key.empty()) {
-    return report_error({Code::InvalidArgument, "--on checks only hosts",
-                         "leave out --train and the run's address"},
-                        args.json);
+    return launch::report_error({Code::InvalidArgument, "--on checks only hosts",
+                                 "leave out --train and the run's address"},
+                                args.json);
   }
   return hand_to_python("doctor",
                         {{"on", args.on}, {"addresses", os::own_hosts()}, {"as_json", args.json}});
@@ -89,7 +91,7 @@ int cmd_doctor_on(const DoctorArgs& args) {
 
 int cmd_fetch(const FetchArgs& args) {
   const auto run = store::find_run(args.dir, args.run.empty() ? "latest" : args.run);
-  if (!run) return report_error(run.error(), false);
+  if (!run) return launch::report_error(run.error(), false);
   return hand_to_python("fetch", {{"run", run->path.string()}, {"on", args.on}});
 }
 

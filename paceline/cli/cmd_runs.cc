@@ -5,7 +5,7 @@
 
 #include "paceline/base/text.h"
 #include "paceline/cli/commands.h"
-#include "paceline/cli/output.h"
+#include "paceline/launch/console/output.h"
 #include "paceline/page/page.h"
 #include "paceline/report/json_field.h"
 #include "paceline/report/report.h"
@@ -76,15 +76,16 @@ std::string runs_text(const std::vector<Json>& runs) {
 
 int cmd_runs(const RunsArgs& args) {
   const auto folders = store::list_runs(args.dir);
-  if (!folders) return report_error(folders.error(), args.json);
+  if (!folders) return launch::report_error(folders.error(), args.json);
   std::vector<Json> runs;
   for (const store::RunFolder& run : *folders) runs.push_back(listed(run));
   if (args.json) {
-    print_json(Json(runs));
+    launch::print_json(Json(runs));
   } else if (runs.empty()) {
-    print(cat("There are no runs below ", args.dir, ". Make one: paceline train CONFIG.toml\n"));
+    launch::print(
+        cat("There are no runs below ", args.dir, ". Make one: paceline train CONFIG.toml\n"));
   } else {
-    print(runs_text(runs));
+    launch::print(runs_text(runs));
   }
   return 0;
 }
@@ -94,19 +95,19 @@ int cmd_report(const ReportArgs& args) {
   std::vector<Json> summaries;
   for (const std::string& name : args.runs) {
     const auto run = store::find_run(args.dir, name);
-    if (!run) return report_error(run.error(), args.json);
+    if (!run) return launch::report_error(run.error(), args.json);
     const auto summary = report::read_summary(*run);
-    if (!summary) return report_error(summary.error(), args.json);
+    if (!summary) return launch::report_error(summary.error(), args.json);
     summaries.push_back(*summary);
     runs.push_back(report::read_run(*run));
   }
   if (auto ok = store::write_file(args.output, page::report_html(report::page_data(runs))); !ok) {
-    return report_error(ok.error(), args.json);
+    return launch::report_error(ok.error(), args.json);
   }
   if (args.json) {
-    print_json({{"report", args.output}, {"runs", summaries}});
+    launch::print_json({{"report", args.output}, {"runs", summaries}});
   } else {
-    print(cat(report::report_text(runs), "\nreport  ", args.output, "\n"));
+    launch::print(cat(report::report_text(runs), "\nreport  ", args.output, "\n"));
   }
   return 0;
 }

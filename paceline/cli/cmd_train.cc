@@ -4,11 +4,11 @@
 
 #include "paceline/base/text.h"
 #include "paceline/cli/commands.h"
-#include "paceline/cli/hosting.h"
-#include "paceline/cli/load_config.h"
-#include "paceline/cli/output.h"
-#include "paceline/cli/page.h"
-#include "paceline/cli/python.h"
+#include "paceline/launch/console/output.h"
+#include "paceline/launch/console/page.h"
+#include "paceline/launch/hosting.h"
+#include "paceline/launch/load_config.h"
+#include "paceline/launch/python.h"
 
 namespace paceline::cli {
 namespace {
@@ -16,26 +16,28 @@ namespace {
 // Other machines must name a program themselves, and may have it at the same path.
 std::string words_to_join(const store::RunSpec& config) {
   if (config.model.program.empty()) return {};
-  return cat("--set ", cli::quoted(cat("model.program=", config.model.program)));
+  return cat("--set ", launch::quoted(cat("model.program=", config.model.program)));
 }
 
-Result<Hosting> plan_training(TrainArgs args, const Session& session) {
+Result<launch::Hosting> plan_training(launch::TrainArgs args, const launch::Session& session) {
   if (args.config.empty() && args.resume.empty()) {
     return fail(Code::InvalidArgument, "CONFIG is required", "see: paceline train --help", "train");
   }
   if (!args.report.empty()) {
-    if (auto ok = check_writable(args.report); !ok) return fail(ok.error());
+    if (auto ok = launch::check_writable(args.report); !ok) return fail(ok.error());
   }
-  const auto page = open_page(session.monitor, args.page);
+  const auto page = launch::open_page(session.monitor, args.page);
   if (!page) return fail(page.error());
-  add_settings(args, args.set);
+  launch::add_settings(args, args.set);
   const bool is_open = args.open.is_given;
-  const auto config = load_config(args, true, is_open ? Workers::MayGrow : Workers::Fixed);
+  const auto config =
+      launch::load_config(args, true, is_open ? launch::Workers::MayGrow : launch::Workers::Fixed);
   if (!config) return fail(config.error());
-  if (auto ok = check_worker_program(*config); !ok) return fail(ok.error());
-  Hosting hosting{.config = *config, .page = *page, .report = args.report, .json = args.json};
-  if (!is_open) return check_closed(args, *config, 1).map([&] { return hosting; });
-  const auto run = open_run(args);
+  if (auto ok = launch::check_worker_program(*config); !ok) return fail(ok.error());
+  launch::Hosting hosting{
+      .config = *config, .page = *page, .report = args.report, .json = args.json};
+  if (!is_open) return launch::check_closed(args, *config, 1).map([&] { return hosting; });
+  const auto run = launch::open_run(args);
   if (!run) return fail(run.error());
   hosting.run = *run;
   hosting.invitation = words_to_join(*config);
@@ -44,8 +46,8 @@ Result<Hosting> plan_training(TrainArgs args, const Session& session) {
 
 }  // namespace
 
-int cmd_train(const TrainArgs& args) {
-  return host_run(std::bind_front(plan_training, args), args.json);
+int cmd_train(const launch::TrainArgs& args) {
+  return launch::host_run(std::bind_front(plan_training, args), args.json);
 }
 
 }  // namespace paceline::cli

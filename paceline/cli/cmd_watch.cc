@@ -8,8 +8,8 @@
 
 #include "paceline/cli/commands.h"
 #include "paceline/cli/live_run.h"
-#include "paceline/cli/output.h"
-#include "paceline/cli/page.h"
+#include "paceline/launch/console/output.h"
+#include "paceline/launch/console/page.h"
 #include "paceline/monitor/poller.h"
 #include "paceline/os/process.h"
 
@@ -72,21 +72,21 @@ bool follow_run(const NamedRun& run, monitor::Monitor& monitor) {
 
 int cmd_watch(const WatchArgs& args) {
   if (args.page == "off") {
-    return report_error(
+    return launch::report_error(
         {Code::InvalidArgument, "this command only serves the page", "leave it out", "--page"},
         false);
   }
   const auto run = NamedRun::find(args);
-  if (!run) return report_error(run.error(), false);
+  if (!run) return launch::report_error(run.error(), false);
   if (!run->folder()) {
     const auto status = run->token().and_then(runtime::ask_for_status);
-    if (!status) return report_error(status.error(), false);
+    if (!status) return launch::report_error(status.error(), false);
   }
   os::block_stop_signals();
   monitor::Monitor monitor;
-  const auto url = open_page(monitor, args.page.value_or("127.0.0.1:0"));
-  if (!url) return report_error(url.error(), false);
-  announce_page(*url, monitor.action_token());  // This page has no folder, and no actions.
+  const auto url = launch::open_page(monitor, args.page.value_or("127.0.0.1:0"));
+  if (!url) return launch::report_error(url.error(), false);
+  launch::announce_page(*url, monitor.action_token());  // This page has no folder, and no actions.
   if (!follow_run(*run, monitor)) return 0;
   show_end(*run, monitor);
   while (await_next_look()) {

@@ -6,64 +6,13 @@
 #include <vector>
 
 #include "paceline/cli/app.h"
+#include "paceline/launch/arguments.h"
 
 // Each command of `paceline` is a function from its options to the exit code. main.cc declares the
 // options.
 namespace paceline::cli {
 
-struct ConfigArgs {
-  std::string config;            // CONFIG.toml
-  std::vector<std::string> set;  // "a.b=value"
-  std::optional<std::string> sync;
-  std::optional<std::string> split_batches;
-  std::optional<std::string> local_steps;
-  std::optional<std::string> exchange;
-  bool exact = false;
-  std::optional<std::string> code;
-  std::string resume;  // Name of a run.
-  bool json = false;
-};
-// Options that let other machines into a new run.
-struct OpenArgs {
-  OptionalValue open;  // "ADDRESS:PORT"
-  std::optional<std::uint32_t> min_machines;
-  std::string advertise;
-  std::optional<std::string> trust;
-};
-struct TrainArgs : ConfigArgs, OpenArgs {
-  std::string report;               // File for a copy of the report.
-  std::optional<std::string> page;  // "HOST:PORT", or "off"
-};
-struct ScriptArgs : ConfigArgs {
-  std::vector<std::string> script;       // The script's arguments follow its name.
-  std::optional<std::uint32_t> workers;  // The default is one for each GPU, or one.
-  std::optional<std::string> step_floor_ms;
-  bool is_module = false;
-  bool no_python = false;
-  bool no_attach = false;
-  std::optional<std::string> accept_difference;
-  std::optional<std::string> page;
-};
-struct SshArgs {
-  std::string python;
-  std::vector<std::string> wheels;
-  std::vector<std::string> variables;
-  std::vector<std::string> hf_cache;
-  bool yes = false;
-  bool operator==(const SshArgs&) const = default;
-};
-struct RunArgs : ScriptArgs, OpenArgs {
-  std::string job;
-  std::string on;
-  SshArgs ssh;
-};
-struct JoinArgs : ScriptArgs {
-  std::string key;     // "ADDRESS:PORT/TOKEN", or "-"
-  std::string listen;  // "[ADDRESS:]PORT"
-  bool no_listen = false;
-  std::string advertise;
-};
-struct CheckArgs : ConfigArgs {
+struct CheckArgs : launch::ConfigArgs {
   bool keys = false;  // Prints the table of keys instead.
 };
 struct ListArgs {
@@ -100,11 +49,12 @@ struct ReportArgs : RunsArgs {
   std::string output = "report.html";
 };
 
-int cmd_train(const TrainArgs& args);
-int cmd_run(const RunArgs& args);
-int cmd_run_on(const RunArgs& args, const std::vector<std::string>& words);  // Words after "run".
+int cmd_train(const launch::TrainArgs& args);
+int cmd_run(const launch::RunArgs& args);
+int cmd_run_on(const launch::RunArgs& args,
+               const std::vector<std::string>& words);  // Words after "run".
 int cmd_fetch(const FetchArgs& args);
-int cmd_join(const JoinArgs& args);
+int cmd_join(const launch::JoinArgs& args);
 int cmd_watch(const WatchArgs& args);
 int cmd_status(const StatusArgs& args);
 int cmd_doctor(const DoctorArgs& args);

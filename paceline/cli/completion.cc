@@ -6,7 +6,7 @@
 #include "paceline/algo/coding/registry.h"
 #include "paceline/algo/sync/registry.h"
 #include "paceline/base/text.h"
-#include "paceline/cli/output.h"
+#include "paceline/launch/console/output.h"
 #include "paceline/store/run_folder.h"
 
 namespace paceline::cli {
@@ -150,11 +150,12 @@ std::string complete_options(const Command& command, std::span<const std::string
 
 int cmd_completion(const std::string& shell) {
   if (shell != "bash" && shell != "zsh") {
-    return report_error({Code::InvalidArgument, cat("there is no completion for '", shell, "'"),
-                         "give bash or zsh", "completion"},
-                        false);
+    return launch::report_error(
+        {Code::InvalidArgument, cat("there is no completion for '", shell, "'"), "give bash or zsh",
+         "completion"},
+        false);
   }
-  print(shell == "bash" ? kBashScript : kZshScript);
+  launch::print(shell == "bash" ? kBashScript : kZshScript);
   return 0;
 }
 

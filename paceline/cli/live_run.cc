@@ -5,21 +5,21 @@
 #include <utility>
 
 #include "paceline/base/text.h"
-#include "paceline/cli/environment.h"
+#include "paceline/launch/environment.h"
 
 namespace paceline::cli {
 
 Result<net::JoinToken> read_token(const std::string& word) {
-  std::string text = word.empty() ? variable(kJoinVariable) : word;
+  std::string text = word.empty() ? launch::variable(launch::kJoinVariable) : word;
   if (text == "-") std::getline(std::cin, text);
   auto key = net::parse_join_token(trim(text));
-  if (!key && word.empty()) key.error().where = kJoinVariable;
+  if (!key && word.empty()) key.error().where = launch::kJoinVariable;
   return key;
 }
 
 Result<NamedRun> NamedRun::find(const StatusArgs& args) {
   NamedRun run;
-  const bool is_token = args.run.empty() ? !variable(kJoinVariable).empty()
+  const bool is_token = args.run.empty() ? !launch::variable(launch::kJoinVariable).empty()
                                          : args.run == "-" || net::parse_join_token(args.run);
   if (is_token) {
     auto token = read_token(args.run);
@@ -44,10 +44,10 @@ Result<net::JoinToken> NamedRun::token() const {
 
 Result<net::Identity> find_owner_key(const OwnerArgs& args, const NamedRun& run) {
   if (!args.key.empty()) return runtime::read_owner_key(args.key);
-  if (const std::string given = variable(kOwnerKeyVariable); !given.empty()) {
+  if (const std::string given = launch::variable(launch::kOwnerKeyVariable); !given.empty()) {
     if (auto key = net::Identity::parse(trim(given))) return key;
     return fail(Code::InvalidArgument, "this is no owner's key",
-                "set it to the content of the file owner.key", kOwnerKeyVariable);
+                "set it to the content of the file owner.key", launch::kOwnerKeyVariable);
   }
   // A run at an address refuses the latest run's key, unless it is that run.
   const auto folder = run.folder() ? *run.folder() : store::find_run(args.dir, "latest");
@@ -58,7 +58,7 @@ Result<net::Identity> find_owner_key(const OwnerArgs& args, const NamedRun& run)
   return fail(Code::Refused, "only the run's owner may do this, and this machine has no owner.key",
               cat("copy that file from the run's folder on the first machine, and add --key FILE, "
                   "or set ",
-                  kOwnerKeyVariable, " to its content"));
+                  launch::kOwnerKeyVariable, " to its content"));
 }
 
 }  // namespace paceline::cli

@@ -12,10 +12,10 @@
 #include "paceline/cli/app.h"
 #include "paceline/cli/commands.h"
 #include "paceline/cli/completion.h"
-#include "paceline/cli/environment.h"
-#include "paceline/cli/output.h"
-#include "paceline/cli/terminal.h"
 #include "paceline/core/agreement.h"
+#include "paceline/launch/console/output.h"
+#include "paceline/launch/console/terminal.h"
+#include "paceline/launch/environment.h"
 #include "paceline/net/gateway.h"
 #include "paceline/os/secret_file.h"
 #include "paceline/os/self.h"
@@ -33,7 +33,7 @@ Option page_option(std::optional<std::string>& page) {
           &page};
 }
 
-std::vector<Option> config_options(ConfigArgs& args) {
+std::vector<Option> config_options(launch::ConfigArgs& args) {
   return {{"CONFIG", "The run's configuration, a TOML file", &args.config},
           set_option(args.set),
           {"--sync POLICY", "The same as --set sync.policy=POLICY", &args.sync},
@@ -46,7 +46,7 @@ Option advertise_option(std::string& address) {
           &address};
 }
 
-std::vector<Option> open_options(OpenArgs& args) {
+std::vector<Option> open_options(launch::OpenArgs& args) {
   return {{"--open[=ADDRESS:PORT]",
            "Lets other machines join (port 7077, or that of PACELINE_JOIN)", &args.open},
           {"--min-machines N", "The first step waits for N machines, this machine included (1)",
@@ -67,7 +67,7 @@ std::vector<Option> owner_options(OwnerArgs& args, std::vector<Option> own = {})
   return runs_options(args, std::move(own));
 }
 
-std::vector<Option> script_options(ScriptArgs& args) {
+std::vector<Option> script_options(launch::ScriptArgs& args) {
   const std::vector<std::string> topics(core::kTopics.begin(), core::kTopics.end());
   return {{"-n, -np, --workers N", "Workers on this machine (one per GPU, or 1). 0: it only leads",
            &args.workers},
@@ -91,7 +91,7 @@ std::vector<Option> script_options(ScriptArgs& args) {
 }
 
 // `first_word` follows the command's name. A token there is stronger than PACELINE_JOIN.
-std::vector<Option> join_options(JoinArgs& args, std::string_view first_word) {
+std::vector<Option> join_options(launch::JoinArgs& args, std::string_view first_word) {
   std::vector<Option> options = script_options(args);
   options.back().doc = "The script and its arguments; none for a run of `paceline train`";
   options.back().is_required = false;
@@ -101,7 +101,8 @@ std::vector<Option> join_options(JoinArgs& args, std::string_view first_word) {
         &args.listen},
        {"--no-listen", "Opens no port; this machine then only computes", &args.no_listen},
        advertise_option(args.advertise)});
-  if (variable(kJoinVariable).empty() || first_word == "-" || net::parse_join_token(first_word)) {
+  if (launch::variable(launch::kJoinVariable).empty() || first_word == "-" ||
+      net::parse_join_token(first_word)) {
     options.insert(
         options.begin(),
         {"ADDRESS:PORT/TOKEN",
@@ -117,11 +118,11 @@ int start_laboratory(char** argv) {
   for (char** word = argv + 1; *word != nullptr; ++word) words.emplace_back(*word);
   const bool json = std::ranges::count(words, "--json") > 0;
   os::replace_process(std::move(words));
-  return report_error({.code = Code::Refused,
-                       .what = cat(program, " cannot be started: ", std::strerror(errno)),
-                       .fix = "build it: make build",
-                       .where = argv[1]},
-                      json);
+  return launch::report_error({.code = Code::Refused,
+                               .what = cat(program, " cannot be started: ", std::strerror(errno)),
+                               .fix = "build it: make build",
+                               .where = argv[1]},
+                              json);
 }
 
 // Others on this machine see the command line. The commands have their own copies of the words.
@@ -130,7 +131,7 @@ void hide_tokens(char** argv) {
     if (const auto key = net::parse_join_token(*argv)) {
       std::memset(*argv + key->address.size() + 1, '*', key->token.size());
       if (os::parent_shows(net::to_string(*key))) {
-        notify(
+        launch::notify(
             "other users can read the token in the command that has started paceline. Give "
             "ADDRESS:PORT/TOKEN in PACELINE_JOIN instead");
       }
@@ -143,9 +144,9 @@ void hide_tokens(char** argv) {
 
 int main(int argc, char** argv) {
   using namespace paceline::cli;
-  TrainArgs train;
-  RunArgs run;
-  JoinArgs join;
+  paceline::launch::TrainArgs train;
+  paceline::launch::RunArgs run;
+  paceline::launch::JoinArgs join;
   CheckArgs check;
   ListArgs list;
   RunsArgs runs;

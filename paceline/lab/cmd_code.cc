@@ -13,10 +13,10 @@
 #include "paceline/algo/coding/encode.h"
 #include "paceline/algo/coding/trial.h"
 #include "paceline/base/text.h"
-#include "paceline/cli/output.h"
 #include "paceline/lab/code_dump.h"
 #include "paceline/lab/code_question.h"
 #include "paceline/lab/commands.h"
+#include "paceline/launch/console/output.h"
 #include "paceline/report/json_field.h"
 #include "paceline/report/table.h"
 

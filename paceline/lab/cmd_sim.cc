@@ -11,13 +11,13 @@
 #include <nlohmann/json.hpp>
 
 #include "paceline/base/text.h"
-#include "paceline/cli/output.h"
 #include "paceline/lab/commands.h"
 #include "paceline/lab/compare_json.h"
 #include "paceline/lab/laboratory.h"
 #include "paceline/lab/run_counter.h"
 #include "paceline/lab/sim_observer.h"
 #include "paceline/lab/winner.h"
+#include "paceline/launch/console/output.h"
 #include "paceline/page/page.h"
 #include "paceline/report/report.h"
 #include "paceline/report/table.h"

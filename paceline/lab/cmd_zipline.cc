@@ -11,9 +11,9 @@
 
 #include "paceline/algo/sync/zipline.h"
 #include "paceline/base/text.h"
-#include "paceline/cli/output.h"
 #include "paceline/lab/barrier_searches.h"
 #include "paceline/lab/commands.h"
+#include "paceline/launch/console/output.h"
 #include "paceline/report/table.h"
 #include "paceline/store/run_folder.h"
 

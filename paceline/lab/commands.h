@@ -5,25 +5,25 @@
 #include <string>
 
 #include "paceline/cli/commands.h"
-#include "paceline/cli/output.h"
+#include "paceline/launch/console/output.h"
 
 // Each command of paceline-lab is a function in cmd_NAME.cc that turns its options into an exit
 // code. program.cc declares the options.
 namespace paceline::lab {
 
 // These commands speak as all others do.
-using cli::check_writable;
-using cli::print;
-using cli::print_json;
-using cli::report_error;
-using cli::wrapped;
+using launch::check_writable;
+using launch::print;
+using launch::print_json;
+using launch::report_error;
+using launch::wrapped;
 
 struct Laboratory;  // laboratory.h
 
 struct SimArgs {
   std::string cluster;                   // A profile, a file or a run. Empty means equal workers.
   std::optional<std::uint32_t> workers;  // The default is the configuration's, or kDefaultWorkers.
-  cli::ConfigArgs train;                 // Without a configuration, nothing is trained.
+  launch::ConfigArgs train;              // Without a configuration, nothing is trained.
   bool validate = false;
   std::optional<std::uint64_t> steps;
   std::optional<double> seconds;

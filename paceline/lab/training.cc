@@ -10,7 +10,7 @@
 #include <utility>
 
 #include "paceline/base/text.h"
-#include "paceline/cli/load_config.h"
+#include "paceline/launch/load_config.h"
 #include "paceline/trainers/catalog/catalog.h"
 #include "paceline/trainers/catalog/data.h"
 #include "paceline/trainers/eigen/native_source.h"
@@ -76,7 +76,7 @@ Result<SharedData> load_shared(const train::DataSource& source, const std::strin
 }
 
 // Returns whether --set changes `key`, which may also be a table such as "model".
-bool sets(const cli::ConfigArgs& args, std::string_view key) {
+bool sets(const launch::ConfigArgs& args, std::string_view key) {
   return std::ranges::any_of(args.set, [&](const std::string& each) {
     const auto read = store::parse_override(each);
     return read && (read->key == key || read->key.starts_with(cat(key, ".")));
@@ -113,13 +113,13 @@ double thread_seconds() {
 
 }  // namespace
 
-Result<Training> training_of(const store::RunSpec& config, const cli::ConfigArgs& args,
+Result<Training> training_of(const store::RunSpec& config, const launch::ConfigArgs& args,
                              const FindTorch& find_torch, bool validates) {
   if (!config.model.program.empty()) {
     return fail(Code::InvalidArgument, "a program of one's own cannot train in the laboratory",
                 "name one of `paceline list models`", "model.program");
   }
-  if (auto ok = cli::check_data(config); !ok) return fail(ok.error());
+  if (auto ok = launch::check_data(config); !ok) return fail(ok.error());
   const train::DataSource& data = **train::find_data(config.data.name);
   const auto make = train::is_native(config.model.name, data.shape, data.classes)
                         ? Result<MakeSources>(train::make_native)
@@ -144,13 +144,13 @@ Result<Training> training_of(const store::RunSpec& config, const cli::ConfigArgs
   return training;
 }
 
-Result<store::RunSpec> load_task(const cli::ConfigArgs& args) {
-  if (args.config == "fashion_mnist") return cli::load_config_text(kFashionMnist, args);
-  return cli::load_config(args);
+Result<store::RunSpec> load_task(const launch::ConfigArgs& args) {
+  if (args.config == "fashion_mnist") return launch::load_config_text(kFashionMnist, args);
+  return launch::load_config(args);
 }
 
-Result<store::RunSpec> example_config(const cli::ConfigArgs& args) {
-  return cli::load_config_text(kExample, args);
+Result<store::RunSpec> example_config(const launch::ConfigArgs& args) {
+  return launch::load_config_text(kExample, args);
 }
 
 Machine machine_of(std::uint32_t threads) {

@@ -23,15 +23,15 @@ using FindTorch = std::function<Result<MakeSources>(const store::RunSpec&)>;
 
 // Takes the model, data and budget from a configuration that was loaded from `args`. With
 // `validates`, every second test sample becomes a validation sample.
-Result<Training> training_of(const store::RunSpec& config, const cli::ConfigArgs& args,
+Result<Training> training_of(const store::RunSpec& config, const launch::ConfigArgs& args,
                              const FindTorch& find_torch, bool validates = false);
 
 // Loads the configuration file that `args` names, or the built-in task "fashion_mnist".
-Result<store::RunSpec> load_task(const cli::ConfigArgs& args);
+Result<store::RunSpec> load_task(const launch::ConfigArgs& args);
 
 // Returns what Python's compare() trains by default: ten blurred classes that a small network
 // learns in a few hundred steps. `args` may override it.
-Result<store::RunSpec> example_config(const cli::ConfigArgs& args);
+Result<store::RunSpec> example_config(const launch::ConfigArgs& args);
 
 // Makes a machine with `threads` threads, or with one for each processor if it is 0. If a run
 // throws, all runs end and the exception is thrown again.

@@ -1,0 +1,71 @@
+#pragma once
+
+#include <cstdint>
+#include <optional>
+#include <string>
+#include <vector>
+
+// The options of the commands that start a host: `train`, `run` and `join`. cli/main.cc parses
+// them.
+namespace paceline::launch {
+
+// An option whose value may be left out: "--open" or "--open=VALUE".
+struct OptionalValue {
+  bool is_given = false;
+  std::string value;
+};
+
+struct ConfigArgs {
+  std::string config;            // CONFIG.toml
+  std::vector<std::string> set;  // "a.b=value"
+  std::optional<std::string> sync;
+  std::optional<std::string> split_batches;
+  std::optional<std::string> local_steps;
+  std::optional<std::string> exchange;
+  bool exact = false;
+  std::optional<std::string> code;
+  std::string resume;  // Name of a run.
+  bool json = false;
+};
+// Options that let other machines into a new run.
+struct OpenArgs {
+  OptionalValue open;  // "ADDRESS:PORT"
+  std::optional<std::uint32_t> min_machines;
+  std::string advertise;
+  std::optional<std::string> trust;
+};
+struct TrainArgs : ConfigArgs, OpenArgs {
+  std::string report;               // File for a copy of the report.
+  std::optional<std::string> page;  // "HOST:PORT", or "off"
+};
+struct ScriptArgs : ConfigArgs {
+  std::vector<std::string> script;       // The script's arguments follow its name.
+  std::optional<std::uint32_t> workers;  // The default is one for each GPU, or one.
+  std::optional<std::string> step_floor_ms;
+  bool is_module = false;
+  bool no_python = false;
+  bool no_attach = false;
+  std::optional<std::string> accept_difference;
+  std::optional<std::string> page;
+};
+struct SshArgs {
+  std::string python;
+  std::vector<std::string> wheels;
+  std::vector<std::string> variables;
+  std::vector<std::string> hf_cache;
+  bool yes = false;
+  bool operator==(const SshArgs&) const = default;
+};
+struct RunArgs : ScriptArgs, OpenArgs {
+  std::string job;
+  std::string on;
+  SshArgs ssh;
+};
+struct JoinArgs : ScriptArgs {
+  std::string key;     // "ADDRESS:PORT/TOKEN", or "-"
+  std::string listen;  // "[ADDRESS:]PORT"
+  bool no_listen = false;
+  std::string advertise;
+};
+
+}  // namespace paceline::launch

@@ -1,0 +1,76 @@
+#include "paceline/launch/console/page.h"
+
+#include <cstdlib>
+#include <utility>
+
+#include "paceline/base/text.h"
+#include "paceline/launch/console/terminal.h"
+#include "paceline/launch/environment.h"
+#include "paceline/os/terminal.h"
+
+namespace paceline::launch {
+namespace {
+
+constexpr const char* kTokenVariable = "PACELINE_PAGE_TOKEN";
+
+Status check_page_token(const std::string& token) {
+  constexpr std::size_t kShortest = 16;
+  constexpr const char* kLetters =
+      "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789._~-";
+  constexpr const char* kFix = "make one: openssl rand -hex 16";
+  if (token.size() < kShortest || token.find_first_not_of(kLetters) != token.npos) {
+    return fail(Code::InvalidArgument,
+                cat("the page's token needs ", kShortest, " or more letters and digits"), kFix,
+                kTokenVariable);
+  }
+  if (trim(variable(kJoinVariable)).ends_with("/" + token)) {
+    return fail(Code::InvalidArgument,
+                "the page's token travels in plain text, so it must not be the join token", kFix,
+                kTokenVariable);
+  }
+  return {};
+}
+
+}  // namespace
+
+Result<std::string> open_page(monitor::Monitor& monitor, const std::optional<std::string>& page) {
+  monitor::PageOptions options{.token = std::string(trim(variable(kTokenVariable)))};
+  unsetenv(kTokenVariable);  // A script, or its tracker, may log its environment.
+  if (page == "off") return "";
+  if (page) {
+    const auto address = net::parse_tcp_address(*page);
+    if (!address) {
+      return fail(Code::InvalidArgument, cat("'", *page, "' is no HOST:PORT"),
+                  "write 127.0.0.1:9090 for this machine, 0.0.0.0:9090 for all, or off", "--page");
+    }
+    options.address = *address;
+  }
+  const bool is_token_given = !options.token.empty();
+  if (is_token_given) {
+    if (auto ok = check_page_token(options.token); !ok) return fail(ok.error());
+  }
+  const std::string hosts = variable("PACELINE_PAGE_HOSTS");
+  for (const std::string_view host : split(hosts, ',')) options.hosts.emplace_back(trim(host));
+  auto url = monitor.serve(std::move(options));
+  if (!url && page) return fail_at(url.error(), "--page");
+  if (!url) {
+    notify(url.error().what);
+    return "";
+  }
+  const std::string start = url->substr(0, url->rfind('=') + 1);
+  // Others may read a log. Jupyter saves what its pseudo-terminal shows.
+  const bool is_notebook = !variable("JPY_PARENT_PID").empty();
+  if (os::is_terminal(os::kStandardError) && !is_notebook) return start + monitor.action_token();
+  if (is_token_given) return cat(start, "$", kTokenVariable);
+  // While a cell trains, its user cannot read a file. This token only shows the run.
+  return is_notebook ? *url : start;
+}
+
+void announce_page(std::string url, const std::string& in_log) {
+  if (url.empty()) return;
+  if (url.ends_with('=')) url += in_log;
+  notify(cat("watch the run at ", url));
+  show_page(url);
+}
+
+}  // namespace paceline::launch

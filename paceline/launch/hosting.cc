@@ -1,0 +1,466 @@
+#include "paceline/launch/hosting.h"
+
+#include <algorithm>
+#include <cmath>
+#include <cstdio>
+#include <cstdlib>
+#include <filesystem>
+#include <span>
+#include <thread>
+#include <utility>
+
+#include "paceline/base/text.h"
+#include "paceline/launch/console/output.h"
+#include "paceline/launch/console/page.h"
+#include "paceline/launch/console/terminal.h"
+#include "paceline/launch/environment.h"
+#include "paceline/launch/python.h"
+#include "paceline/launch/resuming.h"
+#include "paceline/net/address.h"
+#include "paceline/os/file.h"
+#include "paceline/os/interfaces.h"
+#include "paceline/os/machine.h"
+#include "paceline/os/process.h"
+#include "paceline/os/secret_file.h"
+#include "paceline/page/page.h"
+#include "paceline/report/report.h"
+#include "paceline/report/summary.h"
+#include "paceline/runtime/port.h"
+#include "paceline/runtime/run_process.h"
+#include "paceline/store/checkpoint.h"
+#include "paceline/trainers/catalog/catalog.h"
+#include "paceline/trainers/catalog/data.h"
+
+namespace paceline::launch {
+namespace {
+
+using runtime::HostResult;
+
+// ---- before the run ----
+
+// Makes the run's folder, with the spec and with the checkpoint that the run goes on from. The
+// paths that workers open become absolute, so that a worker may change its working directory.
+Result<store::RunFolder> make_folder(store::RunSpec& config, const std::string& follows,
+                                     bool is_aside) {
+  for (std::string* path : {&config.data.path, &config.model.program}) {
+    if (!path->empty()) *path = store::absolute_path(*path);
+  }
+  if (config.is_script() && config.run.id.empty()) {
+    config.run.id = cat("paceline-", runtime::draw_process_id());
+  }
+  std::optional<store::RunFolder> before;
+  if (!config.run.resume.empty()) {
+    auto found = store::find_run(config.run.dir, config.run.resume);
+    if (!found) return found;
+    before = std::move(*found);
+  }
+  os::block_stop_signals();  // A run that has a folder must live to write its summary.
+  auto folder = store::make_run_folder(config, std::chrono::system_clock::now(), follows, is_aside);
+  if (!folder || !before) return folder;
+  const Status adopted = store::adopt_checkpoints(before->checkpoints(), folder->checkpoints());
+  return adopted ? folder : fail(adopted.error());
+}
+
+// Tells the job's other processes of this host. The first host adds its keys once its port is open.
+Status enter_job(const Hosting& hosting, const std::string& run) {
+  if (Status entered = hosting.job->enter(run); !entered || !hosting.admission) return entered;
+  const core::agent::ClusterMap& map = hosting.admission->map;
+  const std::string& address = map.find(hosting.admission->self)->offer.address;
+  return address.empty() ? hosting.job->publish({}) : hosting.job->publish({{address, map.token}});
+}
+
+void set_environment_of_children(const store::RunSpec& config) {
+  unsetenv(kJoinVariable);
+  unsetenv(kInvitationVariable);
+  unsetenv(kOwnerKeyVariable);
+  if (!config.is_script()) return;
+  // The workers divide the cores among them. Otherwise each would take them all.
+  const auto threads =
+      std::max(1U, std::thread::hardware_concurrency() / std::max(1U, config.cluster.workers));
+  setenv("OMP_NUM_THREADS", cat(threads).c_str(), 0);
+  setenv("PYTHONHASHSEED", "0", 0);  // All workers then iterate sets of strings in the same order.
+  set_package_path();
+}
+
+void say_beginning(const Hosting& hosting, const store::RunFolder& folder) {
+  const store::RunSpec& config = hosting.config;
+  const std::string workers =
+      cat(config.cluster.workers, config.cluster.workers == 1 ? " worker" : " workers");
+  if (const auto& admission = hosting.admission) {
+    notify(cat("joined the run ", admission->run, " at ", admission->address, " with ", workers,
+               "; their output is in ", (folder.path / "logs").string()));
+    if (!admission->notice.empty()) notify(admission->notice);
+  } else if (!config.is_script()) {
+    const std::string& code = config.code.scheme;
+    notify(cat(config.sync.policy, code == "none" ? "" : cat(" under ", code), ", ", workers, ", ",
+               config.cluster.servers, config.cluster.servers == 1 ? " server; " : " servers; ",
+               folder.path.string()));
+  }
+  announce_page(hosting.page, cat("$(cat ", launch::quoted(folder.action_token().string()), ")"));
+}
+
+// ---- the run ----
+
+bool is_leader_in(const report::Json& status, HostId host) {
+  return std::ranges::any_of(report::list(status, "hosts"), [&](const report::Json& each) {
+    return report::field(each, "id") == host && report::field(each, "leader") == true;
+  });
+}
+
+// Two networks may connect the machines, and the name of a host may lead to the slow one.
+void warn_of_a_slow_link(const std::string& address, double bytes_per_second, double parameters) {
+  constexpr double kLargeBytes = 4e6;
+  constexpr double kLongSeconds = 5;
+  const double bytes = sizeof(float) * parameters;
+  if (bytes < kLargeBytes || bytes / bytes_per_second < kLongSeconds) return;
+  notify(cat("the connection to ", address, " carries about ", fixed(8e-6 * bytes_per_second, 1),
+             " Mbit a second, so the model of ", fixed(1e-6 * bytes, 0), " MB travels for ",
+             fixed(bytes / bytes_per_second, 0),
+             " s. If a faster network connects both machines, join with that address"));
+}
+
+// Tells the user what to type on other machines. `words` follow the token.
+void invite(const std::vector<net::JoinToken>& keys, const std::string& words) {
+  const auto is_loopback = [](const net::JoinToken& key) {
+    return runtime::is_loopback(runtime::ip_of(key.address));
+  };
+  std::string text = cat(
+      is_loopback(keys.front()) ? "only this machine, or a tunnel to it, can join the run. There"
+                                : "other machines can join this run. On each",
+      ", type:\n    paceline join ", net::to_string(keys.front()), words.empty() ? "" : " ", words);
+  std::vector<std::string> others;
+  for (std::size_t i = 1; i < keys.size(); ++i) {
+    if (!is_loopback(keys[i])) others.push_back(keys[i].address);
+  }
+  if (!others.empty()) text += cat("\n  or, if that address does not work, with ", join(others));
+  notify(text);
+}
+
+HostResult run_agent(Hosting& hosting, const store::RunFolder& folder, const Session& session) {
+  using Machine = monitor::Monitor::Machine;
+  monitor::Monitor& monitor = session.monitor;
+  const bool is_first = !hosting.admission;
+  const HostId self = is_first ? core::agent::kFirstHost : hosting.admission->self;
+  monitor.open_folder(folder, store::to_toml(hosting.config),
+                      is_first ? Machine::First : Machine::Other);
+  say_beginning(hosting, folder);
+  const std::string address = is_first ? "" : hosting.admission->address;
+  double unjudged_rate = is_first ? 0 : hosting.admission->link.bytes_per_second;
+  bool led = is_first;
+  const auto on_frame = [&](const report::Frame& frame) {
+    monitor.add(frame);
+    const bool leads = is_leader_in(frame.status, self);
+    if (!std::exchange(led, leads) && leads) store::take_latest(hosting.config.run.dir, folder);
+    if (is_first || leads) monitor.add_to_tensorboard(frame);
+    if (is_first || leads || !hosting.shares_output) show_status(frame.status);
+    const double parameters = report::number(frame.status, "parameter_count").value_or(0);
+    if (unjudged_rate > 0 && parameters > 0)
+      warn_of_a_slow_link(address, std::exchange(unjudged_rate, 0), parameters);
+  };
+  const auto on_invitation = [&](const std::vector<net::JoinToken>& keys) {
+    if (hosting.invitation) invite(keys, *hosting.invitation);
+    if (const std::string file = std::exchange(hosting.invitation_file, {}); !file.empty()) {
+      std::string text = folder.path.string();
+      for (const net::JoinToken& key : keys) text += cat("\n", net::to_string(key));
+      if (Status written = os::write_secret(file, text); !written) return written;
+    }
+    if (hosting.job) return hosting.job->publish(keys);
+    return is_first && hosting.rendezvous ? hosting.rendezvous->publish(keys) : Status{};
+  };
+  HostResult result = runtime::run_host(
+      {.config = hosting.config,
+       .folder = folder,
+       .paceline = os::program_folder() + "/paceline",
+       .run = hosting.run,
+       .admission = std::move(hosting.admission),
+       .supervisor = session.supervisor,
+       .began = session.began,
+       .on_notice = notify,
+       .on_frame = on_frame,
+       .on_history = [&](const report::Json& history) { monitor.restore(history); },
+       .on_pause = [&](Duration time) { monitor.expect_silence(time); },
+       .on_invitation = on_invitation});
+  monitor.close_folder();
+  return result;
+}
+
+// ---- after the run ----
+
+store::RunFolder folder_of_the_model(const HostResult& result) {
+  return result.saved.elsewhere.empty() ? result.folder : store::RunFolder{result.saved.elsewhere};
+}
+
+report::Json summary_of(store::RunSpec config, const HostResult& result) {
+  config.cluster.servers = result.servers;
+  return report::summary_json(config, result.stats,
+                              {.run = result.folder.name(),
+                               .exit_code = result.exit_code,
+                               .setup_seconds = result.setup_seconds,
+                               .error = result.error,
+                               .saved = result.saved,
+                               .logged_loss = report::number(result.status, "train_loss")});
+}
+
+// Writes the summary and the report into the folder that has the model.
+Status write_results(const Hosting& hosting, const HostResult& result,
+                     const report::Json& summary) {
+  report::ReportRun shown = report::read_run(result.folder);  // The Monitor has saved its history.
+  shown.summary = summary;
+  shown.config_toml = store::to_toml(hosting.config);
+  const std::string html = page::report_html(report::page_data({&shown, 1}));
+  const std::string text = report::summary_text(summary);
+  const store::RunFolder folder = folder_of_the_model(result);
+  // The run's own folder may still take a small file, which then names the model.
+  if (folder.path != result.folder.path) (void)store::write_file(result.folder.summary(), text);
+  Status ok = store::write_file(folder.summary(), text);
+  if (ok) ok = store::write_file(folder.report(), html);
+  if (ok && !hosting.report.empty()) ok = store::write_file(hosting.report, html);
+  return ok;
+}
+
+// `prefix` stands before the path of a model that is saved.
+std::string where_the_model_is(const HostResult& result, std::string_view prefix) {
+  const store::SavedFiles& saved = result.saved;
+  const store::RunFolder folder = folder_of_the_model(result);
+  std::error_code error;
+  const bool is_latest =
+      std::filesystem::equivalent(store::RunSpec{}.run.dir + "/latest", folder.path, error);
+  const std::string resume =
+      cat("; --resume ", is_latest ? "latest" : launch::quoted(folder.path.string()),
+          " goes on from there");
+  if (!saved.model.empty()) {
+    return cat(prefix, (folder.checkpoints() / saved.model).string(),
+               saved.is_complete ? "" : resume);
+  }
+  const std::string problem = cat("Paceline did not save the last model: ", saved.problem);
+  if (saved.older.empty()) return problem;
+  return cat(problem, "; an earlier one is in ", (folder.checkpoints() / saved.older).string(),
+             resume);
+}
+
+void name_remote_main_host(const store::RunFolder& folder) {
+  const report::Json map = read_last_map(folder);
+  const std::uint64_t main = report::whole_number(map, "main_worker");
+  for (const report::Json& host : report::list(map, "hosts")) {
+    const std::uint64_t first = report::whole_number(host, "first_worker");
+    const bool has_main = main >= first && main - first < report::whole_number(host, "workers");
+    if (has_main && report::field(host, "id") != report::field(map, "self"))
+      notify(cat("the main script saves its files on ", report::text(host, "name")));
+  }
+}
+
+// python/paceline/_base/saved_folders.py writes the list.
+void name_saved_folders(const store::RunFolder& folder) {
+  constexpr std::size_t kMaxNames = 5;
+  const std::string listing = store::read_file(folder.path / "saved-folders").value_or("");
+  std::vector<std::string> names;
+  for (const std::string_view name : split(listing, '\0')) {
+    if (!name.empty() && !store::is_missing(name)) names.emplace_back(name);
+  }
+  if (names.empty()) return;
+  const auto newest = std::span(names).last(std::min(names.size(), kMaxNames));
+  notify(cat("the script has saved on ", os::host_name(), ", most recently in ", join(newest)));
+}
+
+// Standard output belongs to the script.
+void say_result_of_script(const store::RunSpec& config, const HostResult& result) {
+  const bool has_ended_well = !result.error && result.exit_code == ExitCode::Ok;
+  if (result.setup_seconds && result.stats.phase < core::Phase::Finishing && has_ended_well)
+    return;  // Another machine has finished the run, and this one's statistics are old.
+  if (result.setup_seconds) {
+    if (result.saved.is_complete && !result.saved.model.empty())
+      notify("if your script saves its own model, use that one. Otherwise use the model below");
+    name_remote_main_host(result.folder);
+    const std::string model = where_the_model_is(result, "");
+    for (const std::string& line :
+         report::outcome_lines(config, result.stats, model, result.status))
+      notify(line);
+  } else if (has_ended_well && !config.run.resume.empty() && !result.saved.model.empty()) {
+    notify(cat("no steps were left; ", where_the_model_is(result, "the model is in ")));
+  } else if (has_ended_well) {
+    notify(
+        "the script did not train through Paceline: does it reach its training? A plain loop must "
+        "use the loader of paceline.prepare(model, optimizer, loader)");
+  }
+  if (result.error) notify(to_string(*result.error));
+}
+
+void say_result_of_model(const HostResult& result, const report::Json& summary, bool json,
+                         bool has_report) {
+  if (!std::isfinite(result.stats.train_loss)) {
+    notify("the loss is not finite: training has diverged; a smaller optimizer.lr may help");
+  }
+  if (result.error) {
+    report_error(*result.error, json);
+  } else if (json) {
+    print_json(summary);
+  } else {
+    const std::vector<report::ReportRun> runs{{summary, {}}};
+    print(report::report_text(runs));
+    if (has_report) print(cat("report  ", folder_of_the_model(result).report().string(), "\n"));
+  }
+  std::fflush(stdout);
+  // An error before training began says itself why there is no model.
+  if (!result.error || result.setup_seconds) notify(where_the_model_is(result, "the model is in "));
+}
+
+void finish(const Hosting& hosting, const HostResult& result, monitor::Monitor& monitor) {
+  if (!result.has_led) {
+    if (result.error) notify(to_string(*result.error));
+    return;
+  }
+  const report::Json summary = summary_of(hosting.config, result);
+  monitor.set_summary(summary);
+  const Status written = write_results(hosting, result, summary);
+  if (!written) notify(to_string(written.error()));
+  hosting.config.is_script()
+      ? say_result_of_script(hosting.config, result)
+      : say_result_of_model(result, summary, hosting.json, written.has_value());
+}
+
+// A scheduler never restarts a process that has exited with 0. So that code must mean that the
+// whole job has finished, and each host waits as long as the main script lives.
+ExitCode leave_job(JobFolder& job, const std::string& run, const HostResult& result,
+                   int supervisor) {
+  if (const Status noted = result.has_finished ? job.finish(run) : Status{}; !noted)
+    notify(to_string(noted.error()));
+  job.leave();
+  if (result.has_finished || result.exit_code != ExitCode::Ok) return result.exit_code;
+  while (job.has_other_hosts() && !job.is_finished() && job.newest_run() == run) {
+    if (!pause_unless_stopped(supervisor)) break;
+  }
+  if (job.is_finished()) return ExitCode::Ok;
+  notify("the job has not finished. It goes on when it starts again");
+  return ExitCode::Terminated;
+}
+
+int run_planned(Hosting hosting, const Session& session) {
+  if (hosting.job && hosting.job->is_finished()) {
+    notify(cat("this job has finished. To train again, give another --job NAME, or delete ",
+               hosting.job->path().string()));
+    return to_int(ExitCode::Ok);
+  }
+  // Another run may have the port. A new folder would become `latest`, and hide that run.
+  if (const std::string& listen = hosting.run.listen; !listen.empty()) {
+    if (const auto port = runtime::Port::open({listen}); !port)
+      return report_error(port.error(), hosting.json);
+  }
+  if (const std::string& resumed = hosting.config.run.resume; !resumed.empty())
+    warn_of_other_checkpoints({resumed}, hosting.compared_machines);
+  const auto folder = make_folder(hosting.config, hosting.admission ? hosting.admission->run : "",
+                                  hosting.is_aside);
+  if (!folder) return report_error(folder.error(), hosting.json);
+  const std::string run = hosting.admission ? hosting.admission->run : folder->name();
+  if (const Status entered = hosting.job ? enter_job(hosting, run) : Status{}; !entered)
+    return report_error(entered.error(), hosting.json);
+  set_environment_of_children(hosting.config);
+  const bool has_joined = hosting.admission.has_value();
+  const HostResult result = run_agent(hosting, *folder, session);
+  if (has_joined) name_saved_folders(result.folder);
+  finish(hosting, result, session.monitor);
+  for (const std::string& refusal : result.refusals) notify(refusal);
+  const ExitCode code =
+      hosting.job ? leave_job(*hosting.job, run, result, session.supervisor) : result.exit_code;
+  if (code == ExitCode::Ok && !hosting.last_notice.empty()) notify(hosting.last_notice);
+  return to_int(code);
+}
+
+}  // namespace
+
+int host_run(const std::function<Result<Hosting>(const Session&)>& plan, bool json) {
+  return supervised_with_terminal([&](int supervisor) {
+    monitor::Monitor monitor;
+    const Session session{supervisor, monitor, std::chrono::steady_clock::now()};
+    auto hosting = plan(session);
+    const int exit_code =
+        hosting ? run_planned(std::move(*hosting), session) : report_error(hosting.error(), json);
+    monitor.end();
+    return exit_code;
+  });
+}
+
+bool pause_unless_stopped(int supervisor) {
+  return !os::await_stop_signal(std::chrono::milliseconds(250)) &&
+         (supervisor == 0 || os::parent_process() == supervisor);
+}
+
+Result<runtime::NewRun> open_run(const OpenArgs& args) {
+  constexpr std::uint16_t kOpenPort = 7077;
+  constexpr std::size_t kShortestToken = 32;
+  if (auto ok = check_advertised(args.advertise); !ok) return fail(ok.error());
+  const auto listen = listen_address(args.open.value, "--open");
+  if (!listen) return fail(listen.error());
+  runtime::NewRun run{.listen = *listen, .advertise = args.advertise};
+  net::Address address{.port = kOpenPort};
+  if (const std::string given = variable(kJoinVariable); !given.empty()) {
+    const auto key = net::parse_join_token(trim(given));
+    if (!key) return fail_at(key.error(), kJoinVariable);
+    if (key->token.size() < kShortestToken) {
+      return fail(Code::InvalidArgument, "the token is too short to be a secret",
+                  cat("make one of ", kShortestToken, " letters: openssl rand -hex 16"),
+                  kJoinVariable);
+    }
+    address = net::parse_address(key->address).value_or(address);
+    run.token = key->token;
+  }
+  address.host = os::any_host(address.host);
+  if (run.listen.empty()) run.listen = net::to_string(address);
+  return run;
+}
+
+Result<std::string> listen_address(const std::string& given, const char* option) {
+  const std::string host = os::any_host();
+  const std::string address =
+      parse_uint(given) ? cat(os::is_ipv6(host) ? cat("[", host, "]") : host, ":", given) : given;
+  if (given.empty() || net::parse_tcp_address(address)) return address;
+  return fail(Code::InvalidArgument, cat("'", given, "' is no [ADDRESS:]PORT"),
+              "write 7077, or 192.168.1.21:7077 for one network card", option);
+}
+
+Status check_advertised(const std::string& address) {
+  const auto is_tcp = [](const std::string& text) {
+    const auto parsed = net::parse_tcp_address(text);
+    return parsed && parsed->port != 0 && parsed->host != "0.0.0.0" && parsed->host != "::";
+  };
+  if (address.empty() || is_tcp(address) || is_tcp(address + ":1")) return {};
+  return fail(Code::InvalidArgument, cat("other machines cannot dial '", address, "'"),
+              "write the address and port that lead to this machine, such as 203.0.113.5:40022",
+              "--advertise");
+}
+
+void add_settings(const OpenArgs& args, std::vector<std::string>& settings) {
+  if (args.min_machines) settings.push_back(cat("cluster.min_machines=", *args.min_machines));
+  if (args.trust) settings.push_back(cat("cluster.trust=", *args.trust));
+}
+
+Status check_closed(const OpenArgs& args, const store::RunSpec& config, std::uint32_t machines) {
+  if (!args.advertise.empty() && machines == 1) {
+    return fail(Code::InvalidArgument, "no other machine may join this run", "add --open",
+                "--advertise");
+  }
+  if (config.cluster.min_machines <= machines) return {};
+  return fail(Code::InvalidArgument,
+              cat("the run would wait for ", config.cluster.min_machines, " machines, but only ",
+                  machines, " can reach it"),
+              "add --open", "--min-machines");
+}
+
+Status check_worker_program(const store::RunSpec& config) {
+  if (const std::string& own = config.model.program; !own.empty()) {
+    if (os::can_execute(own)) return {};
+    return fail(Code::NotFound, cat("there is no program ", own, " that can be run"),
+                "build it, or fix the path", "model.program");
+  }
+  if (os::can_execute(os::program_folder() + "/paceline-worker")) return {};
+  if (!os::can_execute(os::program_folder() + "/paceline-eigen-worker")) {
+    return fail(Code::Refused, cat("there is no worker program in ", os::program_folder()),
+                "run `make build`, and use build/release/bin/paceline");
+  }
+  const auto data = train::find_data(config.data.name);
+  if (!data) return fail(data.error());
+  if (train::is_native(config.model.name, (*data)->shape, (*data)->classes)) return {};
+  return fail(Code::Refused, cat(config.model.name, " needs LibTorch, which this build lacks"),
+              train::kWithoutLibTorch, "model.name");
+}
+
+}  // namespace paceline::launch

@@ -1,0 +1,185 @@
+#include "paceline/launch/job_scheduler.h"
+
+#include <algorithm>
+#include <array>
+#include <cstdlib>
+
+#include "paceline/base/text.h"
+#include "paceline/launch/environment.h"
+#include "paceline/launch/python.h"
+#include "paceline/os/machine.h"
+#include "paceline/os/process.h"
+
+namespace paceline::launch {
+namespace {
+
+// A job scheduler sets these environment variables. `job` tells its jobs apart. `mark` is set if
+// the scheduler itself has started this process.
+struct Variables {
+  const char* name;
+  const char* mark;
+  const char* rank;
+  const char* size;
+  const char* local;
+  const char* locals;
+  std::array<const char*, 3> job;
+};
+// One scheduler may start another, and the inner one counts.
+constexpr std::array<Variables, 3> kSchedulers{
+    {{"torchrun",
+      "TORCHELASTIC_RUN_ID",
+      "RANK",
+      "WORLD_SIZE",
+      "LOCAL_RANK",
+      "LOCAL_WORLD_SIZE",
+      {"MASTER_ADDR", "MASTER_PORT", ""}},
+     {"Open MPI",
+      "OMPI_COMM_WORLD_SIZE",
+      "OMPI_COMM_WORLD_RANK",
+      "OMPI_COMM_WORLD_SIZE",
+      "OMPI_COMM_WORLD_LOCAL_RANK",
+      "OMPI_COMM_WORLD_LOCAL_SIZE",
+      {"PMIX_NAMESPACE", "", ""}},
+     {"Slurm",
+      "SLURM_STEP_NUM_TASKS",
+      "SLURM_PROCID",
+      "SLURM_STEP_NUM_TASKS",
+      "SLURM_LOCALID",
+      "SLURM_STEP_TASKS_PER_NODE",
+      {"SLURM_JOB_ID", "SLURM_STEP_ID", "SLURM_RESTART_COUNT"}}}};
+
+// A framework that sees these variables starts its own distributed training.
+constexpr std::array kNamesOfLaunchers{"TORCHELASTIC_RUN_ID",
+                                       "TORCHELASTIC_RESTART_COUNT",
+                                       "TORCHELASTIC_MAX_RESTARTS",
+                                       "TORCHELASTIC_USE_AGENT_STORE",
+                                       "TORCHELASTIC_ERROR_FILE",
+                                       "OMPI_COMM_WORLD_RANK",
+                                       "OMPI_COMM_WORLD_SIZE",
+                                       "OMPI_COMM_WORLD_LOCAL_RANK",
+                                       "OMPI_COMM_WORLD_LOCAL_SIZE",
+                                       "OMPI_COMM_WORLD_NODE_RANK",
+                                       "PMI_RANK",
+                                       "PMI_SIZE",
+                                       "PMI_FD",
+                                       "PMI_PORT",
+                                       "SLURM_PROCID",
+                                       "SLURM_NTASKS",
+                                       "SLURM_STEP_NUM_TASKS"};
+// Without torchrun, these variables belong to the user.
+constexpr std::array kPlainNamesOfTorchrun{
+    "RANK",       "WORLD_SIZE",       "LOCAL_RANK", "LOCAL_WORLD_SIZE",
+    "GROUP_RANK", "GROUP_WORLD_SIZE", "ROLE_RANK",  "ROLE_WORLD_SIZE",
+    "ROLE_NAME",  "MASTER_ADDR",      "MASTER_PORT"};
+
+// Launchers such as Kubeflow imitate torchrun, and set only its plain names.
+bool has_ranks_of_torchrun() {
+  if (!variable("TORCHELASTIC_RUN_ID").empty()) return true;
+  const auto size = parse_uint(variable("WORLD_SIZE"));
+  return size && *size > 1 && !variable("RANK").empty();
+}
+
+// Returns the number that a value begins with.
+std::uint32_t number_in(std::string_view value, std::uint32_t otherwise) {
+  const auto number = parse_uint(value.substr(0, value.find_first_not_of("0123456789")));
+  return number && *number < (1U << 16U) ? static_cast<std::uint32_t>(*number) : otherwise;
+}
+
+// Slurm lists all machines: "2(x3),1" means 2 processes on each of 3 machines, and 1 on the fourth.
+std::uint32_t processes_here(const std::string& list) {
+  std::uint32_t node = number_in(variable("SLURM_NODEID"), 0);
+  for (const std::string_view entry : split(list, ',')) {
+    const auto parts = split(entry, 'x');
+    const std::uint32_t nodes = parts.size() == 2 ? number_in(parts[1], 1) : 1;
+    if (node < nodes) return number_in(entry, 1);
+    node -= nodes;
+  }
+  return number_in(list, 1);  // The other schedulers give one number.
+}
+
+Result<JobScheduler> look_for(const Variables& its) {
+  const std::string rank = variable(its.rank);
+  const std::string size = variable(its.size);
+  const bool is_here = !variable(its.mark).empty();
+  const auto number = parse_uint(rank);
+  const auto count = parse_uint(size);
+  // A shell inside a Slurm job has a rank too, and is no step of it. A RANK without a size is
+  // the user's own variable.
+  if (!is_here && (std::string_view(its.name) == "Slurm" || size.empty())) return JobScheduler{};
+  const std::string they_say = cat(its.rank, "=", rank, " and ", its.size, "=", size);
+  if (!number || !count || *number >= *count || *count > (1U << 16U)) {
+    return fail(Code::InvalidArgument,
+                cat(its.name, "'s variables contradict each other: ", they_say),
+                "unset both to train on this machine alone", its.rank);
+  }
+  if (!is_here && *count > 1) {
+    return fail(Code::InvalidArgument, cat(they_say, ", but torchrun has not started this process"),
+                "start the others with `paceline join`, and unset both here", its.rank);
+  }
+  JobScheduler scheduler{.name = its.name,
+                         .rank = static_cast<std::uint32_t>(*number),
+                         .size = static_cast<std::uint32_t>(*count),
+                         .local = number_in(variable(its.local), 0),
+                         .locals = processes_here(variable(its.locals))};
+  for (const char* const part : its.job) {
+    if (const std::string value = variable(part); !value.empty()) {
+      scheduler.job += cat(scheduler.job.empty() ? "" : "-", value);
+    }
+  }
+  return scheduler;
+}
+
+// Each node checks this by itself, because the nodes cannot tell each other without the master.
+Status check_master(const JobScheduler& scheduler) {
+  const std::string master = variable("MASTER_ADDR");
+  if (scheduler.name != "torchrun" || scheduler.size == 1 || os::can_resolve(master)) return {};
+  return fail(
+      Code::InvalidArgument,
+      cat("the name of torchrun's master, \"", master, "\", cannot be resolved on ",
+          os::host_name(), ", so the job's ", scheduler.size, " processes cannot form a run"),
+      "give torchrun the master's IP address, with --master-addr or --local-addr", "MASTER_ADDR");
+}
+
+}  // namespace
+
+Result<JobScheduler> find_job_scheduler() {
+  for (const Variables& its : kSchedulers) {
+    auto scheduler = look_for(its);
+    if (!scheduler) return scheduler;
+    if (scheduler->name.empty()) continue;
+    if (const Status found = check_master(*scheduler); !found) return fail(found.error());
+    return scheduler;
+  }
+  // The mpirun of MPICH or Intel sets no variable that tells its jobs apart.
+  if (const auto size = parse_uint(variable("PMI_SIZE")); size && *size > 1) {
+    return fail(Code::InvalidArgument,
+                cat("an mpirun that is not Open MPI's has started ", *size, " processes"),
+                "use Open MPI's, or unset PMI_SIZE and start the others with `paceline join`",
+                "PMI_SIZE");
+  }
+  return JobScheduler{};
+}
+
+std::string job_of_scheduler() {
+  if (const std::string array = variable("SLURM_ARRAY_JOB_ID"); !array.empty())
+    return cat("slurm-", array, "_", variable("SLURM_ARRAY_TASK_ID"));
+  if (const std::string job = variable("SLURM_JOB_ID"); !job.empty()) return "slurm-" + job;
+  const std::string id = variable("TORCHELASTIC_RUN_ID");
+  return id.empty() || id == "none" ? "" : "torchrun-" + id;  // "none" is torchrun's default.
+}
+
+void hide_job_scheduler(const JobScheduler& scheduler) {
+  if (!scheduler.name.empty())
+    setenv("PACELINE_CLUSTER", cat(scheduler.name, " ", scheduler.job).c_str(), 1);
+  if (scheduler.locals > 1) list_gpus();
+  const std::string gpus = os::gpus_of(scheduler.local, scheduler.locals);
+  if (!gpus.empty()) setenv("CUDA_VISIBLE_DEVICES", gpus.c_str(), 1);
+  if (has_ranks_of_torchrun()) std::ranges::for_each(kPlainNamesOfTorchrun, unsetenv);
+  if (scheduler.size > 1) {  // A wrapper may have copied the scheduler's ranks into these.
+    unsetenv("LOCAL_RANK");
+    unsetenv("LOCAL_WORLD_SIZE");
+  }
+  std::ranges::for_each(kNamesOfLaunchers, unsetenv);
+}
+
+}  // namespace paceline::launch

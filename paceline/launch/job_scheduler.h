@@ -1,0 +1,35 @@
+#pragma once
+
+#include <cstdint>
+#include <string>
+
+#include "paceline/base/result.h"
+
+// A job scheduler (Slurm, Open MPI, torchrun) starts `paceline run` several times. The first
+// process starts the run, and the other processes join it.
+namespace paceline::launch {
+
+struct JobScheduler {
+  std::string name;  // "Slurm", "Open MPI", "torchrun", or empty without a scheduler.
+  std::string job;   // Id that all processes of one job share.
+  std::uint32_t rank = 0;
+  std::uint32_t size = 1;
+  std::uint32_t local = 0;   // The rank on this machine.
+  std::uint32_t locals = 1;  // Number of processes on this machine.
+
+  bool has_one_machine() const { return size == locals; }
+};
+
+// Returns the job scheduler that has started this process, if the environment names one. Variables
+// that contradict each other give Code::InvalidArgument, because training alone would hide the
+// mistake. So does a master whose name cannot be resolved.
+Result<JobScheduler> find_job_scheduler();
+
+// Returns a name that stays the same when the scheduler starts this job again, or an empty text.
+std::string job_of_scheduler();
+
+// Removes the scheduler's variables, so that the script does not start its own distributed
+// training. It also gives each process of a host its own GPUs.
+void hide_job_scheduler(const JobScheduler& scheduler);
+
+}  // namespace paceline::launch

@@ -1,0 +1,249 @@
+#include "paceline/launch/load_config.h"
+
+#include <algorithm>
+#include <span>
+#include <utility>
+
+#include "paceline/algo/sync/registry.h"
+#include "paceline/base/text.h"
+#include "paceline/launch/python.h"
+#include "paceline/lockstep/exchange/coded.h"
+#include "paceline/parameter_server/push/coded/library.h"
+#include "paceline/protocol/messages.h"
+#include "paceline/store/checkpoint.h"
+#include "paceline/store/run_folder.h"
+#include "paceline/trainers/catalog/catalog.h"
+#include "paceline/trainers/catalog/data.h"
+
+namespace paceline::launch {
+namespace {
+
+// Only a user's own program knows its model and its data.
+Status check_own_program(const store::RunSpec& config) {
+  if (config.train.samples) return {};
+  return fail(Code::InvalidArgument,
+              cat("only ", config.model.program, " knows how long an epoch is"),
+              "set train.samples instead of train.epochs", "train.epochs");
+}
+
+// A run that may grow only needs a code that exists for some number of workers.
+Result<std::unique_ptr<core::ps::GradientCode>> plan_code(const store::RunSpec& config,
+                                                          Workers workers) {
+  constexpr std::uint32_t kMostNewcomers = 64;
+  const auto plan_with = [&](std::uint32_t more) {
+    return core::ps::coded::library().plan(
+        {config.code.scheme, config.cluster.workers + more, config.run.seed});
+  };
+  auto plan = plan_with(0);
+  if (plan) return plan;
+  for (std::uint32_t more = 1; workers == Workers::MayGrow && more <= kMostNewcomers; ++more) {
+    if (auto larger = plan_with(more)) return larger;
+  }
+  return fail(Code::InvalidArgument, plan.error().what, plan.error().fix, "code.scheme");
+}
+
+// Checks that the model can be split over the servers.
+Status check_shards(const store::RunSpec& config, std::span<const Tensor> tensors,
+                    Workers workers) {
+  const std::uint64_t servers = config.cluster.servers;
+  const std::uint64_t floats = float_count(tensors);
+  const auto too_many = [&](std::uint64_t pieces, std::string_view of) {
+    return fail(
+        Code::InvalidArgument,
+        cat(config.model.name, " has ", pieces, " ", of, ", too few for ", servers, " servers"),
+        cat("set cluster.servers to ", pieces, " at most"), "cluster.servers");
+  };
+  if (floats < servers) return too_many(floats, "parameters");
+  constexpr std::uint64_t kMaxShard = protocol::Limits{}.payload_bytes / sizeof(float);
+  if (floats / servers >= kMaxShard) {
+    return fail(Code::InvalidArgument,
+                cat("a shard of ", floats / servers, " numbers is more than a message holds"),
+                cat("set cluster.servers to ", floats / kMaxShard + 1, " or more"),
+                "cluster.servers");
+  }
+  if (config.code.scheme == "none") return {};
+  const auto plan = plan_code(config, workers);
+  if (!plan) return fail(plan.error());
+  if (auto ok = (*plan)->check(tensors); !ok) return fail_at(ok.error(), "code.scheme");
+  const bool fits = !(*plan)->needs_whole_tensors() || tensors.size() >= servers;
+  return fits ? Status{} : too_many(tensors.size(), "tensors");
+}
+
+Status check_names(const store::RunSpec& config, Workers workers) {
+  if (config.code.scheme != "none" && config.is_lockstep()) {
+    const Status ok = core::lockstep::check_code(config.code.scheme, config.cluster.workers);
+    return ok ? ok : fail(Code::InvalidArgument, ok.error().what, ok.error().fix, "code.scheme");
+  }
+  if (config.code.scheme != "none") {
+    if (const auto plan = plan_code(config, workers); !plan) return fail(plan.error());
+  }
+  if (!config.model.program.empty()) return check_own_program(config);
+  const auto model = train::find_model(config.model.name);
+  if (!model) return fail_at(model.error(), "model.name");
+  const auto data = train::find_data(config.data.name);
+  if (!data) return fail_at(data.error(), "data.name");
+  const auto layers = (*model)->layers((*data)->shape, (*data)->classes);
+  if (!layers) return fail_at(layers.error(), "model.name");
+  if (auto ok = check_shards(config, train::tensors(*layers), workers); !ok) return ok;
+  if ((*data)->has_files() && config.data.path.empty() && (*data)->default_path.empty()) {
+    return fail(Code::InvalidArgument,
+                cat("no package puts ", (*data)->name, " anywhere, so data.path must be set"),
+                (*data)->fix, "data.path");
+  }
+  return {};
+}
+
+template <typename Parse>
+Result<store::RunSpec> completed(const ConfigArgs& args, std::vector<store::Override> overrides,
+                                 const Parse& parse) {
+  for (const std::string& text : args.set) {
+    auto setting = store::parse_override(text);
+    if (!setting) return fail(setting.error());
+    overrides.push_back(std::move(*setting));
+  }
+  if (args.sync) overrides.push_back({"sync.policy", *args.sync, "--sync"});
+  if (args.split_batches)
+    overrides.push_back({"sync.split_batches", *args.split_batches, "--split-batches"});
+  if (args.local_steps)
+    overrides.push_back({"sync.local_steps", *args.local_steps, "--local-steps"});
+  if (args.exact) overrides.push_back({"sync.exact", "true", "--exact"});
+  if (args.exchange) overrides.push_back({"sync.exchange", *args.exchange, "--exchange"});
+  if (args.code) overrides.push_back({"code.scheme", *args.code, "--code"});
+  Result<store::RunSpec> config = parse(overrides);
+  if (!config || !config->model.program.empty()) return config;
+  const train::DataSource& data = **train::find_data(config->data.name);
+  if (config->data.path.empty()) config->data.path = data.default_path;
+  store::complete(*config, data.train_samples);
+  return config;
+}
+
+// Without its program or its data, a resumed run would silently train something else.
+Status check_named_again(const store::RunSpec& config, const ConfigArgs& args) {
+  const auto data = train::find_data(config.data.name);
+  const bool has_usual_data = data && (*data)->default_path == config.data.path;
+  for (const auto& [key, path] : {std::pair{"model.program", config.model.program},
+                                  {"data.path", has_usual_data ? "" : config.data.path}}) {
+    if (path.empty() || names_key(args, key)) continue;
+    return fail(Code::InvalidArgument, "a run's folder may choose no program and no path",
+                cat("if you trust it, add --set ", launch::quoted(cat(key, "=", path))), key);
+  }
+  return {};
+}
+
+}  // namespace
+
+Status check_data(const store::RunSpec& config) {
+  if (!config.model.program.empty()) return {};
+  const train::DataSource& data = **train::find_data(config.data.name);
+  const std::string& path = config.data.path.empty() ? data.default_path : config.data.path;
+  const Status ok = train::check_files(config.data.name, path);
+  return ok ? ok : fail_at(ok.error(), "data.path");
+}
+
+Result<store::RunSpec> load_config(const ConfigArgs& args, bool with_data, Workers workers) {
+  const auto check = [&](const store::RunSpec& config) -> Status {
+    if (with_data && config.is_script()) {
+      return fail(Code::InvalidArgument, "this run trains a script",
+                  cat("type: paceline run --resume RUN ", config.model.name), "model.script");
+    }
+    if (auto ok = args.config.empty() ? check_named_again(config, args) : Status{}; !ok) return ok;
+    if (auto ok = check_names(config, workers); !ok) return ok;
+    if (config.is_lockstep()) return {};
+    const Status fits = sync::check_workers(config.sync.policy, config.cluster.workers);
+    if (!fits && workers == Workers::Fixed) return fail_at(fits.error(), "sync.policy");
+    return with_data ? check_data(config) : Status{};
+  };
+  std::string file = args.config;
+  std::vector<store::Override> resumes;
+  if (!args.resume.empty()) {
+    const auto saved = resumed_spec(args);
+    if (!saved) return saved;
+    if (file.empty()) file = store::RunFolder{saved->run.resume}.config();
+    resumes = {{"run.resume", saved->run.resume, "--resume"},
+               {"run.seed", cat(saved->run.seed), "--resume"}};
+    // It held for the earlier start only.
+    if (args.config.empty()) resumes.push_back({"cluster.min_machines", "1", "--resume"});
+    if (args.config.empty()) resumes.push_back({"run.dir", saved->run.dir, "--resume"});
+  }
+  return completed(args, std::move(resumes), [&](const auto& overrides) {
+    return store::read_run_spec(file, overrides, check);
+  });
+}
+
+Result<store::RunSpec> load_config_text(std::string_view text, const ConfigArgs& args) {
+  return completed(args, {}, [&](const auto& overrides) {
+    return store::parse_run_spec(text, "the built-in task", overrides, [](const auto& config) {
+      return check_names(config, Workers::Fixed);
+    });
+  });
+}
+
+Result<store::RunSpec> apply_options(store::RunSpec spec, const ConfigArgs& args,
+                                     std::vector<store::Override> more) {
+  return completed(args, std::move(more), [&](const auto& overrides) {
+    return store::with_overrides(
+        std::move(spec), "the run's configuration", overrides,
+        [](const auto& config) { return check_names(config, Workers::MayGrow); });
+  });
+}
+
+void drop_programs_and_paths(store::RunSpec& spec) {
+  spec.run.dir = store::RunSpec{}.run.dir;
+  spec.run.resume.clear();
+  std::erase_if(spec.run.id, [](char c) { return c == '/' || c == '\0'; });  // W&B names a folder.
+  spec.model.program.clear();
+  spec.data.path.clear();
+}
+
+bool names_key(const ConfigArgs& args, std::string_view key) {
+  return std::ranges::any_of(args.set, [&](const std::string& setting) {
+    const auto override = store::parse_override(setting);
+    return override && override->key == key;
+  });
+}
+
+store::RunSpec with_own_setting(const ConfigArgs& args, std::string_view key) {
+  store::RunSpec spec;
+  spec.train.samples = 1;  // A spec without a budget would be refused.
+  for (const std::string& setting : args.set) {
+    const auto override = store::parse_override(setting);
+    if (!override || override->key != key) continue;
+    spec = store::with_overrides(spec, "", std::span(&*override, 1)).value_or(spec);
+  }
+  return spec;
+}
+
+std::string runs_folder(const ConfigArgs& args, std::string otherwise) {
+  return names_key(args, "run.dir") ? with_own_setting(args, "run.dir").run.dir : otherwise;
+}
+
+Result<store::RunSpec> resumed_spec(const ConfigArgs& args) {
+  std::string dir = store::RunSpec{}.run.dir;
+  if (!args.config.empty()) {
+    const auto given = store::read_run_spec(args.config);
+    if (!given) return given;
+    dir = given->run.dir;
+  }
+  const auto run = store::find_run(runs_folder(args, dir), args.resume);
+  if (!run) return fail(run.error());
+  auto spec = store::read_run_spec(run->config().string());
+  if (!spec) return spec;
+  drop_programs_and_paths(*spec);
+  const auto folders = store::folders_of_run(*run);
+  if (!folders) return fail(folders.error());
+  // A damaged checkpoint ranks above none, so that the user hears of the damage.
+  std::optional<std::pair<bool, std::uint64_t>> best;
+  spec->run.resume = run->path.string();
+  for (const store::RunFolder& host : *folders) {
+    const auto progress = store::newest_progress(host.checkpoints());
+    if (!progress && progress.error().code == Code::Refused) return fail(progress.error());
+    if (!progress && progress.error().code == Code::NotFound) continue;
+    if (const std::pair rank(progress.has_value(), progress.value_or(0)); !best || rank > *best) {
+      best = rank;
+      spec->run.resume = host.path.string();
+    }
+  }
+  return spec;
+}
+
+}  // namespace paceline::launch

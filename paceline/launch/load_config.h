@@ -1,0 +1,46 @@
+#pragma once
+
+#include <string_view>
+#include <vector>
+
+#include "paceline/base/result.h"
+#include "paceline/launch/arguments.h"
+#include "paceline/store/run_spec.h"
+
+namespace paceline::launch {
+
+// These functions make every RunSpec of the command line. Each one applies the options in `args`,
+// looks up the model and the data set, fills in the data's path and the budget, and refuses a run
+// that cannot work.
+
+// Whether other machines may bring more workers than the spec names.
+enum class Workers : bool { Fixed, MayGrow };
+
+// Begins with the file args.config. Without a file it begins with the run that args.resume names.
+// If `with_data` is set, the files of the data set must exist and have the right sizes.
+Result<store::RunSpec> load_config(const ConfigArgs& args, bool with_data = false,
+                                   Workers workers = Workers::Fixed);
+// Begins with TOML text.
+Result<store::RunSpec> load_config_text(std::string_view text, const ConfigArgs& args);
+// Begins with a spec. `more` overrides it before the options in `args` do. The workers may grow.
+Result<store::RunSpec> apply_options(store::RunSpec spec, const ConfigArgs& args,
+                                     std::vector<store::Override> more = {});
+
+// Checks that the files of the data set exist.
+Status check_data(const store::RunSpec& config);
+
+// Removes what would let another's spec choose what this machine runs, reads or writes.
+void drop_programs_and_paths(store::RunSpec& spec);
+
+// Says whether --set names this key.
+bool names_key(const ConfigArgs& args, std::string_view key);
+// Returns the default spec with what --set says about `key`. It ignores a wrong value.
+store::RunSpec with_own_setting(const ConfigArgs& args, std::string_view key);
+// Returns run.dir as --set gives it.
+std::string runs_folder(const ConfigArgs& args, std::string otherwise = store::RunSpec{}.run.dir);
+// Reads the whole spec of the run that args.resume names. Its run.resume is the folder with the
+// newest checkpoint, whichever host of that run has written it. The folder may be foreign, so the
+// spec has no program and no path of it.
+Result<store::RunSpec> resumed_spec(const ConfigArgs& args);
+
+}  // namespace paceline::launch

@@ -1,0 +1,130 @@
+#include "paceline/launch/resuming.h"
+
+#include <algorithm>
+#include <map>
+#include <optional>
+#include <utility>
+#include <vector>
+
+#include "paceline/base/json.h"
+#include "paceline/base/text.h"
+#include "paceline/launch/console/terminal.h"
+#include "paceline/launch/environment.h"
+#include "paceline/launch/load_config.h"
+#include "paceline/launch/rendezvous.h"
+#include "paceline/os/machine.h"
+#include "paceline/store/checkpoint.h"
+
+namespace paceline::launch {
+namespace {
+
+using Folders = std::vector<store::RunFolder>;
+
+std::uint64_t progress_in(const store::RunFolder& folder) {
+  return store::newest_progress(folder.checkpoints()).value_or(0);
+}
+
+// A machine that has only followed a run has neither a folder of its name, nor a link `latest`.
+Result<store::RunSpec> resumed_spec_of_any_host(ConfigArgs args) {
+  const std::string dir = runs_folder(args);
+  const std::string wanted = args.resume;
+  std::string newest = store::find_run(dir, wanted).map(store::name_of_run).value_or("");
+  for (const store::RunFolder& folder : store::list_host_folders(dir).value_or(Folders{})) {
+    const std::string name = store::name_of_run(folder);
+    if (name <= newest || (wanted != "latest" && wanted != name)) continue;
+    newest = name;
+    args.resume = folder.path.string();
+  }
+  return resumed_spec(args);
+}
+
+bool is_first_machine_fixed(const RunArgs& args, const store::RunSpec& saved) {
+  return !variable(kJoinVariable).empty() || args.open.is_given || !args.advertise.empty() ||
+         saved.cluster.trust != store::Trust::All ||
+         with_own_setting(args, "cluster.trust").cluster.trust != store::Trust::All;
+}
+
+}  // namespace
+
+Election elect_first_process(const RunArgs& args, const JobScheduler& scheduler) {
+  Election election{scheduler.rank, args.resume};
+  if (args.resume.empty() || args.resume == "auto") return election;
+  if (scheduler.name != "torchrun" || scheduler.has_one_machine()) return election;
+  const auto saved = resumed_spec_of_any_host(args);
+  if (is_first_machine_fixed(args, saved.value_or(store::RunSpec{}))) return election;
+  report::Json own = report::Json::object();
+  if (saved) {
+    const store::RunFolder folder{saved->run.resume};
+    election.resume = saved->run.resume;
+    own = {{"machine", os::host_name()},
+           {"id", saved->run.id},
+           {"run", store::name_of_run(folder)},
+           {"progress", progress_in(folder)}};
+  }
+  std::vector<std::pair<std::string, std::uint64_t>> offers;  // A run's name begins with its time.
+  std::string
+      id;  // The lowest rank with a run chooses the training. Others may have tried another.
+  for (const report::Json& offer : gather_through_torchrun(scheduler, own)) {
+    offers.emplace_back();
+    if (id.empty()) id = report::text(offer, "id");
+    if (report::text(offer, "id") != id) continue;
+    offers.back() = {report::text(offer, "run"), report::whole_number(offer, "progress")};
+    election.machines.insert(report::text(offer, "machine"));
+  }
+  const auto first = static_cast<std::uint32_t>(std::ranges::max_element(offers) - offers.begin());
+  if (scheduler.rank == 0) {
+    election.rank = first;
+  } else if (scheduler.rank == first) {
+    election.rank = 0;
+    notify(cat(os::host_name(), " begins the run, because it has the newest checkpoint, in ",
+               election.resume));
+  }
+  return election;
+}
+
+report::Json read_last_map(const store::RunFolder& folder) {
+  return parse_json_or_null(store::read_file(folder.path / "map.json").value_or(""), kLocalJson);
+}
+
+void warn_of_other_checkpoints(const store::RunFolder& run, const std::set<std::string>& compared) {
+  std::map<HostId, std::string> hosts;
+  std::set<HostId> here;
+  std::optional<HostId> last_leader;
+  for (const store::RunFolder& folder : store::folders_of_run(run).value_or(Folders{})) {
+    const report::Json map = read_last_map(folder);
+    here.insert(report::whole_number<HostId>(map, "self"));
+    if (report::field(map, "has_ended") == true)
+      last_leader = report::whole_number<HostId>(map, "leader");
+    for (const report::Json& host : report::list(map, "hosts"))
+      hosts[report::whole_number<HostId>(host, "id")] = report::text(host, "name");
+  }
+  std::set<std::string> names;
+  for (const auto& [id, name] : hosts) {
+    if (id == last_leader.value_or(id) && !here.contains(id) && !compared.contains(name))
+      names.insert(name);
+  }
+  if (names.empty()) return;
+  notify(cat(join(std::vector(names.begin(), names.end()), " or "),
+             " may have a newer checkpoint than this machine. To use it, resume there. After --on, "
+             "type `paceline fetch ",
+             store::name_of_run(run), "`, and then resume that run"));
+}
+
+runtime::OwnCheckpoint find_own_checkpoint(const std::string& dir, const std::string& run,
+                                           const std::string& config) {
+  runtime::OwnCheckpoint newest;
+  const auto spec = store::parse_run_spec(config, "the run's configuration");
+  if (!spec || spec->run.resume.empty()) return newest;
+  for (const store::RunFolder& folder : store::list_host_folders(dir).value_or(Folders{})) {
+    const std::string name = store::name_of_run(folder);
+    const auto earlier = store::read_run_spec(folder.config());
+    if (name == run || !earlier || earlier->run.id != spec->run.id) continue;
+    // Only a script's run has an id, which outlasts each resume.
+    if (spec->run.id.empty() && !spec->run.resume.ends_with(name)) continue;
+    if (const std::uint64_t progress = progress_in(folder); progress > newest.progress)
+      newest = {store::absolute_path(folder.path), progress};
+  }
+  return newest;
+}
+
+}  // namespace paceline::launch

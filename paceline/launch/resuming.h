@@ -1,0 +1,34 @@
+#pragma once
+
+#include <cstdint>
+#include <set>
+#include <string>
+
+#include "paceline/launch/arguments.h"
+#include "paceline/launch/job_scheduler.h"
+#include "paceline/runtime/requests.h"
+#include "paceline/store/run_folder.h"
+
+// A run resumes from a checkpoint of its first machine. If the machines share no disk, another one
+// may have a newer checkpoint. These functions let that machine begin the run, or name it.
+namespace paceline::launch {
+
+struct Election {
+  std::uint32_t rank = 0;               // New rank of this process.
+  std::string resume;                   // New value of --resume.
+  std::set<std::string> machines = {};  // Names of the machines that have compared checkpoints.
+};
+// Under torchrun, the process with the newest checkpoint swaps its rank with the first one. Nothing
+// changes if the processes cannot compare, or if an option has fixed the first machine.
+Election elect_first_process(const RunArgs& args, const JobScheduler& scheduler);
+
+// Returns the folder's map.json, or null.
+report::Json read_last_map(const store::RunFolder& folder);
+// Names the machines that may have trained on after `run`'s last checkpoint, except for `compared`.
+void warn_of_other_checkpoints(const store::RunFolder& run, const std::set<std::string>& compared);
+
+// A machine looks below `dir` before it joins the run with this name and this RunSpec as TOML.
+runtime::OwnCheckpoint find_own_checkpoint(const std::string& dir, const std::string& run,
+                                           const std::string& config);
+
+}  // namespace paceline::launch
