@@ -197,7 +197,7 @@ void Agent::Impl::on(const ChildSaid& said) {
   if (consensus_.latest().stage != Stage::New) return;
   Error error = cannot->error;
   error.what = cat(to_string(*node), ": ", error.what);
-  ending_.take(failure_verdict(shown_, std::move(error)));
+  ending_.take(failure_termination(shown_, std::move(error)));
 }
 
 void Agent::Impl::on(const ChildEnded& ended) {
@@ -315,8 +315,8 @@ bool Agent::Impl::plan() {
       return true;
     }
   }
-  if (planner.verdict()) {
-    ending_.take(*planner.verdict());
+  if (planner.termination()) {
+    ending_.take(*planner.termination());
     return false;
   }
   const bool had_coordinator = children_.find(kCoordinator) != nullptr;

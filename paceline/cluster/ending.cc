@@ -34,7 +34,7 @@ void Ending::take(const Signalled& signalled) {
 void Ending::hurry() {
   const ClusterMap& map = consensus_.committed();
   if (!close_ && consensus_.is_leader() && (map.stopping || parts_.self == kFirstHost)) {
-    take(hurried_verdict(map, *signal_));
+    take(forced_termination(map, *signal_));
   } else if (!close_) {
     close_ = {{.exit_code = signal_->exit_code, .why_no_model = "this machine has left at once"}};
   }
@@ -181,10 +181,10 @@ void Ending::leave() {
 
 // ---- the end of the run ----
 
-void Ending::take(const Verdict& verdict) {
+void Ending::take(const Termination& termination) {
   if (close_) return;
   parts_.children.dismiss(kCoordinator);
-  close({.exit = verdict.exit, .to_announce = verdict.end}, verdict.end);
+  close({.exit = termination.exit, .to_announce = termination.end}, termination.end);
 }
 
 void Ending::follow_end(const RunEnd& end) {

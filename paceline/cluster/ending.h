@@ -3,7 +3,7 @@
 #include <optional>
 
 #include "paceline/cluster/consensus.h"
-#include "paceline/cluster/verdict.h"
+#include "paceline/cluster/termination.h"
 #include "paceline/cluster/workers.h"
 
 namespace paceline::core::agent {
@@ -25,7 +25,7 @@ class Ending {
       : parts_(parts), consensus_(consensus), workers_(workers) {}
 
   void take(const Signalled& signalled);
-  void take(const Verdict& verdict);
+  void take(const Termination& termination);
   void advance();  // Emits the Exit in the end.
   void add_to(HostReport& report) const;
 

@@ -52,7 +52,7 @@ void Planner::match(const ClusterMap& map, Time lease, bool is_current) {
 }
 
 void Planner::plan(ClusterMap& map) {
-  if (verdict_) return;
+  if (termination_) return;
   learn(map);
   plan_stop(map);
   judge_hosts(map, reports_, parts_.options);
@@ -76,7 +76,7 @@ void Planner::take_over(ClusterMap& map, Duration former_silence) {
   }
   next_coordinator(map, false, parts_.turn.now);
   if (parts_.options.is_resumed && map.stage == Stage::New && parts_.self != kFirstHost) {
-    verdict_ = failure_verdict(
+    termination_ = failure_termination(
         map, {Code::Unavailable, "the first machine was lost before it had shared its checkpoint",
               "resume the run on that machine again"});
   }
@@ -112,7 +112,7 @@ void Planner::plan_stop(ClusterMap& map) {
   if (!map.stopping || map.stopping->exit_code == ExitCode::Ok) return;
   stopping_since_ = stopping_since_.value_or(parts_.turn.now);
   if (parts_.turn.has_come(*stopping_since_ + parts_.options.save_timeout + kAfterSaving)) {
-    verdict_ = hurried_verdict(map, *map.stopping);
+    termination_ = forced_termination(map, *map.stopping);
   }
 }
 
@@ -188,12 +188,12 @@ void Planner::follow_plan(ClusterMap& map, bool needs_generation) {
 void Planner::watch_coordinator(ClusterMap& map) {
   const Options& options = parts_.options;
   const Child* const child = parts_.children.find(kCoordinator);
-  if (child == nullptr || verdict_) return;
+  if (child == nullptr || termination_) return;
   if (!child->ended) {
     if (child->listens || !parts_.turn.has_come(child->since + options.start_timeout)) return;
     const std::string what =
         cat("the coordinator did not start within ", to_seconds(options.start_timeout), " s");
-    verdict_ = failure_verdict(map, {Code::DeadlineExceeded, what}, kCoordinator);
+    termination_ = failure_termination(map, {Code::DeadlineExceeded, what}, kCoordinator);
     return;
   }
   const Successor successor = child->stop ? child->stop->successor : Successor::None;
@@ -205,7 +205,7 @@ void Planner::watch_coordinator(ClusterMap& map) {
                   .death = death_of(*child->ended),
                   .has_given_up = child->stop && successor == Successor::None};
   if (!child->has_ended_well() && !lost_server_ && recover(map, loss, needs_generation)) return;
-  verdict_ = verdict_on(map, *child, lost_server_, options);
+  termination_ = termination_after(map, *child, lost_server_, options);
 }
 
 // If the coordinator is lost, a new one reads the run's state from the servers or the workers. If a

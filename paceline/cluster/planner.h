@@ -7,7 +7,7 @@
 #include "paceline/cluster/reports.h"
 #include "paceline/cluster/restarts.h"
 #include "paceline/cluster/shard_planner.h"
-#include "paceline/cluster/verdict.h"
+#include "paceline/cluster/termination.h"
 
 namespace paceline::core::agent {
 
@@ -17,7 +17,7 @@ namespace paceline::core::agent {
 // committed map and the reports, which its successor gets too.
 //
 // A Planner makes the leader's decisions for one term. It turns reports, silence and what the
-// coordinator says into the next map, or into a verdict that ends the run.
+// coordinator says into the next map, or into a termination that ends the run.
 //
 // Invariants:
 //   (1) all that the next leader must know is in the map or in the hosts' reports;
@@ -36,7 +36,7 @@ class Planner {
   void plan(ClusterMap& map);
   // Supervises the coordinator. `is_current` says that no change of the map is under way.
   void match(const ClusterMap& map, Time lease, bool is_current);
-  const std::optional<Verdict>& verdict() const { return verdict_; }
+  const std::optional<Termination>& termination() const { return termination_; }
 
  private:
   void learn(ClusterMap& map) const;
@@ -64,7 +64,7 @@ class Planner {
   std::optional<Loss> lost_server_;  // A loss that the run cannot survive.
   std::string token_;                // The token that expires at `token_expires_at_`.
   Time token_expires_at_{};
-  std::optional<Verdict> verdict_;
+  std::optional<Termination> termination_;
 };
 
 }  // namespace paceline::core::agent

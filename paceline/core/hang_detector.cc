@@ -32,17 +32,17 @@ std::optional<Failure> HangDetector::take(WorkerId worker, const protocol::Activ
   const Duration lasted = std::min(reported, now - its.heard_since);
   const Duration idle = std::min(lasted, duration_of(activity.idle_nanoseconds));
   const bool is_loading = activity.kind == Kind::Loading;
-  const Verdict verdict =
+  const Diagnosis diagnosis =
       is_loading ? judge_load(worker, lasted, idle, activity.longest_load_nanoseconds == 0)
                  : judge_own_code(worker, lasted, idle);
-  if (verdict == Verdict::Healthy) return std::nullopt;
+  if (diagnosis == Diagnosis::Healthy) return std::nullopt;
 
   const std::string what = is_loading
                                ? cat("its loader has given no batch for ", seconds_text(reported))
                                : cat("its script has made no step for ", seconds_text(reported));
   const std::string stack = cat("Its Python stack goes to logs/worker-", worker,
                                 ".log in the run's folder on its machine");
-  if (verdict == Verdict::Slow) {
+  if (diagnosis == Diagnosis::Slow) {
     if (std::exchange(its.is_named, true)) return std::nullopt;
     out_.log(Level::Warning,
              cat(name_of(stats_, worker), " is still working, but ", what, ". ", stack));
@@ -64,25 +64,25 @@ std::optional<Failure> HangDetector::take(WorkerId worker, const protocol::Activ
 }
 
 // A worker that has hung before gets more time, in case its loader only pauses for long.
-HangDetector::Verdict HangDetector::judge_load(WorkerId worker, Duration lasted, Duration idle,
-                                               bool is_first) const {
+HangDetector::Diagnosis HangDetector::judge_load(WorkerId worker, Duration lasted, Duration idle,
+                                                 bool is_first) const {
   const Duration usual = std::max(kHangOverLongestLoad * longest_load_,
                                   kHangOverStep * stats_.workers[worker.value].compute);
-  if (lasted <= usual) return Verdict::Healthy;
+  if (lasted <= usual) return Diagnosis::Healthy;
   if (is_first) {  // The loader may fill a buffer, or skip to its place in a stream.
-    if (idle > kPatienceForWork * patience_) return Verdict::Hung;
-    return lasted > kPatienceForScript * patience_ ? Verdict::Slow : Verdict::Healthy;
+    if (idle > kPatienceForWork * patience_) return Diagnosis::Hung;
+    return lasted > kPatienceForScript * patience_ ? Diagnosis::Slow : Diagnosis::Healthy;
   }
   const int factor = 1 << std::min(watched_.at(worker).hangs, kMaxPatienceDoublings);
   const bool is_hung = idle > factor * patience_ || lasted > kPatienceForWork * patience_;
-  return is_hung ? Verdict::Hung : Verdict::Healthy;
+  return is_hung ? Diagnosis::Hung : Diagnosis::Healthy;
 }
 
 // A worker that sits out waits anyway, also while the main script does what follows its training.
-HangDetector::Verdict HangDetector::judge_own_code(WorkerId worker, Duration lasted,
-                                                   Duration idle) const {
+HangDetector::Diagnosis HangDetector::judge_own_code(WorkerId worker, Duration lasted,
+                                                     Duration idle) const {
   const Duration limit = kPatienceForScript * patience_;
-  if (lasted <= limit || stats_.phase != Phase::Training) return Verdict::Healthy;
+  if (lasted <= limit || stats_.phase != Phase::Training) return Diagnosis::Healthy;
   const bool others_wait = std::ranges::any_of(watched_, [&](const auto& each) {
     const WorkerStats::State state = stats_.workers[each.first.value].state;
     return each.second.is_waiting && state != WorkerStats::State::Out &&
@@ -90,9 +90,9 @@ HangDetector::Verdict HangDetector::judge_own_code(WorkerId worker, Duration las
   });
   const bool blocks_others = others_wait && out_.now() - stats_.last_applied > limit;
   const bool is_late = stats_.workers[worker.value].state == WorkerStats::State::Late;
-  if (!blocks_others && !is_late) return Verdict::Healthy;
-  if (idle > limit) return Verdict::Hung;
-  return idle < limit / 2 ? Verdict::Slow : Verdict::Healthy;
+  if (!blocks_others && !is_late) return Diagnosis::Healthy;
+  if (idle > limit) return Diagnosis::Hung;
+  return idle < limit / 2 ? Diagnosis::Slow : Diagnosis::Healthy;
 }
 
 }  // namespace paceline::core

@@ -41,10 +41,10 @@ class HangDetector {
     std::uint32_t hangs = 0;
     bool is_named = false;  // The user knows that it is busy for long.
   };
-  enum class Verdict : std::uint8_t { Healthy, Slow, Hung };
+  enum class Diagnosis : std::uint8_t { Healthy, Slow, Hung };
 
-  Verdict judge_load(WorkerId worker, Duration lasted, Duration idle, bool is_first) const;
-  Verdict judge_own_code(WorkerId worker, Duration lasted, Duration idle) const;
+  Diagnosis judge_load(WorkerId worker, Duration lasted, Duration idle, bool is_first) const;
+  Diagnosis judge_own_code(WorkerId worker, Duration lasted, Duration idle) const;
 
   Duration patience_;
   Outbox& out_;

@@ -30,12 +30,12 @@ std::vector<Difference> differences_of(const RunStats& stats) {
 }
 
 std::vector<Difference> unchecked_of(const SplitStats& split) {
-  using enum protocol::Verdict;
+  using enum protocol::AuditResult;
   std::vector<Difference> all = split.unchecked;
   const AuditStats& audits = split.audits;
   if (!audits.shared && !split.has_sliced) return all;
   if (!audits.doubt.empty()) add_reason(all, {"slicing", audits.doubt});
-  if (split.rule.verdict <= Undecided)
+  if (split.rule.audit_result <= Undecided)
     add_reason(all,
                {"slicing", "no audit has shown that the parts of a batch add up to the whole"});
   return all;

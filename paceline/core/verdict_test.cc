@@ -14,19 +14,20 @@ std::string_view verdict_of(const SplitStats& split, SampleCounts samples = {.ap
 }
 
 TEST(Verdict, FollowsFromTheFactsAndSurvivesAResume) {
-  using enum protocol::Verdict;
+  using enum protocol::AuditResult;
   const Difference draws{"random_draws", "why"};
   const Difference loss{"sliced_loss", "no UTF-8: \xff"};
   const Difference loop{"iterations", "why"};
   const std::pair<SplitStats, std::string_view> table[] = {
       {{}, "same"},
-      {{.rule = {.verdict = Differs}}, "same"},
-      {{.rule = {.verdict = Mean}, .has_sliced = true}, "same"},
-      {{.rule = {.verdict = Sum}, .has_sliced = true}, "same"},
+      {{.rule = {.audit_result = Differs}}, "same"},
+      {{.rule = {.audit_result = Mean}, .has_sliced = true}, "same"},
+      {{.rule = {.audit_result = Sum}, .has_sliced = true}, "same"},
       {{.has_sliced = true}, "unchecked"},
-      {{.rule = {.verdict = Undecided}, .has_sliced = true}, "unchecked"},
+      {{.rule = {.audit_result = Undecided}, .has_sliced = true}, "unchecked"},
       {{.audits = {.shared = protocol::Range{0, 5}}}, "unchecked"},
-      {{.rule = {.verdict = Mean}, .audits = {.doubt = "why"}, .has_sliced = true}, "unchecked"},
+      {{.rule = {.audit_result = Mean}, .audits = {.doubt = "why"}, .has_sliced = true},
+       "unchecked"},
       {{.unchecked = {loop}}, "unchecked"},
       {{.differences = {draws}}, "similar"},
       {{.differences = {draws}, .has_sliced = true}, "unchecked"},

@@ -18,7 +18,7 @@ namespace {
 
 // Layout of a hello:                      and of a proof:
 //   0   4  magic "PCLH"                     0  4  magic "PCLP"
-//   4   4  version                          4  4  verdict (0: accepted)
+//   4   4  version                          4  4  reply (0: accepted)
 //   8   4  role of the sender               8 32  HMAC; zeros beside a refusal
 //   12  4  index of the sender
 //   16  4  role of whom it wants
@@ -119,11 +119,11 @@ std::string Handshake::proof(Side side) const {
   return mac;
 }
 
-std::string Handshake::verdict(Verdict verdict) const {
+std::string Handshake::reply(Reply reply) const {
   std::string message(8, '\0');
   set_word(message, 0, kProofMagic);
-  set_word(message, 4, static_cast<std::uint32_t>(verdict));
-  return message + (verdict == Verdict::Accepted ? proof(side_) : std::string(kMacBytes, '\0'));
+  set_word(message, 4, static_cast<std::uint32_t>(reply));
+  return message + (reply == Reply::Accepted ? proof(side_) : std::string(kMacBytes, '\0'));
 }
 
 std::string Handshake::name_of_peer() const {
@@ -181,57 +181,56 @@ Handshake::Outcome Handshake::on_hello() {
   }
   const bool accepts = side_ == Side::Acceptor;
   const bool expected = accepts || *from == peer_;
-  const auto refuse = [&](Error error, Verdict reason) {
-    return failed(std::move(error), accepts ? hello() + verdict(reason) : std::string{});
+  const auto refuse = [&](Error error, Reply reason) {
+    return failed(std::move(error), accepts ? hello() + reply(reason) : std::string{});
   };
   if (accepts) peer_ = *from;  // Our hello names the peer.
   if (hello_of_peer_.compare(24, 32, digest(identity_.job)) != 0) {
     return refuse({Code::Refused, cat(to_string(*from), " belongs to another job")},
-                  Verdict::WrongJob);
+                  Reply::WrongJob);
   }
   if (!expected || *to != identity_.self || *from == identity_.self) {
     std::string what =
         accepts ? cat(to_string(*from), " looked for ", to_string(*to), " and found ",
                       to_string(identity_.self))
                 : cat("at the address of ", to_string(peer_), " there is ", to_string(*from));
-    return refuse({Code::Refused, std::move(what), "the address is out of date"},
-                  Verdict::WrongPeer);
+    return refuse({Code::Refused, std::move(what), "the address is out of date"}, Reply::WrongPeer);
   }
   state_ = State::AwaitProof;
-  return {accepts ? hello() : verdict(Verdict::Accepted), {}};
+  return {accepts ? hello() : reply(Reply::Accepted), {}};
 }
 
-Error Handshake::refused_by_peer(std::uint32_t verdict) const {
+Error Handshake::refused_by_peer(std::uint32_t reply) const {
   const std::string who = to_string(peer_);
-  switch (static_cast<Verdict>(verdict)) {
-    case Verdict::WrongSecret:
+  switch (static_cast<Reply>(reply)) {
+    case Reply::WrongSecret:
       return {Code::Refused, cat(who, " refused this process: its secret of the job is another"),
               "start all processes with the same secret"};
-    case Verdict::WrongJob:
+    case Reply::WrongJob:
       return {Code::Refused, cat(who, " refused this process: it belongs to another job")};
-    case Verdict::WrongPeer:
+    case Reply::WrongPeer:
       return {Code::Refused, cat("another process answered at the address of ", who),
               "its address is out of date"};
-    case Verdict::Accepted:
+    case Reply::Accepted:
       break;
   }
-  return {Code::Corruption, cat(who, " refused this process for the unknown reason ", verdict)};
+  return {Code::Corruption, cat(who, " refused this process for the unknown reason ", reply)};
 }
 
 Handshake::Outcome Handshake::on_proof() {
   const std::string message = std::exchange(received_, {});
   const bool accepts = side_ == Side::Acceptor;
-  if (const std::uint32_t verdict = word(message, 4); verdict != 0) {
-    return failed(refused_by_peer(verdict));
+  if (const std::uint32_t reply = word(message, 4); reply != 0) {
+    return failed(refused_by_peer(reply));
   }
   const std::string expected = proof(accepts ? Side::Initiator : Side::Acceptor);
   if (CRYPTO_memcmp(message.data() + 8, expected.data(), kMacBytes) != 0) {
     Error error{Code::Refused, cat(to_string(peer_), " does not know this job's secret"),
                 "start all processes with the same secret"};
-    return failed(std::move(error), accepts ? verdict(Verdict::WrongSecret) : std::string{});
+    return failed(std::move(error), accepts ? reply(Reply::WrongSecret) : std::string{});
   }
   state_ = State::Done;
-  return {accepts ? verdict(Verdict::Accepted) : std::string{}, {}};
+  return {accepts ? reply(Reply::Accepted) : std::string{}, {}};
 }
 
 }  // namespace paceline::protocol

@@ -84,18 +84,18 @@ class Handshake {
   enum class State { AwaitHello, AwaitProof, Done, Failed };
   enum class Side : std::uint8_t { Initiator, Acceptor };
   // The number that an acceptor sends with its proof.
-  enum class Verdict : std::uint32_t { Accepted, WrongSecret, WrongJob, WrongPeer };
+  enum class Reply : std::uint32_t { Accepted, WrongSecret, WrongJob, WrongPeer };
 
   Handshake(const HandshakeIdentity& identity, Side side, NodeId peer, const Nonce& nonce);
 
   std::string hello() const;
   std::string proof(Side side) const;
-  std::string verdict(Verdict verdict) const;
+  std::string reply(Reply reply) const;
   Outcome failed(Error error, std::string send = {});
   std::optional<Error> check_start() const;
   Outcome on_hello();
   Outcome on_proof();
-  Error refused_by_peer(std::uint32_t verdict) const;
+  Error refused_by_peer(std::uint32_t reply) const;
   std::string name_of_peer() const;
 
   HandshakeIdentity identity_;

@@ -175,8 +175,8 @@ struct Group {
   bool operator==(const Group&) const = default;
 };
 
-// The result of an Audit. Of two verdicts, the later one in this list holds.
-enum class Verdict : std::uint8_t {
+// The result of an Audit. Of two results, the later one in this list holds.
+enum class AuditResult : std::uint8_t {
   None,
   Undecided,
   Mean,     // The gradient of a batch is the weighted mean of those of its parts.
@@ -189,7 +189,7 @@ enum class Verdict : std::uint8_t {
 // What the run has learned about the parts of the script's batches.
 struct PartRule {
   std::uint64_t multiple = 1;  // Each part is a multiple of this.
-  Verdict verdict = Verdict::None;
+  AuditResult audit_result = AuditResult::None;
   bool exchanges_each_batch = false;  // Each micro-batch of a window needs its own weights.
   bool operator==(const PartRule&) const = default;
 };

@@ -52,8 +52,8 @@ inline std::string_view validate(Finding::Effect effect) {
 inline std::string_view validate(FetchReplica::Kind kind) {
   return require(kind <= FetchReplica::Kind::Result, "an unknown kind of replica");
 }
-inline std::string_view validate(Verdict verdict) {
-  return require(verdict <= Verdict::Varies, "an unknown verdict");
+inline std::string_view validate(AuditResult audit_result) {
+  return require(audit_result <= AuditResult::Varies, "an unknown result of an audit");
 }
 inline std::string_view validate(const PartRule& rule) {
   return require(rule.multiple > 0, "parts that are a multiple of 0");

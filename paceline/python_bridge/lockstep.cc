@@ -408,7 +408,7 @@ std::string assignment_json(Worker& worker) {
               {"has_scaler", assignment.has_scaler},
               {"is_replay", assignment.is_replay},
               {"rule",
-               {assignment.rule.multiple, static_cast<int>(assignment.rule.verdict),
+               {assignment.rule.multiple, static_cast<int>(assignment.rule.audit_result),
                 assignment.rule.exchanges_each_batch}},
               {"audit", {assignment.audit.number, std::move(tasks)}},
               {"share", assignment.share},

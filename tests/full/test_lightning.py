@@ -161,7 +161,7 @@ def test_the_check_lets_lightning_slice(fit_in, kind, options, shares):
     run = FakeRun(lambda step: [sum(shares)] if step < 3 else shares, audits_apart=True)
     for module in run.train(lambda session: fit_in(session, kind(), **options), 2):
         assert distance(module.state_dict(), alone.state_dict()) < 1e-5
-    assert run.rule.verdict.name == "MEAN" and not run.findings
+    assert run.rule.audit_result.name == "MEAN" and not run.findings
 
 
 def test_rehearsals_shift_no_counter_of_the_module(fit_in):

@@ -303,7 +303,7 @@ def test_an_audit_finds_how_the_parts_of_a_trainers_loss_add_up(tmp_path, loss, 
     run = fake_run(lambda _: [7, 5], audit=True)
     for trainer in run.train(lambda session: train(make(), session), 2):
         assert distance(trainer.model.state_dict(), alone.model.state_dict()) < 1e-5
-    assert run.rule.verdict.name == verdict and not run.findings
+    assert run.rule.audit_result.name == verdict and not run.findings
 
 
 @pytest.mark.parametrize("is_registered", [False, True])

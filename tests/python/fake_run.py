@@ -9,7 +9,7 @@ import weakref
 
 import conftest
 import torch
-from paceline._base.backend import Assignment, Audit, Decided, Effect, Part, PartRule, Pause, Reason, Tally, Verdict, Vote
+from paceline._base.backend import Assignment, Audit, Decided, Effect, Part, PartRule, Pause, Reason, Tally, AuditResult, Vote
 from paceline._base.clock import clock
 from paceline._agreement.batching import Batching
 from paceline._state import instances
@@ -53,8 +53,8 @@ def judge(whole, *parts):
         return torch.tensor([torch.nan if value is None else value for value in values], dtype=torch.float64)
 
     if not all(part.entries and part.draws == whole.draws for part in parts) or not any(any(entry[1]) for entry in whole.entries):
-        return Verdict.UNDECIDED
-    return Verdict.DIFFERS if not adds_up(2) else Verdict.MEAN if adds_up(1) else Verdict.SUM if adds_up(1, True) else Verdict.DIFFERS
+        return AuditResult.UNDECIDED
+    return AuditResult.DIFFERS if not adds_up(2) else AuditResult.MEAN if adds_up(1) else AuditResult.SUM if adds_up(1, True) else AuditResult.DIFFERS
 
 
 class FakeRun:
@@ -177,7 +177,7 @@ class FakeBackend:
             audit = Audit(1, [self.tasks[task] for task in tasks if min(task, 1) == self.rank])
             return Assignment(self.step, "exact", parts, exchange=self, audit=audit)
         if (run.audits_apart or run.audit) and len(run.shares(self.step)) > 1:
-            run.wait(lambda: run.rule.verdict)
+            run.wait(lambda: run.rule.audit_result)
         return self.assignment(self.step, self.step)
 
     def audit_orders(self):
@@ -192,7 +192,7 @@ class FakeBackend:
             return run.calibrated.append(sketch.nanoseconds)
         run.sketches[sketch.task] = sketch
         if len(run.sketches) == len(self.tasks):
-            run.rule = run.rule._replace(verdict=judge(*map(run.sketches.get, range(len(self.tasks)))))
+            run.rule = run.rule._replace(audit_result=judge(*map(run.sketches.get, range(len(self.tasks)))))
 
     def assignment(self, step, like):
         shares = list(self.run.shares(like))[:: -1 if self.tries else 1]

@@ -5,7 +5,7 @@ import pytest
 import torch
 from fake_run import FakeBackend, FakeRun
 from paceline._adapters.loops import LoaderLoop
-from paceline._base.backend import Audit, Effect, Pause, Reason, Verdict
+from paceline._base.backend import Audit, Effect, Pause, Reason, AuditResult
 from paceline._base.clock import clock
 from paceline._data import contrast
 from paceline._state.stash import WeightStash
@@ -202,36 +202,36 @@ def attention():
 
 
 @pytest.mark.parametrize(
-    ("script", "verdict"),
+    ("script", "audit_result"),
     [
-        ({"layer": noisy, "data": Augmented(X)}, Verdict.MEAN),
-        ({"data": Augmented(X), "processes": 1}, Verdict.MEAN),
-        ({"layer": attention, "loss": lambda model, x: checkpoint(mean, model, x, use_reentrant=False)}, Verdict.MEAN),
-        ({"data": PrivatelyAugmented(X), "kind": "apart"}, Verdict.MEAN),
-        ({"loss": lambda model, x: mean(model, x + torch.randn(x.shape, generator=OWN))}, Verdict.MEAN),
-        ({"layer": Recurrent}, Verdict.MEAN),
-        ({"loss": diffusion}, Verdict.MEAN),
-        ({"loss": lambda model, x: torch.autocast("cpu")(mean)(model, x)}, Verdict.MEAN),
-        ({"layer": lambda: nn.utils.parametrizations.spectral_norm(nn.Linear(16, 16))}, Verdict.MEAN),
-        ({"loss": lambda model, x: mean(model, x) + model(x).softmax(1).mean()}, Verdict.MEAN),
-        ({"loss": weighted, "data": Streamed()}, Verdict.DIFFERS),
-        ({"loss": weighted, "data": RARE}, Verdict.DIFFERS),
-        ({"loss": weighted, "data": RARE, "processes": 1, "kind": "apart"}, Verdict.DIFFERS),
-        ({"loss": contrastive, "data": TensorDataset(X[:5])}, Verdict.DIFFERS),
-        ({"loss": contrastive, "data": TensorDataset(X[:2])}, Verdict.UNDECIDED),
-        ({"loss": masked}, Verdict.DIFFERS),
-        ({"loss": lambda model, x: 1e6 * mean(model, x), "backward": by_hand}, Verdict.DIFFERS),  # Each worker would clip its own.
-        ({"layer": Count}, Verdict.DIFFERS),
-        ({"loss": contrastive, "layer": noisy}, Verdict.DIFFERS),
-        ({"layer": Scale}, Verdict.DIFFERS),
-        ({"loss": lambda model, x: 0 * mean(model, x)}, Verdict.UNDECIDED),
-        ({"loss": lambda model, x: mean(model, x + torch.tensor(numpy.random.rand(len(x), 1)).float())}, Verdict.UNDECIDED),
+        ({"layer": noisy, "data": Augmented(X)}, AuditResult.MEAN),
+        ({"data": Augmented(X), "processes": 1}, AuditResult.MEAN),
+        ({"layer": attention, "loss": lambda model, x: checkpoint(mean, model, x, use_reentrant=False)}, AuditResult.MEAN),
+        ({"data": PrivatelyAugmented(X), "kind": "apart"}, AuditResult.MEAN),
+        ({"loss": lambda model, x: mean(model, x + torch.randn(x.shape, generator=OWN))}, AuditResult.MEAN),
+        ({"layer": Recurrent}, AuditResult.MEAN),
+        ({"loss": diffusion}, AuditResult.MEAN),
+        ({"loss": lambda model, x: torch.autocast("cpu")(mean)(model, x)}, AuditResult.MEAN),
+        ({"layer": lambda: nn.utils.parametrizations.spectral_norm(nn.Linear(16, 16))}, AuditResult.MEAN),
+        ({"loss": lambda model, x: mean(model, x) + model(x).softmax(1).mean()}, AuditResult.MEAN),
+        ({"loss": weighted, "data": Streamed()}, AuditResult.DIFFERS),
+        ({"loss": weighted, "data": RARE}, AuditResult.DIFFERS),
+        ({"loss": weighted, "data": RARE, "processes": 1, "kind": "apart"}, AuditResult.DIFFERS),
+        ({"loss": contrastive, "data": TensorDataset(X[:5])}, AuditResult.DIFFERS),
+        ({"loss": contrastive, "data": TensorDataset(X[:2])}, AuditResult.UNDECIDED),
+        ({"loss": masked}, AuditResult.DIFFERS),
+        ({"loss": lambda model, x: 1e6 * mean(model, x), "backward": by_hand}, AuditResult.DIFFERS),  # Each worker would clip its own.
+        ({"layer": Count}, AuditResult.DIFFERS),
+        ({"loss": contrastive, "layer": noisy}, AuditResult.DIFFERS),
+        ({"layer": Scale}, AuditResult.DIFFERS),
+        ({"loss": lambda model, x: 0 * mean(model, x)}, AuditResult.UNDECIDED),
+        ({"loss": lambda model, x: mean(model, x + torch.tensor(numpy.random.rand(len(x), 1)).float())}, AuditResult.UNDECIDED),
     ],
 )
-def test_the_verdict(script, verdict):
+def test_the_verdict(script, audit_result):
     usual = torch.batch_norm
     run, _ = audit(**script)
-    assert run.rule.verdict == verdict
+    assert run.rule.audit_result == audit_result
     assert torch.batch_norm is usual
 
 
@@ -255,7 +255,7 @@ def test_the_verdict(script, verdict):
 @pytest.mark.parametrize("kind", ["in_steps", "apart"])
 def test_an_audited_run_trains_as_alone_and_shifts_no_counter(kind, script):
     run, results = audit(kind, **script)
-    assert run.rule.verdict in (Verdict.MEAN, Verdict.SUM)
+    assert run.rule.audit_result in (AuditResult.MEAN, AuditResult.SUM)
     assert {effect for effect, _ in run.findings} <= {Effect.WAITS}
     for result in results:
         torch.testing.assert_close(result, train(None, **script))

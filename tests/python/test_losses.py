@@ -11,7 +11,7 @@ from fake_run import FakeRun, Heard, Partitions
 from paceline import script as api
 from paceline._adapters.loops import LoaderLoop
 from paceline._adapters.windows import MicroBatchLoop
-from paceline._base.backend import Effect, Verdict
+from paceline._base.backend import Effect, AuditResult
 from paceline._step import telemetry
 from torch import nn
 from torch.nn.functional import batch_norm, cross_entropy, nll_loss
@@ -77,7 +77,7 @@ LOSSES = {
 @pytest.mark.parametrize("name", LOSSES)
 def test_parts_give_the_cross_entropy_of_the_batch(name, window):
     run, is_same = run_of(loss=LOSSES[name], window=window)
-    assert is_same and run.rule.verdict == Verdict.MEAN and not run.findings
+    assert is_same and run.rule.audit_result == AuditResult.MEAN and not run.findings
 
 
 def test_a_plain_cross_entropy_has_one_exchange_for_a_window():
@@ -116,7 +116,7 @@ def test_the_scripts_own_weight_wins(monkeypatch):
 
     assert run_of(loss=loss)[1]
     run, _ = run_of(loss=lambda model, x, y: loss(model, x, y).square())
-    assert run.rule.verdict == Verdict.DIFFERS and not any("paceline.weight" in text for text in run.findings.values())
+    assert run.rule.audit_result == AuditResult.DIFFERS and not any("paceline.weight" in text for text in run.findings.values())
 
 
 @pytest.mark.full
@@ -179,7 +179,7 @@ def test_all_workers_draw_the_settings_of_a_further_training_as_alone():
 
 def test_a_run_admits_batch_norm_without_a_layer():
     run, _ = run_of((5, 3), loss=lambda model, x, _: batch_norm(model(x), None, None, training=True).relu().mean(), drop_last=True)
-    assert run.rule.verdict == Verdict.MEAN and differences(run) == {"batch_norm"}
+    assert run.rule.audit_result == AuditResult.MEAN and differences(run) == {"batch_norm"}
 
 
 def test_logged_means_count_each_committed_sample_once():

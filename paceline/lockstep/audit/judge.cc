@@ -54,7 +54,7 @@ std::optional<Ruling> AuditJudge::judge(const AuditAttempt& attempt, std::uint64
   // The workers have treated the earlier steps as means.
   if (found.result == Sum && stats_.audits.shared) found = {PartsDiffer, 1};
   const double known_error = attempt.is_large() ? kSmallError : 2 * harmless_error_;
-  const bool is_known = stats_.rule.verdict == protocol::Verdict::Close &&
+  const bool is_known = stats_.rule.audit_result == protocol::AuditResult::Close &&
                         found.result == PartsDiffer && found.error <= known_error;
   if (found.result == Mean || found.result == Sum || is_known) return pass(found, attempt);
   if (!attempt.is_extended() && (!suspicion_ || suspicion_->has_schedule)) {
@@ -78,7 +78,8 @@ Ruling AuditJudge::judge_stray_update() {
   return refuse("own_gradients",
                 "the script changes its weights, or its gradients after backward(), by its part of "
                 "the batch or at random",
-                "If it scales its gradients, scale the loss instead", protocol::Verdict::Varies);
+                "If it scales its gradients, scale the loss instead",
+                protocol::AuditResult::Varies);
 }
 
 Ruling AuditJudge::retry(const std::string& why) {
@@ -86,7 +87,7 @@ Ruling AuditJudge::retry(const std::string& why) {
 }
 
 Ruling AuditJudge::give_up(const std::string& why) {
-  return end({.verdict = protocol::Verdict::Undecided, .doubt = kNoAudit + why});
+  return end({.audit_result = protocol::AuditResult::Undecided, .doubt = kNoAudit + why});
 }
 
 Ruling AuditJudge::end(Ruling ruling) {
@@ -98,7 +99,7 @@ Ruling AuditJudge::end(Ruling ruling) {
 Ruling AuditJudge::pass(const Comparison& found, const AuditAttempt& attempt) {
   largest_norm_ = std::max(largest_norm_, found.norm);
   const bool is_sum = found.result == Comparison::Result::Sum;
-  Ruling ruling{.verdict = is_sum ? protocol::Verdict::Sum : protocol::Verdict::Mean,
+  Ruling ruling{.audit_result = is_sum ? protocol::AuditResult::Sum : protocol::AuditResult::Mean,
                 .doubt = attempt.spares_trainer() ? kNotCompared : "",
                 .workers_agree = !attempt.spares_trainer() && !attempt.team().reads_alone};
   const double error = std::exchange(seen_error_, 0);
@@ -145,7 +146,7 @@ Ruling AuditJudge::fail_parts(double error, const AuditTeam& team) {
   // If each worker can get a micro-batch, whole ones leave nobody idle.
   if (error <= kSmallError && !user_.is_exact && micro_batches <= team.auditors.size()) {
     const std::string hint = ". With --exact, such batches stay whole";
-    return end({.verdict = protocol::Verdict::Close,
+    return end({.audit_result = protocol::AuditResult::Close,
                 .findings = {{FindingEffect::Difference, "small_error", text + hint}}});
   }
   const std::string advice =
@@ -164,8 +165,8 @@ Ruling AuditJudge::fail_parts(double error, const AuditTeam& team) {
 }
 
 Ruling AuditJudge::refuse(const std::string& kind, const std::string& found,
-                          const std::string& advice, protocol::Verdict verdict) {
-  Ruling ruling{.verdict = verdict};
+                          const std::string& advice, protocol::AuditResult audit_result) {
+  Ruling ruling{.audit_result = audit_result};
   if (!user_.must_split) {
     ruling.findings.push_back({FindingEffect::Multiple, kind,
                                cat(found, ", so each step stays whole. ", advice), script_.units});
@@ -178,7 +179,7 @@ Ruling AuditJudge::refuse(const std::string& kind, const std::string& found,
 // Whole batches on several workers would be wrong too.
 Ruling AuditJudge::keep_to_one_worker(const std::string& kind, const std::string& found,
                                       const std::string& advice) {
-  Ruling ruling = refuse(kind, found, advice, protocol::Verdict::Varies);
+  Ruling ruling = refuse(kind, found, advice, protocol::AuditResult::Varies);
   ruling.findings.push_back({FindingEffect::NoMerges, kind, found});
   return ruling;
 }

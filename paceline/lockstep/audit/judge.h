@@ -20,7 +20,7 @@ struct Ruling {
     End,      // The audit is over.
   };
   Next next = Next::End;
-  protocol::Verdict verdict = protocol::Verdict::None;
+  protocol::AuditResult audit_result = protocol::AuditResult::None;
   std::vector<protocol::Finding> findings = {};
   std::string doubt = {};      // Why the shared steps are unchecked if the run ends now.
   bool workers_agree = false;  // Whether the audit has compared all its workers, and has passed.
@@ -59,7 +59,7 @@ class AuditJudge {
   Ruling keep_to_one_worker(const std::string& kind, const std::string& found,
                             const std::string& advice);
   Ruling refuse(const std::string& kind, const std::string& found, const std::string& advice,
-                protocol::Verdict verdict = protocol::Verdict::Differs);
+                protocol::AuditResult audit_result = protocol::AuditResult::Differs);
   std::string steps_in_doubt() const;
 
   const protocol::Enroll& script_;

@@ -168,7 +168,7 @@ void Training::close_rounds() {
   for (const ClosedRound& closed : rounds_.advance()) {
     scheduler_.learn(closed);
     const Repairs::Needs needs = repairs_.take(closed, scheduler_.audits().explains_drift());
-    if (closed.verdict.corrupt) rounds_.drop(*closed.verdict.corrupt);
+    if (closed.comparison.corrupt) rounds_.drop(*closed.comparison.corrupt);
     if (needs.audit_ruling) scheduler_.take_stray_update();
     if (needs.rule) scheduler_.take(run_.roster.main(), *needs.rule);
     if (needs.barrier) rounds_.drain();

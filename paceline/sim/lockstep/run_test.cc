@@ -148,7 +148,7 @@ TEST(Lockstep, AFailedAuditKeepsStepsWholeAndNamesThoseInDoubt) {
   setup.program.epoch_steps = 26;
   for (const bool is_end_known : {true, false}) {
     setup.program.names_last_step = is_end_known;
-    EXPECT_NE(core::lockstep::to_string(*core::lockstep::assess(run(setup).stats).verdict), "same");
+    EXPECT_NE(core::to_string(*core::assess(run(setup).stats).verdict), "same");
   }
 
   setup.program.parts_differ_from = 0;
@@ -162,7 +162,7 @@ TEST(Lockstep, NobodyAuditsABatchThatFitsNoWorker) {
   setup.program = {.steps = 20, .multiple = 1};
   setup.capacities = {20};
   const core::RunStats stats = run(setup).stats;
-  EXPECT_EQ(core::lockstep::to_string(*core::lockstep::assess(stats).verdict), "unchecked");
+  EXPECT_EQ(core::to_string(*core::assess(stats).verdict), "unchecked");
   EXPECT_EQ(stats.split->speedup, std::nullopt);
 }
 

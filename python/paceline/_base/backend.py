@@ -69,8 +69,8 @@ class Part(NamedTuple):
     end: int
 
 
-class Verdict(enum.IntEnum):
-    """How the gradient of a batch follows from those of its parts. The values are those of `protocol::Verdict`."""
+class AuditResult(enum.IntEnum):
+    """How the gradient of a batch follows from those of its parts. The values are those of `protocol::AuditResult`."""
 
     NONE = 0
     UNDECIDED = 1
@@ -85,12 +85,12 @@ class PartRule(NamedTuple):
     """What the run has learned about parts. It has the fields of `protocol::PartRule`."""
 
     multiple: int = 1
-    verdict: int = Verdict.NONE
+    audit_result: int = AuditResult.NONE
     exchanges_each_batch: bool = False
 
     @property
     def has_passed_audit(self) -> bool:
-        return self.verdict in (Verdict.MEAN, Verdict.CLOSE, Verdict.SUM)
+        return self.audit_result in (AuditResult.MEAN, AuditResult.CLOSE, AuditResult.SUM)
 
 
 class Audit(NamedTuple):
@@ -232,7 +232,7 @@ class Effect(enum.IntEnum):
     MULTIPLE = 3  # A part must be a multiple of `number` positions. The run shows the text once.
     NO_MERGES = 4  # Merges would harm the script. The text is the difference that they make.
     UNCHECKED = 5  # The result may differ from that of the script alone, and no check can tell.
-    SLICED = 6  # The worker has trained less than one of the script's batches at once. `number` is the `Verdict` of that step.
+    SLICED = 6  # The worker has trained less than one of the script's batches at once. `number` is the `AuditResult` of that step.
     EACH_BATCH = 7  # The script needs `PartRule.exchanges_each_batch`.
 
 

@@ -11,7 +11,7 @@ from torch.optim import Optimizer
 
 from paceline import _compat
 from paceline._base import advice
-from paceline._base.backend import Backend, Effect, Verdict
+from paceline._base.backend import Backend, Effect, AuditResult
 from paceline._data.division import Iteration
 from paceline._data.generators import seed_all
 from paceline._state.replica import Replica
@@ -52,8 +52,8 @@ class Step:
         self._was_void: bool | None = None  # Outcome of a step that has ended.
         self._exchange = window.assignment.exchange if window.assignment else None
         self._has_gradient = window.trains or self._exchange is not None
-        self._is_refused = window.rule.verdict == Verdict.DIFFERS
-        self.is_sum = setup.loss_reduction == "sum" or window.rule.verdict == Verdict.SUM  # Whether the loss adds up its samples.
+        self._is_refused = window.rule.audit_result == AuditResult.DIFFERS
+        self.is_sum = setup.loss_reduction == "sum" or window.rule.audit_result == AuditResult.SUM  # Whether the loss adds up its samples.
         self._roll_back: Callable[[], None] = lambda: None
         self._vote = SkipVote(backend, False, False)
         self._code: CodedExchange | None = None
@@ -272,7 +272,7 @@ class Step:
     def _note_slicing(self, is_sliced: bool) -> None:
         rule, progress = self.window.rule, self._replica.progress
         if is_sliced:
-            self._backend.report(Effect.SLICED, "slicing", "", rule.verdict)
+            self._backend.report(Effect.SLICED, "slicing", "", rule.audit_result)
         if self._is_refused or 1 < self._setup.division.batch_size <= rule.multiple:
             progress.has_refused_slices = True
         elif is_sliced and progress.has_refused_slices:

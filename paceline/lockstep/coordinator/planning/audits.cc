@@ -38,10 +38,11 @@ bool Audits::take(WorkerId worker, const protocol::Finding& finding) {
   // The statistics of a lost coordinator may be older than its last audit.
   protocol::PartRule rule = run_.progress.rule();
   if (finding.effect != protocol::Finding::Effect::Sliced ||
-      rule.verdict != protocol::Verdict::None)
+      rule.audit_result != protocol::AuditResult::None)
     return false;
-  for (const protocol::Verdict passed : {protocol::Verdict::Mean, protocol::Verdict::Sum}) {
-    if (finding.number == static_cast<std::uint64_t>(passed)) rule.verdict = passed;
+  for (const protocol::AuditResult passed :
+       {protocol::AuditResult::Mean, protocol::AuditResult::Sum}) {
+    if (finding.number == static_cast<std::uint64_t>(passed)) rule.audit_result = passed;
   }
   run_.progress.set_rule(rule);
   return false;
@@ -85,7 +86,7 @@ bool Audits::explains_drift() const {
 
 std::vector<protocol::Finding> Audits::follow(Ruling ruling) {
   using enum Ruling::Next;
-  run_.metrics.count_audit(ruling.verdict, ruling.doubt);
+  run_.metrics.count_audit(ruling.audit_result, ruling.doubt);
   if (ruling.next == Extend) attempt_->extend();
   if (ruling.next == Enlarge) attempt_->enlarge();
   if (ruling.next == Extend || ruling.next == Enlarge) return {};
@@ -97,7 +98,7 @@ std::vector<protocol::Finding> Audits::follow(Ruling ruling) {
   }
   attempt_.reset();
   protocol::PartRule rule = run_.progress.rule();
-  rule.verdict = std::max(rule.verdict, ruling.verdict);
+  rule.audit_result = std::max(rule.audit_result, ruling.audit_result);
   run_.progress.set_rule(rule);
   return std::move(ruling.findings);
 }
@@ -106,7 +107,7 @@ std::vector<protocol::Finding> Audits::follow(Ruling ruling) {
 
 bool Audits::can_compare() const {
   return job_.script.auditing.is_possible &&
-         run_.progress.rule().verdict < protocol::Verdict::Differs;
+         run_.progress.rule().audit_result < protocol::AuditResult::Differs;
 }
 
 // The trainer's first step is cold. A second whole one shows the time of one machine.
@@ -307,7 +308,7 @@ bool Audits::is_due_apart(const Plan& plan) const {
   const bool may_harm = plan.mode != protocol::Mode::Whole ||
                         (job_.script.auditing.may_count && !job_.situation.user.must_split);
   return plan.shares.size() > 1 && may_harm && can_compare() &&
-         run_.progress.rule().verdict == protocol::Verdict::None;
+         run_.progress.rule().audit_result == protocol::AuditResult::None;
 }
 
 // The main script prints and saves, so it should make the real steps.

@@ -70,20 +70,21 @@ bool Drift::needs_copy(double price, double elapsed) const {
   return is_gross() || elapsed >= kIntervalOverRepair * price;
 }
 
-DriftCheck::Verdict DriftCheck::compare(const std::map<WorkerId, Evidence>& workers) {
+DriftCheck::Comparison DriftCheck::compare(const std::map<WorkerId, Evidence>& workers) {
   std::map<WorkerId, double> norms;
   std::map<WorkerId, double> moves;
   for (const auto& [worker, evidence] : workers) {
     if (evidence.norm != 0) norms[worker] = std::isnan(evidence.norm) ? HUGE_VAL : evidence.norm;
     if (!evidence.sample.empty()) moves[worker] = relative_distance(evidence.sample, agreed_);
   }
-  Verdict verdict{.corrupt = far_above(norms, 0)};
-  if (!verdict.corrupt) verdict.corrupt = far_above(moves, kFarMove);
-  if (verdict.corrupt) moves.erase(*verdict.corrupt);
-  verdict.has_unequal_norms = !verdict.corrupt && have_unequal_norms(workers);
-  equal_steps_ = verdict.has_unequal_norms ? 0 : equal_steps_ + 1;
+  Comparison comparison{.corrupt = far_above(norms, 0)};
+  if (!comparison.corrupt) comparison.corrupt = far_above(moves, kFarMove);
+  if (comparison.corrupt) moves.erase(*comparison.corrupt);
+  comparison.has_unequal_norms = !comparison.corrupt && have_unequal_norms(workers);
+  equal_steps_ = comparison.has_unequal_norms ? 0 : equal_steps_ + 1;
   if (equal_steps_ == kStepsToForget) unequal_steps_ = 0;
-  if (verdict.has_unequal_norms) verdict.has_own_gradients = ++unequal_steps_ >= kUnequalSteps;
+  if (comparison.has_unequal_norms)
+    comparison.has_own_gradients = ++unequal_steps_ >= kUnequalSteps;
 
   // The reference is the sample that most others are close to. In a tie the lowest rank wins.
   const std::vector<float>* reference = nullptr;
@@ -99,14 +100,14 @@ DriftCheck::Verdict DriftCheck::compare(const std::map<WorkerId, Evidence>& work
     most = close;
     if (2 * most > moves.size()) break;
   }
-  if (reference == nullptr) return verdict;
+  if (reference == nullptr) return comparison;
   agreed_ = *reference;
   for (const auto& entry : moves) {
     const std::vector<float>& sample = workers.at(entry.first).sample;
     const Drift drift{relative_distance(sample, agreed_), differ_in_16_bits(sample, agreed_)};
-    if (drift.is_notable()) verdict.drift[entry.first] = drift;
+    if (drift.is_notable()) comparison.drift[entry.first] = drift;
   }
-  return verdict;
+  return comparison;
 }
 
 }  // namespace paceline::core::lockstep

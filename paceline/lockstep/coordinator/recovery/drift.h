@@ -29,7 +29,7 @@ class DriftCheck {
     double norm = 0;                 // Norm of the gradient that the optimizer got. 0: unknown.
     std::vector<float> sample = {};  // A few weights. Most steps have none.
   };
-  struct Verdict {
+  struct Comparison {
     // The worker whose weights are garbage. Of two workers, it is the one that has moved far more.
     std::optional<WorkerId> corrupt = {};
     std::map<WorkerId, Drift> drift = {};  // Only notable drift.
@@ -38,7 +38,7 @@ class DriftCheck {
     bool has_unequal_norms = false;  // They have done so in this step.
   };
 
-  Verdict compare(const std::map<WorkerId, Evidence>& workers);
+  Comparison compare(const std::map<WorkerId, Evidence>& workers);
 
  private:
   std::vector<float> agreed_;  // The majority's last sample.

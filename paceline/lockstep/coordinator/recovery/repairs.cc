@@ -15,20 +15,20 @@ constexpr int kIntervalOverCheck = 20;  // Checks for divergence take at most 5 
 
 Repairs::Needs Repairs::take(const ClosedRound& closed, bool audit_explains_drift) {
   if (audit_explains_drift && undo_stray_update(closed)) return {.audit_ruling = true};
-  const DriftCheck::Verdict& verdict = closed.verdict;
-  if (verdict.corrupt) {
-    members_.condemn(*verdict.corrupt, Health::Corrupt);
+  const DriftCheck::Comparison& comparison = closed.comparison;
+  if (comparison.corrupt) {
+    members_.condemn(*comparison.corrupt, Health::Corrupt);
     run_.guard.convict(
-        *verdict.corrupt, AlertKind::Drift,
+        *comparison.corrupt, AlertKind::Drift,
         "has corrupted its own weights after an exchange. It gets a copy from a healthy "
         "worker, and no garbage has reached the others");
   }
   Needs needs;
-  if (verdict.has_own_gradients) needs.rule = keep_steps_whole();
-  if (!verdict.drift.empty()) needs.barrier = repair(verdict.drift);
+  if (comparison.has_own_gradients) needs.rule = keep_steps_whole();
+  if (!comparison.drift.empty()) needs.barrier = repair(comparison.drift);
   // The script may have skipped that update, so only the whole model shows whether it has diverged.
   Snapshots& snapshots = replication_.snapshots;
-  if (!closed.is_finite && !verdict.corrupt && !job_.plan.shares.empty() &&
+  if (!closed.is_finite && !comparison.corrupt && !job_.plan.shares.empty() &&
       !snapshots.is_fetching() && snapshots.is_cheap(kIntervalOverCheck)) {
     snapshots.fetch(replication_.transfers.nearest());
   }
@@ -38,10 +38,12 @@ Repairs::Needs Repairs::take(const ClosedRound& closed, bool audit_explains_drif
 // An auditor's script has seen only a part, and may have changed its weights by that part. The
 // trainer has made the step of the script alone, so its copy undoes all harm.
 bool Repairs::undo_stray_update(const ClosedRound& closed) {
-  const DriftCheck::Verdict& verdict = closed.verdict;
+  const DriftCheck::Comparison& comparison = closed.comparison;
   const auto is_stray = [](const auto& entry) { return !entry.second.is_rounding(); };
-  if (!verdict.has_unequal_norms && std::ranges::none_of(verdict.drift, is_stray)) return false;
-  if (!closed.trainer || verdict.corrupt || !closed.parts.contains(*closed.trainer)) return false;
+  if (!comparison.has_unequal_norms && std::ranges::none_of(comparison.drift, is_stray))
+    return false;
+  if (!closed.trainer || comparison.corrupt || !closed.parts.contains(*closed.trainer))
+    return false;
   for (const auto& [worker, positions] : closed.parts) {
     if (worker != closed.trainer && run_.roster.find(worker))
       members_.condemn(worker, Health::Drifted);

@@ -23,7 +23,7 @@ TEST_F(RepairsTest, TheRunFailsOnlyWhenItsLastReplicaHasDiverged) {
 
 TEST_F(RepairsTest, UnequalGradientsKeepTheStepsWholeUnlessAnAuditExplainsThem) {
   ClosedRound closed{.parts = job.plan.shares, .trainer = kMain};
-  closed.verdict.has_unequal_norms = closed.verdict.has_own_gradients = true;
+  closed.comparison.has_unequal_norms = closed.comparison.has_own_gradients = true;
   EXPECT_TRUE(repairs.take(closed, true).audit_ruling);
   EXPECT_TRUE(run.stats.split->differences.empty());
   EXPECT_EQ(run.roster.at(kMain).health, Health::Sound);

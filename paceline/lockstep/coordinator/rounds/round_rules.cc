@@ -81,7 +81,7 @@ class GradientRules : public RoundRules {
       closed.gradient_exchanges = round.committed;
       if (round.committed > 0) evidence[worker] = round.shares[worker].evidence;
     }
-    closed.verdict = parts_.drift.compare(evidence);
+    closed.comparison = parts_.drift.compare(evidence);
     if (round.trained.empty()) return;
     if (round.audit && !parts_.replication.replay.needs_means()) round.forwarder.reset();
     if (!round.forwarder) return parts_.replication.journal.move_to({});

@@ -22,7 +22,7 @@ struct ClosedRound {
   bool is_collective = false;
   bool is_audit = false;
   std::optional<WorkerId> trainer = {};  // Set if one worker has had the audit's whole step.
-  DriftCheck::Verdict verdict = {};
+  DriftCheck::Comparison comparison = {};
   bool is_finite = true;  // False if a worker has reported a norm or a weight that is not.
   // The work of which the others have relieved the main worker.
   struct {

@@ -64,13 +64,13 @@ void Metrics::set_times(const RunTimes& times, std::optional<double> speedup) {
   stats_.split->speedup = speedup;
 }
 
-void Metrics::count_audit(protocol::Verdict verdict, const std::string& doubt) {
-  using enum protocol::Verdict;
+void Metrics::count_audit(protocol::AuditResult audit_result, const std::string& doubt) {
+  using enum protocol::AuditResult;
   AuditStats& audits = stats_.split->audits;
-  if (!doubt.empty() || verdict > Undecided) audits.doubt = doubt;
-  if (verdict > Undecided && doubt.empty()) audits.shared.reset();
-  if (verdict == Mean || verdict == Sum) ++audits.passed;
-  if (verdict == Close || verdict >= Differs) ++audits.failed;
+  if (!doubt.empty() || audit_result > Undecided) audits.doubt = doubt;
+  if (audit_result > Undecided && doubt.empty()) audits.shared.reset();
+  if (audit_result == Mean || audit_result == Sum) ++audits.passed;
+  if (audit_result == Close || audit_result >= Differs) ++audits.failed;
 }
 
 void Metrics::set_phase(Phase phase, std::string failure) {

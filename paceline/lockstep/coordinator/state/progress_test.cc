@@ -9,7 +9,7 @@ using namespace testing;
 using ProgressTest = PartsTest;
 
 TEST_F(ProgressTest, ANewPhaseKeepsTheLimitsOfPartsButNeedsANewCheck) {
-  run.progress.set_rule({4, protocol::Verdict::Mean});
+  run.progress.set_rule({4, protocol::AuditResult::Mean});
   run.progress.begin_phase(5, 12);
   EXPECT_EQ(Progress(run.metrics, {}).rule(), (protocol::PartRule{4}));
   run.progress.begin_phase(5, 6);

@@ -80,13 +80,13 @@ std::optional<Admission::Admitted> Admission::admit(WorkerId worker, const proto
   }
   stats_.start = roster_.start();
   const bool was_in = roster_.is_in(worker);
-  const auto [verdict, incarnation] = roster_.admit(worker, join, out_.now());
+  const auto [status, incarnation] = roster_.admit(worker, join, out_.now());
   configure_all();
-  if (verdict == Roster::Verdict::Replaced) {
+  if (status == Roster::JoinStatus::Replaced) {
     refuse(node, cat("another process took the slot of ", to_string(node)));
   }
   if (incarnation == 0) return std::nullopt;
-  const bool is_new = verdict == Roster::Verdict::Admitted;
+  const bool is_new = status == Roster::JoinStatus::Admitted;
   if (is_new) note_profile(stats_, out_, worker, join.profile, roster_.profile());
   return Admitted{.is_new = is_new, .replaces = is_new && was_in, .is_first = is_first};
 }

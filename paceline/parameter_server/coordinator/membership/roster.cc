@@ -267,11 +267,11 @@ void Roster::set_state(Worker& worker, bool ready, bool ended) {
 
 Roster::Answer Roster::admit(WorkerId id, const protocol::Join& join, Time now) {
   Worker& worker = workers_[id.value];
-  if (std::ranges::count(worker.replaced, join.process_id) > 0) return {Verdict::Replaced};
+  if (std::ranges::count(worker.replaced, join.process_id) > 0) return {JoinStatus::Replaced};
   if (worker.process_id == join.process_id && join.attempt <= worker.attempt) {
-    if (join.attempt < worker.attempt || !is_in(id)) return {Verdict::Stale};
+    if (join.attempt < worker.attempt || !is_in(id)) return {JoinStatus::Stale};
     worker.heard = now;
-    return {Verdict::Repeated, worker.incarnation};
+    return {JoinStatus::Repeated, worker.incarnation};
   }
   if (worker.process_id != join.process_id && worker.process_id != 0) {
     worker.replaced.push_back(worker.process_id);
@@ -286,7 +286,7 @@ Roster::Answer Roster::admit(WorkerId id, const protocol::Join& join, Time now) 
   worker.heard = now;
   worker.caches_model = join.caches_model;
   worker.reads_ahead = std::min(join.reads_ahead, kMaxReadAhead);
-  return {Verdict::Admitted, worker.incarnation};
+  return {JoinStatus::Admitted, worker.incarnation};
 }
 
 void Roster::adopt(WorkerId worker, Incarnation earlier) {

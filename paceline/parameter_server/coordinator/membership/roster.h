@@ -44,15 +44,15 @@ class Roster {
     std::uint64_t attempt = 0;  // The Join::attempt with which it joined.
     Time heard{};
   };
-  enum class Verdict : std::uint8_t {
+  enum class JoinStatus : std::uint8_t {
     Admitted,  // The worker begins a new incarnation.
     Repeated,  // The current incarnation has repeated its request.
     Stale,     // An earlier request of the current process has arrived late.
     Replaced,  // The process has lost its slot to another one.
   };
   struct Answer {
-    Verdict verdict = Verdict::Stale;
-    Incarnation incarnation = 0;  // 0 if the verdict is Stale or Replaced.
+    JoinStatus status = JoinStatus::Stale;
+    Incarnation incarnation = 0;  // 0 if the status is Stale or Replaced.
   };
 
   Roster(const CoordinatorOptions& options, const Strategy& strategy);

@@ -11,7 +11,7 @@ namespace roster_test {
 using ::testing::ElementsAre;
 using ::testing::HasSubstr;
 using namespace std::chrono_literals;
-using Verdict = Roster::Verdict;
+using JoinStatus = Roster::JoinStatus;
 
 const std::vector<Tensor> kTensors = {
     {.name = "weight", .shape = {2, 3}},
@@ -106,18 +106,18 @@ TEST_F(RosterTest, EachAdmissionGivesANewIncarnation) {
 
 TEST_F(RosterTest, ARepeatedRequestChangesNothing) {
   roster_.admit(kFirst, {70, 2}, 0s);
-  EXPECT_EQ(roster_.admit(kFirst, {70, 2}, 0s).verdict, Verdict::Repeated);
-  EXPECT_EQ(roster_.admit(kFirst, {70, 1}, 0s).verdict, Verdict::Stale);
+  EXPECT_EQ(roster_.admit(kFirst, {70, 2}, 0s).status, JoinStatus::Repeated);
+  EXPECT_EQ(roster_.admit(kFirst, {70, 1}, 0s).status, JoinStatus::Stale);
   roster_.leave(kFirst, 0s);
   // The request of the incarnation that is over, late: it must not bring that incarnation back.
-  EXPECT_EQ(roster_.admit(kFirst, {70, 2}, 0s).verdict, Verdict::Stale);
+  EXPECT_EQ(roster_.admit(kFirst, {70, 2}, 0s).status, JoinStatus::Stale);
   EXPECT_FALSE(roster_.is_in(kFirst));
 }
 
 TEST_F(RosterTest, AReplacedProcessDoesNotGetItsSlotBack) {
   roster_.admit(kFirst, {70, 1}, 0s);
-  EXPECT_EQ(roster_.admit(kFirst, {71, 1}, 0s).verdict, Verdict::Admitted);
-  EXPECT_EQ(roster_.admit(kFirst, {70, 2}, 0s).verdict, Verdict::Replaced);
+  EXPECT_EQ(roster_.admit(kFirst, {71, 1}, 0s).status, JoinStatus::Admitted);
+  EXPECT_EQ(roster_.admit(kFirst, {70, 2}, 0s).status, JoinStatus::Replaced);
   EXPECT_EQ(roster_.incarnation(kFirst), 2U);
 }
 

@@ -11,7 +11,7 @@ import torch
 
 from paceline import _compat, _patches
 from paceline._base import advice, transfers
-from paceline._base.backend import Backend, Effect, Verdict
+from paceline._base.backend import Backend, Effect, AuditResult
 from paceline._base.clock import clock
 from paceline._data.division import Iteration
 from paceline._step.setup import Setup
@@ -118,7 +118,7 @@ class LossWeigher(Watcher):
 
     def end_window(self, step: Step) -> None:
         self.pause_window(step)
-        if step.window.rule.verdict == Verdict.DIFFERS and (self._is_mixed or not self._has_terms):  # A cross entropy has its weight.
+        if step.window.rule.audit_result == AuditResult.DIFFERS and (self._is_mixed or not self._has_terms):  # A cross entropy has its weight.
             self._advise()
 
     def pause_window(self, step: Step) -> None:

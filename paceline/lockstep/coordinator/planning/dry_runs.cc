@@ -1,8 +1,7 @@
-#include "paceline/lockstep/coordinator/planning/rehearsals.h"
-
 #include <algorithm>
 
 #include "paceline/base/text.h"
+#include "paceline/lockstep/coordinator/planning/rehearsals.h"
 
 namespace paceline::core::lockstep {
 

@@ -1,4 +1,4 @@
-#include "paceline/cluster/verdict.h"
+#include "paceline/cluster/termination.h"
 
 #include <chrono>
 #include <utility>
@@ -24,7 +24,7 @@ Error lost_on_this_host(NodeId node, const std::string& cause) {
               node.role == Role::Server ? "; no run goes on without the shard it held" : "")};
 }
 
-Verdict make_verdict(const ClusterMap& map, RunEnd end, std::string why_no_model) {
+Termination make_termination(const ClusterMap& map, RunEnd end, std::string why_no_model) {
   if (map.stage == Stage::New) why_no_model = "training had not begun";
   end.why = end.why.substr(0, kMaxReportText);
   Exit exit{.exit_code = end.exit_code, .why_no_model = std::move(why_no_model), .has_led = true};
@@ -33,8 +33,8 @@ Verdict make_verdict(const ClusterMap& map, RunEnd end, std::string why_no_model
 
 }  // namespace
 
-Verdict verdict_on(const ClusterMap& map, const Child& coordinator,
-                   const std::optional<Loss>& lost_server, const Options& options) {
+Termination termination_after(const ClusterMap& map, const Child& coordinator,
+                              const std::optional<Loss>& lost_server, const Options& options) {
   const ChildEnded& ended = *coordinator.ended;
   const bool is_asked = map.stopping && is_stop_request(map.stopping->exit_code);
   const bool is_final = coordinator.saved && coordinator.saved->is_complete && ended.signal != 0;
@@ -61,27 +61,28 @@ Verdict verdict_on(const ClusterMap& map, const Child& coordinator,
     end = {is_bug ? ExitCode::Bug : exit_code_of(*error), error->what};
   }
   if (coordinator.saved) end.model_folder = coordinator.saved->folder;
-  Verdict verdict = make_verdict(map, std::move(end),
-                                 lost_server ? "a server is lost with its part of it"
-                                             : "the coordinator ended before it was saved");
-  verdict.exit.error = std::move(error);
-  verdict.exit.culprit = culprit;
-  verdict.exit.grace = options.is_script && is_asked ? kLastWork : kEndGrace;
-  return verdict;
+  Termination termination =
+      make_termination(map, std::move(end),
+                       lost_server ? "a server is lost with its part of it"
+                                   : "the coordinator ended before it was saved");
+  termination.exit.error = std::move(error);
+  termination.exit.culprit = culprit;
+  termination.exit.grace = options.is_script && is_asked ? kLastWork : kEndGrace;
+  return termination;
 }
 
-Verdict failure_verdict(const ClusterMap& map, Error error, std::optional<NodeId> culprit) {
-  Verdict verdict = make_verdict(map, {exit_code_of(error), error.what},
-                                 "the coordinator ended before it was saved");
-  verdict.exit.error = std::move(error);
-  verdict.exit.culprit = culprit;
-  return verdict;
+Termination failure_termination(const ClusterMap& map, Error error, std::optional<NodeId> culprit) {
+  Termination termination = make_termination(map, {exit_code_of(error), error.what},
+                                             "the coordinator ended before it was saved");
+  termination.exit.error = std::move(error);
+  termination.exit.culprit = culprit;
+  return termination;
 }
 
-Verdict hurried_verdict(const ClusterMap& map, const RunEnd& end) {
-  Verdict verdict = make_verdict(map, end, "the run was ended before it was saved");
-  if (is_failure(end.exit_code)) verdict.exit.error = {code_of(to_int(end.exit_code)), end.why};
-  return verdict;
+Termination forced_termination(const ClusterMap& map, const RunEnd& end) {
+  Termination termination = make_termination(map, end, "the run was ended before it was saved");
+  if (is_failure(end.exit_code)) termination.exit.error = {code_of(to_int(end.exit_code)), end.why};
+  return termination;
 }
 
 Exit follower_exit(const ClusterMap& map, HostId self, const RunEnd& end) {

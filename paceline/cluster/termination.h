@@ -9,18 +9,19 @@
 namespace paceline::core::agent {
 
 // The leader has decided that the run is over.
-struct Verdict {
+struct Termination {
   RunEnd end;
   Exit exit;
 };
 
 // The coordinator has ended, and none follows. `lost_server` is the loss that has made it fail.
-Verdict verdict_on(const ClusterMap& map, const Child& coordinator,
-                   const std::optional<Loss>& lost_server, const Options& options);
+Termination termination_after(const ClusterMap& map, const Child& coordinator,
+                              const std::optional<Loss>& lost_server, const Options& options);
 
 // The run ends at once, without saving.
-Verdict failure_verdict(const ClusterMap& map, Error error, std::optional<NodeId> culprit = {});
-Verdict hurried_verdict(const ClusterMap& map, const RunEnd& end);
+Termination failure_termination(const ClusterMap& map, Error error,
+                                std::optional<NodeId> culprit = {});
+Termination forced_termination(const ClusterMap& map, const RunEnd& end);
 
 // The owner's host exits with the run's code, wherever the run has ended. Other hosts exit with 0,
 // or with 4 if the run has failed.
