@@ -46,7 +46,7 @@ def train_small(name: str, steps: int, seed: int) -> None:
     scheduler = torch.optim.lr_scheduler.LambdaLR(optimizer, lambda step: tasks.schedule(step, steps))
     loader = DataLoader(Subset(task.train, task.order(seed, steps)), task.batch)
     live.wait_for_all()
-    model, optimizer, loader, scheduler = paceline.prepare(model, optimizer, loader, scheduler, keeps_count=False)
+    model, optimizer, loader, scheduler = paceline.prepare(model, optimizer, loader, scheduler, depends_on_iteration_count=False)
     begun = None
     for inputs, targets in loader:
         begun = begun or time.perf_counter()

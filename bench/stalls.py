@@ -45,7 +45,7 @@ def work(args: argparse.Namespace) -> None:
         import paceline
 
         live.wait_for_all()
-        model, optimizer, loader = paceline.prepare(model, optimizer, loader, keeps_count=False)
+        model, optimizer, loader = paceline.prepare(model, optimizer, loader, depends_on_iteration_count=False)
         rank = paceline.rank()
     elif args.tool != "alone":
         distributed.init_process_group("gloo", init_method=pathlib.Path("store").resolve().as_uri(), rank=rank, world_size=WORKERS)

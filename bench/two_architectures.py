@@ -50,7 +50,7 @@ def script():
     model = torch.nn.Sequential(torch.nn.Linear(256, 256), torch.nn.Tanh(), torch.nn.Linear(256, 5))
     optimizer = torch.optim.SGD(model.parameters(), lr=0.05, momentum=0.9)
     loader = torch.utils.data.DataLoader(torch.utils.data.TensorDataset(inputs, labels), batch_size=32)
-    model, optimizer, loader = paceline.prepare(model, optimizer, loader, keeps_count=False)
+    model, optimizer, loader = paceline.prepare(model, optimizer, loader, depends_on_iteration_count=False)
     samples = 0
     for _ in paceline.epochs(2):
         for x, y in loader:

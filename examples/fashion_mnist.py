@@ -60,7 +60,7 @@ def main():
         for _ in range(begin * len(loader)):
             scheduler.step()
 
-    model, optimizer, loader, scheduler = paceline.prepare(model, optimizer, loader, scheduler, keeps_count=False)
+    model, optimizer, loader, scheduler = paceline.prepare(model, optimizer, loader, scheduler, depends_on_iteration_count=False)
 
     for epoch in paceline.epochs(begin, args.epochs):
         model.train()

@@ -42,7 +42,7 @@ def main():
     steps = args.epochs * len(train)
     scheduler = transformers.get_linear_schedule_with_warmup(optimizer, steps // 10, steps)
 
-    model, optimizer, train, scheduler = paceline.prepare(model, optimizer, train, scheduler, keeps_count=False)
+    model, optimizer, train, scheduler = paceline.prepare(model, optimizer, train, scheduler, depends_on_iteration_count=False)
 
     for epoch in range(args.epochs):
         model.train()

@@ -30,7 +30,7 @@ def main():
     of_generator = torch.optim.Adam(generator.parameters(), lr=1e-3, betas=(0.5, 0.999))
     of_critic = torch.optim.Adam(critic.parameters(), lr=1e-3, betas=(0.5, 0.999))
 
-    paceline.prepare(generator, critic, of_generator, of_critic, loader, keeps_count=False)
+    paceline.prepare(generator, critic, of_generator, of_critic, loader, depends_on_iteration_count=False)
 
     judge = nn.functional.binary_cross_entropy_with_logits
     for epoch in range(args.epochs):

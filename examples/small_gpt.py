@@ -44,7 +44,7 @@ def main():
     model = GPT()
     optimizer = torch.optim.AdamW(model.parameters(), lr=args.lr)
 
-    model, optimizer = paceline.prepare(model, optimizer, keeps_count=False)
+    model, optimizer = paceline.prepare(model, optimizer, depends_on_iteration_count=False)
 
     while paceline.steps() < args.steps:
         at = torch.randint(len(text) - BLOCK - 1, (paceline.batch_size(16),))

@@ -158,9 +158,10 @@ bool ShardPlanner::wants_new_generation(const ClusterMap& map) {
 
 void ShardPlanner::begin_generation(ClusterMap& map) {
   // Under a code the workers keep a state for each shard, so their number stays.
-  const bool keeps_count = parts_.options.has_code && map.stage != Stage::New;
-  map.shards = place_shards(map, keeps_count ? static_cast<std::uint32_t>(map.shards.size())
-                                             : shard_count(map, parts_.options.servers));
+  const bool depends_on_iteration_count = parts_.options.has_code && map.stage != Stage::New;
+  map.shards =
+      place_shards(map, depends_on_iteration_count ? static_cast<std::uint32_t>(map.shards.size())
+                                                   : shard_count(map, parts_.options.servers));
   ++map.generation;
   if (map.stage == Stage::Training) map.stage = Stage::Restoring;
   deaths_.clear();

@@ -114,21 +114,22 @@ std::string GradientGuard::describe(const Doubt& doubt) {
              " times as large as usual");
 }
 
-void GradientGuard::close_doubt() {
+void GradientGuard::resolve_outlier() {
   if (!doubt_) return;
   const Doubt doubt = *std::exchange(doubt_, std::nullopt);
   if (doubt.is_reproduced) {
     return out_.log(Level::Info, cat(name_of(stats_, doubt.worker), " had ", describe(doubt),
                                      ". Another worker has confirmed it, so it was a loss spike"));
   }
-  convict(doubt.worker, AlertKind::Outlier,
-          cat("had ", describe(doubt),
-              ". The run left it out, and other workers trained its samples without trouble"));
+  record_strike(
+      doubt.worker, AlertKind::Outlier,
+      cat("had ", describe(doubt),
+          ". The run left it out, and other workers trained its samples without trouble"));
 }
 
 // The guard would otherwise stop the same gradient again and again.
-void GradientGuard::abandon_doubt() {
-  if (!doubt_ || doubt_->is_reproduced) return close_doubt();
+void GradientGuard::abandon_outlier() {
+  if (!doubt_ || doubt_->is_reproduced) return resolve_outlier();
   const Doubt doubt = *std::exchange(doubt_, std::nullopt);
   if (std::isfinite(doubt.norm)) peaks_[static_cast<std::size_t>(doubt.measure)].add(doubt.norm);
   has_seen_overflow_ = has_seen_overflow_ || !std::isfinite(doubt.norm);
@@ -138,7 +139,7 @@ void GradientGuard::abandon_doubt() {
                   "script has no such spikes alone, check that machine"));
 }
 
-void GradientGuard::convict(WorkerId worker, AlertKind kind, const std::string& what) {
+void GradientGuard::record_strike(WorkerId worker, AlertKind kind, const std::string& what) {
   if (is_banned(worker)) return;
   Strikes& strikes = strikes_[worker];
   if (stats_.version > strikes.last + kForgiveAfter) strikes.count = 0;

@@ -53,11 +53,11 @@ class GradientGuard {
 
   std::optional<WorkerId> suspect() const;
   // Other workers have computed the suspect's samples.
-  void close_doubt();
+  void resolve_outlier();
   // No other worker can compute them.
-  void abandon_doubt();
+  void abandon_outlier();
   // Gives the worker a strike, and raises an alert. `what` follows its name.
-  void convict(WorkerId worker, AlertKind kind, const std::string& what);
+  void record_strike(WorkerId worker, AlertKind kind, const std::string& what);
 
   // Whether the worker has too many strikes. The caller removes it, or gives it no work if it is
   // the main worker.

@@ -232,7 +232,7 @@ struct RunTimes {
 };
 
 // How a run with split batches trains, and what that gains.
-struct SplitStats {
+struct LockstepStats {
   protocol::Mode mode = protocol::Mode::Alone;
   std::string reason = {};  // One sentence on what the run has chosen, and why.
   std::string code = {};    // The gradient code in use.
@@ -252,7 +252,7 @@ struct SplitStats {
   AuditStats audits = {};
   bool has_sliced = false;  // A worker has had less than one of the script's batches.
   std::uint64_t collective_exchanges = 0;  // Committed all-reduces of torch.distributed.
-  bool operator==(const SplitStats&) const = default;
+  bool operator==(const LockstepStats&) const = default;
 };
 
 // The coordinator reports these statistics during a run and at its end.
@@ -269,7 +269,7 @@ struct RunStats {
   Time now{};
   Version version = 0;
   SampleCounts samples;
-  std::optional<SplitStats> split;  // Null under a policy.
+  std::optional<LockstepStats> split;  // Null under a policy.
   PushStats pushes;
   ByteCounts bytes;
   CheckpointStats checkpoints;

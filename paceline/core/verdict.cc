@@ -29,7 +29,7 @@ std::vector<Difference> differences_of(const RunStats& stats) {
   return all;
 }
 
-std::vector<Difference> unchecked_of(const SplitStats& split) {
+std::vector<Difference> unchecked_of(const LockstepStats& split) {
   using enum protocol::AuditResult;
   std::vector<Difference> all = split.unchecked;
   const AuditStats& audits = split.audits;
@@ -92,7 +92,7 @@ void record_reasons(const RunStats& stats, Checkpoint& checkpoint) {
 }
 
 // A worker that has lost its coordinator writes a checkpoint without reasons.
-void inherit_reasons(const Checkpoint& checkpoint, SplitStats& split) {
+void inherit_reasons(const Checkpoint& checkpoint, LockstepStats& split) {
   const nlohmann::json start = parse_json_or_null(checkpoint.start, kLocalJson);
   if (!read_reasons(start, "differences", split.differences) ||
       !read_reasons(start, "unchecked", split.unchecked)) {

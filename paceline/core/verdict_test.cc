@@ -5,7 +5,7 @@
 namespace paceline::core::verdict_test {
 namespace {
 
-std::string_view verdict_of(const SplitStats& split, SampleCounts samples = {.applied = 1}) {
+std::string_view verdict_of(const LockstepStats& split, SampleCounts samples = {.applied = 1}) {
   RunStats stats;
   stats.samples = samples;
   stats.split = split;
@@ -18,7 +18,7 @@ TEST(Verdict, FollowsFromTheFactsAndSurvivesAResume) {
   const Difference draws{"random_draws", "why"};
   const Difference loss{"sliced_loss", "no UTF-8: \xff"};
   const Difference loop{"iterations", "why"};
-  const std::pair<SplitStats, std::string_view> table[] = {
+  const std::pair<LockstepStats, std::string_view> table[] = {
       {{}, "same"},
       {{.rule = {.audit_result = Differs}}, "same"},
       {{.rule = {.audit_result = Mean}, .has_sliced = true}, "same"},
@@ -46,7 +46,7 @@ TEST(Verdict, FollowsFromTheFactsAndSurvivesAResume) {
     stats.split = facts;
     Checkpoint checkpoint;
     record_reasons(stats, checkpoint);
-    SplitStats resumed;
+    LockstepStats resumed;
     inherit_reasons(checkpoint, resumed);
     EXPECT_EQ(verdict_of(resumed), verdict);
   }
@@ -56,7 +56,7 @@ TEST(Verdict, ACheckpointWithoutReasonsIsUnchecked) {
   for (const char* start : {"", "[1]", "{}", R"({"differences": {"a": 1}, "unchecked": {}})"}) {
     Checkpoint checkpoint;
     checkpoint.start = start;
-    SplitStats resumed;
+    LockstepStats resumed;
     inherit_reasons(checkpoint, resumed);
     EXPECT_EQ(verdict_of(resumed), "unchecked") << start;
   }

@@ -58,10 +58,10 @@ struct ScriptPhase {
 
 // What an Audit can do with a script.
 struct Auditing {
-  bool is_possible = false;   // The run chooses the script's samples, and holds its optimizer.
-  bool rehearses = false;     // A framework's adapter can run further accumulation windows.
-  bool may_count = false;     // The script's own loop may depend on its position.
-  bool cuts_batches = false;  // This worker cannot compute one of the script's batches at once.
+  bool is_possible = false;       // The run chooses the script's samples, and holds its optimizer.
+  bool can_add_dry_runs = false;  // A framework's adapter can run further accumulation windows.
+  bool may_count = false;         // The script's own loop may depend on its position.
+  bool cuts_batches = false;      // This worker cannot compute one of the script's batches at once.
   bool has_private_samples = false;  // No seed gives two workers the same augmentation.
   bool operator==(const Auditing&) const = default;
 };

@@ -206,7 +206,7 @@ class SharedWorker {
     use([&](Worker& worker) { worker.loop().end_lap(seconds, from_seconds(age)); });
   }
 
-  // No rehearsal sleeps for the floor, but its time must predict that of a step.
+  // No dry run sleeps for the floor, but its time must predict that of a step.
   void send(protocol::Sketch sketch) PACELINE_EXCLUDES(mutex_) {
     use([&](Worker& worker) {
       const auto of_one = static_cast<std::uint64_t>(step_floor_.count()) / worker.script().units;

@@ -130,7 +130,7 @@ std::optional<double> speedup_of(const store::RunSpec& config, const core::RunSt
 
 std::optional<std::uint64_t> samples_owed(const core::RunStats& stats) {
   if (!stats.split) return std::nullopt;
-  const core::SplitStats& split = *stats.split;
+  const core::LockstepStats& split = *stats.split;
   return split.samples > 0 && split.units > 0 ? split.backlog * split.samples / split.units
                                               : split.backlog;
 }
@@ -266,7 +266,7 @@ bool has_servers(const store::RunSpec& config, const core::RunStats& stats) {
 
 Json training_json(const store::RunSpec& config, const core::RunStats& stats,
                    std::optional<double> logged_loss) {
-  const std::optional<core::SplitStats>& split = stats.split;
+  const std::optional<core::LockstepStats>& split = stats.split;
   Json out;
   out["speedup"] = or_null(speedup_of(config, stats));
   const bool is_timed = split && split->speedup && split->times.ideal > 0;

@@ -106,7 +106,7 @@ struct Reporting {
   report::Observer& observer;
   std::function<void()> send_frame;
   const Coordinator& coordinator = leased.inner();
-  std::string reason = coordinator.stats().split.value_or(core::SplitStats{}).reason;
+  std::string reason = coordinator.stats().split.value_or(core::LockstepStats{}).reason;
   std::string shown_plan = {};  // Its mode and its workers.
   Time quiet_until = {};
   decltype(milestones({})) told = {};

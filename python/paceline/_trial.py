@@ -71,7 +71,7 @@ def train(name: str, way: str, rank: str = "0") -> None:
     if way == "DDP":
         model = nn.parallel.DistributedDataParallel(model)
     if way == "Paceline":
-        paceline.prepare(model, optimizer, loader, scaler, local_steps=1, split_batches=True, keeps_count=False)
+        paceline.prepare(model, optimizer, loader, scaler, local_steps=1, split_batches=True, depends_on_iteration_count=False)
     is_second = (paceline.rank() if way == "Paceline" else int(rank)) == 1
     times = [time.perf_counter()]
     for number, (batch,) in enumerate(loader):

@@ -405,16 +405,16 @@ class _Fit:
 
     @contextlib.contextmanager
     def _hiding(self, window: Window, one: Iteration) -> Iterator[None]:
-        """Hides a rehearsal from the callbacks, and keeps rehearsals and dummies out of the logged values.
+        """Hides a dry run from the callbacks, and keeps dry runs and dummies out of the logged values.
 
         The hooks that may take part in the gradient still run. A window that stands for missed steps stays visible, so that
         callbacks can save there.
         """
         trainer, module = self._trainer, self._trainer.lightning_module
         with contextlib.ExitStack() as stack:
-            if window.is_rehearsal or (window.assignment and not one.weight):
+            if window.is_dry_run or (window.assignment and not one.weight):
                 stack.callback(_patches.LIGHTNING.replace(module, "log", functools.partial(_declare, trainer.callback_metrics)))
-            if window.is_rehearsal:
+            if window.is_dry_run:
                 starts = [LambdaCallback(on_train_batch_start=own.on_train_batch_start) for own in trainer.callbacks]  # type: ignore[attr-defined, unused-ignore]
                 stack.callback(_patches.LIGHTNING.replace(trainer, "callbacks", starts))
                 stack.callback(_patches.LIGHTNING.replace(module, "on_train_batch_end", lambda *_: None))

@@ -127,7 +127,7 @@ def should_step() -> bool:
     Without a run it is true after every `gradient_accumulation_steps` batches, and after the last batch of an epoch.
     In a run it is false in iterations that do not count, so it also suits other work that you do once for each step.
 
-    With `keeps_count=False`, each worker's loop gets only its own micro-batches from the first call on. Divide your loss as you do alone.
+    With `depends_on_iteration_count=False`, each worker's loop gets only its own micro-batches from the first call on. Divide your loss as you do alone.
     Batches of fewer than 4 samples need that argument only under `--exact`.
 
     Examples
@@ -341,7 +341,7 @@ def prepare(
     split_batches: bool | None = None,
     gradient_accumulation_steps: int | None = None,
     loss_reduction: Literal["mean", "sum"] = "mean",
-    keeps_count: bool = True,
+    depends_on_iteration_count: bool = True,
     after_refresh: Callable[[], object] | None = None,
 ) -> Any:
     """Makes this script a worker of the run. Call it before the training loop, and again for each fold or other training.
@@ -366,7 +366,7 @@ def prepare(
         See also `should_step`.
     loss_reduction
         Whether your loss is the `"mean"` or the `"sum"` over the samples of a batch. For a mean over tokens, see `weight`.
-    keeps_count
+    depends_on_iteration_count
         False declares that your training depends on no count of iterations, such as `step += 1`, the index of `enumerate` or the
         patience of an early stop. A count for printing does no harm. A worker may repeat or skip iterations. Without the declaration
         the verdict is then at best `unchecked`, and a run with `--exact` waits for late workers.
@@ -438,7 +438,7 @@ def prepare(
         session.begin_training()
         if session.components.models:
             raise InvalidArgument("paceline.prepare() was called before", "call it once before each training, with everything")
-        session.configure(loss_reduction=loss_reduction, keeps_count=keeps_count, **options)
+        session.configure(loss_reduction=loss_reduction, depends_on_iteration_count=depends_on_iteration_count, **options)
         advice.caller = "script"
         hub.note_saves()
         _prepare_loop(objects, accumulation)
@@ -472,7 +472,7 @@ def _share_loader(loader: Any, accumulation: int) -> LoaderLoop:
     if leaves_windows_to_accelerate := is_accelerated and loader.gradient_state.num_steps > 1:
         accumulation = loader.gradient_state.num_steps
     deals = accumulation > 1 and not setup.keeps_batches_whole
-    if deals and setup.keeps_count:
+    if deals and setup.depends_on_iteration_count:
         inner = loader if isinstance(loader, DataLoader) else loader_inside(loader)
         own = getattr(getattr(inner, "batch_sampler", None), "batch_size", None) or 0
         deals = not setup.settings.exact and (leaves_windows_to_accelerate or 0 < own < _LEAST_SLICED_BATCH)

@@ -40,7 +40,7 @@ model = torch.nn.ModuleList([torch.nn.Embedding(60, 18_000), torch.nn.Embedding(
 model.register_buffer("mask", torch.tensor([torch.finfo().min]))
 optimizer = torch.optim.SGD(model.parameters(), lr=1e3)
 scheduler = torch.optim.lr_scheduler.LambdaLR(optimizer, lambda step: 1 + step % 7)
-paceline.prepare(model, optimizer, loader, scheduler, keeps_count=False)
+paceline.prepare(model, optimizer, loader, scheduler, depends_on_iteration_count=False)
 for epoch in paceline.epochs(globals().get("EPOCHS", 10**6)):
     for samples in loader:
         optimizer.zero_grad()
@@ -75,7 +75,7 @@ import torch, paceline
 
 model = torch.nn.ParameterList(torch.zeros(40_000, dtype=getattr(torch, name)) for name in ("float16", "float32", "bfloat16", "float16"))
 optimizer, loader = torch.optim.SGD(model.parameters(), lr=1e-3), torch.utils.data.DataLoader(torch.tensor([1, 2**-12] * 8), 2)
-paceline.prepare(model, optimizer, loader, keeps_count=False)
+paceline.prepare(model, optimizer, loader, depends_on_iteration_count=False)
 for batch in loader:
     optimizer.zero_grad()
     paceline.weight(10**6 * len(batch))

@@ -18,7 +18,7 @@ model = nn.Sequential(nn.Linear(64, 512), nn.BatchNorm1d(512), nn.ReLU(), nn.Lin
 model.register_buffer("mask", torch.tensor([0.1, -torch.inf]))
 optimizer = torch.optim.Adam(model.parameters(), lr=3e-3)
 loader = torch.utils.data.DataLoader(torch.utils.data.TensorDataset(x, y), batch_size=32, shuffle=True)
-model, optimizer, loader = paceline.prepare(model, optimizer, loader, keeps_count=False)
+model, optimizer, loader = paceline.prepare(model, optimizer, loader, depends_on_iteration_count=False)
 for epoch in paceline.epochs(4):
     for inputs, targets in loader:
         optimizer.zero_grad()

@@ -33,7 +33,7 @@ middle = [Narrow(64, 64, dtype=torch.bfloat16), nn.BatchNorm1d(64)] if {is_mixed
 model = nn.Sequential(nn.Linear(64, 64), nn.Tanh(), *middle, nn.Linear(64, 64), nn.Linear(64, 4)).to(device)
 optimizer = torch.optim.SGD(model.parameters(), 0.125, foreach=False)
 scaler = torch.amp.GradScaler(device, enabled={is_mixed}, growth_interval=7)
-paceline.prepare(model, optimizer, loader, scaler, keeps_count=False)
+paceline.prepare(model, optimizer, loader, scaler, depends_on_iteration_count=False)
 for inputs, labels in loader:
     sim_device.moved["to device"] -= inputs.nbytes + labels.nbytes
     optimizer.zero_grad(set_to_none=not {is_mixed})
@@ -123,7 +123,7 @@ draws = torch.zeros(1, dtype=torch.uint8)
 sim_device.get_rng_state = lambda _device: draws
 model = torch.nn.Sequential(torch.nn.Linear(4, 4), torch.nn.Linear(4, 1).to("sim"))
 optimizer, loader = torch.optim.SGD(model.parameters(), 0.1), torch.utils.data.DataLoader(torch.randn(160, 4), 8)
-paceline.prepare(model, optimizer, loader, keeps_count=False)
+paceline.prepare(model, optimizer, loader, depends_on_iteration_count=False)
 for batch in loader:
     optimizer.zero_grad()
     draws += 1

@@ -16,7 +16,7 @@ epochs, has_faults = int(sys.argv[1]), len(sys.argv) > 2
 loader = torch.utils.data.DataLoader(range(80), batch_size=8, shuffle=True)
 model = torch.nn.Embedding(80, 1, _weight=torch.zeros(80, 1))
 optimizer = torch.optim.SGD(model.parameters(), lr=1, maximize=True)
-model, optimizer, loader = paceline.prepare(model, optimizer, loader, keeps_count=False)
+model, optimizer, loader = paceline.prepare(model, optimizer, loader, depends_on_iteration_count=False)
 faults = {14: "coordinator", 33: "agent"} if has_faults and paceline.rank() == 0 else {}
 for epoch in paceline.epochs(epochs):
     for samples in loader:

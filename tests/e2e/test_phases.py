@@ -20,7 +20,7 @@ for trial in range(TRIALS):
     model[0].requires_grad_(trial > 0)
     model[1].requires_grad_(trial > 0)
     optimizer = torch.optim.SGD(model[1:].parameters(), 0.05, momentum=0.5)
-    paceline.prepare(model, optimizer, loader, keeps_count=False)
+    paceline.prepare(model, optimizer, loader, depends_on_iteration_count=False)
     for epoch in range(4):
         if epoch == 1:
             model[1].requires_grad_()

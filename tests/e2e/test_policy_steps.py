@@ -18,7 +18,7 @@ model = nn.Sequential(nn.Linear(8, 32), nn.Tanh(), nn.Linear(32, 4))
 start = nn.utils.parameters_to_vector(model.parameters()).detach()
 optimizer = torch.optim.SGD(model.parameters(), lr=0.5, momentum=0.5)
 scheduler = torch.optim.lr_scheduler.OneCycleLR(optimizer, 0.5, total_steps=40, base_momentum=0.2, max_momentum=0.6)
-paceline.prepare(model, optimizer, loader, scheduler, gradient_accumulation_steps={accumulation}, keeps_count={keeps_count})
+paceline.prepare(model, optimizer, loader, scheduler, gradient_accumulation_steps={accumulation}, depends_on_iteration_count={depends_on_iteration_count})
 for epoch in paceline.epochs(3):
     for inputs, labels in loader:
         if (paceline.rank(), paceline.steps()) == (2, 7) and not pathlib.Path("killed").exists():
@@ -42,15 +42,15 @@ def error_of(weights, folder):
 
 
 @pytest.mark.parametrize(
-    "masks, accumulation, keeps_count, clip",
+    "masks, accumulation, depends_on_iteration_count, clip",
     [
         pytest.param(True, 1, True, "clip_grad_norm_", id="tokens"),
         pytest.param(False, 5, True, "clip_grad_value_", id="slices", marks=pytest.mark.full),
         pytest.param(False, 5, False, "clip_grad_value_", id="micro-batches", marks=pytest.mark.full),
     ],
 )
-def test_bsp_has_the_weights_of_one_machine_although_a_worker_is_killed(tmp_path, masks, accumulation, keeps_count, clip):
-    script = SCRIPT.format(masks=masks, accumulation=accumulation, keeps_count=keeps_count, clip=clip)
+def test_bsp_has_the_weights_of_one_machine_although_a_worker_is_killed(tmp_path, masks, accumulation, depends_on_iteration_count, clip):
+    script = SCRIPT.format(masks=masks, accumulation=accumulation, depends_on_iteration_count=depends_on_iteration_count, clip=clip)
     _, summary, weights = run(tmp_path, script, "-n", 3, "--step-floor-ms", 200, engine=["--sync", "bsp"])
     assert error_of(weights, tmp_path) < 1e-4
     assert (summary["verdict"], summary["batches"]) == ("unchecked", 3 * -(-13 // accumulation))

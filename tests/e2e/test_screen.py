@@ -14,7 +14,7 @@ loader = torch.utils.data.DataLoader(torch.randn(160, 4), 16)
 if "fsdp" in sys.argv:
     from torch.distributed.fsdp import fully_shard
     fully_shard(model)
-model, optimizer, loader = paceline.prepare(model, optimizer, loader, keeps_count=False)
+model, optimizer, loader = paceline.prepare(model, optimizer, loader, depends_on_iteration_count=False)
 for epoch in paceline.epochs(3):
     for batch in loader:
         optimizer.zero_grad()

@@ -19,7 +19,7 @@ loader = torch.utils.data.DataLoader(data, batch_size=12, shuffle=True)
 model = torch.nn.Sequential(torch.nn.Linear(96, 128), torch.nn.Tanh(), torch.nn.Linear(128, 4))
 optimizer = torch.optim.NAdam(model.parameters(), eps=1e-6)
 scheduler = torch.optim.lr_scheduler.OneCycleLR(optimizer, 0.01, total_steps=56)
-paceline.prepare(model, optimizer, loader, scheduler, keeps_count=False)
+paceline.prepare(model, optimizer, loader, scheduler, depends_on_iteration_count=False)
 killed = pathlib.Path("killed")
 for epoch in range(2):
     for inputs, labels in loader:
@@ -64,7 +64,7 @@ torch.manual_seed(0)
 model = torch.nn.Sequential(torch.nn.Linear(100, 200), torch.nn.Linear(200, 150), torch.nn.Tanh(), torch.nn.Linear(150, 120))
 loader = torch.utils.data.DataLoader(torch.randn(12 * 24, 100), batch_size=12)
 optimizer = torch.optim.SGD(model.parameters(), lr=0.5)
-paceline.prepare(model, optimizer, loader, keeps_count=False)
+paceline.prepare(model, optimizer, loader, depends_on_iteration_count=False)
 for inputs in loader:
     optimizer.zero_grad()
     penalty = 1e-3 * (paceline.steps() >= 5) * model[1].weight.square().sum()  # Its gradient has full rank.
@@ -116,7 +116,7 @@ loader = torch.utils.data.DataLoader(x, batch_size=44)  # An epoch's last batch 
 model = torch.nn.Sequential(torch.nn.Linear(96, 128), torch.nn.BatchNorm1d(128), torch.nn.Tanh(), torch.nn.Linear(128, 4))
 optimizer = torch.optim.SGD(model.parameters(), lr=0.1, momentum=0.9)
 scheduler = torch.optim.lr_scheduler.ExponentialLR(optimizer, 0.97)
-paceline.prepare(model, optimizer, loader, scheduler, keeps_count=False)
+paceline.prepare(model, optimizer, loader, scheduler, depends_on_iteration_count=False)
 for epoch in range(2):
     for inputs in loader:
         optimizer.zero_grad()

@@ -20,7 +20,7 @@ loader = torch.utils.data.DataLoader(data, batch_size=32, shuffle=True)
 model = torch.nn.Sequential(torch.nn.Linear(8, 16), torch.nn.Tanh(), torch.nn.Linear(16, 2))
 optimizer = torch.optim.NAdam(model.parameters(), eps=1e-6)
 scheduler = torch.optim.lr_scheduler.OneCycleLR(optimizer, 0.02, total_steps=150)
-model, optimizer, loader, scheduler = paceline.prepare(model, optimizer, loader, scheduler, keeps_count=False)
+model, optimizer, loader, scheduler = paceline.prepare(model, optimizer, loader, scheduler, depends_on_iteration_count=False)
 for epoch in range(3):
     for inputs, labels in loader:
         optimizer.zero_grad()
@@ -61,7 +61,7 @@ torch.manual_seed(0)
 loader = torch.utils.data.DataLoader(torch.randn(950, 4), batch_size=8)
 model = torch.nn.Linear(4, 4)
 optimizer = torch.optim.SGD(model.parameters(), lr=0.1)
-paceline.prepare(model, optimizer, loader, gradient_accumulation_steps=4, keeps_count=False)
+paceline.prepare(model, optimizer, loader, gradient_accumulation_steps=4, depends_on_iteration_count=False)
 for x in loader:
     (model(x) - x.square())[x > 0.5].square().mean().div(4).backward()
     if paceline.should_step():
@@ -105,7 +105,7 @@ torch.manual_seed(0)
 loader = torch.utils.data.DataLoader(torch.randn(640, 4), batch_size=8)
 model, tokens = torch.nn.Linear(4, 4), 0
 optimizer = torch.optim.SGD(model.parameters(), lr=0.01)
-paceline.prepare(model, optimizer, loader, gradient_accumulation_steps=2, keeps_count=False)
+paceline.prepare(model, optimizer, loader, gradient_accumulation_steps=2, depends_on_iteration_count=False)
 for x in loader:
     (model(x) - x.square())[x > 0].square().sum().backward()
     tokens += (x > 0).sum()
@@ -135,7 +135,7 @@ import os, signal, torch, paceline
 model = torch.nn.Embedding(640, 1, _weight=torch.zeros(640, 1))  # parameter i counts sample i
 optimizer = torch.optim.Adagrad(model.parameters())
 loader = torch.utils.data.DataLoader(range(640), batch_size=8)
-paceline.prepare(model, optimizer, loader, split_batches=False, keeps_count=False)
+paceline.prepare(model, optimizer, loader, split_batches=False, depends_on_iteration_count=False)
 for rows in loader:
     assert len(rows) == 8
     if paceline.rank() == 2:

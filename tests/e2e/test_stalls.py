@@ -16,7 +16,7 @@ loader = torch.utils.data.DataLoader(range(120), batch_size=12, shuffle=True)
 model = torch.nn.Embedding(120, 1)
 optimizer = torch.optim.SGD(model.parameters(), lr=1, momentum=0.5)
 scheduler = torch.optim.lr_scheduler.LambdaLR(optimizer, lambda step: 1 + step % 7)
-paceline.prepare(model, optimizer, loader, scheduler, keeps_count=False)
+paceline.prepare(model, optimizer, loader, scheduler, depends_on_iteration_count=False)
 frozen, back, killed = map(pathlib.Path, ["frozen", "back", "killed"])
 parts = epochs_without = 0
 for epoch in paceline.epochs(globals().get("EPOCHS", 10**6)):

@@ -164,7 +164,7 @@ def test_the_check_lets_lightning_slice(fit_in, kind, options, shares):
     assert run.rule.audit_result.name == "MEAN" and not run.findings
 
 
-def test_rehearsals_shift_no_counter_of_the_module(fit_in):
+def test_dry_runs_shift_no_counter_of_the_module(fit_in):
     from fake_run import FakeRun
 
     class Counting(Module):
@@ -178,7 +178,7 @@ def test_rehearsals_shift_no_counter_of_the_module(fit_in):
     assert run.train(lambda session: fit_in(session, Counting(), max_epochs=1, limit_train_batches=3).calls, 2) == [3, 3]
 
 
-def test_rehearsals_reach_no_callback_and_dummies_no_metric(fit_in):
+def test_dry_runs_reach_no_callback_and_dummies_no_metric(fit_in):
     from fake_run import FakeRun
 
     class Counting(Module):

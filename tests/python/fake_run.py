@@ -137,7 +137,7 @@ class FakeBackend:
 
     def __init__(self, run, setup, enrollment, replica):
         self.run, self.rank, self.replica = run, setup.settings.rank, replica
-        self.units, self.rehearses, grain = enrollment.units, enrollment.auditing.rehearses, enrollment.grain
+        self.units, self.can_add_dry_runs, grain = enrollment.units, enrollment.auditing.can_add_dry_runs, enrollment.grain
         size = min(self.units, 2 * grain if grain > 1 else max(6, 2 * enrollment.least))
         cut = max(enrollment.least, size // 3)
         self.tasks = [(0, 0, size), (1, 0, cut), (2, cut, size)]
@@ -182,7 +182,7 @@ class FakeBackend:
 
     def audit_orders(self):
         """Returns the trainer and the tasks of each step. Worker 0 has the reference, and worker 1 the parts."""
-        if self.run.audit and self.rehearses:
+        if self.run.audit and self.can_add_dry_runs:
             return [(0, [0, 1, 2])]
         return [(0, [1]), (0, [2]), (1, [0])] if self.run.audit else []
 

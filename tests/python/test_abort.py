@@ -115,7 +115,7 @@ def findings_with(before_backward, aborts):
         model, loader = nn.Linear(1, 1), DataLoader(torch.ones(32, 1), 8)
         optimizer = torch.optim.SGD([model.bias], 0.1)  # The weight's gradient grows, but nothing reads it.
         session.add(model, optimizer)
-        session.configure(keeps_count=False)
+        session.configure(depends_on_iteration_count=False)
         LoaderLoop(session, loader, 1)
         for batch in loader:
             before_backward(optimizer)

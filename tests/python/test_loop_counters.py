@@ -62,7 +62,7 @@ class Script:
         reduction = "sum" if has("sum") else "mean"
         if session and has("exact"):
             session.configure(settings=dataclasses.replace(session.settings, exact=True))
-        options = {"gradient_accumulation_steps": self.window, "loss_reduction": reduction, "keeps_count": not has("declares")}
+        options = {"gradient_accumulation_steps": self.window, "loss_reduction": reduction, "depends_on_iteration_count": not has("declares")}
         paceline.prepare(model, optimizer, loader, scheduler, **options)
         average, shadow, count = swa_utils.AveragedModel(model), copy.deepcopy(model.state_dict()), 0
         if has("registered"):
@@ -272,7 +272,7 @@ def test_a_worker_that_leaves_its_loop_in_an_audit_makes_the_run_skip_no_epoch()
         api._script.session, epochs = session, []
         model, loader = nn.Linear(1, 1), DataLoader(torch.arange(48.0)[:, None], 8)
         optimizer = torch.optim.SGD(model.parameters(), 0.001)
-        paceline.prepare(model, optimizer, loader, keeps_count=False)
+        paceline.prepare(model, optimizer, loader, depends_on_iteration_count=False)
         while paceline.steps() < 8:
             for batch in loader:
                 optimizer.zero_grad()
@@ -293,7 +293,7 @@ def test_a_main_script_that_stops_after_sitting_out_makes_the_result_unchecked(m
     vars(api._script).update(session=sparse_session([]), loop=None)
     model, loader = nn.Linear(4, 1), DataLoader(torch.randn(32, 4), 8)
     optimizer = torch.optim.SGD(model.parameters(), 0.05)
-    paceline.prepare(model, optimizer, loader, keeps_count=False)
+    paceline.prepare(model, optimizer, loader, depends_on_iteration_count=False)
     for batch in loader:
         model(batch).mean().backward()
         optimizer.step()

@@ -54,7 +54,7 @@ def test_the_run_admits_state_outside_the_replica(habits, kind, event):
         if has("flat"):
             shadow = {"weight": shadow["weight"].flatten()}
         owner = SimpleNamespace(ema=SimpleNamespace(shadow=shadow), model=model, optimizer=optimizer)
-        session.configure(keeps_count=False, callbacks=lambda: [SimpleNamespace(ema=owner.ema)] * has("callback"))
+        session.configure(depends_on_iteration_count=False, callbacks=lambda: [SimpleNamespace(ema=owner.ema)] * has("callback"))
         session.add_average(list(shadow.values()) if has("registers") else [torch.ones(1)])
         if has("owner"):
             session.configure(hook_owner=owner)
@@ -81,7 +81,7 @@ def test_a_main_worker_that_skips_steps_says_what_the_verdict_leaves_out(monkeyp
     kinds, session = [], sparse_session(steps)
     monkeypatch.setattr(SparseBackend, "report", lambda _, effect, kind, *rest: kinds.append(kind))
     session.add(model := nn.Linear(4, 4), optimizer := SGD(model.parameters(), 0.1))
-    session.configure(keeps_count=False)
+    session.configure(depends_on_iteration_count=False)
     LoaderLoop(session, loader := torch.utils.data.DataLoader(torch.ones(24, 4), 8), 1)
     for batch in loader:
         model(batch).mean().backward()
@@ -99,7 +99,7 @@ def test_steps_without_the_main_worker_are_a_doubt_if_its_loop_saves(monkeypatch
     monkeypatch.setattr(saving, "board", lambda: board)
     monkeypatch.setattr(SparseBackend, "report", lambda _, effect, kind, *rest: kinds.append(kind))
     session.add(model := nn.Linear(4, 4), optimizer := SGD(model.parameters(), 0.1))
-    session.configure(keeps_count=False)
+    session.configure(depends_on_iteration_count=False)
     LoaderLoop(session, loader := torch.utils.data.DataLoader(torch.ones(24, 4), 8), 1)
     for batch in loader:
         model(batch).mean().backward()

@@ -104,7 +104,7 @@ def test_a_wrapper_that_the_run_has_not_got_shows_by_its_writes(has_loader, join
     def script(session):
         wrapper = Lookahead((model := nn.Linear(4, 4)).parameters())
         session.add(model, wrapper.optimizer)
-        session.configure(keeps_count=False)
+        session.configure(depends_on_iteration_count=False)
         if has_loader:
             LoaderLoop(session, batches := torch.utils.data.DataLoader(torch.ones(64, 4), 8), 1)
         else:

@@ -9,7 +9,8 @@ namespace paceline::core::lockstep {
 AuditAttempt::AuditAttempt(std::uint64_t number, AuditTeam team, bool is_large)
     : number_(number), team_(std::move(team)) {
   const sync::Batching& batch = team_.batch;
-  const bool has_micro_batches = batch.grain > 1 || (team_.rehearses && !batch.prefers_pairs);
+  const bool has_micro_batches =
+      batch.grain > 1 || (team_.can_add_dry_runs && !batch.prefers_pairs);
   const std::uint64_t unit = std::max<std::uint64_t>(batch.least, batch.prefers_pairs ? 2 : 1);
   const std::uint64_t few =
       has_micro_batches && batch.allows(batch.grain) ? 2 * batch.grain : 3 * unit;
@@ -32,7 +33,8 @@ void AuditAttempt::lay_out(std::uint64_t size) {
   is_extended_ = false;
   readings_.clear();
   const AuditTeam::Auditor& fastest = team_.auditors.front();
-  const bool trainer_helps = team_.rehearses && fastest.slowdown > kSlow && !team_.reads_alone;
+  const bool trainer_helps =
+      team_.can_add_dry_runs && fastest.slowdown > kSlow && !team_.reads_alone;
   for (const auto& [id, slowdown] : team_.auditors) {
     const bool reads_all = team_.reads_alone || slowdown == 0;
     const bool reads_last = id == fastest.id && !trainer_helps;
@@ -57,7 +59,7 @@ void AuditAttempt::add(Reading::Role role, WorkerId worker, protocol::Range rang
 // A framework keeps no old weights, so its workers also make the first readings again.
 void AuditAttempt::extend() {
   using enum Reading::Role;
-  if (team_.rehearses) lay_out(size_);
+  if (team_.can_add_dry_runs) lay_out(size_);
   is_extended_ = true;
   const std::map<std::uint32_t, Reading> before = readings_;
   // In reverse order the repeats have different distances, so no period of the loss hides from all.
@@ -71,10 +73,10 @@ void AuditAttempt::extend() {
 }
 
 AuditOrders AuditAttempt::next_orders() {
-  const bool takes_all = team_.rehearses || team_.is_apart;
+  const bool takes_all = team_.can_add_dry_runs || team_.is_background;
   const std::uint32_t first = std::exchange(window_, takes_all ? windows_ : window_ + 1);
   AuditOrders orders;
-  if (!team_.is_apart) orders[team_.trainer] = {number_};
+  if (!team_.is_background) orders[team_.trainer] = {number_};
   for (const AuditTeam::Auditor& auditor : team_.auditors) orders[auditor.id] = {number_};
   for (const auto& [task, reading] : readings_) {
     if (reading.window >= first && reading.window < window_)
@@ -135,7 +137,7 @@ std::vector<std::vector<Reading>> AuditAttempt::complete() const {
     std::vector<Reading> set = readings_for(auditor.id);
     if (std::ranges::all_of(set, [](const Reading& one) { return one.sketch.has_value(); })) {
       sets.push_back(std::move(set));
-    } else if (!team_.is_apart) {
+    } else if (!team_.is_background) {
       return {};
     }
   }

@@ -20,9 +20,9 @@ struct AuditTeam {
   sync::Batching batch = {};
   // A framework's adapter can add any number of accumulation windows to a step. A script's own loop
   // may count its iterations, so there a reading replaces the worker's part of a step.
-  bool rehearses = false;
+  bool can_add_dry_runs = false;
   bool reads_alone = false;  // No two workers can be compared, so each auditor makes all readings.
-  bool is_apart = false;     // The auditors take no part in the steps, and have other weights.
+  bool is_background = false;  // The auditors take no part in the steps, and have other weights.
 };
 
 using AuditOrders = std::map<WorkerId, protocol::Audit>;

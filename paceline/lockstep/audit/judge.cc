@@ -30,8 +30,8 @@ std::string change_text(double error) {
 
 }  // namespace
 
-std::optional<Ruling> AuditJudge::judge(const AuditAttempt& attempt, std::uint64_t step,
-                                        bool may_overflow) {
+std::optional<AuditDecision> AuditJudge::judge(const AuditAttempt& attempt, std::uint64_t step,
+                                               bool may_overflow) {
   using enum Comparison::Result;
   const std::vector<std::vector<Reading>> sets = attempt.complete();
   if (sets.empty()) return std::nullopt;
@@ -45,9 +45,9 @@ std::optional<Ruling> AuditJudge::judge(const AuditAttempt& attempt, std::uint64
   if (!attempt.is_extended()) seen_error_ = std::max(seen_error_, earlier_error);
   if (found.result == Blind) {
     const std::string why = "the gradients of its batches were missing, zero or not finite";
-    Ruling ruling = attempt.team().is_apart ? give_up(why) : retry(why);
-    ruling.doubt = kNoAudit + why;
-    return ruling;
+    AuditDecision decision = attempt.team().is_background ? give_up(why) : retry(why);
+    decision.doubt = kNoAudit + why;
+    return decision;
   }
   if (found.result == FreeDraws)
     return give_up("the script draws random numbers for each sample outside PyTorch");
@@ -59,22 +59,26 @@ std::optional<Ruling> AuditJudge::judge(const AuditAttempt& attempt, std::uint64
   if (found.result == Mean || found.result == Sum || is_known) return pass(found, attempt);
   if (!attempt.is_extended() && (!suspicion_ || suspicion_->has_schedule)) {
     unrepeated_error_ = found.error;
-    return Ruling{.next = Ruling::Next::Extend, .doubt = kUnconfirmed + steps_in_doubt()};
+    return AuditDecision{.next = AuditDecision::Next::Extend,
+                         .doubt = kUnconfirmed + steps_in_doubt()};
   }
   if (found.result != Moves) seen_error_ = std::max(seen_error_, found.error);
   if (found.result == PartsDiffer && !attempt.is_large()) {
     suspicion_ = found;
-    return Ruling{.next = Ruling::Next::Enlarge, .doubt = kUnconfirmed + steps_in_doubt()};
+    return AuditDecision{.next = AuditDecision::Next::Enlarge,
+                         .doubt = kUnconfirmed + steps_in_doubt()};
   }
   // A script may initialise itself from its first batch, or switch a term on during an attempt.
   const bool is_clear = found.result != Moves && found.error >= kClearError &&
                         (suspicion_ || step > script_.phase.step);
-  if (++failures_ > 1 || is_clear || attempt.team().is_apart) return fail(found, attempt.team());
-  return Ruling{.next = Ruling::Next::Retry, .doubt = kUnconfirmed + steps_in_doubt()};
+  if (++failures_ > 1 || is_clear || attempt.team().is_background)
+    return fail(found, attempt.team());
+  return AuditDecision{.next = AuditDecision::Next::Retry,
+                       .doubt = kUnconfirmed + steps_in_doubt()};
 }
 
-Ruling AuditJudge::judge_stray_update() {
-  if (++failures_ == 1) return {Ruling::Next::Retry};
+AuditDecision AuditJudge::judge_stray_update() {
+  if (++failures_ == 1) return {AuditDecision::Next::Retry};
   return refuse("own_gradients",
                 "the script changes its weights, or its gradients after backward(), by its part of "
                 "the batch or at random",
@@ -82,42 +86,43 @@ Ruling AuditJudge::judge_stray_update() {
                 protocol::AuditResult::Varies);
 }
 
-Ruling AuditJudge::retry(const std::string& why) {
-  return ++retries_ < kMostRetries ? Ruling{Ruling::Next::Retry} : give_up(why);
+AuditDecision AuditJudge::retry(const std::string& why) {
+  return ++retries_ < kMostRetries ? AuditDecision{AuditDecision::Next::Retry} : give_up(why);
 }
 
-Ruling AuditJudge::give_up(const std::string& why) {
+AuditDecision AuditJudge::give_up(const std::string& why) {
   return end({.audit_result = protocol::AuditResult::Undecided, .doubt = kNoAudit + why});
 }
 
-Ruling AuditJudge::end(Ruling ruling) {
+AuditDecision AuditJudge::end(AuditDecision decision) {
   failures_ = retries_ = 0;
   if (suspicion_) harmless_error_ = std::exchange(suspicion_, std::nullopt)->error;
-  return ruling;
+  return decision;
 }
 
-Ruling AuditJudge::pass(const Comparison& found, const AuditAttempt& attempt) {
+AuditDecision AuditJudge::pass(const Comparison& found, const AuditAttempt& attempt) {
   largest_norm_ = std::max(largest_norm_, found.norm);
   const bool is_sum = found.result == Comparison::Result::Sum;
-  Ruling ruling{.audit_result = is_sum ? protocol::AuditResult::Sum : protocol::AuditResult::Mean,
-                .doubt = attempt.spares_trainer() ? kNotCompared : "",
-                .workers_agree = !attempt.spares_trainer() && !attempt.team().reads_alone};
+  AuditDecision decision{
+      .audit_result = is_sum ? protocol::AuditResult::Sum : protocol::AuditResult::Mean,
+      .doubt = attempt.spares_trainer() ? kNotCompared : "",
+      .workers_agree = !attempt.spares_trainer() && !attempt.team().reads_alone};
   const double error = std::exchange(seen_error_, 0);
   const std::string text =
       cat("sharing has changed ", change_text(error), ", though not for other samples");
   if (error >= kClearError) {
     if (user_.is_exact) return refuse("sliced_loss", text, kHowToSlice);
     const std::string hint = ". With --exact, each step would stay whole";
-    ruling.findings.push_back({FindingEffect::Unchecked, "unconfirmed", text});
-    ruling.findings.push_back({FindingEffect::Note, "unconfirmed", text + hint});
+    decision.findings.push_back({FindingEffect::Unchecked, "unconfirmed", text});
+    decision.findings.push_back({FindingEffect::Note, "unconfirmed", text + hint});
   } else if (error > 0) {
-    ruling.findings.push_back({FindingEffect::Difference, "rounding", text});
+    decision.findings.push_back({FindingEffect::Difference, "rounding", text});
   }
-  return end(ruling);
+  return end(decision);
 }
 
-Ruling AuditJudge::fail(const Comparison& found, const AuditTeam& team) {
-  if (found.result != Comparison::Result::Moves) seen_error_ = 0;  // The ruling deals with it.
+AuditDecision AuditJudge::fail(const Comparison& found, const AuditTeam& team) {
+  if (found.result != Comparison::Result::Moves) seen_error_ = 0;  // The decision deals with it.
   if (found.result == Comparison::Result::PartsDiffer) return fail_parts(found.error, team);
   const std::string moves = "the same samples give another gradient in another iteration";
   if (found.result == Comparison::Result::Moves) {
@@ -128,19 +133,20 @@ Ruling AuditJudge::fail(const Comparison& found, const AuditTeam& team) {
         "If the loop draws noise from a generator of its own, draw it with torch.randn. If it "
         "picks "
         "data by its own counter, let the loader give that data. If it only adds a term in some "
-        "steps, count them with paceline.steps(), and give paceline.prepare() keeps_count=False");
+        "steps, count them with paceline.steps(), and give paceline.prepare() "
+        "depends_on_iteration_count=False");
   }
   const std::string text = cat("workers ", team.trainer, " and ", found.deviant,
                                " get different gradients from the same batch");
-  Ruling ruling = keep_to_one_worker("scripts_differ", text,
-                                     "Look for a value that only one worker's script changes");
+  AuditDecision decision = keep_to_one_worker(
+      "scripts_differ", text, "Look for a value that only one worker's script changes");
   // Nobody knows which of the scripts is right, and both may have trained whole steps.
   if (!stats_.audits.shared)
-    ruling.findings.push_back({FindingEffect::Unchecked, "scripts_differ", text});
-  return ruling;
+    decision.findings.push_back({FindingEffect::Unchecked, "scripts_differ", text});
+  return decision;
 }
 
-Ruling AuditJudge::fail_parts(double error, const AuditTeam& team) {
+AuditDecision AuditJudge::fail_parts(double error, const AuditTeam& team) {
   const std::uint64_t micro_batches = script_.grain > 1 ? script_.units / script_.grain : 1;
   const std::string text = "slicing has changed " + change_text(error);
   // If each worker can get a micro-batch, whole ones leave nobody idle.
@@ -155,33 +161,36 @@ Ruling AuditJudge::fail_parts(double error, const AuditTeam& team) {
           kHowToSlice);
   if (micro_batches == 1 || team.batch.multiple % script_.grain == 0 || user_.must_split)
     return refuse("sliced_loss", text, advice);
-  Ruling ruling{Ruling::Next::Retry};  // The next attempt tests whole micro-batches.
-  ruling.findings.push_back({FindingEffect::Multiple, "micro_batches",
-                             cat(text, ", so each micro-batch stays whole. ", advice),
-                             script_.grain});
+  AuditDecision decision{
+      AuditDecision::Next::Retry};  // The next attempt tests whole micro-batches.
+  decision.findings.push_back({FindingEffect::Multiple, "micro_batches",
+                               cat(text, ", so each micro-batch stays whole. ", advice),
+                               script_.grain});
   if (stats_.has_sliced)
-    ruling.findings.push_back({FindingEffect::Difference, "sliced_loss", text + steps_in_doubt()});
-  return end(ruling);
+    decision.findings.push_back(
+        {FindingEffect::Difference, "sliced_loss", text + steps_in_doubt()});
+  return end(decision);
 }
 
-Ruling AuditJudge::refuse(const std::string& kind, const std::string& found,
-                          const std::string& advice, protocol::AuditResult audit_result) {
-  Ruling ruling{.audit_result = audit_result};
+AuditDecision AuditJudge::refuse(const std::string& kind, const std::string& found,
+                                 const std::string& advice, protocol::AuditResult audit_result) {
+  AuditDecision decision{.audit_result = audit_result};
   if (!user_.must_split) {
-    ruling.findings.push_back({FindingEffect::Multiple, kind,
-                               cat(found, ", so each step stays whole. ", advice), script_.units});
+    decision.findings.push_back({FindingEffect::Multiple, kind,
+                                 cat(found, ", so each step stays whole. ", advice),
+                                 script_.units});
   }
   if (user_.must_split || stats_.audits.shared)
-    ruling.findings.push_back({FindingEffect::Difference, kind, found + steps_in_doubt()});
-  return end(ruling);
+    decision.findings.push_back({FindingEffect::Difference, kind, found + steps_in_doubt()});
+  return end(decision);
 }
 
 // Whole batches on several workers would be wrong too.
-Ruling AuditJudge::keep_to_one_worker(const std::string& kind, const std::string& found,
-                                      const std::string& advice) {
-  Ruling ruling = refuse(kind, found, advice, protocol::AuditResult::Varies);
-  ruling.findings.push_back({FindingEffect::NoMerges, kind, found});
-  return ruling;
+AuditDecision AuditJudge::keep_to_one_worker(const std::string& kind, const std::string& found,
+                                             const std::string& advice) {
+  AuditDecision decision = refuse(kind, found, advice, protocol::AuditResult::Varies);
+  decision.findings.push_back({FindingEffect::NoMerges, kind, found});
+  return decision;
 }
 
 // People count steps from 1.

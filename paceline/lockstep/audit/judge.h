@@ -12,7 +12,7 @@
 namespace paceline::core::lockstep {
 
 // What follows from an attempt.
-struct Ruling {
+struct AuditDecision {
   enum class Next : std::uint8_t {
     Extend,   // The attempt goes on with repeats and twins.
     Enlarge,  // It goes on with the whole batch, and with parts like the real ones.
@@ -38,32 +38,33 @@ struct Ruling {
 class AuditJudge {
  public:
   // With `is_exact` the user accepts no small error, and with `must_split` wants parts in any case.
-  AuditJudge(const protocol::Enroll& script, const SplitStats& stats, const UserChoices& user)
+  AuditJudge(const protocol::Enroll& script, const LockstepStats& stats, const UserChoices& user)
       : script_(script), stats_(stats), user_(user) {}
 
   bool wants_large_parts() const { return suspicion_.has_value(); }
   bool has_seen_count() const { return has_seen_count_; }  // A loss has changed with the iteration.
   // Returns null while sketches are missing. `step` is the first step of the attempt.
-  std::optional<Ruling> judge(const AuditAttempt& attempt, std::uint64_t step, bool may_overflow);
+  std::optional<AuditDecision> judge(const AuditAttempt& attempt, std::uint64_t step,
+                                     bool may_overflow);
   // The auditors have got the trainer's gradient, and have still reached other weights.
-  Ruling judge_stray_update();
+  AuditDecision judge_stray_update();
   // The attempt has shown nothing. The audit ends unchecked if that happens again and again.
-  Ruling retry(const std::string& why);
-  Ruling give_up(const std::string& why);
+  AuditDecision retry(const std::string& why);
+  AuditDecision give_up(const std::string& why);
 
  private:
-  Ruling end(Ruling ruling);
-  Ruling pass(const Comparison& found, const AuditAttempt& attempt);
-  Ruling fail(const Comparison& found, const AuditTeam& team);
-  Ruling fail_parts(double error, const AuditTeam& team);
-  Ruling keep_to_one_worker(const std::string& kind, const std::string& found,
-                            const std::string& advice);
-  Ruling refuse(const std::string& kind, const std::string& found, const std::string& advice,
-                protocol::AuditResult audit_result = protocol::AuditResult::Differs);
+  AuditDecision end(AuditDecision decision);
+  AuditDecision pass(const Comparison& found, const AuditAttempt& attempt);
+  AuditDecision fail(const Comparison& found, const AuditTeam& team);
+  AuditDecision fail_parts(double error, const AuditTeam& team);
+  AuditDecision keep_to_one_worker(const std::string& kind, const std::string& found,
+                                   const std::string& advice);
+  AuditDecision refuse(const std::string& kind, const std::string& found, const std::string& advice,
+                       protocol::AuditResult audit_result = protocol::AuditResult::Differs);
   std::string steps_in_doubt() const;
 
   const protocol::Enroll& script_;
-  const SplitStats& stats_;
+  const LockstepStats& stats_;
   UserChoices user_;
   std::optional<Comparison> suspicion_;  // A difference of small parts in this audit.
   double harmless_error_ = 0;    // Error of small parts for which the real parts were close.

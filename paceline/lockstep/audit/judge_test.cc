@@ -5,7 +5,7 @@
 namespace paceline::core::lockstep {
 namespace judge_test {
 
-using enum Ruling::Next;
+using enum AuditDecision::Next;
 
 class Judging : public ::testing::Test {
  protected:
@@ -15,7 +15,7 @@ class Judging : public ::testing::Test {
   }
 
   // All samples together have a gradient of 1, and each part has 1 + `error`.
-  Ruling read(AuditAttempt& attempt, float error) {
+  AuditDecision read(AuditAttempt& attempt, float error) {
     const AuditOrders orders = attempt.next_orders();
     const protocol::Range whole = orders.at(WorkerId{0}).tasks.back().range;
     for (const auto& [worker, order] : orders) {
@@ -25,22 +25,22 @@ class Judging : public ::testing::Test {
                      {.audit = 1, .task = task, .entries = {{1, {gradient}}}, .tolerance = 1e-3});
       }
     }
-    Ruling ruling = judge.judge(attempt, 0, false).value();
-    if (ruling.next == Extend) attempt.extend();
-    if (ruling.next == Enlarge) attempt.enlarge();
-    return ruling;
+    AuditDecision decision = judge.judge(attempt, 0, false).value();
+    if (decision.next == Extend) attempt.extend();
+    if (decision.next == Enlarge) attempt.enlarge();
+    return decision;
   }
 
   // Returns the finding of an attempt whose comparisons have these errors.
   protocol::Finding audit(std::initializer_list<float> errors) {
     AuditAttempt attempt = begin();
-    Ruling ruling;
-    for (const float error : errors) ruling = read(attempt, error);
-    return ruling.findings.empty() ? protocol::Finding{} : ruling.findings.front();
+    AuditDecision decision;
+    for (const float error : errors) decision = read(attempt, error);
+    return decision.findings.empty() ? protocol::Finding{} : decision.findings.front();
   }
 
   const protocol::Enroll script{.units = 16};
-  const SplitStats stats;
+  const LockstepStats stats;
   AuditJudge judge{script, stats, {}};
 };
 

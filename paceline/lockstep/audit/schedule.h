@@ -26,7 +26,7 @@ class AuditSchedule {
   // cannot all have an audit. So wherever the run ends, an audit lies in its last fifth.
   bool is_near_end(const protocol::Enroll& script, std::uint64_t step, std::uint64_t end,
                    Time now) const {
-    const std::uint64_t lead = script.auditing.rehearses ? 3 : kFewSteps;
+    const std::uint64_t lead = script.auditing.can_add_dry_runs ? 3 : kFewSteps;
     if (step + lead < end || step_ + lead >= end) return false;
     const bool wants_epoch = script.epoch_steps >= kLongEpoch || 5 * step_ <= 4 * end;
     return script.last_step > 0 || (end >= step_ + kLeastGap && (wants_epoch || now >= next_));

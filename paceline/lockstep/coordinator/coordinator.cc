@@ -147,7 +147,8 @@ void Coordinator::follow_phases() {
   if (shutdown_ && shutdown_->is_saving()) return;
   if (const std::optional<WorkerId> first = phases_.first_in_next()) {
     if (training_) training_->wind_down(Training::StopMode::Cancel);
-    run_.guard.abandon_doubt();  // Its norms and strikes protect the first steps of the new phase.
+    run_.guard
+        .abandon_outlier();  // Its norms and strikes protect the first steps of the new phase.
     std::map<WorkerId, Member> arrived = phases_.follow(*first, [&](WorkerId member) {
       return training_->replication().transfers.is_sending(member);
     });
@@ -297,15 +298,15 @@ void Coordinator::end_if_stalled() {
   if (stalled <= run_.options.timeouts.workers) return;
   if (training_->ends().is_complete) return end({ExitCode::Ok, "the scripts have ended"});
   const std::vector<WorkerId> left = run_.roster.present();
-  const bool are_benched =
-      std::ranges::all_of(left, [&](WorkerId id) { return run_.roster.at(id).is_benched; });
+  const bool are_quarantined =
+      std::ranges::all_of(left, [&](WorkerId id) { return run_.roster.at(id).is_quarantined; });
   const std::string problem =
-      left.empty()
-          ? why_deserted(run_.stats, phases_)
-          : cat(are_benched ? "the only worker that is left has computed garbage"
-                            : "the memory of the workers that are left is too small for a batch, "
-                              "and this script cannot compute a batch in several iterations",
-                ". Add a machine, and resume");
+      left.empty() ? why_deserted(run_.stats, phases_)
+                   : cat(are_quarantined
+                             ? "the only worker that is left has computed garbage"
+                             : "the memory of the workers that are left is too small for a batch, "
+                               "and this script cannot compute a batch in several iterations",
+                         ". Add a machine, and resume");
   end({ExitCode::Failed, cat(problem, ". The run has waited for ", seconds_text(stalled))});
 }
 

@@ -55,7 +55,8 @@ void Training::relay_evaluation(WorkerId from, const Payload& payload) {
   const WorkerId main = run_.roster.main();
   const auto takes_part = [&](WorkerId id) {
     const Member* const member = run_.roster.find(id);
-    if (member == nullptr || member->health != Health::Sound || member->is_benched) return false;
+    if (member == nullptr || member->health != Health::Sound || member->is_quarantined)
+      return false;
     // The other scripts end before the evaluation that follows the last step.
     const bool has_trained = job_.plan.shares.contains(id) || member->has_ended();
     return id == main || (has_trained && run_.machines.is_trusted(id));
@@ -97,7 +98,7 @@ void Training::take(WorkerId worker, const protocol::Report& report) {
   stragglers_.reported(worker);
   scheduler_.low_rank().take(report);
   barrier_.take(worker, report);
-  if (!member.is_willing()) rounds_.drain();
+  if (!member.is_available()) rounds_.drain();
   if (worker == roster.main() && roster.has_main_ended()) rounds_.main_ends();
   rounds_.take(worker, report);
   if (report.has_ended) rounds_.drop(worker);

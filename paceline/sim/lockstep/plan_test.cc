@@ -91,7 +91,7 @@ TEST_F(Planning, OneBadMomentDoesNotCostTheExactness) {
     const Outcome outcome = train(0.02, moment);
     EXPECT_TRUE(outcome.saved->is_exact);
     EXPECT_EQ(outcome.steps[1], moment.factor == 50 ? 57U : 60U)
-        << "a slow link gets an audit apart";
+        << "a slow link gets a background audit";
   }
 }
 
@@ -104,7 +104,7 @@ TEST_F(Planning, SixteenHostsShareRightAfterTheAudit) {
 }
 
 TEST_F(Planning, EqualMachinesGainMoreIfTheyKnowTheCostsOfTheirMicroBatches) {
-  setup.program.rehearses = true;
+  setup.program.can_add_dry_runs = true;
   setup.program.grain = 8;
   setup.program.effort.spread = 0.7;
   const double by_count = train(0.001).seconds;
@@ -130,7 +130,7 @@ TEST_F(Planning, AScriptThatCompilesGetsThreeSizesAtMost) {
 struct Joining : Planning {
   Joining() {
     setup.program.steps = setup.program.epoch_steps = 40;
-    setup.program.rehearses = true;
+    setup.program.can_add_dry_runs = true;
     setup.cluster.speeds.assign(2, {.step = seconds(4), .jitter = 0.02});
   }
   static double longest_step(const Outcome& outcome, Time since) {
@@ -147,7 +147,7 @@ TEST_F(Joining, EqualMachinesShareTheThirdStepWithoutAStateTransfer) {
   for (const auto& [transfer, mode] : {std::pair(0.3, Mode::Exact), {3.0, Mode::Local}}) {
     first_shared = UINT64_MAX;
     EXPECT_EQ(train(transfer).stats.split->mode, mode);
-    EXPECT_EQ(first_shared, mode == Mode::Exact ? 3U : 4U) << "merges follow an audit apart";
+    EXPECT_EQ(first_shared, mode == Mode::Exact ? 3U : 4U) << "merges follow a background audit";
     EXPECT_LT(transferred, 1000U);
   }
 }

@@ -119,9 +119,9 @@ TEST(Lockstep, LosesLittleToAMachineThatDoesNotHelp) {
 }
 
 TEST(Lockstep, AuditsAtTheStartAfterTenStepsNearTheEndAndRarelyBetween) {
-  for (const bool rehearses : {false, true}) {
+  for (const bool can_add_dry_runs : {false, true}) {
     lockstep::Setup setup = with_slowdowns({1, 1, 3});
-    setup.program = {.steps = 130, .multiple = 4, .rehearses = rehearses};
+    setup.program = {.steps = 130, .multiple = 4, .can_add_dry_runs = can_add_dry_runs};
     const Outcome outcome = run(setup);
     EXPECT_EQ(outcome.failure, "");
     EXPECT_EQ(outcome.steps, std::vector<std::uint64_t>(3, 130)) << "no loop misses a step";
@@ -139,7 +139,7 @@ TEST(Lockstep, AuditsAtTheStartAfterTenStepsNearTheEndAndRarelyBetween) {
 TEST(Lockstep, AFailedAuditKeepsStepsWholeAndNamesThoseInDoubt) {
   lockstep::Setup setup = with_slowdowns({1, 1});
   setup.program = {.steps = 130, .multiple = 1, .parts_differ_from = 5};
-  const core::SplitStats late = *run(setup).stats.split;
+  const core::LockstepStats late = *run(setup).stats.split;
   EXPECT_EQ(late.mode, Mode::Alone);
   ASSERT_EQ(late.differences.size(), 1U);
   EXPECT_TRUE(late.differences[0].text.ends_with("Steps 4 to 13 are in doubt"));
@@ -152,7 +152,7 @@ TEST(Lockstep, AFailedAuditKeepsStepsWholeAndNamesThoseInDoubt) {
   }
 
   setup.program.parts_differ_from = 0;
-  const core::SplitStats early = *run(setup).stats.split;
+  const core::LockstepStats early = *run(setup).stats.split;
   EXPECT_EQ(early.mode, Mode::Alone);
   EXPECT_TRUE(early.differences.empty());
 }

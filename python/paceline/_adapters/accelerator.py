@@ -107,7 +107,7 @@ def steer(kind: type, has_micro_batches: bool) -> None:
                 current().counters.on_framework_window()
                 accelerator.sync_gradients = step.ends_window
             yield
-        if step and not step.window.is_rehearsal:  # Such windows stand for the steps that this worker misses meanwhile.
+        if step and not step.window.is_dry_run:  # Such windows stand for the steps that this worker misses meanwhile.
             accelerator.sync_gradients &= current().should_step() and step.window.counts
 
     current().cleanup.callback(_patches.ACCELERATE.wrap(kind, "accumulate", accumulate))

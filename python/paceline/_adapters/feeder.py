@@ -204,7 +204,7 @@ class Feeder:
         self.before_window()
         decisions.follow()
         lacks_own_record = decisions.record is None or decisions.is_foreign
-        if self.is_main and lacks_own_record and not (window and window.is_rehearsal) and not self._take_over(make_up):
+        if self.is_main and lacks_own_record and not (window and window.is_dry_run) and not self._take_over(make_up):
             return None
         if window is None:
             return None

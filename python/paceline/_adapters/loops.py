@@ -224,7 +224,7 @@ class LoaderLoop:
         if accumulation > 1 and is_slow and advice.caller == "script" and not (setup.is_indivisible or setup.settings.policy):
             self._is_advised = True
             text = f"the workers would be faster if they shared the {accumulation} batches of a step. That needs `if "
-            text += f"paceline.should_step():`, and paceline.prepare(..., gradient_accumulation_steps={accumulation}, keeps_count=False)"
+            text += f"paceline.should_step():`, and paceline.prepare(..., gradient_accumulation_steps={accumulation}, depends_on_iteration_count=False)"
             session.backend.report(Effect.NOTE, "should_step", text)
 
 

@@ -353,7 +353,7 @@ class _Training:
             first : None if self._calls == self._trainer.args.gradient_accumulation_steps else self._calls
         ]
         total = torch.zeros((), device=self._trainer.args.device)
-        with keeping_counters([self._trainer] if self._work.window.is_rehearsal else []):
+        with keeping_counters([self._trainer] if self._work.window.is_dry_run else []):
             for number in numbers:
                 with self._evaluation.timing(self._work.window, number):
                     total += self._loss.train(self._work, number, items, functools.partial(usual, model))
@@ -414,14 +414,14 @@ class _Training:
     def _call_event(self, usual: Callable[..., Any], name: str, args: Any, state: Any, control: TrainerControl, **values: Any) -> Any:
         """The callbacks see each step once, however many windows it takes.
 
-        A rehearsal gets its step's `on_step_begin` early, because a callback may set up the loss there.
+        A dry run gets its step's `on_step_begin` early, because a callback may set up the loss there.
         """
         step, is_visible = self._session.step, True
         if name in ARGUMENTS:
             self._events.add(name, values[ARGUMENTS[name]])
         elif step and name == "on_step_begin":
             key = step.window.step, self._session.cursor.restores
-            if is_visible := key != self._begun and (step.window.counts or step.window.is_partial or step.window.is_rehearsal):
+            if is_visible := key != self._begun and (step.window.counts or step.window.is_partial or step.window.is_dry_run):
                 self._begun, self._substeps = key, 0
         elif step and self._work and name == "on_substep_end":
             is_visible = step.window.counts and self._substeps < self._work.accumulation - 1

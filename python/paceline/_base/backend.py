@@ -31,7 +31,7 @@ class Auditing(NamedTuple):
     """The fields of `protocol::Auditing`, in their order."""
 
     is_possible: bool = False
-    rehearses: bool = False
+    can_add_dry_runs: bool = False
     may_count: bool = False
     cuts_batches: bool = False
     has_private_samples: bool = False

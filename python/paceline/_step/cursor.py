@@ -24,7 +24,7 @@ from paceline._step.skips import report_disagreement
 from paceline.errors import NotFound
 
 _SURVEYED_WINDOWS = 8  # Windows from which an audit chooses its batches.
-_REHEARSAL = Assignment(0, "alone", [])  # Stands for the next rehearsal, or for the window that has waited for the last one.
+_DRY_RUN = Assignment(0, "alone", [])  # Stands for the next dry run, or for the window that has waited for the last one.
 _SYNC = Assignment(0, "alone", [])  # Stands for a dummy window in place of the last step, after which the framework validates or saves.
 
 
@@ -60,7 +60,7 @@ class Window:
     audit: Audit = Audit()
     task: int | None = None  # Index of the audit's task that this window answers.
     is_probe: bool = False  # Whether it is a dummy in which the script is to call its optimizer and schedulers, which are held.
-    audited_batches: int = 0  # Batches in the window of a rehearsal.
+    audited_batches: int = 0  # Batches in the window of a dry run.
 
     @property
     def is_reading(self) -> bool:
@@ -68,14 +68,14 @@ class Window:
         return self.task is not None
 
     @property
-    def is_rehearsal(self) -> bool:
+    def is_dry_run(self) -> bool:
         """Whether it is a reading outside the run's steps. It changes nothing, like a dummy window."""
         return self.is_reading and self.assignment is None
 
     @property
     def is_calibration(self) -> bool:
-        """Whether it is a rehearsal that runs like a real window, and measures only its time."""
-        return self.is_rehearsal and not self.audit.number
+        """Whether it is a dry run that runs like a real window, and measures only its time."""
+        return self.is_dry_run and not self.audit.number
 
     @property
     def trains(self) -> bool:
@@ -130,8 +130,8 @@ class Audited:
     candidates: Sequence[Any] = ()  # Batches from which each worker chooses the same ones, when it gets its first task.
     multiple: int = 1  # `PartRule.multiple` when the audit began.
     batches: Sequence[Any] = ()
-    rehearsals: list[Window] = dataclasses.field(default_factory=list)
-    waiting: Window | None = None  # The step's own window, which follows the rehearsals.
+    dry_runs: list[Window] = dataclasses.field(default_factory=list)
+    waiting: Window | None = None  # The step's own window, which follows the dry runs.
     waits_since: float = 0.0
 
 
@@ -153,7 +153,7 @@ class Cursor:
         self.rule = PartRule()
         self.follows_windows = False  # Whether the script asks where its windows end, and does not count their batches.
         self.audited = Audited()
-        self._rehearsed = 0  # Rehearsals in this epoch.
+        self._rehearsed = 0  # DryRuns in this epoch.
         self._is_attached = False
 
     def attach(self, setup: Setup, backend: Backend, replica: Replica) -> None:
@@ -237,7 +237,7 @@ class Cursor:
                     Effect.DIFFERENCE, "random_draws", "another loader has drawn seeds, so the shuffle differs from that alone"
                 )
         while assignment := self._ask(may_read=True):
-            if assignment is _REHEARSAL:
+            if assignment is _DRY_RUN:
                 return self._next_of_audit()
             if assignment is _SYNC:
                 return dataclasses.replace(self.dummy_window(), index=self.progress.step - self.progress.epoch_start - 1)
@@ -279,14 +279,14 @@ class Cursor:
         self.has_had_window = True
         return Window(self.progress.step, self.epoch, 0, [Iteration(batch, 0.0, updates=False) for _ in range(iterations)], None)
 
-    def end_rehearsal(self) -> None:
-        del self.audited.rehearsals[:1]
+    def end_dry_run(self) -> None:
+        del self.audited.dry_runs[:1]
         self._rehearsed += 1
 
     def iterations_after(self, window: Window, one: Iteration) -> Iterator[Iteration]:
         own = itertools.islice(itertools.dropwhile(lambda iteration: iteration is not one, window.iterations), 1, None)
-        if window.is_rehearsal:
-            return itertools.chain(own, *(later.iterations for later in self.audited.rehearsals[1:]))
+        if window.is_dry_run:
+            return itertools.chain(own, *(later.iterations for later in self.audited.dry_runs[1:]))
         later = self._backend.upcoming(window.assignment) if window.assignment else iter(())
         steps: Iterator[Assignment] = itertools.takewhile(lambda upcoming: upcoming.step < self._until(), later)
         if self._is_divided_by_cost(window):  # This worker may get any micro-batch, and the reader skips the others.
@@ -302,10 +302,10 @@ class Cursor:
         if awaited := self.awaited:
             self.awaited = None
             return awaited
-        # A script may count its iterations, so its rehearsals go on in the next epoch if this one is short.
+        # A script may count its iterations, so its dry runs go on in the next epoch if this one is short.
         is_full = self._setup.has_own_loop and self._rehearsed >= self._setup.epoch_steps
-        if self.is_in_epoch and (self.audited.rehearsals or self.audited.waiting) and not is_full:
-            return _REHEARSAL
+        if self.is_in_epoch and (self.audited.dry_runs or self.audited.waiting) and not is_full:
+            return _DRY_RUN
         while self.is_in_epoch and self.epoch >= max(self.progress.epoch, self.run_epoch):
             if may_read:
                 self._catch_up()
@@ -314,7 +314,7 @@ class Cursor:
             sync_step = self._setup.sync_step()
             answer = self._backend.next(self.progress.epoch, self._until(), sync_step - self.progress.run_start if sync_step else 0)
             if isinstance(answer, Assignment):
-                self.audited.rehearsals.clear()
+                self.audited.dry_runs.clear()
                 self._obey(answer.rule)
                 return answer
             if answer.reason is Reason.AUDIT:
@@ -396,14 +396,14 @@ class Cursor:
             batches = self._audited_batches()
             if iterations := [dataclasses.replace(one, updates=False) for one in self._reading_iterations(task, batches)]:
                 window = Window(0, 0, 0, iterations, None, rule=self.rule, audit=audit, task=task[0], audited_batches=len(batches))
-                self.audited.rehearsals.append(window)
+                self.audited.dry_runs.append(window)
 
     def _next_of_audit(self) -> Window | None:
         audited, self.has_had_window = self.audited, True
         window = audited.waiting
-        if audited.rehearsals:
+        if audited.dry_runs:
             index = window.index if window else 0
-            return dataclasses.replace(audited.rehearsals[0], step=self.progress.step, epoch=self.epoch, index=index)
+            return dataclasses.replace(audited.dry_runs[0], step=self.progress.step, epoch=self.epoch, index=index)
         if window and window.assignment and window.assignment.exchange:
             window.assignment.exchange.count_overhead(time.perf_counter() - audited.waits_since)
         audited.waiting = None

@@ -263,7 +263,7 @@ class Session:
         If the script has not begun to train the open window, `next_window` returns that one again.
         """
         self._join()
-        if self.step and (self.step.window.assignment or self.step.window.is_rehearsal) and not self.step.has_trained:
+        if self.step and (self.step.window.assignment or self.step.window.is_dry_run) and not self.step.has_trained:
             self._pause(self.step, self.step.window)
         self.end_window()
         return self._open(self._join().new_step(self.cursor.dummy_window(iterations)))
@@ -338,7 +338,7 @@ class Session:
         step = self.step
         self._left = step
         is_untrained = not self.has_trained
-        if step and is_untrained and step.window.is_rehearsal:  # The window has shown nothing, and comes again.
+        if step and is_untrained and step.window.is_dry_run:  # The window has shown nothing, and comes again.
             self._pause(step, step.window)
         if step and is_untrained and (step.window.counts or step.window.is_partial) and self.backend.replicates:
             self._pause(step, step.window)

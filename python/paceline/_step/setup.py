@@ -44,7 +44,7 @@ class Setup:
     has_all_components: bool = False  # Whether a framework has named all optimizers, schedulers and scalers.
     callbacks: Callable[[], Sequence[object]] = tuple  # Callbacks of a framework.
     hook_owner: object = None  # The Trainer or the LightningModule, whose methods a script may override.
-    keeps_count: bool = True  # Whether the script's own loop may count its iterations.
+    depends_on_iteration_count: bool = True  # Whether the script's own loop may count its iterations.
     loader: DataLoader[Any] | None = None
     prefetcher: Prefetcher | None = None
     order: Order | Stream | None = None
@@ -176,8 +176,8 @@ class Setup:
             checked_batch=self.checked_batch,
             auditing=Auditing(
                 is_possible=bool(self.order and replica.optimizers),
-                rehearses=not self.has_own_loop,
-                may_count=self.has_own_loop and self.keeps_count,
+                can_add_dry_runs=not self.has_own_loop,
+                may_count=self.has_own_loop and self.depends_on_iteration_count,
                 cuts_batches=0 < self.cutter.limit < division.batch_size,
                 has_private_samples=any(fact["name"].startswith(UNSEEDED) for fact in profile["facts"]),
             ),

@@ -189,7 +189,7 @@ class Step:
         """Says whether an update would count now. A script that leaves out a held update has done as well as one that calls it."""
         if not self.may_commit and not self.has_stepped and (self.ends_window or not self.allows_update):
             self.count_update(self.allows_update)
-        return self.ends_window and (self.may_commit or self.window.is_rehearsal or self.window.is_probe)  # These stand for steps.
+        return self.ends_window and (self.may_commit or self.window.is_dry_run or self.window.is_probe)  # These stand for steps.
 
     def defer_exchange(self, backward_passes: int) -> None:
         """Lets the next `backward_passes` only accumulate their gradients."""

@@ -107,8 +107,8 @@ class SetupDrawer {
     if (one_in(2) || !setup_.capacities.empty()) return;
     Program& program = setup_.program;
     program.multiple = std::gcd(program.units, 1 + rng_.below(program.units));
-    program.rehearses = setup_.cluster.seed % 3 == 0;
-    if (program.rehearses && setup_.cluster.seed % 4 < 2)
+    program.can_add_dry_runs = setup_.cluster.seed % 3 == 0;
+    if (program.can_add_dry_runs && setup_.cluster.seed % 4 < 2)
       program.effort = {.spread = 0.3, .reports_costs = true};
   }
 

@@ -27,10 +27,11 @@ Program draw_fleet_program(Rng& rng) {
   program.steps = epochs * program.epoch_steps;
   program.units = 16U << rng.below(4);
   program.sets_seed = !rng.chance(1, 4);
-  program.rehearses = rng.chance(1, 2);
-  program.names_last_step = program.rehearses || rng.chance(1, 4);
-  if (program.rehearses && rng.chance(1, 2)) program.grain = program.units / (4U << rng.below(2));
-  if (program.rehearses && rng.chance(1, 2)) program.validates_every = program.steps / 3;
+  program.can_add_dry_runs = rng.chance(1, 2);
+  program.names_last_step = program.can_add_dry_runs || rng.chance(1, 4);
+  if (program.can_add_dry_runs && rng.chance(1, 2))
+    program.grain = program.units / (4U << rng.below(2));
+  if (program.can_add_dry_runs && rng.chance(1, 2)) program.validates_every = program.steps / 3;
   const std::uint64_t period =
       program.validates_every > 0 ? program.steps / 3 : program.epoch_steps;
   program.effort = {.cold = log_uniform(rng, 0.1, 5),

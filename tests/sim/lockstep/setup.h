@@ -74,7 +74,7 @@ struct Program {
   bool sets_seed = false;             // All workers begin with the same weights.
   std::uint64_t validates_every = 0;  // Steps between two validations inside an epoch. 0: none.
   std::uint64_t main_stops_at = 0;    // The main script ends after its validation at this step.
-  bool rehearses = false;             // As in protocol::Auditing.
+  bool can_add_dry_runs = false;      // As in protocol::Auditing.
   std::optional<std::uint64_t> parts_differ_from = {};  // First step whose parts do not add up.
   Effort effort = {};
 

@@ -32,7 +32,7 @@ protocol::Enroll enroll_of(const Setup& setup, WorkerId id, std::uint64_t proces
           .epoch_steps = program.epoch_steps,
           .last_step = program.names_last_step ? program.steps : 0,
           .checked_batch = program.multiple > 0 ? program.units : 0,
-          .auditing = {program.multiple > 0, program.rehearses, !program.rehearses}};
+          .auditing = {program.multiple > 0, program.can_add_dry_runs, !program.can_add_dry_runs}};
 }
 
 }  // namespace
@@ -152,7 +152,8 @@ Duration TestScript::warm_up() {
 }
 
 Duration TestScript::evaluation() const {
-  return own_steps(options_.id.value == 0 || !program_.rehearses ? program_.effort.evaluation : 0);
+  return own_steps(options_.id.value == 0 || !program_.can_add_dry_runs ? program_.effort.evaluation
+                                                                        : 0);
 }
 
 std::uint64_t TestScript::sync_step() const {
@@ -196,7 +197,7 @@ void TestScript::begin_phase() {
 Duration TestScript::begin_readings() {
   const core::lockstep::Assignment& assignment = worker_.script().assignment;
   const protocol::Audit& audit = assignment.audit;
-  if (audit.number != 0 && (audit.number != audited_.first || program_.rehearses)) {
+  if (audit.number != 0 && (audit.number != audited_.first || program_.can_add_dry_runs)) {
     const double squares = program_.garbage ? 0 : sum_of_squares(model_.weights());
     audited_ = {audit.number, static_cast<float>(1 + std::sqrt(squares))};
   }
@@ -303,7 +304,7 @@ bool TestScript::load() {
 
 // In a script's own loop, a reading takes the place of the dummy.
 Duration TestScript::time_of_pass() {
-  if (size_of_pass() == 0 && readings_ > Duration{} && !program_.rehearses) return {};
+  if (size_of_pass() == 0 && readings_ > Duration{} && !program_.can_add_dry_runs) return {};
   core::lockstep::Ranges parts = parts_of_pass();
   if (parts.empty()) parts = {{0, std::max(size_of_pass(), program_.effort.dummy)}};
   double work = 0;

@@ -43,7 +43,7 @@ void Barrier::update(BarrierView& view) const {
       if (replication_.replay.is_near(worker)) followers.near.insert(worker);
     } else {
       if (replication_.replay.can_follow(worker)) followers.possible.insert(worker);
-      if (best->worker && !scheduler_.rehearsals().is_level(worker, best->position.step) &&
+      if (best->worker && !scheduler_.dry_runs().is_level(worker, best->position.step) &&
           replication_.joiners.can_join(worker, *best->worker))
         followers.joiners.insert(worker);
     }
@@ -170,7 +170,7 @@ bool Barrier::outlasts_main_script(const BestReplica& best) const {
 void Barrier::complete(const BestReplica& best) {
   ends_.is_complete = true;
   const Member* const main = run_.roster.find(run_.roster.main());
-  if (main == nullptr || !main->is_willing() || main->state != MemberState::Current) return;
+  if (main == nullptr || !main->is_available() || main->state != MemberState::Current) return;
   if (best.position.step >= sync_step()) return;
   run_.findings.take(
       {protocol::Finding::Effect::Unchecked, "ended_without_main",
@@ -263,7 +263,7 @@ std::optional<Wait> Barrier::wait() const {
 bool Barrier::secure(bool is_patient, bool is_ok) {
   const bool is_settled = rounds_.is_empty() && unsettled(run_.roster).empty();
   if (!is_settled && (is_patient || snapshots_.is_fetching())) return false;
-  run_.guard.abandon_doubt();
+  run_.guard.abandon_outlier();
   BarrierView view{run_.roster, run_.progress, job_, ends_};
   update(view);
   const BarrierAction action = decide(view);

@@ -97,7 +97,7 @@ BarrierAction release_departing(const BarrierView& view) {
 std::optional<BarrierAction> await_late_main(const BarrierView& view) {
   const WorkerId id = view.roster.main();
   const Member* const main = view.roster.find(id);
-  if (main == nullptr || !main->is_willing() || main->has_state(view.best->position)) return {};
+  if (main == nullptr || !main->is_available() || main->has_state(view.best->position)) return {};
   if (main->state == MemberState::Back && view.followers.possible.contains(id))
     return BarrierAction{Next::Follow, {id}};
   const bool is_needed = !view.loop || view.best->position.step >= view.sync_step ||
@@ -114,7 +114,7 @@ BarrierAction revive(const BarrierView& view) {
   const EpochEnds ends = skipped_epochs(view.roster, {}, epoch);
   for (const WorkerId worker : view.roster.present()) {
     const Member& member = view.roster.at(worker);
-    if (member.is_willing() && member.is_idle() && member.report->epoch >= epoch)
+    if (member.is_available() && member.is_idle() && member.report->epoch >= epoch)
       return {Next::Revive, {worker}, ends};
   }
   return {Next::Revive, {}, ends};
@@ -137,7 +137,7 @@ BarrierAction end_epoch(const BarrierView& view) {
   const std::uint64_t run_epoch = best.position.step >= until ? epoch : kAfterTraining;
   BarrierAction action{Next::EndEpoch};
   for (const auto& [worker, member] : view.roster.all()) {
-    if (!member.is_willing() || !member.has_weights(best.position)) continue;
+    if (!member.is_available() || !member.has_weights(best.position)) continue;
     const std::uint64_t own = member.report->epoch;
     const bool is_waiting = member.told != protocol::EpochOver{epoch, until, run_epoch};
     if (is_waiting && best.worker && !view.copies.is_fetching && !view.copies.has_best)
@@ -291,7 +291,7 @@ std::optional<Loop> find_loop(const BarrierView& view) {
   std::optional<Loop> loop;
   for (const WorkerId worker : view.roster.present()) {
     const Member& member = view.roster.at(worker);
-    if (!member.is_willing() || !member.has_weights(view.best->position)) continue;
+    if (!member.is_available() || !member.has_weights(view.best->position)) continue;
     const Loop own{member.report->epoch, std::min(member.report->until, protocol::kMaxSteps)};
     // It is enough that one worker has found the end of a stream.
     const bool is_same_stream =
@@ -310,7 +310,7 @@ bool is_epoch_over(const BarrierView& view) {
 EpochEnds skipped_epochs(const Roster& roster, const Plan& plan, std::uint64_t epoch) {
   EpochEnds ends;
   for (const auto& [worker, member] : roster.all()) {
-    if (plan.shares.contains(worker) || !member.is_willing() || !member.is_idle()) continue;
+    if (plan.shares.contains(worker) || !member.is_available() || !member.is_idle()) continue;
     if (!member.catches_up() && member.report->epoch < epoch) ends.emplace_back(worker, epoch);
   }
   return ends;

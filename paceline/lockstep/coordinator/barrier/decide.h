@@ -60,7 +60,7 @@ struct BarrierView {
   Followers followers = {};
   std::uint64_t sync_step = 0;  // The next sync point.
   SyncPoints::Need main_needs = {};
-  std::optional<Proposal> proposal = {};  // Null while a rehearsal holds the barrier.
+  std::optional<Proposal> proposal = {};  // Null while a dry run holds the barrier.
 };
 
 struct BarrierAction {

@@ -47,7 +47,7 @@ SyncPoints::Need SyncPoints::need(const protocol::Position& best, bool is_epoch_
   const std::uint64_t last_epoch = std::min(run_epoch, trained_epoch_.value_or(run_epoch));
   const bool is_reached = is_epoch_over || is_at_sync_step || last_epoch < run_epoch;
   const Member* const main = run_.roster.find(run_.roster.main());
-  if (main == nullptr || !main->is_willing()) {
+  if (main == nullptr || !main->is_available()) {
     const Duration absent = run_.out.now() - absent_since_.value_or(run_.out.now());
     const bool may_return =
         !run_.liveness.is_gone(run_.roster.main()) && absent < run_.options.timeouts.start;
@@ -65,7 +65,7 @@ SyncPoints::Need SyncPoints::need(const protocol::Position& best, bool is_epoch_
 
 SyncPoints::Remark SyncPoints::note(Need need) {
   const Member* const main = run_.roster.find(run_.roster.main());
-  const bool is_absent = main == nullptr || !main->is_willing();
+  const bool is_absent = main == nullptr || !main->is_available();
   if (is_absent) waits_since_.reset();
   std::optional<Time>& since = is_absent ? absent_since_ : waits_since_;
   if (need.kind != Need::Kind::Nothing && !since) since = run_.out.now();

@@ -70,12 +70,12 @@ std::vector<WorkerId> Membership::follow_guard() {
   std::vector<WorkerId> banned;
   for (const WorkerId worker : roster_.present()) {
     Member& member = roster_.edit(worker);
-    member.is_benched = run_.guard.is_banned(worker) || run_.guard.suspect() == worker;
-    if (member.health == Health::Corrupt && member.is_benched) condemn(worker, Health::Corrupt);
+    member.is_quarantined = run_.guard.is_banned(worker) || run_.guard.suspect() == worker;
+    if (member.health == Health::Corrupt && member.is_quarantined) condemn(worker, Health::Corrupt);
     if (run_.guard.is_banned(worker) && worker != roster_.main()) banned.push_back(worker);
   }
   if (!run_.guard.suspect() || roster_.can_train(run_.progress.rule())) return banned;
-  run_.guard.abandon_doubt();
+  run_.guard.abandon_outlier();
   return follow_guard();
 }
 

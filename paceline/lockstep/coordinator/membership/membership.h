@@ -29,7 +29,7 @@ class Membership {
   void worsen(WorkerId worker, Health found);   // The worker may have left.
   void condemn(WorkerId worker, Health found);  // The copies of its replica are wrong too.
   void heal(WorkerId member) { roster_.edit(member).health = Health::Sound; }
-  void bench(WorkerId suspect) { roster_.edit(suspect).is_benched = true; }
+  void quarantine(WorkerId suspect) { roster_.edit(suspect).is_quarantined = true; }
   // Benches just the workers that the guard distrusts now. Returns those that must go.
   std::vector<WorkerId> follow_guard();
 

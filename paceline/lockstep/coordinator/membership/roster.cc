@@ -78,7 +78,7 @@ bool Roster::covers_a_batch(const protocol::PartRule& rule) const {
   sync::Batching batch;
   std::vector<sync::Capability> workers;
   for (const auto& [worker, member] : members_) {
-    if (member.is_benched || member.is_leaving || member.has_ended()) continue;
+    if (member.is_quarantined || member.is_leaving || member.has_ended()) continue;
     const protocol::Enroll& script = member.script;
     batch = batching_of(script, rule);
     if (script.capacity >= script.units) return true;
@@ -88,7 +88,7 @@ bool Roster::covers_a_batch(const protocol::PartRule& rule) const {
 }
 
 bool Roster::can_train(const protocol::PartRule& rule) const {
-  const auto is_able = [&](WorkerId id) { return !at(id).is_benched && !at(id).has_ended(); };
+  const auto is_able = [&](WorkerId id) { return !at(id).is_quarantined && !at(id).has_ended(); };
   const auto can_accumulate = [&](WorkerId id) {
     return is_able(id) && at(id).script.can_accumulate;
   };

@@ -54,7 +54,7 @@ struct Member {
   bool is_leaving = false;
   Health health = Health::Sound;
   MemberState state = MemberState::Current;
-  bool is_benched = false;  // The run does not trust its gradients now.
+  bool is_quarantined = false;  // The run does not trust its gradients now.
 
   // The report describes its replica, which does not change until the coordinator says so.
   bool is_idle() const { return report && (report->released >= assigned || report->has_ended); }
@@ -68,7 +68,7 @@ struct Member {
   bool has_weights(const protocol::Position& position) const;
   bool has_state(const protocol::Position& position) const;  // Weights and optimizer state.
   bool has_ended() const { return report && report->has_ended; }
-  bool is_willing() const { return report && !report->has_ended && !is_leaving; }
+  bool is_available() const { return report && !report->has_ended && !is_leaving; }
 };
 
 // Workers that must leave their epoch, each with the epoch that the run names to it.

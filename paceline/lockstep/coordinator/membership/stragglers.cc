@@ -102,7 +102,7 @@ double Stragglers::expected(WorkerId worker, const Wait& wait, double stretch) c
     const bool is_second = own.resizes.sizes().size() == 1 && own.resizes.sizes().front() != size;
     resize = is_second ? compiling : own.seconds_to_take(size);
   }
-  // A rehearsal has no update, and the first update makes the optimizer's state.
+  // A dry run has no update, and the first update makes the optimizer's state.
   if (run_.step_times.steps(worker) < kStepsToMeasure)
     resize += job_.budget.is_waived() ? kWarmUpSeconds : job_.budget.grace();
   // The others have a round of work left while they wait for a merge.

@@ -66,11 +66,11 @@ std::vector<protocol::Finding> Audits::review() {
   if (!attempt_) return {};
   const bool may_overflow = std::ranges::any_of(
       run_.roster.all(), [](const auto& member) { return member.second.script.scales_loss; });
-  const std::optional<Ruling> ruling = judge_.judge(*attempt_, steps_.begin, may_overflow);
-  if (!ruling) return {};
+  const std::optional<AuditDecision> decision = judge_.judge(*attempt_, steps_.begin, may_overflow);
+  if (!decision) return {};
   if (judge_.has_seen_count()) skips_.note_changing_loss();
-  if (ruling->workers_agree) note_agreement(attempt_->team());
-  return follow(*ruling);
+  if (decision->workers_agree) note_agreement(attempt_->team());
+  return follow(*decision);
 }
 
 void Audits::note_agreement(const AuditTeam& team) {
@@ -84,23 +84,23 @@ bool Audits::explains_drift() const {
   return attempt_ && !stats_.shared && !job_.situation.user.must_split;
 }
 
-std::vector<protocol::Finding> Audits::follow(Ruling ruling) {
-  using enum Ruling::Next;
-  run_.metrics.count_audit(ruling.audit_result, ruling.doubt);
-  if (ruling.next == Extend) attempt_->extend();
-  if (ruling.next == Enlarge) attempt_->enlarge();
-  if (ruling.next == Extend || ruling.next == Enlarge) return {};
-  if (ruling.next == End) {
-    schedule_.require(is_apart());  // Such an audit has compared no two workers.
+std::vector<protocol::Finding> Audits::follow(AuditDecision decision) {
+  using enum AuditDecision::Next;
+  run_.metrics.count_audit(decision.audit_result, decision.doubt);
+  if (decision.next == Extend) attempt_->extend();
+  if (decision.next == Enlarge) attempt_->enlarge();
+  if (decision.next == Extend || decision.next == Enlarge) return {};
+  if (decision.next == End) {
+    schedule_.require(is_background());  // Such an audit has compared no two workers.
     const Time now = run_.out.now();
     schedule_.end(std::max(run_.progress.step(), steps_.begin + 1), now, now - began_,
-                  !ruling.doubt.empty());
+                  !decision.doubt.empty());
   }
   attempt_.reset();
   protocol::PartRule rule = run_.progress.rule();
-  rule.audit_result = std::max(rule.audit_result, ruling.audit_result);
+  rule.audit_result = std::max(rule.audit_result, decision.audit_result);
   run_.progress.set_rule(rule);
-  return std::move(ruling.findings);
+  return std::move(decision.findings);
 }
 
 // ---- when ----
@@ -156,11 +156,12 @@ bool Audits::order_last(const Plan& next) {
 }
 
 bool Audits::needs_barrier(std::uint64_t step) const {
-  return is_apart() ? !attempt_->complete().empty() : is_due(job_.plan, step);
+  return is_background() ? !attempt_->complete().empty() : is_due(job_.plan, step);
 }
 
 bool Audits::keeps_plan(std::uint64_t step) const {
-  if (is_apart() || step != steps_.begin + steps_.count || !is_due(job_.plan, step)) return false;
+  if (is_background() || step != steps_.begin + steps_.count || !is_due(job_.plan, step))
+    return false;
   return attempt_ ? !attempt_->is_handed_out() : !run_.step_times.of(*fastest(job_.plan));
 }
 
@@ -186,7 +187,7 @@ AuditTeam Audits::team_of(const Plan& plan, WorkerId trainer) const {
   AuditTeam team{.trainer = trainer,
                  .capacity = batch.samples,
                  .batch = batch,
-                 .rehearses = job_.script.auditing.rehearses,
+                 .can_add_dry_runs = job_.script.auditing.can_add_dry_runs,
                  .reads_alone = job_.script.auditing.has_private_samples};
   const std::optional<sync::StepTime> best = run_.step_times.of(trainer);
   for (const auto& [worker, share] : plan.shares) {
@@ -204,7 +205,7 @@ AuditStep Audits::step_for(AuditOrders orders, WorkerId trainer, bool may_share)
   AuditStep step{.orders = std::move(orders)};
   sync::Batching batch = job_.situation.batch;
   const auto is_free = [&](WorkerId id) {
-    return job_.script.auditing.rehearses || step.orders.at(id).tasks.empty();
+    return job_.script.auditing.can_add_dry_runs || step.orders.at(id).tasks.empty();
   };
   std::vector<WorkerId> workers;
   std::vector<sync::Capability> abilities;
@@ -236,7 +237,7 @@ double Audits::cost(const Plan& plan, bool is_last) const {
   AuditTeam team = team_of(plan, *trainer);
   if (team.auditors.empty()) return 0;
   AuditAttempt attempt(0, std::move(team), judge_.wants_large_parts());
-  if (!is_last && !attempt.team().rehearses) attempt.spare_trainer();
+  if (!is_last && !attempt.team().can_add_dry_runs) attempt.spare_trainer();
   double seconds = 0;
   while (!attempt.is_handed_out()) {
     const AuditStep step = step_for(attempt.next_orders(), *trainer, is_last);
@@ -264,7 +265,7 @@ AuditStep Audits::continue_attempt(std::uint64_t step) {
   const AuditStep next = step_for(AuditAttempt(*attempt_).next_orders(), trainer, may_share);
   const bool is_worth_it = (is_last && may_share && job_.script.last_step > 0) ||
                            is_affordable(next.seconds - job_.budget.step_alone());
-  const bool is_away = !attempt_->team().rehearses && !next.orders.at(trainer).tasks.empty();
+  const bool is_away = !attempt_->team().can_add_dry_runs && !next.orders.at(trainer).tasks.empty();
   if (is_away && (next.shares.empty() || !is_worth_it)) attempt_->spare_trainer();
   ++steps_.count;
   return step_for(attempt_->next_orders(), trainer, may_share);
@@ -301,10 +302,10 @@ void Audits::note_shared(std::uint64_t begin, std::uint64_t end) {
   run_.metrics.set_shared({begin, end - begin});
 }
 
-// ---- apart ----
+// ---- audits in the background ----
 
 // Whole batches need an audit only for a loop that may pick its data by its position.
-bool Audits::is_due_apart(const Plan& plan) const {
+bool Audits::is_due_in_background(const Plan& plan) const {
   const bool may_harm = plan.mode != protocol::Mode::Whole ||
                         (job_.script.auditing.may_count && !job_.situation.user.must_split);
   return plan.shares.size() > 1 && may_harm && can_compare() &&
@@ -312,24 +313,24 @@ bool Audits::is_due_apart(const Plan& plan) const {
 }
 
 // The main script prints and saves, so it should make the real steps.
-void Audits::begin_apart(const Plan& plan, std::uint64_t step) {
+void Audits::begin_in_background(const Plan& plan, std::uint64_t step) {
   const WorkerId main = run_.roster.main();
   const bool main_trains = plan.shares.contains(main) && holds_batch(run_.roster.at(main).script);
   const std::optional<WorkerId> trainer = main_trains ? main : fastest(plan);
   AuditTeam team = team_of(plan, trainer.value_or(main));
-  team.is_apart = team.reads_alone = true;
+  team.is_background = team.reads_alone = true;
   begin(std::move(team), step);
   if (!trainer) follow(judge_.give_up(kTooLarge));
 }
 
-AuditOrders Audits::orders_apart() {
-  return is_apart() && !attempt_->is_handed_out() ? attempt_->next_orders() : AuditOrders();
+AuditOrders Audits::background_orders() {
+  return is_background() && !attempt_->is_handed_out() ? attempt_->next_orders() : AuditOrders();
 }
 
-bool Audits::cancel_apart() {
-  const bool was_apart = is_apart();
-  if (was_apart) follow(judge_.give_up("a worker of the audit was lost"));
-  return was_apart;
+bool Audits::cancel_background() {
+  const bool was_background = is_background();
+  if (was_background) follow(judge_.give_up("a worker of the audit was lost"));
+  return was_background;
 }
 
 }  // namespace paceline::core::lockstep

@@ -52,13 +52,13 @@ class Audits {
   void note_shared(std::uint64_t begin, std::uint64_t end);  // The plan has got these steps.
   bool has_shared() const { return schedule_.has_shared(); }
 
-  // ---- apart, at a barrier
-  bool is_due_apart(const Plan& plan) const;
-  void begin_apart(const Plan& plan, std::uint64_t step);
-  AuditOrders orders_apart();
-  bool is_apart() const { return attempt_ && attempt_->team().is_apart; }
+  // ---- audits in the background, at a barrier
+  bool is_due_in_background(const Plan& plan) const;
+  void begin_in_background(const Plan& plan, std::uint64_t step);
+  AuditOrders background_orders();
+  bool is_background() const { return attempt_ && attempt_->team().is_background; }
   WorkerId trainer() const { return attempt_->team().trainer; }
-  bool cancel_apart();  // False: there is no such audit.
+  bool cancel_background();  // False: there is no such audit.
 
  private:
   bool can_compare() const;
@@ -72,7 +72,7 @@ class Audits {
   void begin(AuditTeam team, std::uint64_t step);
   AuditStep continue_attempt(std::uint64_t step);
   void note_agreement(const AuditTeam& team);
-  std::vector<protocol::Finding> follow(Ruling ruling);
+  std::vector<protocol::Finding> follow(AuditDecision decision);
 
   RunState& run_;
   const Job& job_;

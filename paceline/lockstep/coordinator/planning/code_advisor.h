@@ -8,7 +8,7 @@
 
 namespace paceline::core::lockstep {
 
-// Watches the stalls of a run without a code, and sets SplitStats::advice while a gradient code
+// Watches the stalls of a run without a code, and sets LockstepStats::advice while a gradient code
 // would be clearly faster. bench/straggler_map.py compares the advice with simulated codes.
 class CodeAdvisor {
  public:

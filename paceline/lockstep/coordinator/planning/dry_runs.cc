@@ -1,23 +1,24 @@
+#include "paceline/lockstep/coordinator/planning/dry_runs.h"
+
 #include <algorithm>
 
 #include "paceline/base/text.h"
-#include "paceline/lockstep/coordinator/planning/rehearsals.h"
 
 namespace paceline::core::lockstep {
 
-// The main script would print the losses of its rehearsals.
-bool Rehearsals::can_calibrate(WorkerId member) const {
+// The main script would print the losses of its dry runs.
+bool DryRuns::can_calibrate(WorkerId member) const {
   return job_.script.auditing.is_possible && member != run_.roster.main();
 }
 
 // A new process needs the warm-up, also on a known machine. The user's own mode needs no speeds.
-bool Rehearsals::needs_calibration(WorkerId member) const {
+bool DryRuns::needs_calibration(WorkerId member) const {
   if (!can_calibrate(member) || calibrated_.contains(member)) return false;
   const bool is_cold = run_.roster.at(member).report->released == 0 && !orders_.contains(member);
   return is_cold || (!run_.step_times.of(member) && !job_.situation.user.wants_all_workers());
 }
 
-void Rehearsals::calibrate(WorkerId member) {
+void DryRuns::calibrate(WorkerId member) {
   const sync::Batching& batch = job_.situation.batch;
   const std::uint64_t most = std::min(batch.samples, run_.roster.at(member).script.capacity);
   const std::uint64_t small = batch.small_part() <= most ? batch.small_part() : batch.least;
@@ -31,16 +32,16 @@ void Rehearsals::calibrate(WorkerId member) {
 }
 
 // A framework's loop keeps no count, so it can join after any step.
-void Rehearsals::order(WorkerId member, protocol::Audit audit) {
+void DryRuns::order(WorkerId member, protocol::Audit audit) {
   const std::uint64_t step = run_.roster.at(member).report->position.step;
   Order& last = orders_[member];
-  const std::uint64_t windows = job_.script.auditing.rehearses ? 1 : audit.tasks.size();
+  const std::uint64_t windows = job_.script.auditing.can_add_dry_runs ? 1 : audit.tasks.size();
   audit.rule = run_.progress.rule();
   last = {audit, run_.out.now(), step, (last.own_step == step ? last.level_step : step) + windows};
   run_.out.send(worker_node(member), std::move(audit));
 }
 
-void Rehearsals::take(WorkerId worker, const protocol::Sketch& sketch) {
+void DryRuns::take(WorkerId worker, const protocol::Sketch& sketch) {
   if (!orders_.contains(worker) || orders_[worker].open.number != sketch.audit) return;
   std::vector<protocol::Audit::Task>& tasks = orders_[worker].open.tasks;
   const auto task = std::ranges::find(tasks, sketch.task, &protocol::Audit::Task::index);
@@ -49,16 +50,16 @@ void Rehearsals::take(WorkerId worker, const protocol::Sketch& sketch) {
   tasks.erase(task);
 }
 
-void Rehearsals::forget(WorkerId worker) {
+void DryRuns::forget(WorkerId worker) {
   orders_.erase(worker);
   calibrated_.erase(worker);
 }
 
-bool Rehearsals::cancel(std::uint64_t step) {
+bool DryRuns::cancel(std::uint64_t step) {
   return std::erase_if(orders_, [&](const auto& entry) { return is_busy(entry.first, step); }) > 0;
 }
 
-bool Rehearsals::is_busy(WorkerId worker, std::uint64_t step) const {
+bool DryRuns::is_busy(WorkerId worker, std::uint64_t step) const {
   constexpr Duration kLongestOrder = std::chrono::minutes(20);  // A compiler may be very slow.
   if (!orders_.contains(worker) || job_.plan.shares.contains(worker)) return false;
   const Order& order = orders_.at(worker);
@@ -66,28 +67,28 @@ bool Rehearsals::is_busy(WorkerId worker, std::uint64_t step) const {
          run_.out.now() < order.sent + kLongestOrder;
 }
 
-bool Rehearsals::is_level(WorkerId worker, std::uint64_t step) const {
-  return !job_.script.auditing.rehearses && orders_.contains(worker) &&
+bool DryRuns::is_level(WorkerId worker, std::uint64_t step) const {
+  return !job_.script.auditing.can_add_dry_runs && orders_.contains(worker) &&
          orders_.at(worker).level_step == step;
 }
 
-bool Rehearsals::needs_barriers(std::uint64_t step) const {
+bool DryRuns::needs_barriers(std::uint64_t step) const {
   return std::ranges::any_of(orders_,
                              [&](const auto& entry) { return entry.second.level_step >= step; });
 }
 
 // By default only a run with short steps waits. Otherwise an equal machine has had time enough.
-bool Rehearsals::holds_barrier(std::uint64_t step) const {
+bool DryRuns::holds_barrier(std::uint64_t step) const {
   constexpr Duration kWaitIfWanted = std::chrono::seconds(10);
   Duration patience = from_seconds(
-      job_.script.auditing.rehearses ? 0 : job_.budget.grace() - job_.budget.step_alone());
+      job_.script.auditing.can_add_dry_runs ? 0 : job_.budget.grace() - job_.budget.step_alone());
   if (job_.situation.user.wants_all_workers()) patience = kWaitIfWanted;
   if (!run_.options.takes_over || run_.findings.must_wait()) patience = kLongestStall;
   return std::ranges::any_of(orders_, [&](const auto& entry) {
     const auto& [worker, order] = entry;
     const Member& member = run_.roster.at(worker);
     if (order.level_step != step || run_.out.now() >= order.sent + patience) return false;
-    return member.is_willing() &&
+    return member.is_available() &&
            (is_busy(worker, step) || member.report->epoch + 1 < run_.progress.loop().epoch);
   });
 }

@@ -8,18 +8,18 @@
 
 namespace paceline::core::lockstep {
 
-// A rehearsal is a pass that changes nothing. A worker makes it while the others train, so the
-// worker may be as slow as it likes. Three small rehearsals *calibrate* a newcomer: they warm it up
+// A dry run is a pass that changes nothing. A worker makes it while the others train, so the
+// worker may be as slow as it likes. Three small dry runs *calibrate* a newcomer: they warm it up
 // and show its speed. Their second size makes a compiler accept all sizes. Before a run merges, its
-// audit consists of rehearsals too.
+// audit consists of dry runs too.
 //
-// A script's own loop may count its iterations. Its count stays right if it rehearses as often as
-// the others step. The worker is then *level*, and the run holds a barrier so that it can join.
+// A script's own loop may count its iterations. Its count stays right if it makes as many dry runs
+// as the others step. The worker is then *level*, and the run holds a barrier so that it can join.
 //
-// Invariant: the run waits for a rehearsal only at that barrier, and only with a deadline.
-class Rehearsals {
+// Invariant: the run waits for a dry run only at that barrier, and only with a deadline.
+class DryRuns {
  public:
-  Rehearsals(RunState& run, const Job& job) : run_(run), job_(job) {}
+  DryRuns(RunState& run, const Job& job) : run_(run), job_(job) {}
 
   bool can_calibrate(WorkerId member) const;
   bool needs_calibration(WorkerId member) const;

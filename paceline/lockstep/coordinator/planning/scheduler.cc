@@ -127,26 +127,26 @@ void Scheduler::renew_trials() {
     // A calibration costs the others nothing, but a trial may be as slow as the last one.
     const double step =
         run_.step_times.of(worker).value_or(sync::StepTime{}).of(situation_.batch.least);
-    const bool is_affordable = rehearsals_.can_calibrate(worker) || 3 * step < job_.budget.credit();
+    const bool is_affordable = dry_runs_.can_calibrate(worker) || 3 * step < job_.budget.credit();
     if (plan_.shares.contains(worker) || member.state != MemberState::Current) {
       run_.step_times.takes_part(worker);
     } else if (run_.links.is_known(worker) && is_affordable &&
-               !rehearsals_.is_busy(worker, rounds_.next_step()) &&
+               !dry_runs_.is_busy(worker, rounds_.next_step()) &&
                run_.step_times.sits_out(worker, run_.out.now(), situation_,
                                         run_.links.of(worker))) {
       situation_.corrections = {};
-      rehearsals_.allow_calibration(worker);
+      dry_runs_.allow_calibration(worker);
     }
   }
 }
 
 void Scheduler::calibrate_newcomers() {
   for (const auto& [worker, member] : run_.roster.all()) {
-    if (plan_.shares.contains(worker) || !member.is_willing() || !member.is_idle()) continue;
-    if (member.catches_up() || !rehearsals_.needs_calibration(worker)) continue;
-    if (rehearsals_.is_busy(worker, rounds_.next_step()) || audits_.is_apart()) continue;
+    if (plan_.shares.contains(worker) || !member.is_available() || !member.is_idle()) continue;
+    if (member.catches_up() || !dry_runs_.needs_calibration(worker)) continue;
+    if (dry_runs_.is_busy(worker, rounds_.next_step()) || audits_.is_background()) continue;
     members_.rejoin(worker);  // A newcomer that was too slow for its audit is no straggler.
-    rehearsals_.calibrate(worker);
+    dry_runs_.calibrate(worker);
   }
 }
 
@@ -161,7 +161,7 @@ void Scheduler::drop(WorkerId worker) {
 void Scheduler::remove(WorkerId member, std::optional<Failure> failure) {
   members_.remove(member, std::move(failure));
   audits_.forget(member);
-  rehearsals_.forget(member);
+  dry_runs_.forget(member);
   drop(member);
 }
 
@@ -184,7 +184,7 @@ void Scheduler::begin_rounds(const protocol::Position& position, std::uint64_t u
   rounds_.begin_at(position);
   accounting_.begin_rounds();
   calibrate_newcomers();
-  if (rehearsals_.needs_barriers(position.step + 1) && !merges(plan_.mode)) plan_.steps = 1;
+  if (dry_runs_.needs_barriers(position.step + 1) && !merges(plan_.mode)) plan_.steps = 1;
   assign(until);
   review_idle_links();
 }
@@ -200,7 +200,7 @@ void Scheduler::continue_rounds(std::uint64_t until) {
 bool Scheduler::is_anybody_due() const {
   return std::ranges::any_of(run_.roster.behind(), [&](WorkerId worker) {
     const Member& member = run_.roster.at(worker);
-    if (member.is_benched || !member.is_willing()) return false;
+    if (member.is_quarantined || !member.is_available()) return false;
     if (worker == run_.roster.main() && replication_.replay.is_out_of_room(worker)) return true;
     if (member.state == MemberState::Follows) return replication_.replay.is_near(worker);
     return member.is_idle() && member.report->epoch >= run_.progress.loop().epoch;
@@ -211,7 +211,7 @@ bool Scheduler::is_anybody_due() const {
 bool Scheduler::can_continue() {
   const std::uint64_t step = rounds_.next_step();
   const Duration age = run_.out.now() - chosen_at_;
-  if (audits_.needs_barrier(step) || rehearsals_.needs_barriers(step)) return false;
+  if (audits_.needs_barrier(step) || dry_runs_.needs_barriers(step)) return false;
   // A barrier costs a lone worker next to nothing, and a newcomer would wait for a round in
   // reserve.
   const bool is_long = plan_.step_seconds > kLongStepSeconds || job_.budget.step_alone() == 0;
@@ -262,8 +262,8 @@ std::vector<Candidate> Scheduler::candidates(const BestReplica* best) {
   std::vector<Candidate> found;
   for (const auto& [worker, member] : run_.roster.all()) {
     std::optional<Candidate> candidate = run_.candidate(worker, situation_.batch);
-    if (!candidate || !member.is_willing() || member.is_benched) continue;
-    if (rehearsals_.is_busy(worker, step)) continue;
+    if (!candidate || !member.is_available() || member.is_quarantined) continue;
+    if (dry_runs_.is_busy(worker, step)) continue;
     candidate->has_base = source && log.leads(log.base_of(worker), log.base_of(*source));
     if (best != nullptr) {
       candidate->has_weights = member.has_weights(best->position);
@@ -289,8 +289,8 @@ std::vector<Candidate> Scheduler::trainers() {
 // A worker of unknown speed is calibrated first, while the others train. But workers that are ready
 // together meet in the first audit at once. It times them too, and they need no state transfer.
 bool Scheduler::may_be_planned(const Candidate& worker, std::span<const Candidate> all) const {
-  if (audits_.is_apart()) return worker.id == audits_.trainer();
-  if (!rehearsals_.needs_calibration(worker.id)) return true;
+  if (audits_.is_background()) return worker.id == audits_.trainer();
+  if (!dry_runs_.needs_calibration(worker.id)) return true;
   if (!worker.has_weights && !job_.is_at_start(run_.progress)) return false;
   const double credit = std::max(0.0, job_.budget.credit());
   if (worker.bound) {
@@ -303,7 +303,7 @@ bool Scheduler::may_be_planned(const Candidate& worker, std::span<const Candidat
                     worker.link.seconds(situation_.bytes(situation_.lossless()));
   if (!situation_.backend(all).empty())
     exchange = std::min(exchange, situation_.corrections.gradient_seconds(situation_, all));
-  return exchange * (job_.script.auditing.rehearses ? 2 : 3) < credit;
+  return exchange * (job_.script.auditing.can_add_dry_runs ? 2 : 3) < credit;
 }
 
 bool Scheduler::is_plan_present(std::span<const Candidate> candidates) const {
@@ -368,7 +368,8 @@ std::optional<Plan> Scheduler::next_plan(std::span<const Candidate> candidates,
   std::erase_if(ready, [&](const Candidate& one) { return !may_be_planned(one, candidates); });
   std::optional<Plan> plan = low_rank_.trial(ready);
   if (!plan) plan = affordable_plan(std::move(ready), current);
-  if (!plan && !audits_.is_apart()) plan = run_.options.choose(situation_, candidates, current);
+  if (!plan && !audits_.is_background())
+    plan = run_.options.choose(situation_, candidates, current);
   if (plan) replication_.joiners.leave_room(*plan);
   // Even a lone worker sends its gradients if a straggler will replay them.
   if (plan && plan->mode == protocol::Mode::Alone && replication_.replay.needs_means()) {
@@ -381,22 +382,24 @@ std::optional<Plan> Scheduler::next_plan(std::span<const Candidate> candidates,
 
 std::optional<Proposal> Scheduler::propose(const BestReplica& best) {
   const std::uint64_t step = best.position.step;
-  if (rehearsals_.holds_barrier(step)) return std::nullopt;
+  if (dry_runs_.holds_barrier(step)) return std::nullopt;
   review_audit();
-  for (auto& [worker, order] : audits_.orders_apart()) rehearsals_.order(worker, std::move(order));
-  const auto is_busy = [&](WorkerId id) { return rehearsals_.is_busy(id, step); };
-  if (audits_.is_apart() && std::ranges::none_of(run_.roster.present(), is_busy))
-    audits_.cancel_apart();
+  for (auto& [worker, order] : audits_.background_orders())
+    dry_runs_.order(worker, std::move(order));
+  const auto is_busy = [&](WorkerId id) { return dry_runs_.is_busy(id, step); };
+  if (audits_.is_background() && std::ranges::none_of(run_.roster.present(), is_busy))
+    audits_.cancel_background();
   const std::vector<Candidate> all = candidates(&best);
   std::optional<Plan> plan = next_plan(all, step);
-  if (!plan) return audits_.cancel_apart() || rehearsals_.cancel(step) ? propose(best) : Proposal{};
+  if (!plan)
+    return audits_.cancel_background() || dry_runs_.cancel(step) ? propose(best) : Proposal{};
   if (is_plan_present(all) && audits_.order_last(*plan)) plan = plan_;
   if (audits_.is_due(*plan, step)) {
     plan->is_trial |= plan->mode == protocol::Mode::Coded;
     plan->mode = protocol::Mode::Exact;  // A code cannot move a reader's part to another worker.
     plan->slots.clear();
-  } else if (audits_.is_due_apart(*plan)) {
-    audits_.begin_apart(*plan, step);
+  } else if (audits_.is_due_in_background(*plan)) {
+    audits_.begin_in_background(*plan, step);
     return propose(best);
   }
   return Proposal{plan, all, broadcast(*plan, best, all)};
@@ -443,7 +446,7 @@ void Scheduler::adopt(Plan plan, std::span<const Candidate> candidates) {
   }
   const Plan before = std::exchange(plan_, std::move(plan));
   for (const auto& [worker, share] : before.shares) {
-    if (!plan_.shares.contains(worker) && !audits_.is_apart()) audits_.forget(worker);
+    if (!plan_.shares.contains(worker) && !audits_.is_background()) audits_.forget(worker);
   }
   chosen_at_ = run_.out.now();
   if (plan_.is_provisional && !provisional_since_) provisional_since_ = chosen_at_;
@@ -453,16 +456,16 @@ void Scheduler::adopt(Plan plan, std::span<const Candidate> candidates) {
   run_.metrics.set_plan(plan_, candidates, low_rank_.around(plan_.code.coding.spec));
   const bool will_last = !plan_.is_trial && !is_anybody_behind && !run_.guard.suspect();
   const bool knows_all =
-      !audits_.is_apart() && std::ranges::all_of(run_.roster.present(), [&](WorkerId id) {
-        return run_.roster.at(id).report && !rehearsals_.needs_calibration(id) &&
-               !rehearsals_.is_busy(id, run_.progress.step());
+      !audits_.is_background() && std::ranges::all_of(run_.roster.present(), [&](WorkerId id) {
+        return run_.roster.at(id).report && !dry_runs_.needs_calibration(id) &&
+               !dry_runs_.is_busy(id, run_.progress.step());
       });
   if (will_last && (plan_.shares.size() > 1 || knows_all)) explain_plan(candidates);
   if (!exchanges_gradients(plan_.mode)) blame_links(before);
   // The others wait for the dummy batches of a main script that sits out. The rule lets it cut
   // them.
   const WorkerId main = run_.roster.main();
-  if (before.shares.contains(main) && !plan_.shares.contains(main) && !audits_.is_apart())
+  if (before.shares.contains(main) && !plan_.shares.contains(main) && !audits_.is_background())
     run_.out.send(worker_node(main), protocol::Audit{.rule = run_.progress.rule()});
   const auto is_trusted = [&](const auto& share) { return run_.machines.is_trusted(share.first); };
   if (std::ranges::any_of(plan_.shares, is_trusted)) return;

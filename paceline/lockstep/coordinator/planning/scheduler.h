@@ -8,8 +8,8 @@
 #include "paceline/lockstep/coordinator/barrier/decide.h"
 #include "paceline/lockstep/coordinator/planning/accounting.h"
 #include "paceline/lockstep/coordinator/planning/code_advisor.h"
+#include "paceline/lockstep/coordinator/planning/dry_runs.h"
 #include "paceline/lockstep/coordinator/planning/low_rank.h"
-#include "paceline/lockstep/coordinator/planning/rehearsals.h"
 #include "paceline/lockstep/coordinator/planning/speedometer.h"
 #include "paceline/lockstep/coordinator/rounds/rounds.h"
 
@@ -33,7 +33,7 @@ class Scheduler {
         stragglers_(stragglers) {}
 
   const Audits& audits() const { return audits_; }
-  const Rehearsals& rehearsals() const { return rehearsals_; }
+  const DryRuns& dry_runs() const { return dry_runs_; }
   LowRank& low_rank() { return low_rank_; }
   Speedometer& speedometer() { return speedometer_; }
 
@@ -41,7 +41,7 @@ class Scheduler {
   void take(WorkerId worker, const protocol::Probe& answer);
   void take(WorkerId worker, const protocol::Sketch& sketch) {
     audits_.take(worker, sketch);
-    rehearsals_.take(worker, sketch);
+    dry_runs_.take(worker, sketch);
     low_rank_.take(sketch);
   }
   void take(WorkerId worker, const protocol::Costs& costs) {
@@ -61,7 +61,7 @@ class Scheduler {
   void continue_rounds(std::uint64_t until);
 
   // ---- at a barrier
-  // Returns null while a rehearsal holds the barrier.
+  // Returns null while a dry run holds the barrier.
   std::optional<Proposal> propose(const BestReplica& best);
   void adopt(Plan plan, std::span<const Candidate> candidates);
   void restart_with(std::optional<WorkerId> worker);  // The plan has at most this worker.
@@ -97,7 +97,7 @@ class Scheduler {
   Rounds& rounds_;
   const Stragglers& stragglers_;
   Audits audits_{run_, job_};
-  Rehearsals rehearsals_{run_, job_};
+  DryRuns dry_runs_{run_, job_};
   Accounting accounting_{run_, job_, replication_, audits_};
   CodeAdvisor advisor_{run_, job_};
   LowRank low_rank_{run_, job_};

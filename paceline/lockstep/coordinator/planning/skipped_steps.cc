@@ -76,7 +76,7 @@ void SkippedSteps::publish() {
                                              : "no later audit has shown that this does no harm";
   const char* const fix =
       "Use paceline.steps() for limits and schedules. A call of paceline.prepare() can then take "
-      "keeps_count=False";
+      "depends_on_iteration_count=False";
   metrics_.add_unchecked({kSkippedSteps, cat(list_some(doubted), ", and ", why, ". ", fix)});
 }
 

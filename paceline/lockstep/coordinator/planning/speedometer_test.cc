@@ -31,8 +31,8 @@ double speedup_after(const std::optional<RunStats>& inherited) {
 
 TEST(Speedometer, ANewLeaderCountsNoBatchWithoutItsTime) {
   EXPECT_NEAR(speedup_after(std::nullopt), 1, 1e-3);
-  EXPECT_NEAR(speedup_after(RunStats{.now = seconds(10), .split = SplitStats{}}), 1, 1e-3);
-  const SplitStats twice_as_fast{.times = {.steps = 10, .alone = 5}};
+  EXPECT_NEAR(speedup_after(RunStats{.now = seconds(10), .split = LockstepStats{}}), 1, 1e-3);
+  const LockstepStats twice_as_fast{.times = {.steps = 10, .alone = 5}};
   EXPECT_NEAR(speedup_after(RunStats{.started = seconds(10), .split = twice_as_fast}), 0.75, 1e-3);
 }
 

@@ -159,7 +159,7 @@ void Replayer::follow(WorkerId worker) {
 CatchUpStep Replayer::next(WorkerId id) {
   if (!followers_.contains(id)) return CatchUpStep::Wait;
   const Member& member = run_.roster.at(id);
-  if (member.state != MemberState::Follows || !member.is_willing()) return CatchUpStep::Fail;
+  if (member.state != MemberState::Follows || !member.is_available()) return CatchUpStep::Fail;
   Follower& follower = followers_.at(id);
   return follower.replica ? next_for_replay(id, follower) : next_for_copy(id, follower);
 }

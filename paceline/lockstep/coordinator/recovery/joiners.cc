@@ -49,7 +49,7 @@ CatchUpStep Joiners::join(WorkerId worker, WorkerId source) {
   if (!is_busy()) {
     weights_ = best.weights;
     for (const auto& [id, member] : run_.roster.all()) {
-      if (member.is_willing() && member.has_weights(best))
+      if (member.is_available() && member.has_weights(best))
         run_.out.send(worker_node(id), protocol::Rebase{weights_});
     }
     snapshots_.forget(source);  // An open fetch has older weights.
@@ -65,7 +65,7 @@ CatchUpStep Joiners::next(WorkerId id) {
   Stage& stage = stages_[id];
   const bool was_queued = stage == Stage::Queued;
   const bool joins = member.state == MemberState::Joins;
-  if (!joins || !member.is_willing() || id == run_.roster.main()) stage = Stage::Done;
+  if (!joins || !member.is_available() || id == run_.roster.main()) stage = Stage::Done;
   const CatchUpStep step = member.is_idle() ? advance(id, stage) : CatchUpStep::Wait;
   if (stage != Stage::Done) return step;
   if (joins ? was_queued : job_.plan.shares.contains(id)) forget(id);

@@ -18,7 +18,7 @@ Repairs::Needs Repairs::take(const ClosedRound& closed, bool audit_explains_drif
   const DriftCheck::Comparison& comparison = closed.comparison;
   if (comparison.corrupt) {
     members_.condemn(*comparison.corrupt, Health::Corrupt);
-    run_.guard.convict(
+    run_.guard.record_strike(
         *comparison.corrupt, AlertKind::Drift,
         "has corrupted its own weights after an exchange. It gets a copy from a healthy "
         "worker, and no garbage has reached the others");

@@ -80,7 +80,7 @@ WorkerId StateTransfers::nearest() const {
 std::optional<WorkerId> StateTransfers::find_keeper() const {
   for (const WorkerId worker : run_.roster.present()) {
     const Member& member = run_.roster.at(worker);
-    const bool is_fit = member.is_willing() && member.is_idle() && !member.is_benched &&
+    const bool is_fit = member.is_available() && member.is_idle() && !member.is_quarantined &&
                         member.state != MemberState::Joins;
     if (is_fit && run_.roster.is_remote(worker) && run_.links.is_known(worker)) return worker;
   }

@@ -253,7 +253,7 @@ void Rounds::screen(Round& round) {
 void Rounds::doubt(WorkerId worker, const Round& round) {
   const Ranges& covers = round.assign.covers;
   doubted_ = covers.empty() ? 0 : covers.back().begin + covers.back().count;
-  members_.bench(worker);
+  members_.quarantine(worker);
 }
 
 // A script that ends its step without a gradient has skipped its samples on purpose.
@@ -339,7 +339,7 @@ void Rounds::review(const Round& closed) {
     const Ranges& covers = round.assign.covers;
     return &round != &closed && !covers.empty() && covers.front().begin < doubted_;
   };
-  if (std::ranges::none_of(open_.all, has_evidence)) run_.guard.close_doubt();
+  if (std::ranges::none_of(open_.all, has_evidence)) run_.guard.resolve_outlier();
 }
 
 }  // namespace paceline::core::lockstep

@@ -39,7 +39,7 @@ void Metrics::begin_phase(const protocol::Enroll& script) {
 
 // The next audit covers only its own phase, so the doubts of this one become final.
 void Metrics::end_phase() {
-  SplitStats& split = *stats_.split;
+  LockstepStats& split = *stats_.split;
   split.unchecked = assess(stats_).unchecked;
   split.audits = {split.audits.passed, split.audits.failed};
   split.has_sliced = false;
@@ -100,7 +100,7 @@ void Metrics::count_checkpoint(const Saved& saved, bool is_final) {
 
 void Metrics::write_line() {
   const double seconds = to_seconds(out_.now() - stats_.started);
-  const SplitStats& split = *stats_.split;
+  const LockstepStats& split = *stats_.split;
   nlohmann::ordered_json line{{"seconds", seconds},
                               {"version", stats_.version},
                               {"samples", nullptr},

@@ -35,7 +35,7 @@ std::optional<sync::StepTime> StepTimes::of(WorkerId worker) const {
     slope = std::max(slope / 2,
                      (best.seconds - shortest.seconds) / (best.positions - shortest.positions));
   }
-  const double update = trial.steps == 0 ? shortest.seconds / 4 : 0;  // A rehearsal has none.
+  const double update = trial.steps == 0 ? shortest.seconds / 4 : 0;  // A dry run has none.
   return sync::StepTime{update + std::max(0.0, best.seconds - slope * best.positions), slope};
 }
 

@@ -71,7 +71,7 @@ void Quarantine::settled(std::span<const PendingPush> pushes) {
   std::erase_if(doubted_, [&](const Batch& batch) { return ledger_.is_settled(batch); });
   const std::optional<WorkerId> suspect = guard_.suspect();
   if (!suspect || !doubted_.empty()) return;
-  guard_.close_doubt();
+  guard_.resolve_outlier();
   if (is_removed(*suspect)) expelled_.push_back(*suspect);
 }
 
@@ -90,9 +90,10 @@ void Quarantine::count_failures(std::span<const PendingPush> pushes) {
     if (found == failed_.end() || found->second < 2) continue;
     const WorkerId worker = found->first;
     --found->second;
-    guard_.convict(worker, AlertKind::Outlier,
-                   "had no finite gradient, several times in a row. Other workers trained its "
-                   "samples without trouble");
+    guard_.record_strike(
+        worker, AlertKind::Outlier,
+        "had no finite gradient, several times in a row. Other workers trained its "
+        "samples without trouble");
     if (!guard_.is_banned(worker)) continue;
     if (is_main(worker)) main_waits_in_ = ledger_.samples();
     expelled_.push_back(worker);
@@ -101,7 +102,7 @@ void Quarantine::count_failures(std::span<const PendingPush> pushes) {
 
 // The main script gets one more step, because the others may have left a loop that is over.
 bool Quarantine::release_all() {
-  guard_.abandon_doubt();
+  guard_.abandon_outlier();
   doubted_.clear();
   if (std::exchange(main_waits_in_, std::nullopt) != ledger_.samples()) return true;
   return std::exchange(main_was_alone_in_, ledger_.samples()) != ledger_.samples();

@@ -153,7 +153,7 @@ class Auditor(Watcher):
         is_idle = window.assignment and not window.assignment.parts and not window.assignment.is_replay
         if is_idle or self._reading:
             stack.enter_context(_compat.without_compiling())
-        if window.is_rehearsal and not self._setup.has_own_loop:
+        if window.is_dry_run and not self._setup.has_own_loop:
             stack.enter_context(keeping_counters(self._replica.model.layers()))
         if reading := self._reading:
             stack.enter_context(self._without_noise(reading, one))
@@ -226,8 +226,8 @@ class Auditor(Watcher):
         result.audit, result.task, result.nanoseconds = window.audit.number, window.task, round(1e9 * seconds)
         self._backend.send_sketch(result)
         step.has_strayed = bool(reading and reading.stash and reading.stash.has_caught_write)
-        if window.is_rehearsal:
-            self._cursor.end_rehearsal()
+        if window.is_dry_run:
+            self._cursor.end_dry_run()
             clock.take()  # The script alone would not have made this window.
 
     @contextlib.contextmanager
@@ -262,7 +262,7 @@ class Auditor(Watcher):
 
 @contextlib.contextmanager
 def keeping_counters(owners: Iterable[object]) -> Iterator[None]:
-    """Puts back the attributes that are plain numbers. A module may count its calls, and alone it would have had no rehearsal."""
+    """Puts back the attributes that are plain numbers. A module may count its calls, and alone it would have had no dry run."""
     before = [(owner, dict(vars(owner))) for owner in owners]
     yield
     for owner, attributes in before:

@@ -33,7 +33,7 @@ _MAIN_SKIPS = (
 
 
 def _fix() -> str:
-    declare = ", give any averaged weights to paceline.register_average(), and give paceline.prepare() keeps_count=False"
+    declare = ", give any averaged weights to paceline.register_average(), and give paceline.prepare() depends_on_iteration_count=False"
     return "Use paceline.steps() for limits and schedules" + advice.choose(declare, "")
 
 
@@ -123,7 +123,7 @@ class CounterWatch(Watcher):
     def __init__(self, setup: Setup, backend: Backend, replica: Replica, cursor: Cursor, earlier: CounterWatch | None) -> None:
         self._setup, self._replica, self._cursor = setup, replica, cursor
         self._say = functools.lru_cache(backend.report) if backend.replicates else lambda *_: None
-        self._may_count = setup.has_own_loop and setup.keeps_count
+        self._may_count = setup.has_own_loop and setup.depends_on_iteration_count
         self._shifts: set[Shift] = set()
         self._deviation: _Deviation = earlier._deviation if earlier else _Deviation()
         self._framework_accumulates = False  # Whether a framework counts the micro-batches in place of the script.
@@ -131,10 +131,10 @@ class CounterWatch(Watcher):
         self._step: Step | None = None
         self._next_step = replica.progress.step
         self._last_mode: Mode | None = None
-        self._rehearsals = 0  # Windows of an audit since the last step. They stand for the steps that the run has made meanwhile.
-        self._has_rehearsed = False
+        self._dry_runs = 0  # Windows of an audit since the last step. They stand for the steps that the run has made meanwhile.
+        self._has_made_dry_run = False
         self._calibrations = 0
-        self._averaged_at: int | None = None  # `Cursor.restores` when a rehearsal last moved an average. Only a restore undoes that.
+        self._averaged_at: int | None = None  # `Cursor.restores` when a dry run last moved an average. Only a restore undoes that.
         self._settings: list[object] = []
         self._aborted: tuple[int, list[object]] | None = None  # The last aborted step, and the settings of its update.
         self._weights: list[torch.Tensor] = []  # Some weights at the start of the window.
@@ -199,7 +199,7 @@ class CounterWatch(Watcher):
     def end_iteration(self, step: Step) -> None:
         # Without a loader a window ends inside optimizer.step(), so the update of an average falls into the next window.
         if self._replica.averages.have_moved() and self._setup.order:
-            if step.window.is_rehearsal:
+            if step.window.is_dry_run:
                 self._averaged_at = self._cursor.restores
             elif not step.ends_window:
                 self._dependencies.add(_AVERAGE_OF_ITERATIONS)
@@ -214,9 +214,9 @@ class CounterWatch(Watcher):
         window = step.window
         self._check_settings()
         self._writes.compare()
-        if window.is_rehearsal:
+        if window.is_dry_run:
             if self._setup.has_own_loop:
-                self._note_rehearsal(window)
+                self._note_dry_run(window)
             return
         if window.assignment:
             if self._averaged_at == self._cursor.restores:
@@ -254,7 +254,7 @@ class CounterWatch(Watcher):
                     self._say(Effect.NOTE, "loop_iterations", _LIMIT_OF_MICRO_BATCHES)
             elif left.has_trained and not left.ends_window:
                 self._doubt_micro_batches()
-        if not self._rehearsals and not left:
+        if not self._dry_runs and not left:
             self._note_position(self._replica.progress.step)
         self._step, self._weights = None, []
         if cause := next((shift for shift in (Shift.SKIP, *Shift) if shift in self._shifts), None):
@@ -313,18 +313,18 @@ class CounterWatch(Watcher):
         if self._may_count:
             self._say(Effect.WAITS, "own_count", f"the run waits for late workers, because {reason}. {_fix()}")
 
-    def _note_rehearsal(self, window: Window) -> None:
+    def _note_dry_run(self, window: Window) -> None:
         """Only a newcomer's first calibration stands for steps. Later ones may match the missed steps in number, but in other epochs."""
-        self._has_rehearsed = True
+        self._has_made_dry_run = True
         self._calibrations += window.is_calibration and window.task == 0
         if window.is_calibration and (self._calibrations > 1 or self._last_mode):
-            self._rehearsals = 0
+            self._dry_runs = 0
             self._shift(Shift.EXTRA)
         else:
-            self._rehearsals += 1
+            self._dry_runs += 1
 
     def _note_position(self, step: int) -> None:
-        windows, self._rehearsals = self._rehearsals, 0
+        windows, self._dry_runs = self._dry_runs, 0
         sits_out = step > self._next_step + windows and self._last_mode not in (None, "whole")
         if windows and step < self._next_step + windows:
             self._shift(Shift.EXTRA)
@@ -380,7 +380,7 @@ class CounterWatch(Watcher):
 
     def _report_dependencies(self) -> None:
         averages, setup = self._replica.averages, self._setup
-        if self._has_rehearsed and averages.has_unregistered and setup.settings.is_main_now:
+        if self._has_made_dry_run and averages.has_unregistered and setup.settings.is_main_now:
             self._shifts.add(Shift.SKIP)  # The average lacks the weights of those steps.
         if averages.has_unregistered or (averages.is_stale and Shift.SKIP in self._shifts):
             self._dependencies.add(_UNSHARED_AVERAGE)
