@@ -48,7 +48,8 @@ ClusterMap first_map(const Options& options, Offer first, std::string token,
   return map;
 }
 
-// Each input only changes what a part knows. Then all parts act on what they know, in one order.
+// A step has two halves. First the input updates the state of the part that it concerns. Then all
+// parts act on their state, always in the same order.
 class Agent::Impl {
  public:
   Impl(Options options, HostId self, ClusterMap map, Time now)
@@ -67,7 +68,7 @@ class Agent::Impl {
   Consensus& consensus() { return consensus_; }
 
  private:
-  // This host leads in one term.
+  // State that exists only while this host is the leader. Each term gets a new one.
   struct Lead {
     Lead(Parts parts, Workers& workers, bool begins_the_run)
         : planner(parts, workers, begins_the_run) {}
@@ -75,7 +76,7 @@ class Agent::Impl {
     Time plans_at = Time::min();  // Time of the next change, unless news come.
     bool had_lease = true;
   };
-  // This host has last sent that report.
+  // The last report that this host has sent to a leader.
   struct Sent {
     HostReport report;
     std::optional<HostId> to;
@@ -297,7 +298,8 @@ void Agent::Impl::report() {
 bool Agent::Impl::plan() {
   if (!lead_ || ending_.is_closing()) return false;
   Planner& planner = lead_->planner;
-  // Without a lease the fault is this host's own, so it blames nobody for the silence.
+  // A leader without a lease may itself be cut off. So when the lease returns, the leader restarts
+  // the silence timers of all hosts, and does not declare them lost.
   const bool has_lease = turn_.now < consensus_.lease();
   if (!std::exchange(lead_->had_lease, has_lease) && has_lease) planner.reports().hear_all();
   const bool may_plan = has_lease && consensus_.may_propose();

@@ -11,14 +11,15 @@
 
 namespace paceline::core::agent {
 
-// The map wants another process for a node whenever it gives the node another life.
+// Identifies which process of a node the map wants. If the map names another Life than the running
+// child has, the agent replaces that child.
 struct Life {
   std::uint64_t generation = 0;
   std::uint64_t number = 0;  // ClusterMap::coordinator, Shard::takeovers or Shard::backups.
   bool operator==(const Life&) const = default;
 };
 
-// A Child holds all that a process has said.
+// The state of one child process, collected from its events.
 struct Child {
   ChildId id = 0;
   Life life;

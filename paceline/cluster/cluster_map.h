@@ -59,8 +59,9 @@ inline bool is_expelled(const Host& host) { return host.presence == Presence::Ex
 struct Shard {
   HostId primary = 0;
   std::optional<HostId> backup = {};
-  // Number of the copy since which the backup has every update that the server has acknowledged.
-  // With 0 the backup is out of sync, and the server does not wait for it.
+  // A server numbers each copy of its shard that it sends to a backup. This is the number of the
+  // copy since which the backup has every acknowledged update. With 0 the backup is out of sync,
+  // and the server does not wait for it.
   std::uint64_t synced = 0;
   std::uint64_t takeovers = 0;  // Number of times that a backup has replaced the server.
   std::uint64_t dropped = 0;    // Number of a copy that the map never counts on again.

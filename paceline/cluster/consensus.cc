@@ -10,7 +10,9 @@ namespace {
 
 constexpr int kHeartbeatsInTimeout = 6;
 constexpr std::size_t kFewestVoters = 3;           // Fewer voters would survive no loss.
-constexpr std::uint64_t kMaxTermStep = 1U << 20U;  // A liar must not use up the terms.
+// Largest accepted jump of the term. Without a limit, one malicious message could raise the term to
+// the end of its range.
+constexpr std::uint64_t kMaxTermStep = 1U << 20U;
 
 std::size_t count_voters(const ClusterMap& map) {
   return static_cast<std::size_t>(std::ranges::count_if(map.hosts, &Host::votes));
@@ -71,7 +73,8 @@ void Consensus::send(HostId to, What message) {
 
 // ---- time ----
 
-// After a long gap this host itself was frozen, and has yet to read what the others sent.
+// A long gap between two calls means that this process was frozen, for example by SIGSTOP. Messages
+// from the other hosts may still be unread, so the gap does not count as their silence.
 void Consensus::wake(Time now) {
   const Duration gap = now - std::exchange(now_, now);
   if (gap < options_.election_timeout / 2 || latest_.hosts.size() == 1) return;
@@ -79,7 +82,8 @@ void Consensus::wake(Time now) {
   election_ += gap;
 }
 
-// Only the lease rests on the clocks of other hosts. All other deadlines may ignore the sleep.
+// The other hosts' clocks have run on while this machine was suspended, and they may elect a new
+// leader. So the lease must shrink by that time. All other deadlines are local, and may ignore it.
 void Consensus::slept(Time now, Duration length) {
   slept_at_ = now;
   if (now < lease_ && lease_ != Time::max()) lease_ -= length;
@@ -121,7 +125,9 @@ void Consensus::hear(Time now, HostId from) {
   const auto peer = peers_.find(from);
   if (peer == peers_.end()) return;
   peer->second.heard = now;
-  // A host that has stopped leading may still send other bytes, so they do not count for ever.
+  // On a busy link, the leader's heartbeats may queue behind other traffic, so that traffic also
+  // delays an election. This holds only for `lost_after` since the last Append, because a host that
+  // no longer leads sends such traffic too.
   const std::optional<Time> appended = peer->second.appended;
   if (!is_leader() && leader(now) == from && appended && now - *appended < options_.lost_after) {
     bound_since_ = now;
@@ -154,7 +160,8 @@ bool Consensus::may_lead(HostId id) const {
   return !host->offer.address.empty() || !latest_.needs_majority || count_voters(latest_) == 1;
 }
 
-// A host that nobody can reach leads only while it misses the other one of two.
+// A host without an open port may lead a two-host run, but only while it cannot hear the other
+// host. Returns true if a host with an address is back and up to date, and should lead instead.
 bool Consensus::has_better_leader() const {
   if (!latest_.find(self_)->offer.address.empty() || latest_.stopping) return false;
   return std::ranges::any_of(latest_.hosts, [&](const Host& host) {
@@ -177,7 +184,9 @@ bool Consensus::is_quorum(const std::set<HostId>& hosts) const {
   return with > without;
 }
 
-// A leader's lease rests on this promise. It also keeps a stray host from deposing a good leader.
+// A follower that hears its leader promises to support no other host for one election timeout. This
+// promise makes the leader's lease safe. It also keeps a host with a bad link from deposing a
+// healthy leader.
 bool Consensus::is_bound_to_other_than(HostId host) const {
   if (is_leader()) return now_ < lease_;
   return leader_ && leader_ != host && now_ - bound_since_ < options_.election_timeout;
@@ -249,7 +258,8 @@ void Consensus::count_votes() {
 
 void Consensus::follow(std::uint64_t term) {
   if (is_leader()) {
-    // Its coordinator may still believe in the lease.
+    // This host's coordinator acts until the lease ends. So the host must not help to elect another
+    // leader yet.
     leader_ = now_ < lease_ ? std::optional(self_) : std::nullopt;
     bound_since_ = now_;
     delay_election(options_.election_timeout);
@@ -324,7 +334,10 @@ void Consensus::on(HostId from, const Append& append) {
     committed_ = latest_;
     is_overruled_ = true;
   } else if (is_bound_to_other_than(from)) {
-    return;  // With refusals, two grown halves of a pair would depose each other's leader for ever.
+    // Ignore the Append, and send no refusal. A two-host run may have split, and both sides may
+    // since have gained hosts. Each side then has its own leader. A refusal carries a term, so the
+    // two leaders would force each other to step down again and again.
+    return;
   } else if (append.term < term_) {
     return send(from, Accepted{.term = term_});
   }
@@ -339,8 +352,10 @@ void Consensus::on(HostId from, const Append& append) {
   send(from, Accepted{term_, latest_.stamp, append.sent});
 }
 
-// Both of two hosts lead. Their progress changes while the messages travel, so only one of them
-// compares: the one that has grown into a larger run, or else the one with the lower id.
+// A two-host run has split, both hosts have led, and now they hear each other again. Returns true
+// if this host must step down. If both hosts compared their progress, they could disagree, because
+// training goes on while the messages travel. So only one host compares: the one whose run has
+// gained further voters, or else the one with the lower id.
 bool Consensus::yields_to(HostId rival, const Append& append) {
   const ClusterMap& other = *append.map;
   if (overrules_ == rival || (append.term < term_ && is_up_to_date(rival))) return false;
@@ -390,7 +405,8 @@ void Consensus::note_hosts() {
 
 void Consensus::commit() {
   if (committed_.stamp == latest_.stamp) return;
-  // Within one history a new leader always brings a later coordinator.
+  // A regular change of leader always raises the coordinator's number. If the number has not grown,
+  // the map comes from the other side of a split, and this host's side has lost.
   is_overruled_ |=
       latest_.leader != committed_.leader && latest_.coordinator <= committed_.coordinator;
   committed_ = latest_;
@@ -556,8 +572,8 @@ bool Consensus::must_undo() const {
          }) != nullptr;
 }
 
-// A voter goes only if most of the others answer. So a lost one may have to go before a leaving
-// one.
+// Returns a host that should lose its vote, or null. The leader removes a voter only if most of the
+// remaining voters answer. So it may have to remove a lost voter before one that wants to leave.
 const Host* Consensus::needless_voter() const {
   const auto is_going = [](const Host& host) {
     return host.votes && host.presence != Presence::Active && host.presence != Presence::Lost;

@@ -64,8 +64,9 @@ class Consensus {
   void set_progress(std::uint64_t samples) { progress_ = samples; }
 
   std::vector<Outgoing> take_messages() { return std::exchange(outgoing_, {}); }
-  // Returns true once after this host has lost against the other one of two. committed() may then
-  // go back to a lower version. What this host has trained alone must not reach the run.
+  // Returns true once after a split two-host run has reunited, if the other host's history has won.
+  // committed() may then go back to a lower version. The caller must discard what this host has
+  // trained during the split.
   bool take_overruled() { return std::exchange(is_overruled_, false); }
 
   const ClusterMap& committed() const { return committed_; }
@@ -77,8 +78,8 @@ class Consensus {
   bool may_propose() const { return is_leader() && latest_.stamp == committed_.stamp; }
   // No other host leads before this time. It is Time::max() if no vote could change that.
   Time lease() const { return lease_; }
-  // Returns how long that host has been silent. A new leader gives each host, except the former
-  // leader, a new start.
+  // Returns how long that host has been silent. A new leader counts from its election, except for
+  // the former leader and for hosts that were lost already.
   Duration silence(Time now, HostId host) const;
   // Returns true if the leader knows that the host has accepted the latest map.
   bool is_up_to_date(HostId host) const;

@@ -83,7 +83,8 @@ void CoordinatorKeeper::inform(const ClusterMap& map, Time lease) {
   }
 }
 
-// This agent may have been frozen itself, with unread events. So it looks twice.
+// Kills a coordinator that has been silent for too long. The agent itself may have been frozen,
+// with the coordinator's events still unread. So it checks again a second later before it kills.
 void CoordinatorKeeper::end_if_frozen(const Child& child) {
   constexpr Duration kSecondLook = std::chrono::seconds(1);
   Turn& turn = parts_.turn;

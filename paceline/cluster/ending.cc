@@ -147,7 +147,8 @@ void Ending::consider_leaving() {
 
 void Ending::begin_to_leave(ExitCode exit_code, const std::string& why, bool drains) {
   const Time now = parts_.turn.now;
-  // The others may be leaving or gone too, and then this is the only model.
+  // The other hosts may be leaving or gone too. This host would then have the only model, so its
+  // workers save it.
   const bool saves = drains && (consensus_.is_leader() || alone_since_);
   leave_ = {exit_code, now, now + (saves ? kWritingCache : kScriptGrace)};
   workers_.tell_all(StopRequested{exit_code, why, drains, saves});

@@ -75,7 +75,7 @@ class Loads {
     if (has(id)) ++loads_[id];
     return id;
   }
-  // Returns the host that bears one more shard best. Of equal ones it returns the leader.
+  // Returns the host with the lowest cost after it gets one more shard. The leader wins a tie.
   HostId idlest() const {
     if (!spreads() && has(map_.leader)) return map_.leader;
     return std::ranges::min_element(loads_, {},
@@ -115,7 +115,9 @@ class Loads {
 }  // namespace
 
 void rate_hosts(ClusterMap& map, const RunStats& stats) {
-  constexpr double kSlow = 2;  // The gap between the two keeps a shard from moving back and forth.
+  // A host is marked as slow at one threshold, and cleared at another. This hysteresis keeps a
+  // shard from moving back and forth.
+  constexpr double kSlow = 2;
   constexpr double kFast = 1.5;
   if (map.parameter_count < kLargeModel) return;
   std::vector<double> rates;

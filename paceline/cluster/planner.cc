@@ -131,8 +131,9 @@ void Planner::finish_removals(ClusterMap& map) {
   change_token(map, parts_.options);
 }
 
-// The hosts stay, because they prove their keys. They share no clock, so a new leader counts anew.
-// The new token begins like the old one. So `--on` can tell an expiry from a removal.
+// Replaces the join token when its lifetime is over. Admitted hosts stay, because they authenticate
+// with their keys. The hosts share no clock, so a new leader restarts the lifetime. The new token
+// keeps the first letters of the old one, so that `--on` can tell an expiry from a removal.
 void Planner::expire_token(ClusterMap& map) {
   constexpr std::size_t kKeptLetters = 8;
   const Duration lifetime = parts_.options.token_lifetime;

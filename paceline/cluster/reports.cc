@@ -22,7 +22,8 @@ bool is_current(const ClusterMap& map, const ServerReport& server) {
          server.takeovers == map.shards[server.index].takeovers;
 }
 
-// Leaves out all that the host has no right to say.
+// Keeps only the entries about processes that the map puts on this host. So a host cannot report
+// the death of another host's worker.
 HostReport own_part(const ClusterMap& map, const Host& host, const HostReport& said) {
   HostReport report{.script_end = said.script_end,
                     .stop = said.stop,
@@ -72,7 +73,8 @@ bool Reports::take(const ClusterMap& map, HostId from, HostReport report) {
   for (const WorkerReport& worker : report.workers) {
     const WorkerReport* const before = of_worker(from, worker.node);
     if (worker.deaths <= (before != nullptr ? before->deaths : 0)) continue;
-    // Late news must not hit the next process.
+    // The worker runs again already. The coordinator would take a late report of the old process's
+    // death for a death of the new process.
     if (worker.state == State::Runs && !worker.out_of_memory) continue;
     if (!entry.report) {
       if (worker.state == State::Gone) deaths_[worker.node] = ended_before(worker.node);

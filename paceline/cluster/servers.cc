@@ -20,7 +20,8 @@ void Servers::match(const ClusterMap& map) {
   const auto is_here = [&](const Shard& shard) {
     return shard.primary == parts_.self || shard.backup == parts_.self;
   };
-  // Only a leader that lies puts more shards here.
+  // A correct leader never exceeds this limit. It keeps a malicious leader from starting any number
+  // of processes here.
   const bool averages = parts_.options.engine == Engine::Lockstep;
   const std::uint32_t limit = averages ? 1 : std::max(parts_.options.servers, kMaxAutoShards);
   if (std::ranges::count_if(map.shards, is_here) > limit) return;

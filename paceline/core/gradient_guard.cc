@@ -62,7 +62,8 @@ std::optional<WorkerId> GradientGuard::screen(Measure measure, std::span<const P
   return std::nullopt;
 }
 
-// The lower median counts, so one worker cannot raise the bar for itself.
+// Updates the usual norm with the lower median of the pushes. So one bad worker cannot raise the
+// threshold against which it is checked.
 void GradientGuard::learn(Measure measure, std::span<const Push> pushes) {
   Peak& peak = peaks_[static_cast<std::size_t>(measure)];
   std::vector<double> norms;
@@ -70,7 +71,8 @@ void GradientGuard::learn(Measure measure, std::span<const Push> pushes) {
     if (each.worker == suspect()) continue;
     if (std::isfinite(each.norm) && each.norm > 0) norms.push_back(each.norm);
     if (!doubt_) continue;
-    // The suspect's limit may have been out of date. So a norm near the doubted one confirms it.
+    // Check whether this push reproduces the outlier. The suspect's limit may have been out of
+    // date, so a norm near the outlier's is enough, even if it is not far above the usual one.
     const double bar = measure == doubt_->measure ? std::min(kReproduced * doubt_->usual,
                                                              ordered(doubt_->norm) / kReproduced)
                                                   : kReproduced * usual(measure);
@@ -127,7 +129,8 @@ void GradientGuard::resolve_outlier() {
           ". The run left it out, and other workers trained its samples without trouble"));
 }
 
-// The guard would otherwise stop the same gradient again and again.
+// An outlier that nobody can check counts as usual from now on. Otherwise the worker would compute
+// the same gradient again, and the guard would refuse it for ever.
 void GradientGuard::abandon_outlier() {
   if (!doubt_ || doubt_->is_reproduced) return resolve_outlier();
   const Doubt doubt = *std::exchange(doubt_, std::nullopt);

@@ -20,7 +20,11 @@ namespace paceline::core {
 // So the run leaves the push out, and other workers compute its samples. If they get an outlier
 // too, it was a spike, and nobody is blamed. Otherwise the first worker gets a strike.
 //
-// Invariant: at most one doubt is open. Until it is closed, the guard accepts every push.
+// For example, worker 2 reports a norm of 5,000 where 3 is usual. It becomes the suspect, and
+// worker 0 computes the same samples. A norm of 4,900 clears worker 2, and a norm of 3 gives it a
+// strike. Three strikes ban a worker.
+//
+// Invariant: at most one outlier is unresolved. Until it is resolved, the guard accepts every push.
 class GradientGuard {
  public:
   enum class Measure : std::uint8_t {
@@ -35,26 +39,29 @@ class GradientGuard {
 
   GradientGuard(Outbox& out, RunStats& stats) : out_(out), stats_(stats) {}
 
-  // Compares the pushes of one update. Returns the worker whose push the caller must leave out, and
-  // opens a doubt. Otherwise it learns what is usual.
+  // Compares the pushes of one update. If one is an outlier, its worker becomes the suspect and is
+  // returned, and the caller must leave that push out. Otherwise the guard updates the usual norm.
   std::optional<WorkerId> screen(Measure measure, std::span<const Push> pushes);
   // The run has used these pushes without screen().
   void learn(Measure measure, std::span<const Push> pushes);
   bool has_history(Measure measure) const { return usual(measure) > 0; }
-  // Returns the largest norm of a gradient that a worker may apply by itself, or 0 during a doubt.
+  // Returns the largest norm of a gradient that a worker may apply by itself. Returns 0, which
+  // means no limit, while an outlier is unresolved.
   double limit() const;
   // Returns the limit for a worker whose largest norm so far is `own`. The limit that it has got
   // may be older than the run's first gradient.
   static double limit_for(double assigned, double own);
-  // The worker has left out a gradient beyond the limit. This opens a doubt, unless one is open.
+  // Call it when a worker has itself left out a gradient beyond the limit. The worker becomes the
+  // suspect, unless there is one already.
   void refused(WorkerId worker, double norm);
   // Healthy workers have had gradients that were not finite.
   bool has_seen_overflow() const { return has_seen_overflow_; }
 
   std::optional<WorkerId> suspect() const;
-  // Other workers have computed the suspect's samples.
+  // Call it when other workers have computed the suspect's samples. The suspect gets a strike
+  // unless they have reproduced the outlier.
   void resolve_outlier();
-  // No other worker can compute them.
+  // Call it if no other worker can compute the suspect's samples. Nobody gets a strike.
   void abandon_outlier();
   // Gives the worker a strike, and raises an alert. `what` follows its name.
   void record_strike(WorkerId worker, AlertKind kind, const std::string& what);
@@ -65,8 +72,8 @@ class GradientGuard {
   void forget(WorkerId worker) { strikes_.erase(worker); }  // A new host has its rank.
 
  private:
-  // The usual norm is a peak, because a model that has learned its data has tiny gradients, until a
-  // hard sample comes.
+  // The usual norm is a peak of earlier norms, not their mean. A model that has learned its data
+  // has tiny gradients, so each hard sample would look like an outlier against the mean.
   struct Peak {
     double recent = 0;
     double old = 0;

@@ -13,8 +13,9 @@
 
 namespace paceline::core {
 
-// Hears that a flat gradient is final from this float on, so that a push can overlap the backward
-// pass. A higher offset than before withdraws the earlier calls.
+// A source calls this during the backward pass, when the flat gradient is final from `offset` to
+// its end. The worker can then send that part early. A higher offset than before withdraws the
+// earlier calls.
 using OnFinal = std::function<void(std::uint64_t offset)>;
 
 // A task asks for one gradient. It names the samples and the parameters, and where the result goes.

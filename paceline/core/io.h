@@ -29,7 +29,7 @@
 namespace paceline::core {
 
 namespace ps {
-class PushMaker;  // ps/push/push.h
+class PushMaker;  // parameter_server/push/push.h
 }
 
 // ---- inputs ----

@@ -83,9 +83,10 @@ class Leased {
     return outputs;
   }
 
-  // The driver has the new link already. It must not carry what was meant for the old one. A
-  // decision has a number, so it is valid on any link. It stays ahead of the leases that follow
-  // from it.
+  // Drops the messages to a peer whose link broke while the coordinator was frozen. They were meant
+  // for the old link, but the driver would send them on the new one. Decisions stay: they are
+  // numbered, so they are valid on any link, and they must precede the sample leases that follow
+  // from them.
   static void drop_sends(Outputs& outputs, NodeId to) {
     std::erase_if(outputs, [&](const Output& output) {
       const auto* send = std::get_if<Send>(&output);

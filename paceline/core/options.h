@@ -53,8 +53,8 @@ struct RunHistory {
   std::uint64_t generation = 0;         // Only servers of this generation belong to the run.
 };
 
-// The number after which the coordinator of `term` counts incarnations. Earlier terms stay below
-// it.
+// Returns the number from which the coordinator of `term` counts its workers' incarnations. Each
+// term has its own range, so a new coordinator never reuses a number.
 constexpr Incarnation first_incarnation(std::uint64_t term) { return term << 40U; }
 
 }  // namespace paceline::core

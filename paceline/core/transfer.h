@@ -52,7 +52,7 @@ class Receiver {
  public:
   Receiver(NodeId from, std::uint64_t number, std::uint64_t size, BufferPool& pool);
 
-  // Ignores other transfers. False: the chunk does not fit, so its sender is broken.
+  // Ignores other transfers. Returns false if the chunk does not fit, so its sender is broken.
   bool take(const protocol::Chunk& chunk, const Payload& payload, Outbox& out);
   bool is_done() const { return taken_ == size_; }
   const Payload& payload() const { return payload_; }  // Null until the transfer is done.

@@ -8,7 +8,9 @@
 #include "paceline/core/checkpoint.h"
 #include "paceline/core/run_stats.h"
 
-// Says whether a run has the result of its script alone. docs/how-to/pytorch.md lists the facts.
+// The verdict tells the user whether a run has the result that the script would have on one
+// machine. It is derived only from facts in RunStats. docs/reference/contract.md explains its
+// values.
 namespace paceline::core {
 
 inline constexpr std::size_t kMaxFindings = 64;

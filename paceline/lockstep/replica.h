@@ -29,7 +29,8 @@ constexpr bool exchanges_gradients(protocol::Mode mode) {
   return mode == protocol::Mode::Exact || mode == protocol::Mode::Coded;
 }
 
-// All workers that began a round alike, and took as many means, have the same replica.
+// Returns the id of a replica after `means` exchanges of this round. Workers that begin a round
+// with equal replicas, and apply the same means, stay equal. So they derive the id without hashing.
 constexpr std::uint64_t common_id(std::uint64_t round, std::uint32_t means) {
   return (round << 8U) | (means & 0xFFU);
 }
@@ -82,7 +83,8 @@ class IncomingReplica {
 // `script` describes the script that the replica belongs to.
 Checkpoint to_checkpoint(const Replica& replica, const protocol::Enroll& script,
                          std::uint64_t seed);
-bool holds_replica(const Checkpoint& checkpoint);  // False: a run with servers has written it.
+// Returns false if a run with servers has written it.
+bool holds_replica(const Checkpoint& checkpoint);
 // The error says why the script cannot go on from the checkpoint.
 Result<Replica> from_checkpoint(const Checkpoint& checkpoint, const protocol::Enroll& script);
 

@@ -9,7 +9,8 @@ namespace paceline::core::lockstep {
 protocol::Tally tally(std::span<const Ballot> ballots) {
   protocol::Vote result;
   std::set<protocol::Skips> skips;
-  // Certainty decides first. The larger count wins a tie, as workers only miss seeds.
+  // The most certain count of seeds wins. In a tie the larger count wins, because a worker may miss
+  // a draw, but never counts one too many.
   std::tuple best(protocol::Certainty::None, 0.0);
   for (const auto& [vote, weight] : ballots) {
     if (vote.certainty != protocol::Certainty::None)

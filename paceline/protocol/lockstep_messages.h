@@ -11,7 +11,7 @@
 #include "paceline/base/tensor.h"
 #include "paceline/protocol/common_messages.h"
 
-// These are the messages of lockstep (lockstep). Every worker holds the whole model and its
+// These are the messages of the lockstep engine. Every worker holds the whole model and its
 // optimizer. The replicas stay equal only if all workers apply the same mean, even when one of them
 // dies during an exchange. So a mean counts only after the coordinator has committed it. A round
 // with one exact step takes these messages:
@@ -26,8 +26,10 @@
 // late worker up to date. messages.h says how to add a message.
 namespace paceline::protocol {
 
-// The window of one optimizer step has `units` positions, usually one for each sample. So step s
-// has the positions from s * units on.
+// Messages name samples by their positions in the order in which the script alone would train them.
+// One optimizer step, or accumulation window, has `units` positions, usually one for each sample.
+// For example, with 32 units, step 2 has the positions 64 to 95. A worker that is three times as
+// fast as the other one may get 64 to 87 as its part.
 
 // Which training a replica (weights and optimizer state) has seen.
 struct Position {
@@ -49,7 +51,9 @@ struct ScriptPhase {
   std::uint64_t first_step = 0;  // The run's step at the start of this training.
   std::uint64_t step = 0;        // With `epoch`, the start of the phase.
   std::uint64_t epoch = 0;
-  bool lingers = false;  // The script calls ScriptLoop::linger() after this training.
+  // After this training, the script waits in case the main script begins another one
+  // (ScriptLoop::linger).
+  bool lingers = false;
 
   auto order() const { return std::pair(training, growth); }
   bool is_first() const { return training == 0 && growth == 0; }
@@ -127,6 +131,9 @@ struct Costs {
 
 // A round spreads its vectors over aggregators like this. A vector consists of stripes, and each
 // stripe has one bucket for each slice. Without slices the coordinator averages the whole vector.
+//
+// For example, `slices` = {2, 1} with 4 stripes gives 8 buckets. The first aggregator owns buckets
+// 0, 2, 4 and 6, which are two thirds of the vector.
 struct Slicing {
   std::vector<std::uint32_t> slices = {};  // Relative sizes of a stripe's buckets.
   std::uint32_t stripes = 1;
@@ -195,9 +202,10 @@ struct PartRule {
 };
 
 // A worker computes parts of the audited batch without training on them, and sends a Sketch for
-// each (lockstep/audit). It switches random draws and batch norm off for them. The batch is
-// that at the first order of a number. A script's own loop also keeps the weights of that moment.
-// The order comes with a round, or as a message for a worker that has none.
+// each (lockstep/audit). It switches random draws and batch norm off for them. Orders with the same
+// `number` use the same batch: the one at which the first of them arrived. A script's own loop also
+// keeps the weights of that moment. The order is a part of Assign, or a message of its own for a
+// worker that has no round.
 struct Audit {
   struct Task {
     std::uint32_t index = 0;
@@ -275,7 +283,8 @@ struct ExchangeId {
   auto operator<=>(const ExchangeId&) const = default;
 };
 
-// What a script has left out, although it sees only its part of the step.
+// What a script has skipped, for example with `if loss.isnan(): continue`. Each script sees only
+// its part of the batch, so the scripts may decide differently, and the run must notice that.
 struct Skips {
   bool backward = false;     // The present pass has had no backward pass.
   bool update = false;       // The last step has had no update.
@@ -411,9 +420,9 @@ struct Abandon {
   bool operator==(const Abandon&) const = default;
 };
 
-// The coordinator has gone on without a late worker. This counts as an empty round, which the
-// worker releases when its script asks for work again. A worker sends it when its script begins a
-// round.
+// From the coordinator, this asks a worker to report when its script wants work again, for example
+// after the run has gone on without it. It counts as an empty round, which that report releases.
+// From a worker, it says that the script has begun this round.
 struct RollCall {
   std::uint64_t round = 0;
   bool operator==(const RollCall&) const = default;

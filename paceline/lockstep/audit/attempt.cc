@@ -5,7 +5,8 @@
 
 namespace paceline::core::lockstep {
 
-// The script puts samples that differ at the start of the batch. Three units give unequal parts.
+// A small attempt uses only the start of the batch, where the script puts samples that differ in
+// label and length. It needs three units of samples, so that the two parts can have unequal sizes.
 AuditAttempt::AuditAttempt(std::uint64_t number, AuditTeam team, bool is_large)
     : number_(number), team_(std::move(team)) {
   const sync::Batching& batch = team_.batch;
@@ -23,8 +24,9 @@ std::uint64_t AuditAttempt::largest_size() const {
   return std::min(batch.samples, std::max(2 * batch.least, fits));
 }
 
-// Most auditors read only the first part, which is the smallest. An auditor of unknown speed reads
-// all parts, because the others may be too slow, and because its readings give it a first time.
+// Plans the readings of the batch's first `size` positions. Most auditors compute only the first
+// part, which is the smallest. An auditor of unknown speed computes all parts: the others may be
+// too slow, and its readings give a first estimate of its speed.
 void AuditAttempt::lay_out(std::uint64_t size) {
   using enum Reading::Role;
   constexpr double kSlow = 1.5;
@@ -56,13 +58,16 @@ void AuditAttempt::add(Reading::Role role, WorkerId worker, protocol::Range rang
   windows_ = std::max(windows_, from_window + 1);
 }
 
-// A framework keeps no old weights, so its workers also make the first readings again.
+// Under a framework such as Trainer, the workers keep no copy of the audited weights. The weights
+// have changed since the first readings, so the workers must make those again too.
 void AuditAttempt::extend() {
   using enum Reading::Role;
   if (team_.can_add_dry_runs) lay_out(size_);
   is_extended_ = true;
   const std::map<std::uint32_t, Reading> before = readings_;
-  // In reverse order the repeats have different distances, so no period of the loss hides from all.
+  // Repeat the parts in reverse order. The number of iterations between a part and its repeat then
+  // varies. Otherwise a loss term that comes every second iteration, for example, could look the
+  // same in every pair.
   for (auto entry = before.rbegin(); entry != before.rend(); ++entry) {
     const Reading& part = entry->second;
     if (part.role == Part) add(Repeat, part.worker, part.range, window_);
@@ -130,7 +135,7 @@ std::vector<Reading> AuditAttempt::readings_for(WorkerId auditor) const {
   return found;
 }
 
-// Apart from the steps, the first auditor that is done decides.
+// A background audit does not wait for all auditors. The first complete set of readings decides.
 std::vector<std::vector<Reading>> AuditAttempt::complete() const {
   std::vector<std::vector<Reading>> sets;
   for (const AuditTeam::Auditor& auditor : team_.auditors) {

@@ -34,9 +34,13 @@ struct AuditStep {
   double seconds = 0;  // Estimate, without the exchange.
 };
 
-// Says who makes which reading of one batch in which step, and collects the sketches. The trainer
-// reads a few samples at once, and the auditors read them in two parts. So one comparison tests
-// both the slicing and the workers.
+// One attempt of an audit, on one batch. It plans which worker makes which reading in which step,
+// and collects the sketches. A reading is a forward and backward pass that only serves the audit.
+//
+// For example, the trainer (the fastest worker) computes the gradient of samples 0 to 2 in one
+// pass. That is the reference. The auditors compute sample 0, and samples 1 and 2, as two parts. If
+// the weighted mean of the parts equals the reference, then the batch can be split, and the workers
+// compute alike.
 //
 // Invariant: no worker trains on a reading, so a step has the gradient of the script alone.
 class AuditAttempt {
@@ -49,15 +53,18 @@ class AuditAttempt {
   bool is_handed_out() const { return window_ == windows_; }
   bool spares_trainer() const { return reference_reader_ != team_.trainer; }
 
-  AuditOrders next_orders();    // Hands out the readings of one step, or all if the team is apart.
-  void spare_trainer();         // The fastest auditor reads the reference in its place.
-  bool drop(WorkerId auditor);  // False: the attempt cannot do without it.
+  // Hands out the readings of the next step. A background audit gets all its readings at once.
+  AuditOrders next_orders();
+  // Lets the fastest auditor compute the reference, so that the trainer is free to train.
+  void spare_trainer();
+  // Removes an auditor. Returns false if the attempt cannot go on without it.
+  bool drop(WorkerId auditor);
   // Returns the positions of the reading, or 0 if nobody has asked for this sketch.
   std::uint64_t take(WorkerId worker, const protocol::Sketch& sketch);
   // Returns readings for compare(), one set for each auditor. It is empty if a sketch is missing.
   std::vector<std::vector<Reading>> complete() const;
 
-  void extend();  // Adds the repeats and twins, which show why the parts differ.
+  void extend();  // Adds the repeats and cross-checks, which show why the parts differ.
   void enlarge() { lay_out(largest_size()); }  // Begins again with the whole batch.
 
  private:

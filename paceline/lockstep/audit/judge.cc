@@ -51,7 +51,8 @@ std::optional<AuditDecision> AuditJudge::judge(const AuditAttempt& attempt, std:
   }
   if (found.result == FreeDraws)
     return give_up("the script draws random numbers for each sample outside PyTorch");
-  // The workers have treated the earlier steps as means.
+  // The loss is a sum, but the run has already averaged the parts of earlier steps. Those steps
+  // were wrong, so the audit fails.
   if (found.result == Sum && stats_.audits.shared) found = {PartsDiffer, 1};
   const double known_error = attempt.is_large() ? kSmallError : 2 * harmless_error_;
   const bool is_known = stats_.rule.audit_result == protocol::AuditResult::Close &&

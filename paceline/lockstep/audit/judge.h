@@ -14,7 +14,7 @@ namespace paceline::core::lockstep {
 // What follows from an attempt.
 struct AuditDecision {
   enum class Next : std::uint8_t {
-    Extend,   // The attempt goes on with repeats and twins.
+    Extend,  // The attempt goes on with repeats and cross-checks.
     Enlarge,  // It goes on with the whole batch, and with parts like the real ones.
     Retry,    // A new attempt takes the next batch.
     End,      // The audit is over.
@@ -46,7 +46,8 @@ class AuditJudge {
   // Returns null while sketches are missing. `step` is the first step of the attempt.
   std::optional<AuditDecision> judge(const AuditAttempt& attempt, std::uint64_t step,
                                      bool may_overflow);
-  // The auditors have got the trainer's gradient, and have still reached other weights.
+  // Call it if the auditors have applied the trainer's gradient, but have reached other weights
+  // than the trainer. Their scripts then change the weights outside the shared update.
   AuditDecision judge_stray_update();
   // The attempt has shown nothing. The audit ends unchecked if that happens again and again.
   AuditDecision retry(const std::string& why);

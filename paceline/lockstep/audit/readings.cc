@@ -9,6 +9,7 @@ namespace {
 using Field = std::vector<float> protocol::Sketch::Entry::*;
 constexpr Field kGradient = &protocol::Sketch::Entry::gradient;
 
+// Floor for the denominator of a relative error, because a tiny gradient is mostly rounding noise.
 // A gradient counts as at least this share of the largest one so far. Each group of its tensors
 // counts as at least this share of the whole.
 constexpr double kLeastSize = 0.02;
@@ -49,9 +50,9 @@ struct Comparer {
   Squares number(Field field, std::size_t entry, std::size_t index, bool is_sum) const;
 };
 
-// A loop may compute the parts in later iterations than the reference, and a factor of its loss may
-// follow its counter. So the line through a part and its repeat gives the value at the right
-// window.
+// A plain loop may compute the parts in later iterations than the reference. If its loss follows a
+// schedule, such as a weight that grows with the iteration, the parts then differ harmlessly. So
+// this extrapolates linearly from a part and its repeat to the iteration of the reference.
 Squares Comparer::number(Field field, std::size_t entry, std::size_t index, bool is_sum) const {
   const auto value = [&](const Reading& reading) -> double {
     const std::vector<float>& values = reading.sketch->entries[entry].*field;

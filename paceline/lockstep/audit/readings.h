@@ -15,7 +15,8 @@
 // average, so their difference shows how large an error is.
 namespace paceline::core::lockstep {
 
-// One worker computes some positions of the audited batch, with the audited weights.
+// A forward and backward pass that only serves an audit. One worker computes some positions of the
+// audited batch with the audited weights, and sends a sketch of the gradient.
 struct Reading {
   enum class Role : std::uint8_t {
     Reference,  // All positions at once.
@@ -37,7 +38,7 @@ struct Comparison {
     Sum,            // It is their sum.
     Blind,          // The gradient is missing, zero or not finite.
     PartsDiffer,    // It is neither.
-    WorkersDiffer,  // The twin on `deviant` differs from it too.
+    WorkersDiffer,  // The cross-check on `deviant` differs from it too.
     Moves,          // The same samples give another gradient each time.
     FreeDraws,      // The script draws for each sample, and the audit cannot fix these draws.
   };
@@ -53,7 +54,8 @@ struct Comparison {
 Comparison compare(std::span<const Reading> readings, double earlier_norm, bool may_overflow);
 
 // Cuts `size` positions into two parts that the batching allows, or returns them whole. The first
-// part is the smaller one, because equal parts hide wrong weights.
+// part is the smaller one. With equal parts, an unweighted mean would equal the weighted one, and
+// the audit would miss a wrong weighting.
 std::vector<protocol::Range> cut_for_audit(std::uint64_t size, const sync::Batching& batch);
 
 }  // namespace paceline::core::lockstep

@@ -9,9 +9,10 @@
 
 namespace paceline::core::lockstep {
 
-// Says when audits are due. The first one is required. Some faults are zero at the start, and some
-// begin with a callback. An audit near the end brings each lasting fault into the verdict.
-// Regular audits find it sooner: one after ten steps, and then some in 1 % of the time.
+// Decides when audits are due. The first audit must end before the workers share a step. It cannot
+// find all faults: a loss term may be zero at the start, or a callback may switch it on later. So
+// another audit runs near the end, and brings each lasting fault into the verdict. Regular audits
+// find such a fault sooner. One runs after ten steps, and further ones take 1 % of the time.
 class AuditSchedule {
  public:
   bool is_required() const { return is_required_; }  // The usual steps wait for an audit's end.
@@ -33,7 +34,8 @@ class AuditSchedule {
   }
 
   void require(bool is_required) { is_required_ = is_required; }
-  void hurry() { next_ = {}; }  // A new worker has begun to train.
+  // Makes the next regular audit due early, for example because a new worker has begun to train.
+  void hurry() { next_ = {}; }
   void note_reader(WorkerId worker) { audited_.insert(worker); }
   void note_shared(const std::vector<WorkerId>& workers) {
     has_shared_ = has_unaudited_ = true;

@@ -59,12 +59,13 @@ Outputs Coordinator::step(Time now, const Input& input) {
   Outputs outputs;
   run_.out.begin(now, outputs);
   if (!is_finished_) std::visit([this](const auto& what) { on(what); }, input);
-  // After a freeze the run first reads what has waited.
+  // After a freeze, the queued inputs follow LeaseRenewed. The run decides nothing before them.
   if (!is_finished_ && !std::holds_alternative<LeaseRenewed>(input)) advance();
   stepped_ = now;
   run_.metrics.set_time(now);
-  // A Commit wakes a script, which may take this process's core. So its next round goes first.
-  // An Abandon must not overtake a Commit.
+  // Send the Commits last. A Commit wakes a script, which may take the CPU core from this process,
+  // and would delay the Assign of the next round. The order stays if there is an Abandon, which
+  // must not overtake a Commit.
   if (!is_finished_ && std::ranges::none_of(outputs, sends<protocol::Abandon>)) {
     std::stable_partition(outputs.begin(), outputs.end(), std::not_fn(sends<protocol::Commit>));
   }

@@ -113,7 +113,8 @@ std::map<WorkerId, Member> Phases::follow(WorkerId first,
     arrived.emplace(worker, outsider.member);
     expected_.insert(worker);
   }
-  // Nobody screens the gradients of a lone member, so it waits even for late workers.
+  // The guard needs a second worker to check gradients. So a phase that would begin with one worker
+  // also waits for the late ones.
   if (expected_.size() == 1) {
     for (const auto& [worker, outsider] : outsiders_) expected_.insert(worker);
   }
@@ -133,8 +134,9 @@ bool Phases::is_gathering() {
   return !expected_.empty();
 }
 
-// Within one training, a replica has all that a script misses in the epochs that it passes. But
-// nobody knows what a script takes from one training into the next, such as a teacher.
+// A script that is behind within one training can skip epochs, because a replica brings it all that
+// it has missed. A script that has missed a whole training cannot catch up. The next training may
+// use any result of that one, such as a teacher model, and no replica contains it.
 void Phases::guide(std::uint64_t epoch, bool is_stuck) {
   epoch = std::max(epoch, current_.epoch);
   for (auto next = outsiders_.begin(); next != outsiders_.end();) {

@@ -26,8 +26,9 @@ class Phases {
   explicit Phases(const RunState& run);
 
   const ScriptPhase& current() const { return current_; }
-  // False: the script is in the run's phase. The worker must be no member. `weights` is the id in
-  // its last report as one, or 0.
+  // Returns true, and keeps the worker as an outsider, if its script is in another phase than the
+  // run. The worker must not be in the roster. `weights` is the id of the weights in its last
+  // report as a member, or 0.
   bool keeps_out(WorkerId worker, const protocol::Enroll& script, std::uint64_t weights);
   Member* find(WorkerId worker);  // Null unless the worker is an outsider.
   void forget(WorkerId worker) { outsiders_.erase(worker); }

@@ -40,7 +40,7 @@ std::optional<Stop> Shutdown::advance_without_script() const {
   return has_missed_the_end() ? Stop{ExitCode::Failed, kResultLost} : reason_;
 }
 
-// True: the coordinator will get no better replica.
+// Returns true if the coordinator will get no better replica.
 bool Shutdown::secure(Training& training) {
   const Duration passed = run_.out.now() - since_;
   const Duration waited = passed - from_seconds(3 * training.job().plan.step_seconds);

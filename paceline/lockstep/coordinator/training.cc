@@ -148,10 +148,14 @@ void Training::tick() {
   scheduler_.renew_trials();
 }
 
-// Rounds close first, because the journal must have a step before a straggler can replay it.
-// Workers that have caught up then count at the barrier. The barrier opens one round, and the
-// scheduler adds those in reserve. Excusing a straggler may end a round, so everything then runs
-// again.
+// The order matters:
+//
+//   1. Rounds close, because the journal must have a step before a straggler can replay it.
+//   2. Stragglers catch up, so that the barrier can count those that have arrived.
+//   3. If no round is open, the barrier runs, and may open one.
+//   4. The scheduler assigns further rounds in advance.
+//
+// Going on without a straggler may end a round, so all four then run again.
 void Training::advance() {
   do {
     close_rounds();
@@ -184,7 +188,8 @@ void Training::close_rounds() {
   scheduler_.remove_dropouts();
 }
 
-// True: the run has stopped waiting for somebody.
+// Goes on without the workers whose deadline has passed (membership/stragglers.h), unless the
+// script or the user forbids that. Returns true if a worker has become late.
 bool Training::excuse_stragglers() {
   std::optional<Wait> wait = rounds_.rules().outrun();
   if (!wait) {

@@ -26,7 +26,7 @@ class Training {
   Membership& members() { return members_; }
   Scheduler& scheduler() { return scheduler_; }
 
-  // False: the message does not fit, so its sender is broken.
+  // Returns false if the message does not fit, so its sender is broken.
   bool receive(WorkerId member, const protocol::Message& message, const Payload& payload = {});
   void advance();  // Call it after each input, once the first workers are there.
   void tick();

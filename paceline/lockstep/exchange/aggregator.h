@@ -33,7 +33,8 @@ class Averager {
 
  private:
   using Attempt = std::tuple<protocol::ExchangeId, std::uint32_t>;
-  // Buckets that disagree about their number or their size never meet.
+  // The key includes the number of workers and the format. So buckets that disagree about these are
+  // never added to each other.
   using Key = std::tuple<Attempt, std::uint32_t, std::uint32_t, BucketFormat>;
   struct Term {
     double weight = 0;

@@ -196,7 +196,8 @@ std::vector<std::string> codes_near(const coding::RunCode& like, std::uint32_t w
   const std::uint32_t stragglers = std::min(shape.stragglers, workers - 1);
   const std::uint32_t load = std::min(stragglers + shape.components, workers);
   const std::string options = cat(":s=", stragglers, ",d=", load);
-  // Groups round least. But a worker that is left over only repeats the work of a group.
+  // Prefer `grouped`, which has the smallest rounding errors. But if the workers do not divide into
+  // groups, the remaining ones only repeat a group's work, so `ye_abbe` comes first.
   std::vector<std::string> specs{"grouped" + options, "ye_abbe" + options};
   if (workers % load != 0) std::swap(specs[0], specs[1]);
   return specs;

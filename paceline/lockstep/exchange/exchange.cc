@@ -8,7 +8,8 @@
 namespace paceline::core::lockstep {
 namespace {
 
-// An exchange takes one bucket longer than its bytes need, and each bucket costs two messages.
+// The number of buckets is a trade-off. The last mean returns one bucket's time after the upload
+// ends, which favours small buckets. But each bucket costs two messages.
 constexpr std::size_t kWantedBuckets = 16;
 constexpr std::size_t kMinBucketFloats = 32U << 10U;
 constexpr std::size_t kMaxWantedFloats = 1U << 20U;

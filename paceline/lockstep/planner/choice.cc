@@ -16,7 +16,8 @@ constexpr double kNewShares = 1.03;  // Least speed-up for changing the shares.
 constexpr double kMergingOverExact = 1.4;
 constexpr double kMergingOverAlone = 1.2;
 constexpr double kTrialShare = 0.05;  // Share of the credit that one step of a trial may lose.
-// Each further worker may come late, and needs audits. So twice as many must gain 4 %.
+// Penalty on the number of workers, because each further one may stall, and needs audits. A plan
+// with twice as many workers must be 4 % faster.
 constexpr double kCrowding = 0.06;
 constexpr std::size_t kTriedCounts = 32;
 constexpr double kLeastHelp = 0.08;  // Speed relative to the fastest worker.
@@ -73,7 +74,8 @@ std::vector<Plan> joint_plans(const Estimator& estimator, const Plan& current) {
   return plans;
 }
 
-// Merging has a price in learning that the run cannot see, so it must promise much more speed.
+// Merges learn less from each step than exact steps do, and the run cannot measure how much less.
+// So this drops the merging plans unless they are much faster.
 void drop_needless_merges(const Estimator& estimator, const Plan& current,
                           std::vector<Plan>& plans) {
   if (estimator.situation.asks_for_merges()) return;
@@ -90,8 +92,9 @@ void drop_needless_merges(const Estimator& estimator, const Plan& current,
   std::erase_if(plans, [&](const Plan& plan) { return plan.is_lossy() && speed(plan) < least; });
 }
 
-// Giving up exactness cannot be undone, so one bad moment must not cause it. Exact steps go on for
-// a while. Without them, a second measurement must have found a link as slow.
+// Returns true if it is too early to change to a lossy plan. One lossy step makes the result
+// inexact for good, so a short disturbance of the network must not cause it. A run with exact steps
+// keeps them for a while. Any other run needs a second measurement that finds a link slow.
 bool lacks_evidence(const Estimator& estimator, const Plan& plan, const Plan& current) {
   const Situation& situation = estimator.situation;
   if (!situation.needs_evidence || !plan.is_lossy() || current.is_lossy() ||
@@ -121,7 +124,9 @@ std::optional<Plan> best_plan(const Estimator& estimator, const Plan& current) {
   const bool is_measuring = has_newcomer(current) && std::ranges::any_of(plans, is_cheap_trial);
   if (is_measuring)
     std::erase_if(plans, [&](const Plan& plan) { return plan.mode != current.mode; });
-  const bool has_broadcast = current.steps == 0;  // The run has paid for merges with its exactness.
+  // A plan without steps is a broadcast: a lossy merge that has prepared the workers for merging.
+  // The run is inexact already, so only merging plans are considered now.
+  const bool has_broadcast = current.steps == 0;
   if (has_broadcast) std::erase_if(plans, [](const Plan& plan) { return !merges(plan.mode); });
   if (alone && (plans.empty() || !(is_forced || is_measuring || has_broadcast)))
     plans.insert(plans.begin(), *alone);
@@ -150,7 +155,8 @@ std::optional<Plan> best_plan(const Estimator& estimator, const Plan& current) {
   }
   const auto model = CostModel::of(best.mode, estimator);
   const std::optional<Plan> kept = best.continues(current) ? model->renew(current) : std::nullopt;
-  const bool resumes_every_step = best.steps == 1 && current.steps > 1;  // after a bad moment
+  // A disturbance has made merges rarer, and the run can now merge after every step again.
+  const bool resumes_every_step = best.steps == 1 && current.steps > 1;
   // Samples of unequal cost make the times uncertain, and the shares must not follow that noise.
   const double noise = std::ranges::max(estimator.members(best), {}, &Candidate::noise).noise;
   if (kept && !resumes_every_step &&

@@ -66,8 +66,9 @@ Estimator::Estimator(const Situation& given, std::span<const Candidate> candidat
   });
 }
 
-// Slow first steps on small parts look like a fixed time, and so promise a fast whole batch. The
-// estimate believes that only as far as the worker has shown it (seconds_alone).
+// Returns the step time with which the planner calculates. If a worker's first, small parts were
+// slow, its model has a large fixed time and almost no time per sample. That would predict a very
+// fast whole batch. So the estimate is limited by what the workers have shown (seconds_alone).
 sync::StepTime Estimator::time_of(const Candidate& worker) const {
   const std::uint64_t units = situation.batch.samples;
   if (!worker.time) {
@@ -151,7 +152,8 @@ double CostModel::change_seconds(const Plan& plan) const {
   double broadcast = 0;
   double resizing = 0;
   for (const Candidate& worker : estimator_.members(plan)) {
-    // The more sizes a worker has had, the less likely the next one is to last.
+    // A new part size may cost a compilation. A worker whose size has changed often will probably
+    // change it again, so that cost counts several times.
     const double resizes = std::max(1.0, real(worker.resizes.sizes().size()) - 2);
     resizing =
         std::max(resizing, worker.seconds_to_take(plan.part_of(worker.id, units_)) * resizes);

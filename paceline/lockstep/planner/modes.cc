@@ -27,7 +27,8 @@ constexpr const char* kNoCredit =
     "together the workers might lose more time than they gain; the run will try again later, and "
     "--split-batches on makes them share now";
 
-// A guess is no reason to give up exactness.
+// Whether the planner may consider lossy plans. Besides the user's consent, it needs at least one
+// measured step time, so that the run never gives up exactness because of a guess.
 bool may_be_inexact(const Situation& situation, const Candidates& all) {
   return !situation.user.is_exact && !situation.keeps_exact && situation.user.local_steps != 1 &&
          !situation.user.has_sketches &&
@@ -40,7 +41,8 @@ std::string time_text(double seconds) {
   return cat(fixed(1e3 * seconds, seconds < 0.01 ? 1 : 0), " ms");
 }
 
-// Counts of samples would look like a larger batch to a script that accumulates gradients.
+// Shows relative shares. Counts of samples cover a whole accumulation window, so they could exceed
+// the batch size that the user has set, and look like a mistake.
 std::string shares_text(const Plan& plan) {
   double all = 0;
   for (const auto& [id, share] : plan.shares) all += real(share);
@@ -120,7 +122,8 @@ class AloneModel final : public CostModel {
  public:
   using CostModel::CostModel;
 
-  // Returns at most one plan. The main worker wins a close race, because it validates and saves.
+  // Returns at most one plan. It prefers the main worker unless another one is clearly faster,
+  // because the main script needs the model to validate and save.
   std::vector<Plan> plans(std::span<const Candidate> workers) const override {
     std::optional<std::pair<double, Plan>> best;
     for (const Candidate& worker : workers) {
@@ -187,7 +190,7 @@ class MergeModel : public CostModel {
   double step_seconds(const Plan& plan) const override {
     const double own = compute(plan, Traffic::Merges);
     const double network = exchange(plan, plan.encoding);
-    // Within one host the same cores do the exchange, so nothing hides it.
+    // Within one host, the exchange uses the cores that train, so it cannot overlap with the steps.
     if (!estimator_.is_remote(plan)) return own + network / real(plan.steps);
     const double at_epoch_end =
         situation_.epoch_steps > 0 ? network / real(situation_.epoch_steps) : 0;

@@ -10,7 +10,7 @@
 
 namespace paceline::core::lockstep {
 
-// Bits of a message after which the workers must have a good model.
+// Bits per weight of a closing merge, after which a script validates or saves the model.
 inline constexpr double kClosingBits = 8.25;
 inline constexpr double kLeastBits = 8.25 / 120;  // The codec has the multiples of this.
 

@@ -9,7 +9,9 @@
 namespace paceline::core::lockstep {
 namespace {
 
-// A probe passes two gateways, so it says little about NCCL or Gloo. They deserve a trial.
+// First guess for the time of a collective, relative to Paceline's own route. A probe passes two
+// gateways, so it says little about NCCL or Gloo. The guess is optimistic, so that the run tries
+// them.
 constexpr double kFirstCollectiveRatio = 0.1;
 constexpr double kLeastCorrection = 0.1;
 constexpr double kBucketBytes = 4U << 20U;  // A script sends its gradient in such buckets.
@@ -33,8 +35,9 @@ sync::Batching batching_of(const protocol::Enroll& script, const protocol::PartR
           script.checked_batch > 1};
 }
 
-// If a slow worker of this host comes last, it sees nothing of the others' links. So a short merge
-// proves little, and its correction falls only slowly, like the window of TCP grows.
+// `seconds` is the wait of the worker that came last. If that is a slow local worker, the remote
+// messages have arrived before it, and the wait says nothing about their links. So a short merge
+// lowers the correction only a little.
 void Corrections::observe(const Situation& situation, std::span<const Candidate> workers,
                           protocol::Mode mode, Encoding encoding, double seconds) {
   constexpr double kLeastSlowdown = 3;
@@ -49,7 +52,8 @@ void Corrections::observe(const Situation& situation, std::span<const Candidate>
     remember(recent, is_remote ? std::max(ratio, kLeastCorrection) : ratio);
   } else if (is_remote) {
     merges_ = std::max(0.7, merges_ * (1 + 0.2 * std::clamp(ratio / merges_ - 1, -0.1, 3.0)));
-    // Gradients may have had a bad moment. They get further chances, with growing pauses.
+    // A run that merges no longer measures exact exchanges, whose last times may come from a
+    // passing disturbance. So it forgets those times after 256 merges, 512 merges, and so on.
     if (++merges_seen_ >= 256 && std::has_single_bit(merges_seen_)) recent.clear();
   }
   const double usual = merges(mode) ? merges_ : gradient_ratio(is_remote);
@@ -70,7 +74,8 @@ double Corrections::gradient_seconds(const Situation& situation, std::span<const
   const double expected = exchange_seconds(situation, workers, situation.lossless());
   if (!situation.backend(workers).empty())
     return median_or(collectives_, kFirstCollectiveRatio) * expected;
-  // Within one host the same cores do the exchange, so nothing hides it.
+  // Within one host, the exchange uses the cores that train, so it cannot overlap the backward
+  // pass.
   if (std::ranges::none_of(workers, &Candidate::is_remote)) return gradient_ratio(false) * expected;
   const double last_bucket =
       std::max(situation.first_share, kBucketBytes / situation.float32_bytes);

@@ -83,8 +83,9 @@ double busiest(std::span<const Site> sites, double workers) {
   return seconds_per_byte;
 }
 
-// Gives each aggregator the most that its link carries in that time, and returns the sum. A host
-// with half of the workers carries no more when it owns more.
+// Gives each aggregator the largest share that its link can carry in this time, and returns the sum
+// of the shares. If a host has half of the workers or more, a larger share does not raise its load
+// (see Site::load).
 double fill(std::span<Site> sites, double workers, double seconds_per_byte) {
   double sum = 0;
   for (Site& site : sites) {

@@ -64,7 +64,7 @@ class Exchanger {
   Exchanger(std::vector<Tensor> tensors, Outbox& out, BufferPool& pool)
       : out_(out), pool_(pool), tensors_(std::move(tensors)) {}
 
-  // False or null: the message does not fit.
+  // Returns false or null if the message does not fit.
   std::shared_ptr<RoundExchange> open(const protocol::Assign& assign);
   void close(std::uint64_t round) { rounds_.erase(round); }
   bool take(const protocol::Reroute& reroute);

@@ -10,10 +10,12 @@ namespace paceline::core::lockstep {
 Action GradientStepper::begin_step() {
   PACELINE_CHECK(!open_.has_begun(), "no exchange outlives its step");
   Stepper::begin_step();
-  // The first audit may show that the run should merge.
+  // Exact steps need no base for merges. But keep it during an audit, whose steps may show that the
+  // run should merge.
   script_.merger.reset(assign().audit.number != 0 ? script_.merger.id() : 0);
   if (exchange_->has_peers()) out_.send(kCoordinator, protocol::RollCall{assign().round});
-  // A worker that waits for a core is busy, not idle.
+  // The step's time counts from when it could have begun. So a wait for a CPU core counts as work,
+  // and an overloaded machine gets a smaller share.
   step_->began = std::max(script_.step_ended, assigned_);
   open_ = {};
   gradient_ = new_gradient();
@@ -47,7 +49,8 @@ void GradientStepper::ready(std::size_t offset, double weight) {
   if (offset == 0) open_.waits_since = pass_began_ = out_.now();
 }
 
-// The numbers stay in the cache for send().
+// Adds the newly finished floats to the norm. That loads them into the CPU's cache just before
+// send() reads them.
 void GradientStepper::measure(std::size_t offset, double weight) {
   const std::size_t end = script_.vector.size() - open_.measured;
   if (weight > 0)
@@ -120,7 +123,8 @@ Outcome GradientStepper::await_mean() {
   return Outcome::Mean;
 }
 
-// The coordinator has judged the gradients. It now compares what has become of them.
+// The coordinator's guard has checked the gradients of a shared step already. So the worker only
+// records the norm that its optimizer gets, which DriftCheck compares between the workers.
 bool GradientStepper::may_apply(double norm) {
   if (step_->is_void || is_abandoned_) return !step_->is_void;
   if (!exchange_->has_peers()) return Stepper::may_apply(norm);
@@ -185,7 +189,8 @@ Outcome CodedStepper::await_mean() {
   return outcome;
 }
 
-// The worker may make the step before the others, so it needs the limit.
+// Under a code, the guard may not have compared this step with all other workers yet. So the worker
+// checks the norm against its own limit.
 bool CodedStepper::may_apply(double norm) {
   // NOLINTNEXTLINE(bugprone-parent-virtual-call)
   return is_abandoned_ ? !step_->is_void : Stepper::may_apply(norm);

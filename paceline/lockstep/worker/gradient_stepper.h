@@ -26,13 +26,13 @@ class GradientStepper : public Stepper {
   // The script exchanges its vector after each backward pass. It calls ready() as Encoder::ready()
   // says, and then await_mean() until that does not say Wait.
   virtual void ready(std::size_t offset, double weight);
-  // As in Gradient. False: the script must copy the tensor into the vector.
+  // As in Gradient. Returns false if the script must copy the tensor into the vector.
   bool lend(std::size_t offset, std::span<const float> tensor);
   const Gradient& mean() const { return mean_; }
   void vote(const protocol::Vote& vote) { open_.vote = vote; }  // Before the vector is complete.
   bool has_outcome() const;
   virtual Outcome await_mean();  // Drivers call it through ScriptLoop.
-  // True: the script all-reduces this exchange itself, in ScriptState::group. In place of ready(),
+  // Returns true if the script all-reduces this exchange itself, in ScriptState::group. In place of ready(),
   // it calls offer() when its gradient is complete, and gathered() when it has the sum.
   bool begin_collective();
   void offer(double weight, double norm);

@@ -49,7 +49,8 @@ void MergeStepper::encode() {
   head_ = {.steps = passed_,
            .base = script_.merger.id(),
            .is_closing = encoding.bits >= encoding.closing_bits};
-  // The message stands for earlier steps too, so a cut must not change its weight.
+  // The weight counts all assigned parts, even if the round has ended early. The message also
+  // carries unsent changes of earlier steps, which need their usual weight.
   for (const protocol::Part& part : assign().parts)
     head_.weight += static_cast<double>(part.range.count);
   if (assign().merge_weight > 0) head_.weight = static_cast<double>(assign().merge_weight);

@@ -26,7 +26,7 @@ class MergeStepper : public Stepper {
   void cut() { is_cut_ |= passed_ > 0; }
   void close();  // Ends the first round even before its steps, if changes are unsent.
   void on_commit();
-  bool advance();  // False: the script's model is not finite.
+  bool advance();  // Returns false if the script's model is not finite.
   void count_overhead(Duration overhead) override {
     (step_ ? step_->overhead : overhead_) += overhead;
   }

@@ -82,7 +82,8 @@ bool Merger::take(const protocol::Merged& merged, const Payload& mean) {
   return true;
 }
 
-// Only the script's own calls come here, so it is not in that task.
+// Returns the last queued merge, or a new one if it cannot take more work. Only calls of the script
+// lead here, so the script cannot be running the task that the caller changes.
 MergeTask& Merger::last_pass() {
   const bool is_open = has_tasks() && tasks_.back().kind == Task::Merge && !tasks_.back().out;
   return is_open ? tasks_.back() : tasks_.emplace_back();

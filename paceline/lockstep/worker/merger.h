@@ -67,10 +67,11 @@ class Merger {
   // `sent` is null if the mean lacks this worker's message.
   void apply(std::span<const MergeBucket> buckets, std::shared_ptr<const Delta> sent,
              std::uint64_t id);
-  bool take(const protocol::Merged& merged, const Payload& mean);  // False: it does not fit.
+  // Returns false if it does not fit.
+  bool take(const protocol::Merged& merged, const Payload& mean);
   std::shared_ptr<DeltaWriter> encode(const Layout& sliced, Encoding encoding);
   void load_base(bool keeps_unsent);
-  bool return_unsent();  // False: there is none.
+  bool return_unsent();  // Returns false if there is none.
 
   bool has_tasks() const { return !tasks_.empty(); }
   const MergeTask& task() const { return tasks_.front(); }

@@ -56,7 +56,8 @@ void RoundQueue::restore(const protocol::Position& position, std::uint64_t round
 }
 
 std::shared_ptr<Stepper> RoundQueue::current() const {
-  const std::size_t index = merging() && merging()->is_pushed() ? 1 : 0;  // (2)
+  // While the first round's merge travels, the script trains the second round (invariant 2).
+  const std::size_t index = merging() && merging()->is_pushed() ? 1 : 0;
   return index < rounds_.size() ? rounds_[index] : nullptr;
 }
 
@@ -99,7 +100,8 @@ Action RoundQueue::begin_step(std::uint64_t until) {
     return Action::Wait;
   }
   const bool is_first = round == rounds_.front();
-  if (!is_first && assign.replays > 0) return Action::Wait;  // (1)
+  // A replay could finish before the earlier round, which would break invariant 1.
+  if (!is_first && assign.replays > 0) return Action::Wait;
   if (is_first && merging() && merging()->needs_base()) {
     script_.merger.adopt(position.weights);
     return Action::Merge;

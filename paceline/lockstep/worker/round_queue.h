@@ -21,13 +21,13 @@ class RoundQueue {
     if (keeps_origin) script.merger.adopt(0);
   }
 
-  bool take(const protocol::Assign& assign);  // False: the round does not fit.
+  bool take(const protocol::Assign& assign);  // Returns false if the round does not fit.
   void take(const protocol::Commit& commit);
   void abandon(std::uint64_t from_round);
   void release(std::uint64_t round) { assigned_ = std::max(assigned_, round); }
   void restore(const protocol::Position& position, std::uint64_t round);
 
-  // Moves the merges on, which may give the Merger tasks. False: the model is not finite.
+  // Moves the merges on, which may give the Merger tasks. Returns false if the model is not finite.
   bool advance();
   void cut();
   // Returns Train, Wait, Return if the next step is not before `until`, or Merge.

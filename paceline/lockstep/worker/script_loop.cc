@@ -133,7 +133,8 @@ Action ScriptLoop::flush() {
 
 Action ScriptLoop::finish(bool is_sound) {
   if (!loop_ || !loop_->has_ended) {
-    // A script that fails in a copy has half a replica.
+    // A script that fails while it loads weights has a mix of old and new ones, which nobody may
+    // use.
     const bool merges = doing_ == Action::Merge;
     if (merges && script_.merger.task().kind <= MergeTask::Kind::Adopt) {
       script_.merger.reset();

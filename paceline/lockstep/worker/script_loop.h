@@ -49,7 +49,8 @@ class ScriptLoop {
   void count_saved(double seconds) { stopwatch_.count_saved(seconds); }
   // The script has ended. Its replica stays available until Over.
   Action finish(bool is_sound);
-  // Like finish(), but it answers Return if the main script begins another training.
+  // Like finish(), for a script that stays in case the main script begins another training, such as
+  // the next fold. It then answers Return.
   Action linger(bool is_sound) { return orders_.wake ? Action::Return : finish(is_sound); }
   // Only a snapshot has an argument.
   // `base` is 1 if the model equals the script's base.

@@ -20,7 +20,7 @@ class StateTransfer {
 
   void link_down();
 
-  // False: the message does not fit.
+  // Returns false if the message does not fit.
   bool take(const protocol::ReplicaOffer& offer);
   bool take(const protocol::Chunk& chunk, const Payload& payload);
   void take(const protocol::ChunksTaken& taken);

@@ -43,7 +43,9 @@ Action Stepper::begin_step() {
 bool Stepper::may_apply(double norm) {
   if (step_->is_void) return false;
   const double limit = script_.screen.limit(assign().limit.value_or(0));
-  if (is_abandoned_) {  // The replica may still be the best one.
+  // The round no longer counts, but a barrier may still choose this replica as the best one. So the
+  // limit must protect it too.
+  if (is_abandoned_) {
     step_->is_void = !(norm <= limit);
     return !step_->is_void;
   }

@@ -25,7 +25,7 @@ class Stepper {
   std::uint64_t next_step() const { return assign().step + passed_; }
   virtual bool is_over() const { return passed_ == assign().steps; }  // No step is left.
   virtual bool is_finished() const { return is_over(); }
-  virtual bool abandon();  // False: the round still counts.
+  virtual bool abandon();  // Returns false if the round still counts.
   protocol::Report report();
 
   // ---- between two steps
@@ -33,7 +33,7 @@ class Stepper {
 
   // ---- in a step
   // If Assignment::is_screened, the script gives the norm of its gradient before each update, and
-  // without an exchange also after the backward pass. False: the script ends the step without an
+  // without an exchange also after the backward pass. Returns false if the script ends the step without an
   // update.
   virtual bool may_apply(double norm);
   // The script can no longer undo the step. It calls this before an update at the latest.
@@ -42,7 +42,7 @@ class Stepper {
   // time. A part takes its share of the least time for a whole batch.
   virtual Time floor(Duration of_a_batch) const;
   virtual void count_overhead(Duration overhead);
-  // False: the round cannot go on. It never goes on after abort_step().
+  // Returns false if the round cannot go on. It never goes on after abort_step().
   virtual bool end_step(std::vector<float> sample);
   virtual bool withdraw_step();  // The script has not made the step that it was given.
   void abort_step();

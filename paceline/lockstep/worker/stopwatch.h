@@ -45,7 +45,8 @@ class Stopwatch {
     double usual = 0;   // seconds of a step of its size, with samples of average cost
     double excess = 0;  // seconds
 
-    // The script alone would have had no dummy, and no step that was aborted.
+    // Returns the seconds that the script would also have spent alone. Dummy batches and aborted
+    // steps exist only in a shared run, so they count as 0.
     double own_seconds() const { return !step || (units > 0 && is_complete) ? seconds : 0; }
   };
 

@@ -32,7 +32,7 @@ class WorkerLink {
   void on_down(const std::string& why);
   void tick();
   bool is_up() const { return is_up_; }
-  bool admit(const protocol::Message& message);  // False: it belongs to an old phase.
+  bool admit(const protocol::Message& message);  // Returns false if it belongs to an old phase.
 
   // The script may call these at any time. A message is lost while the link is down.
   void send(protocol::Message message, const Payload& payload = {}) {

@@ -146,7 +146,8 @@ void Barrier::conclude(const BarrierAction& action, const BarrierView& view) {
 void Barrier::accept(BarrierView& view) {
   const BestReplica& best = *view.best;
   replication_.transfers.recover(std::nullopt);
-  if (best.worker) members_.heal(*best.worker);  // Nothing better is left.
+  // The best replica counts as healthy from now on, because the run has no better one.
+  if (best.worker) members_.heal(*best.worker);
   run_.move_to(best.position);
   run_.progress.count_backlog(best.position);
   replication_.journal.move_to(id_of(best.position));
@@ -154,8 +155,9 @@ void Barrier::accept(BarrierView& view) {
   view.stage = BarrierView::Stage::Departures;
 }
 
-// After its training the main script may change its model, or crash. True: another script stays
-// with the last replica, and could give it well within the time that a shutdown allows.
+// After its training the main script may change its model, or crash, so the run usually takes a
+// snapshot first. Returns true if that is needless: another script stays with the last replica, and
+// could send it well within the time limit of a shutdown.
 bool Barrier::outlasts_main_script(const BestReplica& best) const {
   if (!job_.script.phase.lingers || best.position.step != job_.script.last_step) return false;
   const double bytes = kReplicaOverModel * static_cast<double>(snapshots_.model_bytes());
@@ -228,7 +230,9 @@ bool Barrier::fetch(const BestReplica& best, Snapshots::Kind kind) {
   return false;
 }
 
-// Everybody waits for this. So it asks only for a brief snapshot if that may be enough.
+// Fetches the replica with which the next plan begins. All workers wait meanwhile. So this asks
+// only for a brief snapshot, which has no weights, if the receivers can get the weights from their
+// base.
 const Replica* Barrier::fetch_for(const BarrierAction& begin, const BestReplica& best) {
   const MergeLog& log = replication_.merge_log;
   const std::optional<Replica>& brief = snapshots_.brief();
@@ -259,7 +263,8 @@ std::optional<Wait> Barrier::wait() const {
 
 // ---- the end of the run ----
 
-// A worker that hangs never settles, so an impatient run fetches the best of the others meanwhile.
+// A worker that hangs never reports. So without `is_patient`, this does not wait for all reports,
+// and fetches the best replica of the workers that have reported.
 bool Barrier::secure(bool is_patient, bool is_ok) {
   const bool is_settled = rounds_.is_empty() && unsettled(run_.roster).empty();
   if (!is_settled && (is_patient || snapshots_.is_fetching())) return false;

@@ -33,13 +33,14 @@ class Barrier {
 
   void take(WorkerId worker, const protocol::Report& report);
   void advance();
-  // Fetches the best replica at the run's end. True: the coordinator has it, or there is none.
+  // Fetches the best replica at the run's end. Returns true if the coordinator has it, or there is none.
   // Unless the run ends with Ok, the replica has all that a resume needs.
   bool secure(bool is_patient, bool is_ok);
 
  private:
   void update(BarrierView& view) const;
-  bool perform(const BarrierAction& action, BarrierView& view);  // False: the pass is over.
+  // Carries out one action. Returns false if the barrier can do nothing more until the next input.
+  bool perform(const BarrierAction& action, BarrierView& view);
   void conclude(const BarrierAction& action, const BarrierView& view);
   void accept(BarrierView& view);
   bool outlasts_main_script(const BestReplica& best) const;

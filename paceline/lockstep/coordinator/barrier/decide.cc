@@ -15,7 +15,9 @@ struct ReplicaRank {
   bool is_usable = false;          // Its weights are not garbage.
   std::uint64_t trained = 0;       // positions
   bool is_sound = false;           // It has neither drifted, nor has its script changed it.
-  std::uint64_t unused_steps = 0;  // With equal positions, the other replica has made a void step.
+  // Higher for a replica with fewer steps. Of two replicas that have trained the same positions,
+  // the one with more steps has made a step that trained nothing.
+  std::uint64_t unused_steps = 0;
   bool is_in_plan = false;         // The plan can then go on without a transfer.
   std::uint64_t epoch = 0;
   bool is_local = false;  // It costs least to fetch.
@@ -108,7 +110,8 @@ std::optional<BarrierAction> await_late_main(const BarrierView& view) {
   return {};
 }
 
-// One willing worker gets the best replica, and its loop then says how far the epoch goes.
+// No worker that can still train has the best replica. So one such worker gets a copy. Its next
+// report then tells the run where the epoch ends.
 BarrierAction revive(const BarrierView& view) {
   const std::uint64_t epoch = view.progress.loop().epoch;
   const EpochEnds ends = skipped_epochs(view.roster, {}, epoch);
@@ -155,7 +158,8 @@ BarrierAction gather(const BarrierView& view) {
   const std::uint64_t epoch = view.progress.loop().epoch;
   BarrierAction action;
   for (const auto& [worker, member] : view.roster.all()) {
-    // After a takeover there is no plan. A script that has trained its epoch must not pass it.
+    // A new coordinator has no plan yet. A script with the best weights has trained its epoch, so
+    // it must end that epoch in the usual way, and must not be told to skip it.
     if (view.job.plan.shares.empty() && member.has_weights(position) &&
         member.report->epoch < epoch)
       action.epoch_ends.emplace_back(worker, member.report->epoch);
@@ -306,7 +310,7 @@ bool is_epoch_over(const BarrierView& view) {
          (view.best->position.step >= view.progress.loop().until && view.progress.backlog() == 0);
 }
 
-// A follower's replay leads it through the epochs.
+// Workers that catch up are left out, because the replayed steps lead them through the epochs.
 EpochEnds skipped_epochs(const Roster& roster, const Plan& plan, std::uint64_t epoch) {
   EpochEnds ends;
   for (const auto& [worker, member] : roster.all()) {

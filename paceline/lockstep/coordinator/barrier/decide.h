@@ -15,7 +15,8 @@ namespace paceline::core::lockstep {
 // fault in them loses training. So the functions change nothing, and a test can show them any
 // situation without a history that leads there.
 
-// The replica that has seen most. The coordinator has it if no worker does.
+// The replica from which the run goes on: usually the one that has trained the most samples.
+// Without `worker`, it is the coordinator's snapshot.
 struct BestReplica {
   protocol::Position position;
   std::optional<WorkerId> worker = {};
@@ -28,7 +29,8 @@ struct Proposal {
 };
 
 struct ScriptEnds {
-  // Null until a script ends. Only scripts that end in order raise it, to their trained positions.
+  // Positions that the ended scripts have trained. It is null until a script ends, and a script
+  // that fails does not raise it.
   std::optional<std::uint64_t> trained;
   std::uint64_t step = 0;    // Latest step at which such a script has ended.
   bool is_complete = false;  // The scripts that trained have ended.
@@ -56,7 +58,8 @@ struct BarrierView {
   Stage stage = Stage::Replica;
   std::optional<BestReplica> best = {};
   Copies copies = {};
-  std::optional<Loop> loop = {};  // Null unless a willing worker has the best replica.
+  // Epoch and end of the best replica's loop. Null unless a worker that can still train has it.
+  std::optional<Loop> loop = {};
   Followers followers = {};
   std::uint64_t sync_step = 0;  // The next sync point.
   SyncPoints::Need main_needs = {};
@@ -66,11 +69,11 @@ struct BarrierView {
 struct BarrierAction {
   enum class Kind : std::uint8_t {
     // These end a pass through the barrier.
-    Wait,        // for the workers
+    Wait,  // The barrier waits for these workers.
     Recall,      // The run needs these stragglers.
-    FetchSpare,  // from its keeper
+    FetchSpare,  // The coordinator fetches the spare that this worker keeps.
     Restart,     // No replica is left, so these scripts begin anew.
-    Revive,      // The worker gets the best replica, which no willing worker has.
+    Revive,  // No worker that can train has the best replica, so this one gets it.
     ServeMain,   // The main script is at a sync point. If it is named, it gets the best replica.
     EndEpoch,    // The worker may give a snapshot first.
     Broadcast,   // The run assigns the proposal's broadcast.
@@ -78,13 +81,15 @@ struct BarrierAction {
     // After these the barrier decides again.
     Accept,    // The run goes on from the best replica.
     Complete,  // The training is over.
-    Fetch,     // the best replica, from a worker that departs
+    Fetch,  // The coordinator fetches the best replica before its worker leaves.
     Release,   // The worker may go.
-    Enter,   // the loop of the best replica. These workers stay, although their scripts have ended.
+    // The run adopts the epoch of the best replica. These workers stay, although their scripts have
+    // ended.
+    Enter,
     Follow,  // The worker catches up while the others train.
     Join,    // The worker gets the base of merges while the others train.
     Proceed,  // The main script needs nothing.
-    Propose,  // a plan
+    Propose,  // The scheduler proposes the next plan.
   };
   Kind kind = Kind::Wait;
   std::set<WorkerId> workers = {};

@@ -85,7 +85,8 @@ SyncPoints::Remark SyncPoints::resume() {
   return since ? count_delay(run_.out.now() - *since) : Remark{};
 }
 
-// The fastest worker would have needed a part of that time too.
+// Adds up the time that a slow main worker has cost at sync points. The fastest worker would need
+// time to validate too, so only the difference counts.
 SyncPoints::Remark SyncPoints::count_delay(Duration waited) {
   const auto batch_seconds = [&](WorkerId worker) {
     const std::optional<sync::StepTime> time = run_.step_times.of(worker);

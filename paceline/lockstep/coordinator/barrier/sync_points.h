@@ -8,8 +8,8 @@
 namespace paceline::core::lockstep {
 
 // The main script validates, saves and perhaps stops at a sync point: the end of an epoch, or a
-// step that it names in Report::sync_step. This class decides what the barrier owes it there (ADR
-// 23).
+// step that it names in Report::sync_step. This class tells the barrier what the main script needs
+// there, such as more time or a copy of the run's replica (ADR 23).
 //
 // Invariants: (1) the main script has the run's replica at each sync point, even if it sits out;
 // (2) no step after a sync point begins until the main script asks for one; (3) if the run passes

@@ -11,7 +11,8 @@ void Membership::enroll(WorkerId worker, const protocol::Enroll& script) {
   run_.metrics.set_state(worker, Metrics::State::Waiting);
   run_.out.log(Level::Info, cat("worker ", worker, " is in"));
   if (!roster_.is_remote(worker)) return run_.links.add_local(worker);
-  // After a takeover the whole run stands still, so the awaited workers do not wait for their turn.
+  // Links are usually probed one at a time. But the run stands still while it awaits this worker,
+  // as after a change of coordinator, so its probe starts at once.
   run_.links.measure(worker, run_.liveness.is_awaited(worker));
 }
 

@@ -10,7 +10,7 @@ namespace paceline::core::lockstep {
 // this class does the rest. It also carries out what Replayer and Joiners decide.
 //
 // Invariants: (1) each order counts as a round, so that an older report cannot pass for its answer;
-// (2) no snapshot or spare outlives the condemnation of its replica.
+// (2) when a replica is invalidated, so are the snapshot and the spares that were copied from it.
 class Membership {
  public:
   Membership(RunState& run, Replication& replication) : run_(run), replication_(replication) {}
@@ -26,15 +26,19 @@ class Membership {
   void take(WorkerId member, const protocol::Report& report);
 
   // ---- health
-  void worsen(WorkerId worker, Health found);   // The worker may have left.
-  void condemn(WorkerId worker, Health found);  // The copies of its replica are wrong too.
+  // Lowers the worker's health to `found`. Does nothing if the worker has left.
+  void worsen(WorkerId worker, Health found);
+  // Like worsen(), but it also discards the copies of the worker's replica.
+  void condemn(WorkerId worker, Health found);
   void heal(WorkerId member) { roster_.edit(member).health = Health::Sound; }
   void quarantine(WorkerId suspect) { roster_.edit(suspect).is_quarantined = true; }
-  // Benches just the workers that the guard distrusts now. Returns those that must go.
+  // Quarantines the workers that the gradient guard suspects or has banned, and frees all others.
+  // Returns the banned workers that the caller must expel.
   std::vector<WorkerId> follow_guard();
 
   // ---- from being late to training again
-  void excuse(WorkerId straggler);  // The others go on, and it reports when it is back.
+  // The others go on without the straggler. It gets a RollCall, which it answers when it is back.
+  void excuse(WorkerId straggler);
   // The run cannot go on without these workers, so it waits as for any other.
   void recall(const std::set<WorkerId>& workers);
   void follow(WorkerId worker);

@@ -68,7 +68,8 @@ std::vector<WorkerId> Roster::behind() const {
   return found;
 }
 
-// A script that has loaded its best weights is not sound. One that starts again is leaving.
+// A script that is not sound may still have ended for good, for example after it has loaded its
+// best weights. Only if it is also leaving, it may start again, and does not count as ended.
 bool Roster::has_main_ended() const {
   const Member* const own = find(main());
   return own != nullptr && own->has_ended() && (own->report->is_sound || !own->is_leaving);

@@ -10,14 +10,15 @@
 namespace paceline::core::lockstep {
 namespace {
 
-// An operating system may keep any process from its core for that long.
+// Shortest timeout. A busy operating system may keep a healthy process from its core for this long.
 constexpr Duration kLeastJitter = std::chrono::milliseconds(50);
 constexpr double kWarmUpSeconds = 5;     // Allowance for the first steps of a worker.
 constexpr double kAuditSeconds = 1;      // Allowance for copying weights and restarting a loader.
 constexpr double kSlowerCompiler = 3;    // Allowance relative to the longest warm-up so far.
 constexpr double kUnknownSlowdown = 10;  // Allowance for a worker that is not measured yet.
 constexpr std::uint64_t kStepsToMeasure = 4;  // sync::StepTimer has noticed a new speed by then.
-constexpr double kLongStall = 3;              // relative to the wait at the full price
+// A stall counts as long if it lasts this many times the wait at a caution of 1.
+constexpr double kLongStall = 3;
 constexpr double kLeastCaution = 0.25;
 constexpr double kForEver = 1e6;  // seconds
 constexpr std::size_t kMaxSubstitutes = 16;
@@ -83,7 +84,8 @@ double Stragglers::expected(WorkerId worker, const Wait& wait, double stretch) c
     const double waited = to_seconds(run_.out.now() - timer_->first_since);
     return job_.budget.grace() - waited + (wait.audit_seconds ? 0 : 2 * link);
   }
-  // A worker that is late whenever it comes back has become slow. Only waiting can measure that.
+  // The worker was late twice without a step in between, so it has probably become slow. The run
+  // can measure its new speed only if it waits for a few of its steps.
   const auto record = records_.find(worker);
   if (record != records_.end() && record->second.is_relapse &&
       run_.step_times.steps(worker) < record->second.steps + kStepsToMeasure) {
@@ -97,12 +99,15 @@ double Stragglers::expected(WorkerId worker, const Wait& wait, double stretch) c
   const auto share = job_.plan.shares.find(worker);
   const Candidate own = run_.step_times.describe(worker, job_.situation.batch);
   double resize = 0;
-  if (share != job_.plan.shares.end()) {  // Only a worker's second size shows what a new one costs.
+  // A new part size may make the script compile again. The run learns that cost from the worker's
+  // second size, so for that size it allows a whole warm-up.
+  if (share != job_.plan.shares.end()) {
     const std::uint64_t size = job_.plan.part_of(worker, job_.script.units);
     const bool is_second = own.resizes.sizes().size() == 1 && own.resizes.sizes().front() != size;
     resize = is_second ? compiling : own.seconds_to_take(size);
   }
-  // A dry run has no update, and the first update makes the optimizer's state.
+  // A worker's first real steps take longer than its dry runs, because the first update allocates
+  // the optimizer's state.
   if (run_.step_times.steps(worker) < kStepsToMeasure)
     resize += job_.budget.is_waived() ? kWarmUpSeconds : job_.budget.grace();
   // The others have a round of work left while they wait for a merge.
@@ -113,7 +118,11 @@ double Stragglers::expected(WorkerId worker, const Wait& wait, double stretch) c
   return std::max(0.0, stretch * step + resize - worked);
 }
 
-// If the ready workers have needed longer than usual, the step is long for everybody.
+// Returns the seconds, beyond the jitter, after which the awaited workers are late. It is infinite
+// if the run cannot go on without them. stragglers.h explains the formula.
+//
+// If the ready workers have needed longer than predicted, the batch is probably expensive for
+// everybody. `stretch` scales the predictions by that factor.
 double Stragglers::patience(const Wait& wait) const {
   double due = 0;
   const auto is_spare = [&](WorkerId worker) { return is_optional(worker, wait); };
@@ -138,7 +147,7 @@ double Stragglers::patience(const Wait& wait) const {
   for (std::size_t w = 0; w < ready.size(); ++w) {
     price = std::max(price, ready[w].seconds_to_take(shares->samples[w]));
   }
-  // The repeat may stall too, as often as the steps so far.
+  // The repeated step may be aborted too. The share of aborted steps so far estimates how often.
   const double attempts = 1 + static_cast<double>(run_.progress.repeats()) /
                                   static_cast<double>(run_.progress.step() + kStepsToMeasure);
   if (wait.is_in_step) price += attempts * stretch * job_.plan.step_seconds;
@@ -146,7 +155,8 @@ double Stragglers::patience(const Wait& wait) const {
     due = std::max(due, expected(worker, wait, stretch));
     price += replication_.price(worker);
   }
-  // A second of waiting loses only what the substitutes could train in it.
+  // Without the straggler, the others train more slowly than the plan. At half the speed, a second
+  // of waiting loses only half a second of progress, so the run waits twice as long.
   return due + caution_ * price * std::max(1.0, shares->seconds / job_.plan.step_seconds);
 }
 
@@ -181,7 +191,9 @@ void Stragglers::reported(WorkerId worker) {
   Record& record = found->second;
   record.away = run_.out.now() - *std::exchange(record.away_since, std::nullopt);
   run_.metrics.end_stall(worker, record.away);
-  // Going on has paid only if the worker has stayed away for as long again.
+  // Adapt the timeout. If the worker was back before twice the wait had passed, the run gave up too
+  // early, so the jitter grows by the missing time. After a long stall the wait was wasted, so the
+  // caution halves.
   const Duration missed_by = record.away - record.waited;
   jitter_ = missed_by < record.waited ? jitter_ + missed_by : std::max(kLeastJitter, jitter_ / 2);
   const bool was_long = caution_ * to_seconds(record.away) > kLongStall * to_seconds(record.waited);

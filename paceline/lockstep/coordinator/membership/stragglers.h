@@ -9,7 +9,7 @@
 
 namespace paceline::core::lockstep {
 
-// Some workers could go on, and wait for others.
+// A moment in which the `ready` workers could go on, but wait for the `awaited` ones.
 struct Wait {
   protocol::ExchangeId place;  // Tells one wait from the next.
   // The workers that wait, with their seconds of work on the open exchange.
@@ -22,20 +22,34 @@ struct Wait {
   bool operator==(const Wait&) const = default;
 };
 
-// Decides when the run goes on without stragglers, and keeps the record of their stalls (ADR 20).
+// Decides when a worker is late, so that the run goes on without it (ADR 20). It also keeps the
+// record of the stalls.
 //
-// As in ElasticBSP (Zhao et al. 2019, arXiv 2001.01347), the measured steps predict when each
-// worker ends. Nobody can predict how long a stall lasts. So the run waits beyond the prediction
-// until it has lost as much as going on would cost. That loses at most twice as much as the best
-// choice (the rule of ski rental; Karlin et al. 1988). While stalls turn out to be long, it waits
-// less.
+// The rule is an adaptive timeout. A fixed timeout would be too long for steps of 50 ms, and too
+// short for steps of a minute. From the moment at which the others begin to wait, a worker gets
+//
+//   jitter + due + caution * price
+//
+//   jitter   allowance for the operating system's scheduling, at least kLeastJitter
+//   due      time that a healthy worker may still need, from its measured steps: expected()
+//   price    cost of going on without it: the repeated step, new part sizes, and catching up.
+//            It is scaled up by how much slower the others are without the worker
+//   caution  1 at first. It halves, down to kLeastCaution, while stalls turn out to be long
+//
+// For example, a worker should need another 0.1 s, and the price is 0.4 s. The worker is late after
+// 0.05 + 0.1 + 0.4 = 0.55 s. patience() computes all but the jitter.
+//
+// Source: the ski rental problem (Karlin et al. 1988). Nobody can predict how long a stall lasts. A
+// run that waits until it has lost the price loses at most twice as much as the best choice. This
+// is not ElasticBSP, with which it shares only the idea of predicting a step from measured ones.
 //
 // Invariant: the deadline of a wait is computed once.
 class Stragglers {
  public:
   Stragglers(const RunState& run, const Job& job, const Replication& replication);
 
-  // Call it after each input, with null if nobody waits. It sets a timer for the deadline.
+  // Returns true if the awaited workers are late. Call it after each input, with null if nobody
+  // waits. It sets a timer for the deadline.
   bool is_overdue(std::optional<Wait> wait);
   void begin_stall(const Wait& wait);  // The run goes on without the awaited workers.
   void reported(WorkerId worker);

@@ -6,7 +6,8 @@
 
 namespace paceline::core::lockstep {
 
-// There is no promise if the user names the mode, or if nothing can be compared with the run.
+// Updates what the budget knows about the remaining run. The budget is waived if the user forces a
+// mode, or if there is no main worker alone with which to compare the run.
 void Accounting::look_ahead() {
   const WorkerId id = run_.roster.main();
   const Member* const main = run_.roster.find(id);
@@ -40,7 +41,8 @@ void Accounting::record(const ClosedRound& closed) {
   const bool is_alone = is_main_alone(job_.plan) && run_.roster.behind().empty();
   // A script may compile each of its first sizes, which says nothing about later steps.
   const bool is_new = std::exchange(parts_, closed.parts) != closed.parts && job_.plan.is_trial;
-  // The first round of a plan has its transfers, and the one after an audit corrects the stopwatch.
+  // Only a typical round shows whether the plan gains time. The first round of a plan includes its
+  // state transfers. The round after an audit includes corrections of the stopwatch.
   const bool is_usual = !is_alone && !closed.is_audit;
   const bool was_usual = std::exchange(was_usual_, is_usual);
   const bool tests_plan = was_usual && is_usual && !is_new;
@@ -51,8 +53,8 @@ void Accounting::record(const ClosedRound& closed) {
   TimeBudget::Interval interval{.elapsed = to_seconds(now.at - before.at),
                                 .alone = now.own - before.own + saved,
                                 .steps = real(now.batches - std::min(now.batches, before.batches))};
-  // No plan avoids Paceline's own work in a step. With tiny steps it would block all plans for
-  // good.
+  // Paceline's own overhead in a step is the same under every plan, so it does not count as a loss.
+  // With tiny steps it would use up the credit, and the budget would refuse all plans for ever.
   constexpr double kOwnWork = 0.003;  // seconds
   if (is_alone)
     interval.elapsed -=

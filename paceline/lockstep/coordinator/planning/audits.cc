@@ -7,7 +7,9 @@
 namespace paceline::core::lockstep {
 namespace {
 
-constexpr double kMainBonus = 1.25;  // The main script prints its losses, so it wins a close race.
+// Factor in favour of the main worker when the trainer is chosen. The user sees the main script's
+// losses, so that script should train unless another worker is clearly faster.
+constexpr double kMainBonus = 1.25;
 constexpr std::uint64_t kSoon = 30;  // steps
 constexpr std::uint64_t kShortRun = 100;  // steps
 constexpr const char* kOutOfSight = "it lacks the script's DataLoader or optimizer";
@@ -57,7 +59,8 @@ void Audits::take(WorkerId worker, const protocol::Sketch& sketch) {
 
 void Audits::forget(WorkerId worker) {
   if (!attempt_ || attempt_->drop(worker)) return;
-  // The next plan has measured its workers, so a slow newcomer does not count against the audit.
+  // A retry counts towards the audit's limit only if the worker's speed was known. A newcomer may
+  // just be slow, and the next plan will allow for that.
   if (run_.step_times.of(worker)) follow(judge_.retry(kOftenLate));
   restart();
 }
@@ -91,7 +94,8 @@ std::vector<protocol::Finding> Audits::follow(AuditDecision decision) {
   if (decision.next == Enlarge) attempt_->enlarge();
   if (decision.next == Extend || decision.next == Enlarge) return {};
   if (decision.next == End) {
-    schedule_.require(is_background());  // Such an audit has compared no two workers.
+    // A background audit has compared no two workers, so exact steps need an audit of their own.
+    schedule_.require(is_background());
     const Time now = run_.out.now();
     schedule_.end(std::max(run_.progress.step(), steps_.begin + 1), now, now - began_,
                   !decision.doubt.empty());
@@ -110,7 +114,8 @@ bool Audits::can_compare() const {
          run_.progress.rule().audit_result < protocol::AuditResult::Differs;
 }
 
-// The trainer's first step is cold. A second whole one shows the time of one machine.
+// An audit step is also due while the trainer's speed is unknown. Its first step includes the
+// warm-up, so it needs a second whole step to show the time of one machine.
 bool Audits::is_due(const Plan& plan, std::uint64_t step) const {
   if (!shares_steps(plan) || !exchanges_gradients(plan.mode)) return false;
   const std::optional<WorkerId> trainer = fastest(plan);
@@ -126,7 +131,8 @@ bool Audits::is_near_end(std::uint64_t step) const {
 
 bool Audits::is_scheduled(const Plan& plan, std::uint64_t step) const {
   const protocol::Enroll& script = job_.script;
-  // A short batch would spoil the time of a whole step, and a code would lose its late workers.
+  // Skip two cases. An epoch's last batch may be short, and would give a wrong time for a whole
+  // step. A code that keeps slots for late workers would lose these slots in an audit.
   const bool may_be_short =
       script.samples == 0 && script.epoch_steps > 1 && step + 1 == run_.progress.loop().until;
   if (!schedule_.has_unaudited() || may_be_short || plan.slots.size() > plan.shares.size())
@@ -282,7 +288,8 @@ std::optional<AuditStep> Audits::next_round(std::uint64_t step, bool is_at_barri
   const double seconds = static_cast<double>(plan.shares.size()) * plan.step_seconds;
   const AuditStep whole{.shares = {{*trainer, job_.script.units}}, .seconds = seconds};
   if (merges(plan.mode) || !can_compare()) {
-    // Such a step only serves the stopwatch, and a short run would feel more than one.
+    // This whole step only times one machine, for the reported speed-up. A short run that merges
+    // makes it only once, because the other workers do not help during it.
     const bool is_timed = run_.stats.split->speedup && step < job_.script.phase.step + kShortRun;
     if ((is_timed && merges(plan.mode)) || !is_scheduled(plan, step)) return std::nullopt;
     schedule_.pause(step + 1, run_.out.now(), from_seconds(seconds));

@@ -14,9 +14,11 @@ namespace paceline::core::lockstep {
 // Shared steps are those of one machine only if the parts of a batch add up to the whole, and if
 // all scripts compute alike. Nobody can tell that from a script, so the run measures it (ADR 26).
 //
-// In the steps of an audit, some workers make small readings, and the others take over their parts.
-// A run that merges has no equal weights to compare. So its auditors work *apart*, once, while one
-// worker trains alone. Later such a run only has a few whole steps, for the Speedometer.
+// In the steps of an audit, some workers make small readings (audit/attempt.h), and the others take
+// over their parts. Workers that merge never have equal weights, so they cannot be compared. Such a
+// run makes one background audit instead: one worker trains alone, while each auditor compares its
+// own readings outside the training steps. Later that run only lets one worker make a few whole
+// steps, which the Speedometer times.
 //
 // Invariants: (1) no step is shared before the first audit has ended; (2) the steps of an attempt
 // follow each other, with a barrier before each.
@@ -25,7 +27,8 @@ class Audits {
   Audits(RunState& run, const Job& job);
 
   // ---- what the run learns
-  bool take(WorkerId worker, const protocol::Finding& finding);  // True: it concerns only audits.
+  // Returns true if it concerns only audits.
+  bool take(WorkerId worker, const protocol::Finding& finding);
   void take(WorkerId worker, const protocol::Sketch& sketch);
   void forget(WorkerId worker);  // It has left the run or the plan.
   void restart() { attempt_.reset(); }
@@ -45,7 +48,8 @@ class Audits {
   bool needs_barrier(std::uint64_t step) const;
   bool keeps_plan(std::uint64_t step) const;  // An audit needs the present plan's workers.
   bool is_due(const Plan& plan, std::uint64_t step) const;
-  // Returns true if the present plan has an audit first, because `next` lacks the workers for it.
+  // Call it before the run changes to the plan `next`. Returns true if the present plan must first
+  // audit the steps that it has shared, because `next` lacks the workers for that.
   bool order_last(const Plan& next);
   // Call it for each round of the plan. Null: the workers get their usual shares.
   std::optional<AuditStep> next_round(std::uint64_t step, bool is_at_barrier);
@@ -58,7 +62,7 @@ class Audits {
   AuditOrders background_orders();
   bool is_background() const { return attempt_ && attempt_->team().is_background; }
   WorkerId trainer() const { return attempt_->team().trainer; }
-  bool cancel_background();  // False: there is no such audit.
+  bool cancel_background();  // Returns false if there is no such audit.
 
  private:
   bool can_compare() const;

@@ -17,7 +17,9 @@ constexpr double kLeastStalls = 60;  // Fewer stalls say too little about the fu
 constexpr double kClearGain = 1.1;
 constexpr double kStepsAheadOfMain = 3;  // A coded run then waits for the main worker.
 constexpr double kStepsOfTakeover = 2;   // The wait and the repeated step.
-constexpr std::size_t kCodeGroup = 2;    // Larger groups win nowhere on the map.
+// Workers in a group of the advised code. Larger groups never win in the simulations of
+// docs/explanation/stragglers.md.
+constexpr std::size_t kCodeGroup = 2;
 
 }  // namespace
 

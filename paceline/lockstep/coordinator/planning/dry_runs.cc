@@ -6,12 +6,13 @@
 
 namespace paceline::core::lockstep {
 
-// The main script would print the losses of its dry runs.
+// The main worker makes no dry runs, because its script would print their losses.
 bool DryRuns::can_calibrate(WorkerId member) const {
   return job_.script.auditing.is_possible && member != run_.roster.main();
 }
 
-// A new process needs the warm-up, also on a known machine. The user's own mode needs no speeds.
+// A new process needs the warm-up, even if its machine's speed is known. A warm process needs a
+// calibration only to measure its speed, and not if the user wants all workers in any case.
 bool DryRuns::needs_calibration(WorkerId member) const {
   if (!can_calibrate(member) || calibrated_.contains(member)) return false;
   const bool is_cold = run_.roster.at(member).report->released == 0 && !orders_.contains(member);
@@ -31,7 +32,8 @@ void DryRuns::calibrate(WorkerId member) {
     run_.metrics.set_state(member, Metrics::State::CatchingUp);
 }
 
-// A framework's loop keeps no count, so it can join after any step.
+// A plain loop spends one iteration on each task, so it is aligned that many steps later. Under a
+// framework, dry runs add no iterations, so the worker can join after the next step.
 void DryRuns::order(WorkerId member, protocol::Audit audit) {
   const std::uint64_t step = run_.roster.at(member).report->position.step;
   Order& last = orders_[member];
@@ -77,7 +79,9 @@ bool DryRuns::needs_barriers(std::uint64_t step) const {
                              [&](const auto& entry) { return entry.second.level_step >= step; });
 }
 
-// By default only a run with short steps waits. Otherwise an equal machine has had time enough.
+// Returns true while the barrier should wait for a worker's dry runs. By default it waits only if
+// steps are shorter than the budget's grace. With longer steps, an equally fast machine would have
+// finished already.
 bool DryRuns::holds_barrier(std::uint64_t step) const {
   constexpr Duration kWaitIfWanted = std::chrono::seconds(10);
   Duration patience = from_seconds(

@@ -8,13 +8,14 @@
 
 namespace paceline::core::lockstep {
 
-// A dry run is a pass that changes nothing. A worker makes it while the others train, so the
-// worker may be as slow as it likes. Three small dry runs *calibrate* a newcomer: they warm it up
-// and show its speed. Their second size makes a compiler accept all sizes. Before a run merges, its
-// audit consists of dry runs too.
+// A dry run is a forward and backward pass that changes nothing. A worker makes it while the others
+// train, so a slow worker delays nobody. Three small dry runs calibrate a newcomer: they warm it up
+// and show its speed. They have two sizes, because torch.compile switches to dynamic shapes at the
+// second size. A background audit consists of dry runs too.
 //
-// A script's own loop may count its iterations. Its count stays right if it makes as many dry runs
-// as the others step. The worker is then *level*, and the run holds a barrier so that it can join.
+// A script's own loop may count its iterations, and each dry run takes one. For example, a worker
+// that begins three dry runs at step 0 has the right count when the run reaches step 3. The worker
+// is then aligned with the run, which holds a barrier at that step so that the worker can join.
 //
 // Invariant: the run waits for a dry run only at that barrier, and only with a deadline.
 class DryRuns {
@@ -28,12 +29,14 @@ class DryRuns {
   void order(WorkerId member, protocol::Audit audit);
   void take(WorkerId worker, const protocol::Sketch& sketch);
   void forget(WorkerId worker);
-  bool cancel(std::uint64_t step);  // Frees the busy workers for training. False: there are none.
+  // Frees the busy workers for training. Returns false if there are none.
+  bool cancel(std::uint64_t step);
 
   // Each of these takes the run's next step.
   bool is_busy(WorkerId worker, std::uint64_t step) const;
   bool is_level(WorkerId worker, std::uint64_t step) const;
-  bool needs_barriers(std::uint64_t step) const;  // A worker is level now, or will be.
+  // Whether a worker is aligned at this step, or will be at a later one.
+  bool needs_barriers(std::uint64_t step) const;
   bool holds_barrier(std::uint64_t step) const;
 
  private:

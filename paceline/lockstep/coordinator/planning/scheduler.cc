@@ -12,14 +12,16 @@ namespace paceline::core::lockstep {
 namespace {
 
 constexpr Duration kChooseEvery = std::chrono::milliseconds(50);
-// Time for which another mode or other workers must seem better. A busy host has bad moments.
+// Time for which another mode or other workers must seem better before the plan changes. So a short
+// load peak on one host changes nothing.
 constexpr Duration kPatience = std::chrono::seconds(2);
 // Time for which an inexact plan must seem better than exact steps. It lasts five steps or more.
 constexpr double kEvidenceSeconds = 5;
 constexpr double kLongStepSeconds = 0.25;
 constexpr double kLeastStepsLeft = 200;
 
-// A run that has lasted long will probably go on for as long.
+// Estimates the remaining steps. If the script does not name its last step, this assumes that a run
+// that has lasted long will go on for as long again.
 double steps_left(const protocol::Enroll& script, std::uint64_t step, std::uint64_t until) {
   const auto before = [&](std::uint64_t end) {
     return static_cast<double>(end - std::min(end, step));
@@ -60,7 +62,8 @@ void Scheduler::take(WorkerId worker, const protocol::Probe& answer) {
   job_.budget.trust_estimates();
 }
 
-// An exchange does not show which link is slow. Later probes clear the others.
+// A slow exchange does not show which link has caused it. So this lowers the estimates of all
+// remote links in the plan. Later probes raise those of the healthy links again.
 void Scheduler::blame_links(const Plan& plan) {
   const double slowdown = situation_.corrections.slowdown();
   if (slowdown == 1) return;
@@ -71,7 +74,7 @@ void Scheduler::blame_links(const Plan& plan) {
   job_.budget.trust_estimates();
 }
 
-// Probes delay the exchanges, so a link in use needs a reason for them.
+// Probes delay the exchanges. So a link in use is probed only if its estimate is in question.
 void Scheduler::review_busy_links(std::span<const Candidate> workers) {
   constexpr double kProbedBytes = 64U << 10U;
   for (const Candidate& worker : workers) {
@@ -116,7 +119,8 @@ void Scheduler::learn(const ClosedRound& closed) {
     review_busy_links(workers);
   }
   if (plan_.is_trial || closed.is_audit) return;
-  // A code allows one exchange in a step, and runs the loop's body more often than the script does.
+  // Advise a code only if the script could use one. A code allows one exchange in a step, and runs
+  // the loop's body more often than the script alone does.
   if (closed.gradient_exchanges == 1 && !run_.findings.must_wait() && run_.options.code.empty())
     advisor_.observe(workers, closed.parts, closed.exchange_seconds.value_or(0));
 }
@@ -124,7 +128,8 @@ void Scheduler::learn(const ClosedRound& closed) {
 void Scheduler::renew_trials() {
   review_idle_links();
   for (const auto& [worker, member] : run_.roster.all()) {
-    // A calibration costs the others nothing, but a trial may be as slow as the last one.
+    // Dry runs measure a worker again at no cost to the others. Without them, the worker must take
+    // part in real steps, and the credit must cover three steps at its last speed.
     const double step =
         run_.step_times.of(worker).value_or(sync::StepTime{}).of(situation_.batch.least);
     const bool is_affordable = dry_runs_.can_calibrate(worker) || 3 * step < job_.budget.credit();
@@ -207,13 +212,14 @@ bool Scheduler::is_anybody_due() const {
   });
 }
 
-// Now and then it asks the planner, and adopts new shares.
+// Returns false if the next round needs a barrier first. Now and then it asks the planner, and
+// adopts new shares that need no barrier.
 bool Scheduler::can_continue() {
   const std::uint64_t step = rounds_.next_step();
   const Duration age = run_.out.now() - chosen_at_;
   if (audits_.needs_barrier(step) || dry_runs_.needs_barriers(step)) return false;
-  // A barrier costs a lone worker next to nothing, and a newcomer would wait for a round in
-  // reserve.
+  // A lone worker with long steps gets a barrier after each round. That costs it almost nothing. If
+  // its next round were assigned in advance, a newcomer would have to wait for that round too.
   const bool is_long = plan_.step_seconds > kLongStepSeconds || job_.budget.step_alone() == 0;
   if (plan_.mode == protocol::Mode::Alone && is_long) return false;
   if (!plan_.is_trial && age < kChooseEvery) return true;
@@ -359,7 +365,8 @@ std::optional<Plan> Scheduler::next_plan(std::span<const Candidate> candidates,
   const double waited = to_seconds(run_.out.now() - provisional_since_.value_or(run_.out.now()));
   situation_.needs_evidence =
       !run_.findings.has_merged() && waited < kEvidenceSeconds * std::max(1.0, plan_.step_seconds);
-  // The first audit does not time its plan, so the planner may replace that plan at once.
+  // A plan that has only served the first audit has shared no step, so its speed is unknown. The
+  // planner usually prefers the current plan. It gets an empty one here, and chooses freely.
   const bool is_untried =
       plan_.mode == protocol::Mode::Exact && plan_.shares.size() > 1 && !audits_.has_shared();
   Plan current = is_untried ? Plan{} : plan_;
@@ -396,7 +403,9 @@ std::optional<Proposal> Scheduler::propose(const BestReplica& best) {
   if (is_plan_present(all) && audits_.order_last(*plan)) plan = plan_;
   if (audits_.is_due(*plan, step)) {
     plan->is_trial |= plan->mode == protocol::Mode::Coded;
-    plan->mode = protocol::Mode::Exact;  // A code cannot move a reader's part to another worker.
+    // An audit moves the parts of its workers to other workers. A gradient code fixes who computes
+    // which partition, so the steps of an audit run without the code.
+    plan->mode = protocol::Mode::Exact;
     plan->slots.clear();
   } else if (audits_.is_due_in_background(*plan)) {
     audits_.begin_in_background(*plan, step);
@@ -421,7 +430,8 @@ std::optional<Plan> Scheduler::broadcast(const Plan& plan, const BestReplica& be
       log.base_of(source->id) == best.position.weights ||
       run_.roster.at(source->id).report->epoch != run_.progress.loop().epoch)
     return std::nullopt;
-  // The message is worth no more time than the plan needs for half of the steps that it brings.
+  // Choose the bits per weight. The broadcast carries the change of all unmerged steps. It may take
+  // at most half the time in which the new plan would train as many steps.
   double one_bit = 0;  // seconds
   for (const Candidate& worker : all)
     one_bit += gains(worker) ? worker.link.seconds_per_byte * situation_.float32_bytes / 32 : 0;
@@ -462,8 +472,8 @@ void Scheduler::adopt(Plan plan, std::span<const Candidate> candidates) {
       });
   if (will_last && (plan_.shares.size() > 1 || knows_all)) explain_plan(candidates);
   if (!exchanges_gradients(plan_.mode)) blame_links(before);
-  // The others wait for the dummy batches of a main script that sits out. The rule lets it cut
-  // them.
+  // A main script that sits out may still run its loop on dummy batches, while the others wait. An
+  // Audit without tasks tells it the rule for parts, so that it can make these batches small.
   const WorkerId main = run_.roster.main();
   if (before.shares.contains(main) && !plan_.shares.contains(main) && !audits_.is_background())
     run_.out.send(worker_node(main), protocol::Audit{.rule = run_.progress.rule()});

@@ -12,7 +12,8 @@ namespace paceline::core::lockstep {
 // the verdict `unchecked` until a later audit finds that it computes what the main worker computes.
 // From then on the verdict is `similar`, and names the skipped steps.
 //
-// The main worker is the reference. If its own iterations differ, it reports a lasting doubt.
+// The main worker is the reference. If its own iterations differ, no audit can clear it, and the
+// verdict stays `unchecked`.
 class SkippedSteps {
  public:
   explicit SkippedSteps(Metrics& metrics);

@@ -77,7 +77,8 @@ void Speedometer::update(const Situation& situation, std::span<const Candidate> 
   for (auto& [worker, script] : scripts_) script.new_side = 0;
 }
 
-// Equal workers have equal speeds on an equal part, however much of a step's time is fixed.
+// Compares the workers' times for parts of the same size. Their real parts differ in size, so the
+// fixed time of a step would make equal workers look unequal.
 void Speedometer::compare_speeds(std::uint64_t units, std::span<const Candidate> workers) {
   const auto time_of = [&](const Candidate& worker) {
     return worker.time ? worker.time->of((units - 1) / workers.size() + 1) : HUGE_VAL;
@@ -122,7 +123,8 @@ double Speedometer::steps() const {
   return static_cast<double>(batches()) - static_cast<double>(earlier_.steps);
 }
 
-// Perhaps only the main script validates, so its side work counts even on a slow machine.
+// Side work is time outside the steps, such as validation. Often only the main script does it. So
+// it counts even if the main worker is slow, scaled to the speed of the fastest worker.
 Speedometer::Sums Speedometer::sums() {
   const double added = steps() - sums_.steps;
   return {.steps = steps(),

@@ -14,7 +14,8 @@ constexpr std::size_t kReplayWindow = 3;  // Most rounds on their way to a follo
 constexpr double kFixedCopySeconds = 0.01;
 constexpr double kShortPause = 0.03;    // Seconds that are not worth a second barrier.
 constexpr double kSlowestReplay = 0.8;  // relative to a step of the run
-// Replayed steps for each further step of lag that counts as near. So a slow follower arrives too.
+// A follower is near if it lags by one step. The allowed lag grows by one for each this many
+// replayed steps. Otherwise a follower that gains slowly would never rejoin.
 constexpr std::size_t kReplaysForAStep = 4;
 
 double transfer_seconds(const Snapshots& snapshots, Link link, double bytes) {
@@ -33,7 +34,8 @@ double Replication::copy_seconds(WorkerId worker) const {
                           job.situation.bytes({Compression::Sparse, kClosingBits}));
 }
 
-// The main script must see every step, and nobody can replay the steps of a merge.
+// A late main script must replay every step, and local steps cannot be replayed. So while the run
+// merges, the price for the main worker is infinite, and the run waits for it.
 double Replication::price(WorkerId worker) const {
   if (!merges(run.progress.mode())) return replay.price(worker);
   return worker == run.roster.main() ? HUGE_VAL : copy_seconds(worker);
@@ -46,7 +48,8 @@ double Replayer::copy_seconds(WorkerId worker) const {
                           kReplicaOverModel * job_.situation.float32_bytes);
 }
 
-// The next mean travels while the script runs its loop's body on the least part.
+// A replayed step runs the loop's body on the smallest possible part. The next mean travels
+// meanwhile, so the slower of the two sets the time.
 double Replayer::replay_seconds(WorkerId worker) const {
   const sync::StepTime time = run_.step_times.of(worker).value_or(sync::StepTime{});
   return std::max(time.of(job_.situation.batch.least),
@@ -62,8 +65,9 @@ bool Replayer::prefers_replay(WorkerId worker, std::uint64_t steps) const {
          static_cast<double>(steps) * replay_seconds(worker) < copy_seconds(worker);
 }
 
-// The main worker replays every step. On a new, far smaller part it may be late only because most
-// of its time is fixed. Each step without it would then add a replay that is just as slow.
+// The price is infinite for a main worker whose part has just become far smaller. Most of its step
+// time may be fixed, so that it only seems late. It would have to replay each missed step just as
+// slowly, and would never catch up.
 double Replayer::price(WorkerId worker) const {
   const auto share = job_.plan.shares.find(worker);
   if (worker == run_.roster.main() && share != job_.plan.shares.end() &&

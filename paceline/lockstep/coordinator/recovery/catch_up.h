@@ -11,9 +11,11 @@
 
 namespace paceline::core::lockstep {
 
-// After exact steps, a follower replays the steps that it has missed from the journal, while the
-// others train. If a copy is cheaper, it first loads one, and replays the steps since. When it is
-// near, a barrier waits for its last steps.
+// Brings a straggler up to date after exact steps, while the others train. Such a worker is called
+// a follower. For example, it has stalled in step 10, and is back at step 14. It gets the mean
+// gradients from step 10 on out of the journal, and applies them with its own optimizer. That is
+// faster than training, so it gains on the others. When it is near, a barrier waits for its last
+// steps. If a copy of the state is cheaper, it first loads one, and replays only the steps since.
 //
 // Invariants: (1) a worker for which this fails gets a copy at a barrier; (2) a late main worker
 // replays all steps that the journal has, because it may validate or save after any of them.
@@ -25,7 +27,7 @@ class Replayer {
 
   double copy_seconds(WorkerId worker) const;
   double price(WorkerId worker) const;
-  // Takes an idle worker. False: it is better that the barrier waits for a copy.
+  // Takes an idle worker. Returns false if it is better that the barrier waits for a copy.
   bool can_follow(WorkerId worker) const;
   std::string obstacle(WorkerId worker) const;  // Says why a replay alone does not serve it.
   bool needs_means() const;                     // The next round belongs into the journal.
@@ -36,7 +38,8 @@ class Replayer {
   void follow(WorkerId worker);
   void forget(WorkerId worker) { followers_.erase(worker); }
   CatchUpStep next(WorkerId member);
-  // These answer Copy and Replay. The follower has got this round.
+  // Call these after carrying out CatchUpStep::Copy or Replay, with the round that the follower
+  // got.
   void await_copy(WorkerId follower, std::uint64_t round);
   void send_step(WorkerId follower, std::uint64_t round);
   bool is_near(WorkerId follower) const;

@@ -64,7 +64,8 @@ bool have_unequal_norms(const std::map<WorkerId, DriftCheck::Evidence>& workers)
 
 }  // namespace
 
-// A drift of the size of one rounding would be back after a few steps.
+// Weights of 16 bits that differ by one rounding are not repaired, because they would differ again
+// after a few steps.
 bool Drift::needs_copy(double price, double elapsed) const {
   if (has_16_bits && distance < kBfloat16Rounding) return false;
   return is_gross() || elapsed >= kIntervalOverRepair * price;

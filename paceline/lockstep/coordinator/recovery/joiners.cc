@@ -72,7 +72,8 @@ CatchUpStep Joiners::next(WorkerId id) {
   return joins ? CatchUpStep::Arrive : CatchUpStep::Wait;
 }
 
-// The worker answers each roll call when it has all that came before.
+// A link keeps its order. So the answer to a RollCall shows that the worker has all that was sent
+// before it.
 CatchUpStep Joiners::advance(WorkerId worker, Stage& stage) {
   if (stage == Stage::Queued && !is_busy()) stage = Stage::Done;
   if (stage == Stage::AwaitsCopy) {

@@ -9,7 +9,8 @@ namespace paceline::core::lockstep {
 namespace {
 
 constexpr double kJournalBytes = 256U << 20U;
-// A replica with Adam's state takes as long as six vectors to go up and down.
+// A replica with Adam's state has the size of three gradients, and travels twice: to the
+// coordinator, and on to the worker. So a replay of up to six means never moves more bytes.
 constexpr double kLeastJournalVectors = 6;
 constexpr double kMostJournalVectors = 1024;
 

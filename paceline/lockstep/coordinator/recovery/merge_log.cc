@@ -55,7 +55,8 @@ bool MergeLog::leads(std::uint64_t from, std::uint64_t to) const {
   return from != 0 && to != 0 && (from == to || std::any_of(find(from), entries_.end(), arrives));
 }
 
-// Means may be on their way to the worker.
+// The report may be older than means that are on their way to the worker. If the reported base
+// leads to the expected one, the expected one stays.
 void MergeLog::take(WorkerId worker, const protocol::Report& report) {
   if (!leads(report.base, base_of(worker))) set_base(worker, report.base);
 }

@@ -74,7 +74,8 @@ void Repairs::discard_replica(WorkerId worker, const Error& why) {
   run_.metrics.add_difference({"divergence", "the weights are not finite"});
 }
 
-// Whole micro-batches would not help a script that divides by its own count of tokens.
+// Stops splitting steps, because the script changes its gradients after backward(). Parts of whole
+// micro-batches would not be enough: a script may divide by the tokens that it has seen itself.
 std::optional<protocol::Finding> Repairs::keep_steps_whole() {
   using enum protocol::Finding::Effect;
   run_.findings.take(

@@ -29,7 +29,7 @@ class Repairs {
  private:
   bool undo_stray_update(const ClosedRound& closed);
   std::optional<protocol::Finding> keep_steps_whole();
-  bool repair(const std::map<WorkerId, Drift>& drifts);  // True: somebody needs a copy.
+  bool repair(const std::map<WorkerId, Drift>& drifts);  // Returns true if somebody needs a copy.
 
   RunState& run_;
   const Job& job_;

@@ -35,11 +35,11 @@ class Snapshots {
   void fetch(WorkerId worker, Kind kind = Kind::Whole);
   bool is_fetching() const { return fetch_.has_value(); }
   bool is_receiving() const { return fetch_ && fetch_->incoming; }
-  // False: the message does not fit, so its sender is broken.
+  // Returns false if the message does not fit, so its sender is broken.
   bool take(WorkerId worker, const protocol::ReplicaOffer& offer);
   Taken take(WorkerId worker, const protocol::Chunk& chunk, const Payload& payload);
   void forget(WorkerId worker);  // It will not answer.
-  // Its replica is wrong, and so is a copy of it. True: the copy is dropped.
+  // Its replica is wrong, and so is a copy of it. Returns true if the copy is dropped.
   bool distrust(WorkerId worker);
 
   // Whether the time since the last copy is at least `times` the cost of a new one.
@@ -63,7 +63,9 @@ class Snapshots {
     WorkerId worker;
     std::uint64_t number = 0;
     Kind kind = Kind::Whole;
-    Time offered{};  // The time before may have been the script's own.
+    // Arrival of the ReplicaOffer. The cost counts from here, because until then the script may
+    // have been busy with its own work.
+    Time offered{};
     std::optional<IncomingReplica> incoming = {};
     Status finite = {};
   };

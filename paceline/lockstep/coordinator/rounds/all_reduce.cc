@@ -10,7 +10,7 @@
 
 namespace paceline::core::lockstep {
 
-// The whole host of a late worker may be frozen.
+// Leaves out the aggregators on the hosts of late workers, because the whole host may be frozen.
 std::vector<Machine> AllReduce::machines() const {
   std::vector<Machine> all = aggregators_.usable(run_.machines.all());
   for (const WorkerId worker : run_.roster.present()) {
@@ -210,8 +210,8 @@ void AllReduce::reroute(Round& round) {
 
 // ---- from the vectors to the result ----
 
-// Plain vectors wait for each other. A code word waits only while there is nothing to compare it
-// with.
+// Without a code, the guard compares all vectors of an exchange at once. A code must not wait for
+// all workers. So the guard checks each code word as soon as it has something to compare it with.
 std::vector<GradientGuard::Push> AllReduce::unscreened(const Round& round, bool has_history) const {
   const Round::Exchange& exchange = round.exchange;
   std::vector<GradientGuard::Push> pushes;
@@ -281,7 +281,9 @@ std::optional<Reduced> AllReduce::advance(Round& round) {
     result.weight += vector.offer.weight;
     have_gathered = have_gathered && vector.has_gathered;
   }
-  // A mere vote passes the coordinator even in the round of a group.
+  // `is_unseen` means that the means bypass the coordinator, through aggregators or a collective.
+  // An exchange with only a vote and no gradient passes the coordinator even if the round has a
+  // group.
   const bool is_unseen = is_spread(route) || (route.group != 0 && exchange.averaged == 0);
   if (is_unseen && !exchange.offered) exchange.offered = run_.out.now();
   // The coordinator's own means go before the Commit, on the same links.

@@ -31,7 +31,7 @@ class AllReduce {
   void route(Round& round, std::span<const Candidate> workers, bool needs_means);
   const coding::GradientCode& use_code(Round& round);  // The vectors travel under the plan's code.
 
-  // False: the message does not fit, so its sender is broken.
+  // Returns false if the message does not fit, so its sender is broken.
   bool take(WorkerId worker, const protocol::Bucket& bucket, const Payload& payload);
   bool take(WorkerId worker, const protocol::Mean& mean, const Payload& payload);
   bool take(WorkerId worker, const protocol::Offer& offer, const Payload& = {});

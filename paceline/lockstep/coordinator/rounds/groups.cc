@@ -8,7 +8,8 @@
 namespace paceline::core::lockstep {
 namespace {
 
-// A failure is probably a lost member. If two new groups fail in a row, the network may forbid all.
+// One failure probably means that a member was lost, so the run soon forms a new group. If two new
+// groups fail in a row, a firewall may block them all, so the pause is longer.
 constexpr Duration kPauseAfterLoss = std::chrono::seconds(1);
 constexpr Duration kPauseIfForbidden = std::chrono::seconds(30);
 constexpr std::uint32_t kMostDoublings = 8;

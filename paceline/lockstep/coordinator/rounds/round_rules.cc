@@ -7,7 +7,7 @@
 
 namespace paceline::core::lockstep {
 
-// A worker always has a round in reserve.
+// Two rounds may be open, so that a worker can begin the next one without waiting for an Assign.
 bool RoundRules::has_room() const {
   return std::ranges::count(open_.all, 0U, &Round::committed) < 2;
 }
@@ -37,7 +37,7 @@ class GradientRules : public RoundRules {
   using RoundRules::RoundRules;
   Traits traits() const override { return {.is_one_step = true}; }
 
-  // The next step follows the first mean.
+  // The next step is assigned as soon as the present one has committed its first exchange.
   bool has_room() const override { return open_.all.back().committed > 0; }
 
   void prepare(Round& round) override {
@@ -125,7 +125,8 @@ class GradientRules : public RoundRules {
     return !round.audit || round.audit->shares.contains(worker) || worker == run_.roster.main();
   }
 
-  // A worker that has skipped the step has ended it for good.
+  // A step can be repeated only if all workers can undo it. A worker cannot if it has pinned the
+  // step, or has already finished it by skipping its update.
   static bool can_abort(const Round& round) {
     for (const auto& [worker, vector] : round.exchange.vectors) {
       if (vector.offer.is_pinned && round.is_working(worker)) return false;
@@ -133,8 +134,10 @@ class GradientRules : public RoundRules {
     return round.count(Round::State::Finished) == 0;
   }
 
-  // Between two steps the main script may validate and save, and then end the training. In an
-  // epoch's first step it tells the others the order of the data. A code never goes on without it.
+  // Whether the run may treat the main worker as a straggler. It may not in three cases. Between
+  // two steps, the main script may be validating, and may then end the training. In an epoch's
+  // first step, it tells the others the order of the data. Under a code, the run always waits for
+  // it.
   bool is_main_stalled(const Round& round) const {
     const WorkerId main = run_.roster.main();
     return round.assign.coding.spec.empty() && round.assign.step > parts_.assigner.epoch_start() &&
@@ -151,7 +154,8 @@ class CodedRules final : public GradientRules {
     parts_.assigner.assign_partitions(round, until, parts_.all_reduce.use_code(round));
   }
 
-  // Only a vote travels without the code, and it needs no straggler.
+  // The code tolerates late workers, so only a dropped worker aborts the step. The one exchange
+  // without the code is a vote, which does not need the late workers either.
   bool must_abort(Round& round) override {
     return round.count(Round::State::Dropped) > 0 && can_abort(round);
   }

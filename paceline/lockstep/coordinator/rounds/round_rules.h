@@ -24,7 +24,7 @@ struct ClosedRound {
   std::optional<WorkerId> trainer = {};  // Set if one worker has had the audit's whole step.
   DriftCheck::Comparison comparison = {};
   bool is_finite = true;  // False if a worker has reported a norm or a weight that is not.
-  // The work of which the others have relieved the main worker.
+  // The work that other workers have done in place of the main worker, for the time budget.
   struct {
     double positions = 0;  // Each counts with its cost.
     double steps = 0;      // Steps in which the main worker has had no part.

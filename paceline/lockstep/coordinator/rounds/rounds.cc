@@ -10,7 +10,8 @@
 namespace paceline::core::lockstep {
 namespace {
 
-// Parts that follow their costs have another size in each step, but a timer needs equal sizes.
+// Scales the report's times to a part of `units` positions. Parts that are assigned by cost have
+// another size in each step, but the step timer needs several measurements of one size.
 protocol::Report scaled_to(std::uint64_t units, protocol::Report report) {
   if (units == 0 || report.units == 0) return report;
   report.step_nanoseconds = report.step_nanoseconds / report.units * units;
@@ -145,7 +146,8 @@ void Rounds::lose_work() {
   if (traits_.has_unsent_steps) run_.findings.note_lost_change();
 }
 
-// The worker has ended its step without a mean that the others have. Its position does not say so.
+// The worker's script has skipped an update that the others have made. Its position looks like
+// theirs, so this marks its weights as drifted, and the next barrier replaces them.
 void Rounds::drop_skipper(WorkerId worker, Round& round) {
   members_.worsen(worker, Health::Drifted);
   round.shares[worker].evidence = {};
@@ -220,7 +222,8 @@ void Rounds::advance_exchange(Round& round) {
   if (!round.measures_mean || admits_merge(round)) commit(round, result->weight);
 }
 
-// No base moves before the Commit. A new attempt has no fed back error.
+// Asks the MergeGuard before the Commit, while no worker has changed its base yet. A refused merge
+// can therefore be repeated. The new attempt runs without error feedback, which may be the cause.
 bool Rounds::admits_merge(Round& round) {
   using Decision = MergeGuard::Decision;
   float largest = 0;
@@ -331,8 +334,8 @@ ClosedRound Rounds::close(Round& round) {
   return closed;
 }
 
-// With local steps a worker may have trained a doubted position in a later round already. The guard
-// learns that norm only when the later round closes.
+// With local steps, a worker may have trained the outlier's positions in a later round already. The
+// guard learns that norm only when the later round closes, so the outlier stays open until then.
 void Rounds::review(const Round& closed) {
   if (!run_.guard.suspect() || !gaps(closed.trained, doubted_).empty()) return;
   const auto has_evidence = [&](const Round& round) {

@@ -64,7 +64,7 @@ class Rounds {
   void commit(Round& round, double weight);
   void abort(Round& first);
   ClosedRound close(Round& round);
-  // Closes the guard's doubt once other workers have trained the samples in question.
+  // Resolves the guard's outlier once other workers have trained its samples.
   void review(const Round& closed);
 
   RunState& run_;
@@ -76,7 +76,7 @@ class Rounds {
   RoundRules::Traits traits_;
   bool is_draining_ = false;
   std::uint64_t aborted_ = 0;  // The newest round that was aborted.
-  std::uint64_t doubted_ = 0;  // End of the positions that the guard doubts.
+  std::uint64_t doubted_ = 0;  // End of the positions of the guard's outlier.
 };
 
 }  // namespace paceline::core::lockstep

@@ -9,8 +9,10 @@
 namespace paceline::core::lockstep {
 namespace {
 
-// A script validates or saves the result of a closing merge. That merge may take this share of the
-// time since the last one, if the run knows of it. An end without notice is usually the last one.
+// A closing merge is a larger, more precise merge before the script validates or saves. These
+// constants limit its time, as a share of the time since the last one. A planned one recurs, for
+// example after each epoch, so it must be cheap. If a script leaves its loop without notice, the
+// training is usually over, so that merge may take longer.
 constexpr double kPlannedClosingShare = 0.02;
 constexpr double kSuddenClosingShare = 0.5;
 constexpr double kSuddenClosingSeconds = 2;  // at most
@@ -23,7 +25,8 @@ void SampleAssigner::begin_at(const protocol::Position& position, std::uint64_t 
   backlog_ = gaps(position.trained, step_ * units_);
 }
 
-// A doubt lasts until the backlog is trained, so the backlog cannot wait for the epoch's end.
+// The backlog can usually wait until the epoch ends. But the guard cannot resolve an outlier until
+// its samples are trained again, so the backlog comes first while there is a suspect.
 void SampleAssigner::take_steps(Round& round, std::uint64_t until, bool is_backlog_first) {
   PACELINE_CHECK(!job_.plan.shares.empty(), "a round has a worker");
   protocol::Assign& assign = round.assign;

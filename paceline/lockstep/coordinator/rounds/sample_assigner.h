@@ -28,7 +28,7 @@ class SampleAssigner {
 
  private:
   void take_steps(Round& round, std::uint64_t until, bool is_backlog_first = false);
-  bool assign_by_cost(Round& round);  // False: the step needs the plan's shares.
+  bool assign_by_cost(Round& round);  // Returns false if the step needs the plan's shares.
   void assign_backlog(Round& round);
   protocol::Range backlog_front() const;
   void add_backlog(Round::Share& share, std::uint64_t step, std::uint64_t most);

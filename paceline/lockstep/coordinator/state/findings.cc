@@ -5,7 +5,8 @@
 namespace paceline::core::lockstep {
 namespace {
 
-// The position shows these kinds. So they end if the run goes back to an exact replica.
+// These kinds of difference are derived from the replica's position. They are withdrawn if the run
+// goes back to an exact replica.
 constexpr const char* kMerged = "local_steps";
 constexpr const char* kLostChange = "lost_change";
 constexpr const char* kIncomplete = "incomplete_step";

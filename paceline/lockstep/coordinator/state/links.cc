@@ -102,7 +102,8 @@ bool Links::take(WorkerId worker, const protocol::Probe& answer, std::size_t mod
 }
 
 bool Links::conclude(WorkerId worker, const Probing& last) {
-  // A burst shortens two probes by the same time, so their difference is free of it.
+  // A rate limiter may let the first bytes of each probe pass at once. That shortens two probes by
+  // the same time, so the difference between them shows the sustained bandwidth.
   const double added = static_cast<double>(last.bytes - last.previous_bytes);
   const double twice = std::max((last.seconds - last.round_trip) / static_cast<double>(last.bytes),
                                 (last.seconds - last.previous_seconds) / added);

@@ -29,7 +29,7 @@ class Links {
   // Measures a known link again, if that is due. Exchanges share a busy link with the probes.
   void review(WorkerId worker, bool is_busy);
   void slow_down(WorkerId worker, double factor);  // Real traffic has taken that much longer.
-  // True: a known link has turned out far faster or slower.
+  // Returns true if a known link has turned out far faster or slower.
   bool take(WorkerId worker, const protocol::Probe& answer, std::size_t model_bytes);
   void start_probes();   // Call it on each tick.
   void repeat_probes();  // The coordinator was frozen, so the open probes measure nothing.

@@ -70,7 +70,7 @@ class Metrics {
   void count_replayed_step(WorkerId worker) { ++of(worker).late.replayed_steps; }
   void count_state_transfer(WorkerId worker) { ++of(worker).late.copies; }
   void count_failure(Failure failure);
-  bool explain_failure(const ProcessDied& died);  // False: the death is a new failure.
+  bool explain_failure(const ProcessDied& died);  // Returns false if the death is a new failure.
 
  private:
   WorkerStats& of(WorkerId worker) { return stats_.workers[worker.value]; }

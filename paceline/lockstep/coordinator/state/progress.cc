@@ -10,8 +10,9 @@ Progress::Progress(Metrics& metrics, const RunHistory& history)
   if (history.before) inherited_at_ = history.before->now;
 }
 
-// Inherited statistics are some seconds old, and may be older than the first step. No batch counts
-// without its time.
+// Statistics from a lost coordinator are some seconds old, and may lack the start of the training.
+// If batches were trained since, the clock starts at the time of these statistics. Otherwise those
+// batches would seem to have taken no time.
 void Progress::begin(Time now) {
   PACELINE_CHECK(!has_begun_, "training begins once");
   has_begun_ = true;

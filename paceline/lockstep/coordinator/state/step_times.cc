@@ -20,7 +20,9 @@ void StepTimes::Trial::add(Pass pass) {
   passes.push_back(pass);
 }
 
-// Any of the first passes may be cold, so the best one counts. Two sizes show a fixed time.
+// Until the timer has a model, this estimates one from the first passes. Any of them may include a
+// warm-up, so the fastest one counts. Passes of two sizes separate the fixed time from the time per
+// sample.
 std::optional<sync::StepTime> StepTimes::of(WorkerId worker) const {
   if (!records_.contains(worker)) return std::nullopt;
   const Trial& trial = records_.at(worker).trial;
@@ -88,7 +90,8 @@ void StepTimes::observe(WorkerId member, const protocol::Report& report, std::ui
     trial.largest_part = std::max(trial.largest_part, report.units);
 }
 
-// A reading is not compiled, and the audit watches its operators. So it is only an upper bound.
+// An audit's reading runs without torch.compile, and with hooks on its operators. So its time is
+// only an upper bound for a real pass.
 void StepTimes::observe(WorkerId member, std::uint64_t positions, const protocol::Sketch& sketch) {
   if (sketch.nanoseconds == 0) return;  // The batch was too short for the task.
   Trial& trial = records_.at(member).trial;
@@ -132,8 +135,9 @@ Candidate StepTimes::describe(WorkerId member, const sync::Batching& batch) cons
     candidate.time = {half, half / static_cast<double>(units)};
   } else if (const auto first = of(records_.begin()->first);
              first && candidate.time && trial.steps > 1 && record.resizes.sizes().size() == 1) {
-    // One size shows no fixed time. The first worker has also had whole batches. A larger guess
-    // than its fixed time could make this worker sit out.
+    // Parts of one size do not show how much of a step's time is fixed. So borrow the fixed time of
+    // the first worker, which has also had whole batches. Never guess more, because a large fixed
+    // time could make this worker sit out.
     const double seconds = candidate.time->of(units);
     const double fixed = first->fixed * std::min(1.0, seconds / first->of(units));
     candidate.time = {fixed, (seconds - fixed) / static_cast<double>(units)};
