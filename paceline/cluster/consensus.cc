@@ -9,7 +9,7 @@ namespace paceline::core::agent {
 namespace {
 
 constexpr int kHeartbeatsInTimeout = 6;
-constexpr std::size_t kFewestVoters = 3;           // Fewer voters would survive no loss.
+constexpr std::size_t kFewestVoters = 3;  // Fewer voters would survive no loss.
 // Largest accepted jump of the term. Without a limit, one malicious message could raise the term to
 // the end of its range.
 constexpr std::uint64_t kMaxTermStep = 1U << 20U;

@@ -28,10 +28,10 @@ void Ending::take(const Signalled& signalled) {
   if (signal_ && now - signalled_ <= kSameSignal) return;
   if (!signal_) signal_ = is_asked ? *stopping : RunEnd{signalled.exit_code, signalled.why};
   signalled_ = now;
-  if (is_asked || close_) hurry();
+  if (is_asked || close_) force_exit();
 }
 
-void Ending::hurry() {
+void Ending::force_exit() {
   const ClusterMap& map = consensus_.committed();
   if (!close_ && consensus_.is_leader() && (map.stopping || parts_.self == kFirstHost)) {
     take(forced_termination(map, *signal_));
@@ -58,7 +58,7 @@ void Ending::advance() {
   if (!close_ || !has_told_the_others()) return;
   if (close_->awaits_cache) {
     if (workers_.have_stopped() || parts_.turn.has_come(close_->since + kWritingCache)) exit();
-  } else if (!workers_.has_lingering_script()) {
+  } else if (!workers_.is_main_script_finishing()) {
     exit();  // Until then the main script may have work, such as uploading the model.
   }
 }

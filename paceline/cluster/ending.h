@@ -46,7 +46,7 @@ class Ending {
     bool awaits_cache = false;
   };
 
-  void hurry();
+  void force_exit();
   void watch_leader();
   bool has_been_alone(Duration time);
   void consider_leaving();

@@ -153,8 +153,8 @@ void choose_main_worker(ClusterMap& map, const Reports& reports) {
   const std::optional<HostId> present = map.host_of(worker_node({map.main_worker}));
   if (present && is_usable(*map.find(*present), map.main_worker)) return;
   if (choose_on(*map.find(map.leader))) return;
-  const Host* const heir = successor_of(map, map.leader);  // The leader may be on its way out.
-  if (heir != nullptr && choose_on(*heir)) return;
+  const Host* const successor = successor_of(map, map.leader);  // The leader may be on its way out.
+  if (successor != nullptr && choose_on(*successor)) return;
   for (const Host& host : map.hosts) {
     if (choose_on(host)) return;
   }

@@ -177,17 +177,17 @@ std::vector<HostId> place_again(const ClusterMap& map, bool balances) {
   Loads loads(map, map.shards.size());
   const bool spreads = balances && loads.spreads();
   const auto stays = [&](const Shard& shard) {
-    const bool is_relieved = spreads || (balances && is_slow(map, shard.primary) == true);
-    return loads.has(shard.primary) || (!is_relieved && may_hold_shards(map, shard.primary));
+    const bool should_move = spreads || (balances && is_slow(map, shard.primary) == true);
+    return loads.has(shard.primary) || (!should_move && may_hold_shards(map, shard.primary));
   };
   for (const Shard& shard : map.shards) {
     if (stays(shard)) loads.add(shard.primary);
   }
   std::vector<HostId> hosts;
   for (const Shard& shard : map.shards) {
-    const bool has_heir = shard.backup && loads.has(*shard.backup);
+    const bool has_suitable_backup = shard.backup && loads.has(*shard.backup);
     hosts.push_back(stays(shard) ? shard.primary
-                                 : loads.add(has_heir ? *shard.backup : loads.idlest()));
+                                 : loads.add(has_suitable_backup ? *shard.backup : loads.idlest()));
   }
   while (const auto move = spreads ? loads.move_one() : std::nullopt) {
     // A shard moves fastest to the host of its backup.

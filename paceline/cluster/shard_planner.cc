@@ -158,9 +158,8 @@ bool ShardPlanner::wants_new_generation(const ClusterMap& map) {
 
 void ShardPlanner::begin_generation(ClusterMap& map) {
   // Under a code the workers keep a state for each shard, so their number stays.
-  const bool depends_on_iteration_count = parts_.options.has_code && map.stage != Stage::New;
-  map.shards =
-      place_shards(map, depends_on_iteration_count ? static_cast<std::uint32_t>(map.shards.size())
+  const bool keeps_shard_count = parts_.options.has_code && map.stage != Stage::New;
+  map.shards = place_shards(map, keeps_shard_count ? static_cast<std::uint32_t>(map.shards.size())
                                                    : shard_count(map, parts_.options.servers));
   ++map.generation;
   if (map.stage == Stage::Training) map.stage = Stage::Restoring;

@@ -187,7 +187,7 @@ std::optional<ExitCode> Workers::outcome() const {
   return is_refused ? ExitCode::Failed : code;
 }
 
-bool Workers::has_lingering_script() const {
+bool Workers::is_main_script_finishing() const {
   const Child* const child = script_end_ ? parts_.children.living(script_end_->node) : nullptr;
   return child != nullptr && child->script_end;
 }

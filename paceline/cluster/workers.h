@@ -29,7 +29,7 @@ class Workers {
   // Once no worker will run again, this returns the exit code that their ends call for.
   std::optional<ExitCode> outcome() const;
   // The main script makes no more steps, but its process still runs.
-  bool has_lingering_script() const;
+  bool is_main_script_finishing() const;
   // The main script has failed after its training.
   const std::optional<std::string>& late_failure() const { return late_failure_; }
   // A coordinator has told a worker that the run is over.

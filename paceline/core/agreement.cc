@@ -19,7 +19,7 @@ using protocol::Profile;
 
 // Most differences of one topic that a message names.
 constexpr std::size_t kNamedReasons = 2;
-constexpr std::size_t kNamedDoubts = 6;
+constexpr std::size_t kNamedWarnings = 6;
 constexpr std::size_t kLongestValue = 120;  // bytes
 
 constexpr std::string_view kSameScript =
@@ -79,7 +79,7 @@ Differences compare(const Profile& own, const Profile& first, bool are_decisive)
     // One argument of a script often shows in several facts.
     const bool is_new = other.value.empty() || values.emplace(fact.value, other.value).second;
     if (!is_new && are_decisive && counts.contains(fact.topic)) continue;
-    if (++counts[fact.topic] > (are_decisive ? kNamedReasons : kNamedDoubts)) continue;
+    if (++counts[fact.topic] > (are_decisive ? kNamedReasons : kNamedWarnings)) continue;
     sentences.push_back(difference_text(fact, other, own.machine));
   }
   std::vector<std::string> names;

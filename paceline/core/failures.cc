@@ -30,12 +30,10 @@ bool absorbs(Failure& known, const Failure& death) {
   return true;
 }
 
-bool is_impatient(const Stop& first, const Stop& second) {
+bool is_forced_stop(const Stop& first, const Stop& second) {
   return first.exit_code == ExitCode::Interrupted && second.exit_code == ExitCode::Interrupted;
 }
 
-Stop impatient_stop() {
-  return {ExitCode::Interrupted, "Ctrl+C once more: the model is not saved"};
-}
+Stop forced_stop() { return {ExitCode::Interrupted, "Ctrl+C once more: the model is not saved"}; }
 
 }  // namespace paceline::core

@@ -20,7 +20,7 @@ void add_failure(RunStats& stats, Failure failure);
 bool absorbs(Failure& known, const Failure& death);
 
 // Returns true if the user has pressed Ctrl+C twice, and does not want to wait for the model.
-bool is_impatient(const Stop& first, const Stop& second);
-Stop impatient_stop();
+bool is_forced_stop(const Stop& first, const Stop& second);
+Stop forced_stop();
 
 }  // namespace paceline::core

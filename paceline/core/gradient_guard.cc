@@ -40,7 +40,7 @@ double GradientGuard::usual(Measure measure) const {
 std::optional<WorkerId> GradientGuard::screen(Measure measure, std::span<const Push> pushes) {
   const auto largest =
       std::ranges::max_element(pushes, {}, [](const Push& each) { return ordered(each.norm); });
-  if (!doubt_ && largest != pushes.end()) {
+  if (!outlier_ && largest != pushes.end()) {
     double others = 0;
     for (const Push& each : pushes) {
       if (&each != &*largest) others = std::max(others, ordered(each.norm));
@@ -54,7 +54,7 @@ std::optional<WorkerId> GradientGuard::screen(Measure measure, std::span<const P
             ? others + before > 0 && largest->norm * largest->share > factor * reference
             : std::isfinite(others);
     if (is_outlier) {
-      doubt_ = {largest->worker, measure, largest->norm, reference};
+      outlier_ = {largest->worker, measure, largest->norm, reference};
       return largest->worker;
     }
   }
@@ -70,14 +70,15 @@ void GradientGuard::learn(Measure measure, std::span<const Push> pushes) {
   for (const Push& each : pushes) {
     if (each.worker == suspect()) continue;
     if (std::isfinite(each.norm) && each.norm > 0) norms.push_back(each.norm);
-    if (!doubt_) continue;
+    if (!outlier_) continue;
     // Check whether this push reproduces the outlier. The suspect's limit may have been out of
     // date, so a norm near the outlier's is enough, even if it is not far above the usual one.
-    const double bar = measure == doubt_->measure ? std::min(kReproduced * doubt_->usual,
-                                                             ordered(doubt_->norm) / kReproduced)
-                                                  : kReproduced * usual(measure);
+    const double bar =
+        measure == outlier_->measure
+            ? std::min(kReproduced * outlier_->usual, ordered(outlier_->norm) / kReproduced)
+            : kReproduced * usual(measure);
     if (std::isfinite(each.norm) && (bar == 0 || each.norm <= bar)) continue;
-    doubt_->is_reproduced = true;
+    outlier_->is_reproduced = true;
     has_seen_overflow_ = has_seen_overflow_ || !std::isfinite(each.norm);
     if (std::isfinite(each.norm)) peak.add(each.norm);
   }
@@ -86,7 +87,7 @@ void GradientGuard::learn(Measure measure, std::span<const Push> pushes) {
 }
 
 double GradientGuard::limit() const {
-  if (doubt_) return 0;
+  if (outlier_) return 0;
   return has_history(Measure::Gradient) ? std::min(kAboveOne * usual(Measure::Gradient), kLargest)
                                         : kLargest;
 }
@@ -96,48 +97,49 @@ double GradientGuard::limit_for(double assigned, double own) {
 }
 
 void GradientGuard::refused(WorkerId worker, double norm) {
-  if (!doubt_) {
+  if (!outlier_) {
     const double least = std::isfinite(norm) ? kLeastUsual[0] : 0;
-    doubt_ = {worker, Measure::Gradient, norm, std::max(usual(Measure::Gradient), least)};
+    outlier_ = {worker, Measure::Gradient, norm, std::max(usual(Measure::Gradient), least)};
   } else {
     learn(Measure::Gradient, std::array{Push{worker, norm}});
   }
 }
 
 std::optional<WorkerId> GradientGuard::suspect() const {
-  return doubt_ ? std::optional(doubt_->worker) : std::nullopt;
+  return outlier_ ? std::optional(outlier_->worker) : std::nullopt;
 }
 
-std::string GradientGuard::describe(const Doubt& doubt) {
+std::string GradientGuard::describe(const Outlier& outlier) {
   const char* const what =
-      doubt.measure == Measure::Gradient ? "a gradient" : "a change of the model";
-  if (!std::isfinite(doubt.norm) || doubt.usual == 0) return cat(what, " that is not finite");
-  return cat(what, " ", fixed(std::min(doubt.norm / doubt.usual, 1e15), 0),
+      outlier.measure == Measure::Gradient ? "a gradient" : "a change of the model";
+  if (!std::isfinite(outlier.norm) || outlier.usual == 0) return cat(what, " that is not finite");
+  return cat(what, " ", fixed(std::min(outlier.norm / outlier.usual, 1e15), 0),
              " times as large as usual");
 }
 
 void GradientGuard::resolve_outlier() {
-  if (!doubt_) return;
-  const Doubt doubt = *std::exchange(doubt_, std::nullopt);
-  if (doubt.is_reproduced) {
-    return out_.log(Level::Info, cat(name_of(stats_, doubt.worker), " had ", describe(doubt),
+  if (!outlier_) return;
+  const Outlier outlier = *std::exchange(outlier_, std::nullopt);
+  if (outlier.is_reproduced) {
+    return out_.log(Level::Info, cat(name_of(stats_, outlier.worker), " had ", describe(outlier),
                                      ". Another worker has confirmed it, so it was a loss spike"));
   }
   record_strike(
-      doubt.worker, AlertKind::Outlier,
-      cat("had ", describe(doubt),
+      outlier.worker, AlertKind::Outlier,
+      cat("had ", describe(outlier),
           ". The run left it out, and other workers trained its samples without trouble"));
 }
 
 // An outlier that nobody can check counts as usual from now on. Otherwise the worker would compute
 // the same gradient again, and the guard would refuse it for ever.
 void GradientGuard::abandon_outlier() {
-  if (!doubt_ || doubt_->is_reproduced) return resolve_outlier();
-  const Doubt doubt = *std::exchange(doubt_, std::nullopt);
-  if (std::isfinite(doubt.norm)) peaks_[static_cast<std::size_t>(doubt.measure)].add(doubt.norm);
-  has_seen_overflow_ = has_seen_overflow_ || !std::isfinite(doubt.norm);
-  raise_alert(stats_, out_, AlertKind::Outlier, doubt.worker,
-              cat(name_of(stats_, doubt.worker), " had ", describe(doubt),
+  if (!outlier_ || outlier_->is_reproduced) return resolve_outlier();
+  const Outlier outlier = *std::exchange(outlier_, std::nullopt);
+  if (std::isfinite(outlier.norm))
+    peaks_[static_cast<std::size_t>(outlier.measure)].add(outlier.norm);
+  has_seen_overflow_ = has_seen_overflow_ || !std::isfinite(outlier.norm);
+  raise_alert(stats_, out_, AlertKind::Outlier, outlier.worker,
+              cat(name_of(stats_, outlier.worker), " had ", describe(outlier),
                   ". The run left it out, but no other worker could check its samples. If the "
                   "script has no such spikes alone, check that machine"));
 }

@@ -79,7 +79,7 @@ class GradientGuard {
     double old = 0;
     void add(double norm);
   };
-  struct Doubt {
+  struct Outlier {
     WorkerId worker;
     Measure measure = Measure::Gradient;
     double norm = 0;
@@ -92,12 +92,12 @@ class GradientGuard {
   };
 
   double usual(Measure measure) const;
-  static std::string describe(const Doubt& doubt);
+  static std::string describe(const Outlier& outlier);
 
   Outbox& out_;
   RunStats& stats_;
   std::array<Peak, 2> peaks_;
-  std::optional<Doubt> doubt_;
+  std::optional<Outlier> outlier_;
   std::map<WorkerId, Strikes> strikes_;
   bool has_seen_overflow_ = false;
 };

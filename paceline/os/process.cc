@@ -269,14 +269,14 @@ pid_t child_above(pid_t pid) {
 
 void adopt_orphans() { prctl(PR_SET_CHILD_SUBREAPER, 1); }
 
-void end_descendants(Duration patience, const std::function<bool()>& hurries) {
+void end_descendants(Duration patience, const std::function<bool()>& is_forced) {
   constexpr Duration kAfterTerm = 500ms;
   constexpr Duration kGiveUp = 10s;  // A process that waits for a dead disk never ends.
   const auto begun = Clock::now();
   while (true) {
     while (reap()) {
     }
-    if (hurries && hurries()) patience = std::min(patience, Duration(Clock::now() - begun));
+    if (is_forced && is_forced()) patience = std::min(patience, Duration(Clock::now() - begun));
     const Duration waited = Clock::now() - begun;
     if (!has_children() || waited > patience + kGiveUp) return;
     if (waited >= patience) {

@@ -459,13 +459,13 @@ void Host::end_children() {
   }
   children_.close_inputs();
   fetcher_.finish();
-  bool hurries = false;
+  bool is_forced = false;
   os::end_descendants(exit_->grace, [&] {
     read_inbox();
     for (const os::StopSignal signal : signals_.take()) {
-      hurries |= signal == os::StopSignal::Interrupt && now() - signalled_ > kSameSignal;
+      is_forced |= signal == os::StopSignal::Interrupt && now() - signalled_ > kSameSignal;
     }
-    return hurries;
+    return is_forced;
   });
 }
 

@@ -243,9 +243,9 @@ Result<int> coordinate(RunProcess& process) {
                                 .quorum = options.quorum,
                                 .checkpoints = options.checkpoints,
                                 .history = std::move(options.history)};
-    const bool is_wary = config.cluster.trust == store::Trust::Owner &&
-                         config.sync.exchange == core::Transport::Auto;
-    own.transport = is_wary ? core::Transport::Tls : config.sync.exchange;
+    const bool needs_encryption = config.cluster.trust == store::Trust::Owner &&
+                                  config.sync.exchange == core::Transport::Auto;
+    own.transport = needs_encryption ? core::Transport::Tls : config.sync.exchange;
     return drive_coordinator<core::lockstep::Coordinator>(process, std::move(own), process.pool());
   }
   auto policy = sync::make_policy(config.sync.policy);

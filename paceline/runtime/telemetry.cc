@@ -18,7 +18,7 @@ const protocol::Message* message_to_coordinator(const core::Output& output) {
   return send != nullptr && send->to == kCoordinator ? &send->message : nullptr;
 }
 
-bool is_farewell(const core::Output& output) {
+bool is_goodbye(const core::Output& output) {
   const protocol::Message* message = message_to_coordinator(output);
   return std::holds_alternative<core::Stop>(output) ||
          std::get_if<protocol::Goodbye>(message) != nullptr ||
@@ -76,11 +76,11 @@ core::Outputs TelemetrySender::step(
     is_introduced_ = is_linked_ && std::ranges::any_of(outputs, message_to_coordinator);
     return outputs;
   }
-  const auto farewell = std::ranges::find_if(outputs, is_farewell);
-  if (now < due_ && !is_request && farewell == outputs.end()) return outputs;
+  const auto goodbye = std::ranges::find_if(outputs, is_goodbye);
+  if (now < due_ && !is_request && goodbye == outputs.end()) return outputs;
   due_ = now + kInterval;
   core::Outputs added = take(counters());
-  outputs.insert(farewell, std::move_iterator(added.begin()), std::move_iterator(added.end()));
+  outputs.insert(goodbye, std::move_iterator(added.begin()), std::move_iterator(added.end()));
   return outputs;
 }
 

@@ -73,7 +73,7 @@ void AuditAttempt::extend() {
     if (part.role == Part) add(Repeat, part.worker, part.range, window_);
   }
   for (const auto& [id, slowdown] : team_.auditors) {
-    if (!team_.reads_alone && id != reference_reader_) add(Twin, id, {0, size_}, window_);
+    if (!team_.reads_alone && id != reference_reader_) add(CrossCheck, id, {0, size_}, window_);
   }
 }
 
@@ -90,7 +90,7 @@ AuditOrders AuditAttempt::next_orders() {
   return orders;
 }
 
-void AuditAttempt::spare_trainer() {
+void AuditAttempt::free_trainer() {
   reference_reader_ = team_.auditors.front().id;
   for (auto& [task, reading] : readings_) {
     if (reading.worker == team_.trainer) reading.worker = reference_reader_;
@@ -130,7 +130,7 @@ std::vector<Reading> AuditAttempt::readings_for(WorkerId auditor) const {
     pick(Repeat, part, found.back().worker);
   }
   for (const auto& [task, one] : readings_) {
-    if (one.role == Twin) found.push_back(one);
+    if (one.role == CrossCheck) found.push_back(one);
   }
   return found;
 }

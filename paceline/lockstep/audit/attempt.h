@@ -56,7 +56,7 @@ class AuditAttempt {
   // Hands out the readings of the next step. A background audit gets all its readings at once.
   AuditOrders next_orders();
   // Lets the fastest auditor compute the reference, so that the trainer is free to train.
-  void spare_trainer();
+  void free_trainer();
   // Removes an auditor. Returns false if the attempt cannot go on without it.
   bool drop(WorkerId auditor);
   // Returns the positions of the reading, or 0 if nobody has asked for this sketch.

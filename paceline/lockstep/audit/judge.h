@@ -14,7 +14,7 @@ namespace paceline::core::lockstep {
 // What follows from an attempt.
 struct AuditDecision {
   enum class Next : std::uint8_t {
-    Extend,  // The attempt goes on with repeats and cross-checks.
+    Extend,   // The attempt goes on with repeats and cross-checks.
     Enlarge,  // It goes on with the whole batch, and with parts like the real ones.
     Retry,    // A new attempt takes the next batch.
     End,      // The audit is over.

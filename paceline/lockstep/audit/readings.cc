@@ -138,7 +138,7 @@ Comparison compare(std::span<const Reading> readings, double earlier_norm, bool 
   found.error = do_buffers_agree ? error / norm : HUGE_VAL;
   for (const Reading& reading : readings) {
     if (reading.sketch->draws != comparer.reference.sketch->draws) return {FreeDraws};
-    if (reading.role != Reading::Role::Twin) continue;
+    if (reading.role != Reading::Role::CrossCheck) continue;
     comparer.parts = comparer.repeats = {&reading};
     if (comparer.deviation(kGradient, false).is_explained) continue;
     found.result = WorkersDiffer;

@@ -21,8 +21,8 @@ struct Reading {
   enum class Role : std::uint8_t {
     Reference,  // All positions at once.
     Part,
-    Repeat,  // A part again. It differs if the script depends on the position of its loop.
-    Twin,    // The reference on another worker. It differs if the scripts have drifted apart.
+    Repeat,      // A part again. It differs if the script depends on the position of its loop.
+    CrossCheck,  // The reference on another worker. It differs if the scripts have drifted apart.
   };
   Role role = Role::Part;
   WorkerId worker;

@@ -47,10 +47,10 @@ TEST(Readings, ALargeTensorHidesNoErrorOfASmallOne) {
   EXPECT_EQ(compare(all, 0, false).result, Found::PartsDiffer);
 }
 
-TEST(Readings, RepeatsAndTwinsShowTheCause) {
-  const auto again = [](float small, float large, float twin) {
+TEST(Readings, RepeatsAndCrossChecksShowTheCause) {
+  const auto again = [](float small, float large, float cross_check) {
     return std::vector{reading(Repeat, kSmall, 2, small), reading(Repeat, kLarge, 3, large),
-                       reading(Twin, kAll, 4, twin)};
+                       reading(CrossCheck, kAll, 4, cross_check)};
   };
   EXPECT_EQ(judged(5, 5, again(10, 7, 9)), Found::Mean) << "the loss grows by 1 in each window";
   EXPECT_EQ(judged(5, 5, again(8, 5, 5)), Found::PartsDiffer);

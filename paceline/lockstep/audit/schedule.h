@@ -35,12 +35,12 @@ class AuditSchedule {
 
   void require(bool is_required) { is_required_ = is_required; }
   // Makes the next regular audit due early, for example because a new worker has begun to train.
-  void hurry() { next_ = {}; }
+  void make_due() { next_ = {}; }
   void note_reader(WorkerId worker) { audited_.insert(worker); }
   void note_shared(const std::vector<WorkerId>& workers) {
     has_shared_ = has_unaudited_ = true;
     for (const WorkerId worker : workers) {
-      if (audited_.insert(worker).second) hurry();
+      if (audited_.insert(worker).second) make_due();
     }
   }
   // An audit has ended before this step.

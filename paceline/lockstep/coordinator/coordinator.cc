@@ -347,7 +347,7 @@ void Coordinator::advance() {
 
 void Coordinator::on(const StopRequested& request) {
   const Stop stop{request.exit_code, request.why};
-  if (shutdown_ && is_impatient(shutdown_->reason(), stop)) return finish(impatient_stop());
+  if (shutdown_ && is_forced_stop(shutdown_->reason(), stop)) return finish(forced_stop());
   // The workers of an earlier coordinator have a model, which must be saved.
   const bool has_trained = run_.progress.has_begun() || run_.options.history.term > 0;
   if (!has_trained && !(startup_.is_over() && stop.exit_code == ExitCode::Ok)) return finish(stop);

@@ -165,7 +165,7 @@ void Training::advance() {
     if (rounds_.is_empty()) barrier_.advance();
     if (!rounds_.is_empty()) scheduler_.continue_rounds(barrier_.sync_step());
     checkpoint_if_due();
-  } while (run_.options.takes_over && excuse_stragglers());
+  } while (run_.options.takes_over && mark_stragglers_late());
 }
 
 void Training::close_rounds() {
@@ -190,8 +190,8 @@ void Training::close_rounds() {
 
 // Goes on without the workers whose deadline has passed (membership/stragglers.h), unless the
 // script or the user forbids that. Returns true if a worker has become late.
-bool Training::excuse_stragglers() {
-  std::optional<Wait> wait = rounds_.rules().outrun();
+bool Training::mark_stragglers_late() {
+  std::optional<Wait> wait = rounds_.rules().too_far_behind();
   if (!wait) {
     wait = rounds_.is_empty() ? barrier_.wait() : rounds_.wait();
     if (!stragglers_.is_overdue(wait)) return false;
@@ -199,9 +199,9 @@ bool Training::excuse_stragglers() {
   if (wait->ready.empty() || !run_.findings.allow_taking_over()) return false;
   rounds_.lose_work();
   stragglers_.begin_stall(*wait);
-  for (const WorkerId worker : wait->awaited) members_.excuse(worker);
+  for (const WorkerId worker : wait->awaited) members_.mark_late(worker);
   for (const WorkerId worker : wait->awaited) {
-    rounds_.rules().excuse(worker);
+    rounds_.rules().mark_late(worker);
     replication_.snapshots.forget(worker);
   }
   return true;

@@ -40,7 +40,7 @@ class Training {
   void take(WorkerId worker, const protocol::Goodbye& goodbye);
   void relay_evaluation(WorkerId from, const Payload& payload);
   void close_rounds();
-  bool excuse_stragglers();
+  bool mark_stragglers_late();
   void checkpoint_if_due();
 
   RunState& run_;

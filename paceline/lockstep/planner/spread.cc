@@ -65,7 +65,7 @@ std::vector<Site> sites_of(std::span<const Machine> machines, std::span<const Ca
 
 // A link that seems fast may only have been measured in a quiet moment. If it got a larger slice
 // for that, it would hold everybody up.
-void level(std::vector<Site>& sites) {
+void equalize_links(std::vector<Site>& sites) {
   std::vector<double> all;
   for (const Site& site : sites) all.push_back(site.seconds_per_byte);
   std::ranges::sort(all);
@@ -119,7 +119,7 @@ std::optional<Spread> spread(const Situation& situation, std::span<const Candida
   std::vector<Site> sites = sites_of(situation.machines, workers);
   if (std::ranges::all_of(sites, [](const Site& site) { return site.machine->servers.empty(); }))
     return std::nullopt;
-  level(sites);
+  equalize_links(sites);
   const auto count = static_cast<double>(workers.size());
   const double bytes = situation.bytes(encoding);
   double round_trip = 0;

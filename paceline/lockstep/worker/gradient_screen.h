@@ -15,7 +15,7 @@ class GradientScreen {
  public:
   // A GradScaler lets gradients overflow on purpose, but only a few times in a row. Returns the
   // norm, or 0 for such an expected overflow, which the guard then ignores.
-  double excuse_overflow(double norm, bool is_allowed) {
+  double ignore_expected_overflow(double norm, bool is_allowed) {
     if (std::isfinite(norm) && norm > 0) overflows_ = 0;
     return !std::isfinite(norm) && is_allowed && ++overflows_ < kMaxOverflows ? 0 : norm;
   }

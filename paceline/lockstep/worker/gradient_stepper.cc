@@ -57,8 +57,8 @@ void GradientStepper::measure(std::size_t offset, double weight) {
     open_.squares += gradient_.squares(std::max(offset, script_.layout.lossless()), end);
   open_.measured = offset == 0 ? 0 : script_.vector.size() - std::min(offset, end);
   if (offset > 0) return;
-  const double norm = script_.screen.excuse_overflow(std::sqrt(std::exchange(open_.squares, 0)),
-                                                     assign().overflow.is_allowed);
+  const double norm = script_.screen.ignore_expected_overflow(
+      std::sqrt(std::exchange(open_.squares, 0)), assign().overflow.is_allowed);
   open_.encoder->head.norm = larger_norm(open_.encoder->head.norm, norm);
 }
 
@@ -82,7 +82,7 @@ void GradientStepper::offer(double weight, double norm) {
   out_.send(kCoordinator, protocol::Offer{.exchange = {assign().round, means_},
                                           .weight = weight,
                                           .steps = 1,
-                                          .norm = script_.screen.excuse_overflow(
+                                          .norm = script_.screen.ignore_expected_overflow(
                                               norm, assign().overflow.is_allowed),
                                           .is_pinned = step_->is_pinned,
                                           .vote = open_.vote});

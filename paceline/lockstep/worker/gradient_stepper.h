@@ -32,8 +32,8 @@ class GradientStepper : public Stepper {
   void vote(const protocol::Vote& vote) { open_.vote = vote; }  // Before the vector is complete.
   bool has_outcome() const;
   virtual Outcome await_mean();  // Drivers call it through ScriptLoop.
-  // Returns true if the script all-reduces this exchange itself, in ScriptState::group. In place of ready(),
-  // it calls offer() when its gradient is complete, and gathered() when it has the sum.
+  // Returns true if the script all-reduces this exchange itself, in ScriptState::group. In place of
+  // ready(), it calls offer() when its gradient is complete, and gathered() when it has the sum.
   bool begin_collective();
   void offer(double weight, double norm);
   void gathered();

@@ -49,7 +49,7 @@ bool Stepper::may_apply(double norm) {
     step_->is_void = !(norm <= limit);
     return !step_->is_void;
   }
-  norm = script_.screen.excuse_overflow(norm, assign().overflow.is_allowed);
+  norm = script_.screen.ignore_expected_overflow(norm, assign().overflow.is_allowed);
   const Assignment& assignment = script_.assignment;
   const double share =
       static_cast<double>(count_of(assignment.parts)) / static_cast<double>(script_.units);

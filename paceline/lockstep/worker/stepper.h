@@ -33,8 +33,8 @@ class Stepper {
 
   // ---- in a step
   // If Assignment::is_screened, the script gives the norm of its gradient before each update, and
-  // without an exchange also after the backward pass. Returns false if the script ends the step without an
-  // update.
+  // without an exchange also after the backward pass. Returns false if the script ends the step
+  // without an update.
   virtual bool may_apply(double norm);
   // The script can no longer undo the step. It calls this before an update at the latest.
   void pin() { step_->is_pinned = true; }

@@ -33,7 +33,7 @@ void Shutdown::save(Checkpoint model) {
 // A complete run still saves its model, and then ends with the code of the stop.
 void Shutdown::request(const Stop& stop) {
   const bool is_saving = !has_model_ || checkpointer_.is_writing();
-  is_abandoned_ = is_abandoned_ || (is_saving && is_impatient(reason_, stop));
+  is_abandoned_ = is_abandoned_ || (is_saving && is_forced_stop(reason_, stop));
   if (!has_model_ || !requested_ || requested_->exit_code == ExitCode::Ok) requested_ = stop;
 }
 
@@ -71,7 +71,7 @@ bool Shutdown::awaits_evaluator() {
 }
 
 std::optional<Stop> Shutdown::outcome() {
-  if (is_abandoned_) return impatient_stop();
+  if (is_abandoned_) return forced_stop();
   const bool is_complete = reason_.exit_code == ExitCode::Ok;
   if (const auto server = checkpointer_.missing_server()) {
     const Duration limit = options_.timeouts.save + roster_.transfer_time();

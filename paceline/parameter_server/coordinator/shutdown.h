@@ -53,7 +53,7 @@ class Shutdown {
   Stop reason_;
   std::optional<Stop> requested_;
   bool has_model_ = false;
-  bool is_abandoned_ = false;  // by an impatient user
+  bool is_abandoned_ = false;  // by a second Ctrl+C
   Time since_;                 // of the current wait
   Reminder reminder_;
 };

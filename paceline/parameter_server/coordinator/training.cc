@@ -31,7 +31,7 @@ Training::Training(Parts parts, RunState state)
       leases_({strategy_, roster_, *assignment_}, std::move(state.workers)),
       pushes_(std::move(state.pushes)),
       quarantine_({out_, metrics_.stats(), roster_, ledger_}, options_.samples == 0),
-      staffed_at_(out_.now()) {
+      last_ready_at_(out_.now()) {
   metrics_.stats().model.parameter_count = roster_.parameter_count();
   metrics_.training_began(ledger_, roster_.dataset_size());
   checkpointer_.start(ledger_.applied_units());
@@ -302,7 +302,7 @@ void Training::note_empty(const PushId& push) {
 }
 
 void Training::postpone(Duration time) {
-  staffed_at_ += time;
+  last_ready_at_ += time;
   for (auto& [worker, since] : leaving_) since += time;
 }
 
@@ -429,8 +429,8 @@ void Training::tick(ExitCode failure) {
     end({failure, cat("no worker is left since ", seconds_text(alone))});
   }
   watch_the_quarantine(failure);
-  if (now - staffed_at_ > options_.timeouts.workers + options_.timeouts.start) {
-    end({failure, cat("no worker has reached all servers for ", seconds_text(now - staffed_at_),
+  if (now - last_ready_at_ > options_.timeouts.workers + options_.timeouts.start) {
+    end({failure, cat("no worker has reached all servers for ", seconds_text(now - last_ready_at_),
                       "; check the network between the machines, and resume")});
   }
 }
@@ -438,9 +438,9 @@ void Training::tick(ExitCode failure) {
 // A worker in quarantine waits for others to train its samples, so it would wait for ever if no
 // other worker is left. It counts as awaited itself. Only a second awaited worker may still come.
 void Training::watch_the_quarantine(ExitCode failure) {
-  if (roster_.ready_count() > 0) staffed_at_ = out_.now();
+  if (roster_.ready_count() > 0) last_ready_at_ = out_.now();
   const bool may_come =
-      roster_.awaited_count() > 1 && out_.now() - staffed_at_ <= options_.timeouts.workers;
+      roster_.awaited_count() > 1 && out_.now() - last_ready_at_ <= options_.timeouts.workers;
   if (roster_.ready_count() > 0 || may_come || quarantine_.release_all()) return;
   end({failure, cat("only ", name_of(metrics_.stats(), roster_.machines().main()),
                     " is left, and its gradients cannot be right; resume the run on another "

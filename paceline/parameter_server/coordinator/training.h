@@ -139,7 +139,7 @@ class Training {
   std::map<WorkerId, Time>
       leaving_;  // Workers that have said goodbye, and whose last push the servers hold.
   EmptyPushes empty_;
-  Time staffed_at_{};  // when a worker was last ready
+  Time last_ready_at_{};  // when a worker was last ready
   std::optional<Stop> ending_;
 };
 

@@ -16,7 +16,7 @@ namespace {
 //
 // In a spread exchange a worker waits from its own Offer to the last one, and sends from then on.
 //
-// A roll call, a replay and a late worker's copy are detours: rounds in which it trains nothing.
+// A roll call, a replay and a late worker's copy are recovery rounds, in which it trains nothing.
 class LockstepLane final : public Lane {
  public:
   using Lane::Lane;
@@ -24,7 +24,7 @@ class LockstepLane final : public Lane {
   void on_sent(Time now, const protocol::Message& message) override {
     if (!is_present()) return;
     if (const auto* assign = std::get_if<protocol::Assign>(&message)) {
-      if (assign->replays != 0) return begin_detour(now, Occupation::CatchingUp, assign->round);
+      if (assign->replays != 0) return begin_recovery(now, Occupation::CatchingUp, assign->round);
       was_late_ = false;
       if (is_free()) rest(now, Occupation::Computing);
       if (rounds_.size() >= kMaxRounds) rounds_.pop_front();
@@ -36,14 +36,14 @@ class LockstepLane final : public Lane {
       // The Abandon of an exact step follows its roll call. A coded step may still commit.
       if (!rounds_.empty() && rounds_.front().mode == protocol::Mode::Exact) abort_step(now);
       was_late_ = true;
-      begin_detour(now, Occupation::Late, call->round);
+      begin_recovery(now, Occupation::Late, call->round);
     } else if (const auto* abandon = std::get_if<protocol::Abandon>(&message)) {
       if (!rounds_.empty() && rounds_.front().number >= abandon->round) abort_step(now);
     } else if (const auto* commit = std::get_if<protocol::Commit>(&message)) {
       // Under a code, the others may have the mean before this worker has sent anything.
       if (exchange_ && exchange_->id == commit->exchange) take(now, *commit);
     } else if (const auto* offer = std::get_if<protocol::ReplicaOffer>(&message)) {
-      if (was_late_ && offer->round > 0) begin_detour(now, Occupation::CatchingUp, offer->round);
+      if (was_late_ && offer->round > 0) begin_recovery(now, Occupation::CatchingUp, offer->round);
       if (is_free() && offer->round > 0) rest(now, Occupation::Sending);
     } else if (std::holds_alternative<protocol::FetchReplica>(message)) {
       if (rounds_.empty() && state_ == Occupation::Waiting) rest(now, Occupation::Sending);
@@ -61,10 +61,10 @@ class LockstepLane final : public Lane {
       note(now, offer->exchange, true);
       if (exchange_ && exchange_->id == offer->exchange) exchange_->is_spread = true;
     } else if (const auto* report = std::get_if<protocol::Report>(&message)) {
-      if (detour_ && report->released >= *detour_) end_detour(now);
-      if (!detour_) take(now, *report);
+      if (recovery_round_ && report->released >= *recovery_round_) end_recovery(now);
+      if (!recovery_round_) take(now, *report);
     } else if (std::holds_alternative<protocol::Enroll>(message)) {
-      if (detour_) end_detour(now);
+      if (recovery_round_) end_recovery(now);
     } else if (std::holds_alternative<protocol::ReplicaOffer>(message)) {
       if (rounds_.empty() && state_ == Occupation::Sending) rest(now, Occupation::Waiting);
     }
@@ -73,7 +73,7 @@ class LockstepLane final : public Lane {
   // Buckets travel during the backward pass, and a small model has only one. So the last step says
   // best when the computation ends.
   void guess(Time now) override {
-    if (detour_) return;
+    if (recovery_round_) return;
     if (exchange_ && exchange_->is_merge) {
       show_merge(now, exchange_->first);
       return;
@@ -111,17 +111,17 @@ class LockstepLane final : public Lane {
     begin(state_ = occupation, since_ = now);
   }
 
-  bool is_free() const { return rounds_.empty() && !detour_; }
+  bool is_free() const { return rounds_.empty() && !recovery_round_; }
 
-  void begin_detour(Time now, Occupation occupation, std::uint64_t round) {
+  void begin_recovery(Time now, Occupation occupation, std::uint64_t round) {
     rest(now, occupation);
     rounds_.clear();
-    detour_ = round;
+    recovery_round_ = round;
   }
 
-  void end_detour(Time now) {
+  void end_recovery(Time now) {
     rest(now, rounds_.empty() ? Occupation::Waiting : Occupation::Computing);
-    detour_.reset();
+    recovery_round_.reset();
   }
 
   // Shows the exchange from `from` to `to`. The worker computes before and after.
@@ -238,19 +238,19 @@ class LockstepLane final : public Lane {
     earlier_waits_ = {};
     earlier_exchanges_ = 0;
     has_trained_ = false;
-    detour_.reset();
+    recovery_round_.reset();
     was_late_ = false;
   }
 
   std::deque<Round> rounds_;  // Rounds that the worker has not reported yet.
   std::optional<Exchange> exchange_;
-  Occupation state_ = Occupation::Away;  // Occupation outside an exchange.
-  Time since_{};                         // Start of the worker's step.
-  std::int64_t earlier_exchanges_ = 0;   // Number of earlier exchanges in the step.
-  Duration earlier_waits_{};             // Time spent waiting in those exchanges.
-  bool has_trained_ = false;             // Whether it has had a round in this epoch.
-  std::optional<std::uint64_t> detour_;  // The round whose release ends the detour.
-  bool was_late_ = false;                // It has not trained since a roll call.
+  Occupation state_ = Occupation::Away;          // Occupation outside an exchange.
+  Time since_{};                                 // Start of the worker's step.
+  std::int64_t earlier_exchanges_ = 0;           // Number of earlier exchanges in the step.
+  Duration earlier_waits_{};                     // Time spent waiting in those exchanges.
+  bool has_trained_ = false;                     // Whether it has had a round in this epoch.
+  std::optional<std::uint64_t> recovery_round_;  // The round whose release ends the recovery.
+  bool was_late_ = false;                        // It has not trained since a roll call.
   // Durations of the last step and of its exchange.
   Duration step_{};
   Duration upload_{};

@@ -37,7 +37,7 @@ void WorkerWatch::on_received(double seconds, const protocol::Message& message) 
   heard_ = seconds;
   if (std::holds_alternative<protocol::Enroll>(message) ||
       std::holds_alternative<protocol::Join>(message)) {
-    knocked_ = seconds;
+    join_requested_ = seconds;
   } else if (std::holds_alternative<protocol::Probe>(message) && probe_bytes_ > 0) {
     seconds_per_byte_ = (seconds - probed_) / (2 * std::exchange(probe_bytes_, 0));
   }
@@ -77,7 +77,7 @@ void WorkerWatch::take(const protocol::Telemetry& telemetry) {
 bool WorkerWatch::set_present(bool is_present) {
   if (is_present) {
     is_admitted_ = true;
-    joined_ = knocked_;
+    joined_ = join_requested_;
   }
   if (is_present == std::exchange(is_present_, is_present)) return false;
   steps_ = positions_ = busy_ = {};

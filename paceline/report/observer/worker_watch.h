@@ -65,8 +65,8 @@ class WorkerWatch {
   Timeline::Totals earlier_ = {};
   bool is_admitted_ = false;
   bool is_present_ = false;
-  std::optional<double> knocked_;  // Time of its last request to join.
-  std::optional<double> joined_;   // The last `knocked_` that succeeded.
+  std::optional<double> join_requested_;  // Time of its last request to join.
+  std::optional<double> joined_;          // The last `join_requested_` that succeeded.
   std::optional<double> heard_;
   double forgiven_ = 0;
   double probed_ = 0;            // Time of the coordinator's last Probe.

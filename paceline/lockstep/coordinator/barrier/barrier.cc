@@ -43,7 +43,7 @@ void Barrier::update(BarrierView& view) const {
       if (replication_.replay.is_near(worker)) followers.near.insert(worker);
     } else {
       if (replication_.replay.can_follow(worker)) followers.possible.insert(worker);
-      if (best->worker && !scheduler_.dry_runs().is_level(worker, best->position.step) &&
+      if (best->worker && !scheduler_.dry_runs().is_aligned(worker, best->position.step) &&
           replication_.joiners.can_join(worker, *best->worker))
         followers.joiners.insert(worker);
     }

@@ -33,8 +33,8 @@ class Barrier {
 
   void take(WorkerId worker, const protocol::Report& report);
   void advance();
-  // Fetches the best replica at the run's end. Returns true if the coordinator has it, or there is none.
-  // Unless the run ends with Ok, the replica has all that a resume needs.
+  // Fetches the best replica at the run's end. Returns true if the coordinator has it, or there is
+  // none. Unless the run ends with Ok, the replica has all that a resume needs.
   bool secure(bool is_patient, bool is_ok);
 
  private:

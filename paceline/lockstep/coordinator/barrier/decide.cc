@@ -12,13 +12,13 @@ using Next = BarrierAction::Kind;
 
 // Decides which replica survives. A later field counts only if all earlier ones are equal.
 struct ReplicaRank {
-  bool is_usable = false;          // Its weights are not garbage.
-  std::uint64_t trained = 0;       // positions
-  bool is_sound = false;           // It has neither drifted, nor has its script changed it.
+  bool is_usable = false;     // Its weights are not garbage.
+  std::uint64_t trained = 0;  // positions
+  bool is_sound = false;      // It has neither drifted, nor has its script changed it.
   // Higher for a replica with fewer steps. Of two replicas that have trained the same positions,
   // the one with more steps has made a step that trained nothing.
   std::uint64_t unused_steps = 0;
-  bool is_in_plan = false;         // The plan can then go on without a transfer.
+  bool is_in_plan = false;  // The plan can then go on without a transfer.
   std::uint64_t epoch = 0;
   bool is_local = false;  // It costs least to fetch.
   auto operator<=>(const ReplicaRank&) const = default;

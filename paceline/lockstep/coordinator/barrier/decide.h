@@ -69,11 +69,11 @@ struct BarrierView {
 struct BarrierAction {
   enum class Kind : std::uint8_t {
     // These end a pass through the barrier.
-    Wait,  // The barrier waits for these workers.
+    Wait,        // The barrier waits for these workers.
     Recall,      // The run needs these stragglers.
     FetchSpare,  // The coordinator fetches the spare that this worker keeps.
     Restart,     // No replica is left, so these scripts begin anew.
-    Revive,  // No worker that can train has the best replica, so this one gets it.
+    Revive,      // No worker that can train has the best replica, so this one gets it.
     ServeMain,   // The main script is at a sync point. If it is named, it gets the best replica.
     EndEpoch,    // The worker may give a snapshot first.
     Broadcast,   // The run assigns the proposal's broadcast.
@@ -81,13 +81,13 @@ struct BarrierAction {
     // After these the barrier decides again.
     Accept,    // The run goes on from the best replica.
     Complete,  // The training is over.
-    Fetch,  // The coordinator fetches the best replica before its worker leaves.
+    Fetch,     // The coordinator fetches the best replica before its worker leaves.
     Release,   // The worker may go.
     // The run adopts the epoch of the best replica. These workers stay, although their scripts have
     // ended.
     Enter,
-    Follow,  // The worker catches up while the others train.
-    Join,    // The worker gets the base of merges while the others train.
+    Follow,   // The worker catches up while the others train.
+    Join,     // The worker gets the base of merges while the others train.
     Proceed,  // The main script needs nothing.
     Propose,  // The scheduler proposes the next plan.
   };

@@ -24,7 +24,7 @@ class DecideTest : public PartsTest {
 };
 
 TEST_F(DecideTest, AsksTheStragglersBeforeTheRunGoesBack) {
-  excuse(kThird);
+  mark_late(kThird);
   EXPECT_EQ(at(Stage::Replica).kind, Kind::Accept);
   run.move_to(at_step(6).position);
   EXPECT_EQ(at(Stage::Replica), (BarrierAction{Kind::Recall, {kThird}}));
@@ -42,7 +42,7 @@ TEST_F(DecideTest, AWorkerWithTheOnlyReplicaGivesItBeforeItGoes) {
 }
 
 TEST_F(DecideTest, ALateMainWorkerHoldsUpOnlyASyncPoint) {
-  excuse(kMain);
+  mark_late(kMain);
   EXPECT_EQ(at(Stage::Main).kind, Kind::Proceed);
   view.sync_step = 5;
   EXPECT_EQ(at(Stage::Main), (BarrierAction{Kind::Recall, {kMain}}));

@@ -11,7 +11,7 @@ using LivenessTest = PartsTest;
 TEST_F(LivenessTest, CountsTheBrokenLinkOfAStragglerOnlyIfItsProcessDoesNotComeBack) {
   for (const std::uint64_t process : {1U, 1U, 2U}) {
     enroll(kSecond, {.process_id = process});
-    roster.apply(kSecond, MemberEvent::Excuse);
+    roster.apply(kSecond, MemberEvent::MarkLate);
     run.liveness.remove(kSecond,
                         Failure{.node = worker_node(kSecond), .cause = FailureCause::Connection});
     roster.remove(kSecond);

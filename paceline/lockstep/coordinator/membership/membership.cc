@@ -60,7 +60,7 @@ void Membership::worsen(WorkerId id, Health found) {
   if (roster_.find(id)) roster_.edit(id).health = std::max(roster_.at(id).health, found);
 }
 
-void Membership::condemn(WorkerId worker, Health found) {
+void Membership::invalidate_replica(WorkerId worker, Health found) {
   worsen(worker, found);
   replication_.transfers.distrust(worker);
 }
@@ -72,7 +72,8 @@ std::vector<WorkerId> Membership::follow_guard() {
   for (const WorkerId worker : roster_.present()) {
     Member& member = roster_.edit(worker);
     member.is_quarantined = run_.guard.is_banned(worker) || run_.guard.suspect() == worker;
-    if (member.health == Health::Corrupt && member.is_quarantined) condemn(worker, Health::Corrupt);
+    if (member.health == Health::Corrupt && member.is_quarantined)
+      invalidate_replica(worker, Health::Corrupt);
     if (run_.guard.is_banned(worker) && worker != roster_.main()) banned.push_back(worker);
   }
   if (!run_.guard.suspect() || roster_.can_train(run_.progress.rule())) return banned;
@@ -82,8 +83,8 @@ std::vector<WorkerId> Membership::follow_guard() {
 
 // ---- from being late to training again ----
 
-void Membership::excuse(WorkerId straggler) {
-  roster_.apply(straggler, MemberEvent::Excuse);
+void Membership::mark_late(WorkerId straggler) {
+  roster_.apply(straggler, MemberEvent::MarkLate);
   run_.out.send(worker_node(straggler), protocol::RollCall{new_round(straggler)});
   run_.out.log(Level::Info, cat("worker ", straggler, " is late at step ", run_.progress.step(),
                                 ", and the others go on without it"));

@@ -29,7 +29,7 @@ class Membership {
   // Lowers the worker's health to `found`. Does nothing if the worker has left.
   void worsen(WorkerId worker, Health found);
   // Like worsen(), but it also discards the copies of the worker's replica.
-  void condemn(WorkerId worker, Health found);
+  void invalidate_replica(WorkerId worker, Health found);
   void heal(WorkerId member) { roster_.edit(member).health = Health::Sound; }
   void quarantine(WorkerId suspect) { roster_.edit(suspect).is_quarantined = true; }
   // Quarantines the workers that the gradient guard suspects or has banned, and frees all others.
@@ -38,7 +38,7 @@ class Membership {
 
   // ---- from being late to training again
   // The others go on without the straggler. It gets a RollCall, which it answers when it is back.
-  void excuse(WorkerId straggler);
+  void mark_late(WorkerId straggler);
   // The run cannot go on without these workers, so it waits as for any other.
   void recall(const std::set<WorkerId>& workers);
   void follow(WorkerId worker);

@@ -14,7 +14,7 @@ class MembershipTest : public PartsTest {
 
 TEST_F(MembershipTest, AStragglerThatHasFailedToFollowNeedsACopy) {
   const MemberState& state = run.roster.at(kSecond).state;
-  members.excuse(kSecond);
+  members.mark_late(kSecond);
   members.take(kSecond, at_step(5));
   EXPECT_EQ(state, MemberState::Late) << "that report is older than the roll call";
   members.take(kSecond, at_step(5, run.progress.last_round()));
@@ -36,9 +36,9 @@ TEST_F(MembershipTest, TheSnapshotOfACondemnedReplicaIsDropped) {
   snapshots.fetch(kSecond);
   ASSERT_TRUE(snapshots.take(kSecond, {1, best}));
   snapshots.take(kSecond, {1}, payload_of(std::vector<float>(10)));
-  members.condemn(kThird, Health::Corrupt);
+  members.invalidate_replica(kThird, Health::Corrupt);
   EXPECT_TRUE(snapshots.replica());
-  members.condemn(kSecond, Health::Corrupt);
+  members.invalidate_replica(kSecond, Health::Corrupt);
   EXPECT_FALSE(snapshots.replica());
 }
 

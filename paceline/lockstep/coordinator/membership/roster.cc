@@ -28,14 +28,14 @@ void Roster::apply(WorkerId member, MemberEvent event) {
   using enum MemberState;
   // clang-format off
   constexpr MemberState kNext[][8] = {
-      //               Excuse Recall    Idle       Follow     FailToFollow Rejoin   Join   Arrive
-      /* Current   */ {Late,  Current,  Current,   Follows,   Current,     Current, Joins, Current},
-      /* Late      */ {Late,  Recalled, Back,      Follows,   Late,        Current, Joins, Late},
-      /* Recalled  */ {Late,  Recalled, Back,      Follows,   Recalled,    Current, Joins, Recalled},
-      /* Back      */ {Late,  Recalled, Back,      Follows,   Back,        Current, Joins, Back},
-      /* Follows   */ {Late,  Recalled, Follows,   Follows,   NeedsCopy,   Current, Joins, Follows},
-      /* NeedsCopy */ {Late,  Recalled, NeedsCopy, NeedsCopy, NeedsCopy,   Current, Joins, NeedsCopy},
-      /* Joins     */ {Late,  Recalled, Joins,     Follows,   Joins,       Current, Joins, Back},
+      //               MarkLate Recall    Idle       Follow     FailToFollow Rejoin   Join   Arrive
+      /* Current   */ {Late,    Current,  Current,   Follows,   Current,     Current, Joins, Current},
+      /* Late      */ {Late,    Recalled, Back,      Follows,   Late,        Current, Joins, Late},
+      /* Recalled  */ {Late,    Recalled, Back,      Follows,   Recalled,    Current, Joins, Recalled},
+      /* Back      */ {Late,    Recalled, Back,      Follows,   Back,        Current, Joins, Back},
+      /* Follows   */ {Late,    Recalled, Follows,   Follows,   NeedsCopy,   Current, Joins, Follows},
+      /* NeedsCopy */ {Late,    Recalled, NeedsCopy, NeedsCopy, NeedsCopy,   Current, Joins, NeedsCopy},
+      /* Joins     */ {Late,    Recalled, Joins,     Follows,   Joins,       Current, Joins, Back},
   };
   // clang-format on
   MemberState& state = edit(member).state;

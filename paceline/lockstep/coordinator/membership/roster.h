@@ -34,7 +34,7 @@ enum class MemberState : std::uint8_t {
 
 // roster.cc has the table of transitions.
 enum class MemberEvent : std::uint8_t {
-  Excuse,
+  MarkLate,
   Recall,
   Idle,
   Follow,

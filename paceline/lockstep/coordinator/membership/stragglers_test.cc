@@ -24,7 +24,7 @@ TEST_F(StragglersTest, WaitsAboutAsLongAsGoingOnWouldCostUnlessItNeedsTheWorker)
   };
   EXPECT_NEAR(milliseconds_waited(), 50 + (40 + 10) * 1.5, 5);  // Jitter, a repeat and a copy.
   stragglers.begin_stall(step);
-  roster.apply(kThird, MemberEvent::Excuse);
+  roster.apply(kThird, MemberEvent::MarkLate);
   roster.apply(kThird, MemberEvent::Recall);
   EXPECT_EQ(milliseconds_waited(), 1000);
 }

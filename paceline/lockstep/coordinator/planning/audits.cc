@@ -10,9 +10,9 @@ namespace {
 // Factor in favour of the main worker when the trainer is chosen. The user sees the main script's
 // losses, so that script should train unless another worker is clearly faster.
 constexpr double kMainBonus = 1.25;
-constexpr std::uint64_t kSoon = 30;  // steps
+constexpr std::uint64_t kSoon = 30;       // steps
 constexpr std::uint64_t kShortRun = 100;  // steps
-constexpr const char* kOutOfSight = "it lacks the script's DataLoader or optimizer";
+constexpr const char* kCannotAudit = "it lacks the script's DataLoader or optimizer";
 constexpr const char* kOftenLate = "its workers were late again and again";
 constexpr const char* kTooSlow = "its other workers have become too slow";
 constexpr const char* kTooLarge = "no worker can compute a whole batch at once";
@@ -34,7 +34,7 @@ Audits::Audits(RunState& run, const Job& job)
 
 bool Audits::take(WorkerId worker, const protocol::Finding& finding) {
   if (skips_.take(worker, finding)) {
-    if (skips_.needs_audit(worker) && is_affordable(2 * last_cost(job_.plan))) schedule_.hurry();
+    if (skips_.needs_audit(worker) && is_affordable(2 * last_cost(job_.plan))) schedule_.make_due();
     return true;
   }
   // The statistics of a lost coordinator may be older than its last audit.
@@ -243,7 +243,7 @@ double Audits::cost(const Plan& plan, bool is_last) const {
   AuditTeam team = team_of(plan, *trainer);
   if (team.auditors.empty()) return 0;
   AuditAttempt attempt(0, std::move(team), judge_.wants_large_parts());
-  if (!is_last && !attempt.team().can_add_dry_runs) attempt.spare_trainer();
+  if (!is_last && !attempt.team().can_add_dry_runs) attempt.free_trainer();
   double seconds = 0;
   while (!attempt.is_handed_out()) {
     const AuditStep step = step_for(attempt.next_orders(), *trainer, is_last);
@@ -272,7 +272,7 @@ AuditStep Audits::continue_attempt(std::uint64_t step) {
   const bool is_worth_it = (is_last && may_share && job_.script.last_step > 0) ||
                            is_affordable(next.seconds - job_.budget.step_alone());
   const bool is_away = !attempt_->team().can_add_dry_runs && !next.orders.at(trainer).tasks.empty();
-  if (is_away && (next.shares.empty() || !is_worth_it)) attempt_->spare_trainer();
+  if (is_away && (next.shares.empty() || !is_worth_it)) attempt_->free_trainer();
   ++steps_.count;
   return step_for(attempt_->next_orders(), trainer, may_share);
 }
@@ -281,7 +281,7 @@ std::optional<AuditStep> Audits::next_round(std::uint64_t step, bool is_at_barri
   const Plan& plan = job_.plan;
   if (!shares_steps(plan)) return std::nullopt;
   const std::optional<WorkerId> trainer = fastest(plan);
-  if (!job_.script.auditing.is_possible) run_.metrics.set_doubt(judge_.give_up(kOutOfSight).doubt);
+  if (!job_.script.auditing.is_possible) run_.metrics.set_doubt(judge_.give_up(kCannotAudit).doubt);
   if (!trainer && can_compare() && schedule_.is_required())
     run_.metrics.set_doubt(judge_.give_up(kTooLarge).doubt);
   if (!trainer || plan.mode == protocol::Mode::Coded) return std::nullopt;

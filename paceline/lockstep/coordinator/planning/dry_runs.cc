@@ -39,7 +39,8 @@ void DryRuns::order(WorkerId member, protocol::Audit audit) {
   Order& last = orders_[member];
   const std::uint64_t windows = job_.script.auditing.can_add_dry_runs ? 1 : audit.tasks.size();
   audit.rule = run_.progress.rule();
-  last = {audit, run_.out.now(), step, (last.own_step == step ? last.level_step : step) + windows};
+  last = {audit, run_.out.now(), step,
+          (last.own_step == step ? last.aligned_step : step) + windows};
   run_.out.send(worker_node(member), std::move(audit));
 }
 
@@ -65,18 +66,18 @@ bool DryRuns::is_busy(WorkerId worker, std::uint64_t step) const {
   constexpr Duration kLongestOrder = std::chrono::minutes(20);  // A compiler may be very slow.
   if (!orders_.contains(worker) || job_.plan.shares.contains(worker)) return false;
   const Order& order = orders_.at(worker);
-  return (!order.open.tasks.empty() || step < order.level_step) &&
+  return (!order.open.tasks.empty() || step < order.aligned_step) &&
          run_.out.now() < order.sent + kLongestOrder;
 }
 
-bool DryRuns::is_level(WorkerId worker, std::uint64_t step) const {
+bool DryRuns::is_aligned(WorkerId worker, std::uint64_t step) const {
   return !job_.script.auditing.can_add_dry_runs && orders_.contains(worker) &&
-         orders_.at(worker).level_step == step;
+         orders_.at(worker).aligned_step == step;
 }
 
 bool DryRuns::needs_barriers(std::uint64_t step) const {
   return std::ranges::any_of(orders_,
-                             [&](const auto& entry) { return entry.second.level_step >= step; });
+                             [&](const auto& entry) { return entry.second.aligned_step >= step; });
 }
 
 // Returns true while the barrier should wait for a worker's dry runs. By default it waits only if
@@ -91,7 +92,7 @@ bool DryRuns::holds_barrier(std::uint64_t step) const {
   return std::ranges::any_of(orders_, [&](const auto& entry) {
     const auto& [worker, order] = entry;
     const Member& member = run_.roster.at(worker);
-    if (order.level_step != step || run_.out.now() >= order.sent + patience) return false;
+    if (order.aligned_step != step || run_.out.now() >= order.sent + patience) return false;
     return member.is_available() &&
            (is_busy(worker, step) || member.report->epoch + 1 < run_.progress.loop().epoch);
   });

@@ -34,7 +34,7 @@ class DryRuns {
 
   // Each of these takes the run's next step.
   bool is_busy(WorkerId worker, std::uint64_t step) const;
-  bool is_level(WorkerId worker, std::uint64_t step) const;
+  bool is_aligned(WorkerId worker, std::uint64_t step) const;
   // Whether a worker is aligned at this step, or will be at a later one.
   bool needs_barriers(std::uint64_t step) const;
   bool holds_barrier(std::uint64_t step) const;
@@ -44,7 +44,7 @@ class DryRuns {
     protocol::Audit open;  // Has the tasks without a sketch.
     Time sent{};
     std::uint64_t own_step = 0;  // The step of the worker's replica.
-    std::uint64_t level_step = 0;
+    std::uint64_t aligned_step = 0;
   };
 
   RunState& run_;

@@ -56,7 +56,7 @@ double Replayer::replay_seconds(WorkerId worker) const {
                   run_.links.of(worker).seconds(job_.situation.bytes(job_.plan.encoding)));
 }
 
-bool Replayer::can_outrun(WorkerId worker) const {
+bool Replayer::can_catch_up(WorkerId worker) const {
   return replay_seconds(worker) < kSlowestReplay * job_.plan.step_seconds;
 }
 
@@ -73,7 +73,7 @@ double Replayer::price(WorkerId worker) const {
   if (worker == run_.roster.main() && share != job_.plan.shares.end() &&
       !run_.step_times.has_tried(worker, 2 * share->second))
     return HUGE_VAL;
-  if (can_outrun(worker)) return std::min(copy_seconds(worker), 2 * replay_seconds(worker));
+  if (can_catch_up(worker)) return std::min(copy_seconds(worker), 2 * replay_seconds(worker));
   return worker == run_.roster.main() ? HUGE_VAL : copy_seconds(worker);
 }
 
@@ -94,7 +94,7 @@ bool Replayer::is_near(WorkerId follower) const {
   const Follower& its = followers_.at(follower);
   const bool is_loading = its.replayed == 0 && !its.rounds.empty();
   if (!its.replica || is_loading) return false;
-  return lag(its) <= 1 + its.replayed / kReplaysForAStep || !can_outrun(follower);
+  return lag(its) <= 1 + its.replayed / kReplaysForAStep || !can_catch_up(follower);
 }
 
 bool Replayer::is_out_of_room(WorkerId worker) const {
@@ -133,7 +133,7 @@ std::optional<ReplicaId> Replayer::replay_start(WorkerId worker) const {
 bool Replayer::can_follow(WorkerId worker) const {
   if (!is_possible() || run_.roster.at(worker).state == MemberState::NeedsCopy) return false;
   return replay_start(worker) ||
-         (can_outrun(worker) && copy_seconds(worker) >= kShortPause + price(worker));
+         (can_catch_up(worker) && copy_seconds(worker) >= kShortPause + price(worker));
 }
 
 std::string Replayer::obstacle(WorkerId worker) const {

@@ -57,7 +57,7 @@ class Replayer {
 
   bool is_possible() const { return !merges(run_.progress.mode()); }
   double replay_seconds(WorkerId worker) const;  // of one step
-  bool can_outrun(WorkerId worker) const;
+  bool can_catch_up(WorkerId worker) const;
   bool prefers_replay(WorkerId worker, std::uint64_t steps) const;
   std::optional<ReplicaId> replay_start(WorkerId worker) const;  // Null if it needs a copy first.
   std::uint64_t missed_steps(WorkerId worker) const;

@@ -17,7 +17,7 @@ Repairs::Needs Repairs::take(const ClosedRound& closed, bool audit_explains_drif
   if (audit_explains_drift && undo_stray_update(closed)) return {.audit_ruling = true};
   const DriftCheck::Comparison& comparison = closed.comparison;
   if (comparison.corrupt) {
-    members_.condemn(*comparison.corrupt, Health::Corrupt);
+    members_.invalidate_replica(*comparison.corrupt, Health::Corrupt);
     run_.guard.record_strike(
         *comparison.corrupt, AlertKind::Drift,
         "has corrupted its own weights after an exchange. It gets a copy from a healthy "
@@ -46,7 +46,7 @@ bool Repairs::undo_stray_update(const ClosedRound& closed) {
     return false;
   for (const auto& [worker, positions] : closed.parts) {
     if (worker != closed.trainer && run_.roster.find(worker))
-      members_.condemn(worker, Health::Drifted);
+      members_.invalidate_replica(worker, Health::Drifted);
   }
   return true;
 }
@@ -85,7 +85,8 @@ std::optional<protocol::Finding> Repairs::keep_steps_whole() {
   if (job_.situation.user.must_split || job_.plan.shares.empty()) return std::nullopt;
   const WorkerId first = job_.plan.shares.begin()->first;
   for (const auto& [worker, share] : job_.plan.shares) {
-    if (worker != first && run_.roster.find(worker)) members_.condemn(worker, Health::Drifted);
+    if (worker != first && run_.roster.find(worker))
+      members_.invalidate_replica(worker, Health::Drifted);
   }
   return {{Multiple, "own_gradients", "each step stays whole from now on", job_.script.units}};
 }
@@ -103,7 +104,7 @@ bool Repairs::repair(const std::map<WorkerId, Drift>& drifts) {
     if (!drift.is_gross())
       run_.metrics.add_difference({drift.is_rounding() ? "rounding" : "drift", text});
     if (!run_.roster.find(worker) || !drift.needs_copy(price, to_seconds(elapsed))) continue;
-    members_.condemn(worker, Health::Drifted);
+    members_.invalidate_replica(worker, Health::Drifted);
     needs_copy = true;
     repaired_at_ = run_.out.now();
     text += ", so it gets a copy of theirs";

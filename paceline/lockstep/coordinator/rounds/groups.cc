@@ -61,13 +61,14 @@ void Groups::take(WorkerId worker, const protocol::Group& news) {
 
 void Groups::committed() {
   run_.metrics.count_collective();
-  is_doubted_ = false;
+  has_new_group_failed_ = false;
   if (++commits_ == kCommitsToForgive) failures_ = 0;
 }
 
 void Groups::fail(const std::string& why) {
-  const Duration pause = (is_doubted_ ? kPauseIfForbidden : kPauseAfterLoss) * (1U << failures_);
-  is_doubted_ = !is_proven();
+  const Duration pause =
+      (has_new_group_failed_ ? kPauseIfForbidden : kPauseAfterLoss) * (1U << failures_);
+  has_new_group_failed_ = !is_proven();
   run_.out.log(is_proven() && failures_ < 2 ? Level::Info : Level::Warning,
                cat("the all-reduce over ", group_.backend, " has failed, so the run uses its own ",
                    "links, and tries again in ", seconds_text(pause), "; ", why));

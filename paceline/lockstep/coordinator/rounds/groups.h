@@ -32,9 +32,9 @@ class Groups {
   const RunState& run_;
   protocol::Group group_;
   std::vector<WorkerId> members_;
-  std::uint64_t commits_ = 0;   // of this group
-  std::uint32_t failures_ = 0;  // Each one doubles the pause.
-  bool is_doubted_ = false;     // A new group has failed since the last commit.
+  std::uint64_t commits_ = 0;          // of this group
+  std::uint32_t failures_ = 0;         // Each one doubles the pause.
+  bool has_new_group_failed_ = false;  // A new group has failed since the last commit.
   Time pauses_until_{};
 };
 

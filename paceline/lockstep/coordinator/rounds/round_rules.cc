@@ -21,7 +21,7 @@ void RoundRules::close(Round& round, ClosedRound&) {
   if (!round.trained.empty()) parts_.replication.journal.move_to({});
 }
 
-void RoundRules::excuse(WorkerId straggler) {
+void RoundRules::mark_late(WorkerId straggler) {
   if (open_.all.empty()) return open_.dropouts.push_back(straggler);
   parts_.all_reduce.forget(straggler);
   open_.drop(straggler, 0);
@@ -113,7 +113,7 @@ class GradientRules : public RoundRules {
   }
 
   // The straggler keeps the rounds that can do without it.
-  void excuse(WorkerId straggler) override {
+  void mark_late(WorkerId straggler) override {
     for (Round& round : open_.all) {
       if (round.is_working(straggler)) round.retire(straggler, Round::State::Late);
     }
@@ -161,7 +161,7 @@ class CodedRules final : public GradientRules {
   }
 
   // The next step or barrier would wait for these workers.
-  std::optional<Wait> outrun() const override {
+  std::optional<Wait> too_far_behind() const override {
     const std::deque<Round>& rounds = open_.all;
     if (rounds.size() < 2 || (rounds.size() < OpenRounds::kMost && rounds.back().trained.empty()))
       return std::nullopt;

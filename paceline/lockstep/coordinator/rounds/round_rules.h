@@ -79,8 +79,8 @@ class RoundRules {
   // Returns who waits for whom in the round's exchange, if the run could go on without the latter.
   virtual std::optional<Wait> wait_in(const Round&) const { return std::nullopt; }
   // Returns the workers that are so far behind that the run need not wait for a deadline.
-  virtual std::optional<Wait> outrun() const { return std::nullopt; }
-  virtual void excuse(WorkerId straggler);  // Nobody waits for it.
+  virtual std::optional<Wait> too_far_behind() const { return std::nullopt; }
+  virtual void mark_late(WorkerId straggler);  // Nobody waits for it.
 
  protected:
   RoundParts& parts_;

@@ -176,7 +176,7 @@ void Rounds::take(WorkerId worker, const protocol::Report& report) {
     const std::uint64_t number = round.assign.round;
     if (!round.is_working(worker) || number > report.released) continue;
     if (number > report.finished && report.refused_norm) {
-      if (!run_.guard.suspect()) doubt(worker, round);
+      if (!run_.guard.suspect()) quarantine_suspect(worker, round);
       run_.guard.refused(worker, *report.refused_norm);
     }
     if (number > report.finished) return open_.drop(worker, number);
@@ -246,16 +246,16 @@ void Rounds::screen(Round& round) {
     const bool is_refused = round.assign.limit > 0.0 && pushes.front().norm > *round.assign.limit;
     if (!is_refused && round.assign.steps > 0) run_.guard.learn(measure, pushes);
   } else if (const std::optional<WorkerId> outlier = run_.guard.screen(measure, pushes)) {
-    doubt(*outlier, round);
+    quarantine_suspect(*outlier, round);
     if (traits_.has_unsent_steps) members_.worsen(*outlier, Health::Corrupt);
     open_.drop(*outlier, round.assign.round);
   }
   parts_.all_reduce.accept(round, pushes);
 }
 
-void Rounds::doubt(WorkerId worker, const Round& round) {
+void Rounds::quarantine_suspect(WorkerId worker, const Round& round) {
   const Ranges& covers = round.assign.covers;
-  doubted_ = covers.empty() ? 0 : covers.back().begin + covers.back().count;
+  outlier_end_ = covers.empty() ? 0 : covers.back().begin + covers.back().count;
   members_.quarantine(worker);
 }
 
@@ -337,10 +337,10 @@ ClosedRound Rounds::close(Round& round) {
 // With local steps, a worker may have trained the outlier's positions in a later round already. The
 // guard learns that norm only when the later round closes, so the outlier stays open until then.
 void Rounds::review(const Round& closed) {
-  if (!run_.guard.suspect() || !gaps(closed.trained, doubted_).empty()) return;
+  if (!run_.guard.suspect() || !gaps(closed.trained, outlier_end_).empty()) return;
   const auto has_evidence = [&](const Round& round) {
     const Ranges& covers = round.assign.covers;
-    return &round != &closed && !covers.empty() && covers.front().begin < doubted_;
+    return &round != &closed && !covers.empty() && covers.front().begin < outlier_end_;
   };
   if (std::ranges::none_of(open_.all, has_evidence)) run_.guard.resolve_outlier();
 }

@@ -60,7 +60,7 @@ class Rounds {
   void screen(Round& round);
   bool admits_merge(Round& round);
   void drop_skipper(WorkerId worker, Round& round);
-  void doubt(WorkerId worker, const Round& round);
+  void quarantine_suspect(WorkerId worker, const Round& round);
   void commit(Round& round, double weight);
   void abort(Round& first);
   ClosedRound close(Round& round);
@@ -75,8 +75,8 @@ class Rounds {
   std::unique_ptr<RoundRules> rules_ = std::make_unique<RoundRules>(parts_);
   RoundRules::Traits traits_;
   bool is_draining_ = false;
-  std::uint64_t aborted_ = 0;  // The newest round that was aborted.
-  std::uint64_t doubted_ = 0;  // End of the positions of the guard's outlier.
+  std::uint64_t aborted_ = 0;      // The newest round that was aborted.
+  std::uint64_t outlier_end_ = 0;  // End of the positions of the guard's outlier.
 };
 
 }  // namespace paceline::core::lockstep

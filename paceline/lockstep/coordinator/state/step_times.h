@@ -36,7 +36,8 @@ class StepTimes {
   void observe(WorkerId member, std::uint64_t positions, const protocol::Sketch& sketch);
   double warm_up_seconds() const;  // Returns the largest excess of a worker's first step.
 
-  // Call one of these on each tick. Returns true if the worker's times are forgotten, for a new trial.
+  // Call one of these on each tick. Returns true if the worker's times are forgotten, for a new
+  // trial.
   bool sits_out(WorkerId member, Time now, const Situation& situation, Link link);
   void takes_part(WorkerId member);
 

@@ -41,7 +41,7 @@ std::vector<PendingPush> Quarantine::screen(std::vector<PendingPush>& pushes) {
   leave_out([&](WorkerId id) { return guard_.is_banned(id) || id == guard_.suspect(); });
   if (const std::optional<WorkerId> outlier = find_outlier(pushes)) {
     leave_out([&](WorkerId id) { return id == outlier; });
-    doubted_ = left_out.back().trained;
+    suspect_samples_ = left_out.back().trained;
   }
   return left_out;
 }
@@ -68,9 +68,9 @@ std::optional<WorkerId> Quarantine::find_outlier(std::span<const PendingPush> pu
 
 void Quarantine::settled(std::span<const PendingPush> pushes) {
   count_failures(pushes);
-  std::erase_if(doubted_, [&](const Batch& batch) { return ledger_.is_settled(batch); });
+  std::erase_if(suspect_samples_, [&](const Batch& batch) { return ledger_.is_settled(batch); });
   const std::optional<WorkerId> suspect = guard_.suspect();
-  if (!suspect || !doubted_.empty()) return;
+  if (!suspect || !suspect_samples_.empty()) return;
   guard_.resolve_outlier();
   if (is_removed(*suspect)) expelled_.push_back(*suspect);
 }
@@ -103,7 +103,7 @@ void Quarantine::count_failures(std::span<const PendingPush> pushes) {
 // The main script gets one more step, because the others may have left a loop that is over.
 bool Quarantine::release_all() {
   guard_.abandon_outlier();
-  doubted_.clear();
+  suspect_samples_.clear();
   if (std::exchange(main_waits_in_, std::nullopt) != ledger_.samples()) return true;
   return std::exchange(main_was_alone_in_, ledger_.samples()) != ledger_.samples();
 }

@@ -56,7 +56,7 @@ class Quarantine {
   const Ledger& ledger_;
   const bool has_main_worker_;
   GradientGuard guard_;
-  std::vector<Batch> doubted_;                // Samples of the suspect's push.
+  std::vector<Batch> suspect_samples_;        // Samples of the suspect's push.
   std::map<WorkerId, std::uint64_t> failed_;  // Consecutive pushes without a gradient.
   std::vector<WorkerId> expelled_;
   // Values of Ledger::samples(), which grows with each epoch.
