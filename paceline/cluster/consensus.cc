@@ -271,7 +271,8 @@ void Consensus::follow(std::uint64_t term) {
   overrules_.reset();
 }
 
-// The first map of a term changes nothing. It commits the maps of earlier terms.
+// A new leader first proposes an unchanged map, like Raft's no-op entry. When that map commits, so
+// do the maps of earlier terms.
 void Consensus::lead() {
   state_ = State::Leader;
   election_ = now_ + options_.lost_after;
@@ -558,7 +559,8 @@ std::optional<ClusterMap> Consensus::next_voters() const {
 // Returns true if the latest map waits for a new voter that is lost.
 bool Consensus::must_undo() const {
   if (committed_.stamp.term != term_) return false;
-  // The second of two hosts was asked to give up going on alone.
+  // This leader has proposed that a two-host run needs a majority from now on, and the other host
+  // has fallen silent before it has agreed.
   if (!committed_.needs_majority) {
     return latest_.needs_majority && find_peer([&](const Host& host) {
              return host.votes && silence(now_, host.id) >= options_.lost_after;

@@ -121,8 +121,8 @@ void Servers::listen(const Shard& shard, Held& held, Child& child) {
   spares_.erase(backup_node(report.index));  // The backup restarts even if its budget is used up.
 }
 
-// The leader reads the reports in their order. So it is done with all copies before the one that
-// the map names.
+// Tells the server which copies to a backup it need not wait for any more. The leader reads the
+// reports in order, so it will never promote a copy that is older than the one in the map.
 void Servers::release_copies(const Shard& shard, Held& held) {
   std::vector<std::uint64_t>& copies = held.copies;
   auto end = copies.begin();

@@ -26,7 +26,7 @@ class Servers {
   void start_anew(const ClusterMap& map);
 
  private:
-  // A shard that this host holds.
+  // The state of a server that the map puts on this host.
   struct Held {
     ServerReport report;
     std::vector<std::uint64_t> copies = {};  // Copies that the server may await, oldest first.

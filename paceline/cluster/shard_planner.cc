@@ -93,7 +93,8 @@ void ShardPlanner::promote(Shard& shard) {
   trusts_stats_ = parts_.turn.now + kAgeOfStats;
 }
 
-// Hosts often come or go together, so the shards wait a while before they move for speed alone.
+// Returns true if the suitable hosts have not changed for a while. Hosts often come or go in
+// groups, so a move that only improves the speed waits for that.
 bool ShardPlanner::has_settled(const ClusterMap& map) {
   if (std::vector<HostId> hosts = suitable_hosts(map); hosts != suitable_) {
     suitable_ = std::move(hosts);

@@ -122,14 +122,18 @@ std::optional<Time> Workers::restart_time(Slot& slot, const Child& child) const 
   if (child.refusal) return std::nullopt;
   int signal = child.ended->signal;
   if (child.out_of_memory.value_or(0) > 0) {
-    signal = kSigKill;  // The next process takes fewer samples, so this is no crash.
+    // Count it as a kill, which has the larger restart budget, because the next process takes fewer
+    // samples.
+    signal = kSigKill;
   } else if (slot.report.node.role == Role::Worker) {
     // Only a host that has had the coordinator from the start knows who has trained.
     const bool knows = parts_.self == kFirstHost && parts_.children.find(kCoordinator) != nullptr;
     const bool has_joined = child.script_end || child.out_of_memory || !parts_.options.is_script;
     const bool has_trained = slot.has_trained || (!knows && has_joined);
     if (signal == 0 && (!has_trained || is_main_script(child))) return std::nullopt;
-    if (knows && !has_trained) signal = 0;  // It may never fit into memory.
+    // A worker that is killed before its first step may never fit into memory. So count that as a
+    // crash, which has the smaller restart budget.
+    if (knows && !has_trained) signal = 0;
   }
   return slot.restarts.after_death(parts_.turn.now, signal);
 }

@@ -17,7 +17,8 @@ class Workers {
  public:
   explicit Workers(Parts parts) : parts_(parts) {}
 
-  // Without `may_start`, the run is not ready for workers, or this host is on its way out.
+  // Starts and restarts processes as the map says. `may_start` is false while the run is not ready
+  // for workers, and while this host leaves.
   void match(const ClusterMap& map, bool leads, bool may_start);
   void add_to(HostReport& report) const;
   void start_anew();

@@ -48,7 +48,8 @@ void append_in_order(const Checkpoint& checkpoint, std::span<const Tensor> tenso
   }
 }
 
-// The optimizer's vectors are of use only if the same optimizers move each tensor.
+// Returns how many of the checkpoint's vectors the run can use. The optimizer's state is usable
+// only if each tensor has the same kind of optimizer as before.
 std::size_t usable_vectors(const Checkpoint& checkpoint, std::span<const Tensor> tensors,
                            const std::vector<protocol::OptimizerConfig>& optimizer_configs) {
   const auto locations = locations_in(checkpoint);

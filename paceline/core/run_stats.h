@@ -217,7 +217,7 @@ struct AuditStats {
   bool operator==(const AuditStats&) const = default;
 };
 
-// The seconds behind a speed-up.
+// The times from which the run computes its speed-up, in seconds.
 struct RunTimes {
   double run = 0;      // From the main script's request for its first batch until its loop returns.
   double joining = 0;  // The part of `run` before the first step.

@@ -6,7 +6,8 @@
 namespace paceline::core::lockstep {
 
 // A small attempt uses only the start of the batch, where the script puts samples that differ in
-// label and length. It needs three units of samples, so that the two parts can have unequal sizes.
+// label and length. It takes two micro-batches, or else three times the smallest part, so that its
+// two parts have unequal sizes.
 AuditAttempt::AuditAttempt(std::uint64_t number, AuditTeam team, bool is_large)
     : number_(number), team_(std::move(team)) {
   const sync::Batching& batch = team_.batch;

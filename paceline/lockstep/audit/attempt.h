@@ -51,7 +51,7 @@ class AuditAttempt {
   bool is_large() const { return size_ == largest_size(); }  // Its parts are like real ones.
   bool is_extended() const { return is_extended_; }
   bool is_handed_out() const { return window_ == windows_; }
-  bool spares_trainer() const { return reference_reader_ != team_.trainer; }
+  bool is_trainer_free() const { return reference_reader_ != team_.trainer; }
 
   // Hands out the readings of the next step. A background audit gets all its readings at once.
   AuditOrders next_orders();

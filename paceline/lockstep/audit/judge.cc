@@ -106,8 +106,8 @@ AuditDecision AuditJudge::pass(const Comparison& found, const AuditAttempt& atte
   const bool is_sum = found.result == Comparison::Result::Sum;
   AuditDecision decision{
       .audit_result = is_sum ? protocol::AuditResult::Sum : protocol::AuditResult::Mean,
-      .doubt = attempt.spares_trainer() ? kNotCompared : "",
-      .workers_agree = !attempt.spares_trainer() && !attempt.team().reads_alone};
+      .doubt = attempt.is_trainer_free() ? kNotCompared : "",
+      .workers_agree = !attempt.is_trainer_free() && !attempt.team().reads_alone};
   const double error = std::exchange(seen_error_, 0);
   const std::string text =
       cat("sharing has changed ", change_text(error), ", though not for other samples");
@@ -127,7 +127,9 @@ AuditDecision AuditJudge::fail(const Comparison& found, const AuditTeam& team) {
   if (found.result == Comparison::Result::PartsDiffer) return fail_parts(found.error, team);
   const std::string moves = "the same samples give another gradient in another iteration";
   if (found.result == Comparison::Result::Moves) {
-    // A loop that picks its data by its position would have failed the first audit.
+    // The same samples have given different gradients. One cause is a loop that picks its data by
+    // its iteration count. That cannot be the cause once steps were shared, because the first audit
+    // would have found it.
     if (!script_.auditing.may_count || stats_.audits.shared) return give_up(moves);
     return keep_to_one_worker(
         "loop_position", moves,

@@ -23,8 +23,9 @@ class AuditSchedule {
   bool is_regular_due(std::uint64_t step, Time now) const {
     return step >= step_ + kLeastGap && now >= next_;
   }
-  // The audit leaves enough steps for its repeats. Any epoch may be the last one, but short epochs
-  // cannot all have an audit. So wherever the run ends, an audit lies in its last fifth.
+  // Whether the audit near the end is due. It begins a few steps before `end`, so that it has time
+  // to repeat readings. If the script does not name its last step, any epoch may be the last one.
+  // Short epochs cannot all have an audit, but wherever the run ends, one lies in its last fifth.
   bool is_near_end(const protocol::Enroll& script, std::uint64_t step, std::uint64_t end,
                    Time now) const {
     const std::uint64_t lead = script.auditing.can_add_dry_runs ? 3 : kFewSteps;

@@ -87,7 +87,8 @@ class Encoder {
   // completes the vector of one pass. `weight` is the same in all calls of a pass.
   virtual void ready(const Gradient& gradient, std::size_t offset, double weight, Outbox& out) = 0;
 
-  // It travels with each bucket. The owner sets its norm, vote and pin before the last ready().
+  // The header that travels with each bucket. The caller sets its `norm`, `vote` and `is_pinned`
+  // before the last ready().
   protocol::Bucket head;
 };
 

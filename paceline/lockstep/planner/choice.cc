@@ -115,7 +115,8 @@ std::optional<Plan> best_plan(const Estimator& estimator, const Plan& current) {
     return std::ranges::any_of(estimator.members(plan), &Candidate::is_on_trial);
   };
   std::vector<Plan> plans = joint_plans(estimator, current);
-  // A worker's first parts may only seem to be slow. So the same workers go on, if that is cheap.
+  // A worker's first parts include its warm-up, so it may only seem to be slow. The trial goes on
+  // while each step loses only a small share of the budget's credit.
   const auto is_cheap_trial = [&](const Plan& plan) {
     if (!plan.continues(current)) return false;
     const double loss = timed(estimator, plan).step_seconds - estimator.alone;

@@ -32,7 +32,8 @@ double fetch_seconds(const Estimator& estimator, const Plan& plan, bool needs_co
   return now + std::ceil(epochs) * from_nearest(trains);
 }
 
-// A single step includes the warm-up, but it still says more than a constant.
+// Guesses the seconds of a batch before any worker is properly measured. A single step includes the
+// warm-up, but is still a better guess than a constant.
 double first_guess(const Situation& situation, std::span<const Candidate> workers) {
   double per_sample = HUGE_VAL;
   for (const Candidate& worker : workers)
@@ -54,7 +55,8 @@ Estimator::Estimator(const Situation& given, std::span<const Candidate> candidat
     : situation(given),
       alone(seconds_alone(given, candidates).value_or(first_guess(given, candidates))),
       all(candidates.begin(), candidates.end()) {
-  // Probes of equal links differ by a factor of two, and that must not put a slow worker first.
+  // Probes of equal links can differ by a factor of two. So the order treats similar links as
+  // equal. Otherwise a slow worker with a lucky probe would come before a fast one.
   double best = HUGE_VAL;
   for (const Candidate& worker : all) {
     if (worker.is_remote) best = std::min(best, std::max(worker.link.seconds_per_byte, 1e-12));
@@ -98,7 +100,8 @@ double Estimator::overhead(const Candidate& worker, Traffic traffic) const {
   const auto measured_or = [&](Traffic kind, double guess) {
     return worker.overheads.contains(kind) ? worker.overheads.at(kind) : guess;
   };
-  // A guess must not keep the workers of one machine or cluster from trying exact steps.
+  // Until it is measured, the overhead within one machine or cluster counts as 0. A pessimistic
+  // guess could keep these workers from ever trying exact steps.
   const bool is_near =
       !worker.is_remote || !situation.backends.of({all.front().id, worker.id}).empty();
   if (traffic == Traffic::Gradients && is_near) return measured_or(traffic, 0);

@@ -91,7 +91,8 @@ double Corrections::merge_seconds(const Situation& situation, std::span<const Ca
     return (slowdown_ > 1 ? slowdown_ : merges_) * expected;
   const double ratio = gradient_ratio(false);
   if (ratio <= 1 || !situation.backend(workers).empty()) return ratio * expected;
-  // Fewer bits do not shorten a delay that the links cannot explain.
+  // The exchanges take longer than the links explain. That extra delay does not shrink with
+  // compression, so it is added in full.
   return expected + (ratio - 1) * exchange_seconds(situation, workers, situation.lossless());
 }
 

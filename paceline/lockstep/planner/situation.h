@@ -107,10 +107,12 @@ struct Situation {
   std::vector<Machine> machines = {};  // With only the aggregators that the run may use now.
   Backends backends = {};              // Of torch.distributed, for exact steps.
   std::set<WorkerId> late = {};        // Workers that are expected back.
-  bool keeps_exact = false;     // Somebody is behind, which is no reason to give up exactness.
-  bool avoids_merges = false;   // It merges only if the user asks for that.
-  bool needs_evidence = false;  // The run is exact, and has not wanted another plan for long.
-  double credit = 0;            // Seconds, from the TimeBudget.
+  // Set while a straggler catches up. Its absence must not make the planner choose a lossy plan.
+  bool keeps_exact = false;
+  bool avoids_merges = false;  // It merges only if the user asks for that.
+  // Set while the run is exact, and a lossy plan has not yet seemed better for long enough.
+  bool needs_evidence = false;
+  double credit = 0;                      // Seconds, from the TimeBudget.
   std::vector<std::uint32_t> ranks = {};  // Assign::ranks of the next round.
   double saved_bytes = 0;                 // The part of `float32_bytes` that these ranks save.
 

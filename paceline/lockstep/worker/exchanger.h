@@ -70,7 +70,7 @@ class Exchanger {
   bool take(const protocol::Reroute& reroute);
   bool take(NodeId owner, const protocol::Mean& mean, const Payload& payload);
   void take(const protocol::Commit& commit);
-  // The next exchange does not follow the last one, so nobody may feed the old errors back.
+  // Turns error feedback off for the next exchange, because it does not continue the last one.
   void forget_rounding_errors() { committed_ = 0; }
 
   void link_up(NodeId aggregator);

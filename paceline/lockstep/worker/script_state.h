@@ -37,7 +37,8 @@ constexpr bool is_snapshot(Action action) {
 // What the script's base has to do with a Snapshot or a Restore.
 enum class BaseRole : std::uint8_t {
   None,
-  Source,  // The base is the model. It has the bits that narrow weights lack.
+  // The snapshot takes its weights from the base, which is more precise than 16-bit weights.
+  Source,
   Target,  // The restored model becomes the base too.
 };
 

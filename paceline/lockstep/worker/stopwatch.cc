@@ -75,7 +75,8 @@ double Stopwatch::time_whole(const Lap& lap) {
   return whole_.value();
 }
 
-// The first step of a size has no excess, because the script alone would not have that size.
+// Returns the usual time of a part of this size. The first step of a new size may compile. That
+// does not count as side work, because the script alone would never have that size.
 double Stopwatch::time_part(const Lap& lap) {
   if (parts_.size() > sync::kSizesRemembered) parts_.clear();
   sync::MovingMedian& usual = parts_[lap.units];

@@ -192,8 +192,9 @@ std::optional<WorkerId> find_follower(const BarrierView& view) {
   return std::nullopt;
 }
 
-// Workers that merge keep their own optimizers. They need not begin together either, so the others
-// do not wait for one that still does what follows its loop.
+// Begins the proposed plan, and names the workers that need the best replica first. Workers that
+// merge keep their own optimizers, and need not begin together. So they do not wait for one whose
+// script is still validating, for example.
 BarrierAction start_plan(const BarrierView& view) {
   if (!view.proposal) return {Next::Wait};
   const Proposal& proposal = *view.proposal;
@@ -268,7 +269,9 @@ std::optional<BestReplica> find_best_replica(const Roster& roster, const Plan& p
     best = {position, worker};
     highest = rank;
   }
-  // An untrained copy cannot help a script that has passed its first epoch.
+  // The coordinator's snapshot must have trained more than the workers' replicas, unless those are
+  // corrupt. So an untrained snapshot is not chosen when no replica is left: it cannot help a
+  // script that has passed its first epoch.
   if (snapshot &&
       (count_of(snapshot->position.trained) > highest.trained || (best && !highest.is_usable)))
     return BestReplica{snapshot->position};

@@ -21,8 +21,8 @@ inline constexpr Duration kLongestStall = std::chrono::minutes(10);
 // Invariant: time in which the coordinator itself was frozen counts as nobody's silence.
 class Liveness {
  public:
-  // After the first term the workers of all present machines are awaited, otherwise those that
-  // begin the run.
+  // The first coordinator awaits the workers that begin the run. A later one awaits the workers of
+  // all present machines.
   explicit Liveness(const RunState& run);
 
   std::uint32_t ranks() const { return static_cast<std::uint32_t>(slots_.size()); }

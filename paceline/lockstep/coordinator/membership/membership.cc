@@ -148,7 +148,8 @@ void Membership::serve_joiner(WorkerId worker, CatchUpStep step) {
   if (step == CatchUpStep::RollCall)
     run_.out.send(worker_node(worker), protocol::RollCall{new_round(worker)});
   if (step != CatchUpStep::Arrive) return;
-  // While somebody is behind, a run that does not merge yet would not begin to.
+  // If the run does not merge yet, the worker must count as current at once. The planner avoids
+  // merges while any worker is behind, so the merges would never begin.
   using enum MemberEvent;
   roster_.apply(worker, merges(run_.progress.mode()) ? Arrive : Rejoin);
 }

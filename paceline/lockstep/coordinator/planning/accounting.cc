@@ -46,7 +46,8 @@ void Accounting::record(const ClosedRound& closed) {
   const bool is_usual = !is_alone && !closed.is_audit;
   const bool was_usual = std::exchange(was_usual_, is_usual);
   const bool tests_plan = was_usual && is_usual && !is_new;
-  // A new main script has another stopwatch.
+  // After a restart or a change of the main script, its stopwatch begins anew, so this interval
+  // cannot be measured.
   if (job_.budget.is_waived() || now.main != before.main || now.own < before.own / 2) return;
   const sync::StepTime time = main_time_.value_or(sync::StepTime{});
   const double saved = time.per_sample * closed.others.positions + time.fixed * closed.others.steps;

@@ -109,7 +109,8 @@ bool Replayer::needs_means() const {
          });
 }
 
-// A worker that comes back counts as a part of the current plan, so it need not prove a clear gain.
+// The planner changes its workers only for a clear gain. A straggler that comes back should not
+// have to pass that test, so it counts as a member of the current plan.
 void Replayer::expect_stragglers(std::span<const Candidate> candidates, Situation& situation,
                                  Plan& current) const {
   if (!is_possible()) return;

@@ -29,8 +29,9 @@ class Replayer {
   double price(WorkerId worker) const;
   // Takes an idle worker. Returns false if it is better that the barrier waits for a copy.
   bool can_follow(WorkerId worker) const;
-  std::string obstacle(WorkerId worker) const;  // Says why a replay alone does not serve it.
-  bool needs_means() const;                     // The next round belongs into the journal.
+  // Says why the worker needs a state transfer and not just a replay, for the log.
+  std::string obstacle(WorkerId worker) const;
+  bool needs_means() const;  // The next round belongs into the journal.
   // Changes the planner's inputs, so that stragglers can come back.
   void expect_stragglers(std::span<const Candidate> candidates, Situation& situation,
                          Plan& current) const;

@@ -55,7 +55,8 @@ class Snapshots {
   void drop_optimizer();  // Nobody trains on from the copy.
   void write(Save::When when);
   void written(const Saved& saved);
-  void inherit_write() { ++writing_; }  // The last phase has begun it.
+  // Call it if the previous phase has begun a checkpoint that is still being written.
+  void inherit_write() { ++writing_; }
   bool is_writing() const { return writing_ > 0; }
 
  private:

@@ -82,7 +82,8 @@ struct OpenRounds {
 
   const RunState& run;
   std::deque<Round> all = {};
-  std::vector<WorkerId> dropouts = {};  // Workers that have fallen out of step.
+  // Workers that have missed a round, and must leave the plan.
+  std::vector<WorkerId> dropouts = {};
 };
 
 }  // namespace paceline::core::lockstep

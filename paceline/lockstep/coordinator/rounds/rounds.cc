@@ -241,8 +241,8 @@ void Rounds::screen(Round& round) {
   const auto pushes = parts_.all_reduce.unscreened(round, run_.guard.has_history(measure));
   if (pushes.empty()) return;
   if (round.shares.size() == 1) {
-    // A lone worker refuses such a gradient itself, so it must not count as usual. Nor does a
-    // broadcast, which stands for any number of steps.
+    // A lone worker refuses a gradient above its limit by itself, so the guard must not learn that
+    // norm as usual. Nor may it learn from a broadcast, whose change covers any number of steps.
     const bool is_refused = round.assign.limit > 0.0 && pushes.front().norm > *round.assign.limit;
     if (!is_refused && round.assign.steps > 0) run_.guard.learn(measure, pushes);
   } else if (const std::optional<WorkerId> outlier = run_.guard.screen(measure, pushes)) {
@@ -277,7 +277,8 @@ void Rounds::commit(Round& round, double weight) {
       if (part.step >= round.assign.step + steps) add(message.missing, part.range);
     }
   }
-  // After a skip there is no backlog, but the step is not exact.
+  // A worker has skipped this exchange on purpose. An empty range marks the step as inexact, but
+  // puts no samples into the backlog.
   if (round.count(Round::State::Finished) > 0) message.missing.emplace_back();
   std::vector<Ballot> ballots;
   for (const auto& [worker, vector] : exchange.vectors) {

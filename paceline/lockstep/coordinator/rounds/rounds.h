@@ -37,8 +37,9 @@ class Rounds {
   // Assigns steps before `until`. The exchange may use aggregators on the hosts of `workers`.
   void assign(std::uint64_t until, std::span<const Candidate> workers,
               std::optional<AuditStep> audit = {});
-  void drain() { is_draining_ = true; }  // There is no room until the next barrier.
-  void flush();                          // The rounds end after their present step.
+  // Lets the open rounds end, and allows no new one until the next barrier.
+  void drain() { is_draining_ = true; }
+  void flush();  // The rounds end after their present step.
   void worker_leaves();
   void main_ends();
   void lose_work();  // A worker's present round will never reach the others.
@@ -50,7 +51,7 @@ class Rounds {
   void take(WorkerId worker, const protocol::Report& report);
   // Ends the exchanges that are complete, and returns the rounds that all workers have reported.
   std::vector<ClosedRound> advance();
-  // Returns the workers that have fallen out of step since the last call.
+  // Returns the workers that have missed a round since the last call, and must leave the plan.
   std::vector<WorkerId> take_dropouts() { return std::exchange(open_.dropouts, {}); }
 
  private:

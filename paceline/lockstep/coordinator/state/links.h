@@ -11,7 +11,8 @@ namespace paceline::core::lockstep {
 
 // Estimates the link between the coordinator and each worker. The planner needs that before the
 // first exchange, because one gradient may block a slow link for minutes. A measurement is a series
-// of growing probes. Other traffic only ever slows a probe, so bad news needs a second measurement.
+// of growing probes. Other traffic can slow a probe down, but never speed it up. So a faster result
+// counts at once, and a slower one only after a second measurement.
 //
 // Invariants: (1) a link is unknown until its first measurement ends; (2) one measurement can make
 // a known link faster, but not slower; (3) confirmed links are probed for 3 % of the time at most.

@@ -37,7 +37,8 @@ std::optional<sync::StepTime> StepTimes::of(WorkerId worker) const {
     slope = std::max(slope / 2,
                      (best.seconds - shortest.seconds) / (best.positions - shortest.positions));
   }
-  const double update = trial.steps == 0 ? shortest.seconds / 4 : 0;  // A dry run has none.
+  // Dry runs include no optimizer step, so add an estimate for it.
+  const double update = trial.steps == 0 ? shortest.seconds / 4 : 0;
   return sync::StepTime{update + std::max(0.0, best.seconds - slope * best.positions), slope};
 }
 
@@ -126,7 +127,8 @@ Candidate StepTimes::describe(WorkerId member, const sync::Batching& batch) cons
         static_cast<std::uint64_t>(std::ranges::min(trial.passes, {}, &Pass::pace).positions);
   }
   for (const auto& [traffic, cost] : trial.overheads) candidate.overheads[traffic] = cost.value();
-  // The time of the least part may be mostly fixed. Only a larger part can show that.
+  // The worker has had only tiny parts, whose time may be mostly fixed. Assume that half of it is.
+  // The worker can then get a larger part, which shows its real speed.
   const bool knows_only_least = candidate.time && trial.steps > 1 && candidate.time->fixed < 1e-9 &&
                                 units >= batch.least && units <= batch.small_part() &&
                                 2 * batch.least <= batch.samples;
