@@ -4,7 +4,7 @@ set(package ${CMAKE_CURRENT_BINARY_DIR}/paceline)
 
 # Links, so that what is edited is what is imported.
 file(GLOB_RECURSE files RELATIVE ${CMAKE_CURRENT_SOURCE_DIR}/paceline CONFIGURE_DEPENDS
-     paceline/*.py paceline/*.pyi paceline/py.typed)
+     paceline/*.py paceline/*.pyi paceline/*.sh paceline/py.typed)
 foreach(name ${files})
   get_filename_component(folder ${package}/${name} DIRECTORY)
   file(MAKE_DIRECTORY ${folder})

@@ -12,7 +12,7 @@ from concurrent import futures
 from pathlib import Path
 from typing import IO, Any
 
-from paceline._launch.ssh import probes, terminal
+from paceline._launch.ssh import probes, scripts, terminal
 from paceline._launch.ssh.host import Host, HostError, log_in
 from paceline._launch.ssh.settings import read_hosts
 from paceline.errors import printable
@@ -43,7 +43,7 @@ def _finding(host: Host, addresses: list[str]) -> dict[str, Any]:
     parts = []
     try:
         with host.connected():
-            found["free_bytes"] = free = int(host.run('df -B1 --output=avail "$1" | tail -n 1', host.cache)[:30])
+            found["free_bytes"] = free = int(host.run(scripts.PROBES, "free_bytes", host.cache)[:30])
             parts.append(f"{terminal.size(free)} free in {host.cache}")
             if not (direct := probes.find_direct_address(host, addresses)):
                 host.tunnel(0, addresses[-1])

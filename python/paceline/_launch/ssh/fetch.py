@@ -17,7 +17,7 @@ from collections.abc import Callable
 from pathlib import Path, PurePosixPath
 from typing import IO
 
-from paceline._launch.ssh import terminal
+from paceline._launch.ssh import scripts, terminal
 from paceline._launch.ssh.host import Host, HostError, Unreachable, log_in
 from paceline._launch.ssh.settings import Settings, read_hosts
 from paceline._launch.ssh.workspace import Workspace, plain
@@ -26,10 +26,6 @@ from paceline.errors import InvalidArgument
 RECORD = "ssh.json"  # File in a run's folder that names its hosts.
 _NEVER_FETCHED = {RECORD, "join-token", "action-token", "owner.key"}  # Later commands would dial what these files name.
 _REPOSITORIES = {".git", ".hg", ".jj", ".sl"}
-_FIND = r"""
-key=$1 run=$2; shift 2
-for cache; do for path in "${cache/#\~/"$HOME"}/folders/$key"-*; do [ ! -e "$path/results/$run" ] || printf '%s\0' "$path"; done; done
-"""
 
 
 def fetch(run: Path, scratch: Path, on: str = "") -> int:
@@ -65,7 +61,7 @@ def fetch(run: Path, scratch: Path, on: str = "") -> int:
 def _find_copies(host: Host, key: str, run: str, caches: dict[str, str]) -> list[str]:
     """A copy has the name that its host had in the run. A host that still has its name leaves the others in a shared home alone."""
     folders = {host.cache, *(f"{cache}/paceline" for cache in caches.values() if cache)}
-    paths = sorted(set(host.run(_FIND, key, run, *folders).split("\0")[:-1]))
+    paths = sorted(set(host.run(scripts.FIND_RESULTS, key, run, *folders).split("\0")[:-1]))
     return [path for path in paths[:100] if host.name not in caches or path.endswith(f"/{key}-{plain(host.name)}")]
 
 

@@ -4,7 +4,7 @@ Invariants:
   (1) Scripts and their arguments travel on standard input. So no command line shows them, and the login shell never parses them.
   (2) Commands and tunnels end with the connection, on both sides. The connection ends with this process, or after a silence.
   (3) `ssh` asks questions only in `log_in`. No option here changes its check of host keys.
-  (4) The user's own ControlMaster stays open. On it, "the connection" is the session that runs _HOLD.
+  (4) The user's own ControlMaster stays open. On it, "the connection" is the session that runs hold.sh.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from os import fsdecode, fsencode
 from pathlib import Path
 from typing import IO, Any
 
-from paceline._launch.ssh import terminal
+from paceline._launch.ssh import scripts, terminal
 from paceline._launch.ssh.settings import Settings
 from paceline.errors import InvalidArgument
 
@@ -44,24 +44,6 @@ _SHELL = """exec bash --norc -ec 'IFS= read -r -d "" script; eval "$script"'"""
 _MAX_ANSWER_BYTES = 1 << 28
 _CHUNK_BYTES = 1 << 16
 
-# The null byte ends whatever the login has printed. Without a terminal, sshd sends no signal when the connection ends.
-# So a loop in the background ends the script's processes if the script has lost its parent, or if _HOLD has ended.
-# Over SSH, WSL2 lacks nvidia-smi in PATH, and uv then chooses PyTorch for the CPU.
-_PROLOGUE = r"""
-printf '\0'
-PATH=$PATH:/usr/lib/wsl/lib
-(while grep -q "^PPid:.$PPID$" /proc/$$/status && [ -e /proc/${holder:-$$}/cwd ]; do sleep 1; done
- [ ! -e /proc/$$/cwd ] || kill 0) </dev/null &>/dev/null & disown
-"""
-# After a cut, the process of sshd that serves this connection would keep the tunnel's port for hours.
-_HOLD = r"""
-cache=${1:-${XDG_CACHE_HOME:-$HOME/.cache}}/paceline
-cache=${cache/#\~/"$HOME"}
-mkdir -p -m 700 "$cache" && [ -z "$1" -o -O "$cache" ] || { echo "$cache is not yours; name another cache in --on hosts.toml" >&2; exit 1; }
-printf '%s\n' "$cache" "$HOME" "${SSH_CONNECTION%% *}" "$(rsync --version &>/dev/null && echo yes)" $$
-while read -r -t 30; do echo; done
-if [ "$2" = own ] && grep -q ^sshd /proc/$PPID/comm; then kill $PPID; fi
-"""
 _PROXY = "`{ssh} bash --version` must work. If that is a provider's proxy, name the machine's direct address and TCP port"
 UNKNOWN_NAME = "Could not resolve"  # A laptop without a network gets this too.
 _REFUSALS = {
@@ -101,7 +83,7 @@ class Host:
         self.caller = ""  # This machine's IP address, as the host sees it.
         self._has_rsync = False
         self._master: subprocess.Popen[bytes] | None = None
-        self._holder = ""  # Process ID of _HOLD there.
+        self._holder = ""  # Process ID of hold.sh there.
         self._is_borrowed = False  # Whether the connection is the user's ControlMaster.
         self._commands: set[subprocess.Popen[bytes]] = set()
         self._canceller: subprocess.Popen[bytes] | None = None  # Process that cancels the tunnel when its input ends.
@@ -121,10 +103,10 @@ class Host:
 
     def connect(self, asks: bool = False) -> None:
         def beat(stream: IO[bytes]) -> None:
-            stream.write(self._request(_HOLD, [self.settings.cache, "borrowed" if self._is_borrowed else "own"]))
+            stream.write(self._request(scripts.HOLD, [self.settings.cache, "borrowed" if self._is_borrowed else "own"]))
             while stream.write(b"\n"):
                 stream.flush()
-                time.sleep(2)  # Interval of the heartbeat that _HOLD reads.
+                time.sleep(2)  # Interval of the heartbeat that hold.sh reads.
 
         self.disconnect()
         is_stale = self._is_borrowed and not self._holder  # The last try on the user's connection has failed.
@@ -208,7 +190,7 @@ class Host:
         """Copies files with their modes and times. A link arrives as the file that it points to."""
         show = terminal.progress_bar(self.name, sum((folder / name).stat().st_size for name in names))
         if not self._has_rsync:
-            with self.stream('mkdir -p "$1"; tar -xpo -C "$1" -f -', to, feed=lambda stream: _write_tar(stream, folder, names, show)):
+            with self.stream(scripts.RECEIVE, to, feed=lambda stream: _write_tar(stream, folder, names, show)):
                 return
         self.run('mkdir -p "$1"', to)
         *ssh, target = self._shared()
@@ -230,14 +212,15 @@ class Host:
         return ""
 
     def _watch(self, master: subprocess.Popen[bytes], echo: IO[bytes]) -> None:
-        """The user's ControlMaster may never notice a cut. So _HOLD answers each heartbeat."""
+        """The user's ControlMaster may never notice a cut. So hold.sh answers each heartbeat."""
         while select.select([echo], [], [], 60)[0] and os.read(echo.fileno(), _CHUNK_BYTES):
             pass
         if master is self._master and self._is_borrowed and self.is_connected():
             self.disconnect()
 
     def _request(self, script: str, args: Sequence[str]) -> bytes:
-        return fsencode(f"holder={shlex.quote(self._holder)}{_PROLOGUE}{exports(self.settings.env)}set -- {shlex.join(args)}\n{script}\0")
+        prologue = f"set -- {shlex.quote(self._holder)}\n{scripts.PROLOGUE}"
+        return fsencode(f"{prologue}{exports(self.settings.env)}set -- {shlex.join(args)}\n{script}\0")
 
     def _ssh(self, *options: str) -> list[str]:
         return ["ssh", "-S", self._socket, *(f"-o{option}" for option in [*options, *_OPTIONS]), *self._target]

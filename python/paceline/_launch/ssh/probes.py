@@ -7,25 +7,13 @@ import re
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
+from paceline._launch.ssh import scripts
 from paceline._launch.ssh.host import Host, HostError
-
-_PROBE = """if timeout 2 bash --norc -c ': <"/dev/tcp/$0/$1"' "$@"; then echo open; fi"""
-# Opens a connection, and prints the kernel's line about it.
-_DIAL = """{ grep -shm1 " $(readlink /proc/self/fd/3 | tr -cd 0-9) " /proc/net/tcp* || echo; cat; } 3<"/dev/tcp/$1/$2" || true"""
-# In a container, the processes of other containers have no entry in /proc. WSL2 lists its display server without a size.
-_GPUS = r"""
-query() { timeout 20 nvidia-smi "--query-$1" --format=csv,noheader,nounits || true; }
-[ -z "${CUDA_VISIBLE_DEVICES+set}" ] || echo chosen
-query gpu=index,uuid,name
-query compute-apps=gpu_uuid,pid,used_memory | while IFS=', ' read -r gpu pid size; do
-  [ -O "/proc/$pid" ] || [ "$size" = '[N/A]' ] || echo "busy $gpu"
-done
-"""
 
 
 def choose_gpus(host: Host, variables: Mapping[str, str]) -> tuple[dict[str, str], str]:
     """Returns the variables that hide the GPUs of other users, and the choice in words. `variables` are those of --env."""
-    lines = host.run(_GPUS).splitlines()[:1000]
+    lines = host.run(scripts.PROBES, "list_gpus").splitlines()[:1000]
     gpus = [gpu for line in lines if (gpu := re.fullmatch(r"(\d{1,4}), ([\w-]+), (.{1,80})", line))]
     names = {gpu[1]: gpu[3] for gpu in gpus}
     busy = []
@@ -55,14 +43,14 @@ def find_direct_address(host: Host, addresses: Sequence[str]) -> str | None:
             is_ours = parsed.is_global or ip == host.caller
         except ValueError:  # A name from --advertise.
             is_ours = True
-        if host.run(_PROBE, ip, port) and (is_ours or _arrives_here(host, ip, port)):
+        if host.run(scripts.PROBES, "try_port", ip, port) and (is_ours or _arrives_here(host, ip, port)):
             return address
     return None
 
 
 def _arrives_here(host: Host, ip: str, port: str) -> bool:
     """In the host's network, a private address may be another machine's. So our kernel must list the host's connection too."""
-    with host.holding(_DIAL, ip, port) as line:
+    with host.holding(scripts.PROBES, "dial", ip, port) as line:
         ports = re.search(r":(\w{4}) \w+:(\w{4}) ", line)
         tables = "".join(path.read_text() for path in Path("/proc/net").glob("tcp*"))
         return bool(ports and re.search(rf":{ports[2]} \w+:{ports[1]} ", tables))
