@@ -79,260 +79,7 @@ class _Script:
 _script = _Script()
 
 
-def in_run() -> bool:
-    """Says whether `paceline run` or `paceline join` has started this process."""
-    return environment.settings is not None
-
-
-def rank() -> int:
-    """Returns this worker's number, from 0. A shared `IterableDataset` gets 0, because all workers read the same stream."""
-    return environment.settings.rank if environment.settings and not is_reading() else 0
-
-
-def size() -> int:
-    """Returns how many workers there are now. It asks the run once a second at most. A shared `IterableDataset` gets 1."""
-    if environment.settings is None or is_reading():
-        return 1
-    if time.monotonic() > _script.size_time + 1:
-        with contextlib.suppress(Unavailable):
-            _script.size = sum(worker["state"] != "out" for worker in status()["workers"])
-        _script.size_time = time.monotonic()
-    return _script.size or environment.settings.size  # Nobody is in before training begins.
-
-
-def is_main() -> bool:
-    """Says whether this worker is the one that prints, validates and saves.
-
-    That is worker 0 at first. If its machine is lost, another worker takes its place, so ask each time.
-    It is false while the worker passes through epochs that the others have trained, because it would save today's model as an old one.
-    """
-    return not in_run() or ((is_reading() or current().settings.is_main_now) and not current().cursor.is_behind)
-
-
-def steps() -> int:
-    """Returns how many optimizer steps the run has made. Use it for your own schedules and limits.
-
-    Under a policy, with whole batches, and after this worker has joined or sat out, it may jump. So compare with `>=` and not with `==`.
-    """
-    if not in_run():
-        return _script.steps_alone
-    if (session := current()).has_joined:
-        session.counters.on_steps()
-    return session.progress.updates
-
-
-def should_step() -> bool:
-    """Says whether this iteration ends an optimizer step. Ask after `backward()`, in place of `(i + 1) % n == 0`.
-
-    Without a run it is true after every `gradient_accumulation_steps` batches, and after the last batch of an epoch.
-    In a run it is false in iterations that do not count, so it also suits other work that you do once for each step.
-
-    With `depends_on_iteration_count=False`, each worker's loop gets only its own micro-batches from the first call on. Divide your loss as you do alone.
-    Batches of fewer than 4 samples need that argument only under `--exact`.
-
-    Examples
-    --------
-    >>> model, loader = torch.nn.Linear(4, 1), torch.utils.data.DataLoader(torch.randn(5, 4))
-    >>> model, loader = prepare(model, loader, gradient_accumulation_steps=2)
-    >>> [should_step() for batch in loader]
-    [False, True, False, True, True]
-    """
-    return (_script.window is None or _script.window.is_complete()) and (not in_run() or current().should_step())
-
-
-def register_average(average: Any) -> None:
-    """Gives your averaged weights (EMA) to each worker that joins, restarts or catches up. Without a run it does nothing.
-
-    Call it before the first batch. Update the average on all workers, under `if paceline.should_step():`.
-
-    Parameters
-    ----------
-    average
-        An object with `state_dict` and `load_state_dict`, such as an `AveragedModel`, or a dictionary or list of tensors.
-
-    Raises
-    ------
-    InvalidArgument
-        The object is of another kind, or training has begun.
-
-    Examples
-    --------
-    >>> register_average(torch.optim.swa_utils.AveragedModel(torch.nn.Linear(4, 1)))
-    """
-    if not isinstance(average, (dict, list)) and not (hasattr(average, "state_dict") and hasattr(average, "load_state_dict")):
-        raise InvalidArgument(f"paceline.register_average() cannot use a {type(average).__name__}", "give the module or the tensors inside")
-    if in_run():
-        current().add_average(average)
-
-
-def status() -> dict[str, Any]:
-    """Returns what `paceline status --json` prints. The result is empty without a run.
-
-    Raises
-    ------
-    Unavailable
-        The run does not answer.
-    """
-    return environment.ask_for_status(environment.settings) if environment.settings else {}
-
-
-def log(metrics: Mapping[str, Any]) -> None:
-    """Records metrics for the run's page, TensorBoard and Prometheus. Without a run it only checks them.
-
-    Call it on every worker, before or after `optimizer.step()`, in each step or in some. The run shows the mean over all workers. Each
-    value weighs the samples of the batch that this worker has now, or its tokens after `weight`. So log means, and not sums.
-
-    Outside the loop, a value belongs to the last step. It weighs the samples that this worker has trained since it last logged that name,
-    which suits the mean of an epoch. One worker may log alone, such as the main worker after a validation.
-
-    A call inside the loop takes some microseconds. Values on a GPU are read together, once a second.
-
-    Parameters
-    ----------
-    metrics
-        Names of at most 128 bytes, each with a number, or a tensor or NumPy array of one element. Name the training loss `"loss"`.
-
-    Raises
-    ------
-    InvalidArgument
-        A name or a value is of another kind.
-
-    Examples
-    --------
-    >>> log({"loss": torch.tensor(0.25), "accuracy": 0.9})
-    """
-    values = telemetry.checked(metrics)
-    if in_run():
-        current().recorder.log(values)
-
-
-def metrics() -> dict[str, float]:
-    """Returns the run's metrics as a flat dictionary, for `wandb.log` or `mlflow.log_metrics`. The result is empty without a run.
-
-    It has the latest mean of each name that the workers `log`, and `step`, `progress` (0 to 1), `seconds_left`, `speedup`,
-    `samples_per_second` and `workers`. It leaves out what the run does not know or is not finite. The values are a few seconds old.
-
-    You can call it in each step, because a thread asks the run once a second. After a pause it waits 0.5 s at most for fresh values.
-
-    Examples
-    --------
-    >>> metrics()
-    {}
-    """
-    return trackers.run_metrics() if in_run() else {}
-
-
-def epoch_loss(alone: float | torch.Tensor) -> float:
-    """Returns the epoch's training loss over all workers, as the run prints it. Call it after the loop over the loader. It never waits.
-
-    That is the mean of the losses on which the script has called `backward()`, weighted by the samples of their batches. The losses of one
-    optimizer step add up. With exact steps all workers get the same number, so a scheduler or an early stop may follow it. With merges or
-    under `--sync`, each worker gets an estimate from its own samples.
-
-    Parameters
-    ----------
-    alone
-        The script's own mean. It is the result without a run, and if the run does not know the loss.
-
-    Examples
-    --------
-    >>> epoch_loss(0.25)
-    0.25
-    """
-    mean = current().loss_report.mean() if in_run() and current().has_joined else None
-    return float(alone) if mean is None else mean
-
-
-def epochs(*bounds: int) -> Iterator[int]:
-    """Yields the epochs that are still to be trained. Use it in your loop instead of `range(90)` or `range(3, 90)`.
-
-    A machine that joins late begins with the epoch that the others are in. With `range` it passes through the earlier ones too. It
-    sees one batch in each, which changes nothing, and validates.
-
-    Examples
-    --------
-    >>> list(epochs(3)), list(epochs(2, 4))
-    ([0, 1, 2], [2, 3])
-    """
-    epoch, end = map(int, (0, *bounds) if len(bounds) == 1 else bounds)
-    if in_run():
-        current().recorder.expect_epochs(end)
-    while epoch < end:
-        if isinstance(loop := _script.loop, LoaderLoop):
-            epoch = loop.enter(epoch)
-        if epoch < end:
-            yield epoch
-        epoch += 1
-
-
-def batch_size(n: int) -> int:
-    """Returns this worker's part of a batch of `n` samples, for a script that draws its own data. Without a run it returns `n`.
-
-    Call it for each batch, because the parts follow the machines' speeds. Call it first after `prepare` and after loading a checkpoint,
-    because the first call joins the run.
-
-    A gradient counts with the part that the worker has in the step of its backward pass. If you draw a batch one step ahead, the two
-    differ in the few steps where the parts change. The mean is unbiased then too. `weight(len(batch))` makes it exact.
-
-    Examples
-    --------
-    >>> batch_size(64)
-    64
-    """
-    if n < 1:
-        raise InvalidArgument(f"paceline.batch_size() got {n}", "give the size of the whole batch")
-    if in_run() and _script.loop is None:
-        raise InvalidArgument("paceline.batch_size() was called before paceline.prepare()", "prepare the model and the optimizer first")
-    return _script.loop.batch_size(n) if isinstance(_script.loop, OwnDataLoop) else n
-
-
-def weight(count: float | torch.Tensor) -> None:
-    """Says that the loss of this batch is a mean over `count` tokens, and not over its samples. Call it before `backward()`.
-
-    Exact steps then weight each worker's gradient by its tokens, and exchange after every batch. Without a run it does nothing.
-    A loss that is just PyTorch's `cross_entropy` or `nll_loss` needs no such call, unless it is compiled.
-
-    Raises
-    ------
-    InvalidArgument
-        The count is negative or not finite.
-
-    Examples
-    --------
-    >>> labels = torch.tensor([[5, 2, -100], [7, -100, -100]])
-    >>> weight((labels != -100).sum())
-    """
-    if in_run() and (step := current().step):
-        if not 0 <= (count := float(count)) < float("inf"):
-            raise InvalidArgument(f"paceline.weight() got {count}", "give the number of tokens in this worker's batch")
-        current().recorder.weigh(count)
-        current().losses.leave_to_script()
-        if isinstance(_script.loop, MicroBatchLoop):
-            _script.loop.weigh(step, count)
-        else:
-            step.weigh(count)
-            step.defer_exchange(0)
-
-
-def save(obj: object, path: str | os.PathLike[str]) -> None:
-    """Calls `torch.save` on the main worker only. The file is written whole or not at all.
-
-    When it returns on a worker of the main worker's machine, the file is whole and can be loaded. Such a worker waits until the main
-    worker has saved, or has gone on without saving, for 10 minutes at most. If there is no file then, it writes its own object. It never
-    replaces a file. The main worker does not wait. On other machines, `save` does nothing.
-
-    Raises
-    ------
-    OSError
-        The file cannot be written.
-    """
-    if not in_run():
-        saving.write(obj, pathlib.Path(path))
-    elif board := saving.board():
-        if is_main():
-            old_files.of_worker(current().settings).keep(os.path.realpath(path))
-        saved_folders.note_file(path)
-        board.save(obj, pathlib.Path(path), current().moment, current().cursor.is_behind)
+# ---- before the loop ----
 
 
 def prepare(
@@ -451,37 +198,6 @@ def prepare(
     return objects[0] if len(objects) == 1 else objects
 
 
-def _loaders_in(objects: tuple[Any, ...]) -> list[Any]:
-    return [component for component in objects if isinstance(component, DataLoader) or loader_inside(component) is not None]
-
-
-def _count_micro_batches(objects: tuple[Any, ...], accumulation: int) -> BatchWindow | BackwardWindow | None:
-    if accumulation == 1 or isinstance(_script.loop, LoaderLoop):
-        return None
-    if loaders := _loaders_in(objects):
-        return BatchWindow(loaders[0], accumulation)
-    return BackwardWindow(
-        (parameter for model in objects if isinstance(model, torch.nn.Module) for parameter in model.parameters()), accumulation
-    )
-
-
-def _share_loader(loader: Any, accumulation: int) -> LoaderLoop:
-    """The run must know how to divide a step before the loop begins. Slices of each batch keep the loop's iterations."""
-    session, setup = current(), current().setup
-    is_accelerated = hasattr(loader, "gradient_state")
-    if leaves_windows_to_accelerate := is_accelerated and loader.gradient_state.num_steps > 1:
-        accumulation = loader.gradient_state.num_steps
-    deals = accumulation > 1 and not setup.keeps_batches_whole
-    if deals and setup.depends_on_iteration_count:
-        inner = loader if isinstance(loader, DataLoader) else loader_inside(loader)
-        own = getattr(getattr(inner, "batch_sampler", None), "batch_size", None) or 0
-        deals = not setup.settings.exact and (leaves_windows_to_accelerate or 0 < own < _LEAST_SLICED_BATCH)
-    if is_accelerated:
-        versions.require("accelerate")
-        accelerator.steer(sys.modules["accelerate"].Accelerator, has_micro_batches=deals and leaves_windows_to_accelerate)
-    return (MicroBatchLoop if deals else LoaderLoop)(session, loader, accumulation)
-
-
 def _prepare_loop(objects: tuple[Any, ...], accumulation: int) -> None:
     session = current()
     session.cleanup.callback(vars(_script).update, loop=None, window=None)
@@ -507,15 +223,35 @@ def _prepare_loop(objects: tuple[Any, ...], accumulation: int) -> None:
             seed_apart(rank())
 
 
-def _count_steps_of(optimizer: torch.optim.Optimizer) -> None:
-    """Counts the steps of this optimizer instead of an earlier one, as a run does."""
+def _share_loader(loader: Any, accumulation: int) -> LoaderLoop:
+    """The run must know how to divide a step before the loop begins. Slices of each batch keep the loop's iterations."""
+    session, setup = current(), current().setup
+    is_accelerated = hasattr(loader, "gradient_state")
+    if leaves_windows_to_accelerate := is_accelerated and loader.gradient_state.num_steps > 1:
+        accumulation = loader.gradient_state.num_steps
+    deals = accumulation > 1 and not setup.keeps_batches_whole
+    if deals and setup.depends_on_iteration_count:
+        inner = loader if isinstance(loader, DataLoader) else loader_inside(loader)
+        own = getattr(getattr(inner, "batch_sampler", None), "batch_size", None) or 0
+        deals = not setup.settings.exact and (leaves_windows_to_accelerate or 0 < own < _LEAST_SLICED_BATCH)
+    if is_accelerated:
+        versions.require("accelerate")
+        accelerator.steer(sys.modules["accelerate"].Accelerator, has_micro_batches=deals and leaves_windows_to_accelerate)
+    return (MicroBatchLoop if deals else LoaderLoop)(session, loader, accumulation)
 
-    def count(*_: object) -> None:
-        _script.steps_alone += 1
 
-    if _script.step_counter:
-        _script.step_counter.remove()
-    _script.step_counter = optimizer.register_step_post_hook(count)
+def _count_micro_batches(objects: tuple[Any, ...], accumulation: int) -> BatchWindow | BackwardWindow | None:
+    if accumulation == 1 or isinstance(_script.loop, LoaderLoop):
+        return None
+    if loaders := _loaders_in(objects):
+        return BatchWindow(loaders[0], accumulation)
+    return BackwardWindow(
+        (parameter for model in objects if isinstance(model, torch.nn.Module) for parameter in model.parameters()), accumulation
+    )
+
+
+def _loaders_in(objects: tuple[Any, ...]) -> list[Any]:
+    return [component for component in objects if isinstance(component, DataLoader) or loader_inside(component) is not None]
 
 
 def Optimizer(optimizer: AnyOptimizer, model: torch.nn.Module | None = None) -> AnyOptimizer:
@@ -551,3 +287,276 @@ def Optimizer(optimizer: AnyOptimizer, model: torch.nn.Module | None = None) -> 
     else:
         _count_steps_of(optimizer)
     return optimizer
+
+
+def _count_steps_of(optimizer: torch.optim.Optimizer) -> None:
+    """Counts the steps of this optimizer instead of an earlier one, as a run does."""
+
+    def count(*_: object) -> None:
+        _script.steps_alone += 1
+
+    if _script.step_counter:
+        _script.step_counter.remove()
+    _script.step_counter = optimizer.register_step_post_hook(count)
+
+
+def register_average(average: Any) -> None:
+    """Gives your averaged weights (EMA) to each worker that joins, restarts or catches up. Without a run it does nothing.
+
+    Call it before the first batch. Update the average on all workers, under `if paceline.should_step():`.
+
+    Parameters
+    ----------
+    average
+        An object with `state_dict` and `load_state_dict`, such as an `AveragedModel`, or a dictionary or list of tensors.
+
+    Raises
+    ------
+    InvalidArgument
+        The object is of another kind, or training has begun.
+
+    Examples
+    --------
+    >>> register_average(torch.optim.swa_utils.AveragedModel(torch.nn.Linear(4, 1)))
+    """
+    if not isinstance(average, (dict, list)) and not (hasattr(average, "state_dict") and hasattr(average, "load_state_dict")):
+        raise InvalidArgument(f"paceline.register_average() cannot use a {type(average).__name__}", "give the module or the tensors inside")
+    if in_run():
+        current().add_average(average)
+
+
+# ---- in the loop ----
+
+
+def epochs(*bounds: int) -> Iterator[int]:
+    """Yields the epochs that are still to be trained. Use it in your loop instead of `range(90)` or `range(3, 90)`.
+
+    A machine that joins late begins with the epoch that the others are in. With `range` it passes through the earlier ones too. It
+    sees one batch in each, which changes nothing, and validates.
+
+    Examples
+    --------
+    >>> list(epochs(3)), list(epochs(2, 4))
+    ([0, 1, 2], [2, 3])
+    """
+    epoch, end = map(int, (0, *bounds) if len(bounds) == 1 else bounds)
+    if in_run():
+        current().recorder.expect_epochs(end)
+    while epoch < end:
+        if isinstance(loop := _script.loop, LoaderLoop):
+            epoch = loop.enter(epoch)
+        if epoch < end:
+            yield epoch
+        epoch += 1
+
+
+def batch_size(n: int) -> int:
+    """Returns this worker's part of a batch of `n` samples, for a script that draws its own data. Without a run it returns `n`.
+
+    Call it for each batch, because the parts follow the machines' speeds. Call it first after `prepare` and after loading a checkpoint,
+    because the first call joins the run.
+
+    A gradient counts with the part that the worker has in the step of its backward pass. If you draw a batch one step ahead, the two
+    differ in the few steps where the parts change. The mean is unbiased then too. `weight(len(batch))` makes it exact.
+
+    Examples
+    --------
+    >>> batch_size(64)
+    64
+    """
+    if n < 1:
+        raise InvalidArgument(f"paceline.batch_size() got {n}", "give the size of the whole batch")
+    if in_run() and _script.loop is None:
+        raise InvalidArgument("paceline.batch_size() was called before paceline.prepare()", "prepare the model and the optimizer first")
+    return _script.loop.batch_size(n) if isinstance(_script.loop, OwnDataLoop) else n
+
+
+def weight(count: float | torch.Tensor) -> None:
+    """Says that the loss of this batch is a mean over `count` tokens, and not over its samples. Call it before `backward()`.
+
+    Exact steps then weight each worker's gradient by its tokens, and exchange after every batch. Without a run it does nothing.
+    A loss that is just PyTorch's `cross_entropy` or `nll_loss` needs no such call, unless it is compiled.
+
+    Raises
+    ------
+    InvalidArgument
+        The count is negative or not finite.
+
+    Examples
+    --------
+    >>> labels = torch.tensor([[5, 2, -100], [7, -100, -100]])
+    >>> weight((labels != -100).sum())
+    """
+    if in_run() and (step := current().step):
+        if not 0 <= (count := float(count)) < float("inf"):
+            raise InvalidArgument(f"paceline.weight() got {count}", "give the number of tokens in this worker's batch")
+        current().recorder.weigh(count)
+        current().losses.leave_to_script()
+        if isinstance(_script.loop, MicroBatchLoop):
+            _script.loop.weigh(step, count)
+        else:
+            step.weigh(count)
+            step.defer_exchange(0)
+
+
+def should_step() -> bool:
+    """Says whether this iteration ends an optimizer step. Ask after `backward()`, in place of `(i + 1) % n == 0`.
+
+    Without a run it is true after every `gradient_accumulation_steps` batches, and after the last batch of an epoch.
+    In a run it is false in iterations that do not count, so it also suits other work that you do once for each step.
+
+    With `depends_on_iteration_count=False`, each worker's loop gets only its own micro-batches from the first call on. Divide your loss as you do alone.
+    Batches of fewer than 4 samples need that argument only under `--exact`.
+
+    Examples
+    --------
+    >>> model, loader = torch.nn.Linear(4, 1), torch.utils.data.DataLoader(torch.randn(5, 4))
+    >>> model, loader = prepare(model, loader, gradient_accumulation_steps=2)
+    >>> [should_step() for batch in loader]
+    [False, True, False, True, True]
+    """
+    return (_script.window is None or _script.window.is_complete()) and (not in_run() or current().should_step())
+
+
+def log(metrics: Mapping[str, Any]) -> None:
+    """Records metrics for the run's page, TensorBoard and Prometheus. Without a run it only checks them.
+
+    Call it on every worker, before or after `optimizer.step()`, in each step or in some. The run shows the mean over all workers. Each
+    value weighs the samples of the batch that this worker has now, or its tokens after `weight`. So log means, and not sums.
+
+    Outside the loop, a value belongs to the last step. It weighs the samples that this worker has trained since it last logged that name,
+    which suits the mean of an epoch. One worker may log alone, such as the main worker after a validation.
+
+    A call inside the loop takes some microseconds. Values on a GPU are read together, once a second.
+
+    Parameters
+    ----------
+    metrics
+        Names of at most 128 bytes, each with a number, or a tensor or NumPy array of one element. Name the training loss `"loss"`.
+
+    Raises
+    ------
+    InvalidArgument
+        A name or a value is of another kind.
+
+    Examples
+    --------
+    >>> log({"loss": torch.tensor(0.25), "accuracy": 0.9})
+    """
+    values = telemetry.checked(metrics)
+    if in_run():
+        current().recorder.log(values)
+
+
+def epoch_loss(alone: float | torch.Tensor) -> float:
+    """Returns the epoch's training loss over all workers, as the run prints it. Call it after the loop over the loader. It never waits.
+
+    That is the mean of the losses on which the script has called `backward()`, weighted by the samples of their batches. The losses of one
+    optimizer step add up. With exact steps all workers get the same number, so a scheduler or an early stop may follow it. With merges or
+    under `--sync`, each worker gets an estimate from its own samples.
+
+    Parameters
+    ----------
+    alone
+        The script's own mean. It is the result without a run, and if the run does not know the loss.
+
+    Examples
+    --------
+    >>> epoch_loss(0.25)
+    0.25
+    """
+    mean = current().loss_report.mean() if in_run() and current().has_joined else None
+    return float(alone) if mean is None else mean
+
+
+def save(obj: object, path: str | os.PathLike[str]) -> None:
+    """Calls `torch.save` on the main worker only. The file is written whole or not at all.
+
+    When it returns on a worker of the main worker's machine, the file is whole and can be loaded. Such a worker waits until the main
+    worker has saved, or has gone on without saving, for 10 minutes at most. If there is no file then, it writes its own object. It never
+    replaces a file. The main worker does not wait. On other machines, `save` does nothing.
+
+    Raises
+    ------
+    OSError
+        The file cannot be written.
+    """
+    if not in_run():
+        saving.write(obj, pathlib.Path(path))
+    elif board := saving.board():
+        if is_main():
+            old_files.of_worker(current().settings).keep(os.path.realpath(path))
+        saved_folders.note_file(path)
+        board.save(obj, pathlib.Path(path), current().moment, current().cursor.is_behind)
+
+
+# ---- the state of the run ----
+
+
+def in_run() -> bool:
+    """Says whether `paceline run` or `paceline join` has started this process."""
+    return environment.settings is not None
+
+
+def rank() -> int:
+    """Returns this worker's number, from 0. A shared `IterableDataset` gets 0, because all workers read the same stream."""
+    return environment.settings.rank if environment.settings and not is_reading() else 0
+
+
+def size() -> int:
+    """Returns how many workers there are now. It asks the run once a second at most. A shared `IterableDataset` gets 1."""
+    if environment.settings is None or is_reading():
+        return 1
+    if time.monotonic() > _script.size_time + 1:
+        with contextlib.suppress(Unavailable):
+            _script.size = sum(worker["state"] != "out" for worker in status()["workers"])
+        _script.size_time = time.monotonic()
+    return _script.size or environment.settings.size  # Nobody is in before training begins.
+
+
+def is_main() -> bool:
+    """Says whether this worker is the one that prints, validates and saves.
+
+    That is worker 0 at first. If its machine is lost, another worker takes its place, so ask each time.
+    It is false while the worker passes through epochs that the others have trained, because it would save today's model as an old one.
+    """
+    return not in_run() or ((is_reading() or current().settings.is_main_now) and not current().cursor.is_behind)
+
+
+def steps() -> int:
+    """Returns how many optimizer steps the run has made. Use it for your own schedules and limits.
+
+    Under a policy, with whole batches, and after this worker has joined or sat out, it may jump. So compare with `>=` and not with `==`.
+    """
+    if not in_run():
+        return _script.steps_alone
+    if (session := current()).has_joined:
+        session.counters.on_steps()
+    return session.progress.updates
+
+
+def status() -> dict[str, Any]:
+    """Returns what `paceline status --json` prints. The result is empty without a run.
+
+    Raises
+    ------
+    Unavailable
+        The run does not answer.
+    """
+    return environment.ask_for_status(environment.settings) if environment.settings else {}
+
+
+def metrics() -> dict[str, float]:
+    """Returns the run's metrics as a flat dictionary, for `wandb.log` or `mlflow.log_metrics`. The result is empty without a run.
+
+    It has the latest mean of each name that the workers `log`, and `step`, `progress` (0 to 1), `seconds_left`, `speedup`,
+    `samples_per_second` and `workers`. It leaves out what the run does not know or is not finite. The values are a few seconds old.
+
+    You can call it in each step, because a thread asks the run once a second. After a pause it waits 0.5 s at most for fresh values.
+
+    Examples
+    --------
+    >>> metrics()
+    {}
+    """
+    return trackers.run_metrics() if in_run() else {}

@@ -93,69 +93,6 @@ class LoaderLoop:
         undo = _patches.LOADER.override(loader, "__iter__", lambda _: parts() if torch.is_grad_enabled() else whole(loader))
         session.cleanup.callback(undo)
 
-    def enter(self, epoch: int) -> int:
-        """Returns the first epoch from `epoch` on that the run has not left. The next loop trains it."""
-        session = self._session
-        if not session.has_joined:
-            session.configure(run_origin=None)
-        # Joining reads from a stream, which the script may have to set up first.
-        if not session.has_joined and isinstance(session.setup.order, Order):
-            session.setup.order.expect_set_epoch(epoch)
-            self._begin(epoch)
-        while session.cursor.is_behind and not session.cursor.is_done:
-            self._look_at(session.cursor.run_epoch)
-        self._next_epoch = max(epoch, session.progress.epoch if session.cursor.is_behind else session.cursor.epoch)
-        self._skipped += self._next_epoch - epoch
-        return self._next_epoch
-
-    def _look_at(self, epoch: int) -> None:
-        if self._session.setup.stream:  # The script has not called `set_epoch` yet.
-            self._session.begin_epoch(epoch)
-            self._session.await_window()
-        else:
-            self._begin(epoch)
-
-    def _begin(self, epoch: int | None = None) -> Window | None:
-        """Begins an epoch, and returns its first window. If the script has only looked at that window, it comes again."""
-        session = self._session
-        if error := self._error:
-            self._error = None
-            raise error
-        epoch, self._next_epoch = self._next_epoch if epoch is None else epoch, None
-        if not self._is_looking() or epoch not in (None, session.cursor.epoch):
-            if not session.cursor.awaited or epoch != session.cursor.epoch:
-                session.begin_epoch(epoch)
-            self._first_window = session.next_window(or_dummy=True)
-        elif session.step:
-            session.step.keep_changes()
-        return self._first_window
-
-    def _is_looking(self) -> bool:
-        """The script has an epoch's first window and has not trained on it, as after `next(iter(loader))`."""
-        return self._first_window is not None and self._first_window is self._session.window and not self._session.has_trained
-
-    def _accelerated_batches(self, loader: Any) -> Iterator[Any]:
-        """Does what Accelerate's loader does: it moves batches to the device, and ends the accumulation with the epoch."""
-        from accelerate.utils import send_to_device
-
-        session = self._session
-        device = loader.device if hasattr(loader, "device") else loader.state.device  # The loader of a stream has none.
-        loader.begin()
-        if session.setup.stream:
-            loader.set_epoch(loader.iteration + self._skipped)
-            self._skipped = 0
-        try:
-            with contextlib.closing(self._batches()) as batches:
-                for batch in batches:
-                    assert session.step
-                    window = session.step.window
-                    ends_early = window.index + 1 >= session.setup.epoch_steps or len(window.iterations) != self._accumulation
-                    loader.end_of_dataloader = ends_early and session.step.ends_window
-                    yield batch if device is None else send_to_device(batch, device)
-            loader.iteration += session.setup.stream is not None
-        finally:
-            loader.end()
-
     def _batches(self) -> Generator[Any, None, None]:
         session = self._session
         loop = self._loop = object()
@@ -182,12 +119,6 @@ class LoaderLoop:
                     self._error = error
             raise
 
-    def _begin_iteration(self, one: Iteration) -> Step:
-        return self._session.begin_iteration(one)
-
-    def _end_iteration(self, step: Step) -> None:
-        self._count.add(step.has_stepped)
-
     def _windows(self) -> Iterator[Window]:
         session, window = self._session, self._begin()
         self._count.begin_epoch()
@@ -202,6 +133,25 @@ class LoaderLoop:
             if window.counts and not self._is_advised and session.progress.period:
                 self._advise()
             window = session.next_window()
+
+    def _begin(self, epoch: int | None = None) -> Window | None:
+        """Begins an epoch, and returns its first window. If the script has only looked at that window, it comes again."""
+        session = self._session
+        if error := self._error:
+            self._error = None
+            raise error
+        epoch, self._next_epoch = self._next_epoch if epoch is None else epoch, None
+        if not self._is_looking() or epoch not in (None, session.cursor.epoch):
+            if not session.cursor.awaited or epoch != session.cursor.epoch:
+                session.begin_epoch(epoch)
+            self._first_window = session.next_window(or_dummy=True)
+        elif session.step:
+            session.step.keep_changes()
+        return self._first_window
+
+    def _is_looking(self) -> bool:
+        """The script has an epoch's first window and has not trained on it, as after `next(iter(loader))`."""
+        return self._first_window is not None and self._first_window is self._session.window and not self._session.has_trained
 
     def _align(self, window: Window) -> Window:
         """Returns the window, or dummies that bring the script's own count of its batches to the start of that window."""
@@ -226,6 +176,56 @@ class LoaderLoop:
             text = f"the workers would be faster if they shared the {accumulation} batches of a step. That needs `if "
             text += f"paceline.should_step():`, and paceline.prepare(..., gradient_accumulation_steps={accumulation}, depends_on_iteration_count=False)"
             session.backend.report(Effect.NOTE, "should_step", text)
+
+    def _begin_iteration(self, one: Iteration) -> Step:
+        return self._session.begin_iteration(one)
+
+    def _end_iteration(self, step: Step) -> None:
+        self._count.add(step.has_stepped)
+
+    def enter(self, epoch: int) -> int:
+        """Returns the first epoch from `epoch` on that the run has not left. The next loop trains it."""
+        session = self._session
+        if not session.has_joined:
+            session.configure(run_origin=None)
+        # Joining reads from a stream, which the script may have to set up first.
+        if not session.has_joined and isinstance(session.setup.order, Order):
+            session.setup.order.expect_set_epoch(epoch)
+            self._begin(epoch)
+        while session.cursor.is_behind and not session.cursor.is_done:
+            self._look_at(session.cursor.run_epoch)
+        self._next_epoch = max(epoch, session.progress.epoch if session.cursor.is_behind else session.cursor.epoch)
+        self._skipped += self._next_epoch - epoch
+        return self._next_epoch
+
+    def _look_at(self, epoch: int) -> None:
+        if self._session.setup.stream:  # The script has not called `set_epoch` yet.
+            self._session.begin_epoch(epoch)
+            self._session.await_window()
+        else:
+            self._begin(epoch)
+
+    def _accelerated_batches(self, loader: Any) -> Iterator[Any]:
+        """Does what Accelerate's loader does: it moves batches to the device, and ends the accumulation with the epoch."""
+        from accelerate.utils import send_to_device
+
+        session = self._session
+        device = loader.device if hasattr(loader, "device") else loader.state.device  # The loader of a stream has none.
+        loader.begin()
+        if session.setup.stream:
+            loader.set_epoch(loader.iteration + self._skipped)
+            self._skipped = 0
+        try:
+            with contextlib.closing(self._batches()) as batches:
+                for batch in batches:
+                    assert session.step
+                    window = session.step.window
+                    ends_early = window.index + 1 >= session.setup.epoch_steps or len(window.iterations) != self._accumulation
+                    loader.end_of_dataloader = ends_early and session.step.ends_window
+                    yield batch if device is None else send_to_device(batch, device)
+            loader.iteration += session.setup.stream is not None
+        finally:
+            loader.end()
 
 
 class OwnDataLoop:
@@ -263,6 +263,18 @@ class OwnDataLoop:
             self._draws += 1
             seed_all(mix_seed(seed, self._draws))
 
+    def _on_update(self, optimizer: Optimizer, is_after: bool) -> bool:
+        session = self._session
+        if not session.has_joined:
+            self._begin()
+            self._is_stale = session.cursor.restores > 0
+        if is_after and optimizer is session.components.optimizers[-1]:
+            if not self._is_stale:
+                self._next_window()
+                session.recorder.follow_step(True)
+            self._is_stale = False
+        return not self._is_stale
+
     def _begin(self) -> None:
         session = self._session
         if session.settings.rank == 0 and not session.setup.division.batch_size:
@@ -280,15 +292,3 @@ class OwnDataLoop:
         window = session.next_window() or session.dummy_window()
         self._draws = 0
         session.begin_iteration(window.iterations[0]).defer_exchange(session.setup.division.accumulation - 1)
-
-    def _on_update(self, optimizer: Optimizer, is_after: bool) -> bool:
-        session = self._session
-        if not session.has_joined:
-            self._begin()
-            self._is_stale = session.cursor.restores > 0
-        if is_after and optimizer is session.components.optimizers[-1]:
-            if not self._is_stale:
-                self._next_window()
-                session.recorder.follow_step(True)
-            self._is_stale = False
-        return not self._is_stale

@@ -152,6 +152,8 @@ class LockstepBackend:
             if dtype != earlier:
                 self._library.paceline_lockstep_set_precision(header + offset, _PRECISIONS[dtype])
 
+    # ---- one step, in the order of the calls ----
+
     def next(self, epoch: int, until: int, sync_step: int) -> Assignment | Pause:
         self._library.paceline_lockstep_end_lap(clock.take(), clock.age())
         action = self._ask(lambda: self._library.paceline_lockstep_next(epoch, until, sync_step))
@@ -197,143 +199,6 @@ class LockstepBackend:
             flat=None if fields["has_scaler"] else self._flat,  # The search for an overflow reads the vector.
             is_compared=fields["is_compared"],
         )
-
-    def upcoming(self, after: Assignment) -> Iterator[Assignment]:
-        own = [part for part in after.parts if part.step == after.step]
-        for step in itertools.count(after.step + self._stride, self._stride):
-            yield dataclasses.replace(after, step=step, parts=[part._replace(step=step) for part in own])
-
-    def end_step(self, sample: Sequence[float]) -> None:
-        if self._may_merge and self._replica.unknown_optimizers:
-            self._may_merge = False
-            text = "the optimizer may keep a copy of the weights, which would undo each merge. With --local-steps 1 the run does not merge"
-            self.report(Effect.NO_MERGES, "optimizer_weights", text)
-        self._library.paceline_lockstep_end_step((c_float * len(sample))(*sample), len(sample))
-
-    def abort_step(self) -> None:
-        self._library.paceline_lockstep_abort_step()
-
-    def pin_step(self) -> None:
-        self._library.paceline_lockstep_pin_step()
-
-    def report(self, effect: Effect, kind: str, text: str, number: int = 0) -> None:
-        self._library.paceline_lockstep_finding(int(effect), kind.encode(), text.encode(), number)
-
-    def send_sketch(self, sketch: Sketch) -> None:
-        self._library.paceline_lockstep_sketch(json.dumps(vars(sketch), allow_nan=False).encode())
-
-    def send_costs(self, step: int, costs: Sequence[float]) -> None:
-        self._library.paceline_lockstep_costs(step, (c_float * len(costs))(*costs), len(costs))
-
-    def send_evaluation(self, message: object) -> None:
-        self._library.paceline_lockstep_send_evaluation(state.pack(message, self._create_buffer))
-
-    def take_evaluations(self) -> list[Any]:
-        messages = []
-        for handle in itertools.islice(iter(self._library.paceline_lockstep_take_evaluation, None), _MAX_EVALUATIONS):
-            with contextlib.suppress(Exception):  # Foreign bytes can make the parsers raise anything.
-                messages.append(state.load(state.unpack(StateBuffer(handle))))
-        return messages
-
-    def count_saved(self, seconds: float) -> None:
-        self._library.paceline_lockstep_count_saved(seconds)
-
-    def share_decisions(self) -> None:
-        self._library.paceline_lockstep_share_decisions(state.pack(vars(self._replica.decisions), self._create_buffer))
-
-    def flush(self) -> Pause:
-        self._library.paceline_lockstep_end_lap(clock.take(), clock.age())
-        return self._pause(self._ask(self._library.paceline_lockstep_flush))
-
-    def linger(self) -> None:
-        is_sound = self._replica.is_as_trained()
-        self._pause(self._ask(lambda: _Action.RETURN if self._settings.is_main_now else self._library.paceline_lockstep_linger(is_sound)))
-
-    def drain(self) -> None:
-        self._library.paceline_lockstep_drain()
-
-    def finish(self, is_sound: bool, has_failed: bool) -> None:
-        self._leave_group()
-        try:
-            while not self._is_over:
-                self._is_over = self._ask(lambda: self._library.paceline_lockstep_finish(is_sound, has_failed)) == _Action.OVER
-        finally:
-            self._is_over = True
-            self._library.paceline_lockstep_leave()
-
-    def abandon(self) -> None:
-        self.drain()  # The run fetches the replica first, if no other worker has it.
-        self.finish(False, True)
-
-    def vote(self, vote: Vote) -> None:
-        self._library.paceline_lockstep_vote(_VOTE.pack(*vote))
-
-    def tally(self) -> Tally:
-        result = ctypes.create_string_buffer(_VOTE.size)
-        skips_differ = self._library.paceline_lockstep_tally(result)
-        return Tally(Vote(*_VOTE.unpack(result.raw)), bool(skips_differ))
-
-    def ready(self, offset: int, weight: float) -> None:
-        self._library.paceline_lockstep_ready(offset, weight)
-
-    def count_overhead(self, seconds: float) -> None:
-        self._library.paceline_lockstep_count_overhead(seconds)
-
-    def refuse_sketches(self, tensors: Sequence[int]) -> bool:
-        for tensor in tensors:
-            self._library.paceline_lockstep_high_rank(tensor)
-        return True
-
-    def has_outcome(self) -> bool:
-        return bool(self._library.paceline_lockstep_has_outcome())
-
-    def await_mean(self) -> float | None:
-        return self.await_sum(None)
-
-    def offer(self, weight: float, norm: float) -> None:
-        self._library.paceline_lockstep_offer(weight, norm)
-
-    def await_sum(self, count_open: Callable[[], int] | None) -> float | None:
-        weight, wait, left = c_double(), self._library.paceline_lockstep_await_mean, int(bool(count_open))
-        while (outcome := wait(weight, min(left * _POLL_SECONDS, _WAIT_SECONDS) or _WAIT_SECONDS)) == _Outcome.WAIT:
-            if count_open and left and not (left := count_open()):
-                self._library.paceline_lockstep_gathered()
-            saving.show_wait()
-        self._flat.end_exchange()
-        if outcome == _Outcome.RESEND:
-            raise Rerouted
-        return weight.value if outcome == _Outcome.MEAN else None
-
-    def _join_group(self, number: int) -> None:
-        def invitation() -> Invitation:
-            return Invitation(*json.loads(self._library.paceline_lockstep_group()))
-
-        def answer(port: int, problem: str) -> None:
-            self._library.paceline_lockstep_answer_group(number, port, problem.encode(errors="replace"))
-
-        if number and (first := invitation()).id == number:
-            model = self._replica.model
-            device = torch.device("cpu") if first.backend == "Gloo" else model.devices()[0]
-            self._group_id, self._group = number, Group(first, device, invitation, answer)
-            try:
-                self._collective = CollectiveExchange(self, self._group, model, device, self._is_scaled)
-            except RuntimeError as error:  # The device has no room for the scratch copy.
-                self._group.fail(error)
-
-    def _leave_group(self) -> None:
-        if self._group:
-            self._group.close()
-        self._group_id, self._group, self._collective = 0, None, None
-
-    def _begin_collective(self) -> tuple[CollectiveExchange, TypedView] | None:
-        return (
-            (self._collective, self._collective.flat) if self._collective and self._library.paceline_lockstep_begin_collective() else None
-        )
-
-    def _by_step(self, begin: int, end: int) -> Iterator[Part]:
-        for step in range(begin // self._units, -(-end // self._units)):
-            first = step * self._units
-            yield Part(step, max(begin - first, 0), min(end - first, self._units))
 
     def _ask(self, question: Callable[[], int]) -> int:
         """Repeats the question, and serves the requests for the replica, until the session has something to do."""
@@ -389,9 +254,6 @@ class LockstepBackend:
         hashes = (base.hash(), self._replica.optimizer_hash()) if kind == _Task.ADOPT_ORIGIN else (0, 0)
         self._library.paceline_lockstep_end_task(base.norm, *hashes)
 
-    def _position(self) -> dict[str, Any]:
-        return dict(json.loads(self._library.paceline_lockstep_assignment()))
-
     def _pause(self, action: int) -> Pause:
         if action == _Action.OVER:
             self._is_over = True
@@ -401,3 +263,147 @@ class LockstepBackend:
         if action == _Action.AUDIT:
             return Pause(Reason.AUDIT, position["next_step"], rule=PartRule(*position["rule"]), audit=Audit(*position["audit"]))
         return Pause(reasons[action], position["next_step"], position["run_epoch"])
+
+    def _position(self) -> dict[str, Any]:
+        return dict(json.loads(self._library.paceline_lockstep_assignment()))
+
+    def _by_step(self, begin: int, end: int) -> Iterator[Part]:
+        for step in range(begin // self._units, -(-end // self._units)):
+            first = step * self._units
+            yield Part(step, max(begin - first, 0), min(end - first, self._units))
+
+    def vote(self, vote: Vote) -> None:
+        self._library.paceline_lockstep_vote(_VOTE.pack(*vote))
+
+    def ready(self, offset: int, weight: float) -> None:
+        self._library.paceline_lockstep_ready(offset, weight)
+
+    def await_mean(self) -> float | None:
+        return self.await_sum(None)
+
+    def await_sum(self, count_open: Callable[[], int] | None) -> float | None:
+        weight, wait, left = c_double(), self._library.paceline_lockstep_await_mean, int(bool(count_open))
+        while (outcome := wait(weight, min(left * _POLL_SECONDS, _WAIT_SECONDS) or _WAIT_SECONDS)) == _Outcome.WAIT:
+            if count_open and left and not (left := count_open()):
+                self._library.paceline_lockstep_gathered()
+            saving.show_wait()
+        self._flat.end_exchange()
+        if outcome == _Outcome.RESEND:
+            raise Rerouted
+        return weight.value if outcome == _Outcome.MEAN else None
+
+    def tally(self) -> Tally:
+        result = ctypes.create_string_buffer(_VOTE.size)
+        skips_differ = self._library.paceline_lockstep_tally(result)
+        return Tally(Vote(*_VOTE.unpack(result.raw)), bool(skips_differ))
+
+    def pin_step(self) -> None:
+        self._library.paceline_lockstep_pin_step()
+
+    def end_step(self, sample: Sequence[float]) -> None:
+        if self._may_merge and self._replica.unknown_optimizers:
+            self._may_merge = False
+            text = "the optimizer may keep a copy of the weights, which would undo each merge. With --local-steps 1 the run does not merge"
+            self.report(Effect.NO_MERGES, "optimizer_weights", text)
+        self._library.paceline_lockstep_end_step((c_float * len(sample))(*sample), len(sample))
+
+    def abort_step(self) -> None:
+        self._library.paceline_lockstep_abort_step()
+
+    # ---- collectives ----
+
+    def _join_group(self, number: int) -> None:
+        def invitation() -> Invitation:
+            return Invitation(*json.loads(self._library.paceline_lockstep_group()))
+
+        def answer(port: int, problem: str) -> None:
+            self._library.paceline_lockstep_answer_group(number, port, problem.encode(errors="replace"))
+
+        if number and (first := invitation()).id == number:
+            model = self._replica.model
+            device = torch.device("cpu") if first.backend == "Gloo" else model.devices()[0]
+            self._group_id, self._group = number, Group(first, device, invitation, answer)
+            try:
+                self._collective = CollectiveExchange(self, self._group, model, device, self._is_scaled)
+            except RuntimeError as error:  # The device has no room for the scratch copy.
+                self._group.fail(error)
+
+    def _leave_group(self) -> None:
+        if self._group:
+            self._group.close()
+        self._group_id, self._group, self._collective = 0, None, None
+
+    def _begin_collective(self) -> tuple[CollectiveExchange, TypedView] | None:
+        return (
+            (self._collective, self._collective.flat) if self._collective and self._library.paceline_lockstep_begin_collective() else None
+        )
+
+    def offer(self, weight: float, norm: float) -> None:
+        self._library.paceline_lockstep_offer(weight, norm)
+
+    # ---- the other calls of a Backend and an Exchange ----
+
+    def upcoming(self, after: Assignment) -> Iterator[Assignment]:
+        own = [part for part in after.parts if part.step == after.step]
+        for step in itertools.count(after.step + self._stride, self._stride):
+            yield dataclasses.replace(after, step=step, parts=[part._replace(step=step) for part in own])
+
+    def report(self, effect: Effect, kind: str, text: str, number: int = 0) -> None:
+        self._library.paceline_lockstep_finding(int(effect), kind.encode(), text.encode(), number)
+
+    def send_sketch(self, sketch: Sketch) -> None:
+        self._library.paceline_lockstep_sketch(json.dumps(vars(sketch), allow_nan=False).encode())
+
+    def send_costs(self, step: int, costs: Sequence[float]) -> None:
+        self._library.paceline_lockstep_costs(step, (c_float * len(costs))(*costs), len(costs))
+
+    def send_evaluation(self, message: object) -> None:
+        self._library.paceline_lockstep_send_evaluation(state.pack(message, self._create_buffer))
+
+    def take_evaluations(self) -> list[Any]:
+        messages = []
+        for handle in itertools.islice(iter(self._library.paceline_lockstep_take_evaluation, None), _MAX_EVALUATIONS):
+            with contextlib.suppress(Exception):  # Foreign bytes can make the parsers raise anything.
+                messages.append(state.load(state.unpack(StateBuffer(handle))))
+        return messages
+
+    def count_saved(self, seconds: float) -> None:
+        self._library.paceline_lockstep_count_saved(seconds)
+
+    def share_decisions(self) -> None:
+        self._library.paceline_lockstep_share_decisions(state.pack(vars(self._replica.decisions), self._create_buffer))
+
+    def flush(self) -> Pause:
+        self._library.paceline_lockstep_end_lap(clock.take(), clock.age())
+        return self._pause(self._ask(self._library.paceline_lockstep_flush))
+
+    def linger(self) -> None:
+        is_sound = self._replica.is_as_trained()
+        self._pause(self._ask(lambda: _Action.RETURN if self._settings.is_main_now else self._library.paceline_lockstep_linger(is_sound)))
+
+    def drain(self) -> None:
+        self._library.paceline_lockstep_drain()
+
+    def finish(self, is_sound: bool, has_failed: bool) -> None:
+        self._leave_group()
+        try:
+            while not self._is_over:
+                self._is_over = self._ask(lambda: self._library.paceline_lockstep_finish(is_sound, has_failed)) == _Action.OVER
+        finally:
+            self._is_over = True
+            self._library.paceline_lockstep_leave()
+
+    def abandon(self) -> None:
+        self.drain()  # The run fetches the replica first, if no other worker has it.
+        self.finish(False, True)
+
+    def count_overhead(self, seconds: float) -> None:
+        self._library.paceline_lockstep_count_overhead(seconds)
+
+    def refuse_sketches(self, tensors: Sequence[int]) -> bool:
+        for tensor in tensors:
+            self._library.paceline_lockstep_high_rank(tensor)
+        return True
+
+    def has_outcome(self) -> bool:
+        return bool(self._library.paceline_lockstep_has_outcome())

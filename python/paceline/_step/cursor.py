@@ -182,50 +182,7 @@ class Cursor:
         """Whether dummies stand in for the other workers' micro-batches."""
         return self._setup.has_own_loop and not (self._setup.division.keeps_iterations or self.follows_windows)
 
-    def begin_epoch(self, epoch: int) -> None:
-        if not self._is_attached:
-            self.progress.epoch = epoch
-        elif epoch > self.epoch > self.progress.epoch and self._backend.replicates and not self._setup.settings.is_main_now:
-            self._advance_epoch(self.progress.epoch + 1, skipped=0)  # A script that is ahead must not make the run skip epochs.
-        elif epoch > self.progress.epoch:
-            self._advance_epoch(epoch, skipped=epoch - 1 - max(self.epoch, self.progress.epoch - 1))
-        self.epoch, self.is_in_epoch, self.has_had_window = epoch, True, False
-        self._rehearsed = 0
-
-    def leave_epoch(self) -> None:
-        if self.is_in_epoch and self._is_attached:
-            self.flush()
-            self.end_loop()
-        self.stop()
-
-    def enter_loop(self) -> None:
-        if self._setup.settings.rank and isinstance(self._setup.order, Order) and self._backend.replicates:
-            self._setup.order.enter_loop()
-
-    def end_loop(self) -> None:
-        has_seen_epoch = self.has_had_window and not self.is_behind and self.progress.step > self.progress.epoch_start
-        if self._setup.order and has_seen_epoch and self._backend.replicates:  # Under a policy, nobody votes on the shuffle.
-            self._vote.end_epoch(self.progress.foreign_seeds, self._setup.order.shuffles)
-        if self._setup.reader:
-            self._setup.reader.end_epoch()
-        if isinstance(self._setup.order, Order):
-            self._setup.order.leave_loop()
-
-    def flush(self) -> None:
-        """Withdraws a step that has not begun, and merges the local steps."""
-        if self.audited.waiting:
-            self.audited = Audited()
-        while (answer := self._backend.flush()).reason is Reason.RESTORED:
-            self._take(answer)
-        self._take(answer)
-
-    def stop(self) -> None:
-        """Ends the epoch without a word to the run."""
-        self.is_in_epoch, self.awaited = False, None
-
-    def await_window(self) -> bool:
-        self.awaited = self._ask(may_read=False)
-        return self.awaited is not None
+    # ---- from an assignment to a window ----
 
     def next_window(self) -> Window | None:
         """Returns the first window of the next step."""
@@ -245,57 +202,9 @@ class Cursor:
                 return self._with_audit(window, assignment)
         return None
 
-    def partition(self, window: Window, number: int) -> Window:
-        """Returns a window of the same coded step. Once the step has its outcome, one dummy replaces the partitions that are left."""
-        assignment = window.assignment
-        assert assignment and assignment.exchange
-        left = [] if assignment.exchange.has_outcome() else assignment.parts[number:]
-        iterations = self._partition_iterations(left[0] if left else Part(assignment.step, 0, 0))
-        return dataclasses.replace(window, iterations=iterations, partition=number, is_partial=len(left) > 1)
-
-    def whole_repeat(self, window: Window) -> Window:
-        """Each script gets the whole window, and so takes the same path. Only the worker of the first part has weight, and decides."""
-        assignment, division = window.assignment, self._setup.division
-        assert assignment
-        decides = any(part.step == assignment.step and part.begin == 0 < part.end for part in assignment.parts)
-        parts: Sequence[Part] = [Part(assignment.step, 0, division.units)]
-        if 0 < self._setup.cutter.limit < division.batch_size:
-            parts = assignment.parts if decides else []
-            if decides:
-                report_disagreement(self._backend, "a worker has skipped its part, and the whole batch does not fit into memory")
-        iterations = self._iterations(dataclasses.replace(assignment, parts=parts))
-        iterations = [dataclasses.replace(iteration, weight=iteration.weight * decides) for iteration in iterations]
-        return dataclasses.replace(window, iterations=iterations, is_whole_repeat=True, task=None)
-
-    def dummy_window(self, iterations: int = 0) -> Window:
-        division, cutter = self._setup.division, self._setup.cutter
-        batch = self._setup.dummy_batch(self.progress.epoch)
-        takes_parts = iterations or self.rule.has_passed_audit
-        if batch is not None and takes_parts and not self._setup.settings.policy:  # The others wait for these dummies.
-            batch = division.shrink(batch)
-        if batch is not None and cutter.limit and division.batch_size:
-            batch = batch[: cutter.limit]
-        iterations = iterations or (division.accumulation if division.keeps_iterations or self.pads_windows else 1)
-        self.has_had_window = True
-        return Window(self.progress.step, self.epoch, 0, [Iteration(batch, 0.0, updates=False) for _ in range(iterations)], None)
-
-    def end_dry_run(self) -> None:
-        del self.audited.dry_runs[:1]
-        self._rehearsed += 1
-
-    def iterations_after(self, window: Window, one: Iteration) -> Iterator[Iteration]:
-        own = itertools.islice(itertools.dropwhile(lambda iteration: iteration is not one, window.iterations), 1, None)
-        if window.is_dry_run:
-            return itertools.chain(own, *(later.iterations for later in self.audited.dry_runs[1:]))
-        later = self._backend.upcoming(window.assignment) if window.assignment else iter(())
-        steps: Iterator[Assignment] = itertools.takewhile(lambda upcoming: upcoming.step < self._until(), later)
-        if self._is_divided_by_cost(window):  # This worker may get any micro-batch, and the reader skips the others.
-            steps = (dataclasses.replace(guess, parts=[Part(guess.step, 0, self._setup.division.units)]) for guess in steps)
-        if window.assignment is None or window.assignment.mode != "coded":
-            return itertools.chain(own, itertools.chain.from_iterable(map(self._iterations, steps)))
-        left = window.assignment.parts[window.partition + 1 :] if window.is_partial else []
-        parts = itertools.chain(left, (part for upcoming in steps for part in upcoming.parts or [Part(upcoming.step, 0, 0)]))
-        return itertools.chain(own, itertools.chain.from_iterable(map(self._partition_iterations, parts)))
+    def await_window(self) -> bool:
+        self.awaited = self._ask(may_read=False)
+        return self.awaited is not None
 
     def _ask(self, may_read: bool) -> Assignment | None:
         """Waits for the next assignment. Returns None at the end of the epoch."""
@@ -333,114 +242,11 @@ class Cursor:
         self.is_in_epoch = False
         return None
 
-    def _obey(self, rule: PartRule) -> None:
-        """The run divides full windows. The division carries its rule over to short ones."""
-        if rule != self.rule:
-            self.rule, division = rule, self._setup.division
-            least = -(-division.least // rule.multiple) * rule.multiple
-            division = dataclasses.replace(division, least=min(least, max(1, division.batch_size)))
-            self._setup = dataclasses.replace(self._setup, division=division)
-
-    def _audit_apart(self, audit: Audit) -> None:
-        """This worker may not know the run's order of the data. It avoids the first batch, which some samplers make the longest."""
-        order, epoch = self._setup.order, self.progress.epoch
-        if order is None:  # An audit without tasks brings the rule to a main worker that sits out, also without a loader.
-            return
-        if isinstance(order, Stream):
-            self._begin_audit(audit, [order.any_batch(epoch)] * min(order.accumulation, order.length), 0)
-        else:
-            self._begin_audit(audit, order.any_batches(epoch), order.length // 2)
-        self._rehearse(audit)
-
-    def _with_audit(self, window: Window, assignment: Assignment) -> Window | None:
-        """Under a framework, the readings come before the step. In a script's own loop, one reading replaces the step's dummies."""
-        if not (audit := assignment.audit).number:
-            return window
-        window, batches, order = dataclasses.replace(window, audit=audit), self._batches_of(assignment.step), self._setup.order
-        if isinstance(order, Order):
-            self._begin_audit(audit, order.batches(window.epoch), window.index * self._setup.division.accumulation)
-        else:
-            self._begin_audit(audit, batches, 0)
-        if not self._setup.has_own_loop:
-            self.audited.waiting, self.audited.waits_since = window, time.perf_counter()
-            self._rehearse(audit)
-            return self._next_of_audit()
-        if assignment.parts:
-            return window
-        for task in audit.tasks:
-            if iterations := self._reading_iterations(task, batches):
-                return dataclasses.replace(window, iterations=iterations, task=task[0])
-        return dataclasses.replace(window, iterations=self._filled(window.iterations, len(batches)))
-
-    def _begin_audit(self, audit: Audit, batches: Sequence[Any], first: int) -> None:
-        """Takes the candidates from `first` on. It leaves out the last batch if it can, because that one may be short."""
-        if audit.number != self.audited.number or not audit.number:
-            division = self._setup.division
-            count = len(batches) - (len(batches) > division.accumulation)
-            candidates = [batches[(first + number) % count] for number in range(min(count, _SURVEYED_WINDOWS * division.accumulation))]
-            self.audited = Audited(audit.number, candidates, self.rule.multiple)
-
-    def _audited_batches(self) -> Sequence[Any]:
-        audited, setup = self.audited, self._setup
-        if not audited.batches:
-            batches = audited.candidates
-            if audited.number and setup.reader and setup.division.batch_size:
-                traits = watchdog.load(setup.reader.survey, list(itertools.islice(itertools.chain(*batches), contrast.MAX_SAMPLES)))
-                may_have_pairs = not (isinstance(setup.order, Order) and setup.order.has_random_neighbours)
-                batches = contrast.arrange(batches, traits, math.lcm(2, audited.multiple) if may_have_pairs else 1, audited.number)
-            audited.batches = batches[: setup.division.accumulation]
-        return audited.batches
-
-    def _rehearse(self, audit: Audit) -> None:
-        for task in audit.tasks:
-            batches = self._audited_batches()
-            if iterations := [dataclasses.replace(one, updates=False) for one in self._reading_iterations(task, batches)]:
-                window = Window(0, 0, 0, iterations, None, rule=self.rule, audit=audit, task=task[0], audited_batches=len(batches))
-                self.audited.dry_runs.append(window)
-
-    def _next_of_audit(self) -> Window | None:
-        audited, self.has_had_window = self.audited, True
-        window = audited.waiting
-        if audited.dry_runs:
-            index = window.index if window else 0
-            return dataclasses.replace(audited.dry_runs[0], step=self.progress.step, epoch=self.epoch, index=index)
-        if window and window.assignment and window.assignment.exchange:
-            window.assignment.exchange.count_overhead(time.perf_counter() - audited.waits_since)
-        audited.waiting = None
-        return window
-
-    def _reading_iterations(self, task: tuple[int, int, int], batches: Sequence[Any]) -> list[Iteration]:
-        """Returns the iterations of a task, in a step that has these batches. If the task does not fit, it answers with an empty sketch."""
-        (index, *span), audited, division = task, self._audited_batches(), self._setup.division
-        if audited and division.batch_size:  # A small audit must not shrink with a short window.
-            samples = max(map(len, audited)) if division.keeps_iterations else sum(map(len, audited))
-            front = min(samples, max(contrast.FRONT, 3 * division.least))
-            span = [max(position, min(position, front) * division.units // max(1, samples)) for position in span]
-        iterations = division.iterations(Assignment(0, "exact", [Part(0, *span)]), lambda _: audited, audited[0]) if audited else []
-        # All workers of a step must exchange equally often. And a short batch may be too small for two parts.
-        shapes = {(len(own), division.batch_size and len(set(map(len, own))) == 1) for own in (batches, audited)}
-        if len(shapes) > 1 or not any(one.weight for one in iterations):
-            self._backend.send_sketch(Sketch(self.audited.number, index))
-            return []
-        return self._filled(self._cut(iterations), len(batches))
-
-    def _filled(self, iterations: list[Iteration], count: int) -> list[Iteration]:
-        """Dummies fill a window of a script's own loop. They come last, so a loop that picks its data by position fails the audit."""
-        if not self._setup.has_own_loop or self._setup.division.keeps_iterations:
-            return iterations
-        iterations = iterations + [Iteration(self._setup.division.shrink(iterations[0].indices), 0.0)] * (count - len(iterations))
-        return [dataclasses.replace(one, exchanges=number == len(iterations)) for number, one in enumerate(iterations, 1)]
-
     def _catch_up(self) -> None:
         """Reads a stream up to the replica's step. Inside a step, that would make this worker seem slow."""
         progress, stream = self.progress, self._setup.stream
         if stream and progress.step > progress.epoch_start and self.epoch >= progress.epoch and not self.is_done:
             stream.window(progress.step - progress.epoch_start)
-
-    def _is_past_stream(self, assignment: Assignment) -> bool:
-        """The run does not know where a stream ends. It learns that when the session asks again, with the true end of the epoch."""
-        index = self.progress.run_start + assignment.step - self.progress.epoch_start
-        return self._setup.stream is not None and index > 0 and not assignment.is_extra and not self._setup.stream.window(index)
 
     def _until(self) -> int:
         """Returns the run's first step after the replica's epoch."""
@@ -448,6 +254,14 @@ class Cursor:
             self._setup.order.measure(self.progress.epoch)
         end = self.progress.epoch_start + self._setup.epoch_steps if self._setup.order else ENDLESS
         return max(0, min(min(end, self._setup.last_step or end) - self.progress.run_start, ENDLESS))
+
+    def _obey(self, rule: PartRule) -> None:
+        """The run divides full windows. The division carries its rule over to short ones."""
+        if rule != self.rule:
+            self.rule, division = rule, self._setup.division
+            least = -(-division.least // rule.multiple) * rule.multiple
+            division = dataclasses.replace(division, least=min(least, max(1, division.batch_size)))
+            self._setup = dataclasses.replace(self._setup, division=division)
 
     def _take(self, pause: Pause) -> None:
         self._replica.skip_to(self.progress.run_start + pause.step)
@@ -461,28 +275,10 @@ class Cursor:
             if not self._setup.order and pause.step:  # A worker that starts again must not draw the same data again.
                 seed_apart(pause.step * 1009)
 
-    def _advance_epoch(self, epoch: int, skipped: int) -> None:
-        progress = self.progress
-        # Without replicas all workers share one stream of whole epochs, wherever this script has left its loop.
-        start = progress.step if self._backend.replicates else progress.epoch_start + (epoch - progress.epoch) * self._setup.epoch_steps
-        if isinstance(self._setup.order, Stream):
-            start = progress.epoch_start + self._leave_stream(self._setup.order)
-        elif self._setup.order and progress.step > progress.epoch_start:
-            self._setup.order.advance(progress.epoch)
-        progress.epoch, progress.epoch_start = epoch, start
-        for schedule in self._replica.schedules:
-            schedule.skip_epochs(skipped)
-
-    def _leave_stream(self, stream: Stream) -> int:
-        """Returns how many steps the epoch has had. Without replicas only the end of the stream ends it."""
-        steps = self.progress.step - self.progress.epoch_start
-        if steps:
-            stream.look_for_end(steps)
-        if not steps or (steps < self._setup.epoch_steps and not self._backend.replicates):
-            return 0
-        steps = min(steps, self._setup.epoch_steps)
-        stream.advance(steps)
-        return steps
+    def _is_past_stream(self, assignment: Assignment) -> bool:
+        """The run does not know where a stream ends. It learns that when the session asks again, with the true end of the epoch."""
+        index = self.progress.run_start + assignment.step - self.progress.epoch_start
+        return self._setup.stream is not None and index > 0 and not assignment.is_extra and not self._setup.stream.window(index)
 
     def _window(self, assignment: Assignment) -> Window | None:
         """Returns None if the step aborts before the script has seen it."""
@@ -523,19 +319,6 @@ class Cursor:
         order.foreign_seeds = count or 0
         return count is not None
 
-    def _is_divided_by_cost(self, window: Window) -> bool:
-        is_exact = window.assignment is not None and window.assignment.mode == "exact"
-        return is_exact and self._setup.costs is not None and all(one.weight == 1 for one in window.iterations)
-
-    def _division(self) -> Division:
-        return dataclasses.replace(self._setup.division, pads_window=True) if self.pads_windows else self._setup.division
-
-    def _partition_iterations(self, part: Part) -> list[Iteration]:
-        setup, seed = self._setup, mix_seed(self._setup.settings.seed, *part)
-        if setup.order:
-            return self._division().partition(part, seed, self._batches_of, setup.order.any_batch(self.progress.epoch))
-        return [Iteration(None, (part.end - part.begin) / setup.division.units, seed=seed)]
-
     def _iterations(self, assignment: Assignment) -> list[Iteration]:
         if self._setup.settings.code and not self._backend.replicates:  # On the parameter server, each window is one partition.
             return self._partition_iterations(assignment.parts[0])
@@ -547,6 +330,15 @@ class Cursor:
             return self._cut(iterations)
         weight = sum(part.end - part.begin for part in assignment.parts) / division.units
         return [Iteration(None, weight)]
+
+    def _partition_iterations(self, part: Part) -> list[Iteration]:
+        setup, seed = self._setup, mix_seed(self._setup.settings.seed, *part)
+        if setup.order:
+            return self._division().partition(part, seed, self._batches_of, setup.order.any_batch(self.progress.epoch))
+        return [Iteration(None, (part.end - part.begin) / setup.division.units, seed=seed)]
+
+    def _division(self) -> Division:
+        return dataclasses.replace(self._setup.division, pads_window=True) if self.pads_windows else self._setup.division
 
     def _cut(self, iterations: list[Iteration]) -> list[Iteration]:
         division, cutter = self._setup.division, self._setup.cutter
@@ -561,3 +353,219 @@ class Cursor:
         if epochs and self._setup.order.run_seed is None:
             return []  # The script has left that epoch early.
         return self._setup.order.batches(progress.epoch + epochs)[index * count : (index + 1) * count]
+
+    # ---- other windows, and reading ahead ----
+
+    def partition(self, window: Window, number: int) -> Window:
+        """Returns a window of the same coded step. Once the step has its outcome, one dummy replaces the partitions that are left."""
+        assignment = window.assignment
+        assert assignment and assignment.exchange
+        left = [] if assignment.exchange.has_outcome() else assignment.parts[number:]
+        iterations = self._partition_iterations(left[0] if left else Part(assignment.step, 0, 0))
+        return dataclasses.replace(window, iterations=iterations, partition=number, is_partial=len(left) > 1)
+
+    def whole_repeat(self, window: Window) -> Window:
+        """Each script gets the whole window, and so takes the same path. Only the worker of the first part has weight, and decides."""
+        assignment, division = window.assignment, self._setup.division
+        assert assignment
+        decides = any(part.step == assignment.step and part.begin == 0 < part.end for part in assignment.parts)
+        parts: Sequence[Part] = [Part(assignment.step, 0, division.units)]
+        if 0 < self._setup.cutter.limit < division.batch_size:
+            parts = assignment.parts if decides else []
+            if decides:
+                report_disagreement(self._backend, "a worker has skipped its part, and the whole batch does not fit into memory")
+        iterations = self._iterations(dataclasses.replace(assignment, parts=parts))
+        iterations = [dataclasses.replace(iteration, weight=iteration.weight * decides) for iteration in iterations]
+        return dataclasses.replace(window, iterations=iterations, is_whole_repeat=True, task=None)
+
+    def dummy_window(self, iterations: int = 0) -> Window:
+        division, cutter = self._setup.division, self._setup.cutter
+        batch = self._setup.dummy_batch(self.progress.epoch)
+        takes_parts = iterations or self.rule.has_passed_audit
+        if batch is not None and takes_parts and not self._setup.settings.policy:  # The others wait for these dummies.
+            batch = division.shrink(batch)
+        if batch is not None and cutter.limit and division.batch_size:
+            batch = batch[: cutter.limit]
+        iterations = iterations or (division.accumulation if division.keeps_iterations or self.pads_windows else 1)
+        self.has_had_window = True
+        return Window(self.progress.step, self.epoch, 0, [Iteration(batch, 0.0, updates=False) for _ in range(iterations)], None)
+
+    def iterations_after(self, window: Window, one: Iteration) -> Iterator[Iteration]:
+        own = itertools.islice(itertools.dropwhile(lambda iteration: iteration is not one, window.iterations), 1, None)
+        if window.is_dry_run:
+            return itertools.chain(own, *(later.iterations for later in self.audited.dry_runs[1:]))
+        later = self._backend.upcoming(window.assignment) if window.assignment else iter(())
+        steps: Iterator[Assignment] = itertools.takewhile(lambda upcoming: upcoming.step < self._until(), later)
+        if self._is_divided_by_cost(window):  # This worker may get any micro-batch, and the reader skips the others.
+            steps = (dataclasses.replace(guess, parts=[Part(guess.step, 0, self._setup.division.units)]) for guess in steps)
+        if window.assignment is None or window.assignment.mode != "coded":
+            return itertools.chain(own, itertools.chain.from_iterable(map(self._iterations, steps)))
+        left = window.assignment.parts[window.partition + 1 :] if window.is_partial else []
+        parts = itertools.chain(left, (part for upcoming in steps for part in upcoming.parts or [Part(upcoming.step, 0, 0)]))
+        return itertools.chain(own, itertools.chain.from_iterable(map(self._partition_iterations, parts)))
+
+    def _is_divided_by_cost(self, window: Window) -> bool:
+        is_exact = window.assignment is not None and window.assignment.mode == "exact"
+        return is_exact and self._setup.costs is not None and all(one.weight == 1 for one in window.iterations)
+
+    # ---- epochs ----
+
+    def begin_epoch(self, epoch: int) -> None:
+        if not self._is_attached:
+            self.progress.epoch = epoch
+        elif epoch > self.epoch > self.progress.epoch and self._backend.replicates and not self._setup.settings.is_main_now:
+            self._advance_epoch(self.progress.epoch + 1, skipped=0)  # A script that is ahead must not make the run skip epochs.
+        elif epoch > self.progress.epoch:
+            self._advance_epoch(epoch, skipped=epoch - 1 - max(self.epoch, self.progress.epoch - 1))
+        self.epoch, self.is_in_epoch, self.has_had_window = epoch, True, False
+        self._rehearsed = 0
+
+    def _advance_epoch(self, epoch: int, skipped: int) -> None:
+        progress = self.progress
+        # Without replicas all workers share one stream of whole epochs, wherever this script has left its loop.
+        start = progress.step if self._backend.replicates else progress.epoch_start + (epoch - progress.epoch) * self._setup.epoch_steps
+        if isinstance(self._setup.order, Stream):
+            start = progress.epoch_start + self._leave_stream(self._setup.order)
+        elif self._setup.order and progress.step > progress.epoch_start:
+            self._setup.order.advance(progress.epoch)
+        progress.epoch, progress.epoch_start = epoch, start
+        for schedule in self._replica.schedules:
+            schedule.skip_epochs(skipped)
+
+    def _leave_stream(self, stream: Stream) -> int:
+        """Returns how many steps the epoch has had. Without replicas only the end of the stream ends it."""
+        steps = self.progress.step - self.progress.epoch_start
+        if steps:
+            stream.look_for_end(steps)
+        if not steps or (steps < self._setup.epoch_steps and not self._backend.replicates):
+            return 0
+        steps = min(steps, self._setup.epoch_steps)
+        stream.advance(steps)
+        return steps
+
+    def enter_loop(self) -> None:
+        if self._setup.settings.rank and isinstance(self._setup.order, Order) and self._backend.replicates:
+            self._setup.order.enter_loop()
+
+    def leave_epoch(self) -> None:
+        if self.is_in_epoch and self._is_attached:
+            self.flush()
+            self.end_loop()
+        self.stop()
+
+    def flush(self) -> None:
+        """Withdraws a step that has not begun, and merges the local steps."""
+        if self.audited.waiting:
+            self.audited = Audited()
+        while (answer := self._backend.flush()).reason is Reason.RESTORED:
+            self._take(answer)
+        self._take(answer)
+
+    def end_loop(self) -> None:
+        has_seen_epoch = self.has_had_window and not self.is_behind and self.progress.step > self.progress.epoch_start
+        if self._setup.order and has_seen_epoch and self._backend.replicates:  # Under a policy, nobody votes on the shuffle.
+            self._vote.end_epoch(self.progress.foreign_seeds, self._setup.order.shuffles)
+        if self._setup.reader:
+            self._setup.reader.end_epoch()
+        if isinstance(self._setup.order, Order):
+            self._setup.order.leave_loop()
+
+    def stop(self) -> None:
+        """Ends the epoch without a word to the run."""
+        self.is_in_epoch, self.awaited = False, None
+
+    # ---- audits ----
+
+    def _with_audit(self, window: Window, assignment: Assignment) -> Window | None:
+        """Under a framework, the readings come before the step. In a script's own loop, one reading replaces the step's dummies."""
+        if not (audit := assignment.audit).number:
+            return window
+        window, batches, order = dataclasses.replace(window, audit=audit), self._batches_of(assignment.step), self._setup.order
+        if isinstance(order, Order):
+            self._begin_audit(audit, order.batches(window.epoch), window.index * self._setup.division.accumulation)
+        else:
+            self._begin_audit(audit, batches, 0)
+        if not self._setup.has_own_loop:
+            self.audited.waiting, self.audited.waits_since = window, time.perf_counter()
+            self._rehearse(audit)
+            return self._next_of_audit()
+        if assignment.parts:
+            return window
+        for task in audit.tasks:
+            if iterations := self._reading_iterations(task, batches):
+                return dataclasses.replace(window, iterations=iterations, task=task[0])
+        return dataclasses.replace(window, iterations=self._filled(window.iterations, len(batches)))
+
+    def _audit_apart(self, audit: Audit) -> None:
+        """This worker may not know the run's order of the data. It avoids the first batch, which some samplers make the longest."""
+        order, epoch = self._setup.order, self.progress.epoch
+        if order is None:  # An audit without tasks brings the rule to a main worker that sits out, also without a loader.
+            return
+        if isinstance(order, Stream):
+            self._begin_audit(audit, [order.any_batch(epoch)] * min(order.accumulation, order.length), 0)
+        else:
+            self._begin_audit(audit, order.any_batches(epoch), order.length // 2)
+        self._rehearse(audit)
+
+    def _begin_audit(self, audit: Audit, batches: Sequence[Any], first: int) -> None:
+        """Takes the candidates from `first` on. It leaves out the last batch if it can, because that one may be short."""
+        if audit.number != self.audited.number or not audit.number:
+            division = self._setup.division
+            count = len(batches) - (len(batches) > division.accumulation)
+            candidates = [batches[(first + number) % count] for number in range(min(count, _SURVEYED_WINDOWS * division.accumulation))]
+            self.audited = Audited(audit.number, candidates, self.rule.multiple)
+
+    def _rehearse(self, audit: Audit) -> None:
+        for task in audit.tasks:
+            batches = self._audited_batches()
+            if iterations := [dataclasses.replace(one, updates=False) for one in self._reading_iterations(task, batches)]:
+                window = Window(0, 0, 0, iterations, None, rule=self.rule, audit=audit, task=task[0], audited_batches=len(batches))
+                self.audited.dry_runs.append(window)
+
+    def _reading_iterations(self, task: tuple[int, int, int], batches: Sequence[Any]) -> list[Iteration]:
+        """Returns the iterations of a task, in a step that has these batches. If the task does not fit, it answers with an empty sketch."""
+        (index, *span), audited, division = task, self._audited_batches(), self._setup.division
+        if audited and division.batch_size:  # A small audit must not shrink with a short window.
+            samples = max(map(len, audited)) if division.keeps_iterations else sum(map(len, audited))
+            front = min(samples, max(contrast.FRONT, 3 * division.least))
+            span = [max(position, min(position, front) * division.units // max(1, samples)) for position in span]
+        iterations = division.iterations(Assignment(0, "exact", [Part(0, *span)]), lambda _: audited, audited[0]) if audited else []
+        # All workers of a step must exchange equally often. And a short batch may be too small for two parts.
+        shapes = {(len(own), division.batch_size and len(set(map(len, own))) == 1) for own in (batches, audited)}
+        if len(shapes) > 1 or not any(one.weight for one in iterations):
+            self._backend.send_sketch(Sketch(self.audited.number, index))
+            return []
+        return self._filled(self._cut(iterations), len(batches))
+
+    def _audited_batches(self) -> Sequence[Any]:
+        audited, setup = self.audited, self._setup
+        if not audited.batches:
+            batches = audited.candidates
+            if audited.number and setup.reader and setup.division.batch_size:
+                traits = watchdog.load(setup.reader.survey, list(itertools.islice(itertools.chain(*batches), contrast.MAX_SAMPLES)))
+                may_have_pairs = not (isinstance(setup.order, Order) and setup.order.has_random_neighbours)
+                batches = contrast.arrange(batches, traits, math.lcm(2, audited.multiple) if may_have_pairs else 1, audited.number)
+            audited.batches = batches[: setup.division.accumulation]
+        return audited.batches
+
+    def _filled(self, iterations: list[Iteration], count: int) -> list[Iteration]:
+        """Dummies fill a window of a script's own loop. They come last, so a loop that picks its data by position fails the audit."""
+        if not self._setup.has_own_loop or self._setup.division.keeps_iterations:
+            return iterations
+        iterations = iterations + [Iteration(self._setup.division.shrink(iterations[0].indices), 0.0)] * (count - len(iterations))
+        return [dataclasses.replace(one, exchanges=number == len(iterations)) for number, one in enumerate(iterations, 1)]
+
+    def _next_of_audit(self) -> Window | None:
+        audited, self.has_had_window = self.audited, True
+        window = audited.waiting
+        if audited.dry_runs:
+            index = window.index if window else 0
+            return dataclasses.replace(audited.dry_runs[0], step=self.progress.step, epoch=self.epoch, index=index)
+        if window and window.assignment and window.assignment.exchange:
+            window.assignment.exchange.count_overhead(time.perf_counter() - audited.waits_since)
+        audited.waiting = None
+        return window
+
+    def end_dry_run(self) -> None:
+        del self.audited.dry_runs[:1]
+        self._rehearsed += 1

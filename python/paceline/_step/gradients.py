@@ -162,20 +162,7 @@ class GradientAverager:
         """Whether the script has changed gradients in place before their exchange."""
         return self.is_pending and not self.accumulator and _compat.count_writes(self._gradients()) > self._pending_writes
 
-    def scale_own(self, is_possible: bool) -> bool:
-        """Applies `factor` to gradients that the script has set by hand. Returns False if they need it, but cannot get it."""
-        gradients = [] if self.backward_passes or self.factor == 1 else self._gradients()
-        if self._has_had_backward or not is_possible:  # They may be older gradients.
-            return not gradients or not _norm(gradients)
-        for parameter in self._model.parameters if gradients else ():
-            parameter.grad = None if parameter.grad is None else parameter.grad.detach() * self.factor
-        return True
-
-    def apply_factors(self) -> None:
-        """From now on, multiplies what a backward pass adds to `.grad` by `factor`."""
-        for parameter in () if self._scales else self._model.parameters:
-            self._hook(parameter, functools.partial(_compat.before_accumulation, parameter), self._times_factor)
-        self._scales = True
+    # ---- one backward pass, in the order of the calls ----
 
     def begin(
         self,
@@ -202,6 +189,66 @@ class GradientAverager:
         self.deferred = self.backward_passes = 0
         self.is_pending, self.is_void, self._pending_writes = False, is_void, math.inf
 
+    @clock.overhead
+    def announce_loss(self, loss: torch.Tensor | None) -> None:
+        """A backward pass begins at this loss, or with None at something else. Nothing tells which of several scalers has scaled it."""
+        has_one_scale = sum(map(_compat.has_scaled, self._scalers)) <= 1
+        self.loss.running = Term(transfers.number(loss.detach()), self._fetch_scale()) if loss is not None and has_one_scale else None
+
+    def _before_gradient(self, parameter: torch.Tensor, _: torch.Tensor) -> None:
+        if self._route and 0 not in (norms := self._was_kept.setdefault(parameter, [])):
+            found = [] if parameter.grad is None else [parameter.grad.detach()]
+            would_wait = found and not found[0].is_cpu and not found[0].is_sparse
+            norms.append(transfers.number(_compat.total_norm(found)) if would_wait else _norm(found) if found else 0)
+
+    def _on_gradient(self, index: int, _: torch.Tensor) -> None:
+        if self._complete and not (self._overlaps and self._route) and not self.on_gradient:
+            return
+        with self._lock:
+            if not self._complete:
+                _compat.after_backward(self._on_backward_end)
+            self._complete.add(index)
+            if self.on_gradient and not (self.deferred or self.accumulator):
+                self.on_gradient(index)
+            if self._overlaps and self._route and self._route.overlaps and not (self.deferred or self.is_void or self.accumulator):
+                self._send_complete_buckets(index)
+
+    def _send_complete_buckets(self, index: int) -> None:
+        buckets = self._model.buckets
+        # Under reentrant checkpointing, a shared weight gets a second gradient after its first one has left.
+        self._needs_resend |= index >= buckets[self._unsent - 1].stop
+        while self._unsent > 1 and self._complete.issuperset(buckets[self._unsent - 1]):
+            self._load_bucket(sends=True)
+
+    @clock.overhead
+    def _on_backward_end(self) -> None:
+        self._complete.clear()
+        self.backward_passes += 1
+        self._has_had_backward = True
+        self.loss.end_pass(self.factor, self.weight if self.accumulator else 1.0)
+        if self.accumulator is None:
+            self.loss.end_batch(1.0)
+            self._end_batch()
+        elif (weight := self.accumulator.add(self.weight)) is not None:
+            self.loss.end_batch(weight)
+            self.weight = self._pending_weight = weight + (self._pending_weight if self.is_pending else 0)
+            for index in range(self._model.buffer_count, len(self._model.names)):
+                if self.on_gradient and not self.deferred:
+                    self.on_gradient(index)
+            self._end_batch()
+            self.accumulator.keep()
+
+    def _end_batch(self) -> None:
+        if self.on_backward:
+            self.on_backward(not self.deferred)
+        if self.deferred:
+            self.deferred -= 1
+            self.is_pending, self._pending_writes = self._route is not None, _compat.count_writes(self._gradients())
+        else:
+            self.average()
+            if not self._route:  # Clipping would hide how large the gradient was.
+                self.screen(is_scaled=True)
+
     def average(self) -> None:
         """Exchanges the gradients now. All workers of the step must do so equally often."""
         self.is_pending = False
@@ -210,65 +257,6 @@ class GradientAverager:
         if self._route and not self.is_void:
             with torch.set_grad_enabled(False):
                 self._receive(self._send())
-
-    def screen(self, is_scaled: bool) -> None:
-        """Shows the norm of the gradients to the run, which makes the step void if they look like garbage."""
-        if self._screen is None or self.is_void:
-            return
-        gradients = self._gradients()
-        writes = _compat.count_writes(gradients) + sum(map(id, gradients))
-        if not gradients or (writes == self._screened and not is_scaled):
-            return
-        self._screened = writes
-        # The guard measures all that travels. A sample shows what the script or a bad machine has done to its own gradients.
-        if (assignment := self._assignment) and (assignment.is_compared or assignment.mode in ("local", "whole")):
-            measured = sample_rows(gradients, assignment.step)
-        else:
-            measured = gradients
-        if assignment and assignment.is_compared:
-            self._compared.append(Norm(measured))
-            return
-        scale = self._fetch_scale() if is_scaled else 1.0
-        if self._screen(_norm(measured, scale)):
-            return
-        self.is_void = True
-        for gradient in gradients:  # The script may accumulate on top of them, and the replica may go to other workers.
-            gradient.detach().zero_()
-        self._model.reset_broken_statistics()
-
-    def report_norms(self) -> None:
-        """The device has the optimizer's work by now, so this wait does not leave it idle."""
-        while self._screen and self._compared:
-            self._screen(float(self._compared.pop()))
-
-    def has_overflow(self, optimizer: torch.optim.Optimizer) -> bool:
-        """Reads the last mean, in which clipping cannot hide the overflow."""
-        model, flat = self._model, self._route.flat if self._route else None
-        if not flat or math.isfinite(_norm(flat.views[model.buffer_count :])):
-            return False
-        own = {parameter for group in optimizer.param_groups for parameter in group["params"]}
-        return any(tensor in own and not view.isfinite().all() for tensor, view in zip(model.tensors(), flat.views))
-
-    def share_loss(self, loss: SupportsFloat) -> None:
-        """The next exchange averages this into `loss`. The caller skips no iteration, so the step needs no vote on that."""
-        self.vote = None
-        self.loss.replace(loss)
-
-    @clock.overhead
-    def announce_loss(self, loss: torch.Tensor | None) -> None:
-        """A backward pass begins at this loss, or with None at something else. Nothing tells which of several scalers has scaled it."""
-        has_one_scale = sum(map(_compat.has_scaled, self._scalers)) <= 1
-        self.loss.running = Term(transfers.number(loss.detach()), self._fetch_scale()) if loss is not None and has_one_scale else None
-
-    def mean_loss(self, loss: float) -> float:
-        """Returns the weighted mean of the workers' losses, at the cost of a whole exchange."""
-        if not self._route or self.is_void:
-            return loss
-        exchange, index = self._route.own, len(self._model.names)
-        exchange.vector.zero_()[index] = loss
-        exchange.ready(0, float(self._sent_weight))
-        self.is_void = exchange.await_mean() is None
-        return loss if self.is_void else float(exchange.vector[index])
 
     def _send(self) -> torch.Tensor | None:
         """Completes this worker's vector. Returns a copy of the buffers in it, if it has any."""
@@ -289,6 +277,14 @@ class GradientAverager:
         exchange.vote(vote._replace(needs_resend=self._needs_resend, certainty=self.ballot.certainty, seeds=self.ballot.seeds))
         exchange.ready(0, float(self._sent_weight))
         return own_buffers
+
+    @clock.overhead
+    def _load_bucket(self, sends: bool) -> None:
+        assert self._route
+        if self._unsent == len(self._model.buckets):
+            self._scale = self._fetch_scale()  # A worker that has just joined may have another scale.
+        self._unsent -= 1
+        self._route.load(self._model.buckets[self._unsent], self._sent_weight, self._scale, sends)
 
     def _receive(self, own_buffers: torch.Tensor | None, is_resent: bool = False) -> None:
         """Waits for the mean, and puts it into the gradients and buffers."""
@@ -362,89 +358,6 @@ class GradientAverager:
         exchange.vector.copy_(kept)
         return True
 
-    def _times_factor(self, gradient: torch.Tensor) -> torch.Tensor:
-        if self.factor == 0:  # A dummy may give NaN.
-            return torch.zeros_like(gradient)
-        return gradient if self.factor == 1 else gradient * self.factor
-
-    def _gradients(self) -> list[torch.Tensor]:
-        return [gradient for parameter in self._model.parameters if (gradient := parameter.grad) is not None]
-
-    def _hook(self, parameter: torch.Tensor, register: Callable[..., Any], hook: Callable[..., object]) -> None:
-        is_trained = parameter.requires_grad  # A GAN may have frozen one of its networks just now.
-        parameter.requires_grad_()
-        self.hooks.enter_context(register(hook))
-        parameter.requires_grad_(is_trained)
-
-    def _before_gradient(self, parameter: torch.Tensor, _: torch.Tensor) -> None:
-        if self._route and 0 not in (norms := self._was_kept.setdefault(parameter, [])):
-            found = [] if parameter.grad is None else [parameter.grad.detach()]
-            would_wait = found and not found[0].is_cpu and not found[0].is_sparse
-            norms.append(transfers.number(_compat.total_norm(found)) if would_wait else _norm(found) if found else 0)
-
-    def _on_gradient(self, index: int, _: torch.Tensor) -> None:
-        if self._complete and not (self._overlaps and self._route) and not self.on_gradient:
-            return
-        with self._lock:
-            if not self._complete:
-                _compat.after_backward(self._on_backward_end)
-            self._complete.add(index)
-            if self.on_gradient and not (self.deferred or self.accumulator):
-                self.on_gradient(index)
-            if self._overlaps and self._route and self._route.overlaps and not (self.deferred or self.is_void or self.accumulator):
-                self._send_complete_buckets(index)
-
-    def _send_complete_buckets(self, index: int) -> None:
-        buckets = self._model.buckets
-        # Under reentrant checkpointing, a shared weight gets a second gradient after its first one has left.
-        self._needs_resend |= index >= buckets[self._unsent - 1].stop
-        while self._unsent > 1 and self._complete.issuperset(buckets[self._unsent - 1]):
-            self._load_bucket(sends=True)
-
-    @clock.overhead
-    def _on_backward_end(self) -> None:
-        self._complete.clear()
-        self.backward_passes += 1
-        self._has_had_backward = True
-        self.loss.end_pass(self.factor, self.weight if self.accumulator else 1.0)
-        if self.accumulator is None:
-            self.loss.end_batch(1.0)
-            self._end_batch()
-        elif (weight := self.accumulator.add(self.weight)) is not None:
-            self.loss.end_batch(weight)
-            self.weight = self._pending_weight = weight + (self._pending_weight if self.is_pending else 0)
-            for index in range(self._model.buffer_count, len(self._model.names)):
-                if self.on_gradient and not self.deferred:
-                    self.on_gradient(index)
-            self._end_batch()
-            self.accumulator.keep()
-
-    def _end_batch(self) -> None:
-        if self.on_backward:
-            self.on_backward(not self.deferred)
-        if self.deferred:
-            self.deferred -= 1
-            self.is_pending, self._pending_writes = self._route is not None, _compat.count_writes(self._gradients())
-        else:
-            self.average()
-            if not self._route:  # Clipping would hide how large the gradient was.
-                self.screen(is_scaled=True)
-
-    @clock.overhead
-    def _load_bucket(self, sends: bool) -> None:
-        assert self._route
-        if self._unsent == len(self._model.buckets):
-            self._scale = self._fetch_scale()  # A worker that has just joined may have another scale.
-        self._unsent -= 1
-        self._route.load(self._model.buckets[self._unsent], self._sent_weight, self._scale, sends)
-
-    def loss_scale(self) -> float:
-        return float(self._fetch_scale())
-
-    def _fetch_scale(self) -> SupportsFloat:
-        used = list(filter(_compat.has_scaled, self._scalers))
-        return transfers.number(_compat.loss_scale(used[0])) if len(used) == 1 else 1.0
-
     def _target(self, flat: FlatView, index: int, has_mean: bool) -> torch.Tensor | None:
         """Returns the dense gradient that gets the mean. It sets other gradients by itself."""
         parameter = self._model.parameters[index - self._model.buffer_count]
@@ -467,3 +380,96 @@ class GradientAverager:
         torch.where(is_same, own, mean, out=mean)
         spans = zip(buffers, offsets, offsets[1:])
         return [None if tensor.dtype == torch.float64 and is_same[begin:end].all() else tensor for tensor, begin, end in spans]
+
+    # ---- checks before the update ----
+
+    def screen(self, is_scaled: bool) -> None:
+        """Shows the norm of the gradients to the run, which makes the step void if they look like garbage."""
+        if self._screen is None or self.is_void:
+            return
+        gradients = self._gradients()
+        writes = _compat.count_writes(gradients) + sum(map(id, gradients))
+        if not gradients or (writes == self._screened and not is_scaled):
+            return
+        self._screened = writes
+        # The guard measures all that travels. A sample shows what the script or a bad machine has done to its own gradients.
+        if (assignment := self._assignment) and (assignment.is_compared or assignment.mode in ("local", "whole")):
+            measured = sample_rows(gradients, assignment.step)
+        else:
+            measured = gradients
+        if assignment and assignment.is_compared:
+            self._compared.append(Norm(measured))
+            return
+        scale = self._fetch_scale() if is_scaled else 1.0
+        if self._screen(_norm(measured, scale)):
+            return
+        self.is_void = True
+        for gradient in gradients:  # The script may accumulate on top of them, and the replica may go to other workers.
+            gradient.detach().zero_()
+        self._model.reset_broken_statistics()
+
+    def report_norms(self) -> None:
+        """The device has the optimizer's work by now, so this wait does not leave it idle."""
+        while self._screen and self._compared:
+            self._screen(float(self._compared.pop()))
+
+    def has_overflow(self, optimizer: torch.optim.Optimizer) -> bool:
+        """Reads the last mean, in which clipping cannot hide the overflow."""
+        model, flat = self._model, self._route.flat if self._route else None
+        if not flat or math.isfinite(_norm(flat.views[model.buffer_count :])):
+            return False
+        own = {parameter for group in optimizer.param_groups for parameter in group["params"]}
+        return any(tensor in own and not view.isfinite().all() for tensor, view in zip(model.tensors(), flat.views))
+
+    # ---- factors, losses and hooks ----
+
+    def scale_own(self, is_possible: bool) -> bool:
+        """Applies `factor` to gradients that the script has set by hand. Returns False if they need it, but cannot get it."""
+        gradients = [] if self.backward_passes or self.factor == 1 else self._gradients()
+        if self._has_had_backward or not is_possible:  # They may be older gradients.
+            return not gradients or not _norm(gradients)
+        for parameter in self._model.parameters if gradients else ():
+            parameter.grad = None if parameter.grad is None else parameter.grad.detach() * self.factor
+        return True
+
+    def apply_factors(self) -> None:
+        """From now on, multiplies what a backward pass adds to `.grad` by `factor`."""
+        for parameter in () if self._scales else self._model.parameters:
+            self._hook(parameter, functools.partial(_compat.before_accumulation, parameter), self._times_factor)
+        self._scales = True
+
+    def share_loss(self, loss: SupportsFloat) -> None:
+        """The next exchange averages this into `loss`. The caller skips no iteration, so the step needs no vote on that."""
+        self.vote = None
+        self.loss.replace(loss)
+
+    def mean_loss(self, loss: float) -> float:
+        """Returns the weighted mean of the workers' losses, at the cost of a whole exchange."""
+        if not self._route or self.is_void:
+            return loss
+        exchange, index = self._route.own, len(self._model.names)
+        exchange.vector.zero_()[index] = loss
+        exchange.ready(0, float(self._sent_weight))
+        self.is_void = exchange.await_mean() is None
+        return loss if self.is_void else float(exchange.vector[index])
+
+    def _times_factor(self, gradient: torch.Tensor) -> torch.Tensor:
+        if self.factor == 0:  # A dummy may give NaN.
+            return torch.zeros_like(gradient)
+        return gradient if self.factor == 1 else gradient * self.factor
+
+    def _gradients(self) -> list[torch.Tensor]:
+        return [gradient for parameter in self._model.parameters if (gradient := parameter.grad) is not None]
+
+    def _hook(self, parameter: torch.Tensor, register: Callable[..., Any], hook: Callable[..., object]) -> None:
+        is_trained = parameter.requires_grad  # A GAN may have frozen one of its networks just now.
+        parameter.requires_grad_()
+        self.hooks.enter_context(register(hook))
+        parameter.requires_grad_(is_trained)
+
+    def loss_scale(self) -> float:
+        return float(self._fetch_scale())
+
+    def _fetch_scale(self) -> SupportsFloat:
+        used = list(filter(_compat.has_scaled, self._scalers))
+        return transfers.number(_compat.loss_scale(used[0])) if len(used) == 1 else 1.0

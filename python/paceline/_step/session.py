@@ -171,67 +171,17 @@ class Session:
             self.configure(lacks_checkpoint=True)
         return skips
 
-    # ---- where the run is ----
+    def _check_not_joined(self) -> None:
+        if self.has_joined:
+            raise InvalidArgument("the training has begun already", "set up its models, optimizers and data before the first batch")
 
-    @property
-    def has_joined(self) -> bool:
-        return self.phase is not None
-
-    @property
-    def progress(self) -> Progress:
-        return self.cursor.progress
-
-    @property
-    def window(self) -> Window | None:
-        return self.step.window if self.step else None
-
-    @property
-    def moment(self) -> saving.Moment:
-        """The script's position, for `paceline.save`."""
-        epoch = self.setup.phase.training * ENDLESS + self.cursor.epoch
-        if self.window:
-            return saving.Moment(epoch, self.window.step)
-        return saving.Moment(epoch, self.progress.step if self.cursor.is_in_epoch else saving.AFTER_LOOP)
-
-    @property
-    def has_trained(self) -> bool:
-        return self.step is not None and self.step.has_trained
-
-    @property
-    def backend(self) -> Backend:
-        return self._join().backend
-
-    @property
-    def replica(self) -> Replica:
-        return self._join().replica
-
-    @property
-    def gradients(self) -> GradientAverager:
-        return self._join().gradients
-
-    @property
-    def losses(self) -> LossWeigher:
-        return self._join().losses
-
-    # ---- the loop ----
+    # ---- one step, in the order of the calls ----
 
     def begin_epoch(self, epoch: int | None = None) -> None:
         """The script begins a loop over its data: by default the next one. The schedulers make up for epochs that it leaves out."""
         self.leave_epoch()
         self.cursor.begin_epoch(self.cursor.epoch + 1 if epoch is None else epoch)
         saving.show(self.moment.epoch, -1)
-
-    @clock.overhead
-    def await_window(self) -> bool:
-        """Waits until `next_window` would return at once, and says whether the run has a step for this worker.
-
-        It does not read from a stream, so the script can still call `set_epoch`.
-        """
-        self._join()
-        if self._paused:
-            return True
-        self._follow_growth()
-        return self.cursor.await_window()
 
     @clock.overhead
     def next_window(self, or_dummy: bool = False) -> Window | None:
@@ -257,16 +207,69 @@ class Session:
             return self._probe_schedulers(step) or window
         return self._end_loop(last, or_dummy)
 
-    def dummy_window(self, iterations: int = 0) -> Window:
-        """Begins a window that changes neither the model, nor an optimizer, nor a scheduler. By default it is as long as a real one.
+    def _join(self) -> OpenPhase:
+        if self.phase:
+            return self.phase
+        clock.begin_training(self.settings.agent)
+        if not self.setup.has_all_components:
+            self.components.complete()
+        self.configure(search=json.dumps(self.search, default=str))
+        self.setup = self._membership.describe(self.setup, self.components, self.progress.epoch)
+        self._gate.guard_optimizers()
+        replica = self._make_replica()
+        backend = self._membership.join(self.setup, replica)
+        for scaler in replica.scalers:
+            self._gate.guard_scaler(scaler)
+        earlier = self.counters if self.setup.phase.training else None
+        self.counters = CounterWatch(self.setup, backend, replica, self.cursor, earlier)
+        self.phase = OpenPhase(self.setup, backend, replica, self.cursor, self.counters)
+        return self.phase
 
-        If the script has not begun to train the open window, `next_window` returns that one again.
-        """
-        self._join()
-        if self.step and (self.step.window.assignment or self.step.window.is_dry_run) and not self.step.has_trained:
-            self._pause(self.step, self.step.window)
-        self.end_window()
-        return self._open(self._join().new_step(self.cursor.dummy_window(iterations)))
+    def _make_replica(self) -> Replica:
+        components = self.components
+        model = FlatModel(components.models, components.optimizers)
+        setup = self.setup = self.setup.with_model(model, components.optimizers)
+        self.progress.lacks_checkpoint = setup.lacks_checkpoint
+        self.progress.run_start -= setup.phase.first_step
+        return Replica(
+            model,
+            components.optimizers,
+            [self._gate.guard_scheduler(scheduler) for scheduler in components.schedulers],
+            components.scalers,
+            setup.order,
+            self.progress,
+            setup.after_refresh,
+            components.averages,
+            list(components.wrappers.values()),
+        )
+
+    def _follow_growth(self) -> None:
+        """Begins a phase if further parameters train. The training goes on, and no parameter stops travelling."""
+        replica, components, progress, old = self.replica, self.components, self.progress, self.replica.model
+        if not old.has_grown():
+            return
+        self.cursor.flush()
+        self._join().close()
+        for parameter in () if self.has_committed else old.added:  # The step that was undone did not know them.
+            parameter.grad = None
+        components.add_newer()
+        self._gate.guard_optimizers()
+        replica.schedules += map(self._gate.guard_scheduler, components.schedulers[len(replica.schedules) :])
+        replica.set_model(FlatModel(components.models, components.optimizers, trained={*old.parameters, *old.added}))
+        replica.mark_trained()
+        growth, step = self.setup.phase.growth + len(old.added), progress.step - progress.run_start
+        phase = self.setup.phase._replace(growth=growth, step=step, epoch=progress.epoch)
+        self.setup = dataclasses.replace(self.setup, phase=phase).with_model(replica.model, components.optimizers)
+        self.phase = OpenPhase(self.setup, self._membership.enroll(self.setup, replica), replica, self.cursor, self.counters)
+
+    def _open(self, step: Step) -> Window:
+        self.step = step
+        self.cursor.enter_loop()
+        step.begin_window()
+        for watcher in self._watchers:
+            watcher.begin_window(step)
+        saving.show(*self.moment)
+        return step.window
 
     @clock.overhead
     def read(self, one: Iteration) -> Any:
@@ -278,6 +281,12 @@ class Session:
         if self.window and self.window.is_reading and not self.window.is_calibration:
             return watchdog.load(self._join().auditor.read, one)
         return watchdog.load(self.setup.reader.read, one.indices, (later.indices for later in self._iterations_after(one)))
+
+    def _iterations_after(self, one: Iteration) -> Iterator[Iteration]:
+        """Returns the iterations that will probably follow an iteration of the open window, to the end of the epoch."""
+        window = self._paused.window if self._paused and (one.updates or one.weight) else self.window
+        assert window
+        return self.cursor.iterations_after(window, one)
 
     @clock.overhead
     def begin_iteration(self, one: Iteration) -> Step:
@@ -296,13 +305,6 @@ class Session:
         if self.step:
             self.step.weigh(weight)
 
-    def follow_windows(self) -> None:
-        """The script asks whether its window ends. A loop that asks only in the last iteration knows the answer from its own count."""
-        if self.step and not self.step.ends_window:
-            if self.cursor.pads_windows:
-                self.step.drop_padding()
-            self.cursor.follows_windows = True
-
     @clock.overhead
     def should_step(self) -> bool:
         """Says whether this iteration ends a window, and its update counts. After a window it answers for that window."""
@@ -310,6 +312,13 @@ class Session:
             self.follow_windows()
             self.counters.on_should_step()
         return self.step.should_step() if self.step and (self.setup.order or self.has_trained) else self.has_committed
+
+    def follow_windows(self) -> None:
+        """The script asks whether its window ends. A loop that asks only in the last iteration knows the answer from its own count."""
+        if self.step and not self.step.ends_window:
+            if self.cursor.pads_windows:
+                self.step.drop_padding()
+            self.cursor.follows_windows = True
 
     @clock.overhead
     def end_window(self) -> None:
@@ -327,6 +336,66 @@ class Session:
                 self._pause(step, self.cursor.partition(step.window, step.window.partition + 1))
             elif step.needs_whole_repeat:
                 self._paused = self._join().new_step(self.cursor.whole_repeat(step.window))
+
+    # ---- waits and dummy windows ----
+
+    @clock.overhead
+    def await_window(self) -> bool:
+        """Waits until `next_window` would return at once, and says whether the run has a step for this worker.
+
+        It does not read from a stream, so the script can still call `set_epoch`.
+        """
+        self._join()
+        if self._paused:
+            return True
+        self._follow_growth()
+        return self.cursor.await_window()
+
+    def dummy_window(self, iterations: int = 0) -> Window:
+        """Begins a window that changes neither the model, nor an optimizer, nor a scheduler. By default it is as long as a real one.
+
+        If the script has not begun to train the open window, `next_window` returns that one again.
+        """
+        self._join()
+        if self.step and (self.step.window.assignment or self.step.window.is_dry_run) and not self.step.has_trained:
+            self._pause(self.step, self.step.window)
+        self.end_window()
+        return self._open(self._join().new_step(self.cursor.dummy_window(iterations)))
+
+    def _probe_schedulers(self, step: Step) -> Window | None:
+        """Under a policy no replica brings the learning rate. Returns a dummy window that comes before the step, if that finds the rate."""
+        setup, schedules = self.setup, self.replica.schedules
+        if not (self.settings.policy and setup.checked_batch and any(schedule.may_lag for schedule in schedules)):
+            return None
+        if not setup.order:
+            text = "a worker that has joined or resumed has made its first step with the scheduler's first rate"
+            self.backend.report(Effect.DIFFERENCE, "first_rate", text)
+            return None
+        for schedule in schedules:
+            schedule.begin_probe()
+        self._pause(step, step.window)
+        return self._open(self._join().new_step(dataclasses.replace(self.cursor.dummy_window(), is_probe=True)))
+
+    def _pause(self, step: Step, following: Window) -> None:
+        for watcher in self._watchers:
+            watcher.end_iteration(step)
+            watcher.pause_window(step)
+        step.pause(following)
+        self._paused, self.step = step, None
+
+    # ---- the end of an epoch and of the script ----
+
+    def _end_loop(self, last: Step | None, or_dummy: bool) -> Window | None:
+        if last and last.is_aborted and last.window.step == self.progress.step and not (self.cursor.is_behind or self.cursor.is_done):
+            report_disagreement(self.backend, "only some workers have left their loop, and that has ended the epoch for all")
+        if or_dummy and not self.cursor.has_had_window:
+            return self.dummy_window()
+        self.cursor.end_loop()
+        for watcher in self._watchers:
+            watcher.end_loop()
+        self.recorder.flush()
+        saving.show(*self.moment)
+        return None
 
     @clock.overhead
     def leave_epoch(self) -> None:
@@ -396,120 +465,51 @@ class Session:
         self.replica.decisions = record
         self.backend.share_decisions()
 
-    # ---- private: joining the run ----
+    # ---- where the run is ----
 
-    def _check_not_joined(self) -> None:
-        if self.has_joined:
-            raise InvalidArgument("the training has begun already", "set up its models, optimizers and data before the first batch")
+    @property
+    def has_joined(self) -> bool:
+        return self.phase is not None
 
-    def _join(self) -> OpenPhase:
-        if self.phase:
-            return self.phase
-        clock.begin_training(self.settings.agent)
-        if not self.setup.has_all_components:
-            self.components.complete()
-        self.configure(search=json.dumps(self.search, default=str))
-        self.setup = self._membership.describe(self.setup, self.components, self.progress.epoch)
-        self._gate.guard_optimizers()
-        replica = self._make_replica()
-        backend = self._membership.join(self.setup, replica)
-        for scaler in replica.scalers:
-            self._gate.guard_scaler(scaler)
-        earlier = self.counters if self.setup.phase.training else None
-        self.counters = CounterWatch(self.setup, backend, replica, self.cursor, earlier)
-        self.phase = OpenPhase(self.setup, backend, replica, self.cursor, self.counters)
-        return self.phase
+    @property
+    def progress(self) -> Progress:
+        return self.cursor.progress
 
-    def _make_replica(self) -> Replica:
-        components = self.components
-        model = FlatModel(components.models, components.optimizers)
-        setup = self.setup = self.setup.with_model(model, components.optimizers)
-        self.progress.lacks_checkpoint = setup.lacks_checkpoint
-        self.progress.run_start -= setup.phase.first_step
-        return Replica(
-            model,
-            components.optimizers,
-            [self._gate.guard_scheduler(scheduler) for scheduler in components.schedulers],
-            components.scalers,
-            setup.order,
-            self.progress,
-            setup.after_refresh,
-            components.averages,
-            list(components.wrappers.values()),
-        )
+    @property
+    def window(self) -> Window | None:
+        return self.step.window if self.step else None
 
-    def _follow_growth(self) -> None:
-        """Begins a phase if further parameters train. The training goes on, and no parameter stops travelling."""
-        replica, components, progress, old = self.replica, self.components, self.progress, self.replica.model
-        if not old.has_grown():
-            return
-        self.cursor.flush()
-        self._join().close()
-        for parameter in () if self.has_committed else old.added:  # The step that was undone did not know them.
-            parameter.grad = None
-        components.add_newer()
-        self._gate.guard_optimizers()
-        replica.schedules += map(self._gate.guard_scheduler, components.schedulers[len(replica.schedules) :])
-        replica.set_model(FlatModel(components.models, components.optimizers, trained={*old.parameters, *old.added}))
-        replica.mark_trained()
-        growth, step = self.setup.phase.growth + len(old.added), progress.step - progress.run_start
-        phase = self.setup.phase._replace(growth=growth, step=step, epoch=progress.epoch)
-        self.setup = dataclasses.replace(self.setup, phase=phase).with_model(replica.model, components.optimizers)
-        self.phase = OpenPhase(self.setup, self._membership.enroll(self.setup, replica), replica, self.cursor, self.counters)
+    @property
+    def moment(self) -> saving.Moment:
+        """The script's position, for `paceline.save`."""
+        epoch = self.setup.phase.training * ENDLESS + self.cursor.epoch
+        if self.window:
+            return saving.Moment(epoch, self.window.step)
+        return saving.Moment(epoch, self.progress.step if self.cursor.is_in_epoch else saving.AFTER_LOOP)
 
-    # ---- private: the loop ----
+    @property
+    def has_trained(self) -> bool:
+        return self.step is not None and self.step.has_trained
+
+    @property
+    def backend(self) -> Backend:
+        return self._join().backend
+
+    @property
+    def replica(self) -> Replica:
+        return self._join().replica
+
+    @property
+    def gradients(self) -> GradientAverager:
+        return self._join().gradients
+
+    @property
+    def losses(self) -> LossWeigher:
+        return self._join().losses
 
     @property
     def _watchers(self) -> list[Watcher]:
         return [*self.phase.watchers, self.loss_report, self.scheduler_watch] if self.phase else []
-
-    def _open(self, step: Step) -> Window:
-        self.step = step
-        self.cursor.enter_loop()
-        step.begin_window()
-        for watcher in self._watchers:
-            watcher.begin_window(step)
-        saving.show(*self.moment)
-        return step.window
-
-    def _probe_schedulers(self, step: Step) -> Window | None:
-        """Under a policy no replica brings the learning rate. Returns a dummy window that comes before the step, if that finds the rate."""
-        setup, schedules = self.setup, self.replica.schedules
-        if not (self.settings.policy and setup.checked_batch and any(schedule.may_lag for schedule in schedules)):
-            return None
-        if not setup.order:
-            text = "a worker that has joined or resumed has made its first step with the scheduler's first rate"
-            self.backend.report(Effect.DIFFERENCE, "first_rate", text)
-            return None
-        for schedule in schedules:
-            schedule.begin_probe()
-        self._pause(step, step.window)
-        return self._open(self._join().new_step(dataclasses.replace(self.cursor.dummy_window(), is_probe=True)))
-
-    def _pause(self, step: Step, following: Window) -> None:
-        for watcher in self._watchers:
-            watcher.end_iteration(step)
-            watcher.pause_window(step)
-        step.pause(following)
-        self._paused, self.step = step, None
-
-    def _end_loop(self, last: Step | None, or_dummy: bool) -> Window | None:
-        if last and last.is_aborted and last.window.step == self.progress.step and not (self.cursor.is_behind or self.cursor.is_done):
-            report_disagreement(self.backend, "only some workers have left their loop, and that has ended the epoch for all")
-        if or_dummy and not self.cursor.has_had_window:
-            return self.dummy_window()
-        self.cursor.end_loop()
-        for watcher in self._watchers:
-            watcher.end_loop()
-        self.recorder.flush()
-        saving.show(*self.moment)
-        return None
-
-    def _iterations_after(self, one: Iteration) -> Iterator[Iteration]:
-        """Returns the iterations that will probably follow an iteration of the open window, to the end of the epoch."""
-        window = self._paused.window if self._paused and (one.updates or one.weight) else self.window
-        assert window
-        return self.cursor.iterations_after(window, one)
 
 
 @functools.cache

@@ -106,6 +106,8 @@ class Step:
         one = self._iteration
         return one is None or (one is self.window.iterations[-1] if self._setup.order else one.exchanges)
 
+    # ---- the window and its iterations begin ----
+
     def begin_window(self) -> None:
         window = self.window
         self.has_updated, self._iteration = False, None
@@ -126,21 +128,6 @@ class Step:
         """An abort goes back to this moment. A script may look at its first batch, and set things up, before it trains."""
         if not self._is_pinned and not self._code:
             self._roll_back = Savepoint(self._replica.model).roll_back
-
-    def pin(self) -> None:
-        """The step can no longer abort. All workers must pin before the same exchange."""
-        if not self._is_pinned:
-            self._is_pinned, self._vote.can_repeat = True, False
-            self._backend.pin_step()
-
-    def hold_until_last_iteration(self) -> Window:
-        """Treats the window's batches as cut iterations, so that the script may step and zero its gradients after each one."""
-        iterations = [
-            dataclasses.replace(iteration, updates=iteration is self.window.iterations[-1], ends_batch=True)
-            for iteration in self.window.iterations
-        ]
-        self.window = dataclasses.replace(self.window, iterations=iterations)
-        return self.window
 
     def begin_iteration(self, one: Iteration) -> None:
         if self._setup.order and one is not self._iteration:  # A script may look at its first batch before it trains.
@@ -167,107 +154,20 @@ class Step:
         if one.seed is not None:
             seed_all(one.seed)
 
-    def weigh(self, weight: float | torch.Tensor) -> None:
-        if self._iteration and not self.is_sum:
-            self._gradients.weight = weight if self._iteration.weight else 0.0
-            self._is_weighed = True
-
-    def accumulate(self, one: Iteration) -> None:
-        """Makes this worker's gradient as large as that of the whole step. Each exchange has the weight of all its iterations."""
-        self._gradients.factor *= self.window.accumulation(self._setup) * self.window.scale(one)
-        self._gradients.weight = self.window.weight
-
-    def drop_padding(self) -> None:
-        """Leaves out the dummies between this iteration and the window's last one. An audit needs them, so that all loops count alike."""
-        if self.window.audit.number:
-            return
-        iterations = self.window.iterations
-        first = next(number for number, one in enumerate(iterations, 1) if one is self._iteration)
-        iterations[first:-1] = [one for one in iterations[first:-1] if one.weight]
-
-    def should_step(self) -> bool:
-        """Says whether an update would count now. A script that leaves out a held update has done as well as one that calls it."""
-        if not self.may_commit and not self.has_stepped and (self.ends_window or not self.allows_update):
-            self.count_update(self.allows_update)
-        return self.ends_window and (self.may_commit or self.window.is_dry_run or self.window.is_probe)  # These stand for steps.
-
-    def defer_exchange(self, backward_passes: int) -> None:
-        """Lets the next `backward_passes` only accumulate their gradients."""
-        self._gradients.deferred = backward_passes
-
-    def require_exchange(self) -> None:
-        """Makes the step exchange its gradients even if the script skips the backward pass."""
-        self._gradients.is_pending = True
-
-    def may_update(self, optimizer: Optimizer) -> bool:
-        """Completes the gradients, and says whether the optimizer applies them."""
-        if self.window.assignment:
-            self._complete_gradients()
-        if not self.may_commit:
-            return False
-        self._replica.progress.is_aligned = self._iteration is None or self._iteration is self.window.iterations[-1]
-        return self._has_gradient and not self._gradients.is_void and self._hand_over(optimizer)
-
-    def rate_factor(self, optimizer: Optimizer) -> float:
-        assignment = self.window.assignment
-        if assignment and assignment.mode == "whole":
-            return updates.whole_rate_factor(optimizer, assignment.share)
-        if assignment is None or assignment.mode != "local":
-            return 1.0
-        positions = sum(part.end - part.begin for part in assignment.parts)
-        return updates.local_rate_factor(optimizer, min(1.0, max(1, positions) / self._setup.division.units))
-
-    def count_update(self, was_allowed: bool) -> None:
-        progress, counts = self._replica.progress, was_allowed and self.counts
-        self.has_stepped = True
-        self._held_updates += not was_allowed
-        if not (counts and self.has_updated):
-            progress.updates += counts
-            for schedule in self._replica.schedules:
-                schedule.note_update(counts)
-        progress.calls += counts
-        self.has_updated |= was_allowed or self.window.assignment is None
-
-    def count_scaler_update(self) -> None:
-        self.has_stepped, self.is_call_dropped = True, False  # After an overflow the scaler does not call the optimizer.
-
-    def end_window(self, record: Callable[[Step, bool], None]) -> None:
-        """Completes the window's exchange. After the last window the step commits or aborts. `record` learns whether it is void."""
-        window, gradients = self.window, self._gradients
-        if self._vote.can_repeat and self.ends_window and self._vote.skips(gradients.backward_passes):
-            gradients.is_pending = True  # The other workers must learn of the skip, also if it concerns only a dummy.
-            if not gradients.backward_passes and not window.is_whole_repeat:
-                gradients.weight = 1.0
-        if gradients.is_pending:
-            gradients.average()
-        gradients.report_norms()
-        self.has_skipped = gradients.vote is not None and self._vote.has_skipped(gradients.backward_passes)
-        is_void = gradients.is_void or (self._code is not None and not self._code.end_window(self.has_updated))
-        self._iteration, self._was_void = None, None if window.is_partial else is_void
-        if not self.may_commit or not self._has_gradient:
-            self._roll_back()
-        if self.counts:
-            self._move_position(is_void)
-        record(self, is_void)
-        if window.assignment and not window.is_partial:
-            self._tell_run()
-        gradients.begin(None)
-
-    def pause(self, following: Window) -> None:
-        """Gives way to a dummy, or to the end of the loop. `begin_window` goes on with `following`."""
-        if following is self.window and (self._code or not self._has_gradient):
-            self._roll_back()
-        self.window = following
-        self._gradients.begin(None)
-
-    def samples_at_once(self) -> int:
-        """Returns the size of the largest iteration, or 0 if an iteration cannot be divided."""
-        if self.has_updated or not self._setup.division.batch_size:
-            return 0
-        if self._setup.order:
-            return max(len(iteration.indices) for iteration in self.window.iterations)
-        samples = round(self.window.weight * self._setup.division.batch_size)
-        return min(samples, self._setup.cutter.limit or samples)
+    def _begin_cut_iteration(self, one: Iteration) -> None:
+        setup, replica = self._setup, self._replica
+        gradients, accumulation, count = self._gradients, setup.cutter.accumulation, len(self.window.iterations)
+        if one is self.window.iterations[0] or gradients.accumulator is None:
+            gradients.accumulator, self._held_updates = Accumulator(replica.model.parameters, gradients.loss_scale), 0
+        gradients.accumulator.begin(one)
+        if one.updates and count > accumulation:
+            has_few_updates = self._held_updates < count // accumulation - 1
+            is_missing = has_few_updates and gradients.backward_passes >= count - 1 and not replica.scales_loss
+            if is_missing or replica.progress.period > 1 or (self._held_updates and not gradients.backward_passes):
+                raise InvalidArgument(
+                    "this worker computes its part in several iterations, which needs backward() and optimizer.step() in each step",
+                    f"{advice.accumulation()} if the script accumulates gradients",
+                )
 
     def _note_slicing(self, is_sliced: bool) -> None:
         rule, progress = self.window.rule, self._replica.progress
@@ -278,6 +178,23 @@ class Step:
         elif is_sliced and progress.has_refused_slices:
             text = "slicing has changed the gradient earlier in the training, though not for the samples of a later audit"
             self._backend.report(Effect.UNCHECKED, "unconfirmed", text)
+
+    # ---- the script calls its optimizer ----
+
+    def should_step(self) -> bool:
+        """Says whether an update would count now. A script that leaves out a held update has done as well as one that calls it."""
+        if not self.may_commit and not self.has_stepped and (self.ends_window or not self.allows_update):
+            self.count_update(self.allows_update)
+        return self.ends_window and (self.may_commit or self.window.is_dry_run or self.window.is_probe)  # These stand for steps.
+
+    def may_update(self, optimizer: Optimizer) -> bool:
+        """Completes the gradients, and says whether the optimizer applies them."""
+        if self.window.assignment:
+            self._complete_gradients()
+        if not self.may_commit:
+            return False
+        self._replica.progress.is_aligned = self._iteration is None or self._iteration is self.window.iterations[-1]
+        return self._has_gradient and not self._gradients.is_void and self._hand_over(optimizer)
 
     def _complete_gradients(self) -> None:
         """Exchanges what no backward pass has exchanged. A script may set its gradients by hand."""
@@ -303,6 +220,16 @@ class Step:
             return True
         return False
 
+    def _pushed_weight(self) -> float:
+        """One weight must serve all iterations of a push. A code fixes the weights in advance, so it gets the share of the samples."""
+        setup, division = self._setup, self._setup.division
+        if not setup.settings.code and not (division.keeps_iterations and division.accumulation > 1):
+            return self._gradients.weight
+        if self._is_weighed and setup.checked_batch and not setup.settings.code:
+            text = "the run has weighted the slices of a step's batches by samples, and not by tokens. Leave out --sync"
+            self._backend.report(Effect.DIFFERENCE, "sliced_loss", text)
+        return self.window.weight / (self.window.accumulation(setup) if setup.order else 1)
+
     def _skip_like_scaler(self, optimizer: Optimizer) -> None:
         """Another worker's GradScaler skips this update. It still calls a fused optimizer, and that call pins the step."""
         self.is_call_dropped = not _compat.skips_overflow_itself(optimizer)
@@ -314,15 +241,58 @@ class Step:
             self._gradients.screen(is_scaled=False)
         return not self._gradients.is_void
 
-    def _pushed_weight(self) -> float:
-        """One weight must serve all iterations of a push. A code fixes the weights in advance, so it gets the share of the samples."""
-        setup, division = self._setup, self._setup.division
-        if not setup.settings.code and not (division.keeps_iterations and division.accumulation > 1):
-            return self._gradients.weight
-        if self._is_weighed and setup.checked_batch and not setup.settings.code:
-            text = "the run has weighted the slices of a step's batches by samples, and not by tokens. Leave out --sync"
-            self._backend.report(Effect.DIFFERENCE, "sliced_loss", text)
-        return self.window.weight / (self.window.accumulation(setup) if setup.order else 1)
+    def pin(self) -> None:
+        """The step can no longer abort. All workers must pin before the same exchange."""
+        if not self._is_pinned:
+            self._is_pinned, self._vote.can_repeat = True, False
+            self._backend.pin_step()
+
+    def rate_factor(self, optimizer: Optimizer) -> float:
+        assignment = self.window.assignment
+        if assignment and assignment.mode == "whole":
+            return updates.whole_rate_factor(optimizer, assignment.share)
+        if assignment is None or assignment.mode != "local":
+            return 1.0
+        positions = sum(part.end - part.begin for part in assignment.parts)
+        return updates.local_rate_factor(optimizer, min(1.0, max(1, positions) / self._setup.division.units))
+
+    def count_update(self, was_allowed: bool) -> None:
+        progress, counts = self._replica.progress, was_allowed and self.counts
+        self.has_stepped = True
+        self._held_updates += not was_allowed
+        if not (counts and self.has_updated):
+            progress.updates += counts
+            for schedule in self._replica.schedules:
+                schedule.note_update(counts)
+        progress.calls += counts
+        self.has_updated |= was_allowed or self.window.assignment is None
+
+    def count_scaler_update(self) -> None:
+        self.has_stepped, self.is_call_dropped = True, False  # After an overflow the scaler does not call the optimizer.
+
+    # ---- the window ends ----
+
+    def end_window(self, record: Callable[[Step, bool], None]) -> None:
+        """Completes the window's exchange. After the last window the step commits or aborts. `record` learns whether it is void."""
+        window, gradients = self.window, self._gradients
+        if self._vote.can_repeat and self.ends_window and self._vote.skips(gradients.backward_passes):
+            gradients.is_pending = True  # The other workers must learn of the skip, also if it concerns only a dummy.
+            if not gradients.backward_passes and not window.is_whole_repeat:
+                gradients.weight = 1.0
+        if gradients.is_pending:
+            gradients.average()
+        gradients.report_norms()
+        self.has_skipped = gradients.vote is not None and self._vote.has_skipped(gradients.backward_passes)
+        is_void = gradients.is_void or (self._code is not None and not self._code.end_window(self.has_updated))
+        self._iteration, self._was_void = None, None if window.is_partial else is_void
+        if not self.may_commit or not self._has_gradient:
+            self._roll_back()
+        if self.counts:
+            self._move_position(is_void)
+        record(self, is_void)
+        if window.assignment and not window.is_partial:
+            self._tell_run()
+        gradients.begin(None)
 
     def _move_position(self, is_void: bool) -> None:
         progress, order = self._replica.progress, self._setup.order
@@ -354,17 +324,55 @@ class Step:
         is_sampled = self._exchange is not None and (index % _SAMPLE_EVERY == 0 or self.window.audit.number > 0)
         self._backend.end_step(replica.drift_sample(with_order=index == 0) if is_sampled else [])
 
-    def _begin_cut_iteration(self, one: Iteration) -> None:
-        setup, replica = self._setup, self._replica
-        gradients, accumulation, count = self._gradients, setup.cutter.accumulation, len(self.window.iterations)
-        if one is self.window.iterations[0] or gradients.accumulator is None:
-            gradients.accumulator, self._held_updates = Accumulator(replica.model.parameters, gradients.loss_scale), 0
-        gradients.accumulator.begin(one)
-        if one.updates and count > accumulation:
-            has_few_updates = self._held_updates < count // accumulation - 1
-            is_missing = has_few_updates and gradients.backward_passes >= count - 1 and not replica.scales_loss
-            if is_missing or replica.progress.period > 1 or (self._held_updates and not gradients.backward_passes):
-                raise InvalidArgument(
-                    "this worker computes its part in several iterations, which needs backward() and optimizer.step() in each step",
-                    f"{advice.accumulation()} if the script accumulates gradients",
-                )
+    def pause(self, following: Window) -> None:
+        """Gives way to a dummy, or to the end of the loop. `begin_window` goes on with `following`."""
+        if following is self.window and (self._code or not self._has_gradient):
+            self._roll_back()
+        self.window = following
+        self._gradients.begin(None)
+
+    # ---- for adapters and watchers ----
+
+    def hold_until_last_iteration(self) -> Window:
+        """Treats the window's batches as cut iterations, so that the script may step and zero its gradients after each one."""
+        iterations = [
+            dataclasses.replace(iteration, updates=iteration is self.window.iterations[-1], ends_batch=True)
+            for iteration in self.window.iterations
+        ]
+        self.window = dataclasses.replace(self.window, iterations=iterations)
+        return self.window
+
+    def weigh(self, weight: float | torch.Tensor) -> None:
+        if self._iteration and not self.is_sum:
+            self._gradients.weight = weight if self._iteration.weight else 0.0
+            self._is_weighed = True
+
+    def accumulate(self, one: Iteration) -> None:
+        """Makes this worker's gradient as large as that of the whole step. Each exchange has the weight of all its iterations."""
+        self._gradients.factor *= self.window.accumulation(self._setup) * self.window.scale(one)
+        self._gradients.weight = self.window.weight
+
+    def drop_padding(self) -> None:
+        """Leaves out the dummies between this iteration and the window's last one. An audit needs them, so that all loops count alike."""
+        if self.window.audit.number:
+            return
+        iterations = self.window.iterations
+        first = next(number for number, one in enumerate(iterations, 1) if one is self._iteration)
+        iterations[first:-1] = [one for one in iterations[first:-1] if one.weight]
+
+    def defer_exchange(self, backward_passes: int) -> None:
+        """Lets the next `backward_passes` only accumulate their gradients."""
+        self._gradients.deferred = backward_passes
+
+    def require_exchange(self) -> None:
+        """Makes the step exchange its gradients even if the script skips the backward pass."""
+        self._gradients.is_pending = True
+
+    def samples_at_once(self) -> int:
+        """Returns the size of the largest iteration, or 0 if an iteration cannot be divided."""
+        if self.has_updated or not self._setup.division.batch_size:
+            return 0
+        if self._setup.order:
+            return max(len(iteration.indices) for iteration in self.window.iterations)
+        samples = round(self.window.weight * self._setup.division.batch_size)
+        return min(samples, self._setup.cutter.limit or samples)
