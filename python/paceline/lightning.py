@@ -159,7 +159,11 @@ class Strategy(SingleDeviceStrategy):  # type: ignore[misc, unused-ignore]
             _patches.LIGHTNING.replace(rank_zero_only, "rank", self.global_rank)
 
     def _takes_part(self) -> bool:
-        """A search needs the loss of whole batches, and a checkpoint of its own. After a `fit()`, Lightning's own loop is gone."""
+        """Says whether this `fit()` trains in the run.
+
+        A tuner's search should not, because it needs the loss of whole batches and a checkpoint of its own. But an earlier `fit()` has
+        replaced Lightning's own loop, so a later search must train in the run.
+        """
         return environment.settings is not None and (self._fit is not None or not is_tuning())
 
 
@@ -356,7 +360,7 @@ class _Fit:
     def _run_epoch(self, own_data: Iterator[Any]) -> None:
         session, feeder, loop, trainer = self._session, self.feeder, self._loop, self._trainer
         end, is_cut = self._seen, False
-        while not is_cut and (work := feeder.next_work(own_data, self._make_up)):
+        while not is_cut and (work := feeder.next_work(own_data, self._redo_validation)):
             first = min(work.window.index, session.setup.epoch_steps - 1) * feeder.accumulation if feeder.is_shared else end
             end = min(first + work.accumulation, feeder.length or sys.maxsize)
             is_cut = not self._train(work, first, end)
@@ -431,7 +435,7 @@ class _Fit:
         self._set_steps(loggers_shift=-1)
         self._loop.end_step(is_due)
 
-    def _make_up(self, ends_epoch: bool) -> bool:
+    def _redo_validation(self, ends_epoch: bool) -> bool:
         loop, epoch, batches = self._loop, self._session.cursor.epoch, self._trained_batches()
         loop.set_epoch(epoch - ends_epoch)
         loop.set_batches(self.feeder.length if ends_epoch else batches, self._epoch_start + batches, ends_epoch)

@@ -9,6 +9,8 @@ the mean gradient of all workers. `optimizer.step()` and `scheduler.step()` do n
 docs/reference/contract.md says what else a script may rely on.
 """
 
+# To follow a step, read `prepare` and go on in `_adapters/loops.py`. python/README.md describes the whole path.
+
 from __future__ import annotations
 
 import contextlib
@@ -28,7 +30,7 @@ from paceline._adapters.loops import LoaderLoop, OwnDataLoop
 from paceline._adapters.trainings import Trainings
 from paceline._adapters.windows import BackwardWindow, BatchWindow, MicroBatchLoop
 from paceline._base import advice, environment, saved_folders, saving, versions
-from paceline._data.generators import seed_apart
+from paceline._data.generators import offset_seeds
 from paceline._data.order import can_share
 from paceline._data.prefetcher import is_prefetcher, loader_inside
 from paceline._data.stream import is_reading, is_stream
@@ -99,10 +101,10 @@ def prepare(
         The model (or several), the `DataLoader` of the training set, the optimizers, the learning-rate schedulers and the
         `GradScaler`, in any order. Of several loaders only the first is shared between the workers. The others stay whole.
 
-        A script that draws its own data gives no loader, and asks `batch_size` for its part. Of several optimizers it gives the one
-        last that steps last. The global generators of PyTorch, NumPy and Python differ between its workers from here on.
+        A script that draws its own data gives no loader, and asks `batch_size` for its part. If it has several optimizers, list them
+        in the order of their steps. The global generators of PyTorch, NumPy and Python differ between its workers from here on.
 
-        A `transformers.Trainer` comes by itself. The notes say what happens then.
+        Pass a `transformers.Trainer` as the only object. The notes say what happens then.
     local_steps
         The optimizer steps between two merges, or `"auto"`. With 1, every step is exact. The default is that of `paceline run`.
     split_batches
@@ -199,6 +201,7 @@ def prepare(
 
 
 def _prepare_loop(objects: tuple[Any, ...], accumulation: int) -> None:
+    """Gives the script's objects to the session, and creates the adapter that follows the script's loop."""
     session = current()
     session.cleanup.callback(vars(_script).update, loop=None, window=None)
     loaders = _loaders_in(objects)
@@ -220,24 +223,29 @@ def _prepare_loop(objects: tuple[Any, ...], accumulation: int) -> None:
     elif _script.loop is None:
         _script.loop = OwnDataLoop(session, accumulation)
         if rank():
-            seed_apart(rank())
+            offset_seeds(rank())
 
 
 def _share_loader(loader: Any, accumulation: int) -> LoaderLoop:
-    """The run must know how to divide a step before the loop begins. Slices of each batch keep the loop's iterations."""
+    """Chooses how the workers divide a step. The run must know that before the loop begins.
+
+    Take two equal workers, and a step of 4 micro-batches with 8 samples each. With `LoaderLoop` each worker runs 4 iterations of 4 samples,
+    so a counter in the loop stays right. With `MicroBatchLoop` each worker trains 2 whole micro-batches.
+    """
     session, setup = current(), current().setup
     is_accelerated = hasattr(loader, "gradient_state")
     if leaves_windows_to_accelerate := is_accelerated and loader.gradient_state.num_steps > 1:
         accumulation = loader.gradient_state.num_steps
-    deals = accumulation > 1 and not setup.keeps_batches_whole
-    if deals and setup.depends_on_iteration_count:
+    divides_micro_batches = accumulation > 1 and not setup.keeps_batches_whole
+    if divides_micro_batches and setup.depends_on_iteration_count:
         inner = loader if isinstance(loader, DataLoader) else loader_inside(loader)
         own = getattr(getattr(inner, "batch_sampler", None), "batch_size", None) or 0
-        deals = not setup.settings.exact and (leaves_windows_to_accelerate or 0 < own < _LEAST_SLICED_BATCH)
+        divides_micro_batches = not setup.settings.exact and (leaves_windows_to_accelerate or 0 < own < _LEAST_SLICED_BATCH)
     if is_accelerated:
         versions.require("accelerate")
-        accelerator.steer(sys.modules["accelerate"].Accelerator, has_micro_batches=deals and leaves_windows_to_accelerate)
-    return (MicroBatchLoop if deals else LoaderLoop)(session, loader, accumulation)
+        has_micro_batches = divides_micro_batches and leaves_windows_to_accelerate
+        accelerator.patch_accumulation(sys.modules["accelerate"].Accelerator, has_micro_batches)
+    return (MicroBatchLoop if divides_micro_batches else LoaderLoop)(session, loader, accumulation)
 
 
 def _count_micro_batches(objects: tuple[Any, ...], accumulation: int) -> BatchWindow | BackwardWindow | None:
@@ -405,8 +413,8 @@ def should_step() -> bool:
     Without a run it is true after every `gradient_accumulation_steps` batches, and after the last batch of an epoch.
     In a run it is false in iterations that do not count, so it also suits other work that you do once for each step.
 
-    With `depends_on_iteration_count=False`, each worker's loop gets only its own micro-batches from the first call on. Divide your loss as you do alone.
-    Batches of fewer than 4 samples need that argument only under `--exact`.
+    With `depends_on_iteration_count=False`, each worker's loop gets only its own micro-batches from the first call on.
+    Divide your loss as you do alone. Batches of fewer than 4 samples need that argument only under `--exact`.
 
     Examples
     --------
@@ -511,14 +519,15 @@ def size() -> int:
         with contextlib.suppress(Unavailable):
             _script.size = sum(worker["state"] != "out" for worker in status()["workers"])
         _script.size_time = time.monotonic()
-    return _script.size or environment.settings.size  # Nobody is in before training begins.
+    return _script.size or environment.settings.size  # The status counts no worker before training begins.
 
 
 def is_main() -> bool:
     """Says whether this worker is the one that prints, validates and saves.
 
     That is worker 0 at first. If its machine is lost, another worker takes its place, so ask each time.
-    It is false while the worker passes through epochs that the others have trained, because it would save today's model as an old one.
+    It is false while a late worker passes through epochs that the others have finished. The worker already has the newest weights there, so
+    it would save them under the number of an old epoch.
     """
     return not in_run() or ((is_reading() or current().settings.is_main_now) and not current().cursor.is_behind)
 

@@ -18,7 +18,8 @@ model = nn.Sequential(nn.Linear(8, 32), nn.Tanh(), nn.Linear(32, 4))
 start = nn.utils.parameters_to_vector(model.parameters()).detach()
 optimizer = torch.optim.SGD(model.parameters(), lr=0.5, momentum=0.5)
 scheduler = torch.optim.lr_scheduler.OneCycleLR(optimizer, 0.5, total_steps=40, base_momentum=0.2, max_momentum=0.6)
-paceline.prepare(model, optimizer, loader, scheduler, gradient_accumulation_steps={accumulation}, depends_on_iteration_count={depends_on_iteration_count})
+paceline.prepare(model, optimizer, loader, scheduler, gradient_accumulation_steps={accumulation},
+                 depends_on_iteration_count={depends_on_iteration_count})
 for epoch in paceline.epochs(3):
     for inputs, labels in loader:
         if (paceline.rank(), paceline.steps()) == (2, 7) and not pathlib.Path("killed").exists():

@@ -147,7 +147,7 @@ def test_a_cross_entropy_may_have_class_weights(fit_in, window, shares):
             return torch.nn.functional.cross_entropy(self.first(batch), batch.argmax(1), torch.tensor([1.0, 3.0, 9.0]))
 
     options = dict(max_epochs=1, limit_train_batches=9, accumulate_grad_batches=window)
-    alone, run = fit(Weighted(), **options), FakeRun(lambda step: shares if step else [sum(shares)], audits_apart=True)
+    alone, run = fit(Weighted(), **options), FakeRun(lambda step: shares if step else [sum(shares)], background_audit=True)
     main, _ = run.train(lambda session: fit_in(session, Weighted(), **options), 2)
     torch.testing.assert_close(main.state_dict(), alone.state_dict())
     assert [effect.name for effect, _ in run.findings] == ["MULTIPLE", "NOTE"] * (window > 1)
@@ -158,7 +158,7 @@ def test_the_check_lets_lightning_slice(fit_in, kind, options, shares):
     from fake_run import FakeRun
 
     alone = fit(kind(), **options)
-    run = FakeRun(lambda step: [sum(shares)] if step < 3 else shares, audits_apart=True)
+    run = FakeRun(lambda step: [sum(shares)] if step < 3 else shares, background_audit=True)
     for module in run.train(lambda session: fit_in(session, kind(), **options), 2):
         assert distance(module.state_dict(), alone.state_dict()) < 1e-5
     assert run.rule.audit_result.name == "MEAN" and not run.findings
@@ -194,7 +194,7 @@ def test_dry_runs_reach_no_callback_and_dummies_no_metric(fit_in):
         callback = LambdaCallback(on_train_batch_end=lambda *arguments: numbers.append(arguments[-1]))
         return fit_in(session, Counting(), max_epochs=1, limit_train_batches=3, callbacks=[callback]).samples, numbers
 
-    assert FakeRun(lambda _: [2, 2], replays={1: 1}, audits_apart=True).train(script, 2) == [(8, [0, 1, 2]), (4, [0, 1, 2])]
+    assert FakeRun(lambda _: [2, 2], replays={1: 1}, background_audit=True).train(script, 2) == [(8, [0, 1, 2]), (4, [0, 1, 2])]
 
 
 def test_a_run_notices_a_callback_that_averages_weights(fit_in):

@@ -224,7 +224,7 @@ def test_the_callbacks_of_all_workers_get_the_events_of_one_machine(tmp_path, mo
 
     if not has_records:
         monkeypatch.setattr("paceline._adapters.trainer._Training._recorded", lambda _: ())
-    (alone, expected), run = script(), fake_run(lambda step: [7, 5] if step < 6 else [1, 9, 2], aborts={2: 0, 7: 0}, audits_apart=True)
+    (alone, expected), run = script(), fake_run(lambda step: [7, 5] if step < 6 else [1, 9, 2], aborts={2: 0, 7: 0}, background_audit=True)
     trainers, (main, other, late) = zip(*run.train(script, 3))
     for trainer in trainers:
         assert distance(trainer.model.state_dict(), alone.model.state_dict()) < 1e-5
@@ -248,7 +248,7 @@ def test_the_metrics_of_trl_leave_out_checks_dummies_and_aborted_steps(tmp_path)
         trainer.__class__, trainer._metrics = Collecting, {"train": {}}
         return train(trainer, session)._metrics["train"]["steps"]
 
-    assert fake_run(lambda _: [2, 2], aborts={2: 0}, replays={1: 1}, audits_apart=True).train(script, 2) == [[0, 1, 2], [0, 2]]
+    assert fake_run(lambda _: [2, 2], aborts={2: 0}, replays={1: 1}, background_audit=True).train(script, 2) == [[0, 1, 2], [0, 2]]
 
 
 @pytest.mark.parametrize("takes_count", [False, True])
@@ -263,7 +263,7 @@ def test_a_subclass_may_take_its_own_cross_entropy(tmp_path, takes_count, window
         trainer.__class__, trainer.model_accepts_loss_kwargs = Weighted, takes_count
         return trainer
 
-    alone, run = make(), fake_run(lambda step: shares if step else [sum(shares)], audits_apart=True)
+    alone, run = make(), fake_run(lambda step: shares if step else [sum(shares)], background_audit=True)
     alone.train()
     main, _ = run.train(lambda session: train(make(), session), 2)
     assert distance(main.model.state_dict(), alone.model.state_dict()) < 1e-5

@@ -9,7 +9,7 @@ import weakref
 
 import conftest
 import torch
-from paceline._base.backend import Assignment, Audit, Decided, Effect, Part, PartRule, Pause, Reason, Tally, AuditResult, Vote
+from paceline._base.backend import Assignment, Audit, DecisionsArrived, Effect, Part, PartRule, Pause, Reason, Tally, AuditResult, Vote
 from paceline._base.clock import clock
 from paceline._agreement.batching import Batching
 from paceline._state import instances
@@ -54,20 +54,22 @@ def judge(whole, *parts):
 
     if not all(part.entries and part.draws == whole.draws for part in parts) or not any(any(entry[1]) for entry in whole.entries):
         return AuditResult.UNDECIDED
-    return AuditResult.DIFFERS if not adds_up(2) else AuditResult.MEAN if adds_up(1) else AuditResult.SUM if adds_up(1, True) else AuditResult.DIFFERS
+    if not adds_up(2):
+        return AuditResult.DIFFERS
+    return AuditResult.MEAN if adds_up(1) else AuditResult.SUM if adds_up(1, True) else AuditResult.DIFFERS
 
 
 class FakeRun:
     """Makes exact steps. `shares(step)` gives the positions of each worker. A worker joins at its first step with a share.
 
     `aborts` maps a step to the exchange that fails in its first try. `replays` maps a step to the worker that only replays it.
-    With `audits_apart`, the other workers make an audit before they join. With `audit`, all make one in the first steps.
+    With `background_audit`, the other workers make an audit before they join. With `audit`, all make one in the first steps.
     `calibrations` is the number of those that the others make before they join.
     """
 
-    def __init__(self, shares, aborts=(), replays=(), audits_apart=False, audit=False, exact=False, calibrations=0):
+    def __init__(self, shares, aborts=(), replays=(), background_audit=False, audit=False, exact=False, calibrations=0):
         self.exact, self.calibrations, self.calibrated = exact, calibrations, []
-        self.audits_apart, self.audit, self.rule, self.sketches = audits_apart, audit, PartRule(), {}
+        self.background_audit, self.audit, self.rule, self.sketches = background_audit, audit, PartRule(), {}
         self.shares, self.aborts, self.replays, self.repeated = shares, dict(aborts), dict(replays), set()
         self.findings, self.votes = {}, {}
         self.decisions, self.main_step = None, -1  # The main worker's last record, and the last step that it has got.
@@ -149,7 +151,7 @@ class FakeBackend:
 
     def next(self, epoch, until, sync_step):
         run = self.run
-        if run.audits_apart and self.rank and not self.has_audited:
+        if run.background_audit and self.rank and not self.has_audited:
             self.has_audited = True
             return Pause(Reason.AUDIT, 0, rule=run.rule, audit=Audit(1, self.tasks))
         if self.rank and self.calibrations < run.calibrations:
@@ -176,7 +178,7 @@ class FakeBackend:
             parts = [Part(self.step, 0, self.units)] if self.rank == trainer else []
             audit = Audit(1, [self.tasks[task] for task in tasks if min(task, 1) == self.rank])
             return Assignment(self.step, "exact", parts, exchange=self, audit=audit)
-        if (run.audits_apart or run.audit) and len(run.shares(self.step)) > 1:
+        if (run.background_audit or run.audit) and len(run.shares(self.step)) > 1:
             run.wait(lambda: run.rule.audit_result)
         return self.assignment(self.step, self.step)
 
@@ -201,7 +203,7 @@ class FakeBackend:
         if late is not None:
             shares[late - 1], shares[late] = shares[late - 1] + shares[late], 0
         begin = sum(shares[: self.rank])
-        mode = "alone" if self.run.audits_apart and len(shares) == 1 else "exact"
+        mode = "alone" if self.run.background_audit and len(shares) == 1 else "exact"
         return Assignment(step, mode, [Part(step, begin, begin + shares[self.rank])], exchange=self, rule=self.run.rule)
 
     def upcoming(self, after):
@@ -225,12 +227,12 @@ class FakeBackend:
         has_tasks = bool(run.inboxes[self.rank])
         if run.decisions:
             self.replica.take_decisions(states.pack(vars(run.decisions)))
-        if self.replica.has_news():
-            raise Decided
+        if self.replica.has_decisions():
+            raise DecisionsArrived
         if has_tasks:
             self.await_main(step)
 
-    def linger(self):
+    def await_next_training(self):
         if self.replica.framework:
             self.await_main(float("inf"))
         raise SystemExit(0)

@@ -154,8 +154,8 @@ def train(session, loss=mean, layer=nn.Tanh, data=None, accumulation=1, processe
 
 
 def audit(kind="in_steps", **script):
-    is_apart = kind == "apart"
-    run = FakeRun(lambda step: [16] if step < 3 and is_apart else [10, 6], audits_apart=is_apart, audit=not is_apart)
+    in_background = kind == "background"
+    run = FakeRun(lambda step: [16] if step < 3 and in_background else [10, 6], background_audit=in_background, audit=not in_background)
     return run, run.train(lambda session: train(session, **script), 2)
 
 
@@ -207,7 +207,7 @@ def attention():
         ({"layer": noisy, "data": Augmented(X)}, AuditResult.MEAN),
         ({"data": Augmented(X), "processes": 1}, AuditResult.MEAN),
         ({"layer": attention, "loss": lambda model, x: checkpoint(mean, model, x, use_reentrant=False)}, AuditResult.MEAN),
-        ({"data": PrivatelyAugmented(X), "kind": "apart"}, AuditResult.MEAN),
+        ({"data": PrivatelyAugmented(X), "kind": "background"}, AuditResult.MEAN),
         ({"loss": lambda model, x: mean(model, x + torch.randn(x.shape, generator=OWN))}, AuditResult.MEAN),
         ({"layer": Recurrent}, AuditResult.MEAN),
         ({"loss": diffusion}, AuditResult.MEAN),
@@ -216,7 +216,7 @@ def attention():
         ({"loss": lambda model, x: mean(model, x) + model(x).softmax(1).mean()}, AuditResult.MEAN),
         ({"loss": weighted, "data": Streamed()}, AuditResult.DIFFERS),
         ({"loss": weighted, "data": RARE}, AuditResult.DIFFERS),
-        ({"loss": weighted, "data": RARE, "processes": 1, "kind": "apart"}, AuditResult.DIFFERS),
+        ({"loss": weighted, "data": RARE, "processes": 1, "kind": "background"}, AuditResult.DIFFERS),
         ({"loss": contrastive, "data": TensorDataset(X[:5])}, AuditResult.DIFFERS),
         ({"loss": contrastive, "data": TensorDataset(X[:2])}, AuditResult.UNDECIDED),
         ({"loss": masked}, AuditResult.DIFFERS),
@@ -228,7 +228,7 @@ def attention():
         ({"loss": lambda model, x: mean(model, x + torch.tensor(numpy.random.rand(len(x), 1)).float())}, AuditResult.UNDECIDED),
     ],
 )
-def test_the_verdict(script, audit_result):
+def test_the_result_of_an_audit(script, audit_result):
     usual = torch.batch_norm
     run, _ = audit(**script)
     assert run.rule.audit_result == audit_result
@@ -252,7 +252,7 @@ def test_the_verdict(script, audit_result):
         {"loss": lambda model, x: F.mse_loss(F.linear(x, model[0].weight).tanh() @ model[2].weight.T, x)},
     ],
 )
-@pytest.mark.parametrize("kind", ["in_steps", "apart"])
+@pytest.mark.parametrize("kind", ["in_steps", "background"])
 def test_an_audited_run_trains_as_alone_and_shifts_no_counter(kind, script):
     run, results = audit(kind, **script)
     assert run.rule.audit_result in (AuditResult.MEAN, AuditResult.SUM)

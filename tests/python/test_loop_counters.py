@@ -62,7 +62,8 @@ class Script:
         reduction = "sum" if has("sum") else "mean"
         if session and has("exact"):
             session.configure(settings=dataclasses.replace(session.settings, exact=True))
-        options = {"gradient_accumulation_steps": self.window, "loss_reduction": reduction, "depends_on_iteration_count": not has("declares")}
+        options = {"gradient_accumulation_steps": self.window, "loss_reduction": reduction}
+        options["depends_on_iteration_count"] = not has("declares")
         paceline.prepare(model, optimizer, loader, scheduler, **options)
         average, shadow, count = swa_utils.AveragedModel(model), copy.deepcopy(model.state_dict()), 0
         if has("registered"):
@@ -171,7 +172,7 @@ EVENTS = {
 @pytest.mark.parametrize("habits", ["", "declares exact"])
 def test_a_worker_that_contributes_after_other_iterations_leaves_the_result_unchecked(habits):
     runs = {event: make_run() for event, make_run in EVENTS.items()}
-    runs["check"] = FakeRun(lambda step: [8] if step < 3 else [5, 3], audits_apart=True)
+    runs["check"] = FakeRun(lambda step: [8] if step < 3 else [5, 3], background_audit=True)
     runs["idle"] = FakeRun(lambda step: [8] if step < 3 else [8, 0])
     for event, run in runs.items():
         run.train(Script(habits), 2)
@@ -223,8 +224,8 @@ def test_a_wrapper_that_hides_its_loop_is_refused():
         paceline.prepare(nn.Linear(1, 1), types.SimpleNamespace(loader=DataLoader(range(8))))
 
 
-@pytest.mark.parametrize("is_steered", [True, False])
-def test_an_audit_that_outlasts_the_first_steps_does_not_end_the_loop_unseen(monkeypatch, is_steered):
+@pytest.mark.parametrize("is_patched", [True, False])
+def test_an_audit_that_outlasts_the_first_steps_does_not_end_the_loop_unseen(monkeypatch, is_patched):
     """The second worker has three windows of an audit while the first worker makes one step."""
 
     class Accelerator:
@@ -238,11 +239,11 @@ def test_an_audit_that_outlasts_the_first_steps_does_not_end_the_loop_unseen(mon
         model, loader = nn.Linear(1, 1), DataLoader(torch.arange(48.0)[:, None], 4)
         session.add(model, optimizer := torch.optim.SGD(model.parameters(), 0.001))
         MicroBatchLoop(session, loader, 2)
-        accelerator.steer(type(owner), has_micro_batches=True)
+        accelerator.patch_accumulation(type(owner), has_micro_batches=True)
         for batch in loader:
-            with owner.accumulate() if is_steered else contextlib.nullcontext():
+            with owner.accumulate() if is_patched else contextlib.nullcontext():
                 model(batch).mean().backward()
-                if not is_steered:
+                if not is_patched:
                     owner.sync_gradients = session.should_step()
                 if owner.sync_gradients:
                     optimizer.step()
@@ -254,9 +255,9 @@ def test_an_audit_that_outlasts_the_first_steps_does_not_end_the_loop_unseen(mon
         return steps
 
     monkeypatch.setattr(accelerator, "current", lambda: api._script.session)
-    run = FakeRun(lambda step: [4, 4] if step else [8], audits_apart=True)
+    run = FakeRun(lambda step: [4, 4] if step else [8], background_audit=True)
     assert run.train(script, 2) == [6, 8] and SKIPPED in run.findings and (Effect.WAITS, "own_count") in run.findings
-    assert (OWN_COUNT in run.findings) != is_steered, "Accelerate's own accumulation raises no doubt"
+    assert (OWN_COUNT in run.findings) != is_patched, "Accelerate's own accumulation raises no doubt"
 
 
 @pytest.mark.parametrize(("habit", "kind"), [("logs_first", "own_schedule"), ("decays", "own_update")])
@@ -283,7 +284,7 @@ def test_a_worker_that_leaves_its_loop_in_an_audit_makes_the_run_skip_no_epoch()
             epochs.append(session.progress.epoch)
         return epochs[-2:]
 
-    run = FakeRun(lambda step: [4, 4] if step >= 3 else [8], audits_apart=True)
+    run = FakeRun(lambda step: [4, 4] if step >= 3 else [8], background_audit=True)
     assert run.train(script, 2) == [[0, 1]] * 2 and kinds(run, Effect.UNCHECKED) == {"other_epoch"}
 
 

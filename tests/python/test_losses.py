@@ -51,7 +51,7 @@ def train(session, loss=weighted, window=1, loop=LoaderLoop, layer=nn.Tanh, data
 
 def run_of(shares=(7, 1), **script):
     """Returns the run, and whether its weights are those of the script alone."""
-    run = FakeRun(lambda step: [sum(shares)] if step < 3 else shares, audits_apart=True)
+    run = FakeRun(lambda step: [sum(shares)] if step < 3 else shares, background_audit=True)
     results = run.train(lambda session: train(session, **script), len(shares))
     return run, torch.allclose(results[0], train(None, **script), atol=1e-6)
 
@@ -187,7 +187,7 @@ def test_logged_means_count_each_committed_sample_once():
         session.recorder.start(heard)
         train(session, lambda model, x, y: session.recorder.log(telemetry.checked({"x": x.mean()})) or weighted(model, x, y))
 
-    heard, run = Heard(), FakeRun(lambda step: [8] if step < 3 else [5, 3], aborts={4: 0}, replays={6: 1}, audits_apart=True)
+    heard, run = Heard(), FakeRun(lambda step: [8] if step < 3 else [5, 3], aborts={4: 0}, replays={6: 1}, background_audit=True)
     run.train(script, 2)
     values, weights = torch.tensor(list(itertools.chain(*heard.values["x"].values()))).T
     assert weights.sum() == len(X) and torch.isclose(values @ weights, X.mean(1).sum())

@@ -173,4 +173,4 @@ def test_offloaded_weights_count_as_frozen_ones(options):
 
     expected = FlatModel([make(False)]).frozen_hash()
     assert FlatModel([make(True, seed=1)]).frozen_hash() != expected
-    torch.testing.assert_close(FakeRun(lambda step: [8, 8] if step else [16], audits_apart=True).train(script, 2), [script(None)] * 2)
+    torch.testing.assert_close(FakeRun(lambda step: [8, 8] if step else [16], background_audit=True).train(script, 2), [script(None)] * 2)

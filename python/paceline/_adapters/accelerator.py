@@ -19,7 +19,7 @@ def _is_main(_: object = None) -> bool:
 
 
 def is_local_main(_: object = None) -> bool:
-    """Each machine has one such worker: the main worker, or else its first one."""
+    """Says whether this worker acts for its machine. That is the main worker, or on other machines the first worker."""
     if (board := saving.board()) and not board.has_main:
         return current().settings.local == 0 and not current().cursor.is_behind
     return _is_main()
@@ -95,7 +95,7 @@ def skip_first_batches(usual: Callable[..., Any], dataloader: Any, *args: Any, *
     return rest
 
 
-def steer(kind: type, has_micro_batches: bool) -> None:
+def patch_accumulation(kind: type, has_micro_batches: bool) -> None:
     """After `Accelerator.accumulate`, `sync_gradients` says whether the step counts. Scripts count steps and average weights by it."""
 
     @contextlib.contextmanager
@@ -107,7 +107,7 @@ def steer(kind: type, has_micro_batches: bool) -> None:
                 current().counters.on_framework_window()
                 accelerator.sync_gradients = step.ends_window
             yield
-        if step and not step.window.is_dry_run:  # Such windows stand for the steps that this worker misses meanwhile.
+        if step and not step.window.is_dry_run:  # The script should count a dry run, in place of a step that this worker misses meanwhile.
             accelerator.sync_gradients &= current().should_step() and step.window.counts
 
     current().cleanup.callback(_patches.ACCELERATE.wrap(kind, "accumulate", accumulate))

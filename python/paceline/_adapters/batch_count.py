@@ -13,7 +13,10 @@ _MAX_DUMMIES = 256  # The other workers wait while this worker counts up to them
 
 
 class BatchCount:
-    """A script may step if `(i + 1) % n == 0 or i + 1 == len(loader)`. Missed and repeated steps shift its `i`, and dummies put it right.
+    """Mirrors the counter `i` of a script that steps if `(i + 1) % n == 0 or i + 1 == len(loader)`.
+
+    Missed and repeated steps shift `i`, and dummy iterations correct it. For example, with n = 4 a loop that is 3 batches behind the start
+    of its window gets 3 dummies first.
 
     After a repeat, `i + 1 == len(loader)` holds too early, so that batch must be a dummy. If the script steps there, dummies fill the
     short last window at its front, and the script steps after the last batch again. A script that compares with `>=` steps on
@@ -24,7 +27,7 @@ class BatchCount:
         self._accumulation = accumulation
         self._count = 0
         self._length, self._period = 0, 1  # Batches in an epoch, and between two updates.
-        self._has_stepped = False  # on the last batch
+        self._has_stepped = False  # Whether the script has called its optimizer in the last iteration.
         self._steps_at_end: bool | None = None
         self._steps_past_end: bool | None = None
 

@@ -90,7 +90,10 @@ class Decisions:
         return self._own
 
     def follow(self) -> None:
-        """Applies another process's record once the loop has passed it. Other workers than the main one do so only after a restore."""
+        """Applies another process's record when this loop has reached the record's step.
+
+        A worker that is not the main one applies a record only after the run has restored its state.
+        """
         cursor, record, is_main = self._session.cursor, self.record, self._session.settings.is_main_now
         self.leads = is_main
         if record is None or record is self._own or self._applied == (key := (is_main and record.position, cursor.restores)):
@@ -103,7 +106,7 @@ class Decisions:
         for name, decider in self.deciders.items():
             try:
                 self._apply(name, decider, record.entries[name], keeps_best=self.leads)
-            except Exception as problem:  # Foreign values can make a callback raise anything.
+            except Exception as problem:  # Values from a peer can make a callback raise anything.
                 if is_main:
                     text = f"the new main worker lacks the state of {name:.200}: {problem!s:.300}"
                     self._session.backend.report(Effect.UNCHECKED, "decisions", text)
@@ -124,7 +127,7 @@ class Decisions:
         """The main script trains again. This script learns its best model, if this machine has the file."""
         if self.record and self.record.ending:
             for name, decider in self.deciders.items():
-                with contextlib.suppress(Exception):  # Foreign values can make a callback raise anything.
+                with contextlib.suppress(Exception):  # Values from a peer can make a callback raise anything.
                     self._apply(name, decider, self.record.ending[name], keeps_best=True)
 
     def _still_lost(self, name: str, decider: Decider) -> dict[str, Any] | None:
@@ -140,7 +143,7 @@ class Decisions:
         packed = _pack(decider.state_dict())
         entry = {"state": packed and state.load(state.unpack(io.BytesIO(packed))), "folder": decider.folder, "best": best}
         if packed and not self._session.settings.takes_paths:
-            with contextlib.suppress(OSError):  # A successor then says that it lacks this state.
+            with contextlib.suppress(OSError):  # The next main worker then reports that it lacks this state.
                 entry["signature"] = self._signature(name, entry)
         return entry
 

@@ -1,4 +1,4 @@
-"""What the adapters for Transformers and Lightning share: it feeds a framework's loop from a `Session`."""
+"""Feeds a framework's loop from a `Session`. The adapters for Transformers and Lightning share this code."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from paceline._base.backend import ENDLESS, TRAINING_OVER, Effect
 from paceline._base.clock import clock
 from paceline._base.process import logger
 from paceline._data.division import Iteration
-from paceline._data.generators import seed_apart
+from paceline._data.generators import offset_seeds
 from paceline._data.order import Order
 from paceline._step.cursor import Window
 from paceline._step.session import Session
@@ -26,7 +26,8 @@ from paceline.errors import InvalidArgument
 
 LATE_VALIDATION = "the main worker has validated or saved at other steps than alone"
 
-_COST_STEPS = 64  # Steps whose costs the run gets at once. It gets them anew after a quarter, because its coordinator may be new.
+# Steps in one message about costs. The worker sends again after a quarter of them, because a new coordinator lacks the costs.
+_COST_STEPS = 64
 _MAX_COSTS = 1 << 16
 
 
@@ -55,7 +56,7 @@ class Work:
 
 
 class Feeder:
-    """Hands out a worker's work, epoch by epoch. It leaves out the epochs that the run has left.
+    """Hands out a worker's work, epoch by epoch. It skips the epochs that the run has finished.
 
     Each epoch has at least one `Work`, which may be a dummy, because frameworks and their callbacks expect a batch.
     Without a shared `loader`, each worker reads whole windows of its own data, and its epochs are its own.
@@ -70,7 +71,7 @@ class Feeder:
         advice.caller = "Trainer"
         hub.note_saves()
         self.session = session
-        self._seed = torch.initial_seed()  # before `seed_apart`
+        self._seed = torch.initial_seed()  # The script's own seed, before `offset_seeds` changes it.
         self.accumulation = accumulation
         self.is_shared = loader is not None
         self._shown = 0  # The run's step at the end of the last work.
@@ -85,7 +86,7 @@ class Feeder:
         if loader is not None:
             session.use_loader(loader, accumulation, keeps_iterations=is_manual, limit=limit)
         elif session.settings.rank:
-            seed_apart(session.setup.seed_offset)
+            offset_seeds(session.setup.seed_offset)
         else:
             logger.warning(
                 "paceline: the workers cannot share this data, so each one trains whole batches of what it reads. Give each worker "
@@ -157,14 +158,14 @@ class Feeder:
         self.before_window()
         self.decisions.follow()
 
-    def await_main(self, has_news: Callable[[], bool], ends_epoch: bool, ends_training: bool) -> None:
-        """Waits for a record where the run waits for the main worker anyway.
+    def await_main(self, has_decisions: Callable[[], bool], ends_epoch: bool, ends_training: bool) -> None:
+        """Waits for the main worker's decisions, such as an early stop. It waits only at sync points, where the run pauses anyway.
 
         The worker asks for its next window meanwhile. So it serves the run as usual, and the wait ends if the run goes on without a record.
         """
         session, progress = self.session, self.session.progress
         is_sync_point = ends_training or (self.is_shared and (ends_epoch or self._synced == progress.step))
-        if has_news() or not is_sync_point or not session.backend.replicates:
+        if has_decisions() or not is_sync_point or not session.backend.replicates:
             return
         if ends_training:
             session.leave_epoch()
@@ -172,16 +173,19 @@ class Feeder:
         elif ends_epoch and not self._is_ahead:
             self._enter_epoch()
             self._is_ahead = True
-        with session.expecting(has_news):
-            session.backend.linger() if ends_training else session.await_window()
+        with session.expecting(has_decisions):
+            session.backend.await_next_training() if ends_training else session.await_window()
 
     def end_training(self) -> None:
-        """Other workers go on only if the main script trains again. Then its files are written. Otherwise this raises SystemExit."""
+        """Ends a training. All workers but the main one wait here.
+
+        They return if the main script trains again, and can then read the files that it has saved. Otherwise they raise SystemExit.
+        """
         session = self.session
         if not session.settings.is_main_now:
             session.leave_epoch()
             session.recorder.flush()
-            session.backend.linger()
+            session.backend.await_next_training()
             torch.manual_seed(self._seed)  # The next training's sampler may take its order from this seed.
             hub.restrict_to_main()
             self.decisions.follow_ending()
@@ -190,11 +194,11 @@ class Feeder:
             if not session.backend.replicates:  # Under a policy the last evaluation follows the loop, and the run's time must cover it.
                 session.backend.flush()
 
-    def next_work(self, own_data: Iterator[Any], make_up: Callable[[bool], bool]) -> Work | None:
+    def next_work(self, own_data: Iterator[Any], redo_validation: Callable[[bool], bool]) -> Work | None:
         """Ends the open window, and waits for the next one. Returns None at the end of the epoch.
 
-        It reads `own_data` only if no loader is shared. `make_up` validates and saves for a main worker that was lost while it did so.
-        It learns whether the last step has ended an epoch, and returns False if the training stops.
+        It reads `own_data` only if no loader is shared. If the last main worker was lost during a validation, it calls `redo_validation`.
+        That function gets True if the last step has ended an epoch, and returns False if the training stops.
         """
         session, decisions = self.session, self.decisions
         if decisions.has_changed and self.is_main and not self._is_after_last_step():
@@ -204,7 +208,7 @@ class Feeder:
         self.before_window()
         decisions.follow()
         lacks_own_record = decisions.record is None or decisions.is_foreign
-        if self.is_main and lacks_own_record and not (window and window.is_dry_run) and not self._take_over(make_up):
+        if self.is_main and lacks_own_record and not (window and window.is_dry_run) and not self._take_over(redo_validation):
             return None
         if window is None:
             return None
@@ -240,7 +244,7 @@ class Feeder:
         progress, setup = self.session.progress, self.session.setup
         return progress.step - progress.epoch_start == setup.epoch_steps or progress.step == setup.last_step
 
-    def _take_over(self, make_up: Callable[[bool], bool]) -> bool:
+    def _take_over(self, redo_validation: Callable[[bool], bool]) -> bool:
         """Looks for a validation that no main worker has completed. Returns False if the training stops."""
         cursor, progress, decisions = self.session.cursor, self.session.progress, self.decisions
         assert self._start
@@ -252,7 +256,7 @@ class Feeder:
             text = f"no main worker has validated at step {due}, so the best model or an early stop may be another one than alone"
             self.session.backend.report(Effect.UNCHECKED, "decisions", text)
         if due == progress.step and not cursor.is_at_sync_step and not self._is_after_last_step():
-            if not make_up(open_epochs > 0):
+            if not redo_validation(open_epochs > 0):
                 return False
             decisions.publish(progress.step, cursor.epoch)
         return True

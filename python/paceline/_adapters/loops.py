@@ -1,4 +1,8 @@
-"""The adapters for a script that has its own loop."""
+"""The adapters for a script that has its own loop. `prepare` creates one of them.
+
+`LoaderLoop` replaces the loader's `__iter__`, so `for batch in loader` runs `LoaderLoop._batches`. That generator asks the session for each
+window, and yields the window's batches. Read on in `_step/session.py`, at `Session.next_window`.
+"""
 
 from __future__ import annotations
 
@@ -30,8 +34,12 @@ _UNTRAINED = "the script has read its training loader without training, and a wo
 _NO_GRAD = "To evaluate or count on that loader, put `with torch.no_grad():` around the whole loop"
 
 
-class _Reading:
-    """Notices a loop that never trains. Nothing tells it from a training loop before its first batch, so the script must say it."""
+class _UntrainedLoopWatch:
+    """Notices a loop over the training loader that never trains, such as one that computes the mean of the data.
+
+    Such a loop needs all samples, but a worker gets only its share. Before the first batch it looks like a training loop, so the script
+    must mark it with `torch.no_grad()`.
+    """
 
     def __init__(self, session: Session) -> None:
         self._session = session
@@ -44,7 +52,7 @@ class _Reading:
         self._whole_batches += step.window.counts and one.weight == 1
 
     def end(self, is_early: bool) -> None:
-        """Refuses the script if that loses no training. A look at a few batches only gets a finding."""
+        """Raises an error if nothing is trained yet. Later, or if the loop has read only a few batches, it reports a difference."""
         session = self._session
         has_seen_all = self._whole_batches == self._batches and (is_early or self._batches == session.setup.epoch_batches)
         if self._has_trained or session.has_trained or has_seen_all or session.cursor.is_behind or not session.components.optimizers:
@@ -96,7 +104,7 @@ class LoaderLoop:
     def _batches(self) -> Generator[Any, None, None]:
         session = self._session
         loop = self._loop = object()
-        reading = _Reading(session)
+        watch = _UntrainedLoopWatch(session)
         try:
             for window in self._windows():
                 for iteration in window.iterations:
@@ -105,15 +113,15 @@ class LoaderLoop:
                     yield batch
                     if self._loop is not loop:
                         return
-                    reading.add(step, iteration)
+                    watch.add(step, iteration)
                     self._end_iteration(step)
-            reading.end(is_early=False)
+            watch.end(is_early=False)
         except GeneratorExit:
             # An exception in the loop's body comes here too. So a window that is half trained stays open.
             is_whole = session.step is not None and (session.step.has_updated or not session.has_trained)
-            if self._loop is loop and is_whole and not self._is_looking():
+            if self._loop is loop and is_whole and not self._is_peeking():
                 try:
-                    reading.end(is_early=True)
+                    watch.end(is_early=True)
                     session.leave_epoch()
                 except BaseException as error:  # Python would ignore it here.
                     self._error = error
@@ -141,7 +149,7 @@ class LoaderLoop:
             self._error = None
             raise error
         epoch, self._next_epoch = self._next_epoch if epoch is None else epoch, None
-        if not self._is_looking() or epoch not in (None, session.cursor.epoch):
+        if not self._is_peeking() or epoch not in (None, session.cursor.epoch):
             if not session.cursor.awaited or epoch != session.cursor.epoch:
                 session.begin_epoch(epoch)
             self._first_window = session.next_window(or_dummy=True)
@@ -149,12 +157,12 @@ class LoaderLoop:
             session.step.keep_changes()
         return self._first_window
 
-    def _is_looking(self) -> bool:
+    def _is_peeking(self) -> bool:
         """The script has an epoch's first window and has not trained on it, as after `next(iter(loader))`."""
         return self._first_window is not None and self._first_window is self._session.window and not self._session.has_trained
 
     def _align(self, window: Window) -> Window:
-        """Returns the window, or dummies that bring the script's own count of its batches to the start of that window."""
+        """Returns the window, or first a dummy window if the script's own count of batches is off. `BatchCount` explains why."""
         session = self._session
         if dummies := self._count.dummies_before(window, session.progress, self._stream_length or session.setup.epoch_batches):
             return session.dummy_window(min(dummies, self._accumulation))
@@ -174,7 +182,8 @@ class LoaderLoop:
         if accumulation > 1 and is_slow and advice.caller == "script" and not (setup.is_indivisible or setup.settings.policy):
             self._is_advised = True
             text = f"the workers would be faster if they shared the {accumulation} batches of a step. That needs `if "
-            text += f"paceline.should_step():`, and paceline.prepare(..., gradient_accumulation_steps={accumulation}, depends_on_iteration_count=False)"
+            text += "paceline.should_step():`, and "
+            text += f"paceline.prepare(..., gradient_accumulation_steps={accumulation}, depends_on_iteration_count=False)"
             session.backend.report(Effect.NOTE, "should_step", text)
 
     def _begin_iteration(self, one: Iteration) -> Step:
@@ -193,12 +202,12 @@ class LoaderLoop:
             session.setup.order.expect_set_epoch(epoch)
             self._begin(epoch)
         while session.cursor.is_behind and not session.cursor.is_done:
-            self._look_at(session.cursor.run_epoch)
+            self._peek_at(session.cursor.run_epoch)
         self._next_epoch = max(epoch, session.progress.epoch if session.cursor.is_behind else session.cursor.epoch)
         self._skipped += self._next_epoch - epoch
         return self._next_epoch
 
-    def _look_at(self, epoch: int) -> None:
+    def _peek_at(self, epoch: int) -> None:
         if self._session.setup.stream:  # The script has not called `set_epoch` yet.
             self._session.begin_epoch(epoch)
             self._session.await_window()

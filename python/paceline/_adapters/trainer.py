@@ -106,7 +106,7 @@ class _Loss:
         self._kept: dict[str, int] = {}  # Lengths of TRL's lists of metrics before the open window.
         self._factor = 1.0
         self._own: float | torch.Tensor = 0.0  # This worker's loss in the open step, on the device.
-        self._sum: SupportsFloat = 0.0  # The same on its way to the host, and then the mean of all workers.
+        self._sum: SupportsFloat = 0.0  # `_own` while it is copied to the CPU. After the exchange, the mean of all workers.
         self._rate: object = None  # Learning rate of the open step.
         self._is_shared = False  # Whether the loss travels with the gradient of the open iteration.
         self._count: torch.Tensor | None = None  # Count of tokens that the open iteration's loss has got.
@@ -169,7 +169,7 @@ class _Loss:
                 mean.count += 1
 
     def log(self, usual: Callable[..., None], logs: dict[str, float], *args: Any, **kwargs: Any) -> None:
-        """The `Trainer` would divide this worker's losses by the steps of all workers."""
+        """Corrects the logged means. The `Trainer` would divide this worker's losses by the steps of all workers."""
         for name in self.means.keys() & logs.keys():
             mean, self.means[name] = self.means[name], _Mean()
             logs[name] = mean.total / mean.count if mean.count else float("nan")
@@ -221,7 +221,10 @@ class _Callback(Decider):
 
 
 class _Training:
-    """Steers each `Trainer.train()` through the methods that a subclass would override. Each gets the usual method first."""
+    """Controls each `Trainer.train()` through the methods that a subclass would override.
+
+    Each override gets the original method as its first argument, `usual`.
+    """
 
     _feeder: Feeder
     _loader: DataLoader[Any]
@@ -324,7 +327,7 @@ class _Training:
         trainer, feeder = self._trainer, self._feeder
         if not self._is_in_epoch:
             self._begin_epoch()
-        self._work = work = feeder.next_work(own_data, self._make_up)
+        self._work = work = feeder.next_work(own_data, self._redo_validation)
         self._calls = 0
         if work is None:
             trainer.control.should_epoch_stop = True
@@ -346,7 +349,7 @@ class _Training:
     def training_step(
         self, usual: Callable[..., torch.Tensor], model: torch.nn.Module, _: object, items: torch.Tensor | None
     ) -> torch.Tensor:
-        """The last call also trains the micro-batches that have no call of their own."""
+        """Trains one micro-batch. If this worker has more micro-batches than the Trainer makes calls, the last call trains the rest."""
         assert self._work
         first, self._calls = self._calls, self._calls + 1
         numbers = range(len(self._work.batches))[
@@ -406,7 +409,7 @@ class _Training:
         is_last = cursor.is_done or (self._feeder.is_shared and cursor.epoch + 1 >= state.num_train_epochs)
         trainer.control = self._show_step(control)
         trainer.control.should_training_stop |= is_last
-        self._on_requests(self._serve)  # Those of the epoch's last step.
+        self._on_requests(self._serve)  # The callbacks may have asked to log, evaluate or save after the epoch's last step.
         control = usual(args, state, trainer.control)
         control.should_training_stop |= is_last
         return control
@@ -470,16 +473,19 @@ class _Training:
                     serve()
 
     def _await_metrics(self) -> bool:
-        """Gives the callbacks the main worker's evaluation of this step. Returns True if they need one, and the run goes on without."""
+        """Gives the callbacks the main worker's evaluation of this step.
+
+        Returns True if the callbacks need an evaluation, but the run goes on and none has arrived.
+        """
         session, events, step = self._session, self._events, self._trainer.state.global_step
 
-        def has_news() -> bool:
+        def has_decisions() -> bool:
             self._evaluation.help()
             return any(event.name == "on_evaluate" and event.step >= step for event in events.new_in(self._recorded(), ENDLESS))
 
         if not session.settings.is_main_now and not session.cursor.is_behind:
-            self._feeder.await_main(has_news, not self._is_in_epoch, self._trainer.control.should_training_stop)
-        if session.settings.is_main_now or session.progress.step != step:  # `_catch_up` and `_make_up` follow.
+            self._feeder.await_main(has_decisions, not self._is_in_epoch, self._trainer.control.should_training_stop)
+        if session.settings.is_main_now or session.progress.step != step:  # `_catch_up` and `_redo_validation` follow.
             return False
         events.replay(events.new_in(self._recorded(), step))
         return events.evaluated < step and bool(events.own_callbacks) and not (session.cursor.is_behind or self._is_cut_short())
@@ -529,7 +535,7 @@ class _Training:
                 text = "the run trains the last batches of each epoch. Alone, Transformers before 4.52 leaves some of them out"
                 self._session.backend.report(Effect.DIFFERENCE, "epoch_end", text)
 
-    def _make_up(self, ends_epoch: bool) -> bool:
+    def _redo_validation(self, ends_epoch: bool) -> bool:
         trainer, flow = self._trainer, transformers.DefaultFlowCallback()
         self._show_step(trainer.control)
         flow.on_step_end(trainer.args, trainer.state, trainer.control)
@@ -553,7 +559,10 @@ class _Training:
         return stream.read(indices) if stream else loader.collate_fn([loader.dataset[index] for index in indices])
 
     def _show_step(self, control: TrainerControl) -> TrainerControl:
-        """Puts the run's step into the state, and tells the callbacks if the step is new. What was due in skipped steps is due now."""
+        """Puts the run's step into the state, and tells the callbacks if the step is new.
+
+        If this worker has skipped a step with a log, an evaluation or a save, that action becomes due now.
+        """
         args, state, progress, feeder = self._trainer.args, self._trainer.state, self._session.progress, self._feeder
         missed = TrainerControl()
         decided = feeder.decisions.record.step if feeder.decisions.record else 0
@@ -576,7 +585,7 @@ class _Training:
         return self._trainer.callback_handler.call_event("on_step_end", args, state, control) if is_new else control
 
     def _follows_metric(self) -> bool:
-        """The scheduler steps after each evaluation. Then all workers must evaluate, to keep the same learning rate."""
+        """Says whether the scheduler steps after each evaluation. Then all workers must evaluate, to keep the same learning rate."""
         kinds = (torch.optim.lr_scheduler.ReduceLROnPlateau, getattr(transformers.optimization, "GreedyLR", ()))
         return isinstance(self._trainer.lr_scheduler, kinds)
 

@@ -108,7 +108,7 @@ class _Channel:
 
 
 def _parse(tree: Any) -> Message | None:
-    with contextlib.suppress(Exception):  # Foreign values can raise anything.
+    with contextlib.suppress(Exception):  # Values from a peer can raise anything.
         message: Message = {"Offer": Offer, "Tasks": Tasks, "Result": Result}[tree[0]](**tree[1])
         types = ((str(field.type).partition("[")[0], type(getattr(message, field.name)).__name__) for field in dataclasses.fields(message))
         has_types = all(wanted in ("Any", found) for wanted, found in types)
@@ -183,13 +183,18 @@ class SharedEvaluation:
         source = trainer.eval_dataset if names[prefix] is None else trainer.eval_dataset[names[prefix]]
         lengths = find_costs(loader, len(batches[0]), source, trainer.args.length_column_name)
         costs = [len(batch) * (lengths.of_batch(batch) if lengths else 1.0) for batch in batches]
-        own = statistics.median(self._seconds or [0]) or max(offers.values())  # A main worker that has only sat out is slow.
+        # A main worker without times has always sat out, so assume that it is as slow as the slowest helper.
+        own = statistics.median(self._seconds or [0]) or max(offers.values())
         self._count += 1
         schedule = Schedule(costs, {rank: seconds / own for rank, seconds in offers.items()})
         return _Lead(trainer, self._session, self._channel, schedule, self._count, prefix)
 
     def _can_share(self) -> bool:
-        """A schedule-free optimizer changes the weights for an evaluation. A helper that compiles could not stop in time."""
+        """Says whether other workers can help with an evaluation.
+
+        They cannot with a schedule-free optimizer, which evaluates other weights than it trains. They cannot with a compiled model either,
+        because a helper could not interrupt a compilation when the next step begins.
+        """
         changes_weights = any(hasattr(optimizer, "eval") for optimizer in self._session.components.optimizers)
         model = self._trainer.model
         compiles = self._trainer.args.torch_compile or _compat.unwrap(model) is not model
@@ -244,7 +249,7 @@ class _Lead:
                 raise ValueError("it has another batch")
             outputs = checks.fitted(result.outputs, self._own, inputs)
             self._add_metrics(result.metrics)
-        except Exception as problem:  # Foreign values can raise anything.
+        except Exception as problem:  # Values from a peer can raise anything.
             self._dismiss(result.sender, problem)
             return None
         return outputs
@@ -265,7 +270,7 @@ class _Lead:
                     self._verify(result)
                     self._schedule.add_result(result.sender, result.batch, result.seconds, earliest, self._polled)
                     self._results[result.batch] = result
-                except Exception as problem:  # Foreign values can raise anything.
+                except Exception as problem:  # Values from a peer can raise anything.
                     self._dismiss(result.sender, problem)
 
     def _verify(self, result: Result) -> None:
@@ -285,7 +290,8 @@ class _Lead:
         own = _compat.trl_metrics(self._trainer, "eval")
         if received.keys() != own.keys():
             raise ValueError("it has other metrics")
-        checked = {name: list(map(float, received[name])) for name in own.keys() - {"num_tokens"}}  # That count is of the training.
+        # TRL's num_tokens counts the training, and not the evaluation.
+        checked = {name: list(map(float, received[name])) for name in own.keys() - {"num_tokens"}}
         for name, values in checked.items():
             own[name].extend(values)
 
@@ -324,7 +330,7 @@ class _Helper:
         try:
             if not self._has_refused and next(self._wanted(), None) is not None:
                 self._work(tasks)
-        except Exception as problem:  # The main worker meets a real error by itself.
+        except Exception as problem:  # The main worker then computes the batch, and raises the error if it is real.
             logger.debug("paceline: this worker does not help with the evaluation: %.200s", problem)
             self._has_refused = True
             self._channel.send(Result, tasks.step, tasks.evaluation)

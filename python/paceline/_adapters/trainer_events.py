@@ -33,7 +33,7 @@ class Event(NamedTuple):
 
     @property
     def key(self) -> tuple[str, int, str]:
-        """The first metric tells the logs of one step apart."""
+        """Identifies the event. One step may have several logs, so the name of the first metric is a part of the key."""
         return self.name, self.step, next(iter(self.values), "")
 
     @property
@@ -97,7 +97,7 @@ class Events:
         state.global_step, state.epoch = position
 
     def replay_past(self, events: list[Event], reports: bool = False) -> None:
-        """The model is not that of these events. So the callbacks can neither save it nor stop the training.
+        """Delivers events of earlier steps. The model has changed since, so the callbacks can neither save it nor stop the training.
 
         With `reports`, no main worker has printed these events or given them to the trackers yet.
         """

@@ -31,7 +31,7 @@ class Role:
 
     @contextlib.contextmanager
     def hidden(self, hides: bool) -> Iterator[None]:
-        """With `hides`, the callbacks take this worker for another one in the block."""
+        """With `hides`, the callbacks see a worker that is not the main one, until the block ends."""
         before = self._is_hidden
         self._is_hidden |= hides
         self._show()

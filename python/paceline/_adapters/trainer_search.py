@@ -20,7 +20,7 @@ from paceline._base.process import logger
 from paceline._step.session import Session
 from paceline.errors import Unavailable
 
-_PATIENCE = 10.0  # Seconds that a new phase waits for a worker. The start of the run has its own deadline.
+_JOIN_SECONDS = 10.0  # Seconds that a new phase waits for a worker. The start of the run has its own deadline.
 
 
 def announce(trial: Any, session: Session) -> None:
@@ -72,7 +72,7 @@ def _next_training(session: Session) -> int:
 
 
 def _ask_run(session: Session) -> Any:
-    deadline = time.monotonic() + _PATIENCE
+    deadline = time.monotonic() + _JOIN_SECONDS
     while time.monotonic() < deadline:
         try:
             status = environment.ask_for_status(session.settings)
@@ -81,7 +81,7 @@ def _ask_run(session: Session) -> Any:
         if (batching := status.get("batching")) and batching["training"] >= _next_training(session):
             return batching["search"] if batching["training"] == _next_training(session) else None
         if status.get("phase") == "starting":
-            deadline = time.monotonic() + _PATIENCE
+            deadline = time.monotonic() + _JOIN_SECONDS
         time.sleep(0.1)  # The run does not announce a new status.
     return None
 

@@ -34,7 +34,10 @@ class Trainings:
 
     @classmethod
     def refuse_late_prepare(cls, session: Session, objects: Sequence[Any]) -> None:
-        """A look at one batch has begun a training already. A second one would shut out each worker that misses the first."""
+        """Raises an error if the script calls `prepare` after it has read a batch from a framework's loader.
+
+        That read has already begun a training. `prepare` would begin a second one, which a worker that missed the first could not join.
+        """
         if session.components is cls._attached and _has_optimizer_of(session, objects):
             raise InvalidArgument(
                 "paceline.prepare() comes after a loop over the framework's loader, so the run has attached by itself",
@@ -57,7 +60,7 @@ class Trainings:
         if self._has_script_prepared():
             self._waiting, self._objects = [], []
         place = _place_in_script()
-        is_zipped = self._last_start == (place, current().moment)  # Only one of such loaders is shared, and that stays so.
+        is_zipped = self._last_start == (place, current().moment)  # As in zip(a, b). The workers share only one of these loaders.
         if is_zipped and place == self._place:
             self._place = []
         is_next = loader is not self._loader and place == self._place and not self._is_validating()
@@ -92,7 +95,7 @@ class Trainings:
         return [*models, *optimizers, *schedulers, *_of_kind(torch.amp.GradScaler, known)]
 
     def _is_validating(self) -> bool:
-        """One loop may train and validate."""
+        """Says whether all models are in evaluation mode. The same line of a script may loop over training and validation data."""
         return {model.training for model in self._objects if isinstance(model, torch.nn.Module)} == {False}
 
 

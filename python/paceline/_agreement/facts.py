@@ -120,7 +120,7 @@ def _setting(topic: str, name: str, values: Sequence[object], is_rate: bool = Fa
 
 
 def _named(objects: Sequence[Any], word: str) -> Iterator[tuple[str, Any]]:
-    """Another kind of object gets another name, because its settings mean other things."""
+    """Yields each object with a name. The name includes its kind, because only the settings of one kind are comparable."""
     for number, component in enumerate(objects, 1):
         yield type(component).__name__ + (f" ({word} {number})" if len(objects) > 1 else ""), component
 
@@ -227,7 +227,7 @@ def _software_facts() -> Iterator[Fact]:
 
 
 def _is_installed(path: pathlib.Path) -> bool:
-    """Beside an installed script lie all packages."""
+    """Says whether a file is part of an installed package. The folder of an installed script also holds unrelated packages."""
     return not {"site-packages", "dist-packages"}.isdisjoint(path.parts)
 
 

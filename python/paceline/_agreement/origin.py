@@ -22,7 +22,7 @@ def describe(components: Components) -> dict[str, int]:
 
 
 def compare(own: dict[str, int], first: Any, counts_epochs: bool) -> str:
-    """Returns a doubt, or an empty text. Raises InvalidArgument if a loop that counts its own epochs has begun at another step."""
+    """Returns a warning, or an empty text. Raises InvalidArgument if a loop that counts its own epochs has begun at another step."""
     if not isinstance(first, dict) or own == first:
         return ""
     if counts_epochs and own["steps"] != first.get("steps"):

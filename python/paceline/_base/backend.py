@@ -1,4 +1,8 @@
-"""The interface between a `Session` and the run. `lockstep.py` and `policy.py` implement it."""
+"""The interface between a `Session` and the run. `_engines/lockstep.py` and `_engines/policy.py` implement it.
+
+In each step the session gets an `Assignment` from `Backend.next`, averages its gradient through the assignment's `Exchange`, and calls
+`Backend.end_step`. python/README.md explains the terms, such as window, void and pinned.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +28,7 @@ class Phase(NamedTuple):
     first_step: int = 0
     step: int = 0
     epoch: int = 0
-    lingers: bool = False
+    lingers: bool = False  # Whether the script calls `Backend.await_next_training` after this training.
 
 
 class Auditing(NamedTuple):
@@ -62,7 +66,10 @@ class Enrollment:
 
 
 class Part(NamedTuple):
-    """The positions from `begin` to `end` in the window of a step. A whole window has 0 to `units`."""
+    """The positions from `begin` to `end` in the window of a step. A whole window has 0 to `Enrollment.units`.
+
+    For example, if a step has one batch of 32 samples and 32 units, `Part(7, 0, 20)` is the first 20 samples of step 7.
+    """
 
     step: int
     begin: int
@@ -82,7 +89,7 @@ class AuditResult(enum.IntEnum):
 
 
 class PartRule(NamedTuple):
-    """What the run has learned about parts. It has the fields of `protocol::PartRule`."""
+    """How the run may divide a batch, according to its audits. It has the fields of `protocol::PartRule`."""
 
     multiple: int = 1
     audit_result: int = AuditResult.NONE
@@ -144,8 +151,8 @@ class Rerouted(Exception):
     """A collective has failed, and the run wants the same gradient through `Assignment.exchange`."""
 
 
-class Decided(Exception):
-    """`Replica.has_news` has ended a wait of `Backend.next` or `Backend.linger`. The caller asks again later."""
+class DecisionsArrived(Exception):
+    """The main worker's decisions have interrupted `Backend.next` or `Backend.await_next_training`. The caller asks again later."""
 
 
 class Exchange(Protocol):
@@ -156,7 +163,7 @@ class Exchange(Protocol):
         """float32 [tensors + 1 + model]: a 1 for each tensor that has values, the loss, and then the layout of `FlatModel`."""
 
     def count_overhead(self, seconds: float) -> None:
-        """The open step has spent this time on copies, which the script alone would not make."""
+        """Records time that the open step has spent on work that the script alone would not do, such as copies."""
 
     def vote(self, vote: Vote) -> None:
         """Sets the vote of the open exchange, before its vector is complete."""
@@ -165,13 +172,15 @@ class Exchange(Protocol):
         """Returns the tally that came with the last mean. All workers get the same, also without weight or in a replay."""
 
     def ready(self, offset: int, weight: float) -> None:
-        """The vector is final from `offset` on. Offsets fall from call to call, and 0 completes the vector.
+        """Allows the run to send the vector from `offset` to its end.
 
-        Under a code, the vector's length as the offset makes an exchange without the code.
+        A backward pass fills the vector from its end, so each call has a lower offset. The offset 0 completes the vector.
+
+        Under a gradient code, pass the vector's length to make an exchange that bypasses the code, such as a vote.
         """
 
     def refuse_sketches(self, tensors: Sequence[int]) -> bool:
-        """The ranks of these tensors are too high. Returns whether the step may send them in further exchanges."""
+        """Reports gradients whose matrix rank is too high for their sketches. Returns whether the step may send them uncompressed."""
 
     def has_outcome(self) -> bool:
         """Says whether `await_mean` would return at once."""
@@ -199,18 +208,19 @@ class Assignment:
     flat: Any = None  # A `FlatView` of the exchange's vector that saves copies, if the step allows one.
     is_compared: bool = False  # Whether the norm for `screen` is only compared with those of the other workers, after the step.
     audit: Audit = Audit()
-    # With these two, servers apply the gradient, and the script's optimizer must not. The first gets the index of each tensor that
-    # the window's last backward pass completes. The second gets the weight of the final gradient, and waits for the new parameters.
+    # Only the parameter server sets the next two fields. Its servers apply the gradient, so the script's optimizer must not.
+    # `on_gradient` gets the index of each tensor that the window's last backward pass completes. `push` gets the weight of the final
+    # gradient, and waits for the new parameters.
     on_gradient: Callable[[int], None] | None = None
     push: Callable[[float], None] | None = None
-    sketches: Sketches = ()  # They replace their gradients in the vector of `exchange`.
+    sketches: Sketches = ()  # Low-rank sketches that travel in place of their tensors' gradients.
 
 
 class Reason(enum.Enum):
     COMPLETE = enum.auto()  # The epoch is trained, and the model has the steps of all workers.
     BEHIND = enum.auto()  # The run is in a later epoch.
     RESTORED = enum.auto()  # The back end has called `Replica.restore`. The session asks again.
-    AUDIT = enum.auto()  # The worker makes the readings of an audit, apart from the run's steps.
+    AUDIT = enum.auto()  # The worker computes a background audit, which runs outside the training steps.
 
 
 class Pause(NamedTuple):
@@ -219,7 +229,7 @@ class Pause(NamedTuple):
     reason: Reason
     step: int  # The replica's next step.
     run_epoch: int = 0  # The run's epoch, with BEHIND.
-    rule: PartRule = PartRule()  # With AUDIT, like the next field.
+    rule: PartRule = PartRule()  # Only AUDIT sets `rule` and `audit`.
     audit: Audit = Audit()
 
 
@@ -244,7 +254,10 @@ class Backend(Protocol):
 
     @property
     def replicates(self) -> bool:
-        """True: a worker gets another one's whole state before it trains. False: the order of the data follows from the run's seed."""
+        """Whether the run copies a whole replica to a worker before that worker trains.
+
+        Lockstep does. The parameter server does not, so its workers derive the order of the data from the run's seed.
+        """
 
     def next(self, epoch: int, until: int, sync_step: int) -> Assignment | Pause:
         """Waits for the next step of the script's epoch, which ends before the step `until`.
@@ -256,13 +269,16 @@ class Backend(Protocol):
         """Yields the likely steps that follow, for a loader that reads ahead. It does not wait. A wrong guess only costs time."""
 
     def end_step(self, sample: Sequence[float]) -> None:
-        """The script has trained the assignment. `sample` is empty, or shows whether replicas drift apart."""
+        """Commits the open step. `sample` is empty, or has a few weights that the run compares to detect drift between replicas."""
 
     def abort_step(self) -> None:
         """Ends a void step that is not pinned. The replica is as it was before, and the run assigns the step again."""
 
     def pin_step(self) -> None:
-        """The open step, which has an exchange, can no longer abort. All workers pin before the same exchange."""
+        """Tells the run that the open step cannot be undone, for example because an optimizer is about to change the weights.
+
+        Only a step with an exchange needs this call. All workers must make it before the same exchange.
+        """
 
     def report(self, effect: Effect, kind: str, text: str, number: int = 0) -> None:
         """Tells the run a finding about the script. The run keeps the first text of each effect and kind."""
@@ -280,7 +296,7 @@ class Backend(Protocol):
         """Returns the messages of `send_evaluation` that have arrived. It does not wait."""
 
     def count_saved(self, seconds: float) -> None:
-        """Other workers have done work beside the steps, which would have taken this script that time."""
+        """Records time that other workers have saved this script outside the steps, for example by sharing an evaluation."""
 
     def share_decisions(self) -> None:
         """Sends `Replica.decisions` to the replicas of all other workers."""
@@ -291,20 +307,23 @@ class Backend(Protocol):
     def begin_phase(self, enrollment: Enrollment, replica: Any) -> None:
         """Enrolls anew with this `Replica`, between two steps. All views of the old `Exchange.vector` become invalid."""
 
-    def linger(self) -> None:
-        """A training is over. This returns if the main script begins another one, or if this worker becomes the main one."""
+    def await_next_training(self) -> None:
+        """Waits after a training, until the main script begins another one or this worker becomes the main one."""
 
     def drain(self) -> None:
-        """The worker is to leave the run after its step. A signal handler calls this."""
+        """Makes the worker leave the run after its step. A signal handler calls this."""
 
     def finish(self, is_sound: bool, has_failed: bool) -> None:
-        """The script has ended. This serves the run for as long as it needs the replica, and then leaves."""
+        """Leaves the run after the script has ended. It first answers requests for as long as the run needs the replica.
+
+        `is_sound` says that the replica is still as the last step has left it, so the run may save it or copy it to other workers.
+        """
 
     def abandon(self) -> None:
         """The script has failed in a step, and will start again. This leaves the run, which goes on."""
 
 
-def report_doubt(backend: Backend, kind: str, text: str) -> None:
+def report_unchecked(backend: Backend, kind: str, text: str) -> None:
     """Makes the verdict `unchecked`, and tells the user at once."""
     backend.report(Effect.UNCHECKED, kind, text)
     backend.report(Effect.NOTE, kind, text)

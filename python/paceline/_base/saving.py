@@ -1,4 +1,7 @@
-"""`paceline.save`. Only the main worker writes a file. The other workers of its machine wait until it has done so, or has passed by.
+"""`paceline.save`.
+
+Only the main worker writes a file. The other workers of its machine wait until the main worker has saved, or has gone past that point
+without saving.
 
 Another worker never replaces a file, because it cannot know whether the main worker wants to keep that one.
 """
@@ -159,7 +162,7 @@ class Board:
             self.__post_init__()
 
     def show(self, moment: Moment) -> None:
-        """The script has come here, so it makes no more saves of earlier moments."""
+        """Publishes the script's position. The script makes no more saves for earlier positions, so nobody needs to wait for them."""
         if self.is_main:
             self.words[2] = -1  # A reader must not see the new epoch with the old step.
             self.words[1] = moment.epoch
@@ -188,7 +191,7 @@ class Board:
             write(obj, path, replaces=False)
 
     def meet(self, purpose: str, moment: Moment) -> None:
-        """The other workers of the main worker's machine wait until it has come here too, or has passed by."""
+        """The other workers of the main worker's machine wait until it has come here too, or has gone past this point."""
         stamp = self.stamp(purpose, moment)
         if self.is_main:
             self.show_save(stamp)
@@ -206,7 +209,7 @@ class Board:
         self.words[stamp[0]] = stamp[1]
 
     def await_save(self, name: str, moment: Moment, stamp: tuple[int, int]) -> None:
-        """Waits until the main worker has made this save, or has passed by."""
+        """Waits until the main worker has made this save, or has gone past this point."""
         slot, word = stamp
         if not self.is_main and not self._await_main(moment, lambda: word <= self.words[slot] <= word | 0xFFFFFF):
             logger.warning("paceline: the main worker has not saved %s within %.0f s, so the file may be an older one", name, _DEADLINE)

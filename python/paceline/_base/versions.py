@@ -43,7 +43,7 @@ _NEEDS = {
     "pytorch_lightning": _LIGHTNING_NEEDS,
 }
 
-doubts: dict[str, str] = {}  # A warning for each package that the script uses in an untested version.
+untested: dict[str, str] = {}  # A warning for each package that the script uses in an untested version.
 
 
 def requirement(package: str) -> str:
@@ -53,7 +53,7 @@ def requirement(package: str) -> str:
 
 
 def require(package: str) -> None:
-    """Adds an untested version to `doubts`. Raises InvalidArgument if that version lacks something that Paceline needs."""
+    """Adds an untested version to `untested`. Raises InvalidArgument if that version lacks something that Paceline needs."""
     oldest, limit = SUPPORTED[package]
     if not is_before(package, oldest) and (not limit or is_before(package, limit)):
         return
@@ -63,7 +63,7 @@ def require(package: str) -> None:
             pkgutil.resolve_name(f"{package}.{name}")
         except (AttributeError, ImportError):
             raise InvalidArgument(f"Paceline does not work with {found}, which lacks {name}", fix) from None
-    doubts[package] = f"Paceline is not tested with {found}, so the result is unchecked. For a tested version, {fix}"
+    untested[package] = f"Paceline is not tested with {found}, so the result is unchecked. For a tested version, {fix}"
 
 
 def is_before(package: str, version: str) -> bool:

@@ -1,4 +1,4 @@
-"""Puts samples that differ in label and length at the front of an audit's window. Like samples would hide a wrong weighting."""
+"""Puts samples that differ in label and length at the front of an audit's window. Similar samples would hide a wrong weighting."""
 
 from __future__ import annotations
 

@@ -112,7 +112,10 @@ class Division:
         ]
 
     def as_one_gradient(self, slices: list[Iteration], batches: int) -> list[Iteration]:
-        """A push or a code's partition travels once. So factors must make up for its unequal shares of the window's batches."""
+        """Gives each iteration a factor, so that their gradients can travel as one sum.
+
+        A push or a code's partition has only one weight, but it may hold unequal shares of the window's batches.
+        """
         total = sum(iteration.weight for iteration in slices) or 1.0
         return [
             dataclasses.replace(iteration, exchanges=number == len(slices), factor=batches * iteration.weight / total)

@@ -38,7 +38,7 @@ def seed_alike(seed: int) -> None:
         numpy.random.seed(seed % 2**32)
 
 
-def seed_apart(offset: int) -> None:
+def offset_seeds(offset: int) -> None:
     """Moves the global generators away from those of other workers, so that dropout and self-drawn data differ."""
     random.seed(random.getrandbits(64) + offset)
     numpy.random.seed((int(numpy.random.randint(2**31)) + offset) % 2**32)
@@ -122,7 +122,10 @@ class Generators:
 
 
 def _is_in_bounds(generator: Any, state: Any) -> bool:
-    """A state may be a peer's. NumPy and PyTorch read wherever its position points. Python checks that by itself."""
+    """Checks the position in a generator's state, which may come from a peer.
+
+    NumPy and PyTorch would read out of bounds at a wrong position. Python checks the position by itself.
+    """
     if isinstance(generator, torch.Generator):
         left, position = struct.unpack_from("=8xi4xQ", _bytes_of(state)) if generator.device.type == "cpu" else (0, 0)
         return bool(left + position <= _TWISTER_WORDS + 1)

@@ -312,7 +312,7 @@ class Order(Seeds):
             self.length = len(batches)
 
     def move_script_generators(self, epoch: int) -> None:
-        """Lets the script's own generators make the epoch's draws, if they are level with the copy.
+        """Lets the script's own generators make the epoch's draws, if they have the same state as the private copy.
 
         Then a model that the script makes later, as for the next fold, begins with the same weights as alone.
         """

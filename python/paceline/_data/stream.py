@@ -402,7 +402,7 @@ class Stream(Seeds):
 
     @contextlib.contextmanager
     def _labelled(self, label: int | None) -> Iterator[None]:
-        """The data set has this argument of `set_epoch` for a while."""
+        """Gives the data set this argument of `set_epoch` until the block ends."""
         dataset: Any = self._loader.dataset
         own = self._label()
         with contextlib.ExitStack() as stack:

@@ -87,7 +87,7 @@ class CollectiveExchange:
             self._queued.append(segment)
             self._advance()
         if offset == 0:
-            self._head = self.vector.double()  # A mask's lowest float must survive the sum.
+            self._head = self.vector.double()  # A mask may hold the lowest float32, whose sum would overflow in that type.
             self._queued.append(self._head)
             self._engine.offer(weight, math.hypot(*map(float, self._norms)))
         self._advance()

@@ -1,4 +1,4 @@
-"""Forms and ends a process group of torch.distributed. It is apart from the script's own groups, and no call waits for a peer."""
+"""Forms and ends a process group of torch.distributed. It is separate from the script's own groups, and no call waits for a peer."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from paceline import _compat
 
 _distributed: Any = torch.distributed  # Its classes depend on the build.
 _BACKENDS = {"cuda": "NCCL", "xpu": "XCCL"}
-_TIMEOUT = datetime.timedelta(minutes=10)  # It only frees a dead group. The coordinator has the deadlines of a step.
+_TIMEOUT = datetime.timedelta(minutes=10)  # Time until a dead group is freed. The coordinator enforces the deadlines of a step.
 _DIAL_SECONDS = 3
 _POLL_SECONDS = 0.002
 _ABORT_SECONDS = 30  # A thread that returns from an abort while Python exits would crash the process.
@@ -70,7 +70,7 @@ def _configure_nccl(own: Invitation) -> None:
 
 
 class Group:
-    """One thread forms the group, and proves it with a small all-reduce. Another one aborts and frees it after `close`.
+    """One thread forms the group, and tests it with a small all-reduce. Another one aborts and frees it after `close`.
 
     `invitation` returns the newest invitation. `answer` tells the run the store's port, or else a problem. `backend` is None until
     the group is proven. Its user sets `has_outcome`, which says whether the run has ended the open exchange.
@@ -130,7 +130,7 @@ class Group:
     def _try_to_form(self) -> None:
         try:
             self._form()
-        except Exception as error:  # The run has another route, whatever has happened.
+        except Exception as error:  # After any error, the run can still exchange through its aggregators.
             self.fail(error)
 
     def _leave(self) -> None:

@@ -1,4 +1,7 @@
-"""Lends large gradients on the CPU to the worker. paceline/lockstep/exchange/gradient.h says what it does with them."""
+"""Saves a copy of each large gradient on the CPU: the C++ worker gets a pointer to it, which we call lending.
+
+paceline/lockstep/exchange/gradient.h says what the worker does with the pointers.
+"""
 
 from __future__ import annotations
 

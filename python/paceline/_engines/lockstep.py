@@ -1,4 +1,7 @@
-"""The back end for split batches. It calls the functions of paceline/python_bridge/lockstep.h."""
+"""The client of the lockstep engine. It calls the functions of paceline/python_bridge/lockstep.h.
+
+Python's part of a step ends here. paceline/lockstep/README.md follows the step through the worker and the coordinator.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,7 @@ from paceline._base import process, saving, transfers
 from paceline._base.backend import (
     Assignment,
     Audit,
-    Decided,
+    DecisionsArrived,
     Effect,
     Enrollment,
     Part,
@@ -102,7 +105,7 @@ _PRECISIONS = {torch.float16: 1, torch.bfloat16: 2, torch.float32: 3}  # Values 
 _VOTE = struct.Struct("??B??Bd")  # Layout of `protocol::Vote` in memory.
 _MAX_EVALUATIONS = 1024  # Messages that one call takes.
 _WAIT_SECONDS = 0.1  # Python looks for signals between two waits.
-_POLL_SECONDS = 0.0003  # For each open all-reduce. No backend can wait for those and for the run at once.
+_POLL_SECONDS = 0.0003  # Pause for each open all-reduce. The worker polls, because it cannot block on NCCL or Gloo and on the run at once.
 
 
 class LockstepBackend:
@@ -201,7 +204,7 @@ class LockstepBackend:
         )
 
     def _ask(self, question: Callable[[], int]) -> int:
-        """Repeats the question, and serves the requests for the replica, until the session has something to do."""
+        """Calls `question` until the session has something to do. Meanwhile it makes the merges and snapshots that the run asks for."""
         if self._is_over:  # The script has caught the end of the run, and goes on training.
             raise SystemExit
         self._replica.model.copier.wait()  # After a failed backward pass, a job may still write to the vector.
@@ -209,8 +212,8 @@ class LockstepBackend:
             action = question()
             if handle := self._library.paceline_lockstep_take_decisions():
                 self._replica.take_decisions(StateBuffer(handle))
-            if action in (_Action.WAIT, *_SNAPSHOTS) and self._replica.has_news():
-                raise Decided  # The news may change the replica, so a snapshot must follow them.
+            if action in (_Action.WAIT, *_SNAPSHOTS) and self._replica.has_decisions():
+                raise DecisionsArrived  # The decisions may change the replica, so they must apply before a snapshot.
             if action == _Action.WAIT:
                 saving.show_wait()
             elif action == _Action.MERGE:
@@ -363,7 +366,7 @@ class LockstepBackend:
     def take_evaluations(self) -> list[Any]:
         messages = []
         for handle in itertools.islice(iter(self._library.paceline_lockstep_take_evaluation, None), _MAX_EVALUATIONS):
-            with contextlib.suppress(Exception):  # Foreign bytes can make the parsers raise anything.
+            with contextlib.suppress(Exception):  # Bytes from a peer can make the parsers raise anything.
                 messages.append(state.load(state.unpack(StateBuffer(handle))))
         return messages
 
@@ -377,7 +380,7 @@ class LockstepBackend:
         self._library.paceline_lockstep_end_lap(clock.take(), clock.age())
         return self._pause(self._ask(self._library.paceline_lockstep_flush))
 
-    def linger(self) -> None:
+    def await_next_training(self) -> None:
         is_sound = self._replica.is_as_trained()
         self._pause(self._ask(lambda: _Action.RETURN if self._settings.is_main_now else self._library.paceline_lockstep_linger(is_sound)))
 

@@ -129,7 +129,7 @@ class PolicyBackend:
         self._is_restored = False  # Whether the run has replaced some state, and the session does not know it yet.
         self._trained_epoch: int | None = None  # Epoch of this worker's last batch.
         self._is_pushed = False  # Whether the servers have the gradient of the open window.
-        self._owes_end = False  # Whether the script has ended a window without a step, and the run does not know that yet.
+        self._has_unreported_end = False  # Whether the script has ended a window without a step, and the run does not know that yet.
         self._is_over = False
         self._servers = ServerOptimizer(replica.model.modules, replica.optimizers)
         replica.set_model(self._servers.model)
@@ -193,14 +193,14 @@ class PolicyBackend:
         if not self._is_pushed:
             if self._replica.progress.open_steps:
                 self._servers.check_skipped()
-            self._owes_end = True  # If an exception has ended the window, the batch must go back to the run.
+            self._has_unreported_end = True  # If an exception has ended the window, the batch must go back to the run.
         self._is_pushed = False
 
     def abort_step(self) -> None:
         raise AssertionError("only a step with an exchange can abort")
 
     def pin_step(self) -> None:
-        """No step can abort."""
+        """Does nothing, because the parameter server never aborts a step."""
 
     def report(self, effect: Effect, kind: str, text: str, number: int = 0) -> None:
         if effect is Effect.DIFFERENCE:  # A run with a policy repeats no step, and is unchecked anyway.
@@ -212,7 +212,7 @@ class PolicyBackend:
         """The parameter server makes no audits."""
 
     def send_costs(self, step: int, costs: Sequence[float]) -> None:
-        """A policy divides by count."""
+        """Does nothing, because a policy divides samples by their number and ignores their costs."""
 
     def send_evaluation(self, message: object) -> None:
         """Under a policy the main worker evaluates alone."""
@@ -237,7 +237,7 @@ class PolicyBackend:
             "leave --sync out, or start a run for each phase",
         )
 
-    def linger(self) -> None:
+    def await_next_training(self) -> None:
         raise SystemExit(0)
 
     def drain(self) -> None:
@@ -289,7 +289,7 @@ class PolicyBackend:
             step, epoch = int(start["step"]), int(start["epoch"])
             if isinstance(order := self._replica.order, Order) and start.get("shuffling"):
                 order.share(epoch, state.load(state.unpack(io.BytesIO(zlib.decompress(base64.b64decode(start["shuffling"]))))))
-        except Exception:  # Foreign bytes can make the parsers raise anything.
+        except Exception:  # Bytes from a peer can make the parsers raise anything.
             raise InvalidArgument(
                 f"the run has begun at {text.value!r:.80}", "use the same script and version of Paceline on all machines"
             ) from None
@@ -300,7 +300,8 @@ class PolicyBackend:
             return
         epoch_start = step + (progress.epoch - epoch) * self._enrollment.epoch_steps
         if (step, epoch_start) != (progress.run_start, progress.epoch_start):
-            if progress.step == step:  # The script counts only epochs, and its schedulers have the steps of those.
+            # The script has resumed by its epoch alone, and its schedulers have counted the steps of the earlier epochs.
+            if progress.step == step:
                 progress.step = progress.updates = epoch_start
             progress.run_start, progress.epoch_start, self._is_restored = step, epoch_start, True
 
@@ -345,7 +346,8 @@ class PolicyBackend:
         self._is_in_loop = stays_in_loop
         if not stays_in_loop or age >= self._timing_due:
             self._timing_due = age + _TIMING_EVERY
-            # A stall looks like side work. The main script does all that the script would do alone, so only its times count.
+            # Only the main worker reports its time outside the steps, because only its script does all that the script would do alone. On
+            # another worker, a stall would look like such work.
             totals = (stopwatch.side_seconds, age) if self._settings.is_main_now else (0, 0)
             self._library.paceline_policy_timing(stopwatch.step_seconds, *totals)
 
@@ -357,9 +359,9 @@ class PolicyBackend:
         return answer
 
     def _ask(self, question: Callable[[], int]) -> int:
-        """Repeats the question, and serves the requests for the replica, until the session has something to do."""
-        if self._owes_end:
-            self._owes_end = False
+        """Calls `question` until the session has something to do. Meanwhile it serves the run's requests for the replica."""
+        if self._has_unreported_end:
+            self._has_unreported_end = False
             self._skip()
         while (answer := question()) not in (_Answer.TRAIN, _Answer.RETURN, _Answer.OVER):
             if answer == _Answer.WAIT:

@@ -38,11 +38,11 @@ class Push:
         self._sums: dict[int, torch.Tensor] = {}  # By the tensors' indices, after the window's last backward pass.
         self._unsent = len(self._model.buckets)
         self._buffers: list[torch.Tensor] = []  # The servers' values.
-        self._is_euclidean = False  # Whether a norm that the script has computed has proved to be the servers' kind.
+        self._is_euclidean = False  # Whether the script's own norm has matched the Euclidean norm, by which the servers clip.
         self.max_norm = self.max_value = 0.0
 
     def take_over_clipping(self) -> None:
-        """All frameworks clip through these functions."""
+        """Patches PyTorch's clipping functions, which all frameworks use, so that the servers clip in place of the script."""
         _patches.CLIPPING.wrap(torch.nn.utils, "clip_grad_norm_", self._clip_norm)
         _patches.CLIPPING.wrap(torch.nn.utils, "clip_grad_value_", self._clip_value)
         if hasattr(torch.nn.utils, "clip_grads_with_norm_"):  # since PyTorch 2.6
@@ -96,7 +96,7 @@ class Push:
         return all(tensor is None or math.isfinite(total) or tensor.to_dense().isfinite().all() for tensor, total in zip(tensors, sums))
 
     def skip(self) -> None:
-        """A step that the script skips has zeros."""
+        """Writes a gradient of zeros, for a step that the script has skipped."""
         self.begin()
         self._library.paceline_policy_write(0, None, self._model.size)
 
@@ -177,5 +177,5 @@ def _norm(parameters: Iterable[torch.Tensor]) -> torch.Tensor:
 
 
 def _limit(value: float) -> float:
-    """`Trainer` clips at infinity to learn the norm."""
+    """Returns 0, which means no clipping, for an infinite limit. `Trainer` passes such a limit just to get the norm."""
     return float(value) if value < torch.finfo(torch.float32).max else 0.0

@@ -171,7 +171,10 @@ class SharedFiles:
             board.show_save(stamp)
 
     def _leads(self) -> bool:
-        """A main worker that is behind the run would save today's model as an old one."""
+        """Says whether this worker writes the shared files.
+
+        A main worker that is behind the run does not, because it would save the newest weights under the name of an old epoch.
+        """
         board = self._board()
         return board is not None and board.is_main and not self._position()[1]
 
@@ -198,7 +201,7 @@ class SharedFiles:
         return saving.marker(self._folder(), name)
 
     def _locked(self) -> contextlib.AbstractContextManager[None]:
-        """No claim comes between a worker's look at a marker and its change."""
+        """Takes a lock, so that the main worker cannot claim a path after another worker has checked its marker and before it writes."""
         return saving.locked(self._marker("lock"), _LOCK_SECONDS)
 
 

@@ -73,9 +73,9 @@ class Averages:
         """Returns some values of each matrix that is flat, or has the shape of a trained one."""
         return _samples([one for one in matrices if one.is_floating_point() and (one.dim() == 1 or one.shape in self._trained_shapes)])
 
-    def may_hold_weights(self, owner: object, apart_from: Sequence[str] = ()) -> bool:
+    def may_hold_weights(self, owner: object, ignored: Sequence[str] = ()) -> bool:
         """Says whether the object has matrices, or something with a `state_dict`, among its attributes."""
-        attributes = [value for name, value in getattr(owner, "__dict__", {}).items() if name not in apart_from]
+        attributes = [value for name, value in getattr(owner, "__dict__", {}).items() if name not in ignored]
         return any(hasattr(type(value), "state_dict") for value in attributes) or any(map(self._is_matrix, tensors_in(attributes)))
 
     def states(self) -> list[Any]:

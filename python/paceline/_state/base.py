@@ -55,7 +55,7 @@ class Base:
         self._segments = []
 
     def rest(self) -> None:
-        """The worker trains alone for now."""
+        """Call it when the worker stops merging for a while, for example because it trains alone."""
         self._place(_IDLE_SHARE)
 
     def adopt(self, take: Callable[[int], Tensor] | None = None) -> None:

@@ -124,7 +124,7 @@ class Replica:
     epoch_loss: EpochLoss = dataclasses.field(default_factory=EpochLoss)
     kept_state: str = ""  # Path of a value that a restore could not copy, and that differs from the run's.
     framework: Framework | None = None
-    has_news: Callable[[], bool] = lambda: False  # Whether the decisions that the script waits for have arrived.
+    has_decisions: Callable[[], bool] = lambda: False  # Whether the decisions that the script waits for have arrived.
     _fingerprint: tuple[int, list[torch.Tensor]] | None = None
 
     @property
@@ -138,7 +138,7 @@ class Replica:
 
     @property
     def unknown_wrappers(self) -> list[object]:
-        """The state of a wrapper does not travel, and the run cannot hold back its step."""
+        """Wrappers of optimizers that Paceline does not know. The run can neither copy their state nor suppress their steps."""
         found = [outer for inner in self.optimizers for outer in instances.wrappers_of(inner) if outer not in self.optimizers]
         return [one for one in (*self.optimizer_wrappers, *found) if not type(one).__module__.startswith(_KNOWN_WRAPPERS)]
 
@@ -226,7 +226,7 @@ class Replica:
             self._keep_newer(state.load(state.unpack(packed)))
 
     def mark_trained(self) -> None:
-        """A step or the run has made the parameters what they are now."""
+        """Records the present weights as those of the last step or restore, so that a later change by the script can be noticed."""
         self._fingerprint = _compat.count_writes(self.model.parameters), self.model.sample(2)
 
     def trained_sample(self) -> list[torch.Tensor]:

@@ -1,4 +1,7 @@
-"""Undoes what forward and backward passes change by themselves. Optimizers, schedulers and scalers need no copy: a step holds them."""
+"""Undoes what forward and backward passes change by themselves.
+
+Optimizers, schedulers and scalers need no copy, because the gate suppresses their calls in a step that aborts.
+"""
 
 from __future__ import annotations
 

@@ -62,7 +62,7 @@ def sample_of(tensor: torch.Tensor, count: int = _SAMPLED_VALUES) -> torch.Tenso
 
 
 class Chunk:
-    """Tensors or slices that have one device and type, and follow each other in the vector. They cross in one transfer."""
+    """Tensors or slices that have one device and type, and follow each other in the vector. One transfer copies them all."""
 
     def __init__(self, start: int, like: torch.Tensor) -> None:
         self.start = self.stop = start
@@ -316,7 +316,10 @@ class FlatModel:
         return bring_back
 
     def keep_pace_with_device(self) -> None:
-        """A script hands work to a GPU and goes on. So the time of a step is known only if it waits for the step before."""
+        """Waits until the device has finished the step before.
+
+        A GPU computes asynchronously. Without this wait, the run would measure only how fast the script queues its work.
+        """
         self.copier.wait()  # An exception may have ended a backward pass.
         earlier, self._step_end = self._step_end, [transfers.Mark(device) for device in self.accelerators()]
         for mark in earlier:

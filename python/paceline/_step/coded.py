@@ -68,7 +68,8 @@ class CodedExchange:
         window = self._window
         assert window.assignment
         if self._sent > window.partition:
-            # A script may refuse a bad gradient. If it does not step on zeros or on its only partition, it means to accumulate.
+            # A script may skip its update because of a bad gradient. If it skips although the gradient is zero or finite, it accumulates
+            # gradients over several windows.
             if not has_called_optimizer and (window.is_partial or (len(window.assignment.parts) == 1 and self.vector.isfinite().all())):
                 raise InvalidArgument(
                     "under a gradient code, optimizer.step() must follow each backward pass",

@@ -1,4 +1,8 @@
-"""Where a worker is in its epochs and its data, and what it trains next."""
+"""Where a worker is in its epochs and its data, and what it trains next.
+
+`Cursor.next_window` asks the engine's client in `_engines/` for an `Assignment`, which names positions in a step. It turns these positions
+into the indices of samples, and returns them as a `Window`. Read on in `step.py`, which runs that window.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +18,7 @@ from paceline._base import watchdog
 from paceline._base.backend import ENDLESS, TRAINING_OVER, Assignment, Audit, Backend, Effect, Part, PartRule, Pause, Reason, Sketch
 from paceline._data import contrast
 from paceline._data.division import Division, Iteration
-from paceline._data.generators import mix_seed, seed_apart
+from paceline._data.generators import mix_seed, offset_seeds
 from paceline._data.order import Order
 from paceline._data.stream import Stream
 from paceline._state.replica import Progress, Replica
@@ -24,8 +28,9 @@ from paceline._step.skips import report_disagreement
 from paceline.errors import NotFound
 
 _SURVEYED_WINDOWS = 8  # Windows from which an audit chooses its batches.
-_DRY_RUN = Assignment(0, "alone", [])  # Stands for the next dry run, or for the window that has waited for the last one.
-_SYNC = Assignment(0, "alone", [])  # Stands for a dummy window in place of the last step, after which the framework validates or saves.
+_DRY_RUN = Assignment(0, "alone", [])  # Marker: the next window is a dry run, or the step that has waited for the dry runs.
+# Marker: this worker has missed the step before a sync point. It gets a dummy window, so that its framework validates or saves.
+_SYNC = Assignment(0, "alone", [])
 
 
 @dataclasses.dataclass(frozen=True)
@@ -59,18 +64,18 @@ class Window:
     rule: PartRule = PartRule()
     audit: Audit = Audit()
     task: int | None = None  # Index of the audit's task that this window answers.
-    is_probe: bool = False  # Whether it is a dummy in which the script is to call its optimizer and schedulers, which are held.
+    is_probe: bool = False  # Whether it is the dummy window of `Session._probe_schedulers`.
     audited_batches: int = 0  # Batches in the window of a dry run.
 
     @property
-    def is_reading(self) -> bool:
-        """Whether its iterations have samples of an audit. They have weights, but the run does not train on them."""
+    def is_audit_reading(self) -> bool:
+        """Whether it computes a gradient that only an audit uses. Its iterations have weights, but the run does not train on them."""
         return self.task is not None
 
     @property
     def is_dry_run(self) -> bool:
-        """Whether it is a reading outside the run's steps. It changes nothing, like a dummy window."""
-        return self.is_reading and self.assignment is None
+        """Whether it is an audit-only forward and backward pass that belongs to no training step. It changes nothing."""
+        return self.is_audit_reading and self.assignment is None
 
     @property
     def is_calibration(self) -> bool:
@@ -80,7 +85,7 @@ class Window:
     @property
     def trains(self) -> bool:
         """Whether its samples go into the model."""
-        return self.assignment is not None and self.weight > 0 and not self.is_reading
+        return self.assignment is not None and self.weight > 0 and not self.is_audit_reading
 
     @property
     def counts(self) -> bool:
@@ -123,7 +128,7 @@ class Window:
 
 
 @dataclasses.dataclass
-class Audited:
+class AuditState:
     """The batches of an audit, and the windows that it still needs."""
 
     number: int = 0
@@ -148,19 +153,19 @@ class Cursor:
         self.run_epoch = 0  # Lower bound for the run's epoch.
         self.restores = 0  # Number of times that the run has replaced this worker's state.
         self.is_in_epoch = False
-        self.has_had_window = False  # in this epoch
+        self.has_had_window = False  # Whether the script has got a window in this epoch.
         self.awaited: Assignment | None = None  # Result of `await_window`, until its window begins.
         self.rule = PartRule()
         self.follows_windows = False  # Whether the script asks where its windows end, and does not count their batches.
-        self.audited = Audited()
-        self._rehearsed = 0  # DryRuns in this epoch.
+        self.audited = AuditState()
+        self._dry_runs_in_epoch = 0
         self._is_attached = False
 
     def attach(self, setup: Setup, backend: Backend, replica: Replica) -> None:
         if not self._is_attached:
             self._vote = SeedVote(backend)
         self._setup, self._backend, self._replica, self._is_attached = setup, backend, replica, True
-        self.audited, self.rule, self.awaited = Audited(), PartRule(), None
+        self.audited, self.rule, self.awaited = AuditState(), PartRule(), None
 
     @property
     def is_behind(self) -> bool:
@@ -193,7 +198,7 @@ class Cursor:
                 self._backend.report(
                     Effect.DIFFERENCE, "random_draws", "another loader has drawn seeds, so the shuffle differs from that alone"
                 )
-        while assignment := self._ask(may_read=True):
+        while assignment := self._next_assignment(may_read=True):
             if assignment is _DRY_RUN:
                 return self._next_of_audit()
             if assignment is _SYNC:
@@ -203,16 +208,16 @@ class Cursor:
         return None
 
     def await_window(self) -> bool:
-        self.awaited = self._ask(may_read=False)
+        self.awaited = self._next_assignment(may_read=False)
         return self.awaited is not None
 
-    def _ask(self, may_read: bool) -> Assignment | None:
+    def _next_assignment(self, may_read: bool) -> Assignment | None:
         """Waits for the next assignment. Returns None at the end of the epoch."""
         if awaited := self.awaited:
             self.awaited = None
             return awaited
         # A script may count its iterations, so its dry runs go on in the next epoch if this one is short.
-        is_full = self._setup.has_own_loop and self._rehearsed >= self._setup.epoch_steps
+        is_full = self._setup.has_own_loop and self._dry_runs_in_epoch >= self._setup.epoch_steps
         if self.is_in_epoch and (self.audited.dry_runs or self.audited.waiting) and not is_full:
             return _DRY_RUN
         while self.is_in_epoch and self.epoch >= max(self.progress.epoch, self.run_epoch):
@@ -221,16 +226,16 @@ class Cursor:
             if self.is_at_sync_step:
                 return _SYNC
             sync_step = self._setup.sync_step()
-            answer = self._backend.next(self.progress.epoch, self._until(), sync_step - self.progress.run_start if sync_step else 0)
+            answer = self._backend.next(self.progress.epoch, self._epoch_end(), sync_step - self.progress.run_start if sync_step else 0)
             if isinstance(answer, Assignment):
                 self.audited.dry_runs.clear()
-                self._obey(answer.rule)
+                self._apply_rule(answer.rule)
                 return answer
             if answer.reason is Reason.AUDIT:
-                self._obey(answer.rule)
-                self._audit_apart(answer.audit)
-                return self._ask(may_read)
-            self._take(answer)
+                self._apply_rule(answer.rule)
+                self._begin_background_audit(answer.audit)
+                return self._next_assignment(may_read)
+            self._apply_pause(answer)
             if answer.reason is Reason.COMPLETE and sync_step and sync_step <= self.progress.step and self._backend.replicates:
                 continue
             if answer.reason is not Reason.RESTORED and self.progress.epoch < self.epoch:
@@ -248,22 +253,25 @@ class Cursor:
         if stream and progress.step > progress.epoch_start and self.epoch >= progress.epoch and not self.is_done:
             stream.window(progress.step - progress.epoch_start)
 
-    def _until(self) -> int:
+    def _epoch_end(self) -> int:
         """Returns the run's first step after the replica's epoch."""
         if isinstance(self._setup.order, Order):
             self._setup.order.measure(self.progress.epoch)
         end = self.progress.epoch_start + self._setup.epoch_steps if self._setup.order else ENDLESS
         return max(0, min(min(end, self._setup.last_step or end) - self.progress.run_start, ENDLESS))
 
-    def _obey(self, rule: PartRule) -> None:
-        """The run divides full windows. The division carries its rule over to short ones."""
+    def _apply_rule(self, rule: PartRule) -> None:
+        """Rounds the smallest part up to the rule's multiple.
+
+        The run applies its rule only to full windows. This makes it hold for a short window too, such as the last one of an epoch.
+        """
         if rule != self.rule:
             self.rule, division = rule, self._setup.division
             least = -(-division.least // rule.multiple) * rule.multiple
             division = dataclasses.replace(division, least=min(least, max(1, division.batch_size)))
             self._setup = dataclasses.replace(self._setup, division=division)
 
-    def _take(self, pause: Pause) -> None:
+    def _apply_pause(self, pause: Pause) -> None:
         self._replica.skip_to(self.progress.run_start + pause.step)
         if pause.reason is Reason.BEHIND:
             self.run_epoch = pause.run_epoch
@@ -273,10 +281,13 @@ class Cursor:
             ends_epoch = (self.progress.epoch, self.progress.step) == (self.epoch + 1, self.progress.epoch_start)
             self.run_epoch = self.progress.epoch - ends_epoch
             if not self._setup.order and pause.step:  # A worker that starts again must not draw the same data again.
-                seed_apart(pause.step * 1009)
+                offset_seeds(pause.step * 1009)
 
     def _is_past_stream(self, assignment: Assignment) -> bool:
-        """The run does not know where a stream ends. It learns that when the session asks again, with the true end of the epoch."""
+        """Says whether the assigned step lies after the end of a stream.
+
+        The run does not know a stream's length. The cursor drops such a step, and its next request names the true end of the epoch.
+        """
         index = self.progress.run_start + assignment.step - self.progress.epoch_start
         return self._setup.stream is not None and index > 0 and not assignment.is_extra and not self._setup.stream.window(index)
 
@@ -290,7 +301,7 @@ class Cursor:
         if self.epoch > progress.epoch and self._setup.has_own_loop and self._backend.replicates:
             text = "a worker's loop was in a later epoch than the steps that it trained, which matters if the script uses the epoch"
             self._backend.report(Effect.UNCHECKED, "other_epoch", text)
-        # A script with its own data cannot draw them again, and one without an optimizer changes its weights out of sight.
+        # A repeat needs a shared loader to read the same samples again, and an optimizer whose update the session can suppress.
         is_repeatable = bool(assignment.exchange and order and self._replica.optimizers) and not progress.carries_gradients
         if assignment.exchange and not is_repeatable:
             self._backend.pin_step()
@@ -365,7 +376,11 @@ class Cursor:
         return dataclasses.replace(window, iterations=iterations, partition=number, is_partial=len(left) > 1)
 
     def whole_repeat(self, window: Window) -> Window:
-        """Each script gets the whole window, and so takes the same path. Only the worker of the first part has weight, and decides."""
+        """Returns a window that repeats a step in which only some workers have skipped their parts.
+
+        A script may skip by what it sees, as in `if loss > 10: continue`. In the repeat each script sees all samples, so all decide alike.
+        Only the worker of the first part has weight, so each sample counts once.
+        """
         assignment, division = window.assignment, self._setup.division
         assert assignment
         decides = any(part.step == assignment.step and part.begin == 0 < part.end for part in assignment.parts)
@@ -395,7 +410,7 @@ class Cursor:
         if window.is_dry_run:
             return itertools.chain(own, *(later.iterations for later in self.audited.dry_runs[1:]))
         later = self._backend.upcoming(window.assignment) if window.assignment else iter(())
-        steps: Iterator[Assignment] = itertools.takewhile(lambda upcoming: upcoming.step < self._until(), later)
+        steps: Iterator[Assignment] = itertools.takewhile(lambda upcoming: upcoming.step < self._epoch_end(), later)
         if self._is_divided_by_cost(window):  # This worker may get any micro-batch, and the reader skips the others.
             steps = (dataclasses.replace(guess, parts=[Part(guess.step, 0, self._setup.division.units)]) for guess in steps)
         if window.assignment is None or window.assignment.mode != "coded":
@@ -418,11 +433,11 @@ class Cursor:
         elif epoch > self.progress.epoch:
             self._advance_epoch(epoch, skipped=epoch - 1 - max(self.epoch, self.progress.epoch - 1))
         self.epoch, self.is_in_epoch, self.has_had_window = epoch, True, False
-        self._rehearsed = 0
+        self._dry_runs_in_epoch = 0
 
     def _advance_epoch(self, epoch: int, skipped: int) -> None:
         progress = self.progress
-        # Without replicas all workers share one stream of whole epochs, wherever this script has left its loop.
+        # On the parameter server each epoch has its full length, wherever this script has left its loop.
         start = progress.step if self._backend.replicates else progress.epoch_start + (epoch - progress.epoch) * self._setup.epoch_steps
         if isinstance(self._setup.order, Stream):
             start = progress.epoch_start + self._leave_stream(self._setup.order)
@@ -433,7 +448,7 @@ class Cursor:
             schedule.skip_epochs(skipped)
 
     def _leave_stream(self, stream: Stream) -> int:
-        """Returns how many steps the epoch has had. Without replicas only the end of the stream ends it."""
+        """Returns how many steps the epoch has had. On the parameter server, only the end of the stream ends an epoch."""
         steps = self.progress.step - self.progress.epoch_start
         if steps:
             stream.look_for_end(steps)
@@ -456,10 +471,10 @@ class Cursor:
     def flush(self) -> None:
         """Withdraws a step that has not begun, and merges the local steps."""
         if self.audited.waiting:
-            self.audited = Audited()
+            self.audited = AuditState()
         while (answer := self._backend.flush()).reason is Reason.RESTORED:
-            self._take(answer)
-        self._take(answer)
+            self._apply_pause(answer)
+        self._apply_pause(answer)
 
     def end_loop(self) -> None:
         has_seen_epoch = self.has_had_window and not self.is_behind and self.progress.step > self.progress.epoch_start
@@ -471,13 +486,17 @@ class Cursor:
             self._setup.order.leave_loop()
 
     def stop(self) -> None:
-        """Ends the epoch without a word to the run."""
+        """Ends the epoch, and does not tell the run."""
         self.is_in_epoch, self.awaited = False, None
 
     # ---- audits ----
 
     def _with_audit(self, window: Window, assignment: Assignment) -> Window | None:
-        """Under a framework, the readings come before the step. In a script's own loop, one reading replaces the step's dummies."""
+        """Adds the assignment's audit, if it has one, and returns the window to run first.
+
+        Under a framework, dry runs come before the step. A script's own loop may count its iterations, so it gets no further windows.
+        There, a worker without a part computes one task of the audit in place of its dummy iterations.
+        """
         if not (audit := assignment.audit).number:
             return window
         window, batches, order = dataclasses.replace(window, audit=audit), self._batches_of(assignment.step), self._setup.order
@@ -487,17 +506,21 @@ class Cursor:
             self._begin_audit(audit, batches, 0)
         if not self._setup.has_own_loop:
             self.audited.waiting, self.audited.waits_since = window, time.perf_counter()
-            self._rehearse(audit)
+            self._queue_dry_runs(audit)
             return self._next_of_audit()
         if assignment.parts:
             return window
         for task in audit.tasks:
             if iterations := self._reading_iterations(task, batches):
                 return dataclasses.replace(window, iterations=iterations, task=task[0])
-        return dataclasses.replace(window, iterations=self._filled(window.iterations, len(batches)))
+        return dataclasses.replace(window, iterations=self._pad_with_dummies(window.iterations, len(batches)))
 
-    def _audit_apart(self, audit: Audit) -> None:
-        """This worker may not know the run's order of the data. It avoids the first batch, which some samplers make the longest."""
+    def _begin_background_audit(self, audit: Audit) -> None:
+        """Queues the dry runs of an audit that runs outside the training steps.
+
+        Any batches will do, because this worker may not know the run's order of the data yet. It takes them from the middle of the epoch,
+        because some samplers put the longest batch first.
+        """
         order, epoch = self._setup.order, self.progress.epoch
         if order is None:  # An audit without tasks brings the rule to a main worker that sits out, also without a loader.
             return
@@ -505,7 +528,7 @@ class Cursor:
             self._begin_audit(audit, [order.any_batch(epoch)] * min(order.accumulation, order.length), 0)
         else:
             self._begin_audit(audit, order.any_batches(epoch), order.length // 2)
-        self._rehearse(audit)
+        self._queue_dry_runs(audit)
 
     def _begin_audit(self, audit: Audit, batches: Sequence[Any], first: int) -> None:
         """Takes the candidates from `first` on. It leaves out the last batch if it can, because that one may be short."""
@@ -513,9 +536,9 @@ class Cursor:
             division = self._setup.division
             count = len(batches) - (len(batches) > division.accumulation)
             candidates = [batches[(first + number) % count] for number in range(min(count, _SURVEYED_WINDOWS * division.accumulation))]
-            self.audited = Audited(audit.number, candidates, self.rule.multiple)
+            self.audited = AuditState(audit.number, candidates, self.rule.multiple)
 
-    def _rehearse(self, audit: Audit) -> None:
+    def _queue_dry_runs(self, audit: Audit) -> None:
         for task in audit.tasks:
             batches = self._audited_batches()
             if iterations := [dataclasses.replace(one, updates=False) for one in self._reading_iterations(task, batches)]:
@@ -535,7 +558,7 @@ class Cursor:
         if len(shapes) > 1 or not any(one.weight for one in iterations):
             self._backend.send_sketch(Sketch(self.audited.number, index))
             return []
-        return self._filled(self._cut(iterations), len(batches))
+        return self._pad_with_dummies(self._cut(iterations), len(batches))
 
     def _audited_batches(self) -> Sequence[Any]:
         audited, setup = self.audited, self._setup
@@ -548,8 +571,11 @@ class Cursor:
             audited.batches = batches[: setup.division.accumulation]
         return audited.batches
 
-    def _filled(self, iterations: list[Iteration], count: int) -> list[Iteration]:
-        """Dummies fill a window of a script's own loop. They come last, so a loop that picks its data by position fails the audit."""
+    def _pad_with_dummies(self, iterations: list[Iteration], count: int) -> list[Iteration]:
+        """Fills a window of a script's own loop up to `count` iterations.
+
+        The dummies come last, which moves the real batches to other positions. So the audit detects a loop that picks data by position.
+        """
         if not self._setup.has_own_loop or self._setup.division.keeps_iterations:
             return iterations
         iterations = iterations + [Iteration(self._setup.division.shrink(iterations[0].indices), 0.0)] * (count - len(iterations))
@@ -568,4 +594,4 @@ class Cursor:
 
     def end_dry_run(self) -> None:
         del self.audited.dry_runs[:1]
-        self._rehearsed += 1
+        self._dry_runs_in_epoch += 1

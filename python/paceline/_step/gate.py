@@ -1,6 +1,9 @@
 """Decides whether a call of an optimizer, a scheduler or a scaler takes effect.
 
 A script makes these calls in each window, also in a dummy or in a step that the run repeats. They must change nothing there.
+
+`UpdateGate._step` replaces `optimizer.step`, and asks `Step.may_update`. When the script wants its next batch, `Step.end_window` in
+`step.py` commits the step.
 """
 
 from __future__ import annotations
@@ -62,7 +65,7 @@ class UpdateGate:
         return Schedule(scheduler, self._holds_schedulers, lambda: bool(session.step), around)
 
     def guard_scaler(self, scaler: torch.amp.GradScaler) -> None:
-        """An update that is left out still forgets what the scaler has unscaled."""
+        """Wraps `scaler.update`. A held call keeps the loss scale, but still clears the scaler's record of unscaled optimizers."""
         inner = type(scaler).update
 
         def update(own: torch.amp.GradScaler, *args: Any, **kwargs: Any) -> None:
@@ -81,7 +84,7 @@ class UpdateGate:
         session = self._session
         closure = args[0] if args and callable(args[0]) else kwargs.get("closure")
         result: Any = None
-        rates: list[tuple[dict[str, Any], Any]] = []  # The script never sees a rate times its factor.
+        rates: list[tuple[dict[str, Any], Any]] = []  # Learning rates to restore, so that the script never sees a scaled one.
 
         def begin_update() -> bool:
             if not self._may_update(optimizer):

@@ -1,4 +1,8 @@
-"""Averages the gradients of all workers at the end of a backward pass, before the script looks at them."""
+"""Averages the gradients of all workers at the end of a backward pass, before the script looks at them.
+
+PyTorch calls `_on_gradient` for each parameter, which sends the buckets that are complete. At the end of the pass, `average` sends the
+rest, waits for the mean and writes it into `.grad`. Read on in `gate.py`, where the script calls its optimizer.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +28,7 @@ from paceline._step.memory import Accumulator
 from paceline._step.skips import SkipVote
 from paceline._step.step_loss import StepLoss, Term
 
-_HUGE_SCALE = 2.0**32  # Without float16 a GradScaler grows beyond this, until the squares of sound gradients overflow.
+_HUGE_SCALE = 2.0**32  # Without float16 a GradScaler grows beyond this, until the squares of valid gradients overflow.
 
 
 def _norm(tensors: Sequence[torch.Tensor], scale: SupportsFloat = 1.0) -> float:
@@ -85,8 +89,9 @@ class GradientAverager:
     loss
         Loss that travels in the header, and its mean after the exchange. A gradient code decodes it like a gradient.
     ballot, tallied
-        A number that the workers compare in this window, and the result. It uses the fields of the seeds, whose vote has its own exchange.
-    is_muted
+        This worker's vote on the values that its schedulers got, and the result (see `SchedulerWatch`). The vote borrows the fields
+        `certainty` and `seeds`. They are free here, because `SeedVote` makes an exchange of its own.
+    is_audit_only
         Whether this worker sends its gradients without weight, because they only serve an audit.
     on_backward
         Gets each gradient before it leaves, and learns whether an exchange follows.
@@ -120,7 +125,7 @@ class GradientAverager:
         self._scale: SupportsFloat = 1.0  # Loss scale of the open exchange.
         self.factor = self._pending_weight = 1.0
         self.vote: SkipVote | None = None
-        self.is_muted = False
+        self.is_audit_only = False
         self.on_backward: Callable[[bool], None] | None = None
         self.on_gradient: Callable[[int], None] | None = None
         self.loss = StepLoss()
@@ -150,7 +155,7 @@ class GradientAverager:
 
     @property
     def _sent_weight(self) -> SupportsFloat:
-        return 0.0 if self.is_muted else self._weight
+        return 0.0 if self.is_audit_only else self._weight
 
     @property
     def adds_to_earlier_step(self) -> bool:
@@ -185,7 +190,7 @@ class GradientAverager:
         self._unsent = len(self._model.buckets)
         self.factor, self.accumulator, self.vote, self.loss = 1.0, None, None, StepLoss()
         self.ballot = self.tallied = Vote()
-        self.is_muted, self.on_backward, self.on_gradient = False, None, None
+        self.is_audit_only, self.on_backward, self.on_gradient = False, None, None
         self.deferred = self.backward_passes = 0
         self.is_pending, self.is_void, self._pending_writes = False, is_void, math.inf
 
@@ -305,7 +310,7 @@ class GradientAverager:
                     parameter.grad.zero_()
             return
         tally = exchange.tally()
-        if tally.result.needs_resend and not is_resent:  # Only a bad machine asks twice.
+        if tally.result.needs_resend and not is_resent:  # A healthy worker asks for one resend at most.
             self._overlaps = False
             self._receive(self._send(), is_resent=True)
             return
@@ -328,7 +333,7 @@ class GradientAverager:
 
         if flat.vector.is_cpu:
             exchange.count_overhead(model.copier.run(store, [*buffers, *targets]))
-        else:  # Nothing crosses, so the script's own stream copies.
+        else:  # The vector is already on the device, so the copy needs no side stream.
             store()
 
     def _rebuild(self, flat: SketchedView, exchange: Exchange) -> bool:
@@ -336,9 +341,9 @@ class GradientAverager:
         began = time.monotonic()
         failed = flat.rebuild()
         exchange.count_overhead(time.monotonic() - began)
-        return not failed or (exchange.refuse_sketches(failed) and self._send_plainly(failed, flat, exchange))
+        return not failed or (exchange.refuse_sketches(failed) and self._send_uncompressed(failed, flat, exchange))
 
-    def _send_plainly(self, tensors: list[int], flat: SketchedView, exchange: Exchange) -> bool:
+    def _send_uncompressed(self, tensors: list[int], flat: SketchedView, exchange: Exchange) -> bool:
         """The vector has no room for these gradients, so they pass through it chunk by chunk."""
         model, kept = self._model, exchange.vector.clone()
         sizes = [model.shapes[index].numel() for index in tensors]
@@ -373,7 +378,10 @@ class GradientAverager:
         return None
 
     def _buffer_targets(self, flat: FlatView, own: torch.Tensor) -> list[torch.Tensor | None]:
-        """A mean of equal numbers has a rounding error. It must not change a constant, such as a mask."""
+        """Returns the buffers that get the mean. Where the mean differs only by rounding, a buffer keeps its own value.
+
+        Even a mean of equal numbers has a rounding error, which must not change a constant such as a mask.
+        """
         bucket, buffers = range(self._model.buffer_count), self._model.buffers()
         mean, offsets = flat.span(bucket), self._model.offsets
         is_same = torch.isclose(mean, own, rtol=1e-6, atol=0)
@@ -392,7 +400,7 @@ class GradientAverager:
         if not gradients or (writes == self._screened and not is_scaled):
             return
         self._screened = writes
-        # The guard measures all that travels. A sample shows what the script or a bad machine has done to its own gradients.
+        # The gradient guard already checks all that a worker sends. So a sample of rows is enough to notice local damage.
         if (assignment := self._assignment) and (assignment.is_compared or assignment.mode in ("local", "whole")):
             measured = sample_rows(gradients, assignment.step)
         else:
@@ -409,12 +417,15 @@ class GradientAverager:
         self._model.reset_broken_statistics()
 
     def report_norms(self) -> None:
-        """The device has the optimizer's work by now, so this wait does not leave it idle."""
+        """Sends the norms that `screen` has kept. Reading them waits for the device, which is busy with the optimizer's step by now."""
         while self._screen and self._compared:
             self._screen(float(self._compared.pop()))
 
     def has_overflow(self, optimizer: torch.optim.Optimizer) -> bool:
-        """Reads the last mean, in which clipping cannot hide the overflow."""
+        """Says whether a gradient of this optimizer is not finite.
+
+        It reads the exchanged mean, because clipping may have changed `.grad`.
+        """
         model, flat = self._model, self._route.flat if self._route else None
         if not flat or math.isfinite(_norm(flat.views[model.buffer_count :])):
             return False

@@ -9,8 +9,8 @@ from typing import Any
 from paceline._agreement import facts, origin
 from paceline._agreement.samples import AUGMENTED
 from paceline._base import versions
-from paceline._base.backend import Backend, Effect, Enrollment, report_doubt
-from paceline._data.generators import seed_apart
+from paceline._base.backend import Backend, Effect, Enrollment, report_unchecked
+from paceline._data.generators import offset_seeds
 from paceline._patches import torchrun
 from paceline._state.components import Components
 from paceline._state.replica import Replica
@@ -37,12 +37,12 @@ class Membership:
         self._connect = connect
         self._enrolled: tuple[Backend, Replica] | None = None  # The run has this replica until the next phase begins.
         self._profile: dict[str, Any] = {}
-        self._doubt = ""  # Result of `origin.compare`.
+        self._origin_warning = ""  # Result of `origin.compare`.
 
     def describe(self, setup: Setup, components: Components, epoch: int) -> Setup:
         """Looks at the script as it would train alone. Returns the setup with the findings."""
         own = origin.describe(components)
-        self._doubt = origin.compare(own, setup.run_origin, bool(setup.order) and not setup.lacks_checkpoint)
+        self._origin_warning = origin.compare(own, setup.run_origin, bool(setup.order) and not setup.lacks_checkpoint)
         accepted = setup.settings.accept_difference.split(",")
         self._profile = facts.collect(components, setup.loader, epoch, setup.optimizer_settings, accepted)
         is_augmented = any(fact["name"].startswith(AUGMENTED) for fact in self._profile["facts"])
@@ -55,13 +55,13 @@ class Membership:
             if setup.stream and "data" not in self._profile["accepted"]:
                 self._profile["facts"] += facts.of_stream(setup.stream)
             if setup.settings.rank:
-                seed_apart(setup.seed_offset)
+                offset_seeds(setup.seed_offset)
             setup.order.count_foreign_seeds()  # What was drawn so far does not count.
         backend = self.enroll(setup, replica)
-        if self._doubt:
-            backend.report(Effect.UNCHECKED, "own_checkpoint", self._doubt)
-        for package, text in versions.doubts.items():
-            report_doubt(backend, f"version_{package}", text)
+        if self._origin_warning:
+            backend.report(Effect.UNCHECKED, "own_checkpoint", self._origin_warning)
+        for package, text in versions.untested.items():
+            report_unchecked(backend, f"version_{package}", text)
         torchrun.report_batch(backend, setup.division.batch_size * setup.division.accumulation)
         if setup.order and not backend.replicates:
             setup.order.run_seed = setup.settings.seed

@@ -15,6 +15,8 @@ An adapter that owns its loop does this:
             optimizer.step()
             scheduler.step()
             optimizer.zero_grad()
+
+`next_window` gets each window from `cursor.py`, and creates a `Step` for it. Read on in `cursor.py`, at `Cursor.next_window`.
 """
 
 from __future__ import annotations
@@ -31,7 +33,7 @@ from torch.optim import Optimizer
 from torch.utils.data import DataLoader
 
 from paceline._base import environment, process, saving, watchdog
-from paceline._base.backend import ENDLESS, Backend, Decided, Effect, Enrollment, Phase
+from paceline._base.backend import ENDLESS, Backend, DecisionsArrived, Effect, Enrollment, Phase
 from paceline._base.clock import clock
 from paceline._base.environment import Settings
 from paceline._data.division import Iteration
@@ -86,7 +88,7 @@ class Session:
         self.components = Components()
         self.phase: OpenPhase | None = None  # None until the training has joined the run.
         self._gate.on_update = None
-        self._paused: Step | None = None  # Step that is between two windows, or has given way to a dummy.
+        self._paused: Step | None = None  # Step that waits between two of its windows, or until a dummy window has ended.
         self.has_committed = True  # Whether the last window has moved the replica.
         self._left: Step | None = None  # Step in which the script has left its loop, perhaps by an exception.
 
@@ -114,7 +116,7 @@ class Session:
         self._reset()
 
     def add(self, *objects: object) -> None:
-        """Adds models, optimizers, schedulers and gradient scalers. Of several optimizers, add the one last that steps last.
+        """Adds models, optimizers, schedulers and gradient scalers. Add several optimizers in the order of their steps.
 
         Raises
         ------
@@ -151,7 +153,11 @@ class Session:
         self.setup = self.setup.with_own_data(batch_size)
 
     def watch_updates(self, on_update: Callable[[Optimizer, bool], bool]) -> None:
-        """Serves an adapter that cannot see the loop. `on_update` gets False before a step, which it may forbid, and True after it."""
+        """Reports each `optimizer.step()` to an adapter that cannot see the loop.
+
+        The session calls `on_update(optimizer, False)` before the update, and skips the update if the result is False. It calls
+        `on_update(optimizer, True)` afterwards.
+        """
         self._gate.on_update = on_update
 
     def start_at(self, step: int, epoch: int | None = None, index: int | None = None, calls: int = 0) -> None:
@@ -197,7 +203,7 @@ class Session:
             self._paused = None
             return self._open(step)
         try:
-            self._follow_growth()
+            self._follow_new_parameters()
             window = self.cursor.next_window()
         except process.Preempted:  # The loop gets one more window, in which it can see its handler's flag and save.
             return self.dummy_window()
@@ -208,6 +214,7 @@ class Session:
         return self._end_loop(last, or_dummy)
 
     def _join(self) -> OpenPhase:
+        """Returns the open phase. The first call of a training connects to the run, and hooks into the model."""
         if self.phase:
             return self.phase
         clock.begin_training(self.settings.agent)
@@ -243,14 +250,17 @@ class Session:
             list(components.wrappers.values()),
         )
 
-    def _follow_growth(self) -> None:
-        """Begins a phase if further parameters train. The training goes on, and no parameter stops travelling."""
+    def _follow_new_parameters(self) -> None:
+        """Begins a new phase if further parameters train, for example after the script has unfrozen a layer.
+
+        The training goes on. The workers still exchange all earlier parameters, also those that are frozen now.
+        """
         replica, components, progress, old = self.replica, self.components, self.progress, self.replica.model
         if not old.has_grown():
             return
         self.cursor.flush()
         self._join().close()
-        for parameter in () if self.has_committed else old.added:  # The step that was undone did not know them.
+        for parameter in () if self.has_committed else old.added:  # The rollback of the last step did not cover them.
             parameter.grad = None
         components.add_newer()
         self._gate.guard_optimizers()
@@ -278,7 +288,7 @@ class Session:
         if self.step:
             for watcher in self._watchers:
                 watcher.begin_read(self.step, one)
-        if self.window and self.window.is_reading and not self.window.is_calibration:
+        if self.window and self.window.is_audit_reading and not self.window.is_calibration:
             return watchdog.load(self._join().auditor.read, one)
         return watchdog.load(self.setup.reader.read, one.indices, (later.indices for later in self._iterations_after(one)))
 
@@ -314,7 +324,10 @@ class Session:
         return self.step.should_step() if self.step and (self.setup.order or self.has_trained) else self.has_committed
 
     def follow_windows(self) -> None:
-        """The script asks whether its window ends. A loop that asks only in the last iteration knows the answer from its own count."""
+        """Notes that the script has asked whether its window ends. Such a loop needs no dummy iterations to keep a counter right.
+
+        A question in the window's last iteration proves nothing, because the script may have found that iteration by its own counter.
+        """
         if self.step and not self.step.ends_window:
             if self.cursor.pads_windows:
                 self.step.drop_padding()
@@ -348,7 +361,7 @@ class Session:
         self._join()
         if self._paused:
             return True
-        self._follow_growth()
+        self._follow_new_parameters()
         return self.cursor.await_window()
 
     def dummy_window(self, iterations: int = 0) -> Window:
@@ -363,7 +376,11 @@ class Session:
         return self._open(self._join().new_step(self.cursor.dummy_window(iterations)))
 
     def _probe_schedulers(self, step: Step) -> Window | None:
-        """Under a policy no replica brings the learning rate. Returns a dummy window that comes before the step, if that finds the rate."""
+        """Returns a dummy window to run before the step, if a scheduler may lag behind the run.
+
+        On the parameter server, a worker that joins or resumes gets no scheduler's state. The dummy window shows whether the script calls
+        its scheduler in each step. The scheduler can then catch up before the first real update.
+        """
         setup, schedules = self.setup, self.replica.schedules
         if not (self.settings.policy and setup.checked_batch and any(schedule.may_lag for schedule in schedules)):
             return None
@@ -407,7 +424,7 @@ class Session:
         step = self.step
         self._left = step
         is_untrained = not self.has_trained
-        if step and is_untrained and step.window.is_dry_run:  # The window has shown nothing, and comes again.
+        if step and is_untrained and step.window.is_dry_run:  # The dry run has measured nothing, so the next loop repeats it.
             self._pause(step, step.window)
         if step and is_untrained and (step.window.counts or step.window.is_partial) and self.backend.replicates:
             self._pause(step, step.window)
@@ -445,20 +462,20 @@ class Session:
         """Makes a framework's events and counters a part of the replica."""
         self.replica.framework = framework
 
-    def share_search(self, **news: Any) -> None:
+    def share_search(self, **values: Any) -> None:
         """Tells the workers that join the next training how a search for hyperparameters stands."""
-        self.search |= news
+        self.search |= values
 
     @contextlib.contextmanager
-    def expecting(self, has_news: Callable[[], bool]) -> Iterator[None]:
-        """Ends a wait in the block as soon as `has_news` finds the main worker's decisions."""
+    def expecting(self, has_decisions: Callable[[], bool]) -> Iterator[None]:
+        """Ends a wait in the block as soon as `has_decisions` finds the main worker's decisions."""
         replica = self.replica
-        replica.has_news = has_news
+        replica.has_decisions = has_decisions
         try:
-            with contextlib.suppress(Decided):
+            with contextlib.suppress(DecisionsArrived):
                 yield
         finally:
-            replica.has_news = lambda: False
+            replica.has_decisions = lambda: False
 
     def share_decisions(self, record: Record) -> None:
         """Makes a framework's decisions a part of every replica."""

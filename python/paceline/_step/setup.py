@@ -40,7 +40,7 @@ class Setup:
     sync_step: Callable[[], int | None] = lambda: None  # Next step before which a framework validates or saves.
     optimizer_settings: Mapping[str, object] = dataclasses.field(default_factory=dict)  # A framework's clipping must agree too.
     logs_whole_loss: bool = False  # Whether the adapter gives its framework the loss of all workers.
-    has_own_loop: bool = False  # False under a framework, whose counters its adapter keeps true.
+    has_own_loop: bool = False  # False under a framework, where the adapter corrects the counters.
     has_all_components: bool = False  # Whether a framework has named all optimizers, schedulers and scalers.
     callbacks: Callable[[], Sequence[object]] = tuple  # Callbacks of a framework.
     hook_owner: object = None  # The Trainer or the LightningModule, whose methods a script may override.
@@ -52,7 +52,7 @@ class Setup:
     own_batching: Batching = Batching()
     run_batching: Batching | None = None  # The run's batches, if this machine has other data and so another length.
     origin: Any = None  # Result of `origin.describe` before the first step.
-    run_origin: Any = None  # That of the run's first script. It is None if the run tells the loop its epochs.
+    run_origin: Any = None  # `origin` of the run's first script, or None if the loop uses `paceline.epochs`.
     search: str | None = None  # As in `Batching`.
     lacks_checkpoint: bool = False  # Whether the script has gone on without a checkpoint that only the first machine has.
     division: Division = Division()  # Division of the run's batches.
@@ -187,7 +187,7 @@ class Setup:
             last_step=max(0, self.last_step - replica.progress.run_start) if self.last_step else 0,
             samples=division.batch_size * division.accumulation if is_even else 0,
             local_steps=self.local_steps,
-            must_split=self.is_indivisible or self.split_batches is True,  # A user who names a way gets all workers.
+            must_split=self.is_indivisible or self.split_batches is True,  # A user who sets split_batches wants all workers to train.
             profile=profile,
             weight_bytes=sum(parameter.nbytes for parameter in replica.model.parameters if parameter.is_cpu),
             training_bytes=training_bytes(replica.model, replica.optimizers),

@@ -1,4 +1,8 @@
-"""Lets the workers agree on an epoch's foreign seeds, which decide its shuffle. `order.Seeds` explains them."""
+"""Lets the workers agree on the shuffle of an epoch.
+
+Other loaders, such as that of a validation, draw seeds from the same generator as the training loader. The number of these foreign seeds
+decides the next shuffle, and it differs if only one worker validates. `order.Seeds` has the details.
+"""
 
 from __future__ import annotations
 
@@ -6,9 +10,10 @@ from paceline._base.backend import Assignment, Backend, Certainty, Effect, Vote
 
 
 class SeedVote:
-    """The main worker's count is right, because it validates as the script does alone. But it may be dead, or sit out.
+    """Chooses one count of foreign seeds for all workers.
 
-    Then the number from an aborted try of the same step holds, or else the count of the other workers, or else that of the last epoch.
+    The main worker's count is right, because that worker validates as the script does alone. If it is lost or sits out, the vote takes the
+    first of these that exists: the result of an aborted try of this step, the other workers' count, the last epoch's count.
     """
 
     def __init__(self, backend: Backend) -> None:

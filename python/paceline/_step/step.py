@@ -1,4 +1,8 @@
-"""One step of one worker, from its first iteration to its commit or abort."""
+"""One step of one worker, from its first iteration to its commit or abort.
+
+The session begins and ends each window. In between, the script's `backward()` runs the hooks of `gradients.py`, and its `optimizer.step()`
+reaches `Step.may_update` through `gate.py`. Read on in these two files.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +15,7 @@ from torch.optim import Optimizer
 
 from paceline import _compat
 from paceline._base import advice
-from paceline._base.backend import Backend, Effect, AuditResult
+from paceline._base.backend import AuditResult, Backend, Effect
 from paceline._data.division import Iteration
 from paceline._data.generators import seed_all
 from paceline._state.replica import Replica
@@ -26,23 +30,27 @@ from paceline._step.skips import SkipVote
 from paceline.errors import InvalidArgument
 
 _SAMPLE_EVERY = 16  # Exact steps between two drift checks.
-_SETTLED_AFTER = 8  # Updates after which steps without an update mean accumulation, and not bad gradients.
+# Updates before the run concludes that a script accumulates gradients. Earlier steps may lack an update because of bad gradients.
+_SETTLED_AFTER = 8
 
 
 class Step:
     """Runs a list of iterations, window by window, and then commits or aborts. Only a commit moves the replica.
 
-    The optimizers, schedulers and scalers are held in each iteration that cannot commit: a dummy, a cut iteration or a partition
-    before the last one, and the rest of a step whose exchange has failed. A `Savepoint` undoes what such iterations change by themselves.
-    The first update pins the step. A pinned step commits even if it is void, and the run trains its samples later.
+    Some iterations cannot commit: a dummy, a cut iteration or a partition before the last one, and the rest of a void step. A step is
+    void if one of its exchanges has failed. Calls of optimizers, schedulers and scalers are held in these iterations: they do nothing.
+    A `Savepoint` undoes the other changes, such as those of batch norm's statistics.
+
+    A void step usually aborts, and the run repeats it. But nothing can undo an update, so the first update pins the step. A pinned step
+    commits even if it becomes void, and the run trains its samples later.
     """
 
     def __init__(self, window: Window, setup: Setup, backend: Backend, replica: Replica, gradients: GradientAverager) -> None:
         self.window = window
         self.has_updated = False  # Whether the script has called an optimizer in this window.
-        self.has_stepped = False  # Whether it has called an optimizer or a scaler in this iteration, even in vain.
+        self.has_stepped = False  # Whether it has called an optimizer or a scaler in this iteration, even if the call was held.
         self.has_skipped = False  # Whether the script has left out a backward pass in the exact step that has ended.
-        self.has_strayed = False  # Whether this replica lacks a change that the others have made in the step.
+        self.has_diverged = False  # Whether this replica lacks a change that the others have made in the step.
         self.is_call_dropped = False  # Whether another worker's GradScaler has left out the present call of an optimizer.
         self._setup, self._backend, self._replica, self._gradients = setup, backend, replica, gradients
         self._iteration: Iteration | None = None
@@ -113,7 +121,7 @@ class Step:
         self.has_updated, self._iteration = False, None
         screen = window.assignment.screen if window.assignment and self._has_gradient else None
         self._gradients.begin(self._code or self._exchange, window.is_void, screen, window.assignment)
-        self._gradients.is_muted = window.is_reading
+        self._gradients.is_audit_only = window.is_audit_reading
         self._gradients.on_gradient = window.assignment.on_gradient if window.assignment and self._has_gradient else None
         if self._exchange and not self._code:
             lacks_update = self._replica.progress.open_steps > 0
@@ -125,7 +133,10 @@ class Step:
         self.keep_changes()
 
     def keep_changes(self) -> None:
-        """An abort goes back to this moment. A script may look at its first batch, and set things up, before it trains."""
+        """Takes the savepoint to which an abort rolls back.
+
+        A script may peek at its first batch and then initialise its model. The adapter calls this again then, so an abort keeps that work.
+        """
         if not self._is_pinned and not self._code:
             self._roll_back = Savepoint(self._replica.model).roll_back
 
@@ -182,10 +193,13 @@ class Step:
     # ---- the script calls its optimizer ----
 
     def should_step(self) -> bool:
-        """Says whether an update would count now. A script that leaves out a held update has done as well as one that calls it."""
+        """Says whether an update would count now.
+
+        If the answer is False, the script skips `optimizer.step()`. So this method does the bookkeeping of that held call.
+        """
         if not self.may_commit and not self.has_stepped and (self.ends_window or not self.allows_update):
             self.count_update(self.allows_update)
-        return self.ends_window and (self.may_commit or self.window.is_dry_run or self.window.is_probe)  # These stand for steps.
+        return self.ends_window and (self.may_commit or self.window.is_dry_run or self.window.is_probe)  # Both imitate a step.
 
     def may_update(self, optimizer: Optimizer) -> bool:
         """Completes the gradients, and says whether the optimizer applies them."""
@@ -221,7 +235,10 @@ class Step:
         return False
 
     def _pushed_weight(self) -> float:
-        """One weight must serve all iterations of a push. A code fixes the weights in advance, so it gets the share of the samples."""
+        """Returns the weight of the pushed gradient, which covers all iterations of the window.
+
+        A gradient code fixes its weights in advance. So under a code the weight is the share of the samples, and never a count of tokens.
+        """
         setup, division = self._setup, self._setup.division
         if not setup.settings.code and not (division.keeps_iterations and division.accumulation > 1):
             return self._gradients.weight
@@ -302,7 +319,7 @@ class Step:
         if self._exchange and progress.period > 1 and progress.updates >= _SETTLED_AFTER:
             text = f"the script accumulates gradients, so no step can be repeated. To allow that, {advice.accumulation()}"
             self._backend.report(Effect.WAITS, "accumulation", text)
-        if order and self.window.index == 0:  # In a void step, some workers may not have heard the number.
+        if order and self.window.index == 0:  # In a void step, some workers may lack the result of the `SeedVote`.
             progress.foreign_seeds = order.foreign_seeds = 0 if is_void else order.foreign_seeds
 
     def _tell_run(self) -> None:
@@ -314,18 +331,18 @@ class Step:
         if self.needs_whole_repeat:
             return None
         # A worker that aborts a pinned step gets another worker's replica.
-        if (self._vote.is_outvoted or self.has_strayed) and not self.is_aborted:
+        if (self._vote.is_outvoted or self.has_diverged) and not self.is_aborted:
             self.pin()
             return self._backend.abort_step()
         if self.is_aborted:
-            if self._setup.order and index == 0:  # The repeat agrees on the number again.
+            if self._setup.order and index == 0:  # The repeated step makes a new `SeedVote`.
                 self._setup.order.foreign_seeds = 0
             return self._backend.abort_step()
         is_sampled = self._exchange is not None and (index % _SAMPLE_EVERY == 0 or self.window.audit.number > 0)
         self._backend.end_step(replica.drift_sample(with_order=index == 0) if is_sampled else [])
 
     def pause(self, following: Window) -> None:
-        """Gives way to a dummy, or to the end of the loop. `begin_window` goes on with `following`."""
+        """Interrupts the step for a dummy window, or at the end of the loop. `begin_window` goes on with `following`."""
         if following is self.window and (self._code or not self._has_gradient):
             self._roll_back()
         self.window = following

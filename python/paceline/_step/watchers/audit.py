@@ -1,4 +1,8 @@
-"""Makes this worker's readings for the run's audits. paceline/lockstep/audit plans and judges them."""
+"""Computes this worker's readings for the run's audits. paceline/lockstep/audit plans and judges them.
+
+An audit checks that the gradients of a batch's parts add up to the gradient of the whole batch. A reading is the forward and backward pass
+over one part, or over the whole. The worker sends only a small sketch of its gradient.
+"""
 
 from __future__ import annotations
 
@@ -96,7 +100,7 @@ class _Reading:
 
 
 class Auditor(Watcher):
-    """Sends a `Sketch` for each window that has a task. That of a calibration has only the time.
+    """Sends a `Sketch` for each window that has a task. A calibration's sketch has only the time.
 
     A reading runs the loop's body without compiling, so that its size costs no compilation. Its random draws have fixed values, and its
     batch norms treat each sample by itself. In a script's own loop, it has the weights with which the audit began.
@@ -177,7 +181,7 @@ class Auditor(Watcher):
         if self._stash:
             self._stash.is_updating = False
         self._updated.add(optimizer)
-        if step.ends_window and step.window.is_reading and self._updated.issuperset(self._replica.optimizers):
+        if step.ends_window and step.window.is_audit_reading and self._updated.issuperset(self._replica.optimizers):
             self._send(step)
 
     def end_iteration(self, step: Step) -> None:
@@ -199,7 +203,7 @@ class Auditor(Watcher):
         if window.audit.number and window.assignment and self._setup.has_own_loop:
             self._stash = self._stash or WeightStash(self._replica.model)
             self._stash.rewind()
-        if window.is_reading:
+        if window.is_audit_reading:
             if not window.is_calibration:
                 self._reading = _Reading(self._replica, self._gradients, self._stash, self._setup.division.keeps_iterations)
                 self._gradients.on_backward = self._reading.after_backward
@@ -225,7 +229,7 @@ class Auditor(Watcher):
         seconds /= self._setup.relative_cost(window.iterations)
         result.audit, result.task, result.nanoseconds = window.audit.number, window.task, round(1e9 * seconds)
         self._backend.send_sketch(result)
-        step.has_strayed = bool(reading and reading.stash and reading.stash.has_caught_write)
+        step.has_diverged = bool(reading and reading.stash and reading.stash.has_caught_write)
         if window.is_dry_run:
             self._cursor.end_dry_run()
             clock.take()  # The script alone would not have made this window.
@@ -254,7 +258,7 @@ class Auditor(Watcher):
                 yield
             if draws.has_own_generator:
                 self._noise.report_draws()
-            if one.weight:  # The next numbers show how many the script has drawn.
+            if one.weight:  # The generators' next outputs reveal how many random numbers the script has drawn.
                 result.draws = mix_seed(
                     random.getrandbits(32), int(numpy.random.randint(2**31)), int(torch.randint(2**31, (), device="cpu"))
                 )

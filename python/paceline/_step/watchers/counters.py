@@ -1,4 +1,8 @@
-"""Notices when a loop has other iterations than alone. Any variable of the script may depend on their number."""
+"""Notices when a worker's loop runs more or fewer iterations than the script would run alone.
+
+For example, a script sets its learning rate from its own `step += 1`. If the run repeats a step, that counter is one too high from then on.
+Paceline cannot see the variable, so it watches for the causes (`Shift`) and for signs that the script depends on them.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +42,7 @@ def _fix() -> str:
 
 
 class Shift(enum.Enum):
-    """A reason for other iterations."""
+    """A reason why a loop's number of iterations differs from that of the script alone."""
 
     REPEAT = "the run has repeated a step"
     SKIP = "a worker has skipped steps that were made without it"
@@ -113,16 +117,19 @@ class _OwnWrites:
 
 
 class CounterWatch(Watcher):
-    """If a worker contributes after a shift, the result is unchecked, unless the script has declared that it keeps no count.
+    """Reports how shifts affect the run's verdict.
 
-    A later audit can lift that doubt, except for the main worker (see `skipped_steps.h`). A sign of a count makes the run wait for late
-    workers. So does a dependency, which together with a shift is a difference. These findings take effect at no agreed step, because the
-    workers may notice them at different times.
+    - If a worker trains after a shift, the result is unchecked, unless the script has declared `depends_on_iteration_count=False`.
+      A later audit can clear the worker, unless it is the main worker (see `skipped_steps.h`).
+    - If the script seems to keep a counter, or has a `Dependency`, the run waits for late workers to avoid shifts.
+    - If a script has a `Dependency` and one of its shifts happens anyway, the result differs.
+
+    These findings take effect at no agreed step, because the workers may notice them at different times.
     """
 
     def __init__(self, setup: Setup, backend: Backend, replica: Replica, cursor: Cursor, earlier: CounterWatch | None) -> None:
         self._setup, self._replica, self._cursor = setup, replica, cursor
-        self._say = functools.lru_cache(backend.report) if backend.replicates else lambda *_: None
+        self._report = functools.lru_cache(backend.report) if backend.replicates else lambda *_: None
         self._may_count = setup.has_own_loop and setup.depends_on_iteration_count
         self._shifts: set[Shift] = set()
         self._deviation: _Deviation = earlier._deviation if earlier else _Deviation()
@@ -144,7 +151,7 @@ class CounterWatch(Watcher):
         self._has_asked = False  # Whether the script has called `should_step` in this iteration.
         self._uses_should_step = False
         if setup.settings.exact:
-            self._wait("it has --exact, and the loop may keep a count of its own")
+            self._require_waiting("it has --exact, and the loop may keep a count of its own")
 
     # ---- the script ----
 
@@ -192,7 +199,7 @@ class CounterWatch(Watcher):
             if self._aborted[0] == step.window.step and self._aborted[1] != self._settings:
                 self._dependencies.add(_SETTINGS)
             self._aborted = None
-        if not step.window.is_reading:  # An audit swaps the weights.
+        if not step.window.is_audit_reading:  # An audit swaps the weights.
             self._writes.expected = self._replica.model.sample(2)
         self._settings = self._read_settings()
 
@@ -229,8 +236,9 @@ class CounterWatch(Watcher):
         elif self._setup.order and len(window.iterations) != window.accumulation(self._setup):
             self._shift(Shift.EXTRA if self._setup.division.keeps_iterations else Shift.MICRO_BATCHES)
         self._deviation.keeps_growing |= window.trains and self._deviation.extra > earlier_extra
-        if window.trains or (window.is_reading and self._setup.settings.is_main_now):  # Audits take the main worker for the reference.
-            self._contribute()
+        # An audit uses the main worker's gradient as its reference, so that gradient counts too.
+        if window.trains or (window.is_audit_reading and self._setup.settings.is_main_now):
+            self._note_contribution()
 
     def after_window(self, step: Step) -> None:
         self._step = None
@@ -247,13 +255,13 @@ class CounterWatch(Watcher):
     def end_loop(self, left: Step | None = None) -> None:
         """`left` is the step in which the script has left its loop early. That decision holds for all workers."""
         if left and left.window.counts:
-            self._contribute()
+            self._note_contribution()
             if left.has_updated:  # An exception leaves a loop too.
-                self._wait("the script leaves its loop early, perhaps by its own counter")
+                self._require_waiting("the script leaves its loop early, perhaps by its own counter")
                 if self._may_count and self._framework_accumulates and Shift.MICRO_BATCHES in self._shifts:
-                    self._say(Effect.NOTE, "loop_iterations", _LIMIT_OF_MICRO_BATCHES)
+                    self._report(Effect.NOTE, "loop_iterations", _LIMIT_OF_MICRO_BATCHES)
             elif left.has_trained and not left.ends_window:
-                self._doubt_micro_batches()
+                self._report_counted_micro_batches()
         if not self._dry_runs and not left:
             self._note_position(self._replica.progress.step)
         self._step, self._weights = None, []
@@ -263,7 +271,7 @@ class CounterWatch(Watcher):
     def break_loop(self, step: Step) -> None:
         if step.is_aborted:
             text = "the script has left its loop in a step that the run had to repeat"
-            self._say(Effect.DIFFERENCE, "left_loop", f"{text}. End the loop by paceline.steps(), not by its own count")
+            self._report(Effect.DIFFERENCE, "left_loop", f"{text}. End the loop by paceline.steps(), not by its own count")
         if self._cursor.is_in_epoch:
             self.end_loop(left=step)
         elif not self._cursor.is_behind:
@@ -281,7 +289,7 @@ class CounterWatch(Watcher):
         setup, progress = self._setup, self._replica.progress
         if setup.has_own_loop and setup.settings.is_main_now and progress.step - progress.epoch_start == setup.epoch_steps:
             text = "the main script has left its loop after it sat out the epoch, so alone it may stop earlier. Stop on all workers"
-            self._say(Effect.UNCHECKED, "late_stop", text)
+            self._report(Effect.UNCHECKED, "late_stop", text)
 
     def _shift(self, shift: Shift) -> None:
         self._shifts.add(shift)
@@ -289,32 +297,36 @@ class CounterWatch(Watcher):
         if not (shift is Shift.MICRO_BATCHES and self._framework_accumulates):
             self._deviation.first = self._deviation.first or shift
 
-    def _contribute(self) -> None:
+    def _note_contribution(self) -> None:
         if not self._may_count:
             return
-        has_dealt = Shift.MICRO_BATCHES in self._shifts
-        if has_dealt and self._framework_accumulates:
-            self._say(Effect.DIFFERENCE, "loop_iterations", f"{Shift.MICRO_BATCHES.value}, as under DDP")
+        has_divided_window = Shift.MICRO_BATCHES in self._shifts
+        if has_divided_window and self._framework_accumulates:
+            self._report(Effect.DIFFERENCE, "loop_iterations", f"{Shift.MICRO_BATCHES.value}, as under DDP")
         if first := self._deviation.first:
             if self._setup.settings.is_main_now or first is Shift.MICRO_BATCHES or self._deviation.keeps_growing:
-                self._doubt(first)
+                self._report_shifted_count(first)
             else:
-                self._say(Effect.UNCHECKED, "skipped_steps", str(self._deviation))
+                self._report(Effect.UNCHECKED, "skipped_steps", str(self._deviation))
 
-    def _doubt(self, shift: Shift) -> None:
-        self._say(Effect.UNCHECKED, "own_count", f"{shift.value}, which shifts any count that the loop keeps. {_fix()}")
+    def _report_shifted_count(self, shift: Shift) -> None:
+        self._report(Effect.UNCHECKED, "own_count", f"{shift.value}, which shifts any count that the loop keeps. {_fix()}")
 
-    def _doubt_micro_batches(self) -> None:
+    def _report_counted_micro_batches(self) -> None:
         """The script seems to count its micro-batches, also if a framework accumulates them."""
         if self._may_count and Shift.MICRO_BATCHES in self._shifts:
-            self._doubt(Shift.MICRO_BATCHES)
+            self._report_shifted_count(Shift.MICRO_BATCHES)
 
-    def _wait(self, reason: str) -> None:
+    def _require_waiting(self, reason: str) -> None:
         if self._may_count:
-            self._say(Effect.WAITS, "own_count", f"the run waits for late workers, because {reason}. {_fix()}")
+            self._report(Effect.WAITS, "own_count", f"the run waits for late workers, because {reason}. {_fix()}")
 
     def _note_dry_run(self, window: Window) -> None:
-        """Only a newcomer's first calibration stands for steps. Later ones may match the missed steps in number, but in other epochs."""
+        """Counts a dry run in place of a step that the worker has missed, so that the loop's number of iterations can stay right.
+
+        Among calibrations this holds only for the first one of a new worker. A later one may fall into another epoch than the missed steps,
+        so it counts as extra iterations.
+        """
         self._has_made_dry_run = True
         self._calibrations += window.is_calibration and window.task == 0
         if window.is_calibration and (self._calibrations > 1 or self._last_mode):
@@ -334,8 +346,8 @@ class CounterWatch(Watcher):
             self._deviation.skip(range(self._next_step + windows, step))
         self._next_step = step
         if sits_out and self._setup.has_own_loop and self._setup.settings.is_main_now:
-            self._say(Effect.NOTE, "main_sits_out", _MAIN_SITS_OUT)
-            self._contribute()  # Its count decides what the script saves, and when it stops.
+            self._report(Effect.NOTE, "main_sits_out", _MAIN_SITS_OUT)
+            self._note_contribution()  # Its count decides what the script saves, and when it stops.
 
     def _read_settings(self) -> list[object]:
         values: list[object] = []
@@ -348,8 +360,8 @@ class CounterWatch(Watcher):
         """Looks at what the script has changed since the last call. A change in an epoch's first step belongs to the epoch."""
         before, self._settings = self._settings, self._read_settings()
         if self._step and self._step.window.index > 0 and not self._knows_steps and before != self._settings:
-            self._wait("the script seems to set its optimizer by its own counter")
-            self._doubt_micro_batches()
+            self._require_waiting("the script seems to set its optimizer by its own counter")
+            self._report_counted_micro_batches()
 
     def _sample_copies(self) -> list[object]:
         averages, owners = self._replica.averages, [self._setup.hook_owner, *self._setup.callbacks()]
@@ -359,24 +371,24 @@ class CounterWatch(Watcher):
         """State outside the replica follows this worker's iterations. A copy that stays the same, such as a teacher, does no harm."""
         replica, has_skipped, may_hold_weights = self._replica, cause is Shift.SKIP, self._replica.averages.may_hold_weights
         if has_skipped and self._setup.settings.is_main_now and not self._may_count:
-            self._say(Effect.NOTE, "main_skips", _MAIN_SKIPS)
+            self._report(Effect.NOTE, "main_skips", _MAIN_SKIPS)
         holders = list(filter(may_hold_weights, self._setup.callbacks())) if has_skipped else []  # They may have missed each update.
         has_moved = not replica.averages.has_unregistered and self._sample_copies() != (self._copies or [])
         if has_moved or replica.averages.private_matrices(holders, replica.model.modules):
             text = "a callback, the module or the trainer holds other weights. If they are an average, call paceline.register_average(ema)"
-            self._say(Effect.UNCHECKED, "averaged_weights", f"{cause.value}, and {text}")
+            self._report(Effect.UNCHECKED, "averaged_weights", f"{cause.value}, and {text}")
         if cause is Shift.MICRO_BATCHES:
             return
-        hides_weights = any(may_hold_weights(one, apart_from=("state", "param_groups")) for one in replica.unknown_optimizers)
+        hides_weights = any(may_hold_weights(one, ignored=("state", "param_groups")) for one in replica.unknown_optimizers)
         if replica.unknown_wrappers or (has_skipped and hides_weights):
             text = "the optimizer may have state that does not travel. Use one without a wrapper, which keeps its tensors in self.state"
-            self._say(Effect.UNCHECKED, "optimizer_state", f"{cause.value}, and {text}")
+            self._report(Effect.UNCHECKED, "optimizer_state", f"{cause.value}, and {text}")
         if self._writes.has_any():
             text = "the weights change outside optimizer.step(), perhaps by a wrapper whose state does not travel"
-            self._say(Effect.UNCHECKED, "optimizer_state", f"{cause.value}, and {text}")
+            self._report(Effect.UNCHECKED, "optimizer_state", f"{cause.value}, and {text}")
         if any(map(instances.has_missed, replica.optimizers)):
             text = "the run may have missed a scheduler, a scaler or an average. Import paceline before you make the optimizer"
-            self._say(Effect.UNCHECKED, "late_import", f"{cause.value}, and {text}")
+            self._report(Effect.UNCHECKED, "late_import", f"{cause.value}, and {text}")
 
     def _report_dependencies(self) -> None:
         averages, setup = self._replica.averages, self._setup
@@ -387,13 +399,17 @@ class CounterWatch(Watcher):
         is_unwatched = averages.has_unregistered or (averages.registered and not setup.order)
         for kind, text, shifts in self._dependencies | ({_AVERAGE_OF_UPDATES} if is_unwatched and not self._uses_should_step else set()):
             if shifts != (Shift.MICRO_BATCHES,):
-                self._say(Effect.WAITS, kind, f"the run waits for late workers, because {text}")
+                self._report(Effect.WAITS, kind, f"the run waits for late workers, because {text}")
             if cause := next((shift for shift in shifts if shift in self._shifts), None):
-                self._say(Effect.DIFFERENCE, kind, f"{cause.value}, and {text}")
+                self._report(Effect.DIFFERENCE, kind, f"{cause.value}, and {text}")
 
 
 class SkipWatch(Watcher):
-    """The run repeats no step that all workers skip. They may skip by a counter, and a repeat would shift that counter."""
+    """Reports a batch that all workers have skipped, although the script alone may have trained it.
+
+    That happens if a script skips small batches, and each part is small. The run does not repeat such a step with the whole batch, because
+    the script may also skip by a counter, which a repeat would shift.
+    """
 
     def __init__(self, backend: Backend) -> None:
         self._report = functools.cache(backend.report)

@@ -12,7 +12,7 @@ from torch.optim import Optimizer
 from torch.optim.optimizer import register_optimizer_step_post_hook
 
 from paceline import _compat
-from paceline._base.backend import Backend, Effect, report_doubt
+from paceline._base.backend import Backend, Effect, report_unchecked
 from paceline._base.process import logger
 from paceline._data.division import Iteration
 from paceline._data.order import Order
@@ -75,7 +75,7 @@ class CopyWatch(Watcher):
     def __init__(self, setup: Setup, backend: Backend, replica: Replica) -> None:
         self._setup, self._replica = setup, replica
         self._replicates = backend.replicates  # A run under a policy is unchecked anyway.
-        self._report = functools.cache(functools.partial(report_doubt, backend))
+        self._report = functools.cache(functools.partial(report_unchecked, backend))
 
     def begin_window(self, step: Step) -> None:
         if path := self._replica.kept_state:

@@ -102,7 +102,7 @@ class LossWeigher(Watcher):
                 inputs.register_hook(lambda gradient: None if gradient is None else gradient.masked_fill(is_empty & gradient.isnan(), 0))
         node: Any = loss.grad_fn
         if node:
-            is_compiled = self._step.window.is_reading and _compat.is_in_compiled_function()
+            is_compiled = self._step.window.is_audit_reading and _compat.is_in_compiled_function()
             node.metadata[_CROSS_ENTROPY] = _Mean(denominator, transfers.number(denominator), of_labels, weights is not None, is_compiled)
             self._has_terms = True
 
@@ -118,7 +118,8 @@ class LossWeigher(Watcher):
 
     def end_window(self, step: Step) -> None:
         self.pause_window(step)
-        if step.window.rule.audit_result == AuditResult.DIFFERS and (self._is_mixed or not self._has_terms):  # A cross entropy has its weight.
+        # A plain cross entropy needs no advice, because this class already weights it.
+        if step.window.rule.audit_result == AuditResult.DIFFERS and (self._is_mixed or not self._has_terms):
             self._advise()
 
     def pause_window(self, step: Step) -> None:
@@ -200,7 +201,10 @@ class LossWeigher(Watcher):
             self._report(Effect.DIFFERENCE, "sliced_loss", f"{_UNEVEN}, but it has sliced some batches")
 
     def _keep_whole(self, name: str, step: Step, one: Iteration, terms: list[_Mean]) -> None:
-        """The rule holds at once. Its explanation waits for a real batch, because an audit's few samples would exaggerate the error."""
+        """Tells the run at once to stop slicing.
+
+        The explanation for the user waits for a real batch, because an audit's few samples would exaggerate the error.
+        """
         setup, samples = self._setup, round(self._setup.division.samples_of(one))
         if setup.must_slice or setup.settings.policy:
             return
@@ -223,7 +227,10 @@ def _reached(roots: Iterable[Any]) -> set[Any]:
 
 
 def _has_other_terms(nodes: set[Any]) -> bool:
-    """Another term shares activations with the cross entropy. A penalty on the weights shares only leaves, and suits any weight."""
+    """Says whether another term of the loss shares activations with the cross entropy.
+
+    A penalty on the parameters does not count. It shares only leaves of the graph, and is equal on all workers.
+    """
     below = _reached(source for node in nodes if _CROSS_ENTROPY in node.metadata for source, _ in node.next_functions)
     return any(node.next_functions for node in nodes & below)
 

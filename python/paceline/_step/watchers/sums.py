@@ -17,7 +17,7 @@ from torch.optim.lr_scheduler import ReduceLROnPlateau
 
 from paceline import _compat, _patches
 from paceline._base import advice
-from paceline._base.backend import Backend, Certainty, Vote, report_doubt
+from paceline._base.backend import Backend, Certainty, Vote, report_unchecked
 from paceline._base.process import logger
 from paceline._data.order import Order
 from paceline._state.replica import EpochLoss, Replica
@@ -30,7 +30,7 @@ from paceline._step.watchers.watcher import Watcher
 
 _FIRST_LINES = 30  # Epochs that get a line, however short they are.
 _LINE_INTERVAL = 5.0  # Least seconds between two later lines.
-_TOLERANCE = 1e-3  # Relative difference between two validations that unlike devices explain.
+_TOLERANCE = 1e-3  # Relative difference between two validations that different devices explain.
 _MAX_BALLOT = 2.0**36  # protocol::kMaxSteps
 
 _thread = threading.local()  # Its `gradients` are set during a window.
@@ -148,7 +148,10 @@ class LossReport(Watcher):
 
 
 class SchedulerWatch(Watcher):
-    """Compares the values that the workers give their schedulers. They may decide alike, and still unlike one machine, so no drift shows.
+    """Compares the values that the workers give their schedulers.
+
+    For example, each worker gives `ReduceLROnPlateau` the loss of its own samples. All may lower the rate in the same epoch, but in another
+    one than the script alone. The replicas then stay equal, so the drift check cannot notice it.
 
     The sum of these values is the ballot of the next step's exchange. The main worker's ballot counts only if there is no other one.
     So the main worker learns whether anybody has confirmed its value.
@@ -162,7 +165,7 @@ class SchedulerWatch(Watcher):
         self._has_shared = self._has_compared = False
         self._suspect = ""  # Name of a scheduler whose metric may cover one worker.
         self._has_followed_suspect = False  # Whether a step has come after that metric.
-        self._named: set[str] = set()  # Ever new texts would fill the worker's list of findings.
+        self._named: set[str] = set()  # Schedulers that are reported already. Each report has other numbers, and would be a new finding.
 
     def on_step(self, scheduler: object, arguments: Sequence[Any]) -> None:
         values = [float(value) for _, value in telemetry.usable({str(index): argument for index, argument in enumerate(arguments)})]
@@ -189,7 +192,7 @@ class SchedulerWatch(Watcher):
             certainty = Certainty.COUNTED if session.setup.settings.is_main_now else Certainty.KNOWN
             session.gradients.ballot = Vote(certainty=certainty, seeds=total if total < _MAX_BALLOT else _MAX_BALLOT)
         if self._open and assignment.mode in ("local", "whole"):  # These steps have no votes.
-            self._doubt_uncompared()
+            self._report_uncompared()
 
     def end_window(self, step: Step) -> None:
         own, tallied = self._session.gradients.ballot, self._session.gradients.tallied
@@ -199,7 +202,7 @@ class SchedulerWatch(Watcher):
             if names not in self._named and not math.isclose(own.seeds, tallied.seeds, rel_tol=_TOLERANCE):
                 self._named.add(names)
                 text = f"the workers have given {names} different values ({own.seeds:.4g} and {tallied.seeds:.4g})"
-                report_doubt(self._session.backend, "scheduler_value", f"{text}. {_fix()}")
+                report_unchecked(self._session.backend, "scheduler_value", f"{text}. {_fix()}")
         if step.counts:
             self._open = []
 
@@ -212,12 +215,12 @@ class SchedulerWatch(Watcher):
 
     def end_training(self, left: Step | None = None) -> None:
         self.end_loop()
-        self._doubt_uncompared()
+        self._report_uncompared()
 
-    def _doubt_uncompared(self) -> None:
+    def _report_uncompared(self) -> None:
         if self._has_followed_suspect and not self._has_compared and self._session.setup.settings.is_main_now:
             text = f"no second worker has confirmed the values of {self._suspect}. They are wrong if they are sums over training batches"
-            report_doubt(self._session.backend, "uncompared_scheduler", text)
+            report_unchecked(self._session.backend, "uncompared_scheduler", text)
 
 
 def _fix() -> str:
