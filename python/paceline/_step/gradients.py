@@ -1,4 +1,8 @@
-"""Averages the gradients of all workers at the end of a backward pass, before the script looks at them."""
+"""Averages the gradients of all workers at the end of a backward pass, before the script looks at them.
+
+PyTorch calls `_on_gradient` for each parameter, which sends the buckets that are complete. At the end of the pass, `average` sends the
+rest, waits for the mean and writes it into `.grad`. Read on in `gate.py`, where the script calls its optimizer.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +28,7 @@ from paceline._step.memory import Accumulator
 from paceline._step.skips import SkipVote
 from paceline._step.step_loss import StepLoss, Term
 
-_HUGE_SCALE = 2.0**32  # Without float16 a GradScaler grows beyond this, until the squares of sound gradients overflow.
+_HUGE_SCALE = 2.0**32  # Without float16 a GradScaler grows beyond this, until the squares of valid gradients overflow.
 
 
 def _norm(tensors: Sequence[torch.Tensor], scale: SupportsFloat = 1.0) -> float:
@@ -85,8 +89,9 @@ class GradientAverager:
     loss
         Loss that travels in the header, and its mean after the exchange. A gradient code decodes it like a gradient.
     ballot, tallied
-        A number that the workers compare in this window, and the result. It uses the fields of the seeds, whose vote has its own exchange.
-    is_muted
+        This worker's vote on the values that its schedulers got, and the result (see `SchedulerWatch`). The vote borrows the fields
+        `certainty` and `seeds`. They are free here, because `SeedVote` makes an exchange of its own.
+    is_audit_only
         Whether this worker sends its gradients without weight, because they only serve an audit.
     on_backward
         Gets each gradient before it leaves, and learns whether an exchange follows.
@@ -120,7 +125,7 @@ class GradientAverager:
         self._scale: SupportsFloat = 1.0  # Loss scale of the open exchange.
         self.factor = self._pending_weight = 1.0
         self.vote: SkipVote | None = None
-        self.is_muted = False
+        self.is_audit_only = False
         self.on_backward: Callable[[bool], None] | None = None
         self.on_gradient: Callable[[int], None] | None = None
         self.loss = StepLoss()
@@ -150,7 +155,7 @@ class GradientAverager:
 
     @property
     def _sent_weight(self) -> SupportsFloat:
-        return 0.0 if self.is_muted else self._weight
+        return 0.0 if self.is_audit_only else self._weight
 
     @property
     def adds_to_earlier_step(self) -> bool:
@@ -162,20 +167,7 @@ class GradientAverager:
         """Whether the script has changed gradients in place before their exchange."""
         return self.is_pending and not self.accumulator and _compat.count_writes(self._gradients()) > self._pending_writes
 
-    def scale_own(self, is_possible: bool) -> bool:
-        """Applies `factor` to gradients that the script has set by hand. Returns False if they need it, but cannot get it."""
-        gradients = [] if self.backward_passes or self.factor == 1 else self._gradients()
-        if self._has_had_backward or not is_possible:  # They may be older gradients.
-            return not gradients or not _norm(gradients)
-        for parameter in self._model.parameters if gradients else ():
-            parameter.grad = None if parameter.grad is None else parameter.grad.detach() * self.factor
-        return True
-
-    def apply_factors(self) -> None:
-        """From now on, multiplies what a backward pass adds to `.grad` by `factor`."""
-        for parameter in () if self._scales else self._model.parameters:
-            self._hook(parameter, functools.partial(_compat.before_accumulation, parameter), self._times_factor)
-        self._scales = True
+    # ---- one backward pass, in the order of the calls ----
 
     def begin(
         self,
@@ -198,183 +190,15 @@ class GradientAverager:
         self._unsent = len(self._model.buckets)
         self.factor, self.accumulator, self.vote, self.loss = 1.0, None, None, StepLoss()
         self.ballot = self.tallied = Vote()
-        self.is_muted, self.on_backward, self.on_gradient = False, None, None
+        self.is_audit_only, self.on_backward, self.on_gradient = False, None, None
         self.deferred = self.backward_passes = 0
         self.is_pending, self.is_void, self._pending_writes = False, is_void, math.inf
-
-    def average(self) -> None:
-        """Exchanges the gradients now. All workers of the step must do so equally often."""
-        self.is_pending = False
-        if self._model.has_grown() and self._route:  # The next phase repeats the step.
-            self.is_void = True
-        if self._route and not self.is_void:
-            with torch.set_grad_enabled(False):
-                self._receive(self._send())
-
-    def screen(self, is_scaled: bool) -> None:
-        """Shows the norm of the gradients to the run, which makes the step void if they look like garbage."""
-        if self._screen is None or self.is_void:
-            return
-        gradients = self._gradients()
-        writes = _compat.count_writes(gradients) + sum(map(id, gradients))
-        if not gradients or (writes == self._screened and not is_scaled):
-            return
-        self._screened = writes
-        # The guard measures all that travels. A sample shows what the script or a bad machine has done to its own gradients.
-        if (assignment := self._assignment) and (assignment.is_compared or assignment.mode in ("local", "whole")):
-            measured = sample_rows(gradients, assignment.step)
-        else:
-            measured = gradients
-        if assignment and assignment.is_compared:
-            self._compared.append(Norm(measured))
-            return
-        scale = self._fetch_scale() if is_scaled else 1.0
-        if self._screen(_norm(measured, scale)):
-            return
-        self.is_void = True
-        for gradient in gradients:  # The script may accumulate on top of them, and the replica may go to other workers.
-            gradient.detach().zero_()
-        self._model.reset_broken_statistics()
-
-    def report_norms(self) -> None:
-        """The device has the optimizer's work by now, so this wait does not leave it idle."""
-        while self._screen and self._compared:
-            self._screen(float(self._compared.pop()))
-
-    def has_overflow(self, optimizer: torch.optim.Optimizer) -> bool:
-        """Reads the last mean, in which clipping cannot hide the overflow."""
-        model, flat = self._model, self._route.flat if self._route else None
-        if not flat or math.isfinite(_norm(flat.views[model.buffer_count :])):
-            return False
-        own = {parameter for group in optimizer.param_groups for parameter in group["params"]}
-        return any(tensor in own and not view.isfinite().all() for tensor, view in zip(model.tensors(), flat.views))
-
-    def share_loss(self, loss: SupportsFloat) -> None:
-        """The next exchange averages this into `loss`. The caller skips no iteration, so the step needs no vote on that."""
-        self.vote = None
-        self.loss.replace(loss)
 
     @clock.overhead
     def announce_loss(self, loss: torch.Tensor | None) -> None:
         """A backward pass begins at this loss, or with None at something else. Nothing tells which of several scalers has scaled it."""
         has_one_scale = sum(map(_compat.has_scaled, self._scalers)) <= 1
         self.loss.running = Term(transfers.number(loss.detach()), self._fetch_scale()) if loss is not None and has_one_scale else None
-
-    def mean_loss(self, loss: float) -> float:
-        """Returns the weighted mean of the workers' losses, at the cost of a whole exchange."""
-        if not self._route or self.is_void:
-            return loss
-        exchange, index = self._route.own, len(self._model.names)
-        exchange.vector.zero_()[index] = loss
-        exchange.ready(0, float(self._sent_weight))
-        self.is_void = exchange.await_mean() is None
-        return loss if self.is_void else float(exchange.vector[index])
-
-    def _send(self) -> torch.Tensor | None:
-        """Completes this worker's vector. Returns a copy of the buffers in it, if it has any."""
-        model, buffers = self._model, self._model.buffers()
-        while self._unsent:
-            self._load_bucket(sends=False)
-        assert self._route and self._route.flat
-        exchange, flat = self._route.exchange, self._route.flat
-        self._unsent = len(model.buckets)
-        if buffers:
-            model.copier.start(functools.partial(flat.load, range(model.buffer_count), buffers), [*buffers, *model.parameters])
-        exchange.count_overhead(model.copier.wait())
-        own_buffers = flat.span(range(model.buffer_count)).clone() if buffers else None
-        flags = [True] * model.buffer_count + [parameter.grad is not None for parameter in model.parameters]
-        header = torch.frombuffer(array.array("f", [*flags, float(self.loss)]), dtype=torch.float32)
-        exchange.vector[: len(header)].copy_(header, non_blocking=True)
-        vote = self.vote.cast(self.backward_passes) if self.vote else Vote()
-        exchange.vote(vote._replace(needs_resend=self._needs_resend, certainty=self.ballot.certainty, seeds=self.ballot.seeds))
-        exchange.ready(0, float(self._sent_weight))
-        return own_buffers
-
-    def _receive(self, own_buffers: torch.Tensor | None, is_resent: bool = False) -> None:
-        """Waits for the mean, and puts it into the gradients and buffers."""
-        assert self._route and self._route.flat
-        model, exchange, flat = self._model, self._route.exchange, self._route.flat
-        self._needs_resend = False
-        try:
-            total = exchange.await_mean()
-        except Rerouted:
-            self._receive(self._send(), is_resent)
-            return
-        if total is None:
-            self.is_void = True
-            return
-        if not total > 0:  # No worker has had a sample or a token.
-            for parameter in model.parameters:
-                if parameter.grad is not None:
-                    parameter.grad.zero_()
-            return
-        tally = exchange.tally()
-        if tally.result.needs_resend and not is_resent:  # Only a bad machine asks twice.
-            self._overlaps = False
-            self._receive(self._send(), is_resent=True)
-            return
-        if self._sketched and not self._rebuild(self._sketched, exchange):
-            self.is_void = True
-            return
-        *flags, loss = exchange.vector[: len(model.names) + 1].tolist()
-        self.loss.replace(loss)
-        self.tallied = tally.result
-        if self.vote:
-            self.vote.follow(tally, self.backward_passes)
-            self.is_void = self.vote.must_repeat
-        trained = range(model.buffer_count, len(model.names))
-        targets = [self._target(flat, index, flags[index] > 0) for index in trained]
-        buffers = [] if own_buffers is None else self._buffer_targets(flat, own_buffers)
-
-        def store() -> None:
-            flat.store(range(len(buffers)), buffers)
-            flat.store(trained, targets, float(self._scale))
-
-        if flat.vector.is_cpu:
-            exchange.count_overhead(model.copier.run(store, [*buffers, *targets]))
-        else:  # Nothing crosses, so the script's own stream copies.
-            store()
-
-    def _rebuild(self, flat: SketchedView, exchange: Exchange) -> bool:
-        """Finds the means of the sketched gradients. Returns False if the step is void."""
-        began = time.monotonic()
-        failed = flat.rebuild()
-        exchange.count_overhead(time.monotonic() - began)
-        return not failed or (exchange.refuse_sketches(failed) and self._send_plainly(failed, flat, exchange))
-
-    def _send_plainly(self, tensors: list[int], flat: SketchedView, exchange: Exchange) -> bool:
-        """The vector has no room for these gradients, so they pass through it chunk by chunk."""
-        model, kept = self._model, exchange.vector.clone()
-        sizes = [model.shapes[index].numel() for index in tensors]
-        values = kept.new_zeros(sum(sizes))
-        for index, part in zip(tensors, values.split(sizes)):
-            flat.means[index] = mean = part.view(model.shapes[index])
-            if (gradient := model.parameters[index - model.buffer_count].grad) is not None:
-                mean.copy_(gradient.to_dense()).div_(float(self._scale))
-        room = flat.span(range(model.buffer_count, len(model.names)))
-        for chunk in values.split(len(room)):
-            room[: len(chunk)] = chunk
-            exchange.vote(Vote(needs_resend=True))
-            exchange.ready(0, float(self._sent_weight))
-            if exchange.await_mean() is None:
-                return False
-            chunk.copy_(room[: len(chunk)])
-        exchange.vector.copy_(kept)
-        return True
-
-    def _times_factor(self, gradient: torch.Tensor) -> torch.Tensor:
-        if self.factor == 0:  # A dummy may give NaN.
-            return torch.zeros_like(gradient)
-        return gradient if self.factor == 1 else gradient * self.factor
-
-    def _gradients(self) -> list[torch.Tensor]:
-        return [gradient for parameter in self._model.parameters if (gradient := parameter.grad) is not None]
-
-    def _hook(self, parameter: torch.Tensor, register: Callable[..., Any], hook: Callable[..., object]) -> None:
-        is_trained = parameter.requires_grad  # A GAN may have frozen one of its networks just now.
-        parameter.requires_grad_()
-        self.hooks.enter_context(register(hook))
-        parameter.requires_grad_(is_trained)
 
     def _before_gradient(self, parameter: torch.Tensor, _: torch.Tensor) -> None:
         if self._route and 0 not in (norms := self._was_kept.setdefault(parameter, [])):
@@ -430,6 +254,35 @@ class GradientAverager:
             if not self._route:  # Clipping would hide how large the gradient was.
                 self.screen(is_scaled=True)
 
+    def average(self) -> None:
+        """Exchanges the gradients now. All workers of the step must do so equally often."""
+        self.is_pending = False
+        if self._model.has_grown() and self._route:  # The next phase repeats the step.
+            self.is_void = True
+        if self._route and not self.is_void:
+            with torch.set_grad_enabled(False):
+                self._receive(self._send())
+
+    def _send(self) -> torch.Tensor | None:
+        """Completes this worker's vector. Returns a copy of the buffers in it, if it has any."""
+        model, buffers = self._model, self._model.buffers()
+        while self._unsent:
+            self._load_bucket(sends=False)
+        assert self._route and self._route.flat
+        exchange, flat = self._route.exchange, self._route.flat
+        self._unsent = len(model.buckets)
+        if buffers:
+            model.copier.start(functools.partial(flat.load, range(model.buffer_count), buffers), [*buffers, *model.parameters])
+        exchange.count_overhead(model.copier.wait())
+        own_buffers = flat.span(range(model.buffer_count)).clone() if buffers else None
+        flags = [True] * model.buffer_count + [parameter.grad is not None for parameter in model.parameters]
+        header = torch.frombuffer(array.array("f", [*flags, float(self.loss)]), dtype=torch.float32)
+        exchange.vector[: len(header)].copy_(header, non_blocking=True)
+        vote = self.vote.cast(self.backward_passes) if self.vote else Vote()
+        exchange.vote(vote._replace(needs_resend=self._needs_resend, certainty=self.ballot.certainty, seeds=self.ballot.seeds))
+        exchange.ready(0, float(self._sent_weight))
+        return own_buffers
+
     @clock.overhead
     def _load_bucket(self, sends: bool) -> None:
         assert self._route
@@ -438,12 +291,77 @@ class GradientAverager:
         self._unsent -= 1
         self._route.load(self._model.buckets[self._unsent], self._sent_weight, self._scale, sends)
 
-    def loss_scale(self) -> float:
-        return float(self._fetch_scale())
+    def _receive(self, own_buffers: torch.Tensor | None, is_resent: bool = False) -> None:
+        """Waits for the mean, and puts it into the gradients and buffers."""
+        assert self._route and self._route.flat
+        model, exchange, flat = self._model, self._route.exchange, self._route.flat
+        self._needs_resend = False
+        try:
+            total = exchange.await_mean()
+        except Rerouted:
+            self._receive(self._send(), is_resent)
+            return
+        if total is None:
+            self.is_void = True
+            return
+        if not total > 0:  # No worker has had a sample or a token.
+            for parameter in model.parameters:
+                if parameter.grad is not None:
+                    parameter.grad.zero_()
+            return
+        tally = exchange.tally()
+        if tally.result.needs_resend and not is_resent:  # A healthy worker asks for one resend at most.
+            self._overlaps = False
+            self._receive(self._send(), is_resent=True)
+            return
+        if self._sketched and not self._rebuild(self._sketched, exchange):
+            self.is_void = True
+            return
+        *flags, loss = exchange.vector[: len(model.names) + 1].tolist()
+        self.loss.replace(loss)
+        self.tallied = tally.result
+        if self.vote:
+            self.vote.follow(tally, self.backward_passes)
+            self.is_void = self.vote.must_repeat
+        trained = range(model.buffer_count, len(model.names))
+        targets = [self._target(flat, index, flags[index] > 0) for index in trained]
+        buffers = [] if own_buffers is None else self._buffer_targets(flat, own_buffers)
 
-    def _fetch_scale(self) -> SupportsFloat:
-        used = list(filter(_compat.has_scaled, self._scalers))
-        return transfers.number(_compat.loss_scale(used[0])) if len(used) == 1 else 1.0
+        def store() -> None:
+            flat.store(range(len(buffers)), buffers)
+            flat.store(trained, targets, float(self._scale))
+
+        if flat.vector.is_cpu:
+            exchange.count_overhead(model.copier.run(store, [*buffers, *targets]))
+        else:  # The vector is already on the device, so the copy needs no side stream.
+            store()
+
+    def _rebuild(self, flat: SketchedView, exchange: Exchange) -> bool:
+        """Finds the means of the sketched gradients. Returns False if the step is void."""
+        began = time.monotonic()
+        failed = flat.rebuild()
+        exchange.count_overhead(time.monotonic() - began)
+        return not failed or (exchange.refuse_sketches(failed) and self._send_uncompressed(failed, flat, exchange))
+
+    def _send_uncompressed(self, tensors: list[int], flat: SketchedView, exchange: Exchange) -> bool:
+        """The vector has no room for these gradients, so they pass through it chunk by chunk."""
+        model, kept = self._model, exchange.vector.clone()
+        sizes = [model.shapes[index].numel() for index in tensors]
+        values = kept.new_zeros(sum(sizes))
+        for index, part in zip(tensors, values.split(sizes)):
+            flat.means[index] = mean = part.view(model.shapes[index])
+            if (gradient := model.parameters[index - model.buffer_count].grad) is not None:
+                mean.copy_(gradient.to_dense()).div_(float(self._scale))
+        room = flat.span(range(model.buffer_count, len(model.names)))
+        for chunk in values.split(len(room)):
+            room[: len(chunk)] = chunk
+            exchange.vote(Vote(needs_resend=True))
+            exchange.ready(0, float(self._sent_weight))
+            if exchange.await_mean() is None:
+                return False
+            chunk.copy_(room[: len(chunk)])
+        exchange.vector.copy_(kept)
+        return True
 
     def _target(self, flat: FlatView, index: int, has_mean: bool) -> torch.Tensor | None:
         """Returns the dense gradient that gets the mean. It sets other gradients by itself."""
@@ -460,10 +378,109 @@ class GradientAverager:
         return None
 
     def _buffer_targets(self, flat: FlatView, own: torch.Tensor) -> list[torch.Tensor | None]:
-        """A mean of equal numbers has a rounding error. It must not change a constant, such as a mask."""
+        """Returns the buffers that get the mean. Where the mean differs only by rounding, a buffer keeps its own value.
+
+        Even a mean of equal numbers has a rounding error, which must not change a constant such as a mask.
+        """
         bucket, buffers = range(self._model.buffer_count), self._model.buffers()
         mean, offsets = flat.span(bucket), self._model.offsets
         is_same = torch.isclose(mean, own, rtol=1e-6, atol=0)
         torch.where(is_same, own, mean, out=mean)
         spans = zip(buffers, offsets, offsets[1:])
         return [None if tensor.dtype == torch.float64 and is_same[begin:end].all() else tensor for tensor, begin, end in spans]
+
+    # ---- checks before the update ----
+
+    def screen(self, is_scaled: bool) -> None:
+        """Shows the norm of the gradients to the run, which makes the step void if they look like garbage."""
+        if self._screen is None or self.is_void:
+            return
+        gradients = self._gradients()
+        writes = _compat.count_writes(gradients) + sum(map(id, gradients))
+        if not gradients or (writes == self._screened and not is_scaled):
+            return
+        self._screened = writes
+        # The gradient guard already checks all that a worker sends. So a sample of rows is enough to notice local damage.
+        if (assignment := self._assignment) and (assignment.is_compared or assignment.mode in ("local", "whole")):
+            measured = sample_rows(gradients, assignment.step)
+        else:
+            measured = gradients
+        if assignment and assignment.is_compared:
+            self._compared.append(Norm(measured))
+            return
+        scale = self._fetch_scale() if is_scaled else 1.0
+        if self._screen(_norm(measured, scale)):
+            return
+        self.is_void = True
+        for gradient in gradients:  # The script may accumulate on top of them, and the replica may go to other workers.
+            gradient.detach().zero_()
+        self._model.reset_broken_statistics()
+
+    def report_norms(self) -> None:
+        """Sends the norms that `screen` has kept. Reading them waits for the device, which is busy with the optimizer's step by now."""
+        while self._screen and self._compared:
+            self._screen(float(self._compared.pop()))
+
+    def has_overflow(self, optimizer: torch.optim.Optimizer) -> bool:
+        """Says whether a gradient of this optimizer is not finite.
+
+        It reads the exchanged mean, because clipping may have changed `.grad`.
+        """
+        model, flat = self._model, self._route.flat if self._route else None
+        if not flat or math.isfinite(_norm(flat.views[model.buffer_count :])):
+            return False
+        own = {parameter for group in optimizer.param_groups for parameter in group["params"]}
+        return any(tensor in own and not view.isfinite().all() for tensor, view in zip(model.tensors(), flat.views))
+
+    # ---- factors, losses and hooks ----
+
+    def scale_own(self, is_possible: bool) -> bool:
+        """Applies `factor` to gradients that the script has set by hand. Returns False if they need it, but cannot get it."""
+        gradients = [] if self.backward_passes or self.factor == 1 else self._gradients()
+        if self._has_had_backward or not is_possible:  # They may be older gradients.
+            return not gradients or not _norm(gradients)
+        for parameter in self._model.parameters if gradients else ():
+            parameter.grad = None if parameter.grad is None else parameter.grad.detach() * self.factor
+        return True
+
+    def apply_factors(self) -> None:
+        """From now on, multiplies what a backward pass adds to `.grad` by `factor`."""
+        for parameter in () if self._scales else self._model.parameters:
+            self._hook(parameter, functools.partial(_compat.before_accumulation, parameter), self._times_factor)
+        self._scales = True
+
+    def share_loss(self, loss: SupportsFloat) -> None:
+        """The next exchange averages this into `loss`. The caller skips no iteration, so the step needs no vote on that."""
+        self.vote = None
+        self.loss.replace(loss)
+
+    def mean_loss(self, loss: float) -> float:
+        """Returns the weighted mean of the workers' losses, at the cost of a whole exchange."""
+        if not self._route or self.is_void:
+            return loss
+        exchange, index = self._route.own, len(self._model.names)
+        exchange.vector.zero_()[index] = loss
+        exchange.ready(0, float(self._sent_weight))
+        self.is_void = exchange.await_mean() is None
+        return loss if self.is_void else float(exchange.vector[index])
+
+    def _times_factor(self, gradient: torch.Tensor) -> torch.Tensor:
+        if self.factor == 0:  # A dummy may give NaN.
+            return torch.zeros_like(gradient)
+        return gradient if self.factor == 1 else gradient * self.factor
+
+    def _gradients(self) -> list[torch.Tensor]:
+        return [gradient for parameter in self._model.parameters if (gradient := parameter.grad) is not None]
+
+    def _hook(self, parameter: torch.Tensor, register: Callable[..., Any], hook: Callable[..., object]) -> None:
+        is_trained = parameter.requires_grad  # A GAN may have frozen one of its networks just now.
+        parameter.requires_grad_()
+        self.hooks.enter_context(register(hook))
+        parameter.requires_grad_(is_trained)
+
+    def loss_scale(self) -> float:
+        return float(self._fetch_scale())
+
+    def _fetch_scale(self) -> SupportsFloat:
+        used = list(filter(_compat.has_scaled, self._scalers))
+        return transfers.number(_compat.loss_scale(used[0])) if len(used) == 1 else 1.0
