@@ -21,7 +21,6 @@ dependencies:
   - cmake>=3.25
   - ninja
 
-  - asio=1.22
   - cli11
   - cpp-expected
   - eigen=3.4

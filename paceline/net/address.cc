@@ -2,10 +2,11 @@
 
 #include <algorithm>
 
-#include <asio/ip/address.hpp>
-#include <asio/ip/network_v4.hpp>
+#include <boost/asio/ip/address.hpp>
+#include <boost/asio/ip/network_v4.hpp>
 
 #include "paceline/base/text.h"
+#include "paceline/net/asio.h"
 #include "paceline/net/gateway.h"
 
 namespace paceline::net {
@@ -65,7 +66,7 @@ std::string to_string(const Address& address) {
 }
 
 Scope scope_of(const std::string& host) {
-  std::error_code is_name;
+  ErrorCode is_name;
   const asio::ip::address ip = asio::ip::make_address(host, is_name);
   if (is_name) return Scope::Unknown;
   // Only 2000::/3 is public in IPv6. RFC 6890 lists the other ranges.

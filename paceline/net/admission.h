@@ -7,8 +7,9 @@
 #include <string>
 #include <vector>
 
-#include <asio/ip/address.hpp>
+#include <boost/asio/ip/address.hpp>
 
+#include "paceline/net/asio.h"
 #include "paceline/net/route_table.h"
 
 namespace paceline::net {

@@ -3,18 +3,18 @@
 #include <chrono>
 #include <functional>
 #include <memory>
-#include <system_error>
-#include <utility>
+#include <utility>  // awaitable.hpp of Boost 1.74 needs it, and does not include it.
 
-#include <asio/any_io_executor.hpp>
-#include <asio/awaitable.hpp>
-#include <asio/co_spawn.hpp>
-#include <asio/detached.hpp>
-#include <asio/redirect_error.hpp>
-#include <asio/steady_timer.hpp>
-#include <asio/use_awaitable.hpp>
+#include <boost/asio/any_io_executor.hpp>
+#include <boost/asio/awaitable.hpp>
+#include <boost/asio/co_spawn.hpp>
+#include <boost/asio/detached.hpp>
+#include <boost/asio/redirect_error.hpp>
+#include <boost/asio/steady_timer.hpp>
+#include <boost/asio/use_awaitable.hpp>
 
 #include "paceline/base/time.h"
+#include "paceline/net/asio.h"
 
 // The parts of a gateway are coroutines on one thread. A stopped thread destroys suspended
 // coroutines after the gateway's members, so their local variables must not point back in a
@@ -27,9 +27,7 @@ template <typename T = void>
 using Async = asio::awaitable<T>;
 
 // An operation with this token stores its error instead of throwing it.
-inline auto into(std::error_code& error) {
-  return asio::redirect_error(asio::use_awaitable, error);
-}
+inline auto into(ErrorCode& error) { return asio::redirect_error(asio::use_awaitable, error); }
 
 inline void spawn(const Executor& executor, Async<> work) {
   asio::co_spawn(executor, std::move(work), asio::detached);
@@ -37,7 +35,7 @@ inline void spawn(const Executor& executor, Async<> work) {
 
 inline Async<> pause_for(Executor executor, Duration duration) {
   asio::steady_timer timer(executor, duration);
-  std::error_code ignored;
+  ErrorCode ignored;
   co_await timer.async_wait(into(ignored));
 }
 
@@ -49,7 +47,7 @@ class Deadline {
 
   void set(Duration from_now) {
     state_->timer.expires_after(from_now);
-    state_->timer.async_wait([weak = std::weak_ptr(state_)](const std::error_code& cancelled) {
+    state_->timer.async_wait([weak = std::weak_ptr(state_)](const ErrorCode& cancelled) {
       const auto state = weak.lock();
       if (!cancelled && state && state->timer.expiry() <= Steady::now()) state->action();
     });

@@ -3,7 +3,7 @@
 #include <algorithm>
 #include <utility>
 
-#include <asio/post.hpp>
+#include <boost/asio/post.hpp>
 
 #include "paceline/base/text.h"
 #include "paceline/os/shared_memory.h"
@@ -39,7 +39,7 @@ void Connection::start() {
 void Connection::set_deadline(Duration timeout, Error why) {
   deadline_.expires_after(timeout);
   deadline_.async_wait(
-      [self = shared_from_this(), why = std::move(why)](const std::error_code& cancelled) {
+      [self = shared_from_this(), why = std::move(why)](const ErrorCode& cancelled) {
         const bool late = Clock::now() >= self->deadline_.expiry();  // The deadline may have moved.
         if (!cancelled && late && self->state_ != State::Up) self->close(why);
       });
@@ -54,13 +54,12 @@ std::span<std::byte> Connection::space() {
 }
 
 void Connection::read_next() {
-  stream_.read_some(space(),
-                    [self = shared_from_this()](const std::error_code& error, std::size_t n) {
-                      self->on_read(error, n);
-                    });
+  stream_.read_some(space(), [self = shared_from_this()](const ErrorCode& error, std::size_t n) {
+    self->on_read(error, n);
+  });
 }
 
-void Connection::on_read(const std::error_code& error, std::size_t n) {
+void Connection::on_read(const ErrorCode& error, std::size_t n) {
   if (state_ == State::Closed) return;
   if (error && state_ == State::Leaving) return close(leaving_because_);
   if (error) {
@@ -149,10 +148,9 @@ void Connection::write_next() {
     if (next.payload) gather(next.payload->bytes().data(), next.payload->bytes().size());
   }
   writing_ = true;
-  stream_.write_some(gathered_,
-                     [self = shared_from_this()](const std::error_code& error, std::size_t n) {
-                       self->on_written(error, n);
-                     });
+  stream_.write_some(gathered_, [self = shared_from_this()](const ErrorCode& error, std::size_t n) {
+    self->on_written(error, n);
+  });
 }
 
 void Connection::drop_written(std::size_t n) {
@@ -172,7 +170,7 @@ void Connection::drop_written(std::size_t n) {
   }
 }
 
-void Connection::on_written(const std::error_code& error, std::size_t n) {
+void Connection::on_written(const ErrorCode& error, std::size_t n) {
   writing_ = false;
   if (state_ == State::Closed) return;
   if (error) {

@@ -13,8 +13,8 @@
 #include <string>
 #include <vector>
 
-#include <asio/buffer.hpp>
-#include <asio/steady_timer.hpp>
+#include <boost/asio/buffer.hpp>
+#include <boost/asio/steady_timer.hpp>
 
 #include "paceline/base/bytes.h"
 #include "paceline/base/ids.h"
@@ -108,12 +108,12 @@ class Connection : public std::enable_shared_from_this<Connection> {
   };
 
   void read_next();
-  void on_read(const std::error_code& error, std::size_t n);
+  void on_read(const ErrorCode& error, std::size_t n);
   void on_handshake_bytes(std::span<const std::byte> bytes);
   void become_up();
   void take_frames();
   void write_next();
-  void on_written(const std::error_code& error, std::size_t n);
+  void on_written(const ErrorCode& error, std::size_t n);
   void drop_written(std::size_t n);
   void close(const Error& why);
   void shut();

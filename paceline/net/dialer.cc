@@ -44,14 +44,14 @@ Async<Result<Socket>> TcpDialer::dial(Address to) {
 
 // Asio looks a name up on a thread of its own. That cannot be interrupted, so nobody awaits it.
 Async<> TcpDialer::resolve(const Address& to) {
-  std::error_code is_name;
+  ErrorCode is_name;
   const auto numeric = asio::ip::make_address(to.host, is_name);
   if (!is_name) {
     endpoints_.emplace_back(numeric, to.port);
     co_return;
   }
   resolver_.async_resolve(to.host, std::to_string(to.port),
-                          [self = shared_from_this()](const std::error_code& error,
+                          [self = shared_from_this()](const ErrorCode& error,
                                                       const Tcp::resolver::results_type& found) {
                             if (self->is_over_) return;
                             self->error_ = error;
@@ -62,29 +62,28 @@ Async<> TcpDialer::resolve(const Address& to) {
 }
 
 void TcpDialer::begin_attempt(const Tcp::endpoint& endpoint) {
-  std::error_code ignored;  // If the socket does not open, async_connect() says so.
+  ErrorCode ignored;  // If the socket does not open, async_connect() says so.
   if (attempts_.size() == kMaxAttempts) {
     attempts_.front()->close(ignored);
     attempts_.pop_front();
   }
   const auto socket = attempts_.emplace_back(std::make_shared<Tcp::socket>(wake_.get_executor()));
   socket->open(endpoint.protocol(), ignored);
-  socket->async_connect(
-      endpoint, [self = shared_from_this(), socket](const std::error_code& error) {
-        if (self->is_over_ || self->winner_ || error == asio::error::operation_aborted) return;
-        if (!error && !socket->is_open()) return;
-        if (error) {
-          ++self->failures_;
-          if (self->error_ != asio::error::connection_refused) self->error_ = error;
-        } else {
-          self->winner_.emplace(std::move(*socket));
-        }
-        self->wake_.cancel();
-      });
+  socket->async_connect(endpoint, [self = shared_from_this(), socket](const ErrorCode& error) {
+    if (self->is_over_ || self->winner_ || error == asio::error::operation_aborted) return;
+    if (!error && !socket->is_open()) return;
+    if (error) {
+      ++self->failures_;
+      if (self->error_ != asio::error::connection_refused) self->error_ = error;
+    } else {
+      self->winner_.emplace(std::move(*socket));
+    }
+    self->wake_.cancel();
+  });
 }
 
 Async<> TcpDialer::wait(Duration at_most) {
-  std::error_code ignored;
+  ErrorCode ignored;
   wake_.expires_after(at_most);
   co_await wake_.async_wait(into(ignored));
 }
@@ -97,7 +96,7 @@ void TcpDialer::cancel() {
   is_over_ = true;
   resolver_.cancel();
   wake_.cancel();
-  std::error_code ignored;
+  ErrorCode ignored;
   for (const auto& socket : attempts_) socket->close(ignored);
 }
 

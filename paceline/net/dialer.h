@@ -5,7 +5,7 @@
 #include <optional>
 #include <vector>
 
-#include <asio/ip/tcp.hpp>
+#include <boost/asio/ip/tcp.hpp>
 
 #include "paceline/base/result.h"
 #include "paceline/net/address.h"
@@ -39,7 +39,7 @@ class TcpDialer : public std::enable_shared_from_this<TcpDialer> {
   std::deque<std::shared_ptr<Tcp::socket>> attempts_;
   std::optional<Socket> winner_;
   std::size_t failures_ = 0;
-  std::error_code error_;
+  ErrorCode error_;
   bool is_over_ = false;
 };
 

@@ -3,13 +3,14 @@
 #include <algorithm>
 #include <atomic>
 #include <map>
-#include <system_error>
 #include <utility>
 
-#include <asio/executor_work_guard.hpp>
-#include <asio/io_context.hpp>
-#include <asio/post.hpp>
-#include <asio/steady_timer.hpp>
+#include <boost/asio/executor_work_guard.hpp>
+#include <boost/asio/io_context.hpp>
+#include <boost/asio/post.hpp>
+#include <boost/asio/steady_timer.hpp>
+
+#include "paceline/net/asio.h"
 
 namespace paceline::net {
 namespace {
@@ -67,7 +68,7 @@ void EventLoop::set_timer_on_loop(std::uint32_t id, Time at, Task task) {
       state_->timers.try_emplace(id, State::Timer{asio::steady_timer(state_->io)}).first->second;
   timer.timer.expires_at(state_->epoch + std::min(at, latest));
   timer.timer.async_wait(
-      [&timer, setting = ++timer.setting, run = std::move(task)](const std::error_code& cancelled) {
+      [&timer, setting = ++timer.setting, run = std::move(task)](const ErrorCode& cancelled) {
         if (!cancelled && timer.setting == setting) run();
       });
 }

@@ -8,7 +8,7 @@
 
 #include "paceline/base/time.h"
 
-namespace asio {
+namespace boost::asio {
 class io_context;
 }
 
@@ -52,7 +52,7 @@ class EventLoop {
   void set_timer_on_loop(std::uint32_t id, Time at, Task task);
 
   // Only the classes of this folder use the context.
-  asio::io_context& context();
+  boost::asio::io_context& context();
 
  private:
   struct State;

@@ -4,11 +4,11 @@
 #include <thread>
 #include <utility>
 
-#include <asio/executor_work_guard.hpp>
-#include <asio/io_context.hpp>
-#include <asio/ip/tcp.hpp>
-#include <asio/ip/v6_only.hpp>
-#include <asio/post.hpp>
+#include <boost/asio/executor_work_guard.hpp>
+#include <boost/asio/io_context.hpp>
+#include <boost/asio/ip/tcp.hpp>
+#include <boost/asio/ip/v6_only.hpp>
+#include <boost/asio/post.hpp>
 
 #include "paceline/base/mutex.h"
 #include "paceline/base/text.h"
@@ -124,7 +124,7 @@ Status Gateway::Impl::open() {
 Status Gateway::Impl::open_port() {
   auto wanted = parse_tcp_address(context_.options.listen);
   if (!wanted) return fail(wanted.error());
-  std::error_code error;
+  ErrorCode error;
   asio::ip::tcp::resolver resolver(io_);
   const auto found = resolver.resolve(wanted->host, std::to_string(wanted->port),
                                       asio::ip::tcp::resolver::passive, error);
@@ -148,7 +148,7 @@ Status Gateway::Impl::open_socket_file() {
   if (const Status made = make_socket_folder(context_.options.sockets); !made) return made;
   const auto address = parse_address(gateway_address(context_.options.sockets));
   if (!address) return fail(address.error());
-  const std::error_code error = listen_at(socket_file_, *address);
+  const ErrorCode error = listen_at(socket_file_, *address);
   if (!error) return {};
   return fail(Code::Refused,
               cat("cannot listen at ", address->name, ": ", stream_error(error).what));
@@ -164,7 +164,7 @@ Gateway::Impl::~Impl() {
 }
 
 void Gateway::Impl::finish() {
-  std::error_code ignored;
+  ErrorCode ignored;
   port_.close(ignored);
   socket_file_.close(ignored);
   admission_.finish();
@@ -192,7 +192,7 @@ template <typename Acceptor>
 Async<> Gateway::Impl::accept_all(Acceptor& acceptor) {
   bool has_warned = false;
   while (acceptor.is_open()) {
-    std::error_code error;
+    ErrorCode error;
     typename Acceptor::protocol_type::socket socket(io_);
     co_await acceptor.async_accept(socket, into(error));
     if (!acceptor.is_open()) break;
@@ -212,7 +212,7 @@ void Gateway::Impl::welcome(asio::local::stream_protocol::socket socket) {
 }
 
 void Gateway::Impl::welcome(asio::ip::tcp::socket socket) {
-  std::error_code is_gone;
+  ErrorCode is_gone;
   const auto from = without_mapping(socket.remote_endpoint(is_gone).address());
   if (is_gone) return;
   const auto visit = std::make_shared<Visit>(Visit{context_.make_socket(), from});
@@ -224,7 +224,7 @@ void Gateway::Impl::welcome(asio::ip::tcp::socket socket) {
 Async<> Gateway::Impl::authenticate(VisitPtr visit, Socket socket) {
   const TlsSocketPtr tls = visit->socket;
   tls->deadline().set(kOpeningTimeout);
-  const std::error_code error = co_await tls->accept(std::move(socket), context_.routes.token());
+  const ErrorCode error = co_await tls->accept(std::move(socket), context_.routes.token());
   if (error) {
     tls->end_writing();
     co_return co_await tls->drain();

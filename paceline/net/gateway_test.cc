@@ -5,12 +5,13 @@
 #include <future>
 #include <map>
 
-#include <asio/io_context.hpp>
-#include <asio/ip/tcp.hpp>
+#include <boost/asio/io_context.hpp>
+#include <boost/asio/ip/tcp.hpp>
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
 
 #include "paceline/base/text.h"
+#include "paceline/net/asio.h"
 #include "tests/fixtures/net/raw_socket.h"
 #include "tests/fixtures/net/test_host.h"
 

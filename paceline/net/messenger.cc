@@ -78,7 +78,7 @@ class Messenger::Channel : public std::enable_shared_from_this<Channel> {
   static Async<> write(std::shared_ptr<Channel> self) {
     while (!self->outbox_.empty()) {
       const std::string packet = self->outbox_.pop();
-      const std::error_code error = co_await self->socket_->write(packet);
+      const ErrorCode error = co_await self->socket_->write(packet);
       if (error) co_return self->socket_->close();
     }
     self->is_writing_ = false;
@@ -186,7 +186,7 @@ Async<> Messenger::listen(ContactPtr contact, std::shared_ptr<Channel> channel) 
   std::size_t unacknowledged = 0;
   for (;;) {
     std::size_t n = 0;
-    const std::error_code error = co_await channel->socket().read_some(reader.space(), n);
+    const ErrorCode error = co_await channel->socket().read_some(reader.space(), n);
     if (error == asio::error::eof) co_return channel->finish();
     if (error) break;
     auto packet = reader.commit(n);

@@ -2,8 +2,8 @@
 
 #include <memory>
 
-#include <asio/read.hpp>
-#include <asio/write.hpp>
+#include <boost/asio/read.hpp>
+#include <boost/asio/write.hpp>
 
 #include "paceline/net/socket_file.h"
 
@@ -23,11 +23,9 @@ std::unique_ptr<char[]> make_copy_buffer() {
 }
 
 // Asio would write at most 64 KiB in one call.
-std::size_t all_at_once(const std::error_code& error, std::size_t) {
-  return error ? 0 : kCopyBytes;
-}
+std::size_t all_at_once(const ErrorCode& error, std::size_t) { return error ? 0 : kCopyBytes; }
 
-bool is_closed_by_peer(const std::error_code& error) {
+bool is_closed_by_peer(const ErrorCode& error) {
   return error == asio::error::eof || error == asio::error::connection_reset;
 }
 
@@ -40,7 +38,7 @@ struct Relay::Link {
   }
   void close() {
     is_closed = true;
-    std::error_code ignored;
+    ErrorCode ignored;
     inside.close(ignored);
     if (outside) outside->close();
   }
@@ -70,7 +68,7 @@ void Relay::enter(const LinkPtr& link, const protocol::LinkEnds& ends) {
 Async<> Relay::serve_process(Socket socket) {
   const auto link = std::make_shared<Link>(std::move(socket));
   std::string hello(protocol::kHelloBytes, '\0');
-  std::error_code error;
+  ErrorCode error;
   co_await asio::async_read(link->inside, asio::buffer(hello), into(error));
   const auto ends = protocol::ends_of(hello);
   if (error || !ends) co_return;
@@ -104,7 +102,7 @@ Async<> Relay::serve_host(Routes::Peer peer, TlsSocketPtr socket, std::string he
   const bool is_reached = co_await reach_process(link);
   if (!is_reached || !allows(*link)) co_return;
   enter(link, *ends);
-  std::error_code error;
+  ErrorCode error;
   co_await asio::async_write(link->inside, asio::buffer(hello), into(error));
   if (!error) error = co_await socket->write_packet(PacketKind::Alive, std::string());
   if (!error) start(link);
@@ -115,7 +113,7 @@ Async<bool> Relay::reach_process(LinkPtr link) {
   const auto until = Steady::now() + kProcessWait;
   while (address && !is_finishing_ && !link->is_closed && Steady::now() < until) {
     if (allows(*link)) {
-      std::error_code error;
+      ErrorCode error;
       const asio::local::stream_protocol::endpoint endpoint(address->name);
       co_await link->inside.async_connect(endpoint, into(error));
       if (!error) co_return true;
@@ -138,7 +136,7 @@ void Relay::start(const LinkPtr& link) {
 // that has timed out closes at once, so that the process can tell the difference (stream.cc).
 Async<> Relay::copy_outward(LinkPtr link) {
   const auto bytes = make_copy_buffer();
-  std::error_code error;
+  ErrorCode error;
   while (!error) {
     const std::size_t n =
         co_await link->inside.async_read_some(asio::buffer(bytes.get(), kCopyBytes), into(error));
@@ -152,10 +150,10 @@ Async<> Relay::copy_outward(LinkPtr link) {
 
 Async<> Relay::copy_inward(LinkPtr link) {
   const auto bytes = make_copy_buffer();
-  std::error_code error;
+  ErrorCode error;
   while (!error) {
     std::size_t n = 0;
-    const std::error_code ended =
+    const ErrorCode ended =
         co_await link->outside->read_some(std::span(bytes.get(), kCopyBytes), n);
     if (ended && !is_closed_by_peer(ended)) co_return link->close();
     if (ended) break;

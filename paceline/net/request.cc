@@ -3,7 +3,7 @@
 #include <optional>
 #include <utility>
 
-#include <asio/io_context.hpp>
+#include <boost/asio/io_context.hpp>
 
 #include "paceline/base/text.h"
 #include "paceline/net/gateway.h"

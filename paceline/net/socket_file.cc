@@ -16,10 +16,11 @@ std::string gateway_address(const std::string& sockets) {
   return cat("unix:", sockets, "/gateway");
 }
 
-std::error_code listen_at(asio::local::stream_protocol::acceptor& acceptor,
-                          const Address& address) {
-  std::error_code error;
-  if (std::filesystem::is_socket(address.name, error)) std::filesystem::remove(address.name, error);
+ErrorCode listen_at(asio::local::stream_protocol::acceptor& acceptor, const Address& address) {
+  std::error_code ignored;  // If the old file stays, bind() fails.
+  if (std::filesystem::is_socket(address.name, ignored))
+    std::filesystem::remove(address.name, ignored);
+  ErrorCode error;
   acceptor.open({}, error);
   if (!error) os::close_on_exec(acceptor.native_handle());
   if (!error) acceptor.bind(address.name, error);

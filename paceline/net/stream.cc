@@ -4,9 +4,9 @@
 #include <utility>
 #include <vector>
 
-#include <asio/error.hpp>
-#include <asio/post.hpp>
-#include <asio/ssl/error.hpp>
+#include <boost/asio/error.hpp>
+#include <boost/asio/post.hpp>
+#include <boost/asio/ssl/error.hpp>
 
 #include "paceline/base/text.h"
 #include "paceline/net/pool.h"
@@ -62,7 +62,7 @@ void Stream::attempt(Socket::wait_type ready, Call call, IoDone done) {
   const os::Transferred result = call();
   if (result.error == std::errc::operation_would_block || result.error == std::errc::interrupted) {
     return socket().async_wait(
-        ready, [this, ready, call, done = std::move(done)](const std::error_code& error) mutable {
+        ready, [this, ready, call, done = std::move(done)](const ErrorCode& error) mutable {
           if (error) return done(error, 0);
           attempt(ready, call, std::move(done));
         });
@@ -71,7 +71,7 @@ void Stream::attempt(Socket::wait_type ready, Call call, IoDone done) {
 }
 
 void Stream::complete(const os::Transferred& result, IoDone done) {
-  std::error_code error = result.error;
+  ErrorCode error(result.error.value(), boost::system::system_category());  // An errno, or 0.
   if (!error && result.bytes == 0) error = asio::error::eof;
   asio::post(socket().get_executor(),
              [done = std::move(done), error, n = result.bytes] { done(error, n); });
@@ -86,7 +86,8 @@ bool Stream::is_cut_off() {
 os::Transferred Stream::receive(std::span<std::byte> space) {
   const os::Transferred got = os::receive_with_file(socket().native_handle(), space);
   if (got.error) return got;
-  if (got.bytes == 0) return is_cut_off() ? os::Transferred{asio::error::connection_aborted} : got;
+  if (got.bytes == 0 && is_cut_off()) return {std::make_error_code(std::errc::connection_aborted)};
+  if (got.bytes == 0) return got;
   os::Fd file(got.file.value_or(-1));
   if (!std::exchange(has_read_, true)) {
     carries_handles_ = file.is_open();
@@ -109,16 +110,16 @@ os::Transferred Stream::send(std::span<const asio::const_buffer> buffers) {
 }
 
 void Stream::close() {
-  std::error_code ignored;
+  ErrorCode ignored;
   socket().close(ignored);
 }
 
 void Stream::end_writing() {
-  std::error_code ignored;
+  ErrorCode ignored;
   socket().shutdown(Socket::shutdown_send, ignored);
 }
 
-Error stream_error(const std::error_code& error) {
+Error stream_error(const ErrorCode& error) {
   if (error == asio::error::eof) {
     return {Code::Unavailable, "closed the connection"};
   }

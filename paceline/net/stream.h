@@ -4,14 +4,14 @@
 #include <deque>
 #include <functional>
 #include <span>
-#include <system_error>
 #include <utility>
 
-#include <asio/buffer.hpp>
-#include <asio/generic/stream_protocol.hpp>
+#include <boost/asio/buffer.hpp>
+#include <boost/asio/generic/stream_protocol.hpp>
 
 #include "paceline/base/bytes.h"
 #include "paceline/base/result.h"
+#include "paceline/net/asio.h"
 #include "paceline/os/fd.h"
 #include "paceline/os/socket.h"
 
@@ -25,7 +25,7 @@ using Socket = asio::generic::stream_protocol::socket;  // TCP or Unix
 // link can carry handles to shared memory. A gateway relays only the bytes.
 class Stream {
  public:
-  using IoDone = std::function<void(const std::error_code&, std::size_t)>;
+  using IoDone = std::function<void(const ErrorCode&, std::size_t)>;
 
   explicit Stream(Socket socket) : socket_(std::move(socket)) {}
 
@@ -62,6 +62,6 @@ class Stream {
 };
 
 // Describes why a stream ended. The text follows the peer's name: "closed the connection".
-Error stream_error(const std::error_code& error);
+Error stream_error(const ErrorCode& error);
 
 }  // namespace paceline::net

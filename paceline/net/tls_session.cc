@@ -4,8 +4,8 @@
 #include <array>
 #include <new>
 
-#include <asio/error.hpp>
-#include <asio/ssl/error.hpp>
+#include <boost/asio/error.hpp>
+#include <boost/asio/ssl/error.hpp>
 #include <openssl/err.h>
 #include <openssl/hmac.h>
 #include <openssl/x509.h>
@@ -118,7 +118,7 @@ SSL_SESSION* TlsSession::pre_shared_key() {
   return nullptr;
 }
 
-std::error_code TlsSession::shake_hands() {
+ErrorCode TlsSession::shake_hands() {
   ERR_clear_error();
   return error_of(SSL_do_handshake(ssl_.get()));
 }
@@ -131,14 +131,14 @@ Proof TlsSession::proof() const {
 }
 
 // The versions of OpenSSL differ in the alert that they send.
-bool TlsSession::is_wrong_token(const std::error_code& error) {
+bool TlsSession::is_wrong_token(const ErrorCode& error) {
   if (error.category() != asio::error::get_ssl_category()) return false;
   const int alert = ERR_GET_REASON(static_cast<unsigned>(error.value())) - SSL_AD_REASON_OFFSET;
   return alert == SSL_AD_ILLEGAL_PARAMETER || alert == SSL_AD_DECRYPT_ERROR;
 }
 
 // `result` is that of the last call of OpenSSL.
-std::error_code TlsSession::error_of(int result) const {
+ErrorCode TlsSession::error_of(int result) const {
   const int kind = SSL_get_error(ssl_.get(), result);
   if (kind == SSL_ERROR_NONE) return {};
   if (kind == SSL_ERROR_WANT_READ) return asio::error::would_block;
@@ -148,23 +148,23 @@ std::error_code TlsSession::error_of(int result) const {
   return {code, asio::error::get_ssl_category()};
 }
 
-std::error_code TlsSession::encrypt(std::span<const char> plain) {
+ErrorCode TlsSession::encrypt(std::span<const char> plain) {
   ERR_clear_error();
   return error_of(SSL_write(ssl_.get(), plain.data(), static_cast<int>(plain.size())));
 }
 
-std::error_code TlsSession::decrypt(std::span<char> space, std::size_t& n) {
+ErrorCode TlsSession::decrypt(std::span<char> space, std::size_t& n) {
   n = 0;
   while (n < space.size() && !read_error_) {
     std::size_t size = 0;
     ERR_clear_error();
-    const std::error_code error =
+    const ErrorCode error =
         error_of(SSL_read_ex(ssl_.get(), space.data() + n, space.size() - n, &size));
-    if (error == asio::error::would_block) return n > 0 ? std::error_code() : error;
+    if (error == asio::error::would_block) return n > 0 ? ErrorCode() : error;
     read_error_ = error;
     n += size;
   }
-  return n > 0 ? std::error_code() : read_error_;
+  return n > 0 ? ErrorCode() : read_error_;
 }
 
 std::span<const char> TlsSession::outgoing() {

@@ -4,11 +4,11 @@
 #include <memory>
 #include <span>
 #include <string>
-#include <system_error>
 
 #include <openssl/ssl.h>
 
 #include "paceline/base/result.h"
+#include "paceline/net/asio.h"
 #include "paceline/net/identity.h"
 
 // Gateways use TLS 1.3 (RFC 8446) in two ways, and neither needs an authority or a clock:
@@ -44,16 +44,16 @@ class TlsSession {
 
   // The session reads the token when the handshake needs it. An empty token is none.
   void begin(bool as_client, const std::string& token);
-  std::error_code shake_hands();
+  ErrorCode shake_hands();
   // Valid once the handshake has succeeded.
   Proof proof() const;
   // Returns true if a handshake has failed because the server has another token.
-  static bool is_wrong_token(const std::error_code& error);
+  static bool is_wrong_token(const ErrorCode& error);
 
   // Takes at most kMaxPlainBytes, when outgoing() is empty.
-  std::error_code encrypt(std::span<const char> plain);
+  ErrorCode encrypt(std::span<const char> plain);
   // Decrypts all records that have arrived. If that gives bytes, an error waits for the next call.
-  std::error_code decrypt(std::span<char> space, std::size_t& n);
+  ErrorCode decrypt(std::span<char> space, std::size_t& n);
 
   std::span<const char> outgoing();
   void sent(std::size_t n);
@@ -64,13 +64,13 @@ class TlsSession {
   SSL_SESSION* pre_shared_key();
 
  private:
-  std::error_code error_of(int result) const;
+  ErrorCode error_of(int result) const;
 
   std::unique_ptr<SSL, decltype(&SSL_free)> ssl_;
   std::unique_ptr<BIO, decltype(&BIO_free)> wire_{nullptr, BIO_free};
   const std::string* token_ = nullptr;
   std::string used_token_;
-  std::error_code read_error_;
+  ErrorCode read_error_;
 };
 
 }  // namespace paceline::net

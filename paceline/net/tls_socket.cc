@@ -12,7 +12,7 @@ namespace paceline::net {
 namespace {
 
 // Only a deadline closes a socket whose error somebody reads.
-Error tls_error(const std::error_code& error) {
+Error tls_error(const ErrorCode& error) {
   const bool is_late =
       error == asio::error::operation_aborted || error == asio::error::bad_descriptor;
   return {Code::Unavailable, is_late ? "it does not answer" : stream_error(error).what};
@@ -54,7 +54,7 @@ Async<Status> TlsSocket::connect(std::string address, Proof wanted) {
   if (!reached) co_return fail(reached.error());
   adopt(std::move(*reached));
   session_.begin(/*as_client=*/true, wanted.token);
-  const std::error_code error = co_await shake_hands();
+  const ErrorCode error = co_await shake_hands();
   if (!wanted.token.empty() && TlsSession::is_wrong_token(error)) {
     co_return fail(Code::Refused, cat("whoever listens at ", address, " does not know this token"),
                    "copy the whole line from the machine on which the run was started");
@@ -73,17 +73,17 @@ Async<Status> TlsSocket::connect(std::string address, Proof wanted) {
   co_return Status();
 }
 
-Async<std::error_code> TlsSocket::accept(Socket socket, const std::string& token) {
+Async<ErrorCode> TlsSocket::accept(Socket socket, const std::string& token) {
   adopt(std::move(socket));
   session_.begin(/*as_client=*/false, token);
   co_return co_await shake_hands();
 }
 
 // If the handshake fails, the peer still gets the alert that says why.
-Async<std::error_code> TlsSocket::shake_hands() {
+Async<ErrorCode> TlsSocket::shake_hands() {
   for (;;) {
-    const std::error_code state = session_.shake_hands();
-    std::error_code error = co_await flush();
+    const ErrorCode state = session_.shake_hands();
+    ErrorCode error = co_await flush();
     if (state && state != asio::error::would_block) co_return state;
     if (error || !state) co_return error;
     error = co_await receive();
@@ -92,17 +92,17 @@ Async<std::error_code> TlsSocket::shake_hands() {
 }
 
 // OpenSSL has taken all earlier bytes, so the whole buffer is free.
-Async<std::error_code> TlsSocket::receive() {
+Async<ErrorCode> TlsSocket::receive() {
   const std::span<char> space = session_.incoming_space();
-  std::error_code error;
+  ErrorCode error;
   const std::size_t n =
       co_await socket_.async_read_some(asio::buffer(space.data(), space.size()), into(error));
   session_.received(n);
   co_return error;
 }
 
-Async<std::error_code> TlsSocket::flush() {
-  std::error_code error;
+Async<ErrorCode> TlsSocket::flush() {
+  ErrorCode error;
   for (auto bytes = session_.outgoing(); !error && !bytes.empty(); bytes = session_.outgoing()) {
     const std::size_t n =
         co_await socket_.async_write_some(asio::buffer(bytes.data(), bytes.size()), into(error));
@@ -111,10 +111,10 @@ Async<std::error_code> TlsSocket::flush() {
   co_return error;
 }
 
-Async<std::error_code> TlsSocket::read_some(std::span<char> space, std::size_t& n) {
+Async<ErrorCode> TlsSocket::read_some(std::span<char> space, std::size_t& n) {
   n = 0;
   while (!is_closed_) {
-    std::error_code error = session_.decrypt(space, n);
+    ErrorCode error = session_.decrypt(space, n);
     if (error != asio::error::would_block) co_return error;
     error = co_await receive();
     if (error) co_return error;
@@ -122,8 +122,8 @@ Async<std::error_code> TlsSocket::read_some(std::span<char> space, std::size_t& 
   co_return make_error_code(asio::error::operation_aborted);
 }
 
-Async<std::error_code> TlsSocket::write(std::span<const char> bytes) {
-  std::error_code error;
+Async<ErrorCode> TlsSocket::write(std::span<const char> bytes) {
+  ErrorCode error;
   while (!error && !bytes.empty()) {
     const std::size_t n = std::min(bytes.size(), TlsSession::kMaxPlainBytes);
     error = session_.encrypt(bytes.first(n));
@@ -136,7 +136,7 @@ Async<std::error_code> TlsSocket::write(std::span<const char> bytes) {
 Async<Result<Packet>> TlsSocket::read_packet(PacketReader reader) {
   for (;;) {
     std::size_t n = 0;
-    const std::error_code error = co_await read_some(reader.space(), n);
+    const ErrorCode error = co_await read_some(reader.space(), n);
     if (error) co_return fail(tls_error(error));
     auto packet = reader.commit(n);
     if (!packet) co_return fail(packet.error());
@@ -144,26 +144,26 @@ Async<Result<Packet>> TlsSocket::read_packet(PacketReader reader) {
   }
 }
 
-Async<std::error_code> TlsSocket::write_packet(PacketKind kind, std::string body) {
+Async<ErrorCode> TlsSocket::write_packet(PacketKind kind, std::string body) {
   body = encode_packet(kind, body);
   co_return co_await write(body);
 }
 
 void TlsSocket::end_writing() {
-  std::error_code ignored;
+  ErrorCode ignored;
   socket_.shutdown(Socket::shutdown_send, ignored);
 }
 
 Async<> TlsSocket::drain() {
   std::array<char, 4096> dropped{};
-  std::error_code error;
+  ErrorCode error;
   while (!error) co_await socket_.async_read_some(asio::buffer(dropped), into(error));
 }
 
 void TlsSocket::close() {
   is_closed_ = true;
   if (dialer_) dialer_->cancel();
-  std::error_code ignored;
+  ErrorCode ignored;
   socket_.close(ignored);
 }
 

@@ -23,13 +23,13 @@ class TlsSocket {
   // Dials the address, and fails unless the gateway there proves what `wanted` holds.
   Async<Status> connect(std::string address, Proof wanted);
   // Succeeds for any client that speaks TLS and has no wrong token. The caller checks proof().
-  Async<std::error_code> accept(Socket socket, const std::string& token);
+  Async<ErrorCode> accept(Socket socket, const std::string& token);
   Proof proof() const { return session_.proof(); }
 
-  Async<std::error_code> read_some(std::span<char> space, std::size_t& n);
-  Async<std::error_code> write(std::span<const char> bytes);
+  Async<ErrorCode> read_some(std::span<char> space, std::size_t& n);
+  Async<ErrorCode> write(std::span<const char> bytes);
   Async<Result<Packet>> read_packet(PacketReader reader);
-  Async<std::error_code> write_packet(PacketKind kind, std::string body);
+  Async<ErrorCode> write_packet(PacketKind kind, std::string body);
 
   // The peer sees the end of the stream once it has read what was written.
   void end_writing();
@@ -45,9 +45,9 @@ class TlsSocket {
 
  private:
   void adopt(Socket socket);
-  Async<std::error_code> shake_hands();
-  Async<std::error_code> receive();
-  Async<std::error_code> flush();
+  Async<ErrorCode> shake_hands();
+  Async<ErrorCode> receive();
+  Async<ErrorCode> flush();
 
   Socket socket_;
   TlsSession session_;

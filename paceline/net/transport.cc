@@ -10,10 +10,10 @@
 #include <utility>
 #include <vector>
 
-#include <asio/io_context.hpp>
-#include <asio/local/stream_protocol.hpp>
-#include <asio/post.hpp>
-#include <asio/steady_timer.hpp>
+#include <boost/asio/io_context.hpp>
+#include <boost/asio/local/stream_protocol.hpp>
+#include <boost/asio/post.hpp>
+#include <boost/asio/steady_timer.hpp>
 #include <openssl/rand.h>
 
 #include "paceline/base/check.h"
@@ -114,7 +114,7 @@ class Transport::Impl final : public Connection::Owner, public std::enable_share
 
   void dial_on_loop(NodeId peer);
   void connect_on_loop(NodeId peer, Dialer& dialer, bool via_gateway);
-  void reached_on_loop(NodeId peer, std::uint64_t attempt, const std::error_code& error);
+  void reached_on_loop(NodeId peer, std::uint64_t attempt, const ErrorCode& error);
   void dial_failed_on_loop(NodeId peer, Dialer& dialer, const Error& why);
   void dial_later_on_loop(NodeId peer, Dialer& dialer);
   Dialer* dialer_of(NodeId peer, std::uint64_t attempt);
@@ -148,7 +148,7 @@ class Transport::Impl final : public Connection::Owner, public std::enable_share
 Result<std::string> Transport::Impl::listen(const std::string& text) {
   const auto address = parse_unix_address(text);
   if (!address) return fail(address.error());
-  if (const std::error_code error = listen_at(acceptor_, *address)) {
+  if (const ErrorCode error = listen_at(acceptor_, *address)) {
     return fail(Code::Refused, cat("cannot listen at ", text, ": ", stream_error(error).what),
                 "check that its folder exists and has room");
   }
@@ -157,20 +157,19 @@ Result<std::string> Transport::Impl::listen(const std::string& text) {
 }
 
 void Transport::Impl::accept_on_loop() {
-  acceptor_.async_accept(
-      [self = shared_from_this()](const std::error_code& error, Local::socket socket) {
-        if (self->closed_) return;
-        if (!error) {
-          self->accepted_on_loop(Socket(std::move(socket)));
-          return self->accept_on_loop();
-        }
-        // The process is probably out of file descriptors, so an immediate retry would spin.
-        self->warn_once(cat("cannot accept a connection: ", stream_error(error).what));
-        self->accept_pause_.expires_after(kAcceptPause);
-        self->accept_pause_.async_wait([self](const std::error_code&) {
-          if (!self->closed_) self->accept_on_loop();
-        });
-      });
+  acceptor_.async_accept([self = shared_from_this()](const ErrorCode& error, Local::socket socket) {
+    if (self->closed_) return;
+    if (!error) {
+      self->accepted_on_loop(Socket(std::move(socket)));
+      return self->accept_on_loop();
+    }
+    // The process is probably out of file descriptors, so an immediate retry would spin.
+    self->warn_once(cat("cannot accept a connection: ", stream_error(error).what));
+    self->accept_pause_.expires_after(kAcceptPause);
+    self->accept_pause_.async_wait([self](const ErrorCode&) {
+      if (!self->closed_) self->accept_on_loop();
+    });
+  });
 }
 
 Transport::Impl::ConnectionPtr Transport::Impl::make_connection(Socket socket,
@@ -224,7 +223,7 @@ Transport::Impl::Dialer* Transport::Impl::dialer_of(NodeId peer, std::uint64_t a
 }
 
 void Transport::Impl::stop_dialing(Dialer& dialer) {
-  std::error_code ignored;
+  ErrorCode ignored;
   dialer.attempt = 0;
   dialer.timer.cancel();
   dialer.local.close(ignored);
@@ -236,28 +235,27 @@ void Transport::Impl::dial_on_loop(NodeId peer) {
   stop_dialing(dialer);
   dialer.attempt = ++last_id_;
   dialer.timer.expires_after(options_.handshake_timeout);
-  dialer.timer.async_wait([self = shared_from_this(), peer,
-                           attempt = dialer.attempt](const std::error_code& cancelled) {
-    if (!cancelled) self->reached_on_loop(peer, attempt, asio::error::timed_out);
-  });
+  dialer.timer.async_wait(
+      [self = shared_from_this(), peer, attempt = dialer.attempt](const ErrorCode& cancelled) {
+        if (!cancelled) self->reached_on_loop(peer, attempt, asio::error::timed_out);
+      });
   connect_on_loop(peer, dialer, /*via_gateway=*/false);
 }
 
 void Transport::Impl::connect_on_loop(NodeId peer, Dialer& dialer, bool via_gateway) {
-  dialer.local.async_connect((via_gateway ? *dialer.gateway : dialer.address).name,
-                             [self = shared_from_this(), peer, attempt = dialer.attempt,
-                              via_gateway](std::error_code error) {
-                               Dialer* mine = self->dialer_of(peer, attempt);
-                               if (!error || via_gateway || mine == nullptr || !mine->gateway) {
-                                 return self->reached_on_loop(peer, attempt, error);
-                               }
-                               mine->local.close(error);
-                               self->connect_on_loop(peer, *mine, /*via_gateway=*/true);
-                             });
+  dialer.local.async_connect(
+      (via_gateway ? *dialer.gateway : dialer.address).name,
+      [self = shared_from_this(), peer, attempt = dialer.attempt, via_gateway](ErrorCode error) {
+        Dialer* mine = self->dialer_of(peer, attempt);
+        if (!error || via_gateway || mine == nullptr || !mine->gateway) {
+          return self->reached_on_loop(peer, attempt, error);
+        }
+        mine->local.close(error);
+        self->connect_on_loop(peer, *mine, /*via_gateway=*/true);
+      });
 }
 
-void Transport::Impl::reached_on_loop(NodeId peer, std::uint64_t attempt,
-                                      const std::error_code& error) {
+void Transport::Impl::reached_on_loop(NodeId peer, std::uint64_t attempt, const ErrorCode& error) {
   Dialer* dialer = dialer_of(peer, attempt);
   if (dialer == nullptr) return;
   if (error) {
@@ -287,10 +285,10 @@ void Transport::Impl::dial_later_on_loop(NodeId peer, Dialer& dialer) {
   dialer.attempt = ++last_id_;
   dialer.timer.expires_after(dialer.pause);
   dialer.pause = std::min(2 * dialer.pause, options_.retry_last);
-  dialer.timer.async_wait([self = shared_from_this(), peer,
-                           attempt = dialer.attempt](const std::error_code& cancelled) {
-    if (!cancelled && self->dialer_of(peer, attempt) != nullptr) self->dial_on_loop(peer);
-  });
+  dialer.timer.async_wait(
+      [self = shared_from_this(), peer, attempt = dialer.attempt](const ErrorCode& cancelled) {
+        if (!cancelled && self->dialer_of(peer, attempt) != nullptr) self->dial_on_loop(peer);
+      });
 }
 
 void Transport::Impl::disconnect(NodeId peer) {
@@ -456,7 +454,7 @@ void Transport::Impl::warn_once(const std::string& text) {
 // Breaks links that should move bytes and do not. A Unix socket has no timers of its own.
 void Transport::Impl::sweep_on_loop() {
   sweep_.expires_after(options_.link_timeout / 4);
-  sweep_.async_wait([self = shared_from_this()](const std::error_code&) {
+  sweep_.async_wait([self = shared_from_this()](const ErrorCode&) {
     if (self->closed_) return;
     std::vector<ConnectionPtr> links;  // Breaking a link changes peers_.
     for (const auto& [peer, entry] : self->peers_) {
@@ -485,7 +483,7 @@ void Transport::Impl::check_flush_on_loop(Clock::time_point until,
       std::ranges::all_of(leaving_, is_sent, [](auto& one) { return one.second; });
   if (empty || Clock::now() >= until) return done();
   const auto timer = std::make_shared<asio::steady_timer>(io(), std::chrono::milliseconds(1));
-  timer->async_wait([self = shared_from_this(), timer, until, done](const std::error_code&) {
+  timer->async_wait([self = shared_from_this(), timer, until, done](const ErrorCode&) {
     self->check_flush_on_loop(until, done);
   });
 }
@@ -495,7 +493,7 @@ void Transport::Impl::close() {
   handlers_ = {};
   sweep_.cancel();
   accept_pause_.cancel();
-  std::error_code ignored;
+  ErrorCode ignored;
   acceptor_.close(ignored);
   for (const auto& [id, connection] : unauthenticated_) connection->abandon();
   for (const auto& [id, connection] : leaving_) connection->abandon();
