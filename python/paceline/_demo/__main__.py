@@ -6,7 +6,6 @@ import dataclasses
 import importlib.util
 import json
 import os
-import shutil
 import subprocess
 import sys
 import tempfile
@@ -17,6 +16,7 @@ from paceline.errors import Error, InvalidArgument, NotFound
 
 Curve = list[tuple[float, float]]  # Pairs of seconds and test accuracy.
 
+_SCRIPT = str(Path(__file__).with_name("train.py"))
 _INSTALLED_DATA = Path("/usr/share/datasets/fashion-mnist")
 _DATA_FILES = [f"{part}-{kind}-ubyte.gz" for part in ("train", "t10k") for kind in ("images-idx3", "labels-idx1")]
 _TOLERANCE = 0.002  # Rounding alone moves the accuracy by a few test images, so the target is a little below the first run's result.
@@ -109,11 +109,9 @@ def _train(request: Request, way: Way, data: Path | None) -> Curve:
     """Shows the progress of one run on standard error."""
     floors = ",".join(str(request.step_floor_ms * factor) for factor in way.slowness)
     with tempfile.TemporaryDirectory(prefix="paceline-demo-") as scratch:
-        # Paceline tells a script's code from its own by the folder, so the script runs outside the package.
-        script = shutil.copy(Path(__file__).with_name("train.py"), scratch)
         curve = Path(scratch, "curve.json")
         command = [environment.program(), "run", f"--workers={len(way.slowness)}", f"--step-floor-ms={floors}", *way.run_options]
-        command += [script, f"--curve={curve}", f"--images={request.images}", f"--epochs={request.epochs}", *way.script_options]
+        command += [_SCRIPT, f"--curve={curve}", f"--images={request.images}", f"--epochs={request.epochs}", *way.script_options]
         if data:
             command.append(f"--data={data}")
         variables = environment.variables(OMP_NUM_THREADS="1", CUDA_VISIBLE_DEVICES="")
