@@ -21,26 +21,22 @@ inline SimResult simulate(const TestScenario& scenario, const SimOptions& option
 
 namespace lockstep {
 
-// The run stops at the first broken promise. These are the promises:
-//   (1) a replica has seen each position once at most, and its Position says which ones;
-//   (2) replicas with the same id have the same weights, and so have those that end an epoch.
-//       The workers of a step, and those that replay it, get the same tallies of its votes;
-//   (3) an exact replica has the weights of the script alone;
-//   (4) the parts cover each batch, fit the workers' capacities, and are not below the least one;
-//   (5) the run ends, and it fails only if TestScenario::may_fail, or if the last model is lost
-//   with
-//       all its holders when the main script has ended, or if a fault keeps the main script from
-//       the second phase;
-//   (6) a complete run saves every step, and a stopped one saves all that was trained;
-//   (7) while a healthy worker is there, no garbage is saved, and no healthy worker is blamed;
-//   (8) the run restarts a script that hangs, and suspects no other one;
-//   (9) no exact step is lost while a healthy script has it;
-//  (10) only a merge, or a step that cannot be repeated, makes a replica inexact;
-//  (11) a worker that only stalls causes no failure and no alert;
-//  (12) without a fault, the main script validates the run's replica at each sync point;
-//  (13) no sound merge is refused;
-//  (14) the run is hardly slower than its main worker alone. Only a FleetCheck tests this.
-// The HostChecker adds the promises about leaders.
+// The run stops at the first broken promise. The numbers are those of ARCHITECTURE.md. In lockstep
+// the promises mean this:
+//   (3) No exact step is lost while a healthy script has it.
+//   (5) The run ends. It fails only for a cause that Promises::excuses_failure() accepts.
+//   (6) A replica has seen each position at most once, and its Position says which ones. The parts
+//       cover each batch, fit the workers' capacities, and are not smaller than the script allows.
+//  (10) A complete run saves every step, and a stopped run saves all that was trained.
+//  (11) See the HostChecker.
+//  (12) The run saves no garbage while a healthy worker is there, and restarts a script that hangs.
+//       It blames no healthy worker, not even one that stalls, and refuses no sound merge.
+//  (13) Replicas with the same id have the same weights, and so have all that end an epoch. All
+//       workers that train or replay a step get the same tallies of its votes. Without a fault, the
+//       main script validates the run's replica at each sync point.
+//  (14) An exact replica has the weights of the script alone. Only a merge, or a step that cannot
+//       be repeated, makes a replica inexact.
+//  (15) The run is hardly slower than its main worker alone. Only a FleetCheck tests this.
 Outcome run(const Setup& setup, const SimOptions& options = {});
 
 // Trains the learner's model, and checks only the promises about leaders.

@@ -219,7 +219,7 @@ TEST(Lockstep, AFirstMachineWithoutWorkersAwaitsAnotherUntilItsDeadline) {
   }
 }
 
-// Promise 7 says that no garbage is saved. This test says who is named and removed.
+// Promise 12 says that no garbage is saved. This test says who is named and removed.
 TEST(Lockstep, NamesAWorkerThatComputesGarbageAndRemovesItIfItGoesOn) {
   for (const std::uint64_t local_steps : {1U, 4U}) {
     for (const std::uint32_t bad : {0U, 1U}) {

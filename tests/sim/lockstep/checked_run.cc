@@ -158,7 +158,7 @@ class CheckedRun final : CheckedHosts<Run>, TestScript::Listener {
   void interrupt(Pid pid, const protocol::Interrupt& order) {
     TestScript& script = *records_[pid].script;
     if (!script.hangs())
-      return fail(cat("promise 8: a healthy script is interrupted: ", order.why));
+      return fail(cat("promise 12: a healthy script is interrupted: ", order.why));
     if (!order.restarts || std::exchange(records_[pid].is_interrupted, true)) return;
     script.rescue();
     if (setup_.program.hang->gives_replica) return;
@@ -198,7 +198,7 @@ class CheckedRun final : CheckedHosts<Run>, TestScript::Listener {
     CheckedHosts::on_output(pid, output);
     const auto* line = std::get_if<core::Log>(&output);
     if (checker_ && line && line->text.starts_with(core::lockstep::MergeGuard::kRefusal))
-      fail(cat("promise 13: ", line->text));
+      fail(cat("promise 12: ", line->text));
   }
 
   void on_send(Pid pid, core::Send& send) {
@@ -252,7 +252,7 @@ class CheckedRun final : CheckedHosts<Run>, TestScript::Listener {
     const bool is_sound = !program.garbage && program.spike_every == 0 && !program.skips_alone;
     if (!is_healthy || !is_sound || host_checker_.is_forked() || !before.is_exact) return;
     if (count_of(now.trained) >= count_of(before.trained)) return;
-    fail(cat("promise 9: a healthy script goes back from step ", before.step, " to ", now.step));
+    fail(cat("promise 3: a healthy script goes back from step ", before.step, " to ", now.step));
   }
 
   void returned(std::uint64_t epoch, const Model& model) override {
@@ -261,7 +261,7 @@ class CheckedRun final : CheckedHosts<Run>, TestScript::Listener {
 
   void missed(const std::string& what) override {
     if (checker_ && !checker_->has_faults() && !setup_.program.fails)
-      fail(cat("promise 12: the main script cannot validate ", what));
+      fail(cat("promise 13: the main script cannot validate ", what));
   }
 
   void ended(bool has_failed) override {

@@ -133,11 +133,11 @@ Outcome FleetCheck::run(const Setup& fleet, const SimOptions& options) {
   const double limit = 1.02 * alone + 2 * pass_seconds(speeds[0], 1) + 1;
   if (outcome.failure.empty() && outcome.seconds > limit) {
     outcome.failure =
-        cat("promise 14: the run takes ", fixed(outcome.seconds, 2), " s, its main worker ",
+        cat("promise 15: the run takes ", fixed(outcome.seconds, 2), " s, its main worker ",
             fixed(alone, 2), " s, and the limit is ", fixed(limit, 2), " s");
   }
   if (outcome.failure.empty() && skips_last_audit(fleet.program, outcome))
-    outcome.failure = "promise 14: the run saves the time of its last audit, and does not say so";
+    outcome.failure = "promise 15: the run saves the time of its last audit, and does not say so";
 
   std::vector<std::size_t> workers(speeds.size());
   std::iota(workers.begin(), workers.end(), std::size_t{0});

@@ -14,7 +14,7 @@ namespace paceline::sim::lockstep {
 
 using Tallies = std::vector<protocol::Tally>;
 
-// The Judge trains a Model, and checks promises 1 to 3 of checked_run.h.
+// The Judge trains a Model, and checks each replica against promises 6, 13 and 14 (checked_run.h).
 //
 // A replica shows how it was trained. Before its padding, it has
 //   - a few weights with a nonlinear optimizer, which show the order and the size of the steps;

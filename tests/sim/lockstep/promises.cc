@@ -45,7 +45,7 @@ std::string Promises::see(const protocol::Assign& assign) {
   core::lockstep::Ranges left_out{{assign.step * units, assign.steps * units}};
   for (const protocol::Range& range : assign.covers) core::lockstep::remove(left_out, range);
   if (assign.is_extra || core::lockstep::count_of(left_out) == 0) return {};
-  return cat("promise 4: round ", assign.round, " leaves out a part of its batches");
+  return cat("promise 6: round ", assign.round, " leaves out a part of its batches");
 }
 
 // A second exchange follows an update, and a skipped step is over before the others know of it.
@@ -56,15 +56,15 @@ bool Promises::must_be_exact() const {
 std::string Promises::see_step(const protocol::Position& position) {
   most_trained_ = std::max(most_trained_, core::lockstep::count_of(position.trained));
   if (position.is_exact || !must_be_exact()) return {};
-  return cat("promise 10: a replica is not exact at step ", position.step);
+  return cat("promise 14: a replica is not exact at step ", position.step);
 }
 
 // After a fault the run may go back and train an epoch again.
 std::string Promises::see_epoch(std::uint64_t epoch, const Model& model) {
   if (has_faults()) return {};
-  if (Judge::is_garbage(model.values)) return "promise 7: a script ends an epoch with garbage";
+  if (Judge::is_garbage(model.values)) return "promise 12: a script ends an epoch with garbage";
   if (returns_.try_emplace(epoch, model.values).first->second == model.values) return {};
-  return cat("promise 2: two scripts end epoch ", epoch, " with other weights");
+  return cat("promise 13: two scripts end epoch ", epoch, " with other weights");
 }
 
 std::string Promises::see_save(const core::Save& save, std::uint64_t id,
@@ -80,7 +80,7 @@ std::string Promises::see_save(const core::Save& save, std::uint64_t id,
   const std::string wrong = judge_.check(floats(replica->model), position);
   if (!wrong.empty() && !program.skips_alone) return cat(wrong, " (checkpoint)");
   const bool is_last = save.when != core::Save::When::Running;
-  return is_last && Judge::is_garbage(floats(replica->model)) ? "promise 7: the run saves garbage"
+  return is_last && Judge::is_garbage(floats(replica->model)) ? "promise 12: the run saves garbage"
                                                               : "";
 }
 
@@ -93,15 +93,15 @@ std::string Promises::check_end(const Outcome& outcome) const {
     const bool is_guilty = program.garbage && program.garbage->worker == alert.worker.value;
     const bool blames = alert.kind == core::AlertKind::Outlier ||
                         (alert.kind == core::AlertKind::Drift && !program.skips_alone);
-    if (blames && !is_guilty) return cat("promise 7: a false alarm: ", alert.text);
+    if (blames && !is_guilty) return cat("promise 12: a false alarm: ", alert.text);
   }
   if (outcome.saved && must_be_exact() && !program.garbage &&
       !outcome.stats.split->differences.empty())
-    return "promise 10: the run does not call itself exact";
+    return "promise 14: the run does not call itself exact";
   const bool only_stalls =
       !has_faults() && !may_drop_pushes() && !program.fails && !program.skips_alone;
   if (only_stalls && !(outcome.stats.failures.empty() && outcome.stats.alerts.empty()))
-    return "promise 11: a run without faults has a failure or an alert";
+    return "promise 12: a run without faults has a failure or an alert";
   const bool loses_nothing = loses_nobody() && !may_drop_pushes();
   // Nobody can train the backlog when a script ends without notice.
   const bool ends_early =
@@ -112,7 +112,7 @@ std::string Promises::check_end(const Outcome& outcome) const {
                            std::ranges::count(outcome.stats.split->differences, "lost_change",
                                               &core::Difference::kind) > 0;
   if (loses_nothing && trained < most_trained_ && !program.skips_alone && !admits_loss) {
-    return cat("promise 6: the run saves ", trained, " of ", most_trained_, " trained positions");
+    return cat("promise 10: the run saves ", trained, " of ", most_trained_, " trained positions");
   }
   if (exit_code == ExitCode::Interrupted) return {};
   if (has_failed_ && outcome.why.find("the script has failed") != std::string::npos) return {};
@@ -136,7 +136,7 @@ std::string Promises::check_end(const Outcome& outcome) const {
     steps = (program.steps - 1) / program.epoch_steps * program.breaks_after + 1;
   }
   if (saved.step >= steps && (ends_early || trained == steps * program.units)) return {};
-  return cat("promise 6: a complete run saves step ", saved.step, " with ", trained, " positions");
+  return cat("promise 10: a complete run saves step ", saved.step, " with ", trained, " positions");
 }
 
 }  // namespace paceline::sim::lockstep
