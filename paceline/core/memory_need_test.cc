@@ -36,7 +36,7 @@ TEST(MemoryNeed, ARunThatMightFitGetsAWarningAtMost) {
   EXPECT_EQ(judge_memory(adamw(8), {}).value(), "") << "nothing is known";
 }
 
-// bench/memory.py trains this model.
+// bench/system/memory.py trains this model.
 TEST(MemoryNeed, CoversTheMeasuredPeaksAndStaysBelow28BytesAParameter) {
   constexpr std::uint64_t kSize = 25'000'000;
   for (const std::uint32_t hosts : {2U, 4U}) {

@@ -281,7 +281,7 @@ TEST(Split, TakesOverFromWorkersThatStall) {
   EXPECT_GT(policies.at(0).outcomes[0].seconds, 1.1 * policies.at(1).outcomes[0].seconds);
 }
 
-// The cases are cells of the map in bench/straggler_map.py.
+// The cases are cells of the map in bench/simulated/straggler_map.py.
 TEST(Split, RecommendsACodeOnlyWhereItWins) {
   struct Case {
     double round_trip, every, length;

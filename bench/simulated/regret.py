@@ -6,7 +6,7 @@ subgradient descent solves a convex problem: the point with the least sum of dis
 Prints the regret beside the bound of Ho et al. 2013, theorem 1 (docs/explanation/learning.md), and beside the regret
 of a model that never moves. Where that lies under the bound too, the bound says nothing.
 
-    PYTHONPATH=build/release/python .venv/bin/python bench/learning/regret.py        half a minute
+    PYTHONPATH=build/release/python .venv/bin/python bench/simulated/regret.py        half a minute
 """
 
 import collections

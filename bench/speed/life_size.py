@@ -5,11 +5,11 @@ The script sleeps where a GPU would compute: a third in the forward pass, and th
 Its gradients are noise, so it measures the time of the same steps, and says nothing about learning. "Steady" is the second half
 of a run. The two hosts are network namespaces, so this needs root, and two idle cores. The cache keeps each last result.
 
-    bench/life_size.py alone paceline ddp --write          measures everything in about 20 minutes, and writes the tables
-    bench/life_size.py paceline --job lora --megabits 100  measures one run
-    bench/life_size.py --cluster --write                   compares exact steps over Gloo with DDP, on an unlimited link
-    bench/life_size.py --starts 10 --job lora --megabits 1000
-    bench/life_size.py                                     prints the cached results
+    bench/speed/life_size.py alone paceline ddp --write          measures everything in about 20 minutes, and writes the tables
+    bench/speed/life_size.py paceline --job lora --megabits 100  measures one run
+    bench/speed/life_size.py --cluster --write                   compares exact steps over Gloo with DDP, on an unlimited link
+    bench/speed/life_size.py --starts 10 --job lora --megabits 1000
+    bench/speed/life_size.py                                     prints the cached results
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ import sys
 import time
 from typing import NamedTuple
 
+sys.path.append(str(pathlib.Path(__file__).resolve().parents[1]))
 import live
 import tasks
 import torch

@@ -4,7 +4,7 @@
 Two workers train a network of 25 million parameters with momentum, in turns with and without checkpoints. Prints the
 seconds that a checkpoint adds, and their share if one is written every minute.
 
-    bench/checkpoint.py                 about 7 minutes; needs the target large_worker
+    bench/system/checkpoint.py                 about 7 minutes; needs the target large_worker
 """
 
 import argparse
@@ -15,7 +15,7 @@ import subprocess
 import sys
 import tempfile
 
-ROOT = pathlib.Path(__file__).resolve().parents[1]
+ROOT = pathlib.Path(__file__).resolve().parents[2]
 
 
 def train(programs, steps, every):

@@ -9,12 +9,12 @@ speeds over the highest one.
 A floor on the time of a batch imitates slow machines. So the small tasks train alone without a
 floor, and their time is the steps times the floor. Their losses are cached in ~/.cache/paceline.
 
-    bench/speedup.py baselines     fills the cache; it times nothing
-    bench/speedup.py four          default settings, speeds 1, 1, 1 and 1/3
-    bench/speedup.py two --jobs 4  default settings, speeds 1 and 1/3
-    bench/speedup.py harm          a second machine that is 50 times slower; needs root
+    bench/speed/speedup.py baselines     fills the cache; it times nothing
+    bench/speed/speedup.py four          default settings, speeds 1, 1, 1 and 1/3
+    bench/speed/speedup.py two --jobs 4  default settings, speeds 1 and 1/3
+    bench/speed/speedup.py harm          a second machine that is 50 times slower; needs root
 
-bench/life_size.py measures slow links. --write puts the tables into docs/explanation/speedup.md.
+bench/speed/life_size.py measures slow links. --write puts the tables into docs/explanation/speedup.md.
 """
 
 from __future__ import annotations
@@ -27,6 +27,7 @@ import statistics
 import sys
 import time
 
+sys.path.append(str(pathlib.Path(__file__).resolve().parents[1]))
 import live
 import tasks
 import torch

@@ -5,8 +5,8 @@ A PyTorch script trains a model that counts: sample i lowers parameter i by 1, a
 servers' parameters say how often each one was applied. Meanwhile processes of all roles are killed in turn (SIGKILL); the last
 complete copy of a shard is spared.
 
-    bench/applied_once.py
-    bench/applied_once.py --sync asp ssp:3 --kills 100
+    bench/faults/applied_once.py
+    bench/faults/applied_once.py --sync asp ssp:3 --kills 100
 """
 
 import argparse
@@ -22,7 +22,7 @@ import time
 import safetensors.numpy
 from soak import is_last_copy, words_of
 
-ROOT = pathlib.Path(__file__).resolve().parents[1]
+ROOT = pathlib.Path(__file__).resolve().parents[2]
 _ROLES = ["worker", "coordinator", "server", "backup"]
 _EVERY = 2  # seconds between two kills
 _FLOOR = 0.02  # seconds of a step

@@ -3,10 +3,10 @@
 
 One process plays all workers, with real gradients in virtual time. Each worker makes every step on its
 part, with its own optimizer state. It sends its compressed distance from the shared weights, and the
-mean arrives one message later. The table has speed-ups, as bench/speedup.py defines them.
+mean arrives one message later. The table has speed-ups, as bench/speed/speedup.py defines them.
 
-    bench/merge_rules.py            about 4 minutes on one core; the losses are cached
-    bench/merge_rules.py --write    also puts the table into docs/explanation/local-steps.md
+    bench/speed/merge_rules.py            about 4 minutes on one core; the losses are cached
+    bench/speed/merge_rules.py --write    also puts the table into docs/explanation/local-steps.md
 """
 
 from __future__ import annotations
@@ -16,9 +16,11 @@ import copy
 import dataclasses
 import hashlib
 import inspect
+import pathlib
 import statistics
 import sys
 
+sys.path.append(str(pathlib.Path(__file__).resolve().parents[1]))
 import live
 import tasks
 import torch

@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Does the wheel for aarch64 train one model together with an x86-64 machine, on glibc 2.28?
 
-    bench/two_architectures.py
-    bench/two_architectures.py exact       only this kind of run
+    bench/system/two_architectures.py
+    bench/system/two_architectures.py exact       only this kind of run
 
 This machine starts a run with the programs of `make build`. The benchmark builds the portable wheel for aarch64, and installs it beside
 PyTorch. That host joins under QEMU, and loads glibc 2.28. Exits 1 if a host has trained nothing, or if a result is wrong.
@@ -12,12 +12,14 @@ It needs an x86-64 machine with Linux 6.7 or newer, micromamba, Debian's qemu-us
 import argparse
 import json
 import os
+import pathlib
 import platform
 import secrets
 import shutil
 import socket
 import sys
 
+sys.path.append(str(pathlib.Path(__file__).resolve().parents[1]))
 import live
 import numpy
 

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """How much longer does a simulation take with a policy in Python? 1,000 workers, processor time, in turns.
 
-    PYTHONPATH=build/release/python .venv/bin/python bench/own_policy.py       about half a minute
+    PYTHONPATH=build/release/python .venv/bin/python bench/simulated/own_policy.py       about half a minute
 """
 
 import pathlib
@@ -11,7 +11,7 @@ import time
 
 from paceline import sim
 
-sys.path.append(str(pathlib.Path(__file__).resolve().parents[1] / "tests/python"))
+sys.path.append(str(pathlib.Path(__file__).resolve().parents[2] / "tests/python"))
 import own_policies  # noqa: E402  the same rules as the library's
 
 

@@ -6,9 +6,9 @@ writes checkpoints. Of three or more hosts the last one joins after a quarter of
 A floor under each step makes the hosts equally fast. Without it they compete for this machine's cores, and some sit out.
 It needs root. BUILD_BIN may name another build than build/release/bin.
 
-    bench/memory.py --hosts 4 --millions 25
-    bench/memory.py --hosts 2 --millions 150 --steps 40
-    bench/memory.py --hosts 1 --workers 2 --local-steps 1 -- --sync bsp
+    bench/system/memory.py --hosts 4 --millions 25
+    bench/system/memory.py --hosts 2 --millions 150 --steps 40
+    bench/system/memory.py --hosts 1 --workers 2 --local-steps 1 -- --sync bsp
 
 A host's memory is the sum over its processes, sampled 20 times a second: the anonymous and the shared memory as PSS, and all
 mapped pages of files. The hosts of this test share their libraries, so each host counts those in full, once for each program.
@@ -31,7 +31,7 @@ import sys
 import tempfile
 import time
 
-ROOT = pathlib.Path(__file__).resolve().parents[1]
+ROOT = pathlib.Path(__file__).resolve().parents[2]
 sys.path.append(str(ROOT / "tests"))
 from hosts import Hosts  # noqa: E402
 

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Do gradient codes pay? Six workers train `mlp` on Fashion-MNIST in virtual time, and some of them are late.
 
-    PYTHONPATH=build/release/python .venv/bin/python bench/codes.py        a minute or two
+    PYTHONPATH=build/release/python .venv/bin/python bench/simulated/codes.py        a minute or two
 
 Shown: the time to an accuracy one point below bsp's last one, of bsp's time (geometric mean of the seeds),
 and the bytes pushed.

@@ -6,9 +6,9 @@ workers, servers, their backups, the evaluator and the coordinator. The last com
 With --hosts a PyTorch script trains on several hosts, which are network namespaces (needs root).
 Prints the longest times without progress and who was killed then, the samples that were trained again, and how the memory has grown.
 
-    bench/soak.py                       10 minutes, a kill every 5 s on average
-    bench/soak.py --minutes 60 --policy bsp --spare server
-    bench/soak.py --minutes 60 --hosts 3
+    bench/faults/soak.py                       10 minutes, a kill every 5 s on average
+    bench/faults/soak.py --minutes 60 --policy bsp --spare server
+    bench/faults/soak.py --minutes 60 --hosts 3
 """
 
 import argparse
@@ -26,9 +26,10 @@ import sys
 import tempfile
 import time
 
+sys.path.append(str(pathlib.Path(__file__).resolve().parents[1]))
 from live import connect
 
-ROOT = pathlib.Path(__file__).resolve().parents[1]
+ROOT = pathlib.Path(__file__).resolve().parents[2]
 FLOORS = [20, 20, 40, 60]  # ms
 _PAUSE = 15  # seconds
 _GROWTH = 1.1  # of the memory

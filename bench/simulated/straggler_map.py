@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Should a run wait for a stalled worker, take over its part, or use a gradient code? Simulates all three, and draws a map.
 
-    bench/straggler_map.py --picture docs/pictures/stragglers.svg
+    bench/simulated/straggler_map.py --picture docs/pictures/stragglers.svg
 
 It prints each speed as a share of the speed without stalls, and the code that the default run recommends.
 """
@@ -9,10 +9,13 @@ It prints each speed as a share of the speed without stalls, and the code that t
 import argparse
 import itertools
 import json
+import pathlib
 import re
 import subprocess
+import sys
 import tempfile
 
+sys.path.append(str(pathlib.Path(__file__).resolve().parents[1]))
 import live
 
 PART = 0.1  # Seconds that a worker needs for its part of a batch.

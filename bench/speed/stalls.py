@@ -7,7 +7,7 @@ Each tool has its default timeouts. torchft needs an old opentelemetry, so it ge
 
     .venv/bin/pip install --target build/torchft opentelemetry-sdk==1.39.0 opentelemetry-exporter-otlp-proto-http==1.39.0
     .venv/bin/pip install --target build/torchft --no-deps torchft==0.2.0
-    PYTHONPATH=build/torchft .venv/bin/python bench/stalls.py      about four minutes
+    PYTHONPATH=build/torchft .venv/bin/python bench/speed/stalls.py      about four minutes
 """
 
 import argparse
@@ -21,6 +21,7 @@ import sys
 import tempfile
 import time
 
+sys.path.append(str(pathlib.Path(__file__).resolve().parents[1]))
 import live
 import torch
 from torch import distributed, nn

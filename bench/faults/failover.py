@@ -5,7 +5,7 @@ Trains a small MLP under bsp with `paceline train`: four workers, steps of 50 ms
 (SIGKILL) a worker, a server and the coordinator in turn, each several times. Prints for each role the median and the
 longest time from the kill to the next update, and whether the model has the same bits as one that was trained in peace.
 
-    bench/failover.py --kills 10
+    bench/faults/failover.py --kills 10
 """
 
 import argparse
@@ -19,7 +19,7 @@ import sys
 import tempfile
 import time
 
-ROOT = pathlib.Path(__file__).resolve().parents[1]
+ROOT = pathlib.Path(__file__).resolve().parents[2]
 _STEP = 0.05  # seconds
 _EVERY = 5  # seconds between two kills: all are back, and have trained for a while
 _LIMITS = {"worker": 0.25, "server": 1, "coordinator": 3}  # seconds, the median; the coordinator is started again after 1 s
