@@ -54,10 +54,9 @@ not_in_nav: |
   /source/
 
 nav:
-  - Start:
-      - Paceline: index.md
+  - Start: index.md
+  - Speed up my script:
       - tutorial/fine-tune.md
-  - Train:
       - how-to/pytorch.md
       - Six examples: how-to/examples.md
       - how-to/machines.md
@@ -67,8 +66,9 @@ nav:
       - explanation/local-steps.md
       - explanation/stragglers.md
       - explanation/memory.md
-  - troubleshooting.md
-  - Research:
+      - troubleshooting.md
+  - Study the theses:
+      - tutorial/theses.md
       - Try it:
           - how-to/choose-a-policy.md
           - how-to/choose-a-code.md

@@ -10,7 +10,7 @@ import live
 import matplotlib
 from matplotlib.figure import Figure
 from matplotlib.patches import Patch
-from rows import DEFAULT_ROWS, JOBS, ROWS, WAYS, Row
+from rows import JOBS, ROWS, WAYS, Row
 
 Results = dict[str, list[dict]]  # The runs of each cell, by `Row.key`.
 
@@ -19,7 +19,7 @@ DDP_COLOUR = "#d4802a"
 BAR_HEIGHT = 0.27  # Share of a row.
 PICTURE = """<picture>
   <source media="(prefers-color-scheme: dark)" srcset="docs/pictures/fleet-dark.svg">
-  <img src="docs/pictures/fleet-light.svg" alt="The table's times as bars: one machine, DDP and Paceline">
+  <img src="docs/pictures/fleet-light.svg" alt="Bars of each job's training time on one machine, under DDP and under Paceline">
 </picture>"""
 
 
@@ -36,17 +36,18 @@ def save(results: Results) -> None:
 def publish(results: Results) -> str:
     """Writes the README's table and chart, and returns the table."""
     rows = shown_rows(results)
-    parts = [table(rows, results)]
-    if comparable := [row for row in rows if row.key("alone") in results]:
+    comparable = [row for row in rows if row.key("alone") in results]
+    if comparable:
         for theme in live.THEMES:
             draw(comparable, results, theme, live.ROOT / f"docs/pictures/fleet-{theme}.svg")
-        parts.append(PICTURE)
-    live.publish("README.md", "fleet", "\n\n".join(parts))
-    return parts[0]
+    live.publish("README.md", "fleet chart", PICTURE if comparable else "")
+    text = table(rows, results)
+    live.publish("README.md", "fleet table", text)
+    return text
 
 
 def shown_rows(results: Results) -> list[Row]:
-    return [row for name, row in ROWS.items() if name in DEFAULT_ROWS or row.key("paceline") in results]
+    return [row for row in ROWS.values() if row.key("paceline") in results]
 
 
 def table(rows: Sequence[Row], results: Results) -> str:
@@ -54,7 +55,7 @@ def table(rows: Sequence[Row], results: Results) -> str:
     for row in rows:
         runs = {way: results.get(row.key(way), []) for way in WAYS}
         lines.append([JOBS[row.job].title, row.steps, speeds(row), *map(cell, runs.values()), promise(runs["alone"], runs["paceline"])])
-    return live.table(["job", "steps", "speeds", *WAYS.values(), "promise"], lines)
+    return live.table(["job", "steps", "speeds of the machines", *WAYS.values(), "promise"], lines)
 
 
 def promise(alone: list[dict], paceline: list[dict]) -> str:
@@ -70,7 +71,7 @@ def cell(runs: list[dict]) -> str:
     if not runs:
         return "not run"
     modes = "/".join(sorted({run["mode"] for run in runs if run.get("mode")}))
-    return f"{median(runs, 'seconds'):.0f} s ({median(runs, 'loss'):.2f}) {modes}".strip()
+    return f"{median(runs, 'seconds'):.0f} s, loss {median(runs, 'loss'):.2f}" + (f" ({modes})" if modes else "")
 
 
 def speeds(row: Row) -> str:
@@ -78,6 +79,10 @@ def speeds(row: Row) -> str:
     for change in row.changes:
         texts[change.host] += f" → {Fraction(row.slowdowns[0], change.slowdown)}"
     return ", ".join(texts)
+
+
+def label(row: Row) -> str:
+    return f"{JOBS[row.job].title.replace('`', '')}\n{len(row.slowdowns)} machines, speeds {speeds(row)}"
 
 
 def median(runs: list[dict], field: str) -> float:
@@ -98,8 +103,8 @@ def draw(rows: Sequence[Row], results: Results, theme: str, path: pathlib.Path) 
                     seconds = median(runs, "seconds")
                     bar = axes.barh(position + offset * BAR_HEIGHT, seconds / seconds_alone, BAR_HEIGHT, color=colours[way])
                     axes.bar_label(bar, [f"{seconds:.0f} s, loss {median(runs, 'loss'):.2f}"], padding=4, size=9)
-        axes.set_yticks(range(len(rows)), [f"{JOBS[row.job].title.replace('`', '')}\nspeeds {speeds(row)}" for row in rows])
-        axes.set(xlabel="time over that of one machine (shorter is better)", xmargin=0.2, axisbelow=True)
+        axes.set_yticks(range(len(rows)), [label(row) for row in rows])
+        axes.set(xlabel="training time, relative to the fastest machine alone (shorter is better)", xmargin=0.2, axisbelow=True)
         axes.invert_yaxis()
         axes.spines[:].set_visible(False)
         axes.tick_params(length=0)

@@ -51,15 +51,17 @@ class Row(NamedTuple):
         return " ".join([self.job, str(self.steps), ",".join(map(str, hosts)), *changes, way])
 
 
+# The default rows are an unequal fleet that can gain, equal hosts, and a second host that cannot help.
+# In the larger fleets all hosts are slow, so that two cores can carry them.
 DEFAULT_ROWS = {
+    "sft-four": Row("sft", 50, (3, 3, 3, 9)),
     "sft-equal": Row("sft", 60, (1, 1)),
+    "gpt-slower": Row("gpt", 6, (1, 3)),  # The second host cannot help with exact steps: the exchange takes longer than its part saves.
+}
+ROWS = DEFAULT_ROWS | {
     "lora-slower": Row("lora", 8, (1, 3)),
     "resnet-slower": Row("resnet", 8, (1, 3)),
-    "gpt-slower": Row("gpt", 6, (1, 3)),  # The second host cannot help with exact steps: the exchange takes longer than its part saves.
     "vgg-slower": Row("vgg", 5, (1, 3)),
-}
-# In the larger fleets all hosts are slow, so that two cores can carry them.
-ROWS = DEFAULT_ROWS | {
     "lora-equal": Row("lora", 8, (1, 1)),
     "resnet-equal": Row("resnet", 8, (1, 1)),
     "gpt-equal": Row("gpt", 6, (1, 1)),
@@ -68,7 +70,6 @@ ROWS = DEFAULT_ROWS | {
     "recipe-slower": Row("recipe", 24, (1, 2)),
     "sft-slower": Row("sft", 100, (1, 3)),
     "loop-slower": Row("loop", 100, (1, 3)),
-    "sft-four": Row("sft", 100, (3, 3, 3, 9)),
     "classify-four": Row("classify", 100, (3, 3, 3, 9)),
     "cnn-four": Row("cnn", 100, (3, 3, 3, 9)),
     "loop-four": Row("loop", 100, (3, 3, 3, 9)),
