@@ -31,9 +31,10 @@ help:
 	@echo "All of them first install what is missing."
 
 # This builds only what trains a script, and barely optimises it. `make test` adds to the same folder.
+# Without quick_start, four workers on two cores would take longer to import PyTorch than to train.
 demo:
 	@tools/setup demo -- $(call compile_early,paceline paceline_worker_library)
-	@.venv/bin/python tools/demo
+	@PYTHONPATH="$(CURDIR)/tests/e2e/quick_start" PYTHONDONTWRITEBYTECODE= build/quick/bin/paceline demo
 
 reproduce: build
 	@tools/setup reproduce

@@ -5,14 +5,12 @@
 #include <string>
 #include <vector>
 
-#include "paceline/base/text.h"
 #include "paceline/cli/commands.h"
 #include "paceline/launch/console/output.h"
 #include "paceline/launch/load_config.h"
 #include "paceline/launch/python.h"
 #include "paceline/launch/script_command.h"
 #include "paceline/os/interfaces.h"
-#include "paceline/os/self.h"
 #include "paceline/report/json_field.h"
 #include "paceline/store/run_folder.h"
 
@@ -20,17 +18,9 @@ namespace paceline::cli {
 namespace {
 
 int hand_to_python(const std::string& name, const report::Json& request,
-                   const std::vector<std::string>& words = {}) {
-  const auto python = launch::find_python();
-  if (!python) return launch::report_error(python.error(), false);
-  std::vector<std::string> command{*python, "-c",
-                                   launch::isolated_module("paceline._launch.remote")};
-  command.insert(command.end(), {name, report::json_line(request)});
-  command.insert(command.end(), words.begin(), words.end());
-  launch::set_package_path();
-  os::replace_process(command);
-  return launch::report_error(
-      {Code::Refused, cat(*python, " cannot be started"), "activate your environment"}, false);
+                   std::vector<std::string> words = {}) {
+  words.insert(words.begin(), {name, report::json_line(request)});
+  return launch::report_error(launch::exec_module("paceline._launch.remote", words), false);
 }
 
 // Returns the script with its flags as one text, followed by the options for the run itself.

@@ -44,6 +44,13 @@ struct DoctorArgs {
   bool train = false;
   bool json = false;
 };
+struct DemoArgs {
+  std::string data;               // A folder, or "generated".
+  std::uint32_t images = 25'600;  // 200 batches
+  std::uint32_t epochs = 1;
+  std::uint32_t step_floor_ms = 100;
+  bool json = false;
+};
 struct ReportArgs : RunsArgs {
   std::vector<std::string> runs;
   std::string output = "report.html";
@@ -55,6 +62,7 @@ int cmd_run_on(const launch::RunArgs& args,
                const std::vector<std::string>& words);  // Words after "run".
 int cmd_fetch(const FetchArgs& args);
 int cmd_join(const launch::JoinArgs& args);
+int cmd_demo(const DemoArgs& args);
 int cmd_watch(const WatchArgs& args);
 int cmd_status(const StatusArgs& args);
 int cmd_doctor(const DoctorArgs& args);

@@ -147,6 +147,7 @@ int main(int argc, char** argv) {
   paceline::launch::TrainArgs train;
   paceline::launch::RunArgs run;
   paceline::launch::JoinArgs join;
+  DemoArgs demo;
   CheckArgs check;
   ListArgs list;
   RunsArgs runs;
@@ -219,6 +220,20 @@ int main(int argc, char** argv) {
        "Adds this machine to a run on another one. It waits if that run has not begun yet. The "
        "script must be the same file on both machines.",
        join_options(join, argc > 2 ? argv[2] : ""), [&] { return cmd_join(join); }, Group::Train},
+      {"demo",
+       "paceline demo",
+       "Compares one worker with four unequal workers on this machine. It trains a small network "
+       "four times, and imitates the workers' speeds. It needs PyTorch and about two minutes.",
+       {{"--data DIR",
+         "Folder of Fashion-MNIST, or generated (Debian's package if installed, else generated)",
+         &demo.data},
+        {"--images N", "Number of training images (25600)", &demo.images},
+        {"--epochs N", "Passes over these images (1)", &demo.epochs},
+        {"--step-floor-ms T", "A whole batch takes at least T ms on a fast worker (100)",
+         &demo.step_floor_ms},
+        json_option(demo.json)},
+       [&] { return cmd_demo(demo); },
+       Group::Train},
       {"watch",
        "paceline watch",
        "Serves the page of a live or past run, on any of its machines.",

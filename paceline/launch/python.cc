@@ -8,6 +8,7 @@
 #include "paceline/launch/environment.h"
 #include "paceline/os/file.h"
 #include "paceline/os/process.h"
+#include "paceline/os/self.h"
 
 namespace paceline::launch {
 
@@ -70,6 +71,16 @@ std::string isolated_code(const std::string& code) {
 std::string isolated_module(const std::string& name) {
   return isolated_code(
       cat("import runpy; runpy.run_module('", name, "', run_name='__main__', alter_sys=True)"));
+}
+
+Error exec_module(const std::string& name, const std::vector<std::string>& arguments) {
+  const auto python = find_python();
+  if (!python) return python.error();
+  std::vector<std::string> command{*python, "-c", isolated_module(name)};
+  command.insert(command.end(), arguments.begin(), arguments.end());
+  set_package_path();
+  os::replace_process(command);
+  return {Code::Refused, cat(*python, " cannot be started"), "activate your environment"};
 }
 
 std::optional<std::string> run_python(const std::string& python, const std::string& code,

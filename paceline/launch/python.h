@@ -2,6 +2,7 @@
 
 #include <optional>
 #include <string>
+#include <vector>
 
 #include "paceline/base/result.h"
 
@@ -27,6 +28,9 @@ std::string find_in_path(const std::string& name);
 // return code for -c that does not.
 std::string isolated_code(const std::string& code);
 std::string isolated_module(const std::string& name);
+
+// Replaces this process with a module of the Python package. It returns only if that fails.
+Error exec_module(const std::string& name, const std::vector<std::string>& arguments);
 
 // Runs `code` isolated with one argument, and returns what it prints. It returns null if the code
 // fails.
