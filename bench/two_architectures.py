@@ -25,7 +25,7 @@ _FOLDER = live.ROOT / "build/two-architectures"
 _PYTHON = _FOLDER / "aarch64"
 _RUNS = {
     "exact": ["--split-batches", "on", "--local-steps", 1, *live.NO_TAKEOVER],
-    "local": ["--split-batches", "on", "--local-steps", 4, "--set", "sync.compression=sparse"],
+    "local": ["--split-batches", "on", "--local-steps", 4, "--merge"],
 }
 # The kernel starts each aarch64 program under QEMU, but only in this user namespace.
 _REGISTER = "cd /proc/sys/fs && mount -t binfmt_misc none binfmt_misc && cat /usr/lib/binfmt.d/qemu-aarch64.conf >binfmt_misc/register"

@@ -108,8 +108,10 @@ std::string help_of(const Command& command) {
                  takes_many(option) ? " ..." : "");
   }
   std::string out = cat("  ", command.example, "\n\n", launch::wrapped(command.doc, 0), "\n", usage,
-                        " [OPTIONS]\n\n");
+                        " [OPTIONS]\n");
+  if (command.options.front().heading.empty()) out += "\n";
   for (const Option& option : command.options) {
+    if (!option.heading.empty()) out += cat("\n", option.heading, ":\n");
     out += cat("  ", padded(option.name, width + 2), option.doc, "\n");
   }
   return out;

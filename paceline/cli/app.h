@@ -30,6 +30,7 @@ struct Option {
   bool takes_rest = false;  // Also takes all later arguments, whatever they look like.
   // Values that the shell offers. It derives others from the name: see completion.cc.
   std::vector<std::string> choices = {};
+  std::string heading = {};  // Title of the group that begins with this option in the help.
 };
 
 inline Option json_option(bool& json) {

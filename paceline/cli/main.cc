@@ -67,40 +67,106 @@ std::vector<Option> owner_options(OwnerArgs& args, std::vector<Option> own = {})
   return runs_options(args, std::move(own));
 }
 
-std::vector<Option> script_options(launch::ScriptArgs& args) {
+// `run` and `join` share these options, and list them in different orders.
+struct ScriptOptions {
+  Option script, workers, is_module, no_python, no_attach, accept_difference, step_floor;
+};
+
+ScriptOptions script_options(launch::ScriptArgs& args) {
   const std::vector<std::string> topics(core::kTopics.begin(), core::kTopics.end());
-  return {{"-n, -np, --workers N", "Workers on this machine (one per GPU, or 1). 0: it only leads",
-           &args.workers},
-          {"--step-floor-ms T,...", "Imitates slow machines: a whole batch takes at least T ms",
-           &args.step_floor_ms},
-          {.name = "--accept-difference NAME,...",
-           .doc = cat("Lets machines differ in ", join(topics)),
-           .target = &args.accept_difference,
-           .choices = topics},
-          set_option(args.set),
-          page_option(args.page),
-          {"-m, --module", "SCRIPT is a module, as with `python -m`", &args.is_module},
-          {"--no-python", "SCRIPT is an executable, such as a shell script", &args.no_python},
-          {"--no-attach", "Does not attach to Trainer, Accelerate or Lightning by itself",
-           &args.no_attach},
-          {.name = "SCRIPT",
-           .doc = "The script or a command in PATH, followed by its arguments",
-           .target = &args.script,
-           .is_required = true,
-           .takes_rest = true}};
+  return {
+      .script = {.name = "SCRIPT",
+                 .doc = "The script or a command in PATH, followed by its arguments",
+                 .target = &args.script,
+                 .is_required = true,
+                 .takes_rest = true},
+      .workers = {"-n, -np, --workers N",
+                  "Workers on this machine (one per GPU, or 1). 0: it only leads", &args.workers},
+      .is_module = {"-m, --module", "SCRIPT is a module, as with `python -m`", &args.is_module},
+      .no_python = {"--no-python", "SCRIPT is an executable, such as a shell script",
+                    &args.no_python},
+      .no_attach = {"--no-attach", "Does not attach to Trainer, Accelerate or Lightning by itself",
+                    &args.no_attach},
+      .accept_difference = {.name = "--accept-difference NAME,...",
+                            .doc = cat("Lets machines differ in ", join(topics)),
+                            .target = &args.accept_difference,
+                            .choices = topics},
+      .step_floor = {"--step-floor-ms T,...",
+                     "Imitates slow machines: a whole batch takes at least T ms",
+                     &args.step_floor_ms}};
+}
+
+std::vector<Option> ssh_options(launch::SshArgs& args) {
+  return {
+      {"--env NAME", "Passes a variable to the hosts; repeatable", &args.variables},
+      {"--hf-cache NAME", "Sends a model or data set from the Hugging Face cache; repeatable",
+       &args.hf_cache},
+      {"--yes", "Sends large folders, and files that git ignores, without asking", &args.yes},
+      {"--remote-python PATH", "A Python on the hosts (a copy of this environment)", &args.python},
+      {"--remote-wheel FILE", "Paceline for another processor or an older system; repeatable",
+       &args.wheels}};
+}
+
+std::vector<Option> run_options(launch::RunArgs& args) {
+  const ScriptOptions shared = script_options(args);
+  std::vector<Option> options;
+  const auto add_group = [&](const char* heading, std::vector<Option> group) {
+    group.front().heading = heading;
+    options.insert(options.end(), group.begin(), group.end());
+  };
+  add_group("Everyday options",
+            {shared.script,
+             shared.workers,
+             {"--on HOST,...",
+              "Also trains on each [USER@]HOST[:PORT] or the hosts of FILE.toml, over SSH; ray: on "
+              "a Ray cluster",
+              &args.on},
+             {"--resume RUN", "Continues a run: latest, a name, or auto for this job's run",
+              &args.resume},
+             {"--exact", "Keeps the result of one machine: no merges", &args.exact},
+             {"--merge", "Merges compressed changes: suits slow links, but changes the result",
+              &args.merge}});
+  add_group("Other machines", open_options(args));
+  options.push_back(shared.accept_difference);
+  add_group("Hosts of --on", ssh_options(args.ssh));
+  add_group("How the script starts", {shared.is_module, shared.no_python, shared.no_attach});
+  add_group("Further settings",
+            {page_option(args.page),
+             {"--job NAME", "The job of --resume auto (the scheduler's job ID)", &args.job},
+             {"--exchange auto|collective|tls",
+              "Exact gradients take NCCL or Gloo, or encrypted links (auto)", &args.exchange},
+             set_option(args.set)});
+  add_group(
+      "Experiments",
+      {{"--sync POLICY", "Uses the parameter server, with a policy from `paceline list policies`",
+        &args.sync},
+       {"--code CODE", "Uses a gradient code from `paceline list codes`", &args.code},
+       {"--local-steps H", "Steps between two merges; 1: exact steps (auto)", &args.local_steps},
+       {"--split-batches auto|on|off",
+        "The workers divide each batch; off: they train whole batches (auto)", &args.split_batches},
+       shared.step_floor});
+  return options;
 }
 
 // `first_word` follows the command's name. A token there is stronger than PACELINE_JOIN.
 std::vector<Option> join_options(launch::JoinArgs& args, std::string_view first_word) {
-  std::vector<Option> options = script_options(args);
-  options.back().doc = "The script and its arguments; none for a run of `paceline train`";
-  options.back().is_required = false;
-  options.insert(
-      options.begin() + 1,
-      {{"--listen [ADDRESS:]PORT", "Where other machines reach this one (the run's port number)",
-        &args.listen},
-       {"--no-listen", "Opens no port; this machine then only computes", &args.no_listen},
-       advertise_option(args.advertise)});
+  ScriptOptions shared = script_options(args);
+  shared.script.doc = "The script and its arguments; none for a run of `paceline train`";
+  shared.script.is_required = false;
+  std::vector<Option> options{
+      shared.script,
+      shared.workers,
+      {"--listen [ADDRESS:]PORT", "Where other machines reach this one (the run's port number)",
+       &args.listen},
+      {"--no-listen", "Opens no port; this machine then only computes", &args.no_listen},
+      advertise_option(args.advertise),
+      shared.accept_difference,
+      shared.is_module,
+      shared.no_python,
+      shared.no_attach,
+      page_option(args.page),
+      set_option(args.set),
+      shared.step_floor};
   if (launch::variable(launch::kJoinVariable).empty() || first_word == "-" ||
       net::parse_join_token(first_word)) {
     options.insert(
@@ -171,47 +237,14 @@ int main(int argc, char** argv) {
   std::vector<Option> check_options = config_options(check);
   check_options.push_back({"--keys", "Lists all keys of a configuration instead", &check.keys});
 
-  std::vector<Option> run_options = script_options(run);
-  run_options.insert(
-      run_options.begin() + 1,
-      {{"--split-batches auto|on|off",
-        "The workers divide each batch; off: they train whole batches (auto)", &run.split_batches},
-       {"--exact", "Keeps the result of one machine: no merges", &run.exact},
-       {"--exchange auto|collective|tls",
-        "Exact gradients take NCCL or Gloo, or encrypted links (auto)", &run.exchange},
-       {"--local-steps H", "Steps between two merges; 1: exact steps (auto)", &run.local_steps},
-       {"--sync POLICY", "Uses the parameter server, with a policy from `paceline list policies`",
-        &run.sync},
-       {"--code CODE", "Uses a gradient code from `paceline list codes`", &run.code},
-       {"--resume RUN", "Continues a run: latest, a name, or auto for this job's run", &run.resume},
-       {"--job NAME", "The job of --resume auto (the scheduler's job ID)", &run.job}});
-  const std::vector<Option> opening = open_options(run);
-  run_options.insert(run_options.begin() + 1, opening.begin(), opening.end());
-  run_options.insert(
-      run_options.begin() + 1,
-      {{"--on HOST,...",
-        "Also trains on each [USER@]HOST[:PORT] or the hosts of FILE.toml, over SSH; ray: on a Ray "
-        "cluster",
-        &run.on},
-       {"--remote-python PATH", "A Python on these hosts (a copy of this environment)",
-        &run.ssh.python},
-       {"--remote-wheel FILE", "Paceline for another processor or an older system; repeatable",
-        &run.ssh.wheels},
-       {"--env NAME", "Passes a variable to these hosts; repeatable", &run.ssh.variables},
-       {"--hf-cache NAME", "Sends a model or data set from the Hugging Face cache; repeatable",
-        &run.ssh.hf_cache},
-       {"--yes", "Sends large folders, and files that git ignores, without asking", &run.ssh.yes}});
-
   std::vector<Command> commands{
       {"train", "paceline train examples/demo.toml --sync elastic_bsp:15",
        "Trains a C++ model on the parameter server.", train_options,
        [&] { return cmd_train(train); }, Group::BuiltIn},
       {"run", "paceline run --open train.py",
        "Starts a PyTorch script on this machine. All its workers train one model. A plain loop "
-       "needs "
-       "one line of Paceline; "
-       "see docs/how-to/pytorch.md.",
-       run_options,
+       "needs one line of Paceline; see docs/how-to/pytorch.md.",
+       run_options(run),
        [&] {
          return cmd_run_on(run, {argv + 2, argv + argc});
        },

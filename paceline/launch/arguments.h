@@ -23,6 +23,7 @@ struct ConfigArgs {
   std::optional<std::string> local_steps;
   std::optional<std::string> exchange;
   bool exact = false;
+  bool merge = false;
   std::optional<std::string> code;
   std::string resume;  // Name of a run.
   bool json = false;

@@ -431,6 +431,7 @@ Status check_parameter_server(const RunSpec& config) {
   if (!given.take_over) return lacks("takeovers", "sync.take_over");
   if (given.exchange == core::Transport::Collective) return lacks("all-reduce", "sync.exchange");
   if (given.exact) return lacks("exact steps", "sync.exact");
+  if (given.compression == Compression::Sparse) return lacks("merges", "sync.compression");
   if (compresses(given)) return lacks("compression", "sync.compression");
   if (config.code.scheme == "none" || given.policy == "bsp") return {};
   return wrong(cat("a gradient code goes with bsp, not with '", given.policy, "'"),
@@ -446,19 +447,23 @@ Status check_lockstep(const RunSpec& config) {
         "leave this setting out, or add --sync bsp to average the gradients of whole batches",
         "sync.split_batches");
   }
-  const bool merges = given.local_steps.count > 1 || given.split_batches == SplitBatches::Off;
-  if (given.exact && (merges || given.compression == Compression::Sparse)) {
+  const bool is_sparse = given.compression == Compression::Sparse;  // Set by --merge.
+  const bool merges =
+      is_sparse || given.local_steps.count > 1 || given.split_batches == SplitBatches::Off;
+  if (given.exact && merges) {
     return wrong("--exact allows no merges",
                  cat("leave out --exact, or ",
-                     merges ? "--local-steps and --split-batches off" : "sync.compression"),
+                     is_sparse ? "--merge" : "--local-steps and --split-batches off",
+                     config.run.resume.empty() ? "" : ". A resumed run keeps its earlier options"),
                  "sync.exact");
   }
   if (given.exchange == core::Transport::Collective && (merges || has_code)) {
     return wrong(cat("a collective carries no ", merges ? "merges" : "gradient code"),
                  "leave out --exchange", "sync.exchange");
   }
-  if (given.compression == Compression::Sparse && given.local_steps.count == 1) {
-    return wrong("only merges are sparse, and --local-steps 1 asks for exact steps",
+  if (is_sparse && (has_code || given.local_steps.count == 1)) {
+    return wrong(cat("--merge asks for merges, and ", has_code ? "--code" : "--local-steps 1",
+                     " asks for exact steps"),
                  "leave out one of them", "sync.compression");
   }
   if (has_code && compresses(given)) {

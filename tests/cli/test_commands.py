@@ -52,6 +52,12 @@ def test_help_of_each_command(paceline, command):
     assert f"Usage: paceline {command}" in done.out
 
 
+def test_help_of_run_has_everyday_options_first_and_experiments_last(paceline):
+    _example, _doc, _usage, first, *_, last = paceline("run", "--help").out.split("\n\n")
+    assert first.startswith("Everyday options:") and "--exact" in first and "--merge" in first
+    assert last.startswith("Experiments:") and "--sync" in last and "--step-floor-ms" in last
+
+
 def test_without_words_it_shows_help_and_fails(paceline):
     done = paceline()
     assert done.code == 2 and "paceline run" in done.out

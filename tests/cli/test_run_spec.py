@@ -86,8 +86,15 @@ def test_a_worker_program_finds_the_run_and_its_data_from_any_folder(paceline, t
     assert tomli.loads((tmp_path / "seen.toml").read_text())["data"]["path"] == str(tmp_path.resolve() / "data")
 
 
-@pytest.mark.parametrize("option", ["--local-steps=4", "--split-batches=off", "--set=sync.compression=sparse"])
+@pytest.mark.parametrize("option", ["--local-steps=4", "--split-batches=off", "--merge"])
 def test_exact_refuses_a_way_that_changes_the_result(paceline, tmp_path, option):
     (tmp_path / "train.sh").touch()
     done = paceline("run", "--exact", option, "train.sh", env=SHELL)
     assert done.code == 2 and "--exact allows no" in done.err
+
+
+@pytest.mark.parametrize("option", ["--local-steps=1", "--code=lowrank", "--sync=bsp", "--exchange=collective"])
+def test_merge_refuses_a_way_without_merges(paceline, tmp_path, option):
+    (tmp_path / "train.sh").touch()
+    done = paceline("run", "--merge", option, "train.sh", env=SHELL)
+    assert done.code == 2 and "merges" in done.err and option.partition("=")[0] in done.err

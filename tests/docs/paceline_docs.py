@@ -51,24 +51,34 @@ def policies_table():
     return lines
 
 
+def option_group(command, group, explained):
+    """A table for one group of a command's help. An option that an earlier command has explained gets only a link."""
+    lines, rows, shared = [], [], []
+    for line in group.splitlines():
+        if not line.startswith(" "):
+            lines += [f"**{line.removesuffix(':')}**", ""]
+            continue
+        option, text = re.split(r"  +", line.strip())
+        first = explained.setdefault((option, text), command)
+        if first == command:
+            rows.append(f"| `{in_table(option)}` | {in_table(text)} |")
+        else:
+            shared.append(f"[`{option}`](#{first})")
+    if rows:
+        lines += ["| option | meaning |", "|---|---|", *rows, ""]
+    if shared:
+        lines += [f"Shared options: {', '.join(shared)}.", ""]
+    return lines
+
+
 def commands():
-    """A section for each command, from its help. An option that an earlier command has explained gets only a link."""
+    """A section for each command, from its help. `run` comes first, so its groups are complete."""
     lines, explained = [], {}
-    for name in paceline("__complete", "").split()[1:]:
-        example, doc, _usage, options = paceline(name, "--help").split("\n\n")
-        rows, shared = [], []
-        for line in options.splitlines():
-            option, text = re.split(r"  +", line.strip())
-            first = explained.setdefault((option, text), name)
-            if first == name:
-                rows.append(f"| `{in_table(option)}` | {in_table(text)} |")
-            else:
-                shared.append(f"[`{option}`](#{first})")
+    for name in sorted(paceline("__complete", "").split()[1:], key=lambda name: name != "run"):
+        example, doc, _usage, *groups = paceline(name, "--help").split("\n\n")
         lines += [f"## {name}", "", "```sh", example.strip(), "```", "", doc, ""]
-        if rows:
-            lines += ["| option | meaning |", "|---|---|", *rows, ""]
-        if shared:
-            lines += [f"Shared options: {', '.join(shared)}.", ""]
+        for group in groups:
+            lines += option_group(name, group, explained)
     return lines[:-1]
 
 

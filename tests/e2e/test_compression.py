@@ -33,7 +33,7 @@ MODEL_BYTES = 4 * 37_382
 @pytest.mark.parametrize(
     "dtype, options, bits, kinds",
     [
-        ("float32", ["--set", "sync.compression=sparse"], 10, {"local_steps"}),
+        ("float32", ["--merge"], 10, {"local_steps"}),
         pytest.param("bfloat16", ["--exact", "--local-steps", 1], 17, set(), marks=pytest.mark.full),
     ],
     ids=["merges", "bf16"],

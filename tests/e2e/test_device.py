@@ -109,7 +109,7 @@ def test_a_device_and_a_cpu_keep_the_same_bits_with_mixed_dtypes_and_a_scaler(tm
 
 
 def test_a_device_merges_with_a_cpu(tmp_path):
-    summary, _, first, second = train(tmp_path, "--set", "sync.compression=sparse", on_cpu=[1], is_mixed=True)
+    summary, _, first, second = train(tmp_path, "--merge", on_cpu=[1], is_mixed=True)
     steps = shared_steps(first, second)
     assert summary["mode"] == "local" and last_loss(first, second) < 0.8
     assert_few_waits(steps)
