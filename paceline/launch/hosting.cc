@@ -238,15 +238,17 @@ std::string where_the_model_is(const HostResult& result, std::string_view prefix
              resume);
 }
 
-void name_remote_main_host(const store::RunFolder& folder) {
+// Returns the name of the main worker's host, unless it is this host.
+std::optional<std::string> remote_main_host(const store::RunFolder& folder) {
   const report::Json map = read_last_map(folder);
   const std::uint64_t main = report::whole_number(map, "main_worker");
   for (const report::Json& host : report::list(map, "hosts")) {
     const std::uint64_t first = report::whole_number(host, "first_worker");
     const bool has_main = main >= first && main - first < report::whole_number(host, "workers");
     if (has_main && report::field(host, "id") != report::field(map, "self"))
-      notify(cat("the main script saves its files on ", report::text(host, "name")));
+      return report::text(host, "name");
   }
+  return std::nullopt;
 }
 
 // python/paceline/_base/saved_folders.py writes the list.
@@ -268,12 +270,15 @@ void say_result_of_script(const store::RunSpec& config, const HostResult& result
   if (result.setup_seconds && result.stats.phase < core::Phase::Finishing && has_ended_well)
     return;  // Another machine has finished the run, and this one's statistics are old.
   if (result.setup_seconds) {
+    std::string model = where_the_model_is(result, "");
     if (result.saved.is_complete && !result.saved.model.empty())
-      notify("if your script saves its own model, use that one. Otherwise use the model below");
-    name_remote_main_host(result.folder);
-    const std::string model = where_the_model_is(result, "");
+      model += "; if your script saves its own model, use that one";
+    const auto main_host = remote_main_host(result.folder);
+    if (main_host) model += cat("; the main script saves its files on ", *main_host);
+    // `run --on` then fetches these files, and needs one line to say where they are.
+    const std::size_t room = report::kClosingLines - (main_host ? 1 : 0);
     for (const std::string& line :
-         report::outcome_lines(config, result.stats, model, result.status))
+         report::outcome_lines(config, result.stats, model, result.status, room))
       notify(line);
   } else if (has_ended_well && !config.run.resume.empty() && !result.saved.model.empty()) {
     notify(cat("no steps were left; ", where_the_model_is(result, "the model is in ")));
@@ -295,9 +300,8 @@ void say_result_of_model(const HostResult& result, const report::Json& summary, 
   } else if (json) {
     print_json(summary);
   } else {
-    const std::vector<report::ReportRun> runs{{summary, {}}};
-    print(report::report_text(runs));
-    if (has_report) print(cat("report  ", folder_of_the_model(result).report().string(), "\n"));
+    print(report::brief_text(summary,
+                             has_report ? folder_of_the_model(result).report().string() : ""));
   }
   std::fflush(stdout);
   // An error before training began says itself why there is no model.

@@ -274,18 +274,37 @@ std::vector<std::string> troubles(const Json& summary) {
   return out;
 }
 
+// Returns the lines below the table.
+std::string notes_text(const Json& summary) {
+  std::string out;
+  for (const std::string& remark : remark_lines(summary)) out += cat(remark, "\n");
+  for (const std::string& trouble : troubles(summary))
+    out += cat("! ", printable_lines(trouble), "\n");
+  return out;
+}
+
 }  // namespace
 
 std::string report_text(std::span<const ReportRun> runs) {
   Table table(std::vector<Table::Column>(runs.size() + 1));
   for (auto& cells : metric_rows(runs)) table.add(std::move(cells));
   std::string out = table.text();
-  for (const ReportRun& run : runs) {
-    for (const std::string& remark : remark_lines(run.summary)) out += cat(remark, "\n");
-    for (const std::string& trouble : troubles(run.summary))
-      out += cat("! ", printable_lines(trouble), "\n");
-  }
+  for (const ReportRun& run : runs) out += notes_text(run.summary);
   return out;
+}
+
+std::string brief_text(const Json& summary, const std::string& report_file) {
+  const bool has_target = number(summary, "target_accuracy").has_value();
+  const std::set<std::string> heads{has_target ? "time to target" : "training loss",
+                                    "test accuracy", "time"};
+  const ReportRun run{.summary = summary};
+  Table table(std::vector<Table::Column>(2));
+  for (auto& cells : metric_rows({&run, 1})) {
+    if (heads.contains(cells.front())) table.add(std::move(cells));
+  }
+  if (!report_file.empty())
+    table.add({"report", cat(report_file, " (`paceline status` prints all metrics)")});
+  return table.text() + notes_text(summary);
 }
 
 ReportRun read_run(const store::RunFolder& folder) {

@@ -25,5 +25,8 @@ Json page_data(std::span<const ReportRun> runs);
 
 // Returns the summaries as text for a terminal, with a column for each run.
 std::string report_text(std::span<const ReportRun> runs);
+// Returns the end of `paceline train`: three rows of that text, the report's file unless it is
+// empty, and a line for each trouble.
+std::string brief_text(const Json& summary, const std::string& report_file);
 
 }  // namespace paceline::report

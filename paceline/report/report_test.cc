@@ -140,5 +140,14 @@ TEST(ReportTextTest, SaysWhichVersionWasMeasured) {
   EXPECT_THAT(text_of(late), HasSubstr("not measured; it died"));
 }
 
+TEST(ReportTest, TheEndOfTrainLeavesOneLineForTheModelAndHidesNoTrouble) {
+  Json run = summary("bsp");
+  EXPECT_THAT(brief_text(run, "r.html"), HasSubstr("! worker 1: killed"));
+  run.erase("failures");
+  const std::string brief = brief_text(run, "r.html");
+  EXPECT_EQ(split(trim(brief), '\n').size(), kClosingLines - 1) << brief;
+  EXPECT_THAT(brief, HasSubstr("88.90 %"));
+}
+
 }  // namespace report_test
 }  // namespace paceline::report

@@ -249,6 +249,34 @@ Json time_json(const core::RunTimes& times) {
           {"text", is_poor ? Json(line) : Json()}};
 }
 
+void add_line(std::vector<std::string>& lines, std::string label, const std::string& words) {
+  constexpr std::size_t kLabelWidth = 10;
+  label.resize(kLabelWidth, ' ');
+  if (!words.empty()) lines.push_back(label + words);
+}
+
+// A reason that follows from the way of training, such as merging, is expected. It continues the
+// verdict's line. Any other reason needs the user's attention, and gets a line of its own.
+void add_verdict_lines(std::vector<std::string>& lines, const Assessment& found,
+                       const core::RunStats& stats) {
+  const std::size_t verdict = lines.size();
+  add_line(lines, "verdict:", verdict_text(found) + audits_text(stats));
+  const auto explain = [&](const char* label, const std::string& kind, const std::string& words) {
+    if (kind == "local_steps" || kind == "whole_batches" || kind == "policy") {
+      lines[verdict] += cat("; ", printable(words));
+    } else {
+      add_line(lines, label, printable(words));
+    }
+  };
+  // Advice follows the first sentence, and the run has shown it in a warning.
+  for (const core::Difference& reason : found.differences) {
+    if (!core::is_statistical(reason))
+      explain("reason:", reason.kind, reason.text.substr(0, reason.text.find(". ")));
+  }
+  for (const core::Difference& reason : found.unchecked)
+    explain("doubt:", reason.kind, reason.text);
+}
+
 Json difference_json(const core::Difference& difference) {
   return {{"kind", difference.kind}, {"text", difference.text}};
 }
@@ -344,33 +372,31 @@ double training_seconds(const core::RunStats& stats) {
 }
 
 std::vector<std::string> outcome_lines(const store::RunSpec& config, const core::RunStats& stats,
-                                       const std::string& model, const Json& status) {
-  constexpr std::size_t kLabelWidth = 10;
-  std::vector<std::string> lines;
-  const auto add = [&](std::string label, const std::string& words) {
-    label.resize(kLabelWidth, ' ');
-    if (!words.empty()) lines.push_back(label + words);
-  };
+                                       const std::string& model, const Json& status,
+                                       std::size_t room) {
   const Json training = training_json(config, stats);
   const Assessment found = core::assess(stats);
-  add("training:", found.verdict ? work_text(stats, status) : "the run has completed no step");
-  if (found.verdict && stats.workers.size() > 1) add("speed-up:", speedup_text(training));
-  add("time:", text(field(training, "time"), "text"));
-  if (const auto [pushed, pulled, plain] = stats.bytes; !stats.model.layers.empty() && plain > 0)
-    add("code:", cat("the workers have pushed ", bytes_text(static_cast<double>(pushed)),
-                     " in place of ", bytes_text(static_cast<double>(plain))));
-  add("stalls:", stalls_text(training));
-  if (!stats.alerts.empty()) add("alerts:", cat("`paceline status` lists ", stats.alerts.size()));
-  if (found.verdict && (stats.split || config.is_script())) {
-    add("verdict:", verdict_text(found) + audits_text(stats));
-    // Advice follows the first sentence, and the run has shown it in a warning.
-    for (const core::Difference& reason : found.differences) {
-      if (!core::is_statistical(reason))
-        add("reason:", printable(reason.text.substr(0, reason.text.find(". "))));
-    }
-    for (const core::Difference& reason : found.unchecked) add("doubt:", printable(reason.text));
+  std::vector<std::string> lines;
+  add_line(lines,
+           "training:", found.verdict ? work_text(stats, status) : "the run has completed no step");
+  if (found.verdict && stats.workers.size() > 1)
+    add_line(lines, "speed-up:", speedup_text(training));
+
+  constexpr std::size_t kVerdictAndModel = 2;
+  const auto has_room = [&] { return lines.size() + kVerdictAndModel < room; };
+  if (const auto [pushed, pulled, plain] = stats.bytes;
+      has_room() && !stats.model.layers.empty() && plain > 0) {
+    add_line(lines, "code:",
+             cat("the workers have pushed ", bytes_text(static_cast<double>(pushed)),
+                 " in place of ", bytes_text(static_cast<double>(plain))));
   }
-  add("model:", model);
+  if (has_room()) add_line(lines, "time:", text(field(training, "time"), "text"));
+
+  add_line(lines, "stalls:", stalls_text(training));
+  if (!stats.alerts.empty())
+    add_line(lines, "alerts:", cat("`paceline status` lists ", stats.alerts.size()));
+  if (found.verdict && (stats.split || config.is_script())) add_verdict_lines(lines, found, stats);
+  add_line(lines, "model:", model);
   return lines;
 }
 

@@ -49,10 +49,15 @@ std::vector<std::string> alert_lines(const Json& training);
 
 // Returns the time from the first release until now, or until the last update if training is over.
 double training_seconds(const core::RunStats& stats);
+
+// A run in which nothing went wrong ends with at most this number of lines.
+constexpr std::size_t kClosingLines = 5;
 // Returns the labelled lines with which a script's run ends. `model` says where the model is.
-// `status` is the last status of the run.
+// `status` is the last status of the run. The details "code:" and "time:" appear only if they fit
+// into `room` lines. Lines about trouble always appear, and do not count.
 std::vector<std::string> outcome_lines(const store::RunSpec& config, const core::RunStats& stats,
-                                       const std::string& model, const Json& status = {});
+                                       const std::string& model, const Json& status = {},
+                                       std::size_t room = kClosingLines);
 
 // Returns the content of summary.json, which `train --json` prints too. A field that does not apply
 // is null.

@@ -300,6 +300,26 @@ TEST(SummaryTest, SaysWhereTheTimeWentOnlyIfMuchIsLost) {
   EXPECT_EQ(time["lost_seconds"]["start"], 2);
 }
 
+TEST(SummaryTest, ARunWithoutTroubleEndsWithFiveLinesAtMost) {
+  core::RunStats stats;
+  stats.samples.applied = 8;
+  stats.workers = {{.applied = {.samples = 3}}, {.applied = {.samples = 1}}};
+  stats.split = {.speedup = 1, .times = {.run = 20, .alone = 20, .ideal = 10}};
+  const auto labels = [&](std::size_t room) {
+    std::string all;
+    for (const std::string& line : outcome_lines(demo(), stats, "m", {}, room))
+      all += line.substr(0, line.find(' '));
+    return all;
+  };
+  for (const char* kind : {"batch_norm", "local_steps", "whole_batches", "policy"}) {
+    stats.split->differences = {{kind, "why"}};
+    EXPECT_EQ(labels(kClosingLines), "training:speed-up:time:verdict:model:") << kind;
+    EXPECT_EQ(labels(kClosingLines - 1), "training:speed-up:verdict:model:") << kind;
+  }
+  EXPECT_THAT(outcome_lines(demo(), stats, "m"),
+              testing::Contains("verdict:  different from the result of one machine; why"));
+}
+
 TEST(SummaryTest, IsReadOrItsLackIsExplained) {
   std::string folder = testing::TempDir() + "summary-XXXXXX";
   const store::RunFolder run{mkdtemp(folder.data())};

@@ -159,6 +159,7 @@ def test_a_first_machine_without_a_worker_gets_the_output_the_files_and_the_exit
     (copy,) = (next(project.glob("runs/*-box/outside")) / volume.relative_to("/")).iterdir()
     assert copy.read_bytes() == (volume / "model.pt").read_bytes()
     assert f"moved or deleted what it saved in {tmp_path}/the home/moved.pt" in said()
+    assert sum("-box/files" in line or "-box/outside" in line for line in said().splitlines()) == 1, said()
     wait_for("the end of all processes", lambda: not processes(tmp_path))
 
 

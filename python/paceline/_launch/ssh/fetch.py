@@ -86,20 +86,21 @@ def fetch_from(host: Host, workspace: Workspace, run: Path) -> None:
             links = unpack(archive, part, terminal.progress_bar(host.name, results[run.name]))
         names = (f"{run}-{plain(host.name)}{f'.{number}' if number else ''}" for number in itertools.count())
         folder = part.rename(next(name for name in names if not os.path.lexists(name)))
-    host.say(f"fetched {terminal.size(results[run.name])} into {folder}")
+    places = []
     if (model := folder / "checkpoints/final.safetensors").exists():
-        host.say(f"the model is in {model}")
+        places.append(f"the model is in {model}")
     elif model.parent.exists():
-        host.say(f"an unfinished model is in {model.parent}; --resume {run.name} goes on from the newest one")
+        places.append(f"an unfinished model is in {model.parent}; --resume {run.name} goes on from the newest one")
     if (folder / "files").exists():
         warning = "" if is_main else ". This host has ended without the main worker, so a model there may be old"
-        host.say(f"the script's files are in {folder / 'files'}{warning}")
+        places.append(f"the script's files are in {folder / 'files'}{warning}")
     if links:
         host.say(f"links are left out: {terminal.some(links, 20)}")
     if outside := workspace.outside():
         with workspace.pack_outside() as archive:
             unpack(archive, folder / "outside", terminal.progress_bar(host.name, outside.total()))
-        host.say(f"the files that the script has saved in {terminal.some(outside)} are now below {folder / 'outside'}")
+        places.append(f"the files that the script has saved in {terminal.some(outside)} are now below {folder / 'outside'}")
+    host.say("; ".join(places) or f"fetched {terminal.size(results[run.name])} into {folder}")
     warn_of_unknown_files(host, workspace, is_main and not outside and not (folder / "files").exists())
     os.sync()  # The only other copy goes next.
     workspace.drop_results()
