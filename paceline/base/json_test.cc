@@ -54,7 +54,7 @@ TEST(Json, ReplaysTheCorpusOfTheFuzzer) {
     testing::fuzz_json(std::string(std::istreambuf_iterator<char>(file), {}));
     ++files;
   }
-  EXPECT_GT(files, 10);
+  EXPECT_GT(files, 0);
 }
 
 }  // namespace

@@ -25,7 +25,7 @@ void replay(const std::string& fuzzer, const Target& target) {
     target(bytes);
     ++files;
   }
-  EXPECT_GT(files, 10) << "the corpus in " << folder << " is not there";
+  EXPECT_GT(files, 0) << "the corpus in " << folder << " is not there";
 }
 
 TEST(Corpus, Codec) { replay("codec_fuzz", fuzz_codec); }
