@@ -5,6 +5,7 @@
 #include <memory>
 #include <optional>
 #include <string>
+#include <utility>
 #include <variant>
 #include <vector>
 
@@ -263,6 +264,16 @@ enum class Successor : std::uint8_t {
   Generation,   // A shard is lost, so new servers begin from the best model that is left.
 };
 
+// Why lockstep's coordinator has ended a run. Programs such as the simulator's checkers read this
+// instead of Stop::why, so a new wording cannot change what they decide.
+enum class StopCause : std::uint8_t {
+  Other,
+  Requested,     // The agent has sent StopRequested, for example because the main script failed.
+  NoWorkerLeft,  // All workers are gone, and none will come back.
+  PhaseLost,     // The run needs a script that cannot reach the current phase (ADR 21).
+  ResultLost,    // The workers with the last model were lost before the coordinator had a copy.
+};
+
 // The role is done, and the process ends with this code.
 struct Stop {
   ExitCode exit_code = ExitCode::Ok;
@@ -270,7 +281,12 @@ struct Stop {
   // The run's own code, which the driver adds if the whole run has ended. Roles leave it empty.
   std::optional<ExitCode> run_exit_code = {};
   Successor successor = Successor::None;
+  StopCause cause = StopCause::Other;
 };
+
+inline Stop failed_stop(std::string why, StopCause cause = StopCause::Other) {
+  return {.exit_code = ExitCode::Failed, .why = std::move(why), .cause = cause};
+}
 
 using Output = std::variant<Send, Connect, Disconnect, SetTimer, Compute, ComputeMore, Cancel,
                             Measure, MakeInitial, Log, Record, Save, Stop, Replicated, Decode>;

@@ -298,7 +298,8 @@ void Hosts::carry_out(Site site, const agent::Spawn& spawn) {
 void Hosts::carry_out(Site site, const agent::Kill& kill) {
   const auto child = sites_[site].children.find(kill.child);
   if (child == sites_[site].children.end()) return;
-  children_.kill(child->second, kKilledByAgent);
+  children_.on_agent_kill(child->second);
+  children_.kill(child->second, "its agent has killed it");
 }
 
 void Hosts::carry_out(Site site, agent::Tell& tell) {

@@ -15,8 +15,6 @@
 
 namespace paceline::sim {
 
-inline constexpr const char* kKilledByAgent = "its agent has killed it";
-
 // A host keeps this for its next coordinator.
 struct Disk {
   std::shared_ptr<const core::Checkpoint> checkpoint;  // The newest whole one.
@@ -42,6 +40,7 @@ class Children : public Endpoints {
   // The laboratory and many tests need such exact times, which no agent keeps.
   virtual bool has_timetable() const { return true; }
   virtual void on_agent_step(Site) {}  // Its outputs follow.
+  virtual void on_agent_kill(Pid) {}   // kill() follows.
   virtual void on_agent_exit(Site) {}
 };
 

@@ -32,10 +32,14 @@ class CheckedHosts : public Engine {
     return pid;
   }
 
+  void on_agent_kill(Pid pid) override { killed_by_agent_ = pid; }
+
+  // A script may start again after a crash or an exception, because the run cannot prevent those.
+  // A kill by its agent is the run's own decision, and excuses nothing.
   void on_end(Pid pid, const ProcessEnd& end) override {
     Engine::on_end(pid, end);
     const bool is_abrupt = end.exit_code < 0 || end.exit_code == kExceptionExitCode;
-    host_checker_.see_end(pid, is_abrupt && end.why != kKilledByAgent, end.why);
+    host_checker_.see_end(pid, is_abrupt && pid != killed_by_agent_, end.why);
   }
 
   void on_output(Pid pid, core::Output& output) override {
@@ -78,6 +82,9 @@ class CheckedHosts : public Engine {
 
   HostChecker host_checker_;
   HostFaults host_faults_;
+
+ private:
+  std::optional<Pid> killed_by_agent_;  // The latest one.
 };
 
 }  // namespace paceline::sim

@@ -61,8 +61,8 @@ std::string HostChecker::see_start(Pid pid, const core::agent::Spawn& spawn) {
   const Script before = std::exchange(script, {spawn.node, pid});
   if (before.node != spawn.node)
     return cat("promise 11: ", to_string(before.node), " changes rank");
-  if (before.unfair_end.empty() || is_forked_) return {};
-  return cat("promise 11: ", to_string(spawn.node), " starts again, because ", before.unfair_end);
+  if (!before.unfair_end || is_forked_) return {};
+  return cat("promise 11: ", to_string(spawn.node), " starts again, because ", *before.unfair_end);
 }
 
 void HostChecker::see_end(Pid pid, bool is_fault, const std::string& cause) {

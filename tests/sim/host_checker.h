@@ -55,7 +55,7 @@ class HostChecker {
   struct Script {
     NodeId node;
     Pid pid = 0;
-    std::string unfair_end = {};  // Empty while the script runs, and after a fault.
+    std::optional<std::string> unfair_end = {};  // Null while the script runs, and after a fault.
   };
 
   std::string see_leader(Site site, const core::agent::ClusterMap& committed);

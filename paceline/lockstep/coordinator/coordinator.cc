@@ -33,11 +33,15 @@ Status same_training(const protocol::Enroll& own, const protocol::Enroll& run) {
   return {};
 }
 
-std::string why_deserted(const RunStats& stats, const Phases& phases) {
-  std::string text = "no worker is left";
-  if (phases.current().training > 0) text += " that can reach the script's current phase";
-  if (stats.failures.empty() || stats.failures.back().node.role != Role::Worker) return text;
-  return cat(text, "; ", to_string(stats.failures.back().node), ": ", stats.failures.back().text);
+Stop deserted_stop(const RunStats& stats, const Phases& phases) {
+  Stop stop = failed_stop("no worker is left", StopCause::NoWorkerLeft);
+  if (phases.current().training > 0) {
+    stop.why += " that can reach the script's current phase";
+    stop.cause = StopCause::PhaseLost;
+  }
+  if (!stats.failures.empty() && stats.failures.back().node.role == Role::Worker)
+    stop.why += cat("; ", to_string(stats.failures.back().node), ": ", stats.failures.back().text);
+  return stop;
 }
 
 template <typename Message>
@@ -169,7 +173,7 @@ void Coordinator::follow_phases() {
                 training_ ? training_->ends().is_complete : is_first_term);
   stop_awaiting_outsiders();
   if (!phases_.failure()) return;
-  const Stop stop{ExitCode::Failed, *phases_.failure()};
+  const Stop stop = failed_stop(*phases_.failure(), StopCause::PhaseLost);
   training_ || !is_first_term ? end(stop) : finish(stop);
 }
 
@@ -300,14 +304,14 @@ void Coordinator::end_if_stalled() {
   const std::vector<WorkerId> left = run_.roster.present();
   const bool are_quarantined =
       std::ranges::all_of(left, [&](WorkerId id) { return run_.roster.at(id).is_quarantined; });
-  const std::string problem =
-      left.empty() ? why_deserted(run_.stats, phases_)
-                   : cat(are_quarantined
-                             ? "the only worker that is left has computed garbage"
-                             : "the memory of the workers that are left is too small for a batch, "
-                               "and this script cannot compute a batch in several iterations",
-                         ". Add a machine, and resume");
-  end({ExitCode::Failed, cat(problem, ". The run has waited for ", seconds_text(stalled))});
+  const char* const problem =
+      are_quarantined ? "the only worker that is left has computed garbage"
+                      : "the memory of the workers that are left is too small for a batch, "
+                        "and this script cannot compute a batch in several iterations";
+  Stop stop = left.empty() ? deserted_stop(run_.stats, phases_)
+                           : failed_stop(cat(problem, ". Add a machine, and resume"));
+  stop.why += cat(". The run has waited for ", seconds_text(stalled));
+  end(std::move(stop));
 }
 
 // ---- from the start to the end ----
@@ -324,7 +328,7 @@ void Coordinator::advance() {
   const Progress& progress = run_.progress;
   if (progress.has_begun() && run_.options.budget > 0 && progress.batches() >= run_.options.budget)
     end({ExitCode::Ok, "the budget is trained"});
-  if (progress.failure()) end({ExitCode::Failed, *progress.failure()});
+  if (progress.failure()) end(*progress.failure());
   if (run_.liveness.is_deserted() && !startup_.awaits_a_machine()) {
     const bool is_complete = training_ && training_->ends().is_complete;
     // The agent of a machine that is back may report its script's end before the worker has a link.
@@ -335,7 +339,7 @@ void Coordinator::advance() {
     }
     if (startup_.is_over() || run_.liveness.awaited().empty()) {
       end(is_complete ? Stop{ExitCode::Ok, "the scripts have ended"}
-                      : Stop{ExitCode::Failed, why_deserted(run_.stats, phases_)});
+                      : deserted_stop(run_.stats, phases_));
     }
   }
   if (!shutdown_ || (training_ && (!startup_.is_over() || phases_.is_gathering()))) return;
@@ -345,7 +349,8 @@ void Coordinator::advance() {
 }
 
 void Coordinator::on(const StopRequested& request) {
-  const Stop stop{request.exit_code, request.why};
+  const Stop stop{
+      .exit_code = request.exit_code, .why = request.why, .cause = StopCause::Requested};
   if (shutdown_ && is_impatient(shutdown_->reason(), stop)) return finish(impatient_stop());
   // The workers of an earlier coordinator have a model, which must be saved.
   const bool has_trained = run_.progress.has_begun() || run_.options.history.term > 0;

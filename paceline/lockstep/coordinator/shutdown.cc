@@ -37,7 +37,7 @@ std::optional<Stop> Shutdown::advance(Training& training) {
 std::optional<Stop> Shutdown::advance_without_script() const {
   if (!run_.liveness.is_deserted() && run_.out.now() - since_ < run_.options.timeouts.silence)
     return std::nullopt;
-  return has_missed_the_end() ? Stop{ExitCode::Failed, kResultLost} : reason_;
+  return has_missed_the_end() ? failed_stop(kResultLost, StopCause::ResultLost) : reason_;
 }
 
 // True: the coordinator will get no better replica.
@@ -61,11 +61,11 @@ bool Shutdown::secure(Training& training) {
   // After an error or an interruption, the checkpoint is the result.
   if (is_secure && needs_result() && run_.roster.has_main_ended()) training.note_early_end();
   if (run_.progress.failure()) {
-    reason_ = {ExitCode::Failed, *run_.progress.failure()};
+    reason_ = *run_.progress.failure();
   } else if (!is_secure || lacks_the_result(training)) {
     std::string problem =
         is_secure ? kResultLost : cat("no worker gave its model within ", seconds_text(waited));
-    overrule({ExitCode::Failed, problem});
+    overrule(failed_stop(problem, is_secure ? StopCause::ResultLost : StopCause::Other));
     if (const auto& replica = training.replication().snapshots.replica())
       problem += cat("; the run saves that of step ", replica->position.step);
     run_.out.log(Level::Warning, problem);

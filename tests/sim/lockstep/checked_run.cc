@@ -63,7 +63,7 @@ class CheckedRun final : CheckedHosts<Run>, TestScript::Listener {
     if (checker_ == nullptr) return std::nullopt;
     if (host_checker_.may_end_early()) checker_->allow_failure();
     checker_->see_result_killed(killed_result());
-    fail(checker_->check_end(outcome_));
+    fail(checker_->check_end(outcome_, cause_of(*end)));
     if (end->how.exit_code != ExitCode::Interrupted || !resumes_) return std::nullopt;
     return resumed(hosts_.disk(end->site).best());
   }
@@ -90,6 +90,14 @@ class CheckedRun final : CheckedHosts<Run>, TestScript::Listener {
     if (world_.now() - std::max(progressed_, calm_from_) > limit)
       fail("promise 5: the run is stuck");
     if (outcome_.events > kEndless) fail("promise 5: the run does not end");
+  }
+
+  // The agents pass on only an exit code and a text, so the cause comes from the coordinator
+  // itself.
+  core::StopCause cause_of(const Hosts::End& end) const {
+    const bool both_fail =
+        stop_ && stop_->exit_code == ExitCode::Failed && end.how.exit_code == ExitCode::Failed;
+    return both_fail ? stop_->cause : core::StopCause::Other;
   }
 
   // Returns the positions of a last model that only killed scripts had, or 0.
@@ -124,6 +132,7 @@ class CheckedRun final : CheckedHosts<Run>, TestScript::Listener {
 
   Pid start_child(Site site, const core::agent::Spawn& spawn) override {
     Record& record = records_.emplace_back();
+    if (spawn.node == kCoordinator) stop_.reset();
     if (spawn.node.role != Role::Worker) return Run::start_child(site, spawn);
     const Pid pid = start(processes_.emplace_back(), spawn.node, site);
     const std::uint32_t rank = spawn.node.index;
@@ -215,6 +224,7 @@ class CheckedRun final : CheckedHosts<Run>, TestScript::Listener {
 
   void exit(Pid pid, const core::Stop& stop) override {
     if (records_[pid].is_interrupted) return kill(pid, "hung");
+    if (pid == coordinator_pid_ && node_of(pid) == kCoordinator) stop_ = stop;
     hosts_.say(pid, stop);
     end_process(pid, records_[pid].has_thrown ? kExceptionExitCode : to_int(stop.exit_code),
                 stop.why);
@@ -244,6 +254,9 @@ class CheckedRun final : CheckedHosts<Run>, TestScript::Listener {
     fail(checker_->see_step(position));
   }
 
+  // The run may go on without a script that it cannot reach, and later overwrite that script's
+  // steps. It also goes back on purpose, to undo garbage, a spike, or a step that one worker has
+  // skipped.
   void restored(const protocol::Position& before, const protocol::Position& now) override {
     if (checker_ == nullptr) return;
     const Program& program = setup_.program;
@@ -259,6 +272,7 @@ class CheckedRun final : CheckedHosts<Run>, TestScript::Listener {
     if (checker_) fail(checker_->see_epoch(epoch, model));
   }
 
+  // After a fault or an exception, the others may train past a sync point without the main script.
   void missed(const std::string& what) override {
     if (checker_ && !checker_->has_faults() && !setup_.program.fails)
       fail(cat("promise 13: the main script cannot validate ", what));
@@ -299,6 +313,7 @@ class CheckedRun final : CheckedHosts<Run>, TestScript::Listener {
   std::deque<Record> records_;  // One for each process.
   Pid running_ = 0;             // The script that calls the Listener.
   std::map<Site, std::optional<protocol::Position>> saved_{{0, outcome_.saved}};
+  std::optional<core::Stop> stop_;  // Last output of the newest coordinator.
   bool resumes_ = false;
   Time first_step_ = Time::max();
   std::uint64_t last_step_ = 0;

@@ -101,6 +101,7 @@ std::string Judge::check(std::span<const float> model, const protocol::Position&
   if (is_garbage(model)) return {};  // Promise 12 says where garbage may be.
   if (std::string wrong = check_id(model, position); !wrong.empty()) return wrong;
   if (std::string wrong = check_counters(model, position); !wrong.empty()) return wrong;
+  // If only one worker skips a step, no run of the script alone is there to compare with.
   if (!position.is_exact || program_.skips_alone) return {};
   if (core::lockstep::count_of(position.trained) != position.step * program_.units) {
     return "promise 14: an exact replica owes samples";
@@ -130,7 +131,7 @@ std::string Judge::check_tallies(const Tallies& tallies, const protocol::Positio
 
 std::string Judge::check_counters(std::span<const float> model,
                                   const protocol::Position& position) const {
-  if (is_rounded_) return {};
+  if (is_rounded_) return {};  // Lossy compression has changed the counters too.
   const protocol::Range* range = position.trained.data();
   const protocol::Range* const end = range + position.trained.size();
   const float* const counters = model.data() + kWeights;

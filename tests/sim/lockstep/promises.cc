@@ -84,59 +84,96 @@ std::string Promises::see_save(const core::Save& save, std::uint64_t id,
                                                               : "";
 }
 
-std::string Promises::check_end(const Outcome& outcome) const {
-  const Program& program = setup_.program;
+std::string Promises::check_end(const Outcome& outcome, core::StopCause cause) const {
+  if (std::string wrong = check_alerts(outcome); !wrong.empty()) return wrong;
+  // A step that has lost a part as garbage is a true difference.
+  if (outcome.saved && must_be_exact() && !setup_.program.garbage &&
+      !outcome.stats.split->differences.empty())
+    return "promise 14: the run does not call itself exact";
+  const std::uint64_t trained =
+      outcome.saved ? core::lockstep::count_of(outcome.saved->trained) : 0;
+  if (trained < most_trained_ && !excuses_lost_training(outcome))
+    return cat("promise 10: the run saves ", trained, " of ", most_trained_, " trained positions");
   const auto exit_code = static_cast<ExitCode>(outcome.exit_code);
-  const protocol::Position saved = outcome.saved.value_or(protocol::Position{});
-  const std::uint64_t trained = core::lockstep::count_of(saved.trained);
+  if (exit_code == ExitCode::Ok) return check_complete(outcome);
+  if (exit_code == ExitCode::Interrupted) return {};  // Ctrl+C is no failure.
+  return excuses_failure(cause, trained) ? "" : cat("promise 5: the run fails: ", outcome.why);
+}
+
+// A worker that skips a step alone really drifts away from the others, so the run may say so.
+std::string Promises::check_alerts(const Outcome& outcome) const {
+  const Program& program = setup_.program;
   for (const core::Alert& alert : outcome.stats.alerts) {
     const bool is_guilty = program.garbage && program.garbage->worker == alert.worker.value;
     const bool blames = alert.kind == core::AlertKind::Outlier ||
                         (alert.kind == core::AlertKind::Drift && !program.skips_alone);
     if (blames && !is_guilty) return cat("promise 12: a false alarm: ", alert.text);
   }
-  if (outcome.saved && must_be_exact() && !program.garbage &&
-      !outcome.stats.split->differences.empty())
-    return "promise 14: the run does not call itself exact";
   const bool only_stalls =
       !has_faults() && !may_drop_pushes() && !program.fails && !program.skips_alone;
   if (only_stalls && !(outcome.stats.failures.empty() && outcome.stats.alerts.empty()))
     return "promise 12: a run without faults has a failure or an alert";
-  const bool loses_nothing = loses_nobody() && !may_drop_pushes();
-  // Nobody can train the backlog when a script ends without notice.
-  const bool ends_early =
-      program.breaks_after > 0 || (program.epoch_steps == 0 && !program.names_last_step);
-  // That includes the local steps of a straggler. The run must then say so.
-  const bool admits_loss = ends_early && outcome.stats.split &&
-                           !outcome.stats.split->stalls.empty() &&
-                           std::ranges::count(outcome.stats.split->differences, "lost_change",
-                                              &core::Difference::kind) > 0;
-  if (loses_nothing && trained < most_trained_ && !program.skips_alone && !admits_loss) {
-    return cat("promise 10: the run saves ", trained, " of ", most_trained_, " trained positions");
-  }
-  if (exit_code == ExitCode::Interrupted) return {};
-  if (has_failed_ && outcome.why.find("the script has failed") != std::string::npos) return {};
-  if (exit_code != ExitCode::Ok) {
-    const std::string& why = outcome.why;
-    // To train those steps again, the run would have to repeat a main script that is over.
-    const std::uint64_t lost = setup_.cluster.host_faults.empty()
-                                   ? killed_result_
-                                   : std::max(killed_result_, most_trained_);
-    const bool has_no_copy = why.ends_with("lost before they gave it") && trained < lost;
-    if (has_faults() && why.find("the script's current phase") != std::string::npos) return {};
-    if (why.starts_with("no worker is left") && loses_all_workers(setup_.cluster)) return {};
-    const bool may_fail =
-        may_fail_ || has_no_copy || (ends_early && has_whole_batches_ && !loses_nothing);
-    return may_fail ? "" : cat("promise 5: the run fails: ", outcome.why);
-  }
+  return {};
+}
+
+std::string Promises::check_complete(const Outcome& outcome) const {
+  const Program& program = setup_.program;
   // Such a script may have counted steps that are lost, or that belong to other workers.
-  if (ends_early && outcome.saved && (has_whole_batches_ || !loses_nothing)) return {};
+  if (ends_without_notice() && outcome.saved && (has_whole_batches_ || !loses_nothing())) return {};
   std::uint64_t steps = program.main_stops_at > 0 ? program.main_stops_at : program.steps;
   if (program.breaks_after > 0) {
     steps = (program.steps - 1) / program.epoch_steps * program.breaks_after + 1;
   }
-  if (saved.step >= steps && (ends_early || trained == steps * program.units)) return {};
+  const protocol::Position saved = outcome.saved.value_or(protocol::Position{});
+  const std::uint64_t trained = core::lockstep::count_of(saved.trained);
+  if (saved.step >= steps && (ends_without_notice() || trained == steps * program.units)) return {};
   return cat("promise 10: a complete run saves step ", saved.step, " with ", trained, " positions");
+}
+
+// ---- exemptions ----
+
+// The run cannot foresee the end of such a script, so nobody trains the backlog.
+bool Promises::ends_without_notice() const {
+  const Program& program = setup_.program;
+  return program.breaks_after > 0 || (program.epoch_steps == 0 && !program.names_last_step);
+}
+
+bool Promises::excuses_lost_training(const Outcome& outcome) const {
+  // A fault may destroy the best replica, and the guard may undo its steps.
+  if (!loses_nothing()) return true;
+  // A worker that skips a step alone counts that step, although the others may never make it.
+  if (setup_.program.skips_alone) return true;
+  // The script may end before a straggler has merged its local steps. The run must then say so.
+  const auto& stats = outcome.stats.split;
+  return ends_without_notice() && stats && !stats->stalls.empty() &&
+         std::ranges::count(stats->differences, core::lockstep::kLostChange,
+                            &core::Difference::kind) > 0;
+}
+
+bool Promises::excuses_failure(core::StopCause cause, std::uint64_t saved_positions) const {
+  // The faults may hit every able worker, or HostChecker::may_end_early() holds.
+  if (may_fail_) return true;
+  // The script may have counted the whole batches of a lost worker, and ended without them.
+  if (ends_without_notice() && has_whole_batches_ && !loses_nothing()) return true;
+  switch (cause) {
+    case core::StopCause::Requested:
+      // An exception in the script fails the run, as it would without Paceline.
+      return has_failed_;
+    case core::StopCause::NoWorkerLeft:
+      // Nobody can train after the faults have taken every host with a worker.
+      return loses_all_workers(setup_.cluster);
+    case core::StopCause::PhaseLost:
+      // A script that starts again after a fault lacks the results of its earlier phases.
+      return has_faults();
+    case core::StopCause::ResultLost:
+      // Faults have taken all copies of the last model. To train those steps again, the run would
+      // have to repeat a main script that is over.
+      return saved_positions < killed_result_ ||
+             (!setup_.cluster.host_faults.empty() && saved_positions < most_trained_);
+    case core::StopCause::Other:
+      break;
+  }
+  return false;
 }
 
 }  // namespace paceline::sim::lockstep

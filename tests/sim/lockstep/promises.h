@@ -12,6 +12,9 @@ namespace paceline::sim::lockstep {
 
 // Checks the promises of checked_run.h that span a whole run, also across a resume. A method that
 // returns text returns the broken promise, or nothing.
+//
+// An exemption depends only on typed facts: the Setup, what the simulator has done to the run, and
+// the StopCause. It never depends on the text of a message. Its reason stands beside it.
 class Promises {
  public:
   explicit Promises(const Setup& setup);  // The setup outlives this object.
@@ -31,14 +34,22 @@ class Promises {
   void see_result_killed(std::uint64_t trained) { killed_result_ = trained; }
   std::uint64_t most_trained() const { return most_trained_; }
   void see_exception() { has_failed_ = true; }
-  std::string check_end(const Outcome& outcome) const;
+  std::string check_end(const Outcome& outcome, core::StopCause cause) const;
   bool has_faults() const;
   void forget_ids() { judge_.forget_ids(); }
 
  private:
+  std::string check_alerts(const Outcome& outcome) const;
+  std::string check_complete(const Outcome& outcome) const;
+  bool excuses_lost_training(const Outcome& outcome) const;
+  bool excuses_failure(core::StopCause cause, std::uint64_t saved_positions) const;
+
+  // The guard drops garbage, and may take a large spike for garbage.
   bool may_drop_pushes() const { return setup_.program.garbage || setup_.program.spike > 100; }
   bool must_be_exact() const;
   bool loses_nobody() const;
+  bool loses_nothing() const { return loses_nobody() && !may_drop_pushes(); }
+  bool ends_without_notice() const;
 
   const Setup& setup_;
   Judge judge_;

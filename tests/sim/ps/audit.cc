@@ -259,6 +259,7 @@ std::string Audit::check_garbage(const protocol::Decide& decide) {
 std::string Audit::see_compute(Pid pid, const core::Compute& compute, bool had_losses) {
   processes_[pid].progressed = world_.now();
   if (hosts_.is_forked()) return {};
+  // Shards may serve different versions after a loss, or if messages overtake each other.
   const bool may_be_torn = had_losses || !scenario_.hosts.empty() ||
                            scenario_.network.reordering.of > 0 || !scenario_.cuts.empty();
   return updates_.computes({processes_[pid].node.index}, compute, may_be_torn);
@@ -302,11 +303,13 @@ std::string Audit::check_progress(const core::ps::Coordinator& coordinator, Pid 
   Time calm = scenario_.calm_from == std::chrono::hours(24) ? Time{} : scenario_.calm_from;
   if (now < kCalm) return {};
   calm = std::max(calm, scenario_.hosts_calm_from());
+  // Hosts without a majority must wait, and half of a fork may lack the machines to train.
   if (hosts_.is_forked() || hosts_.has_lost_majority()) return {};
   for (const Cut& cut : scenario_.cuts) {
     if (cut.end < scenario_.limit) calm = std::max(calm, cut.end);
   }
   for (const TestProcess& process : processes_) {
+    // The policy may have to wait for a frozen process.
     if (process.is_alive && now <= process.paused_until) return {};
   }
   // A coordinator waits for workers for a while before it gives them up.
@@ -349,6 +352,7 @@ std::string Audit::check_end(const core::ps::Coordinator& coordinator,
                              const SimResult& result) const {
   for (const core::Alert& alert : coordinator.stats().alerts) {
     const bool is_true = scenario_.bad_worker && alert.worker == scenario_.bad_worker->worker;
+    // Once garbage has ruined the model, healthy workers compute outliers too.
     if (alert.kind == core::AlertKind::Outlier && !is_true && !is_ruined_) {
       return cat("promise 12: a false alarm: ", alert.text);
     }

@@ -36,7 +36,7 @@ struct TestProcess : Process {
 
 // The Audit watches a checked run. It feeds the checkers, checks that the run makes progress
 // (promise 5), and hashes all events. A method that returns text returns the broken promise, or
-// nothing.
+// nothing. The oracle follows only one history, so it stops checking when a run of two hosts forks.
 class Audit {
  public:
   // Servers without parameters get `model`, with the optimizer's state of `whole`. Both may be

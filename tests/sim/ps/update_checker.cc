@@ -588,7 +588,7 @@ std::string UpdateChecker::check_sum(const protocol::Update& update, std::vector
     for (const double value : sum) mean.push_back(static_cast<float>(value));
     return {};
   }
-  if (code_->linear->is_approximate()) return {};
+  if (code_->linear->is_approximate()) return {};  // Such a code does not promise the plain mean.
   double error = 0;
   for (std::size_t i = 0; i < sum.size(); ++i) {
     error = std::max(error, std::abs(sum[i] - static_cast<double>(mean[i])));

@@ -183,7 +183,8 @@ void Barrier::restart(const std::set<WorkerId>& workers) {
   if (run_.liveness.await_lost_machine()) return;
   const std::string loss = "all workers that trained were lost before the first checkpoint";
   if (!job_.script.phase.is_first())
-    return run_.progress.fail(loss + " of the script's current phase. Go on with --resume");
+    return run_.progress.fail(loss + " of the script's current phase. Go on with --resume",
+                              StopCause::PhaseLost);
   const protocol::Expelled message{.incarnation = 1, .why = loss + ", so the scripts start again"};
   run_.out.log(Level::Warning, message.why);
   for (const WorkerId worker : workers) scheduler_.expel(worker, FailureCause::Error, message);

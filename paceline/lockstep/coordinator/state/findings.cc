@@ -7,7 +7,6 @@ namespace {
 
 // The position shows these kinds. So they end if the run goes back to an exact replica.
 constexpr const char* kMerged = "local_steps";
-constexpr const char* kLostChange = "lost_change";
 constexpr const char* kIncomplete = "incomplete_step";
 
 }  // namespace

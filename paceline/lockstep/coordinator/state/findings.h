@@ -10,6 +10,9 @@
 
 namespace paceline::core::lockstep {
 
+// The Difference::kind of a run that has lost a worker's local steps.
+inline constexpr const char* kLostChange = "lost_change";
+
 // Keeps what the workers have found out about their script, and records the facts for the verdict.
 // Each worker reports the same findings, so the user would otherwise see each warning many times.
 // Some findings also limit the run: it must wait for stragglers, or must not merge.

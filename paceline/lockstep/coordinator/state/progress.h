@@ -38,9 +38,9 @@ class Progress {
   const protocol::PartRule& rule() const { return rule_; }
   protocol::Mode mode() const { return mode_; }  // The mode when all stragglers are back.
   Time started() const { return started_; }
-  Time advanced() const { return advanced_; }                             // End of the latest step.
-  double seconds() const { return to_seconds(advanced_ - started_); }     // of new_batches()
-  const std::optional<std::string>& failure() const { return failure_; }  // Why the run must end.
+  Time advanced() const { return advanced_; }                          // End of the latest step.
+  double seconds() const { return to_seconds(advanced_ - started_); }  // of new_batches()
+  const std::optional<Stop>& failure() const { return failure_; }      // Why the run must end.
 
   void begin(Time now);
   void begin_phase(std::uint64_t step, std::uint64_t units);
@@ -52,7 +52,9 @@ class Progress {
   void enter(Loop loop) { loop_ = loop; }
   void set_rule(protocol::PartRule rule) { metrics_.set_rule(rule_ = rule); }
   void set_mode(protocol::Mode mode) { metrics_.set_mode(mode_ = mode); }
-  void fail(std::string why) { failure_ = failure_.value_or(std::move(why)); }
+  void fail(std::string why, StopCause cause = StopCause::Other) {
+    if (!failure_) failure_ = failed_stop(std::move(why), cause);
+  }
 
  private:
   Metrics& metrics_;
@@ -70,7 +72,7 @@ class Progress {
   Time advanced_ = metrics_.stats().last_applied;
   std::optional<Time> inherited_at_;
   Loop loop_;
-  std::optional<std::string> failure_;
+  std::optional<Stop> failure_;
 };
 
 }  // namespace paceline::core::lockstep
