@@ -6,6 +6,7 @@ target_compile_options(paceline_sim PRIVATE -ffp-contract=off)
 target_compile_options(paceline_sim PRIVATE $<$<CXX_COMPILER_ID:GNU>:-Wno-maybe-uninitialized>)
 
 if(TARGET sim_test)
-  target_compile_definitions(sim_test PRIVATE PACELINE_SCENARIOS="${PROJECT_SOURCE_DIR}/tests/scenarios")
+  target_compile_definitions(sim_test PRIVATE PACELINE_SCENARIOS="${PROJECT_SOURCE_DIR}/tests/scenarios"
+    PACELINE_TRANSCRIPTS="${PROJECT_SOURCE_DIR}/tests/transcripts")
   set_tests_properties(sim PROPERTIES COST 100)  # The longest test starts first.
 endif()
