@@ -8,7 +8,6 @@ namespace {
 // These kinds of difference are derived from the replica's position. They are withdrawn if the run
 // goes back to an exact replica.
 constexpr const char* kMerged = "local_steps";
-constexpr const char* kLostChange = "lost_change";
 constexpr const char* kIncomplete = "incomplete_step";
 
 }  // namespace
