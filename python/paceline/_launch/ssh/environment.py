@@ -48,7 +48,7 @@ sys.path = [folder for folder in sys.path if folder]
 import importlib.util
 if sys.version_info < (3, 10):
     sys.exit(sys.executable + " is older than Python 3.10; leave out --remote-python, or name a newer one")
-missing = [name for name in ("torch", "numpy", "safetensors") if not importlib.util.find_spec(name)]
+missing = [name for name in ("torch", "numpy") if not importlib.util.find_spec(name)]
 if missing:
     sys.exit("%s lacks %s; install that there, or leave out --remote-python" % (sys.executable, " and ".join(missing)))
 print(sys.executable)'
