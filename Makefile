@@ -20,6 +20,7 @@ help:
 	@echo "make reproduce  test the claims of both theses on Fashion-MNIST, and with DATA=FOLDER also on CIFAR-10; EPOCHS=N trains longer"
 	@echo "make bench      time real jobs on one machine, under DDP and under Paceline, for README.md; needs root; ARGS=--help says more"
 	@echo "make wheel      build one file in dist/, which pip installs on other machines"
+	@echo "make dist       build and check the source package and the portable wheel of a release; needs micromamba; ARCH=aarch64 for ARM"
 	@echo "make docs       build the documentation site in build/docs"
 	@echo "make pictures   make the pictures of README.md again, from real runs"
 	@echo "make test       run unit tests, simulated faults, Python tests and at most 40 live tests: ten minutes after the demo"
@@ -61,6 +62,11 @@ wheel:
 	@tools/setup wheel
 	@JOBS=$(JOBS) tools/wheel
 
+ARCH = x86_64
+dist:
+	@tools/setup dist
+	@JOBS=$(JOBS) tools/dist $(ARCH)
+
 # This runs the C++ tests of the preset, and the Python tests without the mark `full`.
 PRESET = quick
 BESIDE_PIP_quick = -- $(call compile_early,paceline_native)
@@ -96,4 +102,4 @@ fuzz:
 	@tools/setup clang
 	@tools/fuzz $(SECONDS)
 
-.PHONY: help demo reproduce bench pictures docs build wheel test test-full lint format tidy fuzz
+.PHONY: help demo reproduce bench pictures docs build wheel dist test test-full lint format tidy fuzz

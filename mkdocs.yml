@@ -100,5 +100,6 @@ nav:
       - ARCHITECTURE.md
       - Decisions: adr/index.md
       - how-to/repeat-a-seed.md
+      - how-to/release.md
       - explanation/reports.md
       - reference/wire-format.md

@@ -6,7 +6,7 @@
 
 This machine starts a run with the programs of `make build`. The benchmark builds the portable wheel for aarch64, and installs it beside
 PyTorch. That host joins under QEMU, and loads glibc 2.28. Exits 1 if a host has trained nothing, or if a result is wrong.
-It needs an x86-64 machine with Linux 6.7 or newer, micromamba, Debian's qemu-user-static, and `tools/setup wheel`.
+It needs an x86-64 machine with Linux 6.7 or newer, micromamba, Debian's qemu-user-static, and `tools/setup dist`.
 """
 
 import argparse
@@ -69,8 +69,8 @@ def install():
     pip = [sys.executable, "-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--upgrade", "--only-binary", ":all:"]
     pip += [f"--platform=manylinux_2_{minor}_aarch64" for minor in range(17, 29)]
     pip += ["--target", _PYTHON / f"lib/python{version}/site-packages"]
-    live.call(live.ROOT / "tools/portable-wheel", "aarch64", _FOLDER)
-    (wheel,) = _FOLDER.glob("*_aarch64.whl")
+    live.call(live.ROOT / "tools/dist", "aarch64")
+    (wheel,) = live.ROOT.glob("dist/aarch64/*.whl")
     if not _PYTHON.exists():
         channel = ["--override-channels", "--channel", "conda-forge", "--platform", "linux-aarch64"]
         live.call("micromamba", "create", "--quiet", "--yes", *channel, "--prefix", _PYTHON, f"python={version}", "libstdcxx")

@@ -10,7 +10,7 @@ if(CCACHE)
   endif()
 endif()
 
-# A portable wheel takes its libraries from this folder (tools/wheel-libraries), and brings its own
+# A portable wheel takes its libraries from this folder (tools/dist), and brings its own
 # C++ runtime.
 set(wheel_libraries $ENV{PACELINE_WHEEL_LIBRARIES})
 if(wheel_libraries)

@@ -3,6 +3,7 @@
 import os
 import pathlib
 import platform
+import runpy
 import subprocess
 import sys
 
@@ -12,17 +13,7 @@ import torch
 pytestmark = pytest.mark.full
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
-SCRIPT = """
-import paceline, torch
-data = torch.utils.data.TensorDataset(torch.randn(640, 4), torch.randn(640, 1))
-model = torch.nn.Linear(4, 1)
-optimizer = torch.optim.SGD(model.parameters(), lr=0.01)
-model, optimizer, loader = paceline.prepare(model, optimizer, torch.utils.data.DataLoader(data, batch_size=8))
-for inputs, outputs in loader:
-    optimizer.zero_grad()
-    torch.nn.functional.mse_loss(model(inputs), outputs).backward()
-    optimizer.step()
-"""
+check_training = runpy.run_path(str(ROOT / "tools/check_wheel.py"))["check_training"]
 LABORATORY = """
 from paceline import codes, sim
 print(list(sim.compare(sim.cluster(3), ["bsp", "asp"], steps=5)), len(codes.codes()) > 5)
@@ -73,7 +64,5 @@ def test_scripts_and_the_laboratory_work_with_the_wheel_alone(tmp_path):
         for protection in ["file type is DYN", "GNU_RELRO", "BIND_NOW", "__stack_chk_fail", "_chk@"]:
             assert protection in elf, binary
     (packages / "torch.pth").write_text(str(pathlib.Path(torch.__file__).parents[1]))
-    (tmp_path / "train.py").write_text(SCRIPT)
-    said = run(paceline, "run", "-np", 2, "--local-steps", 1, "train.py", cwd=tmp_path, env=bare)
-    assert "2 workers trained 80 steps" in said
+    check_training(tmp_path / "venv", tmp_path)
     assert list(tmp_path.glob("runs/latest/checkpoints/final.safetensors"))

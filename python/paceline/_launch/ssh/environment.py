@@ -149,7 +149,7 @@ class Environment:
         processor, glibc, driver, path, *names = host.run(_PROBE, root).split("\0")
         present = {f"{root}/{name}" for name in names}
         fitting = [files for name, files in self._wheels.items() if _fits(name, processor, glibc)]
-        way_out = f"type `tools/portable-wheel {processor}` in Paceline's sources, and name that wheel with --remote-wheel"
+        way_out = f"type `make dist ARCH={processor}` in Paceline's sources, and name that wheel with --remote-wheel"
         if not fitting and processor != platform.machine():
             raise HostError(f"its processor is {processor}, and this Paceline is for {platform.machine()}; {way_out}")
         entries = [self._place(host, "paceline", fitting[0] if fitting else self._paceline, present)]
