@@ -1,4 +1,8 @@
-"""The adapters for a script that has its own loop."""
+"""The adapters for a script that has its own loop. `prepare` creates one of them.
+
+`LoaderLoop` replaces the loader's `__iter__`, so `for batch in loader` runs `LoaderLoop._batches`. That generator asks the session for each
+window, and yields the window's batches. Read on in `_step/session.py`, at `Session.next_window`.
+"""
 
 from __future__ import annotations
 
@@ -30,8 +34,12 @@ _UNTRAINED = "the script has read its training loader without training, and a wo
 _NO_GRAD = "To evaluate or count on that loader, put `with torch.no_grad():` around the whole loop"
 
 
-class _Reading:
-    """Notices a loop that never trains. Nothing tells it from a training loop before its first batch, so the script must say it."""
+class _UntrainedLoopWatch:
+    """Notices a loop over the training loader that never trains, such as one that computes the mean of the data.
+
+    Such a loop needs all samples, but a worker gets only its share. Before the first batch it looks like a training loop, so the script
+    must mark it with `torch.no_grad()`.
+    """
 
     def __init__(self, session: Session) -> None:
         self._session = session
@@ -44,7 +52,7 @@ class _Reading:
         self._whole_batches += step.window.counts and one.weight == 1
 
     def end(self, is_early: bool) -> None:
-        """Refuses the script if that loses no training. A look at a few batches only gets a finding."""
+        """Raises an error if nothing is trained yet. Later, or if the loop has read only a few batches, it reports a difference."""
         session = self._session
         has_seen_all = self._whole_batches == self._batches and (is_early or self._batches == session.setup.epoch_batches)
         if self._has_trained or session.has_trained or has_seen_all or session.cursor.is_behind or not session.components.optimizers:
@@ -93,6 +101,97 @@ class LoaderLoop:
         undo = _patches.LOADER.override(loader, "__iter__", lambda _: parts() if torch.is_grad_enabled() else whole(loader))
         session.cleanup.callback(undo)
 
+    def _batches(self) -> Generator[Any, None, None]:
+        session = self._session
+        loop = self._loop = object()
+        watch = _UntrainedLoopWatch(session)
+        try:
+            for window in self._windows():
+                for iteration in window.iterations:
+                    batch = session.read(iteration)
+                    step = self._begin_iteration(iteration)
+                    yield batch
+                    if self._loop is not loop:
+                        return
+                    watch.add(step, iteration)
+                    self._end_iteration(step)
+            watch.end(is_early=False)
+        except GeneratorExit:
+            # An exception in the loop's body comes here too. So a window that is half trained stays open.
+            is_whole = session.step is not None and (session.step.has_updated or not session.has_trained)
+            if self._loop is loop and is_whole and not self._is_peeking():
+                try:
+                    watch.end(is_early=True)
+                    session.leave_epoch()
+                except BaseException as error:  # Python would ignore it here.
+                    self._error = error
+            raise
+
+    def _windows(self) -> Iterator[Window]:
+        session, window = self._session, self._begin()
+        self._count.begin_epoch()
+        if session.setup.prefetcher:  # timm's loop divides by zero after two repeated steps.
+            text = "the run waits for late workers, so that the prefetcher gives no more than len(loader) batches"
+            session.backend.report(Effect.WAITS, "prefetcher", text)
+        while window:
+            if not session.cursor.follows_windows:
+                window = self._align(window)
+            yield window
+            self._has_one_backward = session.gradients.backward_passes == len(window.iterations)
+            if window.counts and not self._is_advised and session.progress.period:
+                self._advise()
+            window = session.next_window()
+
+    def _begin(self, epoch: int | None = None) -> Window | None:
+        """Begins an epoch, and returns its first window. If the script has only looked at that window, it comes again."""
+        session = self._session
+        if error := self._error:
+            self._error = None
+            raise error
+        epoch, self._next_epoch = self._next_epoch if epoch is None else epoch, None
+        if not self._is_peeking() or epoch not in (None, session.cursor.epoch):
+            if not session.cursor.awaited or epoch != session.cursor.epoch:
+                session.begin_epoch(epoch)
+            self._first_window = session.next_window(or_dummy=True)
+        elif session.step:
+            session.step.keep_changes()
+        return self._first_window
+
+    def _is_peeking(self) -> bool:
+        """The script has an epoch's first window and has not trained on it, as after `next(iter(loader))`."""
+        return self._first_window is not None and self._first_window is self._session.window and not self._session.has_trained
+
+    def _align(self, window: Window) -> Window:
+        """Returns the window, or first a dummy window if the script's own count of batches is off. `BatchCount` explains why."""
+        session = self._session
+        if dummies := self._count.dummies_before(window, session.progress, self._stream_length or session.setup.epoch_batches):
+            return session.dummy_window(min(dummies, self._accumulation))
+        if session.step and self._count.steps_too_often(window):
+            if session.setup.can_cut and session.setup.division.keeps_iterations and self._has_one_backward and self._accumulation > 1:
+                return session.step.hold_until_last_iteration()
+            text = "after a repeated step, the loop's own count has made it step too often. Use paceline.should_step()"
+            session.backend.report(Effect.DIFFERENCE, "batch_count", text)
+        return window
+
+    def _advise(self) -> None:
+        session, setup, division = self._session, self._session.setup, self._session.setup.division
+        accumulation = division.accumulation * session.progress.period
+        least = max(division.least, session.cursor.rule.multiple)
+        is_too_small = 0 < division.batch_size < max(2, setup.settings.size) * least
+        is_slow = session.cursor.pads_windows or (division.keeps_iterations and is_too_small)
+        if accumulation > 1 and is_slow and advice.caller == "script" and not (setup.is_indivisible or setup.settings.policy):
+            self._is_advised = True
+            text = f"the workers would be faster if they shared the {accumulation} batches of a step. That needs `if "
+            text += "paceline.should_step():`, and "
+            text += f"paceline.prepare(..., gradient_accumulation_steps={accumulation}, depends_on_iteration_count=False)"
+            session.backend.report(Effect.NOTE, "should_step", text)
+
+    def _begin_iteration(self, one: Iteration) -> Step:
+        return self._session.begin_iteration(one)
+
+    def _end_iteration(self, step: Step) -> None:
+        self._count.add(step.has_stepped)
+
     def enter(self, epoch: int) -> int:
         """Returns the first epoch from `epoch` on that the run has not left. The next loop trains it."""
         session = self._session
@@ -103,36 +202,17 @@ class LoaderLoop:
             session.setup.order.expect_set_epoch(epoch)
             self._begin(epoch)
         while session.cursor.is_behind and not session.cursor.is_done:
-            self._look_at(session.cursor.run_epoch)
+            self._peek_at(session.cursor.run_epoch)
         self._next_epoch = max(epoch, session.progress.epoch if session.cursor.is_behind else session.cursor.epoch)
         self._skipped += self._next_epoch - epoch
         return self._next_epoch
 
-    def _look_at(self, epoch: int) -> None:
+    def _peek_at(self, epoch: int) -> None:
         if self._session.setup.stream:  # The script has not called `set_epoch` yet.
             self._session.begin_epoch(epoch)
             self._session.await_window()
         else:
             self._begin(epoch)
-
-    def _begin(self, epoch: int | None = None) -> Window | None:
-        """Begins an epoch, and returns its first window. If the script has only looked at that window, it comes again."""
-        session = self._session
-        if error := self._error:
-            self._error = None
-            raise error
-        epoch, self._next_epoch = self._next_epoch if epoch is None else epoch, None
-        if not self._is_looking() or epoch not in (None, session.cursor.epoch):
-            if not session.cursor.awaited or epoch != session.cursor.epoch:
-                session.begin_epoch(epoch)
-            self._first_window = session.next_window(or_dummy=True)
-        elif session.step:
-            session.step.keep_changes()
-        return self._first_window
-
-    def _is_looking(self) -> bool:
-        """The script has an epoch's first window and has not trained on it, as after `next(iter(loader))`."""
-        return self._first_window is not None and self._first_window is self._session.window and not self._session.has_trained
 
     def _accelerated_batches(self, loader: Any) -> Iterator[Any]:
         """Does what Accelerate's loader does: it moves batches to the device, and ends the accumulation with the epoch."""
@@ -155,77 +235,6 @@ class LoaderLoop:
             loader.iteration += session.setup.stream is not None
         finally:
             loader.end()
-
-    def _batches(self) -> Generator[Any, None, None]:
-        session = self._session
-        loop = self._loop = object()
-        reading = _Reading(session)
-        try:
-            for window in self._windows():
-                for iteration in window.iterations:
-                    batch = session.read(iteration)
-                    step = self._begin_iteration(iteration)
-                    yield batch
-                    if self._loop is not loop:
-                        return
-                    reading.add(step, iteration)
-                    self._end_iteration(step)
-            reading.end(is_early=False)
-        except GeneratorExit:
-            # An exception in the loop's body comes here too. So a window that is half trained stays open.
-            is_whole = session.step is not None and (session.step.has_updated or not session.has_trained)
-            if self._loop is loop and is_whole and not self._is_looking():
-                try:
-                    reading.end(is_early=True)
-                    session.leave_epoch()
-                except BaseException as error:  # Python would ignore it here.
-                    self._error = error
-            raise
-
-    def _begin_iteration(self, one: Iteration) -> Step:
-        return self._session.begin_iteration(one)
-
-    def _end_iteration(self, step: Step) -> None:
-        self._count.add(step.has_stepped)
-
-    def _windows(self) -> Iterator[Window]:
-        session, window = self._session, self._begin()
-        self._count.begin_epoch()
-        if session.setup.prefetcher:  # timm's loop divides by zero after two repeated steps.
-            text = "the run waits for late workers, so that the prefetcher gives no more than len(loader) batches"
-            session.backend.report(Effect.WAITS, "prefetcher", text)
-        while window:
-            if not session.cursor.follows_windows:
-                window = self._align(window)
-            yield window
-            self._has_one_backward = session.gradients.backward_passes == len(window.iterations)
-            if window.counts and not self._is_advised and session.progress.period:
-                self._advise()
-            window = session.next_window()
-
-    def _align(self, window: Window) -> Window:
-        """Returns the window, or dummies that bring the script's own count of its batches to the start of that window."""
-        session = self._session
-        if dummies := self._count.dummies_before(window, session.progress, self._stream_length or session.setup.epoch_batches):
-            return session.dummy_window(min(dummies, self._accumulation))
-        if session.step and self._count.steps_too_often(window):
-            if session.setup.can_cut and session.setup.division.keeps_iterations and self._has_one_backward and self._accumulation > 1:
-                return session.step.hold_until_last_iteration()
-            text = "after a repeated step, the loop's own count has made it step too often. Use paceline.should_step()"
-            session.backend.report(Effect.DIFFERENCE, "batch_count", text)
-        return window
-
-    def _advise(self) -> None:
-        session, setup, division = self._session, self._session.setup, self._session.setup.division
-        accumulation = division.accumulation * session.progress.period
-        least = max(division.least, session.cursor.rule.multiple)
-        is_too_small = 0 < division.batch_size < max(2, setup.settings.size) * least
-        is_slow = session.cursor.pads_windows or (division.keeps_iterations and is_too_small)
-        if accumulation > 1 and is_slow and advice.caller == "script" and not (setup.is_indivisible or setup.settings.policy):
-            self._is_advised = True
-            text = f"the workers would be faster if they shared the {accumulation} batches of a step. That needs `if "
-            text += f"paceline.should_step():`, and paceline.prepare(..., gradient_accumulation_steps={accumulation}, depends_on_iteration_count=False)"
-            session.backend.report(Effect.NOTE, "should_step", text)
 
 
 class OwnDataLoop:
@@ -263,6 +272,18 @@ class OwnDataLoop:
             self._draws += 1
             seed_all(mix_seed(seed, self._draws))
 
+    def _on_update(self, optimizer: Optimizer, is_after: bool) -> bool:
+        session = self._session
+        if not session.has_joined:
+            self._begin()
+            self._is_stale = session.cursor.restores > 0
+        if is_after and optimizer is session.components.optimizers[-1]:
+            if not self._is_stale:
+                self._next_window()
+                session.recorder.follow_step(True)
+            self._is_stale = False
+        return not self._is_stale
+
     def _begin(self) -> None:
         session = self._session
         if session.settings.rank == 0 and not session.setup.division.batch_size:
@@ -280,15 +301,3 @@ class OwnDataLoop:
         window = session.next_window() or session.dummy_window()
         self._draws = 0
         session.begin_iteration(window.iterations[0]).defer_exchange(session.setup.division.accumulation - 1)
-
-    def _on_update(self, optimizer: Optimizer, is_after: bool) -> bool:
-        session = self._session
-        if not session.has_joined:
-            self._begin()
-            self._is_stale = session.cursor.restores > 0
-        if is_after and optimizer is session.components.optimizers[-1]:
-            if not self._is_stale:
-                self._next_window()
-                session.recorder.follow_step(True)
-            self._is_stale = False
-        return not self._is_stale

@@ -15,6 +15,8 @@ An adapter that owns its loop does this:
             optimizer.step()
             scheduler.step()
             optimizer.zero_grad()
+
+`next_window` gets each window from `cursor.py`, and creates a `Step` for it. Read on in `cursor.py`, at `Cursor.next_window`.
 """
 
 from __future__ import annotations
@@ -31,7 +33,7 @@ from torch.optim import Optimizer
 from torch.utils.data import DataLoader
 
 from paceline._base import environment, process, saving, watchdog
-from paceline._base.backend import ENDLESS, Backend, Decided, Effect, Enrollment, Phase
+from paceline._base.backend import ENDLESS, Backend, DecisionsArrived, Effect, Enrollment, Phase
 from paceline._base.clock import clock
 from paceline._base.environment import Settings
 from paceline._data.division import Iteration
@@ -86,7 +88,7 @@ class Session:
         self.components = Components()
         self.phase: OpenPhase | None = None  # None until the training has joined the run.
         self._gate.on_update = None
-        self._paused: Step | None = None  # Step that is between two windows, or has given way to a dummy.
+        self._paused: Step | None = None  # Step that waits between two of its windows, or until a dummy window has ended.
         self.has_committed = True  # Whether the last window has moved the replica.
         self._left: Step | None = None  # Step in which the script has left its loop, perhaps by an exception.
 
@@ -114,7 +116,7 @@ class Session:
         self._reset()
 
     def add(self, *objects: object) -> None:
-        """Adds models, optimizers, schedulers and gradient scalers. Of several optimizers, add the one last that steps last.
+        """Adds models, optimizers, schedulers and gradient scalers. Add several optimizers in the order of their steps.
 
         Raises
         ------
@@ -151,7 +153,11 @@ class Session:
         self.setup = self.setup.with_own_data(batch_size)
 
     def watch_updates(self, on_update: Callable[[Optimizer, bool], bool]) -> None:
-        """Serves an adapter that cannot see the loop. `on_update` gets False before a step, which it may forbid, and True after it."""
+        """Reports each `optimizer.step()` to an adapter that cannot see the loop.
+
+        The session calls `on_update(optimizer, False)` before the update, and skips the update if the result is False. It calls
+        `on_update(optimizer, True)` afterwards.
+        """
         self._gate.on_update = on_update
 
     def start_at(self, step: int, epoch: int | None = None, index: int | None = None, calls: int = 0) -> None:
@@ -170,6 +176,311 @@ class Session:
         if skips := self.settings.is_remote and not self.settings.policy and not self.has_joined:
             self.configure(lacks_checkpoint=True)
         return skips
+
+    def _check_not_joined(self) -> None:
+        if self.has_joined:
+            raise InvalidArgument("the training has begun already", "set up its models, optimizers and data before the first batch")
+
+    # ---- one step, in the order of the calls ----
+
+    def begin_epoch(self, epoch: int | None = None) -> None:
+        """The script begins a loop over its data: by default the next one. The schedulers make up for epochs that it leaves out."""
+        self.leave_epoch()
+        self.cursor.begin_epoch(self.cursor.epoch + 1 if epoch is None else epoch)
+        saving.show(self.moment.epoch, -1)
+
+    @clock.overhead
+    def next_window(self, or_dummy: bool = False) -> Window | None:
+        """Ends the open window, and waits for the next one. Returns None at the end of the epoch.
+
+        With `or_dummy`, an epoch without a window for this worker gets one dummy window, because scripts expect a batch.
+        """
+        self._join()
+        if last := self.step:
+            findings.check_skipped_push(self.setup, self.backend, last)
+        self.end_window()
+        if step := self._paused:
+            self._paused = None
+            return self._open(step)
+        try:
+            self._follow_new_parameters()
+            window = self.cursor.next_window()
+        except process.Preempted:  # The loop gets one more window, in which it can see its handler's flag and save.
+            return self.dummy_window()
+        if window:
+            step = self._join().new_step(window)
+            self._open(step)
+            return self._probe_schedulers(step) or window
+        return self._end_loop(last, or_dummy)
+
+    def _join(self) -> OpenPhase:
+        """Returns the open phase. The first call of a training connects to the run, and hooks into the model."""
+        if self.phase:
+            return self.phase
+        clock.begin_training(self.settings.agent)
+        if not self.setup.has_all_components:
+            self.components.complete()
+        self.configure(search=json.dumps(self.search, default=str))
+        self.setup = self._membership.describe(self.setup, self.components, self.progress.epoch)
+        self._gate.guard_optimizers()
+        replica = self._make_replica()
+        backend = self._membership.join(self.setup, replica)
+        for scaler in replica.scalers:
+            self._gate.guard_scaler(scaler)
+        earlier = self.counters if self.setup.phase.training else None
+        self.counters = CounterWatch(self.setup, backend, replica, self.cursor, earlier)
+        self.phase = OpenPhase(self.setup, backend, replica, self.cursor, self.counters)
+        return self.phase
+
+    def _make_replica(self) -> Replica:
+        components = self.components
+        model = FlatModel(components.models, components.optimizers)
+        setup = self.setup = self.setup.with_model(model, components.optimizers)
+        self.progress.lacks_checkpoint = setup.lacks_checkpoint
+        self.progress.run_start -= setup.phase.first_step
+        return Replica(
+            model,
+            components.optimizers,
+            [self._gate.guard_scheduler(scheduler) for scheduler in components.schedulers],
+            components.scalers,
+            setup.order,
+            self.progress,
+            setup.after_refresh,
+            components.averages,
+            list(components.wrappers.values()),
+        )
+
+    def _follow_new_parameters(self) -> None:
+        """Begins a new phase if further parameters train, for example after the script has unfrozen a layer.
+
+        The training goes on. The workers still exchange all earlier parameters, also those that are frozen now.
+        """
+        replica, components, progress, old = self.replica, self.components, self.progress, self.replica.model
+        if not old.has_grown():
+            return
+        self.cursor.flush()
+        self._join().close()
+        for parameter in () if self.has_committed else old.added:  # The rollback of the last step did not cover them.
+            parameter.grad = None
+        components.add_newer()
+        self._gate.guard_optimizers()
+        replica.schedules += map(self._gate.guard_scheduler, components.schedulers[len(replica.schedules) :])
+        replica.set_model(FlatModel(components.models, components.optimizers, trained={*old.parameters, *old.added}))
+        replica.mark_trained()
+        growth, step = self.setup.phase.growth + len(old.added), progress.step - progress.run_start
+        phase = self.setup.phase._replace(growth=growth, step=step, epoch=progress.epoch)
+        self.setup = dataclasses.replace(self.setup, phase=phase).with_model(replica.model, components.optimizers)
+        self.phase = OpenPhase(self.setup, self._membership.enroll(self.setup, replica), replica, self.cursor, self.counters)
+
+    def _open(self, step: Step) -> Window:
+        self.step = step
+        self.cursor.enter_loop()
+        step.begin_window()
+        for watcher in self._watchers:
+            watcher.begin_window(step)
+        saving.show(*self.moment)
+        return step.window
+
+    @clock.overhead
+    def read(self, one: Iteration) -> Any:
+        """Returns the batch of an iteration of the open window, as the loader collates it. Read the iterations in their order."""
+        assert self.setup.reader
+        if self.step:
+            for watcher in self._watchers:
+                watcher.begin_read(self.step, one)
+        if self.window and self.window.is_audit_reading and not self.window.is_calibration:
+            return watchdog.load(self._join().auditor.read, one)
+        return watchdog.load(self.setup.reader.read, one.indices, (later.indices for later in self._iterations_after(one)))
+
+    def _iterations_after(self, one: Iteration) -> Iterator[Iteration]:
+        """Returns the iterations that will probably follow an iteration of the open window, to the end of the epoch."""
+        window = self._paused.window if self._paused and (one.updates or one.weight) else self.window
+        assert window
+        return self.cursor.iterations_after(window, one)
+
+    @clock.overhead
+    def begin_iteration(self, one: Iteration) -> Step:
+        """The script runs its loop's body on this iteration of the open window now. It ends with the next one, or with the window."""
+        assert self.step
+        for watcher in self._watchers:
+            watcher.end_iteration(self.step)
+        self.recorder.begin_iteration(self.step, one)
+        self.step.begin_iteration(one)
+        for watcher in self._watchers:
+            watcher.begin_iteration(self.step, one)
+        return self.step
+
+    def weigh(self, weight: float | torch.Tensor) -> None:
+        """The accumulated gradient is a mean over `weight` tokens. Call it between `begin_iteration` and the backward pass."""
+        if self.step:
+            self.step.weigh(weight)
+
+    @clock.overhead
+    def should_step(self) -> bool:
+        """Says whether this iteration ends a window, and its update counts. After a window it answers for that window."""
+        if self.has_joined:
+            self.follow_windows()
+            self.counters.on_should_step()
+        return self.step.should_step() if self.step and (self.setup.order or self.has_trained) else self.has_committed
+
+    def follow_windows(self) -> None:
+        """Notes that the script has asked whether its window ends. Such a loop needs no dummy iterations to keep a counter right.
+
+        A question in the window's last iteration proves nothing, because the script may have found that iteration by its own counter.
+        """
+        if self.step and not self.step.ends_window:
+            if self.cursor.pads_windows:
+                self.step.drop_padding()
+            self.cursor.follows_windows = True
+
+    @clock.overhead
+    def end_window(self) -> None:
+        """The script has completed the open window, if there is one. `next_window` calls this too."""
+        if step := self.step:
+            self.step = None
+            for watcher in self._watchers:
+                watcher.end_iteration(step)
+                watcher.end_window(step)
+            step.end_window(self.recorder.end_window)
+            for watcher in self._watchers:
+                watcher.after_window(step)
+            self.has_committed = step.may_commit
+            if step.window.is_partial:
+                self._pause(step, self.cursor.partition(step.window, step.window.partition + 1))
+            elif step.needs_whole_repeat:
+                self._paused = self._join().new_step(self.cursor.whole_repeat(step.window))
+
+    # ---- waits and dummy windows ----
+
+    @clock.overhead
+    def await_window(self) -> bool:
+        """Waits until `next_window` would return at once, and says whether the run has a step for this worker.
+
+        It does not read from a stream, so the script can still call `set_epoch`.
+        """
+        self._join()
+        if self._paused:
+            return True
+        self._follow_new_parameters()
+        return self.cursor.await_window()
+
+    def dummy_window(self, iterations: int = 0) -> Window:
+        """Begins a window that changes neither the model, nor an optimizer, nor a scheduler. By default it is as long as a real one.
+
+        If the script has not begun to train the open window, `next_window` returns that one again.
+        """
+        self._join()
+        if self.step and (self.step.window.assignment or self.step.window.is_dry_run) and not self.step.has_trained:
+            self._pause(self.step, self.step.window)
+        self.end_window()
+        return self._open(self._join().new_step(self.cursor.dummy_window(iterations)))
+
+    def _probe_schedulers(self, step: Step) -> Window | None:
+        """Returns a dummy window to run before the step, if a scheduler may lag behind the run.
+
+        On the parameter server, a worker that joins or resumes gets no scheduler's state. The dummy window shows whether the script calls
+        its scheduler in each step. The scheduler can then catch up before the first real update.
+        """
+        setup, schedules = self.setup, self.replica.schedules
+        if not (self.settings.policy and setup.checked_batch and any(schedule.may_lag for schedule in schedules)):
+            return None
+        if not setup.order:
+            text = "a worker that has joined or resumed has made its first step with the scheduler's first rate"
+            self.backend.report(Effect.DIFFERENCE, "first_rate", text)
+            return None
+        for schedule in schedules:
+            schedule.begin_probe()
+        self._pause(step, step.window)
+        return self._open(self._join().new_step(dataclasses.replace(self.cursor.dummy_window(), is_probe=True)))
+
+    def _pause(self, step: Step, following: Window) -> None:
+        for watcher in self._watchers:
+            watcher.end_iteration(step)
+            watcher.pause_window(step)
+        step.pause(following)
+        self._paused, self.step = step, None
+
+    # ---- the end of an epoch and of the script ----
+
+    def _end_loop(self, last: Step | None, or_dummy: bool) -> Window | None:
+        if last and last.is_aborted and last.window.step == self.progress.step and not (self.cursor.is_behind or self.cursor.is_done):
+            report_disagreement(self.backend, "only some workers have left their loop, and that has ended the epoch for all")
+        if or_dummy and not self.cursor.has_had_window:
+            return self.dummy_window()
+        self.cursor.end_loop()
+        for watcher in self._watchers:
+            watcher.end_loop()
+        self.recorder.flush()
+        saving.show(*self.moment)
+        return None
+
+    @clock.overhead
+    def leave_epoch(self) -> None:
+        """The script has left its loop before the end of the epoch. Afterwards the model has the steps of all workers."""
+        for watcher in self._watchers:
+            watcher.leave_loop()
+        if self._paused:
+            self.next_window()
+        step = self.step
+        self._left = step
+        is_untrained = not self.has_trained
+        if step and is_untrained and step.window.is_dry_run:  # The dry run has measured nothing, so the next loop repeats it.
+            self._pause(step, step.window)
+        if step and is_untrained and (step.window.counts or step.window.is_partial) and self.backend.replicates:
+            self._pause(step, step.window)
+        self.end_window()
+        self._paused = None  # `Backend.flush` withdraws the step.
+        if step:
+            for watcher in self._watchers:
+                watcher.break_loop(step)
+        self.cursor.leave_epoch()
+
+    def finish(self, error: BaseException | None = None) -> None:
+        """Leaves the run. The process calls this at exit, with the exception of a script that has failed."""
+        if not self.has_joined:
+            return self._membership.leave(has_failed=error is not None)
+        saving.show(saving.AFTER_LOOP, saving.AFTER_LOOP)
+        for watcher in self._watchers:
+            watcher.close()
+        self.recorder.finish()
+        step, left = self.step, self.step if self.cursor.is_in_epoch else None
+        self.cursor.stop()
+        if error is None:
+            findings.warn_if_never_updated(self.setup, self.replica)
+            if step and step.has_updated:  # The script calls next() on its loader by itself.
+                self.end_window()
+            for watcher in self._watchers:
+                watcher.end_training(left)
+        self.step = None
+        if error and findings.restarts_after(self.setup, step or self._left, error):
+            return self.backend.abandon()
+        self._membership.leave(has_failed=error is not None)
+
+    # ---- what a framework shares with other workers ----
+
+    def share_framework(self, framework: Framework) -> None:
+        """Makes a framework's events and counters a part of the replica."""
+        self.replica.framework = framework
+
+    def share_search(self, **values: Any) -> None:
+        """Tells the workers that join the next training how a search for hyperparameters stands."""
+        self.search |= values
+
+    @contextlib.contextmanager
+    def expecting(self, has_decisions: Callable[[], bool]) -> Iterator[None]:
+        """Ends a wait in the block as soon as `has_decisions` finds the main worker's decisions."""
+        replica = self.replica
+        replica.has_decisions = has_decisions
+        try:
+            with contextlib.suppress(DecisionsArrived):
+                yield
+        finally:
+            replica.has_decisions = lambda: False
+
+    def share_decisions(self, record: Record) -> None:
+        """Makes a framework's decisions a part of every replica."""
+        self.replica.decisions = record
+        self.backend.share_decisions()
 
     # ---- where the run is ----
 
@@ -213,303 +524,9 @@ class Session:
     def losses(self) -> LossWeigher:
         return self._join().losses
 
-    # ---- the loop ----
-
-    def begin_epoch(self, epoch: int | None = None) -> None:
-        """The script begins a loop over its data: by default the next one. The schedulers make up for epochs that it leaves out."""
-        self.leave_epoch()
-        self.cursor.begin_epoch(self.cursor.epoch + 1 if epoch is None else epoch)
-        saving.show(self.moment.epoch, -1)
-
-    @clock.overhead
-    def await_window(self) -> bool:
-        """Waits until `next_window` would return at once, and says whether the run has a step for this worker.
-
-        It does not read from a stream, so the script can still call `set_epoch`.
-        """
-        self._join()
-        if self._paused:
-            return True
-        self._follow_growth()
-        return self.cursor.await_window()
-
-    @clock.overhead
-    def next_window(self, or_dummy: bool = False) -> Window | None:
-        """Ends the open window, and waits for the next one. Returns None at the end of the epoch.
-
-        With `or_dummy`, an epoch without a window for this worker gets one dummy window, because scripts expect a batch.
-        """
-        self._join()
-        if last := self.step:
-            findings.check_skipped_push(self.setup, self.backend, last)
-        self.end_window()
-        if step := self._paused:
-            self._paused = None
-            return self._open(step)
-        try:
-            self._follow_growth()
-            window = self.cursor.next_window()
-        except process.Preempted:  # The loop gets one more window, in which it can see its handler's flag and save.
-            return self.dummy_window()
-        if window:
-            step = self._join().new_step(window)
-            self._open(step)
-            return self._probe_schedulers(step) or window
-        return self._end_loop(last, or_dummy)
-
-    def dummy_window(self, iterations: int = 0) -> Window:
-        """Begins a window that changes neither the model, nor an optimizer, nor a scheduler. By default it is as long as a real one.
-
-        If the script has not begun to train the open window, `next_window` returns that one again.
-        """
-        self._join()
-        if self.step and (self.step.window.assignment or self.step.window.is_dry_run) and not self.step.has_trained:
-            self._pause(self.step, self.step.window)
-        self.end_window()
-        return self._open(self._join().new_step(self.cursor.dummy_window(iterations)))
-
-    @clock.overhead
-    def read(self, one: Iteration) -> Any:
-        """Returns the batch of an iteration of the open window, as the loader collates it. Read the iterations in their order."""
-        assert self.setup.reader
-        if self.step:
-            for watcher in self._watchers:
-                watcher.begin_read(self.step, one)
-        if self.window and self.window.is_reading and not self.window.is_calibration:
-            return watchdog.load(self._join().auditor.read, one)
-        return watchdog.load(self.setup.reader.read, one.indices, (later.indices for later in self._iterations_after(one)))
-
-    @clock.overhead
-    def begin_iteration(self, one: Iteration) -> Step:
-        """The script runs its loop's body on this iteration of the open window now. It ends with the next one, or with the window."""
-        assert self.step
-        for watcher in self._watchers:
-            watcher.end_iteration(self.step)
-        self.recorder.begin_iteration(self.step, one)
-        self.step.begin_iteration(one)
-        for watcher in self._watchers:
-            watcher.begin_iteration(self.step, one)
-        return self.step
-
-    def weigh(self, weight: float | torch.Tensor) -> None:
-        """The accumulated gradient is a mean over `weight` tokens. Call it between `begin_iteration` and the backward pass."""
-        if self.step:
-            self.step.weigh(weight)
-
-    def follow_windows(self) -> None:
-        """The script asks whether its window ends. A loop that asks only in the last iteration knows the answer from its own count."""
-        if self.step and not self.step.ends_window:
-            if self.cursor.pads_windows:
-                self.step.drop_padding()
-            self.cursor.follows_windows = True
-
-    @clock.overhead
-    def should_step(self) -> bool:
-        """Says whether this iteration ends a window, and its update counts. After a window it answers for that window."""
-        if self.has_joined:
-            self.follow_windows()
-            self.counters.on_should_step()
-        return self.step.should_step() if self.step and (self.setup.order or self.has_trained) else self.has_committed
-
-    @clock.overhead
-    def end_window(self) -> None:
-        """The script has completed the open window, if there is one. `next_window` calls this too."""
-        if step := self.step:
-            self.step = None
-            for watcher in self._watchers:
-                watcher.end_iteration(step)
-                watcher.end_window(step)
-            step.end_window(self.recorder.end_window)
-            for watcher in self._watchers:
-                watcher.after_window(step)
-            self.has_committed = step.may_commit
-            if step.window.is_partial:
-                self._pause(step, self.cursor.partition(step.window, step.window.partition + 1))
-            elif step.needs_whole_repeat:
-                self._paused = self._join().new_step(self.cursor.whole_repeat(step.window))
-
-    @clock.overhead
-    def leave_epoch(self) -> None:
-        """The script has left its loop before the end of the epoch. Afterwards the model has the steps of all workers."""
-        for watcher in self._watchers:
-            watcher.leave_loop()
-        if self._paused:
-            self.next_window()
-        step = self.step
-        self._left = step
-        is_untrained = not self.has_trained
-        if step and is_untrained and step.window.is_dry_run:  # The window has shown nothing, and comes again.
-            self._pause(step, step.window)
-        if step and is_untrained and (step.window.counts or step.window.is_partial) and self.backend.replicates:
-            self._pause(step, step.window)
-        self.end_window()
-        self._paused = None  # `Backend.flush` withdraws the step.
-        if step:
-            for watcher in self._watchers:
-                watcher.break_loop(step)
-        self.cursor.leave_epoch()
-
-    def finish(self, error: BaseException | None = None) -> None:
-        """Leaves the run. The process calls this at exit, with the exception of a script that has failed."""
-        if not self.has_joined:
-            return self._membership.leave(has_failed=error is not None)
-        saving.show(saving.AFTER_LOOP, saving.AFTER_LOOP)
-        for watcher in self._watchers:
-            watcher.close()
-        self.recorder.finish()
-        step, left = self.step, self.step if self.cursor.is_in_epoch else None
-        self.cursor.stop()
-        if error is None:
-            findings.warn_if_never_updated(self.setup, self.replica)
-            if step and step.has_updated:  # The script calls next() on its loader by itself.
-                self.end_window()
-            for watcher in self._watchers:
-                watcher.end_training(left)
-        self.step = None
-        if error and findings.restarts_after(self.setup, step or self._left, error):
-            return self.backend.abandon()
-        self._membership.leave(has_failed=error is not None)
-
-    # ---- what a framework shares with other workers ----
-
-    def share_framework(self, framework: Framework) -> None:
-        """Makes a framework's events and counters a part of the replica."""
-        self.replica.framework = framework
-
-    def share_search(self, **news: Any) -> None:
-        """Tells the workers that join the next training how a search for hyperparameters stands."""
-        self.search |= news
-
-    @contextlib.contextmanager
-    def expecting(self, has_news: Callable[[], bool]) -> Iterator[None]:
-        """Ends a wait in the block as soon as `has_news` finds the main worker's decisions."""
-        replica = self.replica
-        replica.has_news = has_news
-        try:
-            with contextlib.suppress(Decided):
-                yield
-        finally:
-            replica.has_news = lambda: False
-
-    def share_decisions(self, record: Record) -> None:
-        """Makes a framework's decisions a part of every replica."""
-        self.replica.decisions = record
-        self.backend.share_decisions()
-
-    # ---- private: joining the run ----
-
-    def _check_not_joined(self) -> None:
-        if self.has_joined:
-            raise InvalidArgument("the training has begun already", "set up its models, optimizers and data before the first batch")
-
-    def _join(self) -> OpenPhase:
-        if self.phase:
-            return self.phase
-        clock.begin_training(self.settings.agent)
-        if not self.setup.has_all_components:
-            self.components.complete()
-        self.configure(search=json.dumps(self.search, default=str))
-        self.setup = self._membership.describe(self.setup, self.components, self.progress.epoch)
-        self._gate.guard_optimizers()
-        replica = self._make_replica()
-        backend = self._membership.join(self.setup, replica)
-        for scaler in replica.scalers:
-            self._gate.guard_scaler(scaler)
-        earlier = self.counters if self.setup.phase.training else None
-        self.counters = CounterWatch(self.setup, backend, replica, self.cursor, earlier)
-        self.phase = OpenPhase(self.setup, backend, replica, self.cursor, self.counters)
-        return self.phase
-
-    def _make_replica(self) -> Replica:
-        components = self.components
-        model = FlatModel(components.models, components.optimizers)
-        setup = self.setup = self.setup.with_model(model, components.optimizers)
-        self.progress.lacks_checkpoint = setup.lacks_checkpoint
-        self.progress.run_start -= setup.phase.first_step
-        return Replica(
-            model,
-            components.optimizers,
-            [self._gate.guard_scheduler(scheduler) for scheduler in components.schedulers],
-            components.scalers,
-            setup.order,
-            self.progress,
-            setup.after_refresh,
-            components.averages,
-            list(components.wrappers.values()),
-        )
-
-    def _follow_growth(self) -> None:
-        """Begins a phase if further parameters train. The training goes on, and no parameter stops travelling."""
-        replica, components, progress, old = self.replica, self.components, self.progress, self.replica.model
-        if not old.has_grown():
-            return
-        self.cursor.flush()
-        self._join().close()
-        for parameter in () if self.has_committed else old.added:  # The step that was undone did not know them.
-            parameter.grad = None
-        components.add_newer()
-        self._gate.guard_optimizers()
-        replica.schedules += map(self._gate.guard_scheduler, components.schedulers[len(replica.schedules) :])
-        replica.set_model(FlatModel(components.models, components.optimizers, trained={*old.parameters, *old.added}))
-        replica.mark_trained()
-        growth, step = self.setup.phase.growth + len(old.added), progress.step - progress.run_start
-        phase = self.setup.phase._replace(growth=growth, step=step, epoch=progress.epoch)
-        self.setup = dataclasses.replace(self.setup, phase=phase).with_model(replica.model, components.optimizers)
-        self.phase = OpenPhase(self.setup, self._membership.enroll(self.setup, replica), replica, self.cursor, self.counters)
-
-    # ---- private: the loop ----
-
     @property
     def _watchers(self) -> list[Watcher]:
         return [*self.phase.watchers, self.loss_report, self.scheduler_watch] if self.phase else []
-
-    def _open(self, step: Step) -> Window:
-        self.step = step
-        self.cursor.enter_loop()
-        step.begin_window()
-        for watcher in self._watchers:
-            watcher.begin_window(step)
-        saving.show(*self.moment)
-        return step.window
-
-    def _probe_schedulers(self, step: Step) -> Window | None:
-        """Under a policy no replica brings the learning rate. Returns a dummy window that comes before the step, if that finds the rate."""
-        setup, schedules = self.setup, self.replica.schedules
-        if not (self.settings.policy and setup.checked_batch and any(schedule.may_lag for schedule in schedules)):
-            return None
-        if not setup.order:
-            text = "a worker that has joined or resumed has made its first step with the scheduler's first rate"
-            self.backend.report(Effect.DIFFERENCE, "first_rate", text)
-            return None
-        for schedule in schedules:
-            schedule.begin_probe()
-        self._pause(step, step.window)
-        return self._open(self._join().new_step(dataclasses.replace(self.cursor.dummy_window(), is_probe=True)))
-
-    def _pause(self, step: Step, following: Window) -> None:
-        for watcher in self._watchers:
-            watcher.end_iteration(step)
-            watcher.pause_window(step)
-        step.pause(following)
-        self._paused, self.step = step, None
-
-    def _end_loop(self, last: Step | None, or_dummy: bool) -> Window | None:
-        if last and last.is_aborted and last.window.step == self.progress.step and not (self.cursor.is_behind or self.cursor.is_done):
-            report_disagreement(self.backend, "only some workers have left their loop, and that has ended the epoch for all")
-        if or_dummy and not self.cursor.has_had_window:
-            return self.dummy_window()
-        self.cursor.end_loop()
-        for watcher in self._watchers:
-            watcher.end_loop()
-        self.recorder.flush()
-        saving.show(*self.moment)
-        return None
-
-    def _iterations_after(self, one: Iteration) -> Iterator[Iteration]:
-        """Returns the iterations that will probably follow an iteration of the open window, to the end of the epoch."""
-        window = self._paused.window if self._paused and (one.updates or one.weight) else self.window
-        assert window
-        return self.cursor.iterations_after(window, one)
 
 
 @functools.cache
