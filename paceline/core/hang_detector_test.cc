@@ -22,7 +22,7 @@ struct Pause {
 };
 
 // Returns the seconds until the restart and until the warning. With 0 none comes within an hour.
-std::pair<std::int64_t, std::int64_t> diagnosiss(const Pause& pause) {
+std::pair<std::int64_t, std::int64_t> diagnoses(const Pause& pause) {
   RunStats stats;
   stats.phase = Phase::Training;
   stats.workers.resize(2);
@@ -53,18 +53,18 @@ std::pair<std::int64_t, std::int64_t> diagnosiss(const Pause& pause) {
 
 TEST(HangDetector, HasMorePatienceForAllThatMayBeWork) {
   using Seconds = std::pair<std::int64_t, std::int64_t>;
-  EXPECT_EQ(diagnosiss({}), Seconds(31, 0));
-  EXPECT_EQ(diagnosiss({.is_idle = false}), Seconds(301, 0));
-  EXPECT_EQ(diagnosiss({.longest_load = seconds(20)}), Seconds(201, 0));
-  EXPECT_EQ(diagnosiss({.step = seconds(5)}), Seconds(101, 0));
-  EXPECT_EQ(diagnosiss({.frozen_for = 1000}), Seconds(1031, 0));
-  EXPECT_EQ(diagnosiss({.longest_load = {}}), Seconds(301, 0));
-  EXPECT_EQ(diagnosiss({.is_idle = false, .longest_load = {}}), Seconds(0, 601));
-  EXPECT_EQ(diagnosiss({.kind = Kind::Computing}), Seconds(601, 0));
-  EXPECT_EQ(diagnosiss({.kind = Kind::Computing, .is_idle = false}), Seconds(0, 601));
-  EXPECT_EQ(diagnosiss({.kind = Kind::Computing, .other = WorkerStats::State::SitsOut}), Seconds());
-  EXPECT_EQ(diagnosiss({.kind = Kind::Computing, .is_late = true}), Seconds(601, 0));
-  EXPECT_EQ(diagnosiss({.kind = Kind::Waiting}), Seconds());
+  EXPECT_EQ(diagnoses({}), Seconds(31, 0));
+  EXPECT_EQ(diagnoses({.is_idle = false}), Seconds(301, 0));
+  EXPECT_EQ(diagnoses({.longest_load = seconds(20)}), Seconds(201, 0));
+  EXPECT_EQ(diagnoses({.step = seconds(5)}), Seconds(101, 0));
+  EXPECT_EQ(diagnoses({.frozen_for = 1000}), Seconds(1031, 0));
+  EXPECT_EQ(diagnoses({.longest_load = {}}), Seconds(301, 0));
+  EXPECT_EQ(diagnoses({.is_idle = false, .longest_load = {}}), Seconds(0, 601));
+  EXPECT_EQ(diagnoses({.kind = Kind::Computing}), Seconds(601, 0));
+  EXPECT_EQ(diagnoses({.kind = Kind::Computing, .is_idle = false}), Seconds(0, 601));
+  EXPECT_EQ(diagnoses({.kind = Kind::Computing, .other = WorkerStats::State::SitsOut}), Seconds());
+  EXPECT_EQ(diagnoses({.kind = Kind::Computing, .is_late = true}), Seconds(601, 0));
+  EXPECT_EQ(diagnoses({.kind = Kind::Waiting}), Seconds());
 }
 
 }  // namespace hang_detector_test
