@@ -9,7 +9,7 @@
 namespace paceline::core::lockstep {
 
 // Watches the stalls of a run without a code, and sets LockstepStats::advice while a gradient code
-// would be clearly faster. bench/simulated/straggler_map.py compares the advice with simulated codes.
+// would be clearly faster. bench/simulated/straggler_map.py tests that advice in the simulator.
 class CodeAdvisor {
  public:
   CodeAdvisor(const RunState& run, const Job& job) : run_(run), job_(job) {}
