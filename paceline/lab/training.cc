@@ -11,6 +11,7 @@
 
 #include "paceline/base/text.h"
 #include "paceline/launch/load_config.h"
+#include "paceline/os/cores.h"
 #include "paceline/trainers/catalog/catalog.h"
 #include "paceline/trainers/catalog/data.h"
 #include "paceline/trainers/eigen/native_source.h"
@@ -154,7 +155,7 @@ Result<store::RunSpec> example_config(const launch::ConfigArgs& args) {
 }
 
 Machine machine_of(std::uint32_t threads) {
-  if (threads == 0) threads = std::thread::hardware_concurrency();
+  if (threads == 0) threads = os::usable_cores();
   return {.run_all = std::bind_front(side_by_side, threads), .processor_seconds = thread_seconds};
 }
 

@@ -6,7 +6,6 @@
 #include <cstdlib>
 #include <filesystem>
 #include <span>
-#include <thread>
 #include <utility>
 
 #include "paceline/base/text.h"
@@ -17,6 +16,7 @@
 #include "paceline/launch/python.h"
 #include "paceline/launch/resuming.h"
 #include "paceline/net/address.h"
+#include "paceline/os/cores.h"
 #include "paceline/os/file.h"
 #include "paceline/os/interfaces.h"
 #include "paceline/os/machine.h"
@@ -75,8 +75,7 @@ void set_environment_of_children(const store::RunSpec& config) {
   unsetenv(kOwnerKeyVariable);
   if (!config.is_script()) return;
   // The workers divide the cores among them. Otherwise each would take them all.
-  const auto threads =
-      std::max(1U, std::thread::hardware_concurrency() / std::max(1U, config.cluster.workers));
+  const auto threads = std::max(1U, os::usable_cores() / std::max(1U, config.cluster.workers));
   setenv("OMP_NUM_THREADS", cat(threads).c_str(), 0);
   setenv("PYTHONHASHSEED", "0", 0);  // All workers then iterate sets of strings in the same order.
   set_package_path();
