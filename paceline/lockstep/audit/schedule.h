@@ -1,5 +1,6 @@
 #pragma once
 
+#include <algorithm>
 #include <cstdint>
 #include <set>
 #include <vector>
@@ -32,6 +33,11 @@ class AuditSchedule {
     if (step + lead < end || step_ + lead >= end) return false;
     const bool wants_epoch = script.epoch_steps >= kLongEpoch || 5 * step_ <= 4 * end;
     return script.last_step > 0 || (end >= step_ + kLeastGap && (wants_epoch || now >= next_));
+  }
+  // Returns about how many steps lie between two such audits if the last step is unknown.
+  static std::uint64_t gap_near_ends(const protocol::Enroll& script, std::uint64_t step) {
+    if (script.epoch_steps >= kLongEpoch) return script.epoch_steps;
+    return std::max({script.epoch_steps, kLeastGap, step / 4});
   }
 
   void require(bool is_required) { is_required_ = is_required; }

@@ -58,12 +58,13 @@ double TimeBudget::credit() const {
 
 double TimeBudget::grace() const { return std::clamp(credit(), 0.0, kAllowedSeconds); }
 
-// Credit is no reason to spend time. The planner proposes a slow worker as soon as the main worker
-// has a few bad steps. So the plan must beat the main worker's usual step, and the doubtful part of
-// that gain counts only a little.
+// Credit is no reason to spend time, so a plan must at least gain its upkeep. The planner proposes
+// a slow worker as soon as the main worker has a few bad steps. So a plan that adds workers must
+// beat the main worker's usual step, and the doubtful part of that gain counts only a little.
 bool TimeBudget::pays_back(const Request& request) const {
-  if (is_waived_ || !request.payback_steps) return true;
-  const double usual_gain = request.gain - (step_ - usual_step_);
+  if (is_waived_) return true;
+  if (!request.payback_steps) return request.upkeep <= std::max(0.0, request.gain);
+  const double usual_gain = request.gain - request.upkeep - (step_ - usual_step_);
   const double doubtful = std::min(usual_gain, kDoubtfulGain * usual_step_);
   const double gain = usual_gain - (1 - kDoubtfulWeight) * doubtful;
   return request.cost + request.reserve <= gain * *request.payback_steps;
@@ -73,7 +74,8 @@ bool TimeBudget::pays_back(const Request& request) const {
 bool TimeBudget::allows(const Request& request) const {
   if (!pays_back(request)) return false;
   const double missed = std::max(0.0, shortfall_.seconds - shortfall_.largest);
-  const double gain = request.gain - missed / std::max(1.0, shortfall_.steps);
+  const double expected_gain = request.gain - request.upkeep;
+  const double gain = expected_gain - missed / std::max(1.0, shortfall_.steps);
   const double cost = request.cost + request.reserve;
   const auto loan = [&](double each) {
     return kLoanShare * std::max(0.0, each - kDoubtfulGain * step_) * steps_left_;
@@ -81,7 +83,7 @@ bool TimeBudget::allows(const Request& request) const {
   if (gain > 0) return request.cost == 0 || cost <= credit() + loan(gain);
   // After a change of a speed or a link, the planner needs some steps to find a better plan.
   const bool adapts = shortfall_.has_gained && request.cost == 0;
-  const double overdraft = adapts ? std::min(loan(request.gain), kRecoverySteps * step_) : 0;
+  const double overdraft = adapts ? std::min(loan(expected_gain), kRecoverySteps * step_) : 0;
   return cost - kStepsToStop * gain <= credit() + overdraft;
 }
 

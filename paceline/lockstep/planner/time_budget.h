@@ -28,6 +28,9 @@ class TimeBudget {
     double cost = 0;     // Paid once, before the plan gains anything.
     double reserve = 0;  // Paid at the plan's end, for the last audit or merge.
     double gain = 0;     // For each step. It may be negative.
+    // Part of the gain that is lost again with each epoch, as an average for each step. For
+    // example, an audit of 1 s before the end of each epoch of 25 steps is an upkeep of 0.04 s.
+    double upkeep = 0;
     // Steps in which a plan that adds workers must earn back its cost and its reserve.
     std::optional<double> payback_steps = {};
   };

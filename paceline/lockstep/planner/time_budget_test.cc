@@ -33,6 +33,13 @@ TEST_F(Budget, AFurtherWorkerMustPayBackEvenWithCredit) {
   EXPECT_TRUE(budget.allows({.cost = 1, .reserve = 1, .gain = 0.4, .payback_steps = 25}));
 }
 
+TEST_F(Budget, TheUpkeepComesOutOfTheGain) {
+  EXPECT_TRUE(budget.allows({.gain = 0.2, .upkeep = 0.1}));
+  EXPECT_FALSE(budget.allows({.gain = 0.2, .upkeep = 0.25})) << "although the credit covers it";
+  EXPECT_TRUE(budget.allows({.cost = 1, .gain = 0.3, .payback_steps = 50}));
+  EXPECT_FALSE(budget.allows({.cost = 1, .gain = 0.3, .upkeep = 0.2, .payback_steps = 50}));
+}
+
 TEST_F(Budget, OnlyALastingSlowdownOfTheMainWorkerLetsASlowWorkerIn) {
   const TimeBudget::Request request{.cost = 1, .gain = 0.4, .payback_steps = 50};
   budget.look_ahead(1.4, 50);

@@ -126,6 +126,55 @@ TEST_F(Planning, AScriptThatCompilesGetsThreeSizesAtMost) {
   EXPECT_LE(sizes.size(), 3U);
 }
 
+// A script's own loop trains on a host, and on one that is three times slower. Each worker
+// validates after each epoch, and the run does not know which epoch is the last one.
+struct Epochs : Planning {
+  Epochs() {
+    setup.program.names_last_step = false;
+    setup.program.effort = {.reading = 2, .dummy = 2};
+    setup.cluster.speeds = {{.step = seconds(1)}, {.step = seconds(3)}};
+  }
+  // Returns the run's time over that of the main worker alone. A validation takes that many steps.
+  double relative_time(std::uint64_t epochs, std::uint64_t steps, double validation) {
+    setup.program.steps = epochs * steps;
+    setup.program.epoch_steps = steps;
+    setup.program.effort.evaluation = validation;
+    outcome = train(0.02, {}, static_cast<std::uint32_t>(setup.cluster.speeds.size()));
+    return outcome.seconds /
+           (static_cast<double>(epochs * steps) + static_cast<double>(epochs - 1) * validation);
+  }
+
+  Outcome outcome;
+};
+
+TEST_F(Epochs, ASlowWorkerSitsOutIfAuditsWouldTakeItsGain) {
+  joins = seconds(2);
+  EXPECT_LT(relative_time(10, 15, 1), 1.01);
+  EXPECT_EQ(outcome.steps[1], 0U);
+  EXPECT_LT(relative_time(3, 200, 1), 0.82) << "long epochs need few audits";
+}
+
+TEST_F(Epochs, ARunThatWaitsForASlowValidationDoesSoOnlyOnce) {
+  setup.run.takes_over = false;
+  EXPECT_LT(relative_time(6, 100, 20), 1.04);
+  EXPECT_LT(outcome.steps[1], 120U);
+  setup.run.takes_over = true;
+  EXPECT_LT(relative_time(6, 100, 20), 0.92) << "a takeover avoids the wait";
+}
+
+TEST_F(Epochs, OnlyTheWorkerThatValidatesSlowlySitsOut) {
+  setup.run.takes_over = false;
+  setup.cluster.speeds = {{.step = seconds(1)}, {.step = seconds(1)}, {.step = seconds(3)}};
+  EXPECT_LT(relative_time(6, 100, 20), 0.66);
+  EXPECT_GT(outcome.steps[1], 590U);
+}
+
+TEST_F(Epochs, EqualWorkersShareShortEpochsAlsoDuringALoadPeak) {
+  setup.cluster.speeds[1] = {.step = seconds(1), .slow = {{2.5, seconds(23), seconds(29)}}};
+  EXPECT_LT(relative_time(10, 15, 1), 0.75);
+  EXPECT_GT(outcome.steps[1], 140U);
+}
+
 // A framework makes steps of 4 s.
 struct Joining : Planning {
   Joining() {

@@ -44,11 +44,15 @@ void Membership::end_epochs(const EpochEnds& ends) {
     Member& member = roster_.edit(worker);
     if (member.has_left_loop()) continue;
     member.told = {member.report->epoch, member.report->until, run_epoch};
+    member.told_at = run_.out.now();
     run_.out.send(worker_node(worker), *member.told);
   }
 }
 
 void Membership::take(WorkerId member, const protocol::Report& report) {
+  const Member& before = roster_.at(member);
+  if (before.has_left_loop() && report.epoch > before.report->epoch)
+    run_.step_times.observe_epoch_end(member, to_seconds(run_.out.now() - before.told_at));
   roster_.edit(member).report = report;
   if (roster_.at(member).is_idle()) roster_.apply(member, MemberEvent::Idle);
   replication_.merge_log.take(member, report);

@@ -50,6 +50,7 @@ struct Member {
   std::optional<protocol::Report> report = {};  // Null until the script is between two steps.
   std::uint64_t assigned = 0;                   // The newest round or replica that it got.
   std::optional<protocol::EpochOver> told = {};
+  Time told_at{};                                // Time at which the coordinator has sent `told`.
   std::vector<protocol::Finding> findings = {};  // Kept only until the run admits the worker.
   bool is_leaving = false;
   Health health = Health::Sound;

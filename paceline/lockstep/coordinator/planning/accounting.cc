@@ -89,6 +89,29 @@ double Accounting::entry_seconds(const Plan& plan, std::span<const Candidate> ca
   return snapshot + CostModel::of(plan.mode, estimator)->change_seconds(plan);
 }
 
+// Returns the average seconds in each step that the plan loses at the ends of epochs. Returns null
+// if one of its workers costs more there than it saves during the epoch.
+//
+// In a script's own loop, each worker validates after an epoch, and a slow worker takes longer. The
+// others wait for it, or they pay for a takeover, and lack its help until it is back.
+std::optional<double> Accounting::upkeep(const Plan& plan) const {
+  const bool takes_over = run_.options.takes_over && !run_.findings.must_wait();
+  double all_shares = 0;
+  for (const auto& [worker, share] : plan.shares) all_shares += real(share);
+  double longest = 0;
+  for (const auto& [worker, share] : plan.shares) {
+    double lost =
+        run_.step_times.delay_between_epochs(worker, run_.roster.main(), job_.script.units);
+    if (lost == 0) continue;
+    const double part = real(share) / all_shares;
+    if (takes_over) lost = std::min(lost, 2 * replication_.price(worker) + part * lost);
+    lost /= real(job_.script.epoch_steps);
+    if (lost * (1 - part) > plan.step_seconds * part) return std::nullopt;
+    longest = std::max(longest, lost);
+  }
+  return longest + audits_.upkeep(plan);
+}
+
 bool Accounting::allows(const Plan& plan, std::span<const Candidate> candidates) const {
   if (job_.budget.is_waived() || is_main_alone(plan)) return true;
   const bool is_new = std::ranges::any_of(plan.shares, [&](const auto& share) {
@@ -97,6 +120,16 @@ bool Accounting::allows(const Plan& plan, std::span<const Candidate> candidates)
   TimeBudget::Request request{.cost = is_new ? entry_seconds(plan, candidates) : 0};
   if (!main_time_) return request.cost == 0 || job_.budget.allows(request);
   if (request.cost > 0) request.payback_steps = job_.situation.steps_left;
+  // The upkeep decides about a running plan only when an epoch begins. A worker can then leave
+  // without a further audit, and a load peak inside an epoch does not drive it out. A trial's
+  // estimates are too rough for this, unless dry runs have calibrated its new workers.
+  const std::uint64_t epoch_steps = job_.script.epoch_steps;
+  const bool begins_epoch = run_.progress.step() + epoch_steps == run_.progress.loop().until;
+  if (epoch_steps > 0 && (is_new || begins_epoch) && (request.cost > 0 || !plan.is_trial)) {
+    const std::optional<double> seconds = upkeep(plan);
+    if (!seconds) return false;
+    request.upkeep = *seconds;
+  }
   request.cost += audits_.first_cost(plan);
   request.reserve =
       merges(plan.mode) ? plan.step_seconds * real(plan.steps) : audits_.last_cost(plan);

@@ -36,6 +36,7 @@ class Accounting {
   Totals totals() const;
   bool is_main_alone(const Plan& plan) const;
   double entry_seconds(const Plan& plan, std::span<const Candidate> candidates) const;
+  std::optional<double> upkeep(const Plan& plan) const;
 
   const RunState& run_;
   Job& job_;

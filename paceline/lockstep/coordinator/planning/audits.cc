@@ -237,7 +237,17 @@ AuditStep Audits::step_for(AuditOrders orders, WorkerId trainer, bool may_share)
   return step;
 }
 
-double Audits::cost(const Plan& plan, bool is_last) const {
+// With short epochs these audits become rarer, so this takes their gap in the middle of the rest.
+double Audits::upkeep(const Plan& plan) const {
+  if (job_.script.last_step > 0) return 0;
+  const auto half_of_rest = static_cast<std::uint64_t>(job_.situation.steps_left / 2);
+  const std::uint64_t gap =
+      AuditSchedule::gap_near_ends(job_.script, run_.progress.step() + half_of_rest);
+  return cost(plan, true, plan.step_seconds) / static_cast<double>(gap);
+}
+
+// Returns the seconds by which the steps of an audit exceed as many usual steps.
+double Audits::cost(const Plan& plan, bool is_last, double usual_step) const {
   const std::optional<WorkerId> trainer = fastest(plan);
   if (!shares_steps(plan) || merges(plan.mode) || !can_compare() || !trainer) return 0;
   AuditTeam team = team_of(plan, *trainer);
@@ -247,8 +257,7 @@ double Audits::cost(const Plan& plan, bool is_last) const {
   double seconds = 0;
   while (!attempt.is_handed_out()) {
     const AuditStep step = step_for(attempt.next_orders(), *trainer, is_last);
-    if (!step.shares.empty())
-      seconds += step.seconds + plan.exchange_seconds - job_.budget.step_alone();
+    if (!step.shares.empty()) seconds += step.seconds + plan.exchange_seconds - usual_step;
   }
   return std::max(0.0, seconds);
 }

@@ -40,9 +40,11 @@ class Audits {
 
   // ---- the seconds by which a plan's audits delay the main worker
   double first_cost(const Plan& plan) const {
-    return schedule_.is_required() ? cost(plan, false) : 0;
+    return schedule_.is_required() ? cost(plan, false, job_.budget.step_alone()) : 0;
   }
-  double last_cost(const Plan& plan) const { return cost(plan, true); }
+  double last_cost(const Plan& plan) const { return cost(plan, true, job_.budget.step_alone()); }
+  // Returns the average for each step that the audits before the ends of epochs take from the plan.
+  double upkeep(const Plan& plan) const;
 
   // ---- rounds
   bool needs_barrier(std::uint64_t step) const;
@@ -72,7 +74,7 @@ class Audits {
   std::optional<WorkerId> fastest(const Plan& plan) const;
   AuditTeam team_of(const Plan& plan, WorkerId trainer) const;
   AuditStep step_for(AuditOrders orders, WorkerId trainer, bool may_share) const;
-  double cost(const Plan& plan, bool is_last) const;
+  double cost(const Plan& plan, bool is_last, double usual_step) const;
   void begin(AuditTeam team, std::uint64_t step);
   AuditStep continue_attempt(std::uint64_t step);
   void note_agreement(const AuditTeam& team);

@@ -101,6 +101,23 @@ void StepTimes::observe(WorkerId member, std::uint64_t positions, const protocol
   if (!trial.reading || pass.pace() < trial.reading->pace()) trial.reading = pass;
 }
 
+// A script may validate only after some epochs, so the mean counts, and not the median.
+void StepTimes::observe_epoch_end(WorkerId member, double seconds) {
+  Record& record = records_[member];
+  record.between_epochs += (seconds - record.between_epochs) / ++record.epoch_ends;
+}
+
+// The measured time is too long after a stall, or if the worker has sat out and got a dummy batch.
+// So it counts only up to the main script's time at this worker's speed.
+double StepTimes::delay_between_epochs(WorkerId member, WorkerId main, std::uint64_t units) const {
+  const std::optional<sync::StepTime> own = of(member);
+  const std::optional<sync::StepTime> mains = of(main);
+  if (!own || !mains) return 0;
+  const double usual = records_.at(main).between_epochs;
+  const double limit = usual * own->of(units) / mains->of(units);
+  return std::max(0.0, std::min(records_.at(member).between_epochs, limit) - usual);
+}
+
 double StepTimes::warm_up_seconds() const {
   constexpr double kLongest = 600;  // A worker's report must not make the run wait for ever.
   double seconds = 0;

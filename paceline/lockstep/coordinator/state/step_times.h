@@ -34,6 +34,10 @@ class StepTimes {
                Traffic traffic);
   // Records a pass of a calibration, or a reading of an audit.
   void observe(WorkerId member, std::uint64_t positions, const protocol::Sketch& sketch);
+  // Records the time from the end of a worker's epoch until its script has asked for the next one.
+  void observe_epoch_end(WorkerId member, double seconds);
+  // Returns the seconds by which the worker usually begins an epoch later than the main worker.
+  double delay_between_epochs(WorkerId member, WorkerId main, std::uint64_t units) const;
   double warm_up_seconds() const;  // Returns the largest excess of a worker's first step.
 
   // Call one of these on each tick. Returns true if the worker's times are forgotten, for a new
@@ -66,6 +70,8 @@ class StepTimes {
     std::uint64_t first_units = 0;  // Positions in the first step.
     double first_seconds = 0;
     std::uint64_t last_units = 0;  // Positions in the last step.
+    double epoch_ends = 0;         // Number of observed ends of epochs.
+    double between_epochs = 0;     // Mean seconds between two epochs.
     std::optional<Time> out_since;
     std::uint32_t failed_trials = 0;  // Consecutive trials after which it sat out.
   };
