@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import math
 import time
 from collections.abc import Callable
 from typing import ParamSpec, TypeVar
@@ -12,6 +13,9 @@ from paceline._base.contention import Contention
 
 P = ParamSpec("P")
 T = TypeVar("T")
+
+# Least seconds between two reads of the kernel's counter. The clock switches a hundred times in a step, mostly in quick succession.
+_LEAST_INTERVAL = 0.001
 
 
 class ScriptClock:
@@ -25,6 +29,7 @@ class ScriptClock:
         self._began = self._since
         self.total = 0.0  # All seconds of the script, up to the last switch.
         self._waited = self._waited_before = 0.0  # Seconds without a core: within `_seconds`, and in total at `_since`.
+        self._asked_at = -math.inf  # Time of the last question to `contention`.
 
     def begin_training(self, agent: int) -> None:
         """The script asks for its first batch, on the thread that trains. `agent` is a process id, or 0 without a run."""
@@ -41,7 +46,9 @@ class ScriptClock:
     def switch(self, is_overhead: bool) -> bool:
         """Says whose code runs from now on, and returns the earlier value."""
         now, before = self._now(), self._is_overhead
-        waited = self.contention.waited() if self.contention and not (self._is_stopped and is_overhead) else self._waited_before
+        waited = self._waited_before
+        if self.contention and not (self._is_stopped and is_overhead) and now >= self._asked_at + _LEAST_INTERVAL:
+            waited, self._asked_at = self.contention.waited(), now
         if not self._is_stopped:
             self._seconds += now - self._since
             self.total += now - self._since

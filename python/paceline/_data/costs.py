@@ -6,7 +6,6 @@ import itertools
 from collections.abc import Sequence
 from typing import Any
 
-import numpy
 from numpy.typing import NDArray
 
 from paceline._data.division import Iteration
@@ -23,15 +22,16 @@ class Costs:
 
     def __init__(self, lengths: NDArray[Any], batch_size: int, order: NDArray[Any], is_padded: bool) -> None:
         self._lengths, self._batch_size = lengths, batch_size
-        self._width = numpy.max if is_padded else numpy.mean
+        self._is_padded = is_padded
         batches = lengths[order[: len(order) // batch_size * batch_size]].reshape(-1, batch_size)
-        self._mean_tokens = float(self._width(batches, axis=1).mean()) * batch_size
+        self._mean_tokens = float((batches.max(axis=1) if is_padded else batches).mean()) * batch_size
         first = (len(lengths) - batch_size) // 10  # The shortest samples may be empty, or lack labels.
         self.short_batch: list[int] = lengths.argsort(kind="stable")[first : first + batch_size].tolist()
 
     def tokens(self, indices: Any) -> float:
         """Returns the tokens of these samples as one batch. For one sample, that is its length."""
-        return float(self._width(self._lengths.take(indices, mode="clip"))) * len(indices)  # A script may add samples later.
+        lengths = self._lengths.take(indices, mode="clip").tolist()  # A script may add samples later.
+        return float(max(lengths) * len(lengths) if self._is_padded else sum(lengths))  # NumPy is slower for so few numbers.
 
     def of_batch(self, indices: Any) -> float:
         """Returns the cost of a full batch of such samples."""
