@@ -156,9 +156,10 @@ HostResult run_agent(Hosting& hosting, const store::RunFolder& folder, const Ses
     if (unjudged_rate > 0 && parameters > 0)
       warn_of_a_slow_link(address, std::exchange(unjudged_rate, 0), parameters);
   };
+  std::string unwritten_file = hosting.invitation_file;
   const auto on_invitation = [&](const std::vector<net::JoinToken>& keys) {
     if (hosting.invitation) invite(keys, *hosting.invitation);
-    if (const std::string file = std::exchange(hosting.invitation_file, {}); !file.empty()) {
+    if (const std::string file = std::exchange(unwritten_file, {}); !file.empty()) {
       std::string text = folder.path.string();
       for (const net::JoinToken& key : keys) text += cat("\n", net::to_string(key));
       if (Status written = os::write_secret(file, text); !written) return written;
@@ -264,7 +265,8 @@ void name_saved_folders(const store::RunFolder& folder) {
 }
 
 // Standard output belongs to the script.
-void say_result_of_script(const store::RunSpec& config, const HostResult& result) {
+void say_result_of_script(const Hosting& hosting, const HostResult& result) {
+  const store::RunSpec& config = hosting.config;
   const bool has_ended_well = !result.error && result.exit_code == ExitCode::Ok;
   if (result.setup_seconds && result.stats.phase < core::Phase::Finishing && has_ended_well)
     return;  // Another machine has finished the run, and this one's statistics are old.
@@ -274,8 +276,8 @@ void say_result_of_script(const store::RunSpec& config, const HostResult& result
       model += "; if your script saves its own model, use that one";
     const auto main_host = remote_main_host(result.folder);
     if (main_host) model += cat("; the main script saves its files on ", *main_host);
-    // `run --on` then fetches these files, and needs one line to say where they are.
-    const std::size_t room = report::kClosingLines - (main_host ? 1 : 0);
+    // `run --on` needs one more line for the files that the script has written on other machines.
+    const std::size_t room = report::kClosingLines - (hosting.invitation_file.empty() ? 0 : 1);
     for (const std::string& line :
          report::outcome_lines(config, result.stats, model, result.status, room))
       notify(line);
@@ -317,7 +319,7 @@ void finish(const Hosting& hosting, const HostResult& result, monitor::Monitor& 
   const Status written = write_results(hosting, result, summary);
   if (!written) notify(to_string(written.error()));
   hosting.config.is_script()
-      ? say_result_of_script(hosting.config, result)
+      ? say_result_of_script(hosting, result)
       : say_result_of_model(result, summary, hosting.json, written.has_value());
 }
 

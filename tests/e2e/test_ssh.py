@@ -61,7 +61,7 @@ home.rename(shared / "moved.pt")
 
 @pytest.fixture
 def project(tmp_path, monkeypatch):
-    """Returns a working folder. The host `box` has its home in the test's folder. `stranger` has an unknown key."""
+    """Returns a working folder. The hosts `box` and `twin` have their home in the test's folder. `stranger` has an unknown key."""
     server = ROOT / ".venv/openssh-server/usr"
     for name in ("bin", "the home", "project"):
         (tmp_path / name).mkdir()
@@ -72,7 +72,7 @@ def project(tmp_path, monkeypatch):
     users = f"LD_PRELOAD=libnss_wrapper.so NSS_WRAPPER_PASSWD={tmp_path}/passwd NSS_WRAPPER_GROUP=/etc/group"
     for name, text in {
         "passwd": f"guest:x:{os.getuid()}:{os.getgid()}::{tmp_path}/the home:/bin/sh\nsshd:x:65534:65534::/:/bin/false\n",
-        "known": f"box {(tmp_path / 'key.pub').read_text()}",
+        "known": f"box,twin {(tmp_path / 'key.pub').read_text()}",
         "sshd": f"HostKey {tmp_path}/key\nAuthorizedKeysFile {tmp_path}/key.pub\nStrictModes no\n{parts}",
         "config": f"User guest\nIdentityFile {tmp_path}/key\nUserKnownHostsFile {tmp_path}/known\n"
         f"ProxyCommand env {users} {server}/sbin/sshd -i -f {tmp_path}/sshd\n",
@@ -161,6 +161,15 @@ def test_a_first_machine_without_a_worker_gets_the_output_the_files_and_the_exit
     assert f"moved or deleted what it saved in {tmp_path}/the home/moved.pt" in said()
     assert sum("-box/files" in line or "-box/outside" in line for line in said().splitlines()) == 1, said()
     wait_for("the end of all processes", lambda: not processes(tmp_path))
+
+
+def test_all_hosts_that_keep_files_share_the_last_of_five_lines(project):
+    (project / "train.py").write_text(SCRIPT.replace("epochs(100_000)", "epochs(1)"))
+    first, said = start(project, "box,twin", ODD, "--min-machines", "3", "--exact", "--split-batches", "on")
+    assert first.wait(120) == 0, said()
+    lines = said()[said().index("paceline: training:") :].splitlines()
+    assert len(lines) <= 5, said()
+    assert re.search("keep download .* of results until you type `paceline fetch`.* below box:/.*, twin:/", lines[-1]), said()
 
 
 def test_a_file_that_a_late_host_misses_is_named_and_ctrl_c_ends_everything(project, tmp_path):

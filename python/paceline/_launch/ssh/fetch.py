@@ -48,7 +48,9 @@ def fetch(run: Path, scratch: Path, on: str = "") -> int:
                 for path in _find_copies(host, key, name, caches) or [""]:
                     workspace = Workspace(host, key, name, path)
                     places = workspace.places()
-                    fetch_from(host, workspace, run.with_name(name))
+                    fetch_from(host, workspace, run.with_name(name), host.say)
+                    if others := workspace.results():
+                        host.say(f"`paceline fetch RUN` brings the results of {terminal.some(others)}")
         except (HostError, OSError, tarfile.TarError) as error:
             host.say(f"cannot fetch: {error}")
             if isinstance(error, Unreachable):
@@ -65,13 +67,12 @@ def _find_copies(host: Host, key: str, run: str, caches: dict[str, str]) -> list
     return [path for path in paths[:100] if host.name not in caches or path.endswith(f"/{key}-{plain(host.name)}")]
 
 
-def fetch_from(host: Host, workspace: Workspace, run: Path) -> None:
+def fetch_from(host: Host, workspace: Workspace, run: Path, tell_places: Callable[[str], None]) -> None:
+    """`tell_places` gets the sentence that says where the fetched files are."""
     is_ours, stop = workspace.state()
     if is_ours and stop:
         raise HostError(f"the run has not ended there; try again later, or first let it save and end with `{stop}`")
     results = workspace.results()
-    if others := results.keys() - {run.name}:
-        host.say(f"`paceline fetch RUN` brings the results of {terminal.some(others)}")
     if run.name not in results:
         host.say("nothing to fetch from this run")
         return
@@ -96,7 +97,7 @@ def fetch_from(host: Host, workspace: Workspace, run: Path) -> None:
         with workspace.pack_outside() as archive:
             unpack(archive, folder / "outside", terminal.progress_bar(host.name, outside.total()))
         places.append(f"the files that the script has saved in {terminal.some(outside)} are now below {folder / 'outside'}")
-    host.say("; ".join(places) or f"fetched {terminal.size(results[run.name])} into {folder}")
+    tell_places("; ".join(places) or f"fetched {terminal.size(results[run.name])} into {folder}")
     warn_of_unknown_files(host, workspace, is_main and not outside and not (folder / "files").exists())
     os.sync()  # The only other copy goes next.
     workspace.drop_results()

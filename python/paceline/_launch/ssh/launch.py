@@ -21,7 +21,7 @@ from paceline._launch.ssh.environment import Environment
 from paceline._launch.ssh.fetch import RECORD, warn_of_left_files
 from paceline._launch.ssh.files import Files
 from paceline._launch.ssh.host import Host, log_in
-from paceline._launch.ssh.member import Ending, Member, Run
+from paceline._launch.ssh.member import Ending, Member, Remains, Run
 from paceline._launch.ssh.settings import VARIABLE, read_hosts
 from paceline._launch.ssh.workspace import has_main_worker
 from paceline.errors import InvalidArgument
@@ -96,9 +96,28 @@ def launch(request: Request, scratch: Path) -> int:
     try:
         code = _finish(members, _ending(folder, code), code)
     finally:  # Ctrl+C may end a long transfer.
+        if line := _closing_line(run.name, {name: member.remains for name, member in zip(names, members)}):
+            terminal.say(line)
         for host, member in zip(hosts, members):
             warn_of_left_files(host, member.unfetched)
     return 4 if is_hopeless else code
+
+
+def _closing_line(run: str, hosts: dict[str, Remains]) -> str:
+    """Says where the hosts' files are. The run's summary leaves one line for that, however many hosts there are."""
+    texts = [f"{name}: {text}" for name, host in hosts.items() for text in host.fetched]
+    kept = []
+    if downloads := {name for host in hosts.values() for name in host.downloads}:
+        size = terminal.size(sum(sum(host.downloads.values()) for host in hosts.values()))
+        kept.append(f"{terminal.some(downloads)} ({size}) for later runs")
+    if runs := {name for host in hosts.values() for name in host.results}:
+        size = terminal.size(sum(sum(host.results.values()) for host in hosts.values()))
+        command = "`paceline fetch`" if runs == {run} else f"`paceline fetch RUN` for {terminal.some(runs)}"
+        kept.append(f"{size} of results until you type {command}")
+    if kept:
+        places = [f"{name}:{host.path}" for name, host in hosts.items() if host.downloads or host.results]
+        texts.append(f"other machines keep {', and '.join(kept)}. These files are below {terminal.some(places, 2)}")
+    return "; ".join(texts)
 
 
 def token_for_hosts(folder: Path, first: str) -> str:

@@ -52,6 +52,16 @@ class Ending:
     has_main_worker: bool = True
 
 
+@dataclasses.dataclass
+class Remains:
+    """The files that a run has left on one host, or that `Member.finish` has fetched from it."""
+
+    path: str = ""  # The host's workspace.
+    downloads: dict[str, int] = dataclasses.field(default_factory=dict)  # Bytes of each new download.
+    results: dict[str, int] = dataclasses.field(default_factory=dict)  # Bytes of each run that nobody has fetched.
+    fetched: list[str] = dataclasses.field(default_factory=list)  # Sentences that say where the fetched files are.
+
+
 class Member:
     """Its own thread does all the work, except for `finish`."""
 
@@ -65,6 +75,7 @@ class Member:
         self.run_code: int | None = None  # Its exit code, if it has led the run to the end.
         self.script_code: int | None = None  # The same if it has had the main worker. It is 4 until the files are home.
         self.unfetched: list[str] = []  # Folders there with files of the main script that are not home yet.
+        self.remains = Remains()
         self._has_joined = False
         self._has_failed = False  # Whether its last `paceline join` has failed.
         self._denials = 0  # Failed logins in a row.
@@ -252,18 +263,16 @@ class Member:
             self._follow(workspace)
         if ending.has_model:
             workspace.drop_spare_model()
-        workspace.keep_downloads(self._run.files)
+        self.remains.path, self.remains.downloads = workspace.path, workspace.keep_downloads(self._run.files)
         if ending.fetches_beside and self._run.name in workspace.results():
             self.unfetched = workspace.places()
-            fetch_from(self._host, workspace, ending.fetches_beside)
+            fetch_from(self._host, workspace, ending.fetches_beside, self.remains.fetched.append)
         elif is_main:
             warn_of_unknown_files(self._host, workspace, ending.is_complete)
         self.unfetched = []
         if is_main:
             self.script_code = _exit_code(workspace.outcome()[0])
-        if results := workspace.results():
-            what = f"{terminal.size(sum(results.values()))} of results in {workspace.path}/results"
-            self._host.say(f"keeps {what} until you type `paceline fetch{'' if self._run.name in results else ' ' + max(results)}`")
+        self.remains.results = workspace.results()
         workspace.prune_cache()
 
 

@@ -60,7 +60,7 @@ class Workspace:
     def update(self, files: Files) -> None:
         """Makes the copy equal to the working folder, except for ignored files and those that somebody else has put there."""
         files = files.without(self._host.settings.data)
-        self.keep_downloads(files)
+        self._name_downloads(self.keep_downloads(files))
         there = self._drop_outdated_downloads(files, _by_name(self._call("begin_update")))
         changed = [name for name, stamp in files.stamps.items() if there.get(name) != f"{stamp} {name}"]
         self._make_room(files, there, changed)
@@ -74,8 +74,8 @@ class Workspace:
             self._send(files, [name for name in changed if name.endswith(SOURCES)])  # The user may edit them while the data travels.
             self._send(files, [name for name in changed if not name.endswith(SOURCES)])
 
-    def keep_downloads(self, files: Files | None = None) -> None:
-        """A download is a new file or folder that the last run's script has completed before its training began."""
+    def keep_downloads(self, files: Files | None = None) -> dict[str, int]:
+        """A download is a new file or folder that the last run's script has completed before its training began. Returns their bytes."""
         run, listing, late = (self._call("list_written") + "\0/\0/").split("\0/")[:3]
         written, sent = _by_name(listing), self._read("sent")
         known = {folder for name in sent for folder in _folders_of(name)}
@@ -83,7 +83,7 @@ class Workspace:
         outputs = {*sent, *(tops.get(name) for name in late.split("\0"))}
         kept = {name: line for name, line in written.items() if tops[name] not in outputs}
         if not kept:
-            return
+            return {}
         sizes: collections.Counter[str] = collections.Counter()
         for name, line in kept.items():
             sizes[tops[name]] += _size([line])
@@ -93,7 +93,11 @@ class Workspace:
         home_stamps = [f"{stamp}\t{line}" for name, line in kept.items() if files and (stamp := files.stamp_now(name))]
         last._call("add_to_kept", names=home_stamps)
         last._call("add_to_inputs", names=kept.values())
-        self._host.say(f"keeps {terminal.some(sizes)} ({terminal.size(sizes.total())}) in {self.folder} for later runs")
+        return sizes
+
+    def _name_downloads(self, sizes: dict[str, int]) -> None:
+        if sizes:
+            self._host.say(f"keeps {terminal.some(sizes)} ({terminal.size(sum(sizes.values()))}) in {self.folder} for later runs")
 
     def join(self, paceline: Sequence[str], words: Sequence[str], token: str, variables: Mapping[str, str]) -> None:
         options = ["--page=off", f"--set=run.dir={self.path}/results/{self._run}/runs", "--set=cluster.join_timeout=60"]
@@ -122,7 +126,7 @@ class Workspace:
 
     def results(self) -> dict[str, int]:
         """Returns the bytes of each run whose results nobody has fetched."""
-        self.keep_downloads()
+        self._name_downloads(self.keep_downloads())
         return {run: int(size) for size, run in _RESULT.findall(self._call("list_results"))}
 
     def pack(self) -> contextlib.AbstractContextManager[IO[bytes]]:
