@@ -14,7 +14,7 @@ from paceline.errors import InvalidArgument
 from paceline._engines.server_optimizer import ServerOptimizer
 from paceline._engines.stopwatch import Stopwatch
 from paceline._step.session import Session
-from paceline._step.gate import warn_of_step_outside_loop
+from paceline._step.update_guard import warn_of_step_outside_loop
 
 
 class Library:

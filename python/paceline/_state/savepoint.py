@@ -1,6 +1,6 @@
 """Undoes what forward and backward passes change by themselves.
 
-Optimizers, schedulers and scalers need no copy, because the gate suppresses their calls in a step that aborts.
+Optimizers, schedulers and scalers need no copy, because the update guard suppresses their calls in a step that aborts.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Averages the gradients of all workers at the end of a backward pass, before the script looks at them.
 
 PyTorch calls `_on_gradient` for each parameter, which sends the buckets that are complete. At the end of the pass, `average` sends the
-rest, waits for the mean and writes it into `.grad`. Read on in `gate.py`, where the script calls its optimizer.
+rest, waits for the mean and writes it into `.grad`. Read on in `update_guard.py`, where the script calls its optimizer.
 """
 
 from __future__ import annotations

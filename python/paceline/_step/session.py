@@ -43,13 +43,13 @@ from paceline._state.replica import Framework, Progress, Record, Replica
 from paceline._state.tensors import FlatModel
 from paceline._step import telemetry
 from paceline._step.cursor import Cursor, Window
-from paceline._step.gate import UpdateGate
 from paceline._step.gradients import GradientAverager
 from paceline._step.membership import Connect, Membership, connect
 from paceline._step.phase import OpenPhase
 from paceline._step.setup import Setup
 from paceline._step.skips import report_disagreement
 from paceline._step.step import Step
+from paceline._step.update_guard import UpdateGuard
 from paceline._step.watchers import findings
 from paceline._step.watchers.counters import CounterWatch
 from paceline._step.watchers.losses import LossWeigher
@@ -61,7 +61,7 @@ from paceline.errors import InvalidArgument
 class Session:
     """Leads a script through a run, with a frozen `setup`, a `cursor` over epochs and data, and the open `step`.
 
-    Its `Membership` joins the run at the first `next_window`. Its `UpdateGate` wraps `optimizer.step` and `scheduler.step`, and its
+    Its `Membership` joins the run at the first `next_window`. Its `UpdateGuard` wraps `optimizer.step` and `scheduler.step`, and its
     `phase` hooks into the backward pass and has the watchers. So the adapter makes these calls as it would alone.
     The run reads and writes the script's state only inside `next_window` and `leave_epoch`.
     These two raise SystemExit or KeyboardInterrupt when the run has ended for this worker.
@@ -79,7 +79,7 @@ class Session:
         self.cleanup = contextlib.ExitStack()  # Undoes the changes to the script's objects before the next training.
         self.search: dict[str, Any] = {}  # State of a search for hyperparameters. Other workers read it before they join a training.
         self._membership = Membership(connect)
-        self._gate = UpdateGate(self)
+        self._update_guard = UpdateGuard(self)
         self._reset()
 
     def _reset(self) -> None:
@@ -87,7 +87,7 @@ class Session:
         self.step: Step | None = None
         self.components = Components()
         self.phase: OpenPhase | None = None  # None until the training has joined the run.
-        self._gate.on_update = None
+        self._update_guard.on_update = None
         self._paused: Step | None = None  # Step that waits between two of its windows, or until a dummy window has ended.
         self.has_committed = True  # Whether the last window has moved the replica.
         self._left: Step | None = None  # Step in which the script has left its loop, perhaps by an exception.
@@ -126,7 +126,7 @@ class Session:
         self._check_not_joined()
         for component in objects:
             self.components.add(component)
-        self._gate.guard_optimizers()
+        self._update_guard.guard_optimizers()
 
     def add_average(self, average: object) -> None:
         """Makes averaged weights a part of the replica."""
@@ -158,7 +158,7 @@ class Session:
         The session calls `on_update(optimizer, False)` before the update, and skips the update if the result is False. It calls
         `on_update(optimizer, True)` afterwards.
         """
-        self._gate.on_update = on_update
+        self._update_guard.on_update = on_update
 
     def start_at(self, step: int, epoch: int | None = None, index: int | None = None, calls: int = 0) -> None:
         """The script goes on from a checkpoint of its own. Call it after `use_loader`. A run that has begun keeps its own position.
@@ -222,11 +222,11 @@ class Session:
             self.components.complete()
         self.configure(search=json.dumps(self.search, default=str))
         self.setup = self._membership.describe(self.setup, self.components, self.progress.epoch)
-        self._gate.guard_optimizers()
+        self._update_guard.guard_optimizers()
         replica = self._make_replica()
         backend = self._membership.join(self.setup, replica)
         for scaler in replica.scalers:
-            self._gate.guard_scaler(scaler)
+            self._update_guard.guard_scaler(scaler)
         earlier = self.counters if self.setup.phase.training else None
         self.counters = CounterWatch(self.setup, backend, replica, self.cursor, earlier)
         self.phase = OpenPhase(self.setup, backend, replica, self.cursor, self.counters)
@@ -241,7 +241,7 @@ class Session:
         return Replica(
             model,
             components.optimizers,
-            [self._gate.guard_scheduler(scheduler) for scheduler in components.schedulers],
+            [self._update_guard.guard_scheduler(scheduler) for scheduler in components.schedulers],
             components.scalers,
             setup.order,
             self.progress,
@@ -263,8 +263,8 @@ class Session:
         for parameter in () if self.has_committed else old.added:  # The rollback of the last step did not cover them.
             parameter.grad = None
         components.add_newer()
-        self._gate.guard_optimizers()
-        replica.schedules += map(self._gate.guard_scheduler, components.schedulers[len(replica.schedules) :])
+        self._update_guard.guard_optimizers()
+        replica.schedules += map(self._update_guard.guard_scheduler, components.schedulers[len(replica.schedules) :])
         replica.set_model(FlatModel(components.models, components.optimizers, trained={*old.parameters, *old.added}))
         replica.mark_trained()
         growth, step = self.setup.phase.growth + len(old.added), progress.step - progress.run_start

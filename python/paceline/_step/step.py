@@ -1,7 +1,7 @@
 """One step of one worker, from its first iteration to its commit or abort.
 
 The session begins and ends each window. In between, the script's `backward()` runs the hooks of `gradients.py`, and its `optimizer.step()`
-reaches `Step.may_update` through `gate.py`. Read on in these two files.
+reaches `Step.may_update` through `update_guard.py`. Read on in these two files.
 """
 
 from __future__ import annotations

@@ -224,7 +224,7 @@ void TestScript::send_sketches() {
 }
 
 bool TestScript::end_audit() {
-  listener_.note("has rehearsed");
+  listener_.note("has made its dry runs");
   send_sketches();
   return go(&TestScript::ask);
 }

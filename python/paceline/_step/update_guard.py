@@ -2,7 +2,7 @@
 
 A script makes these calls in each window, also in a dummy or in a step that the run repeats. They must change nothing there.
 
-`UpdateGate._step` replaces `optimizer.step`, and asks `Step.may_update`. When the script wants its next batch, `Step.end_window` in
+`UpdateGuard._step` replaces `optimizer.step`, and asks `Step.may_update`. When the script wants its next batch, `Step.end_window` in
 `step.py` commits the step.
 """
 
@@ -41,7 +41,7 @@ class _NoUpdate(Exception):
     """Leaves an optimizer's step from inside its closure."""
 
 
-class UpdateGate:
+class UpdateGuard:
     """Wraps the script's objects, and asks the open step about each call. An optimizer keeps its wrapper for all trainings."""
 
     def __init__(self, session: _Session) -> None:
