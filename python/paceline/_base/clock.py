@@ -29,7 +29,7 @@ class ScriptClock:
         self._began = self._since
         self.total = 0.0  # All seconds of the script, up to the last switch.
         self._waited = self._waited_before = 0.0  # Seconds without a core: within `_seconds`, and in total at `_since`.
-        self._asked_at = -math.inf  # Time of the last question to `contention`.
+        self._asked_at = -math.inf  # Time of the last read of the kernel's counter.
 
     def begin_training(self, agent: int) -> None:
         """The script asks for its first batch, on the thread that trains. `agent` is a process id, or 0 without a run."""

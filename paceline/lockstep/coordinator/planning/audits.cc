@@ -237,7 +237,8 @@ AuditStep Audits::step_for(AuditOrders orders, WorkerId trainer, bool may_share)
   return step;
 }
 
-// With short epochs these audits become rarer, so this takes their gap in the middle of the rest.
+// With short epochs, the gap between two audits grows during the run. The estimate therefore uses
+// the gap after half of the remaining steps.
 double Audits::upkeep(const Plan& plan) const {
   if (job_.script.last_step > 0) return 0;
   const auto half_of_rest = static_cast<std::uint64_t>(job_.situation.steps_left / 2);

@@ -43,7 +43,7 @@ class Audits {
     return schedule_.is_required() ? cost(plan, false, job_.budget.step_alone()) : 0;
   }
   double last_cost(const Plan& plan) const { return cost(plan, true, job_.budget.step_alone()); }
-  // Returns the average for each step that the audits before the ends of epochs take from the plan.
+  // Returns the cost of the audits before the ends of epochs, as average seconds for each step.
   double upkeep(const Plan& plan) const;
 
   // ---- rounds

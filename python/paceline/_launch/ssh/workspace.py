@@ -75,7 +75,10 @@ class Workspace:
             self._send(files, [name for name in changed if not name.endswith(SOURCES)])
 
     def keep_downloads(self, files: Files | None = None) -> dict[str, int]:
-        """A download is a new file or folder that the last run's script has completed before its training began. Returns their bytes."""
+        """Keeps the last run's downloads, and returns the bytes of each one.
+
+        A download is a new file or folder that the script has completed before its training began.
+        """
         run, listing, late = (self._call("list_written") + "\0/\0/").split("\0/")[:3]
         written, sent = _by_name(listing), self._read("sent")
         known = {folder for name in sent for folder in _folders_of(name)}
