@@ -303,10 +303,11 @@ class SharedWorker {
   // Under a gradient code the others may complete the exchange without this worker.
   void await_floor(bool is_in_exchange) PACELINE_EXCLUDES(mutex_) {
     const MutexLock lock(mutex_);
-    while (!ended_ && worker_->rounds().step()) {
+    while (step_floor_ != Duration{} && !ended_ && worker_->rounds().step()) {
       const auto* exchange = worker_->rounds().gradient_step();
       if (is_in_exchange && exchange && exchange->has_outcome()) return;
-      const Duration left = worker_->rounds().step()->floor(step_floor_) - process_.now();
+      const Duration left =
+          worker_->rounds().step()->floor(step_floor_, is_in_exchange) - process_.now();
       if (left <= Duration{}) return;
       changed_.wait_for(mutex_, left);
     }

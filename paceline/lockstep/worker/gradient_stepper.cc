@@ -196,7 +196,7 @@ bool CodedStepper::may_apply(double norm) {
   return is_abandoned_ ? !step_->is_void : Stepper::may_apply(norm);
 }
 
-Time CodedStepper::floor(Duration of_a_batch) const {
+Time CodedStepper::floor(Duration of_a_batch, bool) const {
   if (!needs_pass()) return {};
   return pass_began_ + share_of(of_a_batch, script_.assignment.parts[passes_].count);
 }

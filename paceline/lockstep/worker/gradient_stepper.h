@@ -80,7 +80,7 @@ class CodedStepper final : public GradientStepper {
   void ready(std::size_t offset, double weight) override;
   Outcome await_mean() override;
   bool may_apply(double norm) override;
-  Time floor(Duration of_a_batch) const override;
+  Time floor(Duration of_a_batch, bool is_in_exchange) const override;
 
  private:
   bool needs_pass() const { return passes_ < script_.assignment.parts.size() && !has_outcome(); }

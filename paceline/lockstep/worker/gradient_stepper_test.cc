@@ -27,6 +27,23 @@ TEST_F(GradientStepperTest, AStepThatSkipsItsMeanTrainsNothing) {
   EXPECT_TRUE(position().trained.empty());
 }
 
+TEST_F(GradientStepperTest, NoStepIsShorterThanItsFloor) {
+  using std::chrono::milliseconds;
+  commit(1, 5);
+  worker.loop().await_mean();
+  worker.link().set_time(milliseconds(15));  // The update is slow only in this step.
+  worker.loop().end_step();
+  receive(round(2, Mode::Exact));
+  ASSERT_EQ(next(), Action::Train);
+  worker.rounds().gradient_step()->ready(0, 1);
+  worker.rounds().count_overhead(milliseconds(2));
+  commit(2, 5);
+  worker.loop().await_mean();
+  worker.link().set_time(worker.rounds().step()->floor(milliseconds(40), false));
+  worker.loop().end_step();
+  EXPECT_EQ(worker.rounds().report().step_nanoseconds, 20'000'000U);  // It has half of the batch.
+}
+
 TEST_F(GradientStepperTest, AVoteCountsForOneExchange) {
   commit(1, 5);
   worker.loop().await_mean();

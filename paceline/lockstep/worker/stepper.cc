@@ -70,9 +70,13 @@ Duration Stepper::share_of(Duration of_a_batch, std::uint64_t units) const {
                       static_cast<double>(units) / static_cast<double>(script_.units));
 }
 
-// The floor is the time of a whole step, so it includes the work after the exchange.
-Time Stepper::floor(Duration of_a_batch) const {
-  return step_->began - script_.after_exchange + share_of(of_a_batch, step_->units);
+// The floor covers the time that end_step() measures. A step that seemed shorter would make an
+// equal machine look faster. The gradient leaves early enough for the usual work after the
+// exchange.
+Time Stepper::floor(Duration of_a_batch, bool is_in_exchange) const {
+  const Time end =
+      step_->began + step_->waited + step_->overhead + share_of(of_a_batch, step_->units);
+  return is_in_exchange ? end - script_.after_exchange : end;
 }
 
 void Stepper::count_overhead(Duration overhead) {
