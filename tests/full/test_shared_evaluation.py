@@ -135,14 +135,18 @@ def test_a_worker_that_is_killed_in_an_evaluation_changes_no_metric(tmp_path):
     options = ["-n", 3, "--split-batches", "on", "--local-steps", 1, "--set", "sync.take_over=false"]
     done = run_script(__file__, options=options, cwd=tmp_path)
     assert done.returncode == 0, done.stderr
-    (alone := make(tmp_path, 200, 8)).train()
+    (alone := make(tmp_path, 200, 5)).train()
     history, computed = json.loads((tmp_path / "result.json").read_text())
     assert metrics(history) == pytest.approx(metrics(alone.state.log_history), rel=1e-4)
-    assert (tmp_path / "8-2").exists() and max(computed.values()) < 100
+    assert (tmp_path / "5-2").exists() and max(computed.values()) < 100
 
 
 def main():
-    """Worker 2 dies in the first evaluation. The main worker stops in its first batch until each helper has sent a result."""
+    """Worker 2 dies in the first evaluation. The main worker stops in its first batch until each helper has sent a result.
+
+    A helper must have shared the step before. With --split-batches on, each worker gets a part of its first ten steps. Later a worker that
+    seems slow on a busy machine may sit out, so the training must not be longer.
+    """
     from conftest import wait_for
 
     computed, usual, rank = collections.Counter(), transformers.Trainer.prediction_step, paceline.rank()
@@ -151,15 +155,15 @@ def main():
     def prediction_step(trainer, *args, **kwargs):
         computed[step := trainer.state.global_step] += 1
         if rank == 0:
-            wait_for("the helpers", lambda: os.path.exists(f"{step}-1") and os.path.exists("8-2"))
+            wait_for("the helpers", lambda: os.path.exists(f"{step}-1") and os.path.exists("5-2"))
         elif computed[step] == 2:
             pathlib.Path(f"{step}-{rank}").touch()
-            if (step, rank) == (8, 2):
+            if (step, rank) == (5, 2):
                 os.kill(os.getpid(), signal.SIGKILL)
         return usual(trainer, *args, **kwargs)
 
     transformers.Trainer.prediction_step = prediction_step
-    (trainer := make("out", 200, 8)).train()
+    (trainer := make("out", 200, 5)).train()
     pathlib.Path("result.json").write_text(json.dumps([trainer.state.log_history, computed]))
 
 
