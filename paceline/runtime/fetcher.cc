@@ -9,6 +9,9 @@ namespace paceline::runtime {
 namespace {
 
 constexpr Duration kFetchEvery = std::chrono::seconds(1);
+// Pause for each follower while scripts wait for the status. The first step waits only briefly for
+// other hosts, so with the usual pause even an equal host would miss it.
+constexpr double kUrgentPauseSeconds = 0.025;
 constexpr Duration kStatsEvery = std::chrono::seconds(5);
 constexpr Duration kFetchTimeout = std::chrono::seconds(30);
 constexpr Duration kLastFetchTimeout = std::chrono::milliseconds(500);
@@ -24,17 +27,16 @@ std::uint64_t speed_between(const core::agent::Offer& one, const core::agent::Of
 }
 
 // The scripts of this host cannot begin until the status has the batching of the first worker.
-bool may_rest_after(const std::vector<report::Frame>& frames) {
-  return !frames.empty() && (report::text(frames.back().status, "phase") != "starting" ||
-                             !report::field(frames.back().status, "batching").is_null());
+bool lacks_batching(const report::Json& status) {
+  return report::text(status, "phase") == "starting" && report::field(status, "batching").is_null();
 }
 
 }  // namespace
 
-Fetcher::Fetcher(net::Identity identity, bool wants_history, std::function<void(News)> on_news)
+Fetcher::Fetcher(net::Identity identity, Needs needs, std::function<void(News)> on_news)
     : identity_(std::move(identity)),
       on_news_(std::move(on_news)),
-      wants_history_(wants_history),
+      needs_(needs),
       thread_([this](const std::stop_token& stop) { keep_fetching(stop); }) {}
 
 void Fetcher::see(const View& view, const report::Frame& known) {
@@ -91,7 +93,7 @@ void Fetcher::keep_fetching(const std::stop_token& stop) {
       changed_.wait_for(mutex_, is_over.get_token(), pause, [this] { return is_wanted_.load(); });
     }
     if (!stop.stop_requested()) continue;
-    wants_history_ = false;
+    needs_.history = false;
     stats_due_ = {};
     fetch(source, reader, kLastFetchTimeout, {});
   }
@@ -104,7 +106,7 @@ Duration Fetcher::fetch(const Source& source, FrameReader& reader, Duration time
   const net::Credentials credentials{.identity = identity_, .peer_key = source.key};
   const std::uint64_t speed = source.bytes_per_second;
   // Without the history, the curves begin later.
-  if (std::exchange(wants_history_, false) && (speed == 0 || speed >= kLeastSpeedForHistory)) {
+  if (std::exchange(needs_.history, false) && (speed == 0 || speed >= kLeastSpeedForHistory)) {
     auto history = ask_host(source.address, credentials, AskHistory{}, timeout, stop);
     if (history && !history->contains("redirect")) on_news_({.history = std::move(*history)});
   }
@@ -118,11 +120,14 @@ Duration Fetcher::fetch(const Source& source, FrameReader& reader, Duration time
   const double bytes = kHandshakeBytes + static_cast<double>(report::json_line(*answer).size());
   const double busy =
       speed > 0 ? std::min(to_seconds(took), bytes / static_cast<double>(speed)) : 0;
-  const double rest = may_rest_after(read.frames)
-                          ? std::min(busy * followers_ / kShareOfLink, kLongestRestSeconds)
-                          : 0;
-  const Duration pause = std::max({kFetchEvery, read.pause, 4 * took, from_seconds(rest)});
-  News news{.frames = std::move(read.frames), .delay = pause - kFetchEvery};
+  const double rest =
+      read.frames.empty() ? 0 : std::min(busy * followers_ / kShareOfLink, kLongestRestSeconds);
+  if (!read.frames.empty()) needs_.batching &= lacks_batching(read.frames.back().status);
+  const Duration least = needs_.batching
+                             ? std::min(kFetchEvery, from_seconds(kUrgentPauseSeconds * followers_))
+                             : std::max(kFetchEvery, from_seconds(rest));
+  const Duration pause = std::max({least, read.pause, 4 * took});
+  News news{.frames = std::move(read.frames), .delay = std::max(pause - kFetchEvery, Duration{})};
   if (auto stats = parse_stats(report::text(*answer, "stats"))) {
     // Before the training, the next leader must know each choice that the coordinator makes.
     if (stats->phase == core::Phase::Training)

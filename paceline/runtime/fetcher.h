@@ -25,8 +25,13 @@ class Fetcher {
     std::optional<core::RunStats> stats = {};  // Its times are still those of the leader.
     Duration delay{};                          // Extra delay of the next news.
   };
+  // What this host still lacks, beside the regular frames.
+  struct Needs {
+    bool history = false;   // The curves from the time before it joined.
+    bool batching = false;  // A status with the first script's batching. Its scripts wait for that.
+  };
   // The fetcher's thread calls `on_news`.
-  Fetcher(net::Identity identity, bool wants_history, std::function<void(News)> on_news);
+  Fetcher(net::Identity identity, Needs needs, std::function<void(News)> on_news);
 
   // `known` is the newest frame that this host has.
   void see(const View& view, const report::Frame& known) PACELINE_EXCLUDES(mutex_);
@@ -49,7 +54,7 @@ class Fetcher {
 
   const net::Identity identity_;
   const std::function<void(News)> on_news_;
-  bool wants_history_;  // Only the thread uses these two.
+  Needs needs_;  // Only the thread uses these two.
   std::chrono::steady_clock::time_point stats_due_;
   std::atomic<double> followers_ = 1;  // They share the leader's link.
   std::atomic<bool> is_wanted_ = false;

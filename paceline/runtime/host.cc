@@ -151,9 +151,12 @@ Host::Host(const HostOptions& options, Membership membership, os::Signals& signa
             std::make_shared<const agent::ClusterMap>(membership_.admission.map),
             membership_.admission.map.leader, membership_.admission.addresses},
       handler_(handler_options(), view_),
-      fetcher_(port().identity(), options.admission.has_value(), [this](Fetcher::News news) {
-        port().inbox().post([this, news = std::move(news)]() mutable { take(std::move(news)); });
-      }) {}
+      fetcher_(port().identity(),
+               {.history = options.admission.has_value(), .batching = options.config.is_script()},
+               [this](Fetcher::News news) {
+                 port().inbox().post(
+                     [this, news = std::move(news)]() mutable { take(std::move(news)); });
+               }) {}
 
 RequestHandler::Options Host::handler_options() {
   const Admission& admission = membership_.admission;

@@ -92,6 +92,13 @@ auto milestones(const core::RunStats& stats) {
                     std::ranges::count_if(stats.workers, has_trained));
 }
 
+// A change of these facts gets a frame at once. The scripts of other hosts wait for the first
+// script's batching. A script may ask for the status in its first step. The page's lanes end with
+// the training.
+auto urgent_facts(const core::RunStats& stats) {
+  return std::tuple(stats.start.empty(), stats.training, stats.phase >= core::Phase::Finishing);
+}
+
 Event stats_event(const core::RunStats& stats) {
   return core::agent::Stats{std::make_shared<const core::RunStats>(stats)};
 }
@@ -113,15 +120,12 @@ struct Reporting {
 
   core::Outputs step(Time now, const core::Input& input) {
     if (!observer.on_input(now, input, coordinator.stats())) return {};
-    const bool has_trained = coordinator.stats().training;
-    const bool was_finishing = coordinator.stats().phase >= core::Phase::Finishing;
+    const auto before = urgent_facts(coordinator.stats());
     leased.set_time_slept(os::time_slept());
     core::Outputs outputs = leased.step(now, input);
     for (const core::Output& output : outputs) observer.on_output(now, output);
     const core::RunStats& stats = coordinator.stats();
-    if (stats.training && !has_trained) send_frame();  // A script may ask in its first step.
-    if (stats.phase >= core::Phase::Finishing && !was_finishing)
-      send_frame();  // The lanes end here.
+    if (urgent_facts(stats) != before) send_frame();
     const auto reached = milestones(stats);
     if (std::exchange(told, reached) != reached) process.send(stats_event(stats));
     if (stats.split) show(now, stats);

@@ -109,9 +109,11 @@ class FakeRun:
             published.append(json.dumps(enrollment.batching))
             return enrollment
 
-        def ask_run(settings, training):
+        def ask_run(settings, training, waits):
             if settings.rank == 0:
                 return None, 0
+            if not waits:  # Worker 0 may not have enrolled yet.
+                return None, limit
             self.wait(lambda: published)
             return Batching.from_json(json.loads(published[0])), limit
 

@@ -79,6 +79,19 @@ def test_a_script_with_other_batches_is_refused(monkeypatch, changes):
         train(monkeypatch, Script(), **changes)
 
 
+def test_a_worker_prepares_while_the_first_script_still_starts(monkeypatch):
+    sessions, run = {}, FakeRun(lambda step: [3, 5])
+    run.publish_batching(monkeypatch)
+
+    def script(session):
+        sessions[session.settings.rank] = session
+        if session.settings.rank == 0:
+            run.wait(lambda: 1 in sessions and sessions[1].setup.origin)  # Worker 1 has described its script.
+        return Script()(session)
+
+    torch.testing.assert_close(*run.train(script, 2))
+
+
 def test_a_lack_of_memory_is_told_from_other_errors():
     with pytest.raises(RuntimeError) as allocator:
         torch.empty(2**60, dtype=torch.uint8)

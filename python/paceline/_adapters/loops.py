@@ -196,7 +196,7 @@ class LoaderLoop:
         """Returns the first epoch from `epoch` on that the run has not left. The next loop trains it."""
         session = self._session
         if not session.has_joined:
-            session.configure(run_origin=None)
+            session.configure(uses_run_epochs=True)
         # Joining reads from a stream, which the script may have to set up first.
         if not session.has_joined and isinstance(session.setup.order, Order):
             session.setup.order.expect_set_epoch(epoch)

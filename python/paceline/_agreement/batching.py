@@ -13,6 +13,7 @@ from paceline.errors import InvalidArgument, Unavailable
 
 _MAX_TEXT = 3500  # bytes. It shares a text of a message, which has 16384 at most.
 _PATIENCE = 10.0  # seconds. A new coordinator answers within this time.
+_POLL_SECONDS = 0.01  # The first step waits only briefly for this worker, so a longer pause could make it miss that step.
 
 
 @dataclasses.dataclass(frozen=True)
@@ -71,11 +72,11 @@ class Batching:
         return None
 
 
-def ask_run(settings: Settings, training: int = 0) -> tuple[Batching | None, int]:
+def ask_run(settings: Settings, training: int, waits: bool) -> tuple[Batching | None, int]:
     """Returns the batching of the run's first worker, and how many samples this worker's memory holds at once, or 0.
 
-    A worker of another machine waits for the first worker, at most until the run gives up its start. A worker of the first machine
-    does not wait, because it may be the first worker itself.
+    With `waits`, a worker of another machine waits for the first worker, at most until the run gives up its start. A worker of the first
+    machine never waits, because it may be the first worker itself.
     """
     answered = time.monotonic()
     while settings.folder:
@@ -86,10 +87,10 @@ def ask_run(settings: Settings, training: int = 0) -> tuple[Batching | None, int
                 break
         else:
             answered, batching = time.monotonic(), Batching.from_json(status.get("batching"))
-            if batching or not settings.is_remote or status.get("phase") != "starting":
+            if batching or not (waits and settings.is_remote) or status.get("phase") != "starting":
                 limits = (worker.get("limit") for worker in status.get("workers", []) if worker.get("rank") == settings.rank)
                 if batching and status["batching"].get("training", 0) != training:
                     batching = None
                 return batching, next(limits, None) or 0
-        time.sleep(0.1)  # The run does not announce its first worker.
+        time.sleep(_POLL_SECONDS)  # The run does not announce its first worker.
     return None, 0

@@ -37,12 +37,10 @@ class Membership:
         self._connect = connect
         self._enrolled: tuple[Backend, Replica] | None = None  # The run has this replica until the next phase begins.
         self._profile: dict[str, Any] = {}
-        self._origin_warning = ""  # Result of `origin.compare`.
 
     def describe(self, setup: Setup, components: Components, epoch: int) -> Setup:
         """Looks at the script as it would train alone. Returns the setup with the findings."""
         own = origin.describe(components)
-        self._origin_warning = origin.compare(own, setup.run_origin, bool(setup.order) and not setup.lacks_checkpoint)
         accepted = setup.settings.accept_difference.split(",")
         self._profile = facts.collect(components, setup.loader, epoch, setup.optimizer_settings, accepted)
         is_augmented = any(fact["name"].startswith(AUGMENTED) for fact in self._profile["facts"])
@@ -57,9 +55,10 @@ class Membership:
             if setup.settings.rank:
                 offset_seeds(setup.seed_offset)
             setup.order.count_foreign_seeds()  # What was drawn so far does not count.
+        warning = setup.compare_with_first_script()
         backend = self.enroll(setup, replica)
-        if self._origin_warning:
-            backend.report(Effect.UNCHECKED, "own_checkpoint", self._origin_warning)
+        if warning:
+            backend.report(Effect.UNCHECKED, "own_checkpoint", warning)
         for package, text in versions.untested.items():
             report_unchecked(backend, f"version_{package}", text)
         torchrun.report_batch(backend, setup.division.batch_size * setup.division.accumulation)

@@ -9,6 +9,7 @@ from typing import Any, Literal
 from torch.optim import Optimizer
 from torch.utils.data import DataLoader
 
+from paceline._agreement import origin
 from paceline._agreement.batching import Batching, ask_run
 from paceline._agreement.samples import UNSEEDED
 from paceline._base.backend import ENDLESS, Auditing, Enrollment, Phase
@@ -52,7 +53,7 @@ class Setup:
     own_batching: Batching = Batching()
     run_batching: Batching | None = None  # The run's batches, if this machine has other data and so another length.
     origin: Any = None  # Result of `origin.describe` before the first step.
-    run_origin: Any = None  # `origin` of the run's first script, or None if the loop uses `paceline.epochs`.
+    uses_run_epochs: bool = False  # Whether the loop gets its epochs from `paceline.epochs`, so that its `origin` does not matter.
     search: str | None = None  # As in `Batching`.
     lacks_checkpoint: bool = False  # Whether the script has gone on without a checkpoint that only the first machine has.
     division: Division = Division()  # Division of the run's batches.
@@ -164,6 +165,21 @@ class Setup:
         last_step = self.run_batching.last_step if self.run_batching and self.last_step else self.last_step
         return dataclasses.replace(self, division=division, can_cut=can_cut, last_step=last_step)
 
+    def compare_with_first_script(self) -> str:
+        """Returns the warning of `origin.compare`. Raises InvalidArgument if the two scripts cannot train together.
+
+        It may wait until the first script has enrolled. Call it as late as possible, so that the machines prepare at the same time.
+        """
+        if self.own_batching == Batching():  # The script has named no batches.
+            return ""
+        run, _ = ask_run(self.settings, self.phase.training, waits=True)
+        if run is None:
+            return ""
+        run.require_same_steps(self.own_batching)
+        if not self.has_own_loop or self.uses_run_epochs or self.phase.training or self.settings.policy:
+            return ""
+        return origin.compare(self.origin, run.origin, bool(self.order) and not self.lacks_checkpoint)
+
     def enrollment(self, profile: dict[str, Any], replica: Replica) -> Enrollment:
         division = self.division
         is_even = self.order is None or self.order.has_even_windows(division.accumulation)
@@ -199,16 +215,13 @@ class Setup:
         return "data" in self.settings.accept_difference.split(",")
 
     def _with_batching(self, own: Batching, keeps_iterations: bool) -> Setup:
-        """Learns the run's batches, and how many samples this worker takes at once."""
-        run, limit = ask_run(self.settings, self.phase.training)
-        run_origin = run.origin if run and self.has_own_loop and not (self.phase.training or self.settings.policy) else None
-        if run:
-            run.require_same_steps(own)
+        """Learns how many samples this worker takes at once. A machine with other data also needs the length of the run's epochs."""
+        run, limit = ask_run(self.settings, self.phase.training, waits=self._has_own_data)
         if not (run and self._has_own_data and not self.stream and run.differs_only_in_length(own)):
             run = None
         division = Division(own.batch_size, own.accumulation, keeps_iterations or own.accumulation == 1)
         cutter = Cutter(limit, own.accumulation if keeps_iterations else 0)
-        return dataclasses.replace(self, own_batching=own, run_batching=run, run_origin=run_origin, division=division, cutter=cutter)
+        return dataclasses.replace(self, own_batching=own, run_batching=run, division=division, cutter=cutter)
 
     def _batching(self) -> Batching:
         division = self.division
