@@ -60,6 +60,7 @@ TEST_F(QuorumTest, WaitsBrieflyForAMachineThatItDoesNotNeed) {
   Quorum quorum({.timeout = {}, .grace = std::chrono::seconds(15)}, machines_);
   add_machine(1);
   EXPECT_FALSE(is_met_at(quorum, 0));
+  EXPECT_EQ(std::get<SetTimer>(outputs_.at(0)).at, std::chrono::seconds(15));
   EXPECT_TRUE(is_met_at(quorum, 15));
 }
 
