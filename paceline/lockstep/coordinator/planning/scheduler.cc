@@ -391,8 +391,10 @@ std::optional<Proposal> Scheduler::propose(const BestReplica& best) {
   const std::uint64_t step = best.position.step;
   if (dry_runs_.holds_barrier(step)) return std::nullopt;
   review_audit();
-  for (auto& [worker, order] : audits_.background_orders())
+  for (auto& [worker, order] : audits_.background_orders()) {
+    plan_.shares.erase(worker);  // A worker of the plan never counts as busy with dry runs.
     dry_runs_.order(worker, std::move(order));
+  }
   const auto is_busy = [&](WorkerId id) { return dry_runs_.is_busy(id, step); };
   if (audits_.is_background() && std::ranges::none_of(run_.roster.present(), is_busy))
     audits_.cancel_background();

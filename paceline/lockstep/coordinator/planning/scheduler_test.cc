@@ -47,4 +47,20 @@ TEST_F(SchedulerTest, OpenRoundsTakeNewSharesButNoOtherModeAndNoFurtherWorker) {
   }
 }
 
+TEST_F(SchedulerTest, ABackgroundAuditMayUseTheWorkersOfTheLastPlan) {
+  protocol::Enroll script = job.script;
+  script.auditing.is_possible = true;
+  run.options.local_steps = 4;
+  Job merging(script, run);
+  merging.plan = job.plan;
+  Scheduler own(run, merging, replication, members, rounds, stragglers);
+  for (const WorkerId worker : run.roster.present()) {
+    measure(worker);
+    set_report(worker, at_step(5, 1));
+  }
+  EXPECT_EQ(own.propose({best, kMain}).value().plan.value().workers(), std::vector{kMain});
+  EXPECT_TRUE(own.audits().is_background());
+  EXPECT_EQ(run.stats.split->audits.doubt, "");
+}
+
 }  // namespace paceline::core::lockstep::scheduler_test
