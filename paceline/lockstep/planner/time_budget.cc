@@ -61,13 +61,18 @@ double TimeBudget::grace() const { return std::clamp(credit(), 0.0, kAllowedSeco
 // Credit is no reason to spend time, so a plan must at least gain its upkeep. The planner proposes
 // a slow worker as soon as the main worker has a few bad steps. So a plan that adds workers must
 // beat the main worker's usual step, and the doubtful part of that gain counts only a little.
+// The payback steps may be a guess. So the doubtful part counts only for the steps that will surely
+// come, or for as many as the run has made.
 bool TimeBudget::pays_back(const Request& request) const {
   if (is_waived_) return true;
   if (!request.payback_steps) return request.upkeep <= std::max(0.0, request.gain);
   const double usual_gain = request.gain - request.upkeep - (step_ - usual_step_);
   const double doubtful = std::min(usual_gain, kDoubtfulGain * usual_step_);
-  const double gain = usual_gain - (1 - kDoubtfulWeight) * doubtful;
-  return request.cost + request.reserve <= gain * *request.payback_steps;
+  const double steps_so_far = step_ > 0 ? alone_ / step_ : 0;
+  const double likely_steps = std::min(*request.payback_steps, std::max(steps_left_, steps_so_far));
+  const double payback =
+      (usual_gain - doubtful) * *request.payback_steps + kDoubtfulWeight * doubtful * likely_steps;
+  return request.cost + request.reserve <= payback;
 }
 
 // A plan that gains may go on without credit, because nothing repays a debt sooner.

@@ -26,7 +26,16 @@ TEST_F(Budget, OnlyARunOfKnownLengthBorrowsForATransfer) {
   EXPECT_FALSE(budget.allows({.cost = 10, .gain = 0.15}));
 }
 
+TEST_F(Budget, ADoubtfulGainDoesNotPayBackOverAGuessedNumberOfSteps) {
+  const TimeBudget::Request request{.cost = 1, .gain = 0.1, .payback_steps = 200};
+  budget.look_ahead(1, 25);
+  EXPECT_FALSE(budget.allows(request));
+  budget.record({.elapsed = 150, .alone = 150, .steps = 150});
+  EXPECT_TRUE(budget.allows(request)) << "a long run will probably go on for as long again";
+}
+
 TEST_F(Budget, AFurtherWorkerMustPayBackEvenWithCredit) {
+  budget.look_ahead(1, 500);
   EXPECT_TRUE(budget.allows({.cost = 1, .reserve = 1, .gain = 0.1}));
   EXPECT_FALSE(budget.allows({.cost = 1, .reserve = 1, .gain = 0.1, .payback_steps = 25}));
   EXPECT_TRUE(budget.allows({.cost = 1, .reserve = 1, .gain = 0.1, .payback_steps = 500}));
