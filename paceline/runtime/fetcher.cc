@@ -9,9 +9,9 @@ namespace paceline::runtime {
 namespace {
 
 constexpr Duration kFetchEvery = std::chrono::seconds(1);
-// Pause for each follower while scripts wait for the status. The first step waits only briefly for
-// other hosts, so with the usual pause even an equal host would miss it.
-constexpr double kUrgentPauseSeconds = 0.025;
+// Pause between two long polls, which is multiplied by the number of followers. The first step
+// waits only briefly for other hosts, so with the usual pause even an equal host would miss it.
+constexpr double kLongPollPauseSeconds = 0.025;
 constexpr Duration kStatsEvery = std::chrono::seconds(5);
 constexpr Duration kFetchTimeout = std::chrono::seconds(30);
 constexpr Duration kLastFetchTimeout = std::chrono::milliseconds(500);
@@ -24,11 +24,6 @@ constexpr std::uint64_t kLeastSpeedForHistory = 64'000;  // bytes a second
 std::uint64_t speed_between(const core::agent::Offer& one, const core::agent::Offer& other) {
   const auto [low, high] = std::minmax(one.bytes_per_second, other.bytes_per_second);
   return low > 0 ? low : high;
-}
-
-// The scripts of this host cannot begin until the status has the batching of the first worker.
-bool lacks_batching(const report::Json& status) {
-  return report::text(status, "phase") == "starting" && report::field(status, "batching").is_null();
 }
 
 }  // namespace
@@ -93,7 +88,7 @@ void Fetcher::keep_fetching(const std::stop_token& stop) {
       changed_.wait_for(mutex_, is_over.get_token(), pause, [this] { return is_wanted_.load(); });
     }
     if (!stop.stop_requested()) continue;
-    needs_.history = false;
+    needs_ = {};
     stats_due_ = {};
     fetch(source, reader, kLastFetchTimeout, {});
   }
@@ -111,7 +106,8 @@ Duration Fetcher::fetch(const Source& source, FrameReader& reader, Duration time
     if (history && !history->contains("redirect")) on_news_({.history = std::move(*history)});
   }
   const auto asked = std::chrono::steady_clock::now();
-  const AskFrames request{reader.question(speed), source.wants_stats && asked >= stats_due_};
+  const AskFrames request{reader.question(speed), source.wants_stats && asked >= stats_due_,
+                          needs_.batching};
   const auto answer = ask_host(source.address, credentials, request, timeout, stop);
   if (!answer) return kFetchEvery;
   FrameReader::News read = reader.read(*answer);
@@ -123,10 +119,12 @@ Duration Fetcher::fetch(const Source& source, FrameReader& reader, Duration time
   const double rest =
       read.frames.empty() ? 0 : std::min(busy * followers_ / kShareOfLink, kLongestRestSeconds);
   if (!read.frames.empty()) needs_.batching &= lacks_batching(read.frames.back().status);
-  const Duration least = needs_.batching
-                             ? std::min(kFetchEvery, from_seconds(kUrgentPauseSeconds * followers_))
-                             : std::max(kFetchEvery, from_seconds(rest));
-  const Duration pause = std::max({least, read.pause, 4 * took});
+  const Duration least =
+      needs_.batching ? std::min(kFetchEvery, from_seconds(kLongPollPauseSeconds * followers_))
+                      : std::max(kFetchEvery, from_seconds(rest));
+  // A long poll spends most of its time waiting, and not on the link.
+  const Duration on_link = request.awaits_batching ? from_seconds(busy) : took;
+  const Duration pause = std::max({least, read.pause, 4 * on_link});
   News news{.frames = std::move(read.frames), .delay = std::max(pause - kFetchEvery, Duration{})};
   if (auto stats = parse_stats(report::text(*answer, "stats"))) {
     // Before the training, the next leader must know each choice that the coordinator makes.

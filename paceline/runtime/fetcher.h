@@ -25,7 +25,7 @@ class Fetcher {
     std::optional<core::RunStats> stats = {};  // Its times are still those of the leader.
     Duration delay{};                          // Extra delay of the next news.
   };
-  // What this host still lacks, beside the regular frames.
+  // What this host still lacks, besides the regular frames.
   struct Needs {
     bool history = false;   // The curves from the time before it joined.
     bool batching = false;  // A status with the first script's batching. Its scripts wait for that.

@@ -49,6 +49,10 @@ ItemRoom room_for(std::uint64_t bytes_per_second) {
 
 }  // namespace
 
+bool lacks_batching(const report::Json& status) {
+  return report::text(status, "phase") == "starting" && report::field(status, "batching").is_null();
+}
+
 void FrameLog::add(const report::Frame& frame) {
   if (!frames_.empty()) frames_.back().status = nullptr;
   if (frames_.size() == kLoggedFrames) frames_.pop_front();

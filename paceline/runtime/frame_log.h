@@ -13,6 +13,9 @@
 // theirs.
 namespace paceline::runtime {
 
+// The scripts of other hosts cannot enroll until the status has the batching of the first script.
+bool lacks_batching(const report::Json& status);
+
 // A FrameLog keeps the frames of the last minute. An answer has a bounded size, and tells the
 // reader how long to pause. Thus many readers together take no more of the network than a few.
 class FrameLog {

@@ -21,6 +21,7 @@ using report::Json;
 
 constexpr int kMaxWaiting = 256;
 constexpr std::size_t kMaxProbes = 64;
+constexpr std::size_t kMaxLongPolls = 32;
 constexpr Duration kProbeTimeout = std::chrono::seconds(3);
 
 void reply(const Question& question, const Json& answer) {
@@ -61,6 +62,7 @@ void RequestHandler::see(View view) {
   thread_.submit([this, view = std::move(view)] {
     view_ = view;
     write_status();
+    answer_long_polls();
   });
 }
 
@@ -70,6 +72,7 @@ void RequestHandler::see(report::Frame frame) {
     frame.status = view_.complete(status_);  // A watcher learns whom to ask if this host is lost.
     if (view_.map->leader == view_.self) frames_.add(frame);
     write_status();
+    answer_long_polls();
   });
 }
 
@@ -122,11 +125,19 @@ void RequestHandler::answer(const Question& question, const AskHistory&) {
 
 void RequestHandler::answer(const Question& question, const AskFrames& frames) {
   if (sends_elsewhere(question)) return;
+  if (frames.awaits_batching && lacks_batching(status_) && long_polls_.size() < kMaxLongPolls) {
+    long_polls_.emplace_back(question, AskFrames{frames.question, frames.with_stats});
+    return;
+  }
   Json answer = frames_.answer(frames.question, std::chrono::steady_clock::now());
   if (frames.with_stats && stats_ && question.caller.kind == net::Caller::Kind::Host) {
     answer["stats"] = stats_to_line(*stats_);
   }
   reply(question, answer);
+}
+
+void RequestHandler::answer_long_polls() {
+  for (const auto& [question, frames] : std::exchange(long_polls_, {})) answer(question, frames);
 }
 
 // Answers the question and returns true, unless this host leads or has led the run to its end.

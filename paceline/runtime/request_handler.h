@@ -6,6 +6,8 @@
 #include <list>
 #include <memory>
 #include <string>
+#include <utility>
+#include <vector>
 
 #include "paceline/runtime/compute.h"
 #include "paceline/runtime/frame_log.h"
@@ -52,6 +54,7 @@ class RequestHandler {
   void answer(const Question& question, const AskFrames& frames);
   void answer(const Question& question, AskJoin join);
   void answer(const Question& question, core::agent::Request request);
+  void answer_long_polls();
   bool sends_elsewhere(const Question& question);
   report::Json redirect(HostId leader, const net::Caller& caller) const;
   Status check(const AskJoin& join, const net::Caller& caller) const;
@@ -63,10 +66,12 @@ class RequestHandler {
 
   const Options options_;
   std::atomic<int> waiting_ = 0;  // Questions that wait for the thread.
-  // Only the thread uses the next five.
+  // Only the thread uses the next six.
   View view_;
   report::Json status_;
   FrameLog frames_;
+  // Questions that wait for the next frame or view. A coordinator makes two frames a second.
+  std::vector<std::pair<Question, AskFrames>> long_polls_;
   std::shared_ptr<const core::RunStats> stats_;
   std::list<std::future<void>> probes_;  // Each tries the address of a host that wants to join.
   ComputeThread thread_;

@@ -229,6 +229,18 @@ TEST(Requests, NonsenseIsRefusedAndNamesAreHarmless) {
   EXPECT_FALSE(parse_answer(R"({"redirect": "unix:/run/socket"})"));
 }
 
+TEST_F(RequestHandlerTest, ALongPollWaitsForTheNextFrameOnlyWhileTheBatchingIsMissing) {
+  std::vector<std::string> answers;
+  const Question poll{.text = R"({"ask": "frames", "awaits_batching": true})",
+                      .answer = [&](std::string text) { answers.push_back(std::move(text)); }};
+  leader_->handler->take(poll);
+  leader_->handler->see(report::Frame{.status = {{"phase", "starting"}, {"batching", "known"}}});
+  leader_->handler->take(poll);
+  ASSERT_TRUE(ask_for_status(leader_->invitation()));  // The handler has served all earlier calls.
+  leader_.reset();
+  EXPECT_THAT(answers, ::testing::ElementsAre(HasSubstr("known"), HasSubstr("known")));
+}
+
 TEST(JoinTokenFile, OnlyItsOwnerReadsItAndOtherHostsGetTheOutsideAddress) {
   const auto temporary = os::PrivateFolder::make().value();
   const store::RunFolder folder{temporary->path()};

@@ -44,7 +44,10 @@ Json json_of(const AskHello& hello) {
 Json json_of(const AskStatus&) { return {{"ask", "status"}}; }
 Json json_of(const AskHistory&) { return {{"ask", "history"}}; }
 Json json_of(const AskFrames& frames) {
-  return {{"ask", "frames"}, {"known", frames.question}, {"with_stats", frames.with_stats}};
+  return {{"ask", "frames"},
+          {"known", frames.question},
+          {"with_stats", frames.with_stats},
+          {"awaits_batching", frames.awaits_batching}};
 }
 Json json_of(const AskJoin& join) {
   const core::agent::Offer& offer = join.offer;
@@ -119,7 +122,9 @@ Result<Request> parse_request(std::string_view text) {
                     std::min(whole_number<std::size_t>(json, "answer_padding"), kMaxAnswerPadding)};
   if (ask == "status") return AskStatus{};
   if (ask == "history") return AskHistory{};
-  if (ask == "frames") return AskFrames{field(json, "known"), field(json, "with_stats") == true};
+  if (ask == "frames")
+    return AskFrames{field(json, "known"), field(json, "with_stats") == true,
+                     field(json, "awaits_batching") == true};
   if (ask == "join") return parse_join(json);
   if (ask == "stop") return core::agent::StopRun{short_text(json, "who")};
   if (ask == "save") return core::SaveNow{};

@@ -26,6 +26,8 @@ struct AskHistory {};
 struct AskFrames {
   report::Json question;    // From a FrameReader.
   bool with_stats = false;  // A host that may lead needs the coordinator's statistics too.
+  // Asks for a long poll: while the status lacks the batching, the answer waits for the next frame.
+  bool awaits_batching = false;
 };
 // The newest checkpoint that a machine has from earlier runs of a resumed training.
 struct OwnCheckpoint {

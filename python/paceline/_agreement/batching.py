@@ -13,7 +13,7 @@ from paceline.errors import InvalidArgument, Unavailable
 
 _MAX_TEXT = 3500  # bytes. It shares a text of a message, which has 16384 at most.
 _PATIENCE = 10.0  # seconds. A new coordinator answers within this time.
-_POLL_SECONDS = 0.01  # The first step waits only briefly for this worker, so a longer pause could make it miss that step.
+_POLL_SECONDS = 0.02  # The first step waits only briefly for this worker, so a longer pause could make it miss that step.
 
 
 @dataclasses.dataclass(frozen=True)
