@@ -194,6 +194,7 @@ class SharedWorker {
   }
 
   void end_step(std::span<const float> sample) PACELINE_EXCLUDES(mutex_) {
+    use_exchange([](auto& step) { step.end_work(); });
     await_floor(false);
     const MutexLock lock(mutex_);
     ready_from_ = kNothingReady;

@@ -140,14 +140,16 @@ bool GradientStepper::record_step(const Ranges& batch) {
   return missing.empty() && assign().covers == batch;
 }
 
+void GradientStepper::end_work() {
+  script_.after_exchange = means_ > 0 ? out_.now() - pass_began_ : Duration{};
+}
+
 bool GradientStepper::end_step(std::vector<float> sample) {
   // Under a code the others may have a mean that this script has skipped.
   step_->is_void |= open_.has_begun() || means_ < assign().replayed_exchanges ||
                     exchange_->committed(means_) != nullptr;
   mean_ = Gradient();
-  const bool goes_on = Stepper::end_step(std::move(sample));
-  if (means_ > 0) script_.after_exchange = out_.now() - pass_began_;
-  return goes_on;
+  return Stepper::end_step(std::move(sample));
 }
 
 bool GradientStepper::withdraw_step() {

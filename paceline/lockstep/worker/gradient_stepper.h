@@ -37,6 +37,8 @@ class GradientStepper : public Stepper {
   bool begin_collective();
   void offer(double weight, double norm);
   void gathered();
+  // The script has completed the step. A driver calls this before its last wait for floor().
+  void end_work();
 
   bool may_apply(double norm) override;
   bool end_step(std::vector<float> sample) override;

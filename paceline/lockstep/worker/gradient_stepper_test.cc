@@ -32,6 +32,7 @@ TEST_F(GradientStepperTest, NoStepIsShorterThanItsFloor) {
   commit(1, 5);
   worker.loop().await_mean();
   worker.link().set_time(milliseconds(15));  // The update is slow only in this step.
+  worker.rounds().gradient_step()->end_work();
   worker.loop().end_step();
   receive(round(2, Mode::Exact));
   ASSERT_EQ(next(), Action::Train);
@@ -39,9 +40,12 @@ TEST_F(GradientStepperTest, NoStepIsShorterThanItsFloor) {
   worker.rounds().count_overhead(milliseconds(2));
   commit(2, 5);
   worker.loop().await_mean();
+  EXPECT_EQ(worker.script().after_exchange, milliseconds(15));
+  worker.rounds().gradient_step()->end_work();
   worker.link().set_time(worker.rounds().step()->floor(milliseconds(40), false));
   worker.loop().end_step();
   EXPECT_EQ(worker.rounds().report().step_nanoseconds, 20'000'000U);  // It has half of the batch.
+  EXPECT_EQ(worker.script().after_exchange, Duration{}) << "the wait for the floor is no work";
 }
 
 TEST_F(GradientStepperTest, AVoteCountsForOneExchange) {

@@ -111,7 +111,7 @@ struct ScriptState {
   BaseRole base_role = BaseRole::None;
   GradientScreen screen;
   Time step_ended{};
-  Duration after_exchange{};  // Time from the last step's last mean to its end.
+  Duration after_exchange{};  // The script's time after its last mean.
 };
 
 }  // namespace paceline::core::lockstep

@@ -71,7 +71,7 @@ Duration Stepper::share_of(Duration of_a_batch, std::uint64_t units) const {
 }
 
 // The floor covers the time that end_step() measures. A step that seemed shorter would make an
-// equal machine look faster. The gradient leaves early enough for the usual work after the
+// equal machine look faster. The gradient leaves early enough for the last step's work after the
 // exchange.
 Time Stepper::floor(Duration of_a_batch, bool is_in_exchange) const {
   const Time end =
@@ -93,7 +93,6 @@ bool Stepper::end_step(std::vector<float> sample) {
   const Step step = *std::exchange(step_, std::nullopt);
   const Assignment& assignment = script_.assignment;
   script_.step_ended = out_.now();
-  script_.after_exchange = {};
   if (!assignment.is_extra) script_.position.step = assignment.step + 1;
   script_.make_private();
   const bool is_exact =
