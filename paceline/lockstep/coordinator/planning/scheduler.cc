@@ -411,6 +411,7 @@ std::optional<Proposal> Scheduler::propose(const BestReplica& best) {
     plan->slots.clear();
   } else if (audits_.is_due_in_background(*plan)) {
     audits_.begin_in_background(*plan, step);
+    blame_links(plan_);  // The auditors leave this plan before adopt() sees it.
     return propose(best);
   }
   return Proposal{plan, all, broadcast(*plan, best, all)};
