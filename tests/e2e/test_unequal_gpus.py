@@ -68,7 +68,9 @@ print(int(optimizer.state[model[0].bias]["step"]))
 
 def train(folder, *arguments):
     (folder / "train.py").write_text(TRAINS)
-    done = run_script("train.py", *arguments, options=["-np", 2, "--split-batches", "on", "--local-steps", 1, *NO_TAKEOVER], cwd=folder)
+    # Without the floor, a worker could seem so slow on a busy machine that it sits out.
+    options = ["-np", 2, "--split-batches", "on", "--local-steps", 1, "--step-floor-ms", 150, *NO_TAKEOVER]
+    done = run_script("train.py", *arguments, options=options, cwd=folder)
     assert done.returncode == 0, done.stderr
     summary = json.loads((folder / "runs/latest/summary.json").read_text())
     assert not summary["alerts"] and not summary["failures"]
