@@ -62,7 +62,7 @@ double TimeBudget::grace() const { return std::clamp(credit(), 0.0, kAllowedSeco
 // a slow worker as soon as the main worker has a few bad steps. So a plan that adds workers must
 // beat the main worker's usual step, and the doubtful part of that gain counts only a little.
 // The payback steps may be a guess. So the doubtful part counts only for the steps that will surely
-// come, or for as many as the run has made.
+// come, or for as many as the run has made, whichever is more.
 bool TimeBudget::pays_back(const Request& request) const {
   if (is_waived_) return true;
   if (!request.payback_steps) return request.upkeep <= std::max(0.0, request.gain);
