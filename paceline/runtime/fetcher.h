@@ -28,7 +28,7 @@ class Fetcher {
   // What this host still lacks, besides the regular frames.
   struct Needs {
     bool history = false;   // The curves from the time before it joined.
-    bool batching = false;  // A status with the first script's batching. Its scripts wait for that.
+    bool batching = false;  // The first script's batching, for which this host's scripts wait.
   };
   // The fetcher's thread calls `on_news`.
   Fetcher(net::Identity identity, Needs needs, std::function<void(News)> on_news);

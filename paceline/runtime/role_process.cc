@@ -92,9 +92,10 @@ auto milestones(const core::RunStats& stats) {
                     std::ranges::count_if(stats.workers, has_trained));
 }
 
-// A change of these facts gets a frame at once. The scripts of other hosts wait for the first
-// script's batching. A script may ask for the status in its first step. The page's lanes end with
-// the training.
+// The coordinator sends a frame as soon as one of these facts changes:
+//   - the first script has enrolled, because the scripts of other hosts wait for its batching;
+//   - the training has begun, because a script may ask for the status in its first step;
+//   - the training has ended, because the page's lanes end there.
 auto urgent_facts(const core::RunStats& stats) {
   return std::tuple(stats.start.empty(), stats.training, stats.phase >= core::Phase::Finishing);
 }

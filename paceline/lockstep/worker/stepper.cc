@@ -71,8 +71,8 @@ Duration Stepper::share_of(Duration of_a_batch, std::uint64_t units) const {
 }
 
 // The floor covers the time that end_step() measures. A step that seemed shorter would make an
-// equal machine look faster. The gradient leaves early enough for the last step's work after the
-// exchange.
+// equal machine look faster. The script still has work after the exchange, so the gradient leaves
+// earlier by the time that this work took in the last step.
 Time Stepper::floor(Duration of_a_batch, bool is_in_exchange) const {
   const Time end =
       step_->began + step_->waited + step_->overhead + share_of(of_a_batch, step_->units);
