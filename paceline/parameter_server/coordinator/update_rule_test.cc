@@ -118,7 +118,7 @@ TEST_F(UpdateRuleTest, UnderSgdAWholeBatchCountsLessWhileTheGradientsGrow) {
     make("asp", 2, 1000);
     start();
     Step step = 0;
-    for (const auto& [norm, share] : {std::pair(1.0, 1.0), {1, 1}, {2, 0.75}, {9, 0.5}, {1, 1}}) {
+    for (const auto& [norm, share] : {std::pair(1.0, 1.0), {1, 1}, {2, 0.75}, {8, 0.25}, {1, 1}}) {
       const protocol::Held report{.push = {{0}, 1, step++}, .samples = 1, .norm = norm};
       say(server_node(0), report);
       const auto decides = sent<protocol::Decide>(say(server_node(1), report));

@@ -210,7 +210,7 @@ class StepsOnDemand final : public PartsOnDemand {
     const PendingPush& push = pushes.front();
     Weights weights = PartsOnDemand::weigh(pushes);
     weights.share = ratio(count_of(push.trained), push.first.planned);
-    weights.steps = std::clamp(static_cast<double>(push.first.planned), 1.0, most_steps(push.norm));
+    weights.steps = push.first.planned > 1 ? superstep_steps(push.norm) : 1;
     return weights;
   }
 
@@ -226,11 +226,12 @@ class StepsOnDemand final : public PartsOnDemand {
   }
 
  private:
-  // At a high rate, late gradients make SGD oscillate, and then they grow. So the 2 of the rule
-  // falls to 1 between 1.5 and 3 times the usual norm. Adam's steps do not grow with the gradient.
-  double most_steps(double norm) const {
+  // Returns the 2 of the rule. At a high rate, late gradients make SGD oscillate, and then they
+  // grow. So SGD's gradient is clipped at 1.5 times the usual norm. Adam's steps do not grow with
+  // the gradient.
+  double superstep_steps(double norm) const {
     const bool is_sgd = roster_.optimizer_configs().front().name == "sgd";
-    return is_sgd && norms_ > 0 && norm > 0 ? std::clamp(3 * usual_norm_ / norm, 1.0, 2.0) : 2;
+    return is_sgd && norms_ > 0 && norm > 0 ? 2 * std::min(1.5 * usual_norm_ / norm, 1.0) : 2;
   }
 
   std::uint64_t superstep_size() const override {
