@@ -91,6 +91,7 @@ nav:
       - reference/cpp.md
       - reference/contract.md
       - reference/programs.md
+      - reference/callbacks.md
       - reference/config.md
       - reference/policies.md
       - reference/cluster-file.md

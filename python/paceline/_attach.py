@@ -83,6 +83,7 @@ def to_lightning(module: ModuleType) -> None:
 
 def to_fabric(module: ModuleType) -> None:
     from paceline._adapters import accelerator
+    from paceline._adapters.lightning_callbacks import refuse_spike_detection
     from paceline._adapters.trainings import Trainings
     from paceline._base.backend import Effect
     from paceline._step.session import current
@@ -101,6 +102,8 @@ def to_fabric(module: ModuleType) -> None:
             trainings.add([result])
             return result
 
+        callbacks = options.get("callbacks")
+        refuse_spike_detection(callbacks if isinstance(callbacks, list) else [callbacks])
         if not _can_replace_strategy(options):
             return usual(fabric, **options)
         difference = _use_one_device(options)

@@ -331,14 +331,14 @@ class LightningLoop:
     """Steers the training loops of a Lightning `Trainer`, which have no public interface. tests/full/test_lightning.py covers it."""
 
     def __init__(self, trainer: Any, begin_epoch: Callable[[], None], run_epoch: Callable[[Iterator[Any]], None]) -> None:
-        """Lightning calls `begin_epoch` before the hooks of an epoch, and `run_epoch` with its own batches instead of its loop."""
+        """Lightning calls `begin_epoch` instead of the hooks of an epoch's start, and `run_epoch` with its batches instead of its loop."""
         fit = self._fit = trainer.fit_loop
         loop = self._loop = fit.epoch_loop
         self._accumulates = self._is_complete = self._zeroes = self._validates = False
         for owner, name in ((fit, "on_advance_start"), (loop, "_should_check_val_fx"), (loop.automatic_optimization, "_make_zero_grad_fn")):
             vars(owner).pop(name, None)  # An earlier fit() has replaced these.
         self._is_validation_due = loop._should_check_val_fx
-        usual_start, make_zero_grad = fit.on_advance_start, loop.automatic_optimization._make_zero_grad_fn
+        self._start_epoch, make_zero_grad = fit.on_advance_start, loop.automatic_optimization._make_zero_grad_fn
 
         def start() -> None:
             fit.on_iteration_done()  # Lightning forgets in which hook its checkpoint was made.
@@ -346,7 +346,8 @@ class LightningLoop:
             loop.reset()
             self._is_complete = False
             begin_epoch()
-            usual_start()
+            fit.epoch_progress.increment_ready()
+            fit.epoch_progress.increment_started()
 
         def batches(fetcher: Any) -> Iterator[Any]:
             yield from (batch for batch, _, _ in fetcher)
@@ -390,6 +391,16 @@ class LightningLoop:
     def set_epoch(self, epoch: int) -> None:
         """Sets the number of complete epochs."""
         self._set(self._fit.epoch_progress, epoch, epoch)
+
+    def start_epoch(self, epoch: int) -> None:
+        """Runs the hooks of an epoch's start. Afterwards Lightning counts its epochs as before."""
+        progress = self._fit.epoch_progress
+        before = progress.state_dict()
+        self.set_epoch(epoch)
+        try:
+            self._start_epoch()
+        finally:
+            progress.load_state_dict(before)
 
     def set_batches(self, in_epoch: int, total: int, is_last: bool = False) -> None:
         self._set(self._loop.batch_progress, in_epoch, total)
@@ -473,6 +484,26 @@ class _OneBatch:
 
     def __next__(self) -> tuple[Any, int, int]:
         return self.batch, 0, 0
+
+
+class LightningAverage:
+    """The average of a `WeightAveraging` or a `StochasticWeightAveraging`. Their own `load_state_dict` works only before a training."""
+
+    def __init__(self, callback: Any) -> None:
+        self._callback = callback
+
+    def counters(self) -> dict[str, int]:
+        count = getattr(self._callback, "n_averaged", None)  # Only SWA has it, from its first epoch on.
+        return {"epoch": self._callback._latest_update_epoch, "count": 0 if count is None else int(count)}
+
+    def state_dict(self) -> dict[str, Any]:
+        return self.counters() | {"model": self._callback._average_model.state_dict()}
+
+    def load_state_dict(self, values: dict[str, Any]) -> None:
+        self._callback._average_model.load_state_dict(values["model"])
+        self._callback._latest_update_epoch = int(values["epoch"])
+        if (count := getattr(self._callback, "n_averaged", None)) is not None:
+            count.fill_(int(values["count"]))
 
 
 def allow_missing_checkpoint(trainer: Any, is_allowed: Callable[[], bool]) -> None:

@@ -7,7 +7,6 @@ import functools
 import importlib
 import inspect
 import math
-import pathlib
 import sys
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, cast
@@ -17,8 +16,8 @@ from torch.optim import Optimizer
 from torch.utils.data import DataLoader
 
 from paceline import _compat, _patches
-from paceline._adapters.decisions import Decider
 from paceline._adapters.feeder import LATE_VALIDATION, Feeder, Work, next_multiple, start_lazily
+from paceline._adapters.lightning_callbacks import Callbacks, refuse_unsupported
 from paceline._base import environment, saved_folders, saving, versions
 from paceline._base.backend import ENDLESS, Effect
 from paceline._base.process import logger
@@ -35,12 +34,12 @@ from paceline.errors import InvalidArgument
 if TYPE_CHECKING or "lightning.pytorch" in sys.modules or "pytorch_lightning" not in sys.modules:
     from lightning.fabric.utilities.rank_zero import rank_zero_only
     from lightning.pytorch import Trainer
-    from lightning.pytorch.callbacks import Callback, LambdaCallback, ModelCheckpoint, Timer
+    from lightning.pytorch.callbacks import LambdaCallback
     from lightning.pytorch.strategies import SingleDeviceStrategy
 else:
     from lightning_fabric.utilities.rank_zero import rank_zero_only
     from pytorch_lightning import Trainer
-    from pytorch_lightning.callbacks import Callback, LambdaCallback, ModelCheckpoint, Timer
+    from pytorch_lightning.callbacks import LambdaCallback
     from pytorch_lightning.strategies import SingleDeviceStrategy
 
 __all__ = ["Strategy"]
@@ -68,7 +67,8 @@ class Strategy(SingleDeviceStrategy):  # type: ignore[misc, unused-ignore]
     Raises
     ------
     InvalidArgument
-        `fit()` raises it if the `Trainer` reloads a shared loader or changes its accumulation.
+        `fit()` raises it before the first step if the `Trainer` reloads a shared loader, or has a callback that cannot work in a run.
+        It raises it later if the script changes its accumulation.
 
     Examples
     --------
@@ -96,7 +96,7 @@ class Strategy(SingleDeviceStrategy):  # type: ignore[misc, unused-ignore]
 
     @property
     def is_global_zero(self) -> bool:
-        return self._fit.feeder.is_main if self._fit else self.global_rank == 0 or is_tuning()
+        return self._fit.is_main if self._fit else self.global_rank == 0 or is_tuning()
 
     def setup_environment(self) -> None:
         """Lightning calls `prepare_data` between this method and its next barrier."""
@@ -150,6 +150,7 @@ class Strategy(SingleDeviceStrategy):  # type: ignore[misc, unused-ignore]
 
     def on_train_end(self) -> None:
         if self._fit:
+            self._fit.callbacks.begin_training_hooks()
             self._fit.name_partial_metrics()
             self._fit.report_decisions()
             self._fit.feeder.end_training()
@@ -199,39 +200,6 @@ def _declare(metrics: dict[str, Any], name: str, value: Any, *_: Any, **__: Any)
         metrics.setdefault(name, torch.as_tensor(value).detach())
 
 
-class _Callback(Decider):
-    def __init__(self, callback: Callback, trainer: Trainer) -> None:
-        self._callback: Any = callback
-        owners = (callback, trainer.checkpoint_callback)
-        self.folder = str(next(filter(None, (getattr(owner, "dirpath", None) for owner in owners)), "checkpoints"))
-        # By default each process saves in NAME/VERSION/checkpoints, with a new version of its logger.
-        path = pathlib.PurePath(self.folder)
-        if path.name == "checkpoints" and trainer.logger and path.parent.name.removeprefix("version_") == str(trainer.logger.version):
-            self.folder = self.folder.rsplit("/", 2)[0]
-
-    def state_dict(self) -> dict[str, Any]:
-        return dict(self._callback.state_dict())
-
-    def load_state_dict(self, values: dict[str, Any]) -> None:
-        self._callback.load_state_dict(values)
-
-
-class _Checkpoints(_Callback):
-    """A `ModelCheckpoint` would ignore a state with another `dirpath`."""
-
-    path_keys = ("best_model_path", "kth_best_model_path", "last_model_path", "best_k_models")
-
-    def state_dict(self) -> dict[str, Any]:
-        return super().state_dict() | {"dirpath": None}
-
-    def load_state_dict(self, values: dict[str, Any]) -> None:
-        super().load_state_dict(values | {"dirpath": self._callback.dirpath})
-
-    def best(self) -> tuple[float | None, str | None]:
-        score = self._callback.best_model_score
-        return (None, None) if score is None else (float(score), self._callback.best_model_path)
-
-
 class _Fit:
     """Runs the epochs of one `Trainer.fit()` instead of Lightning's loop over batches, and keeps Lightning's counters true."""
 
@@ -239,6 +207,7 @@ class _Fit:
         module, loader = trainer.lightning_module, trainer.train_dataloader
         is_shared = can_share(loader)
         session.begin_training()
+        refuse_unsupported(trainer, is_lockstep=not session.settings.policy)
         if is_shared and trainer.reload_dataloaders_every_n_epochs:
             raise InvalidArgument(
                 "the workers share one loader, and reload_dataloaders_every_n_epochs would replace it",
@@ -252,7 +221,7 @@ class _Fit:
         self._iteration: tuple[Work, int, Step] | None = None
         self._validated: set[str] = set()  # Names of the metrics that a validation has logged.
         self._named: set[str] = set()  # Names that `name_partial_metrics` has printed.
-        self._has_validated_late = False
+        self._has_validated_late = self._is_muted = False
         self._seen = 0  # Batches of the script's epoch that the loop has passed.
         self._epoch_start = self._loop.total_batches  # Batches before this epoch.
         limit = int(trainer.num_training_batches) if is_shared and trainer.num_training_batches < ENDLESS else None
@@ -277,15 +246,19 @@ class _Fit:
         last_step = min((bound for bound in limits if bound > 0), default=0)
         session.configure(last_step=last_step, optimizer_settings={"gradient_clip_val": trainer.gradient_clip_val})
         session.configure(callbacks=lambda: trainer.callbacks, hook_owner=module)  # type: ignore[attr-defined, unused-ignore]
-        for callback in trainer.callbacks:  # type: ignore[attr-defined, unused-ignore]
-            # A Timer would add the time of the record to that of its own process.
-            if type(callback).state_dict is not Callback.state_dict and not isinstance(callback, Timer):
-                kind = _Checkpoints if isinstance(callback, ModelCheckpoint) else _Callback
-                self.feeder.decisions.add(type(callback).__name__, kind(callback, trainer))
+        self.callbacks = Callbacks(trainer, session, self.feeder.decisions, self._loop.start_epoch, self._muted)
+        self._has_only_lightnings_averages = {type(average) for average in session.components.averages} == {_compat.LightningAverage}
         if is_shared:
             self.feeder.sync_at(self._sync_steps)
+            self.feeder.pass_epochs = self.callbacks.pass_epochs
+            session.configure(starts_epochs_after_wait=True)
+        session.share_framework(self.callbacks)
         for config in trainer.lr_scheduler_configs if self._is_automatic else ():
             self.feeder.expect(config.scheduler, config.interval if config.frequency == 1 else "other")
+
+    @property
+    def is_main(self) -> bool:
+        return self.feeder.is_main and not self._is_muted
 
     def scale(self, loss: torch.Tensor) -> torch.Tensor:
         """Prepares the backward pass of a micro-batch, and returns its loss."""
@@ -348,6 +321,7 @@ class _Fit:
 
     def _begin_epoch(self) -> None:
         cursor, feeder = self._session.cursor, self.feeder
+        self.callbacks.begin_training_hooks()
         feeder.begin_epoch()
         if feeder.is_shared:
             self._loop.set_epoch(cursor.epoch)
@@ -356,11 +330,27 @@ class _Fit:
         else:
             self._epoch_start, self._seen = self._loop.total_batches, 0
         self._set_steps()
+        if feeder.is_shared:
+            self.callbacks.start(min(cursor.epoch, cursor.progress.epoch))
+        else:
+            self._loop.start_epoch(self._trainer.current_epoch)
+
+    @contextlib.contextmanager
+    def _muted(self) -> Iterator[None]:
+        """Makes Lightning treat this worker as one that is not the main one, and drops the values that the module logs."""
+        module, self._is_muted = self._trainer.lightning_module, True
+        with contextlib.ExitStack() as stack:
+            stack.callback(setattr, self, "_is_muted", False)
+            stack.callback(_patches.LIGHTNING.replace(rank_zero_only, "rank", 1))
+            stack.callback(_patches.LIGHTNING.replace(module, "log", functools.partial(_declare, self._trainer.callback_metrics)))
+            yield
 
     def _run_epoch(self, own_data: Iterator[Any]) -> None:
         session, feeder, loop, trainer = self._session, self.feeder, self._loop, self._trainer
         end, is_cut, passed_steps = self._seen, False, session.progress.step
         while not is_cut and (work := feeder.next_work(own_data, self._redo_validation)):
+            if feeder.is_shared and work.window.counts:
+                self.callbacks.start(session.progress.epoch)  # The run may have gone back to a replica from before the epoch's start.
             first = min(work.window.index, session.setup.epoch_steps - 1) * feeder.accumulation if feeder.is_shared else end
             end = min(first + work.accumulation, feeder.length or sys.maxsize)
             is_cut = not self._train(work, first, end)
@@ -387,8 +377,9 @@ class _Fit:
             self._end_step(end, is_complete)
         is_left_out = session.cursor.is_behind or (session.cursor.is_done and not feeder.is_main)
         if is_left_out and trainer.enable_validation and not self._validated:
-            loop.end_step(validates=True)  # The hooks at the end of the epoch expect metrics, and `EarlyStopping` fails without them.
+            self._close_step(validates=True)  # The hooks at the end of the epoch expect metrics, and `EarlyStopping` fails without them.
         self._set_steps()
+        self.callbacks.end_training_hooks()
         if session.cursor.is_done:
             loop.stop()
 
@@ -404,6 +395,8 @@ class _Fit:
             step = self._session.begin_iteration(one)
             if one.exchanges and self._is_automatic:
                 step.require_exchange()  # The others wait for this worker even if training_step returns None.
+            if self._has_only_lightnings_averages:
+                self._session.counters.on_should_step()  # They follow global_step, which an aborted step does not move.
             self._iteration = work, number, step
             with self._hiding(work.window, one):
                 if not self._loop.train(batch, zeroes=number == 0, accumulates=not one.exchanges):
@@ -437,7 +430,11 @@ class _Fit:
             self._has_validated_late |= is_due and count < end
         self._seen = end
         self._set_steps(loggers_shift=-1)
-        self._loop.end_step(is_due)
+        self._close_step(is_due)
+
+    def _close_step(self, validates: bool) -> None:
+        with self.callbacks.validating() if validates else contextlib.nullcontext():
+            self._loop.end_step(validates)
 
     def _pass_steps_of_others(self) -> bool:
         """Returns False if the training stops after one of these steps."""
@@ -457,7 +454,8 @@ class _Fit:
         loop.set_epoch(epoch - ends_epoch)
         loop.set_batches(self.feeder.length if ends_epoch else batches, self._epoch_start + batches, ends_epoch)
         self._set_steps(loggers_shift=-1)
-        loop.decide_again(ends_epoch)
+        with self.callbacks.validating():
+            loop.decide_again(ends_epoch)
         loop.set_epoch(epoch)
         return not loop.wants_to_stop
 

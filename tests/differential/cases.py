@@ -13,6 +13,7 @@ CHOICES = {
     "collation": ["stacked", "masked", "loader_process", "padding", "augmented"],
     "loss": ["mean", "sum", "class_weights", "ignored_labels", "self_labels", "contrastive"],
     "accumulation": [1, 2, 3],
+    "callbacks": ["usual", "monitors", "finetuning", "ema", "swa"],  # The frameworks' own. Transformers has only the first two kinds.
     "optimizer": ["momentum", "clipped", "adamw", "groups"],
     "schedule": ["constant", "one_cycle", "by_epoch", "plateau", "deque"],
     "evaluation": ["at_end", "by_epoch", "by_steps", "early_stop"],
@@ -46,6 +47,7 @@ class Case:
     collation: str = "stacked"
     loss: str = "mean"
     accumulation: int = 1
+    callbacks: str = "usual"
     optimizer: str = "momentum"
     schedule: str = "constant"
     evaluation: str = "at_end"

@@ -13,7 +13,7 @@ import paceline.script
 import pytest
 import torch
 from lightning.pytorch import LightningModule, Trainer
-from lightning.pytorch.callbacks import EarlyStopping, LambdaCallback, ModelCheckpoint, WeightAveraging
+from lightning.pytorch.callbacks import EarlyStopping, LambdaCallback, ModelCheckpoint
 from lightning.pytorch.loggers.logger import DummyLogger
 from lightning.pytorch.tuner import Tuner
 from paceline._base import environment
@@ -200,7 +200,9 @@ def test_dry_runs_reach_no_callback_and_dummies_no_metric(fit_in):
 def test_a_run_notices_a_callback_that_averages_weights(fit_in):
     from fake_run import FakeRun
 
-    for callbacks, effects in ([], []), ([WeightAveraging()], ["WAITS", "DIFFERENCE"]):
+    average = torch.optim.swa_utils.AveragedModel(Module())
+    own = LambdaCallback(on_train_batch_end=lambda _, module, *__: average.update_parameters(module))
+    for callbacks, effects in ([], []), ([own], ["WAITS", "DIFFERENCE"]):
         run = FakeRun(lambda _: [4], aborts={5: 0})
         run.train(lambda session: fit_in(session, Module(), max_epochs=1, callbacks=callbacks), 1)
         assert [effect.name for effect, _ in run.findings] == effects

@@ -348,6 +348,21 @@ def test_the_callback_refuses_only_a_trainer_that_is_not_attached(tmp_path, monk
     fake_run(lambda _: [12]).train(script, 1)
 
 
+def test_what_would_fail_later_is_refused_before_the_first_step(tmp_path):
+    from paceline._adapters.trainer import attach
+    from paceline._base.environment import Settings
+    from paceline._step.session import Session
+    from paceline.errors import InvalidArgument
+
+    trainer, session = make_trainer(tmp_path), Session(Settings(policy="asp"), lambda *_: pytest.fail("the script has joined"))
+    attach(trainer, session)
+    with pytest.raises(InvalidArgument, match="hyperparameter_search trains several models"):
+        trainer.hyperparameter_search(n_trials=2)
+    trainer.args.enable_jit_checkpoint = True
+    with pytest.raises(InvalidArgument, match="enable_jit_checkpoint"):
+        attach(trainer, session)
+
+
 class Stream(torch.utils.data.IterableDataset):
     def __init__(self, rows):
         self.rows = rows

@@ -145,11 +145,13 @@ class FakeBackend:
         size = min(self.units, 2 * grain if grain > 1 else max(6, 2 * enrollment.least))
         cut = max(enrollment.least, size // 3)
         self.tasks = [(0, 0, size), (1, 0, cut), (2, cut, size)]
-        header = len(replica.model.names) + 1
-        self.vector = torch.zeros(header + replica.model.size)
-        self.sent, self.unsent = self.vector.clone(), len(self.vector)
+        self.begin_phase(enrollment, replica)
         self.step = next(step for step in itertools.count() if self.rank < len(run.shares(step)))
         self.is_in, self.exchanges, self.tries, self.is_pinned, self.is_void = self.rank == 0, 0, 0, False, False
+
+    def begin_phase(self, enrollment, replica):
+        self.vector = torch.zeros(len(replica.model.names) + 1 + replica.model.size)
+        self.sent, self.unsent = self.vector.clone(), len(self.vector)
 
     def next(self, epoch, until, sync_step):
         run = self.run

@@ -80,6 +80,7 @@ class Feeder:
         self._synced = -1  # Last step inside an epoch at which the run has waited for the main worker.
         self._is_ahead = False  # Whether the session has begun an epoch that the framework has not.
         self.before_window: Callable[[], None] = lambda: None  # Called after each wait for a window, before a record applies.
+        self.pass_epochs: Callable[[int], int] = lambda epoch: epoch  # Gets the loop's next epoch, and may name an earlier one.
         self._start: tuple[int, int] | None = None  # Step and epoch with which this script has begun.
         self._costs_sent = range(0)  # Steps that need no further message about costs.
         session.configure(phase=session.setup.phase._replace(lingers=True))
@@ -258,7 +259,7 @@ class Feeder:
     def _enter_epoch(self) -> None:
         cursor = self.session.cursor
         run_epoch = 0 if cursor.run_epoch == TRAINING_OVER else cursor.run_epoch
-        self.session.begin_epoch(max(cursor.epoch + 1, cursor.progress.epoch, run_epoch))
+        self.session.begin_epoch(self.pass_epochs(max(cursor.epoch + 1, cursor.progress.epoch, run_epoch)))
 
     def _is_after_last_step(self) -> bool:
         progress, setup = self.session.progress, self.session.setup

@@ -31,6 +31,7 @@ from paceline._base import refusals, transfers, versions
 from paceline._base.backend import ENDLESS, TRAINING_OVER, Effect
 from paceline._base.environment import Settings
 from paceline._data.order import Order, can_share, length_of
+from paceline._state.replica import Progress
 from paceline._step import telemetry
 from paceline._step.session import Session
 from paceline._step.watchers.audit import keeping_counters
@@ -58,6 +59,11 @@ def attach(trainer: Trainer, session: Session, **options: Any) -> None:
     args = trainer.args
     if args.auto_find_batch_size:
         raise InvalidArgument("auto_find_batch_size could give each worker another batch size", "set per_device_train_batch_size instead")
+    if getattr(args, "enable_jit_checkpoint", False):
+        raise InvalidArgument(
+            "enable_jit_checkpoint would save some seconds after SIGTERM, when the run has ended already",
+            "leave that option out. The run saves its own checkpoint at SIGTERM, and --resume goes on from it",
+        )
     if trainer.is_deepspeed_enabled or trainer.is_fsdp_enabled:
         refusals.refuse_sharding("FSDP or DeepSpeed")
     if not isinstance(training := getattr(getattr(trainer.train, "func", None), "__self__", None), _Training):
@@ -446,8 +452,8 @@ class _Training:
         means = {name: [mean.total, mean.count] for name, mean in self._loss.means.items()}
         return {"events": events, "counters": self._counters.state_dict(), "means": means}
 
-    def load_state_dict(self, values: dict[str, Any], step: int, load_weights: Callable[[], None]) -> None:
-        events, is_main = self._events, self._session.settings.is_main_now
+    def load_state_dict(self, values: dict[str, Any], progress: Progress, load_weights: Callable[[], None]) -> None:
+        events, step, is_main = self._events, progress.step, self._session.settings.is_main_now
         # The main worker makes the evaluation of this step by itself.
         newer = [event for event in events.new_in(values["events"], step) if event.step < step or event.is_training_log or not is_main]
         if missed := sorted(events.new_in(self._recorded(), step) + newer, key=lambda event: event.step):

@@ -18,7 +18,7 @@ from transformers.trainer_utils import BestRun, HPSearchBackend, default_compute
 from paceline._base import environment
 from paceline._base.process import logger
 from paceline._step.session import Session
-from paceline.errors import Unavailable
+from paceline.errors import InvalidArgument, Unavailable
 
 _JOIN_SECONDS = 10.0  # Seconds that a new phase waits for a worker. The start of the run has its own deadline.
 
@@ -30,6 +30,8 @@ def announce(trial: Any, session: Session) -> None:
 
 def search(trainer: Trainer, session: Session, usual: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
     options = inspect.signature(Trainer.hyperparameter_search).bind(trainer, *args, **kwargs).arguments
+    if session.settings.policy and options.get("n_trials") != 1:
+        raise InvalidArgument("hyperparameter_search trains several models, but under --sync the servers hold one", "leave --sync out")
     backend = HPSearchBackend(options.get("backend") or default_hp_search_backend())
     if session.settings.is_main_now:
         if backend != HPSearchBackend.OPTUNA:

@@ -103,8 +103,8 @@ class Framework(Protocol):
 
     def state_dict(self) -> dict[str, Any]: ...
 
-    def load_state_dict(self, values: dict[str, Any], step: int, load_weights: Callable[[], None]) -> None:
-        """This comes before the rest of a replica of that step. It calls `load_weights` before it runs any code of the script."""
+    def load_state_dict(self, values: dict[str, Any], progress: Progress, load_weights: Callable[[], None]) -> None:
+        """This comes before the rest of a replica at that position. It calls `load_weights` before it runs any code of the script."""
 
 
 @dataclasses.dataclass
@@ -256,16 +256,16 @@ class Replica:
             pairs = zip(self.optimizers, received["groups"], strict=True)
             received["optimizers"] = [optimizer.state_dict() | {"param_groups": groups} for optimizer, groups in pairs]
             received["attributes"] = [{} for _ in self.optimizers]
-        for name in ("optimizers", "schedules"):
-            if len(received[name]) != len(getattr(self, name)):
-                raise ValueError(f"it has {len(received[name])} {name}, and this script has {len(getattr(self, name))}")
         progress = Progress(**{name: type(own)(received["progress"][name]) for name, own in vars(Progress()).items()})
         if not 0 <= progress.epoch_start <= progress.step < 2**62 or not 0 <= progress.epoch < 2**62:
             raise ValueError(f"its position is {progress}")
         if received["decisions"]:
             self._keep_newer(received["decisions"])
         if self.framework and received.get("framework"):
-            self.framework.load_state_dict(received["framework"], progress.step, lambda: self._load_weights(weights, role))
+            self.framework.load_state_dict(received["framework"], progress, lambda: self._load_weights(weights, role))
+        for name in ("optimizers", "schedules"):  # The framework's hooks may have added a scheduler.
+            if len(received[name]) != len(getattr(self, name)):
+                raise ValueError(f"it has {len(received[name])} {name}, and this script has {len(getattr(self, name))}")
         if self.order:
             self.order.load_state_dict(received["order"], progress.epoch)
         for schedule, values in zip(self.schedules, received["schedules"]):

@@ -435,6 +435,11 @@ class Cursor:
         self.epoch, self.is_in_epoch, self.has_had_window = epoch, True, False
         self._dry_runs_in_epoch = 0
 
+    def forget_run_epoch(self) -> None:
+        """The run has named its epoch to a script in an earlier phase. The next request brings the answer for the new phase."""
+        if self.run_epoch != TRAINING_OVER:
+            self.run_epoch = min(self.run_epoch, self.epoch)
+
     def _advance_epoch(self, epoch: int, skipped: int) -> None:
         progress = self.progress
         # On the parameter server each epoch has its full length, wherever this script has left its loop.

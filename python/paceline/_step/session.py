@@ -25,7 +25,7 @@ import contextlib
 import dataclasses
 import functools
 import json
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 import torch
@@ -129,7 +129,10 @@ class Session:
         self._update_guard.guard_optimizers()
 
     def add_average(self, average: object) -> None:
-        """Makes averaged weights a part of the replica."""
+        """Makes averaged weights a part of the replica. After a framework's training, they belong to the next one."""
+        record = self.replica.decisions if self.has_joined else None
+        if record and record.ending is not None and record.training == self.setup.phase.training:
+            self.begin_training()
         if self.has_joined:
             raise InvalidArgument("paceline.register_average() was called after the first batch", "call it before the training loop")
         self.components.averages.append(average)
@@ -268,7 +271,11 @@ class Session:
         replica.set_model(FlatModel(components.models, components.optimizers, trained={*old.parameters, *old.added}))
         replica.mark_trained()
         growth, step = self.setup.phase.growth + len(old.added), progress.step - progress.run_start
-        phase = self.setup.phase._replace(growth=growth, step=step, epoch=progress.epoch)
+        # Another script runs the hooks that have added these parameters only if the run sends it past this epoch.
+        is_from_start = self.setup.starts_epochs_after_wait and not self.cursor.has_had_window
+        phase = self.setup.phase._replace(growth=growth, step=step, epoch=progress.epoch + is_from_start)
+        if is_from_start:
+            self.cursor.forget_run_epoch()
         self.setup = dataclasses.replace(self.setup, phase=phase).with_model(replica.model, components.optimizers)
         self.phase = OpenPhase(self.setup, self._membership.enroll(self.setup, replica), replica, self.cursor, self.counters)
 
@@ -461,6 +468,17 @@ class Session:
     def share_framework(self, framework: Framework) -> None:
         """Makes a framework's events and counters a part of the replica."""
         self.replica.framework = framework
+
+    def swap_schedulers(self, old: Sequence[Any], new: Sequence[Any]) -> None:
+        """A framework steps the `new` schedulers from now on, in place of the `old` ones. The two lists may overlap."""
+        schedulers, schedules = self.components.schedulers, self.replica.schedules
+        for schedule in [one for one in schedules if one.scheduler in old and one.scheduler not in new]:
+            schedule.release()
+            schedules.remove(schedule)
+            schedulers.remove(schedule.scheduler)
+        for scheduler in [one for one in new if one not in old]:
+            schedulers.append(scheduler)
+            schedules.append(self._update_guard.guard_scheduler(scheduler))
 
     def share_search(self, **values: Any) -> None:
         """Tells the workers that join the next training how a search for hyperparameters stands."""

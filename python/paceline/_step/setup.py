@@ -43,6 +43,7 @@ class Setup:
     logs_whole_loss: bool = False  # Whether the adapter gives its framework the loss of all workers.
     has_own_loop: bool = False  # False under a framework, where the adapter corrects the counters.
     has_all_components: bool = False  # Whether a framework has named all optimizers, schedulers and scalers.
+    starts_epochs_after_wait: bool = False  # Whether the hooks of an epoch's start follow the wait for its first window.
     callbacks: Callable[[], Sequence[object]] = tuple  # Callbacks of a framework.
     hook_owner: object = None  # The Trainer or the LightningModule, whose methods a script may override.
     depends_on_iteration_count: bool = True  # Whether the script's own loop may count its iterations.
