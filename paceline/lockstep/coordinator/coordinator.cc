@@ -92,6 +92,11 @@ void Coordinator::on(const Received& received) {
   const WorkerId worker{from.index};
   // Its host is lost, or the news of it has not come yet. The worker enrolls on each new link.
   if (!run_.machines.is_present(worker)) return run_.out.emit(Disconnect{from});
+  if (run_.liveness.is_banned(worker)) {
+    if (std::holds_alternative<protocol::Enroll>(message))
+      run_.out.send(from, protocol::Expelled{0, "it has broken the protocol too often"});
+    return;
+  }
   run_.liveness.heard(worker);
   if (std::holds_alternative<protocol::Decisions>(message))
     return relay_decisions(worker, received.payload);
@@ -127,6 +132,7 @@ void Coordinator::from_member(WorkerId worker, const protocol::Message& message,
         cat("its message ", protocol::name_of(message), " does not fit the run");
     run_.out.send(node, protocol::Expelled{0, why});
     remove(worker, failure_of(node, FailureCause::Error, why));
+    run_.liveness.count_violation(worker);
   }
 }
 
@@ -232,8 +238,10 @@ void Coordinator::remove(WorkerId worker, std::optional<Failure> failure) {
 
 void Coordinator::on(const PeerDown& down) {
   if (down.node.role != Role::Worker) return;
-  early_.erase({down.node.index});
-  remove({down.node.index}, failure_of(down.node, FailureCause::Connection, down.why));
+  const WorkerId worker{down.node.index};
+  early_.erase(worker);
+  remove(worker, failure_of(down.node, FailureCause::Connection, down.why));
+  if (down.refused && run_.machines.is_present(worker)) run_.liveness.count_violation(worker);
 }
 
 void Coordinator::on(const ProcessDied& died) {

@@ -142,6 +142,75 @@ TEST_F(TakeoverTest, DoesNotTellAWorkerThatLeavesThatTheRunIsOver) {
   EXPECT_EQ(finished_, 0);
 }
 
+// Worker 0 runs beside the coordinator, and worker 1 is the main worker. Both share the first step.
+class TwoMachinesTest : public ::testing::Test {
+ protected:
+  void begin(bool is_trusted) {
+    machines_ = {
+        {.workers = 1, .is_local = true},
+        {.first_worker = 1, .workers = 1, .id = 1, .main_worker = 1, .is_trusted = is_trusted}};
+    coordinator_.emplace(
+        Options{
+            .machines = machines_, .local_steps = 1, .must_split = true, .history = {.term = 1}},
+        pool_);
+    step(Started{});
+    enroll(worker_node({0}));
+    enroll(remote_);
+  }
+  Outputs step(const Input& input) {
+    Outputs outputs = coordinator_->step({}, input);
+    for (const Send& send : all_of<Send>(outputs)) {
+      if (std::holds_alternative<protocol::Probe>(send.message)) step(from(send.to, send.message));
+      if (const auto* assign = std::get_if<protocol::Assign>(&send.message)) round_ = assign->round;
+    }
+    return outputs;
+  }
+  template <typename Message>
+  bool causes(const Input& input) {
+    return std::ranges::any_of(all_of<Send>(step(input)), [](const Send& send) {
+      return std::holds_alternative<Message>(send.message);
+    });
+  }
+  // Returns false if the run refuses the worker.
+  bool enroll(NodeId node) {
+    const protocol::Enroll script{
+        .process_id = 1, .tensors = {{"w", {10}}}, .units = 4, .capacity = 4};
+    const bool is_refused = causes<protocol::Expelled>(from(node, script));
+    const std::uint64_t id = common_id(1, 1);
+    step(from(node, protocol::Report{.position = {5, 0, {{0, 20}}, true, id, id}, .until = 100}));
+    return !is_refused;
+  }
+
+  const NodeId remote_ = worker_node({1});
+  HeapPool pool_;
+  std::vector<Machine> machines_;
+  std::optional<Coordinator> coordinator_;
+  std::uint64_t round_ = 0;
+};
+
+TEST_F(TwoMachinesTest, AWorkerThatBreaksTheProtocolThreeTimesStaysOut) {
+  begin(true);
+  ASSERT_TRUE(causes<protocol::Expelled>(from(remote_, protocol::Offer{{round_, 99}})));
+  for (const bool is_unreadable : {false, false, false, true, true}) {
+    ASSERT_TRUE(enroll(remote_));
+    step(PeerDown{remote_, "the link broke", is_unreadable});
+  }
+  EXPECT_FALSE(enroll(remote_));
+  EXPECT_EQ(coordinator_->stats().workers[1].state, WorkerStats::State::Out);
+  machines_[1].id = 2;
+  step(MachinesChanged{machines_});
+  EXPECT_TRUE(enroll(remote_)) << "another host has got the rank";
+}
+
+TEST_F(TwoMachinesTest, OnlyATrustedMainWorkerGetsTheResultsOfAnEvaluation) {
+  for (const bool is_trusted : {true, false}) {
+    begin(is_trusted);
+    const Payload result = copy_of(std::as_bytes(std::span("result")), pool_);
+    const Input input = from(worker_node({0}), protocol::SharedEvaluation{}, result);
+    EXPECT_EQ(causes<protocol::SharedEvaluation>(input), is_trusted);
+  }
+}
+
 // Returns something that a broken worker could say after this round.
 Input nonsense(Rng& rng, NodeId node, const protocol::Assign& round, BufferPool& pool) {
   const auto below = [&](std::uint64_t limit) { return rng.next() % limit; };

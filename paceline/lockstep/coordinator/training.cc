@@ -50,7 +50,8 @@ bool Training::receive(WorkerId member, const protocol::Message& message, const 
   return std::visit(dispatch, message);
 }
 
-// Only exact steps leave equal weights, and only a trusted machine may contribute to the metrics.
+// Only exact steps leave equal weights. Only a trusted machine may contribute to the metrics, or
+// get the outputs for another machine's samples.
 void Training::relay_evaluation(WorkerId from, const Payload& payload) {
   const WorkerId main = run_.roster.main();
   const auto takes_part = [&](WorkerId id) {
@@ -59,7 +60,7 @@ void Training::relay_evaluation(WorkerId from, const Payload& payload) {
       return false;
     // The other scripts end before the evaluation that follows the last step.
     const bool has_trained = job_.plan.shares.contains(id) || member->has_ended();
-    return id == main || (has_trained && run_.machines.is_trusted(id));
+    return run_.machines.is_trusted(id) && (id == main || has_trained);
   };
   if (!exchanges_gradients(job_.plan.mode) || !takes_part(from) ||
       size_of(payload) > protocol::kMaxEvaluationBytes)

@@ -81,6 +81,18 @@ void Liveness::note(Failure failure) {
   run_.metrics.count_failure(std::move(failure));
 }
 
+void Liveness::count_violation(WorkerId worker) {
+  if (is_banned(worker)) return;
+  ++slots_[worker.value].violations;
+  if (!is_banned(worker)) return;
+  run_.out.log(Level::Warning,
+               cat("worker ", worker, " has broken the protocol ", kMaxViolations,
+                   " times, and stays out of the run",
+                   run_.roster.is_remote(worker)
+                       ? ". If you do not trust its machine, type `paceline remove MACHINE`"
+                       : ""));
+}
+
 void Liveness::died(const ProcessDied& died) {
   give_up({died.node.index});
   Slot& slot = slots_[died.node.index];

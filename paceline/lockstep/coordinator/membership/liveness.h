@@ -31,6 +31,10 @@ class Liveness {
   // The first step waits for these workers, which have not reported yet.
   std::vector<WorkerId> awaited() const;
   bool is_gone(WorkerId id) const { return id.value >= ranks() || slots_[id.value].is_gone; }
+  // The worker has broken the protocol too often. Only another host gets its rank again.
+  bool is_banned(WorkerId worker) const {
+    return slots_[worker.value].violations >= kMaxViolations;
+  }
   bool is_deserted() const;  // No worker is there, and none comes back.
   // Returns the last time at which the workers could train, or the main script was busy.
   Time deserted_since() const { return last_present_; }
@@ -41,7 +45,8 @@ class Liveness {
   void remove(WorkerId member, std::optional<Failure> failure);
   void give_up(WorkerId worker);  // Notes the failure of a straggler that has lost its link.
   void died(const ProcessDied& died);
-  void note(Failure failure);  // remove() and died() call this themselves.
+  void note(Failure failure);             // remove() and died() call this themselves.
+  void count_violation(WorkerId worker);  // Its message was unreadable, or did not fit the run.
   void stop_awaiting(WorkerId worker) { slots_[worker.value].is_awaited = false; }
   // Returns the workers that have said nothing for too long. They may be sending `bytes` bytes.
   std::vector<WorkerId> tick(double bytes);
@@ -50,6 +55,8 @@ class Liveness {
   bool await_lost_machine();
 
  private:
+  static constexpr std::uint32_t kMaxViolations = 3;
+
   // A long stall of a machine breaks its links. That is no failure if the same process comes back.
   struct Absence {
     Failure failure;
@@ -61,6 +68,7 @@ class Liveness {
     bool is_gone = true;  // No process will take the slot.
     Time heard{};
     bool is_named = false;  // The user knows that it is silent.
+    std::uint32_t violations = 0;
   };
   Time now() const;
 
