@@ -88,13 +88,24 @@ def collecting_model(trainer, rank):
 def damaged_messages(trainer, rank):
     if rank:
         usual = trainer.prediction_step
-        trainer.prediction_step = functools.wraps(usual)(lambda *args: tuple(tensor[None] for tensor in usual(*args)))
+        trainer.prediction_step = functools.wraps(usual)(lambda *args: (usual(*args)[0], usual(*args)[1][None], usual(*args)[2]))
 
 
-SHARED = [two_data_sets, like_trl]
+def metric_of_labels(trainer, rank):
+    trainer.compute_metrics = lambda output: {"labels": float(output.label_ids.cumsum().mean())}
 
 
-@pytest.mark.parametrize("change", [*SHARED, own_subclass, other_data, swapped_weights, random_model, collecting_model, damaged_messages])
+def changed_labels(trainer, rank):
+    metric_of_labels(trainer, rank)
+    usual = trainer.model.forward
+    trainer.model.forward = functools.wraps(usual)(lambda labels, **inputs: usual(labels=labels.clamp_(max=9), **inputs))
+
+
+SHARED = [two_data_sets, like_trl, metric_of_labels]
+ALONE = [own_subclass, other_data, swapped_weights, random_model, collecting_model, damaged_messages, changed_labels]
+
+
+@pytest.mark.parametrize("change", SHARED + ALONE)
 def test_the_main_worker_takes_only_results_that_equal_its_own(tmp_path, run, change):
     def script(session=None):
         change(trainer := make(tmp_path), session.settings.rank if session else 0)
@@ -106,6 +117,25 @@ def test_the_main_worker_takes_only_results_that_equal_its_own(tmp_path, run, ch
     assert {step for step, seconds in run.saved if seconds} == ({2, 4} if change in SHARED else set())
 
 
+@pytest.mark.parametrize("has_metrics", [False, True])
+def test_a_helper_sends_no_labels_and_only_the_outputs_that_its_own_script_needs(tmp_path, run, monkeypatch, has_metrics):
+    from fake_run import FakeBackend
+    from paceline._adapters.evaluation_checks import output_bytes
+
+    def script(session):
+        trainer = make(tmp_path)
+        if session.settings.rank and not has_metrics:
+            trainer.compute_metrics = None
+        train(trainer, session, ignore_keys_for_eval=["past_key_values"])
+
+    sent, usual = [], FakeBackend.send_evaluation
+    monkeypatch.setattr(FakeBackend, "send_evaluation", lambda self, tree: sent.append(tree[1].get("outputs")) or usual(self, tree))
+    run.train(script, 2)
+    results = [outputs for outputs in sent if outputs]
+    assert results and all(output_bytes(labels) == 0 and (logits is not None) == has_metrics for _, logits, labels in results)
+    assert any(seconds for _, seconds in run.saved) == has_metrics
+
+
 def test_a_helper_drops_a_withdrawn_batch_between_two_layers(tmp_path, run):
     from paceline._state import state
 
@@ -115,7 +145,7 @@ def test_a_helper_drops_a_withdrawn_batch_between_two_layers(tmp_path, run):
 
         def withdraw(values):
             if not layers.training:
-                tasks = dict(sender=0, training=0, step=trainer.state.global_step, evaluation=0, prefix="", options={}, batches={})
+                tasks = dict(sender=0, training=0, step=trainer.state.global_step, evaluation=0, prefix="", batches={})
                 run.inboxes[1] += map(state.pack, [None, ["Tasks", tasks], ["Tasks", tasks | {"batches": 1}]])
                 begun.append(True)
             return values

@@ -105,8 +105,39 @@ def batch_checksum(batch: object) -> int:
     raise TypeError(f"a batch has a {type(batch).__name__}")
 
 
+def tensors_in(batch: object) -> list[torch.Tensor]:
+    """Equal batches give the same order."""
+    if isinstance(batch, Mapping):
+        batch = [batch[key] for key in sorted(batch)]
+    if isinstance(batch, (list, tuple)):
+        return [tensor for part in batch for tensor in tensors_in(part)]
+    return [batch] if isinstance(batch, torch.Tensor) else []
+
+
+def without_inputs(outputs: Any, inputs: list[torch.Tensor]) -> Any:
+    """Replaces each of the `inputs` in the outputs by its index. A main worker that has the same batch needs no more.
+
+    Raises ValueError if a label is none of the `inputs`.
+    """
+
+    def replaced(value: Any, is_label: bool) -> Any:
+        if isinstance(value, (list, tuple)):
+            return (list if isinstance(value, list) else tuple)(replaced(part, is_label) for part in value)
+        for index, tensor in enumerate(inputs if torch.is_tensor(value) else []):
+            if (tensor.dtype, tensor.shape) == (value.dtype, value.shape) and torch.equal(tensor.to(value.device), value):
+                return index
+        if is_label and value is not None:
+            raise ValueError("the labels are no part of the batch")
+        return value
+
+    loss, logits, labels = outputs
+    return loss, replaced(logits, False), replaced(labels, True)
+
+
 def fitted(received: Any, own: Any, batch: Mapping[str, Any]) -> Any:
     """Moves a peer's outputs for a batch to the devices of `own`, the outputs for another batch. Raises ValueError if they do not fit."""
+    if type(received) is int:
+        received = tensors_in(batch)[received]
     if received is None and own is None:
         return None
     if type(received) is type(own) and isinstance(own, (list, tuple)):

@@ -242,6 +242,7 @@ class _Training:
     _events: Events
     _counters: Counters
     _evaluation: SharedEvaluation
+    _ignore_keys: list[str] | None
 
     def __init__(self, trainer: Trainer, session: Session) -> None:
         self._trainer, self._session = trainer, session
@@ -283,6 +284,7 @@ class _Training:
         self._session.begin_training()
         self._session.configure(**self.options)
         self._reset()
+        self._ignore_keys = args[2] if len(args) > 2 else kwargs.get("ignore_keys_for_eval")
         checkpoint = args[0] if args else kwargs.get("resume_from_checkpoint")
         if _is_missing(checkpoint, self._trainer.args.output_dir) and self._session.skips_checkpoint():
             args, kwargs = ((None, *args[1:]), kwargs) if args else (args, kwargs | {"resume_from_checkpoint": None})
@@ -385,7 +387,7 @@ class _Training:
         self._feeder.sync_at(lambda step: (next_multiple(step, period) for period in periods))
         decisions, folder = self._feeder.decisions, str(args.output_dir)
         self._events, self._counters = Events(trainer, session, self._role), Counters(trainer, session, self._read)
-        self._evaluation = SharedEvaluation(trainer, session)
+        self._evaluation = SharedEvaluation(trainer, session, self._ignore_keys)
         decisions.events, self._feeder.before_window = lambda: self._events.texts, self._catch_up
         self._undo.callback(_patches.TRAINER.wrap(trainer.callback_handler, "call_event", self._call_event))
         if args.metric_for_best_model:

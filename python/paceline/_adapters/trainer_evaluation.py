@@ -5,6 +5,8 @@ Only `prediction_step` changes: it returns a helper's result, if that helper has
 
 Each helper sends an `Offer` in the step before. The main worker sends `Tasks`, and gets a `Result` for each batch.
 Any message may get lost, and any helper may die. The main worker then computes the batch itself.
+
+The main worker may lie. So a helper uses the options of its own script, and sends no labels and no other tensor of its batch.
 """
 
 from __future__ import annotations
@@ -63,7 +65,6 @@ class Tasks(Message):
 
     evaluation: int
     prefix: str  # Prefix of the metrics, which names the data set.
-    options: dict[str, Any]  # Arguments of `prediction_step`.
     batches: dict[int, list[int]]  # By rank.
 
 
@@ -76,7 +77,7 @@ class Result(Message):
     seconds: float = 0.0
     model: Any = None  # Fingerprint of the model, in the first result.
     inputs: int = 0  # Checksum of the batch and the options.
-    outputs: Any = None
+    outputs: Any = None  # As `checks.without_inputs` returns them.
     metrics: Any = None  # Values that TRL has collected.
 
 
@@ -118,11 +119,11 @@ def _parse(tree: Any) -> Message | None:
 
 
 class SharedEvaluation:
-    """This worker's part in the evaluations of one training."""
+    """This worker's part in the evaluations of one training. `ignore_keys` is the script's `ignore_keys_for_eval`."""
 
-    def __init__(self, trainer: Trainer, session: Session) -> None:
+    def __init__(self, trainer: Trainer, session: Session, ignore_keys: list[str] | None) -> None:
         self._trainer, self._session, self._channel = trainer, session, _Channel(session)
-        self._helper = _Helper(trainer, session, self._channel)
+        self._helper = _Helper(trainer, session, self._channel, ignore_keys)
         self._seconds: collections.deque[float] = collections.deque(maxlen=15)  # Recent times, as in `Offer`.
         self._failures: collections.Counter[tuple[str, int]] = collections.Counter()  # By prefix and rank.
         self._count = 0
@@ -232,7 +233,7 @@ class _Lead:
         return outputs
 
     def close(self) -> None:
-        self._send({}, {})
+        self._send({})
         self._session.backend.count_saved(self._saved)
 
     @clock.overhead
@@ -241,7 +242,7 @@ class _Lead:
         if self._batch:
             self._poll()
         if self._batch not in self._results and self._schedule.helpers:
-            self._await_result(options)
+            self._await_result()
         if not (result := self._results.pop(self._batch, None)):
             return None
         try:
@@ -254,10 +255,10 @@ class _Lead:
             return None
         return outputs
 
-    def _await_result(self, options: dict[str, Any]) -> None:
+    def _await_result(self) -> None:
         now = time.perf_counter()
         if self._schedule.plan(self._batch, now):
-            self._send(options, self._schedule.tasks)
+            self._send(self._schedule.tasks)
         while self._batch not in self._results and time.perf_counter() < self._schedule.deadline(self._batch, now):
             time.sleep(_POLL_SECONDS)  # The queue of results has no call that blocks.
             self._poll()
@@ -300,8 +301,8 @@ class _Lead:
         self.dismissed.add(rank)
         self._schedule.dismiss(rank)
 
-    def _send(self, options: dict[str, Any], batches: dict[int, list[int]]) -> None:
-        self._channel.send(Tasks, self._session.progress.step, self._number, self._prefix, options, batches)
+    def _send(self, batches: dict[int, list[int]]) -> None:
+        self._channel.send(Tasks, self._session.progress.step, self._number, self._prefix, batches)
 
 
 class _Withdrawn(BaseException):
@@ -311,8 +312,8 @@ class _Withdrawn(BaseException):
 class _Helper:
     """Computes batches for the main worker. The model's mode, the random generators and TRL's metrics stay as they are."""
 
-    def __init__(self, trainer: Trainer, session: Session, channel: _Channel) -> None:
-        self._trainer, self._session, self._channel = trainer, session, channel
+    def __init__(self, trainer: Trainer, session: Session, channel: _Channel, ignore_keys: list[str] | None) -> None:
+        self._trainer, self._session, self._channel, self._ignore_keys = trainer, session, channel, ignore_keys
         self._key: object = None  # Identifies the loop that the next fields belong to.
         self._done: set[int] = set()
         self._has_refused = False
@@ -343,16 +344,20 @@ class _Helper:
         return (batch for batch in own if batch not in self._done)
 
     def _work(self, tasks: Tasks) -> None:
-        restores = self._session.cursor.restores
+        restores, trainer = self._session.cursor.restores, self._trainer
+        is_loss_only = trainer.compute_metrics is None or trainer.args.prediction_loss_only  # As `Trainer.evaluate` decides.
+        options = {"prediction_loss_only": is_loss_only, "ignore_keys": self._ignore_keys}
         with self._evaluating(tasks.prefix) as reader:
-            batches, model = _batches(self._loader), checks.ModelState(self._trainer)
+            batches, model = _batches(self._loader), checks.ModelState(trainer)
             fingerprint, traces = None if self._shown == restores else model.fingerprint(), model.traces()
             end = time.perf_counter() + _TURN_SECONDS
             while (began := time.perf_counter()) < end and (batch := next(wanted := self._wanted(), None)) is not None:
                 inputs = watchdog.load(reader.read, batches[batch], (batches[later] for later in wanted))
-                checksum = checks.batch_checksum([inputs, tasks.options])
+                checksum = checks.batch_checksum([inputs, options])
+                tensors = [tensor.clone() for tensor in checks.tensors_in(inputs)]  # The model may change its inputs.
                 with contextlib.suppress(_Withdrawn):
-                    outputs, metrics = self._predict(batch, inputs, tasks.options)
+                    outputs, metrics = self._predict(batch, inputs, options)
+                    outputs = checks.without_inputs(outputs, tensors)
                     if model.traces() != traces or checks.output_bytes(outputs) > _MAX_OUTPUT_BYTES:
                         raise ValueError("a batch draws random numbers, changes the model, or has too large outputs")
                     fields = batch, time.perf_counter() - began, fingerprint, checksum, outputs, metrics
