@@ -1,15 +1,12 @@
-"""What `--on` sends to a host, and what `paceline fetch` takes from it."""
+"""What `--on` sends to a host."""
 
-import io
 import os
+import shutil
 import subprocess
-import tarfile
 
 import pytest
 
-from paceline._launch.ssh.fetch import unpack
 from paceline._launch.ssh.files import Files
-from paceline._launch.ssh.host import HostError
 from paceline._launch.ssh.launch import token_for_hosts
 from paceline._launch.ssh.settings import read_hosts
 from paceline.errors import InvalidArgument
@@ -86,26 +83,28 @@ def test_ignored_files_and_large_transfers_need_consent_for_each_host(root, caps
     asks("one")
 
 
-def test_a_host_cannot_write_outside_the_fetched_folder(tmp_path):
-    def fetch(folder, *members):
-        stream = io.BytesIO()
-        with tarfile.open(fileobj=stream, mode="w") as archive:
-            for name, kind, target in members:
-                member = tarfile.TarInfo(name)
-                member.type, member.linkname, member.mode = kind, str(target), 0o4777
-                archive.addfile(member)
-        unpack(io.BytesIO(stream.getvalue()), tmp_path / folder, print)
+@pytest.mark.parametrize("fault", ["refusal", "check-ignore", "no git"])
+def test_if_git_fails_each_new_file_needs_consent(root, capsys, monkeypatch, fault):
+    subprocess.run(["git", "init", "-q", root.parent], check=True)
+    write(root.parent, ".gitignore", "project/secrets.yaml", "project/package/keys.py", text="secrets.yaml\nkeys.py\n")
+    passes = f'[ "$1" = check-ignore ] || exec {shutil.which("git")} "$@"' if fault == "check-ignore" else ""
+    write(root.parent, "bin/git", text=f"#!/bin/sh\n{passes}\necho dubious ownership >&2; exit 128")
+    (root.parent / "bin/git").chmod(0o600 if fault == "no git" else 0o700)
+    monkeypatch.setenv("PATH", str(root.parent / "bin"))
+    with pytest.raises(InvalidArgument, match="--yes"):
+        chosen(root).confirm({"one": []}, False)
+    said = capsys.readouterr().err
+    assert "secrets.yaml" in said and ("git does not run" if fault == "no git" else "dubious ownership") in said
+    chosen(root).confirm({"one": []}, True)
+    chosen(root).confirm({"one": []}, False)
+    assert Files(root, root / "runs", "package").of_package() == []
 
-    write(tmp_path, "mine", text="mine")
-    for folder, name in {"a": "files/../../new", "b": f"{tmp_path}/new"}.items():
-        with pytest.raises(HostError, match="outside"):
-            fetch(folder, (name, tarfile.REGTYPE, ""))
-    tricks = [("up", tarfile.SYMTYPE, ".."), ("same", tarfile.LNKTYPE, tmp_path / "mine"), ("pipe", tarfile.FIFOTYPE, "")]
-    fetch("c", *tricks, *((name, tarfile.REGTYPE, "") for name in ("up/new", "same", "./ssh.json")))
-    assert sorted(os.listdir(tmp_path)) == ["a", "b", "c", "mine"] and (tmp_path / "mine").read_text() == "mine"
-    assert sorted(os.listdir(tmp_path / "c")) == [".gitignore", "same", "up"] and (tmp_path / "c/same").stat().st_mode == 0o100600
-    fetch("d", *((name, tarfile.REGTYPE, "") for name in ("files/.git/config", "files/a/.GIT", "files/bare/HEAD")))
-    assert {path.name for path in tmp_path.glob("d/files/**/*")} == {".git.fetched", "config", "a", ".GIT.fetched", "bare", "HEAD.fetched"}
+
+def test_without_a_repository_the_gitignore_of_each_folder_counts(root, capsys):
+    write(root, "library/.gitignore", "library/token", "token", text="/token")
+    with pytest.raises(InvalidArgument, match="--yes"):
+        chosen(root).confirm({"one": []}, False)
+    assert capsys.readouterr().err.splitlines()[1:] == ["  library/token (6 bytes)"]
 
 
 def test_a_hosts_error_cannot_stall_the_search_for_advice(root):

@@ -9,7 +9,6 @@ import itertools
 import json
 import os
 import re
-import shutil
 import socket
 import subprocess
 import sys
@@ -32,6 +31,10 @@ _MAX_KEY_BYTES = 1 << 15
 SOURCES = (".py", ".sh", ".toml", ".yaml", ".yml")  # People write these while a run trains.
 
 
+class _UnknownRules(Exception):
+    """Paceline cannot tell which files git ignores. The text says why."""
+
+
 class Files:
     """All names are relative to `root`. With `package`, only that file or folder counts."""
 
@@ -49,7 +52,9 @@ class Files:
         self._allowed: dict[str, dict[str, int]] = {}  # For each host, the names and sizes that it may have.
         with contextlib.suppress(OSError, ValueError):
             self._allowed = json.loads(self._record.read_text())
-        self._inputs = self._git("ls-files", "-z").union(*self._allowed.values())
+        self._inputs = set[str]().union(*self._allowed.values())
+        with contextlib.suppress(_UnknownRules):  # `confirm` then asks.
+            self._inputs |= self._git("ls-files", "-z")
         self._run_times = [_time_of_run(config) for config in runs.glob("*/config.toml")]
         rules = root / ".pacelineignore"
         try:
@@ -70,7 +75,10 @@ class Files:
     def of_package(self) -> list[str]:
         """Every editable package travels, used or not, so nobody is asked. What git ignores stays, except for the products of a build."""
         unsure = [name for name in self.sizes if not _BUILT.search(name) and self._rules.check_file(name).include is None]
-        left = self._ignored(unsure) | {name for name, reason in self._left.items() if reason}
+        ignored, failure = self._ignored(unsure)
+        if failure:
+            terminal.say(f"cannot tell which files of {self.root} git ignores: {failure}")
+        left = ignored | {name for name, reason in self._left.items() if reason}
         if left:
             terminal.say(f"not sent (possible secrets); a line !/NAME in {self.root}/.pacelineignore sends one:\n  {terminal.some(left)}")
         return [name for name in self.sizes if name not in left]
@@ -82,11 +90,12 @@ class Files:
             lines = [f"\n  {terminal.some(names, 3)}" for names in _by_folder(left)]
             terminal.say(f"not sent ({reason}); a line !/NAME in .pacelineignore sends one:{''.join(lines)}")
         known = [(self._allowed.setdefault(host, {}), self.without(data).sizes) for host, data in hosts.items()]
-        ignored = self._ignored([name for listed, sizes in known for name in sizes if name not in listed])
+        ignored, failure = self._ignored([name for listed, sizes in known for name in sizes if name not in listed])
         growth = max(sum(max(0, size - listed.get(name, 0)) for name, size in sizes.items()) for listed, sizes in known)
         if ignored:
             lines = [f"\n  {terminal.some(part)} ({terminal.size(sum(self.sizes[name] for name in part))})" for part in _by_folder(ignored)]
-            terminal.say(f"git ignores these files, so they may hold secrets:{''.join(lines)}")
+            reason = f"cannot tell which files git ignores ({failure}), so these" if failure else "git ignores these files, so they"
+            terminal.say(f"{reason} may hold secrets:{''.join(lines)}")
         if (ignored or growth > _LARGE_BYTES) and not is_allowed:
             question = f"send {'them, and in all ' if ignored else ''}{terminal.size(growth)} to {', '.join(hosts)}"
             if sys.stdin.isatty():
@@ -178,23 +187,38 @@ class Files:
         written = entry.stat().st_mtime
         return "written during an earlier run" if any(begin < written < end for begin, end in self._run_times) else None
 
-    def _ignored(self, names: Sequence[str]) -> set[str]:
-        """A link counts as its target. Without a repository, the folder's own .gitignore decides."""
+    def _ignored(self, names: Sequence[str]) -> tuple[set[str], str]:
+        """Returns the names that git ignores. If git fails, it returns all names, and the reason. A link counts as its target."""
         targets = {name: self._targets.get(name, name) for name in names}
         inside = {target for target in targets.values() if not target.startswith("../")}
-        if self._git("rev-parse", "--git-dir"):
-            ignored = self._git("check-ignore", "--no-index", "--stdin", "-z", names=inside - self._git("ls-files", "-z"))
-        else:
-            rules = self.root / ".gitignore"
-            lines = rules.read_text(errors="replace").splitlines() if rules.exists() else []
-            ignored = set(filter(pathspec.GitIgnoreSpec.from_lines(lines).match_file, inside))
-        return {name for name, target in targets.items() if target in ignored}
+        try:
+            if "GIT_DIR" in os.environ or any(os.path.lexists(folder / ".git") for folder in [self.root, *self.root.parents]):
+                ignored = self._git("check-ignore", "--no-index", "--stdin", "-z", names=inside - self._git("ls-files", "-z"))
+            else:
+                ignored = {name for folder in {".", *self.folders} for name in self._ignored_below(folder, inside)}
+        except _UnknownRules as error:
+            return set(names), str(error)
+        return {name for name, target in targets.items() if target in ignored}, ""
+
+    def _ignored_below(self, folder: str, names: Iterable[str]) -> list[str]:
+        """Without a repository, each folder's own .gitignore decides."""
+        path, prefix = self.root / folder / ".gitignore", "" if folder == "." else f"{folder}/"
+        try:
+            rules = pathspec.GitIgnoreSpec.from_lines(path.read_text(errors="replace").splitlines())
+        except FileNotFoundError:
+            return []
+        except (OSError, ValueError) as error:
+            raise _UnknownRules(f"{path}: {error}") from error
+        return [name for name in names if name.startswith(prefix) and rules.match_file(name.removeprefix(prefix))]
 
     def _git(self, *words: str, names: Iterable[str] = ()) -> set[str]:
-        if not shutil.which("git"):
-            return set()
         listing = os.fsencode("".join(f"./{name}\0" for name in names))  # A leading colon would have a meaning.
-        done = subprocess.run(["git", *words], cwd=self.root, input=listing, capture_output=True, timeout=600)
+        try:
+            done = subprocess.run(["git", *words], cwd=self.root, input=listing, capture_output=True, timeout=600)
+        except (OSError, subprocess.TimeoutExpired) as error:
+            raise _UnknownRules(f"git does not run: {error}") from error
+        if done.returncode != 0 and (words[0], done.returncode) != ("check-ignore", 1):  # That code means that git ignores none of them.
+            raise _UnknownRules(" ".join(os.fsdecode(done.stderr).split()) or f"git has failed with exit code {done.returncode}")
         return {name.removeprefix("./") for name in os.fsdecode(done.stdout).split("\0") if name}
 
 
