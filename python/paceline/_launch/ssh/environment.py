@@ -61,11 +61,13 @@ class Environment:
         else:
             with self._lock:
                 own = self._packages = self._packages or packages.Packages()
-            compiled = [name for name in own.files if name.endswith(".so")]
+            compiled = [name for name in own.files | own.private if name.endswith(".so")]
             if compiled and processor != platform.machine():
-                raise HostError(f"{compiled[0]} is from no index, and not for {processor}; install it there, and use --remote-python")
+                raise HostError(f"{compiled[0]} travels as a file, and is not for {processor}; install it there, and use --remote-python")
             if own.files:
                 entries.append(self._place(host, "packages", own.files, present))
+            if own.private:
+                entries.append(self._place(host, "private-packages", own.private, present))
             paths += own.paths
             version = "{}.{}".format(*sys.version_info)
             venv = f"{root}/python-{_hash(version, sorted(own.pins), processor, glibc, driver)}"

@@ -1,6 +1,6 @@
 """Lists what this machine's Python has installed or cached, in the form in which it goes to another machine.
 
-A package from an index travels as its name and version. Any other package travels as its installed files. So a host
+A package from a public index travels as its name and version. Any other package travels as its installed files. So a host
 needs no git, no compiler and no credentials, and it never sees the address from which a package came.
 """
 
@@ -16,6 +16,7 @@ from pathlib import Path
 from urllib.parse import unquote, urlparse
 
 from paceline._base.environment import program
+from paceline._launch.ssh import indexes
 from paceline._launch.ssh.files import Files as Folder
 from paceline.errors import InvalidArgument
 
@@ -34,16 +35,25 @@ class Packages:
     def __init__(self) -> None:
         self.pins: list[str] = []  # Lines of "KIND NAME==VERSION". KIND is torch, index or system.
         self.files: Files = {}
+        self.private: Files = {}  # Packages from private indexes. They may be large, and need not travel again after each edit.
         self.paths: list[Path] = []  # Folders inside the working folder that hold editable packages.
-        seen = {"", "paceline", "uv"}
+        found: dict[str, importlib.metadata.Distribution] = {}
         for package in importlib.metadata.distributions():
             # A build leaves an egg-info beside the sources, which must not hide the installed package.
             if Path(str(package.locate_file(""))).resolve() == Path.cwd():
                 continue
-            name = re.sub(r"[-_.]+", "-", package.name or "").lower()
-            if name not in seen and not _GPU_LIBRARY.fullmatch(name):
-                seen.add(name)
-                self._add(name, package)
+            name = indexes.normalized(package.name or "")
+            if name not in ("", "paceline", "uv") and not _GPU_LIBRARY.fullmatch(name):
+                found.setdefault(name, package)
+        self._from_index: list[str] = []
+        for name, package in found.items():
+            self._add(name, package)
+        private = indexes.private_packages(self._from_index)
+        for name in self._from_index:
+            if name in private:
+                self.private |= _installed_files(found[name])
+            else:
+                self.pins.append(f"index {name}=={found[name].version}")
 
     def _add(self, name: str, package: importlib.metadata.Distribution) -> None:
         origin = package.read_text("direct_url.json")
@@ -52,18 +62,10 @@ class Packages:
         elif (package.read_text("INSTALLER") or "").strip() in ("", "conda", "debian", "rpm"):
             self.pins.append(f"system {name}=={package.version}")
         elif not origin:
-            self.pins.append(f"index {name}=={package.version}")
+            self._from_index.append(name)
         else:
             is_editable = json.loads(origin).get("dir_info", {}).get("editable")
-            for file in package.files or []:
-                path = Path(file.locate())
-                if file.name == "direct_url.json" or file.suffix == ".pyc" or not path.is_file():
-                    continue
-                if file.parts[0] == "..":
-                    if file.parent.name == "bin":
-                        self.files[f"bin/{file.name}"] = _command(path)
-                elif not is_editable or file.parts[0].endswith(".dist-info"):
-                    self.files[str(file)] = path
+            self.files |= _installed_files(package, is_editable)
             if is_editable:
                 self._add_sources(name, package, Path(unquote(urlparse(json.loads(origin)["url"]).path)).resolve())
 
@@ -100,6 +102,20 @@ def from_hugging_face(name: str) -> dict[str, dict[str, Path]]:
     if not folders:
         raise InvalidArgument(f"{name} is not in {hub}", "load it once on this machine, and name it as the script does", "--hf-cache")
     return {folder: _cached_files(path) for folder, path in folders.items()}
+
+
+def _installed_files(package: importlib.metadata.Distribution, is_editable: bool = False) -> Files:
+    files: Files = {}
+    for file in package.files or []:
+        path = Path(file.locate())
+        if file.name == "direct_url.json" or file.suffix == ".pyc" or not path.is_file():
+            continue
+        if file.parts[0] == "..":
+            if file.parent.name == "bin":
+                files[f"bin/{file.name}"] = _command(path)
+        elif not is_editable or file.parts[0].endswith(".dist-info"):
+            files[str(file)] = path
+    return files
 
 
 def _cached_files(folder: Path) -> dict[str, Path]:
