@@ -153,8 +153,9 @@ def test_a_first_machine_without_a_worker_gets_the_output_the_files_and_the_exit
     for pid in home:
         os.kill(pid, signal.SIGCONT)
     assert first.wait(60) == 0, said()
-    assert capfd.readouterr().out == "out\n" and "\nerror\n" in said() and ("decide the weights" in said()) == (trust == "owner")
+    assert capfd.readouterr().out == "out\n" and "\n[box] error\n" in said() and ("decide the weights" in said()) == (trust == "owner")
     assert any(project.glob("runs/*-box/files/result")) and any(project.glob("runs/*/checkpoints/final.safetensors"))
+    assert next(project.glob("runs/*-box/config.toml")).read_text() == (project / "runs/latest/config.toml").read_text()
     assert not (project / "result").exists() and "may be old" not in said()
     (copy,) = (next(project.glob("runs/*-box/outside")) / volume.relative_to("/")).iterdir()
     assert copy.read_bytes() == (volume / "model.pt").read_bytes()

@@ -1,7 +1,7 @@
 """`paceline fetch` brings home what a run has left on its hosts.
 
-Invariant: a host's archive fills one new folder, with nothing but folders and regular files. So no path in it leads elsewhere.
-It holds no repository, because a shell's prompt may call git there, and git runs the commands in a repository's settings.
+Invariant: a fetched folder has the host's results, and this machine's own description of the run. So a host chooses no setting of a
+resumed run, and no address, key or process of a later command. archive.py bounds what a host can write.
 """
 
 from __future__ import annotations
@@ -10,22 +10,22 @@ import contextlib
 import itertools
 import json
 import os
-import shutil
 import tarfile
 import tempfile
 from collections.abc import Callable
-from pathlib import Path, PurePosixPath
-from typing import IO
+from pathlib import Path
 
 from paceline._launch.ssh import scripts, terminal
+from paceline._launch.ssh.archive import Quota, unpack
 from paceline._launch.ssh.host import Host, HostError, Unreachable, log_in
 from paceline._launch.ssh.settings import Settings, read_hosts
 from paceline._launch.ssh.workspace import Workspace, plain
 from paceline.errors import InvalidArgument
 
 RECORD = "ssh.json"  # File in a run's folder that names its hosts.
-_NEVER_FETCHED = {RECORD, "join-token", "action-token", "owner.key"}  # Later commands would dial what these files name.
-_REPOSITORIES = {".git", ".hg", ".jj", ".sl"}
+# Only these parts of a host's folder keep their names. docs/reference/json.md describes them.
+_RESULTS = {"checkpoints", "cached-model", "files", "earlier", "logs", "tensorboard", ".gitignore"}
+_RESULTS |= {"summary.json", "history.json", "map.json", "metrics.jsonl", "decisions.jsonl"}
 
 
 def fetch(run: Path, scratch: Path, on: str = "") -> int:
@@ -45,10 +45,11 @@ def fetch(run: Path, scratch: Path, on: str = "") -> int:
         places: list[str] = []
         try:
             with host.connected():
+                quota = Quota(run.parent)
                 for path in _find_copies(host, key, name, caches) or [""]:
                     workspace = Workspace(host, key, name, path)
                     places = workspace.places()
-                    fetch_from(host, workspace, run.with_name(name), host.say)
+                    fetch_from(host, workspace, run, host.say, quota)
                     if others := workspace.results():
                         host.say(f"`paceline fetch RUN` brings the results of {terminal.some(others)}")
         except (HostError, OSError, tarfile.TarError) as error:
@@ -67,8 +68,9 @@ def _find_copies(host: Host, key: str, run: str, caches: dict[str, str]) -> list
     return [path for path in paths[:100] if host.name not in caches or path.endswith(f"/{key}-{plain(host.name)}")]
 
 
-def fetch_from(host: Host, workspace: Workspace, run: Path, tell_places: Callable[[str], None]) -> None:
-    """`tell_places` gets the sentence that says where the fetched files are."""
+def fetch_from(host: Host, workspace: Workspace, run: Path, tell_places: Callable[[str], None], quota: Quota | None = None) -> None:
+    """`run` is the run's folder on this machine. `tell_places` gets the sentence that says where the fetched files are."""
+    config, run = run / "config.toml", run.with_name(workspace.run)
     is_ours, stop = workspace.state()
     if is_ours and stop:
         raise HostError(f"the run has not ended there; try again later, or first let it save and end with `{stop}`")
@@ -77,10 +79,14 @@ def fetch_from(host: Host, workspace: Workspace, run: Path, tell_places: Callabl
         host.say("nothing to fetch from this run")
         return
     is_main = workspace.has_main_worker()
+    quota = quota or Quota(run.parent)
+    quota.check_room(results[run.name])  # An honest host need not send what cannot fit.
     with tempfile.TemporaryDirectory(prefix=".fetch-", dir=run.parent) as hidden:
         part = Path(hidden, "part")
         with workspace.pack() as archive:
-            links = unpack(archive, part, terminal.progress_bar(host.name, results[run.name]))
+            links = unpack(archive, part, terminal.progress_bar(host.name, results[run.name]), quota)
+        for taken in [part, *(path for path in part.glob("earlier/*/*") if path.is_dir())]:  # A host that reboots begins a new folder.
+            _take_over(taken, run.name, config, quota)
         names = (f"{run}-{plain(host.name)}{f'.{number}' if number else ''}" for number in itertools.count())
         folder = part.rename(next(name for name in names if not os.path.lexists(name)))
     places = []
@@ -95,12 +101,24 @@ def fetch_from(host: Host, workspace: Workspace, run: Path, tell_places: Callabl
         host.say(f"links are left out: {terminal.some(links, 20)}")
     if outside := workspace.outside():
         with workspace.pack_outside() as archive:
-            unpack(archive, folder / "outside", terminal.progress_bar(host.name, outside.total()))
+            unpack(archive, folder / "outside", terminal.progress_bar(host.name, outside.total()), quota)
         places.append(f"the files that the script has saved in {terminal.some(outside)} are now below {folder / 'outside'}")
     tell_places("; ".join(places) or f"fetched {terminal.size(results[run.name])} into {folder}")
     warn_of_unknown_files(host, workspace, is_main and not outside and not (folder / "files").exists())
     os.sync()  # The only other copy goes next.
     workspace.drop_results()
+
+
+def _take_over(folder: Path, run: str, config: Path, quota: Quota) -> None:
+    """Renames all but the results, since the host deletes its copy. Then it describes the run as this machine has begun it."""
+    for name in os.listdir(folder):
+        if name not in _RESULTS:
+            os.rename(folder / name, folder / f"{name}.fetched")
+    with contextlib.suppress(FileNotFoundError):  # The model must come home even if somebody has deleted the run's folder.
+        settings = config.read_bytes()
+        quota.take(2, len(settings))
+        (folder / "config.toml").write_bytes(settings)
+        (folder / "follows").write_text(run)
 
 
 def warn_of_unknown_files(host: Host, workspace: Workspace, has_none: bool) -> None:
@@ -113,39 +131,3 @@ def warn_of_unknown_files(host: Host, workspace: Workspace, has_none: bool) -> N
 def warn_of_left_files(host: Host, places: list[str]) -> None:
     if places:
         terminal.say(f"keep {host.name}: the script's files have not all come home. They are there in {terminal.some(places, 20)}")
-
-
-def unpack(stream: IO[bytes], folder: Path, show: Callable[[int], None]) -> list[str]:
-    """Creates `folder`, and returns the script's links, which it leaves out."""
-    folder.mkdir(0o700)
-    links = []
-    with tarfile.open(fileobj=stream, mode="r|") as archive:
-        for member in archive:
-            name = PurePosixPath(member.name)
-            if name.is_absolute() or ".." in name.parts or "\0" in member.name:
-                raise HostError(f"it has tried to write {name}, outside the folder; do not trust that machine")
-            if member.issym() and name.is_relative_to("files"):
-                links.append(f"{name} -> {member.linkname}")
-            if not member.isfile() or str(name).lower() in _NEVER_FETCHED:
-                continue
-            if member.size > shutil.disk_usage(folder).free:
-                raise HostError(f"this machine has no room for {name} ({terminal.size(member.size)})")
-            name = _without_repository(name)
-            (folder / name).parent.mkdir(parents=True, exist_ok=True)
-            source = archive.extractfile(member)
-            with open(folder / name, "xb", opener=lambda path, flags: os.open(path, flags, 0o600)) as file, contextlib.ExitStack() as undo:
-                undo.callback((folder / name).unlink)  # A broken transfer leaves only whole files.
-                while source and (chunk := source.read(1 << 20)):
-                    file.write(chunk)
-                    show(member.offset_data + file.tell())
-                file.flush()
-                undo.pop_all()
-    stream.read(1 << 20)  # tar pads its archive, and fails if nobody reads that.
-    (folder / ".gitignore").write_text("*\n")
-    return links
-
-
-def _without_repository(name: PurePosixPath) -> PurePosixPath:
-    """Renames what makes a repository, since the host deletes its copy. For git, any folder with a file HEAD may be one."""
-    name = PurePosixPath(*(f"{part}.fetched" if part.lower() in _REPOSITORIES else part for part in name.parts))
-    return name.with_suffix(".fetched") if name.name.lower() == "head" else name

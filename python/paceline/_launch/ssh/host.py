@@ -42,6 +42,7 @@ _OPTIONS += ["ControlPersist=no", "ClearAllForwardings=yes", "ForwardAgent=no", 
 _ASKING_OPTIONS = ["BatchMode=no", "ConnectTimeout=300", "ServerAliveCountMax=12"]
 _SHELL = """exec bash --norc -ec 'IFS= read -r -d "" script; eval "$script"'"""
 _MAX_ANSWER_BYTES = 1 << 28
+_MAX_ANSWER_ENTRIES = 4 * 10**6  # Each line or name of a list becomes an object in memory.
 _CHUNK_BYTES = 1 << 16
 
 _PROXY = "`{ssh} bash --version` must work. If that is a provider's proxy, name the machine's direct address and TCP port"
@@ -162,7 +163,10 @@ class Host:
     def run(self, script: str, *args: str, input: bytes = b"", seconds: float = 60) -> str:
         """Runs a script in `bash -e`, and returns its output."""
         with self.stream(script, *args, feed=lambda stream: stream.write(input), seconds=seconds) as output:
-            return fsdecode(output.read(_MAX_ANSWER_BYTES))
+            answer = output.read(_MAX_ANSWER_BYTES)
+            if len(answer) == _MAX_ANSWER_BYTES or answer.count(b"\0") + answer.count(b"\n") > _MAX_ANSWER_ENTRIES:
+                raise HostError("its answer is too long; if the folder has millions of files, put them there and name them in its `data`")
+            return fsdecode(answer)
 
     @contextlib.contextmanager
     def stream(self, script: str, *args: str, feed: Feed = lambda _: None, seconds: float = threading.TIMEOUT_MAX) -> Iterator[IO[bytes]]:

@@ -16,12 +16,18 @@ run_process = 0  # Process ID of the run on this machine, while it lives.
 
 
 def say(text: str) -> None:
-    write(2, f"paceline: {text}\n".replace("\r", " "), clear="\r\033[K")  # The script may be drawing a progress bar.
+    """The text may quote a host. So all further lines are indented, and none can pass for a message of its own."""
+    lines = re.sub(r"\n {0,2}", "\n  ", without_escapes(text).replace("\r", " "))
+    write(2, f"paceline: {lines}\n", clear="\r\033[K")  # The script may be drawing a progress bar.
+
+
+def without_escapes(text: str) -> str:
+    return "".join(letter if letter.isprintable() or letter in "\n\r\t" else " " for letter in _ESCAPE.sub("", text))
 
 
 def write(descriptor: int, text: str, clear: str = "") -> None:
     """Drops escape sequences. On a terminal the text takes the run's stream, because the run draws its live block below that stream."""
-    text = "".join(letter if letter.isprintable() or letter in "\n\r\t" else " " for letter in _ESCAPE.sub("", text))
+    text = without_escapes(text)
     if run_process and os.isatty(descriptor):
         with contextlib.suppress(OSError), open(os.open(f"/proc/{run_process}/fd/{descriptor}", os.O_WRONLY | os.O_NOCTTY), "w") as stream:
             stream.write(clear + text)

@@ -19,6 +19,7 @@ Invariants:
 
 from __future__ import annotations
 
+import bisect
 import collections
 import contextlib
 import io
@@ -33,6 +34,7 @@ from paceline._launch.ssh.files import SOURCES, Files
 from paceline._launch.ssh.host import Host, HostError, exports
 
 _MAX_COPIED_BYTES = 10**8  # Larger downloads do not come home.
+_MAX_MAP_LETTERS = 10**6  # Parsed JSON can take 30 times the memory of its text.
 
 _RESULT = re.compile(r"^(\d{1,18})\t(\d[\w.@-]*)$", re.MULTILINE)  # The user may paste the run's name into a shell.
 
@@ -41,7 +43,7 @@ class Workspace:
     """Each name of a host has its own, because hosts may share a home folder."""
 
     def __init__(self, host: Host, key: str, run: str, path: str = "") -> None:
-        self._host, self._run = host, run
+        self._host, self.run = host, run
         self.path = path or f"{host.cache}/folders/{key}-{plain(host.name)}"
         self.folder = f"{self.path}/work"
 
@@ -54,7 +56,7 @@ class Workspace:
     @contextlib.contextmanager
     def reserve(self) -> Iterator[bool]:
         """Yields False if another run sets up the copy. The reservation ends with the connection at the latest."""
-        with self._host.holding(scripts.WORKSPACE, self.path, self._run, "reserve") as answer:
+        with self._host.holding(scripts.WORKSPACE, self.path, self.run, "reserve") as answer:
             yield answer == "yes\n"
 
     def update(self, files: Files) -> None:
@@ -80,9 +82,8 @@ class Workspace:
         A download is a new file or folder that the script has completed before its training began.
         """
         run, listing, late = (self._call("list_written") + "\0/\0/").split("\0/")[:3]
-        written, sent = _by_name(listing), self._read("sent")
-        known = {folder for name in sent for folder in _folders_of(name)}
-        tops = {name: next((folder for folder in _folders_of(name) if folder not in known), name) for name in written}
+        written, sent = _by_name(listing), sorted(self._read("sent"))
+        tops = {name: next((folder for folder in _folders_of(name) if not _has_below(sent, folder)), name) for name in written}
         outputs = {*sent, *(tops.get(name) for name in late.split("\0"))}
         kept = {name: line for name, line in written.items() if tops[name] not in outputs}
         if not kept:
@@ -103,16 +104,16 @@ class Workspace:
             self._host.say(f"keeps {terminal.some(sizes)} ({terminal.size(sum(sizes.values()))}) in {self.folder} for later runs")
 
     def join(self, paceline: Sequence[str], words: Sequence[str], token: str, variables: Mapping[str, str]) -> None:
-        options = ["--page=off", f"--set=run.dir={self.path}/results/{self._run}/runs", "--set=cluster.join_timeout=60"]
+        options = ["--page=off", f"--set=run.dir={self.path}/results/{self.run}/runs", "--set=cluster.join_timeout=60"]
         self._call("start", token, exports(variables), *paceline, "join", "-", *options, *words)
 
     def follow(self, offset: int, name: str = "out") -> Iterator[bytes]:
         """Yields what a main worker prints to `out` or `err`, until `paceline join` ends."""
-        with self._host.stream(scripts.WORKSPACE, self.path, self._run, "follow", str(offset + 1), name) as output:
+        with self._host.stream(scripts.WORKSPACE, self.path, self.run, "follow", str(offset + 1), name) as output:
             yield from iter(cast(io.BufferedReader, output).read1, b"")
 
     def has_main_worker(self) -> bool:
-        return has_main_worker(self._call("print_map"))
+        return has_main_worker(self._call("print_map")[:_MAX_MAP_LETTERS])
 
     def has_ended_the_run(self) -> bool:
         return bool(self._call("has_summary"))
@@ -133,7 +134,7 @@ class Workspace:
         return {run: int(size) for size, run in _RESULT.findall(self._call("list_results"))}
 
     def pack(self) -> contextlib.AbstractContextManager[IO[bytes]]:
-        return self._host.stream(scripts.WORKSPACE, self.path, self._run, "pack")
+        return self._host.stream(scripts.WORKSPACE, self.path, self.run, "pack")
 
     def outside(self) -> collections.Counter[str]:
         """Returns the folders outside the copy into which the main script has saved, each with the bytes of those files."""
@@ -151,7 +152,7 @@ class Workspace:
         return [self.path, *self.outside()]
 
     def pack_outside(self) -> contextlib.AbstractContextManager[IO[bytes]]:
-        return self._host.stream(scripts.WORKSPACE, self.path, self._run, "pack_outside")
+        return self._host.stream(scripts.WORKSPACE, self.path, self.run, "pack_outside")
 
     def drop_results(self) -> None:
         self._call("drop_results")
@@ -201,7 +202,7 @@ class Workspace:
     def _call(self, function: str, *args: str, names: Iterable[str] = ()) -> str:
         """Runs a function of scripts/workspace.sh on the host, with `names` as its input."""
         listing = os.fsencode("\0".join(names))
-        return self._host.run(scripts.WORKSPACE, self.path, self._run, function, *args, input=listing, seconds=600)
+        return self._host.run(scripts.WORKSPACE, self.path, self.run, function, *args, input=listing, seconds=600)
 
 
 def has_main_worker(map_json: str) -> bool:
@@ -225,6 +226,12 @@ def _by_name(listing: str) -> dict[str, str]:
 
 def _size(lines: Iterable[str]) -> int:
     return sum(int(line.partition(" ")[0]) for line in lines)
+
+
+def _has_below(sorted_names: list[str], folder: str) -> bool:
+    """A set of all folders could take far more memory than the names that a host has sent."""
+    at = bisect.bisect_left(sorted_names, f"{folder}/")
+    return at < len(sorted_names) and sorted_names[at].startswith(f"{folder}/")
 
 
 def _folders_of(name: str) -> Iterator[str]:
