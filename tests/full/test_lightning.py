@@ -200,11 +200,14 @@ def test_dry_runs_reach_no_callback_and_dummies_no_metric(fit_in):
 def test_a_run_notices_a_callback_that_averages_weights(fit_in):
     from fake_run import FakeRun
 
-    average = torch.optim.swa_utils.AveragedModel(Module())
-    own = LambdaCallback(on_train_batch_end=lambda _, module, *__: average.update_parameters(module))
-    for callbacks, effects in ([], []), ([own], ["WAITS", "DIFFERENCE"]):
+    def script(session, averages):
+        average = torch.optim.swa_utils.AveragedModel(Module())
+        own = LambdaCallback(on_train_batch_end=lambda _, module, *__: average.update_parameters(module))
+        fit_in(session, Module(), max_epochs=1, callbacks=[own] * averages)
+
+    for averages, effects in (False, []), (True, ["WAITS", "DIFFERENCE"]):
         run = FakeRun(lambda _: [4], aborts={5: 0})
-        run.train(lambda session: fit_in(session, Module(), max_epochs=1, callbacks=callbacks), 1)
+        run.train(lambda session: script(session, averages), 1)
         assert [effect.name for effect, _ in run.findings] == effects
 
 
