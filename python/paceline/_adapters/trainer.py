@@ -407,6 +407,7 @@ class _Training:
         _add_requests(control, self._deferred)
         self._deferred = TrainerControl()
         if not may_evaluate:
+            control.should_log &= state.global_step > self._events.logged  # The replica may have brought this step's log.
             _add_requests(self._deferred, control)
             control.should_log = control.should_evaluate = control.should_save = control.should_training_stop = False
         return control
