@@ -285,6 +285,33 @@ def draw_seeds_on_cpu(loader: DataLoader[Any]) -> None:
         _patches.LOADER.override(loader, "_get_iterator", get_iterator)
 
 
+@dataclasses.dataclass
+class _DeferredProcesses:
+    """Stands in for the iterator of a persistent loader, until the loader's next loop resets it."""
+
+    starting: Callable[[DataLoader[Any]], contextlib.AbstractContextManager[None]]
+
+    def _reset(self, loader: DataLoader[Any]) -> None:
+        with self.starting(loader):
+            loader._iterator = loader._get_iterator()
+        loader._iterator._reset(loader)
+
+
+def defer_processes(loader: DataLoader[Any], starting: Callable[[DataLoader[Any]], contextlib.AbstractContextManager[None]]) -> None:
+    """Makes a persistent loader behave as after its first loop. If it is ever read, its processes start inside `starting`."""
+    if type(copy.copy(loader)).__iter__ is DataLoader.__iter__:  # A subclass may need more of its iterator.
+        vars(loader)["_iterator"] = _DeferredProcesses(starting)
+
+
+def has_begun_a_loop(loader: DataLoader[Any]) -> bool:
+    """Says whether a persistent loader has its processes, or has deferred them."""
+    return loader.persistent_workers and getattr(loader, "_iterator", None) is not None
+
+
+def has_processes(loader: DataLoader[Any]) -> bool:
+    return has_begun_a_loop(loader) and not isinstance(loader._iterator, _DeferredProcesses)
+
+
 def without_compiling() -> contextlib.AbstractContextManager[object]:
     """Compiled functions run as plain Python in the block, from PyTorch 2.6 on."""
     can_switch = "torch._dynamo.eval_frame" in sys.modules and hasattr(torch.compiler, "set_stance")

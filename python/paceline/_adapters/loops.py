@@ -155,6 +155,8 @@ class LoaderLoop:
             self._first_window = session.next_window(or_dummy=True)
         elif session.step:
             session.step.keep_changes()
+            if session.setup.stream:
+                session.setup.stream.note_other_loop()
         return self._first_window
 
     def _is_peeking(self) -> bool:

@@ -15,6 +15,7 @@ from torch.utils.data import BatchSampler, DataLoader, DistributedSampler, Itera
 
 from paceline import _compat, _patches
 from paceline._data.generators import Generators
+from paceline._data.persistence import take_over
 from paceline._data.samplers import SamplerAttributes, SecondPass, copy_batch, keys_in, name_of_adaptive
 from paceline.errors import InvalidArgument
 
@@ -112,7 +113,7 @@ class Order(Seeds):
     def __init__(self, loader: DataLoader[Any], limit: int | None = None) -> None:
         super().__init__(loader)
         self._sampler: Any = loader.sampler if loader.batch_sampler is None else loader.batch_sampler
-        self._generators = Generators(loader)
+        self._loader, self._generators = loader, Generators(loader)
         self._draws_seed_again = not loader.persistent_workers
         self.length = self._own_length = min(len(loader), limit or len(loader))
         is_endless, inner = has_endless_sampler(loader), getattr(self._sampler, "sampler", None)
@@ -232,7 +233,7 @@ class Order(Seeds):
 
     def begin(self, epoch: int) -> None:
         """Copies the generators as they are now."""
-        self._states = self._generators.states()
+        self._states, self._draws_seed = self._generators.states(), not take_over(self._loader)
         self._epoch_shift = next((int(getattr(sampler, "epoch", 0) or epoch) - epoch for sampler in self._epoch_samplers()), 0)
         if self._script_epochs:
             self._epoch_shift = int(self._script_epochs[0]) - epoch
@@ -277,7 +278,7 @@ class Order(Seeds):
                 unused = Generators().digest()
                 unshuffled = torch.Generator(self._generator.device).set_state(self._generator.get_state())
                 iterator = iter(self._sampler)
-                if self._draws_seed if epoch <= first else self._draws_seed_again or not self._draws_seed:
+                if self._draws_seed if epoch <= first else self._draws_seed_again:
                     _draw_seed(self._generator)
                     _draw_seed(unshuffled)
                 batches, states = self._read(iterator), self._generators.states()

@@ -20,6 +20,7 @@ from paceline._data.division import SeededBatch
 from paceline._data.draws import call_alike
 from paceline._data.generators import Generators, mix_seed
 from paceline._data.order import has_endless_sampler
+from paceline._data.persistence import persistence_of
 from paceline._data.prefetcher import Prefetcher
 
 
@@ -99,6 +100,7 @@ class Reader:
 
     def __init__(self, loader: DataLoader[Any], is_seeded: bool = False, prefetcher: Prefetcher | None = None) -> None:
         self._original, self._prefetcher = loader, prefetcher
+        self.persistence = persistence_of(loader)
         self._thread = threading.current_thread()  # Caller of `read`.
         self._is_endless = has_endless_sampler(loader)
         self._is_seeded = is_seeded and loader.batch_sampler is not None
@@ -172,6 +174,8 @@ class Reader:
 
     def _restart(self) -> None:
         if self._loader is None:
+            if self.persistence:
+                self.persistence.note_start()
             # The seeds of the loader's processes differ between workers, and are not taken from the script's generator.
             self._generator = self._generator or torch.Generator().manual_seed(torch.initial_seed() ^ 0x5EED)
             options: dict[str, object] = {"generator": self._generator, "persistent_workers": self.depth > 0, "in_order": True}

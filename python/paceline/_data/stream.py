@@ -23,6 +23,8 @@ from paceline._base.process import logger
 from paceline._data import contrast
 from paceline._data.generators import Generators, mix_seed
 from paceline._data.order import Seeds, length_of
+from paceline._data.persistence import Processes, persistence_of, take_over
+from paceline._data.prefetcher import loader_inside
 from paceline._data.samplers import SamplerAttributes, is_numeric, name_of_adaptive
 from paceline.errors import InvalidArgument
 
@@ -47,10 +49,10 @@ def is_reading() -> bool:
 
 class _Batches(IterableDataset[Any]):
     def __init__(self, source: Any) -> None:
-        self._source = copy.copy(source)  # The copy keeps its `__iter__` when the session takes over that of the original.
+        self.source = copy.copy(source)  # The copy keeps its `__iter__` when the session takes over that of the original.
 
     def __iter__(self) -> Iterator[Any]:
-        yield from self._source
+        yield from self.source
 
 
 def wrapped(source: object) -> DataLoader[Any]:
@@ -130,6 +132,8 @@ class _Epoch:
     number: int = 0  # Number of earlier epochs in the run.
     skipped: int = 0  # Windows that earlier epochs have taken from the same loop.
     missing: int = 0  # Batches that the short last windows of earlier epochs have lacked.
+    earlier_batches: int = 0  # Batches that the run has trained in the earlier loops.
+    first_states: list[Any] | None = None  # Generator states with which the first loop has started persistent processes.
     foreign_seeds: int = 0
     attributes: dict[str, Any] | None = None  # The data set's attributes at the start.
     label: int | None = None  # Argument of `set_epoch` at the start.
@@ -181,7 +185,7 @@ class Stream(Seeds):
 
     def __init__(self, loader: DataLoader[Any], accumulation: int = 1, limit: int | None = None) -> None:
         super().__init__(loader)
-        self._loader = copy.copy(loader)  # The copy has the class that the script has given it.
+        self._original, self._loader = loader, copy.copy(loader)  # The copy has the class that the script has given it.
         self.batch_size = (loader.batch_size or 0) if type(self._loader).__iter__ is DataLoader.__iter__ else 0
         self.accumulation = accumulation
         self.processes = loader.num_workers
@@ -196,6 +200,10 @@ class Stream(Seeds):
         self._replay: _Cursor | None = None  # Cursor for the windows that `_cursor` has left behind.
         self._probes: list[Any] = []  # First batches of two reads with a fixed seed.
         self._consumed: list[Any] = []  # Batches that the probes took from a stream that can be read only once.
+        self._kept: Processes | None = None  # Persistent processes that `_cursor` reads from.
+        self.persistence = persistence_of(loader_inside(loader.dataset.source) if isinstance(loader.dataset, _Batches) else loader)
+        if self.persistence and not loader.persistent_workers:
+            self.persistence.distrust("the run must begin further loops over the object that wraps it")
 
     @property
     def length(self) -> int:
@@ -213,6 +221,8 @@ class Stream(Seeds):
     def begin(self, epoch: int) -> None:
         """Copies the generators as they are now, and reads the first batch for dummy steps and for `first_samples`."""
         self._epochs[-1] = _Epoch(secrets.randbits(56), self._generators.states())
+        if take_over(self._original):
+            self.note_other_loop()
         samplers = [self._loader.sampler, self._loader.batch_sampler]
         own = [candidate for owner in (self._loader.dataset, *samplers) for candidate in (owner, *getattr(owner, "__dict__", {}).values())]
         may_run_dry = any(isinstance(candidate, Iterator) or hasattr(type(candidate), "get_nowait") for candidate in own)
@@ -221,6 +231,11 @@ class Stream(Seeds):
             raise InvalidArgument("the loader's stream gives no batch", "check its files, and drop_last")
         if may_run_dry and probes != probes[:1] * 2:
             self._consumed, self._probes = probes, probes[:1]
+
+    def note_other_loop(self) -> None:
+        """The script has begun a loop that is no epoch of this training. Alone, that loop moves persistent processes on."""
+        if self.persistence:
+            self.persistence.distrust("the script also reads it outside the steps of this training")
 
     def first_samples(self) -> list[list[Any]]:
         """Returns the first samples of two reads with the same seed. A ready-made batch counts as one sample."""
@@ -290,7 +305,11 @@ class Stream(Seeds):
         if self._cursor:
             self._cursor.batches = None
         self._cursor, self._replay, epoch.steps = None, self._cursor, steps
-        self._epochs.append(_Epoch(mix_seed(epoch.token, epoch.foreign_seeds, steps), states, epoch.number + 1, missing=missing))
+        following = _Epoch(mix_seed(epoch.token, epoch.foreign_seeds, steps), states, epoch.number + 1, missing=missing)
+        following.earlier_batches = epoch.earlier_batches + epoch.skipped * self.accumulation + min(steps * self.accumulation, self.length)
+        if self._loader.persistent_workers:
+            following.first_states = epoch.first_states or self._states_at_start(epoch)
+        self._epochs.append(following)
 
     def digest(self, epoch: int) -> int:
         return mix_seed(self._epochs[-1].token, self.foreign_seeds)
@@ -311,7 +330,7 @@ class Stream(Seeds):
         new, self.foreign_seeds = self._epochs[-1], int(received["foreign_seeds"])
         self.shuffles |= bool(received.get("shuffles"))
         self._attributes.changed |= set(map(str, received["changed"]))
-        if self._cursor and self._cursor.key == (new.token, new.foreign_seeds) and (own.end or not new.end or self._consumed):
+        if self._cursor and self._cursor.key == (new.token, new.foreign_seeds) and (own.end or not new.end or self._consumed or self._kept):
             new.length, new.end = (own.length, own.end) if own.end else (new.length, new.end)  # This worker reads on.
         else:
             self._cursor = None
@@ -324,7 +343,8 @@ class Stream(Seeds):
             return None
         key = epoch.token, epoch.foreign_seeds
         if epoch is self._epochs[-1] and not (self._cursor and self._cursor.key == key):
-            self._cursor = self._open(epoch, self._loader.dataset)
+            self._kept = self._processes_for(epoch, self._kept)
+            self._cursor = self._open(epoch, self._loader.dataset, self._kept)
         if self._cursor and self._cursor.can_reach(key, index):
             return self._reach(self._cursor, epoch, index)
         if self._consumed:
@@ -333,22 +353,33 @@ class Stream(Seeds):
             return None
         with self._labelled(epoch.label):
             if not (self._replay and self._replay.can_reach(key, index)):
-                self._replay = self._open(epoch, copy.copy(self._loader.dataset))
+                self._replay = self._open(epoch, copy.copy(self._loader.dataset), self._processes_for(epoch, None))
             return self._reach(self._replay, epoch, index)
 
-    def _open(self, epoch: _Epoch, dataset: Any) -> _Cursor:
+    def _processes_for(self, epoch: _Epoch, kept: Processes | None) -> Processes | None:
+        """Returns persistent processes that have not begun this epoch yet, or None if each loop has its own."""
+        if not (self.persistence and self._loader.persistent_workers):
+            return None
+        if kept and kept.loops <= epoch.number:
+            return kept
+        return Processes(self._private_loader(self._loader.dataset, is_persistent=True), self.persistence)
+
+    def _open(self, epoch: _Epoch, dataset: Any, processes: Processes | None = None) -> _Cursor:
         if epoch.attributes is None:
             epoch.attributes, epoch.label = self._attributes.read(dataset), self._label()
         self._attributes.write(dataset, epoch.attributes)
+        batches = self._persistent_batches(processes, epoch) if processes else self._batches(dataset)
+        batches = itertools.chain(self._consumed, watchdog.watched(batches))
+        return _Cursor((epoch.token, epoch.foreign_seeds), dataset, batches, self._states_at_start(epoch))
+
+    def _states_at_start(self, epoch: _Epoch) -> list[Any]:
         with self._generators.preserved():
             if self.run_seed is None:
                 self._generators.load(epoch.states)
                 self.skip_seeds(epoch.foreign_seeds)
             else:
                 self._generators.seed(mix_seed(self.run_seed, epoch.number))
-            states = self._generators.states()
-        batches = itertools.chain(self._consumed, watchdog.watched(self._batches(dataset)))
-        return _Cursor((epoch.token, epoch.foreign_seeds), dataset, batches, states)
+            return self._generators.states()
 
     def _reach(self, cursor: _Cursor, epoch: _Epoch, index: int) -> _Window | None:
         if cursor.count <= index and cursor.batches is not None:
@@ -365,14 +396,25 @@ class Stream(Seeds):
                         cursor.keep(_Window(batches, size, cursor.states, self._attributes.numbers(cursor.dataset)))
         return cursor.windows[index - cursor.count] if index < cursor.count else None
 
-    def _batches(self, dataset: Any) -> Iterator[list[Any]]:
+    def _private_loader(self, dataset: Any, is_persistent: bool = False) -> DataLoader[Any]:
         loader = copy.copy(self._loader)
         # DataLoader refuses most changes once it is made.
-        vars(loader).update(dataset=dataset, persistent_workers=False, in_order=True, pin_memory=False, _iterator=None)
+        vars(loader).update(dataset=dataset, persistent_workers=is_persistent, in_order=True, pin_memory=False, _iterator=None)
         if self.batch_size:
             vars(loader).update(collate_fn=_pack, batch_sampler=BatchSampler(loader.sampler, self.batch_size, loader.drop_last))
+        return loader
+
+    def _persistent_batches(self, processes: Processes, epoch: _Epoch) -> Iterator[list[Any]]:
+        if epoch.number:
+            with self._generators.preserved():
+                self._generators.load(epoch.first_states or epoch.states)
+                processes.catch_up(epoch.number, epoch.earlier_batches)
+        for batch in processes:
+            yield batch if self.batch_size else _pack([batch])
+
+    def _batches(self, dataset: Any) -> Iterator[list[Any]]:
         unshuffled = self._state_after_seed()
-        for batch in loader:
+        for batch in self._private_loader(dataset):
             self.shuffles = self.shuffles or not unshuffled.equal(self._generator.get_state())
             yield batch if self.batch_size else _pack([batch])
 

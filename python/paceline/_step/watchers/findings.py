@@ -91,6 +91,13 @@ class CopyWatch(Watcher):
         if not order.agrees_until(window.epoch, (window.index + 1) * self._setup.division.accumulation):
             self._report_read_ahead(f"the sampler {order.adaptive} one epoch")
 
+    def begin_iteration(self, step: Step, one: Iteration) -> None:
+        setup = self._setup
+        if setup.stream and setup.loader is not None and _compat.has_processes(setup.loader):  # The run reads only from its own copy.
+            setup.stream.note_other_loop()
+        if self._replicates and setup.reader and (persistence := setup.reader.persistence) and persistence.doubt:
+            self._report("persistent_processes", persistence.doubt)
+
     def end_loop(self) -> None:
         if self._replicates and (stream := self._setup.stream) and not stream.begins_alike():
             self._report_read_ahead(f"the stream {stream.adaptive} one step")
