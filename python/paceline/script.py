@@ -317,7 +317,8 @@ def register_average(average: Any) -> None:
     Parameters
     ----------
     average
-        An object with `state_dict` and `load_state_dict`, such as an `AveragedModel`, or a dictionary or list of tensors.
+        An object with `state_dict` and `load_state_dict`, such as an `AveragedModel`. The numbers among its attributes travel too,
+        such as the counter of a warm-up. It may also be a dictionary or list of such objects, tensors and numbers.
 
     Raises
     ------
@@ -329,7 +330,9 @@ def register_average(average: Any) -> None:
     >>> register_average(torch.optim.swa_utils.AveragedModel(torch.nn.Linear(4, 1)))
     """
     if not isinstance(average, (dict, list)) and not (hasattr(average, "state_dict") and hasattr(average, "load_state_dict")):
-        raise InvalidArgument(f"paceline.register_average() cannot use a {type(average).__name__}", "give the module or the tensors inside")
+        raise InvalidArgument(
+            f"paceline.register_average() cannot use a {type(average).__name__}", "add state_dict() and load_state_dict()"
+        )
     if in_run():
         current().add_average(average)
 

@@ -31,6 +31,7 @@ from paceline import _compat
 from paceline._agreement import samples
 from paceline._data.stream import Stream
 from paceline._state.components import Components
+from paceline._state.state import own_attributes
 
 _PACKAGES = ("torch", "torchvision", "torchaudio", "transformers", "tokenizers", "accelerate", "peft", "trl", "lightning", "timm")
 _MAX_FILES, _MAX_FILE_BYTES, _MAX_DATA_SETS = 500, 2**20, 50
@@ -64,6 +65,7 @@ def collect(
         *(_data_facts(loader, epoch) if loader is not None and "data" not in accepted else ()),
         *_optimizer_facts(components),
         *(fact for name, value in settings.items() for fact in _setting("optimizer", name, [value])),
+        *_average_facts(components),
         *_schedule_facts(components.schedulers),
         *_software_facts(),
     ]
@@ -179,6 +181,15 @@ def _optimizer_facts(components: Components) -> Iterator[Fact]:
         for key in sorted(keys - changing - _NO_OPTIMIZER_SETTINGS):
             yield from _setting("optimizer", f"the {key} in the groups of {name}", [group.get(key) for group in groups], key in _RATES)
         yield from _setting("optimizer", f"the number of tensors in the groups of {name}", [[len(group["params"]) for group in groups]])
+
+
+def _average_facts(components: Components) -> Iterator[Fact]:
+    """Takes the numbers with the names of the constructor's arguments as settings. After a checkpoint they may be state."""
+    if all(_is_fresh(optimizer, components.schedulers) for optimizer in components.optimizers):
+        for name, average in _named(components.averages, "average"):
+            values = own_attributes(average)
+            for key in sorted(values.keys() & inspect.signature(type(average).__init__).parameters.keys()):
+                yield from _setting("optimizer", f"the {key} of {name}", [values[key]])
 
 
 def _schedule_facts(outer: Sequence[Any]) -> Iterator[Fact]:

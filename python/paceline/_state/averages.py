@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import operator
 import types
 import weakref
 from collections.abc import Sequence
@@ -49,11 +50,11 @@ class Averages:
         """Says whether an average has changed since the last call."""
         if not self.registered:
             return False
-        watched = []
-        for average in self.registered:
-            tensors = sorted(tensors_in(_state_of(average)), key=lambda tensor: (tensor.shape in self._trained_shapes, tensor.dim()))
+        watched, states = [], self.states()
+        for values in states:
+            tensors = sorted(tensors_in(values), key=lambda tensor: (tensor.shape in self._trained_shapes, tensor.dim()))
             watched += tensors[-_WATCHED:]
-        before, self._seen = self._seen, _samples(watched)
+        before, self._seen = self._seen, [*_samples(watched), state.checksum(_numbers_in(states))]
         has_moved = len(before) == len(self._seen) and before != self._seen
         self._has_moved |= has_moved
         return has_moved
@@ -91,11 +92,7 @@ class Averages:
         if not fits or self.is_stale:
             return
         for average, values in zip(self.registered, received["states"]):
-            values = state.fill_in(values, _state_of(average), "the averaged weights")
-            if hasattr(average, "load_state_dict"):
-                average.load_state_dict(values)
-            else:
-                _compat.copy_all(list(tensors_in(average)), list(tensors_in(values)))
+            _loaded(average, state.fill_in(values, _state_of(average), "the averaged weights"))
         self._has_moved, self._seen = bool(received["has_moved"]), []
 
     def _is_matrix(self, tensor: torch.Tensor) -> bool:
@@ -126,4 +123,36 @@ def _samples(tensors: Sequence[torch.Tensor]) -> list[object]:
 
 
 def _state_of(average: Any) -> Any:
-    return average.state_dict() if hasattr(average, "state_dict") else average
+    if hasattr(average, "state_dict"):
+        return {"state_dict": average.state_dict(), "attributes": state.own_attributes(average)}
+    if isinstance(average, dict):
+        return {key: _state_of(part) for key, part in average.items()}
+    return list(map(_state_of, average)) if isinstance(average, (list, tuple)) else average
+
+
+def _loaded(average: Any, values: Any) -> Any:
+    """Loads another worker's `_state_of`. Returns `average` itself if it can change in place, because the script refers to it."""
+    if hasattr(average, "state_dict"):
+        average.load_state_dict(values["state_dict"])
+        state.load_attributes(average, values["attributes"])
+    elif isinstance(average, torch.Tensor):
+        average.copy_(values)
+    elif isinstance(average, dict):
+        average.update({key: _loaded(average.get(key), part) for key, part in values.items()})
+    elif isinstance(average, (list, tuple)):
+        parts = list(map(_loaded, average, values)) if len(average) == len(values) else values
+        if isinstance(average, tuple):
+            return average if all(map(operator.is_, average, parts)) else tuple(parts)
+        average[:] = parts
+    elif isinstance(values, dict) and "state_dict" in values:
+        raise ValueError("its averaged weights have an object that this script has not made yet")
+    else:
+        return values
+    return average
+
+
+def _numbers_in(tree: Any) -> list[Any]:
+    """Returns the plain numbers of a state, such as the counter of a warm-up."""
+    if isinstance(tree, (dict, list)):
+        return [number for child in (tree.values() if isinstance(tree, dict) else tree) for number in _numbers_in(child)]
+    return [tree] if isinstance(tree, (int, float)) else []

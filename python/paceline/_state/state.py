@@ -45,6 +45,7 @@ _MAX_PARTS = 10**4  # Parts of an object that its fingerprint covers.
 # An object may refer to these. They travel by themselves, or belong to the machine.
 _NOT_STATE = (str, type, Optimizer, torch.nn.Module, torch.nn.Parameter, torch.device, DataLoader, Dataset, logging.Logger)
 _MACHINE_OPTIONS = ("params", "param_names", "fused", "foreach", "capturable", "differentiable")
+_OF_OPTIMIZERS, _OF_MODULES = {"defaults", "state", "grad_scale", "found_inf"}, set(vars(torch.nn.Module()))  # PyTorch's own attributes.
 
 
 @dataclasses.dataclass(frozen=True)
@@ -367,23 +368,25 @@ def _load_paged(optimizer: Any, received: dict[str, Any]) -> None:
         optimizer.state[parameter] = {key: old.copy_(values[key]) if torch.is_tensor(old) else values[key] for key, old in own.items()}
 
 
-def own_attributes(optimizer: Optimizer) -> dict[str, Any]:
-    """Returns the numbers that an optimizer keeps outside its `state_dict()`. Many hand-written ones count their steps there."""
-    return {name: value for name, value in vars(optimizer).items() if _is_attribute_state(name, value)}
+def own_attributes(owner: object) -> dict[str, Any]:
+    """Returns the numbers that an optimizer or an average keeps outside its `state_dict()`. Many hand-written ones count steps there."""
+    return {name: value for name, value in getattr(owner, "__dict__", {}).items() if _is_attribute_state(owner, name, value)}
 
 
-def load_attributes(optimizer: Optimizer, received: dict[str, Any]) -> None:
+def load_attributes(owner: object, received: dict[str, Any]) -> None:
     """Loads another worker's `own_attributes`. An attribute may be None or missing until the first step."""
-    own = own_attributes(optimizer)
+    own = own_attributes(owner)
     for name, value in received.items():
-        if name in own or (getattr(optimizer, name, None) is None and _is_attribute_state(name, value)):
-            vars(optimizer)[name] = fill_in(value, own.get(name), f"{type(optimizer).__name__}/{name}")
+        if name in own or (getattr(owner, name, None) is None and _is_attribute_state(owner, name, value)):
+            vars(owner)[name] = fill_in(value, own.get(name), f"{type(owner).__name__}/{name}")
 
 
-def _is_attribute_state(name: str, value: Any) -> bool:
+def _is_attribute_state(owner: object, name: str, value: Any) -> bool:
     """Leaves out PyTorch's own attributes, and larger tensors, which may be views of the parameters."""
-    if name in ("defaults", "state", "grad_scale", "found_inf"):
+    if name in (_OF_OPTIMIZERS if isinstance(owner, Optimizer) else _OF_MODULES):
         return False
+    if type(value) is bool:  # An average notes its first update in a flag. The flags of optimizers describe their machines.
+        return not isinstance(owner, Optimizer) and name not in _MACHINE_OPTIONS
     if type(value) is dict and all(isinstance(key, str) for key in value):
         value = list(value.values())
     if type(value) is list:
