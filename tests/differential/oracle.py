@@ -12,7 +12,7 @@ from differential.cases import EPOCH_STEPS
 
 _LEAST_SHARED_STEPS = 3
 _TOLERANCE = 2e-5  # Absolute and relative. One lost sample moves a weight by about 1e-3.
-_ADDED_VARIABLES = re.compile(r"PACELINE_PYTHON|PYTHONHASHSEED|PYTHONUNBUFFERED|WANDB_(MODE|RESUME|RUN_ID)")
+_ADDED_VARIABLES = re.compile(r"PACELINE_PYTHON|PYTHONHASHSEED|PYTHONUNBUFFERED|WANDB_MODE")
 # These files and entries describe a process, and not the training. Lightning counts some calls, and never reads those counts.
 _PROCESS_FILES = {"rng_state.pth", "random_states_0.pkl", "training_args.bin"}
 _PROCESS_ENTRIES = re.compile(r"_runtime$|_per_second$|scheduler_progress$|optim_progress/optimizer/(zero_grad|step/current)$")

@@ -1,26 +1,67 @@
-"""W&B sees one run, although every worker starts one, and although the main script starts again."""
+"""W&B sees the runs of one script, although every worker starts them, and although the main script starts again."""
 
-import json
+import importlib
 import os
-import subprocess
 import sys
 
 import pytest
-from conftest import BUILD, DEADLINE
+from paceline._adapters.trackers import share_runs
+from paceline._base.environment import Settings
 
-SCRIPT = """
-import os
-import paceline
-
-print(*(os.environ.get(f"WANDB_{name}") for name in ("MODE", "RUN_ID", "RESUME")))
+FAKE = """
+def init(id=None, mode=None, resume=None, fork_from=None, settings=None):
+    return id, mode, resume
 """
 
 
-@pytest.mark.parametrize("rank, expected", [(0, "offline paceline-7 allow"), (1, "disabled paceline-7 None")])
-def test_only_the_main_worker_reports_to_wandb(tmp_path, rank, expected):
-    variables = {name: value for name, value in os.environ.items() if not name.startswith("WANDB_")}
-    variables |= {"PYTHONPATH": str(BUILD / "python"), "WANDB_MODE": "offline"}
-    variables["PACELINE_WORKER"] = json.dumps({"rank": rank, "run_id": "paceline-7"})
-    command = [sys.executable, "-c", SCRIPT]
-    done = subprocess.run(command, env=variables, cwd=tmp_path, capture_output=True, text=True, timeout=DEADLINE, check=False)
-    assert done.stdout.strip() == expected, done.stderr
+@pytest.fixture(autouse=True)
+def own_process(monkeypatch):
+    monkeypatch.setattr(os, "environ", {name: value for name, value in os.environ.items() if not name.startswith("WANDB_")})
+    monkeypatch.setattr(sys, "meta_path", list(sys.meta_path))
+
+
+@pytest.fixture
+def start(tmp_path, monkeypatch):
+    """Starts a worker that imports a fake W&B after Paceline."""
+
+    def start(rank):
+        share_runs(Settings(rank=rank, run_id="run"))
+        return importlib.import_module("wandb").init
+
+    (tmp_path / "wandb.py").write_text(FAKE)
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.delitem(sys.modules, "wandb", raising=False)
+    yield start
+    del sys.modules["wandb"]
+
+
+def test_each_call_has_its_own_id_and_goes_on_after_a_restart(start):
+    init = start(rank=0)
+    assert [init(), init(id=None)] == [("run", None, "allow"), ("run-2", None, "allow")]
+
+
+def test_the_choices_of_the_script_hold(start):
+    init = start(rank=0)
+    assert init("own", resume="never") == ("own", None, "never")
+    assert init(settings={"run_id": "own"}) == (None, None, "allow")
+    assert init(fork_from="old?_step=1") == (None, None, None)
+    os.environ["WANDB_RUN_ID"] = "of a sweep"
+    assert init()[0] is None
+
+
+def test_another_worker_reports_only_in_the_shared_mode(start):
+    init = start(rank=1)
+    assert [init(mode="online"), init(mode="shared")] == [("run", "disabled", None), ("run-2", "shared", None)]
+    assert os.environ["WANDB_MODE"] == "disabled"
+
+
+@pytest.mark.full
+def test_the_real_package_takes_the_ids(monkeypatch):
+    import wandb
+
+    monkeypatch.setattr(wandb, "init", wandb.init)
+    os.environ["WANDB_ERROR_REPORTING"] = "false"
+    share_runs(Settings(rank=1, run_id="run"))
+    for expected in ("run", "run-2"):
+        with wandb.init(mode="offline") as run:
+            assert (run.id, run.settings.mode) == (expected, "disabled")

@@ -1,28 +1,79 @@
-"""Makes W&B see one run, and gives a script the run's metrics for any tracker."""
+"""Makes W&B see the runs of one script, and gives a script the run's metrics for any tracker."""
 
 from __future__ import annotations
 
 import contextlib
+import inspect
+import itertools
 import math
 import os
+import sys
 import threading
 import time
+from collections.abc import Callable, Sequence
+from importlib.machinery import ModuleSpec
+from types import ModuleType
 from typing import Any
 
+from paceline import _patches
 from paceline._base import environment
 from paceline._base.environment import Settings
 from paceline.errors import Unavailable
 
 
-def share_one_run(settings: Settings) -> None:
-    """Only a script that starts as the main worker reports. When it starts again, it goes on with the same run of the tracker."""
-    if not settings.is_main_now:
-        if os.environ.get("WANDB_MODE") != "shared":  # In this mode W&B lets several processes write one run.
-            os.environ["WANDB_MODE"] = "disabled"
-    elif settings.run_id:
-        os.environ.setdefault("WANDB_RESUME", "allow")
-    if settings.run_id:
-        os.environ.setdefault("WANDB_RUN_ID", settings.run_id)
+def share_runs(settings: Settings) -> None:
+    """Only a script that starts as the main worker reports to W&B. When it starts again, it goes on with the same runs there."""
+    runs = _WandbRuns(settings)
+    if not settings.is_main_now and os.environ.get("WANDB_MODE") != "shared":  # The script's child processes must not report either.
+        os.environ["WANDB_MODE"] = "disabled"
+    if "wandb" in sys.modules:
+        runs.attach(sys.modules["wandb"])
+    else:
+        sys.meta_path.insert(0, runs)
+
+
+class _WandbRuns:
+    """Numbers the calls of `wandb.init`. So each call has its own id, which is the same on all workers and after a resume."""
+
+    def __init__(self, settings: Settings) -> None:
+        self._reports, self._process = settings.is_main_now, os.getpid()
+        self._run_id, self._calls = settings.run_id, itertools.count(1)
+
+    def find_spec(self, name: str, path: Sequence[str] | None = None, target: ModuleType | None = None) -> ModuleSpec | None:
+        """Attaches when the script imports W&B. An import here would cost each script a second."""
+        others = (finder for finder in sys.meta_path if name == "wandb" and finder is not self and hasattr(finder, "find_spec"))
+        spec = next(filter(None, (finder.find_spec(name, path, target) for finder in others)), None)
+        if spec and spec.loader:
+            _patches.IMPORTS.wrap(spec.loader, "exec_module", self._load)
+        return spec
+
+    def attach(self, module: ModuleType) -> None:
+        if module.__name__ == "wandb" and hasattr(module, "init"):  # W&B's folder of logs has the same name.
+            _patches.WANDB.wrap(module, "init", self._init)
+
+    def _load(self, usual: Callable[[ModuleType], None], module: ModuleType) -> None:
+        usual(module)
+        self.attach(module)
+
+    def _init(self, usual: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
+        call = inspect.signature(usual).bind(*args, **kwargs)
+        arguments, more = call.arguments, call.arguments.get("settings") or {}
+
+        def chosen(argument: str, setting: str) -> Any:
+            value = more.get(setting) if isinstance(more, dict) else getattr(more, setting, None)
+            return arguments.get(argument) or value or os.environ.get(f"WANDB_{setting.upper()}")
+
+        is_shared = "shared" in (chosen("mode", "mode"), os.environ.get("WANDB_MODE"))  # Then several processes may write one run.
+        if not (self._reports or is_shared):
+            arguments["mode"] = "disabled"
+        branches = chosen("fork_from", "fork_from") or chosen("resume_from", "resume_from")
+        number = next(self._calls)
+        if self._run_id and os.getpid() == self._process and not branches:  # Forked processes would all count alike.
+            if not chosen("id", "run_id"):
+                arguments["id"] = self._run_id if number == 1 else f"{self._run_id}-{number}"
+            if self._reports and not chosen("resume", "resume"):
+                arguments["resume"] = "allow"
+        return usual(*call.args, **call.kwargs)
 
 
 def flatten(status: dict[str, Any]) -> dict[str, float]:

@@ -12,7 +12,14 @@ from typing import Any
 
 Undo = Callable[[], None]
 
-TESTED = {"python": "3.10, 3.11", "torch": "2.4, 2.13", "transformers": "4.51, 5.27", "accelerate": "1.6, 1.16", "lightning": "2.5, 2.6"}
+TESTED = {
+    "python": "3.10, 3.11",
+    "torch": "2.4, 2.13",
+    "transformers": "4.51, 5.27",
+    "accelerate": "1.6, 1.16",
+    "lightning": "2.5, 2.6",
+    "wandb": "0.32",
+}
 
 
 @dataclasses.dataclass(frozen=True)
@@ -87,6 +94,7 @@ CONSTRUCTORS = Patch(
     "torch", "optimizers, schedulers, GradScaler and AveragedModel", "__new__ __init__ __setstate__", "A script need not prepare them."
 )
 HUB = Patch("transformers", "Hugging Face's base classes", "save_pretrained push_to_hub", "One worker saves, and its files come home.")
+WANDB = Patch("wandb", "wandb", "init", "A resumed script goes on with its runs. A variable would give all of them one id.")
 EXCEPTHOOK = Patch("python", "sys", "excepthook", "The host shows Paceline's own errors once, and a script may fail without RANK.")
 
 # ---- where another process may write the same files, or after the first torch.save to a file ----
