@@ -132,6 +132,14 @@ def test_a_trainer_gives_the_weights_and_the_log_of_one_machine(tmp_path, takes_
             assert distance(resumed.model.state_dict(), alone.model.state_dict()) < 1e-5
 
 
+def test_a_worker_that_gets_a_logged_step_with_its_replica_does_not_log_it_again(tmp_path):
+    def script(session):
+        return train(make_trainer(tmp_path / str(session.settings.rank), num_train_epochs=1, eval_strategy="no"), session)
+
+    for trainer in fake_run(lambda step: [12] if step < 2 else [7, 5], aborts={2: 0}).train(script, 2):
+        assert [entry["step"] for entry in trainer.state.log_history if "loss" in entry] == [2, 4]
+
+
 def test_calibration_and_audit_change_nothing_and_copy_no_weights(tmp_path, monkeypatch):
     monkeypatch.delattr("paceline._step.watchers.audit.WeightStash")
     (alone := make_trainer(tmp_path / "alone", max_steps=3)).train()

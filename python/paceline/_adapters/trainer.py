@@ -599,7 +599,10 @@ class _Training:
                 length = length_of(self._loader) or self._steps_in_epoch * feeder.accumulation
             state.epoch = progress.epoch + min(1.0, (progress.step - progress.epoch_start) * feeder.accumulation / length)
         is_new, self._shown = progress.step > self._shown, progress.step
-        return self._trainer.callback_handler.call_event("on_step_end", args, state, control) if is_new else control
+        if is_new:
+            control = self._trainer.callback_handler.call_event("on_step_end", args, state, control)
+        control.should_log &= progress.step > self._events.logged  # The log of this step may have come with a replica.
+        return control
 
     def _follows_metric(self) -> bool:
         """Says whether the scheduler steps after each evaluation. Then all workers must evaluate, to keep the same learning rate."""
