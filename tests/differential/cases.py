@@ -10,10 +10,11 @@ import jinja2
 CHOICES = {
     "loop": ["plain", "declared", "torchrun", "accelerate", "trainer", "lightning"],
     "sampler": ["shuffle", "weighted", "distributed", "numpy", "reused", "stream", "curriculum"],
-    "collation": ["stacked", "masked", "loader_process", "padding", "augmented"],
+    "collation": ["stacked", "masked", "loader_process", "persistent_process", "padding", "augmented"],
     "loss": ["mean", "sum", "class_weights", "ignored_labels", "self_labels", "contrastive"],
     "accumulation": [1, 2, 3],
     "optimizer": ["momentum", "clipped", "adamw", "groups"],
+    "average": ["none", "with_counter"],
     "schedule": ["constant", "one_cycle", "by_epoch", "plateau", "deque"],
     "evaluation": ["at_end", "by_epoch", "by_steps", "early_stop"],
     "saving": ["at_end", "by_epoch", "best", "open_file"],
@@ -47,6 +48,7 @@ class Case:
     loss: str = "mean"
     accumulation: int = 1
     optimizer: str = "momentum"
+    average: str = "none"
     schedule: str = "constant"
     evaluation: str = "at_end"
     saving: str = "at_end"
@@ -93,7 +95,7 @@ class Case:
     @property
     def draws_order_globally(self):
         """Whether the order of the samples may depend on PyTorch's global generator, from which each validation draws too."""
-        return self.sampler == "shuffle" or (self.sampler == "stream" and self.collation == "loader_process")
+        return self.sampler == "shuffle" or (self.sampler == "stream" and self.collation.endswith("_process"))
 
     @property
     def decides_by_validation(self):

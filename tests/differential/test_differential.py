@@ -12,13 +12,14 @@ pytestmark = pytest.mark.full
 
 STEP_SECONDS = 1.0  # Long steps cost no CPU time, and let sharing pay on a busy machine.
 EARLY_STOP = {"evaluation": "early_stop", "saving": "best"}
+OWN_STATE = {"sampler": "stream", "collation": "persistent_process", "average": "with_counter"}
 CASES = [
     Case(1, "trainer", **EARLY_STOP, sampler="stream", accumulation=2, day="kill_main", moment="after_epoch"),
     Case(2, "lightning", **EARLY_STOP, schedule="deque", optimizer="adamw", day="kill_main", moment="after_epoch"),
     Case(3, "plain", sampler="reused", loss="self_labels", schedule="one_cycle", saving="open_file", fleet="three"),
     Case(4, "accelerate", accumulation=3, optimizer="clipped", schedule="one_cycle", evaluation="by_epoch", fleet="slow_main"),
     Case(5, "trainer", **EARLY_STOP, collation="masked", loss="ignored_labels", day="resume"),
-    Case(6, "lightning", sampler="stream", accumulation=2, evaluation="early_stop", saving="by_epoch", day="resume"),
+    Case(6, "lightning", **OWN_STATE, accumulation=2, evaluation="early_stop", saving="by_epoch", day="resume"),
     Case(7, "declared", sampler="stream", collation="loader_process", schedule="one_cycle", evaluation="by_epoch", day="kill"),
     Case(8, "torchrun", sampler="distributed", loss="class_weights", saving="by_epoch", day="stall"),
 ]
