@@ -10,11 +10,12 @@ import jinja2
 CHOICES = {
     "loop": ["plain", "declared", "torchrun", "accelerate", "trainer", "lightning"],
     "sampler": ["shuffle", "weighted", "distributed", "numpy", "reused", "stream", "curriculum"],
-    "collation": ["stacked", "masked", "loader_process", "padding", "augmented"],
+    "collation": ["stacked", "masked", "loader_process", "persistent_process", "padding", "augmented"],
     "loss": ["mean", "sum", "class_weights", "ignored_labels", "self_labels", "contrastive"],
     "accumulation": [1, 2, 3],
     "callbacks": ["usual", "monitors", "finetuning", "ema", "swa"],  # The frameworks' own. Transformers has only the first two kinds.
     "optimizer": ["momentum", "clipped", "adamw", "groups"],
+    "average": ["none", "with_counter"],
     "schedule": ["constant", "one_cycle", "by_epoch", "plateau", "deque"],
     "evaluation": ["at_end", "by_epoch", "by_steps", "early_stop"],
     "saving": ["at_end", "by_epoch", "best", "open_file"],
@@ -49,6 +50,7 @@ class Case:
     accumulation: int = 1
     callbacks: str = "usual"
     optimizer: str = "momentum"
+    average: str = "none"
     schedule: str = "constant"
     evaluation: str = "at_end"
     saving: str = "at_end"
@@ -95,7 +97,7 @@ class Case:
     @property
     def draws_order_globally(self):
         """Whether the order of the samples may depend on PyTorch's global generator, from which each validation draws too."""
-        return self.sampler == "shuffle" or (self.sampler == "stream" and self.collation == "loader_process")
+        return self.sampler == "shuffle" or (self.sampler == "stream" and self.collation.endswith("_process"))
 
     @property
     def decides_by_validation(self):
