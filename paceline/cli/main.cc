@@ -88,7 +88,7 @@ ScriptOptions script_options(launch::ScriptArgs& args) {
       .no_attach = {"--no-attach", "Does not attach to Trainer, Accelerate or Lightning by itself",
                     &args.no_attach},
       .accept_difference = {.name = "--accept-difference NAME,...",
-                            .doc = cat("Lets machines differ in ", join(topics)),
+                            .doc = cat("Lets a machine or a resume differ in ", join(topics)),
                             .target = &args.accept_difference,
                             .choices = topics},
       .step_floor = {"--step-floor-ms T,...",

@@ -4,12 +4,15 @@
 #include <cmath>
 #include <map>
 #include <set>
+#include <span>
 #include <string>
+#include <tuple>
 #include <utility>
 #include <vector>
 
 #include "paceline/base/text.h"
 #include "paceline/core/alerts.h"
+#include "paceline/core/verdict.h"
 
 namespace paceline::core {
 namespace {
@@ -21,6 +24,7 @@ using protocol::Profile;
 constexpr std::size_t kNamedReasons = 2;
 constexpr std::size_t kNamedWarnings = 6;
 constexpr std::size_t kLongestValue = 120;  // bytes
+constexpr std::size_t kMaxEdits = 16;
 
 constexpr std::string_view kSameScript =
     "start the same script with the same arguments and data on all machines";
@@ -46,12 +50,40 @@ bool agree(const Fact& own, const Fact& first) {
   return distance <= first.tolerance * norm;
 }
 
+// A Mismatch is a fact with two values. `first` belongs to the first machine or to a checkpoint.
+struct Mismatch {
+  Fact own;
+  Fact first;
+};
+
+std::vector<Mismatch> mismatches(std::span<const Fact> own, std::span<const Fact> first) {
+  std::map<std::string_view, const Fact*> by_name;
+  for (const Fact& fact : first) by_name.emplace(fact.name, &fact);
+  std::vector<Mismatch> all;
+  for (const Fact& fact : own) {
+    const auto found = by_name.find(fact.name);
+    if (found == by_name.end() || std::ranges::count(kTopics, fact.topic) == 0) continue;
+    if (!agree(fact, *found->second)) all.push_back({fact, *found->second});
+  }
+  return all;
+}
+
+bool accepts(const Profile& profile, const std::string& topic) {
+  return std::ranges::count(profile.accepted, topic) > 0;
+}
+
+// The words that follow the two values of a mismatch, such as "on laptop".
+struct Sides {
+  std::string own = "now";
+  std::string first = "in the checkpoint";
+};
+
 // A fact of a sample or a file has only numbers, which no message may show.
-std::string difference_text(const Fact& own, const Fact& first, const std::string& machine) {
+std::string difference_text(const Fact& own, const Fact& first, const Sides& sides) {
   if (first.value.empty())
-    return cat(shown(own.name), " is not the same on ", shown(machine), " as on the first machine");
-  return cat(shown(own.name), " is ", shown(own.value), " on ", shown(machine), ", but ",
-             shown(first.value), " on the first machine");
+    return cat(shown(own.name), " is not the same ", sides.own, " as ", sides.first);
+  return cat(shown(own.name), " is ", shown(own.value), " ", sides.own, ", but ",
+             shown(first.value), " ", sides.first);
 }
 
 struct Differences {
@@ -60,27 +92,17 @@ struct Differences {
   std::vector<std::string> topics;
 };
 
-Differences compare(const Profile& own, const Profile& first, bool are_decisive) {
-  std::set<std::string_view> topics(kTopics.begin(), kTopics.end());
-  for (const Profile* profile : {&own, &first}) {
-    for (const std::string& topic : profile->accepted) topics.erase(topic);
-  }
-  std::map<std::string_view, const Fact*> by_name;
-  for (const Fact& fact : first.facts) by_name.emplace(fact.name, &fact);
-
+// Names at most `most` mismatches of each topic.
+Differences describe(std::span<const Mismatch> found, const Sides& sides, std::size_t most) {
   std::map<std::string, std::size_t> counts;  // By topic.
-  std::set<std::pair<std::string_view, std::string_view>> values;
+  std::set<std::tuple<std::string, std::string, std::string, std::vector<double>>> values;
   std::vector<std::string> sentences;
-  for (const Fact& fact : own.facts) {
-    const auto found = by_name.find(fact.name);
-    if (found == by_name.end() || !topics.contains(fact.topic)) continue;
-    const Fact& other = *found->second;
-    if (other.is_decisive != are_decisive || agree(fact, other)) continue;
+  for (const auto& [own, first] : found) {
     // One argument of a script often shows in several facts.
-    const bool is_new = other.value.empty() || values.emplace(fact.value, other.value).second;
-    if (!is_new && are_decisive && counts.contains(fact.topic)) continue;
-    if (++counts[fact.topic] > (are_decisive ? kNamedReasons : kNamedWarnings)) continue;
-    sentences.push_back(difference_text(fact, other, own.machine));
+    const auto numbers = first.value.empty() ? own.numbers : std::vector<double>();
+    const bool is_new = values.emplace(own.topic, own.value, first.value, numbers).second;
+    if (!is_new && own.topic != "versions") continue;
+    if (++counts[own.topic] <= most) sentences.push_back(difference_text(own, first, sides));
   }
   std::vector<std::string> names;
   std::size_t all = 0;
@@ -90,6 +112,40 @@ Differences compare(const Profile& own, const Profile& first, bool are_decisive)
   }
   if (all > sentences.size()) sentences.push_back(cat(all - sentences.size(), " more differ"));
   return {join(sentences, "; "), cat("--accept-difference ", join(names, ",")), names};
+}
+
+Differences compare(const Profile& own, const Profile& first, bool are_decisive) {
+  std::vector<Mismatch> found = mismatches(own.facts, first.facts);
+  std::erase_if(found, [&](const Mismatch& one) {
+    return one.first.is_decisive != are_decisive || accepts(own, one.own.topic) ||
+           accepts(first, one.own.topic);
+  });
+  return describe(found, {cat("on ", shown(own.machine)), "on the first machine"},
+                  are_decisive ? kNamedReasons : kNamedWarnings);
+}
+
+// A checkpoint has the state of the optimizer and the schedulers. That state would overwrite an
+// edit of their settings, unless both scripts have called the fact editable.
+bool is_ignored_edit(const Mismatch& one) {
+  const bool is_setting = one.own.topic == "optimizer" || one.own.topic == "schedule";
+  return is_setting && !(one.own.is_editable && one.first.is_editable);
+}
+
+bool needs_consent(const Mismatch& one) {
+  return one.first.is_decisive && (one.own.topic == "data" || one.own.topic == "model");
+}
+
+// Other code or versions may train alike, and only the user can tell.
+bool changes_training(const Mismatch& one) {
+  return one.first.is_decisive && one.own.topic != "code";
+}
+
+// Returns false if the run knows the edit. A later coordinator may read the same checkpoint again.
+bool add_edit(RunStats& stats, const Difference& edit) {
+  if (std::ranges::count(stats.edits, edit) > 0) return false;
+  if (stats.edits.size() >= kMaxEdits) stats.edits.erase(stats.edits.begin() + kMaxEdits / 2);
+  stats.edits.push_back(edit);
+  return true;
 }
 
 tl::unexpected<Error> differs(std::string what, std::string_view fix = kSameScript) {
@@ -158,6 +214,50 @@ void note_profile(RunStats& stats, Outbox& out, WorkerId worker, const Profile& 
   // A machine may have many workers, and each of them may join many times.
   if (std::ranges::find(stats.alerts, text, &Alert::text) != stats.alerts.end()) return;
   raise_alert(stats, out, AlertKind::Difference, worker, std::move(text));
+}
+
+std::vector<Fact> facts_of(const Profile& profile, const std::string& untrained) {
+  constexpr std::size_t kDigits = 16;
+  std::vector<Fact> facts = profile.facts;
+  facts.push_back({.topic = "model",
+                   .name = "the checksum of the frozen weights",
+                   .value = untrained.empty() ? "none" : untrained.substr(0, kDigits)});
+  return facts;
+}
+
+Status check_resume(const Checkpoint& checkpoint, const Profile& own,
+                    const std::string& untrained) {
+  std::vector<Mismatch> others;
+  std::vector<Mismatch> ignored;
+  for (const Mismatch& one : mismatches(facts_of(own, untrained), checkpoint.facts)) {
+    if (needs_consent(one) && !accepts(own, one.own.topic)) others.push_back(one);
+    if (is_ignored_edit(one)) ignored.push_back(one);
+  }
+  if (!others.empty()) {
+    const Differences found = describe(others, {}, kNamedReasons);
+    return differs(found.text, cat("resume with the data and the base model of the checkpoint. "
+                                   "If you want the difference, add ",
+                                   found.option));
+  }
+  if (ignored.empty()) return {};
+  return differs(cat(describe(ignored, {}, kNamedReasons).text,
+                     ". This edit cannot take effect in a resumed run"),
+                 "undo the edit, or start a new run whose script loads the weights");
+}
+
+void note_edits(RunStats& stats, Outbox& out, const Checkpoint& checkpoint, const Profile& own,
+                const std::string& untrained) {
+  for (const Difference& earlier : checkpoint.edits) add_edit(stats, earlier);
+  std::map<std::string, std::vector<Mismatch>> by_topic;
+  for (const Mismatch& one : mismatches(facts_of(own, untrained), checkpoint.facts))
+    by_topic[one.own.topic].push_back(one);
+  for (const auto& [topic, found] : by_topic) {
+    const std::string text = describe(found, {}, kNamedReasons).text;
+    const Difference edit{std::ranges::any_of(found, changes_training) ? kEdit : kUncheckedEdit,
+                          cat("edited after ", checkpoint.position_text(), ": ", text)};
+    if (add_edit(stats, edit))
+      out.log(Level::Warning, cat(text, ". The run goes on with this change"));
+  }
 }
 
 }  // namespace paceline::core

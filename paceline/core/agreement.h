@@ -1,9 +1,12 @@
 #pragma once
 
 #include <array>
+#include <string>
 #include <string_view>
+#include <vector>
 
 #include "paceline/base/result.h"
+#include "paceline/core/checkpoint.h"
 #include "paceline/core/outbox.h"
 #include "paceline/core/run_stats.h"
 #include "paceline/protocol/messages.h"
@@ -14,11 +17,15 @@
 //
 // Both coordinators compare each worker that joins with the run's first one. A fact counts only if
 // both workers state it, and if neither accepts differences in its topic.
+//
+// A checkpoint keeps the facts of its script, and a script that goes on from it gets the same
+// comparison. Only the consequences differ, because people edit a script on purpose.
 namespace paceline::core {
 
-// python/paceline/_agreement/facts.py gives each fact one of these topics.
-inline constexpr std::array<std::string_view, 5> kTopics = {"data", "optimizer", "schedule",
-                                                            "versions", "code"};
+// python/paceline/_agreement/facts.py gives each fact one of these topics. `model` stands for the
+// frozen weights, which may differ from a checkpoint's, but never between two machines.
+inline constexpr std::array<std::string_view, 6> kTopics = {"data",     "model",    "optimizer",
+                                                            "schedule", "versions", "code"};
 
 // Fails if the worker would make the result wrong. The error names both values and the way out.
 Status check_agreement(const protocol::Join& own, const protocol::Join& first);
@@ -27,5 +34,20 @@ Status check_agreement(const protocol::Enroll& own, const protocol::Enroll& firs
 // Notes the machine of a worker that the run has admitted, and warns once of doubtful differences.
 void note_profile(RunStats& stats, Outbox& out, WorkerId worker, const protocol::Profile& own,
                   const protocol::Profile& first);
+
+// Returns what a checkpoint keeps of a script. `untrained` is as in protocol::Join.
+std::vector<protocol::Fact> facts_of(const protocol::Profile& profile,
+                                     const std::string& untrained);
+
+// Fails if the script has other data or frozen weights than the checkpoint's, and does not accept
+// that. Also fails for an edit that cannot take effect. The error names both values and the way
+// out.
+Status check_resume(const Checkpoint& checkpoint, const protocol::Profile& own,
+                    const std::string& untrained);
+
+// Adds the edits of an admitted script to `stats.edits`, after those that the checkpoint has. Each
+// new edit gets one line for its topic.
+void note_edits(RunStats& stats, Outbox& out, const Checkpoint& checkpoint,
+                const protocol::Profile& own, const std::string& untrained);
 
 }  // namespace paceline::core

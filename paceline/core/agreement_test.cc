@@ -4,6 +4,7 @@
 #include <gtest/gtest.h>
 
 #include "paceline/base/text.h"
+#include "paceline/core/verdict.h"
 
 namespace paceline::core::agreement_test {
 
@@ -89,6 +90,85 @@ TEST(Agreement, ADoubtfulDifferenceWarnsOnceOnBothScreens) {
   EXPECT_THAT(stats.alerts[0].text, HasSubstr("torch is 2.4 on laptop, but 2.9 on the first"));
   EXPECT_THAT(outputs, SizeIs(2)) << "a warning, and a Notice";
   EXPECT_EQ(stats.workers[2].machine, "laptop");
+}
+
+class Resume : public ::testing::Test {
+ protected:
+  static protocol::Profile script(const std::string& length, const std::string& lr, double code) {
+    return {.facts = {{"data", "the length", length},
+                      {.topic = "optimizer", .name = "the lr", .value = lr, .is_editable = true},
+                      {"code", "the file train.py", "", {code}},
+                      {"code", "the script", "", {code}}}};
+  }
+  std::string refusal(const protocol::Profile& own, const std::string& frozen = "abc") const {
+    const Status status = check_resume(checkpoint_, own, frozen);
+    return status ? "" : to_string(status.error());
+  }
+  // Trains a step with this script, and writes the next checkpoint.
+  Assessment resume(const protocol::Profile& own, const std::string& frozen = "abc") {
+    EXPECT_EQ(refusal(own, frozen), "");
+    RunStats stats{.samples = {.applied = 1}, .split = LockstepStats{}};
+    inherit_reasons(checkpoint_, *stats.split);
+    Outbox out;
+    lines_.clear();
+    out.begin(Time{}, lines_);
+    for (int term = 0; term < 2; ++term) note_edits(stats, out, checkpoint_, own, frozen);
+    checkpoint_.facts = facts_of(own, frozen);
+    checkpoint_.samples += 10;
+    record_reasons(stats, checkpoint_);
+    return assess(stats);
+  }
+
+  Checkpoint checkpoint_{.start = R"({"differences": {}, "unchecked": {}})",
+                         .samples = 30,
+                         .facts = facts_of(script("400", "0.1", 1), "abc")};
+  Outputs lines_;
+};
+
+TEST_F(Resume, AnUnchangedScriptKeepsItsVerdict) {
+  EXPECT_EQ(resume(script("400", "0.1", 1)).verdict, Assessment::Verdict::Same);
+  EXPECT_THAT(lines_, SizeIs(0));
+}
+
+TEST_F(Resume, OtherDataAndAnotherBaseModelNeedConsent) {
+  protocol::Profile own = script("399", "0.1", 1);
+  EXPECT_THAT(refusal(own, "def"), AllOf(HasSubstr("length is 399 now, but 400 in the checkpoint"),
+                                         HasSubstr("frozen weights is def now, but abc"),
+                                         HasSubstr("--accept-difference data,model")));
+  own.accepted = {"data"};
+  EXPECT_THAT(refusal(own, "def"), HasSubstr("--accept-difference model"));
+  own.accepted = {"data", "model"};
+  const Assessment found = resume(own, "def");
+  ASSERT_EQ(found.verdict, Assessment::Verdict::Different);
+  EXPECT_THAT(found.differences[0].text, AllOf(HasSubstr("399"), HasSubstr("def")));
+}
+
+TEST_F(Resume, AnEditThatCannotTakeEffectIsRefusedWhateverTheUserAccepts) {
+  protocol::Profile own = script("400", "0.001", 1);
+  own.accepted = {"optimizer"};
+  for (bool* is_editable : {&own.facts[1].is_editable, &checkpoint_.facts[1].is_editable}) {
+    *is_editable = false;
+    EXPECT_THAT(refusal(own), HasSubstr("the lr is 0.001 now, but 0.1 in the checkpoint"));
+    *is_editable = true;
+  }
+}
+
+TEST_F(Resume, AnEditOfTheCodeGetsOneLineAndADoubt) {
+  const Assessment found = resume(script("400", "0.1", 2));
+  EXPECT_THAT(lines_, SizeIs(1));
+  ASSERT_EQ(found.verdict, Assessment::Verdict::Unchecked);
+  EXPECT_EQ(found.unchecked[0].text,
+            "edited after step 30: the file train.py is not the same now as in the checkpoint");
+}
+
+TEST_F(Resume, TheVerdictNamesTheEditsOfAllResumes) {
+  resume(script("400", "0.01", 1));
+  resume(script("400", "0.001", 1));
+  const Assessment found = resume(script("400", "0.001", 1));
+  EXPECT_THAT(lines_, SizeIs(0));
+  ASSERT_THAT(found.differences, SizeIs(1));
+  EXPECT_THAT(found.differences[0].text, AllOf(HasSubstr("after step 30: the lr is 0.01 now"),
+                                               HasSubstr("after step 40: the lr is 0.001 now")));
 }
 
 }  // namespace paceline::core::agreement_test

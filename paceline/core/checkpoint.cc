@@ -80,6 +80,11 @@ void Checkpoint::read(std::size_t vector, std::uint64_t begin, std::uint64_t cou
   }
 }
 
+std::string Checkpoint::position_text() const {
+  if (start.empty()) return cat("update ", version);
+  return cat("step ", in_units(samples + samples_skipped));
+}
+
 Status check_finite(std::span<const Tensor> tensors, std::uint64_t begin,
                     std::span<const float> values, Version version) {
   const auto is_allowed = [](float value) { return value < HUGE_VALF; };
@@ -118,6 +123,11 @@ Status fits(const Checkpoint& checkpoint, std::span<const Tensor> tensors,
     return fail(Code::InvalidArgument, std::move(what),
                 "a run goes on with the model and the data that it began with");
   };
+  if (dataset_size != checkpoint.dataset_size && !checkpoint.start.empty()) {
+    return other(cat("an epoch of the script has ", checkpoint.in_units(dataset_size),
+                     " steps, and one of the checkpoint had ",
+                     checkpoint.in_units(checkpoint.dataset_size)));
+  }
   if (dataset_size != checkpoint.dataset_size) {
     return other(cat("the training set has ", dataset_size, " samples, and the checkpoint's had ",
                      checkpoint.dataset_size));

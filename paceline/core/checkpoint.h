@@ -11,6 +11,7 @@
 #include "paceline/base/result.h"
 #include "paceline/base/tensor.h"
 #include "paceline/core/batch_split.h"
+#include "paceline/core/run_stats.h"
 #include "paceline/protocol/messages.h"
 
 // The weights alone are not enough to resume a run. Without the optimizer's state the next steps
@@ -51,6 +52,9 @@ struct Checkpoint {
   std::vector<protocol::Range> settled;  // Applied or skipped positions of the stream.
   std::string policy;                    // SyncPolicy::spec(), or empty if unknown.
   protocol::PolicyState policy_state;
+  std::vector<protocol::Fact> facts = {};  // What a resumed script is compared with (agreement.h).
+  std::vector<Difference> edits = {};      // As in RunStats.
+  std::string file = {};                   // Path of the model, if it was read from a disk.
 
   // Passes `count` values of a vector to `take`, in slices. So shards in files stay out of memory.
   void read(std::size_t vector, std::uint64_t begin, std::uint64_t count,
@@ -59,6 +63,8 @@ struct Checkpoint {
   std::uint64_t in_units(std::uint64_t positions) const {
     return positions / BatchSplit::of(start).positions;
   }
+  // Returns words such as "step 30". A C++ model has no script, and counts its updates.
+  std::string position_text() const;
   protocol::RunProgress progress() const {
     return {samples, samples_skipped, settled, policy_state};
   }

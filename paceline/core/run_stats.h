@@ -287,8 +287,9 @@ struct RunStats {
   std::vector<WorkerStats> workers;
   std::vector<Duration> server_silence;  // [servers]
   std::vector<Failure> failures;
-  std::vector<Alert> alerts;     // Bounded.
-  std::vector<Skipped> skipped;  // Bounded. samples.skipped counts all.
+  std::vector<Difference> edits;  // Changes of the script at each resume (agreement.h). Bounded.
+  std::vector<Alert> alerts;      // Bounded.
+  std::vector<Skipped> skipped;   // Bounded. samples.skipped counts all.
   std::vector<EvaluationStats> evaluations;
   std::optional<Time> target_reached;  // Time of the first version that reached the target.
   bool operator==(const RunStats&) const = default;

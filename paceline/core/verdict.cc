@@ -11,9 +11,19 @@
 namespace paceline::core {
 namespace {
 
+// The verdict has one reason of each kind, which names all such edits.
+void add_edits(const RunStats& stats, const char* kind, std::vector<Difference>& reasons) {
+  std::vector<std::string> texts;
+  for (const Difference& edit : stats.edits) {
+    if (edit.kind == kind) texts.push_back(edit.text);
+  }
+  if (!texts.empty()) add_reason(reasons, {kind, join(texts, "; ")});
+}
+
 std::vector<Difference> differences_of(const RunStats& stats) {
   std::vector<Difference> all = stats.split ? stats.split->differences : stats.pushes.differences;
   if (stats.samples.skipped > 0) add_reason(all, {"skipped", "the run has skipped batches"});
+  add_edits(stats, kEdit, all);
   // The roles compare positions in the data. They do not see a machine that has trained with other
   // data or code, or with weights that had drifted.
   for (const Alert& alert : stats.alerts) {
@@ -45,6 +55,7 @@ nlohmann::json reasons_json(const std::vector<Difference>& reasons) {
   nlohmann::json texts = nlohmann::json::object();
   for (const Difference& reason : reasons) texts[reason.kind] = reason.text;
   texts.erase("divergence");  // The weights of a checkpoint are finite.
+  for (const char* kind : {kEdit, kUncheckedEdit}) texts.erase(kind);  // See Checkpoint::edits.
   return texts;
 }
 
@@ -68,6 +79,7 @@ Assessment assess(const RunStats& stats) {
     found.unchecked = {
         {"policy", "--sync makes no audits, and takes the loss for a mean over samples or tokens"}};
   }
+  add_edits(stats, kUncheckedEdit, found.unchecked);
   if (stats.samples.applied <= stats.samples.before) {
     found.verdict.reset();
   } else if (!std::ranges::all_of(found.differences, is_statistical)) {
@@ -85,6 +97,7 @@ std::string_view to_string(Assessment::Verdict verdict) {
 
 void record_reasons(const RunStats& stats, Checkpoint& checkpoint) {
   const Assessment found = assess(stats);
+  checkpoint.edits = stats.edits;
   nlohmann::json start = parse_json_or_null(checkpoint.start, kLocalJson);
   start["differences"] = reasons_json(found.differences);
   start["unchecked"] = reasons_json(found.unchecked);

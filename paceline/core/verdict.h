@@ -15,6 +15,10 @@ namespace paceline::core {
 
 inline constexpr std::size_t kMaxFindings = 64;
 
+// The kinds in RunStats::edits. The first changes the training, and the second may change it.
+inline constexpr const char* kEdit = "edit";
+inline constexpr const char* kUncheckedEdit = "unchecked_edit";
+
 struct Assessment {
   enum class Verdict : std::uint8_t { Unchecked, Same, Similar, Different };
   std::optional<Verdict> verdict = Verdict::Unchecked;  // Null without a committed step.

@@ -6,6 +6,7 @@
 
 #include "paceline/base/json.h"
 #include "paceline/base/text.h"
+#include "paceline/core/agreement.h"
 #include "paceline/protocol/validate.h"
 
 namespace paceline::core::lockstep {
@@ -119,7 +120,8 @@ Checkpoint to_checkpoint(const Replica& replica, const protocol::Enroll& script,
           .version = position.step,
           .samples = position.step,
           .settled = std::move(steps),
-          .policy = std::string(kReplicaPolicy)};
+          .policy = std::string(kReplicaPolicy),
+          .facts = facts_of(script.profile, script.untrained)};
 }
 
 bool holds_replica(const Checkpoint& checkpoint) { return checkpoint.policy == kReplicaPolicy; }
@@ -129,8 +131,6 @@ Result<Replica> from_checkpoint(const Checkpoint& checkpoint, const protocol::En
     return fail(Code::InvalidArgument, "the checkpoint comes from the parameter server",
                 "add --sync POLICY");
   }
-  const std::uint64_t epoch_steps = std::max<std::uint64_t>(script.epoch_steps, 1);
-  if (auto ok = fits(checkpoint, script.tensors, epoch_steps); !ok) return fail(ok.error());
   const auto start = parse_json_or_null(checkpoint.start, kLocalJson);
   const auto has = [&](const char* key) { return start.is_object() && start.contains(key); };
   const auto damaged = fail(Code::Corruption, "the checkpoint does not say where the run stands",
@@ -146,6 +146,8 @@ Result<Replica> from_checkpoint(const Checkpoint& checkpoint, const protocol::En
                     start["units"].dump()),
                 "resume with the batch size that the run began with");
   }
+  const std::uint64_t epoch_steps = std::max<std::uint64_t>(script.epoch_steps, 1);
+  if (auto ok = fits(checkpoint, script.tensors, epoch_steps); !ok) return fail(ok.error());
   Replica replica{.position = {.step = checkpoint.version,
                                .epoch = start["epoch"].get<std::uint64_t>(),
                                .is_exact = start["is_exact"] == true,

@@ -40,6 +40,10 @@ TEST(Replica, ACheckpointKeepsTheBacklogAndRefusesAnotherBatch) {
   EXPECT_EQ(loaded.position.epoch, 1U);
   EXPECT_FALSE(loaded.position.is_exact);
   EXPECT_EQ(floats(loaded.model)[1], 7);
+  script.epoch_steps = 6;
+  EXPECT_EQ(from_checkpoint(checkpoint, script).error().what,
+            "an epoch of the script has 6 steps, and one of the checkpoint had 5");
+  script.epoch_steps = 5;
   script.units = 16;
   EXPECT_FALSE(from_checkpoint(checkpoint, script));
 }

@@ -40,7 +40,8 @@ struct Fact {
   // Two machines agree if the distance of these vectors is at most `tolerance` times their norm.
   std::vector<double> numbers = {};
   double tolerance = 0;
-  bool is_decisive = true;  // A difference makes the result wrong. Otherwise it is only doubtful.
+  bool is_decisive = true;   // A difference makes the result wrong. Otherwise it is only doubtful.
+  bool is_editable = false;  // Another value takes effect when the script resumes.
   bool operator==(const Fact&) const = default;
 };
 

@@ -37,7 +37,8 @@ inline protocol::Profile profile_of(const nlohmann::json& description) {
                              .value = each.at("value"),
                              .numbers = each.at("numbers"),
                              .tolerance = each.at("tolerance"),
-                             .is_decisive = each.at("is_decisive")});
+                             .is_decisive = each.at("is_decisive"),
+                             .is_editable = each.at("is_editable")});
   }
   if (const auto place = description.find("placement"); place != description.end())
     profile.placement = {place->at(0), place->at(1), place->at(2), place->at(3)};

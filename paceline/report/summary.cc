@@ -291,8 +291,8 @@ void add_verdict_lines(std::vector<std::string>& lines, const Assessment& found,
   };
   // Advice follows the first sentence, and the run has shown it in a warning.
   for (const core::Difference& reason : found.differences) {
-    if (!core::is_statistical(reason))
-      explain("reason:", reason.kind, reason.text.substr(0, reason.text.find(". ")));
+    const std::size_t end = reason.kind == core::kEdit ? std::string::npos : reason.text.find(". ");
+    if (!core::is_statistical(reason)) explain("reason:", reason.kind, reason.text.substr(0, end));
   }
   for (const core::Difference& reason : found.unchecked)
     explain("doubt:", reason.kind, reason.text);

@@ -9,6 +9,7 @@
 
 #include "paceline/algo/sync/registry.h"
 #include "paceline/base/text.h"
+#include "paceline/core/agreement.h"
 #include "paceline/core/leased.h"
 #include "paceline/lockstep/coordinator/coordinator.h"
 #include "paceline/lockstep/exchange/aggregator.h"
@@ -223,6 +224,8 @@ Result<int> coordinate(RunProcess& process) {
   const core::agent::CoordinatorStart& start = process.job().start;
   auto checkpoint = find_checkpoint(process);
   if (!checkpoint) return fail(checkpoint.error());
+  if (const auto& from = *checkpoint; from && start.term == 0)
+    process.send(Notice{cat("resuming from ", from->position_text(), ": ", from->file)});
   auto options = store::coordinator_options(config);
   if (start.has_trained) options.quorum = {};
   options.machines = start.machines;
@@ -353,7 +356,10 @@ Result<int> work(RunProcess& process, core::ps::Trainer& trainer,
        .step_floor = store::step_floor(process.config(), {process.job().local})},
       process.pool());
   Watched watched{worker, process, embedded, std::nullopt};
-  if (caches_model) watched.cached.emplace(info.tensors, info.dataset_size, info.inputs);
+  if (caches_model) {
+    watched.cached.emplace(info.tensors, info.dataset_size, info.inputs,
+                           core::facts_of(info.profile, info.untrained));
+  }
   const core::Stop stop = process.run(watched);
   if (embedded != nullptr) embedded->on_end(stop);
   return process.end(stop);

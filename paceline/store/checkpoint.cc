@@ -29,15 +29,19 @@ NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Tensor, name, shape, kind, saved_as, aliases,
 }  // namespace paceline
 namespace paceline::protocol {
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Range, begin, count)
+NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Fact, topic, name, value, numbers, tolerance, is_decisive,
+                                   is_editable)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(PolicyState, superstep, behind)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(OptimizerConfig, name, momentum, nesterov, weight_decay, beta1,
                                    beta2, eps)
 }  // namespace paceline::protocol
 namespace paceline::core {
+NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Difference, kind, text)
 // This leaves out the tensors' values.
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE_WITH_DEFAULT(Checkpoint, version, samples, samples_skipped,
                                                 settled, seed, dataset_size, inputs, start, tensors,
-                                                optimizer_configs, scalars, policy, policy_state)
+                                                optimizer_configs, scalars, policy, policy_state,
+                                                facts, edits)
 }  // namespace paceline::core
 
 namespace paceline::store {
@@ -388,6 +392,7 @@ Result<core::Checkpoint> read_checkpoint(const fs::path& manifest_path) {
                 manifest_path.string());
   }
   checkpoint.shards = {{size, numbers->finish()}};
+  checkpoint.file = cat(name, kModel);
   if (const auto worker = state->tensors.find("worker"); worker != state->tensors.end()) {
     const auto copy = os::make_spilling_draft(folder, worker->second.bytes.size());
     read_in_slices(bytes_of(*state, worker->second), [&](auto bytes) { copy->append(bytes); });
@@ -584,6 +589,7 @@ Result<fs::path> adopt_cached_model(const fs::path& cached, const fs::path& to,
     }
     const auto spill = [&](std::size_t size) { return os::make_spilling_draft(to.string(), size); };
     if (!save.checkpoint.optimizer) core::take_optimizers(save.checkpoint, **last, spill);
+    save.checkpoint.edits = (*last)->edits;  // A worker does not know them.
   } else if (last.error().code == Code::Refused) {
     return fail(last.error());
   }

@@ -51,7 +51,9 @@ class CheckpointTest : public ::testing::Test {
             .samples_skipped = 2,
             .settled = {{0, 5}, {8, 3}},
             .policy = "asp",
-            .policy_state = {9, 2.5}}};
+            .policy_state = {9, 2.5},
+            .facts = {{"optimizer", "the lr", "0.1", {0.1}, 1e-6, false, true}},
+            .edits = {{"edit", "another lr"}}}};
   }
   std::filesystem::path write(Version version, When when = When::Running) {
     return write_checkpoint(folder_, save_of(version, when), "samples", {{"policy", "bsp"}})
@@ -123,6 +125,9 @@ TEST_F(CheckpointTest, ComesBackAsItWas) {
   EXPECT_EQ(checkpoint.policy, "asp");
   EXPECT_EQ(checkpoint.policy_state, (protocol::PolicyState{9, 2.5}));
   EXPECT_THAT(floats(checkpoint.optimizer), ElementsAre(7));
+  EXPECT_EQ(checkpoint.facts, before.facts);
+  EXPECT_EQ(checkpoint.edits, before.edits);
+  EXPECT_EQ(checkpoint.file, folder_ / "update-000000007.safetensors");
 }
 
 // Whatever byte is missing or another, the one before is used, and the damage is named.

@@ -156,7 +156,8 @@ void each_key(C& config, const Visit& visit) {
             {0, 1e6}},
         cluster.join_timeout);
   visit(Key{"cluster.accept_difference",
-            "What the machines' scripts may differ in: `data,optimizer,schedule,versions,code`."},
+            "What a machine's or a resumed script may differ in: "
+            "`data,model,optimizer,schedule,versions,code`."},
         cluster.accept_difference);
   visit(Key{"cluster.start_timeout", "Seconds that the run waits for workers to load their data.",
             kSeconds},

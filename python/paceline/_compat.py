@@ -244,6 +244,12 @@ def inner_schedulers(scheduler: object) -> list[Any]:
     return [nested for inner in getattr(scheduler, "_schedulers", []) for nested in (inner, *inner_schedulers(inner))]
 
 
+def refresh_last_rates(scheduler: Any) -> None:
+    """Makes `get_last_lr()` return the optimizer's present rates."""
+    if hasattr(scheduler, "_last_lr"):
+        scheduler._last_lr = [group["lr"] for group in scheduler.optimizer.param_groups]
+
+
 def wrap_step(optimizer: torch.optim.Optimizer, wrapper: Callable[..., Any]) -> None:
     """Makes `optimizer.step(...)` call `wrapper(step, ...)`. A hook could not leave the step out.
 

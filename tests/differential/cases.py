@@ -17,7 +17,7 @@ CHOICES = {
     "schedule": ["constant", "one_cycle", "by_epoch", "plateau", "deque"],
     "evaluation": ["at_end", "by_epoch", "by_steps", "early_stop"],
     "saving": ["at_end", "by_epoch", "best", "open_file"],
-    "day": ["calm", "stall", "stall_main", "kill", "kill_main", "resume"],
+    "day": ["calm", "stall", "stall_main", "kill", "kill_main", "resume", "resume_new_code", "resume_new_rate"],
     "moment": ["in_epoch", "after_epoch"],
     "fleet": ["equal", "slow_main", "three"],
 }
@@ -76,8 +76,12 @@ class Case:
         return self.may_count and (self.evaluation in ("by_steps", "early_stop") or self.saving == "best")
 
     @property
+    def resumes(self):
+        return self.day.startswith("resume")
+
+    @property
     def restarts_a_script(self):
-        return self.day in ("kill", "kill_main", "resume")
+        return self.resumes or self.day in ("kill", "kill_main")
 
     @property
     def needs_takeover(self):
@@ -111,9 +115,15 @@ class Case:
         """Number of steps before the fault."""
         return 2 * EPOCH_STEPS if self.moment == "after_epoch" else EPOCH_STEPS + 1 + self.seed % 5
 
-    def script(self):
+    def first_script(self):
+        """Returns the script before its edit. For a new rate, it has had twice the rate and one epoch less."""
+        if self.day == "resume_new_rate":
+            return self.script(epochs=3, boost=2)
+        return self.script() + ("unused = 1\n" if self.day == "resume_new_code" else "")
+
+    def script(self, epochs=4, boost=1):
         template = _TEMPLATES.get_template(f"{'own_loop' if self.has_own_loop else self.loop}.py.jinja")
-        return template.render(vars(self), case=self, step_samples=STEP_SAMPLES, epoch_steps=EPOCH_STEPS)
+        return template.render(vars(self), case=self, epochs=epochs, boost=boost, step_samples=STEP_SAMPLES, epoch_steps=EPOCH_STEPS)
 
 
 @functools.cache

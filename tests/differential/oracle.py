@@ -18,15 +18,17 @@ _PROCESS_FILES = {"rng_state.pth", "random_states_0.pkl", "training_args.bin"}
 _PROCESS_ENTRIES = re.compile(r"_runtime$|_per_second$|scheduler_progress$|optim_progress/optimizer/(zero_grad|step/current)$")
 _DOUBTS_OF_LATENESS = {"local_steps", "lost_change", "incomplete_step"}
 _DOUBTS_OF_A_COUNT = {"own_count", "skipped_steps", "loop_iterations"}
+_DOUBTS_OF_AN_EDIT = {"resume_new_code": {"unchecked_edit"}, "resume_new_rate": {"unchecked_edit", "edit"}}
 
 
 def errors(case, alone, shared):
     """Returns a sentence for each broken rule. These rules hold however late any process is."""
     if alone.exit_codes != [0] or not alone.updates:
         return [f"the script fails under plain Python:\n{alone.output}"]
-    if shared.exit_codes != ([130, 0] if case.day == "resume" and shared.has_had_fault else [0]):
+    if shared.exit_codes != ([130, 0] if case.resumes and shared.has_had_fault else [0]):
         return [f"the run has ended with the exit codes {shared.exit_codes}"]
-    return [*_check_environment(alone, shared), *_check_result(case, alone, shared), *_check_health(case, shared)]
+    check = _check_new_rate if case.day == "resume_new_rate" else _check_result
+    return [*_check_environment(alone, shared), *check(case, alone, shared), *_check_health(case, shared)]
 
 
 def shortfalls(case, shared):
@@ -87,13 +89,32 @@ def _check_result(case, alone, shared):
             yield f"the verdict is `{verdict}`, and {difference}"
 
 
+def _check_new_rate(case, alone, shared):
+    """The weights differ from those of the new script alone. But after the resume, the run must have its samples, rates and length."""
+    if not (case.is_healthy and shared.has_had_fault and _changes_by_lateness(case).isdisjoint(doubts(shared))):
+        return
+    expected = {update["step"]: update for update in alone.updates}
+    for update in shared.updates:
+        step = update["step"]
+        if step in expected and step > shared.summary["ledger"]["before"]:
+            for name in ("samples",) if case.schedule == "plateau" else ("samples", "rates"):
+                if difference := _difference(expected[step][name], update[name], name):
+                    yield f"in step {step} after the edit, {difference}"
+                    return
+    if case.evaluation != "early_stop" and shared.updates[-1]["step"] != max(expected):
+        yield f"the edited script has ended after step {shared.updates[-1]['step']}"
+
+
 def _check_health(case, shared):
     summary = shared.summary
     lost = [failure["rank"] for failure in summary["failures"]]
     if lost != ([case.victim] if case.day.startswith("kill") and shared.has_had_fault else []):
         yield f"the run has lost the workers {lost}"
-    if case.day == "resume" and shared.has_had_fault and summary["ledger"]["before"] < case.fault_step:
+    if case.resumes and shared.has_had_fault and summary["ledger"]["before"] < case.fault_step:
         yield "the resumed run has begun before the step of the stop"
+    edits = _DOUBTS_OF_AN_EDIT.get(case.day, set()) if shared.has_had_fault else set()
+    if not edits <= doubts(shared):
+        yield "the verdict does not name the edit"
     if not case.is_healthy:
         return
     if summary["audits"]["failed"] or summary["alerts"]:
@@ -101,6 +122,7 @@ def _check_health(case, shared):
     if (
         unexpected := doubts(shared)
         - _changes_by_lateness(case)
+        - edits
         - {"slicing", "uncompared_scheduler", "missed_saves"}
         - (_DOUBTS_OF_A_COUNT if case.may_count else set())
     ):
@@ -136,7 +158,7 @@ def _compare_files(case, alone, shared):
             found.pop(known, None)
     for name in found:
         # If Lightning saves during a stop, the resumed run saves that step again under another name, and deletes only its own file.
-        if not (case.day == "resume" and re.search(rf"step={shared.summary['ledger']['before']}(-v1)?\.ckpt$", name)):
+        if not (case.resumes and re.search(rf"step={shared.summary['ledger']['before']}(-v1)?\.ckpt$", name)):
             yield f"only the run has written {name}"
 
 

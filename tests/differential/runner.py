@@ -87,14 +87,14 @@ class Outcome:
 
 
 def run_alone(case, folder, python):
-    _write_script(case, folder)
+    _write_script(case.script(), folder)
     code = _execute([python, "train.py"], folder, _TORCHRUN if case.loop == "torchrun" else {})
     return Outcome.read(folder, [code])
 
 
 def run_shared(case, folder, python, step_seconds):
     """A step sleeps for `step_seconds` on the fastest worker. Otherwise sharing would not pay, and the run would use one worker."""
-    _write_script(case, folder)
+    _write_script(case.first_script(), folder)
     plan = {
         "stall_seconds": 40 if case.needs_takeover else 3,  # A takeover ends the stall sooner.
         "sample_seconds": [slowness * step_seconds / STEP_SAMPLES for slowness in SLOWNESS[case.fleet]],
@@ -106,16 +106,17 @@ def run_shared(case, folder, python, step_seconds):
     command = [PACELINE, "run", "-np", str(len(SLOWNESS[case.fleet]))]
     variables = {"PACELINE_PYTHON": str(python)}
     codes = [_execute([*command, "train.py"], folder, variables)]
-    if case.day == "resume" and (folder / "fault").exists():
+    if case.resumes and (folder / "fault").exists():
+        (folder / "train.py").write_text(case.script())
         for path in folder.glob("ready-*"):
             path.unlink()
         codes.append(_execute([*command, "--resume", "latest", "train.py"], folder, variables))
     return Outcome.read(folder, codes)
 
 
-def _write_script(case, folder):
+def _write_script(script, folder):
     folder.mkdir(parents=True)
-    (folder / "train.py").write_text(case.script())
+    (folder / "train.py").write_text(script)
     shutil.copy(_HERE / "probe.py", folder)
 
 

@@ -21,6 +21,7 @@ CASES = [
     Case(6, "lightning", sampler="stream", accumulation=2, evaluation="early_stop", saving="by_epoch", day="resume"),
     Case(7, "declared", sampler="stream", collation="loader_process", schedule="one_cycle", evaluation="by_epoch", day="kill"),
     Case(8, "torchrun", sampler="distributed", loss="class_weights", saving="by_epoch", day="stall"),
+    Case(9, "declared", optimizer="groups", schedule="one_cycle", day="resume_new_rate"),
 ]
 
 

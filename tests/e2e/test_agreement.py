@@ -1,9 +1,10 @@
-"""A machine that differs from the first one is refused, or warned of."""
+"""A machine that differs from the first one is refused, or warned of. A resumed script is compared with its checkpoint."""
 
+import json
 import re
 
 import pytest
-from conftest import start_script, wait_for
+from conftest import run_script, start_script, wait_for
 
 SCRIPT = """
 import pathlib, sys, types, torch, paceline, layers
@@ -57,3 +58,48 @@ def test_both_screens_name_what_differs(tmp_path, mode):
     doubt = r"the version of timm is \w+ on \S+, but \w+ on the first machine"
     assert [len(re.findall(pattern, errors)) for pattern in (*reasons, doubt)] == [1] * 5, errors
     assert len(re.findall(doubt, accepted.communicate(timeout=300)[1])) == 1
+
+
+RESUMED = """
+import os, signal, sys, torch, paceline
+
+files, rate, epochs = int(sys.argv[1]), float(sys.argv[2]), int(sys.argv[3])
+model = torch.nn.Embedding(100, 2)
+optimizer = torch.optim.SGD(model.parameters(), rate, momentum=0.5)
+schedule = torch.optim.lr_scheduler.LinearLR(optimizer, 1, 0, epochs)
+loader = torch.utils.data.DataLoader(range(files), batch_size=8, shuffle=True)
+paceline.prepare(model, optimizer, loader, depends_on_iteration_count=False)
+for epoch in paceline.epochs(epochs):
+    for batch in loader:
+        optimizer.zero_grad()
+        model(batch).square().mean().backward()
+        optimizer.step()
+        if epochs == 10**6 and paceline.steps() == 7:
+            os.kill(os.getppid(), signal.SIGINT)
+    print(epoch, optimizer.param_groups[0]["lr"])
+    schedule.step()
+"""
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("engine", [[], ["--sync", "bsp"]], ids=["lockstep", "servers"])
+def test_a_resume_refuses_other_data_and_follows_an_edit(tmp_path, engine):
+    def run(*arguments, options=()):
+        done = run_script("train.py", *arguments, options=["-np", 1, *engine, *options], cwd=tmp_path)
+        return done, json.loads((tmp_path / "runs/latest/summary.json").read_text())
+
+    (tmp_path / "train.py").write_text(RESUMED)
+    stopped, summary = run(40, 0.1, 10**6)
+    assert stopped.returncode == 130, stopped.stderr
+    step = summary["batches"]
+    epochs = step // 5 + 3
+
+    refused, _ = run(48, 0.1, 10**6, options=["--resume", "latest"])
+    assert refused.returncode == 4 and "is 48 now, but 40 in the checkpoint" in refused.stderr, refused.stderr
+
+    edited, summary = run(48, 0.001, epochs, options=["--resume", "latest", "--accept-difference", "data"])
+    assert edited.returncode == 0 and "skipped steps" not in edited.stderr, edited.stderr
+    assert re.search(rf"resuming from step {step}: \S+\.safetensors", edited.stderr), edited.stderr
+    assert list(map(float, edited.stdout.split()[-2:])) == pytest.approx([epochs - 1, 0.001 / epochs])
+    (reason,) = (reason["text"] for reason in summary["differences"] if reason["kind"] == "edit")
+    assert "is 48 now, but 40" in reason and "is 0.001 now, but 0.1" in reason and summary["batches"] == 5 * epochs

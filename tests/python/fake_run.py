@@ -339,8 +339,8 @@ class SparseBackend:
         pass
 
 
-def sparse_session(steps, extra_before=None):
-    return Session(Settings(), lambda setup, enrollment, replica: SparseBackend(steps, extra_before, enrollment.units))
+def sparse_session(steps, extra_before=None, **settings):
+    return Session(Settings(**settings), lambda setup, enrollment, replica: SparseBackend(steps, extra_before, enrollment.units))
 
 
 def successor_session(monkeypatch, steps, record, promoted_at):

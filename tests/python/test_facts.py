@@ -12,8 +12,10 @@ from torch.optim import lr_scheduler
 from torch.utils import data
 
 from paceline._agreement import facts
+from paceline._state import instances
 from paceline._state.components import Components
 
+instances.install()
 IMAGES = torch.rand(20, 3, 16, 16, generator=torch.Generator().manual_seed(0))
 
 
@@ -39,7 +41,7 @@ def machine(dataset=None, steps=0, schedule=lambda optimizer: lr_scheduler.StepL
         optimizer.step()
         scheduler.step()
     loader = data.DataLoader(Files() if dataset is None else dataset, 4, **dict(loader))
-    return {fact["name"]: fact for fact in facts.collect(Components([model], [optimizer], [scheduler]), loader, 0, {}, [])["facts"]}
+    return {fact.name: vars(fact) for fact in facts.collect(Components([model], [optimizer], [scheduler]), loader, 0, {})}
 
 
 def differences(first, second):
@@ -106,6 +108,27 @@ def test_a_difference_that_decides_the_training_is_stated(first, second, name):
     assert name in differences(first, second)
 
 
+def test_a_script_that_loads_a_checkpoint_states_the_settings_that_it_has_made():
+    def script(decay, period, saved=None):
+        optimizer = torch.optim.SGD([{"params": [torch.zeros(1, requires_grad=True)], "weight_decay": decay}], 0.1)
+        objects = optimizer, lr_scheduler.CosineAnnealingLR(optimizer, period)
+        for one, values in zip(objects, saved or ()):
+            one.load_state_dict(values)
+        stated = {fact.name: fact for fact in facts.collect(Components([], objects[:1], objects[1:]), None, 0, {})}
+        for one in objects:
+            one.step()
+        return stated, [one.state_dict() for one in objects]
+
+    def edits(stated):
+        return {name: fact.is_editable for name, fact in stated.items() if first.get(name, fact).value != fact.value}
+
+    first, saved = script(0.1, 6)
+    assert edits(script(0.1, 6, saved)[0]) == {}
+    overwritten = {"the first weight_decay in the groups of SGD": False, "the argument T_max of CosineAnnealingLR": False}
+    assert edits(script(0.2, 12, saved)[0]) == overwritten
+    assert set(edits(script(0.2, 12)[0]).values()) == {True}
+
+
 def test_collecting_facts_changes_nothing_in_the_script():
     def draws():
         return random.random(), numpy.random.rand(), torch.rand(()).item()
@@ -117,12 +140,12 @@ def test_collecting_facts_changes_nothing_in_the_script():
     optimizer = torch.optim.SGD([torch.zeros(1, requires_grad=True)], 0.1)
     components = Components([], [optimizer], [lr_scheduler.LambdaLR(optimizer, lambda step: calls.append(step) or 1)])
     seed()
-    facts.collect(components, data.DataLoader(Files()), 0, {}, [])
+    facts.collect(components, data.DataLoader(Files()), 0, {})
     after = draws()
     seed()
     assert after == draws() and calls == [0]
     lazy = Files()
-    facts.collect(components, data.DataLoader(lazy, num_workers=1), 0, {}, [])
+    facts.collect(components, data.DataLoader(lazy, num_workers=1), 0, {})
     assert lazy.opener is None, "the loader's processes would share its files"
 
 

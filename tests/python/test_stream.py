@@ -137,7 +137,7 @@ def test_a_stream_that_is_sharded_or_unseeded_states_other_facts():
         random.seed(seed)
         own = Stream(DataLoader(Numbers(), 4))
         own.begin(0)
-        return [(fact["numbers"], fact["is_decisive"]) for fact in facts.of_stream(own)]
+        return [(fact.numbers, fact.is_decisive) for fact in facts.of_stream(own)]
 
     assert state(lambda: random.sample(range(99), 9), seed=1) == state(lambda: random.sample(range(99), 9), seed=2)
     even, odd = state(lambda: range(0, 9, 2))[1], state(lambda: range(1, 9, 2))[1]

@@ -209,9 +209,12 @@ Status Coordinator::admit(const protocol::Enroll& script) {
   RunHistory& history = run_.options.history;
   std::optional<Replica> first;
   if (history.resume && phase_of(*history.resume).order() == phases_.current().order()) {
+    if (Status ok = check_resume(*history.resume, script.profile, script.untrained); !ok) return ok;
     Result<Replica> replica = from_checkpoint(*history.resume, script);
     if (!replica && history.term == 0) return fail(replica.error());
     if (replica) first = std::move(*replica);
+    note_edits(run_.metrics.for_alerts(), run_.out, *history.resume, script.profile,
+               script.untrained);
     history.resume = nullptr;
   }
   script_ = script;

@@ -15,8 +15,9 @@ class TakeoverTest : public ::testing::Test {
             {.first_worker = 1, .workers = 1, .id = 1},
             {.first_worker = 2, .workers = 1, .is_local = true, .id = 2}};
   }
-  void take_over(bool is_first_present) {
-    Options options{.machines = machines(is_first_present), .history = {.term = 1}};
+  void take_over(bool is_first_present, std::shared_ptr<const Checkpoint> saved = nullptr) {
+    Options options{.machines = machines(is_first_present),
+                    .history = {.resume = std::move(saved), .term = 1}};
     coordinator_.emplace(std::move(options), pool_);
     step(Started{});
   }
@@ -54,6 +55,14 @@ class TakeoverTest : public ::testing::Test {
   std::optional<NodeId> fetched_;
   std::optional<ExitCode> exit_code_;
 };
+
+TEST_F(TakeoverTest, AScriptThatDiffersFromTheCheckpointDoesNotDefineTheRun) {
+  const protocol::Enroll first{.tensors = {{"w", {10}}}, .untrained = "other weights", .units = 4};
+  const Replica replica{{.step = 5, .trained = {{0, 20}}}, pool_.take(10 * sizeof(float))};
+  take_over(false, std::make_shared<Checkpoint>(to_checkpoint(replica, first, 0)));
+  enroll(2);
+  EXPECT_THAT(refused_, ::testing::ElementsAre(2));
+}
 
 TEST_F(TakeoverTest, WaitsForNoAbsentMachineAndLetsNoStrangerDefineTheRun) {
   take_over(false);

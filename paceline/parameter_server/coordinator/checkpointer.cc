@@ -4,6 +4,7 @@
 #include <utility>
 
 #include "paceline/base/text.h"
+#include "paceline/core/agreement.h"
 
 namespace paceline::core::ps {
 namespace {
@@ -50,7 +51,9 @@ void Checkpointer::begin(protocol::Decide& decide, Version version,
                              .samples_skipped = progress.samples_skipped,
                              .settled = std::move(progress.settled),
                              .policy = strategy_.policy().spec(),
-                             .policy_state = progress.policy};
+                             .policy_state = progress.policy,
+                             .facts = facts_of(roster_.profile(), roster_.untrained()),
+                             .edits = stats_.edits};
   for (std::uint32_t s = 0; s < options_.servers; ++s) {
     collection_->checkpoint.shards.push_back({.count = roster_.shard_size(s)});
   }

@@ -11,8 +11,11 @@ constexpr std::size_t kMaxMarkers = 16;  // Most versions that servers may be ap
 }  // namespace
 
 CachedModel::CachedModel(std::vector<Tensor> tensors, std::uint64_t dataset_size,
-                         std::string inputs)
-    : tensors_(std::move(tensors)), dataset_size_(dataset_size), inputs_(std::move(inputs)) {}
+                         std::string inputs, std::vector<protocol::Fact> facts)
+    : tensors_(std::move(tensors)),
+      dataset_size_(dataset_size),
+      inputs_(std::move(inputs)),
+      facts_(std::move(facts)) {}
 
 void CachedModel::note(const Received& received) {
   const bool is_shard = std::holds_alternative<protocol::Parameters>(received.message);
@@ -53,7 +56,8 @@ std::optional<Checkpoint> CachedModel::checkpoint() const {
                         .samples = progress.samples,
                         .samples_skipped = progress.samples_skipped,
                         .settled = progress.settled,
-                        .policy_state = progress.policy};
+                        .policy_state = progress.policy,
+                        .facts = facts_};
   for (std::size_t s = 0; s < cached_->parts.size(); ++s) {
     const protocol::Shard& shard = cached_->welcome.shards[s];
     const Payload& parameters = cached_->parts[s].parameters;

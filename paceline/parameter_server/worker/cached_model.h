@@ -19,8 +19,9 @@ namespace paceline::core::ps {
 // It needs memory for one model, and for a second while the next one arrives.
 class CachedModel {
  public:
-  // The arguments are those of the worker's TrainerInfo.
-  CachedModel(std::vector<Tensor> tensors, std::uint64_t dataset_size, std::string inputs);
+  // The arguments are those of the worker's TrainerInfo. `facts` are as in a Checkpoint.
+  CachedModel(std::vector<Tensor> tensors, std::uint64_t dataset_size, std::string inputs,
+              std::vector<protocol::Fact> facts = {});
 
   void note(const Received& received);  // Call it with each message that the worker gets.
   // Returns null before the first whole model.
@@ -40,6 +41,7 @@ class CachedModel {
   const std::vector<Tensor> tensors_;
   const std::uint64_t dataset_size_;
   const std::string inputs_;
+  const std::vector<protocol::Fact> facts_;
   protocol::Welcome welcome_;
   std::vector<Part> parts_;  // The last part from each server.
   std::map<Version, protocol::CommitMarker> markers_;

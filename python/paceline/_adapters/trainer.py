@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import functools
+import math
 import os
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -311,8 +312,8 @@ class _Training:
         if type(session.setup.order) is Order and not session.settings.policy:  # All workers have the same samples.
             costs = find_costs(inner, session.setup.division.batch_size, self._trainer.train_dataset, args.length_column_name)
             session.configure(costs=costs)
-        if run := session.setup.run_batching:
-            max_steps = run.last_step
+        if session.setup.run_batching:
+            max_steps = args.max_steps if args.max_steps > 0 else math.ceil(args.num_train_epochs * session.setup.epoch_steps)
             self._steps_in_epoch, epochs = session.setup.epoch_steps, -(-max_steps // session.setup.epoch_steps)
         settings = {name: getattr(args, name) for name in ("max_grad_norm", "label_smoothing_factor")}
         session.configure(last_step=max_steps, optimizer_settings=settings, has_all_components=True, logs_whole_loss=True)

@@ -13,6 +13,7 @@ from paceline.errors import InvalidArgument, Unavailable
 
 _MAX_TEXT = 3500  # bytes. It shares a text of a message, which has 16384 at most.
 _PATIENCE = 10.0  # seconds. A new coordinator answers within this time.
+_READING = 300.0  # seconds. A coordinator reads a large checkpoint within this time.
 _POLL_SECONDS = 0.02  # The first step waits only briefly for this worker, so a longer pause could make it miss that step.
 
 
@@ -28,8 +29,6 @@ class Batching:
         The batches of a step.
     length
         The batches of an epoch. It is 0 without a shared loader.
-    last_step
-        The first step after the training, or 0 if the script does not say.
     origin
         What `origin.describe` has returned.
     search
@@ -39,7 +38,6 @@ class Batching:
     batch_size: int = 0
     accumulation: int = 1
     length: int = 0
-    last_step: int = 0
     origin: Any = None
     search: str | None = None
 
@@ -66,7 +64,7 @@ class Batching:
     @classmethod
     def from_json(cls, values: Any) -> Batching | None:
         """Returns None unless the values are those of `to_json`."""
-        names = ("batch_size", "accumulation", "length", "last_step")
+        names = ("batch_size", "accumulation", "length")
         if isinstance(values, dict) and all(isinstance(values.get(name), int) and 0 <= values[name] < 2**62 for name in names):
             return cls(*(values[name] for name in names), values.get("origin")) if values["accumulation"] else None  # type: ignore[call-arg]
         return None
@@ -76,18 +74,20 @@ def ask_run(settings: Settings, training: int, waits: bool) -> tuple[Batching | 
     """Returns the batching of the run's first worker, and how many samples this worker's memory holds at once, or 0.
 
     With `waits`, a worker of another machine waits for the first worker, at most until the run gives up its start. A worker of the first
-    machine never waits, because it may be the first worker itself.
+    machine may be the first worker itself. It waits only if it needs the length of a checkpoint's epochs, because it may have other data.
     """
-    answered = time.monotonic()
+    began = answered = time.monotonic()
+    needs_checkpoint = waits and settings.is_resumed and "data" in settings.accepted_topics
     while settings.folder:
+        awaits_checkpoint = needs_checkpoint and time.monotonic() < began + _READING
         try:
             status = environment.ask_for_status(settings)
         except Unavailable:
-            if not settings.is_remote or time.monotonic() > answered + _PATIENCE:
+            if not awaits_checkpoint and (not settings.is_remote or time.monotonic() > answered + _PATIENCE):
                 break
         else:
             answered, batching = time.monotonic(), Batching.from_json(status.get("batching"))
-            if batching or not (waits and settings.is_remote) or status.get("phase") != "starting":
+            if batching or not (awaits_checkpoint or (waits and settings.is_remote)) or status.get("phase") != "starting":
                 limits = (worker.get("limit") for worker in status.get("workers", []) if worker.get("rank") == settings.rank)
                 if batching and status["batching"].get("training", 0) != training:
                     batching = None

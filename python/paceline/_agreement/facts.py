@@ -1,6 +1,7 @@
-"""Collects what decides the training on this machine. The run compares it with the first machine's (paceline/core/agreement.h).
+"""Collects what decides the training on this machine. The run compares it with the first machine's, and with a checkpoint's
+(paceline/core/agreement.h).
 
-A fact counts only if both machines state it. So this module leaves out whatever a restarted or resumed script may have changed.
+A fact counts only if both scripts state it. So this module leaves out whatever a checkpoint of the script's own may have changed.
 """
 
 from __future__ import annotations
@@ -15,7 +16,6 @@ import numbers
 import os
 import pathlib
 import re
-import socket
 import sys
 import types
 import zlib
@@ -30,6 +30,7 @@ from torch.utils import data
 from paceline import _compat
 from paceline._agreement import samples
 from paceline._data.stream import Stream
+from paceline._state import instances
 from paceline._state.components import Components
 
 _PACKAGES = ("torch", "torchvision", "torchaudio", "transformers", "tokenizers", "accelerate", "peft", "trl", "lightning", "timm")
@@ -54,24 +55,28 @@ class Fact:
     numbers: Sequence[float] = ()
     tolerance: float = 0.0
     is_decisive: bool = True
+    is_editable: bool = False
 
 
-def collect(
-    components: Components, loader: data.DataLoader[Any] | None, epoch: int, settings: Mapping[str, object], accepted: Sequence[str]
-) -> dict[str, Any]:
-    """Returns a `protocol::Profile` without its batch size. `settings` has what a framework adds to the optimizer, such as clipping."""
-    facts = [
-        *(_data_facts(loader, epoch) if loader is not None and "data" not in accepted else ()),
-        *_optimizer_facts(components),
-        *(fact for name, value in settings.items() for fact in _setting("optimizer", name, [value])),
-        *_schedule_facts(components.schedulers),
+def collect(components: Components, loader: data.DataLoader[Any] | None, epoch: int, settings: Mapping[str, object]) -> list[Fact]:
+    """`settings` has what a framework adds to the optimizer, such as clipping."""
+    editable = is_fresh(components)
+    schedulers = [nested for one in components.schedulers for nested in (one, *_compat.inner_schedulers(one))]
+    return [
+        *(_data_facts(loader, epoch) if loader is not None else ()),
+        *_structure_facts(components.optimizers, schedulers),
+        *(dataclasses.replace(fact, is_editable=editable) for fact in (*_optimizer_facts(components), *_schedule_facts(schedulers))),
+        *(dataclasses.replace(fact, is_editable=True) for name, value in settings.items() for fact in _setting("optimizer", name, [value])),
         *_software_facts(),
     ]
-    return {"machine": socket.gethostname(), "facts": [dataclasses.asdict(fact) for fact in facts], "accepted": list(accepted)}
 
 
-def of_stream(stream: Stream) -> list[dict[str, Any]]:
-    """Returns the facts of a stream that has begun. A part that changes from read to read is only doubtful, because it may be noise."""
+def of_stream(stream: Stream, step: int = 0) -> list[Fact]:
+    """Returns the facts of a stream that has begun. A part that changes from read to read is only doubtful, because it may be noise.
+
+    `step` is that of a checkpoint which the script has loaded. Its stream may then begin with other samples.
+    """
+    label = f"the stream from step {step}" if step else "the stream"
     first: list[dict[str, samples.Content]] = []
     second = first
     with contextlib.suppress(Exception):  # A sample may be any object.
@@ -82,11 +87,11 @@ def of_stream(stream: Stream) -> list[dict[str, Any]]:
         for key, content in parts.items():
             if key not in random:
                 is_sure = not random or len(first) >= 8  # In a few random samples, a label may be equal by chance.
-                name = f"sample {number}{key} of the stream (which must not be sharded)"
+                name = f"sample {number}{key} of {label} (which must not be sharded)"
                 found.append(Fact("data", name, *content.fields, is_decisive=is_sure))
             elif number == 0:
-                found.append(Fact("data", f"sample 0{key} of the stream (which needs a seed)", *content.fields, is_decisive=False))
-    return [dataclasses.asdict(fact) for fact in found]
+                found.append(Fact("data", f"sample 0{key} of {label} (which needs a seed)", *content.fields, is_decisive=False))
+    return found
 
 
 # ---- values ----
@@ -160,14 +165,28 @@ def _data_facts(loader: data.DataLoader[Any], epoch: int) -> Iterator[Fact]:
 # ---- optimizers and schedulers ----
 
 
+def is_fresh(components: Components) -> bool:
+    """Returns False if the script has loaded a checkpoint. That has overwritten its settings, so no edit of them can take effect."""
+    return all(_is_fresh(optimizer, components.schedulers) for optimizer in components.optimizers)
+
+
 def _is_fresh(optimizer: Optimizer, schedulers: Sequence[Any]) -> bool:
     """Returns False if the script has loaded a checkpoint. Then the groups have the settings of some later step."""
     has_stepped = any(state and float(state.get("step", 1)) for state in optimizer.state.values() if isinstance(state, dict))
-    return not has_stepped and all(getattr(scheduler, "last_epoch", 0) <= 0 for scheduler in schedulers)
+    is_loaded = has_stepped or instances.making_of(optimizer).is_overwritten
+    return not is_loaded and all(getattr(scheduler, "last_epoch", 0) <= 0 for scheduler in schedulers)
+
+
+def _structure_facts(optimizers: Sequence[Optimizer], schedulers: Sequence[Any]) -> Iterator[Fact]:
+    """These facts decide which state a checkpoint has, so a resume cannot change them."""
+    yield Fact("optimizer", "the optimizer", _kinds(optimizers))
+    for name, optimizer in _named(optimizers, "optimizer"):
+        sizes = [len(group["params"]) for group in optimizer.param_groups]
+        yield from _setting("optimizer", f"the number of tensors in the groups of {name}", [sizes])
+    yield Fact("schedule", "the scheduler", _kinds(schedulers))
 
 
 def _optimizer_facts(components: Components) -> Iterator[Fact]:
-    yield Fact("optimizer", "the optimizer", _kinds(components.optimizers))
     for name, optimizer in _named(components.optimizers, "optimizer"):
         groups, defaults = optimizer.param_groups, getattr(optimizer, "defaults", None) or {}
         keys = {key for group in groups for key in group}
@@ -178,19 +197,24 @@ def _optimizer_facts(components: Components) -> Iterator[Fact]:
             yield from _setting("optimizer", f"the {key} of {name}", [defaults[key]], key in _RATES)
         for key in sorted(keys - changing - _NO_OPTIMIZER_SETTINGS):
             yield from _setting("optimizer", f"the {key} in the groups of {name}", [group.get(key) for group in groups], key in _RATES)
-        yield from _setting("optimizer", f"the number of tensors in the groups of {name}", [[len(group["params"]) for group in groups]])
+        made = instances.making_of(optimizer).groups
+        for key in sorted({key for group in made for key in group} - _NO_OPTIMIZER_SETTINGS):
+            yield from _setting("optimizer", f"the first {key} in the groups of {name}", [group.get(key) for group in made], key in _RATES)
 
 
-def _schedule_facts(outer: Sequence[Any]) -> Iterator[Fact]:
-    schedulers = [nested for one in outer for nested in (one, *_compat.inner_schedulers(one))]
-    yield Fact("schedule", "the scheduler", _kinds(schedulers))
+def _schedule_facts(schedulers: Sequence[Any]) -> Iterator[Fact]:
     for name, scheduler in _named(schedulers, "scheduler"):
         values = {key.lstrip("_"): value for key, value in getattr(scheduler, "__dict__", {}).items()}
-        keys = values.keys() - _NO_SCHEDULER_SETTINGS
+        keys, arguments = values.keys() - _NO_SCHEDULER_SETTINGS, instances.making_of(scheduler).arguments
         if not type(scheduler).__module__.startswith("torch.optim."):  # Nobody knows which of its attributes are its state.
             keys &= inspect.signature(type(scheduler).__init__).parameters.keys() if getattr(scheduler, "last_epoch", 0) <= 0 else set()
+            arguments = arguments if getattr(scheduler, "last_epoch", 0) <= 0 else {}
         for key in sorted(keys):
             yield from _setting("schedule", f"the {key} of {name}", [values[key]])
+        for function in values.get("lr_lambdas", ())[:1]:  # Transformers keeps the numbers of steps in a functools.partial.
+            arguments = arguments | getattr(function, "keywords", {})
+        for key in sorted(arguments.keys() - _NO_SCHEDULER_SETTINGS):
+            yield from _setting("schedule", f"the argument {key} of {name}", [arguments[key]])
         with contextlib.suppress(Exception):  # A function of the script may raise anything, for example after its last step.
             functions = [_without_effects(function) for function in values.get("lr_lambdas", ())]
             for step in _PROBED_STEPS if functions else ():
@@ -220,10 +244,15 @@ def _software_facts() -> Iterator[Fact]:
     for name in _PACKAGES:
         if version := getattr(sys.modules.get(name), "__version__", None):  # After a plus sign it names the build, such as cu121.
             yield Fact("versions", f"the version of {name}", str(version).partition("+")[0], is_decisive=False)
-    for name, path in sorted(_code_files().items(), key=lambda entry: (_is_installed(entry[1]), entry[0]))[:_MAX_FILES]:
+    files = _code_files()
+    named = {
+        f"the file {samples.shorten(name)}": files[name] for name in sorted(files, key=lambda name: (_is_installed(files[name]), name))
+    }
+    # The script itself comes once more, because people often edit a copy with another name.
+    for name, path in [*list(named.items())[:_MAX_FILES], *(("the script", path) for path in list(files.values())[:1])]:
         with contextlib.suppress(OSError):
             if path.suffix == ".py" and path.stat().st_size <= _MAX_FILE_BYTES:
-                yield Fact("code", f"the file {samples.shorten(name)}", "", [_checksum_of_code(path)], is_decisive=not _is_installed(path))
+                yield Fact("code", name, "", [_checksum_of_code(path)], is_decisive=not _is_installed(path))
 
 
 def _is_installed(path: pathlib.Path) -> bool:

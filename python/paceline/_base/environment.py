@@ -65,6 +65,15 @@ class Settings:
         return self.rank != self.local
 
     @property
+    def accepted_topics(self) -> list[str]:
+        return self.accept_difference.split(",")
+
+    @property
+    def withheld_topics(self) -> list[str]:
+        """Topics in which this worker states no facts. The first machine states all, because a resume is compared with them."""
+        return self.accepted_topics if self.is_remote else []
+
+    @property
     def is_first_remote(self) -> bool:
         """Whether this worker is the first one of such a machine."""
         return self.is_remote and self.local == 0

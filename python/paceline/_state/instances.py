@@ -1,13 +1,17 @@
 """Records the optimizers, schedulers, scalers and averaged models that a worker's script constructs.
 
 A script often gives only some of these to `prepare`, and Fabric takes no scheduler at all. A worker that joins needs the state of all.
+The record also has their first settings, because a checkpoint that the script loads overwrites these.
 """
 
 from __future__ import annotations
 
+import contextlib
+import dataclasses
 import functools
+import inspect
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any
 
 import torch
@@ -19,19 +23,40 @@ _alive: weakref.WeakValueDictionary[int, Any] = weakref.WeakValueDictionary()
 _optimizers: weakref.WeakValueDictionary[int, Any] = weakref.WeakValueDictionary()  # It also has the wrappers.
 
 
+@dataclasses.dataclass
+class Making:
+    """Says how the script has made an optimizer or a scheduler."""
+
+    groups: list[dict[str, Any]] = dataclasses.field(default_factory=list)  # The settings of an optimizer's groups.
+    arguments: dict[str, Any] = dataclasses.field(default_factory=dict)  # The numbers that a scheduler's constructor has got.
+    is_overwritten: bool = False  # Whether `load_state_dict` has changed the settings of the groups.
+
+
+_makings: dict[int, Making] = {}
+
+
 @functools.cache
 def install() -> None:
     """Records each such object from now on."""
 
     def record(usual: Callable[..., None], instance: object, /, *args: Any, **kwargs: Any) -> None:
+        before = _settings_of(instance)
         usual(instance, *args, **kwargs)
         _alive[id(instance)] = instance
+        making = making_of(instance)
+        making.groups = making.groups or _settings_of(instance)
+        making.is_overwritten |= bool(before) and before != _settings_of(instance)  # `load_state_dict` calls `__setstate__`.
         if isinstance(instance, swa_utils.AveragedModel):  # The write that has made a copy must not count as an update.
             instance.n_averaged = instance.n_averaged.clone()
 
-    def allocate(kind: type, /, *_: Any, **__: Any) -> object:
+    def allocate(kind: type, /, *args: Any, **kwargs: Any) -> object:
         instance: object = object.__new__(kind)
         (_optimizers if issubclass(kind, Optimizer) else _alive)[id(instance)] = instance
+        if not issubclass(kind, Optimizer):
+            with contextlib.suppress(TypeError, ValueError):  # The constructor names wrong arguments itself.
+                given = inspect.signature(kind.__init__).bind(None, *args, **kwargs)  # type: ignore[misc]
+                given.apply_defaults()
+                making_of(instance).arguments = _numbers_in(given.arguments)
         return instance
 
     for kind in (Optimizer, torch.amp.GradScaler, swa_utils.AveragedModel):
@@ -39,6 +64,24 @@ def install() -> None:
         _patches.CONSTRUCTORS.wrap(kind, "__setstate__", record)  # Pickle and deepcopy call no constructor.
     for base in (Optimizer, lr_scheduler.LRScheduler):  # Many subclasses do not call the constructors of these.
         _patches.CONSTRUCTORS.replace(base, "__new__", staticmethod(allocate))
+
+
+def making_of(instance: object) -> Making:
+    """The result is empty if the object is older than the record."""
+    if id(instance) not in _makings:
+        _makings[id(instance)] = Making()
+        weakref.finalize(instance, _makings.pop, id(instance))
+    return _makings[id(instance)]
+
+
+def _settings_of(instance: object) -> list[dict[str, Any]]:
+    return [_numbers_in(group) for group in vars(instance).get("param_groups", ())]
+
+
+def _numbers_in(values: Mapping[str, Any]) -> dict[str, Any]:
+    """Returns the entries that are numbers or lists of numbers, each as a list."""
+    lists = {key: list(value) if isinstance(value, (list, tuple)) else [value] for key, value in values.items()}
+    return {key: items for key, items in lists.items() if items and all(isinstance(item, (int, float)) for item in items)}
 
 
 def has_missed(optimizer: Optimizer) -> bool:

@@ -20,6 +20,7 @@ from paceline._data.stream import Stream
 from paceline._state import instances, state
 from paceline._state.averages import Averages
 from paceline._state.base import Base
+from paceline._state.edits import Edits
 from paceline._state.schedules import Schedule
 from paceline._state.tensors import FlatModel, chunks_of
 from paceline.errors import InvalidArgument
@@ -120,6 +121,7 @@ class Replica:
     after_refresh: Callable[[], object] | None = None
     registered_averages: list[Any] = dataclasses.field(default_factory=list)
     optimizer_wrappers: list[object] = dataclasses.field(default_factory=list)
+    edits: Edits = dataclasses.field(default_factory=Edits)
     decisions: Record | None = None
     epoch_loss: EpochLoss = dataclasses.field(default_factory=EpochLoss)
     kept_state: str = ""  # Path of a value that a restore could not copy, and that differs from the run's.
@@ -187,6 +189,7 @@ class Replica:
                 "epoch_loss": dataclasses.asdict(self.epoch_loss),
                 "groups": [optimizer["param_groups"] for optimizer in optimizers],
                 "schedules": [schedule.state_dict() for schedule in self.schedules],
+                "settings": self.edits.state_dict(),
                 "scalers": [scaler.state_dict() for scaler in self.scalers],
                 "order": self.order and self.order.state_dict(self.progress.epoch),
                 "tensors": self.model.inexact_tensors(),
@@ -280,7 +283,8 @@ class Replica:
         loss = received.get("epoch_loss", {})
         self.epoch_loss = EpochLoss(**{name: type(own)(loss.get(name, own)) for name, own in vars(EpochLoss()).items()})
         self.averages.load_state_dict(received["averages"])
-        self.kept_state = next(self._kept_values(received), self.kept_state)
+        if not self.edits.apply(received["settings"]):  # An edited script keeps its own texts on purpose.
+            self.kept_state = next(self._kept_values(received), self.kept_state)
         for name, tensor in self.model.inexact_tensors().items():
             tensor.copy_(received["tensors"].get(name, tensor))
         for parameter, gradient in zip(self.model.parameters, received["gradients"] or [None] * len(self.model.parameters)):

@@ -45,7 +45,7 @@ class Schedule:
         self._has_metric = False  # Whether the state comes from a worker that has given it the metric of the present step already.
         self._in_step = 0  # Calls that the open step has made or used up.
         self._ahead = 0  # Calls of a step that has aborted after them. They stand in for the first calls of its repeat.
-        self._is_repeatable = not isinstance(scheduler, ReduceLROnPlateau)  # Whether its step takes no arguments.
+        self.is_repeatable = not isinstance(scheduler, ReduceLROnPlateau)  # Whether its step takes no arguments.
         self.release = _patches.OPTIMIZER.override(scheduler, "step", lambda _, *args, **kwargs: self._on_step(*args, **kwargs))
 
     def expect(self, interval: str) -> None:
@@ -94,14 +94,31 @@ class Schedule:
             count, self._updates = self._updates, 0
             self.skip_steps(count)
 
+    @property
+    def steps(self) -> int:
+        """Steps that the scheduler has made. Its own count includes those before a checkpoint that the script has loaded."""
+        return int(getattr(self.scheduler, "last_epoch", self._calls))
+
+    def replay(self, steps: int) -> None:
+        """The scheduler has its first state again. This brings it back to `steps`."""
+        calls, self._calls = self._calls, 0
+        self._repeat(steps - self.steps)
+        self._calls = calls
+
     def state_dict(self) -> dict[str, Any]:
         counts = [self._calls, self._updates, self._missed, self._ahead]
         own = self._own_state()  # Without one, only the scheduler's fingerprint travels.
-        return {"counts": counts, "interval": self._interval, "state": self.scheduler if own is None else own}
+        return {
+            "counts": counts,
+            "interval": self._interval,
+            "is_repeatable": self.is_repeatable,
+            "state": self.scheduler if own is None else own,
+        }
 
     def load_state_dict(self, received: dict[str, Any]) -> None:
         """Goes on from another worker's scheduler. Load the optimizer afterwards, because this may change its learning rate."""
         calls, self._updates, self._missed, self._ahead = map(int, received["counts"])
+        self.is_repeatable &= bool(received["is_repeatable"])
         own, name = self._own_state(), type(self.scheduler).__name__
         # Other packages' schedulers may keep state outside `state_dict()`.
         schedulers = (self.scheduler, *_compat.inner_schedulers(self.scheduler))
@@ -121,7 +138,7 @@ class Schedule:
             return None
 
     def _on_step(self, *args: Any, **kwargs: Any) -> Any:
-        self._is_repeatable &= not args and not kwargs
+        self.is_repeatable &= not args and not kwargs
         follows_dummy, self._follows_dummy = self._follows_dummy, False
         if self._is_held() or (follows_dummy and (self._is_in_step() or self._interval == "step")):
             if self._is_probed and not (self._interval or self._updates) and self._is_in_step():
@@ -146,7 +163,7 @@ class Schedule:
         return result
 
     def _repeat(self, count: int) -> None:
-        if count <= 0 or not self._is_repeatable:
+        if count <= 0 or not self.is_repeatable:
             return
         if (total := getattr(self.scheduler, "total_steps", None)) is not None:  # OneCycleLR raises an error beyond it.
             count = min(count, total - getattr(self.scheduler, "last_epoch", 0))

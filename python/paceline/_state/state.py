@@ -44,7 +44,7 @@ _MAPPINGS: dict[str, type] = {"dict": dict, "Counter": collections.Counter}
 _MAX_PARTS = 10**4  # Parts of an object that its fingerprint covers.
 # An object may refer to these. They travel by themselves, or belong to the machine.
 _NOT_STATE = (str, type, Optimizer, torch.nn.Module, torch.nn.Parameter, torch.device, DataLoader, Dataset, logging.Logger)
-_MACHINE_OPTIONS = ("params", "param_names", "fused", "foreach", "capturable", "differentiable")
+MACHINE_OPTIONS = ("params", "param_names", "fused", "foreach", "capturable", "differentiable")
 
 
 @dataclasses.dataclass(frozen=True)
@@ -314,11 +314,11 @@ def load_optimizer(optimizer: Optimizer, received: dict[str, Any]) -> None:
     if [group["params"] for group in received["param_groups"]] != [group["params"] for group in own["param_groups"]]:
         raise ValueError("the optimizer has other groups of parameters")
     for group, mine in zip(received["param_groups"], own["param_groups"]):
-        if missing := mine.keys() - group.keys() - set(_MACHINE_OPTIONS):
+        if missing := mine.keys() - group.keys() - set(MACHINE_OPTIONS):
             raise ValueError(f"a group of parameters lacks {', '.join(sorted(missing))}")
         if isinstance(group.get("lr"), float) and not math.isfinite(group["lr"]):
             raise ValueError(f"the learning rate is {group['lr']}")
-        group.update({key: mine[key] for key in _MACHINE_OPTIONS if key in mine})
+        group.update({key: mine[key] for key in MACHINE_OPTIONS if key in mine})
     parameters = [(group, tensor) for group in optimizer.param_groups for tensor in group["params"]]
     layouts: dict[object, dict[str, Any]] = {}
     kept_types = []

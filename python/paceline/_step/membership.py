@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import dataclasses
+import socket
 from collections.abc import Callable
-from typing import Any
 
 from paceline._agreement import facts, origin
 from paceline._agreement.samples import AUGMENTED
@@ -17,6 +17,7 @@ from paceline._state.replica import Replica
 from paceline._step.setup import Setup
 
 Connect = Callable[[Setup, Enrollment, Replica], Backend]
+_SETTINGS = ("optimizer", "schedule")
 
 
 def connect(setup: Setup, enrollment: Enrollment, replica: Replica) -> Backend:
@@ -36,22 +37,25 @@ class Membership:
     def __init__(self, connect: Connect) -> None:
         self._connect = connect
         self._enrolled: tuple[Backend, Replica] | None = None  # The run has this replica until the next phase begins.
-        self._profile: dict[str, Any] = {}
+        self._facts: list[facts.Fact] = []
 
     def describe(self, setup: Setup, components: Components, epoch: int) -> Setup:
         """Looks at the script as it would train alone. Returns the setup with the findings."""
         own = origin.describe(components)
-        accepted = setup.settings.accept_difference.split(",")
-        self._profile = facts.collect(components, setup.loader, epoch, setup.optimizer_settings, accepted)
-        is_augmented = any(fact["name"].startswith(AUGMENTED) for fact in self._profile["facts"])
-        return dataclasses.replace(setup, origin=own, is_augmented=is_augmented)
+        withheld = setup.settings.withheld_topics
+        found = facts.collect(components, None if "data" in withheld else setup.loader, epoch, setup.optimizer_settings)
+        self._facts = [fact for fact in found if fact.topic not in withheld]
+        is_augmented = any(fact.name.startswith(AUGMENTED) for fact in self._facts)
+        settings = {topic: {fact.name: fact.value for fact in self._facts if fact.topic == topic} for topic in _SETTINGS}
+        is_editable = facts.is_fresh(components) and set(_SETTINGS).isdisjoint(withheld)
+        return dataclasses.replace(setup, origin=own, is_augmented=is_augmented, editable_settings=settings if is_editable else None)
 
     def join(self, setup: Setup, replica: Replica) -> Backend:
         """Fixes the order of the data, and enrolls for a training's first phase."""
         if setup.order:
             setup.order.begin(replica.progress.epoch)
-            if setup.stream and "data" not in self._profile["accepted"]:
-                self._profile["facts"] += facts.of_stream(setup.stream)
+            if setup.stream and "data" not in setup.settings.withheld_topics:
+                self._facts += facts.of_stream(setup.stream, replica.progress.step or setup.origin["steps"])
             if setup.settings.rank:
                 offset_seeds(setup.seed_offset)
             setup.order.count_foreign_seeds()  # What was drawn so far does not count.
@@ -67,7 +71,10 @@ class Membership:
         return backend
 
     def enroll(self, setup: Setup, replica: Replica) -> Backend:
-        enrollment = setup.enrollment(self._profile, replica)
+        # Nobody knows how the settings of parameters that the script has added later follow from the first ones.
+        stated = [dataclasses.asdict(fact) | ({"is_editable": False} if setup.phase.growth else {}) for fact in self._facts]
+        profile = {"machine": socket.gethostname(), "facts": stated, "accepted": setup.settings.accepted_topics}
+        enrollment = setup.enrollment(profile, replica)
         if self._enrolled:
             (backend := self._enrolled[0]).begin_phase(enrollment, replica)
         else:

@@ -39,6 +39,7 @@ from paceline._base.environment import Settings
 from paceline._data.division import Iteration
 from paceline._patches import files
 from paceline._state.components import Components
+from paceline._state.edits import Edits
 from paceline._state.replica import Framework, Progress, Record, Replica
 from paceline._state.tensors import FlatModel
 from paceline._step import telemetry
@@ -238,16 +239,18 @@ class Session:
         setup = self.setup = self.setup.with_model(model, components.optimizers)
         self.progress.lacks_checkpoint = setup.lacks_checkpoint
         self.progress.run_start -= setup.phase.first_step
+        schedules = [self._update_guard.guard_scheduler(scheduler) for scheduler in components.schedulers]
         return Replica(
             model,
             components.optimizers,
-            [self._update_guard.guard_scheduler(scheduler) for scheduler in components.schedulers],
+            schedules,
             components.scalers,
             setup.order,
             self.progress,
             setup.after_refresh,
             components.averages,
             list(components.wrappers.values()),
+            Edits(components.optimizers, schedules, setup.editable_settings),
         )
 
     def _follow_new_parameters(self) -> None:

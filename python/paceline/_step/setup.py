@@ -20,6 +20,7 @@ from paceline._data.order import Order, OwnDataOrder
 from paceline._data.prefetcher import Prefetcher
 from paceline._data.reader import Reader
 from paceline._data.stream import Stream, is_stream
+from paceline._state.edits import SettingFacts
 from paceline._state.replica import Replica
 from paceline._state.tensors import FlatModel
 from paceline._step import updates
@@ -53,6 +54,7 @@ class Setup:
     own_batching: Batching = Batching()
     run_batching: Batching | None = None  # The run's batches, if this machine has other data and so another length.
     origin: Any = None  # Result of `origin.describe` before the first step.
+    editable_settings: SettingFacts | None = None  # None if the script takes the optimizer's settings from each replica.
     uses_run_epochs: bool = False  # Whether the loop gets its epochs from `paceline.epochs`, so that its `origin` does not matter.
     search: str | None = None  # As in `Batching`.
     lacks_checkpoint: bool = False  # Whether the script has gone on without a checkpoint that only the first machine has.
@@ -163,8 +165,7 @@ class Setup:
         can_cut = (
             is_simple and self.order is not None and division.batch_size > 0 and not self.settings.code and not self.shares_whole_batches
         )
-        last_step = self.run_batching.last_step if self.run_batching and self.last_step else self.last_step
-        return dataclasses.replace(self, division=division, can_cut=can_cut, last_step=last_step)
+        return dataclasses.replace(self, division=division, can_cut=can_cut)
 
     def compare_with_first_script(self) -> str:
         """Returns the warning of `origin.compare`. Raises InvalidArgument if the two scripts cannot train together.
@@ -213,7 +214,7 @@ class Setup:
 
     @property
     def _has_own_data(self) -> bool:
-        return "data" in self.settings.accept_difference.split(",")
+        return "data" in self.settings.accepted_topics
 
     def _with_batching(self, own: Batching, keeps_iterations: bool) -> Setup:
         """Learns how many samples this worker takes at once. A machine with other data also needs the length of the run's epochs."""
@@ -227,7 +228,7 @@ class Setup:
     def _batching(self) -> Batching:
         division = self.division
         length = self.own_batching.length
-        return Batching(division.batch_size, division.accumulation, length, self.last_step, self.origin, self.search)
+        return Batching(division.batch_size, division.accumulation, length, self.origin, self.search)
 
     def _capacity(self) -> int:
         """Returns how many positions of a step the script computes without further runs of its loop."""

@@ -64,6 +64,10 @@ void Admission::refuse(NodeId node, const std::string& why) {
 }
 
 Status Admission::check(WorkerId worker, const protocol::Join& join) {
+  if (options_.history.resume && !roster_.has_model()) {
+    if (auto ok = check_resume(*options_.history.resume, join.profile, join.untrained); !ok)
+      return ok;
+  }
   if (options_.history.resume) {
     const BatchSplit saved = BatchSplit::of(options_.history.resume->start);
     if (auto ok = BatchSplit::of(join.start).fits(saved); !ok) return ok;
@@ -79,6 +83,8 @@ std::optional<Admission::Admitted> Admission::admit(WorkerId worker, const proto
     refuse(node, to_string(fits.error()));
     return std::nullopt;
   }
+  if (is_first && options_.history.resume)
+    note_edits(stats_, out_, *options_.history.resume, join.profile, join.untrained);
   stats_.start = roster_.start();
   const bool was_in = roster_.is_in(worker);
   const auto [status, incarnation] = roster_.admit(worker, join, out_.now());

@@ -84,6 +84,7 @@ class Roster {
   std::uint64_t dataset_size() const { return first_.dataset_size; }
   const std::vector<Tensor>& tensors() const { return first_.tensors; }
   const protocol::Profile& profile() const { return first_.profile; }
+  const std::string& untrained() const { return first_.untrained; }
   const std::string& inputs() const { return first_.inputs; }
   const std::string& start() const { return start_; }                // See protocol::Join::start.
   std::vector<protocol::OptimizerConfig> optimizer_configs() const;  // For the servers.

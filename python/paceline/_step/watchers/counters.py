@@ -75,7 +75,7 @@ class _Deviation:
     """Describes how a loop's iterations have differed from those of the script alone. It outlasts a training, as a count may."""
 
     first: Shift | None = None
-    skipped: list[range] = dataclasses.field(default_factory=list)  # The newest ranges of steps.
+    skipped: list[range] = dataclasses.field(default_factory=list)  # The newest ranges of steps, without those before a resume.
     skipped_before: int = 0  # Steps of older ranges.
     extra: int = 0  # Number of times that the loop has had repeated or additional windows.
     keeps_growing: bool = False  # Whether the worker trains in additional iterations, as under a code. No audit comes after all of them.
@@ -292,6 +292,10 @@ class CounterWatch(Watcher):
             text = "the main script has left its loop after it sat out the epoch, so alone it may stop earlier. Stop on all workers"
             self._report(Effect.UNCHECKED, "late_stop", text)
 
+    def _text(self, shift: Shift) -> str:
+        is_resume = shift is Shift.SKIP and self._setup.settings.is_resumed and not self._deviation.skipped
+        return "the script has started again for the resume" if is_resume else shift.value
+
     def _shift(self, shift: Shift) -> None:
         self._shifts.add(shift)
         self._deviation.extra += shift in (Shift.REPEAT, Shift.EXTRA)
@@ -305,13 +309,14 @@ class CounterWatch(Watcher):
         if has_divided_window and self._framework_accumulates:
             self._report(Effect.DIFFERENCE, "loop_iterations", f"{Shift.MICRO_BATCHES.value}, as under DDP")
         if first := self._deviation.first:
-            if self._setup.settings.is_main_now or first is Shift.MICRO_BATCHES or self._deviation.keeps_growing:
+            has_only_resumed = not (self._deviation.skipped or self._deviation.extra)
+            if self._setup.settings.is_main_now or first is Shift.MICRO_BATCHES or self._deviation.keeps_growing or has_only_resumed:
                 self._report_shifted_count(first)
             else:
                 self._report(Effect.UNCHECKED, "skipped_steps", str(self._deviation))
 
     def _report_shifted_count(self, shift: Shift) -> None:
-        self._report(Effect.UNCHECKED, "own_count", f"{shift.value}, which shifts any count that the loop keeps. {_fix()}")
+        self._report(Effect.UNCHECKED, "own_count", f"{self._text(shift)}, which shifts any count that the loop keeps. {_fix()}")
 
     def _report_counted_micro_batches(self) -> None:
         """The script seems to count its micro-batches, also if a framework accumulates them."""
@@ -343,7 +348,8 @@ class CounterWatch(Watcher):
             self._shift(Shift.EXTRA)
         elif step != self._next_step + windows:
             self._shift(Shift.SKIP if step > self._next_step else Shift.REPEAT)
-        if step > self._next_step + windows:
+        is_resume = self._setup.settings.is_resumed and self._last_mode is None and self._cursor.restores <= 1
+        if step > self._next_step + windows and not is_resume:
             self._deviation.skip(range(self._next_step + windows, step))
         self._next_step = step
         if sits_out and self._setup.has_own_loop and self._setup.settings.is_main_now:
@@ -371,25 +377,25 @@ class CounterWatch(Watcher):
     def _check_private_state(self, cause: Shift) -> None:
         """State outside the replica follows this worker's iterations. A copy that stays the same, such as a teacher, does no harm."""
         replica, has_skipped, may_hold_weights = self._replica, cause is Shift.SKIP, self._replica.averages.may_hold_weights
-        if has_skipped and self._setup.settings.is_main_now and not self._may_count:
+        if self._deviation.skipped and self._setup.settings.is_main_now and not self._may_count:
             self._report(Effect.NOTE, "main_skips", _MAIN_SKIPS)
         holders = list(filter(may_hold_weights, self._setup.callbacks())) if has_skipped else []  # They may have missed each update.
         has_moved = not replica.averages.has_unregistered and self._sample_copies() != (self._copies or [])
         if has_moved or replica.averages.private_matrices(holders, replica.model.modules):
             text = "a callback, the module or the trainer holds other weights. If they are an average, call paceline.register_average(ema)"
-            self._report(Effect.UNCHECKED, "averaged_weights", f"{cause.value}, and {text}")
+            self._report(Effect.UNCHECKED, "averaged_weights", f"{self._text(cause)}, and {text}")
         if cause is Shift.MICRO_BATCHES:
             return
         hides_weights = any(may_hold_weights(one, ignored=("state", "param_groups")) for one in replica.unknown_optimizers)
         if replica.unknown_wrappers or (has_skipped and hides_weights):
             text = "the optimizer may have state that does not travel. Use one without a wrapper, which keeps its tensors in self.state"
-            self._report(Effect.UNCHECKED, "optimizer_state", f"{cause.value}, and {text}")
+            self._report(Effect.UNCHECKED, "optimizer_state", f"{self._text(cause)}, and {text}")
         if self._writes.has_any():
             text = "the weights change outside optimizer.step(), perhaps by a wrapper whose state does not travel"
-            self._report(Effect.UNCHECKED, "optimizer_state", f"{cause.value}, and {text}")
+            self._report(Effect.UNCHECKED, "optimizer_state", f"{self._text(cause)}, and {text}")
         if any(map(instances.has_missed, replica.optimizers)):
             text = "the run may have missed a scheduler, a scaler or an average. Import paceline before you make the optimizer"
-            self._report(Effect.UNCHECKED, "late_import", f"{cause.value}, and {text}")
+            self._report(Effect.UNCHECKED, "late_import", f"{self._text(cause)}, and {text}")
 
     def _report_dependencies(self) -> None:
         averages, setup = self._replica.averages, self._setup
@@ -402,7 +408,7 @@ class CounterWatch(Watcher):
             if shifts != (Shift.MICRO_BATCHES,):
                 self._report(Effect.WAITS, kind, f"the run waits for late workers, because {text}")
             if cause := next((shift for shift in shifts if shift in self._shifts), None):
-                self._report(Effect.DIFFERENCE, kind, f"{cause.value}, and {text}")
+                self._report(Effect.DIFFERENCE, kind, f"{self._text(cause)}, and {text}")
 
 
 class SkipWatch(Watcher):
