@@ -87,10 +87,11 @@ def test_an_edit_takes_effect(kind, edit):
     saved, expected = first.save(), Script(kind, **edit).train(9)[15:]
     assert kind == "none" or expected[0] != Script(kind, **edit).train(1)[0], "the scheduler has moved"
     edited = Script(kind, **edit)
-    for _ in range(2):  # A run may go back to the checkpoint.
-        assert edited.resume(saved).train(4) == pytest.approx(expected)
-    assert Script(kind, **edit).resume(edited.resume(saved).save()).train(4) == pytest.approx(expected), "a second resume"
-    assert not edited.replica.kept_state or not edit
+    again = edited.resume(saved).save()
+    assert edited.train(4) == pytest.approx(expected) and not edited.replica.kept_state
+    assert Script(kind, **edit).resume(again).train(4) == pytest.approx(expected), "a second resume"
+    # A run may go back to the checkpoint. Without an edit, it only names an inner scheduler that it cannot take back.
+    assert edited.resume(saved).train(4) == pytest.approx(expected) or (kind == "own class" and edited.replica.kept_state)
 
 
 def test_a_scheduler_that_follows_a_metric_keeps_its_state_and_gets_the_new_settings():

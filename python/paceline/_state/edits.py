@@ -38,7 +38,7 @@ class Edits:
         return self._record
 
     def apply(self, received: Values | None) -> bool:
-        """Call it after loading a replica, with the `state_dict()` of its script. Returns True if this script has other settings."""
+        """Call it after loading a replica, with the `state_dict()` of its script. Returns True if it has changed a schedule."""
         if not self._facts:
             self._record = received
         if not (self._facts and received):
@@ -48,9 +48,8 @@ class Edits:
             for topic, values in self._facts.items()
             if any(received["facts"][topic].get(name, value) != value for name, value in values.items())
         }
-        for own, record in zip(self._optimizers, received["optimizers"]) if edited else ():
-            own.put_back(record, has_other_schedule="schedule" in edited)
-        return bool(edited)
+        pairs = zip(self._optimizers, received["optimizers"]) if edited else ()
+        return any([own.put_back(record, has_other_schedule="schedule" in edited) for own, record in pairs])
 
 
 class _FirstSettings:
@@ -69,19 +68,25 @@ class _FirstSettings:
             "attributes": list(map(_checksums, self._attributes)),
         }
 
-    def put_back(self, other: Values, has_other_schedule: bool) -> None:
-        """Sets each value that the script of the record `other` has made otherwise. A rate keeps the factor by which it has decayed."""
+    def put_back(self, other: Values, has_other_schedule: bool) -> bool:
+        """Sets each value that the script of the record `other` has made otherwise. Returns True if the schedule has changed.
+
+        A rate keeps the factor by which it has decayed.
+        """
         for number, group in enumerate(self._optimizer.param_groups[: len(self._groups)]):
             first, keys = self._groups[number], _other_keys(self.record["groups"][number], other["groups"][number])
             group.update(self._copy({key: first[key] for key in keys - {"lr"}}))
             has_other_schedule |= bool(keys - self._optimizer.defaults.keys())  # A scheduler has added such keys, as `initial_lr`.
             if (rate := self.record["rates"][number]) != (old := other["rates"][number]):
                 _set_rate(group, rate * _number(group["lr"]) / old if old else rate)
-        if not has_other_schedule:
-            return
-        if len(self._schedules) == 1 and self._schedules[0].is_repeatable:
-            return self._replay(self._schedules[0])
-        # The script gives its scheduler a metric or a position, or decides which of several steps. So their state stays.
+        if has_other_schedule and len(self._schedules) == 1 and self._schedules[0].is_repeatable:
+            self._replay(self._schedules[0])
+        elif has_other_schedule:
+            self._put_back_attributes(other)
+        return has_other_schedule
+
+    def _put_back_attributes(self, other: Values) -> None:
+        """The script gives its scheduler a metric or a position, or decides which of several steps. So their state stays."""
         for scheduler, first, own, old in zip(self._schedulers, self._attributes, self.record["attributes"], other["attributes"]):
             vars(scheduler).update(self._copy({key: first[key] for key in _other_keys(own, old)}))
             _compat.refresh_last_rates(scheduler)

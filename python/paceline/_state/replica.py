@@ -283,7 +283,7 @@ class Replica:
         loss = received.get("epoch_loss", {})
         self.epoch_loss = EpochLoss(**{name: type(own)(loss.get(name, own)) for name, own in vars(EpochLoss()).items()})
         self.averages.load_state_dict(received["averages"])
-        if not self.edits.apply(received["settings"]):  # An edited script keeps its own texts on purpose.
+        if not self.edits.apply(received["settings"]):  # An edited schedule keeps its own values on purpose.
             self.kept_state = next(self._kept_values(received), self.kept_state)
         for name, tensor in self.model.inexact_tensors().items():
             tensor.copy_(received["tensors"].get(name, tensor))
