@@ -62,7 +62,7 @@ class _FirstSettings:
         self._shared = set(map(id, [optimizer.param_groups, *optimizer.param_groups]))  # A scheduler may refer to these.
         self._groups = [self._copy(group, without=state.MACHINE_OPTIONS) for group in optimizer.param_groups]
         self._attributes = [self._copy(vars(scheduler), without=("optimizer", "step")) for scheduler in self._schedulers]
-        self.record = {
+        self.record: Values = {
             "rates": [_number(group.get("initial_lr", group.get("lr"))) for group in self._groups],
             "groups": list(map(_checksums, self._groups)),
             "attributes": list(map(_checksums, self._attributes)),

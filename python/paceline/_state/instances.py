@@ -54,7 +54,7 @@ def install() -> None:
         (_optimizers if issubclass(kind, Optimizer) else _alive)[id(instance)] = instance
         if not issubclass(kind, Optimizer):
             with contextlib.suppress(TypeError, ValueError):  # The constructor names wrong arguments itself.
-                given = inspect.signature(kind.__init__).bind(None, *args, **kwargs)  # type: ignore[misc]
+                given = inspect.signature(kind.__init__).bind(None, *args, **kwargs)
                 given.apply_defaults()
                 making_of(instance).arguments = _numbers_in(given.arguments)
         return instance
